@@ -158,9 +158,15 @@ impl<E: Env> Client<E> {
         &self.caller
     }
 
-    /// Makes a pool on every target of the engine.
+    /// Makes a pool.
     pub async fn pool_create(&self, spec: &PoolSpec) -> Result<PoolEntry, DaosError> {
         Ok(self.service.pool_create(spec).await?)
+    }
+
+    /// Has more engines take part in a pool: those of these ranks, or all that are there. What is stored stays where it is, and new objects
+    /// go where there is room.
+    pub async fn pool_extend(&self, pool: &str, ranks: &[u32]) -> Result<PoolEntry, DaosError> {
+        Ok(self.service.pool_extend(name(pool)?, ranks.to_vec()).await?)
     }
 
     /// The engine's pools.

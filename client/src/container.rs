@@ -1,5 +1,6 @@
 //! Open containers: their objects, and the epochs in which those are written.
 
+use daos_dsr::client::TargetObjects;
 use std::rc::Rc;
 
 use daos_dsm::{
@@ -110,7 +111,8 @@ impl<E: Env> Container<E> {
         };
         let rng = self.env().rng();
         let caller = (rng.next_u64() as u32, rng.next_u64(), rng.next_u64());
-        Ok(ObjectId::new(object_type, KeyOrder::Hashed, KeyOrder::Hashed, class, caller))
+        let id = ObjectId::new(object_type, KeyOrder::Hashed, KeyOrder::Hashed, class, caller);
+        Ok(id.in_span(self.objects.span_for_new()))
     }
 
     /// A key-value object.

@@ -8,9 +8,11 @@
 //!   taken from the newer map alone ([`PoolMap::changes_since`]).
 //! * To exclude a target and to make its data anew elsewhere are two decisions. Until the second one its place waits for it.
 //! * A change that asks for what is already so changes nothing, not even the version: it may be repeated.
+//! * A pool that grows gets new **spans** of targets, and keeps those that it has. An object lies within one for ever.
 
-use std::{collections::BTreeMap, fmt, str::FromStr};
+use std::{collections::BTreeMap, fmt, ops::Range, str::FromStr};
 
+use daos_types::ObjectId;
 use daos_xstream::Address;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -20,6 +22,9 @@ mod tests;
 
 /// Most targets that a map may have; bounds what a peer can make us hold.
 pub const TARGETS_MAX: usize = 1 << 20;
+
+/// How often a pool can grow: an object's ID names one of 63 spans, and a growth makes two.
+pub const GROWTHS_MAX: usize = (ObjectId::SPANS_MAX as usize - 2) / 2;
 
 /// A target: which engine, and which of its xstreams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -204,12 +209,15 @@ pub struct PoolMap {
     grown: u32,
     targets: Vec<Target>,
     ordinals: BTreeMap<TargetId, u32>,
+    /// How many targets there were at first, and after each growth.
+    sizes: Vec<u32>,
 }
 
 impl PartialEq for PoolMap {
     fn eq(&self, other: &Self) -> bool {
         let of = |map: &Self| (map.pool, map.version);
-        of(self) == of(other) && self.domains == other.domains && self.targets == other.targets
+        of(self) == of(other)
+            && (&self.domains, &self.targets, &self.sizes) == (&other.domains, &other.targets, &other.sizes)
     }
 }
 
@@ -229,6 +237,8 @@ pub struct PoolMapChanges {
     pub domains: Vec<Domain>,
     /// Ordinals and targets that were added or changed.
     pub targets: Vec<(u32, Target)>,
+    /// How many targets there were at first, and after each growth. None: it has not grown since it was made.
+    pub sizes: Vec<u32>,
 }
 
 /// Why a map cannot be changed, or is none. The map is as it was.
@@ -256,6 +266,9 @@ pub enum PoolMapError {
         /// The map's version.
         version: u32,
     },
+    /// It has grown too often.
+    #[error("the pool has grown {GROWTHS_MAX} times, and cannot do so again")]
+    GrownUp,
     /// What was sent is no map. A retry cannot help.
     #[error("malformed pool map: {0}")]
     Malformed(String),
@@ -277,8 +290,8 @@ impl PoolMap {
     }
 
     fn empty(pool: Uuid) -> Self {
-        let (domains, targets, ordinals) = Default::default();
-        Self { pool, version: 0, domains, grown: 0, targets, ordinals }
+        let (domains, targets, ordinals, sizes) = Default::default();
+        Self { pool, version: 0, domains, grown: 0, targets, ordinals, sizes }
     }
 
     /// The pool.
@@ -329,11 +342,35 @@ impl PoolMap {
         names.join("/")
     }
 
-    /// Appends targets in state `New`. Adding a target that is there already changes nothing.
+    /// The spans of the pool, as ordinals of targets: the first one, then for each growth all targets that there were, and the new ones.
+    pub fn spans(&self) -> Vec<Range<u32>> {
+        let first = self.sizes.first().copied().unwrap_or(self.targets.len() as u32);
+        let grown = self.sizes.windows(2).flat_map(|sizes| [0..sizes[1], sizes[0]..sizes[1]]);
+        std::iter::once(0..first).chain(grown).collect()
+    }
+
+    /// The number of the span that has all targets.
+    pub fn widest_span(&self) -> u8 {
+        (2 * self.sizes.len().saturating_sub(1)).saturating_sub(1) as u8
+    }
+
+    /// Appends targets, and puts them into service: the pool has grown. A target that is there already changes nothing.
     pub fn extend(&mut self, targets: &[NewTarget]) -> Result<(), PoolMapError> {
         let missing: Vec<_> =
             targets.iter().filter(|target| self.ordinal(target.id).is_none()).cloned().collect();
-        if missing.is_empty() { Ok(()) } else { self.append(&missing, TargetState::New) }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let before = self.targets.len() as u32;
+        if self.sizes.len() > GROWTHS_MAX {
+            return Err(PoolMapError::GrownUp);
+        }
+        self.append(&missing, TargetState::UpIn)?;
+        if self.sizes.is_empty() {
+            self.sizes.push(before);
+        }
+        self.sizes.push(self.targets.len() as u32);
+        Ok(())
     }
 
     /// Changes the state of a target. Returns whether anything changed.
@@ -387,6 +424,7 @@ impl PoolMap {
             // They are only ever appended.
             domains: if from < self.grown { self.domains.clone() } else { Vec::new() },
             targets,
+            sizes: self.sizes.clone(),
         }
     }
 
@@ -432,9 +470,16 @@ impl PoolMap {
                 None => return Err(malformed("targets are missing, or too many")),
             }
         }
+        let sizes = changes.sizes.clone();
+        let is_growth = sizes.is_sorted_by(|before, after| before < after)
+            && sizes.first().is_none_or(|first| *first > 0)
+            && sizes.last().is_none_or(|last| *last as usize == targets.len());
+        if !is_growth || !sizes.starts_with(&self.sizes) || sizes.len() > GROWTHS_MAX + 1 {
+            return Err(malformed("its spans are others"));
+        }
         let (version, domains) = (changes.version, domains.clone());
         let grown = if domains.len() > self.domains.len() { version } else { self.grown };
-        *self = Self { pool: self.pool, version, domains, grown, targets, ordinals };
+        *self = Self { pool: self.pool, version, domains, grown, targets, ordinals, sizes };
         Ok(())
     }
 

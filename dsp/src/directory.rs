@@ -12,7 +12,7 @@ use crate::{
     file::WHOLE_FILE_BYTES_MAX,
     fs::{Shared, Store},
     inode::{AKEYS, akeys_without_data},
-    layout::{self, FileOptions, akey},
+    layout::{FileOptions, akey},
     locks::Turn,
     path::{PATH_BYTES_MAX, check_name},
     timed::{OWN_DKEY, flags_of},
@@ -277,10 +277,9 @@ impl<T: Store> Directory<T> {
         }
         // What the folder says was checked when it was said.
         self.shared.check_class(attributes.options)?;
-        let (stamp, number) = self.shared.new_id().await?;
         let class = attributes.options.or(self.options.get()).class;
         let class = class.unwrap_or(self.shared.superblock.options.file_class);
-        let object = layout::file_object(class, stamp, number);
+        let object = self.shared.new_file(class).await?;
         let inode = self.new_inode(FileType::File, attributes, object, size, None);
         let data: [Record<'_>; 1] = [(akey::DATA, first)];
         let extra = if first.is_empty() { &data[..0] } else { &data[..] };
@@ -304,8 +303,7 @@ impl<T: Store> Directory<T> {
     /// The same, but returns what there is to know of the new directory.
     pub async fn mkdir_and_stat(&self, name: &[u8], attributes: Attributes) -> Result<Inode, FsError> {
         self.shared.check_class(attributes.options)?;
-        let (stamp, number) = self.shared.new_id().await?;
-        let object = layout::directory_object(self.shared.superblock.options.directory_class, stamp, number);
+        let object = self.shared.new_directory().await?;
         let inode = self.new_inode(FileType::Directory, attributes, object, 0, None);
         self.insert(name, &inode, &[], false).await?;
         Ok(inode)
@@ -324,8 +322,7 @@ impl<T: Store> Directory<T> {
         if target.len() > PATH_BYTES_MAX {
             return Err(FsError::NameTooLong(shown(&target[..80])));
         }
-        let (stamp, number) = self.shared.new_id().await?;
-        let object = layout::file_object(self.shared.superblock.options.file_class, stamp, number);
+        let object = self.shared.new_file(self.shared.superblock.options.file_class).await?;
         let inode = self.new_inode(FileType::Symlink, attributes, object, 0, Some(target.to_vec()));
         self.insert(name, &inode, &[(akey::LINK, target)], false).await?;
         Ok(inode)

@@ -111,8 +111,21 @@ impl<T: Store> Shared<T> {
         Ok(Turn::new(self.ticket()?, guards))
     }
 
+    /// The object of a new file.
+    pub(crate) async fn new_file(&self, class: ObjectClass) -> Result<ObjectId, FsError> {
+        let (stamp, number) = self.new_id().await?;
+        Ok(layout::file_object(class, stamp, number).in_span(self.targets.span_for_new()))
+    }
+
+    /// The object of a new directory.
+    pub(crate) async fn new_directory(&self) -> Result<ObjectId, FsError> {
+        let (stamp, number) = self.new_id().await?;
+        let class = self.superblock.options.directory_class;
+        Ok(layout::directory_object(class, stamp, number).in_span(self.targets.span_for_new()))
+    }
+
     /// Stamp and number of a new object.
-    pub(crate) async fn new_id(&self) -> Result<(u64, u64), FsError> {
+    async fn new_id(&self) -> Result<(u64, u64), FsError> {
         // What is allocated in an epoch may be used in later ones.
         let ticket = self.ticket()?;
         self.ids.allocate(ticket.epoch(), self.options.epochs.first_open()).await

@@ -181,7 +181,7 @@ fn an_engine_that_returns_finds_its_place() {
     let shards = |map: &PoolMap, class: &str| {
         let (schema, mut layout) = (class.parse::<Schema>().expect("a class"), Layout::new());
         let id = object(ObjectType::Array, class, 1);
-        placement_of(map).compute(id, &schema, &mut layout).expect("a layout");
+        placement_of(map, 0).compute(id, &schema, &mut layout).expect("a layout");
         layout.shards().to_vec()
     };
     let (last, before) =

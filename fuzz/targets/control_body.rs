@@ -15,7 +15,7 @@ fn check<T: Serialize + DeserializeOwned>(body: &[u8]) {
 
 fuzz_target!(|input: (u8, &[u8])| {
     let (kind, body) = input;
-    match kind % 14 {
+    match kind % 15 {
         0 => check::<PoolCreate>(body),
         1 => check::<PoolDestroy>(body),
         2 => check::<PoolConnect>(body),
@@ -29,6 +29,7 @@ fuzz_target!(|input: (u8, &[u8])| {
         10 => check::<AttributesSet>(body),
         11 => check::<PoolLookup>(body),
         12 => check::<ContainerLookup>(body),
+        13 => check::<PoolExtend>(body),
         _ => check::<SetAcl>(body),
     }
 });

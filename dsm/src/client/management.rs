@@ -12,8 +12,8 @@ use crate::{
     access::{Acl, Capabilities, Identity},
     rpc::{
         control::{
-            Label, ManagementQuery, Name, PoolCreate, PoolDestroy, PoolEntry, PoolEvict, PoolList,
-            PoolListRequest, PoolLookup, PoolSummary, StorageReply,
+            Label, ManagementQuery, Name, PoolCreate, PoolDestroy, PoolEntry, PoolEvict, PoolExtend,
+            PoolList, PoolListRequest, PoolLookup, PoolSummary, StorageReply,
         },
         management,
         members::{Event, Events, EventsRequest, Members, MembersExclude, MembersReplace, MembersRequest},
@@ -35,6 +35,8 @@ pub struct PoolSpec {
     pub owner: Option<Identity>,
     /// Who may do what; `None` for [`Acl::initial`].
     pub acl: Option<Acl>,
+    /// Ranks of the engines that it shall lie on; none: all that are there.
+    pub ranks: Vec<u32>,
 }
 
 /// The services of a system, as the addresses of its engines reach them.
@@ -55,7 +57,7 @@ impl<E: Env> Service<E> {
         Self { caller, engines: engines.into() }
     }
 
-    /// Makes a pool on every target of the engine.
+    /// Makes a pool.
     pub async fn pool_create(&self, spec: &PoolSpec) -> Result<PoolEntry, DsmError> {
         let request = PoolCreate {
             uuid: new_uuid(self.caller.env()),
@@ -65,8 +67,15 @@ impl<E: Env> Service<E> {
             acl: spec.acl.clone(),
             bytes: spec.bytes,
             scm_bytes: spec.scm_bytes,
+            ranks: spec.ranks.clone(),
         };
         self.call(module::MANAGEMENT, management::POOL_CREATE, &request).await
+    }
+
+    /// Has more engines take part in a pool: those of these ranks, or all that are there.
+    pub async fn pool_extend(&self, pool: Name, ranks: Vec<u32>) -> Result<PoolEntry, DsmError> {
+        let request = PoolExtend { pool, identity: self.identity(), ranks };
+        self.call(module::MANAGEMENT, management::POOL_EXTEND, &request).await
     }
 
     /// Destroys a pool with all it holds; refused while somebody is connected, unless forced.

@@ -434,6 +434,9 @@ impl<E: Env> ObjectIo<E> {
         mut bulk: Option<(IoBuffer, Access)>,
         encode: impl Fn(&mut Vec<u8>, Option<RemoteBuffer>),
     ) -> (Option<IoBuffer>, Result<Reply, DsmError>) {
+        if self.container.pool().map().targets().len() <= at.ordinal as usize {
+            return (bulk.map(|(buffer, _)| buffer), Err(self.learn_growth(at).await));
+        }
         let mut body = self.shared.scratch.borrow_mut().pop().unwrap_or_default();
         let mut patience = self.container.caller().patience();
         let changes = matches!(procedure, procedure::UPDATE | procedure::PUNCH | procedure::TRANSACT);
@@ -563,6 +566,15 @@ impl<E: Env> ObjectIo<E> {
             }
         };
         Ok((peer, target.id.rank, target.id.index))
+    }
+
+    /// Asks for the map of a pool that has grown, as the object says.
+    async fn learn_growth(&self, at: ObjectAddress) -> DsmError {
+        match self.container.pool().refresh_map().await {
+            Ok(map) if map.version() > at.map_version => DsmError::StaleMap { version: map.version() },
+            Ok(_) => DsmError::Invalid(format!("the pool has no targets for object {}", at.object)),
+            Err(error) => error,
+        }
     }
 
     /// Whether a target is elsewhere by now, whose media have failed: another engine may serve what it had.

@@ -114,7 +114,10 @@ fn what_is_no_map_is_refused_and_leaves_the_map_alone() {
     newer.change(TargetId { rank: 0, index: 0 }, StateChange::Exclude).expect("excluded");
     let good = newer.changes_since(1);
     type Spoil = fn(&mut PoolMapChanges);
-    let spoils: [Spoil; 9] = [
+    let spoils: [Spoil; 12] = [
+        |changes| changes.sizes = vec![1, 2],
+        |changes| changes.sizes = vec![4, 4],
+        |changes| changes.sizes = vec![0, 4],
         |changes| changes.pool = Uuid::from_u128(8),
         |changes| changes.from = 5,
         |changes| changes.domains = vec![Domain { name: "z".to_owned(), parent: None }],

@@ -28,7 +28,8 @@ use crate::{
     rdb::{
         Batch, Room, Table,
         records::{
-            self, ContainerRecord, ContainerSettings, HandleFlags, Kind, PoolHandleRecord, SnapshotRecord,
+            self, ContainerRecord, ContainerSettings, HandleFlags, Kind, PoolHandleRecord, PoolRecord,
+            SnapshotRecord,
         },
     },
     refusal::Refusal,
@@ -42,6 +43,8 @@ use crate::{
 pub enum Command {
     /// The pool has this map.
     Map(PoolMap),
+    /// The pool has grown: this is its map now, and it has so many bytes.
+    Grow { map: PoolMap, bytes: u64 },
     /// What the engine of this rank had of the pool is lost for good.
     Lose { rank: u32 },
     /// Whoever has this pool handle replaces the pool's access control list.
@@ -135,10 +138,18 @@ impl<E: daos_xstream::Env> PoolState<E> {
         }
         match command {
             Command::Map(map) => {
-                let changed =
-                    map_records::put(map, map_records::is_in_parts(&self.rdb)?.then_some(&tables.map));
+                let changed = self.changed_parts(tables, map)?;
                 self.store(|batch| changed.into_iter().for_each(|part| batch.add(part)))?;
                 tables.map = map.clone();
+            }
+            Command::Grow { map, bytes } => {
+                let changed = self.changed_parts(tables, map)?;
+                let record = PoolRecord { bytes: *bytes, ..tables.record.clone() };
+                self.store(|batch| {
+                    changed.into_iter().for_each(|part| batch.add(part));
+                    batch.put(Table::Main, records::POOL.to_vec(), records::encode(&record));
+                })?;
+                (tables.map, tables.record) = (map.clone(), record);
             }
             Command::Lose { rank } => {
                 let key = records::key(Kind::Lost, &[&rank.to_be_bytes()]);
@@ -260,6 +271,11 @@ impl<E: daos_xstream::Env> PoolState<E> {
         let applied = self.apply(command, limits);
         self.request.set(0);
         applied.map(drop)
+    }
+
+    /// What to write so that the pool has this map.
+    fn changed_parts(&self, tables: &Tables, map: &PoolMap) -> Result<Vec<Batch>, Refusal> {
+        Ok(map_records::put(map, map_records::is_in_parts(&self.rdb)?.then_some(&tables.map)))
     }
 
     fn store(&self, fill: impl FnOnce(&mut Batch)) -> Result<(), Refusal> {

@@ -22,9 +22,9 @@ use crate::{
     rpc::{
         container,
         control::{
-            ContainerCreate, ContainerKind, ContainerLookup, ContainerOpen, ContainerOpened, ContainerQuery,
-            ContainerQueryReply, HandlesClosed, Name, PropertiesSet, SetAcl, SnapshotEntry, SnapshotList,
-            SnapshotListRequest, page,
+            ContainerCreate, ContainerKind, ContainerLookup, ContainerOpen, ContainerOpened,
+            ContainerProperties, ContainerQuery, ContainerQueryReply, HandlesClosed, Name, PropertiesSet,
+            SetAcl, SnapshotEntry, SnapshotList, SnapshotListRequest, page,
         },
         target::{HandleInfo, Order},
     },
@@ -184,7 +184,8 @@ impl<E: Env> PoolService<E> {
         }
         let owner = pool.tables.borrow().pool_handle(ask.handle, Capabilities::WRITE)?.identity;
         let acl = request.acl.unwrap_or_else(Acl::initial);
-        let (properties, settings) = records::split(request.properties);
+        let span = pool.tables.borrow().map.widest_span();
+        let (properties, settings) = records::split(ContainerProperties { span, ..request.properties });
         let record =
             ContainerRecord { label: request.label, ownership: Ownership { owner, acl }, properties };
         let create = Command::Create { container: request.uuid, record, settings };

@@ -123,7 +123,7 @@ mod tests {
         let owner = Identity { uid: 1, gid: 1 };
         let ownership = Ownership { owner, acl: Acl::initial() };
         let record = ContainerRecord { label: None, ownership, properties: Default::default() };
-        ContainerState::new(record, ContainerSettings { kind, history }, ContainerEpochs::default())
+        ContainerState::new(record, ContainerSettings { kind, history, span: 0 }, ContainerEpochs::default())
     }
 
     fn ends(ranges: &[EpochRange]) -> Vec<u64> {

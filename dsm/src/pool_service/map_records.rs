@@ -74,7 +74,7 @@ pub(super) fn is_in_parts<E: Env>(rdb: &Rdb<E>) -> Result<bool, Refusal> {
 /// Loads a map.
 pub(super) async fn load<E: Env>(rdb: &Rdb<E>) -> Result<PoolMap, Refusal> {
     let whole = rdb.get(Table::Main, records::MAP)?.ok_or_else(incomplete)?;
-    let mut whole: PoolMapChanges = records::decode(&whole)?;
+    let mut whole: PoolMapChanges = records::decode_grown(&whole)?;
     rdb.for_each(Table::Main, &records::key(Kind::MapPart, &[]), |_, value| {
         let Part { domains, targets } = records::decode(value)?;
         whole.domains.extend(domains);

@@ -128,8 +128,8 @@ impl Default for ServiceConfig {
 pub(crate) struct Reserved {
     /// Its label.
     pub label: Option<Label>,
-    /// Its bytes.
-    pub bytes: u64,
+    /// Its bytes on each engine, by rank.
+    pub bytes: BTreeMap<u32, u64>,
 }
 
 /// The pools of this engine, on its service xstream.

@@ -97,9 +97,15 @@ impl<E: Env> PoolService<E> {
     ) -> Result<(), Refusal> {
         if kind == ContainerKind::Timed {
             // It shows one moment: every change of that time has ended, and none comes any more.
-            pool.targets().tell(Order::Settle { pool: pool.uuid, epoch }).await?;
+            let targets = pool.targets();
+            targets.tell(Order::Settle { pool: pool.uuid, epoch }).await?;
             if self.reach.is_wide() {
                 self.pass(epoch).await;
+            }
+            // The pool may have grown meanwhile, and the new ones were not asked.
+            let all = pool.targets();
+            if all.ids.len() > targets.ids.len() {
+                all.tell(Order::Settle { pool: pool.uuid, epoch }).await?;
             }
         }
         if is_past {

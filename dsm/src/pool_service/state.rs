@@ -224,7 +224,7 @@ impl<E: Env> PoolState<E> {
         .await?;
         rdb.for_each(Table::Main, &of_kind(Kind::Settings), |key, value| {
             if let Some(container) = found.get_mut(&records::uuid_at(key, 0)?) {
-                container.settings = Some(records::decode(value)?);
+                container.settings = Some(records::decode_grown(value)?);
             }
             Ok::<(), Refusal>(())
         })
@@ -318,8 +318,8 @@ impl ContainerState {
     /// What clients are told of it, in a pool of this `rd_fac`.
     pub fn properties(&self, rd_fac: u8) -> ContainerProperties {
         let StoredProperties { layout, object_class } = self.record.properties.clone();
-        let ContainerSettings { kind, history } = self.settings;
-        ContainerProperties { layout, object_class, kind, history, rd_fac }
+        let ContainerSettings { kind, history, span } = self.settings;
+        ContainerProperties { layout, object_class, kind, history, rd_fac, span }
     }
 
     /// Puts the container's HCE, and the record of `handle` as it is now, into a batch.

@@ -82,11 +82,13 @@ pub struct ContainerSettings {
     pub kind: ContainerKind,
     /// How much of the past is kept.
     pub history: History,
+    /// The span of the pool in which objects lie whose ID names none.
+    pub span: u8,
 }
 
 impl ContainerSettings {
     /// What a container has of which no settings are stored: it was made when there was one kind, and nothing aged.
-    pub const BEFORE: Self = Self { kind: ContainerKind::Transactional, history: History::All };
+    pub const BEFORE: Self = Self { kind: ContainerKind::Transactional, history: History::All, span: 0 };
 }
 
 /// A snapshot, beside its epoch.
@@ -109,8 +111,8 @@ impl SnapshotRecord {
 
 /// The two records that hold the properties of a container.
 pub fn split(properties: ContainerProperties) -> (StoredProperties, ContainerSettings) {
-    let ContainerProperties { layout, object_class, kind, history, rd_fac: _ } = properties;
-    (StoredProperties { layout, object_class }, ContainerSettings { kind, history })
+    let ContainerProperties { layout, object_class, kind, history, rd_fac: _, span } = properties;
+    (StoredProperties { layout, object_class }, ContainerSettings { kind, history, span })
 }
 
 /// An open container handle.
@@ -234,6 +236,26 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
     postcard::from_bytes(bytes).map_err(|_| corrupt())
 }
 
+/// The same, where the last field came later: in older records it is zero, or empty.
+pub fn decode_grown<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
+    decode(bytes).or_else(|_| decode(&[bytes, &[0]].concat()))
+}
+
 fn corrupt() -> Refusal {
     Refusal::new(Status::CORRUPT, "a record of the pool's metadata cannot be understood")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_of_before_pools_grew_are_understood() {
+        let before = encode(&(ContainerKind::Timed, History::All));
+        let settings = ContainerSettings { kind: ContainerKind::Timed, history: History::All, span: 0 };
+        assert_eq!(decode_grown::<ContainerSettings>(&before).ok(), Some(settings));
+        let settings = ContainerSettings { span: 3, ..settings };
+        assert_eq!(decode_grown::<ContainerSettings>(&encode(&settings)).ok(), Some(settings));
+        assert!(decode_grown::<ContainerSettings>(&before[..before.len() - 1]).is_err());
+    }
 }

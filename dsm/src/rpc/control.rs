@@ -154,6 +154,19 @@ pub struct PoolCreate {
     pub bytes: u64,
     /// Of these, bytes for small data and metadata; `None` for a share that suits most uses.
     pub scm_bytes: Option<u64>,
+    /// Ranks of the engines that it shall lie on; none: all that are there.
+    pub ranks: Vec<u32>,
+}
+
+/// MANAGEMENT / POOL_EXTEND. The reply is a [`PoolEntry`]. What is there already changes nothing, so the request can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolExtend {
+    /// Which.
+    pub pool: Name,
+    /// Who asks.
+    pub identity: Identity,
+    /// Ranks of the engines that shall take part; none: all that are there.
+    pub ranks: Vec<u32>,
 }
 
 /// MANAGEMENT / POOL_LOOKUP. The reply is the pool's UUID.
@@ -235,6 +248,8 @@ pub struct StorageReply {
     pub bytes: u64,
     /// Of these, taken by pools.
     pub bytes_in_pools: u64,
+    /// Bytes that one more pool over all engines could have.
+    pub bytes_free: u64,
     /// Every target, by index.
     pub targets: Vec<TargetSpace>,
 }
@@ -368,6 +383,8 @@ pub struct ContainerProperties {
     pub history: History,
     /// How many engines may fail at once without a loss. Who makes a container says how many it wants at least.
     pub rd_fac: u8,
+    /// The span of the pool in which objects lie whose ID names none: all targets that it had when the container was made.
+    pub span: u8,
 }
 
 impl ContainerProperties {

@@ -48,6 +48,8 @@ pub mod management {
     pub const USER_REVOKE: u8 = 12;
     /// Space and containers of a pool.
     pub const POOL_QUERY: u8 = 13;
+    /// Have more engines take part in a pool.
+    pub const POOL_EXTEND: u8 = 14;
 }
 
 /// Procedures of [`module::POOL`].

@@ -32,6 +32,7 @@ pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Re
         said: RefCell::default(),
         copies: Copies::default(),
         maps_told: RefCell::default(),
+        growing: RefCell::default(),
         unsettled_until: Cell::default(),
     });
     system.open_pools().await?;

@@ -105,6 +105,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::USER_LIST, "user_list"),
                 (procedures::USER_REVOKE, "user_revoke"),
                 (procedures::POOL_QUERY, "pool_query"),
+                (procedures::POOL_EXTEND, "pool_extend"),
             ],
             module::POOL => &[
                 (pool::CONNECT, "connect"),

@@ -9,7 +9,7 @@ use std::{
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
-use super::System;
+use super::{System, shares::bytes_by_engine};
 use crate::{
     access::{Acl, Capabilities, Identity, Ownership},
     pool_map::{PoolMap, TargetId},
@@ -24,8 +24,8 @@ use crate::{
     refusal::Refusal,
     rpc::{
         control::{
-            ContainerEntry, Label, ManagementQuery, Name, PoolCreate, PoolDestroy, PoolEntry, PoolList,
-            PoolListRequest, PoolLookup, PoolSummary, StorageReply, TargetSpace, page,
+            ContainerEntry, Label, ManagementQuery, Name, PoolCreate, PoolDestroy, PoolEntry, PoolExtend,
+            PoolList, PoolListRequest, PoolLookup, PoolSummary, StorageReply, TargetSpace, page,
         },
         management,
         members::{EventsRequest, MembersExclude, MembersReplace, MembersRequest},
@@ -34,12 +34,8 @@ use crate::{
     },
 };
 
-/// The smallest share of a target that works, in bytes.
-const TARGET_BYTES_MIN: u64 = 16 << 20;
-const HEAP_BYTES_MIN: u64 = 8 << 20;
 /// A summary of a pool names so many of its containers.
 const CONTAINERS_NAMED: usize = 20;
-const LOG_BYTES: (u64, u64) = (4 << 20, 256 << 20);
 
 impl<E: Env> System<E> {
     pub(super) async fn management(self: &Rc<Self>, ask: &Ask<E>) -> Result<Vec<u8>, Refusal> {
@@ -70,6 +66,11 @@ impl<E: Env> System<E> {
                 let request: PoolLookup = ask.body()?;
                 self.administrator(ask, request.identity)?;
                 answer(&self.pool_summary(&request).await?)
+            }
+            management::POOL_EXTEND => {
+                let request: PoolExtend = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.pool_extend(&request).await?)
             }
             management::POOL_LIST => {
                 let request: PoolListRequest = ask.body()?;
@@ -167,14 +168,11 @@ impl<E: Env> System<E> {
         if let Some(session) = &self.session {
             session.check_room(Room::ToAdd)?;
         }
-        if let Some(rank) = self.expected() {
-            let text =
-                format!("engine {rank} will be served from its copy in a moment, and be part of the pool");
-            return Err(Refusal::new(Status::TRY_AGAIN, text));
-        }
-        let share = self.share(&request)?;
-        let map = PoolMap::new(uuid, &self.new_targets())?;
-        self.busy.borrow_mut().insert(uuid, Reserved { label: request.label.clone(), bytes: request.bytes });
+        let targets = self.targets_on(&request.ranks)?;
+        let share = self.share_of_new(&request, &targets)?;
+        let map = PoolMap::new(uuid, &targets)?;
+        let bytes = bytes_by_engine(&map, request.bytes);
+        self.busy.borrow_mut().insert(uuid, Reserved { label: request.label.clone(), bytes });
         let result = self.pool_make(&request, asking, share, &map).await;
         if result.is_err() {
             self.pool_remove(uuid, &self.targets_of(&map)).await;
@@ -243,49 +241,11 @@ impl<E: Env> System<E> {
         self.reach.to(map.targets().iter().map(|target| target.id).collect())
     }
 
-    /// How much of each kind a target gives to a pool.
-    fn share(&self, request: &PoolCreate) -> Result<Share, Refusal> {
-        let targets = (self.new_targets().len() as u64).max(1);
-        let bytes = request.bytes / targets;
-        if bytes < TARGET_BYTES_MIN {
-            let least = TARGET_BYTES_MIN * targets;
-            let message =
-                format!("{} bytes are too few for {targets} targets: {least} would do", request.bytes);
-            return Err(Refusal::new(Status::INVALID, message));
-        }
-        let (taken, all) = (self.bytes_taken(), self.bytes());
-        if all > 0 && request.bytes > all.saturating_sub(taken) {
-            let free = all.saturating_sub(taken);
-            let message = format!(
-                "{} bytes are more than the {free} that are left; see dmg storage query usage",
-                request.bytes
-            );
-            return Err(Refusal::new(Status::NO_SPACE, message));
-        }
-        let log_bytes = (bytes / 16).clamp(LOG_BYTES.0, LOG_BYTES.1);
-        let wanted = request.scm_bytes.map_or(bytes / 4, |scm_bytes| scm_bytes / targets);
-        let heap_bytes = wanted.clamp(HEAP_BYTES_MIN, bytes - log_bytes);
-        let whole_blocks = |bytes: u64| bytes / (1 << 20) * (1 << 20);
-        Ok(Share {
-            heap_bytes: whole_blocks(heap_bytes),
-            log_bytes: whole_blocks(log_bytes),
-            block_bytes: whole_blocks(bytes - log_bytes - heap_bytes),
-        })
-    }
-
     /// Bytes that pools may take of all engines; 0 for no limit.
     fn bytes(&self) -> u64 {
         let engines = self.engines.borrow();
         let each = || engines.values().map(|member| member.join.bytes);
         if each().any(|bytes| bytes == 0) { 0 } else { each().sum() }
-    }
-
-    /// Bytes of all pools, also of those that are being made, and of those that are being destroyed until that is done.
-    fn bytes_taken(&self) -> u64 {
-        let (pools, busy) = (self.pools.borrow(), self.busy.borrow());
-        let made = pools.values().map(|pool| pool.tables.borrow().record.bytes);
-        let others = busy.iter().filter(|(uuid, _)| !pools.contains_key(*uuid)).map(|(_, busy)| busy.bytes);
-        made.chain(others).fold(0, u64::saturating_add)
     }
 
     fn pool_lookup(&self, request: &PoolLookup) -> Result<Uuid, Refusal> {
@@ -323,12 +283,14 @@ impl<E: Env> System<E> {
             return self.destroy_broken(uuid).await;
         }
         self.unless_busy(uuid)?;
+        self.unless_growing(uuid)?;
         // What is not there has been destroyed, by a request whose reply was lost.
         let Ok(pool) = self.pool_named(&Name::Uuid(uuid)) else { return Ok(()) };
         let (handles, containers, label, bytes) = {
             let tables = pool.tables.borrow();
             let containers = tables.containers.len() - tables.destroying.len();
-            (tables.handles.len(), containers, tables.record.label.clone(), tables.record.bytes)
+            let bytes = bytes_by_engine(&tables.map, tables.record.bytes);
+            (tables.handles.len(), containers, tables.record.label.clone(), bytes)
         };
         if !request.force && containers > 0 {
             let message = format!("the pool holds {containers} containers; --force removes them with it");
@@ -393,7 +355,9 @@ impl<E: Env> System<E> {
     async fn storage(&self) -> Result<StorageReply, Refusal> {
         let pools: Vec<_> = self.pools.borrow().values().cloned().collect();
         let bytes_in_pools = pools.iter().map(|pool| pool.tables.borrow().record.bytes).sum();
-        let all = self.new_targets().into_iter().map(|target| {
+        let new = self.new_targets();
+        let bytes_free = self.bytes_free(&new).unwrap_or_default();
+        let all = new.into_iter().map(|target| {
             let TargetId { rank, index } = target.id;
             (target.id, TargetSpace { rank, index, ..TargetSpace::default() })
         });
@@ -410,11 +374,12 @@ impl<E: Env> System<E> {
                 sum.history_bytes += space.history_bytes;
             }
         }
-        Ok(StorageReply { bytes: self.bytes(), bytes_in_pools, targets: targets.into_values().collect() })
+        let targets = targets.into_values().collect();
+        Ok(StorageReply { bytes: self.bytes(), bytes_in_pools, bytes_free, targets })
     }
 }
 
-fn entry<E: Env>(pool: &PoolState<E>) -> PoolEntry {
+pub(super) fn entry<E: Env>(pool: &PoolState<E>) -> PoolEntry {
     let tables = pool.tables.borrow();
     PoolEntry {
         uuid: pool.uuid,

@@ -574,7 +574,8 @@ impl<E: Env> System<E> {
         Ok(())
     }
 
-    fn tell_soon(self: &Rc<Self>, changed: Vec<Rc<PoolState<E>>>) {
+    /// Tells all engines of new maps. Nobody waits for that.
+    pub(super) fn tell_soon(self: &Rc<Self>, changed: Vec<Rc<PoolState<E>>>) {
         if !changed.is_empty() {
             let system = self.clone();
             self.env.scheduler().spawn(Class::Service, "tell maps", async move {

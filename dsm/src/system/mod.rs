@@ -8,7 +8,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::Deref,
     rc::Rc,
 };
@@ -41,6 +41,7 @@ mod management;
 mod members;
 mod register;
 mod several;
+mod shares;
 mod storages;
 mod turns;
 mod users;
@@ -69,6 +70,8 @@ struct System<E: Env> {
     copies: copies::Copies,
     /// Which version of a pool's map an engine has taken last, and in which life.
     maps_told: RefCell<BTreeMap<(Uuid, u32), MapTold>>,
+    /// Pools that get more targets.
+    growing: RefCell<BTreeSet<Uuid>>,
     /// Until then no engine is taken in: time has jumped, and others may not have heard of it.
     unsettled_until: Cell<Time>,
 }

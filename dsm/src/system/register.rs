@@ -145,6 +145,11 @@ impl<E: Env> Register<E> {
         self.put(map, false).await
     }
 
+    /// Notes on which targets something of a pool may be that is complete.
+    pub async fn note_targets(&self, map: &PoolMap) -> Result<(), Refusal> {
+        self.put(map, true).await
+    }
+
     /// Notes that a pool is complete.
     pub async fn complete(&self, map: &PoolMap) -> Result<(), Refusal> {
         if let Self::Folders(env) = self {

@@ -433,6 +433,7 @@ impl<E: Env> System<E> {
             chronicle: RefCell::default(),
             said: RefCell::default(),
             maps_told: RefCell::default(),
+            growing: RefCell::default(),
             unsettled_until: Cell::default(),
         });
         system.register.check_replicas(system.replica_count())?;

@@ -235,6 +235,7 @@ fn only_administrators_manage_pools() {
                     identity,
                     bytes: POOL_BYTES,
                     scm_bytes: None,
+                    ranks: Vec::new(),
                     owner: None,
                     acl: None,
                 };

@@ -13,30 +13,32 @@ use uuid::Uuid;
 
 use super::{
     Change, Condition, ContainerEpochs, DsrError, EnumeratePage, Enumeration, Extent, ExtentKind, Fetched,
-    Listing, ObjectQuery, Punch, Record, Step, TargetObjects,
+    Listing, ObjectQuery, Punch, Record, Step, TargetObjects, room::Room,
 };
-use crate::placement::{PlacedTarget, Placement, Standing};
+use crate::placement::{PlacedTarget, Placement, Standing, UNKNOWN_TARGET};
 
 /// An open container, as DSR sees it. Clones share the handle.
 pub struct Container<E: Env> {
     objects: ObjectIo<E>,
     placement: Rc<RefCell<Rc<Placement>>>,
+    room: Rc<Room>,
     /// Of every change.
     flags: u16,
 }
 
 impl<E: Env> Clone for Container<E> {
     fn clone(&self) -> Self {
-        Self { objects: self.objects.clone(), placement: self.placement.clone(), flags: self.flags }
+        let (objects, placement, room) = (self.objects.clone(), self.placement.clone(), self.room.clone());
+        Self { objects, placement, room, flags: self.flags }
     }
 }
 
 impl<E: Env> Container<E> {
     /// Spreads objects over the targets of an open container.
     pub fn new(handle: &ContainerHandle<E>) -> Self {
-        let placement = Rc::new(placement_of(&handle.pool().map()));
-        let placement = Rc::new(RefCell::new(placement));
-        Self { objects: handle.objects(), placement, flags: flags::LAST_WINS }
+        let placement = placement_of(&handle.pool().map(), handle.properties().span);
+        let placement = Rc::new(RefCell::new(Rc::new(placement)));
+        Self { objects: handle.objects(), placement, room: Rc::default(), flags: flags::LAST_WINS }
     }
 
     /// The same, with changes that are acknowledged only once they survive any crash.
@@ -50,8 +52,8 @@ impl<E: Env> Container<E> {
     }
 }
 
-/// A pool map, as placement needs it. The fault domain of a target is the one that holds its engine.
-pub fn placement_of(map: &PoolMap) -> Placement {
+/// A pool map, as placement needs it, for a container of this span. The fault domain of a target is the one that holds its engine.
+pub fn placement_of(map: &PoolMap, span: u8) -> Placement {
     let place = |target: &daos_dsm::pool_map::Target| PlacedTarget {
         rank: target.id.rank,
         target: target.id.index,
@@ -62,7 +64,7 @@ pub fn placement_of(map: &PoolMap) -> Placement {
             (false, version) => Standing::Replaced { version },
         },
     };
-    Placement::new(map.version(), map.targets().iter().map(place).collect())
+    Placement::new(map.version(), map.targets().iter().map(place).collect()).with_spans(map.spans(), span)
 }
 
 impl From<DsmError> for DsrError {
@@ -178,9 +180,17 @@ impl<E: Env> TargetObjects for Container<E> {
         if known.map_version() == map.version() {
             return known;
         }
-        let newer = Rc::new(placement_of(&map));
+        let newer = Rc::new(placement_of(&map, self.handle().properties().span));
         *self.placement.borrow_mut() = newer.clone();
         newer
+    }
+
+    fn span_for_new(&self) -> u8 {
+        let placement = self.placement();
+        match placement.spans().len() {
+            1 => 0,
+            _ => self.room.choose(self.objects.env(), self.handle().pool(), &placement) + 1,
+        }
     }
 
     async fn update(
@@ -279,7 +289,10 @@ impl<E: Env> TargetObjects for Container<E> {
     async fn transact(&self, steps: &[Step<'_>]) -> Result<(), DsrError> {
         // Who changes something should lead: if he is the only one he needs nobody's leave.
         let changes = |step: &&Step<'_>| step.change != Change::Nothing;
-        let Some(leader) = steps.iter().find(changes).or(steps.first()) else { return Ok(()) };
+        // What no known target has says first that the pool has grown.
+        let is_unknown = |step: &&Step<'_>| step.at.ordinal == UNKNOWN_TARGET;
+        let leader = steps.iter().find(is_unknown).or_else(|| steps.iter().find(changes));
+        let Some(leader) = leader.or(steps.first()) else { return Ok(()) };
         Ok(self.objects.transact(leader.at, parts_of(steps)).await?)
     }
 

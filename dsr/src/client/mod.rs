@@ -15,6 +15,7 @@ mod epochs;
 mod error;
 mod kv;
 mod object;
+mod room;
 mod targets;
 
 pub use daos_dsm::client::ObjectAddress;

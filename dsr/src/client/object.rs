@@ -226,10 +226,11 @@ pub fn places_of<T: TargetObjects>(targets: &T, object: ObjectId) -> Result<Vec<
     let (placement, mut layout) = (targets.placement(), Layout::new());
     placement.compute(object, &Schema::served(object.class())?, &mut layout)?;
     let place = |shard: &crate::placement::Shard| {
-        let target = placement.targets()[shard.ordinal as usize];
-        ShardPlace { rank: target.rank, target: target.target, is_there: shard.available }
+        let target = placement.targets().get(shard.ordinal as usize);
+        let target = target.ok_or(DsrError::StaleMap { version: placement.map_version() })?;
+        Ok(ShardPlace { rank: target.rank, target: target.target, is_there: shard.available })
     };
-    Ok(layout.shards().iter().map(place).collect())
+    layout.shards().iter().map(place).collect()
 }
 
 /// Lists the objects of the container, target after target. An object with several shards is listed once: by the first

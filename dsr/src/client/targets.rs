@@ -187,6 +187,11 @@ pub trait TargetObjects: Clone + 'static {
     /// How many engines may fail at once without a loss.
     fn rd_fac(&self) -> u8;
 
+    /// The [span](ObjectId::in_span) for a new object whose ID is kept somewhere: one in which there is room.
+    fn span_for_new(&self) -> u8 {
+        0
+    }
+
     /// Writes values in one atomic step: records of a KV, or (with `dkey`) akeys of one dkey of a document.
     fn update(
         &self,

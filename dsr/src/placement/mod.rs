@@ -15,16 +15,22 @@
 //! * No two shards of an object are on one target; an object has at most as many shards as there are targets. No two of
 //!   a redundancy group share a fault domain, while there are as many domains as the group has shards (an object that
 //!   takes nearly all targets of uneven domains has groups for which none is left).
-//! * Ordinals are for ever: targets are appended to a map and never removed, a failed one keeps its ordinal. So growth by
-//!   x % moves about x/(100 + x) of the shards, all of them to new targets.
+//! * Ordinals are for ever: targets are appended to a map and never removed, a failed one keeps its ordinal.
+//! * An object lies within its **span**, a range of ordinals that its ID names. So nothing moves when a pool grows.
 //! * A target that is out of service keeps its place until a rebuild elsewhere is decided. If it returns before that, no
 //!   layout has changed.
 //! * Computing into a [`Layout`] that has been used before does not allocate.
 
 pub mod hash;
+pub mod room;
 
 #[cfg(test)]
 mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use daos_types::ObjectId;
 
@@ -35,6 +41,9 @@ const DRAWS_MAX: u64 = 64;
 
 /// Layouts up to so many shards look for a target by comparing; larger ones by a stamp per target.
 const COMPARED_MAX: usize = 16;
+
+/// Stands for the ordinal of a target that only a newer map has.
+pub const UNKNOWN_TARGET: u32 = u32::MAX;
 
 /// Whether a target has its place in layouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +91,7 @@ pub struct Layout {
     shards: Vec<Shard>,
     group_size: u32,
     map_version: u32,
+    span: Span,
     /// Stamp of each target: equal to `generation` if the layout under construction has it. A new layout takes a new
     /// generation instead of clearing the stamps.
     stamps: Vec<u32>,
@@ -105,25 +115,39 @@ pub enum PlacementError {
     },
 }
 
+/// Targets among which an object chooses.
+#[derive(Clone, Debug, Default)]
+struct Span {
+    ordinals: Range<u32>,
+    /// Fault domains that these targets are in.
+    domains: u32,
+}
+
+impl Span {
+    fn len(&self) -> u32 {
+        self.ordinals.end - self.ordinals.start
+    }
+}
+
 /// A pool map, prepared for computing layouts.
 #[derive(Clone, Debug)]
 pub struct Placement {
     map_version: u32,
     targets: Vec<PlacedTarget>,
-    /// Targets that have, or had, a place: all but those that join at the end.
-    placed: u32,
-    domains: u32,
+    spans: Vec<Span>,
+    /// The place in `spans` of that of objects whose ID names none.
+    own: usize,
     replacements: bool,
     /// Ordinals such that neighbours are in different domains: the first target of each domain, then the second, …
     across_domains: Vec<u32>,
 }
 
 impl Placement {
-    /// Prepares the targets of a map, in the order in which they were added.
+    /// Prepares the targets of a map, in the order in which they were added. All of them are one span, but for those that join at the end.
     pub fn new(map_version: u32, targets: Vec<PlacedTarget>) -> Self {
         let had_place = |target: &PlacedTarget| target.standing != Standing::Joining;
         let placed = targets.iter().rposition(had_place).map_or(0, |last| last + 1);
-        let mut seen = std::collections::BTreeMap::new();
+        let mut seen = BTreeMap::new();
         let mut across: Vec<(u32, u32, u32)> = (0..)
             .zip(&targets[..placed])
             .map(|(ordinal, target)| {
@@ -135,12 +159,27 @@ impl Placement {
         across.sort_unstable();
         Self {
             map_version,
-            placed: placed as u32,
-            domains: seen.len() as u32,
+            spans: vec![Span { ordinals: 0..placed as u32, domains: seen.len() as u32 }],
+            own: 0,
             replacements: targets[..placed].iter().any(|target| target.standing != Standing::Placed),
             across_domains: across.into_iter().map(|(_, _, ordinal)| ordinal).collect(),
             targets,
         }
+    }
+
+    /// The same for a pool that has grown: with these spans of it. Objects whose ID names none are in that of number `own`.
+    pub fn with_spans(self, spans: Vec<Range<u32>>, own: u8) -> Self {
+        if spans.len() == 1 {
+            return self;
+        }
+        let span = |ordinals: Range<u32>| {
+            let targets = &self.targets[ordinals.start as usize..ordinals.end as usize];
+            let domains: BTreeSet<u32> = targets.iter().map(|target| target.domain).collect();
+            Span { ordinals, domains: domains.len() as u32 }
+        };
+        let spans: Vec<Span> = spans.into_iter().map(span).collect();
+        let own = usize::from(own).min(spans.len() - 1);
+        Self { spans, own, ..self }
     }
 
     /// Version of the map.
@@ -148,37 +187,46 @@ impl Placement {
         self.map_version
     }
 
+    /// The spans of the pool.
+    pub fn spans(&self) -> impl ExactSizeIterator<Item = &Range<u32>> + Clone {
+        self.spans.iter().map(|span| &span.ordinals)
+    }
+
     /// The targets, by ordinal.
     pub fn targets(&self) -> &[PlacedTarget] {
         &self.targets
     }
 
-    /// How many targets have, or had, a place.
-    pub fn target_count(&self) -> u32 {
-        self.placed
-    }
-
-    /// Computes the layout of `object` into `layout`.
+    /// Computes the layout of `object` into `layout`. An object that was made with a newer map has one shard, on [`UNKNOWN_TARGET`].
     pub fn compute(
         &self,
         object: ObjectId,
         schema: &Schema,
         layout: &mut Layout,
     ) -> Result<(), PlacementError> {
+        let number = match object.span() {
+            0 => self.own,
+            named => usize::from(named) - 1,
+        };
+        let Some(span) = self.spans.get(number) else {
+            layout.begin(self, &Span::default(), 1);
+            layout.shards.push(Shard::first_choice(UNKNOWN_TARGET));
+            return Ok(());
+        };
         let group_size = schema.group_size();
-        let groups = schema.group_count(self.placed);
+        let groups = schema.group_count(span.len());
         if groups == 0 {
             return Err(PlacementError::TooFewTargets {
                 class: schema.to_string(),
                 needed: group_size,
-                targets: self.placed,
+                targets: span.len(),
             });
         }
-        layout.begin(self, group_size);
+        layout.begin(self, span, group_size);
         let seed = hash::hash_object(object);
         match (schema.groups, group_size) {
             (Groups::All, 1) => {
-                layout.shards.extend((0..self.placed).map(Shard::first_choice));
+                layout.shards.extend(span.ordinals.clone().map(Shard::first_choice));
             }
             (Groups::All, _) => self.walk_groups(seed, groups, layout),
             // Groups that take nearly every target can paint themselves into a corner.
@@ -196,9 +244,9 @@ impl Placement {
 
     /// Takes neighbours of the order across domains, from a place that the object ID decides.
     fn walk_groups(&self, seed: u64, groups: u32, layout: &mut Layout) {
-        let start = hash::bucket(seed, self.placed);
-        let around = self.across_domains[start as usize..].iter().chain(&self.across_domains);
-        let ordinals = around.take((groups * layout.group_size) as usize);
+        let start = hash::bucket(seed, layout.span.len());
+        let all = || self.across_domains.iter().filter(|ordinal| layout.span.ordinals.contains(ordinal));
+        let ordinals = all().skip(start as usize).chain(all()).take((groups * layout.group_size) as usize);
         layout.shards.clear();
         layout.shards.extend(ordinals.map(|ordinal| Shard::first_choice(*ordinal)));
     }
@@ -207,7 +255,7 @@ impl Placement {
     fn draw_groups(&self, seed: u64, groups: u32, layout: &mut Layout) -> bool {
         let total = (groups * layout.group_size) as usize;
         let by_stamp = total > COMPARED_MAX;
-        let distinct_domains = layout.group_size > 1 && self.domains >= layout.group_size;
+        let distinct_domains = layout.group_size > 1 && layout.span.domains >= layout.group_size;
         for slot in 0..total {
             let group = slot - slot % layout.group_size as usize;
             let drawn =
@@ -246,14 +294,15 @@ impl Placement {
             };
             !used && fit(target) && apart()
         };
-        let mut ordinal = 0;
+        let (all, mut ordinal) = (&layout.span.ordinals, 0);
         for turn in 0..DRAWS_MAX {
-            ordinal = hash::bucket(stream.wrapping_add(turn.wrapping_mul(TURN)), self.placed);
+            let drawn = hash::bucket(stream.wrapping_add(turn.wrapping_mul(TURN)), layout.span.len());
+            ordinal = all.start + drawn;
             if takes(ordinal) {
                 return Some(ordinal);
             }
         }
-        (ordinal..self.placed).chain(0..ordinal).find(|next| takes(*next))
+        (ordinal..all.end).chain(all.start..ordinal).find(|next| takes(*next))
     }
 
     /// Gives the shards of replaced targets to spares, earliest decision first. A spare that was replaced later is replaced in
@@ -356,12 +405,13 @@ impl Layout {
         self.map_version
     }
 
-    fn begin(&mut self, placement: &Placement, group_size: u32) {
+    fn begin(&mut self, placement: &Placement, span: &Span, group_size: u32) {
         self.shards.clear();
+        self.span.clone_from(span);
         self.group_size = group_size;
         self.map_version = placement.map_version;
-        if self.stamps.len() < placement.placed as usize {
-            self.stamps.resize(placement.placed as usize, 0);
+        if self.stamps.len() < placement.targets.len() {
+            self.stamps.resize(placement.targets.len(), 0);
         }
         self.generation = self.generation.wrapping_add(1);
         if self.generation == 0 {

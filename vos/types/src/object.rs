@@ -1,10 +1,12 @@
 //! Object identifiers: 192 bits, of which the caller chooses 160 and the rest says what the object is.
 //!
 //! ```text
-//!  high   63..56        55..52      51..48      47..32   31..0
-//!         object type   dkey order  akey order  class    caller, top 32 of 160 bits
-//!  middle, low                                           caller, lower 128 bits
+//!  high   63..58  57..56        55..52      51..48      47..32   31..0
+//!         span    object type   dkey order  akey order  class    caller, top 32 of 160 bits
+//!  middle, low                                                   caller, lower 128 bits
 //! ```
+//!
+//! The span says on which of a pool's targets the object lies, once the pool has grown. 0 is that of the container.
 
 use std::{fmt, str::FromStr};
 
@@ -41,7 +43,14 @@ pub struct ObjectId {
 #[error("{0}")]
 pub struct ParseError(pub String);
 
+const TYPE_SHIFT: u32 = 56;
+const TYPE_BITS: u64 = 3;
+const SPAN_SHIFT: u32 = 58;
+
 impl ObjectId {
+    /// Spans that an ID can name, with 0.
+    pub const SPANS_MAX: u8 = 64;
+
     /// The identifier of an object. `caller` is (top 32 bits, middle 64, low 64) of the caller's 160 bits. Orders of
     /// keys that the type does not have (akeys of a KV, any of an array) are stored as hashed.
     pub fn new(
@@ -56,7 +65,7 @@ impl ObjectId {
             ObjectType::Array => (2, KeyOrder::Hashed, KeyOrder::Hashed),
             ObjectType::Document => (3, dkey_order, akey_order),
         };
-        let high = type_bits << 56
+        let high = type_bits << TYPE_SHIFT
             | u64::from(dkey_order.to_bits()) << 52
             | u64::from(akey_order.to_bits()) << 48
             | u64::from(class.0) << 32
@@ -67,7 +76,7 @@ impl ObjectId {
     /// The identifier with these 192 bits, if its type and orders are ones that exist.
     pub fn from_parts(high: u64, middle: u64, low: u64) -> Result<Self, ParseError> {
         let id = Self { high, middle, low };
-        let object_type = match high >> 56 {
+        let object_type = match high >> TYPE_SHIFT & TYPE_BITS {
             1 => ObjectType::KeyValue,
             2 => ObjectType::Array,
             3 => ObjectType::Document,
@@ -82,7 +91,8 @@ impl ObjectId {
                 .ok_or_else(|| ParseError(format!("object ID {id}: {} is no key order", bits & 0xf)))
         };
         let (dkey, akey) = (order(high >> 52)?, order(high >> 48)?);
-        let canonical = Self::new(object_type, dkey, akey, id.class(), (high as u32, middle, low));
+        let canonical =
+            Self::new(object_type, dkey, akey, id.class(), (high as u32, middle, low)).in_span(id.span());
         if canonical != id {
             return Err(ParseError(format!(
                 "object ID {id}: a key order is set that its type does not have"
@@ -114,11 +124,27 @@ impl ObjectId {
 
     /// What the object holds.
     pub fn object_type(self) -> ObjectType {
-        match self.high >> 56 {
+        match self.high >> TYPE_SHIFT & TYPE_BITS {
             1 => ObjectType::KeyValue,
             2 => ObjectType::Array,
             _ => ObjectType::Document,
         }
+    }
+
+    /// The number of its span of targets; 0: that of the container.
+    pub fn span(self) -> u8 {
+        (self.high >> SPAN_SHIFT) as u8
+    }
+
+    /// The same in another span. That is another object.
+    ///
+    /// # Panics
+    ///
+    /// If an ID cannot name the span.
+    pub fn in_span(self, span: u8) -> Self {
+        assert!(span < Self::SPANS_MAX, "an ID cannot name span {span}");
+        let rest = self.high & ((1 << SPAN_SHIFT) - 1);
+        Self { high: u64::from(span) << SPAN_SHIFT | rest, ..self }
     }
 
     /// Order of a document's distribution keys, or of a KV's keys.
@@ -213,6 +239,11 @@ mod tests {
         assert_eq!(id.object_type(), ObjectType::Document);
         assert_eq!((id.dkey_order(), id.akey_order()), (KeyOrder::Lexical, KeyOrder::Integer));
         assert_eq!((id.class(), id.caller()), (ObjectClass(0xabcd), (0x1234_5678, u64::MAX, 7)));
+        for span in 0..ObjectId::SPANS_MAX {
+            let there = id.in_span(span);
+            assert_eq!(there.to_string().parse(), Ok(there));
+            assert_eq!((there.span(), there.object_type(), there.in_span(0)), (span, id.object_type(), id));
+        }
     }
 
     #[test]
@@ -222,7 +253,7 @@ mod tests {
             "1.2",
             "1.2.3.4",
             "0.0.0",
-            "0900000000000000.0.0",
+            "0800000000000000.0.0",
             "x.0.0",
             "+100000000000000.0.0",
             "01f0000000000000.0.0",

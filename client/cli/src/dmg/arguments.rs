@@ -154,8 +154,21 @@ pub enum PoolCommand {
         /// Space of the pool over all targets, for example 4GiB or 50% of what is free [default: all that is free].
         #[arg(long, short = 'z', value_parser = pool_size)]
         size: Option<PoolSize>,
+        /// Ranks of the engines that the pool shall lie on [default: all].
+        #[arg(long, value_delimiter = ',')]
+        ranks: Vec<u32>,
         /// Label of the new pool.
         label: String,
+    },
+    /// Have more engines take part in a pool: those that came later, for instance.
+    ///
+    /// Each gives it as much space as the others do. What is stored stays where it is. New files and objects go where there is room.
+    Extend {
+        /// Ranks of the engines [default: all that take no part yet].
+        #[arg(long, value_delimiter = ',')]
+        ranks: Vec<u32>,
+        /// Label or UUID of the pool.
+        pool: String,
     },
     /// Pools of the system.
     List,

@@ -70,7 +70,10 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
         Command::Storage(StorageCommand::Query(StorageQuery::Usage)) => storage::usage(client).await,
         Command::System(command) => members::run(client, command).await,
         Command::User(command) => users::run(client, command).await,
-        Command::Pool(PoolCommand::Create { size, label }) => pool_create(client, size, label).await,
+        Command::Pool(PoolCommand::Create { size, ranks, label }) => {
+            pool_create(client, size, ranks, label).await
+        }
+        Command::Pool(PoolCommand::Extend { ranks, pool }) => pool_extend(client, &pool, &ranks).await,
         Command::Pool(PoolCommand::List) => pools::list(client).await,
         Command::Pool(PoolCommand::Query { pool }) => {
             let mut answer = pools::query(client, &pool).await?;
@@ -114,14 +117,20 @@ async fn destroy(client: &Client, pool: &str, force: bool) -> Result<(), Failure
     }
 }
 
-async fn pool_create(client: &Client, size: Option<PoolSize>, label: String) -> Result<Answer, Failure> {
+async fn pool_create(
+    client: &Client,
+    size: Option<PoolSize>,
+    ranks: Vec<u32>,
+    label: String,
+) -> Result<Answer, Failure> {
     let parsed = label.parse().map_err(|error| Failure::new(22, format!("label {label:?}: {error}")))?;
     let bytes = match size {
         Some(PoolSize::Bytes(bytes)) => bytes,
         Some(PoolSize::Percent(percent)) => free(client).await? / 100 * u64::from(percent),
         None => free(client).await?,
     };
-    let spec = PoolSpec { label: Some(parsed), bytes, ..PoolSpec::default() };
+    let is_everywhere = ranks.is_empty();
+    let spec = PoolSpec { label: Some(parsed), bytes, ranks, ..PoolSpec::default() };
     let pool = match client.pool_create(&spec).await {
         // Nobody has asked for that size, so it is not the size that is wrong.
         Err(error) if size.is_none() && error.status() == Status::INVALID.0 => {
@@ -141,16 +150,34 @@ async fn pool_create(client: &Client, size: Option<PoolSize>, label: String) -> 
         pool.targets
     );
     let missing = members::missing(client).await;
-    if !missing.is_empty() {
-        text += &format!("\nnothing of it will be on engine {}, which is not there", missing.join(", "));
+    if is_everywhere && !missing.is_empty() {
+        text += &format!(
+            "\nnothing of it is on engine {}, which is not there; once it is: dmg pool extend {label}",
+            missing.join(", ")
+        );
     }
+    Ok(Answer::new(&pool, text))
+}
+
+async fn pool_extend(client: &Client, name: &str, ranks: &[u32]) -> Result<Answer, Failure> {
+    let before = client.pool_summary(name).await?.space.len();
+    let pool = client.pool_extend(name, ranks).await?;
+    let more = (pool.targets as usize).saturating_sub(before);
+    let text = match more {
+        0 => format!("pool {name} has {} targets: these engines take part already", pool.targets),
+        _ => format!(
+            "pool {name} has {more} more targets, {} now, and {}; what is stored stays where it is",
+            pool.targets,
+            show_size(pool.bytes)
+        ),
+    };
     Ok(Answer::new(&pool, text))
 }
 
 /// Bytes of the storage that are in no pool.
 async fn free(client: &Client) -> Result<u64, Failure> {
     let storage = client.storage_query().await?;
-    Ok(storage.bytes.saturating_sub(storage.bytes_in_pools))
+    Ok(storage.bytes_free)
 }
 
 /// All metrics of an engine.

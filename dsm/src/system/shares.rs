@@ -1,0 +1,196 @@
+//! What engines give to pools, and pools that grow.
+//!
+//! # Invariants
+//!
+//! * A pool has equal shares on all of its targets.
+//! * A target is in the map of a pool when it has its share, and not before. What a failed attempt has left there is removed by the next one, or
+//!   with the pool.
+//! * Nothing that is stored moves when a pool grows: [`PoolMap::spans`].
+
+use std::{collections::BTreeMap, rc::Rc};
+
+use daos_xstream::{Env, rpc::Status};
+use uuid::Uuid;
+
+use super::{System, management::entry};
+use crate::{
+    pool_map::{NewTarget, PoolMap},
+    pool_service::{command::Command, state::PoolState},
+    refusal::Refusal,
+    rpc::{
+        control::{PoolCreate, PoolEntry, PoolExtend},
+        target::{Order, Share},
+    },
+};
+
+/// The smallest share of a target that works, in bytes.
+const TARGET_BYTES_MIN: u64 = 16 << 20;
+const HEAP_BYTES_MIN: u64 = 8 << 20;
+const LOG_BYTES: (u64, u64) = (4 << 20, 256 << 20);
+const BLOCK: u64 = 1 << 20;
+
+/// Bytes of a pool on each of its engines, by rank.
+pub(super) fn bytes_by_engine(map: &PoolMap, bytes: u64) -> BTreeMap<u32, u64> {
+    let each = bytes / (map.targets().len() as u64).max(1);
+    let mut by_engine = BTreeMap::new();
+    for target in map.targets() {
+        *by_engine.entry(target.id.rank).or_default() += each;
+    }
+    by_engine
+}
+
+/// What a target gives that has so many bytes for a pool, and of these, `heap` for small data.
+fn share(bytes: u64, heap: Option<u64>) -> Share {
+    let log_bytes = (bytes / 16).clamp(LOG_BYTES.0, LOG_BYTES.1);
+    let heap_bytes = heap.unwrap_or(bytes / 4).clamp(HEAP_BYTES_MIN, bytes - log_bytes);
+    let whole_blocks = |bytes: u64| bytes / BLOCK * BLOCK;
+    Share {
+        heap_bytes: whole_blocks(heap_bytes),
+        log_bytes: whole_blocks(log_bytes),
+        block_bytes: whole_blocks(bytes - log_bytes - heap_bytes),
+    }
+}
+
+impl<E: Env> System<E> {
+    /// The targets of these engines; of all that are there if none is named.
+    pub(super) fn targets_on(&self, ranks: &[u32]) -> Result<Vec<NewTarget>, Refusal> {
+        if let Some(rank) = self.expected() {
+            let text =
+                format!("engine {rank} will be served from its copy in a moment, and be part of the pool");
+            return Err(Refusal::new(Status::TRY_AGAIN, text));
+        }
+        let mut targets = self.new_targets();
+        if let Some(missing) =
+            ranks.iter().find(|rank| !targets.iter().any(|target| target.id.rank == **rank))
+        {
+            let text = format!("engine {missing} is not there; dmg system query lists those that are");
+            return Err(Refusal::new(Status::NOT_FOUND, text));
+        }
+        targets.retain(|target| ranks.is_empty() || ranks.contains(&target.id.rank));
+        Ok(targets)
+    }
+
+    /// How much of each kind a target gives to a new pool.
+    pub(super) fn share_of_new(&self, request: &PoolCreate, on: &[NewTarget]) -> Result<Share, Refusal> {
+        let targets = (on.len() as u64).max(1);
+        let bytes = request.bytes / targets;
+        if bytes < TARGET_BYTES_MIN {
+            let least = TARGET_BYTES_MIN * targets;
+            let message =
+                format!("{} bytes are too few for {targets} targets: {least} would do", request.bytes);
+            return Err(Refusal::new(Status::INVALID, message));
+        }
+        self.check_space(request.bytes, on)?;
+        Ok(share(bytes, request.scm_bytes.map(|scm_bytes| scm_bytes / targets)))
+    }
+
+    fn check_space(&self, bytes: u64, on: &[NewTarget]) -> Result<(), Refusal> {
+        match self.bytes_free(on) {
+            Some(free) if bytes > free => {
+                let message = format!(
+                    "{bytes} bytes are more than the {free} that are left; see dmg storage query usage"
+                );
+                Err(Refusal::new(Status::NO_SPACE, message))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Bytes that one more pool could have on these targets. `None`: nobody has set a limit.
+    pub(super) fn bytes_free(&self, on: &[NewTarget]) -> Option<u64> {
+        let (engines, mut counts) = (self.engines.borrow(), BTreeMap::<u32, u64>::new());
+        on.iter().for_each(|target| *counts.entry(target.id.rank).or_default() += 1);
+        let each = counts.into_iter().map(|(rank, count)| {
+            let all = engines.get(&rank)?.join.bytes;
+            (all > 0).then(|| all.saturating_sub(self.bytes_taken(rank)) / count)
+        });
+        Some(each.collect::<Option<Vec<u64>>>()?.into_iter().min()? * on.len() as u64)
+    }
+
+    /// Bytes that pools have of an engine, also those that are being made, and those that are being destroyed until that is done.
+    fn bytes_taken(&self, rank: u32) -> u64 {
+        let (pools, busy) = (self.pools.borrow(), self.busy.borrow());
+        let made = pools.values().map(|pool| {
+            let tables = pool.tables.borrow();
+            bytes_by_engine(&tables.map, tables.record.bytes).get(&rank).copied()
+        });
+        let others = busy.iter().filter(|(uuid, _)| !pools.contains_key(*uuid));
+        let others = others.map(|(_, busy)| busy.bytes.get(&rank).copied());
+        made.chain(others).flatten().fold(0, u64::saturating_add)
+    }
+
+    /// Has more engines take part in a pool.
+    pub(super) async fn pool_extend(self: &Rc<Self>, request: &PoolExtend) -> Result<PoolEntry, Refusal> {
+        let pool = self.pool_named(&request.pool)?;
+        self.unless_busy(pool.uuid)?;
+        if !self.growing.borrow_mut().insert(pool.uuid) {
+            return Err(Refusal::new(Status::TRY_AGAIN, "the pool is growing already"));
+        }
+        let grown = self.grow(&pool, &request.ranks).await;
+        self.growing.borrow_mut().remove(&pool.uuid);
+        grown.map(|()| entry(&pool))
+    }
+
+    /// Refuses, for now, to destroy a pool that is growing.
+    pub(super) fn unless_growing(&self, pool: Uuid) -> Result<(), Refusal> {
+        match self.growing.borrow().contains(&pool) {
+            true => Err(Refusal::new(Status::TRY_AGAIN, "the pool is growing")),
+            false => Ok(()),
+        }
+    }
+
+    async fn grow(self: &Rc<Self>, pool: &Rc<PoolState<E>>, ranks: &[u32]) -> Result<(), Refusal> {
+        let mut new = self.targets_on(ranks)?;
+        let (before, bytes) = {
+            let tables = pool.tables.borrow();
+            new.retain(|target| tables.map.targets_of(target.id.rank).next().is_none());
+            (tables.map.clone(), tables.record.bytes)
+        };
+        if new.is_empty() {
+            return pool.rdb.settled().await;
+        }
+        self.check_copies_of(&new, pool.rd_fac())?;
+        let each = bytes / before.targets().len() as u64;
+        let more = each * new.len() as u64;
+        self.check_space(more, &new)?;
+        // Others may have had another part for small data than is usual.
+        let heap = pool.targets().space(pool.uuid).await?.iter().map(|(_, space)| space.scm.0).max();
+        let share = share(each, heap.map(|bytes| bytes.next_multiple_of(BLOCK)));
+        let lives = |new: &[NewTarget]| -> Vec<Option<Uuid>> {
+            let engines = self.engines.borrow();
+            let life = |target: &NewTarget| engines.get(&target.id.rank).map(|member| member.join.life);
+            new.iter().map(life).collect()
+        };
+        let begun = lives(&new);
+        let mut map = before;
+        map.extend(&new)?;
+        self.register.note_targets(&map).await?;
+        let targets = self.reach.to(new.iter().map(|target| target.id).collect());
+        targets.tell(Order::PoolRemove { pool: pool.uuid }).await?;
+        targets.tell(Order::PoolCreate { pool: pool.uuid, share }).await?;
+        if lives(&new) != begun {
+            return Err(Refusal::new(Status::TRY_AGAIN, "an engine has started again meanwhile"));
+        }
+        // Others may have come and gone meanwhile.
+        let mut map = pool.tables.borrow().map.clone();
+        map.extend(&new)?;
+        pool.apply(&Command::Grow { map, bytes: bytes + more }, &self.config.limits)?;
+        pool.rdb.settled().await?;
+        if let Err(refusal) = self.tell_map_version(pool).await {
+            tracing::info!(pool = %pool.uuid, error = refusal.message, "not everybody knows yet that a pool has grown");
+            self.tell_soon(vec![pool.clone()]);
+        }
+        Ok(())
+    }
+
+    /// Refuses engines whose storage is copied less often than that of the others.
+    fn check_copies_of(&self, new: &[NewTarget], wanted: u8) -> Result<(), Refusal> {
+        let rank = new.iter().map(|target| target.id.rank).find(|rank| self.reach.copies(*rank) < wanted);
+        let Some(rank) = rank else { return Ok(()) };
+        let text = format!(
+            "the pool survives {wanted} failures, and with engine {rank} it would survive {}: put `copies: {wanted}` into its server file",
+            self.reach.copies(rank)
+        );
+        Err(Refusal::new(Status::INVALID, text))
+    }
+}

@@ -1,0 +1,58 @@
+//! How full the targets of a pool are, as far as a client knows.
+
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    time::Duration,
+};
+
+use daos_dsm::{client::PoolHandle, pool_map::TargetId, rpc::control::TargetSpace};
+use daos_xstream::{Class, Clock, Env, Rng, Spawn, Time};
+
+use crate::placement::{Placement, room};
+
+/// How long an answer is good.
+const GOOD_FOR: Duration = Duration::from_secs(30);
+
+/// What each target has free, as a part of its size. Only asked for in pools that have grown.
+#[derive(Default)]
+pub(super) struct Room {
+    free: RefCell<Vec<f64>>,
+    asked: Cell<Option<Time>>,
+}
+
+impl Room {
+    /// The number of a span for a new object. Nobody waits for an answer: the next objects follow it.
+    pub(super) fn choose<E: Env>(
+        self: &Rc<Self>,
+        env: &E,
+        pool: &PoolHandle<E>,
+        placement: &Placement,
+    ) -> u8 {
+        let now = env.clock().now();
+        if self.asked.get().is_none_or(|asked| now.since(asked) > GOOD_FOR) {
+            self.asked.set(Some(now));
+            let (room, pool) = (self.clone(), pool.clone());
+            env.scheduler().spawn(Class::Foreground, "ask for room", async move {
+                let Ok(reply) = pool.query(true).await else { return };
+                let map = pool.map();
+                let mut free = vec![0.0; map.targets().len()];
+                for space in &reply.space {
+                    let target = TargetId { rank: space.rank, index: space.index };
+                    if let Some(ordinal) = map.ordinal(target) {
+                        free[ordinal as usize] = part_free(space);
+                    }
+                }
+                *room.free.borrow_mut() = free;
+            });
+        }
+        let dice = env.rng().next_u64() as f64 / u64::MAX as f64;
+        room::choose(placement.spans(), &self.free.borrow(), dice)
+    }
+}
+
+/// Small data and large data have a room each, and either may be used up first. Zero if the target is not there.
+fn part_free(space: &TargetSpace) -> f64 {
+    let part = |free: u64, all: u64| free as f64 / all.max(1) as f64;
+    part(space.scm_bytes_free, space.scm_bytes).min(part(space.block_bytes_free, space.block_bytes))
+}
