@@ -78,9 +78,13 @@ format() { # RANK
 answers() { # FOLDER STATE: an engine answers and is in that state
     [ "$(DAOS_DIR=$1 timeout 5 dmg -j system query 2>/dev/null | jq -r '.response.state // .state // ""')" = "$2" ]
 }
+is_drained() { # RANK
+    DAOS_DIR=$dir/$1 timeout 5 dmg -j system events 2>/dev/null |
+        jq -en --argjson rank "$1" '[inputs.response.events[]? | select(.rank == $rank) | .kind | select(IN("Drained", "Reintegrated"))][-1] == "Drained"' >/dev/null
+}
 wait_for() { # SECONDS RANK: its services answer
     local end=$((SECONDS + $1))
-    until [ -f "$dir/$2/daos.json" ] && answers "$dir/$2" joined; do
+    until [ -f "$dir/$2/daos.json" ] && { answers "$dir/$2" joined || is_drained "$2"; }; do
         pid_of "$2" >/dev/null || fail "engine $2 has ended: $(tail -1 "$dir/$2.log")"
         [ $SECONDS -lt $end ] || fail "engine $2 does not serve after $1 s; see $dir/$2.log"
         sleep 0.1

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Three engines whose storage is copied: one is killed, the disk of another one is lost, and every byte can be read: ci/steps/34-copies.sh
+# Three engines whose storage is copied: the pool grows, one is killed, one loses its disk, one is drained: ci/steps/34-copies.sh
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 export CLUSTER_PROFILE=dev SIZE=2 COPIES=1
@@ -11,7 +11,7 @@ cluster() { scripts/cluster.sh "$@" --dir "$engines"; }
 cluster up 3
 PATH="$(cat "$engines/programs"):$PATH"
 export DAOS_DIR=$engines
-dmg pool create --size 1GiB tank
+dmg pool create --size 700MiB --ranks 0,1 tank
 daos container create tank home --type POSIX
 cp -r docs "$folder/tree" && head -c 20000000 /dev/urandom >"$folder/tree/large"
 daos filesystem copy --src "$folder/tree" --dst daos://tank/home/tree
@@ -23,6 +23,9 @@ compare() {
 # Until every storage is in two places.
 heal() { until [ "$(dmg -j pool query tank | jq .response.copies.may_fail)" = 1 ]; do sleep 0.2; done; }
 
+dmg pool extend tank
+head -c 20000000 /dev/urandom >"$folder/tree/later"
+daos filesystem copy --src "$folder/tree/later" --dst daos://tank/home/tree/later
 heal
 cluster kill 1
 compare
@@ -34,5 +37,12 @@ cluster wipe 2
 compare
 cluster start 2
 compare
+timeout 120 dmg pool drain tank --ranks 1
+cluster stop 1
+[ "$(dmg -j pool rebuild status tank | jq .response.may_fail)" = 1 ]
+compare
+cluster start 1
+timeout 120 dmg pool reintegrate tank --ranks 1
+compare
 cluster down
-echo "one engine was killed, another one has lost its disk, and every byte is there"
+echo "the pool has grown, one engine was killed, one has lost its disk, one was drained, and every byte is there"

@@ -12,7 +12,7 @@ use daos_dsm::{
             ContainerEntry, ContainerProperties, Label, Name, PoolEntry, PoolQueryReply, PoolSummary,
             PropertiesSet, StorageReply,
         },
-        members::{Event as SystemEvent, Members},
+        members::{Event as SystemEvent, Members, Rebuild},
         users::UserEntry,
     },
 };
@@ -202,6 +202,11 @@ impl<E: Env> Client<E> {
     /// Takes engines out of service, or lets them in again. Returns when those that are out serve nobody.
     pub async fn members_exclude(&self, ranks: &[u32], is_out: bool) -> Result<(), DaosError> {
         Ok(self.service.members_exclude(ranks, is_out).await?)
+    }
+
+    /// Drains engines or takes them back, stops a rebuild or starts it. [`members`](Self::members) says how far that is.
+    pub async fn members_rebuild(&self, wish: Rebuild) -> Result<(), DaosError> {
+        Ok(self.service.members_rebuild(wish).await?)
     }
 
     /// Gives up the storage of an engine for lost: an empty one may take its rank. Returns how many pools have lost something.
@@ -408,7 +413,9 @@ impl<E: Env> Pool<E> {
         options: OpenOptions,
     ) -> Result<Container<E>, DaosError> {
         let handle = self.handle.container_open(name(container)?, options).await?;
-        Ok(Container::new(self.client.clone(), handle))
+        let container = Container::new(self.client.clone(), handle);
+        container.learn_room().await;
+        Ok(container)
     }
 
     /// Closes the connection, and the container handles opened with it.

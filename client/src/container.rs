@@ -1,6 +1,5 @@
 //! Open containers: their objects, and the epochs in which those are written.
 
-use daos_dsr::client::TargetObjects;
 use std::rc::Rc;
 
 use daos_dsm::{
@@ -12,6 +11,7 @@ use daos_dsm::{
     },
 };
 use daos_dsp::{Fs, Options};
+use daos_dsr::client::TargetObjects;
 use daos_dsr::{
     class::{SX, class_by_name},
     client::{Anchor, Container as Objects, Epochs, Page, ShardPlace, Ticket, enumerate_objects, places_of},
@@ -76,6 +76,11 @@ impl<E: Env> Container<E> {
         let automatic = if handle.is_timed() { Epochs::timed() } else { Epochs::new(handle.held()) };
         let objects = Objects::new(&handle);
         Self { client, objects, handle, automatic }
+    }
+
+    /// Asks where the pool has room for new objects, if it has grown.
+    pub(crate) async fn learn_room(&self) {
+        self.objects.learn_room().await;
     }
 
     /// The handle, for what has no call here.

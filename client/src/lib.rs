@@ -60,7 +60,9 @@ pub use daos_dsm::{
             ContainerEntry, ContainerKind, ContainerProperties, History, Label, PoolEntry, PoolQueryReply,
             PoolSummary, PropertiesSet, Schedule, SnapshotEntry, StorageReply, TargetSpace,
         },
-        members::{CopyEntry, Event as SystemEvent, MemberEntry, MemberState, Members},
+        members::{
+            CopyEntry, Drain, Event as SystemEvent, MemberEntry, MemberState, Members, Rebuild, ReplicaState,
+        },
         users::UserEntry,
     },
 };

@@ -265,8 +265,8 @@ impl Node {
         match self.0.config.membership {
             None => started.await?,
             // It may have to wait for others for ever.
-            Some(_) => match race(env.stop_requested(), started).await {
-                Either::First(()) => return services::stop(env).await,
+            Some(_) => match race(self.wait_in_public(env), started).await {
+                Either::First(waited) => return services::stop(env).await.and(waited),
                 Either::Second(started) => started?,
             },
         }
@@ -281,6 +281,22 @@ impl Node {
         }
         env.clock().sleep_until(env.clock().now() + FAREWELL).await;
         services::stop(env).await
+    }
+
+    /// Returns when the engine is to stop. One that is drained, or gets its storage back, does not serve for long. Clients on its machine find
+    /// the system all the same.
+    async fn wait_in_public(&self, env: &NodeEnv) -> anyhow::Result<()> {
+        const USUAL_START: Duration = Duration::from_secs(3);
+        let late = race(env.stop_requested(), env.clock().sleep_until(env.clock().now() + USUAL_START)).await;
+        let shows = env.core() == CoreId(0) && matches!(late, Either::Second(()));
+        if shows {
+            self.publish(vec![TargetAddresses { target: 0, addresses: env.fabric().addresses() }])?;
+        }
+        env.stop_requested().await;
+        if shows {
+            self.0.storage.withdraw();
+        }
+        Ok(())
     }
 
     fn info(&self) -> SystemInfo {
@@ -392,14 +408,18 @@ impl Node {
                 target,
                 addresses: addresses.take().unwrap_or_default(),
             };
-            let targets = (0..).zip(addresses.iter_mut()).map(target).collect();
-            let mut ranks = vec![RankAddresses { rank: self.rank().unwrap_or_default(), targets }];
-            ranks.append(&mut self.others()?);
-            let (system, secured) = (&self.0.config.system, self.0.secret.is_some());
-            self.0.storage.publish(&AddressFile { system, protocol: PROTOCOL_VERSION, secured, ranks })?;
+            self.publish((0..).zip(addresses.iter_mut()).map(target).collect())?;
             tell_supervisor();
         }
         Ok(())
+    }
+
+    /// Writes the address file.
+    fn publish(&self, targets: Vec<TargetAddresses>) -> anyhow::Result<()> {
+        let mut ranks = vec![RankAddresses { rank: self.rank().unwrap_or_default(), targets }];
+        ranks.append(&mut self.others()?);
+        let (system, secured) = (&self.0.config.system, self.0.secret.is_some());
+        Ok(self.0.storage.publish(&AddressFile { system, protocol: PROTOCOL_VERSION, secured, ranks })?)
     }
 }
 

@@ -4,6 +4,7 @@
 
 use std::{
     cell::RefCell,
+    path::PathBuf,
     process::{Child, Command, Stdio},
     rc::Rc,
     time::Duration,
@@ -51,6 +52,11 @@ pub fn follow_parent() -> anyhow::Result<()> {
     rustix::thread::sched_setaffinity(None, &cpus).context("taking the engine's cores")
 }
 
+/// The program of this process. An upgrade may have replaced its file, and only this version speaks with the engines that run.
+pub fn own_program() -> PathBuf {
+    std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into())
+}
+
 /// Those that shall run, and those that are ending.
 struct Processes {
     all: RefCell<Vec<Process>>,
@@ -86,17 +92,15 @@ impl Processes {
 
     fn begin(&self, stand_in: StandIn) {
         let StandIn { rank, turn } = stand_in;
-        let started = std::env::current_exe().and_then(|program| {
-            Command::new(program)
-                .args(std::env::args_os().skip(1))
-                .args(["--stand-in".to_owned(), rank.to_string(), turn.to_string()])
-                // These are the engine's.
-                .env_remove("NOTIFY_SOCKET")
-                .env_remove("RUNTIME_DIRECTORY")
-                .stdin(Stdio::null())
-                .stdout(Stdio::null())
-                .spawn()
-        });
+        let started = Command::new(own_program())
+            .args(std::env::args_os().skip(1))
+            .args(["--stand-in".to_owned(), rank.to_string(), turn.to_string()])
+            // These are the engine's.
+            .env_remove("NOTIFY_SOCKET")
+            .env_remove("RUNTIME_DIRECTORY")
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .spawn();
         match started {
             Ok(child) => self.all.borrow_mut().push(Process { stand_in, child, is_wanted: true }),
             Err(error) => tracing::error!(rank, %error, "a stand-in cannot be started"),
@@ -113,7 +117,7 @@ impl Host for Processes {
 
     fn stop(&self, rank: u32) {
         for process in self.all.borrow_mut().iter_mut().filter(|process| process.stand_in.rank == rank) {
-            tracing::info!(rank, "the engine has everything again, and serves it itself");
+            tracing::info!(rank, "another storage of this rank serves: its stand-in here ends");
             process.is_wanted = false;
             if let Some(pid) = Pid::from_raw(process.child.id().cast_signed()) {
                 let _ = rustix::process::kill_process(pid, Signal::TERM);

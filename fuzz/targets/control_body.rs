@@ -15,7 +15,7 @@ fn check<T: Serialize + DeserializeOwned>(body: &[u8]) {
 
 fuzz_target!(|input: (u8, &[u8])| {
     let (kind, body) = input;
-    match kind % 15 {
+    match kind % 16 {
         0 => check::<PoolCreate>(body),
         1 => check::<PoolDestroy>(body),
         2 => check::<PoolConnect>(body),
@@ -30,6 +30,7 @@ fuzz_target!(|input: (u8, &[u8])| {
         11 => check::<PoolLookup>(body),
         12 => check::<ContainerLookup>(body),
         13 => check::<PoolExtend>(body),
+        14 => check::<daos_dsm::rpc::members::MembersRebuild>(body),
         _ => check::<SetAcl>(body),
     }
 });

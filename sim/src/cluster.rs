@@ -22,7 +22,7 @@ use daos_xstream_sim::{Loss, Node, SimEnv, Simulation, Stopped};
 use uuid::Uuid;
 
 use crate::{
-    aggregation, brief_containers, brief_pools, crowd,
+    administrator, aggregation, brief_containers, brief_pools, crowd,
     hits::{Hit, Hits},
     machines::{Machines, Owner, Then},
     model::{HandleKey, Model},
@@ -89,6 +89,8 @@ pub struct Shared {
     pub brief_containers: brief_containers::State,
     /// Attributes that all clients change, in a system of several engines.
     pub registers: registers::State,
+    /// Who has storages move.
+    pub administrator: administrator::State,
     /// Aggregation, where there is some.
     pub aggregation: aggregation::State,
     /// Reads under way: container and epoch.
@@ -264,6 +266,7 @@ impl Cluster {
             hits: RefCell::default(),
             brief_containers: brief_containers::State::default(),
             registers: registers::State::default(),
+            administrator: administrator::State::default(),
             aggregation: aggregation::State::default(),
             readers: RefCell::default(),
             pools: RefCell::default(),
@@ -378,8 +381,12 @@ impl Cluster {
         let shared = self.shared.clone();
         let made = self.sim.block_on(&self.admin, |env| async move {
             let service = shared.service(&env);
-            let spec =
-                PoolSpec { label: POOL.parse().ok(), bytes: shared.plan.pool_bytes, ..PoolSpec::default() };
+            let spec = PoolSpec {
+                label: POOL.parse().ok(),
+                bytes: shared.plan.pool_bytes,
+                ranks: (0..shared.plan.engines_at_first as u32).collect(),
+                ..PoolSpec::default()
+            };
             shared.aggregation.pool.set(Some(service.pool_create(&spec).await?.uuid));
             let pool = service.pool_connect(pool_name(), Capabilities::ALL).await?;
             for number in 0..shared.plan.containers {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use daos_dsm::rpc::{
     engine::LEASE_WAITED,
-    members::{CopyEntry, MemberEntry, MemberState, ReplicaState},
+    members::{CopyEntry, Drain, MemberEntry, MemberState, ReplicaState},
 };
 use daos_xstream::{Clock, Env, Media, MediaError};
 use daos_xstream_sim::{Loss, SimEnv, Stopped};
@@ -59,8 +59,15 @@ impl Cluster {
             while clock.now() < end && shared.model.borrow().violation().is_none() {
                 if let Ok(all) = service.members().await {
                     let is_whole = |copy: &CopyEntry| copy.is_whole && !copy.serves;
+                    let is_draining = all.members.iter().any(|member| member.drain == Some(Drain::UnderWay));
                     let has_all = |member: &MemberEntry| {
-                        member.copies.len() == wanted && member.copies.iter().all(is_whole)
+                        let whole = member.copies.iter().filter(|copy| is_whole(copy)).count();
+                        // A disk may be lost while copies move.
+                        if is_draining {
+                            whole >= wanted
+                        } else {
+                            whole == wanted && member.copies.len() == wanted
+                        }
                     };
                     let is_there = |member: &MemberEntry| {
                         let has_metadata = member.replica == ReplicaState::Votes;
@@ -100,6 +107,7 @@ impl Cluster {
         if self.is_broken() || self.shared.plan.copies == 0 {
             return Ok(());
         }
+        self.end_administration()?;
         if !self.are_all_whole()? {
             let story = "not all engines have their copies when all is over";
             self.shared.model.borrow_mut().violate(Rule::Copies, story);

@@ -41,11 +41,17 @@ pub enum Hit {
     DiskLost,
     /// Two disks were lost at once.
     DisksLost,
+    /// More engines took part in the pool.
+    PoolGrown,
+    /// An engine was drained.
+    EngineDrained,
+    /// The making of copies was stopped for a while.
+    RebuildStopped,
 }
 
 impl Hit {
     /// All of them, with their names.
-    pub const ALL: [(Self, &str); 18] = [
+    pub const ALL: [(Self, &str); 21] = [
         (Self::EngineWithoutPower, "engine without power"),
         (Self::EngineKilled, "engine killed"),
         (Self::CrashBetweenSlices, "engine crashed between slices"),
@@ -64,6 +70,9 @@ impl Hit {
         (Self::StorageTakenOver, "storage taken over"),
         (Self::DiskLost, "disk lost"),
         (Self::DisksLost, "disks lost at once"),
+        (Self::PoolGrown, "pool grown"),
+        (Self::EngineDrained, "engine drained"),
+        (Self::RebuildStopped, "rebuild stopped"),
     ];
 }
 
@@ -87,6 +96,7 @@ impl Hits {
         let happens = move |hit| match hit {
             Hit::SeveralEnginesCrashed | Hit::EngineCutOff | Hit::EngineFrozen => several,
             Hit::DiskHung | Hit::StorageTakenOver | Hit::DiskLost | Hit::DisksLost => several,
+            Hit::PoolGrown | Hit::EngineDrained | Hit::RebuildStopped => several,
             Hit::BlockDamaged | Hit::HeapDamaged => !several,
             Hit::CrashWhileDestroying => !several,
             _ => true,

@@ -12,6 +12,7 @@
 
 #![forbid(unsafe_code)]
 
+mod administrator;
 mod aggregation;
 mod audit;
 mod brief_containers;

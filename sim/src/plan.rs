@@ -27,6 +27,10 @@ pub struct Plan {
     pub world: Config,
     /// Engines. One is a development engine, several are a system.
     pub engines: usize,
+    /// The pool lies on so many of them when it is made.
+    pub engines_at_first: usize,
+    /// An administrator has storages move.
+    pub is_administered: bool,
     /// So many of them have the metadata.
     pub replicas: usize,
     /// Clients that work.
@@ -102,13 +106,26 @@ impl Plan {
         // Engines set their clocks over the network: it has to be one of a cluster.
         world.network_latency_ns = Config::default().network_latency_ns;
         world.wall_error = Duration::from_millis(500);
-        let pool_bytes = TARGET_BYTES * engines as u64;
+
         let storage = match self.storage {
             Storage::Decaying | Storage::Tampered => Storage::Sound,
             storage => storage,
         };
         let copies = [0, 0, 1, 2][dice.below(4) as usize];
-        Self { world, engines, replicas, pool_bytes, storage, copies, ..self }
+        let is_administered = dice.below(2) == 0;
+        let engines_at_first = if is_administered { (engines - 2).max(2) } else { engines };
+        let pool_bytes = TARGET_BYTES * engines_at_first as u64;
+        Self {
+            world,
+            engines,
+            replicas,
+            engines_at_first,
+            is_administered,
+            pool_bytes,
+            storage,
+            copies,
+            ..self
+        }
     }
 
     /// Targets of each engine. With several engines one does: what clients share then lies on two of these.
@@ -132,6 +149,8 @@ impl Plan {
         Self {
             world,
             engines: 1,
+            engines_at_first: 1,
+            is_administered: false,
             replicas: 1,
             clients: 2 + dice.below(2) as usize,
             containers: 1 + dice.below(2) as usize,

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Virtual time in which clients must be done once faults stop.
-const LIVENESS_MAX: Duration = Duration::from_secs(1800);
+pub(crate) const LIVENESS_MAX: Duration = Duration::from_secs(1800);
 
 /// Virtual time in which what is left of pools must be gone.
 pub(crate) const TIDY_MAX: Duration = Duration::from_secs(60);
@@ -138,6 +138,9 @@ fn drive(cluster: &Cluster, options: Options) -> Result<(), Stopped> {
     }
     cluster.start_helper();
     for _ in 0..cluster.shared.plan.faults {
+        if cluster.shared.plan.is_administered {
+            cluster.administer();
+        }
         let pause = Duration::from_micros(cluster.sim.choose(600_000));
         cluster.run_for(pause)?;
         if cluster.is_broken() || cluster.is_done() {
@@ -160,8 +163,8 @@ fn drive(cluster: &Cluster, options: Options) -> Result<(), Stopped> {
     }
     cluster.check_scrubbers();
     cluster.shared.registers.check(&cluster.shared);
-    cluster.audit_files()?;
-    cluster.audit_copies()
+    cluster.audit_copies()?;
+    cluster.audit_files()
 }
 
 impl Cluster {

@@ -55,6 +55,12 @@ pub enum Bug {
     ForgottenDoubt,
     /// Nobody looks whether copies have decayed.
     ForgottenDecay,
+    /// What an engine brings to its copy waits for room behind the requests of clients.
+    ForgottenRoom,
+    /// A copy is made as fast as it can be, whatever applications do.
+    ForgottenApplications,
+    /// The copies on an engine that is drained go before others are whole.
+    ForgottenRelief,
     /// Data that was loaded is not compared with its checksum.
     SkippedChecksum,
 }

@@ -97,7 +97,7 @@ unsafe extern "C" fn dfs_mkdir(mount: u64, parent: u64, name: *const c_char, mod
 
 /// What C is told of the object of an entry: its type, and 120 bits that differ from those of others.
 fn object_id(inode: &Inode) -> [u64; 2] {
-    let (high, middle, low) = inode.object.to_parts();
+    let (high, middle, low) = inode.object.in_span(0).to_parts();
     [low, high >> 56 << 56 | middle << 8 >> 8]
 }
 

@@ -16,7 +16,10 @@ use crate::{
             PoolList, PoolListRequest, PoolLookup, PoolSummary, StorageReply,
         },
         management,
-        members::{Event, Events, EventsRequest, Members, MembersExclude, MembersReplace, MembersRequest},
+        members::{
+            Event, Events, EventsRequest, Members, MembersExclude, MembersRebuild, MembersReplace,
+            MembersRequest, Rebuild,
+        },
         module, pool,
         users::{UserAdd, UserEntry, UserList, UserRevoke, Users},
     },
@@ -143,6 +146,12 @@ impl<E: Env> Service<E> {
     pub async fn members_exclude(&self, ranks: &[u32], is_out: bool) -> Result<(), DsmError> {
         let request = MembersExclude { identity: self.identity(), ranks: ranks.to_vec(), is_out };
         self.call(module::MANAGEMENT, management::MEMBERS_EXCLUDE, &request).await
+    }
+
+    /// Says where storages shall lie, or whether they are copied now. The work goes on after the return.
+    pub async fn members_rebuild(&self, wish: Rebuild) -> Result<(), DsmError> {
+        let request = MembersRebuild { identity: self.identity(), wish };
+        self.call(module::MANAGEMENT, management::MEMBERS_REBUILD, &request).await
     }
 
     /// Gives up the storage of an engine for lost. Returns how many pools have lost something.

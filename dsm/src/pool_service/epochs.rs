@@ -69,10 +69,10 @@ impl<E: Env> PoolService<E> {
                 let info = pool.tables.borrow().info(pool.uuid, handle)?;
                 let range = pool.begin_discard(container, handle, asked)?;
                 // Each target must know the handle: what waits there for being told of it comes after the discard.
-                let discarded = async {
+                let discarded = pool.on_all(async || {
                     self.tell(&pool, info).await?;
                     self.discard_everywhere(&pool, &info, range).await
-                };
+                });
                 match discarded.await {
                     Ok(()) => {
                         pool.tables.borrow_mut().container(container)?.epochs.discarded(handle, range)?
@@ -173,8 +173,11 @@ impl<E: Env> PoolService<E> {
         pool.tables.borrow_mut().begin_hold(handle);
         let result = async {
             let info = pool.tables.borrow().info(pool.uuid, handle)?;
-            self.tell(pool, HandleInfo { lhe: Epoch(range.high.0.saturating_add(1)), ..info }).await?;
-            self.discard_everywhere(pool, &info, range).await?;
+            pool.on_all(async || {
+                self.tell(pool, HandleInfo { lhe: Epoch(range.high.0.saturating_add(1)), ..info }).await?;
+                self.discard_everywhere(pool, &info, range).await
+            })
+            .await?;
             self.apply(pool, &Command::Hold { container, handle, epoch, discarded: Some(range) })
         };
         let Err(refusal) = result.await else { return Ok(()) };
@@ -196,7 +199,7 @@ impl<E: Env> PoolService<E> {
     ) -> Result<(), Refusal> {
         let begun = pool.tables.borrow_mut().container(container)?.epochs.begin_flush(handle, epoch)?;
         let info = pool.tables.borrow().info(pool.uuid, handle)?;
-        pool.targets().tell(Order::Flush { handle: info, epoch }).await?;
+        pool.on_all(async || pool.targets().tell(Order::Flush { handle: info, epoch }).await).await?;
         Ok(pool.tables.borrow_mut().container(container)?.epochs.flushed(handle, begun)?)
     }
 

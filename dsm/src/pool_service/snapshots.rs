@@ -97,16 +97,14 @@ impl<E: Env> PoolService<E> {
     ) -> Result<(), Refusal> {
         if kind == ContainerKind::Timed {
             // It shows one moment: every change of that time has ended, and none comes any more.
-            let targets = pool.targets();
-            targets.tell(Order::Settle { pool: pool.uuid, epoch }).await?;
-            if self.reach.is_wide() {
-                self.pass(epoch).await;
-            }
-            // The pool may have grown meanwhile, and the new ones were not asked.
-            let all = pool.targets();
-            if all.ids.len() > targets.ids.len() {
-                all.tell(Order::Settle { pool: pool.uuid, epoch }).await?;
-            }
+            let settle = async || {
+                pool.targets().tell(Order::Settle { pool: pool.uuid, epoch }).await?;
+                if self.reach.is_wide() {
+                    self.pass(epoch).await;
+                }
+                Ok(())
+            };
+            pool.on_all(settle).await?;
         }
         if is_past {
             // An aggregation that was permitted before may have gone beyond it.

@@ -182,6 +182,18 @@ impl<E: Env> PoolState<E> {
         self.reach.to(ids.filter(|id| !tables.lost.contains(&id.rank)).collect())
     }
 
+    /// Does something on all targets, and again if the pool has grown meanwhile. The new ones may have learnt what was true before.
+    pub async fn on_all(&self, work: impl AsyncFn() -> Result<(), Refusal>) -> Result<(), Refusal> {
+        let count = || self.tables.borrow().map.targets().len();
+        loop {
+            let before = count();
+            work().await?;
+            if count() == before {
+                return Ok(());
+            }
+        }
+    }
+
     /// How many of its engines may fail at once without a loss, once all copies are whole.
     pub fn rd_fac(&self) -> u8 {
         let tables = self.tables.borrow();

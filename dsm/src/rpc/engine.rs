@@ -167,7 +167,7 @@ pub struct CopyProgress {
     pub done: u64,
     /// Bytes of all files.
     pub bytes: u64,
-    /// Since it was begun, in milliseconds.
+    /// For how long it has been copied, in milliseconds.
     pub elapsed_ms: u64,
 }
 
@@ -192,6 +192,8 @@ pub struct Duties {
     pub stand_ins: Vec<StandIn>,
     /// Copies that it has for nothing: others have newer ones.
     pub former: Vec<FormerCopy>,
+    /// An administrator has stopped the making of its copies.
+    pub is_stopped: bool,
 }
 
 /// An engine whose storage is copied asks what it has to do.

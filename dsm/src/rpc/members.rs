@@ -2,10 +2,11 @@
 
 use std::fmt;
 
+use daos_types::show_size;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::engine::CopyProgress;
+use super::{control::Name, engine::CopyProgress};
 use crate::access::Identity;
 
 /// MANAGEMENT / MEMBERS. The reply is a [`Members`].
@@ -43,6 +44,53 @@ pub struct MemberEntry {
     pub replica: ReplicaState,
     /// The copies of its storage.
     pub copies: Vec<CopyEntry>,
+    /// How far it is drained, if an administrator wants that.
+    pub drain: Option<Drain>,
+    /// An administrator has stopped the making of its copies.
+    pub is_rebuild_stopped: bool,
+}
+
+/// How far an engine is drained.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Drain {
+    /// The system still needs something that it has.
+    UnderWay,
+    /// No pool needs it. It keeps its replica of the metadata, if it has one.
+    Done {
+        /// Rank of the engine that serves what it had.
+        to: u32,
+    },
+}
+
+impl fmt::Display for Drain {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::UnderWay => f.write_str("being drained"),
+            Self::Done { to } => write!(f, "drained to engine {to}"),
+        }
+    }
+}
+
+/// MANAGEMENT / MEMBERS_REBUILD. The reply is empty, and comes when the wish is agreed on. The work goes on after that.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MembersRebuild {
+    /// Who asks.
+    pub identity: Identity,
+    /// What he wants.
+    pub wish: Rebuild,
+}
+
+/// What an administrator can want of the places where storages lie.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Rebuild {
+    /// Others take over all that these engines have.
+    Drain(Vec<u32>),
+    /// These engines get their storages back.
+    Reintegrate(Vec<u32>),
+    /// Copies that are being made for the engines of this pool stay as far as they are.
+    Stop(Name),
+    /// They go on. Engines of the pool that are away are copied elsewhere at once.
+    Start(Name),
 }
 
 /// A copy of an engine's storage.
@@ -74,6 +122,9 @@ impl fmt::Display for CopyEntry {
         let CopyProgress { done, bytes, elapsed_ms } = self.progress;
         if let Some(percent) = done.saturating_mul(100).checked_div(bytes) {
             write!(f, ": {percent} %")?;
+        }
+        if let Some(rate) = done.saturating_mul(1000).checked_div(elapsed_ms) {
+            write!(f, " at {}/s", show_size(rate))?;
         }
         match bytes.saturating_sub(done).saturating_mul(elapsed_ms).checked_div(done) {
             Some(left) if left > 0 => write!(f, ", {} s left", left.div_ceil(1000)),
@@ -210,6 +261,10 @@ pub enum EventKind {
     StoodIn,
     /// An administrator has given up its storage, of which there is a copy.
     Replaced,
+    /// An administrator has others take over all that it has.
+    Drained,
+    /// An administrator gives it its storage back.
+    Reintegrated,
 }
 
 impl Event {
@@ -235,7 +290,8 @@ impl Event {
             EventKind::Replaced => {
                 Some("nothing is lost: an empty engine may take its rank, and gets everything".into())
             }
-            EventKind::Leads | EventKind::Joined | EventKind::Readmitted => None,
+            EventKind::Drained => Some("once dmg system query calls it drained it may be switched off, unless it has a replica of the metadata".into()),
+EventKind::Leads | EventKind::Joined | EventKind::Readmitted | EventKind::Reintegrated => None,
         }
     }
 }
@@ -257,6 +313,8 @@ impl fmt::Display for Event {
             EventKind::Excluded => write!(f, "an administrator has taken engine {rank} out of service"),
             EventKind::Readmitted => write!(f, "an administrator lets engine {rank} in again"),
             EventKind::StoodIn => write!(f, "what engine {rank} has stored is served from its copy"),
+            EventKind::Drained => write!(f, "an administrator drains engine {rank}"),
+            EventKind::Reintegrated => write!(f, "an administrator gives engine {rank} its storage back"),
             EventKind::GivenUp | EventKind::Replaced => {
                 write!(f, "an administrator has given up the storage of engine {rank}")
             }

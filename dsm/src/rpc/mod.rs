@@ -50,6 +50,8 @@ pub mod management {
     pub const POOL_QUERY: u8 = 13;
     /// Have more engines take part in a pool.
     pub const POOL_EXTEND: u8 = 14;
+    /// Drain engines, or take them back; stop their rebuild, or start it.
+    pub const MEMBERS_REBUILD: u8 = 15;
 }
 
 /// Procedures of [`module::POOL`].

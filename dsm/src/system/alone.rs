@@ -9,7 +9,7 @@ use daos_types::Epoch;
 use daos_xstream::{Bug, Clock, CoreId, Env, Fabric, Time, submit_to};
 use uuid::Uuid;
 
-use super::{Member, Register, System, copies::Copies, desk::Desk};
+use super::{Member, Register, System, copies::Copies, desk::Desk, wishes::Wishes};
 use crate::{
     pool_map::PoolMap,
     pool_service::{PoolService, Reach, ServiceConfig, command::Command, state::PoolState},
@@ -31,6 +31,7 @@ pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Re
         chronicle: RefCell::default(),
         said: RefCell::default(),
         copies: Copies::default(),
+        wishes: Wishes::default(),
         maps_told: RefCell::default(),
         growing: RefCell::default(),
         unsettled_until: Cell::default(),

@@ -9,7 +9,7 @@
 //! * Replicas of the metadata agree that a storage is not whole before anybody is answered without it.
 //! * Sessions of copying have numbers that grow. Who takes over lets nobody write to his storage any more who has begun before.
 
-use std::{cell::RefCell, cmp::Reverse, collections::BTreeMap, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
 use daos_xstream::{Address, Clock, Env, Time, rpc::Status};
 
@@ -38,14 +38,8 @@ const HOLDER_AWAITED: Duration = Duration::from_secs(15);
 const HANDOVER_PAUSE: Duration = Duration::from_secs(2);
 /// How long an engine may be away that is served from its copy, until another copy is made in its place.
 const ENGINE_AWAITED: Duration = Duration::from_secs(600);
-/// Who could not take a copy, as his disk is full, is not asked again to relieve others for so long.
-const REFUSAL_COUNTS: Duration = Duration::from_secs(3600);
-
-/// How many fault domains two engines have in common.
-fn domains_shared(one: &Member, other: &Member) -> usize {
-    let domains = one.join.fault_domain.split('/').zip(other.join.fault_domain.split('/'));
-    domains.take_while(|(one, other)| one == other).count()
-}
+/// How long a storage that is leaving serves again, after its heir could not. Each attempt makes calls wait.
+const FALLBACK_COUNTS: Duration = Duration::from_secs(60);
 
 /// Addresses of each target of an engine.
 type Targets = Vec<Vec<Address>>;
@@ -53,11 +47,13 @@ type Targets = Vec<Vec<Address>>;
 /// What the leader knows of storages.
 #[derive(Default)]
 pub struct Copies {
-    known: RefCell<BTreeMap<u32, Storages>>,
+    pub(super) known: RefCell<BTreeMap<u32, Storages>>,
     /// Engines that are there while another one stands in for them: since when, and their targets.
     waiting: RefCell<BTreeMap<u32, (Time, Targets)>>,
     /// When a storage has taken over last.
     taken_over: RefCell<BTreeMap<u32, Time>>,
+    /// The same of a storage that is leaving.
+    fallen_back: RefCell<BTreeMap<u32, Time>>,
     /// How far copying has come, as engines say.
     reports: RefCell<BTreeMap<u32, Vec<CopyReport>>>,
     /// What engines have said last of their devices.
@@ -67,7 +63,7 @@ pub struct Copies {
     /// Engines that have everything again while another one still stands in for them, and since when.
     returned: RefCell<BTreeMap<u32, Time>>,
     /// Engines that have not taken a copy to its end, and when.
-    refused: RefCell<BTreeMap<u32, Time>>,
+    pub(super) refused: RefCell<BTreeMap<u32, Time>>,
 }
 
 impl Copies {
@@ -76,7 +72,8 @@ impl Copies {
         Self { known: RefCell::new(known), ..Self::default() }
     }
 
-    fn of(&self, rank: u32) -> Storages {
+    /// The storages of a rank.
+    pub fn of(&self, rank: u32) -> Storages {
         self.known.borrow().get(&rank).cloned().unwrap_or_default()
     }
 }
@@ -133,7 +130,9 @@ impl<E: Env> System<E> {
             let progress = reported.map(|report| report.progress).unwrap_or_default();
             Some(CopyEntry { holder, serves, is_whole, progress, is_there: self.can_hold(holder) })
         };
-        [serving].iter().chain(&storages.others).filter_map(entry).collect()
+        // The storage of a drained engine is at home where it serves.
+        let serving = (storages.is_at(Place::Own) || !self.wishes.of(rank).is_drained).then_some(serving);
+        serving.iter().chain(&storages.others).filter_map(entry).collect()
     }
 
     /// Who has everything that an engine has stored, besides that engine.
@@ -149,17 +148,26 @@ impl<E: Env> System<E> {
     /// The copies that an engine had are lost. Whoever was copied there may be away, and cannot say so.
     pub fn lose_copies_at(&self, holder: u32) -> Result<(), Refusal> {
         let known = self.copies.known.borrow().clone();
-        known.into_iter().try_for_each(|(rank, before)| {
-            let is_there = |other: &Other| other.can_serve() && other.place == Place::At(holder);
+        known.into_iter().try_for_each(|(rank, mut before)| {
+            // The empty disk that comes in its place must not serve.
+            let heir =
+                before.others.iter().filter(|other| other.may_serve()).max_by_key(|other| other.content);
+            if let Some(heir) = heir.filter(|_| before.serves == Place::At(holder)).map(|heir| heir.place) {
+                before = before.taken_over_by(heir);
+            }
+            let is_there = |other: &Other| other.may_serve() && other.place == Place::At(holder);
             self.agree(rank, before.strike_off(|other| is_there(other).then_some(Content::Unknown)))
         })
     }
 
-    /// Engines of whose storage nobody but this one has everything.
-    pub fn only_at(&self, holder: u32) -> Vec<u32> {
+    /// Engines whose storage serves beside this one, or shall.
+    pub fn served_at(&self, holder: u32) -> Vec<u32> {
         let known = self.copies.known.borrow();
-        let is_only = |storages: &Storages| storages.serves == Place::At(holder) && !storages.has_another();
-        known.iter().filter(|(_, storages)| is_only(storages)).map(|(rank, _)| *rank).collect()
+        known
+            .iter()
+            .filter(|(_, storages)| storages.serves == Place::At(holder))
+            .map(|(rank, _)| *rank)
+            .collect()
     }
 
     /// The storage of an engine that is served from its copy is given up: whatever comes in its place has nothing yet.
@@ -221,7 +229,7 @@ impl<E: Env> System<E> {
     }
 
     /// The targets beside which a storage of this rank lies, if they are there.
-    fn targets_at(&self, rank: u32, place: Place) -> Option<Targets> {
+    pub fn targets_at(&self, rank: u32, place: Place) -> Option<Targets> {
         let Place::At(holder) = place else { return self.waiting(rank) };
         let engines = self.engines.borrow();
         let member = engines.get(&holder).filter(|member| member.is_in && !self.is_stood_in(holder))?;
@@ -250,56 +258,11 @@ impl<E: Env> System<E> {
         !self.is_stood_in(rank) && self.engines.borrow().get(&rank).is_some_and(|member| member.is_in)
     }
 
-    /// How many copies an engine has, those among them that are still being made.
-    fn held_by(&self, holder: u32) -> usize {
-        let known = self.copies.known.borrow();
-        known.values().filter(|storages| storages.is_at(Place::At(holder))).count()
-    }
-
-    /// How many fault domains an engine has in common with one that has this storage, too. `without`: that one does not count.
-    fn shared(&self, rank: u32, storages: &Storages, holder: u32, without: Option<u32>) -> usize {
-        let engines = self.engines.borrow();
-        let Some(holder_there) = engines.get(&holder) else { return 0 };
-        let has_it = |(other, _): &(&u32, &Member)| {
-            **other != holder
-                && Some(**other) != without
-                && (**other == rank || storages.is_at(Place::At(**other)))
-        };
-        engines.iter().filter(has_it).map(|(_, one)| domains_shared(one, holder_there)).max().unwrap_or(0)
-    }
-
-    /// Whether an engine has not taken a copy to its end lately.
-    fn has_refused(&self, holder: u32) -> bool {
-        let refused = self.copies.refused.borrow().get(&holder).copied();
-        refused.is_some_and(|since| self.env.clock().now().since(since) < REFUSAL_COUNTS)
-    }
-
-    /// An engine has started: it may have another disk by now.
-    pub fn has_room_again(&self, holder: u32) {
-        self.copies.refused.borrow_mut().remove(&holder);
-    }
-
-    /// The next engine that can hold a copy of this one's storage: after the present holder, which may be full. Rather one that does not share
-    /// much with those that have the storage already, and then one that has few copies: each takes room on its disk.
-    fn next_holder(&self, rank: u32, storages: &Storages, present: Option<u32>) -> Option<u32> {
-        let engines = self.engines.borrow();
-        let has_it = |other: u32| other == rank || storages.is_at(Place::At(other));
-        let can_hold = |(other, member): &(&u32, &Member)| {
-            !has_it(**other) && member.is_in && !self.is_stood_in(**other)
-        };
-        let last = present.unwrap_or(rank);
-        let after = engines.range(last + 1..).chain(engines.range(..=last)).filter(can_hold);
-        after.map(|(other, _)| *other).min_by_key(|other| {
-            let shared = self.shared(rank, storages, *other, None);
-            (Some(*other) == present, self.has_refused(*other), shared, self.held_by(*other))
-        })
-    }
-
     /// Whether an engine that is away may be back soon.
     fn is_awaited(&self, rank: u32, for_long: Duration) -> bool {
         let now = self.env.clock().now();
         let since = *self.copies.missed.borrow_mut().entry(rank).or_insert(now);
-        now.since(since) < for_long
+        now.since(since) < for_long && !self.wishes.of(rank).is_unawaited
     }
 
     /// Whether nobody keeps a storage of a rank any more. A new leader does not know that yet.
@@ -338,7 +301,7 @@ impl<E: Env> System<E> {
         if let Some(session) = &self.session {
             session.settled().await?;
         }
-        Ok(Duties { copies, stand_ins, former })
+        Ok(Duties { copies, stand_ins, former, is_stopped: self.wishes.of(asked.rank).is_stopped })
     }
 
     /// Which storages are whole, and where an engine has to copy its own to.
@@ -351,8 +314,7 @@ impl<E: Env> System<E> {
             let state = asked.state_of(before.session);
             let is_forsaken = self.is_forsaken(rank, before.place);
             if !is_forsaken {
-                let engine = if let Place::At(holder) = before.place { holder } else { rank };
-                self.copies.missed.borrow_mut().remove(&engine);
+                self.copies.missed.borrow_mut().remove(&before.place.engine(rank));
             }
             let is_whole = state == Some(CopyState::Whole) && !is_forsaken;
             if is_whole {
@@ -391,29 +353,11 @@ impl<E: Env> System<E> {
             other.into_iter().for_each(|other| storages.others.insert(index, other));
         }
         // Who may never return gets everything, if he does. Until then somebody else has it.
-        let is_lost = |other: &Other| {
-            other.place == Place::Own
-                && self.is_forsaken(rank, Place::Own)
-                && !self.is_awaited(rank, ENGINE_AWAITED)
-        };
-        let lost = storages.others.iter().filter(|other| is_lost(other)).count();
-        while storages.others.len() < usize::from(storages.wanted) + lost
-            && let Some(next) = self.next_holder(rank, &storages, None)
-        {
-            let session = storages.new_session();
-            storages.others.push(Other { place: Place::At(next), content: Content::Unknown, session });
-        }
-        while storages.has_surplus()
-            && let Some(last) = self.dispensable(rank, &storages)
-        {
-            storages.others.remove(last);
-            storages.new_session();
-        }
-        if let Some(next) = self.less_laden(rank, &storages) {
-            tracing::info!(rank, to = next, "a copy moves: its engine has more than others");
-            let session = storages.new_session();
-            storages.others.push(Other { place: Place::At(next), content: Content::Unknown, session });
-        }
+        let is_lost = storages.stands_in()
+            && self.is_forsaken(rank, Place::Own)
+            && !self.is_awaited(rank, ENGINE_AWAITED);
+        self.follow_drains(rank, &mut storages);
+        self.choose_holders(rank, &mut storages, is_lost);
         self.agree(rank, storages.clone())?;
         let copy_to = |other: &Other| {
             let targets = self.targets_at(rank, other.place);
@@ -427,49 +371,12 @@ impl<E: Env> System<E> {
         Ok(storages.others.iter().filter_map(copy_to).collect())
     }
 
-    /// Which copy may go, if there are more than there shall be. First the one that has least, then the one that is lost most easily with others. Else that
-    /// of the engine with the most copies.
-    fn dispensable(&self, rank: u32, storages: &Storages) -> Option<usize> {
-        let worth = |other: &Other| match other.place {
-            Place::Own => None,
-            Place::At(holder) => {
-                let shared = self.shared(rank, storages, holder, None);
-                Some((Reverse(other.content), shared, self.held_by(holder)))
-            }
-        };
-        let copies = storages.others.iter().enumerate();
-        copies.filter_map(|(index, other)| Some((worth(other)?, index))).max().map(|(_, index)| index)
-    }
-
-    /// An engine to which a copy of this storage should move, because the one that has it has two copies more. They move one at a time, when all is
-    /// whole.
-    fn less_laden(&self, rank: u32, storages: &Storages) -> Option<u32> {
-        let known = self.copies.known.borrow();
-        let is_settled = |storages: &Storages| {
-            !storages.stands_in()
-                && storages.others.len() == usize::from(storages.wanted)
-                && storages.others.iter().all(|other| other.content == Content::Whole)
-        };
-        if !is_settled(storages) || !known.iter().all(|(one, known)| *one == rank || is_settled(known)) {
-            return None;
-        }
-        let next = self.next_holder(rank, storages, None).filter(|next| !self.has_refused(*next))?;
-        let most = self.held_by(next) + 2;
-        // Rather full than lost with others.
-        let is_worse = |holder: u32| {
-            let shared = self.shared(rank, storages, next, Some(holder));
-            self.held_by(holder) >= most && shared <= self.shared(rank, storages, holder, None)
-        };
-        let mut places = storages.others.iter().map(|other| other.place);
-        places.any(|place| matches!(place, Place::At(holder) if is_worse(holder))).then_some(next)
-    }
-
     /// Of the copies that an engine has, those that nobody needs: there are as many elsewhere as there shall be.
     fn former(&self, engine: u32, holds: &[u32]) -> Vec<FormerCopy> {
         let former = |rank: &u32| {
             let storages = self.copies.of(*rank);
             let whole = storages.others.iter().filter(|other| other.content == Content::Whole).count();
-            let is_needed = storages.stands_in()
+            let is_needed = (storages.stands_in() && storages.is_at(Place::Own))
                 || storages.is_at(Place::At(engine))
                 || whole == 0
                 || whole < usize::from(storages.wanted);
@@ -492,7 +399,9 @@ impl<E: Env> System<E> {
         let known = self.copies.known.borrow();
         let stands_in = known.iter().filter(|(rank, storages)| {
             let is_whole = |other: &Other| other.place == Place::Own && other.content == Content::Whole;
-            let is_back = storages.others.iter().any(is_whole) && self.waiting(**rank).is_some();
+            let is_back = storages.others.iter().any(is_whole)
+                && self.waiting(**rank).is_some()
+                && !self.wishes.of(**rank).is_drained;
             storages.serves == Place::At(holder) && !self.may_hand_over(**rank, is_back)
         });
         let stand_in = |(rank, storages): (&u32, &Storages)| StandIn { rank: *rank, turn: storages.turn };
@@ -504,11 +413,27 @@ impl<E: Env> System<E> {
         let storages = self.copies.of(rank);
         let may_serve = |other: &&Other| other.may_serve() && self.targets_at(rank, other.place).is_some();
         let others = storages.others.iter().filter(may_serve);
-        let next = others.min_by_key(|other| (!other.can_serve(), other.place != Place::Own));
+        // If the heir of a storage that is leaving has never served, it is tried itself again.
+        let is_avoided =
+            |other: &Other| self.wishes.is_leaving(rank, other.place) == (other.content == Content::Whole);
+        let next =
+            others.min_by_key(|other| (!other.can_serve(), is_avoided(other), other.place != Place::Own));
         let Some(next) = next.map(|other| other.place) else { return Ok(()) };
         self.copies.taken_over.borrow_mut().insert(rank, self.env.clock().now());
+        if self.wishes.is_leaving(rank, next) {
+            self.copies.fallen_back.borrow_mut().insert(rank, self.env.clock().now());
+        }
         tracing::info!(rank, ?next, "another storage of this engine takes over");
         self.agree(rank, storages.taken_over_by(next))
+    }
+
+    /// Whether a storage that is leaving has had to take over a moment ago.
+    pub fn has_just_fallen_back(&self, rank: u32) -> bool {
+        self.copies
+            .fallen_back
+            .borrow()
+            .get(&rank)
+            .is_some_and(|since| self.env.clock().now().since(*since) < FALLBACK_COUNTS)
     }
 
     /// An engine cannot open what it has stored: another storage of its rank takes over, and this one is made equal to it.

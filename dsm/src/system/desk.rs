@@ -106,6 +106,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::USER_REVOKE, "user_revoke"),
                 (procedures::POOL_QUERY, "pool_query"),
                 (procedures::POOL_EXTEND, "pool_extend"),
+                (procedures::MEMBERS_REBUILD, "members_rebuild"),
             ],
             module::POOL => &[
                 (pool::CONNECT, "connect"),

@@ -28,7 +28,7 @@ use crate::{
             PoolList, PoolListRequest, PoolLookup, PoolSummary, StorageReply, TargetSpace, page,
         },
         management,
-        members::{EventsRequest, MembersExclude, MembersReplace, MembersRequest},
+        members::{EventsRequest, MembersExclude, MembersRebuild, MembersReplace, MembersRequest},
         target::{Order, Share},
         users::{UserAdd, UserList, UserRevoke},
     },
@@ -107,6 +107,11 @@ impl<E: Env> System<E> {
                 let request: MembersReplace = ask.body()?;
                 self.administrator(ask, request.identity)?;
                 answer(&self.give_up(request.rank).await?)
+            }
+            management::MEMBERS_REBUILD => {
+                let request: MembersRebuild = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.rebuild(&request.wish).await?)
             }
             management::EVENTS => {
                 let request: EventsRequest = ask.body()?;
@@ -355,9 +360,9 @@ impl<E: Env> System<E> {
     async fn storage(&self) -> Result<StorageReply, Refusal> {
         let pools: Vec<_> = self.pools.borrow().values().cloned().collect();
         let bytes_in_pools = pools.iter().map(|pool| pool.tables.borrow().record.bytes).sum();
-        let new = self.new_targets();
-        let bytes_free = self.bytes_free(&new).unwrap_or_default();
-        let all = new.into_iter().map(|target| {
+
+        let bytes_free = self.bytes_free(&self.undrained_targets()).unwrap_or_default();
+        let all = self.new_targets().into_iter().map(|target| {
             let TargetId { rank, index } = target.id;
             (target.id, TargetSpace { rank, index, ..TargetSpace::default() })
         });

@@ -18,7 +18,7 @@ use daos_types::Epoch;
 use daos_xstream::{Bug, Class, Clock, Env, Spawn, Time, race, rpc::Status};
 use uuid::Uuid;
 
-use super::{Desk, Member, System};
+use super::{Desk, Member, System, wishes::Wish};
 use crate::{
     pool_map::{StateChange, TargetId, TargetState},
     pool_service::{
@@ -143,7 +143,7 @@ impl<E: Env> System<E> {
     }
 
     /// Notes what has happened to an engine. It stays known if the next leader hears of it.
-    fn note(&self, kind: EventKind, rank: u32) {
+    pub(super) fn note(&self, kind: EventKind, rank: u32) {
         let at_ms = self.env.clock().wall().0 / 1_000_000;
         let events = &mut self.chronicle.borrow_mut().events;
         let number = events.back().map_or(1, |event| event.number + 1);
@@ -181,7 +181,15 @@ impl<E: Env> System<E> {
         let entries = storages.range((after, Bound::Unbounded));
         let entries = entries.map(|(&rank, &storage)| {
             let state = if storage.is_nil() { MemberState::Awaited } else { state_of(rank) };
-            MemberEntry { rank, storage, state, replica: self.replica_of(rank), copies: self.copies_of(rank) }
+            MemberEntry {
+                rank,
+                storage,
+                state,
+                replica: self.replica_of(rank),
+                copies: self.copies_of(rank),
+                drain: self.drain_of(rank),
+                is_rebuild_stopped: self.wishes.of(rank).is_stopped,
+            }
         });
         let (members, more) = page(entries, bytes_max);
         Ok(Members { leader: self.config.rank, replicas: self.replica_count().max(1), members, more })
@@ -211,6 +219,12 @@ impl<E: Env> System<E> {
             return Err(Refusal::new(Status::INVALID, text));
         };
         self.check_known(&request.ranks)?;
+        if let Some(rank) =
+            request.ranks.iter().find(|rank| request.is_out && self.wishes.of(**rank).is_drained)
+        {
+            let text = format!("engine {rank} is drained, and others serve under its rank; stop it instead");
+            return Err(Refusal::new(Status::INVALID, text));
+        }
         for rank in &request.ranks {
             let changed = {
                 let excluded = &mut self.chronicle.borrow_mut().excluded;
@@ -237,7 +251,7 @@ impl<E: Env> System<E> {
         session.settled().await
     }
 
-    fn check_known(&self, ranks: &[u32]) -> Result<(), Refusal> {
+    pub(super) fn check_known(&self, ranks: &[u32]) -> Result<(), Refusal> {
         let known = self.register.engines()?;
         match ranks.iter().find(|rank| !known.contains_key(*rank)) {
             Some(rank) => {
@@ -270,14 +284,15 @@ impl<E: Env> System<E> {
             );
             return Err(Refusal::new(Status::IN_USE, text));
         }
-        // With it goes what it alone has of others.
-        let mut lost = self.only_at(rank);
-        if let Some(served) = lost.iter().find(|served| is_there(**served)) {
+        let mut lost = self.served_at(rank);
+        if let Some(served) = lost.iter().find(|served| is_there(**served) || !self.reach.is_out(**served)) {
             let text = format!(
                 "what engine {served} has stored is served beside engine {rank}; stop that one first"
             );
             return Err(Refusal::new(Status::IN_USE, text));
         }
+        // With it goes what it alone has of others.
+        lost.retain(|served| !self.copies.of(*served).has_another());
         self.lose_copies_at(rank)?;
         match is_served {
             // An empty engine gets everything from the copy.
@@ -300,6 +315,8 @@ impl<E: Env> System<E> {
         }
         lost.iter().try_for_each(|rank| self.lose_storages(*rank))?;
         self.register.give_up(rank)?;
+        // Whoever takes its place is wanted.
+        self.wish(rank, |wish| Wish { is_drained: false, ..wish })?;
         if self.chronicle.borrow_mut().excluded.remove(&rank) {
             self.register.exclude(rank, false)?;
         }
@@ -339,6 +356,7 @@ impl<E: Env> System<E> {
         self.check_wanted(join.rank)?;
         self.check_reach(present)?;
         self.check_copies(join.rank, present.copies.as_ref())?;
+        self.check_staying(join.rank)?;
         self.hear(join)?;
         self.follow(*epoch_us);
         let is_known = |member: &Member| member.is_in && member.join == *join;
@@ -440,14 +458,22 @@ impl<E: Env> System<E> {
         // That may have taken long, and another storage have taken over.
         self.check_copies(rank, copies)?;
         self.begin_uncopied(rank, copies)?;
+        if !self.is_stood_in(rank) {
+            self.wish(rank, |wish| Wish { is_unawaited: false, ..wish })?;
+        }
         self.reach.admit(rank);
         self.has_room_again(rank);
         Ok(())
     }
 
+    /// Whether an administrator has excluded an engine.
+    pub fn is_excluded(&self, rank: u32) -> bool {
+        self.chronicle.borrow().excluded.contains(&rank)
+    }
+
     /// Refuses an engine that an administrator has excluded.
     fn check_wanted(&self, rank: u32) -> Result<(), Refusal> {
-        if !self.chronicle.borrow().excluded.contains(&rank) {
+        if !self.is_excluded(rank) {
             return Ok(());
         }
         let text = format!(
@@ -527,7 +553,7 @@ impl<E: Env> System<E> {
             (chronicle.excluded.contains(&rank), chronicle.apart.contains(&rank))
         };
         match (has_stopped, is_apart) {
-            _ if is_excluded => {}
+            _ if is_excluded || self.wishes.is_leaving(rank, self.copies.of(rank).serves) => {}
             // The engine itself is back.
             (true, _) if stood_in && self.waiting(rank).is_some() => {}
             (true, _) => self.note(EventKind::Stopped, rank),

@@ -8,7 +8,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     ops::Deref,
     rc::Rc,
 };
@@ -37,6 +37,7 @@ mod alone;
 mod apart;
 mod copies;
 mod desk;
+mod holders;
 mod management;
 mod members;
 mod register;
@@ -45,6 +46,7 @@ mod shares;
 mod storages;
 mod turns;
 mod users;
+mod wishes;
 
 pub use members::SystemUsage;
 pub use several::{enrol, take_over};
@@ -68,10 +70,11 @@ struct System<E: Env> {
     /// What engines have said last.
     said: RefCell<apart::Said>,
     copies: copies::Copies,
+    wishes: wishes::Wishes,
     /// Which version of a pool's map an engine has taken last, and in which life.
     maps_told: RefCell<BTreeMap<(Uuid, u32), MapTold>>,
-    /// Pools that get more targets.
-    growing: RefCell<BTreeSet<Uuid>>,
+    /// Pools that get more targets, and the bytes that they take, by rank.
+    growing: RefCell<BTreeMap<Uuid, BTreeMap<u32, u64>>>,
     /// Until then no engine is taken in: time has jumped, and others may not have heard of it.
     unsettled_until: Cell<Time>,
 }

@@ -11,10 +11,10 @@ use std::{
 };
 
 use daos_xstream::{BLOCK_BYTES, Env, Media, OpenOptions, rpc::Status};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
-use super::storages::Storages;
+use super::{storages::Storages, wishes::Wish};
 use crate::{
     pool_map::{PoolMap, TargetId},
     rdb::{
@@ -41,6 +41,8 @@ const REPLICA: &[u8] = b"r ";
 const EXCLUDED: &[u8] = b"x ";
 /// The same of what there is to know of the storages of an engine.
 const STORAGES: &[u8] = b"s ";
+/// The same of what an administrator wants of an engine.
+const WISH: &[u8] = b"w ";
 /// The same of users with keys: their numbers follow, highest byte first.
 const USER: &[u8] = b"u ";
 /// What the keys of events begin with. Their numbers follow, highest byte first.
@@ -192,18 +194,11 @@ impl<E: Env> Register<E> {
 
     /// The storage that each rank belongs to; nil: an empty one may take it.
     pub fn engines(&self) -> Result<Ranks, Refusal> {
-        let Self::Records(session, known) = self else { return Ok(Ranks::default()) };
+        let Self::Records(_, known) = self else { return Ok(Ranks::default()) };
         if let Some(known) = &*known.borrow() {
             return Ok(known.clone());
         }
-        let mut engines = BTreeMap::new();
-        for key in session.keys(Uuid::nil(), Table::Main, ENGINE)? {
-            let rank = key[ENGINE.len()..].try_into().map(u32::from_be_bytes);
-            if let (Ok(rank), Some(storage)) = (rank, session.get(Uuid::nil(), Table::Main, &key)?) {
-                engines.insert(rank, decode(&storage)?);
-            }
-        }
-        let engines = Rc::new(engines);
+        let engines = Rc::new(self.by_rank(ENGINE)?);
         *known.borrow_mut() = Some(engines.clone());
         Ok(engines)
     }
@@ -355,22 +350,40 @@ impl<E: Env> Register<E> {
 
     /// What there is to know of the storages of engines.
     pub fn storages(&self) -> Result<BTreeMap<u32, Storages>, Refusal> {
-        let Self::Records(session, _) = self else { return Ok(BTreeMap::new()) };
-        let mut storages = BTreeMap::new();
-        for key in session.keys(Uuid::nil(), Table::Main, STORAGES)? {
-            let rank = key[STORAGES.len()..].try_into().map(u32::from_be_bytes);
-            if let (Ok(rank), Some(known)) = (rank, session.get(Uuid::nil(), Table::Main, &key)?) {
-                storages.insert(rank, decode(&known)?);
-            }
-        }
-        Ok(storages)
+        self.by_rank(STORAGES)
     }
 
     /// Notes what there is to know of the storages of an engine. The session settles it.
     pub fn note_storages(&self, rank: u32, storages: &Storages) -> Result<(), Refusal> {
+        self.note_of_rank(STORAGES, rank, storages)
+    }
+
+    /// What administrators want of engines.
+    pub fn wishes(&self) -> Result<BTreeMap<u32, Wish>, Refusal> {
+        self.by_rank(WISH)
+    }
+
+    /// Notes what an administrator wants of an engine. The session settles it.
+    pub fn note_wish(&self, rank: u32, wish: Wish) -> Result<(), Refusal> {
+        self.note_of_rank(WISH, rank, &wish)
+    }
+
+    fn by_rank<T: DeserializeOwned>(&self, kind: &[u8]) -> Result<BTreeMap<u32, T>, Refusal> {
+        let Self::Records(session, _) = self else { return Ok(BTreeMap::new()) };
+        let mut records = BTreeMap::new();
+        for key in session.keys(Uuid::nil(), Table::Main, kind)? {
+            let rank = key[kind.len()..].try_into().map(u32::from_be_bytes);
+            if let (Ok(rank), Some(known)) = (rank, session.get(Uuid::nil(), Table::Main, &key)?) {
+                records.insert(rank, decode(&known)?);
+            }
+        }
+        Ok(records)
+    }
+
+    fn note_of_rank(&self, kind: &[u8], rank: u32, record: &impl Serialize) -> Result<(), Refusal> {
         let Self::Records(session, _) = self else { return Ok(()) };
         let mut batch = Batch::default();
-        batch.put(Table::Main, [STORAGES, &rank.to_be_bytes()].concat(), encode(storages));
+        batch.put(Table::Main, [kind, &rank.to_be_bytes()].concat(), encode(record));
         session.submit(Uuid::nil(), batch)
     }
 

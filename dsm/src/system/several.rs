@@ -27,7 +27,7 @@ use daos_xstream::{
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::{Register, System, alone::describe, copies::Copies, desk::Desk};
+use super::{Register, System, alone::describe, copies::Copies, desk::Desk, wishes::Wishes};
 use crate::{
     access::Revocations,
     client::new_uuid,
@@ -428,6 +428,7 @@ impl<E: Env> System<E> {
         let system = Rc::new(Self {
             service: PoolService::new(env, config.clone(), reach.clone(), Some(session.clone())),
             copies: Copies::new(register.storages()?),
+            wishes: Wishes::new(register.wishes()?),
             register,
             engines: RefCell::default(),
             chronicle: RefCell::default(),

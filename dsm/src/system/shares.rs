@@ -52,6 +52,11 @@ fn share(bytes: u64, heap: Option<u64>) -> Share {
 }
 
 impl<E: Env> System<E> {
+    /// The targets that can take a share.
+    pub(super) fn undrained_targets(&self) -> Vec<NewTarget> {
+        self.new_targets().into_iter().filter(|target| !self.wishes.of(target.id.rank).is_drained).collect()
+    }
+
     /// The targets of these engines; of all that are there if none is named.
     pub(super) fn targets_on(&self, ranks: &[u32]) -> Result<Vec<NewTarget>, Refusal> {
         if let Some(rank) = self.expected() {
@@ -59,11 +64,11 @@ impl<E: Env> System<E> {
                 format!("engine {rank} will be served from its copy in a moment, and be part of the pool");
             return Err(Refusal::new(Status::TRY_AGAIN, text));
         }
-        let mut targets = self.new_targets();
+        let mut targets = self.undrained_targets();
         if let Some(missing) =
             ranks.iter().find(|rank| !targets.iter().any(|target| target.id.rank == **rank))
         {
-            let text = format!("engine {missing} is not there; dmg system query lists those that are");
+            let text = format!("engine {missing} is not there, or is drained; see dmg system query");
             return Err(Refusal::new(Status::NOT_FOUND, text));
         }
         targets.retain(|target| ranks.is_empty() || ranks.contains(&target.id.rank));
@@ -116,24 +121,27 @@ impl<E: Env> System<E> {
         });
         let others = busy.iter().filter(|(uuid, _)| !pools.contains_key(*uuid));
         let others = others.map(|(_, busy)| busy.bytes.get(&rank).copied());
-        made.chain(others).flatten().fold(0, u64::saturating_add)
+        let growing = self.growing.borrow();
+        made.chain(others)
+            .chain(growing.values().map(|more| more.get(&rank).copied()))
+            .flatten()
+            .fold(0, u64::saturating_add)
     }
 
     /// Has more engines take part in a pool.
     pub(super) async fn pool_extend(self: &Rc<Self>, request: &PoolExtend) -> Result<PoolEntry, Refusal> {
         let pool = self.pool_named(&request.pool)?;
         self.unless_busy(pool.uuid)?;
-        if !self.growing.borrow_mut().insert(pool.uuid) {
-            return Err(Refusal::new(Status::TRY_AGAIN, "the pool is growing already"));
-        }
+        self.unless_growing(pool.uuid)?;
+        self.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
         let grown = self.grow(&pool, &request.ranks).await;
         self.growing.borrow_mut().remove(&pool.uuid);
         grown.map(|()| entry(&pool))
     }
 
-    /// Refuses, for now, to destroy a pool that is growing.
+    /// Refuses, for now, to change a pool that is growing.
     pub(super) fn unless_growing(&self, pool: Uuid) -> Result<(), Refusal> {
-        match self.growing.borrow().contains(&pool) {
+        match self.growing.borrow().contains_key(&pool) {
             true => Err(Refusal::new(Status::TRY_AGAIN, "the pool is growing")),
             false => Ok(()),
         }
@@ -153,22 +161,26 @@ impl<E: Env> System<E> {
         let each = bytes / before.targets().len() as u64;
         let more = each * new.len() as u64;
         self.check_space(more, &new)?;
-        // Others may have had another part for small data than is usual.
-        let heap = pool.targets().space(pool.uuid).await?.iter().map(|(_, space)| space.scm.0).max();
-        let share = share(each, heap.map(|bytes| bytes.next_multiple_of(BLOCK)));
-        let lives = |new: &[NewTarget]| -> Vec<Option<Uuid>> {
+        let reserved = bytes_by_engine(&PoolMap::new(pool.uuid, &new)?, more);
+        let joins = || -> Vec<_> {
             let engines = self.engines.borrow();
-            let life = |target: &NewTarget| engines.get(&target.id.rank).map(|member| member.join.life);
-            new.iter().map(life).collect()
+            let join =
+                |rank| engines.get(rank).filter(|member| member.is_in).map(|member| member.join.clone());
+            reserved.keys().map(join).collect()
         };
-        let begun = lives(&new);
+        let begun = joins();
+        self.growing.borrow_mut().insert(pool.uuid, reserved.clone());
+        // Others may have had another part for small data than is usual. Those that are away say 0.
+        let heap = pool.targets().space(pool.uuid).await?.iter().map(|(_, space)| space.scm.0).max();
+        let share = share(each, heap.filter(|bytes| *bytes > 0).map(|bytes| bytes.next_multiple_of(BLOCK)));
         let mut map = before;
         map.extend(&new)?;
         self.register.note_targets(&map).await?;
         let targets = self.reach.to(new.iter().map(|target| target.id).collect());
+        targets.tell(Order::PoolClose { pool: pool.uuid }).await?;
         targets.tell(Order::PoolRemove { pool: pool.uuid }).await?;
         targets.tell(Order::PoolCreate { pool: pool.uuid, share }).await?;
-        if lives(&new) != begun {
+        if joins() != begun {
             return Err(Refusal::new(Status::TRY_AGAIN, "an engine has started again meanwhile"));
         }
         // Others may have come and gone meanwhile.

@@ -17,6 +17,16 @@ pub enum Place {
     At(u32),
 }
 
+impl Place {
+    /// The engine that has a storage of this rank which lies here.
+    pub fn engine(self, rank: u32) -> u32 {
+        match self {
+            Self::Own => rank,
+            Self::At(holder) => holder,
+        }
+    }
+}
+
 /// The storages of a rank: that of the engine, and copies of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Storages {
@@ -101,6 +111,12 @@ impl Storages {
     pub fn new_session(&mut self) -> u64 {
         self.last += 1;
         self.last
+    }
+
+    /// One more is to be made, there.
+    pub fn add(&mut self, place: Place) {
+        let session = self.new_session();
+        self.others.push(Other { place, content: Content::Unknown, session });
     }
 
     /// Some have something else from now on, and what is on the way to them is void.

@@ -74,6 +74,14 @@ impl<E: Env> Target<E> {
         self.first(pool) + self.env.core().0
     }
 
+    /// Refuses while this target does not know its place. In a pool that grows, a client may hear of it first.
+    pub(super) fn check_mapped(&self, pool: Uuid) -> Result<(), Refusal> {
+        match self.pools.borrow().get(&pool).is_some_and(|pool| pool.map_version.get() == 0) {
+            true => Err(Refusal::new(Status::TRY_AGAIN, "the target does not know the map of the pool yet")),
+            false => Ok(()),
+        }
+    }
+
     /// The place of this engine's first target there.
     fn first(&self, pool: Uuid) -> u32 {
         self.pools.borrow().get(&pool).map_or(0, |pool| pool.first.get())

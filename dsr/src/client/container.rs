@@ -41,6 +41,13 @@ impl<E: Env> Container<E> {
         Self { objects: handle.objects(), placement, room: Rc::default(), flags: flags::LAST_WINS }
     }
 
+    /// Asks where the pool has room for new objects, if it has grown. Without this the first ones go to its newest targets.
+    pub async fn learn_room(&self) {
+        if self.placement().spans().len() > 1 {
+            self.room.learn(self.objects.env(), self.handle().pool()).await;
+        }
+    }
+
     /// The same, with changes that are acknowledged only once they survive any crash.
     pub fn durable(&self) -> Self {
         Self { flags: self.flags | flags::DURABLE, ..self.clone() }

@@ -184,6 +184,10 @@ impl<T: TargetObjects> Object<T> {
         anchor: &Anchor,
         keys_max: u32,
     ) -> Result<Page<Vec<u8>>, DsrError> {
+        if let Some(at) = self.shard(0).ok().filter(|at| at.ordinal == crate::placement::UNKNOWN_TARGET) {
+            // That brings the newer map, by which the anchor was made.
+            self.targets.query(at, epoch).await?;
+        }
         let groups = self.striping()?.groups();
         let (mut group, mut rest) = anchor.split(groups)?;
         loop {

@@ -18,10 +18,25 @@ const GOOD_FOR: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub(super) struct Room {
     free: RefCell<Vec<f64>>,
-    asked: Cell<Option<Time>>,
+    /// When, and how many targets there were.
+    asked: Cell<Option<(Time, usize)>>,
 }
 
 impl Room {
+    /// Asks the pool. Without an answer it stays as it was.
+    pub(super) async fn learn<E: Env>(&self, env: &E, pool: &PoolHandle<E>) {
+        self.asked.set(Some((env.clock().now(), pool.map().targets().len())));
+        let Ok(reply) = pool.query(true).await else { return };
+        let map = pool.map();
+        let mut free = vec![0.0; map.targets().len()];
+        for space in &reply.space {
+            if let Some(ordinal) = map.ordinal(TargetId { rank: space.rank, index: space.index }) {
+                free[ordinal as usize] = part_free(space);
+            }
+        }
+        self.free.replace(free);
+    }
+
     /// The number of a span for a new object. Nobody waits for an answer: the next objects follow it.
     pub(super) fn choose<E: Env>(
         self: &Rc<Self>,
@@ -29,22 +44,12 @@ impl Room {
         pool: &PoolHandle<E>,
         placement: &Placement,
     ) -> u8 {
-        let now = env.clock().now();
-        if self.asked.get().is_none_or(|asked| now.since(asked) > GOOD_FOR) {
-            self.asked.set(Some(now));
-            let (room, pool) = (self.clone(), pool.clone());
-            env.scheduler().spawn(Class::Foreground, "ask for room", async move {
-                let Ok(reply) = pool.query(true).await else { return };
-                let map = pool.map();
-                let mut free = vec![0.0; map.targets().len()];
-                for space in &reply.space {
-                    let target = TargetId { rank: space.rank, index: space.index };
-                    if let Some(ordinal) = map.ordinal(target) {
-                        free[ordinal as usize] = part_free(space);
-                    }
-                }
-                *room.free.borrow_mut() = free;
-            });
+        let (now, targets) = (env.clock().now(), placement.targets().len());
+        if self.asked.get().is_none_or(|(asked, known)| now.since(asked) > GOOD_FOR || known != targets) {
+            self.asked.set(Some((now, targets)));
+            let (room, there, pool) = (self.clone(), env.clone(), pool.clone());
+            env.scheduler()
+                .spawn(Class::Foreground, "ask for room", async move { room.learn(&there, &pool).await });
         }
         let dice = env.rng().next_u64() as f64 / u64::MAX as f64;
         room::choose(placement.spans(), &self.free.borrow(), dice)

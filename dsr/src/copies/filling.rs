@@ -3,7 +3,7 @@
 use std::{ops::Range, time::Duration};
 
 use daos_xstream::{
-    BLOCK_BYTES, Clock, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, Spawn, is_zero,
+    BLOCK_BYTES, Clock, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, Spawn, is_zero, join_all,
 };
 
 use super::{
@@ -87,23 +87,42 @@ impl<E: Env> Inner<E> {
 
     async fn fill_file(&self, session: &Session<E>, path: &str, doubts: &Doubts) -> Result<(), MediaError> {
         let closed = self.line.close(Part::all(path)).await;
-        let file = self.endpoint.env().media().open(path, OpenOptions::default()).await?;
-        let is_new = session.copy(path.to_owned(), Step::Fill { bytes: file.size() }, None).await?;
+        let open = async || self.endpoint.env().media().open(path, OpenOptions::default()).await;
+        let mut file = open().await?;
+        let size = file.size();
+        let is_new = session.copy(path.to_owned(), Step::Fill { bytes: size }, None).await?;
         drop(closed);
-        let scheduler = self.endpoint.env().scheduler();
-        for offset in (0..file.size()).step_by(PIECE_BYTES as usize) {
-            let end = file.size().min(offset + PIECE_BYTES);
-            // Whatever changes beyond the line is in doubt as soon as it has passed.
-            let is_in_doubt = is_new || doubts.has(path, offset) || self.doubts.borrow().has(path, offset);
-            let mut closed = None;
-            if is_in_doubt {
+        let (clock, scheduler) = (self.endpoint.env().clock(), self.endpoint.env().scheduler());
+        let piece_at = |start: u64| start..size.min(start + PIECE_BYTES);
+        // Whatever changes beyond the line is in doubt as soon as it has passed.
+        let is_in_doubt =
+            |start: &u64| is_new || doubts.has(path, *start) || self.doubts.borrow().has(path, *start);
+        let (mut offset, mut worked) = (0, Duration::ZERO);
+        while offset < size {
+            // A copy that only catches up goes on: otherwise each restart would leave data in one place.
+            if self.pace.is_stopped() && doubts.count().is_none() {
+                // Its pool may be destroyed meanwhile.
+                drop(file);
+                self.pace.started().await;
+                file = open().await?;
+            }
+            let (mut end, mut closed) = (piece_at(offset).end, None);
+            if is_in_doubt(&offset) {
+                let count = self.pace.next(&self.endpoint, worked).await;
+                let further = (end..size).step_by(PIECE_BYTES as usize).take(count - 1);
+                end = further.take_while(is_in_doubt).last().map_or(end, |last| piece_at(last).end);
                 closed = Some(self.line.close(Part { path: path.to_owned(), bytes: offset..end }).await);
-                self.fill_piece(session, path, &file, offset..end, is_new).await?;
+                let (begun, pieces) =
+                    (clock.now(), (offset..end).step_by(PIECE_BYTES as usize).map(piece_at));
+                let filled =
+                    join_all(pieces.map(|piece| self.fill_piece(session, path, &file, piece, is_new)));
+                filled.await.into_iter().collect::<Result<(), _>>()?;
+                worked = clock.now().since(begun);
             }
             self.line.advance(path, end);
             drop(closed);
-            let (done, all) = self.copied.get();
-            self.copied.set((done + end - offset, all));
+            self.copied.update(|(done, all)| (done + end - offset, all));
+            offset = end;
             if scheduler.should_yield() {
                 scheduler.yield_now().await;
             }

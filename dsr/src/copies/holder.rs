@@ -236,7 +236,10 @@ impl<E: Env> Inner<E> {
                 if *length != remote.length || *length > WRITE_BYTES_MAX {
                     return Err(malformed());
                 }
-                let _room = responder.bulk_room(*length).await;
+                let _room = match self.env.planted(Bug::ForgottenRoom) {
+                    false => responder.bulk_room_for_copy(*length).await,
+                    true => responder.bulk_room(*length).await,
+                };
                 let (bytes, read) =
                     responder.pull(remote, 0, IoBuffer::for_overwrite(*length as usize)).await;
                 read.map_err(|error| (Status::BULK_FAILED, error.to_string()))?;

@@ -13,8 +13,10 @@ use daos_dsm::{
     service::{CopyKeeper, Copying},
 };
 use daos_xstream::{
-    Address, Bug, Class, Clock, CoreId, Either, Env, Media, Spawn, join_all, race, rpc::Endpoint, submit_to,
-    sync::Notify,
+    Address, Bug, Class, Clock, CoreId, Either, Env, Media, Spawn, join_all, race,
+    rpc::Endpoint,
+    submit_to,
+    sync::{Notify, oneshot},
 };
 
 use super::{Holder, Sender, Senders, holder::FOLDER};
@@ -74,6 +76,9 @@ struct Inner<E: Env> {
     rank: u32,
     host: Rc<dyn Host>,
     copies: Vec<Copy>,
+    /// An administrator has stopped the making of copies.
+    is_stopped: Cell<bool>,
+    pace_changed: Notify,
     stand_ins: RefCell<BTreeMap<u32, StandIn>>,
     /// Ranks of whose storage there may be a copy here.
     held: RefCell<Vec<u32>>,
@@ -118,6 +123,8 @@ impl<E: Env> Keeper<E> {
             rank,
             host,
             copies: (0..=copies).map(|_| Copy::default()).collect(),
+            is_stopped: Cell::new(false),
+            pace_changed: Notify::new(),
             stand_ins: RefCell::default(),
             held: RefCell::default(),
             moves: Cell::default(),
@@ -132,6 +139,8 @@ impl<E: Env> Keeper<E> {
                 clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
             }
         });
+        let pacing = inner.clone();
+        env.scheduler().spawn(Class::Service, "pace copies", async move { pacing.pass_on_pace().await });
         let watching = inner.clone();
         env.scheduler().spawn(Class::Service, "watch devices", async move { watching.watch_devices().await });
         env.locals().insert(Rc::new(Copying(Rc::new(Self(inner.clone())))));
@@ -143,6 +152,18 @@ impl<E: Env> Keeper<E> {
 }
 
 impl<E: Env> Inner<E> {
+    /// Tells all xstreams whether copying is stopped. One task does, so that no older word overtakes a newer one.
+    async fn pass_on_pace(&self) {
+        loop {
+            self.pace_changed.notified().await;
+            let is_stopped = self.is_stopped.get();
+            self.everywhere(move |_, part| async move {
+                part.senders.iter().for_each(|sender| sender.stop(is_stopped));
+            })
+            .await;
+        }
+    }
+
     async fn watch_devices(&self) {
         let (clock, mut last) = (self.env.clock(), Vec::new());
         loop {
@@ -181,14 +202,16 @@ impl<E: Env> Inner<E> {
         let (session, report) = (to.session, &self.copies[index].report);
         let copied = self.everywhere(move |core, part| {
             let place = to.targets.get(core as usize % to.targets.len().max(1)).cloned();
-            async move {
-                let copied =
-                    part.senders[index].copy_to(place.unwrap_or_default(), session, to.is_behind).await;
+            let (sender, (done, is_whole)) = (&part.senders[index], oneshot());
+            let copying = sender.copy_to(place.unwrap_or_default(), session, to.is_behind);
+            sender.env().scheduler().spawn(Class::Rebuild, "make a copy", async move {
+                let copied = copying.await;
                 if let Err(error) = &copied {
                     tracing::info!(%error, session, "the storage could not be copied");
                 }
-                copied.is_ok()
-            }
+                done.send(copied.is_ok());
+            });
+            async move { is_whole.await.unwrap_or(false) }
         });
         let copied = match race(copied, self.tell_progress(index, session)).await {
             Either::First(copied) => copied,
@@ -222,9 +245,10 @@ impl<E: Env> Inner<E> {
 
     /// Says how far a session of copying is. Returns if an xstream has lost it: its changes wait then.
     async fn tell_progress(&self, index: usize, session: u64) {
-        let (clock, begun) = (self.env.clock(), self.env.clock().now());
+        let (clock, mut elapsed_ms) = (self.env.clock(), 0);
         loop {
-            clock.sleep_until(clock.now() + PAUSE).await;
+            let begun = clock.now();
+            clock.sleep_until(begun + PAUSE).await;
             let copied = self.everywhere(move |_, part| async move {
                 let sender = &part.senders[index];
                 (!sender.is_lost()).then(|| sender.copied())
@@ -235,7 +259,9 @@ impl<E: Env> Inner<E> {
             }
             let (done, bytes) =
                 copied.into_iter().flatten().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
-            let elapsed_ms = clock.now().since(begun).as_millis() as u64;
+            if !self.is_stopped.get() {
+                elapsed_ms += clock.now().since(begun).as_millis() as u64;
+            }
             let progress = CopyProgress { done, bytes, elapsed_ms };
             self.copies[index].report.set(CopyReport { session, state: CopyState::None, progress });
         }
@@ -278,6 +304,9 @@ impl<E: Env> CopyKeeper for Keeper<E> {
 
     fn take_duties(&self, duties: Duties) {
         let inner = &self.0;
+        if inner.is_stopped.replace(duties.is_stopped) != duties.is_stopped {
+            inner.pace_changed.notify_one();
+        }
         let is_told = |copy: &&Copy| duties.copies.iter().any(|to| Some(to.session) == copy.session());
         let mut free: Vec<&Copy> = inner.copies.iter().filter(|copy| !is_told(copy)).collect();
         let begins = |to: &&CopyTo| {
@@ -316,7 +345,7 @@ impl<E: Env> CopyKeeper for Keeper<E> {
         let wanted: BTreeMap<u32, StandIn> =
             duties.stand_ins.into_iter().map(|stand_in| (stand_in.rank, stand_in)).collect();
         let before = inner.stand_ins.replace(wanted.clone());
-        for (rank, _) in before.iter().filter(|(rank, _)| !wanted.contains_key(rank)) {
+        for (rank, _) in before.iter().filter(|(rank, old)| wanted.get(rank) != Some(old)) {
             inner.host.stop(*rank);
         }
         for stand_in in wanted.into_values().filter(|stand_in| before.get(&stand_in.rank) != Some(stand_in)) {

@@ -22,6 +22,7 @@ mod holder;
 mod keeper;
 mod line;
 mod once;
+mod pace;
 mod sender;
 mod senders;
 mod session;

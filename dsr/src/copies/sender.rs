@@ -19,6 +19,7 @@ use super::{
     doubts::Doubts,
     hash_of,
     line::{Line, Part},
+    pace::Pace,
     session::{Session, State},
     stamp::Stamp,
 };
@@ -30,6 +31,7 @@ pub struct Inner<E: Env> {
     pub endpoint: Endpoint<E>,
     rank: u32,
     pub line: Line,
+    pub pace: Pace,
     pub session: RefCell<Option<Rc<Session<E>>>>,
     /// Rises whenever another copy is wanted, or none.
     wish: Cell<u64>,
@@ -80,6 +82,7 @@ impl<E: Env> Sender<E> {
             endpoint: endpoint.clone(),
             rank,
             line: Line::default(),
+            pace: Pace::default(),
             session: RefCell::default(),
             wish: Cell::new(0),
             copied: Cell::default(),
@@ -120,9 +123,25 @@ impl<E: Env> Sender<E> {
     /// Copies what there is to the xstream at one of these addresses, while it changes. On return the copy is whole: it has all that is
     /// acknowledged from now on. Each session has a higher number than the one before. What is there `is_behind` if it had everything until this life
     /// of the engine began.
-    pub async fn copy_to(&self, holder: Vec<Address>, number: u64, is_behind: bool) -> Result<(), CopyError> {
+    pub fn copy_to(
+        &self,
+        holder: Vec<Address>,
+        number: u64,
+        is_behind: bool,
+    ) -> impl Future<Output = Result<(), CopyError>> + use<E> {
+        // At once: a task that starts late must not end a newer session.
         self.strike_off();
-        let wish = self.0.wish.get();
+        let (sender, wish) = (self.clone(), self.0.wish.get());
+        async move { sender.copy_as_wished(wish, holder, number, is_behind).await }
+    }
+
+    async fn copy_as_wished(
+        &self,
+        wish: u64,
+        holder: Vec<Address>,
+        number: u64,
+        is_behind: bool,
+    ) -> Result<(), CopyError> {
         let session = Rc::new(Session::new(&self.0.endpoint, self.0.rank, holder, number));
         let there = session.begin().await?;
         if self.0.wish.get() != wish {
@@ -133,10 +152,11 @@ impl<E: Env> Sender<E> {
         self.0.has_failed.set(false);
         self.0.refused.take();
         *self.0.session.borrow_mut() = Some(session.clone());
-        let filled = race(self.0.fill(&session, &doubts), session.until(|state| state != State::Copying));
+        // The end comes first: after it the line belongs to the next session.
+        let filled = race(session.until(|state| state != State::Copying), self.0.fill(&session, &doubts));
         match filled.await {
-            Either::First(filled) => filled?,
-            Either::Second(()) => return Err(CopyError::Lost),
+            Either::First(()) => return Err(CopyError::Lost),
+            Either::Second(filled) => filled?,
         }
         if session.state() != State::Copying {
             return Err(CopyError::Lost);
@@ -150,6 +170,11 @@ impl<E: Env> Sender<E> {
     /// Bytes that were copied since [`copy_to`](Self::copy_to) has begun, and those of all files.
     pub fn copied(&self) -> (u64, u64) {
         self.0.copied.get()
+    }
+
+    /// Stops making the copy, or goes on with that. What the copy has by now stays up to date.
+    pub fn stop(&self, is_stopped: bool) {
+        self.0.pace.stop(is_stopped);
     }
 
     /// Whether the holder does not take changes any more.

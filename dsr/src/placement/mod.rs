@@ -169,8 +169,10 @@ impl Placement {
 
     /// The same for a pool that has grown: with these spans of it. Objects whose ID names none are in that of number `own`.
     pub fn with_spans(self, spans: Vec<Range<u32>>, own: u8) -> Self {
+        // The container may be newer than this map.
+        let own = usize::from(own);
         if spans.len() == 1 {
-            return self;
+            return Self { own, ..self };
         }
         let span = |ordinals: Range<u32>| {
             let targets = &self.targets[ordinals.start as usize..ordinals.end as usize];
@@ -178,7 +180,7 @@ impl Placement {
             Span { ordinals, domains: domains.len() as u32 }
         };
         let spans: Vec<Span> = spans.into_iter().map(span).collect();
-        let own = usize::from(own).min(spans.len() - 1);
+
         Self { spans, own, ..self }
     }
 

@@ -57,7 +57,7 @@ mod tests {
             room.extend((0..*count).map(|_| 1.0 - full));
         }
         let dice = SplitMix64::new(7);
-        let mut next = || dice.below(1 << 20) as f64 / f64::from(1 << 20);
+        let next = || dice.below(1 << 20) as f64 / f64::from(1 << 20);
         while room.iter().all(|free| *free > 0.002) {
             let span = spans[usize::from(choose(spans.iter(), &room, next()))].clone();
             let target = span.start + (next() * f64::from(span.end - span.start)) as u32;

@@ -48,7 +48,7 @@ fn check(placement: &Placement, layout: &Layout) {
         domains.dedup();
         // A spare may have to share a domain.
         let replaced = layout.group(group).iter().any(|shard| shard.replacement);
-        if placement.domains >= layout.group_size() && !replaced {
+        if layout.span.domains >= layout.group_size() && !replaced {
             assert_eq!(domains.len() as u32, layout.group_size(), "a domain twice: {layout:?}");
         }
     }

@@ -155,8 +155,11 @@ fn engines(members: &Members) -> Vec<Value> {
             json!({ "text": copy.to_string(), "is_whole": copy.is_whole, "done": progress.done, "bytes": progress.bytes })
         });
         let is_served = member.copies.iter().any(|copy| copy.serves);
-        let state =
-            if is_served { "away, served from its copy".to_owned() } else { member.state.to_string() };
+        let state = match member.drain {
+            Some(drain) if member.state == MemberState::Joined => drain.to_string(),
+            _ if is_served => "away, served from its copy".to_owned(),
+            _ => member.state.to_string(),
+        };
         json!({
             "rank": member.rank, "state": state, "serves": member.state == MemberState::Joined && !is_served,
             "leads": member.rank == members.leader, "copies": copies.collect::<Vec<_>>(),
@@ -198,7 +201,7 @@ fn problems(members: &Members) -> Vec<Value> {
         let (rank, copies) = (member.rank, &member.copies);
         let is_served = copies.iter().any(|copy| copy.serves);
         let (state, advice) = match member.state {
-            MemberState::Joined if is_served => (
+            MemberState::Joined if is_served && member.drain.is_none() => (
                 "is away; another engine serves its copy",
                 "look at its node and its log, and start it again",
             ),
@@ -214,6 +217,9 @@ fn problems(members: &Members) -> Vec<Value> {
             }
         };
         problems.push(json!({ "text": format!("engine {rank} {state}"), "advice": advice }));
+    }
+    if members.members.iter().any(|member| member.is_rebuild_stopped) {
+        problems.push(json!({ "text": "no copies are made after a failure", "advice": "dmg pool rebuild start ends that" }));
     }
     let is_poorer = |copy: &CopyEntry| !copy.is_whole;
     let poorer = members.members.iter().filter(|member| member.copies.iter().any(is_poorer)).count();

@@ -16,7 +16,7 @@ pub struct EndpointConfig {
     /// Requests of one peer being served, and messages kept for it; more requests are refused as busy.
     pub requests_per_peer_max: u32,
     /// Requests of all peers being served; more are refused as busy. One in 16 of these places is only for the modules
-    /// `SYSTEM` and `MANAGEMENT`.
+    /// `SYSTEM` and `MANAGEMENT`. `COPY` may use half of those.
     pub requests_max: u32,
     /// Messages kept for a peer that the fabric does not take yet; one more and the peer is disconnected.
     pub outbox_messages_max: usize,
@@ -25,7 +25,7 @@ pub struct EndpointConfig {
     pub outbox_bytes_max: usize,
     /// Bytes of memory that bulk transfers of one peer's requests may hold; further ones wait.
     pub bulk_bytes_per_peer_max: u64,
-    /// The same, of all peers together.
+    /// The same, of all peers together. Copies of other engines have a quarter of that besides.
     pub bulk_bytes_max: u64,
     /// How long a peer may take nothing of its outbox before it is disconnected.
     pub drain_timeout: Duration,

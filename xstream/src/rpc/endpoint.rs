@@ -29,8 +29,10 @@ use crate::{
 /// Longest text that is kept of a refusal.
 const MESSAGE_BYTES_MAX: usize = 1024;
 
-/// One in so many places for requests is kept for the modules `SYSTEM` and `MANAGEMENT`.
+/// One in so many places for requests is kept for the modules `SYSTEM` and `MANAGEMENT`, and for copies.
 const REQUESTS_RESERVED_SHARE: u32 = 16;
+/// Copies have one in so many bytes of the room for bulk transfers, besides.
+const COPIES_SHARE: u64 = 4;
 
 /// What [`Endpoint::expose`] ends with: the exposure and its name, or the buffer and why not.
 pub type Exposure<E> = Result<(<<E as Env>::Fabric as Fabric>::Exposed, RemoteBuffer), (IoBuffer, RpcError)>;
@@ -52,8 +54,12 @@ pub(super) struct Inner<E: Env> {
     pub calls: Calls,
     pub peers: Peers,
     pub buffers: Rc<BufferPool>,
-    /// Bounds what bulk transfers of all requests hold.
+    /// Bounds what bulk transfers of all requests hold, but for those of copies.
     pub bulk: Rc<Budget>,
+    /// The same for copies. Clients hold their room until the copy has their data. With one room, two engines would wait for each other.
+    pub bulk_of_copies: Rc<Budget>,
+    /// Requests for objects that have come.
+    object_requests: Cell<u64>,
     /// Bytes in the outboxes of all peers.
     pub outbox_bytes: Cell<usize>,
     /// Peers whose outbox is not empty.
@@ -92,6 +98,8 @@ impl<E: Env> Endpoint<E> {
             peers: Peers::default(),
             buffers: Rc::new(BufferPool::new(config.buffers_kept)),
             bulk: Budget::new(config.bulk_bytes_max),
+            bulk_of_copies: Budget::new(config.bulk_bytes_max / COPIES_SHARE),
+            object_requests: Cell::new(0),
             outbox_bytes: Cell::new(0),
             backlog: RefCell::default(),
             doomed: RefCell::default(),
@@ -173,6 +181,11 @@ impl<E: Env> Endpoint<E> {
     /// Bytes kept for peers that have not taken them yet, and bytes that bulk transfers hold.
     pub fn bytes_held(&self) -> (usize, u64) {
         (self.0.outbox_bytes.get(), self.0.config.bulk_bytes_max - self.0.bulk.free())
+    }
+
+    /// A number that grows while applications use this xstream.
+    pub fn object_requests(&self) -> u64 {
+        self.0.object_requests.get()
     }
 
     /// The longest body of a request or a reply.
@@ -346,15 +359,19 @@ impl<E: Env> Inner<E> {
             0 => Time::NEVER,
             budget => arrived + Duration::from_micros(u64::from(budget)),
         };
+        if header.opcode().module() == module::OBJECT {
+            count(&self.object_requests);
+        }
         let responder = Responder::new(self, peer, header, arrived, deadline);
         service.call(Request { header, body, peer: peer.id }, responder);
     }
 
-    /// Requests that may be open when one for `module` comes. The last places are for those who look after the engine.
+    /// Requests that may be open when one for `module` comes. The last places are for those who look after the engine, and for copies.
     fn requests_max_for(&self, module: u8) -> u32 {
         let all = self.config.requests_max;
         match module {
             module::SYSTEM | module::MANAGEMENT => all,
+            module::COPY => all - all / REQUESTS_RESERVED_SHARE / 2,
             _ => all - all / REQUESTS_RESERVED_SHARE,
         }
     }

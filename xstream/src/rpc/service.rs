@@ -74,7 +74,7 @@ impl Request<'_> {
 /// The right to hold memory for a bulk transfer, until it is dropped. Each peer has so much of it, and all peers together.
 #[must_use = "the memory is to be given back after this, not before"]
 pub struct BulkRoom {
-    _peers: Share,
+    _peers: Option<Share>,
     _all: Share,
 }
 
@@ -176,13 +176,18 @@ impl<E: Env> Responder<E> {
     /// The right to hold so many bytes for a bulk transfer of this request, if there is room now and nobody waits for it.
     pub fn try_bulk_room(&self, bytes: u64) -> Option<BulkRoom> {
         let peers = self.peer_bulk().try_take(bytes)?;
-        Some(BulkRoom { _peers: peers, _all: self.endpoint.bulk.try_take(bytes)? })
+        Some(BulkRoom { _peers: Some(peers), _all: self.endpoint.bulk.try_take(bytes)? })
     }
 
     /// The same, once there is room. To be had before the memory is: a client may name 16 MiB in a message of 200 bytes.
     pub async fn bulk_room(&self, bytes: u64) -> BulkRoom {
         let peers = self.peer_bulk().take(bytes).await;
-        BulkRoom { _peers: peers, _all: self.endpoint.bulk.take(bytes).await }
+        BulkRoom { _peers: Some(peers), _all: self.endpoint.bulk.take(bytes).await }
+    }
+
+    /// The same for what another engine brings to its copy. No other request holds that room.
+    pub async fn bulk_room_for_copy(&self, bytes: u64) -> BulkRoom {
+        BulkRoom { _peers: None, _all: self.endpoint.bulk_of_copies.take(bytes).await }
     }
 
     fn peer_bulk(&self) -> &Rc<Budget> {

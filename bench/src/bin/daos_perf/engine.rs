@@ -75,6 +75,7 @@ impl Engine {
         let engine = Self { directory, pool: "perf".to_owned(), started_in, own: Some(own) };
         let client = engine.client(FabricChoice::Nearest)?;
         let spec = PoolSpec {
+            ranks: Vec::new(),
             label: Some(engine.pool.parse()?),
             bytes: POOL_BYTES,
             scm_bytes: Some(POOL_SCM_BYTES),

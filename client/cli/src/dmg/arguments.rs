@@ -97,13 +97,50 @@ pub enum SystemCommand {
     ClearExclude(Ranks),
     /// Give up an engine whose storage is lost, so that an empty one can take its rank.
     ///
-    /// What pools held there is lost for good, and the storage is never taken again. Then start an empty engine in its place, and format it.
+    /// Without a copy, what pools held there is lost for good. The storage is never taken again. Then start an empty engine in its place, and format it.
     Replace {
         /// Rank of the engine, as dmg system query lists it.
         rank: u32,
     },
+    /// Have the others take over all that engines have, so that these can be switched off.
+    ///
+    /// Programs go on meanwhile, and wait for some seconds once. Pools keep their size: the disks of the others need room for what comes.
+    Drain(Moving),
+    /// Give engines their storage back that were drained. Start them first.
+    Reintegrate(Moving),
     /// What has happened to the engines, and what to do about it.
     Events,
+}
+
+/// Engines whose storage moves.
+#[derive(Debug, Args)]
+pub struct Moving {
+    #[command(flatten)]
+    pub ranks: Ranks,
+    /// Return at once. The work goes on, as it does after Ctrl-C.
+    #[arg(long)]
+    pub no_wait: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum RebuildCommand {
+    /// Go on making copies. Engines that are away are copied elsewhere now, and not after ten minutes.
+    Start {
+        /// Label or UUID of the pool.
+        pool: String,
+    },
+    /// Stop making copies, until start. What is copied by now stays, and whole copies stay whole.
+    ///
+    /// This holds for all pools on the same engines. A copy that lacks only the latest changes still gets them.
+    Stop {
+        /// Label or UUID of the pool.
+        pool: String,
+    },
+    /// What may fail now, and how far copies are.
+    Status {
+        /// Label or UUID of the pool.
+        pool: String,
+    },
 }
 
 /// Which engines.
@@ -170,6 +207,23 @@ pub enum PoolCommand {
         /// Label or UUID of the pool.
         pool: String,
     },
+    /// Have the others take over all that engines have: of this pool, and of all others. See dmg system drain.
+    Drain {
+        /// Label or UUID of the pool.
+        pool: String,
+        #[command(flatten)]
+        moving: Moving,
+    },
+    /// Give engines their storage back that were drained. See dmg system reintegrate.
+    Reintegrate {
+        /// Label or UUID of the pool.
+        pool: String,
+        #[command(flatten)]
+        moving: Moving,
+    },
+    /// The making of copies after a failure.
+    #[command(subcommand)]
+    Rebuild(RebuildCommand),
     /// Pools of the system.
     List,
     /// State, space and targets of a pool.

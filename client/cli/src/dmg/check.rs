@@ -2,7 +2,7 @@
 
 use std::{path::Path, process::Command};
 
-use daos::{Client, MemberState, TargetSpace};
+use daos::{Client, Drain, MemberState, ReplicaState, TargetSpace};
 use daos_xstream::{
     Clock, Env,
     rpc::system::{self, SystemInfo},
@@ -50,9 +50,19 @@ fn of_machine(config: &Path) -> Vec<String> {
 }
 
 async fn of_system(client: &Client, lines: &mut Vec<String>) {
+    let members = client.members().await;
+    let all = || members.iter().flat_map(|all| &all.members);
     let mut engines = Vec::new();
     for engine in 0..client.engine_count() {
         let rank = client.rank_of(engine);
+        if all().any(|member| {
+            member.rank == rank
+                && member.replica == ReplicaState::None
+                && matches!(member.drain, Some(Drain::Done { .. }))
+        }) {
+            lines.push(format!("ok      engine {rank} is drained"));
+            continue;
+        }
         match client.system_call_to(engine, system::QUERY, &[], TIMEOUT).await {
             Ok(body) => match postcard::from_bytes::<SystemInfo>(&body) {
                 Ok(info) => engines.push((engine, info)),
@@ -82,7 +92,10 @@ async fn of_system(client: &Client, lines: &mut Vec<String>) {
             lines.extend(fullest(&name, &summary.space));
         }
     }
-    match client.members().await {
+    if all().any(|member| member.is_rebuild_stopped) {
+        lines.push("careful no copies are made after a failure; dmg pool rebuild start ends that".to_owned());
+    }
+    match members {
         Ok(members) => {
             let away: Vec<_> =
                 members.members.iter().filter(|member| member.state != MemberState::Joined).collect();

@@ -13,7 +13,10 @@ use daos_xstream::{
 };
 use serde_json::{Value, json};
 
-use super::arguments::{Ranks, SystemCommand};
+use super::{
+    arguments::{Ranks, SystemCommand},
+    rebuild,
+};
 use crate::{
     moments::utc,
     output::{Answer, Failure, table},
@@ -43,6 +46,8 @@ pub async fn run(client: &Client, command: SystemCommand) -> Result<Answer, Fail
         SystemCommand::Exclude(ranks) => exclude(client, &ranks, true).await,
         SystemCommand::ClearExclude(ranks) => exclude(client, &ranks, false).await,
         SystemCommand::Replace { rank } => replace(client, rank).await,
+        SystemCommand::Drain(moving) => rebuild::drain(client, &moving).await,
+        SystemCommand::Reintegrate(moving) => rebuild::reintegrate(client, &moving).await,
         SystemCommand::Events => events(client).await,
         SystemCommand::Init(_) | SystemCommand::Check { .. } => {
             unreachable!("handled before the system is asked")
@@ -145,10 +150,12 @@ async fn known(client: &Client) -> BTreeMap<u32, Known> {
     else {
         return BTreeMap::new();
     };
-    let known = |MemberEntry { rank, state, replica, copies, .. }| {
+    let known = |MemberEntry { rank, state, replica, copies, drain, .. }| {
         let is_out = matches!(state, MemberState::AdminExcluded | MemberState::Apart | MemberState::Starting);
         let metadata = if rank == leader { LEADS.to_owned() } else { replica.to_string() };
-        (rank, Known { state: state.to_string(), is_out, metadata, copies })
+        let drain = drain.filter(|_| state == MemberState::Joined);
+        let state = drain.map_or_else(|| state.to_string(), |drain| drain.to_string());
+        (rank, Known { state, is_out: is_out || drain.is_some(), metadata, copies })
     };
     members.into_iter().map(known).collect()
 }
@@ -163,30 +170,6 @@ pub async fn missing(client: &Client) -> Vec<String> {
 fn listed(copies: &[CopyEntry]) -> String {
     let copies: Vec<_> = copies.iter().map(ToString::to_string).collect();
     if copies.is_empty() { "none".to_owned() } else { copies.join("; ") }
-}
-
-/// How many engines may fail now without a loss, in a system with copies.
-pub async fn safety(client: &Client) -> Option<(Value, String)> {
-    let members = client.members().await.ok()?.members;
-    if members.iter().all(|member| member.copies.is_empty()) {
-        return None;
-    }
-    let whole = |member: &MemberEntry| member.copies.iter().filter(|copy| copy.is_whole).count();
-    let may_fail = members.iter().map(whole).min().unwrap_or_default();
-    let mut text = match may_fail {
-        0 => "what some engines have stored is in one place now\n".to_owned(),
-        1 => "any one engine may fail: what each has stored is on another one, too\n".to_owned(),
-        _ => format!("any {may_fail} engines may fail: what each has stored is on {may_fail} others, too\n"),
-    };
-    let has_less = |member: &&MemberEntry| whole(member) < member.copies.len().max(1);
-    for member in members.iter().filter(has_less) {
-        let copies: Vec<_> = member.copies.iter().map(|copy| format!("its copy {copy}")).collect();
-        let copies = if copies.is_empty() { "no copy".to_owned() } else { copies.join("; ") };
-        text += &format!("  engine {}: {copies}\n", member.rank);
-    }
-    let copies: Vec<_> =
-        members.iter().map(|member| json!({ "rank": member.rank, "copies": member.copies })).collect();
-    Some((json!({ "may_fail": may_fail, "engines": copies }), text))
 }
 
 /// Asks every engine whose address the client has.

@@ -4,6 +4,7 @@ mod arguments;
 mod check;
 mod init;
 mod members;
+mod rebuild;
 mod storage;
 mod support;
 mod users;
@@ -74,10 +75,20 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
             pool_create(client, size, ranks, label).await
         }
         Command::Pool(PoolCommand::Extend { ranks, pool }) => pool_extend(client, &pool, &ranks).await,
+        Command::Pool(PoolCommand::Rebuild(command)) => rebuild::run(client, command).await,
+        Command::Pool(PoolCommand::Drain { pool, moving }) => {
+            client.pool_summary(&pool).await?;
+            rebuild::drain(client, &moving).await
+        }
+        Command::Pool(PoolCommand::Reintegrate { pool, moving }) => {
+            client.pool_summary(&pool).await?;
+            rebuild::reintegrate(client, &moving).await
+        }
         Command::Pool(PoolCommand::List) => pools::list(client).await,
         Command::Pool(PoolCommand::Query { pool }) => {
             let mut answer = pools::query(client, &pool).await?;
-            if let Some((copies, text)) = members::safety(client).await {
+            let members = client.members().await.ok();
+            if let Some((copies, text)) = members.and_then(|all| rebuild::safety(&all.members)) {
                 answer.response["copies"] = copies;
                 answer.text += &text;
             }

@@ -137,6 +137,7 @@ impl<E: Env> ObjectService<E> {
     pub(super) fn transact(&self, handle: &Rc<Handle<E>>, body: &[u8], responder: Responder<E>) {
         let begun = check_permitted(handle, &responder, Capabilities::WRITE)
             .and_then(|()| unless_transactional(handle))
+            .and_then(|()| self.target.check_mapped(handle.pool))
             .and_then(|()| Ok(Transact::parse(body)?));
         let transact = match begun {
             Ok(transact) => transact,

@@ -1,5 +1,8 @@
 //! Engines are lost. What they had is served from its copy, and goes back to them when they return.
 
+mod growth;
+mod moves;
+
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
@@ -213,8 +216,12 @@ async fn change_two(env: SimEnv, service: Service<SimEnv>, told: Rc<Told>) {
 }
 
 async fn make(service: Service<SimEnv>) {
+    make_on(service, Vec::new()).await;
+}
+
+async fn make_on(service: Service<SimEnv>, ranks: Vec<u32>) {
     let label = Some("tank".parse().expect("a label"));
-    let spec = PoolSpec { label, bytes: 256 << 20, ..PoolSpec::default() };
+    let spec = PoolSpec { label, bytes: 256 << 20, ranks, ..PoolSpec::default() };
     service.pool_create(&spec).await.expect("a pool");
     let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
     let label = Some("box".parse().expect("a label"));

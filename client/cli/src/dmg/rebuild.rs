@@ -1,0 +1,120 @@
+//! Where storages lie: what may fail now, rebuilds, and engines that are drained.
+
+use std::time::Duration;
+
+use daos::{Client, Drain, MemberEntry, MemberState, Rebuild, ReplicaState};
+use daos_xstream::{Clock, Env};
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::{Value, json};
+
+use super::arguments::{Moving, RebuildCommand};
+use crate::output::{Answer, Failure};
+
+/// Between two looks at work that somebody waits for. Engines ask for their duties more often.
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+
+pub async fn run(client: &Client, command: RebuildCommand) -> Result<Answer, Failure> {
+    let name = |pool: &str| pool.parse().map_err(|error| Failure::new(22, format!("pool {pool:?}: {error}")));
+    match command {
+        RebuildCommand::Start { pool } => client.members_rebuild(Rebuild::Start(name(&pool)?)).await?,
+        RebuildCommand::Stop { pool } => client.members_rebuild(Rebuild::Stop(name(&pool)?)).await?,
+        RebuildCommand::Status { pool } => drop(client.pool_summary(&pool).await?),
+    }
+    let none = || {
+        (
+            json!({ "may_fail": 0, "engines": [] }),
+            "storage is not copied here: see `copies` in the server files".to_owned(),
+        )
+    };
+    let (response, text) = safety(&client.members().await?.members).unwrap_or_else(none);
+    Ok(Answer::new(response, text))
+}
+
+pub async fn drain(client: &Client, moving: &Moving) -> Result<Answer, Failure> {
+    let ranks = moving.ranks.all();
+    client.members_rebuild(Rebuild::Drain(ranks.clone())).await?;
+    let is_done = |member: &MemberEntry| member.drain.map(|drain| drain != Drain::UnderWay);
+    let mut answer = follow(client, moving, "is drained: the others have all that it had", is_done).await?;
+    let replicas = client.members().await?.replicas;
+    for rank in ranks.iter().filter(|rank| **rank < replicas) {
+        answer.text += &format!(
+            "engine {rank} keeps its replica of the metadata: more than half of the {replicas} have to run\n"
+        );
+    }
+    Ok(answer)
+}
+
+pub async fn reintegrate(client: &Client, moving: &Moving) -> Result<Answer, Failure> {
+    client.members_rebuild(Rebuild::Reintegrate(moving.ranks.all())).await?;
+    let is_done = |member: &MemberEntry| {
+        let is_home = member.copies.iter().all(|copy| copy.is_whole && !copy.serves);
+        member.drain.is_none().then_some(is_home && member.state == MemberState::Joined)
+    };
+    follow(client, moving, "serves its own storage", is_done).await
+}
+
+/// Shows how far storages have moved, until each engine `is_done`. `None`: it never will be.
+async fn follow(
+    client: &Client,
+    moving: &Moving,
+    then: &str,
+    is_done: impl Fn(&MemberEntry) -> Option<bool>,
+) -> Result<Answer, Failure> {
+    let ranks = moving.ranks.all();
+    let response = json!({ "ranks": ranks, "is_done": !moving.no_wait });
+    if moving.no_wait {
+        return Ok(Answer::new(response, "begun; dmg system query says how far it is\n"));
+    }
+    let style = ProgressStyle::with_template("{bar:30} {elapsed} {wide_msg}").expect("a template");
+    let (bar, clock) = (ProgressBar::new(1).with_style(style), client.env().clock());
+    loop {
+        let members = client.members().await?.members;
+        let named = members.iter().filter(|member| ranks.contains(&member.rank));
+        let Some(done) = named.map(&is_done).collect::<Option<Vec<bool>>>() else {
+            return Err(Failure::new(125, "another administrator has undone this; see dmg system events"));
+        };
+        if !done.contains(&false) {
+            bar.finish_and_clear();
+            let lines: Vec<_> = ranks.iter().map(|rank| format!("engine {rank} {then}\n")).collect();
+            return Ok(Answer::new(response, lines.concat()));
+        }
+        let progress = members.iter().flat_map(|member| &member.copies).map(|copy| copy.progress);
+        bar.set_length(progress.clone().map(|progress| progress.bytes).sum::<u64>().max(1));
+        bar.set_position(progress.map(|progress| progress.done).sum());
+        bar.set_message(members.iter().filter_map(work_of).collect::<Vec<_>>().join("; "));
+        clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
+    }
+}
+
+/// What is going on with the storage of an engine, if anything is.
+fn work_of(member: &MemberEntry) -> Option<String> {
+    let mut parts: Vec<String> = member.drain.iter().map(ToString::to_string).collect();
+    if member.drain.is_some() && member.replica != ReplicaState::None {
+        parts.push("it has a replica of the metadata, and counts as failed while it is off".to_owned());
+    }
+    if member.copies.iter().any(|copy| !copy.is_whole) {
+        parts.extend(member.copies.iter().map(|copy| format!("its copy {copy}")));
+    }
+    parts.extend(member.copies.is_empty().then(|| "no copy".to_owned()));
+    parts
+        .extend(member.is_rebuild_stopped.then(|| "no copy is made until dmg pool rebuild start".to_owned()));
+    (!parts.is_empty()).then(|| format!("engine {}: {}", member.rank, parts.join("; ")))
+}
+
+/// How many engines may fail now without a loss, in a system with copies.
+pub fn safety(members: &[MemberEntry]) -> Option<(Value, String)> {
+    if members.iter().all(|member| member.copies.is_empty()) {
+        return None;
+    }
+    let whole = |member: &MemberEntry| member.copies.iter().filter(|copy| copy.is_whole).count();
+    let may_fail = members.iter().map(whole).min().unwrap_or_default();
+    let mut text = match may_fail {
+        0 => "what some engines have stored is in one place now\n".to_owned(),
+        1 => "any one engine may fail: what each has stored is on another one, too\n".to_owned(),
+        _ => format!("any {may_fail} engines may fail: what each has stored is on {may_fail} others, too\n"),
+    };
+    text.extend(members.iter().filter_map(work_of).map(|work| format!("  {work}\n")));
+    let engine = |MemberEntry { rank, copies, drain, is_rebuild_stopped, .. }: &MemberEntry| json!({ "rank": rank, "copies": copies, "drain": drain, "is_rebuild_stopped": is_rebuild_stopped });
+    let copies: Vec<_> = members.iter().map(engine).collect();
+    Some((json!({ "may_fail": may_fail, "engines": copies }), text))
+}
