@@ -28,7 +28,16 @@ empty() { # Engine 1 loses its disk, and waits for the rebuild.
     cluster start 1 &
     until [ -d "$folder/1/pools" ]; do kill -0 $! && sleep 0.2 || exit; done
 }
-p99() { daos_perf -j --dir "$folder" --pool tank --fabric local --scratch "$folder" --case spread-put --seconds 0.7 | jq 'select(.depth == 16) | .p99_us'; }
+writers() { daos_perf -j --dir "$folder" --pool tank --fabric local --scratch "$folder" --case spread-put --seconds 2; }
+beside_rebuild() { # Passes on the rows of the writers. The rebuild starts after that of one writer, and has to outlast that of sixteen.
+    local row
+    read -r row
+    dmg pool rebuild start tank >/dev/null
+    read -r row
+    if is_whole; then echo "the rebuild has ended before the writers; name more GiB" >&2 && exit 1; fi
+    echo "$row" && cat
+}
+p99() { jq 'select(.depth == 16) | .p99_us'; }
 for _ in $(seq "$rounds"); do
     port=$((31000 + RANDOM % 1000))
     socat "TCP-LISTEN:$port,bind=127.0.0.1" "EXEC:dd of=$folder/plain bs=4M iflag=fullblock oflag=direct conv=fsync status=none,nofork" &
@@ -47,10 +56,8 @@ for _ in $(seq "$rounds"); do
     wait $!
 
     empty
-    alone=$(p99)
-    dmg pool rebuild start tank >/dev/null
-    beside=$(p99)
-    if is_whole; then echo "the rebuild has ended before the writers; name more GiB" >&2 && exit 1; fi
+    alone=$(writers | p99)
+    beside=$(writers | beside_rebuild | p99)
     wait $!
     awk "BEGIN { printf \"rebuild %.0f MiB/s = %.2f x plain copying; p99 of writes beside it %.1f ms = %.2f x without\\n\",
         $gib * 1024e6 / $ours, $plain / $ours, $beside / 1000, $beside / $alone }"

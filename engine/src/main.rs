@@ -62,7 +62,7 @@ fn start() -> anyhow::Result<()> {
         Next::End => Ok(()),
         Next::StartAgain => {
             daos_xstream_uring::close_on_exec();
-            let mut engine = Command::new(std::env::current_exe()?);
+            let mut engine = Command::new(stand_ins::own_program());
             let error = engine.args(std::env::args_os().skip(1)).env(node::STARTED_AGAIN, "1").exec();
             Err(error).context("starting again")
         }
@@ -74,7 +74,7 @@ fn clear(config: &Config) -> anyhow::Result<()> {
     let folder = config.directory.display();
     let owner = std::fs::metadata(&config.directory).with_context(|| folder.to_string())?;
     if rustix::process::geteuid().is_root() && owner.uid() != 0 {
-        let mut again = Command::new(stand_ins::own_program());
+        let mut again = Command::new(std::env::current_exe()?);
         again.args(std::env::args_os().skip(1)).uid(owner.uid()).gid(owner.gid());
         return Err(again.exec()).context("becoming the user whose storage it is");
     }

@@ -173,7 +173,14 @@ pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::
     }
     let outcome = node.run();
     node.0.storage.withdraw();
-    outcome.map(|()| if node.0.starts_again.load(Ordering::Relaxed) { Next::StartAgain } else { Next::End })
+    if !node.0.starts_again.load(Ordering::Relaxed) {
+        return outcome.map(|()| Next::End);
+    }
+    // Who has lost his turn cannot write any more, and need not: he gets everything from the storage that serves.
+    if let Err(error) = outcome {
+        tracing::info!(%error, "pools were not closed cleanly");
+    }
+    Ok(Next::StartAgain)
 }
 
 /// A UUID from the operating system's randomness, for what is named before any xstream runs.

@@ -191,7 +191,7 @@ pub enum PoolCommand {
         /// Space of the pool over all targets, for example 4GiB or 50% of what is free [default: all that is free].
         #[arg(long, short = 'z', value_parser = pool_size)]
         size: Option<PoolSize>,
-        /// Ranks of the engines that the pool shall lie on [default: all].
+        /// Ranks of the engines that the pool shall lie on; this takes a --size in bytes [default: all].
         #[arg(long, value_delimiter = ',')]
         ranks: Vec<u32>,
         /// Label of the new pool.

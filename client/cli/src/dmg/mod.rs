@@ -137,6 +137,9 @@ async fn pool_create(
     let parsed = label.parse().map_err(|error| Failure::new(22, format!("label {label:?}: {error}")))?;
     let bytes = match size {
         Some(PoolSize::Bytes(bytes)) => bytes,
+        _ if !ranks.is_empty() => {
+            return Err(Failure::new(22, "with --ranks, name the size in bytes, such as --size 100GiB"));
+        }
         Some(PoolSize::Percent(percent)) => free(client).await? / 100 * u64::from(percent),
         None => free(client).await?,
     };
@@ -177,7 +180,7 @@ async fn pool_extend(client: &Client, name: &str, ranks: &[u32]) -> Result<Answe
     let text = match more {
         0 => format!("pool {name} has {} targets: these engines take part already", pool.targets),
         _ => format!(
-            "pool {name} has {more} more targets, {} now, and {}; what is stored stays where it is",
+            "pool {name} has grown from {before} to {} targets, and to {}; what is stored stays where it is",
             pool.targets,
             show_size(pool.bytes)
         ),
