@@ -53,20 +53,19 @@ fn start() -> anyhow::Result<()> {
     }
     let shutdown = Shutdown::new();
     // Before any other thread starts: a signal must not find one that knows nothing of it.
-    let _signals = shutdown.on_signals().context("watching for signals")?;
+    let signals = shutdown.on_signals().context("watching for signals")?;
     let registry = Registry::default();
     let log = start_log(&config, &registry)?;
     let outcome = node::serve(config, shutdown, registry);
     log.finish();
-    match outcome? {
-        Next::End => Ok(()),
-        Next::StartAgain => {
-            daos_xstream_uring::close_on_exec();
-            let mut engine = Command::new(stand_ins::own_program());
-            let error = engine.args(std::env::args_os().skip(1)).env(node::STARTED_AGAIN, "1").exec();
-            Err(error).context("starting again")
-        }
+    // A signal that comes while the engine ends for a new start ends it for good.
+    if matches!(outcome?, Next::End) || signals.end() {
+        return Ok(());
     }
+    daos_xstream_uring::close_on_exec();
+    let mut engine = Command::new(stand_ins::own_program());
+    let error = engine.args(std::env::args_os().skip(1)).env(node::STARTED_AGAIN, "1").exec();
+    Err(error).context("starting again")
 }
 
 /// Removes all data, as the user whose storage it is.

@@ -407,7 +407,11 @@ impl<E: Env> Target<E> {
             return Err(Refusal::new(Status::TRY_AGAIN, "the pool is being made or opened"));
         }
         let handles: Vec<_> = self.handles_where(|handle| handle.pool == uuid);
-        handles.into_iter().for_each(|handle| self.revoke(handle));
+        match self.check_mapped(uuid) {
+            Ok(()) => handles.into_iter().for_each(|handle| self.revoke(handle)),
+            // A growth was lost with its leader, and is made again. The handles stay open.
+            Err(_) => handles.iter().for_each(|handle| self.set_aside(handle)),
+        }
         let _alone = self.closing.acquire().await;
         self.write_last_uses(uuid).await;
         let pool = self.pools.borrow_mut().remove(&uuid);

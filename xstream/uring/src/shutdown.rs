@@ -81,7 +81,8 @@ impl Drop for Attached {
 /// Turns SIGTERM and SIGINT into a [`Shutdown`]. Dropping it restores the signals of the thread that made it.
 pub struct SignalWatch {
     end: Arc<OwnedFd>,
-    thread: Option<JoinHandle<()>>,
+    /// Ends with whether a signal has come.
+    thread: Option<JoinHandle<bool>>,
     mask_before: libc::sigset_t,
 }
 
@@ -92,12 +93,25 @@ impl SignalWatch {
         let watch = end.clone();
         // A thread that sleeps, rather than a handler: it may take locks, and an xstream need not look for signals.
         let thread = thread::Builder::new().name("signals".into()).spawn(move || {
+            let mut has_come = false;
             while let Ok(true) = signal_came(&signals, &watch) {
                 tracing::info!("a signal asks for a stop");
                 shutdown.request();
+                has_come = true;
             }
+            has_come
         })?;
         Ok(Self { end, thread: Some(thread), mask_before })
+    }
+
+    /// Ends the watch. Returns whether a signal has come. A later one does what it did before the watch.
+    pub fn end(mut self) -> bool {
+        self.join()
+    }
+
+    fn join(&mut self) -> bool {
+        let _ = rustix::io::write(&*self.end, &1_u64.to_ne_bytes());
+        self.thread.take().is_some_and(|thread| thread.join().unwrap_or(false))
     }
 }
 
@@ -145,10 +159,7 @@ fn signal_came(signals: &OwnedFd, end: &OwnedFd) -> io::Result<bool> {
 
 impl Drop for SignalWatch {
     fn drop(&mut self) {
-        let _ = rustix::io::write(&*self.end, &1_u64.to_ne_bytes());
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join();
-        }
+        self.join();
         // SAFETY: the mask is the one that the system gave.
         unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &self.mask_before, ptr::null_mut()) };
     }
