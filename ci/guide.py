@@ -25,4 +25,4 @@ for page in sys.argv[1:]:
             print(f"python3 - <<'END_OF_PYTHON'\n{lines}END_OF_PYTHON")
         else:
             print(hidden or lines, end="")
-print(f'echo "{len(sys.argv) - 1} pages, every command works; {left_out} blocks are for other machines"')
+print(f'echo "{len(sys.argv) - 1} pages, every command works; {left_out} blocks build something, and are left out"')

@@ -116,6 +116,9 @@ while heal && [ $SECONDS -lt $end ]; do
     kind=$((number % (4 + (COPIES > 0))))
     kinds=(killed frozen 'cut off' stopped 'without its disk')
     echo "$(date +%T) engine $rank is ${kinds[kind]}" >>"$folder/faults"
+    # Calls that begin from now on meet the next fault only.
+    count $number $number
+    sleep 0.5
     count $((number + 1)) $number
     case $kind in
     0)

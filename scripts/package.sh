@@ -2,7 +2,7 @@
 # Packages for Debian 12: scripts/package.sh FOLDER
 #
 #   daos-server   the engine with its unit, and ddb
-#   daos-client   daos, dmg, dfuse, and the library of C programs
+#   daos-client   daos, dmg, dfuse with its unit, and the library of C programs
 #   daos-dev      headers, and the names by which compilers find the library
 #
 # They are put into FOLDER. apt install ./FOLDER/*.deb installs them. PACKAGE_PROFILE=dev packs a build without optimisation.
@@ -114,7 +114,16 @@ programs daos-client daos dmg dfuse
 document daos-client docs/files.md docs/c-interface.md docs/glossary.md
 install -D -m 644 "$built/libdaos_capi.so" "$folder/daos-client/$libraries/libdaos.so.2"
 strip --strip-debug "$folder/daos-client/$libraries/libdaos.so.2"
-pack daos-client libfabric1 "programs and library for DAOS storage
+install -D -m 644 -t "$folder/daos-client/lib/systemd/system" engine/package/dfuse@.service
+install -D -m 755 /dev/stdin "$folder/daos-client/DEBIAN/prerm" <<'SCRIPT'
+#!/bin/sh
+set -e
+if [ "$1" = remove ] && [ -d /run/systemd/system ]; then
+    systemctl stop 'dfuse@*' || true
+    systemctl disable dfuse@.service || true
+fi
+SCRIPT
+pack daos-client "libfabric1, fuse3" "programs and library for DAOS storage
  daos works with pools, containers, objects and files, dmg manages a system, and
  dfuse mounts containers. Programs that were written for DAOS link the library."
 

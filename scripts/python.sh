@@ -29,7 +29,7 @@ clean_up() {
 trap clean_up EXIT
 
 python3 -m venv "$folder/python"
-"$folder/python/bin/pip" install --quiet --disable-pip-version-check fsspec mypy numpy pandas pyarrow pytest
+"$folder/python/bin/pip" install --quiet --disable-pip-version-check dask fsspec mypy numpy pandas pyarrow pytest zarr
 # As a wheel would lay it out, without building it once more.
 site=$("$folder/python/bin/python" -c 'import site; print(site.getsitepackages()[0])')
 cp -r client/python/python/daos "$site"

@@ -12,7 +12,12 @@ cluster up 3
 PATH="$(cat "$engines/programs"):$PATH"
 export DAOS_DIR=$engines
 dmg pool create --size 700MiB --ranks 0,1 tank
-daos container create tank home --type POSIX
+daos container create tank home --type POSIX --properties rd_fac:1 --dir-oclass RP_2GX --file-oclass RP_2G2
+[ "$(daos -j filesystem get-attr daos://tank/home/ | jq -r .response.oclass)" = RP_2G2 ]
+[ "$(daos -j object query tank home 1 | jq -c '.response | [.rd_fac, .parts[].engine]')" = '[1,0,1]' ]
+for more in --properties=rd_fac:2 --oclass=RP_3G1; do
+    if daos container create tank safer "$more"; then echo "$more was promised with one copy" >&2 && false; fi
+done
 cp -r docs "$folder/tree" && head -c 20000000 /dev/urandom >"$folder/tree/large"
 daos filesystem copy --src "$folder/tree" --dst daos://tank/home/tree
 compare() {

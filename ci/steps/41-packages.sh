@@ -85,11 +85,23 @@ inside dmg system init
 inside systemctl enable --now daos-engine
 until inside daos filesystem cat daos://tank/home/greeting >/dev/null 2>&1; do sleep 0.1; done
 inside daos filesystem copy --src /etc --dst daos://tank/home/etc >/dev/null
-inside systemctl disable --now daos-engine
+if [ -n "$system" ]; then
+    # The engine and a mount run while they are upgraded.
+    inside systemctl enable --now dfuse@tank-home
+    before=$(inside systemctl show --property MainPID daos-engine)
+else
+    inside systemctl disable --now daos-engine
+fi
 rm "$root"/packages/*
 cp "$folder"/new/*.deb "$root/packages"
 install_new
 [ "$(inside dpkg-query -W -f '${Version}' daos-server)" = 0.1.0+2 ]
+if [ -n "$system" ]; then
+    [ "$(inside systemctl show --property MainPID daos-engine)" != "$before" ]
+    [ "$(inside cat /mnt/daos/tank/home/greeting)" = hello ]
+    inside systemctl disable --now dfuse@tank-home
+    inside test ! -e /mnt/daos/tank/home/greeting
+fi
 inside systemctl enable --now daos-engine
 until inside dmg pool list >/dev/null 2>&1; do sleep 0.1; done
 inside daos filesystem copy --src daos://tank/home/etc --dst /root/etc >/dev/null

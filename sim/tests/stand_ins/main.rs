@@ -2,6 +2,7 @@
 
 mod growth;
 mod moves;
+mod schedules;
 
 use std::{
     cell::{Cell, RefCell},

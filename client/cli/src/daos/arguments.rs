@@ -5,8 +5,8 @@ use std::{path::PathBuf, str::FromStr};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
-use daos::{History, Label};
-use daos_types::parse_size;
+use daos::{History, Label, class::class_by_name};
+use daos_types::{ObjectClass, parse_size};
 
 use crate::{access::AclCommand, system::SystemArguments};
 
@@ -148,6 +148,20 @@ impl FromStr for Property {
     }
 }
 
+/// Object classes of a new container.
+#[derive(Debug, Args)]
+pub struct Classes {
+    /// Class of new objects, files and folders: S1 lies on one target, SX on all. RP_2G1 and RP_2GX do the same, and insist on one copy.
+    #[arg(long, value_name = "CLASS", value_parser = class_by_name)]
+    pub oclass: Option<ObjectClass>,
+    /// Class of folders, with --type POSIX [default: --oclass, or S1].
+    #[arg(long, value_name = "CLASS", value_parser = class_by_name)]
+    pub dir_oclass: Option<ObjectClass>,
+    /// Class of files, with --type POSIX [default: --oclass, or SX].
+    #[arg(long, value_name = "CLASS", value_parser = class_by_name)]
+    pub file_oclass: Option<ObjectClass>,
+}
+
 #[derive(Debug, Subcommand)]
 pub enum ContainerCommand {
     /// Make a container.
@@ -170,6 +184,8 @@ pub enum ContainerCommand {
         /// Let users choose epochs: they hold one, write in it, flush it and commit it. All of it counts, or nothing.
         #[arg(long)]
         transactional: bool,
+        #[command(flatten)]
+        classes: Classes,
     },
     /// Containers of a pool.
     List {
@@ -370,7 +386,7 @@ pub enum FilesystemCommand {
     SetAttr {
         /// daos://POOL/CONT/PATH, or a path on a mount
         path: String,
-        /// Object class, such as S1 (one target) or SX (all of them).
+        /// Object class, such as S1 (one target), SX (all of them) or RP_2GX (all, with one copy).
         #[arg(long, value_name = "CLASS", required_unless_present = "chunk_size")]
         oclass: Option<String>,
         /// What programs should read and write at once: a power of two from 4KiB on.

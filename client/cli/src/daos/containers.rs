@@ -3,6 +3,7 @@
 use daos::{
     Capabilities, Client, ContainerEntry, ContainerKind, ContainerProperties, DaosError, Epoch,
     FormatOptions, History, OpenOptions, PropertiesSet, Schedule, SnapshotEntry,
+    class::{Redundancy, Schema},
 };
 use daos_types::show_size;
 use daos_xstream::rpc::Status;
@@ -10,7 +11,7 @@ use serde_json::json;
 
 use super::{
     Opened,
-    arguments::{ContainerCommand, ContainerPath, Layout, Property},
+    arguments::{Classes, ContainerCommand, ContainerPath, Layout, Property},
     attributes::{self, Work},
 };
 use crate::{
@@ -22,7 +23,7 @@ use crate::{
 
 pub async fn run(client: &Client, command: ContainerCommand) -> Result<Answer, Failure> {
     match command {
-        ContainerCommand::Create { pool, label, layout, properties, transactional } => {
+        ContainerCommand::Create { pool, label, layout, properties, transactional, classes } => {
             let kind = if transactional { ContainerKind::Transactional } else { ContainerKind::Timed };
             let mut made = ContainerProperties { kind, ..ContainerProperties::default() };
             for property in properties {
@@ -35,7 +36,8 @@ pub async fn run(client: &Client, command: ContainerCommand) -> Result<Answer, F
                     }
                 }
             }
-            create(client, &pool, &label, layout, made).await
+            let format = apply_classes(&classes, layout, &mut made)?;
+            create(client, &pool, &label, format, made).await
         }
         ContainerCommand::List { pool } => list(client, &pool).await,
         ContainerCommand::Query { container } => {
@@ -190,19 +192,45 @@ async fn snapshots(
     Ok(Answer::new(json!({ "schedule": schedule }), text))
 }
 
+/// Has a new container insist on the copies that its classes want. Returns the form of its file system, if it shall have one.
+fn apply_classes(
+    classes: &Classes,
+    layout: Layout,
+    properties: &mut ContainerProperties,
+) -> Result<Option<FormatOptions>, Failure> {
+    let Classes { oclass, dir_oclass, file_oclass } = *classes;
+    for class in [oclass, dir_oclass, file_oclass].into_iter().flatten() {
+        let schema = Schema::served(class).and(Schema::of(class)).map_err(DaosError::from)?;
+        if let Redundancy::Replicas(count) = schema.redundancy {
+            properties.rd_fac = properties.rd_fac.max(count - 1);
+        }
+    }
+    properties.object_class = oclass.map_or(0, |class| class.0);
+    let usual = FormatOptions::default();
+    match layout {
+        Layout::Posix => Ok(Some(FormatOptions {
+            directory_class: dir_oclass.or(oclass).unwrap_or(usual.directory_class),
+            file_class: file_oclass.or(oclass).unwrap_or(usual.file_class),
+            ..usual
+        })),
+        Layout::Unknown if dir_oclass.or(file_oclass).is_none() => Ok(None),
+        Layout::Unknown => {
+            Err(Failure::new(Status::INVALID.0, "classes of folders and files take --type POSIX"))
+        }
+    }
+}
+
 async fn create(
     client: &Client,
     pool_name: &str,
     label: &str,
-    layout: Layout,
+    format: Option<FormatOptions>,
     properties: ContainerProperties,
 ) -> Result<Answer, Failure> {
     let pool = client.pool_connect(pool_name).await?;
-    let outcome = match layout {
-        Layout::Posix => {
-            pool.container_create_posix_with(Some(label), properties, FormatOptions::default()).await
-        }
-        Layout::Unknown => pool.container_create(Some(label), properties, None).await,
+    let outcome = match format {
+        Some(format) => pool.container_create_posix_with(Some(label), properties, format).await,
+        None => pool.container_create(Some(label), properties, None).await,
     };
     pool.disconnect().await?;
     let uuid = outcome?;

@@ -119,10 +119,8 @@ pub async fn object(client: &Client, command: ObjectCommand) -> Result<Answer, F
 }
 
 async fn query(client: &Client, object: &ObjectPath) -> Result<Answer, Failure> {
-    let id: ObjectId = object
-        .object
-        .parse()
-        .map_err(|error: ParseError| Failure::new(22, format!("{error}; daos object list prints them")))?;
+    // The N-th array lies where the N-th key-value store does.
+    let id = object.object.parse().or_else(|_| object_id(&object.object, ObjectType::KeyValue))?;
     let found = read(client, object, async |opened: &Opened| {
         Ok((opened.container.places_of(id)?, opened.container.handle().properties().rd_fac))
     });

@@ -66,9 +66,9 @@ async fn of_system(client: &Client, lines: &mut Vec<String>) {
         match client.system_call_to(engine, system::QUERY, &[], TIMEOUT).await {
             Ok(body) => match postcard::from_bytes::<SystemInfo>(&body) {
                 Ok(info) => engines.push((engine, info)),
-                Err(_) => lines.push(format!("wrong   engine {rank} has another version than this program")),
+                Err(_) => lines.push(format!("wrong   engine {rank} has another version than this program; install the same one everywhere")),
             },
-            Err(error) => lines.push(format!("wrong   engine {rank} does not answer: {error}")),
+            Err(error) => lines.push(format!("wrong   engine {rank} does not answer; look at its node and its log, and start it ({error})")),
         }
     }
     let mut differ = |what: &str, of: fn(&SystemInfo) -> String| {
@@ -95,18 +95,26 @@ async fn of_system(client: &Client, lines: &mut Vec<String>) {
     if all().any(|member| member.is_rebuild_stopped) {
         lines.push("careful no copies are made after a failure; dmg pool rebuild start ends that".to_owned());
     }
+    if all().flat_map(|member| &member.copies).any(|copy| !copy.is_whole) {
+        lines.push(
+            "careful not all copies are whole; stop no engine until dmg pool query says that they are"
+                .to_owned(),
+        );
+    }
     match members {
         Ok(members) => {
             let away: Vec<_> =
                 members.members.iter().filter(|member| member.state != MemberState::Joined).collect();
             if away.is_empty() {
-                lines.push(format!("ok      engines that serve: {}, all of them", members.members.len()));
+                lines.push(format!("ok      ranks that are served: {}, all of them", members.members.len()));
             }
             lines.extend(away.iter().map(|member| {
                 format!("wrong   engine {}: {}; dmg system events says more", member.rank, member.state)
             }));
         }
-        Err(error) => lines.push(format!("wrong   the services do not answer: {error}")),
+        Err(error) => lines.push(format!(
+            "wrong   the services do not answer; start most engines of mgmt_svc_replicas ({error})"
+        )),
     }
 }
 

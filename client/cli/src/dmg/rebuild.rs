@@ -106,7 +106,11 @@ pub fn safety(members: &[MemberEntry]) -> Option<(Value, String)> {
     if members.iter().all(|member| member.copies.is_empty()) {
         return None;
     }
-    let whole = |member: &MemberEntry| member.copies.iter().filter(|copy| copy.is_whole).count();
+    let whole = |member: &MemberEntry| {
+        let whole = member.copies.iter().filter(|copy| copy.is_whole && copy.is_there).count();
+        // One of them is about to take the place of an engine that has gone.
+        whole.saturating_sub(usize::from(member.state != MemberState::Joined))
+    };
     let may_fail = members.iter().map(whole).min().unwrap_or_default();
     let mut text = match may_fail {
         0 => "what some engines have stored is in one place now\n".to_owned(),

@@ -21,7 +21,7 @@ use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
 
 pub struct Cluster {
     pub sim: Simulation,
-    engines: Vec<Node>,
+    pub engines: Vec<Node>,
     /// Of each engine.
     targets: u32,
 }

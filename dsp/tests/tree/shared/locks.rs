@@ -100,3 +100,44 @@ fn who_has_an_exclusive_lock_is_alone() {
     let count = cluster.run(&cluster.client(), |tree| async move { tree.fs.read_file("/count").await });
     assert_eq!(count, Ok((clients * 20).to_le_bytes().to_vec()));
 }
+
+/// Schedule 26. The holder of a lock falls silent, and another one gets the lock. Then the first one comes back, and writes.
+#[test]
+fn who_has_lost_his_lock_writes_no_more() {
+    let cluster = Cluster::new(0, 2);
+    let (holder, held, is_refused) = (cluster.client(), Rc::new(Cell::new(false)), Rc::new(Cell::new(None)));
+    let told = (held.clone(), is_refused.clone());
+    cluster.begin(&holder, move |tree| {
+        let (held, is_refused) = told.clone();
+        async move {
+            let file = tree.fs.create("/f", attributes()).await.expect("made");
+            assert_eq!(file.lock(lock(1, (0, u64::MAX), true)).await, Ok(None));
+            // At its entry, and on each target.
+            let write = async || {
+                let mut written = 0;
+                for offset in [0, 1 << 20, 2 << 20] {
+                    written += u32::from(file.write_at(offset, b"mine").await.is_ok());
+                }
+                written
+            };
+            assert_eq!(write().await, 3);
+            held.set(true);
+            while held.get() {
+                tree.sleep(Duration::from_millis(10)).await;
+            }
+            is_refused.set(Some(write().await == 0));
+        }
+    });
+    cluster.sim.run_until(MINUTE, || held.get()).expect("locked");
+    cluster.sim.partition(&holder, &cluster.engines[0]);
+    cluster.run(&cluster.client(), |tree| async move {
+        let file = tree.fs.open("/f").await.expect("opened");
+        while file.lock(lock(2, (0, u64::MAX), true)).await != Ok(None) {
+            tree.sleep(Duration::from_millis(10)).await;
+        }
+    });
+    cluster.sim.heal_all();
+    held.set(false);
+    cluster.sim.run_until(MINUTE, || is_refused.get().is_some()).expect("he hears something");
+    assert_eq!(is_refused.get(), Some(true));
+}
