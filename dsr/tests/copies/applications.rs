@@ -102,7 +102,7 @@ impl Pair {
                         ended.update(|ended| ended + 1);
                     }
                 };
-                join_all((0..at_once as u16).map(|number| write(number))).await;
+                join_all((0..at_once as u16).map(&write)).await;
             }
         });
         ended
