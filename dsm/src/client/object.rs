@@ -571,7 +571,9 @@ impl<E: Env> ObjectIo<E> {
     /// Asks for the map of a pool that has grown, as the object says.
     async fn learn_growth(&self, at: ObjectAddress) -> DsmError {
         match self.container.pool().refresh_map().await {
-            Ok(map) if map.version() > at.map_version => DsmError::StaleMap { version: map.version() },
+            Ok(map) if map.version() > at.map_version && at.map_version != 0 => {
+                DsmError::StaleMap { version: map.version() }
+            }
             Ok(_) => DsmError::Invalid(format!("the pool has no targets for object {}", at.object)),
             Err(error) => error,
         }
