@@ -19,16 +19,17 @@ pub fn choose<'s>(
         return last as u8;
     }
     let size = |span: &Range<u32>| f64::from(span.end - span.start);
-    let mean = |span: &Range<u32>| {
+    // An object may need any target of its span, so the fullest one counts.
+    let free = |span: &Range<u32>| {
         let there = room.get(span.start as usize..span.end as usize).unwrap_or_default();
-        there.iter().sum::<f64>() / size(span)
+        there.iter().copied().reduce(f64::min).unwrap_or_default()
     };
     // These share no target, and have them all.
     let parts = spans.clone().enumerate().step_by(2);
-    let least = parts.clone().map(|(_, part)| mean(part)).fold(f64::INFINITY, f64::min);
+    let least = parts.clone().map(|(_, part)| free(part)).fold(f64::INFINITY, f64::min);
     // What all have goes over all: so large objects get the speed of all. The others get what is left of their room.
     let all = (last.saturating_sub(1), spans.clone().map(size).fold(0.0, f64::max) * least);
-    let rest = parts.map(|(number, part)| (number, (mean(part) - least) * size(part)));
+    let rest = parts.map(|(number, part)| (number, (free(part) - least) * size(part)));
     let shares = std::iter::once(all).chain(rest);
     let mut left = dice * shares.clone().map(|(_, share)| share).sum::<f64>();
     let chosen = shares.into_iter().find(|(_, share)| {
