@@ -28,7 +28,7 @@ fn commands(name: &str, of: &[&str]) -> Vec<String> {
 }
 
 /// The engine is formatted already, wants no keys, and has nobody who would go on without it.
-const REFUSED: [&str; 7] = [
+const REFUSED: [&str; 13] = [
     "dmg storage format",
     "dmg user add root",
     "dmg user list",
@@ -36,6 +36,12 @@ const REFUSED: [&str; 7] = [
     "dmg system exclude 0",
     "dmg system clear-exclude 0",
     "dmg system replace 0",
+    "dmg system drain 0",
+    "dmg system reintegrate 0",
+    "dmg pool drain tank 0",
+    "dmg pool reintegrate tank 0",
+    "dmg pool rebuild stop tank",
+    "dmg pool rebuild start tank",
 ];
 
 pub fn every_command() {
@@ -65,6 +71,14 @@ pub fn every_command() {
         (&["pool", "create", "--size", "256MiB", "tank"], Some("tank")),
         (&["pool", "list"], None),
         (&["pool", "query", "tank"], Some("absent")),
+        (&["system", "drain", "0"], None),
+        (&["system", "reintegrate", "0"], None),
+        (&["pool", "drain", "tank", "0"], None),
+        (&["pool", "reintegrate", "tank", "0"], None),
+        (&["pool", "rebuild", "stop", "tank"], None),
+        (&["pool", "rebuild", "start", "tank"], None),
+        (&["pool", "rebuild", "status", "tank"], Some("absent")),
+        (&["pool", "extend", "tank"], Some("absent")),
         (&["storage", "query", "usage"], None),
         (&["telemetry", "metrics"], None),
         (&["pool", "get-acl", "tank"], Some("absent")),
