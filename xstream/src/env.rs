@@ -61,6 +61,20 @@ pub enum Bug {
     ForgottenApplications,
     /// The copies on an engine that is drained go before others are whole.
     ForgottenRelief,
+    /// A target that is out of service loses its place in layouts.
+    ForgottenPlace,
+    /// A new leader of the services does not know which storage of an engine has served last.
+    ForgottenTurn,
+    /// A target of a timed container takes the epoch that a writer sends.
+    ChosenEpoch,
+    /// A target holds a key while it fetches the data for it.
+    EarlyHold,
+    /// Targets do not hear that a handle is closed.
+    SkippedRevocation,
+    /// A target that has restarted does not hear that a container has a limit.
+    ForgottenLimit,
+    /// A copy is made on an engine that has no room for it, although another one has.
+    ForgottenReserve,
     /// Data that was loaded is not compared with its checksum.
     SkippedChecksum,
 }

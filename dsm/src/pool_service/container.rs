@@ -307,7 +307,9 @@ impl<E: Env> PoolService<E> {
         if let Some(open) = pool.tables.borrow_mut().container(info.container)?.handles.get_mut(&handle) {
             open.revoked = true;
         }
-        pool.targets().tell(Order::HandleRevoke { handle }).await?;
+        if !self.env.planted(Bug::SkippedRevocation) {
+            pool.targets().tell(Order::HandleRevoke { handle }).await?;
+        }
         let is_timed = info.kind == ContainerKind::Timed;
         let HandleInfo { container, cookie, .. } = info;
         if !(range.is_empty() || is_timed || self.env.planted(Bug::SkippedDiscard)) {

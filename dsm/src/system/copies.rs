@@ -11,7 +11,7 @@
 
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
-use daos_xstream::{Address, Clock, Env, Time, rpc::Status};
+use daos_xstream::{Address, Bug, Clock, Env, Time, rpc::Status};
 
 use super::{
     Member, System,
@@ -81,6 +81,13 @@ impl Copies {
 impl<E: Env> System<E> {
     /// Takes up what replicas have agreed on.
     pub fn take_up_copies(&self) {
+        if self.env.planted(Bug::ForgottenTurn) {
+            for storages in
+                self.copies.known.borrow_mut().values_mut().filter(|storages| storages.stands_in())
+            {
+                *storages = storages.clone().taken_over_by(Place::Own);
+            }
+        }
         self.reach.set_away(self.is_stood_in(self.config.rank));
         let known = self.copies.known.borrow();
         known.iter().for_each(|(rank, storages)| self.reach.set_copies(*rank, storages.wanted));

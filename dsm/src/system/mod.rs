@@ -38,6 +38,7 @@ mod apart;
 mod copies;
 mod desk;
 mod holders;
+mod joining;
 mod management;
 mod members;
 mod register;

@@ -4,6 +4,7 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use crate::common::*;
+use crate::timed;
 use daos_dsm::{
     access::{Capabilities, Identity},
     client::{OpenOptions, PoolSpec},
@@ -445,4 +446,32 @@ fn waits_of_dead_clients_end() {
     }
     cluster.sim.run_for(Duration::from_secs(2)).unwrap();
     assert_serves(&cluster);
+}
+
+/// Schedule 18. A client sends nearly the last epoch to a timed container. Its value must not hide what others write later.
+#[test]
+fn nobody_writes_into_the_future_of_a_timed_container() {
+    for (bug, expected) in [(None, "later"), (Some(daos_xstream::Bug::ChosenEpoch), "for ever")] {
+        let cluster = Cluster::new(18);
+        bug.into_iter().for_each(|bug| cluster.sim.plant(bug));
+        cluster.run(&cluster.client(), move |client| async move {
+            timed::make(&client, Default::default()).await;
+            let (_, io) = timed::open(&client).await;
+            let (records, mut body) = ([UpdateRecord::Value { key: b"k", value: b"for ever" }], Vec::new());
+            encode_update(
+                &mut body,
+                kv(1),
+                Epoch(u64::MAX - 2),
+                object::flags::LAST_WINS,
+                b"",
+                &records,
+                None,
+            );
+            let update = Opcode::new(rpc::module::OBJECT, rpc::object_procedure::UPDATE);
+            let sent = Hostile::new(&client).await.send(update, io.container().handle(), &body).await;
+            assert_eq!(sent.is_ok(), bug.is_some());
+            timed::put(&io, 0, "k", b"later").await.expect("written");
+            assert_eq!(timed::value(&io, 0, kv(1), b"", b"k").await, Some(expected.into()));
+        });
+    }
 }

@@ -14,26 +14,26 @@ use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Clock, Env, IoBuffer, rpc::Status};
 use daos_xstream_sim::{Loss, SimEnv};
 
-async fn make(client: &Client, properties: ContainerProperties) {
+pub async fn make(client: &Client, properties: ContainerProperties) {
     client.make().await;
     let pool = client.connect().await;
     pool.container_create(Some(label("now")), properties, None).await.expect("a container");
     pool.disconnect().await.expect("disconnected");
 }
 
-async fn open(client: &Client) -> (ContainerHandle<SimEnv>, ObjectIo<SimEnv>) {
+pub async fn open(client: &Client) -> (ContainerHandle<SimEnv>, ObjectIo<SimEnv>) {
     let pool = client.connect().await;
     let handle = pool.container_open(name("now"), OpenOptions::WRITE).await.expect("opened");
     let io = handle.objects();
     (handle, io)
 }
 
-async fn put(io: &ObjectIo<SimEnv>, ordinal: u32, key: &str, value: &[u8]) -> Result<(), DsmError> {
+pub async fn put(io: &ObjectIo<SimEnv>, ordinal: u32, key: &str, value: &[u8]) -> Result<(), DsmError> {
     let records = [UpdateRecord::Value { key: key.as_bytes(), value }];
     io.update(at(ordinal, kv(1)), EPOCH_NOW, flags::LAST_WINS, b"", &records).await
 }
 
-async fn value(
+pub async fn value(
     io: &ObjectIo<SimEnv>,
     target: u32,
     object: ObjectId,
@@ -46,7 +46,7 @@ async fn value(
     (!record.value.is_empty()).then(|| record.value.to_vec())
 }
 
-fn status<T>(result: Result<T, DsmError>) -> Option<Status> {
+pub fn status<T>(result: Result<T, DsmError>) -> Option<Status> {
     result.err().map(|error| error.status())
 }
 

@@ -4,11 +4,11 @@ use std::{cell::RefCell, ops::Range, rc::Rc};
 
 use daos_dsm::{
     client::{ContainerHandle, DsmError, ObjectAddress, ObjectIo, Parts, ReadPiece},
-    pool_map::PoolMap,
+    pool_map::{PoolMap, TargetState},
     rpc::object::{EnumerateKind, Enumerated, Outcome, PieceKind, ReadRecord, UpdateRecord, flags},
 };
 use daos_types::{Epoch, KeyOrder, ObjectClass, ObjectId, ObjectType};
-use daos_xstream::{Class, Env, IoBuffer, Spawn};
+use daos_xstream::{Bug, Class, Env, IoBuffer, Spawn};
 use uuid::Uuid;
 
 use super::{
@@ -36,9 +36,14 @@ impl<E: Env> Clone for Container<E> {
 impl<E: Env> Container<E> {
     /// Spreads objects over the targets of an open container.
     pub fn new(handle: &ContainerHandle<E>) -> Self {
-        let placement = placement_of(&handle.pool().map(), handle.properties().span);
+        let (objects, map) = (handle.objects(), handle.pool().map());
+        let mut placement = placement_of(&map, handle.properties().span);
+        if objects.env().planted(Bug::ForgottenPlace) {
+            let there = map.targets().iter().take_while(|target| target.state == TargetState::UpIn).count();
+            placement = Placement::new(map.version(), placement.targets()[..there].to_vec());
+        }
         let placement = Rc::new(RefCell::new(Rc::new(placement)));
-        Self { objects: handle.objects(), placement, room: Rc::default(), flags: flags::LAST_WINS }
+        Self { objects, placement, room: Rc::default(), flags: flags::LAST_WINS }
     }
 
     /// Asks where the pool has room for new objects, if it has grown. Without this the first ones go to its newest targets.

@@ -4,21 +4,48 @@ use daos_xstream::both;
 
 use super::*;
 
+/// Schedule 1. The last engine of the map is away, and nobody stands in. Who reads a striped array meanwhile waits for it, and finds no holes.
+#[test]
+fn an_engine_that_is_away_keeps_its_place() {
+    const BYTES: usize = 6 << 20;
+    let is_whole = |bug: Option<Bug>| {
+        let system = System::with_copies(0, ENGINES, 0);
+        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        system.do_task(|_, service| make(service));
+        system.do_task(async |_, service| {
+            let data = IoBuffer::copy_of(&vec![7; BYTES]);
+            array(&service).await.write(EPOCH_NOW, 0, data).await.1.expect("written");
+        });
+        system.engines[ENGINES - 1].freeze(Duration::from_secs(15));
+        system.run(Duration::from_secs(8));
+        system.do_task(async |_, service| {
+            let (read, outcome) = array(&service).await.read(EPOCH_NOW, 0, IoBuffer::zeroed(BYTES)).await;
+            outcome.expect("read");
+            read.iter().all(|byte| *byte == 7)
+        })
+    };
+    assert!(is_whole(None));
+    assert!(!is_whole(Some(Bug::ForgottenPlace)), "nobody notices the canary");
+}
+
 /// Schedule 9. One engine is lost, and later all others lose power. The first one returns with them, and lacks what came meanwhile.
 #[test]
 fn after_a_loss_of_all_power_who_left_last_has_everything() {
-    for seed in 0..3 {
+    let lost = |seed, bug: Option<Bug>| {
         let (system, told, ..) = stood_in(seed);
         system.run(Duration::from_secs(1));
         system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
+        bug.into_iter().for_each(|bug| system.sim.plant(bug));
         for (rank, engine) in system.engines.iter().enumerate() {
             engine.restart();
             system.machines.start(rank);
         }
         system.run(Duration::from_secs(20));
         assert!(system.machines.stand_ins().is_empty(), "each serves for itself");
-        check_all(&system, &told);
-    }
+        lost_by(&system, &told)
+    };
+    assert_eq!([0, 1, 2].map(|seed| lost(seed, None)), [0; 3]);
+    assert!(lost(0, Some(Bug::ForgottenTurn)) > 0, "nobody notices the canary");
 }
 
 /// Schedule 17. Each value is written when the one before has been acknowledged, on whichever engine. No snapshot has an effect without its cause.
@@ -71,8 +98,14 @@ fn a_snapshot_has_no_effect_without_its_cause() {
 /// Schedule 25. A client falls silent while an engine fetches its data. Another one writes the same bytes, and takes a snapshot.
 #[test]
 fn who_stalls_in_a_transfer_holds_up_nobody() {
+    assert!(overtakes_a_transfer(None));
+    assert!(!overtakes_a_transfer(Some(Bug::EarlyHold)), "nobody notices the canary");
+}
+
+fn overtakes_a_transfer(bug: Option<Bug>) -> bool {
     const BYTES: usize = 256 << 10;
     let system = System::new(0, ENGINES);
+    bug.into_iter().for_each(|bug| system.sim.plant(bug));
     system.do_task(|_, service| make(service));
     let silent = system.sim.add_node(1);
     silent.start(|env| {
@@ -92,5 +125,5 @@ fn who_stalls_in_a_transfer_holds_up_nobody() {
         let handle = pool.container_open(name("box"), OpenOptions::WRITE).await.expect("opened");
         handle.snapshot_create(EPOCH_NOW).await.expect("a snapshot");
     });
-    assert!(is_fetching(), "the other one has waited for the end of the transfer");
+    is_fetching()
 }

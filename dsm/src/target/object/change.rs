@@ -18,7 +18,7 @@ use crate::{
     refusal::Refusal,
     rpc::{
         Malformed,
-        object::{ObjectRequest, Procedure, RecordKind, flags},
+        object::{EPOCH_NOW, ObjectRequest, Procedure, RecordKind, flags},
     },
     target::{
         aging::Patience,
@@ -77,7 +77,8 @@ fn make<E: Env>(
     data: &Pulled,
     writer: Writer,
 ) -> Result<Sealed, Failed> {
-    let epoch = if handle.is_timed() { target.epoch_of_change()? } else { request.epoch() };
+    let is_chosen = target.env.planted(Bug::ChosenEpoch) && request.epoch() != EPOCH_NOW;
+    let epoch = if handle.is_timed() && !is_chosen { target.epoch_of_change()? } else { request.epoch() };
     let container = &handle.container;
     let sealed = if request.call().is_none() && !request.has_conditions() {
         match procedure {
@@ -190,10 +191,22 @@ impl<E: Env> ObjectService<E> {
             let _room = responder.bulk_room(length).await;
             let pull_and_change = async {
                 check_awaited(&service.env, &responder)?;
+                let request = ObjectRequest::parse(Procedure::Update, &body)?;
+                let (holds, is_early) = (&service.target.holds, service.env.planted(Bug::EarlyHold));
+                if is_early {
+                    holds
+                        .take(
+                            handle.uuid,
+                            held_by(&handle, Procedure::Update, &request).into_iter().collect(),
+                        )
+                        .await;
+                }
                 let buffer = IoBuffer::for_overwrite(length as usize);
                 let (buffer, pulled) = responder.pull(remote, 0, buffer).await;
+                if is_early {
+                    holds.release(handle.uuid);
+                }
                 pulled?;
-                let request = ObjectRequest::parse(Procedure::Update, &body)?;
                 let stored = service.target.store(&handle, &request, buffer).await?;
                 let call = (Procedure::Update, &request);
                 change_with_room(&service.target, &handle, call, stored, &responder).await

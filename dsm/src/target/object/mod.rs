@@ -14,7 +14,7 @@ use std::rc::Rc;
 use daos_types::Epoch;
 use daos_vos::Error;
 use daos_xstream::{
-    Class, Clock, Env, PeerId, Spawn,
+    Bug, Class, Clock, Env, PeerId, Spawn,
     rpc::{Request, Responder, Service, Status},
 };
 use uuid::Uuid;
@@ -298,6 +298,9 @@ fn check<E: Env>(
         return Ok(());
     }
     let epoch = request.epoch();
+    if handle.container.pool().env().planted(Bug::ChosenEpoch) {
+        return Ok(());
+    }
     if handle.is_timed() != (epoch == EPOCH_NOW) {
         let message = match handle.is_timed() {
             true => "the container gives epochs by itself: write without one",

@@ -3,6 +3,7 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsp::FileLock;
+use daos_xstream::Bug;
 use daos_xstream_sim::Loss;
 
 use super::cluster::{Cluster, attributes};
@@ -104,7 +105,13 @@ fn who_has_an_exclusive_lock_is_alone() {
 /// Schedule 26. The holder of a lock falls silent, and another one gets the lock. Then the first one comes back, and writes.
 #[test]
 fn who_has_lost_his_lock_writes_no_more() {
+    assert!(is_former_holder_refused(None));
+    assert!(!is_former_holder_refused(Some(Bug::SkippedRevocation)), "nobody notices the canary");
+}
+
+fn is_former_holder_refused(bug: Option<Bug>) -> bool {
     let cluster = Cluster::new(0, 2);
+    bug.into_iter().for_each(|bug| cluster.sim.plant(bug));
     let (holder, held, is_refused) = (cluster.client(), Rc::new(Cell::new(false)), Rc::new(Cell::new(None)));
     let told = (held.clone(), is_refused.clone());
     cluster.begin(&holder, move |tree| {
@@ -139,5 +146,5 @@ fn who_has_lost_his_lock_writes_no_more() {
     cluster.sim.heal_all();
     held.set(false);
     cluster.sim.run_until(MINUTE, || is_refused.get().is_some()).expect("he hears something");
-    assert_eq!(is_refused.get(), Some(true));
+    is_refused.get() == Some(true)
 }

@@ -1,0 +1,263 @@
+//! Engines that say that they are there: they are taken in, and get leases.
+//!
+//! # Invariants
+//!
+//! * An engine serves when it has opened its pools, and nothing has changed since it was told what it had missed.
+//! * Only who still leads gives a lease. An engine that an administrator has excluded gets none.
+//! * The time of the system lies beyond every epoch on the media of an engine that is in.
+
+use std::{collections::BTreeMap, rc::Rc, time::Duration};
+
+use daos_types::Epoch;
+use daos_xstream::{Bug, Clock, Env, Time, rpc::Status};
+use uuid::Uuid;
+
+use super::{Member, System, wishes::Wish};
+use crate::{
+    pool_service::{
+        Targets,
+        state::{Missed, PoolState},
+    },
+    refusal::Refusal,
+    rpc::{
+        engine::{CopyAsked, Join, Joined, LEASE, LEASE_WAITED, Present},
+        members::EventKind,
+        target::Order,
+    },
+    target::{ahead_for, time_us},
+};
+
+/// Leases that are asked for within such a time are given together.
+const LEASES_TOGETHER: Duration = Duration::from_millis(10);
+/// How often an engine that is taken in gives up what handles have left that were closed just then.
+const ROUNDS_MAX: u32 = 10;
+/// How closely clocks agree.
+const CLOCK_ERROR: Duration = Duration::from_millis(2);
+/// Time jumps only for an engine whose media are further ahead. For others it waits: while it jumps, clocks differ.
+const AHEAD_MAX_MS: u64 = 2000;
+/// More than a clock gains between two joins. After such a jump all engines hear of the new time, or lose their leases, before another one
+/// comes in.
+const JUMP_MS: u64 = 5;
+
+impl<E: Env> System<E> {
+    /// An engine is there: opens its pools, if it is new.
+    pub async fn join(self: &Rc<Self>, present: &Present) -> Result<Joined, Refusal> {
+        let Present { join, epoch_us, revoked_us, .. } = present;
+        let arrived = self.env.clock().now();
+        self.check_wanted(join.rank)?;
+        self.check_reach(present)?;
+        self.check_copies(join.rank, present.copies.as_ref())?;
+        self.check_staying(join.rank)?;
+        self.hear(join)?;
+        self.follow(*epoch_us);
+        let is_known = |member: &Member| member.is_in && member.join == *join;
+        let known = self.engines.borrow().get(&join.rank).is_some_and(is_known);
+        if !known {
+            let is_busy = |member: &Member| !member.is_in && member.join == *join;
+            if self.engines.borrow().get(&join.rank).is_some_and(is_busy) {
+                return Err(Refusal::new(Status::TRY_AGAIN, "the engine is being taken in"));
+            }
+            self.begin_anew(join, present.copies.as_ref()).await?;
+        }
+        if let Some(session) = &self.session {
+            // Only who still leads may give a lease: the next leader waits for those that were given before him. The other replicas are asked
+            // once for all engines that ask within a moment.
+            let clock = self.env.clock();
+            let moment = LEASES_TOGETHER.as_nanos() as u64;
+            clock.sleep_until(Time(clock.now().0.next_multiple_of(moment))).await;
+            session.settled().await?;
+        }
+        self.check_wanted(join.rank)?;
+        if let Some(member) = self.engines.borrow_mut().get_mut(&join.rank) {
+            member.revoked_us = *revoked_us;
+        }
+        let now = self.env.clock().now();
+        let held_us = now.since(arrived).as_micros() as u64;
+        let revocations = self.revocations_after(*revoked_us);
+        Ok(Joined { epoch_us: time_us(now, self.ahead.get()), held_us, revocations })
+    }
+
+    /// No clock goes back. So if that of an engine runs faster, all follow it, and what it writes is not in their future. What an engine
+    /// errs when it sets its clock is no reason: time would run away.
+    fn follow(&self, epoch_us: u64) {
+        let ahead = epoch_us.saturating_sub(self.env.clock().now().0 / 1000) / 1000;
+        let known = self.ahead.get();
+        if ahead <= known + CLOCK_ERROR.as_millis() as u64 || self.env.planted(Bug::ForgottenTime) {
+            return;
+        }
+        if ahead > known + JUMP_MS {
+            self.unsettled_until.set(self.env.clock().now() + LEASE_WAITED);
+        }
+        self.ahead.set(ahead);
+    }
+
+    /// Takes in an engine that has started.
+    async fn begin_anew(self: &Rc<Self>, join: &Join, copies: Option<&CopyAsked>) -> Result<(), Refusal> {
+        if self.env.clock().now() < self.unsettled_until.get() {
+            return Err(Refusal::new(Status::TRY_AGAIN, "the system's time has just changed"));
+        }
+        let rank = join.rank;
+        let is_first = !self.register.engines()?.contains_key(&rank);
+        // The rank belongs to the storage that is copied, and not to the copy.
+        let stands_in = copies.is_some_and(|copies| copies.stands_in);
+        if !stands_in {
+            self.register.claim(rank, join.storage).await?;
+        }
+        self.check_wanted(rank)?;
+        if self.session.is_some() && !stands_in && self.register.engines()?.get(&rank) != Some(&join.storage)
+        {
+            return Err(Refusal::new(Status::TRY_AGAIN, "the storage was given up just now"));
+        }
+        let heard = self.env.clock().now();
+        let member =
+            Member { join: join.clone(), is_in: false, stands_in, begun: heard, heard, revoked_us: 0 };
+        let earlier = self.engines.borrow_mut().insert(rank, member);
+        let taken = match self.take_in(join).await {
+            Ok(()) => self.admit(rank, copies),
+            refused => refused,
+        };
+        let mut engines = self.engines.borrow_mut();
+        // Otherwise it has started again meanwhile.
+        if let Some(member) = engines.get_mut(&rank).filter(|member| member.join == *join) {
+            if taken.is_ok() {
+                member.is_in = true;
+                member.heard = self.env.clock().now();
+                let was_gone = self.chronicle.borrow_mut().gone.remove(&rank).is_some();
+                // Or an earlier leader knew that it was gone, and the next one has to know that it is back.
+                let was_gone = was_gone || self.chronicle.borrow().is_last_heard_gone(rank, stands_in);
+                if is_first || was_gone || earlier.is_some_and(|earlier| earlier.join.life != join.life) {
+                    self.note(if stands_in { EventKind::StoodIn } else { EventKind::Joined }, rank);
+                }
+            } else {
+                engines.remove(&rank);
+                drop(engines);
+                self.reach.lose(rank);
+                self.mark(rank, None)?;
+                if taken
+                    .as_ref()
+                    .is_err_and(|refusal| matches!(refusal.status, Status::CORRUPT | Status::MEDIA_FAILED))
+                {
+                    self.replace_damaged(rank)?;
+                }
+            }
+        }
+        taken
+    }
+
+    /// An engine that was taken in gets orders from now on, and its copy lacks what comes of them.
+    fn admit(&self, rank: u32, copies: Option<&CopyAsked>) -> Result<(), Refusal> {
+        // That may have taken long, and another storage have taken over.
+        self.check_copies(rank, copies)?;
+        self.begin_uncopied(rank, copies)?;
+        if !self.is_stood_in(rank) {
+            self.wish(rank, |wish| Wish { is_unawaited: false, ..wish })?;
+        }
+        self.reach.admit(rank);
+        self.has_room_again(rank);
+        Ok(())
+    }
+
+    /// Refuses an engine that an administrator has excluded.
+    fn check_wanted(&self, rank: u32) -> Result<(), Refusal> {
+        if !self.is_excluded(rank) {
+            return Ok(());
+        }
+        let text = format!(
+            "an administrator has excluded engine {rank}; dmg system clear-exclude {rank} lets it in again"
+        );
+        Err(Refusal::new(Status::NOT_PERMITTED, text))
+    }
+
+    /// Notes that an engine is there. Refuses who is not wanted, and another one that says the same of itself: a copy of its storage.
+    fn hear(&self, join: &Join) -> Result<(), Refusal> {
+        let (now, rank) = (self.env.clock().now(), join.rank);
+        self.check_wanted(rank)?;
+        let mut engines = self.engines.borrow_mut();
+        match engines.get_mut(&rank) {
+            Some(member) if member.join.life == join.life => member.heard = now,
+            Some(member) if member.join.targets != join.targets && now.since(member.heard) < LEASE => {
+                let place =
+                    member.join.targets.iter().flatten().next().map(ToString::to_string).unwrap_or_default();
+                let text = format!("engine {rank} runs at {place}; stop it, if it is a copy of this one");
+                return Err(Refusal::new(Status::IN_USE, text));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Has an engine open its pools, and tells it all that it has to know. On return nothing has changed since it was told.
+    async fn take_in(self: &Rc<Self>, join: &Join) -> Result<(), Refusal> {
+        let Join { rank, life, targets, .. } = join;
+        self.reach.learn(*rank, *life, targets.clone());
+        let reach = self.reach.taking_in(*rank);
+        let is_there = |pool: &Rc<PoolState<E>>| pool.targets().ids.iter().any(|id| id.rank == *rank);
+        // By pool, what the engine has given up of handles that were closed while it was away.
+        let mut given_up: BTreeMap<Uuid, Vec<Missed>> = BTreeMap::new();
+        for round in 0.. {
+            let pools: Vec<_> = self.pools.borrow().values().filter(|pool| is_there(pool)).cloned().collect();
+            let mut is_news = false;
+            for pool in &pools {
+                let missed = pool.tables.borrow_mut().missed_discards()?;
+                let known = given_up.get(&pool.uuid);
+                // Where handles are closed all the time, the sweep looks after the last ones.
+                if known == Some(&missed) || (known.is_some() && round >= ROUNDS_MAX) {
+                    continue;
+                }
+                is_news = true;
+                let here = pool.targets().ids.into_iter().filter(|id| id.rank == *rank);
+                let there = reach.to(here.collect());
+                if known.is_none() {
+                    there.tell(Order::PoolOpen { pool: pool.uuid }).await?;
+                }
+                self.discard_missed(pool, &there, &missed).await?;
+                if known.is_none() {
+                    self.take_up(pool, &there).await?;
+                }
+                given_up.insert(pool.uuid, missed);
+                if let Some(member) = self.engines.borrow_mut().get_mut(rank) {
+                    member.begun = self.env.clock().now();
+                }
+            }
+            if self.engines.borrow().get(rank).is_none_or(|member| member.join != *join) {
+                return Err(Refusal::new(Status::TRY_AGAIN, "the engine has stopped, or started again"));
+            }
+            self.mark(*rank, Some(join))?;
+            for pool in pools.iter().filter(|pool| !self.knows_map(pool, *rank, *life)) {
+                is_news = true;
+                self.tell_map_version_to(pool, *rank, &reach).await?;
+            }
+            if !is_news {
+                break;
+            }
+        }
+        tracing::info!(rank, "an engine has joined");
+        self.take_up_what_waits();
+        Ok(())
+    }
+
+    /// Takes up a pool on an engine that has just opened it.
+    async fn take_up(&self, pool: &Rc<PoolState<E>>, there: &Targets<E>) -> Result<(), Refusal> {
+        self.take_up_closes(pool, there).await?;
+        // What was acknowledged from memory may be gone there.
+        if !self.env.planted(Bug::ForgottenRestart) {
+            let containers = &mut pool.tables.borrow_mut().containers;
+            containers.values_mut().for_each(|container| container.epochs.interrupt());
+        }
+        self.go_beyond(self.newest(pool, there).await?).await;
+        Ok(())
+    }
+
+    /// Returns when it is later than an epoch that an engine has on its media.
+    async fn go_beyond(&self, newest: Epoch) {
+        let clock = self.env.clock();
+        if newest.0 > self.epoch_now().0 + AHEAD_MAX_MS {
+            tracing::warn!(%newest, "an engine holds epochs of the future; time goes on from there");
+            let (now, wall_ms) = (clock.now(), clock.wall().0 / 1_000_000);
+            self.ahead.set(ahead_for(now, wall_ms, newest).max(self.ahead.get()));
+        }
+        while self.epoch_now() <= newest {
+            clock.sleep_until(clock.now() + CLOCK_ERROR).await;
+        }
+    }
+}
