@@ -414,7 +414,9 @@ impl<E: Env> Pool<E> {
     ) -> Result<Container<E>, DaosError> {
         let handle = self.handle.container_open(name(container)?, options).await?;
         let container = Container::new(self.client.clone(), handle);
-        container.learn_room().await;
+        if options.capabilities.permits(Capabilities::WRITE) {
+            container.learn_room().await;
+        }
         Ok(container)
     }
 

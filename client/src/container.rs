@@ -78,7 +78,7 @@ impl<E: Env> Container<E> {
         Self { client, objects, handle, automatic }
     }
 
-    /// Asks where the pool has room for new objects, if it has grown.
+    /// Asks where the pool has room for new objects.
     pub(crate) async fn learn_room(&self) {
         self.objects.learn_room().await;
     }
@@ -117,7 +117,7 @@ impl<E: Env> Container<E> {
         let rng = self.env().rng();
         let caller = (rng.next_u64() as u32, rng.next_u64(), rng.next_u64());
         let id = ObjectId::new(object_type, KeyOrder::Hashed, KeyOrder::Hashed, class, caller);
-        Ok(id.in_span(self.objects.span_for_new()))
+        Ok(self.objects.with_room(id))
     }
 
     /// A key-value object.

@@ -62,6 +62,7 @@ pub use daos_dsm::{
         },
         members::{
             CopyEntry, Drain, Event as SystemEvent, MemberEntry, MemberState, Members, Rebuild, ReplicaState,
+            Room,
         },
         users::UserEntry,
     },

@@ -114,14 +114,14 @@ impl<T: Store> Shared<T> {
     /// The object of a new file.
     pub(crate) async fn new_file(&self, class: ObjectClass) -> Result<ObjectId, FsError> {
         let (stamp, number) = self.new_id().await?;
-        Ok(layout::file_object(class, stamp, number).in_span(self.targets.span_for_new()))
+        Ok(self.targets.with_room(layout::file_object(class, stamp, number)))
     }
 
     /// The object of a new directory.
     pub(crate) async fn new_directory(&self) -> Result<ObjectId, FsError> {
         let (stamp, number) = self.new_id().await?;
         let class = self.superblock.options.directory_class;
-        Ok(layout::directory_object(class, stamp, number).in_span(self.targets.span_for_new()))
+        Ok(self.targets.with_room(layout::directory_object(class, stamp, number)))
     }
 
     /// Stamp and number of a new object.

@@ -7,7 +7,7 @@
 //! 0.0.2                        orphans: entries of files that are removed while open, by object ID
 //! 0.0.3, 0.0.4, 0.0.5          quotas of users, groups, projects (reserved)
 //! 0.0.6                        locks of files, by object ID; only in timed containers
-//! 0.STAMP.NUMBER               files and directories; STAMP is not 0
+//! N.STAMP.NUMBER               files and directories; STAMP is not 0, and N leads to targets with room
 //! ```
 //!
 //! A directory is a document: dkey = name in lexical order, akeys = attributes, named below. Where the superblock says that they

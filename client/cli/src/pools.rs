@@ -9,6 +9,9 @@ use crate::{
     system::printed,
 };
 
+/// From here on a pool counts as nearly full.
+const FULL_PERCENT: u64 = 90;
+
 /// The pools that the caller may use; all of them for an administrator.
 pub async fn list(client: &Client) -> Result<Answer, Failure> {
     let pools = client.pool_list().await?;
@@ -75,6 +78,8 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
         show_size(history),
         table(&rows)
     );
+    let warning = fullest(&reply.space);
+    text.extend(warning.iter().map(|warning| format!("{warning}\n")));
     if !lost.is_empty() {
         let ranks: Vec<_> = lost.iter().map(u32::to_string).collect();
         text += &format!(
@@ -86,8 +91,24 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
         "uuid": reply.uuid, "label": reply.label, "map_version": map.version(),
         "containers": reply.containers, "handles": reply.handles, "target_states": states,
         "memory_bytes": scm, "memory_bytes_free": scm_free, "block_bytes": block, "block_bytes_free": block_free,
-        "history_bytes": history,
+        "history_bytes": history, "is_nearly_full": warning.is_some(),
         "targets": reply.space, "lost_ranks": lost,
     });
     Ok(Answer::new(response, text))
+}
+
+/// The tier of a target that is nearly full, if one is.
+pub fn fullest(space: &[TargetSpace]) -> Option<String> {
+    let tiers = space.iter().flat_map(|space| {
+        let memory = (space.scm_bytes, space.scm_bytes_free, "memory tier (names and small values)");
+        [memory, (space.block_bytes, space.block_bytes_free, "block tier")].map(|tier| (space, tier))
+    });
+    let used = |(space, (bytes, free, tier)): (&TargetSpace, (u64, u64, &'static str))| {
+        let percent = bytes.saturating_sub(free).saturating_mul(100).checked_div(bytes)?;
+        Some((percent, space.rank, space.index, tier))
+    };
+    let (percent, rank, index, tier) = tiers.filter_map(used).max()?;
+    (percent >= FULL_PERCENT).then(|| {
+        format!("the {tier} of target {rank}.{index} is {percent} % full; remove something, or add an engine and run dmg pool extend")
+    })
 }

@@ -454,6 +454,18 @@ impl Tree {
 
     /// Space of the pool.
     pub async fn space(&self) -> Result<Space, Refused> {
+        let pool = self.space_of_pool().await?;
+        let reply =
+            self.container.handle().query_with_space().await.map_err(|error| Refused(error.status().0))?;
+        let (quota, held) = (reply.properties.quota, reply.space.unwrap_or_default());
+        if quota == 0 {
+            return Ok(pool);
+        }
+        let left = quota.saturating_sub(held.data_bytes);
+        Ok(Space { bytes: quota.min(pool.bytes), bytes_free: left.min(pool.bytes_free) })
+    }
+
+    async fn space_of_pool(&self) -> Result<Space, Refused> {
         let reply = self.pool.query(true).await.map_err(|error| Refused(error.status()))?;
         let sum = |bytes: fn(&daos::TargetSpace) -> u64| reply.space.iter().map(bytes).sum();
         // Files lie on the block tier, if there is one. The other one holds names, attributes and little bytes. Where that is full no file

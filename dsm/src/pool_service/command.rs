@@ -482,6 +482,7 @@ impl<E: daos_xstream::Env> PoolState<E> {
         let before = record.label.clone();
         record.label = set.label.clone().or(record.label);
         settings.history = set.history.unwrap_or(settings.history);
+        settings.quota = set.quota.unwrap_or(settings.quota);
         let schedule = set.schedule.unwrap_or(state.schedule);
         if schedule.is_some_and(|schedule| !schedule.is_possible()) {
             return Err(Refusal::new(Status::INVALID, "a schedule needs a time of at least 10 seconds"));

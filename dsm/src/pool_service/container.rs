@@ -69,21 +69,21 @@ impl<E: Env> PoolService<E> {
             container::PROPERTIES_SET => {
                 let set: PropertiesSet = ask.body()?;
                 let (pool, container) = self.open_container(ask, Capabilities::WRITE)?;
+                let changes_quota = set.quota.is_some();
+                if changes_quota {
+                    ownership_for(&pool, ask.handle, Capabilities::SET_ACL)?;
+                }
                 self.apply_once(&pool, set.request, &Command::Properties { container, set })?;
                 pool.rdb.settled().await?;
                 self.rescheduled.notify_one();
+                if changes_quota {
+                    self.take_back_allowances(&pool, container).await?;
+                }
                 answer(&pool.targets().tell(Order::HistoryChanged { pool: pool.uuid, container }).await?)
             }
             container::GET_ACL => {
-                let (pool, container) = self.open_container(ask, Capabilities::NONE)?;
-                let ownership = {
-                    let mut tables = pool.tables.borrow_mut();
-                    let (_, open) = tables.open_handle(ask.handle)?;
-                    let identity = tables.pool_handle(open.pool_handle, Capabilities::NONE)?.identity;
-                    let ownership = &tables.container(container)?.record.ownership;
-                    permit(ownership.grants(identity), Capabilities::GET_ACL)?;
-                    ownership.clone()
-                };
+                let (pool, _) = self.open_container(ask, Capabilities::NONE)?;
+                let ownership = ownership_for(&pool, ask.handle, Capabilities::GET_ACL)?;
                 pool.rdb.settled().await?;
                 answer(&ownership)
             }
@@ -386,6 +386,20 @@ impl<E: Env> PoolService<E> {
         pool.rdb.settled().await?;
         Ok(reply)
     }
+}
+
+/// Owner and access list of the container of a handle, if they grant its user what is `needed`.
+fn ownership_for<E: Env>(
+    pool: &PoolState<E>,
+    handle: Uuid,
+    needed: Capabilities,
+) -> Result<Ownership, Refusal> {
+    let mut tables = pool.tables.borrow_mut();
+    let (container, open) = tables.open_handle(handle)?;
+    let identity = tables.pool_handle(open.pool_handle, Capabilities::NONE)?.identity;
+    let ownership = &tables.container(container)?.record.ownership;
+    permit(ownership.grants(identity), needed)?;
+    Ok(ownership.clone())
 }
 
 fn no_container(name: &Name) -> Refusal {

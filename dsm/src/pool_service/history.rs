@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! * Snapshots stay, also those that are being taken. So do epochs that a handle refers to, if its user chooses epochs.
-//! * What is younger than the container's property says stays, unless a target is short of space.
+//! * What is younger than the container's property says stays, unless a target is short of space, or the container has reached its quota.
 //! * The newest state stays always.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -78,6 +78,7 @@ impl ContainerState {
     pub fn history_to_drop(&mut self, now: Time, clock: Epoch, keep_ms_max: u64) -> Vec<EpochRange> {
         let Some(kept) = self.settings.history.kept() else { return Vec::new() };
         let kept_ms = u64::try_from(kept.as_millis()).unwrap_or(u64::MAX).min(keep_ms_max);
+        let kept_ms = kept_ms.min(self.sharing.keep_ms_max());
         let last = match self.settings.kind {
             // Two ticks more: a change may still be on its way to the store in the last one.
             ContainerKind::Timed => Epoch(clock.0.saturating_sub(kept_ms).saturating_sub(2 * TICK_MS)),
@@ -123,7 +124,11 @@ mod tests {
         let owner = Identity { uid: 1, gid: 1 };
         let ownership = Ownership { owner, acl: Acl::initial() };
         let record = ContainerRecord { label: None, ownership, properties: Default::default() };
-        ContainerState::new(record, ContainerSettings { kind, history, span: 0 }, ContainerEpochs::default())
+        ContainerState::new(
+            record,
+            ContainerSettings { kind, history, span: 0, quota: 0 },
+            ContainerEpochs::default(),
+        )
     }
 
     fn ends(ranges: &[EpochRange]) -> Vec<u64> {

@@ -44,6 +44,7 @@ mod history;
 mod limits;
 pub(crate) mod map_records;
 mod pool;
+mod quota;
 mod snapshots;
 pub(crate) mod state;
 mod targets;
@@ -234,6 +235,11 @@ impl<E: Env> PoolService<E> {
                 let (now, clock) = (self.env.clock().now(), self.epoch_now().min(theirs));
                 let ranges = tables.container(container)?.history_to_drop(now, clock, keep_ms_max);
                 Ok(Advice::Aggregate(ranges))
+            }
+            Question::Allowance { pool, container, asker } => {
+                let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::NOT_FOUND)?;
+                self.renew_allowances(&pool, container, asker).await?;
+                Ok(Advice::Granted)
             }
             Question::Closed { pool, container, mut handles } => {
                 let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::NOT_FOUND)?;

@@ -15,7 +15,7 @@ use daos_types::{Cookie, Epoch, EpochRange};
 use daos_xstream::{Env, PeerId, Time, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
-use super::{Reach, Targets, caching::WAITED_FOR, calls::Calls, history::Ages, map_records};
+use super::{Reach, Targets, caching::WAITED_FOR, calls::Calls, history::Ages, map_records, quota::Sharing};
 use crate::{
     access::Capabilities,
     epochs::{ContainerEpochs, ContainerHce},
@@ -109,6 +109,8 @@ pub struct ContainerState {
     pub handles: BTreeMap<Uuid, OpenHandle>,
     /// Which of its past may go. Volatile.
     pub ages: Ages,
+    /// How its quota was shared last. Volatile.
+    pub sharing: Rc<Sharing>,
     /// Until when somebody may believe what he has read, see [`super::caching`]. Volatile.
     pub cached_until: Time,
     /// From when on that may be lent again. Volatile.
@@ -322,6 +324,7 @@ impl ContainerState {
             schedule: None,
             handles: BTreeMap::new(),
             ages: Ages::default(),
+            sharing: Rc::default(),
             cached_until: Time(0),
             lent_from: Time(0),
         }
@@ -330,8 +333,8 @@ impl ContainerState {
     /// What clients are told of it, in a pool of this `rd_fac`.
     pub fn properties(&self, rd_fac: u8) -> ContainerProperties {
         let StoredProperties { layout, object_class } = self.record.properties.clone();
-        let ContainerSettings { kind, history, span } = self.settings;
-        ContainerProperties { layout, object_class, kind, history, rd_fac, span }
+        let ContainerSettings { kind, history, span, quota } = self.settings;
+        ContainerProperties { layout, object_class, kind, history, rd_fac, span, quota }
     }
 
     /// Puts the container's HCE, and the record of `handle` as it is now, into a batch.
@@ -592,6 +595,7 @@ impl Tables {
             lhe: epochs.lhe.unwrap_or(Epoch::MAX),
             holds: self.holds_before + open.holds,
             flushed: epochs.flushed,
+            has_quota: state.settings.quota > 0,
         })
     }
 }

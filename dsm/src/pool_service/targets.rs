@@ -192,6 +192,8 @@ fn answer_without(order: &Order) -> Option<Answer> {
         Order::HandleInstall(_)
         | Order::HandleRevoke { .. }
         | Order::HistoryChanged { .. }
+        | Order::Allow { .. }
+        | Order::Age { .. }
         | Order::MapVersion { .. }
         | Order::PoolClose { .. }
         | Order::Settle { .. } => Some(Answer::Done),

@@ -84,11 +84,14 @@ pub struct ContainerSettings {
     pub history: History,
     /// The span of the pool in which objects lie whose ID names none.
     pub span: u8,
+    /// Bytes of data that it may hold; 0: no limit.
+    pub quota: u64,
 }
 
 impl ContainerSettings {
     /// What a container has of which no settings are stored: it was made when there was one kind, and nothing aged.
-    pub const BEFORE: Self = Self { kind: ContainerKind::Transactional, history: History::All, span: 0 };
+    pub const BEFORE: Self =
+        Self { kind: ContainerKind::Transactional, history: History::All, span: 0, quota: 0 };
 }
 
 /// A snapshot, beside its epoch.
@@ -111,8 +114,8 @@ impl SnapshotRecord {
 
 /// The two records that hold the properties of a container.
 pub fn split(properties: ContainerProperties) -> (StoredProperties, ContainerSettings) {
-    let ContainerProperties { layout, object_class, kind, history, rd_fac: _, span } = properties;
-    (StoredProperties { layout, object_class }, ContainerSettings { kind, history, span })
+    let ContainerProperties { layout, object_class, kind, history, rd_fac: _, span, quota } = properties;
+    (StoredProperties { layout, object_class }, ContainerSettings { kind, history, span, quota })
 }
 
 /// An open container handle.
@@ -236,9 +239,9 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
     postcard::from_bytes(bytes).map_err(|_| corrupt())
 }
 
-/// The same, where the last field came later: in older records it is zero, or empty.
+/// The same, where the last two fields came later: in older records they are zero, or empty.
 pub fn decode_grown<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
-    decode(bytes).or_else(|_| decode(&[bytes, &[0]].concat()))
+    decode(bytes).or_else(|_| decode(&[bytes, &[0, 0]].concat()))
 }
 
 fn corrupt() -> Refusal {
@@ -252,9 +255,13 @@ mod tests {
     #[test]
     fn records_of_before_pools_grew_are_understood() {
         let before = encode(&(ContainerKind::Timed, History::All));
-        let settings = ContainerSettings { kind: ContainerKind::Timed, history: History::All, span: 0 };
+        let settings =
+            ContainerSettings { kind: ContainerKind::Timed, history: History::All, span: 0, quota: 0 };
         assert_eq!(decode_grown::<ContainerSettings>(&before).ok(), Some(settings));
         let settings = ContainerSettings { span: 3, ..settings };
+        let grown = encode(&(ContainerKind::Timed, History::All, 3u8));
+        assert_eq!(decode_grown::<ContainerSettings>(&grown).ok(), Some(settings));
+        let settings = ContainerSettings { quota: 1 << 40, ..settings };
         assert_eq!(decode_grown::<ContainerSettings>(&encode(&settings)).ok(), Some(settings));
         assert!(decode_grown::<ContainerSettings>(&before[..before.len() - 1]).is_err());
     }

@@ -385,6 +385,8 @@ pub struct ContainerProperties {
     pub rd_fac: u8,
     /// The span of the pool in which objects lie whose ID names none: all targets that it had when the container was made.
     pub span: u8,
+    /// Bytes of data that it may hold, with history and snapshots; 0: as many as its pool has.
+    pub quota: u64,
 }
 
 impl ContainerProperties {
@@ -403,6 +405,8 @@ pub struct PropertiesSet {
     pub history: Option<History>,
     /// When snapshots are taken by themselves from now on, if they are.
     pub schedule: Option<Option<Schedule>>,
+    /// See [`ContainerProperties::quota`]. Only who may change the access list may change it.
+    pub quota: Option<u64>,
     /// See [`AttributesSet`]. The client library fills it in.
     pub request: u64,
 }

@@ -48,6 +48,19 @@ pub struct MemberEntry {
     pub drain: Option<Drain>,
     /// An administrator has stopped the making of its copies.
     pub is_rebuild_stopped: bool,
+    /// Its room, and what its storage takes.
+    pub room: Room,
+}
+
+/// What counts when storages have to find other engines.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Room {
+    /// Bytes that the engine has for storages, its own and copies. 0 if it is away, or if nobody has set a limit.
+    pub bytes: u64,
+    /// Bytes of its storage, once its pools are full.
+    pub storage_bytes: u64,
+    /// Copies that its storage shall have.
+    pub copies: u8,
 }
 
 /// How far an engine is drained.

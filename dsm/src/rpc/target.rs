@@ -210,6 +210,24 @@ pub enum Order {
     },
     /// Tell the epoch that changes get now. The answer is [`Answer::Epoch`].
     EpochNow,
+    /// Take so many more bytes for a container, and ask then. What was allowed before counts no more.
+    Allow {
+        /// The pool.
+        pool: Uuid,
+        /// The container.
+        container: Uuid,
+        /// The bytes; `u64::MAX` for no limit.
+        bytes: u64,
+        /// One target gets more: its place in the pool map, and how much more.
+        favoured: (u32, u64),
+    },
+    /// Answer once that history of a container has gone which may go now.
+    Age {
+        /// The pool.
+        pool: Uuid,
+        /// The container.
+        container: Uuid,
+    },
 }
 
 /// What one target has to do for a transaction over several.
@@ -276,6 +294,15 @@ pub enum Question {
         /// Handles of the container.
         handles: Vec<Uuid>,
     },
+    /// Has a container room for more? If so, [`Order::Allow`] comes before the answer.
+    Allowance {
+        /// The pool.
+        pool: Uuid,
+        /// The container.
+        container: Uuid,
+        /// The place of the target in the pool map.
+        asker: u32,
+    },
 }
 
 /// What the services answer to a [`Question`].
@@ -312,6 +339,8 @@ pub struct HandleInfo {
     pub holds: u64,
     /// Everything it wrote up to here is flushed.
     pub flushed: Epoch,
+    /// The container takes only what the services allow.
+    pub has_quota: bool,
 }
 
 /// How a target's share of a pool is used.

@@ -3,11 +3,16 @@
 //! # Invariants
 //!
 //! * A copy moves in two steps: first there is one more, and one goes when all are whole.
-//! * Holders share as few fault domains as they can. After that they have as few copies as they can.
+//! * Holders share as few fault domains as they can. After that they have room, and then as few copies as they can.
+//! * If nobody has room a copy is made all the same: pools are seldom full, and files take only what is written.
 
-use std::{cmp::Reverse, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use daos_xstream::{Clock, Env};
+use daos_xstream::{Bug, Clock, Env};
 
 use super::{
     Member, System,
@@ -80,8 +85,30 @@ impl<E: Env> System<E> {
         self.copies.refused.borrow_mut().remove(&holder);
     }
 
+    /// Engines on which a copy of this storage would not fit, once all pools are full.
+    fn without_room_for(&self, rank: u32) -> BTreeSet<u32> {
+        if self.env.planted(Bug::ForgottenReserve) {
+            return BTreeSet::new();
+        }
+        let (taken, mut loads) = (self.bytes_taken(), BTreeMap::<u32, u64>::new());
+        for (other, bytes) in taken.iter().filter(|(other, _)| **other != rank) {
+            let storages = self.copies.of(*other);
+            for place in storages.others.iter().map(|other| other.place).chain([storages.serves]) {
+                let load = loads.entry(place.engine(*other)).or_default();
+                *load = load.saturating_add(*bytes);
+            }
+        }
+        let needed = self.room_of(rank, &taken).storage_bytes;
+        let is_crowded = |holder: &u32| {
+            let (bytes, load) =
+                (self.room_of(*holder, &taken).bytes, loads.get(holder).copied().unwrap_or_default());
+            bytes > 0 && load.saturating_add(needed) > bytes
+        };
+        self.engines.borrow().keys().copied().filter(is_crowded).collect()
+    }
+
     /// The next engine that can hold a copy of this one's storage: after the present holder, which may be full. Rather one that does not share
-    /// much with those that have the storage already, and then one that has few copies: each takes room on its disk.
+    /// much with those that have the storage already, then one that has room, and then one that has few copies.
     pub fn next_holder(&self, rank: u32, storages: &Storages, present: Option<u32>) -> Option<u32> {
         let engines = self.engines.borrow();
         let has_it = |other: u32| other == rank || storages.is_at(Place::At(other));
@@ -93,27 +120,35 @@ impl<E: Env> System<E> {
         };
         let last = present.unwrap_or(rank);
         let after = engines.range(last + 1..).chain(engines.range(..=last)).filter(can_hold);
+        let crowded = self.without_room_for(rank);
         after.map(|(other, _)| *other).min_by_key(|other| {
             let shared = self.shared(rank, storages, *other, None);
-            (Some(*other) == present, self.has_refused(*other), shared, self.held_by(*other))
+            (
+                Some(*other) == present,
+                self.has_refused(*other),
+                shared,
+                crowded.contains(other),
+                self.held_by(*other),
+            )
         })
     }
 
     /// Which copy may go, if there are more than there shall be. First the one that has least, then the one that is lost most easily with others. Else that
-    /// of the engine with the most copies.
+    /// of an engine without room, or with the most copies.
     fn dispensable(&self, rank: u32, storages: &Storages) -> Option<usize> {
+        let crowded = self.without_room_for(rank);
         let worth = |other: &Other| match other.place {
             Place::Own => None,
             Place::At(holder) => {
                 let shared = self.shared(rank, storages, holder, None);
-                Some((Reverse(other.content), shared, self.held_by(holder)))
+                Some((Reverse(other.content), shared, crowded.contains(&holder), self.held_by(holder)))
             }
         };
         let copies = storages.others.iter().enumerate();
         copies.filter_map(|(index, other)| Some((worth(other)?, index))).max().map(|(_, index)| index)
     }
 
-    /// An engine to which a copy of this storage should move, because the one that has it has two copies more. They move one at a time, when all is
+    /// An engine to which a copy of this storage should move, because the one that has it has no room, or two copies more. They move one at a time, when all is
     /// whole.
     fn less_laden(&self, rank: u32, storages: &Storages) -> Option<u32> {
         let known = self.copies.known.borrow();
@@ -127,10 +162,15 @@ impl<E: Env> System<E> {
         }
         let next = self.next_holder(rank, storages, None).filter(|next| !self.has_refused(*next))?;
         let most = self.held_by(next) + 2;
+        let crowded = self.without_room_for(rank);
         // Rather full than lost with others.
         let is_worse = |holder: u32| {
             let shared = self.shared(rank, storages, next, Some(holder));
-            self.held_by(holder) >= most && shared <= self.shared(rank, storages, holder, None)
+            let is_fuller = match (crowded.contains(&holder), crowded.contains(&next)) {
+                (one, other) if one == other => self.held_by(holder) >= most,
+                (one, _) => one,
+            };
+            is_fuller && shared <= self.shared(rank, storages, holder, None)
         };
         let mut places = storages.others.iter().map(|other| other.place);
         places.any(|place| matches!(place, Place::At(holder) if is_worse(holder))).then_some(next)

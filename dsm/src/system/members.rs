@@ -157,6 +157,7 @@ impl<E: Env> System<E> {
                 None => MemberState::Starting,
             },
         };
+        let taken = self.bytes_taken();
         let mut storages = (*self.register.engines()?).clone();
         storages.extend(engines.iter().map(|(rank, member)| (*rank, member.join.storage)));
         let after = request.after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -171,6 +172,7 @@ impl<E: Env> System<E> {
                 copies: self.copies_of(rank),
                 drain: self.drain_of(rank),
                 is_rebuild_stopped: self.wishes.of(rank).is_stopped,
+                room: self.room_of(rank, &taken),
             }
         });
         let (members, more) = page(entries, bytes_max);

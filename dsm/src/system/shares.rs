@@ -19,6 +19,7 @@ use crate::{
     refusal::Refusal,
     rpc::{
         control::{PoolCreate, PoolEntry, PoolExtend},
+        members::Room,
         target::{Order, Share},
     },
 };
@@ -105,27 +106,37 @@ impl<E: Env> System<E> {
     pub(super) fn bytes_free(&self, on: &[NewTarget]) -> Option<u64> {
         let (engines, mut counts) = (self.engines.borrow(), BTreeMap::<u32, u64>::new());
         on.iter().for_each(|target| *counts.entry(target.id.rank).or_default() += 1);
+        let taken = self.bytes_taken();
         let each = counts.into_iter().map(|(rank, count)| {
             let all = engines.get(&rank)?.join.bytes;
-            (all > 0).then(|| all.saturating_sub(self.bytes_taken(rank)) / count)
+            (all > 0).then(|| all.saturating_sub(taken.get(&rank).copied().unwrap_or_default()) / count)
         });
         Some(each.collect::<Option<Vec<u64>>>()?.into_iter().min()? * on.len() as u64)
     }
 
-    /// Bytes that pools have of an engine, also those that are being made, and those that are being destroyed until that is done.
-    fn bytes_taken(&self, rank: u32) -> u64 {
-        let (pools, busy) = (self.pools.borrow(), self.busy.borrow());
+    /// Bytes that pools have of each engine, also those that are being made, and those that are being destroyed until that is done.
+    pub(super) fn bytes_taken(&self) -> BTreeMap<u32, u64> {
+        let (pools, busy, growing) = (self.pools.borrow(), self.busy.borrow(), self.growing.borrow());
         let made = pools.values().map(|pool| {
             let tables = pool.tables.borrow();
-            bytes_by_engine(&tables.map, tables.record.bytes).get(&rank).copied()
+            bytes_by_engine(&tables.map, tables.record.bytes)
         });
-        let others = busy.iter().filter(|(uuid, _)| !pools.contains_key(*uuid));
-        let others = others.map(|(_, busy)| busy.bytes.get(&rank).copied());
-        let growing = self.growing.borrow();
-        made.chain(others)
-            .chain(growing.values().map(|more| more.get(&rank).copied()))
-            .flatten()
-            .fold(0, u64::saturating_add)
+        let others = busy.iter().filter(|(uuid, _)| !pools.contains_key(*uuid)).map(|(_, busy)| &busy.bytes);
+        let mut taken = BTreeMap::<u32, u64>::new();
+        for (rank, bytes) in made.chain(others.chain(growing.values()).cloned()).flatten() {
+            let sum = taken.entry(rank).or_default();
+            *sum = sum.saturating_add(bytes);
+        }
+        taken
+    }
+
+    /// The room of an engine. It has kept as much for each copy as it offers to pools.
+    pub(super) fn room_of(&self, rank: u32, taken: &BTreeMap<u32, u64>) -> Room {
+        let (storages, engines) = (self.copies.of(rank), self.engines.borrow());
+        let offered =
+            engines.get(&rank).filter(|_| !storages.stands_in()).map_or(0, |member| member.join.bytes);
+        let bytes = offered.saturating_mul(1 + u64::from(storages.wanted));
+        Room { bytes, storage_bytes: taken.get(&rank).copied().unwrap_or_default(), copies: storages.wanted }
     }
 
     /// Has more engines take part in a pool.

@@ -54,6 +54,8 @@ pub(super) struct History {
     /// The services did not say what may go: they are starting, or stopping.
     is_alone: Cell<bool>,
     passed: Notify,
+    /// The log has said that space gets short, and not yet that there is plenty again.
+    has_warned: Cell<bool>,
 }
 
 impl Default for History {
@@ -65,6 +67,7 @@ impl Default for History {
             exhausted: Cell::new(Epoch::ZERO),
             is_alone: Cell::new(false),
             passed: Notify::new(),
+            has_warned: Cell::new(false),
         }
     }
 }
@@ -108,6 +111,17 @@ fn next_bound(keep_ms: u64, room: Room) -> u64 {
 }
 
 impl History {
+    /// Says once that space gets short, although no history is left that could go.
+    fn report(&self, pool: Uuid, target: u32, room: Room) {
+        match room {
+            Room::Short if self.keep_ms_max.get() == 0 && !self.has_warned.replace(true) => {
+                tracing::warn!(%pool, target, "less than an eighth of a target is free; remove something, or see dmg pool extend");
+            }
+            Room::Plenty => self.has_warned.set(false),
+            _ => {}
+        }
+    }
+
     /// The pool is being closed: nobody waits for its space any more.
     pub fn give_up(&self) {
         self.passed.notify_all();
@@ -176,6 +190,24 @@ impl<E: Env> Target<E> {
         }
     }
 
+    /// Returns when a pass has ended that began after this call.
+    pub(super) async fn age_now(&self, pool: Uuid, container: Uuid) -> Result<(), Refusal> {
+        // One may be under way.
+        for _ in 0..2 {
+            let Some(history) = self.history_of(pool) else { break };
+            history.look_again(container);
+            self.aging.pools_changed();
+            history.passed.notified().await;
+            if history.is_alone.get() {
+                return Err(Refusal::new(
+                    Status::TRY_AGAIN,
+                    "the services have not said which history may go",
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until more history is gone, after a change has found no space. False: there is none left to give back.
     pub(super) async fn make_room(&self, pool: Uuid, patience: &Patience) -> bool {
         let (Some(history), Ok(now)) = (self.history_of(pool), self.epoch_now()) else { return false };
@@ -222,6 +254,9 @@ pub(super) async fn run<E: Env>(env: E, target: Rc<Target<E>>) {
             let passed = target.aging.visit.of(&target, pool, work).await;
             let is_alone = |refusal: &Refusal| refusal.status == Status::TRY_AGAIN;
             history.is_alone.set(matches!(&passed, Some(Err(refusal)) if is_alone(refusal)));
+            if let Some(Ok(room)) = passed {
+                history.report(pool, env.core().0, room);
+            }
             match passed {
                 None | Some(Ok(Room::Plenty)) => {}
                 Some(Ok(_)) => next = PERIOD_SHORT,

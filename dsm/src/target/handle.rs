@@ -7,7 +7,7 @@ use daos_vos::Container;
 use daos_xstream::{Env, PeerId, Time, rpc::Status};
 use uuid::Uuid;
 
-use super::{STOPPING, Traffic, settling::Settling};
+use super::{STOPPING, Traffic, allowance::Allowance, settling::Settling};
 use crate::{
     access::Capabilities,
     refusal::Refusal,
@@ -34,6 +34,8 @@ pub struct Handle<E: Env> {
     pub user: Cell<Option<PeerId>>,
     /// What was changed in the pool and may not be on media yet.
     pub(super) settling: Rc<Settling>,
+    /// What the target may still take for the container.
+    pub(super) allowance: Rc<Allowance>,
     /// The number of holds that this comes from.
     holds: Cell<u64>,
     /// The highest epoch that was flushed. Writes up to here ask the service first: it must not commit them unflushed.
@@ -57,6 +59,7 @@ impl<E: Env> Handle<E> {
         traffic: Traffic,
         settling: Rc<Settling>,
         map_version: Rc<Cell<u32>>,
+        allowance: Rc<Allowance>,
     ) -> Self {
         Self {
             uuid: info.handle,
@@ -67,6 +70,7 @@ impl<E: Env> Handle<E> {
             traffic,
             lhe: Cell::new(info.lhe),
             user: Cell::new(None),
+            allowance,
             settling,
             holds: Cell::new(info.holds),
             flushed: Cell::new(info.flushed),

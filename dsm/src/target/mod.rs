@@ -36,6 +36,7 @@ use crate::{
 
 mod accounts;
 mod aging;
+mod allowance;
 mod disk_watch;
 mod epoch_clock;
 mod far;
@@ -60,6 +61,7 @@ pub use scrub::{ScrubConfig, ScrubUsage};
 
 use accounts::{Accounts, Counting};
 use aging::{Aging, History};
+use allowance::Allowances;
 use disk_watch::DiskWatch;
 use epoch_clock::EpochClock;
 use far::Promised;
@@ -175,6 +177,7 @@ pub struct Target<E: Env> {
     past_logs: Cell<LogUsage>,
     scrubber: Scrubber,
     aging: Aging,
+    allowances: Allowances,
     counting: Counting,
     holds: Holds,
     /// Places of the decisions that are under way.
@@ -219,6 +222,7 @@ impl<E: Env> Target<E> {
             past_logs: Cell::default(),
             scrubber: Scrubber::default(),
             aging: Aging::default(),
+            allowances: Allowances::default(),
             counting: Counting::default(),
             holds: Holds::default(),
             decisions: RefCell::default(),
@@ -304,10 +308,11 @@ impl<E: Env> Target<E> {
         }
     }
 
-    /// Forgets handles, and which containers have no history that may go.
+    /// Forgets handles, allowances, and which containers have no history that may go.
     fn forget_what_was_said(&self) {
         self.handles_where(|_| true).iter().for_each(|handle| self.set_aside(handle));
         self.pools.borrow().values().for_each(|pool| pool.history.look_again_at_all());
+        self.allowances.forget(|_| true);
     }
 
     /// Asks the services.
@@ -412,6 +417,7 @@ impl<E: Env> Target<E> {
             // A growth was lost with its leader, and is made again. The handles stay open.
             Err(_) => handles.iter().for_each(|handle| self.set_aside(handle)),
         }
+        self.allowances.forget(|(pool, _)| pool == uuid);
         let _alone = self.closing.acquire().await;
         self.write_last_uses(uuid).await;
         let pool = self.pools.borrow_mut().remove(&uuid);
@@ -572,7 +578,10 @@ impl<E: Env> Target<E> {
         let shared =
             self.pools.borrow().get(&info.pool).map(|pool| (pool.settling.clone(), pool.map_version.clone()));
         let (settling, map_version) = shared.unwrap_or_default();
-        let handle = Rc::new(Handle::new(info, container, self.traffic.clone(), settling, map_version));
+        let has_quota = info.has_quota && !self.env.planted(Bug::ForgottenLimit);
+        let allowance = self.allowances.of((info.pool, info.container), has_quota);
+        let handle =
+            Rc::new(Handle::new(info, container, self.traffic.clone(), settling, map_version, allowance));
         self.handles.borrow_mut().insert(info.handle, handle.clone());
         Ok(handle)
     }

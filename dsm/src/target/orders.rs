@@ -123,6 +123,11 @@ impl<E: Env> Target<E> {
             }
             Order::Readable { pool, container, epoch } => self.check_readable(pool, container, epoch)?,
             Order::HistoryChanged { pool, container } => self.age_again(pool, container),
+            Order::Age { pool, container } => self.age_now(pool, container).await?,
+            Order::Allow { pool, container, bytes, favoured: (ordinal, more) } => {
+                let more = if ordinal == self.ordinal(pool) { more } else { 0 };
+                self.allowances.set((pool, container), bytes.saturating_add(more));
+            }
             Order::ContainerDestroy { pool, container } => self.container_destroy(pool, container).await?,
             Order::HandleInstall(info) => drop(self.install(&info)?),
             Order::InUse { handle } => {
@@ -253,6 +258,7 @@ impl<E: Env> Target<E> {
         }
         let handles = self.handles_where(|handle| handle.pool == pool && handle.container_uuid == container);
         handles.into_iter().for_each(|handle| self.revoke(handle));
+        self.allowances.forget(|of| of == (pool, container));
         let vpool = self.vpool(pool)?;
         let sealed = vpool.container_destroy(container).await?;
         let _ = vpool.persisted(sealed).await?;

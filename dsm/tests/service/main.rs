@@ -12,6 +12,7 @@ mod limits;
 mod members;
 mod objects;
 mod pools;
+mod quota;
 mod replica_room;
 mod replicas;
 mod schedules;

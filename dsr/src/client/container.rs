@@ -46,9 +46,9 @@ impl<E: Env> Container<E> {
         Self { objects, placement, room: Rc::default(), flags: flags::LAST_WINS }
     }
 
-    /// Asks where the pool has room for new objects, if it has grown. Without this the first ones go to its newest targets.
+    /// Asks where the pool has room for new objects. Without this the first ones may go to full targets.
     pub async fn learn_room(&self) {
-        if self.placement().spans().len() > 1 {
+        if self.placement().targets().len() > 1 {
             self.room.learn(self.objects.env(), self.handle().pool()).await;
         }
     }
@@ -197,12 +197,8 @@ impl<E: Env> TargetObjects for Container<E> {
         newer
     }
 
-    fn span_for_new(&self) -> u8 {
-        let placement = self.placement();
-        match placement.spans().len() {
-            1 => 0,
-            _ => self.room.choose(self.objects.env(), self.handle().pool(), &placement) + 1,
-        }
+    fn with_room(&self, id: ObjectId) -> ObjectId {
+        self.room.place(self.objects.env(), self.handle().pool(), &self.placement(), id)
     }
 
     async fn update(

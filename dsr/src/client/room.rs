@@ -7,14 +7,15 @@ use std::{
 };
 
 use daos_dsm::{client::PoolHandle, pool_map::TargetId, rpc::control::TargetSpace};
+use daos_types::ObjectId;
 use daos_xstream::{Class, Clock, Env, Rng, Spawn, Time};
 
 use crate::placement::{Placement, room};
 
 /// How long an answer is good.
-const GOOD_FOR: Duration = Duration::from_secs(30);
+const GOOD_FOR: Duration = Duration::from_secs(10);
 
-/// What each target has free, as a part of its size. Only asked for in pools that have grown.
+/// What each target has free, as a part of its size.
 #[derive(Default)]
 pub(super) struct Room {
     free: RefCell<Vec<f64>>,
@@ -37,13 +38,17 @@ impl Room {
         self.free.replace(free);
     }
 
-    /// The number of a span for a new object. Nobody waits for an answer: the next objects follow it.
-    pub(super) fn choose<E: Env>(
+    /// An ID like this one whose targets have room. Nobody waits for an answer: the next objects follow it.
+    pub(super) fn place<E: Env>(
         self: &Rc<Self>,
         env: &E,
         pool: &PoolHandle<E>,
         placement: &Placement,
-    ) -> u8 {
+        id: ObjectId,
+    ) -> ObjectId {
+        if !room::has_choice(placement, id) {
+            return id;
+        }
         let (now, targets) = (env.clock().now(), placement.targets().len());
         if self.asked.get().is_none_or(|(asked, known)| now.since(asked) > GOOD_FOR || known != targets) {
             self.asked.set(Some((now, targets)));
@@ -52,7 +57,12 @@ impl Room {
                 .spawn(Class::Foreground, "ask for room", async move { room.learn(&there, &pool).await });
         }
         let dice = env.rng().next_u64() as f64 / u64::MAX as f64;
-        room::choose(placement.spans(), &self.free.borrow(), dice)
+        let free = self.free.borrow();
+        let id = match placement.spans().len() {
+            1 => id,
+            _ => id.in_span(room::choose(placement.spans(), &free, dice) + 1),
+        };
+        room::avoid_full(placement, &free, id)
     }
 }
 

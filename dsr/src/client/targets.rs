@@ -187,9 +187,10 @@ pub trait TargetObjects: Clone + 'static {
     /// How many engines may fail at once without a loss.
     fn rd_fac(&self) -> u8;
 
-    /// The [span](ObjectId::in_span) for a new object whose ID is kept somewhere: one in which there is room.
-    fn span_for_new(&self) -> u8 {
-        0
+    /// The ID for a new object, such that its targets have room. It may differ from `id` in its [span](ObjectId::in_span) and in the
+    /// caller's top 32 bits. So it has to be kept somewhere.
+    fn with_room(&self, id: ObjectId) -> ObjectId {
+        id
     }
 
     /// Writes values in one atomic step: records of a KV, or (with `dkey`) akeys of one dkey of a document.

@@ -1,9 +1,54 @@
-//! Where new objects go in a pool that has grown.
+//! Where new objects go.
 //!
-//! Its new targets are empty, and the old ones may be nearly full. So a new object gets the span in which there is room, by dice. Then all
+//! The layout follows from the ID, so the maker of an object chooses an ID whose targets have room.
+//!
+//! In a pool that has grown the new targets are empty, and the old ones may be nearly full. So a new object gets the span in which there is room, by dice. Then all
 //! targets are full at the same time.
 
 use std::ops::Range;
+
+use daos_types::ObjectId;
+
+use super::{Layout, Placement};
+use crate::class::Schema;
+
+/// New objects avoid a target that has less than this part free.
+const NEARLY_FULL: f64 = 0.125;
+/// IDs that are tried.
+const ATTEMPTS_MAX: u32 = 32;
+
+/// Whether another ID of the same class could have other targets.
+pub fn has_choice(placement: &Placement, id: ObjectId) -> bool {
+    let targets = placement.targets().len() as u32;
+    placement.spans().len() > 1
+        || Schema::served(id.class()).is_ok_and(|schema| schema.group_count(targets) < targets)
+}
+
+/// `id`, unless one of its targets is nearly full. Then the next ID that has no such target, or else the best of those that were tried.
+/// Only the caller's top 32 bits differ. `room` is what each target has free, as a part of its size.
+pub fn avoid_full(placement: &Placement, room: &[f64], id: ObjectId) -> ObjectId {
+    let Ok(schema) = Schema::served(id.class()) else { return id };
+    let (top, middle, low) = id.caller();
+    let (mut layout, mut best) = (Layout::new(), (0.0, id));
+    for attempt in 0..ATTEMPTS_MAX {
+        let caller = (top.wrapping_add(attempt), middle, low);
+        let next = ObjectId::new(id.object_type(), id.dkey_order(), id.akey_order(), id.class(), caller)
+            .in_span(id.span());
+        if placement.compute(next, &schema, &mut layout).is_err() {
+            break;
+        }
+        let known = layout.shards().iter().filter_map(|shard| room.get(shard.ordinal as usize));
+        let least = known.copied().fold(1.0, f64::min);
+        if least >= NEARLY_FULL {
+            return next;
+        }
+        // A small lead is no reason: all clients would choose the one target that has it.
+        if least > 2.0 * best.0 {
+            best = (least, next);
+        }
+    }
+    best.1
+}
 
 /// The number of a span for a new object. `room` is what each target has free, as a part of its size; `dice` lies between 0 and 1.
 ///
@@ -80,6 +125,33 @@ mod tests {
             let least = full.iter().copied().fold(1.0, f64::min);
             assert!(least > 0.85, "{pool:?} ends with {full:?}");
         }
+    }
+
+    #[test]
+    fn new_objects_avoid_full_targets_as_far_as_their_class_allows() {
+        use crate::{
+            class::{S1, S4, SX},
+            placement::tests::{object, pool},
+        };
+        let placement = Placement::new(1, pool(4, 2));
+        let load = |class, room: [f64; 8]| {
+            let (schema, mut layout, mut load) = (Schema::of(class).expect("a class"), Layout::new(), [0; 8]);
+            for number in 0..800 {
+                let id = avoid_full(&placement, &room, object(class, number));
+                assert_eq!((id.class(), id.caller().2), (class, number));
+                placement.compute(id, &schema, &mut layout).expect("a layout");
+                layout.shards().iter().for_each(|shard| load[shard.ordinal as usize] += 1);
+            }
+            load
+        };
+        let one_is_full = [0.1, 0.2, 0.5, 0.5, 0.5, 0.5, 0.5, 0.9];
+        for class in [S1, S4] {
+            let load = load(class, one_is_full);
+            assert!(load[0] == 0 && load[1..].iter().all(|count| *count > 80), "{load:?}");
+        }
+        assert_eq!(load(SX, one_is_full), [800; 8]);
+        let load = load(S1, [0.01, 0.08, 0.08, 0.09, 0.09, 0.09, 0.09, 0.1]);
+        assert!(load[0] == 0 && load[7] < 160, "all are nearly full: {load:?}");
     }
 
     #[test]

@@ -9,12 +9,12 @@ fn schema(name: &str) -> Schema {
     name.parse().expect("a class")
 }
 
-fn object(class: ObjectClass, number: u64) -> ObjectId {
+pub fn object(class: ObjectClass, number: u64) -> ObjectId {
     ObjectId::new(ObjectType::Array, KeyOrder::Hashed, KeyOrder::Hashed, class, (0, 0, number))
 }
 
 /// `ranks` engines of `per_rank` targets, each engine a fault domain.
-fn pool(ranks: u32, per_rank: u32) -> Vec<PlacedTarget> {
+pub fn pool(ranks: u32, per_rank: u32) -> Vec<PlacedTarget> {
     (0..ranks)
         .flat_map(|rank| {
             (0..per_rank).map(move |target| PlacedTarget {

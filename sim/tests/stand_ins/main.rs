@@ -3,6 +3,7 @@
 mod growth;
 mod moves;
 mod schedules;
+mod space;
 
 use std::{
     cell::{Cell, RefCell},
@@ -53,6 +54,8 @@ struct Engines {
     /// How often the disk of each was replaced. What its storage is called follows from that.
     replaced: Vec<Cell<u128>>,
     scrub: ScrubConfig,
+    /// What each offers to pools at its next start; 0: no limit.
+    bytes: Cell<u64>,
 }
 
 impl Owner for Engines {
@@ -60,7 +63,7 @@ impl Owner for Engines {
         let config = ServiceConfig { scrub: Some(self.scrub), ..ServiceConfig::default() };
         let config = daos_sim_engine::member(&self.nodes, rank, &config);
         let storage = Uuid::from_u128(config.storage.as_u128() + 100 * self.replaced[rank].get());
-        ServiceConfig { storage, ..config }
+        ServiceConfig { storage, bytes: self.bytes.get(), ..config }
     }
 
     fn started(&self, _: SimEnv, _: usize, _: bool, result: Result<(), Refusal>) -> Then {
@@ -86,7 +89,12 @@ impl System {
         let sim = Simulation::new(seed, Config::default());
         let nodes: Vec<Node> = (0..engines).map(|_| sim.add_node(CORES)).collect();
         nodes.iter().for_each(Node::trust);
-        let owner = Rc::new(Engines { nodes: nodes.clone(), replaced: vec![Cell::new(0); engines], scrub });
+        let owner = Rc::new(Engines {
+            nodes: nodes.clone(),
+            replaced: vec![Cell::new(0); engines],
+            scrub,
+            bytes: Cell::new(0),
+        });
         let seen: Rc<dyn Owner> = owner.clone();
         let machines = Machines::new(&nodes, CORES, Some(&(sim.add_node(1), copies)), Rc::downgrade(&seen));
         let system = Self { sim, engines: nodes, machines, owner };

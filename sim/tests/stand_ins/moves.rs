@@ -12,7 +12,7 @@ impl System {
         self.do_task(async |_, service| service.members_rebuild(wish).await)
     }
 
-    fn members(&self) -> Vec<MemberEntry> {
+    pub fn members(&self) -> Vec<MemberEntry> {
         self.do_task(async |_, service| service.members().await.expect("an answer").members)
     }
 

@@ -129,6 +129,8 @@ pub enum Property {
     Label(Label),
     /// How many engines may fail at once without a loss.
     RdFac(u8),
+    /// Bytes that it may hold; 0: no limit.
+    Quota(u64),
 }
 
 impl FromStr for Property {
@@ -140,10 +142,15 @@ impl FromStr for Property {
         match name {
             "history" => value.parse().map(Self::History).map_err(|error| format!("{error}")),
             "label" => value.parse().map(Self::Label).map_err(|error| format!("{error}")),
+            "quota" if value == "none" => Ok(Self::Quota(0)),
+            "quota" => match daos_types::parse_size(value) {
+                Ok(bytes @ 1..) => Ok(Self::Quota(bytes)),
+                _ => Err(format!("quota:{value}: write a size such as 10GiB, or none")),
+            },
             "rd_fac" => value.parse().map(Self::RdFac).map_err(|_| format!("rd_fac:{value}: 0 to 5")),
-            _ => {
-                Err(format!("there is no property {name:?} that can be given: history, label and rd_fac are"))
-            }
+            _ => Err(format!(
+                "there is no property {name:?} that can be given: history, label, quota and rd_fac are"
+            )),
         }
     }
 }
@@ -177,6 +184,8 @@ pub enum ContainerCommand {
         ///
         /// history: how much of the past is kept besides snapshots (none, all, or a time such as 30m, 1h, 7d).
         ///
+        /// quota: how much data it may hold, with its snapshots (a size such as 10GiB, or none).
+        ///
         /// rd_fac: how many engines must be able to fail at once without a loss (0 to 5). A container gets what its pool has. This
         /// refuses to make one with less.
         #[arg(long, value_name = "NAME:VALUE,...", value_delimiter = ',')]
@@ -206,7 +215,7 @@ pub enum ContainerCommand {
     SetProp {
         #[command(flatten)]
         container: ContainerPath,
-        /// NAME:VALUE with commas between them: history (none, all, or a time such as 30m, 1h, 7d), label.
+        /// NAME:VALUE with commas between them: history (none, all, or a time such as 30m, 1h, 7d), label, quota (a size, or none).
         #[arg(long, value_name = "NAME:VALUE,...", value_delimiter = ',', required = true)]
         properties: Vec<Property>,
     },

@@ -30,6 +30,7 @@ pub async fn run(client: &Client, command: ContainerCommand) -> Result<Answer, F
                 match property {
                     Property::History(history) => made.history = history,
                     Property::RdFac(rd_fac) => made.rd_fac = rd_fac,
+                    Property::Quota(bytes) => made.quota = bytes,
                     Property::Label(_) => {
                         let message = "the label is the argument after the pool, and no property";
                         return Err(Failure::new(Status::INVALID.0, message));
@@ -51,12 +52,14 @@ pub async fn run(client: &Client, command: ContainerCommand) -> Result<Answer, F
                 opened.container.handle().query().await.map_err(|error| DaosError::from(error).into());
             let reply = opened.close(outcome).await?;
             let properties = &reply.properties;
+            let quota = if properties.quota == 0 { "none".to_owned() } else { show_size(properties.quota) };
             let rows = [
                 ["label", &printed(&reply.label)],
                 ["layout", &properties.layout],
                 ["kind", &properties.kind.to_string()],
                 ["history", &properties.history.to_string()],
                 ["rd_fac", &properties.rd_fac.to_string()],
+                ["quota", &quota],
             ];
             let text = table(&rows.map(|row| row.map(str::to_owned).to_vec()));
             Ok(Answer::new(json!({ "label": reply.label, "properties": properties }), text))
@@ -67,6 +70,7 @@ pub async fn run(client: &Client, command: ContainerCommand) -> Result<Answer, F
                 match property {
                     Property::History(history) => set.history = Some(history),
                     Property::Label(label) => set.label = Some(label),
+                    Property::Quota(bytes) => set.quota = Some(bytes),
                     Property::RdFac(_) => {
                         let message =
                             "rd_fac is what the engines of the pool give (`copies` in their server files)";
@@ -266,12 +270,16 @@ async fn query(opened: &Opened) -> Result<Answer, Failure> {
         true => format!("{epoch} ({})", utc(epoch.0 / 1000)),
         false => epoch.to_string(),
     };
+    let quota = match reply.properties.quota {
+        0 => String::new(),
+        bytes => format!("\nquota {}", show_size(bytes)),
+    };
     let reach = match space.oldest {
         Epoch::ZERO => "back to the beginning".to_owned(),
         oldest => format!("back to epoch {}", shown(oldest)),
     };
     let text = format!(
-        "container {} ({})\nlayout {layout}, owner {}:{}\n{} kept, {} of it history, {reach}\nnewest epoch {}\n{} handles, {} snapshots",
+        "container {} ({})\nlayout {layout}, owner {}:{}\n{} kept, {} of it history, {reach}{quota}\nnewest epoch {}\n{} handles, {} snapshots",
         printed(&reply.label),
         reply.uuid,
         reply.owner.uid,

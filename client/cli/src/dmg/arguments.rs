@@ -105,11 +105,21 @@ pub enum SystemCommand {
     /// Have the others take over all that engines have, so that these can be switched off.
     ///
     /// Programs go on meanwhile, and wait for some seconds once. Pools keep their size: the disks of the others need room for what comes.
-    Drain(Moving),
+    Drain(Draining),
     /// Give engines their storage back that were drained. Start them first.
     Reintegrate(Moving),
     /// What has happened to the engines, and what to do about it.
     Events,
+}
+
+/// Engines that are to have nothing.
+#[derive(Debug, Args)]
+pub struct Draining {
+    #[command(flatten)]
+    pub moving: Moving,
+    /// Also if the others have too little room for full pools. Then watch their disks.
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// Engines whose storage moves.
@@ -188,7 +198,7 @@ pub enum UserCommand {
 pub enum PoolCommand {
     /// Make a pool over all targets.
     Create {
-        /// Space of the pool over all targets, for example 4GiB or 50% of what is free [default: all that is free].
+        /// Space of the pool over all targets, for example 4GiB or 50% of what is free [default: all but the room for a repair].
         #[arg(long, short = 'z', value_parser = pool_size)]
         size: Option<PoolSize>,
         /// Ranks of the engines that the pool shall lie on; this takes a --size in bytes [default: all].
@@ -212,7 +222,7 @@ pub enum PoolCommand {
         /// Label or UUID of the pool.
         pool: String,
         #[command(flatten)]
-        moving: Moving,
+        moving: Draining,
     },
     /// Give engines their storage back that were drained. See dmg system reintegrate.
     Reintegrate {

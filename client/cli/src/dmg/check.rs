@@ -2,7 +2,7 @@
 
 use std::{path::Path, process::Command};
 
-use daos::{Client, Drain, MemberState, ReplicaState, TargetSpace};
+use daos::{Client, Drain, MemberState, ReplicaState};
 use daos_xstream::{
     Clock, Env,
     rpc::system::{self, SystemInfo},
@@ -12,14 +12,13 @@ use serde_json::json;
 use super::telemetry;
 use crate::{
     output::Answer,
+    pools,
     system::{SystemArguments, TIMEOUT},
 };
 
 /// Keys and times of history rest on clocks that agree.
 const CLOCKS_APART: u64 = 2_000;
 const CLOCKS_TOO_FAR_APART: u64 = 30_000;
-/// From here on a pool counts as nearly full.
-const FULL_PERCENT: u64 = 90;
 
 /// Looks at this machine, if it has an engine, and at the system, if one is reached. Also says whether nothing is wrong.
 pub fn run(arguments: &SystemArguments, config: &Path) -> (Answer, bool) {
@@ -89,7 +88,7 @@ async fn of_system(client: &Client, lines: &mut Vec<String>) {
     for pool in client.pool_list().await.unwrap_or_default() {
         let name = pool.label.as_ref().map_or_else(|| pool.uuid.to_string(), ToString::to_string);
         if let Ok(summary) = client.pool_summary(&name).await {
-            lines.extend(fullest(&name, &summary.space));
+            lines.extend(pools::fullest(&summary.space).map(|text| format!("careful pool {name}: {text}")));
         }
     }
     if all().any(|member| member.is_rebuild_stopped) {
@@ -116,22 +115,6 @@ async fn of_system(client: &Client, lines: &mut Vec<String>) {
             "wrong   the services do not answer; start most engines of mgmt_svc_replicas ({error})"
         )),
     }
-}
-
-/// The tier of a target that is nearly full, if one is.
-fn fullest(pool: &str, space: &[TargetSpace]) -> Option<String> {
-    let tiers = space.iter().flat_map(|space| {
-        let memory = (space.scm_bytes, space.scm_bytes_free, "memory tier (names and small values)");
-        [memory, (space.block_bytes, space.block_bytes_free, "block tier")].map(|tier| (space, tier))
-    });
-    let used = |(space, (bytes, free, tier)): (&TargetSpace, (u64, u64, &'static str))| {
-        let percent = bytes.saturating_sub(free).saturating_mul(100).checked_div(bytes)?;
-        Some((percent, space.rank, space.index, tier))
-    };
-    let (percent, rank, index, tier) = tiers.filter_map(used).max()?;
-    (percent >= FULL_PERCENT).then(|| {
-        format!("careful pool {pool}: the {tier} of target {rank}.{index} is {percent} % full; remove something, or make another pool")
-    })
 }
 
 /// How far an engine's clock is from this machine's.

@@ -5,6 +5,7 @@ mod check;
 mod init;
 mod members;
 mod rebuild;
+mod reserve;
 mod storage;
 mod support;
 mod users;
@@ -135,20 +136,31 @@ async fn pool_create(
     label: String,
 ) -> Result<Answer, Failure> {
     let parsed = label.parse().map_err(|error| Failure::new(22, format!("label {label:?}: {error}")))?;
+    let mut kept = 0;
     let bytes = match size {
         Some(PoolSize::Bytes(bytes)) => bytes,
         _ if !ranks.is_empty() => {
             return Err(Failure::new(22, "with --ranks, name the size in bytes, such as --size 100GiB"));
         }
         Some(PoolSize::Percent(percent)) => free(client).await? / 100 * u64::from(percent),
-        None => free(client).await?,
+        None => {
+            let free = free(client).await?;
+            let most = reserve::pool_bytes_max(&client.members().await?.members);
+            kept = free.saturating_sub(most.unwrap_or(free));
+            free - kept
+        }
+    };
+    let reserve = match kept {
+        0 => String::new(),
+        _ => format!(" besides {} for repairs (--size 100% takes that too)", show_size(kept)),
     };
     let is_everywhere = ranks.is_empty();
     let spec = PoolSpec { label: Some(parsed), bytes, ranks, ..PoolSpec::default() };
     let pool = match client.pool_create(&spec).await {
         // Nobody has asked for that size, so it is not the size that is wrong.
         Err(error) if size.is_none() && error.status() == Status::INVALID.0 => {
-            let what = format!("there is no room for another pool: only {} are free", show_size(bytes));
+            let what =
+                format!("there is no room for another pool: only {} are free{reserve}", show_size(bytes));
             return Err(Failure::new(
                 Status::NO_SPACE.0,
                 format!("{what}; remove a pool with dmg pool destroy"),
@@ -158,7 +170,7 @@ async fn pool_create(
     };
     let whole = if size.is_none() { ", all that was free" } else { "" };
     let mut text = format!(
-        "pool {label} ({}) of {} over {} targets{whole}",
+        "pool {label} ({}) of {} over {} targets{whole}{reserve}",
         pool.uuid,
         show_size(pool.bytes),
         pool.targets

@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use daos::{Client, Drain, MemberEntry, MemberState, Rebuild, ReplicaState};
-use daos_xstream::{Clock, Env};
+use daos_xstream::{Clock, Env, rpc::Status};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
-use super::arguments::{Moving, RebuildCommand};
+use super::{
+    arguments::{Draining, Moving, RebuildCommand},
+    reserve::{REPAIRS_MAX, Reserve},
+};
 use crate::output::{Answer, Failure};
 
 /// Between two looks at work that somebody waits for. Engines ask for their duties more often.
@@ -22,7 +25,7 @@ pub async fn run(client: &Client, command: RebuildCommand) -> Result<Answer, Fai
     }
     let none = || {
         (
-            json!({ "may_fail": 0, "engines": [] }),
+            json!({ "may_fail": 0, "may_repair": 0, "engines": [] }),
             "storage is not copied here: see `copies` in the server files".to_owned(),
         )
     };
@@ -30,8 +33,14 @@ pub async fn run(client: &Client, command: RebuildCommand) -> Result<Answer, Fai
     Ok(Answer::new(response, text))
 }
 
-pub async fn drain(client: &Client, moving: &Moving) -> Result<Answer, Failure> {
-    let ranks = moving.ranks.all();
+pub async fn drain(client: &Client, Draining { moving, force }: &Draining) -> Result<Answer, Failure> {
+    let (ranks, members) = (moving.ranks.all(), client.members().await?.members);
+    let is_news = members.iter().any(|member| ranks.contains(&member.rank) && member.drain.is_none());
+    let reserve = Reserve::of(&members);
+    if is_news && !force && reserve.has_engines_without(&ranks) && reserve.without(&ranks).is_none() {
+        let text = "the other engines would run out of space before the pools are full; add an engine first, or say --force";
+        return Err(Failure::new(Status::NO_SPACE.0, text));
+    }
     client.members_rebuild(Rebuild::Drain(ranks.clone())).await?;
     let is_done = |member: &MemberEntry| member.drain.map(|drain| drain != Drain::UnderWay);
     let mut answer = follow(client, moving, "is drained: the others have all that it had", is_done).await?;
@@ -118,7 +127,18 @@ pub fn safety(members: &[MemberEntry]) -> Option<(Value, String)> {
         _ => format!("any {may_fail} engines may fail: what each has stored is on {may_fail} others, too\n"),
     };
     text.extend(members.iter().filter_map(work_of).map(|work| format!("  {work}\n")));
+    let may_repair = Reserve::of(members).repairs();
+    text += &match may_repair {
+        0 => {
+            "the engines have no room to repair a failure once the pools are full; add an engine\n".to_owned()
+        }
+        1 => "the engines have room to repair one failure\n".to_owned(),
+        REPAIRS_MAX => {
+            format!("the engines have room to repair {REPAIRS_MAX} failures or more, one after the other\n")
+        }
+        _ => format!("the engines have room to repair {may_repair} failures, one after the other\n"),
+    };
     let engine = |MemberEntry { rank, copies, drain, is_rebuild_stopped, .. }: &MemberEntry| json!({ "rank": rank, "copies": copies, "drain": drain, "is_rebuild_stopped": is_rebuild_stopped });
     let copies: Vec<_> = members.iter().map(engine).collect();
-    Some((json!({ "may_fail": may_fail, "engines": copies }), text))
+    Some((json!({ "may_fail": may_fail, "may_repair": may_repair, "engines": copies }), text))
 }

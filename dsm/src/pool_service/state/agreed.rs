@@ -89,7 +89,7 @@ fn commands(number: u128) -> Vec<Command> {
         ownership: Ownership { owner: identity(), acl: Acl::initial() },
         properties: StoredProperties::default(),
     };
-    let settings = ContainerSettings { kind: ContainerKind::Timed, history: History::All, span: 0 };
+    let settings = ContainerSettings { kind: ContainerKind::Timed, history: History::All, span: 0, quota: 0 };
     let open = Open {
         handle,
         container,

@@ -22,6 +22,7 @@ use crate::{
     },
     target::{
         aging::Patience,
+        allowance::cost,
         once::{self, Turn},
     },
 };
@@ -134,8 +135,9 @@ impl<E: Env> ObjectService<E> {
     ) {
         let writer = writer_of(handle, request, &responder);
         let vpool = handle.container.pool();
-        let made = match vpool.is_pressed() || update::wants_blocks(vpool, request) {
-            // It has to wait for its turn, or for the block tier, and is treated as if the log were full.
+        let is_charged = handle.allowance.take(|| cost(procedure, request));
+        let made = match !is_charged || vpool.is_pressed() || update::wants_blocks(vpool, request) {
+            // It has to wait for an allowance, its turn, or the block tier, and is treated as if the log were full.
             true => Err(Failed::Store(Error::LogFull)),
             false => make(&self.target, handle, (procedure, request), &Pulled::default(), writer),
         };
@@ -159,6 +161,12 @@ impl<E: Env> ObjectService<E> {
                 self.env.scheduler().spawn(Class::Foreground, "wait for room", async move {
                     let store_and_change = async {
                         let request = ObjectRequest::parse(procedure, &body)?;
+                        if !is_charged {
+                            service
+                                .target
+                                .charge(&handle, request.call(), cost(procedure, &request), &responder)
+                                .await?;
+                        }
                         let data = match update::wants_blocks(handle.container.pool(), &request) {
                             true => {
                                 let data = IoBuffer::copy_of(request.data());
@@ -187,11 +195,15 @@ impl<E: Env> ObjectService<E> {
         let (service, handle, body) = (self.clone(), handle.clone(), body.to_vec());
         let (remote, length) = (request.remote(), request.data_length());
         self.env.scheduler().spawn(Class::Foreground, "bulk update", async move {
-            // Held until the reply: the data is in memory for that long.
-            let _room = responder.bulk_room(length).await;
             let pull_and_change = async {
-                check_awaited(&service.env, &responder)?;
                 let request = ObjectRequest::parse(Procedure::Update, &body)?;
+                service
+                    .target
+                    .charge(&handle, request.call(), cost(Procedure::Update, &request), &responder)
+                    .await?;
+                // Held until the end: the data is in memory for that long.
+                let _room = responder.bulk_room(length).await;
+                check_awaited(&service.env, &responder)?;
                 let (holds, is_early) = (&service.target.holds, service.env.planted(Bug::EarlyHold));
                 if is_early {
                     holds

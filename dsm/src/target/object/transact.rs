@@ -37,6 +37,7 @@ use crate::{
     target::{
         Peers,
         aging::Patience,
+        allowance::cost_of_all,
         holds::{HoldKey, hold_key},
         once::{self, Turn},
         settling::Settling,
@@ -150,6 +151,7 @@ impl<E: Env> ObjectService<E> {
             };
             if self.is_free_here(handle, &parts)
                 && !parts.iter().any(|part| is_long(handle.container.pool(), part))
+                && handle.allowance.take(|| cost_of_all(&parts))
                 && let Ok(sealed) = self.target.transact_here(handle, transact.call, &parts, &[], false)
             {
                 let vpool = handle.container.pool().clone();
@@ -201,6 +203,7 @@ impl<E: Env> ObjectService<E> {
             }
         };
         let parts = parse_parts(parts)?;
+        self.target.charge(handle, Some(transact.call), cost_of_all(&parts), responder).await?;
         let here = self.target.ordinal(handle.pool);
         if parts.iter().any(|part| part.target != here) {
             return self.target.transact_across(handle, transact.call, &parts, responder).await;

@@ -1,0 +1,101 @@
+//! Space with several engines: quotas while they fail, copies that look for room, and targets that are full.
+
+use daos_dsm::rpc::control::PropertiesSet;
+use daos_dsr::{class::S1, client::places_of};
+
+use super::*;
+
+/// An engine is lost while a container fills. Each of them is the leader once.
+#[test]
+fn a_quota_holds_while_an_engine_is_lost() {
+    const PIECE: u64 = 64 << 10;
+    const PIECES: u64 = 60;
+    for lost in 0..ENGINES {
+        let system = System::new(0, ENGINES);
+        system.do_task(async |_, service| {
+            make(service.clone()).await;
+            let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
+            let handle = pool.container_open(name("box"), OpenOptions::WRITE).await.expect("opened");
+            handle
+                .properties_set(&PropertiesSet { quota: Some(PIECES * PIECE), ..Default::default() })
+                .await
+                .expect("set");
+        });
+        let (written, refusal) = (Rc::new(Cell::new(0)), Rc::new(RefCell::new(String::new())));
+        system.sim.add_node(1).start(|env| {
+            let (service, written, refusal) = (system.client(&env), written.clone(), refusal.clone());
+            async move {
+                let array = array(&service).await;
+                while written.get() < 2 * PIECES {
+                    match array
+                        .write(EPOCH_NOW, written.get() << 20, IoBuffer::zeroed(PIECE as usize))
+                        .await
+                        .1
+                    {
+                        Ok(()) => written.update(|written| written + 1),
+                        Err(error) => return drop(refusal.replace(error.to_string())),
+                    }
+                }
+            }
+        });
+        system.sim.run_until(Duration::from_secs(5), || written.get() == PIECES / 2).expect("it fills");
+        system.engines[lost].kill(Loss::Power);
+        system.run(Duration::from_secs(15));
+        assert!(refusal.borrow().contains("quota of"), "{refusal:?}");
+        assert!((PIECES..=PIECES + 6).contains(&written.get()), "each target may take one more: {written:?}");
+    }
+}
+
+/// The holder of a copy comes back with a small disk. Then a pool is made that does not fit there.
+#[test]
+fn a_copy_moves_to_an_engine_that_has_room() {
+    for bug in [None, Some(Bug::ForgottenReserve)] {
+        let system = System::new(0, ENGINES);
+        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        let holders =
+            || system.members()[0].copies.iter().map(|copy| (copy.holder, copy.is_whole)).collect::<Vec<_>>();
+        let small = holders()[0].0;
+        system.owner.bytes.set(100 << 20);
+        system.engines[small as usize].kill(Loss::Process);
+        system.engines[small as usize].restart();
+        system.machines.start(small as usize);
+        system.run(Duration::from_secs(10));
+        system.do_task(|_, service| make_on(service, vec![0]));
+        system.run(Duration::from_secs(10));
+        let expected = if bug.is_some() { small } else { 3 - small };
+        for _ in 0..20 {
+            assert_eq!(holders(), [(expected, true)], "there it stays");
+            system.run(Duration::from_millis(200));
+        }
+    }
+}
+
+#[test]
+fn new_objects_avoid_a_full_target() {
+    let system = System::with_copies(0, ENGINES, 0);
+    system.do_task(async |_, service| {
+        make(service.clone()).await;
+        let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
+        let handle = pool.container_open(name("box"), OpenOptions::WRITE).await.expect("opened");
+        let container = Container::new(&handle);
+        let id =
+            |number| ObjectId::new(ObjectType::Array, KeyOrder::Hashed, KeyOrder::Hashed, S1, (0, 1, number));
+        let write = async |id, cell: u64| {
+            Array::open(&container, id)
+                .expect("an array")
+                .write(EPOCH_NOW, cell << 20, IoBuffer::zeroed(1 << 20))
+                .await
+                .1
+        };
+        let mut cells = 0;
+        while write(id(0), cells).await.is_ok() {
+            cells += 1;
+        }
+        container.learn_room().await;
+        let place = |id| places_of(&container, id).expect("computed");
+        for unlucky in (1..).map(id).filter(|other| place(*other) == place(id(0))).take(5) {
+            write(unlucky, 0).await.expect_err("its target is full");
+            write(container.with_room(unlucky), 0).await.expect("another one has room");
+        }
+    });
+}
