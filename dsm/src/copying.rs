@@ -2,7 +2,7 @@
 
 use std::{pin::Pin, rc::Rc};
 
-use crate::rpc::engine::{CopyReport, Duties};
+use crate::rpc::engine::{CopyReport, CopyTo, Duties};
 
 /// Copies the storage of an engine to others, and keeps copies of theirs. The services say what is to be done.
 pub trait CopyKeeper {
@@ -23,6 +23,12 @@ pub trait CopyKeeper {
 
     /// The engine is about to serve. Returns when nobody writes to its storage any more who has begun to before this session.
     fn take_turn(&self, session: u64) -> Pin<Box<dyn Future<Output = ()>>>;
+
+    /// Brings all changes from now on to those of these storages that are known to be equal. To be called before the first change.
+    fn resume(&self, copies: Vec<CopyTo>) -> Pin<Box<dyn Future<Output = ()>>>;
+
+    /// Returns when the whole copies know that they have all that was written so far.
+    fn settle(&self) -> Pin<Box<dyn Future<Output = ()>>>;
 
     /// The engine serves nobody any more, and the copy may. Returns when whatever is written fails.
     fn rest(&self) -> Pin<Box<dyn Future<Output = ()>>>;

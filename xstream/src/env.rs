@@ -75,6 +75,8 @@ pub enum Bug {
     ForgottenLimit,
     /// A copy is made on an engine that has no room for it, although another one has.
     ForgottenReserve,
+    /// An engine that returns serves before its copy is equal, although that had everything.
+    ForgottenHeir,
     /// Data that was loaded is not compared with its checksum.
     SkippedChecksum,
 }

@@ -147,6 +147,10 @@ pub struct Turn {
     pub is_its: bool,
     /// For whom the engine has to stand in, also while its own storage is a copy.
     pub stand_ins: Vec<StandIn>,
+    /// A whole copy is about to take over. An engine that has just started does well to wait for that.
+    pub has_heir: bool,
+    /// Storages that had everything when this turn began. Those that are equal to this one can stay whole.
+    pub resumed: Vec<CopyTo>,
 }
 
 /// How far a copy of an engine's storage is.

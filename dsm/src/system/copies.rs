@@ -21,16 +21,13 @@ use crate::{
     engines::over_network,
     refusal::Refusal,
     rpc::{
-        engine::{
-            CopyAsked, CopyReport, CopyState, CopyTo, Duties, DutiesAsked, FormerCopy, LEASE, StandIn, Turn,
-            TurnAsked,
-        },
+        engine::{CopyAsked, CopyReport, CopyState, CopyTo, Duties, DutiesAsked, FormerCopy, LEASE, StandIn},
         members::CopyEntry,
     },
 };
 
 /// How long a storage that has taken over may need until it serves, before the other one is asked.
-const START_MAX: Duration = Duration::from_secs(10);
+pub(super) const START_MAX: Duration = Duration::from_secs(10);
 /// How long the holder of a copy may be away until another one gets it: who only starts again lacks little.
 const HOLDER_AWAITED: Duration = Duration::from_secs(15);
 
@@ -49,7 +46,9 @@ type Targets = Vec<Vec<Address>>;
 pub struct Copies {
     pub(super) known: RefCell<BTreeMap<u32, Storages>>,
     /// Engines that are there while another one stands in for them: since when, and their targets.
-    waiting: RefCell<BTreeMap<u32, (Time, Targets)>>,
+    pub(super) waiting: RefCell<BTreeMap<u32, (Time, Targets)>>,
+    /// When engines have started last.
+    pub(super) starting: RefCell<BTreeMap<u32, Time>>,
     /// When a storage has taken over last.
     taken_over: RefCell<BTreeMap<u32, Time>>,
     /// The same of a storage that is leaving.
@@ -91,29 +90,6 @@ impl<E: Env> System<E> {
         self.reach.set_away(self.is_stood_in(self.config.rank));
         let known = self.copies.known.borrow();
         known.iter().for_each(|(rank, storages)| self.reach.set_copies(*rank, storages.wanted));
-    }
-
-    /// Answers an engine, or a stand-in, that wants to serve.
-    pub async fn turn(&self, asked: &TurnAsked) -> Result<Turn, Refusal> {
-        if asked.stands_in.is_none() {
-            self.register.claim(asked.rank, asked.storage).await?;
-        }
-        let storages = self.copies.of(asked.rank);
-        let is_its = match asked.stands_in {
-            // An earlier one may still run somewhere.
-            Some(turn) => storages.stands_in() && storages.turn == turn,
-            None => !storages.stands_in(),
-        };
-        if !is_its && asked.stands_in.is_none() && !asked.targets.is_empty() {
-            let waits = (self.env.clock().now(), asked.targets.clone());
-            self.copies.waiting.borrow_mut().insert(asked.rank, waits);
-        }
-        if let Some(session) = &self.session {
-            session.settled().await?;
-        }
-        // Copies of others are on its machine, whatever its own storage is.
-        let stand_ins = if asked.stands_in.is_none() { self.stand_ins(asked.rank) } else { Vec::new() };
-        Ok(Turn { number: storages.turn, is_its, stand_ins })
     }
 
     /// Whether a copy of a storage serves.
@@ -273,7 +249,7 @@ impl<E: Env> System<E> {
     }
 
     /// Whether nobody keeps a storage of a rank any more. A new leader does not know that yet.
-    fn is_forsaken(&self, rank: u32, place: Place) -> bool {
+    pub(super) fn is_forsaken(&self, rank: u32, place: Place) -> bool {
         match place {
             Place::Own => self.waiting(rank).is_none() && self.reach.is_settled(),
             Place::At(holder) => {
@@ -294,12 +270,7 @@ impl<E: Env> System<E> {
             // Large pools take long to open.
             member.begun = self.env.clock().now();
         }
-        // The copy of an engine that cannot open its pools may be all there is. If it is not whole the engine has to hear that: its changes wait for
-        // it, and it is not taken in without some.
-        let is_unknown = |other: &Other| other.may_serve() && asked.state_of(other.session).is_none();
-        if self.copies.of(asked.rank).others.iter().any(is_unknown) {
-            return Err(Refusal::new(Status::TRY_AGAIN, "the engine is not in yet"));
-        }
+        self.check_opened(asked)?;
         self.copies.reports.borrow_mut().insert(asked.rank, asked.reports.clone());
         let copies = self.consider(asked)?;
         let former = self.former(asked.rank, holds);
@@ -402,7 +373,7 @@ impl<E: Env> System<E> {
     }
 
     /// For whom an engine stands in. Not for one that has everything again, and waits.
-    fn stand_ins(&self, holder: u32) -> Vec<StandIn> {
+    pub(super) fn stand_ins(&self, holder: u32) -> Vec<StandIn> {
         let known = self.copies.known.borrow();
         let stands_in = known.iter().filter(|(rank, storages)| {
             let is_whole = |other: &Other| other.place == Place::Own && other.content == Content::Whole;
@@ -448,7 +419,8 @@ impl<E: Env> System<E> {
         let now = self.env.clock().now();
         // If all are damaged they need not take turns faster.
         let since = self.copies.taken_over.borrow().get(&rank).copied();
-        if since.is_some_and(|since| now.since(since) < START_MAX) {
+        let is_one_more = self.copies.of(rank).others.iter().any(|other| other.content == Content::Damaged);
+        if is_one_more && since.is_some_and(|since| now.since(since) < START_MAX) {
             return Ok(());
         }
         let damaged = self.copies.of(rank).serves;

@@ -37,6 +37,7 @@ mod alone;
 mod apart;
 mod copies;
 mod desk;
+mod heirs;
 mod holders;
 mod joining;
 mod management;

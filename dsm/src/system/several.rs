@@ -27,7 +27,7 @@ use daos_xstream::{
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::{Register, System, alone::describe, copies::Copies, desk::Desk, wishes::Wishes};
+use super::{Register, System, alone::describe, copies::Copies, desk::Desk, turns::DRAINED, wishes::Wishes};
 use crate::{
     access::Revocations,
     client::new_uuid,
@@ -105,6 +105,8 @@ pub struct Links<E: Env> {
     pub turn: Cell<Option<u64>>,
     /// It had its turn, so pools may be open here.
     pub had_turn: Cell<bool>,
+    /// Since when it waits for its copy to take over.
+    pub yields_since: Cell<Option<Time>>,
 }
 
 impl<E: Env> Links<E> {
@@ -118,8 +120,18 @@ impl<E: Env> Links<E> {
         let is_leaving = Cell::new(false);
         let (endpoint, revocations) = (endpoint.clone(), system.revocations.clone());
         let rank = config.rank;
-        let (turn, had_turn) = (Cell::default(), Cell::default());
-        let links = Rc::new(Self { env, endpoint, engines, rank, revocations, is_leaving, turn, had_turn });
+        let (turn, had_turn, yields_since) = Default::default();
+        let links = Rc::new(Self {
+            env,
+            endpoint,
+            engines,
+            rank,
+            revocations,
+            is_leaving,
+            turn,
+            had_turn,
+            yields_since,
+        });
         links.env.locals().insert(links.clone());
         links.endpoint.register(Rc::new(Incoming(links.clone())));
         links
@@ -266,6 +278,7 @@ impl<E: Env> Links<E> {
                 for pool in target.pools() {
                     let _ = own.tell(Order::PoolClose { pool }).await;
                 }
+                copying.settle().await;
             };
             let _ = race(close, clock.sleep_until(clock.now() + CLOSE_MAX)).await;
             copying.rest().await;
@@ -375,6 +388,9 @@ impl<E: Env> Links<E> {
                 Err(refusal) if refusal.status == Status::EXISTS => {
                     tracing::error!(error = refusal.message, "the system does not take this engine");
                     return Err(refusal);
+                }
+                Err(refusal) if refusal.status == DRAINED && stands_in.is_none() && lease.is_some() => {
+                    return self.hand_over().await;
                 }
                 Err(refusal) => {
                     // It may be another one's.

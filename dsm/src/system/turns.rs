@@ -1,8 +1,13 @@
 //! An engine and its turn: whether it may serve with its storage, or is a copy of what another one serves.
+//!
+//! A copy that is being made equal cannot serve. So the storage that is made equal should be that of the engine which has failed:
+//!
+//! * An engine that has crashed lets its copy take over, however soon it is back.
+//! * Whoever stops in order leaves equal storages behind. The next one resumes copying before it opens a pool, and all stay whole.
 
-use std::{future::pending, rc::Rc};
+use std::{future::pending, rc::Rc, time::Duration};
 
-use daos_xstream::{Clock, Env};
+use daos_xstream::{Bug, Clock, Env, rpc::Status};
 
 use super::several::{JOIN_INTERVAL, Links};
 use crate::{
@@ -10,6 +15,11 @@ use crate::{
     refusal::Refusal,
     rpc::engine::{CopyAsked, Duties, DutiesAsked, Join, Turn, TurnAsked, procedure},
 };
+
+/// What a storage hears instead of a lease when its engine is drained, and others are ready.
+pub const DRAINED: Status = Status::CHANGED;
+/// How long an engine that has started waits for its copy to take over.
+const YIELD_MAX: Duration = Duration::from_secs(4);
 
 impl<E: Env> Links<E> {
     /// Whoever copies the storage of this engine.
@@ -28,8 +38,20 @@ impl<E: Env> Links<E> {
             Some(system) => system.turn(&asked).await?,
             None => self.engines().ask_leader::<_, Turn>(procedure::TURN, &asked).await?,
         };
+        let spares_copies = is_ready && !self.env().planted(Bug::ForgottenHeir);
+        if turn.is_its && turn.has_heir && spares_copies {
+            let now = self.env().clock().now();
+            let since = self.yields_since.get().unwrap_or(now);
+            self.yields_since.set(Some(since));
+            if now.since(since) < YIELD_MAX {
+                return Ok(None);
+            }
+        }
         if turn.is_its {
             copying.take_turn(turn.number).await;
+            if spares_copies {
+                copying.resume(turn.resumed).await;
+            }
             self.had_turn.set(true);
             return Ok(Some(turn.number));
         }
@@ -46,6 +68,14 @@ impl<E: Env> Links<E> {
             copying.take_duties(Duties { stand_ins: turn.stand_ins, ..Duties::default() });
         }
         Ok(None)
+    }
+
+    /// Stops in order, so that another storage takes over, and starts again.
+    pub async fn hand_over<T>(&self) -> T {
+        tracing::info!("this engine is drained: another one takes over");
+        self.leave().await;
+        self.copying().inspect(|copying| copying.restart());
+        pending().await
     }
 
     /// With which storage this engine serves, and how far it is copied.

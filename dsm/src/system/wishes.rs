@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     System,
     storages::{Content, Other, Place, Storages},
+    turns::DRAINED,
 };
 use crate::{
     refusal::Refusal,
@@ -185,9 +186,7 @@ impl<E: Env> System<E> {
             && storages.others.iter().filter(is_heir).count() > usize::from(storages.wanted)
             && (storages.stands_in() || self.held_by(rank) == 0);
         match has_to_go {
-            true => {
-                Err(Refusal::new(Status::NOT_PERMITTED, "this engine is drained: another one takes over"))
-            }
+            true => Err(Refusal::new(DRAINED, "this engine is drained: another one takes over")),
             false => Ok(()),
         }
     }

@@ -192,7 +192,7 @@ impl<E: Env> Inner<E> {
     }
 
     /// Has both storages flush what they have, and forget that it was in doubt.
-    async fn settle(&self) -> Result<(), MediaError> {
+    pub async fn settle(&self) -> Result<(), MediaError> {
         let session = self.session.borrow().clone();
         let is_whole = |session: &Session<E>| {
             session.state() == State::Copying && self.whole_in.get() == Some(session.number)

@@ -118,7 +118,7 @@ impl<E: Env> Holder<E> {
             targets.extend(names.iter().filter_map(|name| name.parse::<u32>().ok()));
         }
         for target in targets.into_iter().filter(|target| target % cores == own) {
-            let Ok(_) = self.0.begin((rank, target), session).await else { continue };
+            let Ok(_) = self.0.begin((rank, target), session, None).await else { continue };
             let nothing = self.0.session((rank, target), session)?;
             // An attempt that has failed must not speak for the next one.
             let attempt = env.clock().now().0;
@@ -154,7 +154,14 @@ impl<E: Env> Holder<E> {
 
 impl<E: Env> Inner<E> {
     /// Takes changes from this session on. Returns when nothing of an earlier one is written any more, and what the copy was until then.
-    async fn begin(&self, target: Target, number: u64) -> Result<Option<Stamp>, Refused> {
+    ///
+    /// `resumer`: see [`procedure::RESUME`].
+    async fn begin(
+        &self,
+        target: Target,
+        number: u64,
+        resumer: Option<Uuid>,
+    ) -> Result<Option<Stamp>, Refused> {
         let known = self.sessions.borrow().get(&target).map_or(0, |known| known.number);
         let turn = self.turns.borrow().get(&target.0).copied().unwrap_or_default();
         if number > known && number >= turn {
@@ -191,6 +198,10 @@ impl<E: Env> Inner<E> {
                 stamp = earlier.stamp(&earlier.doubts);
             }
             session.found.replace(stamp);
+            if resumer.is_some() {
+                session.whole.set(resumer);
+                return Ok(false);
+            }
             Stamp::remove(media, &session.folder, target.1).await.map(|()| false)
         });
         begun.await.map_err(failed)?;
@@ -268,6 +279,9 @@ impl<E: Env> Session<E> {
 
     /// What the copy is, if it has had everything.
     fn stamp(&self, doubts: &RefCell<Doubts>) -> Option<Stamp> {
+        if self.whole.get().is_some() && !self.once.has_begun() {
+            return self.found.borrow().clone();
+        }
         let copied = Copied { session: self.number, doubts: doubts.borrow().clone() };
         Some(Stamp { life: self.whole.get()?, copied: Some(copied) })
     }
@@ -445,7 +459,13 @@ impl<E: Env> Service<E> for Holder<E> {
         self.0.env.scheduler().spawn(Class::Foreground, "copy", async move {
             let done = match procedure {
                 procedure::BEGIN => match control::decode(&body) {
-                    Ok(session) => holder.begin(target, session).await.map(|stamp| answer(stamp, most)),
+                    Ok(session) => holder.begin(target, session, None).await.map(|stamp| answer(stamp, most)),
+                    Err(error) => Err((Status::INVALID, error.to_string())),
+                },
+                procedure::RESUME => match control::decode(&body) {
+                    Ok((session, life)) => {
+                        holder.begin(target, session, Some(life)).await.map(|stamp| answer(stamp, most))
+                    }
                     Err(error) => Err((Status::INVALID, error.to_string())),
                 },
                 procedure::CHANGE => {

@@ -17,6 +17,7 @@ use daos_xstream::{
     rpc::Endpoint,
     submit_to,
     sync::{Notify, oneshot},
+    timeout,
 };
 
 use super::{Holder, Sender, Senders, holder::FOLDER};
@@ -29,6 +30,9 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Between two attempts to copy a storage.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// How long clients wait for a holder that is asked whether its copy is equal.
+const RESUME_MAX: Duration = Duration::from_secs(2);
 
 /// Whoever starts engines beside this one.
 pub trait Host {
@@ -64,6 +68,11 @@ async fn part<E: Env>(env: &E) -> Rc<Part<E>> {
             None => env.clock().sleep_until(env.clock().now() + START_INTERVAL).await,
         }
     }
+}
+
+/// Addresses of the xstream that holds what this one has.
+fn place_of(to: &CopyTo, core: u32) -> Vec<Address> {
+    to.targets.get(core as usize % to.targets.len().max(1)).cloned().unwrap_or_default()
 }
 
 /// Does an engine's duties, from its first xstream.
@@ -182,6 +191,7 @@ impl<E: Env> Inner<E> {
 
     async fn copy_as_told(self: &Rc<Self>, index: usize) {
         let copy = &self.copies[index];
+        copy.changed.notified().await;
         loop {
             // The system goes on without whatever there was.
             self.everywhere(move |_, part| async move { part.senders[index].strike_off() }).await;
@@ -201,9 +211,8 @@ impl<E: Env> Inner<E> {
     async fn copy_to(self: &Rc<Self>, index: usize, to: CopyTo) {
         let (session, report) = (to.session, &self.copies[index].report);
         let copied = self.everywhere(move |core, part| {
-            let place = to.targets.get(core as usize % to.targets.len().max(1)).cloned();
             let (sender, (done, is_whole)) = (&part.senders[index], oneshot());
-            let copying = sender.copy_to(place.unwrap_or_default(), session, to.is_behind);
+            let copying = sender.copy_to(place_of(&to, core), session, to.is_behind);
             sender.env().scheduler().spawn(Class::Rebuild, "make a copy", async move {
                 let copied = copying.await;
                 if let Err(error) = &copied {
@@ -225,6 +234,35 @@ impl<E: Env> Inner<E> {
         }
         let state = if is_whole { CopyState::Whole } else { CopyState::Lost };
         report.set(CopyReport { session, state, ..CopyReport::default() });
+        self.report_loss(index, session);
+    }
+
+    /// Goes on with a copy if it is equal on all xstreams. Otherwise none of them touches it.
+    async fn resume(self: &Rc<Self>, index: usize, to: CopyTo) {
+        let (copy, session, clock) = (&self.copies[index], to.session, self.env.clock());
+        let (asked, told) = (to.clone(), to.clone());
+        let are_equal = self.everywhere(move |core, part| {
+            let place = place_of(&asked, core);
+            async move { part.senders[index].is_equal(place, session).await }
+        });
+        let are_equal = timeout(clock, clock.now() + RESUME_MAX, are_equal).await;
+        if !are_equal.is_ok_and(|all| all.into_iter().all(|is_equal| is_equal == Some(true))) {
+            return tracing::info!(session, "a copy may differ, and is made equal while this storage serves");
+        }
+        self.everywhere(move |core, part| {
+            part.senders[index].resume(place_of(&told, core), session);
+            std::future::ready(())
+        })
+        .await;
+        tracing::info!(session, "a copy is equal, and stays whole");
+        copy.last.replace(to.targets.clone());
+        copy.to.replace(Some(to));
+        copy.report.set(CopyReport { session, state: CopyState::Whole, ..CopyReport::default() });
+        self.report_loss(index, session);
+    }
+
+    /// Has it reported when an xstream loses a session of copying.
+    fn report_loss(self: &Rc<Self>, index: usize, session: u64) {
         for core in 0..self.cores {
             let inner = self.clone();
             self.env.scheduler().spawn(Class::Service, "lost copies", async move {
@@ -370,6 +408,22 @@ impl<E: Env> CopyKeeper for Keeper<E> {
                 part.senders.iter().for_each(Sender::wake);
             };
             inner.everywhere(end).await;
+        })
+    }
+
+    fn resume(&self, copies: Vec<CopyTo>) -> Pin<Box<dyn Future<Output = ()>>> {
+        let inner = self.0.clone();
+        Box::pin(async move {
+            join_all((0..inner.copies.len()).zip(copies).map(|(index, to)| inner.resume(index, to))).await;
+        })
+    }
+
+    fn settle(&self) -> Pin<Box<dyn Future<Output = ()>>> {
+        let inner = self.0.clone();
+        Box::pin(async move {
+            inner
+                .everywhere(|_, part| async move { join_all(part.senders.iter().map(Sender::settle)).await })
+                .await;
         })
     }
 

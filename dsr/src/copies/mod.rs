@@ -51,6 +51,9 @@ mod procedure {
     pub const CHANGE: u8 = 2;
     /// Say what the copy has of a part of a file. The body is an [`Asked`](super::Asked).
     pub const READ: u8 = 3;
+    /// The same as [`BEGIN`], for a copy that may be equal already. It keeps its stamp until a change comes. Then it is whole, and of the sender's
+    /// life. The body is the session's number and that life.
+    pub const RESUME: u8 = 4;
 }
 
 /// What is copied, of a storage: the pools.

@@ -167,6 +167,31 @@ impl<E: Env> Sender<E> {
         Ok(())
     }
 
+    /// Whether the storage at a holder is known to be equal to this one, which has not changed in this life. Nothing changes there.
+    pub async fn is_equal(&self, holder: Vec<Address>, number: u64) -> bool {
+        let there =
+            Session::new(&self.0.endpoint, self.0.rank, holder, number).resume(self.0.life.get()).await;
+        there.is_ok_and(|there| self.0.doubts_about(there.as_ref(), true).is_none())
+            && self.0.doubts.borrow().is_none()
+    }
+
+    /// Brings all changes to a copy that [is equal](Self::is_equal). It is whole at once.
+    pub fn resume(&self, holder: Vec<Address>, number: u64) {
+        let session = Rc::new(Session::new(&self.0.endpoint, self.0.rank, holder, number));
+        self.0.session.replace(Some(session.clone()));
+        self.0.line.end();
+        self.0.whole_in.set(Some(number));
+        self.0.has_settled.set(true);
+        let whole = Step::Whole { life: self.0.life.get() };
+        let stamp = async move { drop(session.copy(String::new(), whole, None).await) };
+        self.env().scheduler().spawn(Class::Foreground, "stamp a copy", stamp);
+    }
+
+    /// Has both storages flush what they have, and forget that it was in doubt. If that fails it stays in doubt.
+    pub async fn settle(&self) {
+        let _ = self.0.settle().await;
+    }
+
     /// Bytes that were copied since [`copy_to`](Self::copy_to) has begun, and those of all files.
     pub fn copied(&self) -> (u64, u64) {
         self.0.copied.get()

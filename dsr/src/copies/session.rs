@@ -76,8 +76,17 @@ impl<E: Env> Session<E> {
 
     /// Begins. Returns what the holder has of this storage already.
     pub async fn begin(&self) -> Result<Option<Stamp>, RpcError> {
+        self.greet(procedure::BEGIN, &control::encode(&self.number)).await
+    }
+
+    /// The same without touching the copy. If it is equal, changes of this life of the engine may follow.
+    pub async fn resume(&self, life: Uuid) -> Result<Option<Stamp>, RpcError> {
+        self.greet(procedure::RESUME, &control::encode(&(self.number, life))).await
+    }
+
+    async fn greet(&self, procedure: u8, body: &[u8]) -> Result<Option<Stamp>, RpcError> {
         let peer = self.connect().await?;
-        let answer = self.call(peer, procedure::BEGIN, 0, &[&control::encode(&self.number)]).await?;
+        let answer = self.call(peer, procedure, 0, &[body]).await?;
         // An answer that cannot be read says nothing of it.
         Ok(control::decode(answer.body()).ok().flatten())
     }

@@ -2,6 +2,7 @@
 
 mod growth;
 mod moves;
+mod returns;
 mod schedules;
 mod space;
 
@@ -56,6 +57,8 @@ struct Engines {
     scrub: ScrubConfig,
     /// What each offers to pools at its next start; 0: no limit.
     bytes: Cell<u64>,
+    /// How often an engine has begun to serve for itself.
+    starts: Cell<u64>,
 }
 
 impl Owner for Engines {
@@ -66,8 +69,9 @@ impl Owner for Engines {
         ServiceConfig { storage, bytes: self.bytes.get(), ..config }
     }
 
-    fn started(&self, _: SimEnv, _: usize, _: bool, result: Result<(), Refusal>) -> Then {
+    fn started(&self, env: SimEnv, _: usize, stands_in: bool, result: Result<(), Refusal>) -> Then {
         result.expect("the services start");
+        self.starts.update(|starts| starts + u64::from(!stands_in && env.core().0 == 0));
         Box::pin(async {})
     }
 
@@ -94,6 +98,7 @@ impl System {
             replaced: vec![Cell::new(0); engines],
             scrub,
             bytes: Cell::new(0),
+            starts: Cell::new(0),
         });
         let seen: Rc<dyn Owner> = owner.clone();
         let machines = Machines::new(&nodes, CORES, Some(&(sim.add_node(1), copies)), Rc::downgrade(&seen));

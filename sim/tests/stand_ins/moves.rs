@@ -8,7 +8,7 @@ use daos_dsm::{
 use super::*;
 
 impl System {
-    fn wish(&self, wish: Rebuild) -> Result<(), DsmError> {
+    pub fn wish(&self, wish: Rebuild) -> Result<(), DsmError> {
         self.do_task(async |_, service| service.members_rebuild(wish).await)
     }
 

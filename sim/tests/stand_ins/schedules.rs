@@ -21,7 +21,7 @@ fn an_engine_that_is_away_keeps_its_place() {
         system.do_task(async |_, service| {
             let (read, outcome) = array(&service).await.read(EPOCH_NOW, 0, IoBuffer::zeroed(BYTES)).await;
             outcome.expect("read");
-            read.iter().all(|byte| *byte == 7)
+            read.as_slice().iter().all(|byte| *byte == 7)
         })
     };
     assert!(is_whole(None));

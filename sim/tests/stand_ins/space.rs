@@ -12,8 +12,8 @@ fn a_quota_holds_while_an_engine_is_lost() {
     const PIECES: u64 = 60;
     for lost in 0..ENGINES {
         let system = System::new(0, ENGINES);
+        system.do_task(|_, service| make(service));
         system.do_task(async |_, service| {
-            make(service.clone()).await;
             let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
             let handle = pool.container_open(name("box"), OpenOptions::WRITE).await.expect("opened");
             handle
@@ -73,8 +73,8 @@ fn a_copy_moves_to_an_engine_that_has_room() {
 #[test]
 fn new_objects_avoid_a_full_target() {
     let system = System::with_copies(0, ENGINES, 0);
+    system.do_task(|_, service| make(service));
     system.do_task(async |_, service| {
-        make(service.clone()).await;
         let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
         let handle = pool.container_open(name("box"), OpenOptions::WRITE).await.expect("opened");
         let container = Container::new(&handle);
