@@ -38,6 +38,10 @@ echo "written while engine 1 is gone" >"$folder/tree/new"
 daos filesystem copy --src "$folder/tree/new" --dst daos://tank/home/tree/new
 cluster start 1
 heal
+[ "$(dmg -j pool query tank | jq .response.copies.may_repair)" = 1 ]
+daos container create tank small --type POSIX --properties quota:8MiB
+if daos filesystem copy --src "$folder/tree" --dst daos://tank/small/tree 2>"$folder/refusal"; then echo "the quota does not hold" >&2 && false; fi
+grep "quota of" "$folder/refusal"
 cluster wipe 2
 compare
 cluster start 2
@@ -49,5 +53,6 @@ compare
 cluster start 1
 timeout 120 dmg pool reintegrate tank --ranks 1
 compare
+grep -q "a copy is equal, and stays whole" "$engines"/*.log
 cluster down
 echo "the pool has grown, one engine was killed, one has lost its disk, one was drained, and every byte is there"

@@ -66,6 +66,8 @@ struct Inner {
 /// The machine of one life of an engine, as the engine sees it.
 struct Machine {
     place: usize,
+    /// What the engine is, unless it is that of the machine.
+    stand_in: Option<StandIn>,
     own: Weak<Machine>,
     all: Weak<Inner>,
 }
@@ -89,7 +91,7 @@ impl Host for Machine {
     }
 
     fn restart(&self) {
-        self.ask(Wish::Restart);
+        self.ask(self.stand_in.map_or(Wish::Restart, Wish::Start));
     }
 }
 
@@ -141,7 +143,7 @@ impl Machines {
             let (all, owner, config) = (Rc::downgrade(&self.0), owner.clone(), config.clone());
             let prepare = move |endpoint: &Endpoint<SimEnv>| {
                 if let Some(all) = all.upgrade().filter(|all| all.copies > 0) {
-                    all.copy(endpoint, place, rank as u32);
+                    all.copy(endpoint, place, rank as u32, stands_in);
                 }
             };
             async move {
@@ -238,12 +240,13 @@ impl Machines {
 
 impl Inner {
     /// Has an xstream's media copied, and copies kept.
-    fn copy(self: &Rc<Self>, endpoint: &Endpoint<SimEnv>, place: usize, rank: u32) {
+    fn copy(self: &Rc<Self>, endpoint: &Endpoint<SimEnv>, place: usize, rank: u32, turn: Option<u64>) {
         let env = endpoint.env();
         env.media().copy_to(Rc::new(copies::open(endpoint, rank, self.copies)));
         if env.core() == CoreId(0) {
             let all = Rc::downgrade(self);
-            let machine = Rc::new_cyclic(|own| Machine { place, own: own.clone(), all });
+            let stand_in = turn.map(|turn| StandIn { rank, turn });
+            let machine = Rc::new_cyclic(|own| Machine { place, stand_in, own: own.clone(), all });
             Keeper::start(env, self.cores, rank, self.copies, machine);
         }
     }

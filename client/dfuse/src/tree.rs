@@ -454,14 +454,19 @@ impl Tree {
 
     /// Space of the pool.
     pub async fn space(&self) -> Result<Space, Refused> {
-        let pool = self.space_of_pool().await?;
-        let reply =
-            self.container.handle().query_with_space().await.map_err(|error| Refused(error.status().0))?;
-        let (quota, held) = (reply.properties.quota, reply.space.unwrap_or_default());
+        let (pool, handle) = (self.space_of_pool().await?, self.container.handle());
+        let quota = handle.query().await.map_err(|error| Refused(error.status().0))?.properties.quota;
         if quota == 0 {
             return Ok(pool);
         }
-        let left = quota.saturating_sub(held.data_bytes);
+        let held = handle
+            .query_with_space()
+            .await
+            .map_err(|error| Refused(error.status().0))?
+            .space
+            .unwrap_or_default();
+        // History gives way.
+        let left = quota.saturating_sub(held.data_bytes.saturating_sub(held.history_bytes));
         Ok(Space { bytes: quota.min(pool.bytes), bytes_free: left.min(pool.bytes_free) })
     }
 

@@ -70,8 +70,9 @@ impl<E: Env> PoolService<E> {
                 let set: PropertiesSet = ask.body()?;
                 let (pool, container) = self.open_container(ask, Capabilities::WRITE)?;
                 let changes_quota = set.quota.is_some();
-                if changes_quota {
+                if let Some(quota) = set.quota {
                     ownership_for(&pool, ask.handle, Capabilities::SET_ACL)?;
+                    self.check_quota(&pool, container, quota).await?;
                 }
                 self.apply_once(&pool, set.request, &Command::Properties { container, set })?;
                 pool.rdb.settled().await?;

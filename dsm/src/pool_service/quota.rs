@@ -12,7 +12,7 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_types::show_size;
-use daos_xstream::{Clock, Env, rpc::Status, sync::Semaphore};
+use daos_xstream::{Clock, Env, Time, rpc::Status, sync::Semaphore};
 use uuid::Uuid;
 
 use super::{PoolService, state::PoolState};
@@ -22,8 +22,6 @@ use crate::{
     target::TICK_MS,
 };
 
-/// History gives way until this part of the quota is free.
-const FREED_PART: u64 = 16;
 /// Each step keeps this part of the history.
 const KEPT_PART: u64 = 4;
 /// What was removed counts as history so much later.
@@ -38,12 +36,21 @@ pub struct Sharing {
     granted: Cell<u64>,
     refused: Cell<u64>,
     keep_ms_max: Cell<u64>,
+    /// When all history has gone last that could.
+    exhausted: Cell<Option<Time>>,
 }
 
 impl Default for Sharing {
     fn default() -> Self {
-        let (begun, granted, refused) = Default::default();
-        Self { one_at_a_time: Semaphore::new(1), begun, granted, refused, keep_ms_max: Cell::new(u64::MAX) }
+        let (begun, granted, refused, exhausted) = Default::default();
+        Self {
+            one_at_a_time: Semaphore::new(1),
+            begun,
+            granted,
+            refused,
+            exhausted,
+            keep_ms_max: Cell::new(u64::MAX),
+        }
     }
 }
 
@@ -55,6 +62,29 @@ impl Sharing {
 }
 
 impl<E: Env> PoolService<E> {
+    /// Refuses a quota that the container has passed already. It may be a typing error, and the next write would cost all history.
+    pub(super) async fn check_quota(
+        &self,
+        pool: &PoolState<E>,
+        container: Uuid,
+        quota: u64,
+    ) -> Result<(), Refusal> {
+        let space = pool.targets().held(pool.uuid, container).await?;
+        let (used, before) = (
+            space.data_bytes - space.history_bytes,
+            pool.tables.borrow_mut().container(container)?.settings.quota,
+        );
+        if quota == 0 || quota == before || used <= quota {
+            return Ok(());
+        }
+        let text = format!(
+            "the container holds {}, more than a quota of {}; remove something first",
+            show_size(used),
+            show_size(quota)
+        );
+        Err(Refusal::new(Status::INVALID, text))
+    }
+
     /// A quota has changed: each target asks before it takes more.
     pub(super) async fn take_back_allowances(
         &self,
@@ -120,6 +150,9 @@ impl<E: Env> PoolService<E> {
         // Nobody uses up an old allowance meanwhile.
         pool.targets().tell(Order::Allow { pool: pool.uuid, container, bytes: 0, favoured: (0, 0) }).await?;
         let (clock, mut keep_ms) = (self.env.clock(), u64::try_from(kept.as_millis()).unwrap_or(u64::MAX));
+        if let Some(exhausted) = sharing.exhausted.get() {
+            keep_ms = keep_ms.min(clock.now().since(exhausted).as_millis() as u64);
+        }
         let is_old_from = clock.now() + YOUNG_FOR;
         loop {
             if keep_ms < TICK_MS {
@@ -129,7 +162,10 @@ impl<E: Env> PoolService<E> {
             sharing.keep_ms_max.set(keep_ms);
             pool.targets().tell(Order::Age { pool: pool.uuid, container }).await?;
             let left = quota.saturating_sub(count(pool, container).await?);
-            if keep_ms == 0 || left > quota / FREED_PART {
+            if keep_ms == 0 {
+                sharing.exhausted.set(Some(clock.now()));
+            }
+            if keep_ms == 0 || left > 0 {
                 return Ok(left);
             }
             keep_ms /= KEPT_PART;
@@ -151,7 +187,7 @@ async fn count<E: Env>(pool: &PoolState<E>, container: Uuid) -> Result<u64, Refu
 
 fn reached(quota: u64) -> Refusal {
     let text = format!(
-        "the container has reached its quota of {}; remove files or snapshots, or raise it: daos container set-prop --properties quota:SIZE",
+        "the container has reached its quota of {}; what snapshots and history:all keep counts too. Remove something, or raise it: daos container set-prop --properties quota:SIZE",
         show_size(quota)
     );
     Refusal::new(Status::NO_SPACE, text)

@@ -208,7 +208,14 @@ impl<E: Env> System<E> {
             Some(CopyState::Whole) => None,
             Some(_) => other.may_serve().then_some(Content::Unknown),
         };
-        self.agree(rank, storages.strike_off(content))
+        let mut storages = storages.strike_off(content);
+        // It has resumed copying to those that are left.
+        storages
+            .others
+            .iter_mut()
+            .filter(|other| other.can_serve())
+            .for_each(|other| other.content = Content::Whole);
+        self.agree(rank, storages)
     }
 
     /// The targets beside which a storage of this rank lies, if they are there.

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! * To ask for a turn changes no record of storages: the question may come late, or twice.
-//! * The copy of an engine that cannot open its pools may be all there is. So it stays as it is until the engine is in, unless it is in the way.
+//! * The copy of an engine that cannot open its pools may be all there is. So it stays as it is until the engine is in.
 
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use super::{
     System,
     copies::START_MAX,
     storages::{Content, Other, Place, Storages},
+    turns::START_AGAIN,
 };
 use crate::{
     engines::over_network,
@@ -84,7 +85,7 @@ impl<E: Env> System<E> {
     }
 
     /// Refuses duties to an engine that has not opened its pools yet. But its changes may wait for a copy that is lost, and it is not taken in
-    /// without some. Then it goes on without those that lack them.
+    /// without some. Then it has to start again.
     pub(super) fn check_opened(&self, asked: &CopyAsked) -> Result<(), Refusal> {
         let (rank, others) = (asked.rank, self.copies.of(asked.rank).others);
         let is_in = self.engines.borrow().get(&rank).is_some_and(|member| member.is_in);
@@ -100,7 +101,7 @@ impl<E: Env> System<E> {
             report.state == CopyState::Lost || other.is_none_or(|other| self.is_forsaken(rank, other.place))
         });
         match is_stuck && !is_in {
-            true => self.begin_uncopied(rank, Some(asked)),
+            true => Err(Refusal::new(START_AGAIN, "a copy was lost before the engine was in")),
             false => Err(Refusal::new(Status::TRY_AGAIN, "the engine is not in yet")),
         }
     }

@@ -100,7 +100,7 @@ pub struct Links<E: Env> {
     rank: u32,
     revocations: Revocations,
     /// The engine is stopping: it does not join any more.
-    is_leaving: Cell<bool>,
+    pub is_leaving: Cell<bool>,
     /// Since which session of copying it is this engine's turn to serve with its storage.
     pub turn: Cell<Option<u64>>,
     /// It had its turn, so pools may be open here.

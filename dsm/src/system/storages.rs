@@ -60,7 +60,7 @@ pub enum Content {
     Unknown,
     /// Maybe all that was acknowledged, but its engine could not open it. It is tried again if there is nothing better, until another one is taken in.
     Damaged,
-    /// All that was acknowledged until another one took over. That one is not taken in yet, or has resumed copying.
+    /// All that was acknowledged until another one took over. That one is not taken in yet, and acknowledges nothing.
     Former,
     /// All that was acknowledged until the one that serves began to.
     Behind,

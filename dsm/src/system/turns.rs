@@ -18,6 +18,8 @@ use crate::{
 
 /// What a storage hears instead of a lease when its engine is drained, and others are ready.
 pub const DRAINED: Status = Status::CHANGED;
+/// What an engine hears instead of duties if it must neither wait for a copy nor go on without it.
+pub const START_AGAIN: Status = Status::STALE_HANDLE;
 /// How long an engine that has started waits for its copy to take over.
 const YIELD_MAX: Duration = Duration::from_secs(4);
 
@@ -96,6 +98,15 @@ impl<E: Env> Links<E> {
                     Some(system) => system.duties(&asked).await,
                     None => self.engines().ask_leader(procedure::COPY, &asked).await,
                 };
+                if let Err(refusal) = &duties
+                    && refusal.status == START_AGAIN
+                    && !self.is_leaving.get()
+                {
+                    tracing::warn!(error = refusal.message, "this engine starts again");
+                    self.is_leaving.set(true);
+                    copying.rest().await;
+                    return copying.restart();
+                }
                 // It may have lost its turn meanwhile.
                 if let (Ok(duties), true) = (duties, self.turn.get() == Some(turn)) {
                     copying.take_duties(duties);

@@ -53,6 +53,8 @@ pub(super) struct History {
     exhausted: Cell<Epoch>,
     /// The services did not say what may go: they are starting, or stopping.
     is_alone: Cell<bool>,
+    /// The last pass was cut short, for whatever reason.
+    has_failed: Cell<bool>,
     passed: Notify,
     /// The log has said that space gets short, and not yet that there is plenty again.
     has_warned: Cell<bool>,
@@ -66,6 +68,7 @@ impl Default for History {
             waiting: Cell::new(0),
             exhausted: Cell::new(Epoch::ZERO),
             is_alone: Cell::new(false),
+            has_failed: Cell::new(false),
             passed: Notify::new(),
             has_warned: Cell::new(false),
         }
@@ -198,11 +201,8 @@ impl<E: Env> Target<E> {
             history.look_again(container);
             self.aging.pools_changed();
             history.passed.notified().await;
-            if history.is_alone.get() {
-                return Err(Refusal::new(
-                    Status::TRY_AGAIN,
-                    "the services have not said which history may go",
-                ));
+            if history.has_failed.get() {
+                return Err(Refusal::new(Status::TRY_AGAIN, "history could not be aggregated"));
             }
         }
         Ok(())
@@ -254,6 +254,7 @@ pub(super) async fn run<E: Env>(env: E, target: Rc<Target<E>>) {
             let passed = target.aging.visit.of(&target, pool, work).await;
             let is_alone = |refusal: &Refusal| refusal.status == Status::TRY_AGAIN;
             history.is_alone.set(matches!(&passed, Some(Err(refusal)) if is_alone(refusal)));
+            history.has_failed.set(matches!(passed, Some(Err(_))));
             if let Some(Ok(room)) = passed {
                 history.report(pool, env.core().0, room);
             }

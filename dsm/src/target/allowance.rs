@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! * A request is charged to the target that it was sent to, before anything is held for it.
-//! * Removals, names and attributes cost nothing. So whoever has filled a container can empty it.
+//! * A request is charged to the target that it was sent to, before any key is held for it.
+//! * Removals, names and attributes cost nothing. So whoever has filled a container can empty it. So nothing limits the number of tiny files.
 //! * A call that was carried out is never refused when it is repeated.
 //! * Allowances are volatile. A target that has been away has none.
 

@@ -111,11 +111,13 @@ fn a_new_quota_holds_for_open_handles() {
     cluster.run(&cluster.client(), |client| async move {
         make(&client, ContainerProperties::default()).await;
         let ((owner, _), (_, io)) = (open(&client).await, open(&client).await);
-        for (object, (quota, fitting)) in (0..).zip([(4, 4), (10, 6), (2, 0), (0, 2 * PIECES)]) {
+        for (object, (quota, fitting)) in (0..).zip([(4, 4), (10, 6), (0, 2 * PIECES)]) {
             let set = PropertiesSet { quota: Some(quota * PIECE), ..Default::default() };
             owner.properties_set(&set).await.expect("set");
             assert_eq!(fill(&io, 0, object).await, fitting);
         }
+        let too_little = PropertiesSet { quota: Some(PIECE), ..Default::default() };
+        assert_eq!(status(owner.properties_set(&too_little).await), Some(Status::INVALID));
     });
 }
 

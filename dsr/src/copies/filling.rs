@@ -193,6 +193,7 @@ impl<E: Env> Inner<E> {
 
     /// Has both storages flush what they have, and forget that it was in doubt.
     pub async fn settle(&self) -> Result<(), MediaError> {
+        let _alone = self.settling.acquire().await;
         let session = self.session.borrow().clone();
         let is_whole = |session: &Session<E>| {
             session.state() == State::Copying && self.whole_in.get() == Some(session.number)
@@ -223,10 +224,11 @@ impl<E: Env> Inner<E> {
                 Err(error) => return Err(error),
             }
         }
-        if is_whole(&session) && !self.has_failed.get() {
+        let is_equal = || is_whole(&session) && !self.has_failed.get() && self.refused.borrow().is_empty();
+        if is_equal() {
             session.copy(String::new(), Step::Settled { before }, None).await?;
         }
-        if is_whole(&session) && !self.has_failed.get() {
+        if is_equal() {
             self.has_settled.set(true);
             self.doubts.borrow_mut().settle(change);
         }

@@ -271,7 +271,7 @@ impl<E: Env> Inner<E> {
                     async move { part(&env).await.senders[index].lost().await }
                 });
                 let report = &inner.copies[index].report;
-                let is_lost = lost.await.is_ok() && report.get().session == session;
+                let is_lost = lost.await.unwrap_or(false) && report.get().session == session;
                 if is_lost && inner.env.planted(Bug::ForgottenStrike) {
                     inner.everywhere(move |_, part| async move { part.senders[index].strike_off() }).await;
                 } else if is_lost {
@@ -405,7 +405,6 @@ impl<E: Env> CopyKeeper for Keeper<E> {
             let end = move |_, part: Rc<Part<E>>| async move {
                 part.holder.end(rank, session).await;
                 part.senders.begin().await;
-                part.senders.iter().for_each(Sender::wake);
             };
             inner.everywhere(end).await;
         })

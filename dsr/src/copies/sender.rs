@@ -10,7 +10,7 @@ use daos_xstream::{
     Address, Bug, Bytes, Change, Choose, Class, Copier, Doing, Durability, Either, Env, IoBuffer, MediaError,
     Mending, Spawn, both, race,
     rpc::{Endpoint, RpcError},
-    sync::oneshot,
+    sync::{Semaphore, oneshot},
 };
 use uuid::Uuid;
 
@@ -53,6 +53,8 @@ pub struct Inner<E: Env> {
     pub has_failed: Cell<bool>,
     /// What this storage has refused, because it was full. The copy may have it.
     pub refused: RefCell<VecDeque<Part>>,
+    /// One settles at a time.
+    pub settling: Rc<Semaphore>,
 }
 
 /// Why there is no copy.
@@ -94,6 +96,7 @@ impl<E: Env> Sender<E> {
             has_settled: Cell::new(false),
             has_failed: Cell::new(false),
             refused: RefCell::default(),
+            settling: Semaphore::new(1),
         });
         inner.line.start();
         let settling = inner.clone();
@@ -208,11 +211,11 @@ impl<E: Env> Sender<E> {
     }
 
     /// Completes when the holder does not take changes any more. Then they wait for [`strike_off`](Self::strike_off).
-    pub async fn lost(&self) {
-        let session = self.0.session.borrow().clone();
-        if let Some(session) = session {
-            session.until(|state| state != State::Copying).await;
-        }
+    /// False: the session has ended in another way.
+    pub async fn lost(&self) -> bool {
+        let Some(session) = self.0.session.borrow().clone() else { return false };
+        session.until(|state| state != State::Copying).await;
+        session.state() == State::Lost
     }
 
     /// The copy does not matter any more: nobody waits for it. To be called when the system has agreed on that, and never before.
@@ -220,17 +223,12 @@ impl<E: Env> Sender<E> {
         self.0.leave(State::StruckOff);
     }
 
-    /// The engine serves nobody any more. What is written fails until it [wakes](Self::wake): the copy may serve already, without that.
+    /// The engine serves nobody any more. What is written fails from now on: the copy may serve already, without that.
     pub fn rest(&self) {
         // Whoever waits for such a change is to ask whoever serves now.
         self.0.endpoint.stop();
         self.0.rests.set(true);
         self.0.leave(State::GivenUp);
-    }
-
-    /// What is written from now on is no client's, or the engine is about to serve again.
-    pub fn wake(&self) {
-        self.0.rests.set(false);
     }
 }
 

@@ -39,7 +39,7 @@ pub fn avoid_full(placement: &Placement, room: &[f64], id: ObjectId) -> ObjectId
         }
         let known = layout.shards().iter().filter_map(|shard| room.get(shard.ordinal as usize));
         let least = known.copied().fold(1.0, f64::min);
-        if least >= NEARLY_FULL {
+        if least >= NEARLY_FULL || layout.group_count() == layout.span.len() {
             return next;
         }
         // A small lead is no reason: all clients would choose the one target that has it.

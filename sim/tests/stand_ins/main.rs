@@ -669,5 +669,10 @@ fn what_an_engine_has_missed_is_found_by_comparing() {
         system.run(Duration::from_secs(6));
         system.engines[one].restart();
         system.machines.start(one);
+        let starts = system.owner.starts.get();
+        system
+            .sim
+            .run_until(Duration::from_secs(8), || system.owner.starts.get() > starts)
+            .expect("it can open what it has got");
     });
 }
