@@ -24,7 +24,7 @@ use uuid::Uuid;
 
 use crate::{
     access::Identity,
-    client::{Caller, ClientConfig},
+    client::{Caller, ClientConfig, DsmError},
     pool_map::TargetId,
     refusal::Refusal,
     rpc::{
@@ -285,7 +285,10 @@ impl<E: Env> Engines<E> {
         }
         let engines: Vec<_> = engines.iter().map(|addresses| over_network(addresses)).collect();
         let reply = caller.control(&engines, call, request).await;
-        reply.map_err(|error| Refusal::new(error.status(), error.to_string()))
+        reply.map_err(|error| match error {
+            DsmError::Refused { status, message } if !message.is_empty() => Refusal::new(status, message),
+            error => Refusal::new(error.status(), error.to_string()),
+        })
     }
 }
 

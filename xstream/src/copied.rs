@@ -146,6 +146,11 @@ impl<M> Copied<M> {
         Self { own, copier: Rc::default() }
     }
 
+    /// Lets go of the copier, which holds these media. For worlds that end before their process does.
+    pub fn forget_copier(&self) {
+        self.copier.take();
+    }
+
     /// Has `copier` copy what changes from now on, in files that are opened from now on.
     pub fn copy_to(&self, copier: Rc<dyn Copier>) {
         *self.copier.borrow_mut() = Some(copier);

@@ -10,7 +10,10 @@ use daos_dsm::{
     access::Revocations,
     service::{self, Refusal, ServiceConfig, SystemConfig},
 };
-use daos_xstream::rpc::{Endpoint, EndpointConfig};
+use daos_xstream::{
+    Env,
+    rpc::{Endpoint, EndpointConfig},
+};
 use daos_xstream_sim::{Loss, Node, SimEnv, Simulation};
 use uuid::Uuid;
 
@@ -32,6 +35,11 @@ pub fn serve_with(
 ) -> Pin<Box<dyn Future<Output = Result<(), Refusal>>>> {
     Box::pin(async move {
         let endpoint = Endpoint::new(&env, EndpointConfig { rank: config.rank, ..EndpointConfig::default() });
+        let ending = endpoint.clone();
+        env.locals().at_end(move || {
+            ending.unregister_all();
+            ending.env().media().forget_copier();
+        });
         prepare(&endpoint);
         service::start(&env, &endpoint, config).await
     })

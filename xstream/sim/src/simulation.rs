@@ -46,6 +46,8 @@ impl Drop for End {
             node.kill(&self.0, Loss::Power);
         }
         self.0.clear_events();
+        // What some cycle keeps alive is not to keep whole disks.
+        self.0.nodes.borrow().iter().for_each(|node| node.disk.files.borrow_mut().clear());
     }
 }
 

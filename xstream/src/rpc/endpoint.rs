@@ -1,7 +1,7 @@
 //! The endpoint of one xstream or client: where calls go out and requests come in.
 
 use std::{
-    cell::{Cell, OnceCell, RefCell},
+    cell::{Cell, RefCell},
     future::poll_fn,
     rc::Rc,
     task::Poll,
@@ -50,7 +50,7 @@ pub(super) struct Inner<E: Env> {
     /// Services may be missing still.
     starts: Cell<bool>,
     message_bytes_max: usize,
-    pub services: Box<[OnceCell<Rc<dyn Service<E>>>]>,
+    pub services: RefCell<Vec<Option<Rc<dyn Service<E>>>>>,
     pub calls: Calls,
     pub peers: Peers,
     pub buffers: Rc<BufferPool>,
@@ -93,7 +93,7 @@ impl<E: Env> Endpoint<E> {
             rank: Cell::new(config.rank),
             starts: Cell::new(false),
             message_bytes_max: env.fabric().message_bytes_max(),
-            services: (0..=u8::MAX).map(|_| OnceCell::new()).collect(),
+            services: RefCell::new(vec![None; 1 << u8::BITS]),
             calls: Calls::new(env.rng().next_u64() as u32),
             peers: Peers::default(),
             buffers: Rc::new(BufferPool::new(config.buffers_kept)),
@@ -129,16 +129,21 @@ impl<E: Env> Endpoint<E> {
     pub fn register(&self, service: Rc<dyn Service<E>>) {
         let module = service.module();
         self.0.meters.measure(module, service.name(), service.procedures());
-        if self.0.services[usize::from(module)].set(service).is_err() {
+        if self.0.services.borrow_mut()[usize::from(module)].replace(service).is_some() {
             panic!("module {module} is registered twice");
         }
+    }
+
+    /// Lets go of all modules, some of which hold this endpoint. For worlds that end before their process does.
+    pub fn unregister_all(&self) {
+        self.0.services.replace(vec![None; 1 << u8::BITS]);
     }
 
     /// Measures the [procedures](Service::procedures) of all modules, those registered later included, and shows the result
     /// in `metrics`.
     pub fn measure(&self, metrics: &Metrics) {
         self.0.meters.set_metrics(metrics);
-        for service in self.0.services.iter().filter_map(OnceCell::get) {
+        for service in self.0.services.borrow().iter().flatten() {
             self.0.meters.measure(service.module(), service.name(), service.procedures());
         }
     }
@@ -337,7 +342,7 @@ impl<E: Env> Inner<E> {
             count(&self.counters.requests_wrong_rank);
             return refuse(Status::WRONG_RANK, "the engine here has another rank");
         }
-        let service = self.services[usize::from(header.opcode().module())].get();
+        let service = self.services.borrow()[usize::from(header.opcode().module())].clone();
         if service.is_none() && self.starts.get() {
             return refuse(Status::TRY_AGAIN, "the engine is starting");
         }

@@ -1,6 +1,6 @@
 //! Sending: at once if the fabric takes it, otherwise in order and within bounds; and the end of peers.
 
-use std::{cell::OnceCell, rc::Rc, time::Duration};
+use std::{rc::Rc, time::Duration};
 
 use zerocopy::IntoBytes;
 
@@ -163,7 +163,7 @@ impl<E: Env> Inner<E> {
             count(&self.counters.calls_lost);
             self.settle(ended);
         });
-        for service in self.services.iter().filter_map(OnceCell::get) {
+        for service in self.services.borrow().iter().flatten() {
             service.closed(id);
         }
     }
