@@ -22,7 +22,7 @@ if [ -n "${CI:-}" ]; then export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_CODEGEN_U
 
 step() {
     echo
-    echo "== $1"
+    echo "== $1, after $SECONDS s"
     shift
     local start=$SECONDS
     "$@"
@@ -36,9 +36,11 @@ step "clippy" cargo clippy --workspace --all-targets --quiet -- -D warnings
 step "tests" cargo test --workspace --quiet --tests
 step "examples in documentation" cargo test --workspace --quiet --doc
 if [ -z "$quick" ]; then
+    # Where nobody watches, a check that hangs has to fail: then it shows its logs.
+    limit=(${CI:+timeout --verbose --kill-after 60 1200})
     for check in ci/steps/*.sh; do
         [ -e "$check" ] || continue
-        step "$(basename "$check" .sh | sed 's/^[0-9]*-//')" "$check"
+        step "$(basename "$check" .sh | sed 's/^[0-9]*-//')" "${limit[@]}" "$check"
     done
 fi
 echo

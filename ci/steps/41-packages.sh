@@ -34,7 +34,7 @@ for package in "$folder"/old/*.deb; do
     dpkg-deb --root-owner-group --build -Znone "$folder/raw" "$folder/new/$(basename "${package/+1_/+2_}")" >/dev/null
     rm -r "$folder/raw"
 done
-if ! debootstrap --variant=minbase --include=systemd-sysv bookworm "$root" http://deb.debian.org/debian >"$folder/debootstrap.log" 2>&1; then
+if ! timeout 400 debootstrap --variant=minbase --include=systemd-sysv bookworm "$root" http://deb.debian.org/debian >"$folder/debootstrap.log" 2>&1; then
     tail -3 "$folder/debootstrap.log"
     echo "the packages are made, but there is no bare Debian to try them in: left out" && exit
 fi
@@ -43,6 +43,7 @@ cp "$folder"/old/*.deb "$root/packages"
 clean=(env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root DEBIAN_FRONTEND=noninteractive)
 systemd-nspawn --quiet --boot --register=no --keep-unit --machine=packages --bind=/dev/fuse --directory "$root" </dev/null >"$folder/boot.log" 2>&1 &
 container=$!
+echo "a bare Debian is there after $SECONDS s, and boots"
 inside() { nsenter --target "$system" --mount --uts --ipc --pid --root --wd "${clean[@]}" "$@"; }
 until system=$(pgrep --parent $container) && inside systemctl is-active --quiet multi-user.target 2>/dev/null; do
     sleep 0.1
@@ -72,12 +73,13 @@ SCRIPT
 fi
 install_new() { inside apt-get install -y -qq --no-install-recommends $(cd "$root" && ls packages/*.deb | sed 's,^,/,') >>"$folder/apt.log" 2>&1; }
 
-# What a newcomer types. The first file is there when the container has one.
+# What a newcomer types. Each line of the answers gets its time.
 inside apt-get update -qq
 ci/guide.py docs/first-steps.md >"$root/root/first-steps"
 begun=$SECONDS
-inside bash -c '(until daos filesystem cat daos://tank/home/greeting >/dev/null 2>&1; do sleep 0.2; done; date +%s >/root/stored) & date +%s >/root/begun; bash /root/first-steps && wait' >"$folder/guide.log" 2>&1
-echo "the first file is stored $(($(cat "$root/root/stored") - $(cat "$root/root/begun"))) s after the first command of docs/first-steps.md; all of them took $((SECONDS - begun)) s"
+inside bash /root/first-steps 2>&1 | while IFS= read -r line; do echo "$((SECONDS - begun)) $line"; done >"$folder/guide.log"
+stored=$(grep -x '[0-9]* hello' "$folder/guide.log")
+echo "the first file is read back ${stored% *} s after the first command of docs/first-steps.md; all of them took $((SECONDS - begun)) s"
 
 # The data is there still: an engine that is installed anew serves it, and so does a newer one.
 install_new
