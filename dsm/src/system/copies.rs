@@ -34,7 +34,7 @@ const HOLDER_AWAITED: Duration = Duration::from_secs(15);
 /// How long a stand-in still serves once the engine has everything again: nobody is to wait for both changes in one call.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(2);
 /// How long an engine may be away that is served from its copy, until another copy is made in its place.
-const ENGINE_AWAITED: Duration = Duration::from_secs(600);
+pub(super) const ENGINE_AWAITED: Duration = Duration::from_secs(600);
 /// How long a storage that is leaving serves again, after its heir could not. Each attempt makes calls wait.
 const FALLBACK_COUNTS: Duration = Duration::from_secs(60);
 
@@ -385,7 +385,8 @@ impl<E: Env> System<E> {
         let stands_in = known.iter().filter(|(rank, storages)| {
             let is_whole = |other: &Other| other.place == Place::Own && other.content == Content::Whole;
             let is_back = storages.others.iter().any(is_whole)
-                && self.waiting(**rank).is_some()
+                // One that others do not reach would not be taken in.
+&& self.waiting(**rank).is_some_and(|targets| !self.is_unreached(&targets))
                 && !self.wishes.of(**rank).is_drained;
             storages.serves == Place::At(holder) && !self.may_hand_over(**rank, is_back)
         });

@@ -419,7 +419,8 @@ impl<E: Env> Target<E> {
             self.write_uses(pool).await
         };
         let written = race(write, clock.sleep_until(clock.now() + LAST_WRITTEN_MAX)).await;
-        if !matches!(written, Either::First(Ok(()))) {
+        // A pool that was closed before has nothing to write.
+        if !matches!(written, Either::First(Ok(()))) && self.vpool(pool).is_ok() {
             tracing::warn!(%pool, "the next start may not know of all files that are open");
         }
     }
