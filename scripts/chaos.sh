@@ -5,6 +5,8 @@
 # shared memory, the other comes over the network with a key. In the end every file is read through the other mount: it has to be as
 # new as its worker was told. Exit code 0: nothing was lost, no call has failed, and none took more than ten seconds (LONGEST=10) for each
 # fault that it met. A call may meet several: the next one comes as soon as all copies are whole.
+# A fifth worker writes large files with an erasure code (CLASS=EC_2P1GX), and compares them. In the end they are compared once more without one engine.
+# They may take 1.6 times their size then. The small files have the class with as many copies as there are.
 # COPIES=0: storage is not copied, no disk is lost, and calls take as long as an engine is away. CLUSTER_PROFILE=dev uses a build without optimisation.
 #
 # Each engine is on a host of its own, as far as the network knows. All of that is in a network namespace that leads nowhere, and takes root.
@@ -18,7 +20,7 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
-if [ -z "$seconds" ]; then sed -n '2,11s/^# \{0,1\}//p' "$0" && exit 2; fi
+if [ -z "$seconds" ]; then sed -n '2,13s/^# \{0,1\}//p' "$0" && exit 2; fi
 export COPIES=${COPIES:-1}
 here=$(cd "$(dirname "$0")" && pwd)
 if [ -z "${CHAOS_INSIDE:-}" ]; then
@@ -47,10 +49,13 @@ cluster up "$engines" --hosts >/dev/null
 PATH="$(cat "$folder/engines/programs"):$PATH"
 export DAOS_DIR=$folder/engines
 dmg pool create --size 80% tank >/dev/null
-daos container create tank home --type POSIX >/dev/null
+small=SX large=SX
+if [ "$COPIES" -gt 0 ]; then small=RP_$((COPIES + 1))GX large=${CLASS:-EC_2P1GX}; fi
+daos container create tank home --type POSIX --file-oclass "$small" >/dev/null
+daos container create tank large --type POSIX --file-oclass "$large" --properties history:none >/dev/null
 jq 'del(.ranks[].targets[].addresses[] | select(startswith("local")))' "$DAOS_DIR/daos.json" >"$folder/client.json"
 (umask 077 && dmg user add "$(id -u)" >"$folder/key")
-mkdir "$folder/near" "$folder/far" "$folder/told"
+mkdir "$folder/near" "$folder/far" "$folder/large" "$folder/told"
 mount_at() { # MOUNTPOINT
     # In the foreground it says why a call has failed.
     dfuse --foreground tank/home "$1" </dev/null 2>>"$folder/mounts.log" &
@@ -89,10 +94,23 @@ work() { # WORKER MOUNT
     done
     echo "worker $1 has written $number files; the slowest took $longest ms, until $until"
 }
+is_stored() { daos filesystem cat "daos://tank/large/$1" | cmp - "$folder/large/$1"; }
+work_large() {
+    local number=0 name
+    while [ ! -e "$folder/stop" ]; do
+        name=$((number % 8)) number=$((number + 1))
+        if [ -e "$folder/large/$name" ]; then is_stored $name || echo "large file $name differs at $(date +%T)" >>"$folder/failed"; fi
+        head -c $((4000000 + RANDOM * 100)) /dev/urandom >"$folder/large/$name"
+        daos filesystem put "daos://tank/large/$name" <"$folder/large/$name" >/dev/null || echo "large file $name failed at $(date +%T)" >>"$folder/failed"
+        sleep 1
+    done
+    echo "$number large files of class $large were written"
+}
 # How many faults have begun, and how many of those are over.
 count() { echo "$1 $2" >"$folder/number.new" && mv "$folder/number.new" "$folder/number"; }
 count 0 0
-workers=()
+work_large &
+workers=($!)
 for worker in 1 2 3 4; do
     if [ $((worker % 2)) = 0 ]; then mount=near; else mount=far; fi
     work $worker "$folder/$mount" &
@@ -103,8 +121,9 @@ done
 heal() {
     [ "$COPIES" -gt 0 ] || return 0
     local end=$((SECONDS + 120))
-    until [ "$(dmg -j pool query tank 2>/dev/null | jq .response.copies.may_fail)" = "$COPIES" ]; do
-        [ $SECONDS -lt $end ] || { dmg pool query tank >&2 && echo "storages are not copied again after two minutes" >&2 && false; }
+    local is_whole=".response.copies | .encoded.degraded_bytes == 0 and .may_fail > 0 and all(.engines[]; [.copies[] | select(.is_whole and .is_there and (.serves | not))] | length >= $COPIES)"
+    until [ "$(dmg -j pool query tank 2>/dev/null | jq "$is_whole")" = true ]; do
+        [ $SECONDS -lt $end ] || { dmg pool query tank >&2 && echo "storages are not copied again after two minutes" >&2 && exit 1; }
         sleep 0.2
     done
 }
@@ -165,4 +184,15 @@ for told in "$folder"/told/*; do
     files=$((files + 1))
 done
 umount "$folder/near" "$folder/far"
+if [ "$COPIES" -gt 0 ]; then
+    # What was written while an engine was away is encoded later.
+    bytes=$(cat "$folder"/large/* | wc -c) end=$((SECONDS + 60))
+    until taken=$(dmg -j pool query tank | jq ".response | (.block_bytes - .block_bytes_free) * ($COPIES + 1) * 100 / $bytes | floor") && [ "$taken" -le 160 ]; do
+        [ $SECONDS -lt $end ] || { echo "large files take $taken % of their size" >&2 && false; }
+        sleep 0.5
+    done
+    echo "large files take $taken % of their size"
+    cluster wipe $((RANDOM % engines))
+fi
+for name in "$folder"/large/*; do is_stored "${name##*/}"; done
 echo "$engines engines: $killed killed, $frozen frozen, $cut cut off, $stopped stopped, $lost without their disks; $files files are as their workers were told"

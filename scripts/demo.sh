@@ -29,7 +29,7 @@ heal() {
         sleep 0.3
     done
     [ -t 2 ] && printf '\r\033[K' >&2
-    dmg pool query tank | tail -n 1
+    dmg pool query tank | grep 'may fail'
 }
 compare() {
     daos filesystem copy --src daos://tank/home/tree --dst "$folder/back"

@@ -48,7 +48,8 @@ cluster start 2
 compare
 timeout 120 dmg pool drain tank --ranks 1
 cluster stop 1
-[ "$(dmg -j pool rebuild status tank | jq .response.may_fail)" = 1 ]
+[ "$(dmg -j pool rebuild status tank | jq '[.response.engines[].copies[].is_whole] | all')" = true ]
+heal
 compare
 cluster start 1
 timeout 120 dmg pool reintegrate tank --ranks 1

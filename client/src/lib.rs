@@ -56,6 +56,7 @@ pub use daos_dsm::{
     epochs::EpochState,
     pool_map::TargetId,
     rpc::{
+        cells::CellState,
         control::{
             ContainerEntry, ContainerKind, ContainerProperties, History, Label, PoolEntry, PoolQueryReply,
             PoolSummary, PropertiesSet, Schedule, SnapshotEntry, StorageReply, TargetSpace,

@@ -247,8 +247,8 @@ impl<E: Env> Engines<E> {
         request: &Request,
     ) -> Result<Reply, Refusal> {
         let is_hasty = {
-            use procedure::{COPY, JOIN, LEAVE, TURN};
-            matches!(procedure, COPY | JOIN | LEAVE | TURN)
+            use procedure::{COPY, HOLDERS, JOIN, LEAVE, TURN};
+            matches!(procedure, COPY | HOLDERS | JOIN | LEAVE | TURN)
         };
         let caller = if is_hasty { &self.hasty } else { &self.caller };
         self.call(caller, None, &self.replicas, procedure, request).await

@@ -23,6 +23,6 @@ pub use crate::{
         group::{Carrier, Founding, Group, MemberChange, Session, open as open_replica},
     },
     refusal::Refusal,
-    system::{SystemUsage, enrol, start, stop, take_over},
-    target::{AgingUsage, ScrubConfig, ScrubUsage, TICK_MS, Target, TargetUsage},
+    system::{SystemUsage, ask_for_holders, enrol, start, stop, take_over},
+    target::{AgingUsage, ScrubConfig, ScrubUsage, TICK_MS, Target, TargetUsage, Tender, Tending},
 };

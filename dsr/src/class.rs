@@ -48,6 +48,17 @@ pub enum Redundancy {
     },
 }
 
+impl Redundancy {
+    /// How many failures it wants to survive. Names and checksums of encoded data need as many copies.
+    pub fn failures(self) -> u8 {
+        match self {
+            Self::None => 0,
+            Self::Replicas(count) => count - 1,
+            Self::Erasure { parity, .. } => parity,
+        }
+    }
+}
+
 /// Over how many redundancy groups an object is striped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Groups {
@@ -113,7 +124,9 @@ pub enum ClassError {
     #[error("{0:?} is the name of no object class (S1, S2, S4 … SX; RP_2G1 … RP_6GX; EC_2P1G1 … EC_16P3GX)")]
     UnknownName(String),
     /// The class exists, and this version of the software cannot store objects of it yet.
-    #[error("object class {0} is not served yet; use S1, S2, S4 … SX, or RP_2G1 … RP_6GX")]
+    #[error(
+        "object class {0} is not served yet; use S1, S2, S4 … SX, RP_2G1 … RP_6GX, or EC_2P1G1 … EC_16P3GX"
+    )]
     NotServed(String),
     /// Objects of the class want to survive more failures than this container does.
     #[error(
@@ -142,14 +155,12 @@ impl Schema {
         Ok(Self { family, redundancy, groups, cell_bytes: CELL_BYTES })
     }
 
-    /// How objects of `class` lie on targets, if this version can store and read them. What has copies is copied with the whole storage
-    /// of its targets, so each of its groups has one shard.
+    /// How objects of `class` lie on targets, if this version can store and read them. Targets see to copies and parity,
+    /// so each of its groups has one shard.
     pub fn served(class: ObjectClass) -> Result<Self, ClassError> {
         let schema = Self::of(class)?;
-        match (schema.family, schema.redundancy) {
-            (Family::Computed, Redundancy::None | Redundancy::Replicas(_)) => {
-                Ok(Self { redundancy: Redundancy::None, ..schema })
-            }
+        match schema.family {
+            Family::Computed => Ok(Self { redundancy: Redundancy::None, ..schema }),
             _ => Err(ClassError::NotServed(schema.to_string())),
         }
     }
@@ -157,10 +168,8 @@ impl Schema {
     /// Refuses a class for new objects that wants to survive more failures than `rd_fac`.
     pub fn check_copies(class: ObjectClass, rd_fac: u8) -> Result<(), ClassError> {
         let schema = Self::of(class)?;
-        match schema.redundancy {
-            Redundancy::Replicas(count) if count > rd_fac + 1 => {
-                Err(ClassError::NoCopies(schema.to_string(), count - 1, rd_fac))
-            }
+        match schema.redundancy.failures() {
+            failures if failures > rd_fac => Err(ClassError::NoCopies(schema.to_string(), failures, rd_fac)),
             _ => Ok(()),
         }
     }
@@ -318,7 +327,7 @@ mod tests {
         ] {
             assert_eq!(class_by_name(name), Err(ClassError::UnknownName(name.to_owned())));
         }
-        for name in ["EC_4P2GX", "AFF_S1", "DYN_SX", "DYN_RP_2GX"] {
+        for name in ["AFF_S1", "DYN_SX", "DYN_RP_2GX"] {
             let class = class_by_name(name).expect("a class");
             assert_eq!(Schema::served(class), Err(ClassError::NotServed(name.to_owned())));
         }

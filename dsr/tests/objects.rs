@@ -236,9 +236,9 @@ fn what_cannot_be_is_refused_with_its_reason() {
     let pool = MemoryTargets::new(2, 1);
     let array = object(ObjectType::Array, "S1", 1);
     assert!(matches!(Kv::open(&pool, array), Err(DsrError::WrongType { .. })));
-    let encoded = object(ObjectType::Array, "EC_2P1G1", 1);
+    let encoded = object(ObjectType::Array, "DYN_SX", 1);
     let error = Array::open(&pool, encoded).expect_err("not served");
-    let text = "object class EC_2P1G1 is not served yet; use S1, S2, S4 … SX, or RP_2G1 … RP_6GX";
+    let text = "object class DYN_SX is not served yet; use S1, S2, S4 … SX, RP_2G1 … RP_6GX, or EC_2P1G1 … EC_16P3GX";
     assert_eq!(error.to_string(), text);
     let array = Array::open(&pool, array).expect("a handle");
     let (_, result) = block_on(array.write(Epoch(1), u64::MAX, IoBuffer::copy_of(b"ab")));

@@ -267,6 +267,8 @@ impl Node {
                 node.0.shutdown.request();
             };
             stand_ins::copy(env, &endpoint, config, rank, restart);
+            let storage = config.stands_in.is_none().then_some(superblock.uuid);
+            daos_parity::start(&endpoint, daos_parity::SiteConfig { rank, storage, copies: config.copies });
         }
         let started = services::start(env, &endpoint, config, &superblock, revocations, rank);
         match self.0.config.membership {

@@ -202,6 +202,7 @@ impl Storage {
             "pools",
             "system",
             "copies",
+            daos_parity::FOLDER,
         ];
         for entry in fs::read_dir(directory).map_err(failed)? {
             let found = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
@@ -294,7 +295,7 @@ impl Storage {
         // The superblock goes first: storage that is being cleared must not look whole.
         remove_if_there(&self.directory.join("superblock.json")).map_err(failed)?;
         sync_folder(&self.directory).map_err(failed)?;
-        for folder in ["pools", "system", "copies"] {
+        for folder in ["pools", "system", "copies", daos_parity::FOLDER] {
             match fs::remove_dir_all(self.directory.join(folder)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
                 _ => {}

@@ -22,7 +22,7 @@ use daos_xstream_sim::{Loss, Node, SimEnv, Simulation, Stopped};
 use uuid::Uuid;
 
 use crate::{
-    administrator, aggregation, brief_containers, brief_pools, crowd,
+    administrator, aggregation, brief_containers, brief_pools, crowd, encoded,
     hits::{Hit, Hits},
     machines::{Machines, Owner, Then},
     model::{HandleKey, Model},
@@ -89,6 +89,8 @@ pub struct Shared {
     pub brief_containers: brief_containers::State,
     /// Attributes that all clients change, in a system of several engines.
     pub registers: registers::State,
+    /// An array with an erasure code, if there is one.
+    pub encoded: encoded::State,
     /// Who has storages move.
     pub administrator: administrator::State,
     /// Aggregation, where there is some.
@@ -269,6 +271,7 @@ impl Cluster {
             administrator: administrator::State::default(),
             aggregation: aggregation::State::default(),
             readers: RefCell::default(),
+            encoded: encoded::State::default(),
             pools: RefCell::default(),
             orphans: Cell::new(false),
             helper_done: Cell::new(plan.helper.is_none()),
@@ -401,6 +404,9 @@ impl Cluster {
             }
             if shared.plan.helper == Some(Helper::Crowd) {
                 crowd::set_up(&env, &shared, &pool).await?;
+            }
+            if shared.plan.encoded.is_some() {
+                encoded::set_up(&shared, &pool).await?;
             }
             pool.disconnect().await
         })?;

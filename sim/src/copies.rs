@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use daos_dsm::rpc::{
+    cells::CellState,
     engine::LEASE_WAITED,
     members::{CopyEntry, Drain, MemberEntry, MemberState, ReplicaState},
 };
@@ -10,7 +11,7 @@ use daos_xstream::{Clock, Env, Media, MediaError};
 use daos_xstream_sim::{Loss, SimEnv, Stopped};
 use uuid::Uuid;
 
-use crate::{cluster::Cluster, hits::Hit, run::TIDY_MAX, violation::Rule};
+use crate::{cluster::Cluster, columns_on, hits::Hit, run::TIDY_MAX, violation::Rule};
 
 /// How long engines may need until each has a copy again.
 const WHOLE_MAX: Duration = Duration::from_secs(120);
@@ -26,14 +27,23 @@ impl Cluster {
     /// The disks of so many engines are lost as there are copies. The others go on with those, until empty disks take their places and have everything
     /// again.
     ///
-    /// Not before all copies are whole: who lacks one cannot lose as much.
+    /// Not before all copies are whole: who lacks one cannot lose as much. If fewer are lost, cells decay besides.
     pub(crate) fn lose_disks(&self, ranks: &[usize]) -> Result<(), Stopped> {
         self.sim.heal_all();
         self.start_engine();
         // Until it is known who was away.
         self.run_for(LEASE_WAITED)?;
-        if !self.are_all_whole()? {
+        if !self.are_all_whole()? || (self.let_cells_be_mended()? && !self.are_all_whole()?) {
             return Ok(());
+        }
+        if ranks.len() < usize::from(self.shared.plan.copies) {
+            self.damage_cells();
+        }
+        if ranks.is_empty() {
+            return Ok(());
+        }
+        if ranks.iter().any(|rank| columns_on(&self.engines[*rank]).next().is_some()) {
+            self.shared.hit(Hit::CellsLost);
         }
         self.shared.log(|| format!("{:?} -- the disks of engines {ranks:?} are lost", self.sim.elapsed()));
         self.shared.hit(if ranks.len() > 1 { Hit::DisksLost } else { Hit::DiskLost });
@@ -73,7 +83,11 @@ impl Cluster {
                         let has_metadata = member.replica == ReplicaState::Votes;
                         member.state == MemberState::Joined && (has_metadata || member.rank >= replicas)
                     };
-                    if all.members.iter().all(|member| is_there(member) && has_all(member)) {
+                    let has_parity =
+                        |cells: CellState| cells.may_fail.is_none_or(|count| usize::from(count) == wanted);
+                    if all.members.iter().all(|member| {
+                        is_there(member) && has_all(member) && member.cells.is_some_and(has_parity)
+                    }) {
                         return true;
                     }
                 }
@@ -156,7 +170,7 @@ impl Cluster {
 
 /// Removes everything from a disk.
 async fn empty(env: SimEnv) {
-    for folder in ["system", "pools", "copies"] {
+    for folder in ["system", "pools", "copies", "cells"] {
         match env.media().remove(folder).await {
             Ok(()) | Err(MediaError::NotFound(_)) => {}
             Err(error) => panic!("{folder} cannot be removed: {error}"),

@@ -91,7 +91,8 @@ impl Cluster {
                 _ => self.media_are_full(one, loss),
             };
         }
-        match self.sim.choose(if self.shared.plan.copies > 0 { 16 } else { 13 }) {
+        match self.sim.choose(if self.shared.plan.copies > 0 { 17 } else { 13 }) {
+            16 => return self.lose_disks(&[]),
             13.. => {
                 let mut lost = vec![one];
                 let replicas = self.shared.plan.replicas;

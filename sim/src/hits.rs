@@ -47,11 +47,15 @@ pub enum Hit {
     EngineDrained,
     /// The making of copies was stopped for a while.
     RebuildStopped,
+    /// A bit or a sector of a cell changed.
+    CellDamaged,
+    /// A disk with cells was lost.
+    CellsLost,
 }
 
 impl Hit {
     /// All of them, with their names.
-    pub const ALL: [(Self, &str); 21] = [
+    pub const ALL: [(Self, &str); 23] = [
         (Self::EngineWithoutPower, "engine without power"),
         (Self::EngineKilled, "engine killed"),
         (Self::CrashBetweenSlices, "engine crashed between slices"),
@@ -73,6 +77,8 @@ impl Hit {
         (Self::PoolGrown, "pool grown"),
         (Self::EngineDrained, "engine drained"),
         (Self::RebuildStopped, "rebuild stopped"),
+        (Self::CellDamaged, "cell damaged"),
+        (Self::CellsLost, "cells lost"),
     ];
 }
 
@@ -97,6 +103,7 @@ impl Hits {
             Hit::SeveralEnginesCrashed | Hit::EngineCutOff | Hit::EngineFrozen => several,
             Hit::DiskHung | Hit::StorageTakenOver | Hit::DiskLost | Hit::DisksLost => several,
             Hit::PoolGrown | Hit::EngineDrained | Hit::RebuildStopped => several,
+            Hit::CellDamaged | Hit::CellsLost => several,
             Hit::BlockDamaged | Hit::HeapDamaged => !several,
             Hit::CrashWhileDestroying => !several,
             _ => true,

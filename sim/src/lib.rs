@@ -21,6 +21,7 @@ mod canary;
 mod cluster;
 mod copies;
 mod crowd;
+mod encoded;
 mod faults;
 mod hits;
 pub mod machines;
@@ -35,6 +36,7 @@ mod violation;
 mod workload;
 
 pub use canary::{CANARIES, Canary};
+pub use encoded::columns_on;
 pub use hits::{Hit, Hits};
 pub use run::{Options, Outcome, run};
 pub use violation::{Rule, Violation};

@@ -19,6 +19,7 @@ use daos_dsm::{
     service::{Refusal, ServiceConfig},
 };
 use daos_dsr::copies::{self, Host, Keeper};
+use daos_parity::SiteConfig;
 use daos_xstream::{Clock, CoreId, Env, rpc::Endpoint, sync::Notify};
 use daos_xstream_sim::{Loss, Node, SimEnv};
 
@@ -138,12 +139,16 @@ impl Machines {
         if let Some(system) = config.system.as_mut().filter(|_| stands_in.is_some()) {
             (system.stands_in, system.own) = (stands_in, None);
         }
-        let owner = Rc::downgrade(&owner);
+        let (owner, storage) = (Rc::downgrade(&owner), stands_in.is_none().then_some(config.storage));
         node.start(move |env| {
             let (all, owner, config) = (Rc::downgrade(&self.0), owner.clone(), config.clone());
             let prepare = move |endpoint: &Endpoint<SimEnv>| {
                 if let Some(all) = all.upgrade().filter(|all| all.copies > 0) {
                     all.copy(endpoint, place, rank as u32, stands_in);
+                    daos_parity::start(
+                        endpoint,
+                        SiteConfig { rank: rank as u32, storage, copies: all.copies },
+                    );
                 }
             };
             async move {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use daos_dsr::class::class_by_name;
+use daos_types::ObjectClass;
 use daos_xstream::{Bug, SplitMix64};
 use daos_xstream_sim::Config;
 
@@ -55,6 +57,8 @@ pub struct Plan {
     pub aggregates: bool,
     /// So many copies there are of each engine's storage, at others.
     pub copies: u8,
+    /// One more client works on an array of this class. It has as many cells of parity as there are copies.
+    pub encoded: Option<ObjectClass>,
 }
 
 /// Bytes that a pool has on a target.
@@ -96,7 +100,7 @@ impl Plan {
         Self { world, rounds, faults, think_us_max, storage, aggregates, helper, ..self }
     }
 
-    /// The same with several engines. Media of one may fail or be full for a while. Nothing changes what is stored.
+    /// The same with several engines. Media of one may fail or be full for a while. Of what is stored only cells decay.
     pub fn with_several_engines(self, seed: u64) -> Self {
         let dice = SplitMix64::new(!seed);
         let replicas = [3, 3, 5][dice.below(3) as usize];
@@ -113,6 +117,8 @@ impl Plan {
         };
         let copies = [0, 0, 1, 2][dice.below(4) as usize];
         let is_administered = dice.below(2) == 0;
+        let data = if engines >= 4 + usize::from(copies) && dice.below(2) == 0 { 4 } else { 2 };
+        let encoded = class_by_name(&format!("EC_{data}P{copies}G2")).ok();
         let engines_at_first = if is_administered { (engines - 2).max(2) } else { engines };
         let pool_bytes = TARGET_BYTES * engines_at_first as u64;
         Self {
@@ -124,6 +130,7 @@ impl Plan {
             pool_bytes,
             storage,
             copies,
+            encoded,
             ..self
         }
     }
@@ -175,6 +182,7 @@ impl Plan {
             },
             aggregates: dice.below(2) == 0,
             copies: 0,
+            encoded: None,
         }
     }
 }

@@ -137,6 +137,7 @@ fn drive(cluster: &Cluster, options: Options) -> Result<(), Stopped> {
         cluster.start_client(slot);
     }
     cluster.start_helper();
+    cluster.start_encoded();
     for _ in 0..cluster.shared.plan.faults {
         if cluster.shared.plan.is_administered {
             cluster.administer();
@@ -164,6 +165,7 @@ fn drive(cluster: &Cluster, options: Options) -> Result<(), Stopped> {
     cluster.check_scrubbers();
     cluster.shared.registers.check(&cluster.shared);
     cluster.audit_copies()?;
+    cluster.audit_encoded()?;
     cluster.audit_files()
 }
 

@@ -46,6 +46,8 @@ pub enum Rule {
     OneOrder,
     /// What one engine has lost another one has. In the end both have the same.
     Copies,
+    /// What lies in cells can be read after as many losses as it has parity. In the end no cell is left that nobody needs.
+    Parity,
     /// A handle in use is not taken away.
     Eviction,
     /// An operation is refused only for a reason.

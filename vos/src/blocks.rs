@@ -13,6 +13,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     fmt,
+    ops::Range,
     rc::Rc,
 };
 
@@ -24,13 +25,15 @@ use daos_umem::{
 use daos_xstream::{BLOCK_BYTES, Durability, Env, IoBuffer, Media, MediaError, MediaFile};
 
 use crate::{
-    Checksums, Error,
+    Checksums, Error, FarBlocks, FarPlace, FarTier, Purpose,
     error::{from_heap, from_media},
 };
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 /// Bytes that are read and compared in one piece: some 30 µs.
 const VERIFY_BYTES: u64 = 256 << 10;
+/// Blocks that go back to the device in one call.
+const TRIM_BLOCKS: u64 = 16 << 10;
 
 /// The block tier of a pool.
 pub(crate) struct BlockTier<E: Env> {
@@ -47,6 +50,8 @@ struct Reserved {
     space: Rc<RefCell<SpaceMap>>,
     room: RefCell<Option<Room>>,
     published: Cell<bool>,
+    /// Instead of room here.
+    _far: Option<FarBlocks>,
 }
 
 impl Drop for Reserved {
@@ -136,7 +141,7 @@ impl fmt::Debug for StoredExtent {
 pub(crate) struct Pins(RefCell<BTreeMap<Sealed, usize>>);
 
 impl Pins {
-    fn oldest(&self) -> Option<Sealed> {
+    pub fn oldest(&self) -> Option<Sealed> {
         self.0.borrow().keys().next().copied()
     }
 }
@@ -227,24 +232,49 @@ impl BlockRef {
 
     /// Reads the bytes and verifies them (`verify` is false where the simulator has planted that bug).
     pub(crate) async fn load<E: Env>(&self, tier: &BlockTier<E>, verify: bool) -> Result<IoBuffer, Error> {
-        let (start, mut buffer) = self.read(tier, verify).await?;
+        let (start, buffer) = self.read(tier, verify).await?;
+        Ok(self.wanted_of(start, buffer))
+    }
+
+    /// Whether they lie on the far tier.
+    pub(crate) fn is_far(&self) -> bool {
+        FarPlace::of(self.position).is_some()
+    }
+
+    /// Reads bytes of the far tier, and verifies them.
+    pub(crate) async fn load_far(&self, tier: &dyn FarTier, purpose: Purpose) -> Result<IoBuffer, Error> {
+        let (start, length) = self.blocks()?;
+        let buffer = tier.read(FarPlace::of(start).expect("they lie there"), length, purpose).await?;
+        match self.damaged_chunk((self.position - start) as usize, buffer.as_slice()) {
+            Some(at) => Err(Error::BadChecksum { place: "the far tier", position: start + at as u64 }),
+            None => Ok(self.wanted_of(start, buffer)),
+        }
+    }
+
+    /// The bytes that are wanted, of blocks that begin at `start`.
+    fn wanted_of(&self, start: u64, mut buffer: IoBuffer) -> IoBuffer {
         let first = (self.position + self.skip - start) as usize;
         let wanted = self.length as usize;
         if first > 0 {
             buffer.as_mut_slice().copy_within(first..first + wanted, 0);
         }
         buffer.set_len(wanted);
-        Ok(buffer)
+        buffer
     }
 
-    /// Reads the blocks of all chunks; gives where they begin, too.
-    async fn read<E: Env>(&self, tier: &BlockTier<E>, verify: bool) -> Result<(u64, IoBuffer), Error> {
+    /// Position and bytes of the blocks of all chunks.
+    fn blocks(&self) -> Result<(u64, u64), Error> {
         let whole: u64 = self.chunks.iter().map(|&(length, _)| u64::from(length)).sum();
         if self.skip + self.length > whole {
             return Err(Error::Corrupt { place: "reference to the block tier", position: self.position });
         }
         let start = self.position / BLOCK * BLOCK;
-        let length = (self.position + whole - start).next_multiple_of(BLOCK);
+        Ok((start, (self.position - start + whole).next_multiple_of(BLOCK)))
+    }
+
+    /// Reads the blocks of all chunks; gives where they begin, too.
+    async fn read<E: Env>(&self, tier: &BlockTier<E>, verify: bool) -> Result<(u64, IoBuffer), Error> {
+        let (start, length) = self.blocks()?;
         let buffer = IoBuffer::for_overwrite(length as usize);
         let (mut buffer, result) = tier.file.read(start, buffer).await;
         let first = (self.position - start) as usize;
@@ -362,15 +392,35 @@ impl<E: Env> BlockTier<E> {
         }
     }
 
-    /// Takes room for `bytes` bytes.
-    pub fn reserve(&self, bytes: u64) -> Option<Reservation> {
-        let room = self.space.borrow_mut().reserve(bytes.div_ceil(BLOCK))?;
-        let reserved = Reserved {
-            space: self.space.clone(),
-            room: RefCell::new(Some(room)),
-            published: Cell::new(false),
-        };
-        Some(Reservation(Rc::new(reserved)))
+    /// Takes room for `bytes` bytes. `charge` blocks have to stay free: the far tier counts as those.
+    pub fn reserve(&self, bytes: u64, charge: u64) -> Option<Reservation> {
+        let (mut space, count) = (self.space.borrow_mut(), bytes.div_ceil(BLOCK));
+        if space.free_blocks().saturating_sub(charge) < count {
+            return None;
+        }
+        Some(self.reservation(Some(space.reserve(count)?), None))
+    }
+
+    /// Holds room here, or far blocks, until a record names them.
+    pub fn reservation(&self, room: Option<Room>, far: Option<FarBlocks>) -> Reservation {
+        let (space, room) = (self.space.clone(), RefCell::new(room));
+        Reservation(Rc::new(Reserved { space, room, published: Cell::new(false), _far: far }))
+    }
+
+    /// Gives the device those of these blocks that are free.
+    pub async fn trim(&self, mut blocks: Range<u64>) -> Result<(), Error> {
+        loop {
+            // Writers have to find room meanwhile.
+            let most = (self.space.borrow().free_blocks() / 16).clamp(1, TRIM_BLOCKS);
+            let Some(room) = self.space.borrow_mut().reserve_within(blocks.clone(), most) else {
+                return Ok(());
+            };
+            let Extent { start, count } = room.extent();
+            let under_way = UnderWay(Some(self.reservation(Some(room), None)));
+            self.file.discard(start * BLOCK, count * BLOCK).await.map_err(from_media)?;
+            drop(under_way.ended());
+            blocks.start = start + count;
+        }
     }
 
     /// Whether a write has failed: since then it is unknown which of the blocks that were written lately are durable.

@@ -197,7 +197,7 @@ impl<E: Env> Container<E> {
     }
 
     /// One transaction of the heap over this container: undone if `change` fails.
-    fn edit<R>(
+    pub(crate) fn edit<R>(
         &self,
         change: impl FnOnce(&mut Editor<'_, '_>) -> Result<R, Error>,
     ) -> Result<(R, Sealed), Error> {
@@ -225,6 +225,11 @@ impl<E: Env> Container<E> {
             Err(_) => cache.group = None,
         }
         sealed
+    }
+
+    /// The offset of its record, unless it is destroyed.
+    pub(crate) fn checked_record(&self) -> Result<u64, Error> {
+        self.check().map(|()| self.0.record)
     }
 
     /// The container as a reader sees it.

@@ -7,8 +7,9 @@ use daos_umem::{
 };
 
 use crate::{
-    Error, StoredExtent,
+    Error, FarPlace, StoredExtent,
     blocks::{self, Reservation},
+    far::{Leftovers, regions},
     groups, memory,
     records::{ContainerRecord, Counts, KeyRecord},
 };
@@ -21,6 +22,7 @@ pub(crate) struct Cache {
     pub group: Option<(u64, Epoch, Cookie, u64)>,
     /// Where records are put together before they are written.
     pub scratch: Vec<u8>,
+    pub leftovers: Leftovers,
 }
 
 /// A transaction over one container.
@@ -113,7 +115,10 @@ impl<'t, 'h> Editor<'t, 'h> {
             return Err(Error::Invalid("stored bytes can be named by one record only"));
         }
         let space = self.space.ok_or(Error::Invalid("the pool has no block tier"))?;
-        stored.reservation.publish(space, self.tx)?;
+        match FarPlace::of(stored.position) {
+            Some(place) => regions::mark(self.tx, place, stored.length, true)?,
+            None => stored.reservation.publish(space, self.tx)?,
+        }
         self.published.push(stored.reservation.clone());
         Ok(())
     }
@@ -122,7 +127,13 @@ impl<'t, 'h> Editor<'t, 'h> {
     pub fn finish(&mut self) -> Result<(), Error> {
         for extent in std::mem::take(&mut self.freed_blocks) {
             let space = self.space.ok_or(Error::Corrupt { place: "block tier", position: extent.0 })?;
-            self.freed.push(blocks::free(space, self.tx, extent)?);
+            match FarPlace::of(extent.0) {
+                Some(place) => regions::mark(self.tx, place, extent.1, false)?,
+                None => self.freed.push(blocks::free(space, self.tx, extent)?),
+            }
+            if regions::root_of(self.heap())?.is_some() {
+                self.cache.leftovers.note(extent.0, extent.1);
+            }
         }
         if (self.objects, self.records, self.data_bytes) == (0, 0, 0) {
             return Ok(());

@@ -65,6 +65,9 @@ pub enum Error {
         /// Arena offset, or byte position on the block tier, of what was read.
         position: u64,
     },
+    /// The data lies on the far tier, and cannot be had now. A retry helps when its keeper reaches it again.
+    #[error("this data lies on other engines: {0}")]
+    Unavailable(&'static str),
     /// A structure on media is not what the format says. The target should be taken out of service.
     #[error("corrupt {place} at {position:#x}")]
     Corrupt {

@@ -56,7 +56,8 @@ use crate::{
 };
 
 pub(crate) use data::{
-    ExtentSource, check_inline, detached_block, locate, owner_of, recorded_checksums, stored_position,
+    ExtentSource, check_inline, chunk_range, detached_block, locate, owner_of, recorded_checksums,
+    stored_position,
 };
 pub use end::EndSearch;
 pub(crate) use end::highest_end;

@@ -31,6 +31,7 @@ mod enumerate;
 mod epochs;
 mod error;
 mod extents;
+mod far;
 mod fetched;
 mod groups;
 mod keys;
@@ -57,6 +58,7 @@ pub use container::{ArrayKeys, Batch, Census, Container};
 pub use daos_umem::{FrameInfo, Inspection, MediaInspection, MediaKind, Persisted, Sealed, WalInspection};
 pub use error::Error;
 pub use extents::EndSearch;
+pub use far::{FarBlocks, FarPlace, FarTier, FarWork, Movable, MoveAnchor, Purpose, RegionShape};
 pub use fetched::{
     Anchor, Change, ContainerUsage, Data, Fetched, LogUsage, Piece, PieceData, RecordedExtent, Usage,
     ValueRef,

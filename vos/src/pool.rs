@@ -4,10 +4,10 @@ use std::{
     cell::{Cell, RefCell},
     mem::offset_of,
     path::Path,
-    rc::Rc,
+    rc::{Rc, Weak},
 };
 
-use daos_types::Checksum;
+use daos_types::{Checksum, ObjectId};
 use daos_umem::{
     Heap, Inspection, MediaKind, Off, Persisted, Sealed, Store, StoreOptions, Transaction,
     space::{SpaceMap, SpaceRoot},
@@ -17,12 +17,17 @@ use uuid::Uuid;
 use zerocopy::IntoBytes;
 
 use crate::{
-    BlockRef, Checksums, Container, Error, LogUsage, StoredExtent, Usage,
+    BlockRef, Checksums, Container, Error, FarTier, LogUsage, Purpose, StoredExtent, Usage,
     blocks::{BlockTier, Pins},
     editor::Cache,
     error::{from_heap, from_media, from_store, not_persisted},
-    extents, memory,
-    records::{ContainerRecord, Containers, Counts, POOL_MAGIC, POOL_VERSION, POOL_VERSION_OLDEST, PoolRoot},
+    extents,
+    far::regions,
+    memory,
+    records::{
+        ContainerRecord, Containers, Counts, POOL_MAGIC, POOL_VERSION, POOL_VERSION_FAR, POOL_VERSION_OLDEST,
+        PoolRoot,
+    },
     slices::{Slices, Waiting},
     tree::{self, Bound, Probe},
 };
@@ -46,6 +51,8 @@ pub struct PoolOptions {
 /// updates have filled can still be emptied.
 const RESERVE_PART: u64 = 64;
 const RESERVE_BYTES_MIN: u64 = 128 << 10;
+/// Bytes of the far tier that the scrubber reads in one piece.
+const FAR_VERIFY_BYTES: u64 = 1 << 20;
 
 fn blocks_file(directory: &str) -> String {
     format!("{directory}/blocks")
@@ -62,6 +69,7 @@ pub(crate) struct Inner<E: Env> {
     /// Offset of the [`PoolRoot`].
     pub root: u64,
     pub blocks: Option<BlockTier<E>>,
+    pub far: RefCell<Option<Weak<dyn FarTier>>>,
     pub pins: Rc<Pins>,
     /// Counts destructions and aggregations of containers, so that their handles find out.
     pub generation: Cell<u64>,
@@ -180,7 +188,7 @@ impl<E: Env> Pool<E> {
     async fn from_store(env: &E, directory: &str, store: Store<E>) -> Result<Self, Error> {
         let pool = Self::attach(env, directory, store, true).await?;
         let found = pool.format_version()?;
-        if found != POOL_VERSION {
+        if found < POOL_VERSION {
             return Err(Error::OldFormat { found, known: POOL_VERSION });
         }
         for (uuid, record) in pool.container_records()? {
@@ -207,8 +215,8 @@ impl<E: Env> Pool<E> {
             if root.magic != POOL_MAGIC {
                 return Err(Error::Corrupt { place: "root of the pool", position: off.raw() });
             }
-            if !(POOL_VERSION_OLDEST..=POOL_VERSION).contains(&root.version) {
-                return Err(Error::UnknownFormat { found: root.version, known: POOL_VERSION });
+            if !(POOL_VERSION_OLDEST..=POOL_VERSION_FAR).contains(&root.version) {
+                return Err(Error::UnknownFormat { found: root.version, known: POOL_VERSION_FAR });
             }
             let space: Off<SpaceRoot> = Off::new(root.space);
             let space = match root.block_bytes {
@@ -241,6 +249,7 @@ impl<E: Env> Pool<E> {
             seed,
             root,
             blocks,
+            far: RefCell::default(),
             pins: Rc::default(),
             generation: Cell::new(0),
             cache: RefCell::default(),
@@ -337,6 +346,17 @@ impl<E: Env> Pool<E> {
         offset: u64,
         checksums: Checksums<'_>,
     ) -> (IoBuffer, Result<StoredExtent, Error>) {
+        self.store_for(None, buffer, offset, checksums).await
+    }
+
+    /// The same, but the far tier may take the bytes if it knows their object.
+    pub async fn store_for(
+        &self,
+        object: Option<ObjectId>,
+        buffer: IoBuffer,
+        offset: u64,
+        checksums: Checksums<'_>,
+    ) -> (IoBuffer, Result<StoredExtent, Error>) {
         let end = offset.checked_add(buffer.len() as u64).filter(|&end| end <= crate::ARRAY_BYTES_MAX);
         let Some(end) = end.filter(|&end| end > offset) else {
             return (buffer, Err(Error::Invalid("an extent is empty or reaches beyond 2^63")));
@@ -345,10 +365,21 @@ impl<E: Env> Pool<E> {
             return (buffer, Err(error));
         }
         let chunk = (checksums.chunk_bytes, offset % u64::from(checksums.chunk_bytes));
-        self.store_checked(buffer, chunk, checksums.chunks.into()).await
+        let checksums = checksums.chunks.into();
+        if let (Some(object), Ok(tier), Some(blocks)) = (object, self.far_tier(), &self.0.blocks)
+            && let Some(far) = tier.offer(object, offset, buffer.as_slice()).await
+        {
+            let (position, length, (chunk_bytes, chunk_offset)) = (far.place.position(), end - offset, chunk);
+            let reservation = blocks.reservation(None, Some(far));
+            return (
+                buffer,
+                Ok(StoredExtent { position, length, chunk_bytes, chunk_offset, checksums, reservation }),
+            );
+        }
+        self.store_checked(buffer, chunk, checksums).await
     }
 
-    async fn store_checked(
+    pub(crate) async fn store_checked(
         &self,
         buffer: IoBuffer,
         chunk: (u32, u64),
@@ -359,13 +390,14 @@ impl<E: Env> Pool<E> {
         };
         let bytes = buffer.len() as u64;
         blocks.reclaim(&self.0.store, &self.0.pins);
-        let mut reservation = blocks.reserve(bytes);
+        let reserve = || blocks.reserve(bytes, regions::charge(&self.0.store.heap()).ok()?);
+        let mut reservation = reserve();
         if reservation.is_none() && blocks.space.borrow().settling_blocks() > 0 {
             if let Err(error) = self.flush().await {
                 return (buffer, Err(error));
             }
             blocks.reclaim(&self.0.store, &self.0.pins);
-            reservation = blocks.reserve(bytes);
+            reservation = reserve();
         }
         match reservation {
             Some(reservation) => {
@@ -383,6 +415,7 @@ impl<E: Env> Pool<E> {
     /// Loads bytes from the block tier and verifies their checksums.
     pub async fn load(&self, place: &BlockRef) -> Result<IoBuffer, Error> {
         match &self.0.blocks {
+            _ if place.is_far() => place.load_far(&*self.far_tier()?, Purpose::Use).await,
             Some(blocks) => place.load(blocks, !self.0.env.planted(Bug::SkippedChecksum)).await,
             None => Err(Error::Invalid("the pool has no block tier")),
         }
@@ -391,6 +424,12 @@ impl<E: Env> Pool<E> {
     /// Compares bytes on the block tier with their checksums, some at a time.
     pub(crate) async fn verify_stored(&self, place: &BlockRef) -> Result<(), Error> {
         match &self.0.blocks {
+            _ if place.is_far() => {
+                for part in place.parts(FAR_VERIFY_BYTES) {
+                    part.load_far(&*self.far_tier()?, Purpose::Scrub).await?;
+                }
+                Ok(())
+            }
             Some(blocks) => place.verify(blocks).await,
             None => Err(Error::Invalid("the pool has no block tier")),
         }
@@ -493,6 +532,7 @@ impl<E: Env> Pool<E> {
                 None => 0,
                 Some(blocks) => {
                     let used = blocks.space.borrow().used_blocks(&heap).map_err(from_heap)?;
+                    let used = used.saturating_add(regions::charge(&heap)?);
                     root.block_bytes.saturating_sub(used.saturating_mul(BLOCK_BYTES as u64))
                 }
             },

@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
 use crate::{
-    Error, memory,
+    Error, RegionShape, memory,
     tree::{KeyClass, Probe, Summary},
 };
 
@@ -48,6 +48,35 @@ pub(crate) const POOL_MAGIC: u64 = u64::from_le_bytes(*b"daosvos\0");
 pub(crate) const POOL_VERSION: u64 = 2;
 /// The oldest version that can be read, and be brought up to date.
 pub(crate) const POOL_VERSION_OLDEST: u64 = 1;
+
+/// Version 2 with a far tier: the offset of a [`FarRoot`] follows the [`PoolRoot`].
+pub(crate) const POOL_VERSION_FAR: u64 = 3;
+
+/// Entry point of the far tier.
+#[derive(Clone, Copy, Debug, Default, FromBytes, IntoBytes, Immutable, KnownLayout)]
+#[repr(C)]
+pub(crate) struct FarRoot {
+    /// Tree of regions.
+    pub regions: u64,
+    /// How many there have ever been.
+    pub made: u64,
+    /// Blocks of the block tier that their rows in use count as.
+    pub charge: u64,
+}
+
+/// A region of the far tier.
+#[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
+#[repr(C)]
+pub(crate) struct Region {
+    pub number: u64,
+    pub shape: RegionShape,
+    pub rows_used: u64,
+    /// A word for each row, with a bit for each block that a record names.
+    pub used: u64,
+    pub checksums: u64,
+    pub note: u64,
+    pub note_bytes: u64,
+}
 
 /// A container.
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout)]
@@ -466,6 +495,10 @@ macro_rules! number_class {
 number_class! {
     /// The tree of containers, by UUID.
     Containers, ContainerRecord, |container| u128::from_be_bytes(container.uuid)
+}
+number_class! {
+    /// The tree of regions, by number.
+    Regions, Region, |region| u128::from(region.number)
 }
 number_class! {
     /// Trees of versions, by epoch.

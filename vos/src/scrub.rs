@@ -162,6 +162,8 @@ impl<E: Env> Pool<E> {
                     let outcome = self.verify_stored(&place).await;
                     let readable = match &outcome {
                         Ok(()) | Err(Error::BadChecksum { .. } | Error::Corrupt { .. }) => true,
+                        // Nothing is known to be wrong with it.
+                        Err(Error::Unavailable(_)) => continue,
                         Err(_) => false,
                     };
                     (bytes, unreadable) = match readable {

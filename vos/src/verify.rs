@@ -4,6 +4,7 @@
 //! a tree is followed by others that it explains (blocks that nothing refers to, counts that are wrong).
 
 mod arrays;
+mod far;
 mod groups;
 mod reach;
 
@@ -15,7 +16,7 @@ use daos_xstream::Env;
 use uuid::Uuid;
 
 use crate::{
-    BlockRef, Error, Pool,
+    BlockRef, Error, FarPlace, Pool,
     error::from_heap,
     memory,
     records::{
@@ -56,6 +57,8 @@ pub struct VerifyReport {
     pub arena_bytes_verified: u64,
     /// Bytes of the block tier that were compared with checksums.
     pub tier_bytes_verified: u64,
+    /// Bytes of the far tier. They were not read.
+    pub far_bytes: u64,
     /// What is wrong, and where; the first hundred faults.
     pub faults: Vec<Fault>,
     /// Faults beyond those.
@@ -135,6 +138,7 @@ struct Checker<'h> {
     seed: u64,
     blocks: Blocks,
     tier: Option<Tier>,
+    far: far::Unnamed,
     report: VerifyReport,
     here: Here,
     /// Everything that the groups of this container name.
@@ -429,6 +433,9 @@ impl<'h> Checker<'h> {
     /// Bytes of the block tier that a record names.
     fn stored(&mut self, position: u64, chunks: Vec<(u32, Checksum)>) {
         let length = chunks.iter().map(|&(length, _)| u64::from(length)).sum();
+        if let Some(place) = FarPlace::of(position) {
+            return self.name_far(place, length);
+        }
         let reached = match &mut self.tier {
             None => Err("a record names blocks, and there is no block tier".to_owned()),
             Some(tier) => tier.reach(position, length),
@@ -454,15 +461,19 @@ impl<E: Env> Pool<E> {
                 blocks: Blocks::new(&heap),
                 tier: space.as_ref().map(|space| Tier::new(space.block_count())),
                 report: VerifyReport::default(),
+                far: far::Unnamed::default(),
                 here: Here::default(),
                 entries: Entries::default(),
                 counts: Counts::default(),
                 stored: Vec::new(),
                 destroying: false,
             };
+            let regions = checker.regions();
+            checker.note(regions);
             let walked = checker.pool(self.0.root);
             checker.here = Here::default();
             checker.note(walked);
+            checker.compare_far();
             if let Some(space) = &space {
                 for (offset, bytes) in space.parts(&heap).map_err(from_heap)? {
                     checker.reach(offset, bytes);

@@ -77,6 +77,14 @@ pub enum Bug {
     ForgottenReserve,
     /// An engine that returns serves before its copy is equal, although that had everything.
     ForgottenHeir,
+    /// A write is acknowledged before its cells are on media.
+    ForgottenCells,
+    /// Cells are given up although a reader, or a crash, may still need them.
+    HastyRelease,
+    /// Cells that were lost with a disk count as there.
+    ForgottenColumn,
+    /// A damaged cell is read around, and stays damaged.
+    ForgottenMending,
     /// Data that was loaded is not compared with its checksum.
     SkippedChecksum,
 }

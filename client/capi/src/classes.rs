@@ -4,15 +4,32 @@ use std::ffi::{c_char, c_int};
 
 use daos::{
     ObjectClass,
-    class::{Groups, Redundancy, Schema, class_by_name},
+    class::{Groups, Schema, class_by_name, class_name},
     fs::FileOptions,
 };
 
 use crate::{fault::Fault, memory};
 
-/// In how many places everything lies, as C numbers it and as names begin.
-const PLACES: [(u32, &str); 6] =
-    [(1, "S"), (8, "RP_2G"), (9, "RP_3G"), (10, "RP_4G"), (11, "RP_5G"), (12, "RP_6G")];
+/// Each redundancy, as C numbers it and as names begin.
+const SCHEMES: [(u32, &str); 17] = [
+    (1, "S"),
+    (8, "RP_2G"),
+    (9, "RP_3G"),
+    (10, "RP_4G"),
+    (11, "RP_5G"),
+    (12, "RP_6G"),
+    (32, "EC_2P1G"),
+    (33, "EC_2P2G"),
+    (34, "EC_4P1G"),
+    (35, "EC_4P2G"),
+    (36, "EC_8P1G"),
+    (37, "EC_8P2G"),
+    (38, "EC_16P1G"),
+    (39, "EC_16P2G"),
+    (40, "EC_4P3G"),
+    (41, "EC_8P3G"),
+    (42, "EC_16P3G"),
+];
 const ALL_GROUPS: u32 = 0xffff;
 /// What a file's chunks may have.
 const CHUNK_BYTES: (u64, u64) = (4 << 10, 1 << 30);
@@ -22,7 +39,7 @@ pub fn class_of(number: u32) -> Result<Option<ObjectClass>, Fault> {
     if number == 0 {
         return Ok(None);
     }
-    let (_, family) = PLACES.iter().find(|(places, _)| *places == number >> 24).ok_or(Fault::INVAL)?;
+    let (_, family) = SCHEMES.iter().find(|(scheme, _)| *scheme == number >> 24).ok_or(Fault::INVAL)?;
     let groups = match number & 0xff_ffff {
         ALL_GROUPS => "X".to_owned(),
         groups => groups.to_string(),
@@ -51,15 +68,13 @@ pub fn options(class: u32, chunk_bytes: u64) -> Result<FileOptions, Fault> {
 unsafe extern "C" fn daos_oclass_name2id(name: *const c_char) -> c_int {
     // SAFETY: C says that it is a string.
     let Ok(class) = unsafe { memory::text(name) }.and_then(|name| served(&name)) else { return 0 };
-    let Ok(Schema { redundancy, groups, .. }) = Schema::of(class) else { return 0 };
-    let places = match redundancy {
-        Redundancy::Replicas(places) => usize::from(places),
-        _ => 1,
+    let Ok(Schema { groups, .. }) = Schema::of(class) else { return 0 };
+    let Some((scheme, _)) = SCHEMES.iter().find(|(_, start)| class_name(class).starts_with(start)) else {
+        return 0;
     };
-    let (places, _) = PLACES[places - 1];
     let groups = match groups {
         Groups::All => ALL_GROUPS,
         Groups::Fixed(groups) => u32::from(groups),
     };
-    (places << 24 | groups).cast_signed()
+    (scheme << 24 | groups).cast_signed()
 }

@@ -128,8 +128,9 @@ wrong_arguments(void)
 	EXPECT(dfs_obj_global2local(dfs, 0, global, &object), EINVAL);
 	EXPECT(daos_oclass_name2id("S0"), OC_UNKNOWN);
 	EXPECT(daos_oclass_name2id("RP_2G0"), OC_UNKNOWN);
-	EXPECT(daos_oclass_name2id("EC_2P1G1"), OC_UNKNOWN);
+	EXPECT(daos_oclass_name2id("EC_3P1G1"), OC_UNKNOWN);
 	EXPECT(daos_oclass_name2id("RP_2G1"), 0x08000001);
+	EXPECT(daos_oclass_name2id("EC_4P2GX"), 0x2300ffff);
 	EXPECT(daos_oclass_name2id("RP_3GX"), 0x0900ffff);
 	EXPECT(daos_oclass_name2id("SX"), 0x0100ffff);
 	EXPECT(daos_oclass_name2id("S1"), 0x01000001);

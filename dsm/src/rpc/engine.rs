@@ -34,6 +34,8 @@ pub mod procedure {
     /// The same engine says how far its storage is copied. It sends a [`DutiesAsked`](super::DutiesAsked), and hears its
     /// [`Duties`](super::Duties). Repeated for as long as it serves: without an answer its writes may wait for a copy that is gone.
     pub const COPY: u8 = 10;
+    /// An engine asks who holds cells. It sends a [`HoldersAsked`](crate::rpc::cells::HoldersAsked).
+    pub const HOLDERS: u8 = 11;
 }
 
 /// Names an order among all that a target gets.

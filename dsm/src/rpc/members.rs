@@ -48,6 +48,8 @@ pub struct MemberEntry {
     pub drain: Option<Drain>,
     /// An administrator has stopped the making of its copies.
     pub is_rebuild_stopped: bool,
+    /// How the data of its targets is that lies in cells; `None`: it has not said so yet.
+    pub cells: Option<super::cells::CellState>,
     /// Its room, and what its storage takes.
     pub room: Room,
 }

@@ -9,6 +9,7 @@
 //!   ([`engine`]).
 //! * A number that means something on the wire is never given another meaning; see `docs/protocol.md`.
 
+pub mod cells;
 pub mod control;
 pub mod engine;
 mod kind;

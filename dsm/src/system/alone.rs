@@ -34,6 +34,7 @@ pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Re
         wishes: Wishes::default(),
         maps_told: RefCell::default(),
         growing: RefCell::default(),
+        cells: super::cells::Cells::default(),
         unsettled_until: Cell::default(),
     });
     system.open_pools().await?;

@@ -145,6 +145,7 @@ impl<E: Env> System<E> {
 
     /// The engines, and what they are to the system.
     pub fn members(&self, request: &MembersRequest, bytes_max: usize) -> Result<Members, Refusal> {
+        self.list_cell_holders()?;
         let (engines, chronicle) = (self.engines.borrow(), self.chronicle.borrow());
         let state_of = |rank: u32| match (chronicle.excluded.contains(&rank), engines.get(&rank)) {
             (true, _) => MemberState::AdminExcluded,
@@ -171,6 +172,7 @@ impl<E: Env> System<E> {
                 replica: self.replica_of(rank),
                 copies: self.copies_of(rank),
                 drain: self.drain_of(rank),
+                cells: self.cells_of(rank),
                 is_rebuild_stopped: self.wishes.of(rank).is_stopped,
                 room: self.room_of(rank, &taken),
             }
@@ -275,6 +277,7 @@ impl<E: Env> System<E> {
             );
             return Err(Refusal::new(Status::IN_USE, text));
         }
+        let without_cells = self.pools_needing(rank)?;
         // With it goes what it alone has of others.
         lost.retain(|served| !self.copies.of(*served).has_another());
         self.lose_copies_at(rank)?;
@@ -293,7 +296,7 @@ impl<E: Env> System<E> {
             for rank in &here {
                 pool.apply(&Command::Lose { rank: *rank }, &self.config.limits)?;
             }
-            if !here.is_empty() {
+            if !here.is_empty() || without_cells.contains(&pool.uuid) {
                 poorer.push(pool);
             }
         }
@@ -304,7 +307,10 @@ impl<E: Env> System<E> {
         if self.chronicle.borrow_mut().excluded.remove(&rank) {
             self.register.exclude(rank, false)?;
         }
-        self.note(if lost.is_empty() { EventKind::Replaced } else { EventKind::GivenUp }, rank);
+        self.note(
+            if lost.is_empty() && poorer.is_empty() { EventKind::Replaced } else { EventKind::GivenUp },
+            rank,
+        );
         session.settled().await?;
         // What waited for it waits for nobody now.
         self.take_up_what_waits();

@@ -35,6 +35,7 @@ use crate::{
 
 mod alone;
 mod apart;
+mod cells;
 mod copies;
 mod desk;
 mod heirs;
@@ -50,6 +51,7 @@ mod turns;
 mod users;
 mod wishes;
 
+pub use cells::ask_for_holders;
 pub use members::SystemUsage;
 pub use several::{enrol, take_over};
 
@@ -73,6 +75,7 @@ struct System<E: Env> {
     said: RefCell<apart::Said>,
     copies: copies::Copies,
     wishes: wishes::Wishes,
+    cells: cells::Cells,
     /// Which version of a pool's map an engine has taken last, and in which life.
     maps_told: RefCell<BTreeMap<(Uuid, u32), MapTold>>,
     /// Pools that get more targets, and the bytes that they take, by rank.

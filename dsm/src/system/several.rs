@@ -27,7 +27,10 @@ use daos_xstream::{
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::{Register, System, alone::describe, copies::Copies, desk::Desk, turns::DRAINED, wishes::Wishes};
+use super::{
+    Register, System, alone::describe, cells::Cells, copies::Copies, desk::Desk, turns::DRAINED,
+    wishes::Wishes,
+};
 use crate::{
     access::Revocations,
     client::new_uuid,
@@ -451,6 +454,7 @@ impl<E: Env> System<E> {
             said: RefCell::default(),
             maps_told: RefCell::default(),
             growing: RefCell::default(),
+            cells: Cells::default(),
             unsettled_until: Cell::default(),
         });
         system.register.check_replicas(system.replica_count())?;
@@ -536,6 +540,7 @@ impl<E: Env> Service<E> for Incoming<E> {
             (procedure::SUCCEED, "succeed"),
             (procedure::TURN, "turn"),
             (procedure::COPY, "copy"),
+            (procedure::HOLDERS, "holders"),
         ]
     }
 
@@ -592,6 +597,7 @@ impl<E: Env> Links<E> {
                 Ok(bytes(system.register.enrol(decode(body)?, system.replica_count()).await?))
             }
             procedure::COPY => Ok(bytes(leader()?.duties(&decode(body)?).await?)),
+            procedure::HOLDERS => Ok(bytes(leader()?.cell_holders(&decode(body)?).await?)),
             procedure::TURN => Ok(bytes(leader()?.turn(&decode(body)?).await?)),
             procedure::SUCCEED => {
                 let system = leader()?;

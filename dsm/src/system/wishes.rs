@@ -94,9 +94,9 @@ impl<E: Env> System<E> {
                 .into_iter()
                 .try_for_each(|rank| self.wish(rank, |wish| Wish { is_stopped, ..wish }));
         }
-        // All go on: the pool for which one was stopped may be gone.
+        // All go on: the pool for which one was stopped may be gone. And any engine may hold cells of this one.
         self.register.engines()?.keys().try_for_each(|&rank| {
-            let is_away = ranks.contains(&rank) && (self.is_stood_in(rank) || self.reach.is_out(rank));
+            let is_away = self.is_stood_in(rank) || self.reach.is_out(rank);
             self.wish(rank, |wish| Wish { is_stopped, is_unawaited: wish.is_unawaited || is_away, ..wish })
         })
     }
@@ -148,7 +148,11 @@ impl<E: Env> System<E> {
         self.wishes.of(rank).is_drained.then(|| {
             let storages = self.copies.of(rank);
             match storages.serves {
-                Place::At(to) if !storages.is_at(Place::Own) && self.held_by(rank) == 0 => Drain::Done { to },
+                Place::At(to)
+                    if !storages.is_at(Place::Own) && self.held_by(rank) == 0 && self.is_released(rank) =>
+                {
+                    Drain::Done { to }
+                }
                 _ => Drain::UnderWay,
             }
         })

@@ -50,6 +50,7 @@ mod peers;
 mod recent;
 mod scrub;
 mod settling;
+mod tending;
 mod under_way;
 mod users;
 mod visit;
@@ -58,6 +59,7 @@ pub use aging::AgingUsage;
 pub use epoch_clock::{SPREAD_MS, TICK_MS, ahead_for, epoch_at, time_us};
 pub use handle::Handle;
 pub use scrub::{ScrubConfig, ScrubUsage};
+pub use tending::{Tender, Tending};
 
 use accounts::{Accounts, Counting};
 use aging::{Aging, History};
@@ -72,6 +74,7 @@ pub(crate) use peers::Peers;
 use recent::Recent;
 use scrub::{Health, Scrubber};
 use settling::Settling;
+use tending::Tended;
 use under_way::UnderWay;
 use users::Users;
 
@@ -102,6 +105,7 @@ struct TargetPool<E: Env> {
     settling: Rc<Settling>,
     users: Rc<Users>,
     under_way: Rc<UnderWay>,
+    tended: Option<Tended>,
 }
 
 /// Bytes of objects that a target has taken and given.
@@ -373,8 +377,7 @@ impl<E: Env> Target<E> {
         let options = PoolOptions { uuid, media, heap_bytes, log_bytes, block_bytes };
         let make = async {
             let vpool = Pool::create(&self.env, &self.directory(uuid), options).await?;
-            self.keep(uuid, vpool, Users::default());
-            Ok(())
+            self.keep(uuid, vpool, Users::default())
         };
         self.one_at_a_time(uuid, make).await
     }
@@ -386,7 +389,7 @@ impl<E: Env> Target<E> {
         let open = async {
             let vpool = Pool::open(&self.env, &self.directory(uuid)).await?;
             let users = Users::load(&vpool).await?;
-            self.keep(uuid, vpool, users);
+            self.keep(uuid, vpool, users)?;
             self.renew_promises(uuid).await
         };
         self.one_at_a_time(uuid, open).await
@@ -427,6 +430,9 @@ impl<E: Env> Target<E> {
                 self.scrubber.let_go(uuid).await;
                 self.aging.let_go(uuid).await;
                 self.counting.let_go(uuid).await;
+                if let Some(tended) = pool.tended {
+                    tended.end().await;
+                }
                 let outcome = pool.vpool.close().await;
                 self.past_logs.set(with_counts(self.past_logs.get(), &pool.vpool.log_usage()));
                 Ok(outcome?)
@@ -446,8 +452,9 @@ impl<E: Env> Target<E> {
         outcome
     }
 
-    fn keep(&self, uuid: Uuid, vpool: Pool<E>, users: Users) {
+    fn keep(&self, uuid: Uuid, vpool: Pool<E>, users: Users) -> Result<(), Refusal> {
         let pool = TargetPool {
+            tended: Tended::begin(&self.env, &vpool)?,
             vpool,
             map_version: Rc::default(),
             first: Cell::new(0),
@@ -463,6 +470,7 @@ impl<E: Env> Target<E> {
         self.pools.borrow_mut().insert(uuid, pool);
         self.scrubber.pools_changed();
         self.aging.pools_changed();
+        Ok(())
     }
 
     /// The pool that is to be scrubbed next, and when.

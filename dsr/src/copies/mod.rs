@@ -35,6 +35,7 @@ use uuid::Uuid;
 pub use doubts::{Doubts, PIECE_BYTES};
 pub use holder::{Holder, folder};
 pub use keeper::{Host, Keeper, open};
+pub use pace::Pace;
 pub use sender::{CopyError, Sender};
 pub use senders::Senders;
 pub use stamp::Stamp;

@@ -2,6 +2,7 @@
 
 mod growth;
 mod moves;
+mod parity;
 mod returns;
 mod schedules;
 mod space;
@@ -143,7 +144,7 @@ impl System {
             self.owner.replaced[*rank].update(|replaced| replaced + 1);
             self.engines[*rank].restart();
             let emptied = self.sim.block_on(&self.engines[*rank], async |env| {
-                for folder in ["system", "pools", "copies"] {
+                for folder in ["system", "pools", "copies", "cells"] {
                     env.media().remove(folder).await.expect("removed");
                 }
             });

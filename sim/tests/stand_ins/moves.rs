@@ -23,7 +23,7 @@ impl System {
     }
 
     /// Drains an engine. Returns who serves its storage then.
-    fn drain(&self, rank: usize) -> usize {
+    pub fn drain(&self, rank: usize) -> usize {
         self.wish(Rebuild::Drain(vec![rank as u32])).expect("it may go");
         let done = (0..60).find_map(|_| {
             self.run(Duration::from_millis(500));

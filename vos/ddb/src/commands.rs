@@ -240,7 +240,10 @@ fn place(place: Where) -> Value {
         Where::Punched => json!("punched"),
         Where::Arena => json!("arena"),
         Where::Shared => json!("shared"),
-        Where::BlockTier(position) => json!(format!("blocks {position:#x}")),
+        Where::BlockTier(position) => match daos_vos::FarPlace::of(position) {
+            Some(far) => json!(format!("region {} {:#x}", far.region, far.offset)),
+            None => json!(format!("blocks {position:#x}")),
+        },
     }
 }
 
@@ -414,6 +417,7 @@ fn verify(pool: &Pool<ToolWorld>) -> Result<Answer, Failure> {
         "arena_blocks": report.arena_blocks,
         "arena_bytes_verified": report.arena_bytes_verified,
         "tier_bytes_verified": report.tier_bytes_verified,
+        "far_bytes_not_read": report.far_bytes,
         "faults": faults,
         "more_faults": report.more_faults,
     });

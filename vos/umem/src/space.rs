@@ -10,7 +10,7 @@
 //!   is writing.
 //! * A crash forgets reservations. Their blocks are free again, and no durable transaction refers to them.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, ops::Range};
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
@@ -188,6 +188,20 @@ impl SpaceMap {
         let extent = Extent { start, count };
         self.set_busy(extent, true);
         self.cursor = (start / SEGMENT_BLOCKS) as usize;
+        Some(Reservation(extent))
+    }
+
+    /// Reserves the first free blocks in a row among these, at least one and at most `most`.
+    pub fn reserve_within(&mut self, blocks: Range<u64>, most: u64) -> Option<Reservation> {
+        let end = blocks.end.min(self.block_count);
+        let free = |(word, mask): (u64, u64)| (word, !self.busy[word as usize] & mask);
+        let all = Extent { start: blocks.start, count: end.checked_sub(blocks.start)? };
+        let (word, bits) = words(all).map(free).find(|(_, bits)| *bits != 0)?;
+        let start = word * 64 + u64::from(bits.trailing_zeros());
+        let is_free = |block: &u64| self.busy[(block / 64) as usize] >> (block % 64) & 1 == 0;
+        let extent =
+            Extent { start, count: (start..end.min(start + most)).take_while(is_free).count() as u64 };
+        self.set_busy(extent, true);
         Some(Reservation(extent))
     }
 

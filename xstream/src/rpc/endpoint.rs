@@ -376,7 +376,7 @@ impl<E: Env> Inner<E> {
         let all = self.config.requests_max;
         match module {
             module::SYSTEM | module::MANAGEMENT => all,
-            module::COPY => all - all / REQUESTS_RESERVED_SHARE / 2,
+            module::COPY | module::CELL => all - all / REQUESTS_RESERVED_SHARE / 2,
             _ => all - all / REQUESTS_RESERVED_SHARE,
         }
     }

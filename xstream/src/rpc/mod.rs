@@ -61,6 +61,8 @@ pub mod module {
     pub const ENGINE: u8 = 8;
     /// Copies of an engine's storage at another one.
     pub const COPY: u8 = 9;
+    /// Cells of an erasure code, which an engine holds for targets.
+    pub const CELL: u8 = 10;
     /// The conformance suite; never on a production engine.
     pub const CONFORMANCE: u8 = 255;
 }

@@ -9,6 +9,7 @@ mod files;
 mod idle;
 mod load;
 mod metadata;
+mod parity;
 mod spread;
 
 use std::{cell::OnceCell, path::PathBuf, time::Duration};
@@ -36,7 +37,7 @@ use crate::{echo::Echo, engine::Engine};
 /// In timed containers, where every call is on media when it returns: file-create, file-stat, file-remove, and kv-overwrite and
 /// file-overwrite in a pool that holds some twenty versions.
 /// Metadata, which replicas agree on if there are several: metadata-update (attributes of a pool), epoch-commit, container-open-close.
-/// Only if asked for: spread-put and spread-get, values of 4 KiB on all targets, with the copies that the pool has.
+/// Only if asked for: spread-put and spread-get, values of 4 KiB on all targets, with the copies that the pool has. And parity-arithmetic.
 /// Limits: a raw libfabric echo (shm beside `local`), a raw write + fdatasync, memcpy + CRC32C.
 ///
 /// Examples:
@@ -188,6 +189,9 @@ fn main() -> anyhow::Result<()> {
     }
     if let Some(took) = engine.started_in().filter(|_| bench.wants("engine-start")) {
         print_start(&bench, took);
+    }
+    if !bench.cases.is_empty() && bench.wants(parity::CASE) {
+        parity::measure(&bench);
     }
     let mut result = Ok(());
     for fabric in arguments.fabric {

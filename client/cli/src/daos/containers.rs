@@ -202,12 +202,19 @@ fn apply_classes(
     layout: Layout,
     properties: &mut ContainerProperties,
 ) -> Result<Option<FormatOptions>, Failure> {
-    let Classes { oclass, dir_oclass, file_oclass } = *classes;
+    let (&Classes { oclass, dir_oclass, file_oclass }, insisted) = (classes, properties.rd_fac);
     for class in [oclass, dir_oclass, file_oclass].into_iter().flatten() {
         let schema = Schema::served(class).and(Schema::of(class)).map_err(DaosError::from)?;
-        if let Redundancy::Replicas(count) = schema.redundancy {
-            properties.rd_fac = properties.rd_fac.max(count - 1);
+        let failures = schema.redundancy.failures();
+        if matches!(schema.redundancy, Redundancy::Erasure { .. }) && failures < insisted {
+            return Err(Failure::new(
+                22,
+                format!(
+                    "{schema} survives fewer failures than rd_fac:{insisted}; take a class with {insisted} cells of parity"
+                ),
+            ));
         }
+        properties.rd_fac = properties.rd_fac.max(failures);
     }
     properties.object_class = oclass.map_or(0, |class| class.0);
     let usual = FormatOptions::default();

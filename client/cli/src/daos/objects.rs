@@ -138,7 +138,14 @@ async fn query(client: &Client, object: &ObjectPath) -> Result<Answer, Failure> 
         1 => "copied with the storage of its engine (dmg system query says where)",
         _ => "copied several times with the storage of its engine (dmg system query says where)",
     };
-    let text = format!("{id}  {:?} {class}, each part {copies}\n{}", id.object_type(), table(&rows));
+    let cells = match class::Schema::of(id.class()).map(|schema| schema.redundancy) {
+        Ok(class::Redundancy::Erasure { data, parity }) => format!(
+            "the bytes of a large array lie on {} engines instead, of which {parity} may fail\n",
+            data + parity
+        ),
+        _ => String::new(),
+    };
+    let text = format!("{id}  {:?} {class}, each part {copies}\n{cells}{}", id.object_type(), table(&rows));
     let response =
         json!({ "oid": id, "type": id.object_type(), "class": class, "rd_fac": rd_fac, "parts": parts });
     Ok(Answer::new(response, text))

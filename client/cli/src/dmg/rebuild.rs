@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use daos::{Client, Drain, MemberEntry, MemberState, Rebuild, ReplicaState};
+use daos::{CellState, Client, Drain, MemberEntry, MemberState, Rebuild, ReplicaState};
 use daos_xstream::{Clock, Env, rpc::Status};
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
 use super::{
@@ -107,7 +107,25 @@ fn work_of(member: &MemberEntry) -> Option<String> {
     parts.extend(member.copies.is_empty().then(|| "no copy".to_owned()));
     parts
         .extend(member.is_rebuild_stopped.then(|| "no copy is made until dmg pool rebuild start".to_owned()));
+    if let Some(cells) = member.cells.filter(|cells| cells.degraded_bytes > 0) {
+        parts.push(format!(
+            "cells of {} are away or have to move, those of {} were made anew",
+            BinaryBytes(cells.degraded_bytes),
+            BinaryBytes(cells.repaired_bytes)
+        ));
+    }
     (!parts.is_empty()).then(|| format!("engine {}: {}", member.rank, parts.join("; ")))
+}
+
+/// What there is to say of data that lies in cells.
+fn encoded(cells: &CellState) -> String {
+    let CellState { bytes, cell_bytes, unreadable_bytes, lacks_engines, .. } = *cells;
+    let lines = [
+        (bytes > 0).then(|| format!("{} of all pools are encoded, and take {} on devices\n", BinaryBytes(bytes), BinaryBytes(cell_bytes))),
+        (unreadable_bytes > 0).then(|| format!("{} of that cannot be read: too many engines are away or lost\n", BinaryBytes(unreadable_bytes))),
+        lacks_engines.then(|| "some large files stay copied: their class has more cells than there are engines or fault domains\n".to_owned()),
+    ];
+    lines.into_iter().flatten().collect()
 }
 
 /// How many engines may fail now without a loss, in a system with copies.
@@ -120,13 +138,23 @@ pub fn safety(members: &[MemberEntry]) -> Option<(Value, String)> {
         // One of them is about to take the place of an engine that has gone.
         whole.saturating_sub(usize::from(member.state != MemberState::Joined))
     };
-    let may_fail = members.iter().map(whole).min().unwrap_or_default();
+    let copies = members.iter().map(whole).min().unwrap_or_default();
+    let cells = CellState::of_all(members.iter().map(|member| member.cells));
+    let may_fail = cells.may_fail.map_or(copies, |by_parity| copies.min(by_parity.into()));
     let mut text = match may_fail {
+        0 if copies > 0 => {
+            "no engine may fail now: cells are missing, or not all engines have counted theirs yet\n"
+                .to_owned()
+        }
+        _ if may_fail < copies => {
+            format!("{may_fail} of the engines may fail for encoded data, and {copies} for all other\n")
+        }
         0 => "what some engines have stored is in one place now\n".to_owned(),
         1 => "any one engine may fail: what each has stored is on another one, too\n".to_owned(),
         _ => format!("any {may_fail} engines may fail: what each has stored is on {may_fail} others, too\n"),
     };
     text.extend(members.iter().filter_map(work_of).map(|work| format!("  {work}\n")));
+    text += &encoded(&cells);
     let may_repair = Reserve::of(members).repairs();
     text += &match may_repair {
         0 => {
@@ -140,5 +168,8 @@ pub fn safety(members: &[MemberEntry]) -> Option<(Value, String)> {
     };
     let engine = |MemberEntry { rank, copies, drain, is_rebuild_stopped, .. }: &MemberEntry| json!({ "rank": rank, "copies": copies, "drain": drain, "is_rebuild_stopped": is_rebuild_stopped });
     let copies: Vec<_> = members.iter().map(engine).collect();
-    Some((json!({ "may_fail": may_fail, "may_repair": may_repair, "engines": copies }), text))
+    Some((
+        json!({ "may_fail": may_fail, "may_repair": may_repair, "engines": copies, "encoded": cells }),
+        text,
+    ))
 }

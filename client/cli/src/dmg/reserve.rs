@@ -120,6 +120,7 @@ mod tests {
                 copies: vec![copy],
                 drain: None,
                 is_rebuild_stopped: false,
+                cells: None,
                 room: Room { bytes: *bytes, storage_bytes, copies: 1 },
             }
         };

@@ -126,7 +126,7 @@ pub(super) async fn store_large<E: Env>(
                 (RecordKind::Value, [sum]) => vpool.store_value(whole, *sum).await,
                 (_, chunks) => {
                     let sums = Checksums { chunk_bytes: request.chunk_bytes(), chunks };
-                    vpool.store(whole, record.offset, sums).await
+                    vpool.store_for(Some(request.object()), whole, record.offset, sums).await
                 }
             };
             match result {

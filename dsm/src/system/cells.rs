@@ -1,0 +1,143 @@
+//! Who holds cells, as the leader knows it.
+//!
+//! Each target keeps its own account of where its cells lie, and repairs them. The leader only says which engines are there.
+//!
+//! # Invariants
+//!
+//! * Nothing here is stored: a new leader hears it again.
+//! * An engine is drained when all have said that it has none of their cells.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use daos_xstream::{Clock, Env, Time, rpc::Status};
+use uuid::Uuid;
+
+use super::{System, copies::ENGINE_AWAITED, several::Links};
+use crate::{
+    client::new_uuid,
+    engines::over_network,
+    refusal::Refusal,
+    rpc::{
+        cells::{CellHolder, CellState, Holders, HoldersAsked},
+        control::page,
+        engine::procedure,
+    },
+};
+
+/// Bytes of holders in one answer.
+const PAGE_BYTES: usize = 3 << 10;
+
+/// What the leader has heard of cells.
+#[derive(Default)]
+pub struct Cells {
+    /// The newest edition of the list, and that.
+    list: RefCell<(Uuid, Vec<CellHolder>)>,
+    /// What each engine has said last.
+    said: RefCell<BTreeMap<u32, HoldersAsked>>,
+    /// When each was there last, and in which fault domain.
+    seen: RefCell<BTreeMap<u32, (Time, Option<String>)>>,
+}
+
+/// Asks the leader who holds cells. For the first xstream of an engine that serves.
+pub async fn ask_for_holders<E: Env>(env: &E, asked: &HoldersAsked) -> Result<Holders, Refusal> {
+    let links = env.locals().get::<Links<E>>().ok_or(Status::TRY_AGAIN)?;
+    match links.system() {
+        Some(system) => system.cell_holders(asked).await,
+        None => links.engines().ask_leader(procedure::HOLDERS, asked).await,
+    }
+}
+
+impl<E: Env> System<E> {
+    /// Answers an engine that is in.
+    pub(super) async fn cell_holders(&self, asked: &HoldersAsked) -> Result<Holders, Refusal> {
+        if !self
+            .engines
+            .borrow()
+            .get(&asked.rank)
+            .is_some_and(|member| member.is_in && member.join.life == asked.life)
+        {
+            return Err(Refusal::new(Status::TRY_AGAIN, "the engine has not joined"));
+        }
+        let is_destroyed =
+            |pool: &Uuid| !self.pools.borrow().contains_key(pool) && !self.busy.borrow().contains_key(pool);
+        let destroyed: Vec<Uuid> = asked.pools.iter().copied().filter(is_destroyed).collect();
+        if let Some(session) = self.session.as_ref().filter(|_| !destroyed.is_empty()) {
+            // A former leader does not know all pools.
+            session.settled().await?;
+        }
+        if asked.state.is_some() {
+            self.cells.said.borrow_mut().insert(asked.rank, asked.clone());
+        }
+        self.list_cell_holders()?;
+        let (edition, list) = &*self.cells.list.borrow();
+        let news = list.iter().filter(|_| *edition != asked.edition).skip(asked.skip as usize);
+        let (holders, more) = page(news.cloned(), PAGE_BYTES);
+        Ok(Holders {
+            edition: *edition,
+            holders,
+            more,
+            is_stopped: self.wishes.of(asked.rank).is_stopped,
+            destroyed,
+        })
+    }
+
+    /// Brings the list up to date.
+    pub(super) fn list_cell_holders(&self) -> Result<(), Refusal> {
+        let (now, engines, mut seen) =
+            (self.env.clock().now(), self.engines.borrow(), self.cells.seen.borrow_mut());
+        let holder = |(&rank, &storage): (&u32, &Uuid)| {
+            let join = engines.get(&rank).filter(|member| !member.stands_in).map(|member| &member.join);
+            let targets = join.map(|join| join.targets.clone()).or_else(|| self.waiting(rank));
+            let (last, fault_domain) = seen.entry(rank).or_insert((now, None));
+            *last = if targets.is_some() { now } else { *last };
+            *fault_domain = join.map(|join| join.fault_domain.clone()).or(fault_domain.take());
+            let wish = self.wishes.of(rank);
+            let is_given_up = targets.is_none() && (wish.is_unawaited || now.since(*last) >= ENGINE_AWAITED);
+            let targets = targets.iter().flatten().map(|addresses| over_network(addresses)).collect();
+            CellHolder {
+                rank,
+                storage,
+                fault_domain: fault_domain.clone(),
+                targets,
+                is_leaving: wish.is_drained || is_given_up,
+            }
+        };
+        let list: Vec<CellHolder> = self.register.engines()?.iter().map(holder).collect();
+        if list != self.cells.list.borrow().1 {
+            self.cells.list.replace((new_uuid(&self.env), list));
+        }
+        Ok(())
+    }
+
+    /// How the cells of an engine's targets are.
+    pub(super) fn cells_of(&self, rank: u32) -> Option<CellState> {
+        let said = self.cells.said.borrow();
+        let HoldersAsked { edition, state, .. } = said.get(&rank)?;
+        state.map(|state| if *edition == self.cells.list.borrow().0 { state } else { state.in_doubt() })
+    }
+
+    /// The pools that lose data with the cells of an engine. Refuses while one that serves has not counted its own.
+    pub(super) fn pools_needing(&self, holder: u32) -> Result<BTreeSet<Uuid>, Refusal> {
+        self.list_cell_holders()?;
+        let (said, edition) = (self.cells.said.borrow(), self.cells.list.borrow().0);
+        let has_counted =
+            |said: &HoldersAsked| said.edition == edition || said.state.is_some_and(|state| state.bytes == 0);
+        let is_awaited =
+            |rank: &u32| self.copies.of(*rank).wanted > 0 && !said.get(rank).is_some_and(has_counted);
+        if self.engines.borrow().iter().any(|(rank, member)| member.is_in && is_awaited(rank)) {
+            return Err(Refusal::new(Status::TRY_AGAIN, "the engines are counting their cells"));
+        }
+        let needed = said.values().flat_map(|said| &said.needed);
+        Ok(needed.filter(|(rank, _)| *rank == holder).map(|(_, pool)| *pool).collect())
+    }
+
+    /// Whether nobody needs a cell that an engine has.
+    pub(super) fn is_released(&self, holder: u32) -> bool {
+        let (said, storages) = (self.cells.said.borrow(), self.copies.known.borrow());
+        let mut owners = storages.iter().filter(|(_, storages)| storages.wanted > 0);
+        owners.all(|(rank, _)| said.get(rank).is_some_and(|said| said.released.contains(&holder)))
+    }
+}

@@ -1,0 +1,205 @@
+//! Extents move in the background: into rows once they have rested, and back to the block tier if too few engines are left for their code.
+//!
+//! # Invariants
+//!
+//! * An extent is whole in its new place before one transaction gives up the old one.
+//! * The backlog is only a hint. After a start all arrays with a code are looked at.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    time::Duration,
+};
+
+use daos_dsm::service::Refusal;
+use daos_dsr::copies::Pace;
+use daos_types::ObjectId;
+use daos_vos::{Container, Error, Movable, MoveAnchor};
+use daos_xstream::{BLOCK_BYTES, Env, Time, join_all, rpc::Status};
+use uuid::Uuid;
+
+use crate::{Code, tier::Tier};
+
+/// An array is encoded if it reaches this far. Smaller ones are read faster from their own target.
+pub const LARGE_BYTES: u64 = 1 << 20;
+/// An array is looked at when it has rested so long, or has waited so long.
+const RESTED: Duration = Duration::from_secs(3);
+const WAITED: Duration = Duration::from_secs(60);
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Between two looks at all arrays, as a multiple of what one takes.
+const REST_FACTOR: u32 = 10;
+/// Arrays that the backlog names one by one.
+const BACKLOG_MAX: usize = 1 << 16;
+/// Bytes that move together.
+const BATCH_BYTES: u64 = 1 << 20;
+/// Copies take more room than cells. This part of the block tier is left to applications.
+const SPARED_PART: u64 = 16;
+
+/// Arrays that may have extents in the wrong tier.
+#[derive(Default)]
+pub struct Backlog {
+    /// When each was written first, and last.
+    arrays: RefCell<BTreeMap<ObjectId, (Time, Time)>>,
+    /// There are no others.
+    is_complete: Cell<bool>,
+    /// Some stay copied until there are more engines.
+    pub lacks_engines: Cell<bool>,
+}
+
+impl Backlog {
+    pub fn note(&self, array: ObjectId, now: Time) {
+        let mut arrays = self.arrays.borrow_mut();
+        match arrays.len() < BACKLOG_MAX {
+            true => arrays.entry(array).or_insert((now, now)).1 = now,
+            false => self.look_at_all(),
+        }
+    }
+
+    pub fn look_at_all(&self) {
+        self.is_complete.set(false);
+    }
+
+    fn take_rested(&self, now: Time) -> Vec<ObjectId> {
+        let mut arrays = self.arrays.borrow_mut();
+        let rested = arrays
+            .extract_if(.., |_, (first, last)| now.since(*last) >= RESTED || now.since(*first) >= WAITED);
+        rested.map(|(array, _)| array).collect()
+    }
+}
+
+impl<E: Env> Tier<E> {
+    /// Moves extents for ever.
+    pub async fn keep_encoding(&self) {
+        let (pace, backlog, mut edition, mut rests_until) =
+            (Pace::default(), &self.backlog, Uuid::nil(), self.site.now());
+        loop {
+            self.site.sleep(INTERVAL).await;
+            self.site.in_service().await;
+            if std::mem::replace(&mut edition, self.site.holders().edition) != edition
+                && backlog.lacks_engines.take()
+            {
+                backlog.look_at_all();
+            }
+            let begun = self.site.now();
+            let is_thorough = begun >= rests_until && !backlog.is_complete.replace(true);
+            if let Err(error) = self.move_arrays(&backlog.take_rested(begun), is_thorough, &pace).await {
+                tracing::debug!(%error, "arrays are looked at later");
+                backlog.look_at_all();
+            }
+            if is_thorough {
+                rests_until = self.site.now() + WAITED.min(self.site.now().since(begun) * REST_FACTOR);
+            }
+            if let Err(error) = self.vpool.trim().await {
+                tracing::warn!(%error, "free blocks still take room on the device");
+            }
+        }
+    }
+
+    /// Looks at these arrays in each container, or at all if it `is_thorough`.
+    async fn move_arrays(&self, some: &[ObjectId], is_thorough: bool, pace: &Pace) -> Result<(), Error> {
+        if some.is_empty() && !is_thorough {
+            return Ok(());
+        }
+        for uuid in self.vpool.containers()? {
+            let (container, mut named, mut last) =
+                (self.vpool.container_open(uuid)?, some.iter().copied(), None);
+            loop {
+                self.site.give_way().await;
+                last = match is_thorough {
+                    true => container.next_array(last, |class| Code::of(class).is_some())?,
+                    false => named.next(),
+                };
+                let Some(array) = last else { break };
+                if let Err(refusal) = self.move_array(&container, array, pace).await {
+                    tracing::debug!(%array, error = refusal.message, "an array has to wait");
+                    self.backlog.note(array, self.site.now());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn move_array(
+        &self,
+        container: &Container<E>,
+        array: ObjectId,
+        pace: &Pace,
+    ) -> Result<(), Refusal> {
+        let code = Code::of(array.class()).expect("no others are noted");
+        let (is_large, is_possible) =
+            (container.recorded_end(array)? >= LARGE_BYTES, self.site.holders().suffice_for(code));
+        self.backlog.lacks_engines.update(|lacks| lacks || (is_large && !is_possible));
+        let is_misplaced = |region: Option<u64>| match region {
+            None => is_possible && is_large,
+            Some(number) => {
+                !is_possible
+                    && !self.site.is_stopped.get()
+                    && self.region(number).is_some_and(|region| self.is_stranded(&region))
+            }
+        };
+        let (mut anchor, mut batch) = (MoveAnchor::default(), Vec::new());
+        while !anchor.is_at_end {
+            self.site.give_way().await;
+            batch.extend(container.movable(array, &mut anchor, BATCH_BYTES, is_misplaced)?);
+            let bytes: u64 = batch.iter().map(|extent| extent.bytes.len()).sum();
+            if bytes >= BATCH_BYTES || (anchor.is_at_end && bytes > 0) {
+                let (begun, batch) = (self.site.now(), std::mem::take(&mut batch));
+                match is_possible {
+                    true => self.move_far(container, (array, code), batch).await?,
+                    false => self.move_near(container, batch).await?,
+                }
+                pace.next(&self.site.endpoint, self.site.now().since(begun)).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Packs extents into rows, if that saves room.
+    async fn move_far(
+        &self,
+        container: &Container<E>,
+        (array, code): (ObjectId, Code),
+        batch: Vec<Movable>,
+    ) -> Result<(), Refusal> {
+        if self.new_columns(code, Vec::new()).len() < code.width() {
+            return Err(Refusal::new(Status::TRY_AGAIN, "too few engines are there"));
+        }
+        let (mut packed, mut places) = (Vec::new(), Vec::new());
+        let loaded = join_all(batch.iter().map(|extent| self.vpool.load(&extent.bytes))).await;
+        // What is damaged stays where it is. The scrubber tells of it.
+        for (extent, bytes) in
+            batch.iter().zip(loaded).filter_map(|(extent, bytes)| Some((extent, bytes.ok()?)))
+        {
+            places.push((extent, packed.len() as u64));
+            packed.extend_from_slice(bytes.as_slice());
+            packed.resize(packed.len().next_multiple_of(BLOCK_BYTES), 0);
+        }
+        let cell_bytes = packed.len().next_multiple_of(code.row_bytes()) / code.data * code.width();
+        if cell_bytes >= packed.len() * (1 + usize::from(self.site.config.copies)) {
+            return Ok(());
+        }
+        let far = self.write(code, &packed).await?;
+        // Aggregation may change extents meanwhile. Those stay for the next look.
+        self.backlog.note(array, self.site.now());
+        for (extent, offset) in places {
+            self.logged(|| container.move_far(extent, &far, offset)).await?;
+            self.site.give_way().await;
+        }
+        Ok(())
+    }
+
+    async fn move_near(&self, container: &Container<E>, batch: Vec<Movable>) -> Result<(), Refusal> {
+        let usage = self.vpool.usage()?;
+        if usage.block_bytes_free < usage.block_bytes / SPARED_PART {
+            return Err(Status::NO_SPACE.into());
+        }
+        for extent in batch {
+            match self.vpool.load(&extent.bytes).await {
+                // What is lost must not hold up the rest.
+                Err(Error::BadChecksum { .. }) => {}
+                bytes => drop(container.move_near(&extent, bytes?).await?),
+            }
+        }
+        Ok(())
+    }
+}

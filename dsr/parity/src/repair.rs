@@ -1,0 +1,240 @@
+//! Regions are looked after: lost columns are made anew, and rows that nobody needs give their room back.
+//!
+//! # Invariants
+//!
+//! * One task does both. So no row is released while it is being repaired.
+//! * A column is replaced when the new one is whole. Each replacement is stored, so a crash or a stop costs one region's work at most.
+//! * Nothing is taken from a holder before the store has settled without it.
+
+use std::{collections::BTreeSet, ops::Range, time::Duration};
+
+use daos_dsm::{client::new_uuid, service::Refusal};
+use daos_dsr::copies::Pace;
+use daos_vos::Error;
+use daos_xstream::{Bug, Env, join_all, rpc::Status};
+use uuid::Uuid;
+
+use crate::{
+    holders::Standing,
+    reading::set_of,
+    region::{Column, Region, runs},
+    shelf::Step,
+    tier::Tier,
+};
+
+/// Between two rounds, and until what has failed is tried again.
+const INTERVAL: Duration = Duration::from_millis(500);
+const RETRY: Duration = Duration::from_secs(4);
+/// Bytes of data that are repaired in one piece.
+const PIECE_BYTES: usize = 1 << 20;
+/// Runs of rows in one message.
+const RUNS_AT_ONCE: usize = 256;
+/// So often pieces of a region are beyond repair before it goes on without them: a device may fail for a while only.
+const FAILURES_MAX: u32 = 16;
+
+impl<E: Env> Tier<E> {
+    /// Looks after regions for ever.
+    pub async fn keep_repairing(&self) {
+        let (pace, mut known, mut failed, mut retry) =
+            (Pace::default(), (Uuid::nil(), false), BTreeSet::new(), self.site.now());
+        loop {
+            let mut due = self.due.take();
+            due.append(&mut self.vpool.take_thinned_regions());
+            let news = (self.site.holders().edition, self.site.is_stopped.get());
+            if std::mem::replace(&mut known, news) != news {
+                due.extend(self.regions.borrow().keys());
+            }
+            if self.site.now() >= retry {
+                due.append(&mut failed);
+                retry = self.site.now() + RETRY;
+            }
+            for region in due.into_iter().filter_map(|number| self.region(number)) {
+                self.site.in_service().await;
+                let outcomes = [
+                    self.release(&region).await,
+                    self.repair(&region, &pace).await,
+                    self.remove_waste(&region).await,
+                ];
+                if let Some(refusal) = outcomes.into_iter().find_map(Result::err) {
+                    tracing::debug!(region = region.number, error = refusal.message, "a region has to wait");
+                    failed.insert(region.number);
+                }
+                self.site.give_way().await;
+            }
+            self.site.sleep(INTERVAL).await;
+        }
+    }
+
+    async fn settle(&self) -> Result<(), Error> {
+        if self.site.env().planted(Bug::HastyRelease) { Ok(()) } else { self.vpool.settle().await }
+    }
+
+    /// Gives up the rows that no record names.
+    async fn release(&self, region: &Region) -> Result<(), Refusal> {
+        let (columns, used) = (region.columns(), self.vpool.region_rows_used(region.number)?);
+        if columns.is_empty() || used as usize + region.released.get() == region.rows as usize && used > 0 {
+            return Ok(());
+        }
+        if used == 0 && !region.is_claimed() {
+            region.close();
+            self.settle().await?;
+            return Ok(self.note(region, |note| note.waste.append(&mut note.columns)).await?);
+        }
+        let dead = runs(&region.dead(&self.vpool.region_use(region.number)?), usize::MAX);
+        let count = dead.iter().map(Range::len).sum();
+        if count == region.released.get() || used == 0 {
+            return Ok(());
+        }
+        self.settle().await?;
+        let there: Vec<_> =
+            columns.iter().filter(|column| self.standing(region, column) == Standing::There).collect();
+        for some in dead.chunks(RUNS_AT_ONCE) {
+            let release =
+                async |column: &&Column| match self.ask(**column, Step::Release(some.to_vec())).await {
+                    Err(refusal) if refusal.status == Status::NOT_FOUND => {
+                        self.condemn(region, **column);
+                        Ok(())
+                    }
+                    released => released.map(drop),
+                };
+            join_all(there.iter().map(release)).await.into_iter().collect::<Result<(), _>>()?;
+        }
+        // Who is away hears of it with the next edition of the list.
+        if there.len() == columns.len() {
+            region.released.set(count);
+        }
+        Ok(())
+    }
+
+    /// Makes anew the columns that are lost, or have to leave.
+    async fn repair(&self, region: &Region, pace: &Pace) -> Result<(), Refusal> {
+        let ((staying, going), old) = (self.judge(region), region.columns());
+        if going.is_empty() || self.site.is_stopped.get() {
+            return Ok(());
+        }
+        region.close();
+        if self.is_stranded(region) {
+            self.backlog.look_at_all();
+        }
+        let new = self.successors(region, staying, going);
+        let there =
+            old.iter().filter(|column| self.site.holders().standing(column) == Standing::There).count();
+        if new.is_empty() || region.is_claimed() || there < region.code.data {
+            return Err(Refusal::new(Status::TRY_AGAIN, "it is being written, or too few engines are there"));
+        }
+        region.is_unfinished.set(true);
+        self.note(region, |note| note.waste.extend(new.iter().map(|(_, column)| column))).await?;
+        let _ = self.vpool.flush().await?;
+        for (_, column) in &new {
+            self.ask(*column, Step::Make(region.rows)).await?;
+        }
+        let pieces = runs(&self.vpool.region_use(region.number)?, PIECE_BYTES / region.code.row_bytes());
+        let (mut left, mut worked) = (pieces.iter(), Duration::ZERO);
+        while left.len() > 0 {
+            let (count, begun) = (pace.next(&self.site.endpoint, worked).await, self.site.now());
+            let filled = join_all(left.by_ref().take(count).map(|rows| self.fill(region, rows, &new))).await;
+            filled.into_iter().collect::<Result<(), _>>()?;
+            worked = self.site.now().since(begun);
+        }
+        // A reader may still want rows that were not worth repairing.
+        self.settle().await?;
+        region.former.replace(Some(old));
+        self.note(region, |note| {
+            // An engine may have begun to leave since, and the leader have heard that it has nothing.
+            for (index, column) in
+                new.iter().filter(|(_, column)| !self.site.holders().is_leaving(column.rank))
+            {
+                note.waste.retain(|other| other != column);
+                note.waste.push(std::mem::replace(&mut note.columns[*index], *column));
+            }
+        })
+        .await?;
+        let _ = self.vpool.flush().await?;
+        region.former.take();
+        region.is_unfinished.set(false);
+        self.repaired_bytes.update(|bytes| {
+            bytes + (pieces.iter().map(Range::len).sum::<usize>() * region.code.row_bytes()) as u64
+        });
+        self.due.borrow_mut().insert(region.number);
+        Ok(())
+    }
+
+    /// New columns for those that are going, as far as there are engines beside those that are `taken`.
+    fn successors(
+        &self,
+        region: &Region,
+        mut taken: Vec<u32>,
+        mut going: Vec<usize>,
+    ) -> Vec<(usize, Column)> {
+        let (holders, old, mut new) = (self.site.holders(), region.columns(), Vec::new());
+        // An empty disk gets what the lost one had, while it is awaited. Otherwise the others would be fuller for ever.
+        going.retain(|&index| {
+            let rank = old[index].rank;
+            let is_lost = holders.standing(&old[index]) == Standing::Lost;
+            let stays = is_lost && holders.admits(region.code, rank, &taken) && !region.is_unfinished.get();
+            if stays {
+                let column =
+                    Column { rank, storage: holders.all[&rank].storage, file: new_uuid(self.site.env()) };
+                taken.push(rank);
+                new.extend((holders.standing(&column) == Standing::There).then_some((index, column)));
+            }
+            !stays
+        });
+        // What cannot be read is more urgent than what only moves.
+        going.sort_by_key(|index| self.standing(region, &old[*index]) == Standing::There);
+        new.extend(going.into_iter().zip(self.new_columns(region.code, taken)));
+        new
+    }
+
+    /// Brings some rows to new columns.
+    async fn fill(
+        &self,
+        region: &Region,
+        range: &Range<u32>,
+        new: &[(usize, Column)],
+    ) -> Result<(), Refusal> {
+        let (pool, wanted) = (self.vpool.uuid(), set_of(new.iter().map(|(index, _)| *index)));
+        let rows = self.gather(region, range.clone(), wanted).await?;
+        let columns = region.columns();
+        let are_lost =
+            new.iter().all(|(index, _)| self.standing(region, &columns[*index]) != Standing::There);
+        match rows.check(region, wanted) {
+            // The other rows are still worth it, and the former column has nothing better. A wrong cell stays wrong by its checksum.
+            Err(error @ Error::BadChecksum { .. })
+                if are_lost && region.failures.replace(region.failures.get() + 1) >= FAILURES_MAX =>
+            {
+                tracing::error!(%pool, %error, "data is lost");
+            }
+            checked => checked?,
+        }
+        let write = |(index, cells)| {
+            let (_, column) = new.iter().find(|(other, _)| *other == index)?;
+            Some(self.site.send(pool, *column, Step::Write(range.clone()), cells))
+        };
+        join_all(rows.cells.into_iter().enumerate().filter_map(write))
+            .await
+            .into_iter()
+            .try_for_each(|written| written.map(drop))
+    }
+
+    /// Removes the files that are no columns, and the region with the last of them.
+    async fn remove_waste(&self, region: &Region) -> Result<(), Refusal> {
+        let waste = region.note.borrow().waste.clone();
+        for column in waste {
+            match self.site.holders().standing(&column) {
+                Standing::Away => continue,
+                Standing::Lost => {}
+                Standing::There => {
+                    self.settle().await?;
+                    self.ask(column, Step::Remove).await?;
+                }
+            }
+            self.note(region, |note| note.waste.retain(|other| *other != column)).await?;
+        }
+        if region.columns().is_empty() && region.note.borrow().waste.is_empty() {
+            self.logged(|| self.vpool.region_remove(region.number)).await?;
+            self.regions.borrow_mut().remove(&region.number);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,213 @@
+//! The columns that an engine holds for targets, as files.
+//!
+//! # Invariants
+//!
+//! * A shelf decides nothing, and remembers nothing. Its files are not copied.
+//! * It answers only for its own storage: an empty disk at the same address has none of the cells.
+
+use std::{cell::RefCell, collections::BTreeMap, ops::Range, rc::Rc};
+
+use daos_dsm::{rpc::control, service::Refusal};
+use daos_xstream::{
+    Bug, Class, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, RemoteBuffer, Spawn,
+    rpc::{Request, Responder, Service, Status, module},
+};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+use zerocopy::FromBytes;
+
+use crate::{CELL_BYTES, code::cell, region::Column};
+
+/// The folder with all cells that an engine holds.
+pub const FOLDER: &str = "cells";
+/// Rows of a region, at most.
+pub const ROWS_MAX: u32 = 2048;
+/// The procedure of [`module::CELL`]. The body is the caller's memory as a [`RemoteBuffer`], and an [`Errand`].
+pub const ERRAND: u8 = 1;
+/// Files that stay open.
+const OPEN_MAX: usize = 32;
+
+type File<E> = <<E as Env>::Media as Media>::File;
+
+/// What a target wants of the holder of a column.
+#[derive(Serialize, Deserialize)]
+pub struct Errand {
+    pub pool: Uuid,
+    /// The target's rank, and its number there.
+    pub owner: (u32, u32),
+    pub column: Column,
+    pub step: Step,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub enum Step {
+    /// Make the file, for so many rows.
+    Make(u32),
+    /// Write the cells of these rows, durably.
+    Write(Range<u32>),
+    /// Read them. One that the device cannot read is zeros.
+    Read(Range<u32>),
+    /// Give their room back to the device.
+    Release(Vec<Range<u32>>),
+    Remove,
+}
+
+impl Step {
+    /// Bytes that travel with it.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Write(rows) | Self::Read(rows) => rows.len() * CELL_BYTES,
+            _ => 0,
+        }
+    }
+}
+
+fn offset_of(row: u32) -> u64 {
+    u64::from(row) * CELL_BYTES as u64
+}
+
+/// The shelf of one xstream. A cheap handle.
+#[derive(Clone)]
+pub struct Shelf<E: Env> {
+    env: E,
+    storage: Option<Uuid>,
+    open: Rc<RefCell<BTreeMap<Uuid, File<E>>>>,
+}
+
+impl<E: Env> Shelf<E> {
+    pub fn new(env: &E, storage: Option<Uuid>) -> Self {
+        Self { env: env.clone(), storage, open: Rc::default() }
+    }
+
+    /// Whether a column lies here.
+    pub fn has(&self, column: &Column) -> bool {
+        self.storage == Some(column.storage)
+    }
+
+    /// Closes all files: those of a destroyed pool take room until then.
+    pub fn close_files(&self) {
+        self.open.take();
+    }
+
+    async fn file(&self, name: Uuid, path: &str) -> Result<File<E>, MediaError> {
+        if let Some(file) = self.open.borrow().get(&name) {
+            return Ok(file.clone());
+        }
+        let file = self.env.media().open(path, OpenOptions::default()).await?;
+        let mut open = self.open.borrow_mut();
+        if open.len() >= OPEN_MAX {
+            open.pop_first();
+        }
+        Ok(open.entry(name).or_insert(file).clone())
+    }
+
+    /// Does an errand, with a buffer of its [bytes](Step::bytes). `NOT_FOUND`: the file is gone, or cut short.
+    pub async fn run(&self, errand: &Errand, cells: IoBuffer) -> Result<IoBuffer, Refusal> {
+        self.carry_out(errand, cells).await.map_err(|error| match error {
+            MediaError::NotFound(_) | MediaError::BadRange { .. } => {
+                Refusal::new(Status::NOT_FOUND, error.to_string())
+            }
+            error => error.into(),
+        })
+    }
+
+    async fn carry_out(&self, errand: &Errand, cells: IoBuffer) -> Result<IoBuffer, MediaError> {
+        let Errand { pool, owner: (rank, target), column: Column { file, .. }, step } = errand;
+        let (media, path) = (self.env.media(), format!("{FOLDER}/{pool}/{rank}.{target}/{file}"));
+        match step {
+            Step::Make(rows) => {
+                let options =
+                    OpenOptions { create_new: true, size: offset_of(*rows), ..OpenOptions::default() };
+                media.open(&path, options).await?;
+            }
+            Step::Write(rows) => {
+                let durability = if self.env.planted(Bug::ForgottenCells) {
+                    Durability::Volatile
+                } else {
+                    Durability::Durable
+                };
+                let (cells, written) =
+                    self.file(*file, &path).await?.write(offset_of(rows.start), cells, durability).await;
+                return written.map(|()| cells);
+            }
+            Step::Read(rows) => return Ok(read(&self.file(*file, &path).await?, rows.clone(), cells).await),
+            Step::Release(runs) => {
+                let file = self.file(*file, &path).await?;
+                for rows in runs {
+                    file.discard(offset_of(rows.start), offset_of(rows.len() as u32)).await?;
+                }
+            }
+            Step::Remove => {
+                self.open.borrow_mut().remove(file);
+                media.remove(&path).await?;
+            }
+        }
+        Ok(cells)
+    }
+
+    async fn answer(&self, body: &[u8], responder: &Responder<E>) -> Result<(), Refusal> {
+        let (remote, errand) = RemoteBuffer::read_from_prefix(body).map_err(|_| Status::INVALID)?;
+        let errand: Errand = control::decode(errand)?;
+        if errand.step.bytes() as u64 != remote.length || remote.length > offset_of(ROWS_MAX) {
+            return Err(Refusal::new(Status::INVALID, "these are no cells of a column"));
+        }
+        if !self.has(&errand.column) {
+            return Err(Refusal::new(Status::BAD_TARGET, "this engine has another storage"));
+        }
+        let _room = responder.bulk_room_for_copy(remote.length).await;
+        let (mut cells, mut moved) = (IoBuffer::for_overwrite(errand.step.bytes()), Ok(()));
+        if let Step::Write(_) = errand.step {
+            (cells, moved) = responder.pull(remote, 0, cells).await;
+        }
+        moved.map_err(|_| Status::BULK_FAILED)?;
+        cells = self.run(&errand, cells).await?;
+        if let Step::Read(_) = errand.step {
+            responder.push(remote, 0, cells).await.1.map_err(|_| Status::BULK_FAILED)?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads cells. A bad sector costs its own cell only.
+async fn read(file: &impl MediaFile, rows: Range<u32>, cells: IoBuffer) -> IoBuffer {
+    let (mut cells, outcome) = file.read(offset_of(rows.start), cells).await;
+    if outcome.is_err() {
+        for (index, row) in rows.enumerate() {
+            match file.read(offset_of(row), IoBuffer::for_overwrite(CELL_BYTES)).await {
+                (one, Ok(())) => cells.as_mut_slice()[cell(index)].copy_from_slice(one.as_slice()),
+                (_, Err(_)) => cells.as_mut_slice()[cell(index)].fill(0),
+            }
+        }
+    }
+    cells
+}
+
+impl<E: Env> Service<E> for Shelf<E> {
+    fn module(&self) -> u8 {
+        module::CELL
+    }
+
+    fn name(&self) -> &'static str {
+        "cell"
+    }
+
+    fn procedures(&self) -> &'static [(u8, &'static str)] {
+        &[(ERRAND, "errand")]
+    }
+
+    fn call(&self, request: Request<'_>, responder: Responder<E>) {
+        if !responder.credentials().is_some_and(|who| who.is_engine) {
+            return responder.fail(Status::ACCESS_DENIED, "only engines of this system may ask this");
+        }
+        if request.procedure() != ERRAND {
+            return responder.fail(Status::NO_SUCH_PROCEDURE, "");
+        }
+        let (shelf, body) = (self.clone(), request.body.to_vec());
+        self.env.scheduler().spawn(Class::Foreground, "cells", async move {
+            match shelf.answer(&body, &responder).await {
+                Ok(()) => responder.reply(&[]),
+                Err(refusal) => responder.fail(refusal.status, &refusal.message),
+            }
+        });
+    }
+}

@@ -1,0 +1,218 @@
+//! What one xstream has of the erasure code, and its way to the holders of columns.
+//!
+//! # Invariant
+//!
+//! * An errand is tried once. Whoever needs it has another way: parity, the block tier, or the next round.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    pin::Pin,
+    rc::{Rc, Weak},
+    time::Duration,
+};
+
+use daos_dsm::{
+    rpc::control,
+    service::{Refusal, Target, Tender, Tending},
+};
+use daos_vos::{Error, Pool};
+use daos_xstream::{
+    Access, Class, Clock, CoreId, Either, Env, IoBuffer, PeerId, RemoteBuffer, Spawn, Time, race,
+    rpc::{Call, Endpoint, Opcode, RpcError, Status, module},
+    sync::Notify,
+    timeout,
+};
+use uuid::Uuid;
+use zerocopy::{FromZeros, IntoBytes};
+
+use crate::{
+    holders::{Holders, Standing},
+    region::Column,
+    shelf::{ERRAND, Errand, Shelf, Step},
+    tier::Tier,
+    watch,
+};
+
+/// How long a holder may take that the leader calls there.
+const ATTEMPT: Duration = Duration::from_secs(5);
+/// How long others are preferred to a holder that has failed.
+const SHUNNED_FOR: Duration = Duration::from_secs(3);
+/// How often it is looked whether the target serves.
+const SERVICE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What an engine is.
+#[derive(Clone, Copy, Debug)]
+pub struct SiteConfig {
+    /// Its rank.
+    pub rank: u32,
+    /// Identity of its storage; `None` for a stand-in, which holds no cells.
+    pub storage: Option<Uuid>,
+    /// Copies of each storage.
+    pub copies: u8,
+}
+
+/// Has an xstream hold cells, and encode for its target. To be called before the services start.
+pub fn start<E: Env>(endpoint: &Endpoint<E>, config: SiteConfig) {
+    let (env, endpoint) = (endpoint.env(), endpoint.clone());
+    let shelf = Shelf::new(env, config.storage);
+    endpoint.register(Rc::new(shelf.clone()));
+    let (holders, changed, is_stopped, shunned, tiers) = Default::default();
+    let site = Rc::new(Site { endpoint, config, shelf, holders, changed, is_stopped, shunned, tiers });
+    env.locals().insert(site.clone());
+    env.locals().insert(Rc::new(Tending::<E>(site.clone())));
+    if env.core() == CoreId(0) {
+        env.scheduler().spawn(Class::Service, "watch holders", watch::run(site));
+    }
+}
+
+pub struct Site<E: Env> {
+    pub endpoint: Endpoint<E>,
+    pub config: SiteConfig,
+    pub shelf: Shelf<E>,
+    holders: RefCell<Rc<Holders>>,
+    changed: Notify,
+    /// An administrator has stopped repairs.
+    pub is_stopped: Cell<bool>,
+    /// Until when, by rank.
+    shunned: RefCell<BTreeMap<u32, Time>>,
+    tiers: RefCell<Vec<Weak<Tier<E>>>>,
+}
+
+impl<E: Env> Tender<E> for Site<E> {
+    fn tend(self: Rc<Self>, vpool: &Pool<E>) -> Result<Pin<Box<dyn Future<Output = ()>>>, Error> {
+        let tier = Tier::open(&self, vpool)?;
+        self.tiers.borrow_mut().push(Rc::downgrade(&tier));
+        Ok(Box::pin(async move {
+            tier.site.until(|holders| !holders.edition.is_nil()).await;
+            let _ = race(tier.keep_repairing(), tier.keep_encoding()).await;
+        }))
+    }
+}
+
+impl<E: Env> Site<E> {
+    pub fn env(&self) -> &E {
+        self.endpoint.env()
+    }
+
+    pub fn now(&self) -> Time {
+        self.env().clock().now()
+    }
+
+    pub async fn sleep(&self, time: Duration) {
+        self.env().clock().sleep_until(self.now() + time).await;
+    }
+
+    /// Lets others run if this task has had its slice.
+    pub async fn give_way(&self) {
+        if self.env().scheduler().should_yield() {
+            self.env().scheduler().yield_now().await;
+        }
+    }
+
+    /// Returns when the target serves. Before that, a copy may take over that lacks the last changes of its store.
+    pub async fn in_service(&self) -> Rc<Target<E>> {
+        let target = Target::of(self.env()).await;
+        while !target.is_in_service() {
+            self.sleep(SERVICE_INTERVAL).await;
+        }
+        target
+    }
+
+    /// Those of the pools that are open.
+    pub fn tiers(&self) -> Vec<Rc<Tier<E>>> {
+        self.tiers.borrow_mut().retain(|tier| tier.strong_count() > 0);
+        self.tiers.borrow().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    pub fn holders(&self) -> Rc<Holders> {
+        self.holders.borrow().clone()
+    }
+
+    pub fn set_holders(&self, holders: Holders) {
+        self.holders.replace(Rc::new(holders));
+        self.changed.notify_all();
+    }
+
+    /// Returns when the list of holders is so.
+    pub async fn until(&self, is_so: impl Fn(&Holders) -> bool) {
+        while !is_so(&self.holders()) {
+            self.changed.notified().await;
+        }
+    }
+
+    /// Whether a holder has failed a moment ago.
+    pub fn is_shunned(&self, rank: u32) -> bool {
+        self.shunned.borrow().get(&rank).is_some_and(|until| self.now() < *until)
+    }
+
+    /// Has the holder of a column do something, with a buffer of the step's bytes.
+    pub async fn send(
+        &self,
+        pool: Uuid,
+        column: Column,
+        step: Step,
+        cells: IoBuffer,
+    ) -> Result<IoBuffer, Refusal> {
+        let errand = Errand { pool, owner: (self.config.rank, self.env().core().0), column, step };
+        let done = async {
+            if self.shelf.has(&column) {
+                return self.shelf.run(&errand, cells).await;
+            }
+            self.call(&errand, cells).await.map_err(|error| match error {
+                RpcError::Refused { status, .. } => Refusal::new(status, error.to_string()),
+                error => Refusal::new(Status::TRY_AGAIN, error.to_string()),
+            })
+        };
+        let gone = self.until(|holders| holders.standing(&column) != Standing::There);
+        let refusal = match timeout(self.env().clock(), self.now() + ATTEMPT, race(gone, done)).await {
+            Ok(Either::Second(Ok(cells))) => return Ok(cells),
+            Ok(Either::First(())) => return Err(Refusal::new(Status::TRY_AGAIN, "the holder is away")),
+            Ok(Either::Second(Err(refusal))) => refusal,
+            Err(_) => Refusal::new(Status::TRY_AGAIN, "it does not answer"),
+        };
+        if !self.is_shunned(column.rank) {
+            tracing::warn!(
+                rank = column.rank,
+                error = refusal.message,
+                "a holder of cells fails; others are used"
+            );
+        }
+        self.shunned.borrow_mut().insert(column.rank, self.now() + SHUNNED_FOR);
+        Err(refusal)
+    }
+
+    async fn call(&self, errand: &Errand, cells: IoBuffer) -> Result<IoBuffer, RpcError> {
+        let (peer, body) = (self.connect(errand.column.rank).await?, control::encode(errand));
+        // It ends before the attempt does, so that a dead connection is given up.
+        let call =
+            Call { opcode: Opcode::new(module::CELL, ERRAND), timeout: ATTEMPT * 9 / 10, ..Call::default() };
+        let (reply, cells) = if cells.is_empty() {
+            (self.endpoint.call(peer, &call, &[RemoteBuffer::new_zeroed().as_bytes(), &body]).await, cells)
+        } else {
+            let access = if matches!(errand.step, Step::Read(_)) { Access::Write } else { Access::Read };
+            let (exposed, remote) = self.endpoint.expose(peer, cells, access).map_err(|(_, error)| error)?;
+            let reply = self.endpoint.call(peer, &call, &[remote.as_bytes(), &body]).await;
+            let cells = self.endpoint.withdraw(exposed, reply.is_ok());
+            (reply, cells)
+        };
+        if reply.as_ref().is_err_and(|error| !matches!(error, RpcError::Refused { .. })) {
+            self.endpoint.disconnect(peer);
+        }
+        reply.map(|_| cells)
+    }
+
+    /// Reaches the xstream of an engine that has this one's number, or what is left of that.
+    async fn connect(&self, rank: u32) -> Result<PeerId, RpcError> {
+        let (holders, mut last) = (self.holders(), RpcError::TimedOut);
+        let targets = holders.all.get(&rank).map_or(&[][..], |holder| &holder.targets);
+        for address in targets.get(self.env().core().0 as usize % targets.len().max(1)).into_iter().flatten()
+        {
+            match self.endpoint.connect(address).await {
+                Ok(peer) => return Ok(peer),
+                Err(error) => last = error,
+            }
+        }
+        Err(last)
+    }
+}

@@ -1,0 +1,245 @@
+//! The far tier of one target's share of a pool.
+//!
+//! # Invariant
+//!
+//! * The regions here, and their notes, are those of the store.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    time::Duration,
+};
+
+use daos_dsm::{
+    client::new_uuid,
+    rpc::{cells::CellState, control},
+    service::Refusal,
+};
+use daos_types::{ObjectId, ObjectType};
+use daos_vos::{Error, FarBlocks, FarPlace, FarTier, FarWork, Pool, Purpose};
+use daos_xstream::{Bug, Env, IoBuffer, Rng, Time, sync::Semaphore};
+use uuid::Uuid;
+
+use crate::{
+    CELL_BYTES, Code,
+    encoding::{Backlog, LARGE_BYTES},
+    holders::Standing,
+    region::{Column, Due, Note, Region},
+    shelf::Step,
+    site::Site,
+};
+
+/// A survey is good for so long for each region. So surveys take a hundredth of a core, however many there are.
+const SURVEY_LASTS: Duration = Duration::from_micros(100);
+
+pub struct Tier<E: Env> {
+    pub site: Rc<Site<E>>,
+    pub vpool: Pool<E>,
+    pub regions: RefCell<BTreeMap<u64, Rc<Region>>>,
+    /// Where the next rows go.
+    pub newest: RefCell<BTreeMap<Code, Rc<Region>>>,
+    pub making: Rc<Semaphore>,
+    pub due: Due,
+    pub backlog: Backlog,
+    pub repaired_bytes: Cell<u64>,
+    /// The last survey: by which edition of the list of holders, and until when it is good.
+    surveyed: RefCell<(Uuid, Time, Survey)>,
+}
+
+/// How cells are, and which engines have some.
+#[derive(Clone, Default)]
+pub struct Survey {
+    pub state: CellState,
+    pub ranks: BTreeSet<u32>,
+    /// Engines without whose storage a pool would lose data.
+    pub needed: BTreeSet<(u32, Uuid)>,
+}
+
+impl std::ops::Add for Survey {
+    type Output = Self;
+
+    fn add(mut self, other: Self) -> Self {
+        self.ranks.extend(other.ranks);
+        self.needed.extend(other.needed);
+        Self { state: self.state + other.state, ..self }
+    }
+}
+
+impl<E: Env> Tier<E> {
+    pub fn open(site: &Rc<Site<E>>, vpool: &Pool<E>) -> Result<Rc<Self>, Error> {
+        let mut regions = BTreeMap::new();
+        vpool.regions(|number, shape, note| {
+            let fits = |Note { code, columns, .. }: &Note| {
+                let is_code = (1..=16).contains(&code.data) && (1..=3).contains(&code.parity);
+                is_code && shape.width as usize == code.width() && [0, code.width()].contains(&columns.len())
+            };
+            let note = control::decode(note)
+                .ok()
+                .filter(fits)
+                .ok_or(Error::Corrupt { place: "note of a region", position: number })?;
+            regions.entry(number).or_insert(Region::new(number, shape.rows, note)).close();
+            Ok(())
+        })?;
+        let (newest, due, backlog, repaired_bytes, surveyed) = Default::default();
+        let (site, regions, making) = (site.clone(), RefCell::new(regions), Semaphore::new(1));
+        let tier = Rc::new(Self {
+            site,
+            vpool: vpool.clone(),
+            regions,
+            newest,
+            making,
+            due,
+            backlog,
+            repaired_bytes,
+            surveyed,
+        });
+        vpool.set_far_tier(Rc::<Self>::downgrade(&tier));
+        Ok(tier)
+    }
+
+    pub fn region(&self, number: u64) -> Option<Rc<Region>> {
+        self.regions.borrow().get(&number).cloned()
+    }
+
+    /// Changes the store, as soon as its log has room.
+    pub async fn logged<T>(&self, change: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+        loop {
+            match change() {
+                Err(Error::LogFull) => self.vpool.log_space().await?,
+                done => return done,
+            }
+        }
+    }
+
+    /// Changes the note of a region.
+    pub async fn note(&self, region: &Region, change: impl Fn(&mut Note)) -> Result<(), Error> {
+        self.logged(|| {
+            let mut note = region.note.borrow().clone();
+            change(&mut note);
+            self.vpool.region_set_note(region.number, &control::encode(&note))?;
+            region.note.replace(note);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Has the holder of a column do something that brings no cells to it. Returns what it has read.
+    pub async fn ask(&self, column: Column, step: Step) -> Result<IoBuffer, Refusal> {
+        let cells = IoBuffer::for_overwrite(step.bytes());
+        self.site.send(self.vpool.uuid(), column, step, cells).await
+    }
+
+    /// Columns that fill a region up beside those on the engines `taken`, as far as there are engines.
+    pub fn new_columns(&self, code: Code, taken: Vec<u32>) -> Vec<Column> {
+        let (env, holders) = (self.site.env(), self.site.holders());
+        let chosen = holders.choose(code, taken, env.rng().next_u64(), |rank| !self.site.is_shunned(rank));
+        chosen
+            .iter()
+            .map(|holder| Column { rank: holder.rank, storage: holder.storage, file: new_uuid(env) })
+            .collect()
+    }
+
+    /// How the column of a region is.
+    pub fn standing(&self, region: &Region, column: &Column) -> Standing {
+        match self.site.holders().standing(column) {
+            Standing::Lost if self.site.env().planted(Bug::ForgottenColumn) => Standing::There,
+            Standing::There if region.broken.borrow().contains(column) => Standing::Away,
+            standing => standing,
+        }
+    }
+
+    /// The engines whose columns of a region may stay, and the numbers of those columns that have to be made anew.
+    pub fn judge(&self, region: &Region) -> (Vec<u32>, Vec<usize>) {
+        let (holders, mut staying, mut going) = (self.site.holders(), Vec::new(), Vec::new());
+        for (index, column) in region.note.borrow().columns.iter().enumerate() {
+            match !self.is_gone(region, column) && holders.admits(region.code, column.rank, &staying) {
+                true => staying.push(column.rank),
+                false => going.push(index),
+            }
+        }
+        (staying, going)
+    }
+
+    /// Whether a region loses a column, and there are too few engines for its code. Its data has to be copied again.
+    pub fn is_stranded(&self, region: &Region) -> bool {
+        let holders = self.site.holders();
+        let goes = |column: &Column| self.is_gone(region, column) || holders.is_leaving(column.rank);
+        region.columns().iter().any(goes) && !holders.suffice_for(region.code)
+    }
+
+    fn is_gone(&self, region: &Region, column: &Column) -> bool {
+        self.standing(region, column) == Standing::Lost || region.broken.borrow().contains(column)
+    }
+
+    pub async fn survey(&self) -> Survey {
+        let (edition, until, last) = self.surveyed.borrow().clone();
+        let holders = self.site.holders();
+        if edition == holders.edition && self.site.now() < until {
+            return last;
+        }
+        let lacks_engines = self.backlog.lacks_engines.get();
+        let state =
+            CellState { repaired_bytes: self.repaired_bytes.get(), lacks_engines, ..CellState::default() };
+        let mut all = Survey { state, ..Survey::default() };
+        let regions: Vec<_> = self.regions.borrow().values().cloned().collect();
+        for region in &regions {
+            all = all + self.survey_one(region);
+            self.site.give_way().await;
+        }
+        self.surveyed.replace((
+            holders.edition,
+            self.site.now() + SURVEY_LASTS * regions.len() as u32,
+            all.clone(),
+        ));
+        all
+    }
+
+    fn survey_one(&self, region: &Region) -> Survey {
+        let (code, columns) =
+            (region.code, region.former.borrow().clone().unwrap_or_else(|| region.columns()));
+        let rows = self.vpool.region_rows_used(region.number).unwrap_or(0);
+        let missing =
+            columns.iter().filter(|column| self.standing(region, column) != Standing::There).count();
+        let bytes = rows * code.row_bytes() as u64;
+        let state = CellState {
+            bytes,
+            cell_bytes: rows * (code.width() * CELL_BYTES) as u64,
+            degraded_bytes: if missing > 0 || !self.judge(region).1.is_empty() { bytes } else { 0 },
+            unreadable_bytes: if missing > code.parity { bytes } else { 0 },
+            may_fail: (rows > 0 || region.is_claimed()).then_some(code.parity.saturating_sub(missing) as u8),
+            ..CellState::default()
+        };
+        let left = columns.iter().filter(|column| self.standing(region, column) != Standing::Lost);
+        let are_needed = rows > 0 && left.clone().count() == code.data;
+        let needed = left.filter(|_| are_needed).map(|column| (column.rank, self.vpool.uuid())).collect();
+        Survey {
+            state,
+            needed,
+            ranks: columns.iter().chain(&region.columns()).map(|column| column.rank).collect(),
+        }
+    }
+}
+
+impl<E: Env> FarTier for Tier<E> {
+    fn offer<'a>(&'a self, object: ObjectId, offset: u64, bytes: &'a [u8]) -> FarWork<'a, Option<FarBlocks>> {
+        let Some(code) = Code::of(object.class()).filter(|_| object.object_type() == ObjectType::Array)
+        else {
+            return Box::pin(std::future::ready(None));
+        };
+        Box::pin(async move {
+            let padding = bytes.len().next_multiple_of(code.row_bytes()) - bytes.len();
+            let is_full = offset + bytes.len() as u64 >= LARGE_BYTES && padding <= bytes.len() / 16;
+            let far = if is_full { self.write(code, bytes).await.ok() } else { None };
+            // With this write the array may have become a large one.
+            if far.is_none() || offset < 2 * LARGE_BYTES {
+                self.backlog.note(object, self.site.now());
+            }
+            far
+        })
+    }
+
+    fn read(&self, place: FarPlace, bytes: u64, purpose: Purpose) -> FarWork<'_, Result<IoBuffer, Error>> {
+        Box::pin(self.read_bytes(place, bytes as usize, purpose))
+    }
+}

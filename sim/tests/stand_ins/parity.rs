@@ -1,0 +1,303 @@
+//! Large arrays lie in cells. Engines, disks and cells are lost.
+
+use std::ops::Range;
+
+use daos_dsm::{
+    rpc::{cells::CellState, control::History, members::Rebuild},
+    service::Target,
+};
+use daos_dsr::class::class_by_name;
+use daos_sim::columns_on;
+
+use super::*;
+
+const MIB: usize = 1 << 20;
+
+/// A system with one array, and what that has to hold.
+struct Coded {
+    system: System,
+    object: ObjectId,
+    bytes: Vec<u8>,
+}
+
+impl Coded {
+    fn new(seed: u64, engines: usize, copies: u8, class: &str) -> Self {
+        let scrub = ScrubConfig { period: Duration::from_secs(10), ..ScrubConfig::default() };
+        let system = System::scrubbed(seed, engines, copies, scrub);
+        system.do_task(async |_, service| {
+            let spec = PoolSpec {
+                label: "tank".parse().ok(),
+                bytes: 80 << 20,
+                ranks: vec![0, 1],
+                ..PoolSpec::default()
+            };
+            service.pool_create(&spec).await.expect("a pool");
+            let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
+            let properties = ContainerProperties { history: History::None, ..ContainerProperties::default() };
+            pool.container_create("box".parse().ok(), properties, None).await.expect("a container");
+        });
+        let class = class_by_name(class).expect("a class");
+        let object = ObjectId::new(ObjectType::Array, KeyOrder::Hashed, KeyOrder::Hashed, class, (0, 0, 1));
+        Self { system, object, bytes: Vec::new() }
+    }
+
+    /// The same with 4 MiB in it.
+    fn filled(engines: usize, copies: u8, class: &str, bug: Option<Bug>) -> Self {
+        let mut coded = Self::new(0, engines, copies, class);
+        bug.into_iter().for_each(|bug| coded.system.sim.plant(bug));
+        coded.write(0..4 * MIB, MIB).expect("written");
+        assert_eq!(coded.after(2).bytes, 4 << 20, "full rows are encoded at once");
+        coded
+    }
+
+    fn with_array<T: 'static>(&self, work: impl AsyncFnOnce(Array<Container<SimEnv>>) -> T + 'static) -> T {
+        let object = self.object;
+        self.system.do_task(async move |_, service| {
+            let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
+            let handle = pool.container_open(name("box"), OpenOptions::WRITE).await.expect("opened");
+            let done = work(Array::open(&Container::new(&handle), object).expect("an array")).await;
+            handle.close().await.expect("closed");
+            done
+        })
+    }
+
+    /// Writes new bytes, so many in each call.
+    fn write(&mut self, range: Range<usize>, piece: usize) -> Result<(), DsrError> {
+        let (seed, start) = (self.system.sim.choose(1 << 20) as usize, range.start);
+        let data: Vec<u8> = range.clone().map(|at| ((at + seed) * at / 999) as u8).collect();
+        let data = self.with_array(async move |array| {
+            for (bytes, at) in data.chunks(piece).zip((start as u64..).step_by(piece)) {
+                array.write(EPOCH_NOW, at, IoBuffer::copy_of(bytes)).await.1?;
+            }
+            Ok::<_, DsrError>(data)
+        })?;
+        self.bytes.resize(self.bytes.len().max(range.end), 0);
+        self.bytes[range].copy_from_slice(&data);
+        Ok(())
+    }
+
+    /// Reads all of it, and a small odd part. Wrong bytes are never an answer.
+    fn read(&self) -> Result<(), DsrError> {
+        let at = self.system.sim.choose(self.bytes.len() as u64 - 20_000) as usize;
+        for Range { start, end } in [0..self.bytes.len(), at..at + 20_000] {
+            let (found, read) = self.with_array(async move |array| {
+                array.read(EPOCH_NOW, start as u64, IoBuffer::zeroed(end - start)).await
+            });
+            read?;
+            assert!(found.as_slice() == &self.bytes[start..end], "what was read is not what was written");
+        }
+        Ok(())
+    }
+
+    /// What an administrator hears after so many seconds.
+    fn after(&self, seconds: u64) -> CellState {
+        self.system.run(Duration::from_secs(seconds));
+        CellState::of_all(self.system.members().iter().map(|member| member.cells))
+    }
+
+    fn lose_disk(&self, rank: usize) {
+        self.system.engines[rank].kill(Loss::Power);
+        assert_eq!(self.system.give_up(rank), 0);
+        self.system.replace_disks(&[rank]);
+    }
+
+    fn lose_power(&self) {
+        self.system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
+        for (rank, engine) in self.system.engines.iter().enumerate() {
+            engine.restart();
+            self.system.machines.start(rank);
+        }
+    }
+
+    /// The engine with the most columns, of those that run.
+    fn holder(&self) -> usize {
+        let engines = self.system.engines.iter().enumerate().filter(|(_, engine)| engine.is_alive());
+        engines.max_by_key(|(_, engine)| columns_on(engine).count()).expect("one runs").0
+    }
+
+    fn columns(&self) -> usize {
+        self.system.engines.iter().flat_map(columns_on).count()
+    }
+
+    /// Holds the stores of two targets against their format. Returns their bytes on the far tier.
+    fn verify(&self) -> u64 {
+        let verify = async |env: SimEnv| {
+            let target = Target::of(&env).await;
+            let report = target.vpool(target.pools()[0]).expect("the pool").verify().await.expect("a report");
+            assert!(report.is_sound(), "{:?}", report.faults);
+            report.far_bytes
+        };
+        self.system.engines[..2]
+            .iter()
+            .map(|engine| self.system.sim.block_on(engine, verify).expect("it ends"))
+            .sum()
+    }
+}
+
+#[test]
+fn small_writes_become_parity_and_all_room_comes_back() {
+    let mut coded = Coded::new(0, 3, 1, "EC_2P1GX");
+    coded.write(0..MIB / 2, 50_000).expect("written");
+    assert_eq!(coded.after(6).bytes, 0, "a small array stays copied");
+    coded.write(MIB / 2..4 * MIB, 40 << 10).expect("written");
+    let cells = coded.after(7);
+    assert!((6 << 20..(4 << 20) * 16 / 10).contains(&cells.cell_bytes), "{cells:?}");
+    coded.write(MIB / 3..3 * MIB + 77, 300_001).expect("written");
+    let cells = coded.after(15);
+    assert!(cells.cell_bytes < 7 << 20 && coded.verify() > 0, "{cells:?}");
+    coded.read().expect("read");
+    coded.with_array(async |array| array.punch(EPOCH_NOW).await).expect("removed");
+    assert_eq!((coded.after(15).bytes, coded.columns(), coded.verify()), (0, 0, 0));
+    coded.write(0..MIB, MIB).expect("written");
+    assert_eq!(coded.columns(), 3);
+    coded
+        .system
+        .do_task(async |_, service| service.pool_destroy(name("tank"), true).await)
+        .expect("destroyed");
+    assert_eq!((coded.after(12).bytes, coded.columns()), (0, 0));
+}
+
+#[test]
+fn a_pool_takes_a_third_more_than_with_copies() {
+    let [copied, encoded] = ["RP_2G1", "EC_2P1G1"].map(|class| {
+        let mut coded = Coded::new(0, 3, 1, class);
+        let count = (0..100).take_while(|at| coded.write(at * MIB..(at + 1) * MIB, MIB).is_ok()).count();
+        coded.read().expect("read");
+        count
+    });
+    assert!(encoded.abs_diff(copied * 4 / 3) <= 1, "{encoded} MiB instead of {copied}");
+}
+
+#[test]
+fn cells_are_on_media_when_a_write_returns() {
+    let survives = |bug| {
+        let coded = Coded::filled(3, 1, "EC_2P1GX", bug);
+        coded.lose_power();
+        coded.read().is_ok()
+    };
+    assert!(survives(None) && !survives(Some(Bug::ForgottenCells)));
+}
+
+#[test]
+fn one_disk_after_the_other_may_be_lost() {
+    let survives = |bug| {
+        let coded = Coded::filled(3, 1, "EC_2P1GX", bug);
+        for rank in 0..3 {
+            coded.lose_disk(rank);
+            coded.after(12);
+        }
+        coded.read().is_ok()
+    };
+    assert!(survives(None) && !survives(Some(Bug::ForgottenColumn)));
+}
+
+#[test]
+fn the_scrubber_mends_cells_that_nobody_reads() {
+    let survives = |bug| {
+        let coded = Coded::filled(3, 1, "EC_2P1GX", bug);
+        assert!(damage(&coded.system, &coded.system.engines[..1], "cells/", "") > 20);
+        coded.after(12);
+        coded.lose_disk(2);
+        coded.read().is_ok()
+    };
+    assert!(survives(None) && !survives(Some(Bug::ForgottenMending)));
+}
+
+#[test]
+fn two_cells_of_parity_make_up_for_two_engines() {
+    let mut coded = Coded::filled(6, 2, "EC_4P2GX", None);
+    assert_eq!(coded.after(0).may_fail, Some(2));
+    [0, 3].into_iter().for_each(|rank| coded.system.engines[rank].kill(Loss::Power));
+    coded.write(4 * MIB..5 * MIB, MIB).expect("written");
+    coded.read().expect("read");
+    let cells = coded.after(3);
+    assert_eq!((cells.may_fail, cells.bytes), (Some(0), 4 << 20), "new data is copied meanwhile");
+    for rank in [0, 3] {
+        coded.system.engines[rank].restart();
+        coded.system.machines.start(rank);
+    }
+    let cells = coded.after(15);
+    assert_eq!((cells.may_fail, cells.bytes, cells.repaired_bytes), (Some(2), 5 << 20, 0));
+}
+
+#[test]
+fn cells_of_an_engine_that_stays_away_are_made_elsewhere() {
+    let coded = Coded::filled(5, 1, "EC_2P1GX", None);
+    coded.system.engines[coded.holder()].kill(Loss::Power);
+    assert_eq!(coded.after(20).may_fail, Some(0), "it is awaited");
+    coded.system.wish(Rebuild::Start(name("tank"))).expect("started");
+    assert_eq!(coded.after(8).may_fail, Some(1));
+    coded.system.engines[coded.holder()].kill(Loss::Power);
+    coded.read().expect("read");
+}
+
+/// With three engines two are left, and the array has to be copied again.
+#[test]
+fn a_drained_engine_has_no_cells_that_anybody_needs() {
+    for (engines, bytes) in [(4, 4 << 20), (3, 0)] {
+        let coded = Coded::filled(engines, 1, "EC_2P1GX", None);
+        let drained = coded.holder();
+        coded.system.drain(drained);
+        coded.system.engines[drained].kill(Loss::Power);
+        let cells = coded.after(8);
+        assert_eq!((cells.bytes, cells.degraded_bytes, cells.lacks_engines), (bytes, 0, bytes == 0));
+        coded.read().expect("read");
+    }
+}
+
+/// A reader has found an extent. Then that is removed and aggregated away, before he loads it.
+#[test]
+fn cells_stay_for_who_is_about_to_read_them() {
+    let survives = |bug| {
+        let coded = Coded::filled(3, 1, "EC_2P1GX", bug);
+        let (sim, engine, object) = (&coded.system.sim, &coded.system.engines[0], coded.object);
+        let target: Rc<Target<SimEnv>> = engine.env(0).locals().get().expect("a target");
+        let vpool = target.vpool(target.pools()[0]).expect("the pool");
+        let extents_in =
+            |uuid| vpool.container_open(uuid)?.movable(object, &mut Default::default(), 1, |_| true);
+        let found = vpool
+            .containers()
+            .expect("a list")
+            .into_iter()
+            .flat_map(extents_in)
+            .flatten()
+            .next()
+            .expect("an extent");
+        coded.with_array(async |array| array.punch(EPOCH_NOW).await).expect("removed");
+        assert_eq!(coded.after(15).bytes, 0);
+        sim.block_on(engine, async move |_| vpool.load(&found.bytes).await.is_ok()).expect("it ends")
+    };
+    assert!(survives(None) && !survives(Some(Bug::HastyRelease)));
+}
+
+/// The class survives one loss, and the copies two. Whoever gives up the second disk hears what that costs, and readers do not wait.
+#[test]
+fn a_loss_beyond_parity_is_told() {
+    let coded = Coded::filled(5, 2, "EC_4P1GX", None);
+    [3, 4].into_iter().for_each(|rank| coded.system.engines[rank].kill(Loss::Power));
+    assert_eq!([3, 4].map(|rank| coded.system.give_up(rank)), [0, 1]);
+    assert_eq!(coded.after(2).unreadable_bytes, 4 << 20);
+    assert!(
+        matches!(coded.read(), Err(DsrError::Target { status, .. }) if Status(status) == Status::BAD_CHECKSUM)
+    );
+}
+
+#[test]
+fn columns_whose_files_are_gone_are_made_anew() {
+    let coded = Coded::filled(3, 1, "EC_2P1GX", None);
+    let removed =
+        coded.system.sim.block_on(&coded.system.engines[0], async |env| env.media().remove("cells").await);
+    removed.expect("it ends").expect("removed");
+    assert_eq!(coded.after(20).repaired_bytes, 4 << 20);
+    coded.lose_disk(2);
+    coded.read().expect("read");
+}
+
+#[test]
+fn an_empty_disk_gets_what_the_lost_one_had() {
+    let coded = Coded::filled(5, 1, "EC_2P1GX", None);
+    let counts = || coded.system.engines.iter().map(|engine| columns_on(engine).count()).collect::<Vec<_>>();
+    let before = counts();
+    coded.lose_disk(coded.holder());
+    assert_eq!((coded.after(12).may_fail, counts()), (Some(1), before));
+}
