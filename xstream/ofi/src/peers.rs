@@ -76,12 +76,17 @@ pub(crate) struct Peer {
     pub(crate) pings: u64,
     /// When to ask again whether it lives.
     pub(crate) ask_again: Time,
+    /// When it may be asked again whether it is still the same process.
+    pub(crate) greet_again: Time,
     /// Who waits for it to be established.
     pub(crate) waiting: Vec<Waker>,
 }
 
 /// The longest pause between attempts to send to a stalled peer.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+/// Less than a process needs to start again.
+const GREETING_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long the connection to a peer that a failed transfer has ended is left to the peer to make anew. If both sides do so
 /// at once, `ofi_rxm` 1.17 now and then ends up with a connection on which nothing arrives.
@@ -93,6 +98,15 @@ impl Peer {
     pub(crate) fn refused(&mut self, now: Time) {
         let since = *self.stalled.get_or_insert(now);
         self.try_again = now + (now.since(since) / 4).min(PAUSE_MAX);
+    }
+
+    /// Whether to say hello after a refusal. libfabric may be making a new connection, and a new process may be at its end.
+    pub(crate) fn wants_greeting(&mut self, now: Time) -> bool {
+        let is_due = self.stage == Stage::Established && now >= self.greet_again;
+        if is_due {
+            self.greet_again = now + GREETING_PAUSE;
+        }
+        is_due
     }
 
     /// A transfer has failed, and with it perhaps the connection.
@@ -225,6 +239,7 @@ impl Peers {
             transfers: 0,
             pings: 0,
             ask_again: now,
+            greet_again: now,
             waiting: Vec::new(),
         });
         self.destinations.entry(name.into()).or_insert((destination, 0)).1 += 1;

@@ -108,6 +108,10 @@ impl Inner {
         };
         let id = peer.id;
         if let Message::Welcome(stranger) = &message {
+            if peer.stage == Stage::Established && peer.send_token != stranger.reply_token {
+                // It has started again, or has given us up. Nothing that was sent to it will be answered.
+                return self.close_peer(state, id, false, true);
+            }
             peer.send_token = stranger.reply_token;
         }
         if peer.send_token == 0 {

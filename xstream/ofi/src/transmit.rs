@@ -94,7 +94,12 @@ impl Inner {
             Ok(()) if peer.sends == 0 => peer.stalled = None,
             Ok(()) => peer.try_again = state.now,
             // Also if the host cannot be reached: while it is being called, that may change.
-            Err(_) => peer.refused(state.now),
+            Err(_) => {
+                peer.refused(state.now);
+                if peer.wants_greeting(state.now) {
+                    self.owe(state, id, Owed::Hello);
+                }
+            }
         }
         outcome
     }

@@ -37,6 +37,7 @@ const MIB: u64 = 1 << 20;
 const TESTS: &[(&str, fn())] = &[
     ("killed_and_stopped_clients_leave_nothing_behind", killed_and_stopped_clients_leave_nothing_behind),
     ("floods_are_held_back", floods_are_held_back),
+    ("a_restart_is_noticed_at_once", a_restart_is_noticed_at_once),
     (
         "what_waits_for_a_peer_that_does_not_read_is_bounded",
         what_waits_for_a_peer_that_does_not_read_is_bounded,
@@ -52,6 +53,7 @@ fn main() -> ExitCode {
     match std::env::var(ROLE).as_deref() {
         Ok("flood and read") => flood(&address, 16),
         Ok("flood and do not read") => flood(&address, 1 << 14),
+        Ok("listen") => listen(address),
         _ => honest_clients(&address),
     }
     ExitCode::SUCCESS
@@ -546,4 +548,34 @@ fn hosts_that_cannot_be_reached_are_given_up() {
     }
     client.fabric.send(to_server, &[b"still there"]).expect("sent");
     run_until("message", &mut [&mut server, &mut client], |nodes| !nodes[0].inbox.messages.is_empty());
+}
+
+fn listen(address: Address) {
+    let mut node = Node::new(open(OfiConfig::server(address)));
+    loop {
+        node.poll();
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+/// An engine sent to the former life of another one for 40 s, and lost its lease when that one became the leader.
+fn a_restart_is_noticed_at_once() {
+    let address = common::server().addresses().remove(0);
+    let reach = |node: &mut Node| {
+        let fabric = node.fabric.clone();
+        (0..10)
+            .find_map(|_| drive("connect", &mut [&mut *node], fabric.connect(&address)).ok())
+            .expect("it listens")
+    };
+    let (first, mut node) = (Running::start(&address, "listen"), Node::new(common::server()));
+    let former = reach(&mut node);
+    drop(first);
+    let _second = Running::start(&address, "listen");
+    reach(&mut Node::new(common::server()));
+    run_until("the former life is given up", &mut [&mut node], |nodes| {
+        let _ = nodes[0].fabric.send(former, &[b"anybody there?"]);
+        std::thread::sleep(Duration::from_millis(10));
+        nodes[0].inbox.closed == [former]
+    });
+    assert_ne!(reach(&mut node), former);
 }
