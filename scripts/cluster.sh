@@ -203,6 +203,7 @@ start)
             sleep 0.1
         done
         grep -q "may take rank" <<<"$why" || fail "$why"
+        grep "lost what" <<<"$why" >&2 || true
         start "$number"
         format "$number"
     fi

@@ -23,7 +23,7 @@ daos container create tank home --type POSIX --properties rd_fac:1
 heal() {
     local text done bar='##############################..............................'
     until [ "$(dmg -j pool query tank | jq .response.copies.may_fail)" = 1 ]; do
-        text=$(dmg pool query tank | sed -n 's/^  engine/engine/p' | paste -sd ';')
+        text=$(dmg pool query tank | sed -n 's/ its copy\( being made\)\?//; s/^  engine/engine/p' | paste -sd ';')
         done=$(dmg -j pool query tank | jq '[.response.copies.engines[].copies[] | if .is_whole then 1 else .progress.done / (.progress.bytes + 1) end] | 30 * add / length | floor')
         [ -t 2 ] && printf '\r\033[K[%s] %.45s' "${bar:30-done:30}" "$text" >&2
         sleep 0.3

@@ -2,15 +2,21 @@
 //!
 //! # Invariants
 //!
-//! * A shelf decides nothing, and remembers nothing. Its files are not copied.
+//! * A shelf decides nothing, and stores nothing but cells. Its files are not copied.
 //! * It answers only for its own storage: an empty disk at the same address has none of the cells.
 
-use std::{cell::RefCell, collections::BTreeMap, ops::Range, rc::Rc};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+    rc::Rc,
+};
 
 use daos_dsm::{rpc::control, service::Refusal};
 use daos_xstream::{
     Bug, Class, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, RemoteBuffer, Spawn,
     rpc::{Request, Responder, Service, Status, module},
+    sync::{Semaphore, oneshot},
 };
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -26,6 +32,8 @@ pub const ROWS_MAX: u32 = 2048;
 pub const ERRAND: u8 = 1;
 /// Files that stay open.
 const OPEN_MAX: usize = 32;
+/// Removed files that are remembered.
+const REMOVED_MAX: usize = 256;
 
 type File<E> = <<E as Env>::Media as Media>::File;
 
@@ -72,11 +80,20 @@ pub struct Shelf<E: Env> {
     env: E,
     storage: Option<Uuid>,
     open: Rc<RefCell<BTreeMap<Uuid, File<E>>>>,
+    naming: Rc<Semaphore>,
+    /// The files that were removed last.
+    removed: Rc<RefCell<VecDeque<Uuid>>>,
 }
 
 impl<E: Env> Shelf<E> {
     pub fn new(env: &E, storage: Option<Uuid>) -> Self {
-        Self { env: env.clone(), storage, open: Rc::default() }
+        Self {
+            env: env.clone(),
+            storage,
+            open: Rc::default(),
+            naming: Semaphore::new(1),
+            removed: Rc::default(),
+        }
     }
 
     /// Whether a column lies here.
@@ -113,13 +130,9 @@ impl<E: Env> Shelf<E> {
 
     async fn carry_out(&self, errand: &Errand, cells: IoBuffer) -> Result<IoBuffer, MediaError> {
         let Errand { pool, owner: (rank, target), column: Column { file, .. }, step } = errand;
-        let (media, path) = (self.env.media(), format!("{FOLDER}/{pool}/{rank}.{target}/{file}"));
+        let path = format!("{FOLDER}/{pool}/{rank}.{target}/{file}");
         match step {
-            Step::Make(rows) => {
-                let options =
-                    OpenOptions { create_new: true, size: offset_of(*rows), ..OpenOptions::default() };
-                media.open(&path, options).await?;
-            }
+            Step::Make(rows) => self.make_or_remove(*file, path, Some(*rows)).await?,
             Step::Write(rows) => {
                 let durability = if self.env.planted(Bug::ForgottenCells) {
                     Durability::Volatile
@@ -137,12 +150,33 @@ impl<E: Env> Shelf<E> {
                     file.discard(offset_of(rows.start), offset_of(rows.len() as u32)).await?;
                 }
             }
-            Step::Remove => {
-                self.open.borrow_mut().remove(file);
-                media.remove(&path).await?;
-            }
+            Step::Remove => self.make_or_remove(*file, path, None).await?,
         }
         Ok(cells)
+    }
+
+    /// Makes a file of so many rows, or removes it. A request that was given up must not make one after its removal.
+    async fn make_or_remove(&self, file: Uuid, path: String, rows: Option<u32>) -> Result<(), MediaError> {
+        let (shelf, (done, outcome)) = (self.clone(), oneshot());
+        self.env.scheduler().spawn(Class::Foreground, "name a column", async move {
+            let (_alone, media) = (shelf.naming.acquire().await, shelf.env.media());
+            let is_removed = shelf.removed.borrow().contains(&file);
+            done.send(match rows {
+                Some(_) if is_removed => Err(MediaError::NotFound(path)),
+                Some(rows) => {
+                    let options =
+                        OpenOptions { create_new: true, size: offset_of(rows), ..OpenOptions::default() };
+                    media.open(&path, options).await.map(drop)
+                }
+                None => {
+                    shelf.open.borrow_mut().remove(&file);
+                    shelf.removed.borrow_mut().push_front(file);
+                    shelf.removed.borrow_mut().truncate(REMOVED_MAX);
+                    media.remove(&path).await
+                }
+            });
+        });
+        outcome.await.unwrap_or_else(|_| Err(MediaError::Failed("the engine is ending".to_owned())))
     }
 
     async fn answer(&self, body: &[u8], responder: &Responder<E>) -> Result<(), Refusal> {

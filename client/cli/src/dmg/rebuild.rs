@@ -95,13 +95,21 @@ async fn follow(
     }
 }
 
+/// Whether an engine does not serve for itself, although it should.
+fn is_away(member: &MemberEntry) -> bool {
+    member.state != MemberState::Joined || member.copies.iter().any(|copy| copy.serves)
+}
+
 /// What is going on with the storage of an engine, if anything is.
 fn work_of(member: &MemberEntry) -> Option<String> {
     let mut parts: Vec<String> = member.drain.iter().map(ToString::to_string).collect();
     if member.drain.is_some() && member.replica != ReplicaState::None {
         parts.push("it has a replica of the metadata, and counts as failed while it is off".to_owned());
     }
-    if member.copies.iter().any(|copy| !copy.is_whole) {
+    let is_gone = matches!(member.state, MemberState::Excluded | MemberState::Stopped);
+    if is_gone && !member.copies.iter().any(|copy| copy.is_whole || copy.serves) {
+        parts.push("it is away and no copy is whole, so its data waits until you start it".to_owned());
+    } else if member.copies.iter().any(|copy| !copy.is_whole) {
         parts.extend(member.copies.iter().map(|copy| format!("its copy {copy}")));
     }
     parts.extend(member.copies.is_empty().then(|| "no copy".to_owned()));
@@ -155,8 +163,19 @@ pub fn safety(members: &[MemberEntry]) -> Option<(Value, String)> {
     };
     text.extend(members.iter().filter_map(work_of).map(|work| format!("  {work}\n")));
     text += &encoded(&cells);
+    let replicas = members.iter().filter(|member| member.replica == ReplicaState::Votes);
+    let (all, running) = (replicas.clone().count(), replicas.filter(|member| !is_away(member)).count());
+    if may_fail > running.saturating_sub(all / 2 + 1) {
+        text += &format!(
+            "but the system stands still unless {} engines with metadata run, and {running} do\n",
+            all / 2 + 1
+        );
+    }
     let may_repair = Reserve::of(members).repairs();
     text += &match may_repair {
+        0 if members.iter().any(is_away) => {
+            "the engines have no room to repair another failure; start those that are away\n".to_owned()
+        }
         0 => {
             "the engines have no room to repair a failure once the pools are full; add an engine\n".to_owned()
         }
