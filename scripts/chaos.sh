@@ -42,6 +42,7 @@ clean_up() {
     exit "$code"
 }
 trap clean_up EXIT
+trap 'exit 143' TERM
 # Nobody may stand in a mount who starts an engine beneath it.
 cd / && unset OLDPWD
 
@@ -123,7 +124,7 @@ heal() {
     local end=$((SECONDS + 120))
     local is_whole=".response.copies | .encoded.degraded_bytes == 0 and .may_fail > 0 and all(.engines[]; [.copies[] | select(.is_whole and .is_there and (.serves | not))] | length >= $COPIES)"
     until [ "$(dmg -j pool query tank 2>/dev/null | jq "$is_whole")" = true ]; do
-        [ $SECONDS -lt $end ] || { dmg pool query tank >&2 && echo "storages are not copied again after two minutes" >&2 && exit 1; }
+        [ $SECONDS -lt $end ] || { dmg pool query tank >&2 || true; echo "storages are not copied again after two minutes" >&2 && exit 1; }
         sleep 0.2
     done
 }

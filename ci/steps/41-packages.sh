@@ -24,6 +24,7 @@ clean_up() {
 }
 system=''
 trap clean_up EXIT
+trap 'exit 143' TERM
 export PACKAGE_PROFILE=dev
 PACKAGE_VERSION=0.1.0+1 scripts/package.sh "$folder/old"
 # The same with a higher version.

@@ -137,7 +137,10 @@ impl<E: Env> System<E> {
     /// Whether nobody needs a cell that an engine has.
     pub(super) fn is_released(&self, holder: u32) -> bool {
         let (said, storages) = (self.cells.said.borrow(), self.copies.known.borrow());
-        let mut owners = storages.iter().filter(|(_, storages)| storages.wanted > 0);
+        let engines = self.register.engines().unwrap_or_default();
+        // Nobody speaks for a rank whose storages are all lost, and it needs nothing.
+        let is_lost = |rank: u32| engines.get(&rank).is_some_and(Uuid::is_nil) && !self.is_stood_in(rank);
+        let mut owners = storages.iter().filter(|(rank, storages)| storages.wanted > 0 && !is_lost(**rank));
         owners.all(|(rank, _)| said.get(rank).is_some_and(|said| said.released.contains(&holder)))
     }
 }

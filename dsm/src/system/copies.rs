@@ -384,9 +384,9 @@ impl<E: Env> System<E> {
         let known = self.copies.known.borrow();
         let stands_in = known.iter().filter(|(rank, storages)| {
             let is_whole = |other: &Other| other.place == Place::Own && other.content == Content::Whole;
+            // One that others do not reach would not be taken in.
             let is_back = storages.others.iter().any(is_whole)
-                // One that others do not reach would not be taken in.
-&& self.waiting(**rank).is_some_and(|targets| !self.is_unreached(&targets))
+                && self.waiting(**rank).is_some_and(|targets| !self.is_unreached(&targets))
                 && !self.wishes.of(**rank).is_drained;
             storages.serves == Place::At(holder) && !self.may_hand_over(**rank, is_back)
         });

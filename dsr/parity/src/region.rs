@@ -58,8 +58,6 @@ pub struct Region {
     pub former: RefCell<Option<Vec<Column>>>,
     /// The last repair has begun, and not ended. The next one may take any engine.
     pub is_unfinished: Cell<bool>,
-    /// How often rows could not be repaired.
-    pub failures: Cell<u32>,
 }
 
 /// Rows that are being written, or about to be named.
@@ -79,7 +77,7 @@ impl Drop for Claim {
 impl Region {
     /// A region that takes new rows.
     pub fn new(number: u64, rows: u32, note: Note) -> Rc<Self> {
-        let (next, claimed, released, broken, former, is_unfinished, failures) = Default::default();
+        let (next, claimed, released, broken, former, is_unfinished) = Default::default();
         Rc::new(Self {
             number,
             rows,
@@ -91,7 +89,6 @@ impl Region {
             broken,
             former,
             is_unfinished,
-            failures,
         })
     }
 

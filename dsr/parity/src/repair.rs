@@ -29,8 +29,6 @@ const RETRY: Duration = Duration::from_secs(4);
 const PIECE_BYTES: usize = 1 << 20;
 /// Runs of rows in one message.
 const RUNS_AT_ONCE: usize = 256;
-/// So often pieces of a region are beyond repair before it goes on without them: a device may fail for a while only.
-const FAILURES_MAX: u32 = 16;
 
 impl<E: Env> Tier<E> {
     /// Looks after regions for ever.
@@ -195,18 +193,8 @@ impl<E: Env> Tier<E> {
     ) -> Result<(), Refusal> {
         let (pool, wanted) = (self.vpool.uuid(), set_of(new.iter().map(|(index, _)| *index)));
         let rows = self.gather(region, range.clone(), wanted).await?;
-        let columns = region.columns();
-        let are_lost =
-            new.iter().all(|(index, _)| self.standing(region, &columns[*index]) != Standing::There);
-        match rows.check(region, wanted) {
-            // The other rows are still worth it, and the former column has nothing better. A wrong cell stays wrong by its checksum.
-            Err(error @ Error::BadChecksum { .. })
-                if are_lost && region.failures.replace(region.failures.get() + 1) >= FAILURES_MAX =>
-            {
-                tracing::error!(%pool, %error, "data is lost");
-            }
-            checked => checked?,
-        }
+        // A region with a row beyond repair stays degraded, and says so: a device may fail for a while only.
+        rows.check(region, wanted)?;
         let write = |(index, cells)| {
             let (_, column) = new.iter().find(|(other, _)| *other == index)?;
             Some(self.site.send(pool, *column, Step::Write(range.clone()), cells))

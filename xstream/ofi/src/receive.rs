@@ -160,7 +160,10 @@ impl Inner {
         }
         let now = state.now;
         let owner = state.peers.by_name(stranger.name);
-        let candidate = state.peers.rival(stranger.name).or(owner);
+        // Who shows the owner's token is the owner. The token of a rival, whom anybody can make, would tell him that we have restarted.
+        let is_sender =
+            |id: &PeerId| state.peers.get(*id).is_some_and(|peer| peer.send_token == stranger.reply_token);
+        let candidate = owner.filter(is_sender).or(state.peers.rival(stranger.name)).or(owner);
         if let Some(peer) = candidate.and_then(|id| state.peers.get_mut(id)) {
             let (id, established) = (peer.id, peer.stage == Stage::Established);
             if !established || peer.send_token == stranger.reply_token {

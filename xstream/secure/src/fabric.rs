@@ -139,7 +139,7 @@ impl<F: Fabric> Secure<F> {
 
     /// Sends first messages that are left, and gives up calls that nobody answers.
     fn look_at_greetings(&self, guard: &Guard) {
-        let (now, mut silent) = ((guard.now)(), Vec::new());
+        let now = (guard.now)();
         for (id, peer) in guard.peers.borrow_mut().iter_mut() {
             let Call::Greeted { unsent, deadline, .. } = &mut peer.call else { continue };
             if let Some(hello) = unsent {
@@ -152,23 +152,11 @@ impl<F: Fabric> Secure<F> {
                     }
                 }
             }
-            if now >= *deadline && (peer.caller.is_some() || peer.claimant.is_some()) {
-                // Who has called may have been started again since. He knows nothing of this connection, and would stay silent on it.
-                silent.push(*id);
-            } else if now >= *deadline {
+            if now >= *deadline {
                 let what = "no answer to the handshake: is it an engine of this version?";
                 guard.answered(peer, Call::Failed(FabricError::Unreachable(what.to_owned())));
             }
         }
-        silent.into_iter().for_each(|id| self.hang_up(guard, id));
-    }
-
-    /// Ends a connection, and has the layer above hear of it.
-    fn hang_up(&self, guard: &Guard, id: PeerId) {
-        if guard.forget(id) {
-            guard.closed.borrow_mut().push(id);
-        }
-        self.below.disconnect(id);
     }
 
     /// Does what has to be done now and then.
@@ -198,7 +186,12 @@ impl<F: Fabric> Secure<F> {
                 Some(*id)
             })
             .collect();
-        gone.into_iter().for_each(|id| self.hang_up(guard, id));
+        for id in gone {
+            if guard.forget(id) {
+                guard.closed.borrow_mut().push(id);
+            }
+            self.below.disconnect(id);
+        }
     }
 
     /// Answers a first message.

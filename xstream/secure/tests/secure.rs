@@ -194,18 +194,3 @@ fn who_is_not_welcome_any_more_is_disconnected() {
     engine.run(&caller, &mut inbox, until(move || clock() > Time(0) + wait));
     assert_eq!(engine.inbox.closed, [engine.inbox.messages[0].0]);
 }
-
-/// An engine that had called was started again. Calls to it went to the old connection for 40 s, and the system left it out for as long.
-#[test]
-fn who_has_called_and_answers_no_handshake_is_disconnected() {
-    let (mut engine, network) = (Engine::new(ours()), below(anywhere(), 6));
-    let (other, own) =
-        (Secure::new(network.clone(), Keys::Engine(ours()), now(), |_| None), engine.fabric.clone());
-    let peer =
-        engine.run(&other, &mut Inbox::default(), other.connect(&own.addresses()[0])).expect("it comes in");
-    other.send(peer, &[b"good night"]).expect("sent");
-    // From now on nobody there understands a handshake.
-    assert!(engine.run(&network, &mut Inbox::default(), own.connect(&network.addresses()[0])).is_err());
-    own.poll(64, &mut engine.inbox);
-    assert_eq!(engine.inbox.closed, [engine.inbox.messages[0].0]);
-}
