@@ -14,7 +14,7 @@ use std::{
 use daos_dsm::service::Refusal;
 use daos_dsr::copies::Pace;
 use daos_types::ObjectId;
-use daos_vos::{Container, Error, Movable, MoveAnchor};
+use daos_vos::{Container, Error, FarBlocks, Movable, MoveAnchor};
 use daos_xstream::{BLOCK_BYTES, Env, Time, join_all, rpc::Status};
 use uuid::Uuid;
 
@@ -65,6 +65,10 @@ impl Backlog {
             .extract_if(.., |_, (first, last)| now.since(*last) >= RESTED || now.since(*first) >= WAITED);
         rested.map(|(array, _)| array).collect()
     }
+}
+
+fn lengths(batch: &[Movable]) -> Vec<u64> {
+    batch.iter().map(|extent| extent.bytes.len()).collect()
 }
 
 impl<E: Env> Tier<E> {
@@ -137,30 +141,44 @@ impl<E: Env> Tier<E> {
                     && self.region(number).is_some_and(|region| self.is_stranded(&region))
             }
         };
-        let (mut anchor, mut batch) = (MoveAnchor::default(), Vec::new());
-        while !anchor.is_at_end {
-            self.site.give_way().await;
-            batch.extend(container.movable(array, &mut anchor, BATCH_BYTES, is_misplaced)?);
-            let bytes: u64 = batch.iter().map(|extent| extent.bytes.len()).sum();
-            if bytes >= BATCH_BYTES || (anchor.is_at_end && bytes > 0) {
-                let (begun, batch) = (self.site.now(), std::mem::take(&mut batch));
-                match is_possible {
-                    true => self.move_far(container, (array, code), batch).await?,
-                    false => self.move_near(container, batch).await?,
-                }
-                pace.next(&self.site.endpoint, self.site.now().since(begun)).await;
+        let next_batch = async |mut anchor: MoveAnchor| {
+            let mut batch = Vec::new();
+            while !anchor.is_at_end && lengths(&batch).iter().sum::<u64>() < BATCH_BYTES {
+                self.site.give_way().await;
+                batch.extend(container.movable(array, &mut anchor, BATCH_BYTES, is_misplaced)?);
             }
+            Ok::<_, Error>((batch, anchor))
+        };
+        let mut anchor = MoveAnchor::default();
+        loop {
+            let (begun, (batch, next)) = (self.site.now(), next_batch(anchor).await?);
+            if batch.is_empty() {
+                return Ok(());
+            }
+            if !is_possible {
+                self.move_near(container, &batch).await?;
+            } else if let Some((far, places)) = self.pack(code, &batch).await? {
+                // Aggregation may have merged some meanwhile. The others would leave rows half empty, so all wait for the next look.
+                self.backlog.note(array, self.site.now());
+                if lengths(&next_batch(anchor).await?.0).starts_with(&lengths(&batch)) {
+                    for (extent, offset) in places {
+                        self.logged(|| container.move_far(extent, &far, offset)).await?;
+                    }
+                }
+            }
+            // Its blocks are not to be pinned during a rest.
+            drop(batch);
+            anchor = next;
+            pace.next(&self.site.endpoint, self.site.now().since(begun)).await;
         }
-        Ok(())
     }
 
-    /// Packs extents into rows, if that saves room.
-    async fn move_far(
+    /// Writes extents into rows, if that saves room. Returns those, and where each extent begins there.
+    async fn pack<'a>(
         &self,
-        container: &Container<E>,
-        (array, code): (ObjectId, Code),
-        batch: Vec<Movable>,
-    ) -> Result<(), Refusal> {
+        code: Code,
+        batch: &'a [Movable],
+    ) -> Result<Option<(FarBlocks, Vec<(&'a Movable, u64)>)>, Refusal> {
         if self.new_columns(code, Vec::new()).len() < code.width() {
             return Err(Refusal::new(Status::TRY_AGAIN, "too few engines are there"));
         }
@@ -176,19 +194,12 @@ impl<E: Env> Tier<E> {
         }
         let cell_bytes = packed.len().next_multiple_of(code.row_bytes()) / code.data * code.width();
         if cell_bytes >= packed.len() * (1 + usize::from(self.site.config.copies)) {
-            return Ok(());
+            return Ok(None);
         }
-        let far = self.write(code, &packed).await?;
-        // Aggregation may change extents meanwhile. Those stay for the next look.
-        self.backlog.note(array, self.site.now());
-        for (extent, offset) in places {
-            self.logged(|| container.move_far(extent, &far, offset)).await?;
-            self.site.give_way().await;
-        }
-        Ok(())
+        Ok(Some((self.write(code, &packed).await?, places)))
     }
 
-    async fn move_near(&self, container: &Container<E>, batch: Vec<Movable>) -> Result<(), Refusal> {
+    async fn move_near(&self, container: &Container<E>, batch: &[Movable]) -> Result<(), Refusal> {
         let usage = self.vpool.usage()?;
         if usage.block_bytes_free < usage.block_bytes / SPARED_PART {
             return Err(Status::NO_SPACE.into());
@@ -197,7 +208,7 @@ impl<E: Env> Tier<E> {
             match self.vpool.load(&extent.bytes).await {
                 // What is lost must not hold up the rest.
                 Err(Error::BadChecksum { .. }) => {}
-                bytes => drop(container.move_near(&extent, bytes?).await?),
+                bytes => drop(container.move_near(extent, bytes?).await?),
             }
         }
         Ok(())

@@ -140,7 +140,8 @@ fn small_writes_become_parity_and_all_room_comes_back() {
     coded.write(0..MIB / 2, 50_000).expect("written");
     assert_eq!(coded.after(6).bytes, 0, "a small array stays copied");
     coded.write(MIB / 2..4 * MIB, 40 << 10).expect("written");
-    let cells = coded.after(7);
+    // The first attempt meets an aggregation.
+    let cells = coded.after(10);
     assert!((6 << 20..(4 << 20) * 16 / 10).contains(&cells.cell_bytes), "{cells:?}");
     coded.write(MIB / 3..3 * MIB + 77, 300_001).expect("written");
     let cells = coded.after(15);
