@@ -2,11 +2,12 @@
 # What an erasure code costs, beside copies and beside no protection: bench/parity.sh [ROUNDS] [DATA] [PARITY]
 #
 # As many engines as the code has cells (4 + 2 if left out) get a file of 1 GiB from memory, and give it back. Then one loses its disk.
-# The file is read without it, and its cells are made anew. Prints one line for each round, in MiB of the file a second.
+# The file is read without it, and its cells are made anew. Beside that dd brings as many bytes from disk to disk over TCP as the repair has to read: the whole file.
+# Prints one line for each round, in MiB of the file a second.
 set -euo pipefail
 rounds=${1:-3} data=${2:-4} parity=${3:-2}
 cd "$(dirname "$0")/.."
-scripts/install.sh jq
+scripts/install.sh jq socat
 PATH="$(scripts/build.sh "${CLUSTER_PROFILE:-release}" daos-engine daos-cli dfuse daos-bench):$PATH"
 folder=$(mktemp -d "${FOLDER:-/var/tmp}/parity.XXXXXX") memory=$(mktemp -d -p /dev/shm)
 export DAOS_DIR=$folder/engines
@@ -29,6 +30,11 @@ begin() { # COPIES CLASS
 }
 put() { rate daos filesystem copy --src "$memory/file" --dst daos://tank/home/file; }
 get() { rate daos filesystem copy --src daos://tank/home/file --dst "$memory/back" && cmp "$memory/file" "$memory/back" && rm "$memory/back"; }
+cp "$memory/file" "$folder/file" && sync "$folder/file"
+copy_plainly() {
+    dd "if=$folder/file" bs=4M iflag=direct status=none >"/dev/tcp/127.0.0.1/$port"
+    while kill -0 "$receiver" 2>/dev/null; do sleep 0.01; done
+}
 for _ in $(seq "$rounds"); do
     begin 0 SX
     plain_in=$(put) && plain_out=$(get)
@@ -45,5 +51,9 @@ for _ in $(seq "$rounds"); do
     dmg pool rebuild start tank >/dev/null
     repaired=$(rate await '.encoded.degraded_bytes == 0')
     wait $!
-    echo "in: unprotected $plain_in, copied $copied_in, encoded $encoded_in; out: unprotected $plain_out, encoded $encoded_out, degraded $degraded; repaired $repaired; $room MiB on devices"
+    port=$((31000 + RANDOM % 1000))
+    socat "TCP-LISTEN:$port,bind=127.0.0.1" "EXEC:dd of=$folder/plain bs=4M iflag=fullblock oflag=direct conv=fsync status=none,nofork" &
+    receiver=$! && sleep 0.5
+    plainly=$(rate copy_plainly) && rm "$folder/plain"
+    echo "in: unprotected $plain_in, copied $copied_in, encoded $encoded_in; out: unprotected $plain_out, encoded $encoded_out, degraded $degraded; repaired $repaired, plain copying $plainly; $room MiB on devices"
 done

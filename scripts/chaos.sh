@@ -5,8 +5,8 @@
 # shared memory, the other comes over the network with a key. In the end every file is read through the other mount: it has to be as
 # new as its worker was told. Exit code 0: nothing was lost, no call has failed, and none took more than ten seconds (LONGEST=10) for each
 # fault that it met. A call may meet several: the next one comes as soon as all copies are whole.
-# A fifth worker writes large files with an erasure code (CLASS=EC_2P1GX), and compares them. In the end they are compared once more without one engine.
-# They may take 1.6 times their size then. The small files have the class with as many copies as there are.
+# A fifth worker writes large files with an erasure code (CLASS=EC_2P1GX), and compares them. They may take 1.6 times their size in the end.
+# The small files have the class with as many copies as there are. All files are compared once more without one engine.
 # COPIES=0: storage is not copied, no disk is lost, and calls take as long as an engine is away. CLUSTER_PROFILE=dev uses a build without optimisation.
 #
 # Each engine is on a host of its own, as far as the network knows. All of that is in a network namespace that leads nowhere, and takes root.
@@ -52,8 +52,11 @@ export DAOS_DIR=$folder/engines
 dmg pool create --size 80% tank >/dev/null
 small=SX large=SX
 if [ "$COPIES" -gt 0 ]; then small=RP_$((COPIES + 1))GX large=${CLASS:-EC_2P1GX}; fi
+# Five engines with one copy choose that by themselves.
+chosen=(--file-oclass "$large")
+if [ "$engines $COPIES $large" = "5 1 EC_2P1GX" ]; then chosen=(); fi
 daos container create tank home --type POSIX --file-oclass "$small" >/dev/null
-daos container create tank large --type POSIX --file-oclass "$large" --properties history:none >/dev/null
+daos container create tank large --type POSIX "${chosen[@]}" --properties history:none >/dev/null
 jq 'del(.ranks[].targets[].addresses[] | select(startswith("local")))' "$DAOS_DIR/daos.json" >"$folder/client.json"
 (umask 077 && dmg user add "$(id -u)" >"$folder/key")
 mkdir "$folder/near" "$folder/far" "$folder/large" "$folder/told"
@@ -176,15 +179,18 @@ done
 touch "$folder/stop"
 wait "${workers[@]}"
 if [ -e "$folder/failed" ]; then cat "$folder/faults" "$folder/failed" >&2 && false; fi
-files=0
-for told in "$folder"/told/*; do
-    IFS=. read -r worker name <<<"$(basename "$told")"
-    if [ $((worker % 2)) = 0 ]; then mount=far; else mount=near; fi
-    found=$(cat "$folder/$mount/worker$worker/$name")
-    [ "$found" -ge "$(cat "$told")" ] || { echo "worker $worker, file $name: $found instead of $(cat "$told")" >&2 && false; }
-    files=$((files + 1))
-done
-umount "$folder/near" "$folder/far"
+compare() {
+    files=0
+    for told in "$folder"/told/*; do
+        IFS=. read -r worker name <<<"$(basename "$told")"
+        if [ $((worker % 2)) = 0 ]; then mount=far; else mount=near; fi
+        found=$(cat "$folder/$mount/worker$worker/$name")
+        [ "$found" -ge "$(cat "$told")" ] || { echo "worker $worker, file $name: $found instead of $(cat "$told")" >&2 && false; }
+        files=$((files + 1))
+    done
+    for name in "$folder"/large/*; do is_stored "${name##*/}"; done
+}
+compare
 if [ "$COPIES" -gt 0 ]; then
     # What was written while an engine was away is encoded later.
     bytes=$(cat "$folder"/large/* | wc -c) end=$((SECONDS + 60))
@@ -194,6 +200,7 @@ if [ "$COPIES" -gt 0 ]; then
     done
     echo "large files take $taken % of their size"
     cluster wipe $((RANDOM % engines))
+    compare
 fi
-for name in "$folder"/large/*; do is_stored "${name##*/}"; done
+umount "$folder/near" "$folder/far"
 echo "$engines engines: $killed killed, $frozen frozen, $cut cut off, $stopped stopped, $lost without their disks; $files files are as their workers were told"

@@ -29,6 +29,8 @@ compare() {
 heal() { until [ "$(dmg -j pool query tank | jq .response.copies.may_fail)" = 1 ]; do sleep 0.2; done; }
 
 dmg pool extend tank
+near=$(daos object new tank home --type array --oclass AFF_RP_2G1 --rank 2)
+[ "$(daos -j object query tank home "$near" | jq -c '[.response.parts[].engine]')" = '[2]' ]
 head -c 20000000 /dev/urandom >"$folder/tree/later"
 daos filesystem copy --src "$folder/tree/later" --dst daos://tank/home/tree/later
 heal
@@ -54,6 +56,6 @@ compare
 cluster start 1
 timeout 120 dmg pool reintegrate tank --ranks 1
 compare
-grep -q "a copy is equal, and stays whole" "$engines"/*.log
+grep -q "a copy stays whole" "$engines"/*.log
 cluster down
 echo "the pool has grown, one engine was killed, one has lost its disk, one was drained, and every byte is there"

@@ -57,6 +57,8 @@ pub struct Client<E: Env = ClientEnv> {
     /// Addresses of the first target of each.
     engines: Rc<[Vec<Address>]>,
     ranks: Rc<[u32]>,
+    /// What it was connected with, in the real world.
+    system: Option<Rc<(System, FabricChoice)>>,
 }
 
 impl<E: Env> Clone for Client<E> {
@@ -66,6 +68,7 @@ impl<E: Env> Clone for Client<E> {
             service: self.service.clone(),
             engines: self.engines.clone(),
             ranks: self.ranks.clone(),
+            system: self.system.clone(),
         }
     }
 }
@@ -125,7 +128,17 @@ impl Client<ClientEnv> {
         let endpoint = Endpoint::new(&env, EndpointConfig::default());
         let config = ClientConfig { near, ..config };
         let client = Self::with_engines(endpoint, config, engines.into_iter().map(usable).collect());
-        Ok(Self { ranks: system.ranks.iter().map(|rank| rank.rank).collect(), ..client })
+        let ranks = system.ranks.iter().map(|rank| rank.rank).collect();
+        Ok(Self { ranks, system: Some(Rc::new((system.clone(), choice))), ..client })
+    }
+
+    /// Connects once more, in the same way. Another thread can call that.
+    pub fn connector(&self) -> impl FnOnce() -> Result<Self, DaosError> + Send + use<> {
+        let (system, config) = (self.system.as_deref().cloned(), self.caller.config().clone());
+        move || {
+            let (system, choice) = system.ok_or(DaosError::NotNamed)?;
+            Self::connect_with(&system, choice, config)
+        }
     }
 
     /// Runs until `future` is done: the blocking form of every call of this library.
@@ -145,7 +158,7 @@ impl<E: Env> Client<E> {
         let caller = Caller::new(endpoint, config);
         let service = Rc::new(Service::of_engines(caller.clone(), engines.clone()));
         let ranks = (0..).take(engines.len()).collect();
-        Self { caller, service, engines: engines.into(), ranks }
+        Self { caller, service, engines: engines.into(), ranks, system: None }
     }
 
     /// The world.

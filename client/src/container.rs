@@ -13,10 +13,10 @@ use daos_dsm::{
 use daos_dsp::{Fs, Options};
 use daos_dsr::client::TargetObjects;
 use daos_dsr::{
-    class::{SX, class_by_name},
-    client::{Anchor, Container as Objects, Epochs, Page, ShardPlace, Ticket, enumerate_objects, places_of},
+    class::{SX, class_by_name, object_id},
+    client::{Container as Objects, Epochs, ObjectList, ShardPlace, Ticket, places_of},
 };
-use daos_types::{Epoch, EpochRange, KeyOrder, ObjectClass, ObjectId, ObjectType};
+use daos_types::{Epoch, EpochRange, ObjectClass, ObjectId, ObjectType};
 use daos_xstream::{Clock, Env, Rng};
 
 use crate::{Array, Client, ClientEnv, DaosError, Document, Kv};
@@ -96,6 +96,11 @@ impl<E: Env> Container<E> {
         [&length.to_le_bytes(), &*pool, &*container].concat()
     }
 
+    /// The client that has opened it.
+    pub fn client(&self) -> &Client<E> {
+        &self.client
+    }
+
     /// The world.
     pub fn env(&self) -> &E {
         self.client.env()
@@ -106,18 +111,32 @@ impl<E: Env> Container<E> {
         &self.objects
     }
 
-    /// A new object ID, random: of this type, in the class of this name (such as `S1`, `SX`; `None`: the container's own,
-    /// or else all targets), with keys hashed.
+    /// A new object ID, random: of this type, in the class of this name (`None`: the container's own, or else `SX`).
+    ///
+    /// `S1` lies on one target and `SX` on all. `DYN_SX` begins on one and spreads as it grows. `AFF_S1` lies on this node.
     pub fn new_object_id(&self, object_type: ObjectType, class: Option<&str>) -> Result<ObjectId, DaosError> {
         let class = match (class, self.handle.properties().object_class) {
             (Some(name), _) => class_by_name(name)?,
             (None, 0) => SX,
+            (None, class) if object_type == ObjectType::Document => {
+                daos_dsr::class::fixed(ObjectClass(class))
+            }
             (None, class) => ObjectClass(class),
         };
+        daos_dsr::class::Schema::for_type(class, object_type)?;
         let rng = self.env().rng();
         let caller = (rng.next_u64() as u32, rng.next_u64(), rng.next_u64());
-        let id = ObjectId::new(object_type, KeyOrder::Hashed, KeyOrder::Hashed, class, caller);
-        Ok(self.objects.with_room(id))
+        Ok(self.objects.with_room(object_id(object_type, class, caller)))
+    }
+
+    /// The same for a class `AFF_…`, on the engine of this rank.
+    pub fn new_object_id_on(
+        &self,
+        object_type: ObjectType,
+        class: Option<&str>,
+        rank: u32,
+    ) -> Result<ObjectId, DaosError> {
+        Ok(self.objects.on_rank(self.new_object_id(object_type, class)?, rank)?)
     }
 
     /// A key-value object.
@@ -135,14 +154,20 @@ impl<E: Env> Container<E> {
         Document::open(self, id)
     }
 
-    /// Lists the container's objects. Pages may be empty before the end.
-    pub async fn list_objects(
-        &self,
-        at: impl Into<At>,
-        anchor: &Anchor,
-        objects_max: u32,
-    ) -> Result<Page<ObjectId>, DaosError> {
-        Ok(enumerate_objects(&self.objects, read_epoch(at.into()), anchor, objects_max).await?)
+    /// Lists the container's objects in the order of their IDs, from behind `after` on.
+    pub fn list_objects(&self, at: impl Into<At>, after: Option<ObjectId>) -> ObjectList<Objects<E>> {
+        ObjectList::new(&self.objects, read_epoch(at.into()), after)
+    }
+
+    /// Which parts of an object are in use. Only an object of a dynamic class has others.
+    pub async fn parts_in_use(&self, at: impl Into<At>, object: ObjectId) -> Result<Vec<u32>, DaosError> {
+        use daos_dsr::client::{Array, Kv};
+        let epoch = read_epoch(at.into());
+        Ok(match object.object_type() {
+            ObjectType::KeyValue => Kv::open(&self.objects, object)?.shards(epoch).await?,
+            ObjectType::Array => (0..Array::open(&self.objects, object)?.width(epoch).await?).collect(),
+            ObjectType::Document => (0..self.places_of(object)?.len() as u32).collect(),
+        })
     }
 
     /// Where the parts of an object lie, in order.

@@ -74,7 +74,7 @@ pub use daos_dsp::{File, FormatOptions, Fs, FsError};
 /// Object classes by name and number.
 pub use daos_dsr::class;
 pub use daos_dsr::client::{
-    Anchor, Container as Objects, DsrError, Extent, ExtentKind, Fetched, Page, ReadOutcome,
+    Anchor, Container as Objects, DsrError, Extent, ExtentKind, Fetched, ObjectList, Page, ReadOutcome,
 };
-pub use daos_types::{Epoch, KeyOrder, ObjectClass, ObjectId, ObjectType, ParseError};
+pub use daos_types::{Epoch, KeyOrder, ObjectClass, ObjectId, ObjectType, ParseError, Threshold};
 pub use daos_xstream::IoBuffer;

@@ -92,7 +92,7 @@ impl<E: Env> Kv<E> {
 
     /// Writes a value if the key holds none. False if it holds one: nothing was changed then. Fails in a transactional container.
     pub async fn insert(&self, key: &[u8], value: &[u8]) -> Result<bool, DaosError> {
-        Ok(self.inner.change_if(key, Condition::Free(key), Change::Set(&[(key, value)])).await?)
+        Ok(self.inner.swap(key, None, Some(value)).await?)
     }
 
     /// Writes a value if the key still holds `old` (compare and swap). False if it does not: nothing was changed then. Fails in a
@@ -114,13 +114,12 @@ impl<E: Env> Kv<E> {
     /// # }
     /// ```
     pub async fn replace(&self, key: &[u8], old: &[u8], new: &[u8]) -> Result<bool, DaosError> {
-        Ok(self.inner.change_if(key, Condition::Holds(key, old), Change::Set(&[(key, new)])).await?)
+        Ok(self.inner.swap(key, Some(old), Some(new)).await?)
     }
 
     /// Removes a key if it still holds `old`. False if it does not: nothing was changed then. Fails in a transactional container.
     pub async fn remove_if(&self, key: &[u8], old: &[u8]) -> Result<bool, DaosError> {
-        let remove = Change::Remove(Punch::Keys(&[key]));
-        Ok(self.inner.change_if(key, Condition::Holds(key, old), remove).await?)
+        Ok(self.inner.swap(key, Some(old), None).await?)
     }
 
     /// Lists keys, at most `keys_max` at once.

@@ -330,6 +330,19 @@ impl PoolMap {
         self.targets.get(self.ordinal(id)? as usize)
     }
 
+    /// How many parts of the pool fail apart: the domains of the first level at which its engines differ, or else the engines.
+    pub fn failure_units(&self) -> u32 {
+        let mut above = None;
+        loop {
+            let mut below = (0u32..).zip(&self.domains).filter(|(_, domain)| domain.parent == above);
+            match (below.next(), below.count()) {
+                (Some((only, _)), 0) => above = Some(only),
+                (Some(_), others) => return 1 + others as u32,
+                (None, _) => return self.targets.iter().filter(|target| target.id.index == 0).count() as u32,
+            }
+        }
+    }
+
     /// The path of a fault domain from the top, such as `rack3/node17`; empty for an index that is none.
     pub fn domain_path(&self, domain: u32) -> String {
         let mut names = Vec::new();

@@ -24,5 +24,7 @@ pub use crate::{
     },
     refusal::Refusal,
     system::{SystemUsage, ask_for_holders, enrol, start, stop, take_over},
-    target::{AgingUsage, ScrubConfig, ScrubUsage, TICK_MS, Target, TargetUsage, Tender, Tending},
+    target::{
+        AgingUsage, ScrubConfig, ScrubUsage, TICK_MS, Target, TargetUsage, Tender, Tending, is_block_tier,
+    },
 };

@@ -277,9 +277,7 @@ impl<T: Store> Directory<T> {
         }
         // What the folder says was checked when it was said.
         self.shared.check_class(attributes.options)?;
-        let class = attributes.options.or(self.options.get()).class;
-        let class = class.unwrap_or(self.shared.superblock.options.file_class);
-        let object = self.shared.new_file(class).await?;
+        let object = self.shared.new_file(attributes.options.or(self.options.get())).await?;
         let inode = self.new_inode(FileType::File, attributes, object, size, None);
         let data: [Record<'_>; 1] = [(akey::DATA, first)];
         let extra = if first.is_empty() { &data[..0] } else { &data[..] };
@@ -322,7 +320,7 @@ impl<T: Store> Directory<T> {
         if target.len() > PATH_BYTES_MAX {
             return Err(FsError::NameTooLong(shown(&target[..80])));
         }
-        let object = self.shared.new_file(self.shared.superblock.options.file_class).await?;
+        let object = self.shared.new_file(FileOptions::default()).await?;
         let inode = self.new_inode(FileType::Symlink, attributes, object, 0, Some(target.to_vec()));
         self.insert(name, &inode, &[(akey::LINK, target)], false).await?;
         Ok(inode)
@@ -345,8 +343,8 @@ impl<T: Store> Directory<T> {
         let now = self.shared.now();
         let mut options = attributes.options.or(self.options.get());
         if file_type != FileType::Directory {
-            // Its object ID says the class.
-            options.class = None;
+            // Its object ID says class and threshold.
+            options = FileOptions { chunk_bytes: options.chunk_bytes, ..FileOptions::default() };
         }
         Inode {
             file_type,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use daos_dsr::{
-    class::Schema,
+    class::{self, Schema},
     client::{Anchor, Array, ContainerEpochs, Document, Epochs, Page, TargetObjects, Ticket},
 };
 use daos_types::{Epoch, ObjectClass, ObjectId};
@@ -111,10 +111,11 @@ impl<T: Store> Shared<T> {
         Ok(Turn::new(self.ticket()?, guards))
     }
 
-    /// The object of a new file.
-    pub(crate) async fn new_file(&self, class: ObjectClass) -> Result<ObjectId, FsError> {
-        let (stamp, number) = self.new_id().await?;
-        Ok(self.targets.with_room(layout::file_object(class, stamp, number)))
+    /// The object of a new file. The file system decides what `options` leave open.
+    pub(crate) async fn new_file(&self, options: FileOptions) -> Result<ObjectId, FsError> {
+        let ((stamp, number), usual) = (self.new_id().await?, &self.superblock.options);
+        let object = layout::file_object(options.class.unwrap_or(usual.file_class), stamp, number);
+        Ok(self.targets.with_room(object.with_threshold(options.threshold.or(usual.threshold))))
     }
 
     /// The object of a new directory.
@@ -177,6 +178,9 @@ impl<T: Store> Fs<T> {
         root: Attributes,
         options: &Options,
     ) -> Result<(), FsError> {
+        if format.file_class == class::UNSET {
+            format.file_class = class::usual_for_files(targets.rd_fac(), targets.failure_units());
+        }
         format.check()?;
         check_copies(targets, format.directory_class)?;
         check_copies(targets, format.file_class)?;

@@ -120,7 +120,7 @@ impl<T: Store> OpenFile<T> {
                 same.push(akey::DATA);
             }
             let steps = match has_array && !beyond.is_empty() {
-                true => self.array().steps_to_punch(beyond.clone())?,
+                true => self.array().steps_to_punch(beyond.clone()).await?,
                 false => Vec::new(),
             };
             if self.try_change(&found, (&same, &records), steps).await? {

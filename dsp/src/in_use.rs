@@ -187,15 +187,14 @@ impl<T: Store> Leaving<T> {
     }
 
     /// The steps that remove its data. They are refused while somebody uses it.
-    pub(crate) fn steps_to_remove(&self) -> Result<Vec<Step<'static>>, FsError> {
+    pub(crate) async fn steps_to_remove(&self) -> Result<Vec<Step<'_>>, FsError> {
         let unused = self.array.step_for_users(vec![Condition::Unused(0)], Change::Nothing)?;
-        let removed = if self.has_array { self.array.steps_to_remove()? } else { Vec::new() };
-        Ok([unused].into_iter().chain(removed).collect())
+        Ok([unused].into_iter().chain(self.array.steps_to_remove(self.has_array).await?).collect())
     }
 
     /// What is left to remove once nobody uses it. Its users may have written an array meanwhile.
     pub(crate) fn removal(&self) -> Result<Vec<Step<'_>>, FsError> {
-        let mut steps = self.array.steps_to_remove()?;
+        let mut steps = self.array.steps_to_remove_later()?;
         let entry = Change::Remove(Punch::Dkey(&self.name));
         steps.push(self.orphans.step(&self.name, Vec::new(), entry)?);
         Ok(steps)

@@ -16,7 +16,7 @@
 //!
 //! In a timed container a directory also keeps something of itself, below dkey `/`, which is no name: that it is there, and times.
 
-use daos_types::{KeyOrder, ObjectClass, ObjectId, ObjectType};
+use daos_types::{KeyOrder, ObjectClass, ObjectId, ObjectType, Threshold};
 
 /// Names of the akeys of an entry. Integers are little-endian.
 pub mod akey {
@@ -58,31 +58,42 @@ pub struct FileOptions {
     pub class: Option<ObjectClass>,
     /// Bytes that programs should read and write at once: a power of two; `None` for the file system's own.
     pub chunk_bytes: Option<u32>,
+    /// The size from which files get parity instead of copies, if their class has some. A file has it in its object ID.
+    pub threshold: Threshold,
 }
 
 impl FileOptions {
+    const THRESHOLD_SHIFT: u32 = 2;
     const CHUNK_SHIFT: u32 = 8;
     const CLASS_SHIFT: u32 = 16;
 
-    /// What the flags of an entry say: their second byte is the logarithm of the chunk's size, and the upper half the class.
+    /// What the flags of an entry say: bits 2 to 7 are the threshold, the second byte is the logarithm of the chunk's size, and the upper half the class.
     pub(crate) fn of_flags(flags: u32) -> Self {
         let (chunk, class) = (flags >> Self::CHUNK_SHIFT & 0xff, (flags >> Self::CLASS_SHIFT) as u16);
         Self {
             class: (class != 0).then_some(ObjectClass(class)),
             chunk_bytes: (chunk != 0).then(|| 1u32.checked_shl(chunk)).flatten(),
+            threshold: Threshold::from_bits((flags >> Self::THRESHOLD_SHIFT) as u8),
         }
     }
 
     /// The flags that say it.
     pub(crate) fn to_flags(self) -> u32 {
         let class = self.class.map_or(0, |class| u32::from(class.0));
-        class << Self::CLASS_SHIFT | self.chunk_bytes.map_or(0, u32::trailing_zeros) << Self::CHUNK_SHIFT
+        let (chunk, threshold) = (self.chunk_bytes.map_or(0, u32::trailing_zeros), self.threshold.to_bits());
+        class << Self::CLASS_SHIFT
+            | chunk << Self::CHUNK_SHIFT
+            | u32::from(threshold) << Self::THRESHOLD_SHIFT
     }
 
     /// The same, with the other's where this one says nothing.
     #[must_use]
-    pub(crate) fn or(self, other: Self) -> Self {
-        Self { class: self.class.or(other.class), chunk_bytes: self.chunk_bytes.or(other.chunk_bytes) }
+    pub fn or(self, other: Self) -> Self {
+        Self {
+            class: self.class.or(other.class),
+            chunk_bytes: self.chunk_bytes.or(other.chunk_bytes),
+            threshold: self.threshold.or(other.threshold),
+        }
     }
 }
 
@@ -108,7 +119,7 @@ pub fn orphans_object(class: ObjectClass) -> ObjectId {
 
 /// Document of the locks of all files: dkey = object ID of the file.
 pub fn locks_object(class: ObjectClass) -> ObjectId {
-    ObjectId::new(ObjectType::Document, KeyOrder::Hashed, KeyOrder::Hashed, class, (0, 0, 6))
+    daos_dsr::class::object_id(ObjectType::Document, daos_dsr::class::fixed(class), (0, 0, 6))
 }
 
 /// Object of a directory.

@@ -1,7 +1,7 @@
 //! The superblock: what a file system says of itself.
 
-use daos_dsr::class::{S1, SX, Schema};
-use daos_types::ObjectClass;
+use daos_dsr::class::{S1, Schema, UNSET};
+use daos_types::{ObjectClass, ObjectType, Threshold};
 use zerocopy::{
     FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned,
     little_endian::{U16, U32, U64},
@@ -28,7 +28,7 @@ struct Stored {
     version: U16,
     directory_class: U16,
     file_class: U16,
-    reserved: U16,
+    threshold: U16,
     features: U64,
     chunk_bytes: U32,
     first_block_bytes: U32,
@@ -47,8 +47,10 @@ pub struct FormatOptions {
     pub first_block_bytes: u32,
     /// Class of directories.
     pub directory_class: ObjectClass,
-    /// Class of files' arrays.
+    /// Class of files' arrays. If it is [`UNSET`], a new file system takes [what suits its pool](daos_dsr::class::usual_for_files).
     pub file_class: ObjectClass,
+    /// The size from which files get parity instead of copies, if their class has some.
+    pub threshold: Threshold,
     /// Store the attributes of an entry in one record, which costs less than one for each. Only a timed container does.
     pub packed_attributes: bool,
 }
@@ -60,7 +62,8 @@ impl Default for FormatOptions {
             chunk_bytes: 1 << 20,
             first_block_bytes: 4096,
             directory_class: S1,
-            file_class: SX,
+            file_class: UNSET,
+            threshold: Threshold::UNSET,
             packed_attributes: true,
         }
     }
@@ -83,8 +86,10 @@ impl FormatOptions {
 
     /// Refuses what cannot be.
     pub(crate) fn check(&self) -> Result<(), FsError> {
-        for class in [self.directory_class, self.file_class] {
-            Schema::served(class).map_err(|error| FsError::Invalid(error.to_string()))?;
+        for (class, object_type) in
+            [(self.directory_class, ObjectType::Document), (self.file_class, ObjectType::Array)]
+        {
+            Schema::for_type(class, object_type).map_err(|error| FsError::Invalid(error.to_string()))?;
         }
         if !self.chunk_bytes.is_power_of_two() || self.chunk_bytes < 4096 {
             let chunk_bytes = self.chunk_bytes;
@@ -109,7 +114,7 @@ impl Superblock {
             version: VERSION.into(),
             directory_class: self.options.directory_class.0.into(),
             file_class: self.options.file_class.0.into(),
-            reserved: 0.into(),
+            threshold: u16::from(self.options.threshold.to_bits()).into(),
             features: if self.options.packed_attributes { PACKED_ATTRIBUTES } else { 0 }.into(),
             chunk_bytes: self.options.chunk_bytes.into(),
             first_block_bytes: self.options.first_block_bytes.into(),
@@ -144,6 +149,7 @@ impl Superblock {
             first_block_bytes: stored.first_block_bytes.get(),
             directory_class: ObjectClass(stored.directory_class.get()),
             file_class: ObjectClass(stored.file_class.get()),
+            threshold: Threshold::from_bits(stored.threshold.get() as u8),
             packed_attributes: stored.features.get() & PACKED_ATTRIBUTES != 0,
         };
         options.check().map_err(|error| no(&error.to_string()))?;
@@ -157,7 +163,9 @@ mod tests {
 
     #[test]
     fn what_was_written_is_read_and_every_flipped_bit_is_seen() {
-        let superblock = Superblock { options: FormatOptions::default(), created: 12345 };
+        let options =
+            FormatOptions { file_class: S1, threshold: Threshold::from_bits(24), ..FormatOptions::default() };
+        let superblock = Superblock { options, created: 12345 };
         let bytes = superblock.encode();
         assert_eq!(Superblock::decode(&bytes), Ok(superblock));
         for bit in 0..bytes.len() * 8 {

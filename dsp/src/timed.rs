@@ -11,7 +11,9 @@
 //! Times of a directory lie with its entries, under [`OWN_DKEY`]: they change with every entry, in the same step. Where attributes
 //! are packed, that step writes [`akey::CTIME`] behind [`akey::MTIME`], in one record. The latest that is found counts.
 
-use daos_dsr::client::{Array, Change, Condition, Document, DsrError, Fetched, Punch, Record, Step};
+use daos_dsr::client::{
+    ARRAY_BYTES_MAX, Array, Change, Condition, Document, DsrError, Fetched, Punch, Record, Step,
+};
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::rpc::Status;
 
@@ -183,10 +185,11 @@ impl<T: Store> Directory<T> {
                 self.document.step(name, entry.stored.same(same_to_move(in_use)), remove)?,
             ];
             let leaving = Leaving::new(&self.shared, &entry)?;
-            let removal = leaving.as_ref().map(Leaving::removal).transpose()?.unwrap_or_default();
+            let removal =
+                leaving.as_ref().filter(|_| in_use).map(Leaving::removal).transpose()?.unwrap_or_default();
             match &leaving {
                 Some(file) if in_use => steps.extend(file.steps_to_keep(&records, &removal)?),
-                Some(file) => steps.extend(file.steps_to_remove()?),
+                Some(file) => steps.extend(file.steps_to_remove().await?),
                 None => {}
             }
             match self.shared.targets.transact(&steps).await {
@@ -249,6 +252,7 @@ impl<T: Store> Directory<T> {
                 return Err(FsError::NotFound(shown(name)));
             }
             let mut encoded = Encoded::new(&self.shared, &entry.inode, set);
+            let array;
             let (mut same, mut steps) = (vec![akey::OBJECT, akey::FLAGS], Vec::new());
             if let Some(size) = set.size {
                 match entry.inode.file_type {
@@ -265,8 +269,9 @@ impl<T: Store> Directory<T> {
                     encoded.first = Some(entry.stored.first()[..size as usize].to_vec());
                 }
                 if entry.has_array(&self.shared) {
-                    let array = Array::open(&self.shared.targets, entry.inode.object)?;
-                    steps = array.steps_to_cut(size.max(self.shared.first_block()))?;
+                    array = Array::open(&self.shared.targets, entry.inode.object)?;
+                    steps =
+                        array.steps_to_punch(size.max(self.shared.first_block())..ARRAY_BYTES_MAX).await?;
                 }
             }
             let own = match entry.inode.file_type {
@@ -495,10 +500,10 @@ pub(crate) async fn rename<T: Store>(
     }
     let replaced = target.as_ref().map(|target| target.stored.records()).unwrap_or_default();
     let leaving = target.as_ref().map(|target| Leaving::new(shared, target)).transpose()?.flatten();
-    let removal = leaving.as_ref().map(Leaving::removal).transpose()?.unwrap_or_default();
+    let removal = leaving.as_ref().filter(|_| in_use).map(Leaving::removal).transpose()?.unwrap_or_default();
     match &leaving {
         Some(file) if in_use => steps.extend(file.steps_to_keep(&replaced, &removal)?),
-        Some(file) => steps.extend(file.steps_to_remove()?),
+        Some(file) => steps.extend(file.steps_to_remove().await?),
         None => {}
     }
     match &target {

@@ -105,7 +105,7 @@ impl<T: Store> OpenFile<T> {
             let same = [akey::OBJECT, akey::SIZE, akey::DATA];
             let steps = match &data[head..] {
                 [] => Vec::new(),
-                rest => self.array().steps_to_write(self.first_block(), rest)?,
+                rest => self.array().steps_to_write(self.first_block(), rest).await?,
             };
             if self.try_change(&found, (&same, &records), steps).await? {
                 return Ok(());
@@ -194,7 +194,7 @@ impl<T: Store> OpenFile<T> {
             }
             let steps = match &data[head..] {
                 [] => Vec::new(),
-                rest => self.array().steps_to_write(offset + head as u64, rest)?,
+                rest => self.array().steps_to_write(offset + head as u64, rest).await?,
             };
             if self.try_change(&found, (&same, &records), steps).await? {
                 return Ok(offset);

@@ -8,12 +8,15 @@
 //! # Invariants
 //!
 //! * A number means one schema for ever: it is part of every object ID, and layouts are computed from it.
-//! * A number that has no schema here is refused; so is one whose schema this version cannot serve, with another error.
+//! * A number that has no schema here is refused.
+//! * Targets see to copies and parity. So each redundancy group of a class is one shard.
 
 use std::{fmt, str::FromStr};
 
-use daos_types::ObjectClass;
+use daos_types::{KeyOrder, ObjectClass, ObjectId, ObjectType};
 
+/// No class: whoever makes the object chooses one.
+pub const UNSET: ObjectClass = ObjectClass(0);
 /// One shard, unprotected.
 pub const S1: ObjectClass = ObjectClass(1);
 /// Two shards, unprotected.
@@ -73,7 +76,7 @@ pub enum Groups {
 pub enum Family {
     /// Computed from the object ID; striping is fixed.
     Computed,
-    /// The first shard is where the caller wants it.
+    /// The first shard is where the maker wants it, and the others are its neighbours.
     Affinity,
     /// Striping grows with the object.
     Dynamic,
@@ -121,13 +124,15 @@ pub enum ClassError {
     #[error("{0:#06x} is the number of no object class")]
     UnknownNumber(u16),
     /// The name has no schema.
-    #[error("{0:?} is the name of no object class (S1, S2, S4 … SX; RP_2G1 … RP_6GX; EC_2P1G1 … EC_16P3GX)")]
-    UnknownName(String),
-    /// The class exists, and this version of the software cannot store objects of it yet.
     #[error(
-        "object class {0} is not served yet; use S1, S2, S4 … SX, RP_2G1 … RP_6GX, or EC_2P1G1 … EC_16P3GX"
+        "{0:?} is the name of no object class (S1, S2, S4 … SX; RP_2G1 … RP_6GX; EC_2P1G1 … EC_16P3GX; each also behind AFF_ or DYN_)"
     )]
-    NotServed(String),
+    UnknownName(String),
+    /// Only arrays and key-value stores grow.
+    #[error(
+        "object class {0} is for arrays, files and key-value stores; a document or folder takes a class without DYN_"
+    )]
+    NotDynamic(String),
     /// Objects of the class want to survive more failures than this container does.
     #[error(
         "object class {0} wants to survive {1} failures, and this pool survives {2} (`copies: {1}` in the server files of its engines)"
@@ -155,13 +160,12 @@ impl Schema {
         Ok(Self { family, redundancy, groups, cell_bytes: CELL_BYTES })
     }
 
-    /// How objects of `class` lie on targets, if this version can store and read them. Targets see to copies and parity,
-    /// so each of its groups has one shard.
-    pub fn served(class: ObjectClass) -> Result<Self, ClassError> {
+    /// The schema of `class`, if objects of this type can have it.
+    pub fn for_type(class: ObjectClass, object_type: ObjectType) -> Result<Self, ClassError> {
         let schema = Self::of(class)?;
-        match schema.family {
-            Family::Computed => Ok(Self { redundancy: Redundancy::None, ..schema }),
-            _ => Err(ClassError::NotServed(schema.to_string())),
+        match (schema.family, object_type) {
+            (Family::Dynamic, ObjectType::Document) => Err(ClassError::NotDynamic(schema.to_string())),
+            _ => Ok(schema),
         }
     }
 
@@ -190,21 +194,16 @@ impl Schema {
         Some(ObjectClass(family << FAMILY_SHIFT | scheme << GROUPS_BITS | groups))
     }
 
-    /// How many shards one redundancy group has.
-    pub fn group_size(&self) -> u32 {
-        match self.redundancy {
-            Redundancy::None => 1,
-            Redundancy::Replicas(count) => u32::from(count),
-            Redundancy::Erasure { data, parity } => u32::from(data) + u32::from(parity),
-        }
+    /// How many shards a new object has among so many targets.
+    pub fn first_shards(&self, targets: u32) -> u32 {
+        if self.family == Family::Dynamic { 1 } else { self.shard_count(targets) }
     }
 
-    /// How many groups an object has in a pool of `targets` targets; 0 if not even one group fits.
-    pub fn group_count(&self, targets: u32) -> u32 {
-        let fitting = targets / self.group_size();
+    /// How many shards an object has among so many targets, once it is fully grown.
+    pub fn shard_count(&self, targets: u32) -> u32 {
         match self.groups {
-            Groups::Fixed(count) => fitting.min(u32::from(count)),
-            Groups::All => fitting,
+            Groups::Fixed(count) => targets.min(u32::from(count)),
+            Groups::All => targets,
         }
     }
 }
@@ -269,6 +268,32 @@ pub fn class_by_name(name: &str) -> Result<ObjectClass, ClassError> {
     schema.class().ok_or_else(|| ClassError::UnknownName(name.to_owned()))
 }
 
+/// The ID of an object whose maker wants no order of keys.
+pub fn object_id(object_type: ObjectType, class: ObjectClass, caller: (u32, u64, u64)) -> ObjectId {
+    // A store that splits sorts its keys itself.
+    let splits = Schema::of(class).is_ok_and(|schema| schema.family == Family::Dynamic);
+    let order = if splits { KeyOrder::Lexical } else { KeyOrder::Hashed };
+    ObjectId::new(object_type, order, KeyOrder::Hashed, class, caller)
+}
+
+/// A class like this one that a document can have.
+pub fn fixed(class: ObjectClass) -> ObjectClass {
+    let dynamic = Schema::of(class).ok().filter(|schema| schema.family == Family::Dynamic);
+    dynamic.and_then(|schema| Schema { family: Family::Computed, ..schema }.class()).unwrap_or(class)
+}
+
+/// The class of files for which nobody names one, where `rd_fac` of so many `domains` may fail.
+///
+/// It is the widest code that leaves one domain over for repairs, and has a quarter of parity at least. Without one, files are copied.
+pub fn usual_for_files(rd_fac: u8, domains: u32) -> ObjectClass {
+    let fits = |data: &u8| u32::from(*data) + u32::from(rd_fac) < domains && data / 4 <= rd_fac;
+    let class = |data| {
+        let redundancy = Redundancy::Erasure { data, parity: rd_fac };
+        Schema { family: Family::Computed, redundancy, groups: Groups::All, cell_bytes: CELL_BYTES }.class()
+    };
+    [8, 4, 2].into_iter().filter(fits).find_map(class).unwrap_or(SX)
+}
+
 /// The name of a class; its number in hexadecimal if it has no schema.
 pub fn class_name(class: ObjectClass) -> String {
     Schema::of(class).map_or_else(|_| format!("{:#06x}", class.0), |schema| schema.to_string())
@@ -327,21 +352,28 @@ mod tests {
         ] {
             assert_eq!(class_by_name(name), Err(ClassError::UnknownName(name.to_owned())));
         }
-        for name in ["AFF_S1", "DYN_SX", "DYN_RP_2GX"] {
-            let class = class_by_name(name).expect("a class");
-            assert_eq!(Schema::served(class), Err(ClassError::NotServed(name.to_owned())));
-        }
-        assert!(Schema::served(S4).is_ok());
+        let dynamic = class_by_name("DYN_RP_2GX").expect("a class");
+        let refused = Schema::for_type(dynamic, ObjectType::Document);
+        assert_eq!(refused, Err(ClassError::NotDynamic("DYN_RP_2GX".to_owned())));
+        assert_eq!((class_name(fixed(dynamic)), fixed(S4)), ("RP_2GX".to_owned(), S4));
     }
 
     #[test]
-    fn groups_never_exceed_what_fits() {
-        let schema = |name: &str| name.parse::<Schema>().expect("a class");
-        assert_eq!(schema("S4").group_count(2), 2);
-        assert_eq!(schema("S4").group_count(100), 4);
-        assert_eq!(schema("SX").group_count(100_000), 100_000);
-        assert_eq!(schema("RP_3GX").group_count(10), 3);
-        assert_eq!(schema("RP_3G1").group_count(2), 0);
-        assert_eq!(schema("EC_8P2GX").group_count(25), 2);
+    fn files_get_the_widest_code_that_can_be_repaired() {
+        for (rd_fac, domains, name) in [
+            (0, 100, "SX"),
+            (1, 3, "SX"),
+            (1, 4, "EC_2P1GX"),
+            (1, 6, "EC_4P1GX"),
+            (1, 100, "EC_4P1GX"),
+            (2, 5, "EC_2P2GX"),
+            (2, 7, "EC_4P2GX"),
+            (2, 11, "EC_8P2GX"),
+            (3, 7, "SX"),
+            (3, 100, "EC_8P3GX"),
+            (4, 100, "SX"),
+        ] {
+            assert_eq!(class_name(usual_for_files(rd_fac, domains)), name, "{rd_fac} of {domains}");
+        }
     }
 }

@@ -16,6 +16,7 @@ use std::{
     task::Poll,
 };
 
+use daos_dsm::rpc::object::{anchor_after, last_of_anchor};
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::IoBuffer;
 
@@ -67,7 +68,7 @@ pub struct MemoryTargets {
 impl MemoryTargets {
     /// So many targets of one engine.
     pub fn new(targets: u32, seed: u64) -> Self {
-        let place = |target| PlacedTarget { rank: 0, target, domain: 0, standing: Standing::Placed };
+        let place = |target| PlacedTarget { rank: 0, target, standing: Standing::Placed };
         Self {
             state: Rc::default(),
             placement: Rc::new(RefCell::new(Rc::new(Placement::new(1, (0..targets).map(place).collect())))),
@@ -202,6 +203,7 @@ impl Stored {
                 }
                 self.dkey_punches.entry(dkey.to_vec()).or_default().insert(epoch);
             }
+            Punch::Key(key) => self.punch_keys(epoch, &[], &[key]),
             Punch::Keys(keys) => self.punch_keys(epoch, &[], keys),
             Punch::Akeys(dkey, akeys) => self.punch_keys(epoch, dkey, akeys),
             Punch::Range(start, end) => self.strokes.push(Stroke { epoch, start, end, data: None }),
@@ -256,6 +258,14 @@ impl ContainerEpochs for MemoryTargets {
 impl TargetObjects for MemoryTargets {
     fn rd_fac(&self) -> u8 {
         0
+    }
+
+    fn failure_units(&self) -> u32 {
+        1
+    }
+
+    fn is_timed(&self) -> bool {
+        false
     }
 
     fn placement(&self) -> Rc<Placement> {
@@ -410,20 +420,21 @@ impl TargetObjects for MemoryTargets {
         anchor: &[u8],
         objects_max: u32,
     ) -> Result<(Vec<ObjectId>, Option<Vec<u8>>), DsrError> {
-        let skip = anchor.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes));
+        self.requests.set(self.requests.get() + 1);
+        let bytes = |object: &ObjectId| <[u64; 3]>::from(object.to_parts()).map(u64::to_be_bytes).concat();
+        let is_visible = |stored: &Stored| {
+            stored.size(epoch) > 0 || stored.values.keys().any(|key| stored.visible(epoch, key))
+        };
         let state = self.state.borrow();
-        let visible: Vec<ObjectId> = state
+        let mut visible = state
             .objects
             .iter()
-            .filter(|((holder, _), stored)| {
-                *holder == ordinal
-                    && (stored.size(epoch) > 0 || stored.values.keys().any(|key| stored.visible(epoch, key)))
+            .filter(|((holder, object), stored)| {
+                *holder == ordinal && &bytes(object)[..] > last_of_anchor(anchor) && is_visible(stored)
             })
-            .map(|((_, object), _)| *object)
-            .collect();
-        let page: Vec<ObjectId> =
-            visible.iter().skip(skip as usize).take(objects_max as usize).copied().collect();
-        let end = skip + page.len() as u32;
-        Ok((page, (end < visible.len() as u32).then(|| end.to_le_bytes().to_vec())))
+            .map(|((_, object), _)| *object);
+        let page: Vec<ObjectId> = visible.by_ref().take(objects_max as usize).collect();
+        let next = visible.next().and(page.last()).map(|last| anchor_after(&bytes(last)));
+        Ok((page, next))
     }
 }

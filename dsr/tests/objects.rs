@@ -11,9 +11,9 @@ use std::{
 use daos_dsm::pool_map::{NewTarget, PoolMap, StateChange, TargetId};
 use daos_dsr::{
     class::{Schema, class_by_name},
-    client::{Anchor, Array, Document, DsrError, ExtentKind, Fetched, Kv, enumerate_objects, placement_of},
+    client::{Anchor, Array, Document, DsrError, ExtentKind, Fetched, Kv, ObjectList, placement_of},
     memory::MemoryTargets,
-    placement::{Layout, PlacedTarget, Placement, Standing},
+    placement::{PlacedTarget, Placement, Standing},
 };
 use daos_types::{Epoch, KeyOrder, ObjectId, ObjectType};
 use daos_xstream::{IoBuffer, SplitMix64};
@@ -36,7 +36,7 @@ fn object(object_type: ObjectType, class: &str, number: u64) -> ObjectId {
 
 #[test]
 fn a_kv_holds_what_a_map_holds_at_every_epoch() {
-    for (class, targets) in [("S1", 1), ("S2", 2), ("S4", 3), ("SX", 7)] {
+    for (class, targets) in [("S1", 1), ("S2", 2), ("S4", 3), ("SX", 7), ("AFF_S2", 3), ("DYN_SX", 4)] {
         let pool = MemoryTargets::new(targets, 1);
         let kv = Kv::open(&pool, object(ObjectType::KeyValue, class, 5)).expect("a handle");
         let random = SplitMix64::new(u64::from(targets));
@@ -153,9 +153,8 @@ fn a_handle_follows_the_map_and_says_what_is_lost() {
     for key in 0..50u8 {
         block_on(kv.put(Epoch(1), &[key], &[key])).expect("put");
     }
-    let place = |target, standing| PlacedTarget { rank: 0, target, domain: 0, standing };
-    let replaced = Standing::Replaced { version: 2 };
-    pool.set_placement(Placement::new(2, vec![place(0, Standing::Placed), place(1, replaced)]));
+    let place = |target, standing| PlacedTarget { rank: 0, target, standing };
+    pool.set_placement(Placement::new(2, vec![place(0, Standing::Placed), place(1, Standing::Lost)]));
     let mut lost = 0;
     for key in 0..50u8 {
         match block_on(kv.get(Epoch(1), &[key])) {
@@ -179,10 +178,9 @@ fn an_engine_that_returns_finds_its_place() {
     });
     let mut map = PoolMap::new(uuid::Uuid::nil(), &targets.collect::<Vec<_>>()).expect("a map");
     let shards = |map: &PoolMap, class: &str| {
-        let (schema, mut layout) = (class.parse::<Schema>().expect("a class"), Layout::new());
-        let id = object(ObjectType::Array, class, 1);
-        placement_of(map, 0).compute(id, &schema, &mut layout).expect("a layout");
-        layout.shards().to_vec()
+        let (placement, schema) = (placement_of(map, 0), class.parse::<Schema>().expect("a class"));
+        let layout = placement.layout(object(ObjectType::Array, class, 1), &schema);
+        layout.ordinals().map(|ordinal| placement.targets()[ordinal as usize]).collect::<Vec<_>>()
     };
     let (last, before) =
         (TargetId { rank: 2, index: 0 }, ["SX", "S2", "RP_3G1"].map(|class| shards(&map, class)));
@@ -193,42 +191,38 @@ fn an_engine_that_returns_finds_its_place() {
     }
     // Now it is given up: what had one copy is lost, and says so. It does not move, and nothing else does.
     map.change(last, StateChange::Rebuild).expect("a change");
-    let available: Vec<bool> = shards(&map, "SX").iter().map(|shard| shard.available).collect();
+    let available: Vec<bool> =
+        shards(&map, "SX").iter().map(|shard| shard.standing == Standing::Placed).collect();
     assert_eq!(available, [true, true, false]);
 }
 
+/// Each shard of each object was asked about, one after the other.
 #[test]
-fn every_object_is_listed_once() {
-    let pool = MemoryTargets::new(3, 1);
+fn objects_are_listed_once_and_in_order_with_a_request_for_each_page() {
+    let pool = MemoryTargets::new(70, 1);
     let mut wanted = Vec::new();
-    for number in 0..20 {
-        for (object_type, class) in [(ObjectType::KeyValue, "SX"), (ObjectType::Array, "S1")] {
-            let id = object(object_type, class, number);
-            wanted.push(id);
-            match object_type {
-                ObjectType::Array => {
-                    let array = Array::open(&pool, id).expect("a handle");
-                    block_on(array.write(Epoch(1), 5, IoBuffer::copy_of(b"x"))).1.expect("write");
-                }
-                _ => {
-                    let kv = Kv::open(&pool, id).expect("a handle");
-                    for key in 0..10u8 {
-                        block_on(kv.put(Epoch(1), &[key], b"")).expect("put");
-                    }
-                }
-            }
+    // The targets come past their objects at very different speeds.
+    for (class, objects, keys) in [("SX", 20, 100), ("S1", 300, 1), ("AFF_S1", 1200, 1)] {
+        for number in 0..objects {
+            let kv = Kv::open(&pool, object(ObjectType::KeyValue, class, number)).expect("a handle");
+            (0..keys).for_each(|key: u8| block_on(kv.put(Epoch(1), &[key], b"")).expect("put"));
+            wanted.push(kv.id());
         }
     }
-    let mut listed = Vec::new();
-    let mut anchor = Some(Anchor::default());
-    while let Some(from) = anchor {
-        let page = block_on(enumerate_objects(&pool, Epoch(1), &from, 7)).expect("list");
-        listed.extend(page.items);
-        anchor = page.next;
-    }
-    listed.sort();
     wanted.sort();
+    let (before, mut list, mut listed) =
+        (pool.requests(), ObjectList::new(&pool, Epoch(1), None), Vec::new());
+    while let page @ [_, ..] = &block_on(list.next(7)).expect("list")[..] {
+        assert!(page.len() <= 7);
+        listed.extend_from_slice(page);
+    }
     assert_eq!(listed, wanted);
+    assert_eq!(pool.requests() - before, 70 + 2);
+    for last in [0, 10, 700, wanted.len() - 1] {
+        let rest = block_on(ObjectList::new(&pool, Epoch(1), Some(wanted[last])).rest());
+        assert_eq!(rest.expect("list"), wanted[last + 1..]);
+    }
+    assert_eq!(block_on(ObjectList::new(&pool, Epoch::ZERO, None).rest()), Ok(Vec::new()));
 }
 
 #[test]
@@ -236,10 +230,8 @@ fn what_cannot_be_is_refused_with_its_reason() {
     let pool = MemoryTargets::new(2, 1);
     let array = object(ObjectType::Array, "S1", 1);
     assert!(matches!(Kv::open(&pool, array), Err(DsrError::WrongType { .. })));
-    let encoded = object(ObjectType::Array, "DYN_SX", 1);
-    let error = Array::open(&pool, encoded).expect_err("not served");
-    let text = "object class DYN_SX is not served yet; use S1, S2, S4 … SX, RP_2G1 … RP_6GX, or EC_2P1G1 … EC_16P3GX";
-    assert_eq!(error.to_string(), text);
+    let error = Document::open(&pool, object(ObjectType::Document, "DYN_SX", 1)).expect_err("it cannot grow");
+    assert!(error.to_string().starts_with("object class DYN_SX is for arrays, files and key-value stores"));
     let array = Array::open(&pool, array).expect("a handle");
     let (_, result) = block_on(array.write(Epoch(1), u64::MAX, IoBuffer::copy_of(b"ab")));
     assert_eq!(result, Err(DsrError::BadRange { offset: u64::MAX, length: 2 }));

@@ -17,9 +17,9 @@ pub struct Canary {
     pub cluster: bool,
 }
 
-/// All of them. Where each is planted: look for `planted(Bug::` in `dsm`, `vos` and here. Those of copies are in
+/// All of them. Where each is planted: look for `planted(Bug::` in `dsm`, `dsr`, `vos` and here. Those of copies are in
 /// `sim/tests/stand_ins/`: it takes two faults within a moment to see them.
-pub const CANARIES: [Canary; 11] = [
+pub const CANARIES: [Canary; 13] = [
     Canary { name: "early-flush", bug: Bug::EarlyFlush, rule: Rule::Durability, cluster: false },
     Canary { name: "skipped-discard", bug: Bug::SkippedDiscard, rule: Rule::Discard, cluster: false },
     Canary { name: "read-beyond-epoch", bug: Bug::ReadBeyondEpoch, rule: Rule::ReadEpoch, cluster: false },
@@ -35,5 +35,7 @@ pub const CANARIES: [Canary; 11] = [
     Canary { name: "forgotten-user", bug: Bug::ForgottenUser, rule: Rule::OpenFiles, cluster: false },
     Canary { name: "forgotten-right", bug: Bug::ForgottenRight, rule: Rule::Caching, cluster: false },
     Canary { name: "skipped-checksum", bug: Bug::SkippedChecksum, rule: Rule::Checksum, cluster: false },
+    Canary { name: "forgotten-split", bug: Bug::ForgottenSplit, rule: Rule::Growth, cluster: false },
+    Canary { name: "forgotten-width", bug: Bug::ForgottenWidth, rule: Rule::Growth, cluster: false },
     Canary { name: "forgotten-time", bug: Bug::ForgottenTime, rule: Rule::Settled, cluster: true },
 ];

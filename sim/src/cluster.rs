@@ -22,7 +22,7 @@ use daos_xstream_sim::{Loss, Node, SimEnv, Simulation, Stopped};
 use uuid::Uuid;
 
 use crate::{
-    administrator, aggregation, brief_containers, brief_pools, crowd, encoded,
+    administrator, aggregation, brief_containers, brief_pools, crowd, decay, dynamic, encoded,
     hits::{Hit, Hits},
     machines::{Machines, Owner, Then},
     model::{HandleKey, Model},
@@ -91,6 +91,10 @@ pub struct Shared {
     pub registers: registers::State,
     /// An array with an erasure code, if there is one.
     pub encoded: encoded::State,
+    /// What has decayed, with several engines.
+    pub decay: decay::State,
+    /// Objects of a dynamic class, if there are some.
+    pub dynamic: dynamic::State,
     /// Who has storages move.
     pub administrator: administrator::State,
     /// Aggregation, where there is some.
@@ -272,6 +276,8 @@ impl Cluster {
             aggregation: aggregation::State::default(),
             readers: RefCell::default(),
             encoded: encoded::State::default(),
+            decay: decay::State::default(),
+            dynamic: dynamic::State::default(),
             pools: RefCell::default(),
             orphans: Cell::new(false),
             helper_done: Cell::new(plan.helper.is_none()),
@@ -361,10 +367,11 @@ impl Cluster {
     /// In this life of their engines scrubbers have found damage only where there can be some.
     pub fn check_scrubbers(&self) {
         let mut model = self.shared.model.borrow_mut();
+        let has_decayed = model.damaged || !self.shared.decay.bytes.borrow().is_empty();
         for (rank, core, target) in self.targets() {
             let found = target.usage().scrub;
             model.scrub_passes += found.passes;
-            if found.faults + found.passes_failed > 0 && !model.damaged && !model.may_be_sick() {
+            if found.faults + found.passes_failed > 0 && !has_decayed && !model.may_be_sick() {
                 let story = format!(
                     "the scrubber of target {rank}.{core} finds damage where there is none: {found:?}"
                 );
@@ -408,6 +415,9 @@ impl Cluster {
             if shared.plan.encoded.is_some() {
                 encoded::set_up(&shared, &pool).await?;
             }
+            if shared.plan.has_dynamic {
+                dynamic::set_up(&pool).await?;
+            }
             pool.disconnect().await
         })?;
         if let Err(error) = made {
@@ -422,25 +432,13 @@ impl Cluster {
         if !self.clients[slot].is_alive() {
             self.clients[slot].restart();
         }
-        let shared = Rc::downgrade(&self.shared);
-        self.clients[slot].start(move |env| {
-            let shared = shared.clone();
-            async move {
-                if let Some(shared) = shared.upgrade() {
-                    workload::live(env, shared, slot).await;
-                }
-            }
-        });
+        let (node, shared) = (&self.clients[slot], &self.shared);
+        node.start(|env| workload::live(env, shared.clone(), slot));
         if self.engines.len() > 1 {
-            let shared = Rc::downgrade(&self.shared);
-            self.clients[slot].start(move |env| {
-                let shared = shared.clone();
-                async move {
-                    if let Some(shared) = shared.upgrade() {
-                        registers::live(env, shared, slot).await;
-                    }
-                }
-            });
+            node.start(|env| registers::live(env, shared.clone(), slot));
+        }
+        if shared.plan.has_dynamic {
+            node.start(|env| dynamic::live(env, shared.clone()));
         }
     }
 

@@ -7,6 +7,7 @@ use daos_dsm::rpc::{
     engine::LEASE_WAITED,
     members::{CopyEntry, Drain, MemberEntry, MemberState, ReplicaState},
 };
+use daos_dsm::service::is_block_tier;
 use daos_xstream::{Clock, Env, Media, MediaError};
 use daos_xstream_sim::{Loss, SimEnv, Stopped};
 use uuid::Uuid;
@@ -24,39 +25,54 @@ pub fn original_of(path: &str) -> Option<(usize, &str)> {
 }
 
 impl Cluster {
-    /// The disks of so many engines are lost as there are copies. The others go on with those, until empty disks take their places and have everything
-    /// again.
+    /// The disks of so many engines are lost as there are copies: at once, or the second while the first is being repaired. The others go on with
+    /// those, until empty disks take their places and have everything again.
     ///
-    /// Not before all copies are whole: who lacks one cannot lose as much. If fewer are lost, cells decay besides.
+    /// Not before all copies are whole: who lacks one cannot lose as much. If fewer are lost, a disk decays besides.
     pub(crate) fn lose_disks(&self, ranks: &[usize]) -> Result<(), Stopped> {
         self.sim.heal_all();
         self.start_engine();
         // Until it is known who was away.
         self.run_for(LEASE_WAITED)?;
-        if !self.are_all_whole()? || (self.let_cells_be_mended()? && !self.are_all_whole()?) {
+        if !self.is_mended()? {
             return Ok(());
         }
         if ranks.len() < usize::from(self.shared.plan.copies) {
-            self.damage_cells();
+            self.damage_one_disk();
         }
-        if ranks.is_empty() {
-            return Ok(());
+        let (mut lost, is_at_once) = (Vec::new(), self.sim.choose(3) == 0);
+        for (number, &rank) in ranks.iter().enumerate() {
+            if columns_on(&self.engines[rank]).next().is_some() {
+                self.shared.hit(Hit::CellsLost);
+            }
+            self.shared.log(|| format!("{:?} -- the disk of engine {rank} is lost", self.sim.elapsed()));
+            self.shared.hit(if number == 0 { Hit::DiskLost } else { Hit::DisksLost });
+            self.crash(rank, Loss::Power);
+            lost.push(rank);
+            let is_last = number + 1 == ranks.len();
+            if is_last || !is_at_once {
+                self.run_for(Duration::from_micros(self.sim.choose(8_000_000) >> self.sim.choose(2)))?;
+            }
+            if is_last || (!is_at_once && self.sim.choose(2) == 0) {
+                lost.drain(..).try_for_each(|rank| self.replace_disk(rank))?;
+                self.start_engine();
+                self.run_for(Duration::from_micros(self.sim.choose(2_000_000) * u64::from(!is_last)))?;
+            }
         }
-        if ranks.iter().any(|rank| columns_on(&self.engines[*rank]).next().is_some()) {
-            self.shared.hit(Hit::CellsLost);
-        }
-        self.shared.log(|| format!("{:?} -- the disks of engines {ranks:?} are lost", self.sim.elapsed()));
-        self.shared.hit(if ranks.len() > 1 { Hit::DisksLost } else { Hit::DiskLost });
-        ranks.iter().for_each(|rank| self.crash(*rank, Loss::Power));
-        self.run_for(Duration::from_micros(self.sim.choose(8_000_000)))?;
-        for rank in ranks {
-            self.engines[*rank].restart();
-            self.sim.block_on(&self.engines[*rank], empty)?;
-            self.give_up(*rank)?;
-            self.shared.storages[*rank].set(Uuid::from_u128(u128::from(self.sim.steps()) << 64 | 1));
-        }
-        self.start_engine();
         Ok(())
+    }
+
+    fn replace_disk(&self, rank: usize) -> Result<(), Stopped> {
+        self.engines[rank].restart();
+        self.sim.block_on(&self.engines[rank], empty)?;
+        self.give_up(rank)?;
+        self.shared.storages[rank].set(Uuid::from_u128(u128::from(self.sim.steps()) << 64 | 1));
+        Ok(())
+    }
+
+    /// Waits until all copies are whole, and nothing is damaged. False: there is something in the way.
+    pub(crate) fn is_mended(&self) -> Result<bool, Stopped> {
+        Ok(self.are_all_whole()? && (!self.let_damage_be_mended()? || self.are_all_whole()?))
     }
 
     /// Waits until all copies are whole. False: there is something in the way.
@@ -143,19 +159,25 @@ impl Cluster {
 
     /// A copied file that is not what its original is, or that there are too many of.
     fn difference(&self) -> Option<String> {
-        let mut copies: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let (mut copies, decayed) = (BTreeMap::<_, Vec<_>>::new(), self.shared.decay.bytes.borrow());
+        // Free space is not mended. Audits read the rest.
+        let decayed_in = |path: &str| if is_block_tier(path) { &decayed[..] } else { &[] };
         for engine in &self.engines {
             let disk = engine.disk();
             for (path, _) in disk.files() {
                 if let Some((rank, original)) = original_of(&path) {
-                    copies.entry((rank, original.to_owned())).or_default().push(disk.digest(&path));
+                    copies
+                        .entry((rank, original.to_owned()))
+                        .or_default()
+                        .push(disk.digest_without(&path, decayed_in(&path)));
                 }
             }
         }
         for (rank, engine) in self.engines.iter().enumerate() {
             let disk = engine.disk();
             for (path, _) in disk.files().into_iter().filter(|(path, _)| path.starts_with("pools/")) {
-                let wanted = vec![disk.digest(&path); usize::from(self.shared.plan.copies)];
+                let wanted =
+                    vec![disk.digest_without(&path, decayed_in(&path)); usize::from(self.shared.plan.copies)];
                 if copies.remove(&(rank, path.clone())) != Some(wanted) {
                     return Some(format!("the copies of {path} of engine {rank} are not equal, or too many"));
                 }

@@ -30,7 +30,6 @@ use daos_xstream_sim::{Node, SimEnv, Stopped};
 
 use crate::{
     cluster::{Cluster, Shared, pool_name},
-    hits::Hit,
     run::{LIVENESS_MAX, TIDY_MAX},
     violation::Rule,
 };
@@ -43,15 +42,12 @@ const START: u64 = 2 * CELL_BYTES - BYTES as u64 / 2;
 const FULL_BYTES: usize = 64 << 10;
 const CHANGES: u32 = 24;
 const PAUSE_MS_MAX: u64 = 4000;
-/// Scrubbers mend all damage within this time.
-const MENDED_WITHIN: Duration = Duration::from_secs(8);
 
 /// What it knows.
 #[derive(Default)]
 pub struct State {
     bytes: RefCell<Vec<Option<u8>>>,
     is_working: Cell<bool>,
-    is_damaged: Cell<bool>,
 }
 
 fn name() -> Name {
@@ -78,6 +74,7 @@ async fn visit(env: &SimEnv, shared: &Shared, writes: bool) -> Result<(), Box<dy
     if let Err(DsrError::Target { status, message, .. }) = &read
         && matches!(Status(*status), Status::BAD_CHECKSUM | Status::CORRUPT)
         && !shared.model.borrow().may_be_sick()
+        && !shared.model.borrow().damaged
     {
         shared.model.borrow_mut().violate(Rule::Parity, message.clone());
     }
@@ -134,31 +131,6 @@ impl Cluster {
         if self.shared.plan.encoded.is_some() {
             self.shared.encoded.is_working.set(true);
             self.admin.start(|env| live(env, self.shared.clone()));
-        }
-    }
-
-    /// Gives scrubbers the time to mend cells, if some were damaged. Returns whether time has passed.
-    pub(crate) fn let_cells_be_mended(&self) -> Result<bool, Stopped> {
-        let was_damaged = self.shared.encoded.is_damaged.take();
-        if was_damaged {
-            self.sim.run_for(MENDED_WITHIN)?;
-        }
-        Ok(was_damaged)
-    }
-
-    /// Cells of one engine decay.
-    pub(crate) fn damage_cells(&self) {
-        let engine = &self.engines[self.sim.choose(self.engines.len() as u64) as usize];
-        for path in columns_on(engine) {
-            for byte in (0..4).filter_map(|_| engine.disk().written_byte(&path, 1)) {
-                self.shared.hit(Hit::CellDamaged);
-                self.shared.encoded.is_damaged.set(true);
-                self.shared.log(|| format!("{:?} -- byte {byte} of {path} changes", self.sim.elapsed()));
-                match self.sim.choose(4) {
-                    0 => engine.disk().break_sector(&path, byte),
-                    _ => engine.disk().flip_bit(&path, byte * 8),
-                };
-            }
         }
     }
 

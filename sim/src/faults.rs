@@ -96,7 +96,7 @@ impl Cluster {
             13.. => {
                 let mut lost = vec![one];
                 let replicas = self.shared.plan.replicas;
-                let next = (one + 1) % engines;
+                let next = (one + 1 + self.sim.choose(2) as usize) % engines;
                 // Most replicas of the metadata have to be there.
                 let most = [one, next].iter().filter(|rank| **rank < replicas).count() > replicas / 2;
                 lost.extend((self.shared.plan.copies > 1 && !most).then_some(next));

@@ -39,7 +39,7 @@ pub enum Hit {
     StorageTakenOver,
     /// The disk of an engine was lost, and an empty one took its place.
     DiskLost,
-    /// Two disks were lost at once.
+    /// A second disk was lost with the first, or while that was being repaired.
     DisksLost,
     /// More engines took part in the pool.
     PoolGrown,
@@ -51,11 +51,13 @@ pub enum Hit {
     CellDamaged,
     /// A disk with cells was lost.
     CellsLost,
+    /// A key-value store had spread to another shard.
+    ShardSplit,
 }
 
 impl Hit {
     /// All of them, with their names.
-    pub const ALL: [(Self, &str); 23] = [
+    pub const ALL: [(Self, &str); 24] = [
         (Self::EngineWithoutPower, "engine without power"),
         (Self::EngineKilled, "engine killed"),
         (Self::CrashBetweenSlices, "engine crashed between slices"),
@@ -73,12 +75,13 @@ impl Hit {
         (Self::DiskHung, "disk hung"),
         (Self::StorageTakenOver, "storage taken over"),
         (Self::DiskLost, "disk lost"),
-        (Self::DisksLost, "disks lost at once"),
+        (Self::DisksLost, "second disk lost"),
         (Self::PoolGrown, "pool grown"),
         (Self::EngineDrained, "engine drained"),
         (Self::RebuildStopped, "rebuild stopped"),
         (Self::CellDamaged, "cell damaged"),
         (Self::CellsLost, "cells lost"),
+        (Self::ShardSplit, "shard split"),
     ];
 }
 
@@ -104,7 +107,7 @@ impl Hits {
             Hit::DiskHung | Hit::StorageTakenOver | Hit::DiskLost | Hit::DisksLost => several,
             Hit::PoolGrown | Hit::EngineDrained | Hit::RebuildStopped => several,
             Hit::CellDamaged | Hit::CellsLost => several,
-            Hit::BlockDamaged | Hit::HeapDamaged => !several,
+            Hit::HeapDamaged => !several,
             Hit::CrashWhileDestroying => !several,
             _ => true,
         };

@@ -21,6 +21,8 @@ mod canary;
 mod cluster;
 mod copies;
 mod crowd;
+mod decay;
+mod dynamic;
 mod encoded;
 mod faults;
 mod hits;

@@ -59,6 +59,8 @@ pub struct Plan {
     pub copies: u8,
     /// One more client works on an array of this class. It has as many cells of parity as there are copies.
     pub encoded: Option<ObjectClass>,
+    /// Clients share objects of a dynamic class besides.
+    pub has_dynamic: bool,
 }
 
 /// Bytes that a pool has on a target.
@@ -97,10 +99,11 @@ impl Plan {
             think_us_max = 1_000;
         }
         let (rounds, faults) = (self.rounds * 3, self.faults * 3);
-        Self { world, rounds, faults, think_us_max, storage, aggregates, helper, ..self }
+        let has_dynamic = matches!(bug, Bug::ForgottenSplit | Bug::ForgottenWidth);
+        Self { world, has_dynamic, rounds, faults, think_us_max, storage, aggregates, helper, ..self }
     }
 
-    /// The same with several engines. Media of one may fail or be full for a while. Of what is stored only cells decay.
+    /// The same with several engines. Media of one may fail or be full for a while. Cells and blocks decay where there are copies.
     pub fn with_several_engines(self, seed: u64) -> Self {
         let dice = SplitMix64::new(!seed);
         let replicas = [3, 3, 5][dice.below(3) as usize];
@@ -183,6 +186,7 @@ impl Plan {
             aggregates: dice.below(2) == 0,
             copies: 0,
             encoded: None,
+            has_dynamic: dice.below(3) == 0,
         }
     }
 }

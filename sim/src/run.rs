@@ -14,7 +14,7 @@ use crate::{
     brief_containers, brief_pools,
     cluster::Cluster,
     copies::original_of,
-    crowd,
+    crowd, dynamic,
     hits::Hits,
     plan::{Helper, Plan},
     tree,
@@ -150,6 +150,13 @@ fn drive(cluster: &Cluster, options: Options) -> Result<(), Stopped> {
         if options.cluster { cluster.fault_of_several()? } else { cluster.fault()? }
     }
     cluster.calm()?;
+    if cluster.shared.decay.is_recent() && !cluster.is_broken() && !cluster.is_mended()? {
+        cluster
+            .shared
+            .model
+            .borrow_mut()
+            .violate(Rule::Copies, "not all copies are whole once faults have stopped");
+    }
     for crash in [true, false] {
         if cluster.is_broken() {
             return Ok(());
@@ -161,6 +168,9 @@ fn drive(cluster: &Cluster, options: Options) -> Result<(), Stopped> {
             (0..cluster.engines.len()).for_each(|rank| cluster.crash(rank, Loss::Power));
             cluster.start_engine();
         }
+    }
+    if cluster.shared.plan.has_dynamic && !cluster.is_broken() {
+        cluster.sim.block_on(&cluster.admin, |env| dynamic::audit(env, cluster.shared.clone()))?;
     }
     cluster.check_scrubbers();
     cluster.shared.registers.check(&cluster.shared);

@@ -48,6 +48,8 @@ pub enum Rule {
     Copies,
     /// What lies in cells can be read after as many losses as it has parity. In the end no cell is left that nobody needs.
     Parity,
+    /// An object of a dynamic class holds what was written, also in snapshots, while it spreads over more shards.
+    Growth,
     /// A handle in use is not taken away.
     Eviction,
     /// An operation is refused only for a reason.

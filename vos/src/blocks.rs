@@ -236,6 +236,11 @@ impl BlockRef {
         Ok(self.wanted_of(start, buffer))
     }
 
+    /// Where they lie in the file of the block tier.
+    pub(crate) fn bytes_of_tier(&self) -> std::ops::Range<u64> {
+        self.position + self.skip..self.position + self.skip + self.length
+    }
+
     /// Whether they lie on the far tier.
     pub(crate) fn is_far(&self) -> bool {
         FarPlace::of(self.position).is_some()

@@ -7,7 +7,11 @@
 //! * No pause is taken while blocks are pinned.
 //! * A fault is counted, told and passed by. What is right elsewhere, in memory or in a copy, is written anew, and is no fault.
 
-use std::{cell::Cell, ops::ControlFlow, time::Duration};
+use std::{
+    cell::Cell,
+    ops::{ControlFlow, Range},
+    time::Duration,
+};
 
 use daos_types::{Checksum, EpochRange};
 use daos_xstream::{Clock, Env, Spawn, Time};
@@ -195,6 +199,33 @@ impl<E: Env> Pool<E> {
         pace.settle().await;
         add(&counters.passes, 1);
         Ok(())
+    }
+
+    /// Reads what lies in the `wanted` bytes of the block tier. So what has decayed there is mended from a copy, if one has it.
+    ///
+    /// `rest` is called between slices, with the time that the last one has read. What cannot be mended is left to the scrubber to tell.
+    pub async fn mend_blocks(&self, wanted: impl Fn(Range<u64>) -> bool, rest: impl AsyncFn(Duration)) {
+        let (env, mut after) = (&self.0.env, None);
+        while let Ok(Some(container)) = self.next_container(after) {
+            after = Some(container);
+            let mut at = Some(Sweep::new(EpochRange::ALL));
+            while let Some(Ok((Slice { mut loads, .. }, next))) =
+                at.map(|from| self.scrub_slice(container, &from))
+            {
+                let began = env.clock().now();
+                loads.retain(|place| !place.is_far() && wanted(place.bytes_of_tier()));
+                for part in loads.iter().flat_map(|place| place.parts(SLICE_BYTES)) {
+                    let _ = self.load(&part).await;
+                }
+                let has_read = !std::mem::take(&mut loads).is_empty();
+                if has_read {
+                    rest(env.clock().now().since(began)).await;
+                } else if env.scheduler().should_yield() {
+                    env.scheduler().yield_now().await;
+                }
+                at = next;
+            }
+        }
     }
 
     /// The first container after this one.

@@ -85,6 +85,14 @@ pub enum Bug {
     ForgottenColumn,
     /// A damaged cell is read around, and stays damaged.
     ForgottenMending,
+    /// A shard of a key-value store takes changes of keys that it has given away.
+    ForgottenSplit,
+    /// A dynamic array uses more shards than the object index table says.
+    ForgottenWidth,
+    /// A copy that stays whole through a takeover is not made equal before the storage changes.
+    ForgottenLevelling,
+    /// Blocks that have decayed are copied over good ones.
+    SpreadDecay,
     /// Data that was loaded is not compared with its checksum.
     SkippedChecksum,
 }

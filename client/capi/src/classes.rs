@@ -4,7 +4,7 @@ use std::ffi::{c_char, c_int};
 
 use daos::{
     ObjectClass,
-    class::{Groups, Schema, class_by_name, class_name},
+    class::{Family, Groups, Schema, class_by_name, class_name},
     fs::FileOptions,
 };
 
@@ -49,8 +49,12 @@ pub fn class_of(number: u32) -> Result<Option<ObjectClass>, Fault> {
 
 fn served(name: &str) -> Result<ObjectClass, Fault> {
     let class = class_by_name(name).map_err(|_| Fault::INVAL)?;
-    Schema::served(class).map_err(|_| Fault::INVAL)?;
-    Ok(class)
+    // C has no numbers for the other families.
+    Schema::of(class)
+        .ok()
+        .filter(|schema| schema.family == Family::Computed)
+        .map(|_| class)
+        .ok_or(Fault::INVAL)
 }
 
 /// The size that a file's chunks get: the next power of two.
@@ -61,7 +65,7 @@ pub fn chunk_of(bytes: u64) -> Option<u32> {
 
 /// What the maker of a file has chosen.
 pub fn options(class: u32, chunk_bytes: u64) -> Result<FileOptions, Fault> {
-    Ok(FileOptions { class: class_of(class)?, chunk_bytes: chunk_of(chunk_bytes) })
+    Ok(FileOptions { class: class_of(class)?, chunk_bytes: chunk_of(chunk_bytes), ..FileOptions::default() })
 }
 
 #[unsafe(no_mangle)]

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use daos::{
-    DaosError, Epoch, KeyOrder, ObjectId, ObjectType, ParseError,
-    class::{SX, class_by_name},
+    DaosError, Epoch, ObjectId, ObjectType, ParseError,
+    class::{Family, SX, Schema, class_by_name, object_id},
 };
 use pyo3::{
     exceptions::PyValueError,
@@ -39,7 +39,12 @@ impl Name {
             Self::Number(number) => {
                 let class = oclass.map(class_by_name).transpose();
                 let class = class.map_err(|error| PyValueError::new_err(error.to_string()))?.unwrap_or(SX);
-                Ok(ObjectId::new(object_type, KeyOrder::Hashed, KeyOrder::Hashed, class, (0, 0, number)))
+                if Schema::of(class).is_ok_and(|schema| schema.family == Family::Affinity) {
+                    return Err(PyValueError::new_err(
+                        "a number cannot say where an object is near: make a new one, and keep its id",
+                    ));
+                }
+                Ok(object_id(object_type, class, (0, 0, number)))
             }
             Self::Id(_) if oclass.is_some() => Err(PyValueError::new_err("an ID has its class in it")),
             Self::Id(id) => id.parse().map_err(|error: ParseError| PyValueError::new_err(error.0)),
@@ -99,7 +104,7 @@ impl Container {
         self.0.call(py, ask, plain)
     }
 
-    /// A key-value store: the one with this number or ID, or a new one. `oclass` says how it is spread, such as `S1` or `SX`.
+    /// A key-value store: the one with this number or ID, or a new one. `oclass` says how it is spread, such as `S1`, `SX` or `DYN_SX`.
     #[pyo3(signature = (id = None, *, oclass = None))]
     fn kv(&self, py: Python<'_>, id: Option<Name>, oclass: Option<String>) -> PyResult<Py<PyAny>> {
         self.object(py, (ObjectType::KeyValue, id, oclass), daos::Container::kv, |py, (there, id)| {

@@ -56,7 +56,7 @@ impl Epochs {
 /// An object in an open container.
 pub struct Opened<T> {
     object: T,
-    container: daos::Container,
+    pub container: daos::Container,
     epochs: Rc<Epochs>,
 }
 

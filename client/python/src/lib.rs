@@ -26,7 +26,7 @@ mod _daos {
         container::{Container, Transaction},
         error::{DaosError, Interrupted},
         files::{Entry, File, Mount},
-        memory::Memory,
+        memory::{Mapped, Memory},
         objects::{Array, Document, Kv},
     };
 }

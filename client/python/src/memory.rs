@@ -2,7 +2,7 @@
 
 use std::{
     ffi::{c_int, c_void},
-    sync::OnceLock,
+    sync::{Arc, OnceLock},
 };
 
 use daos::IoBuffer;
@@ -63,6 +63,35 @@ impl Memory {
         let filled =
             unsafe { ffi::PyBuffer_FillInfo(view, this.as_ptr(), start as *mut c_void, length, 1, flags) };
         match filled {
+            0 => Ok(()),
+            _ => Err(PyErr::fetch(this.py())),
+        }
+    }
+}
+
+/// Bytes of an array as memory. Pages come when they are touched: `numpy.frombuffer(mapping, "f8")` reads nothing yet.
+#[pyclass(frozen, module = "daos")]
+pub struct Mapped(pub Arc<daos_map::Mapping>);
+
+#[pymethods]
+impl Mapped {
+    fn __len__(&self) -> usize {
+        self.0.len()
+    }
+
+    fn __repr__(&self) -> String {
+        format!("<daos.Mapped of {} bytes>", self.0.len())
+    }
+
+    /// # Safety
+    ///
+    /// Python calls it, with a view to be filled.
+    unsafe fn __getbuffer__(this: Bound<'_, Self>, view: *mut ffi::Py_buffer, flags: c_int) -> PyResult<()> {
+        let mapping = &this.get().0;
+        let (start, length) = (mapping.as_ptr().cast(), mapping.len() as ffi::Py_ssize_t);
+        let is_read_only = c_int::from(mapping.access() == daos_map::Access::Read);
+        // SAFETY: the bytes stay mapped for as long as the object lives, which the view refers to. No code of Rust's keeps a reference to them.
+        match unsafe { ffi::PyBuffer_FillInfo(view, this.as_ptr(), start, length, is_read_only, flags) } {
             0 => Ok(()),
             _ => Err(PyErr::fetch(this.py())),
         }

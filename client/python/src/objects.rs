@@ -5,6 +5,7 @@
 use std::{collections::BTreeMap, rc::Rc};
 
 use daos::{Anchor, DaosError, Fetched, IoBuffer, ObjectId, Page};
+use daos_map::Access;
 use daos_xstream::join_all;
 use pyo3::{
     exceptions::PyKeyError,
@@ -15,7 +16,7 @@ use pyo3::{
 use crate::{
     calls::{There, nothing, object, plain},
     epochs::Opened,
-    memory::{Data, Memory, Name, check_room},
+    memory::{Data, Mapped, Memory, Name, check_room},
 };
 
 /// Keys that one request lists.
@@ -231,6 +232,36 @@ impl Array {
             read.map(|_| bytes)
         };
         self.0.call(py, read, |py, bytes: IoBuffer| plain(py, Memory::new(bytes)))
+    }
+
+    /// Maps so many bytes at an offset into memory, as they are in a snapshot. That has to stay for as long as the mapping is used.
+    ///
+    /// If it is `writable`, changes stay in this process until `store` writes them.
+    #[pyo3(signature = (offset, length, snapshot, *, writable = false))]
+    fn map(
+        &self,
+        py: Python<'_>,
+        offset: u64,
+        length: u64,
+        snapshot: u64,
+        writable: bool,
+    ) -> PyResult<Py<PyAny>> {
+        let (bytes, access) =
+            (offset..offset.saturating_add(length), if writable { Access::Update } else { Access::Read });
+        let map = move |array: Rc<Opened<daos::Array>>, _| async move {
+            daos_map::Mapping::open(&array.container, array.id(), bytes, daos::Epoch(snapshot), access)
+        };
+        self.0.call(py, map, |py, mapping| plain(py, Mapped(mapping.into())))
+    }
+
+    /// Writes the pages of a mapping that were changed since the last time.
+    #[pyo3(signature = (mapping, *, epoch = None))]
+    fn store(&self, py: Python<'_>, mapping: &Mapped, epoch: Option<u64>) -> PyResult<Py<PyAny>> {
+        let mapping = mapping.0.clone();
+        let store = move |array: Rc<Opened<daos::Array>>, _| async move {
+            mapping.store(&array, array.writes(epoch)?).await
+        };
+        self.0.call(py, store, nothing)
     }
 
     /// One more than the last offset that holds a byte.

@@ -324,3 +324,24 @@ def test_a_client_that_nobody_needs_ends(pool):
             return
         time.sleep(0.05)
     raise AssertionError(f"{open_files()} files are open, {before} before")
+
+
+def test_an_array_is_mapped_and_changed_pages_are_stored(container):
+    array = container.array(oclass="AFF_S1")
+    array.write(0, numpy.arange(1_000_000, dtype="f8"))
+    snapshot = container.create_snapshot()
+    before = numpy.frombuffer(array.map(0, 8_000_000, snapshot), "f8")
+    mapped = array.map(0, 8_000_000, snapshot, writable=True)
+    numbers = numpy.frombuffer(mapped, "f8")
+    numbers[500_000:] *= 2
+    array.store(mapped)
+    assert numpy.array_equal(numpy.frombuffer(array.read(0, 8_000_000), "f8"), numbers)
+    assert (before[-1], numbers[-1]) == (999_999, 1_999_998) and not before.flags.writeable
+    with pytest.raises(OSError, match="is no snapshot"):
+        array.map(0, 8, snapshot + 1)
+
+
+def test_a_store_of_a_dynamic_class_is_like_any_other(container):
+    kv = container.kv(1, oclass="DYN_SX")
+    kv.update({f"{number}": b"x" for number in range(10_000)})
+    assert len(list(kv)) == 10_000 and kv["9999"] == b"x"

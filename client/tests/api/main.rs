@@ -2,6 +2,7 @@
 
 mod common;
 mod conditions;
+mod dynamic;
 mod reference;
 mod simulated;
 mod whole_operations;

@@ -63,14 +63,7 @@ fn objects_are_written_in_epochs_and_read_at_any_of_them() {
         wanted[1 << 20..(1 << 20) + 100].fill(0);
         assert!(room.as_slice() == wanted);
 
-        let mut listed = Vec::new();
-        let mut anchor = Some(Anchor::default());
-        while let Some(from) = anchor {
-            let page = container.list_objects(At::Auto, &from, 10).await.unwrap();
-            listed.extend(page.items);
-            anchor = page.next;
-        }
-        listed.sort();
+        let listed = container.list_objects(At::Auto, None).rest().await.unwrap();
         let mut wanted = vec![kv.id(), array.id()];
         wanted.sort();
         assert_eq!(listed, wanted);

@@ -195,6 +195,11 @@ impl<E: Env> PoolHandle<E> {
         ContainerHandle::open(self.clone(), container, options).await
     }
 
+    /// Ranks of the engines on this node; `None` if all are.
+    pub fn near_ranks(&self) -> Option<&[u32]> {
+        self.caller().config().near.as_deref()
+    }
+
     /// A number for a request that may be repeated.
     pub(super) fn new_request(&self) -> u64 {
         self.0.caller.env().rng().next_u64() | 1

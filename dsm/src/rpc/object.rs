@@ -40,8 +40,8 @@ pub use encode::{
     ReadRecord, UpdateRecord, encode_fetch, encode_places, encode_punch, encode_query, encode_update,
 };
 pub use enumerate::{
-    Enumerate, EnumerateHeader, EnumerateKind, EnumerateReply, Enumerated, EnumeratedEntry, encode_enumerate,
-    parse_enumerated,
+    Enumerate, EnumerateHeader, EnumerateKind, EnumerateReply, Enumerated, EnumeratedEntry, anchor_after,
+    encode_enumerate, last_of_anchor, parse_enumerated,
 };
 pub use fetched::{
     FETCH_BULK, FetchHeader, FetchReply, FetchedPiece, FetchedRecord, Outcome, PieceKind, QueryReply,
@@ -161,6 +161,8 @@ pub enum RecordKind {
     Holds,
     /// A condition of the change: the key holds nothing, in the newest state.
     Free,
+    /// A condition of the change: the key holds nothing, or a value that begins with a number not above the offset (8 bytes, little-endian).
+    AtMost,
     /// A condition of the change: the document holds nothing but below the distribution key of this change.
     Empty,
     /// A condition of the change: nobody uses the object. The offset is the number of a user who does not count, or 0.
@@ -175,7 +177,7 @@ pub enum RecordKind {
 impl RecordKind {
     /// Whether it changes nothing that is stored, and only says when the others may.
     pub fn is_condition(self) -> bool {
-        matches!(self, Self::Holds | Self::Free | Self::Empty | Self::Unused | Self::Used)
+        matches!(self, Self::Holds | Self::Free | Self::AtMost | Self::Empty | Self::Unused | Self::Used)
     }
 
     /// Whether it is a condition of what is stored.
@@ -196,6 +198,7 @@ impl RecordKind {
             Self::Unused => 8,
             Self::Note => 9,
             Self::Used => 10,
+            Self::AtMost => 11,
         }
     }
 
@@ -211,6 +214,7 @@ impl RecordKind {
             8 => Self::Unused,
             9 => Self::Note,
             10 => Self::Used,
+            11 => Self::AtMost,
             _ => return None,
         })
     }
@@ -371,7 +375,7 @@ impl<'a> ObjectRequest<'a> {
     }
 
     fn check_records(&self, procedure: Procedure) -> Result<Totals, Malformed> {
-        use RecordKind::{Empty, Extent, Free, Holds, Note, Punch, PunchExtent, Unused, Used, Value};
+        use RecordKind::{AtMost, Empty, Extent, Free, Holds, Note, Punch, PunchExtent, Unused, Used, Value};
         let object_type = self.object.object_type();
         let chunk_bytes = u64::from(self.header.chunk_bytes.get());
         let mut totals = Totals::default();
@@ -388,7 +392,7 @@ impl<'a> ObjectRequest<'a> {
             };
             let fits_object = match object_type {
                 _ if matches!(kind, Unused | Used | Note) => true,
-                ObjectType::KeyValue => matches!(kind, Value | Punch | Holds | Free),
+                ObjectType::KeyValue => matches!(kind, Value | Punch | Holds | Free | AtMost),
                 ObjectType::Array => matches!(kind, Extent | PunchExtent),
                 ObjectType::Document => true,
             };
@@ -429,6 +433,8 @@ impl<'a> ObjectRequest<'a> {
                 Note if offset <= length && key_length == 0 && !self.is_bulk() => 0,
                 Unused | Used | Note => return Err(Malformed("a record of a use that makes no sense")),
                 Punch | Free if offset == 0 && length == 0 => 0,
+                AtMost if length == 0 => 0,
+                AtMost => return Err(Malformed("a length where none belongs")),
                 Holds if offset == 0 && !self.is_bulk() => 0,
                 Holds if offset == 0 => return Err(Malformed("a condition in a remote buffer")),
                 Value | Punch | Holds | Free | Empty => {

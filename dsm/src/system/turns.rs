@@ -3,7 +3,7 @@
 //! A copy that is being made equal cannot serve. So the storage that is made equal should be that of the engine which has failed:
 //!
 //! * An engine that has crashed lets its copy take over, however soon it is back.
-//! * Whoever stops in order leaves equal storages behind. The next one resumes copying before it opens a pool, and all stay whole.
+//! * Whoever takes over resumes copying before it opens a pool. Storages that have all that was acknowledged stay whole then.
 
 use std::{future::pending, rc::Rc, time::Duration};
 

@@ -58,7 +58,7 @@ mod visit;
 pub use aging::AgingUsage;
 pub use epoch_clock::{SPREAD_MS, TICK_MS, ahead_for, epoch_at, time_us};
 pub use handle::Handle;
-pub use scrub::{ScrubConfig, ScrubUsage};
+pub use scrub::{ScrubConfig, ScrubUsage, is_block_tier};
 pub use tending::{Tender, Tending};
 
 use accounts::{Accounts, Counting};
@@ -284,7 +284,7 @@ impl<E: Env> Target<E> {
 
     /// Refuses what a target may not do that does not know whether it still belongs to its system.
     #[inline]
-    pub(crate) fn check_lease(&self) -> Result<(), Refusal> {
+    pub fn check_lease(&self) -> Result<(), Refusal> {
         let until = self.lease.get();
         if until == Time::NEVER || self.env.clock().now() < until || self.env.planted(Bug::ForgottenLease) {
             return Ok(());

@@ -5,7 +5,7 @@
 //! * One pool at a time, so the rate is that of the target, however many pools there are.
 //! * What is right in memory or in a copy is written anew. Other damage is counted and told; reads of it fail, scrubbed or not.
 
-use std::{cell::Cell, rc::Rc, time::Duration};
+use std::{cell::Cell, ops::Range, rc::Rc, time::Duration};
 
 use daos_vos::{Fault, Pool, ScrubCounters, ScrubRate};
 use daos_xstream::{Clock, Env, Time, WallTime, race, sync::Notify};
@@ -111,6 +111,26 @@ impl Scrubber {
             ..self.last.get()
         }
     }
+}
+
+impl<E: Env> Target<E> {
+    /// Mends what has decayed in the file at `path`, if that is the block tier of an open pool: see [`Pool::mend_blocks`].
+    pub async fn mend_blocks(
+        &self,
+        path: &str,
+        wanted: impl Fn(Range<u64>) -> bool,
+        rest: impl AsyncFn(Duration),
+    ) {
+        let is_there = |pool: &Uuid| path.strip_prefix(&self.directory(*pool)).is_some_and(is_block_tier);
+        if let Some(pool) = self.pools().into_iter().find(is_there) {
+            self.scrubber.visit.of(self, pool, async |vpool| vpool.mend_blocks(wanted, rest).await).await;
+        }
+    }
+}
+
+/// Whether a file of a pool is its block tier. What differs there between a storage and its copy is free space, or has decayed.
+pub fn is_block_tier(path: &str) -> bool {
+    path.ends_with("/blocks")
 }
 
 /// Scrubs the pools of a target for ever.

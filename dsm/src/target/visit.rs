@@ -4,7 +4,7 @@
 //!
 //! * A pool that is closed is let go of before closing it returns: nobody works with files that are being removed.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 
 use daos_vos::Pool;
 use daos_xstream::{Either, Env, race, sync::Notify};
@@ -12,12 +12,22 @@ use uuid::Uuid;
 
 use super::Target;
 
-/// The pool that somebody works on in the background.
+/// The pools that somebody works on in the background.
 #[derive(Default)]
 pub(super) struct Visit {
-    at: Cell<Option<Uuid>>,
+    at: RefCell<Vec<Uuid>>,
     closing: Notify,
     released: Notify,
+}
+
+/// Work on a pool, until this is dropped.
+struct Visitor<'a>(&'a Visit, Uuid);
+
+impl Drop for Visitor<'_> {
+    fn drop(&mut self) {
+        self.0.at.borrow_mut().extract_if(.., |pool| *pool == self.1).next();
+        self.0.released.notify_all();
+    }
 }
 
 impl Visit {
@@ -28,26 +38,23 @@ impl Visit {
         pool: Uuid,
         work: impl AsyncFnOnce(&Pool<E>) -> T,
     ) -> Option<T> {
+        self.at.borrow_mut().push(pool);
+        let _visitor = Visitor(self, pool);
         let vpool = target.vpool(pool).ok()?;
-        self.at.set(Some(pool));
         let closed = async {
             while target.pools.borrow().contains_key(&pool) {
                 self.closing.notified().await;
             }
         };
-        let done = match race(closed, work(&vpool)).await {
+        match race(closed, work(&vpool)).await {
             Either::First(()) => None,
             Either::Second(done) => Some(done),
-        };
-        drop(vpool);
-        self.at.set(None);
-        self.released.notify_all();
-        done
+        }
     }
 
     /// Waits until a pool that the target no longer has is no longer worked on.
     pub async fn let_go(&self, pool: Uuid) {
-        while self.at.get() == Some(pool) {
+        while self.at.borrow().contains(&pool) {
             self.closing.notify_all();
             self.released.notified().await;
         }

@@ -20,8 +20,6 @@ use uuid::Uuid;
 
 use crate::{Code, tier::Tier};
 
-/// An array is encoded if it reaches this far. Smaller ones are read faster from their own target.
-pub const LARGE_BYTES: u64 = 1 << 20;
 /// An array is looked at when it has rested so long, or has waited so long.
 const RESTED: Duration = Duration::from_secs(3);
 const WAITED: Duration = Duration::from_secs(60);
@@ -130,8 +128,10 @@ impl<E: Env> Tier<E> {
         pace: &Pace,
     ) -> Result<(), Refusal> {
         let code = Code::of(array.class()).expect("no others are noted");
-        let (is_large, is_possible) =
-            (container.recorded_end(array)? >= LARGE_BYTES, self.site.holders().suffice_for(code));
+        let (is_large, is_possible) = (
+            container.recorded_end(array)? >= array.threshold().bytes(),
+            self.site.holders().suffice_for(code),
+        );
         self.backlog.lacks_engines.update(|lacks| lacks || (is_large && !is_possible));
         let is_misplaced = |region: Option<u64>| match region {
             None => is_possible && is_large,

@@ -3,12 +3,14 @@
 //! # Invariants
 //!
 //! * An engine has one column of a region at most.
+//! * Any two engines share regions equally often. So all take part in a repair.
 //! * Fault domains count at the first level at which engines differ: racks, if there are several.
 //! * A domain has several columns only if the code still survives as many lost domains as copies do.
 
 use std::collections::BTreeMap;
 
 use daos_dsm::rpc::cells::CellHolder;
+use daos_dsr::placement::hash;
 use uuid::Uuid;
 
 use crate::{Code, region::Column};
@@ -27,14 +29,17 @@ pub enum Standing {
 #[derive(Default)]
 pub struct Holders {
     /// Nil: the leader has said nothing yet.
-    pub edition: Uuid,
-    pub all: BTreeMap<u32, CellHolder>,
+    pub(crate) edition: Uuid,
+    pub(crate) all: BTreeMap<u32, CellHolder>,
+    /// The keys of `all`.
+    ranks: Vec<u32>,
     /// For each engine, the lowest rank in its fault domain.
     domains: BTreeMap<u32, u32>,
     copies: usize,
 }
 
 impl Holders {
+    /// The list of this edition, in a system with so many copies.
     pub fn new(edition: Uuid, list: &[CellHolder], copies: u8) -> Self {
         let paths: Vec<(u32, Vec<&str>)> = list
             .iter()
@@ -47,11 +52,17 @@ impl Holders {
         let domains = paths
             .iter()
             .filter_map(|(rank, path)| Some((*rank, *first.entry(path.get(level?)).or_insert(*rank))));
-        let all = list.iter().map(|holder| (holder.rank, holder.clone())).collect();
-        Self { edition, all, domains: domains.collect(), copies: copies.into() }
+        let all: BTreeMap<_, _> = list.iter().map(|holder| (holder.rank, holder.clone())).collect();
+        Self {
+            edition,
+            ranks: all.keys().copied().collect(),
+            all,
+            domains: domains.collect(),
+            copies: copies.into(),
+        }
     }
 
-    pub fn standing(&self, column: &Column) -> Standing {
+    pub(crate) fn standing(&self, column: &Column) -> Standing {
         match self.all.get(&column.rank) {
             Some(holder) if holder.storage != column.storage => Standing::Lost,
             Some(holder) if !holder.targets.is_empty() => Standing::There,
@@ -59,7 +70,7 @@ impl Holders {
         }
     }
 
-    pub fn is_leaving(&self, rank: u32) -> bool {
+    pub(crate) fn is_leaving(&self, rank: u32) -> bool {
         self.all.get(&rank).is_some_and(|holder| holder.is_leaving)
     }
 
@@ -72,7 +83,7 @@ impl Holders {
             && neighbours < (code.parity / self.copies.max(1)).max(1)
     }
 
-    /// Engines that fill a region up beside `taken`, as far as there are some. `turn` says where the search begins.
+    /// Engines that fill a region up beside `taken`, as far as there are some. They are drawn by the dice `turn`. If few fit, all are tried.
     fn fill(
         &self,
         code: Code,
@@ -80,19 +91,16 @@ impl Holders {
         turn: u64,
         is_fit: impl Fn(&CellHolder) -> bool,
     ) -> Vec<&CellHolder> {
-        let mut fit: Vec<_> = self
-            .all
-            .values()
-            .filter(|holder| is_fit(holder) && self.admits(code, holder.rank, &taken))
-            .collect();
-        let first = turn.checked_rem(fit.len() as u64).unwrap_or(0);
-        fit.rotate_left(first as usize);
-        fit.retain(|holder| {
-            let is_chosen = taken.len() < code.width() && self.admits(code, holder.rank, &taken);
+        let (count, missing) = (self.ranks.len() as u64, code.width().saturating_sub(taken.len()));
+        let draws = (0..4 * code.width() as u64)
+            .filter_map(|draw| hash::mix(hash::mix(turn) ^ draw).checked_rem(count));
+        let places = draws.chain((0..count).map(|place| (turn % count + place) % count));
+        let is_chosen = |holder: &&CellHolder| {
+            let is_chosen = is_fit(holder) && self.admits(code, holder.rank, &taken);
             taken.extend(is_chosen.then_some(holder.rank));
             is_chosen
-        });
-        fit
+        };
+        places.map(|place| &self.all[&self.ranks[place as usize]]).filter(is_chosen).take(missing).collect()
     }
 
     /// The same among those that are there, and `is_fit`.
@@ -127,6 +135,15 @@ mod tests {
             is_leaving: false,
         };
         Holders::new(Uuid::max(), &(0..).zip(domains.split(' ')).map(holder).collect::<Vec<_>>(), copies)
+    }
+
+    /// Columns lay on neighbouring ranks. So ten engines did the whole repair, however many there were.
+    #[test]
+    fn all_engines_share_regions_with_each_one() {
+        let (all, code) = (holders(&["/a"; 60].join(" "), 2), Code { data: 4, parity: 2 });
+        let regions = (0..2000).map(|turn| all.choose(code, Vec::new(), turn, |_| true));
+        let shared = regions.filter(|columns| columns.iter().any(|holder| holder.rank == 7)).flatten();
+        assert_eq!(shared.map(|holder| holder.rank).collect::<std::collections::BTreeSet<_>>().len(), 60);
     }
 
     #[test]

@@ -33,6 +33,7 @@ mod watch;
 mod writing;
 
 pub use code::{CELL_BYTES, Code, Recipe};
+pub use holders::Holders;
 pub use isal::Tables;
 pub use shelf::FOLDER;
 pub use site::{SiteConfig, start};

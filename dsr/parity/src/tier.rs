@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use crate::{
     CELL_BYTES, Code,
-    encoding::{Backlog, LARGE_BYTES},
+    encoding::Backlog,
     holders::Standing,
     region::{Column, Due, Note, Region},
     shelf::Step,
@@ -32,6 +32,9 @@ use crate::{
 
 /// A survey is good for so long for each region. So surveys take a hundredth of a core, however many there are.
 const SURVEY_LASTS: Duration = Duration::from_micros(100);
+
+/// A shard sees its next cell within so many bytes of the array, in all but the widest layouts.
+const STRIPE_BYTES: u64 = 512 << 20;
 
 pub struct Tier<E: Env> {
     pub site: Rc<Site<E>>,
@@ -229,10 +232,11 @@ impl<E: Env> FarTier for Tier<E> {
         };
         Box::pin(async move {
             let padding = bytes.len().next_multiple_of(code.row_bytes()) - bytes.len();
-            let is_full = offset + bytes.len() as u64 >= LARGE_BYTES && padding <= bytes.len() / 16;
+            let threshold = object.threshold().bytes();
+            let is_full = offset + bytes.len() as u64 >= threshold && padding <= bytes.len() / 16;
             let far = if is_full { self.write(code, bytes).await.ok() } else { None };
             // With this write the array may have become a large one.
-            if far.is_none() || offset < 2 * LARGE_BYTES {
+            if far.is_none() || offset < threshold.saturating_add(STRIPE_BYTES) {
                 self.backlog.note(object, self.site.now());
             }
             far

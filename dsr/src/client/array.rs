@@ -7,13 +7,13 @@ use daos_xstream::IoBuffer;
 
 use super::{
     ARRAY_BYTES_MAX, Change, Condition, DsrError, Extent, ExtentKind, ObjectAddress, Punch, Step,
-    TargetObjects, all, object::Object,
+    TargetObjects, all, index::Entry, object::Object,
 };
 use crate::striping::Piece;
 
 /// A byte array, striped over the shards in cells.
 #[derive(Debug)]
-pub struct Array<T>(Object<T>);
+pub struct Array<T>(Object<T>, Entry);
 
 /// What a read found.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl ReadOutcome {
 impl<T: TargetObjects> Array<T> {
     /// A handle of the array `id`. No request is made.
     pub fn open(targets: &T, id: ObjectId) -> Result<Self, DsrError> {
-        Object::open(targets, id, ObjectType::Array).map(Self)
+        Ok(Self(Object::open(targets, id, ObjectType::Array)?, Entry::of(id)))
     }
 
     /// Its ID.
@@ -67,7 +67,7 @@ impl<T: TargetObjects> Array<T> {
         offset: u64,
         data: IoBuffer,
     ) -> (IoBuffer, Result<(), DsrError>) {
-        let pieces = match self.pieces(offset, data.len() as u64) {
+        let pieces = match self.pieces_to_write(offset, data.len() as u64).await {
             Ok(pieces) => pieces,
             Err(error) => return (data, Err(error)),
         };
@@ -155,9 +155,9 @@ impl<T: TargetObjects> Array<T> {
                 if start >= end {
                     return Ok(());
                 }
-                let shards = self.groups_of(start..end)?.into_iter().map(|group| self.0.shard(group));
-                let shards = shards.collect::<Result<Vec<_>, _>>()?;
-                let punches = shards
+                let punches = self
+                    .shards_of(epoch, start..end)
+                    .await?
                     .into_iter()
                     .map(|shard| self.0.targets().punch(shard, epoch, Punch::Range(start, end)))
                     .collect();
@@ -167,8 +167,8 @@ impl<T: TargetObjects> Array<T> {
     }
 
     /// The steps of a transaction that write bytes at `offset`.
-    pub fn steps_to_write<'a>(&self, offset: u64, data: &'a [u8]) -> Result<Vec<Step<'a>>, DsrError> {
-        let pieces = self.pieces(offset, data.len() as u64)?;
+    pub async fn steps_to_write<'a>(&self, offset: u64, data: &'a [u8]) -> Result<Vec<Step<'a>>, DsrError> {
+        let pieces = self.pieces_to_write(offset, data.len() as u64).await?;
         let step = |(piece, at): (Piece, ObjectAddress)| {
             let part = (piece.range.start - offset) as usize..(piece.range.end - offset) as usize;
             let change = Change::Write(piece.range.start, &data[part]);
@@ -191,21 +191,20 @@ impl<T: TargetObjects> Array<T> {
         Ok(Step { at: self.0.shard(0)?, dkey: b"", conditions, change })
     }
 
-    /// The steps of a transaction that remove the bytes of a range.
-    pub fn steps_to_punch(&self, range: Range<u64>) -> Result<Vec<Step<'static>>, DsrError> {
-        let step = |group| {
-            let change = Change::Remove(Punch::Range(range.start, range.end));
-            Ok(Step { at: self.0.shard(group)?, dkey: b"", conditions: Vec::new(), change })
-        };
-        self.groups_of(range.clone())?.into_iter().map(step).collect()
+    /// The steps of a transaction that remove the bytes of a range. They are refused if the array gets wider meanwhile.
+    pub async fn steps_to_punch(&self, range: Range<u64>) -> Result<Vec<Step<'_>>, DsrError> {
+        let width = self.1.width(&self.0, Epoch::MAX, range.end).await?;
+        let shards = self.0.striping().shards_of(range.clone(), width);
+        let mut steps = self.0.steps_to_punch(shards, Punch::Range(range.start, range.end))?;
+        steps.extend(self.1.step_to_stay(&self.0, width, range.end)?);
+        Ok(steps)
     }
 
     /// Where there is data at `epoch`, from the beginning of a range up to where the answer ends. Neighbours are joined.
     pub async fn places(&self, epoch: Epoch, range: Range<u64>) -> Result<(Vec<Range<u64>>, u64), DsrError> {
         self.0
             .repeat(async || {
-                let shards = self.groups_of(range.clone())?.into_iter().map(|group| self.0.shard(group));
-                let asked = shards.collect::<Result<Vec<_>, _>>()?.into_iter();
+                let asked = self.shards_of(epoch, range.clone()).await?.into_iter();
                 let asked = asked.map(|shard| self.0.targets().places(shard, epoch, range.clone())).collect();
                 let (mut found, mut end) = (Vec::new(), range.end);
                 for answer in all(asked).await {
@@ -223,35 +222,43 @@ impl<T: TargetObjects> Array<T> {
             .await
     }
 
-    /// The groups that hold bytes of a range. A shard has no bytes of other shards' cells, so it can be asked about the whole.
-    fn groups_of(&self, range: Range<u64>) -> Result<Vec<u32>, DsrError> {
-        let striping = self.0.striping()?;
-        let pieces = striping.pieces(range).take(striping.groups() as usize + 1);
-        let mut groups: Vec<u32> = pieces.map(|piece| piece.group).collect();
-        groups.sort_unstable();
-        groups.dedup();
-        Ok(groups)
+    /// The shards that may hold bytes of a range. A shard has no bytes of other shards' cells, so it can be asked about the whole.
+    async fn shards_of(&self, epoch: Epoch, range: Range<u64>) -> Result<Vec<ObjectAddress>, DsrError> {
+        let width = self.1.width(&self.0, epoch, range.end).await?;
+        self.0.shards(self.0.striping().shards_of(range, width))
     }
 
-    /// The steps of a transaction that remove all bytes from `start` on.
-    pub fn steps_to_cut(&self, start: u64) -> Result<Vec<Step<'static>>, DsrError> {
-        let mut steps = self.0.steps_to_remove()?;
-        for step in &mut steps {
-            step.change = Change::Remove(Punch::Range(start, ARRAY_BYTES_MAX));
+    /// The steps of a transaction that remove the array for good: nobody writes to it again. They are refused if it gets wider meanwhile.
+    ///
+    /// Without `has_bytes` there are none, unless it has been wide once.
+    pub async fn steps_to_remove(&self, has_bytes: bool) -> Result<Vec<Step<'_>>, DsrError> {
+        let width = if has_bytes || self.0.grows() { self.width(Epoch::MAX).await? } else { 1 };
+        if !has_bytes && width == 1 {
+            return Ok(Vec::new());
         }
+        let mut steps = self.0.steps_to_punch(0..width, Punch::Object)?;
+        steps.extend(self.1.step_to_stay(&self.0, width, ARRAY_BYTES_MAX)?);
+        steps.extend(self.1.step_to_remove(&self.0)?.filter(|_| width > 1));
         Ok(steps)
     }
 
-    /// The steps of a transaction that remove all bytes.
-    pub fn steps_to_remove(&self) -> Result<Vec<Step<'static>>, DsrError> {
-        self.0.steps_to_remove()
+    /// The same without conditions, however wide it will be by then.
+    pub fn steps_to_remove_later(&self) -> Result<Vec<Step<'_>>, DsrError> {
+        let mut steps = self.0.steps_to_punch(0..self.0.striping().shards(), Punch::Object)?;
+        steps.extend(self.1.step_to_remove(&self.0)?);
+        Ok(steps)
+    }
+
+    /// How many shards it uses at `epoch`, at most. They are the first ones of its layout.
+    pub async fn width(&self, epoch: Epoch) -> Result<u32, DsrError> {
+        self.1.width(&self.0, epoch, ARRAY_BYTES_MAX).await
     }
 
     /// One more than the highest offset that holds data at `epoch`: the maximum over the shards.
     pub async fn size(&self, epoch: Epoch) -> Result<u64, DsrError> {
         self.0
             .repeat(async || {
-                let shards = self.0.shards()?;
+                let shards = self.0.shards(0..self.width(epoch).await?)?;
                 let queries = shards.into_iter().map(|shard| self.0.targets().query(shard, epoch)).collect();
                 let mut size = 0;
                 for answer in all(queries).await {
@@ -264,15 +271,30 @@ impl<T: TargetObjects> Array<T> {
 
     /// Removes all bytes. Earlier epochs keep them.
     pub async fn punch(&self, epoch: Epoch) -> Result<(), DsrError> {
-        self.0.punch(epoch).await
+        self.0.repeat(async || self.0.punch_shards(epoch, self.width(epoch).await?).await).await
     }
 
     fn pieces(&self, offset: u64, length: u64) -> Result<Vec<(Piece, ObjectAddress)>, DsrError> {
-        let end = offset.checked_add(length).filter(|end| *end <= ARRAY_BYTES_MAX);
-        let end = end.ok_or(DsrError::BadRange { offset, length })?;
-        let striping = self.0.striping()?;
-        striping.pieces(offset..end).map(|piece| Ok((piece.clone(), self.0.shard(piece.group)?))).collect()
+        let pieces = self.0.striping().pieces(offset..end_of(offset, length)?);
+        pieces.map(|piece| Ok((piece.clone(), self.0.shard(piece.shard)?))).collect()
     }
+
+    async fn pieces_to_write(
+        &self,
+        offset: u64,
+        length: u64,
+    ) -> Result<Vec<(Piece, ObjectAddress)>, DsrError> {
+        if length > 0 && self.0.grows() {
+            // Boxed: the futures of other writes stay small.
+            Box::pin(self.1.widen(&self.0, end_of(offset, length)?)).await?;
+        }
+        self.pieces(offset, length)
+    }
+}
+
+fn end_of(offset: u64, length: u64) -> Result<u64, DsrError> {
+    let end = offset.checked_add(length).filter(|end| *end <= ARRAY_BYTES_MAX);
+    end.ok_or(DsrError::BadRange { offset, length })
 }
 
 /// Joins neighbours of the same kind, so that an answer does not depend on the striping.

@@ -15,7 +15,10 @@ use super::{
     Change, Condition, ContainerEpochs, DsrError, EnumeratePage, Enumeration, Extent, ExtentKind, Fetched,
     Listing, ObjectQuery, Punch, Record, Step, TargetObjects, room::Room,
 };
-use crate::placement::{PlacedTarget, Placement, Standing, UNKNOWN_TARGET};
+use crate::{
+    class::{Family, Schema},
+    placement::{PlacedTarget, Placement, Standing, UNKNOWN_TARGET},
+};
 
 /// An open container, as DSR sees it. Clones share the handle.
 pub struct Container<E: Env> {
@@ -53,6 +56,19 @@ impl<E: Env> Container<E> {
         }
     }
 
+    /// An ID like `id`, of an affinity class, whose first shard is on the engine of this rank.
+    pub fn on_rank(&self, id: ObjectId, rank: u32) -> Result<ObjectId, DsrError> {
+        if Schema::of(id.class())?.family != Family::Affinity {
+            return Err(DsrError::Invalid(
+                "only an object of a class AFF_… can choose its engine".to_owned(),
+            ));
+        }
+        let chosen = self.room.on_ranks(self.objects.env(), &self.handle().pool().map(), &[rank]);
+        let ordinal =
+            chosen.ok_or_else(|| DsrError::Invalid(format!("the pool has no target on engine {rank}")))?;
+        Ok(self.placement().anchored(id, ordinal))
+    }
+
     /// The same, with changes that are acknowledged only once they survive any crash.
     pub fn durable(&self) -> Self {
         Self { flags: self.flags | flags::DURABLE, ..self.clone() }
@@ -64,16 +80,15 @@ impl<E: Env> Container<E> {
     }
 }
 
-/// A pool map, as placement needs it, for a container of this span. The fault domain of a target is the one that holds its engine.
+/// A pool map, as placement needs it, for a container of this span.
 pub fn placement_of(map: &PoolMap, span: u8) -> Placement {
     let place = |target: &daos_dsm::pool_map::Target| PlacedTarget {
         rank: target.id.rank,
         target: target.id.index,
-        domain: target.domain,
         standing: match (target.state.has_place(), target.replaced) {
             (true, _) => Standing::Placed,
             (false, 0) => Standing::Joining,
-            (false, version) => Standing::Replaced { version },
+            (false, _) => Standing::Lost,
         },
     };
     Placement::new(map.version(), map.targets().iter().map(place).collect()).with_spans(map.spans(), span)
@@ -108,6 +123,7 @@ fn condition<'a>(condition: &Condition<'a>) -> UpdateRecord<'a> {
     match *condition {
         Condition::Holds(key, value) => UpdateRecord::Holds { key, value },
         Condition::Free(key) => UpdateRecord::Free { key },
+        Condition::AtMost(key, number) => UpdateRecord::AtMost { key, number },
         Condition::Empty => UpdateRecord::Empty,
         Condition::Unused(but) => UpdateRecord::Unused { but },
         Condition::Used(user) => UpdateRecord::Used { user },
@@ -133,6 +149,10 @@ fn parts_of(steps: &[Step<'_>]) -> Parts {
                 let whole = match punch {
                     Punch::Object => flags::OBJECT,
                     Punch::Dkey(_) => flags::DKEY,
+                    Punch::Key(key) => {
+                        records.push(UpdateRecord::Punch { key });
+                        0
+                    }
                     Punch::Keys(keys) | Punch::Akeys(_, keys) => {
                         records.extend(keys.iter().map(|key| UpdateRecord::Punch { key }));
                         0
@@ -184,6 +204,18 @@ impl<E: Env> ContainerEpochs for Container<E> {
 impl<E: Env> TargetObjects for Container<E> {
     fn rd_fac(&self) -> u8 {
         self.handle().properties().rd_fac
+    }
+
+    fn failure_units(&self) -> u32 {
+        self.handle().pool().map().failure_units()
+    }
+
+    fn is_timed(&self) -> bool {
+        self.handle().is_timed()
+    }
+
+    fn planted(&self, bug: Bug) -> bool {
+        self.objects.env().planted(bug)
     }
 
     fn placement(&self) -> Rc<Placement> {
@@ -284,6 +316,7 @@ impl<E: Env> TargetObjects for Container<E> {
                     UpdateRecord::PunchExtent { key: b"", offset: start, length: end.saturating_sub(start) };
                 return Ok(self.objects.punch(at, epoch, last_wins, b"", &[record]).await?);
             }
+            Punch::Key(key) => (&b""[..], keys(&[key])),
             Punch::Keys(list) => (&b""[..], keys(list)),
             Punch::Akeys(dkey, list) => (dkey, keys(list)),
         };
@@ -302,6 +335,20 @@ impl<E: Env> TargetObjects for Container<E> {
         let leader = steps.iter().find(is_unknown).or_else(|| steps.iter().find(changes));
         let Some(leader) = leader.or(steps.first()) else { return Ok(()) };
         Ok(self.objects.transact(leader.at, parts_of(steps)).await?)
+    }
+
+    async fn change(&self, step: Step<'_>) -> Result<(), DsrError> {
+        let mut records: Vec<UpdateRecord<'_>> = step.conditions.iter().map(condition).collect();
+        // What is inserted may be compared later, so it has to stay in memory.
+        let compares = !step.conditions.iter().all(|condition| matches!(condition, Condition::AtMost(..)));
+        let (at, dkey) = (step.at, step.dkey);
+        match step.change {
+            Change::Set(values) if !compares => {
+                records.extend(values.iter().map(|(key, value)| UpdateRecord::Value { key, value }));
+                Ok(self.objects.update(at, Epoch::MAX, self.flags, dkey, &records).await?)
+            }
+            _ => self.transact(&[step]).await,
+        }
     }
 
     async fn begin_use(&self, at: ObjectAddress, user: u64) -> Result<Vec<u8>, DsrError> {

@@ -75,7 +75,7 @@ impl<T: TargetObjects> Document<T> {
 
     /// The steps that remove everything.
     pub fn steps_to_remove(&self) -> Result<Vec<Step<'static>>, DsrError> {
-        self.0.steps_to_remove()
+        self.0.steps_to_punch(0..self.0.striping().shards(), Punch::Object)
     }
 
     /// Lists dkeys, at most `keys_max` at once: shard after shard, within a shard in the object's dkey order.

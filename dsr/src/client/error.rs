@@ -1,19 +1,20 @@
 //! What can go wrong with a sharded object.
 
 use daos_types::{ObjectId, ObjectType};
+use daos_xstream::rpc::Status;
 
-use crate::{class::ClassError, placement::PlacementError};
+use crate::class::ClassError;
 
 /// Why an operation on an object failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DsrError {
-    /// The object's class is unknown or not served. Nothing was changed; a retry cannot help.
+    /// The object's class is unknown, or not one for its type. Nothing was changed; a retry cannot help.
     #[error(transparent)]
     Class(#[from] ClassError),
-    /// The object cannot be placed in this pool. Nothing was changed.
-    #[error(transparent)]
-    Placement(#[from] PlacementError),
+    /// The call cannot be made like this. Nothing was changed; a retry cannot help.
+    #[error("{0}")]
+    Invalid(String),
     /// The object is of another type. Nothing was changed; a retry cannot help.
     #[error("object {object} is of type {found:?}, not {wanted:?}")]
     WrongType {
@@ -75,12 +76,23 @@ pub enum DsrError {
 }
 
 impl DsrError {
+    /// What a target holds for DSR is not what DSR writes.
+    pub(super) fn corrupt(what: &str, object: ObjectId) -> Self {
+        let message = format!("{what} of object {object} makes no sense");
+        Self::Target { status: Status::CORRUPT.0, message, in_doubt: false }
+    }
+
+    /// Whether a target has answered with one of these.
+    pub(super) fn is_one_of(&self, statuses: &[Status]) -> bool {
+        matches!(self, Self::Target { status, .. } if statuses.contains(&Status(*status)))
+    }
+
     /// Whether a change to one shard has surely not happened.
     pub fn nothing_changed(&self) -> bool {
         matches!(
             self,
             Self::Class(_)
-                | Self::Placement(_)
+                | Self::Invalid(_)
                 | Self::WrongType { .. }
                 | Self::BadAnchor
                 | Self::BadRange { .. }

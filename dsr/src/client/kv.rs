@@ -1,46 +1,94 @@
 //! Key-value objects.
 
+use std::{collections::BTreeMap, pin::Pin};
+
 use daos_types::{Epoch, ObjectId, ObjectType};
 
 use super::{
     Anchor, Change, Condition, DsrError, Fetched, Listing, Page, Punch, Record, TargetObjects, all,
     object::Object,
+    splitting::{Known, Splitting},
 };
 
-/// A key-value object: key → value. Keys are striped over the shards.
+/// A key-value object: key → value. Keys are striped over the shards, or spread with time if its class is dynamic.
 #[derive(Debug)]
-pub struct Kv<T>(Object<T>);
+pub struct Kv<T> {
+    object: Object<T>,
+    /// If it splits.
+    known: Option<Box<Known>>,
+}
+
+/// A call of a store that splits. It is boxed, so that the futures of other stores stay small.
+type Boxed<'a, R> = Pin<Box<dyn Future<Output = Result<R, DsrError>> + 'a>>;
 
 impl<T: TargetObjects> Kv<T> {
     /// A handle of the KV `id`. No request is made.
     pub fn open(targets: &T, id: ObjectId) -> Result<Self, DsrError> {
-        Object::open(targets, id, ObjectType::KeyValue).map(Self)
+        let object = Object::open(targets, id, ObjectType::KeyValue)?;
+        let known = object.grows().then(|| Known::new(id).map(Box::new)).transpose()?;
+        Ok(Self { object, known })
+    }
+
+    /// The same handle, which splits a shard of a dynamic class when that has more than so many keys. The usual number is 4,096.
+    #[must_use]
+    pub fn splitting_beyond(mut self, keys: u32) -> Self {
+        self.known.iter_mut().for_each(|known| known.shard_keys = keys);
+        self
     }
 
     /// Its ID.
     pub fn id(&self) -> ObjectId {
-        self.0.id()
+        self.object.id()
+    }
+
+    /// Makes a call if the store splits.
+    fn split<'a, R>(
+        &'a self,
+        call: impl AsyncFnOnce(Splitting<'a, T>) -> Result<R, DsrError> + 'a,
+    ) -> Option<Boxed<'a, R>> {
+        let known = self.known.as_deref()?;
+        Some(Box::pin(async move { call(Splitting::new(&self.object, known).await?).await }))
+    }
+
+    /// The same for a change, which takes no epoch there.
+    fn split_change<'a>(
+        &'a self,
+        epoch: Epoch,
+        call: impl AsyncFnOnce(Splitting<'a, T>) -> Result<(), DsrError> + 'a,
+    ) -> Option<Boxed<'a, ()>> {
+        self.split(async move |store| match epoch {
+            Epoch::MAX => call(store).await,
+            _ => Err(DsrError::Invalid("the container gives epochs by itself: write without one".to_owned())),
+        })
     }
 
     /// Writes one value.
     pub async fn put(&self, epoch: Epoch, key: &[u8], value: &[u8]) -> Result<(), DsrError> {
-        self.0
-            .repeat(async || {
-                let shard = self.0.shard_of_key(key)?;
-                self.0.targets().update(shard, epoch, None, &[(key, value)]).await
-            })
+        let (object, records) = (&self.object, [(key, value)]);
+        if self.known.is_some() {
+            return self.put_all(epoch, &records).await;
+        }
+        object
+            .repeat(async || object.targets().update(object.shard_of_key(key)?, epoch, None, &records).await)
             .await
     }
 
     /// Writes many values. Those of one shard are written in one atomic step.
     pub async fn put_all(&self, epoch: Epoch, records: &[Record<'_>]) -> Result<(), DsrError> {
-        self.0
+        if let Some(call) = self.split_change(epoch, async |store| store.put_all(records).await) {
+            return call.await;
+        }
+        self.object
             .repeat(async || {
-                let by_group = self.by_group(records, |record| record.0)?;
-                let mut updates = Vec::with_capacity(by_group.len());
-                for (group, records) in &by_group {
-                    let shard = self.0.shard(*group)?;
-                    updates.push(self.0.targets().update(shard, epoch, None, records));
+                let by_shard = self.by_shard(records, |record| record.0);
+                let mut updates = Vec::with_capacity(by_shard.len());
+                for (shard, records) in &by_shard {
+                    updates.push(self.object.targets().update(
+                        self.object.shard(*shard)?,
+                        epoch,
+                        None,
+                        records,
+                    ));
                 }
                 all(updates).await.into_iter().collect()
             })
@@ -49,10 +97,13 @@ impl<T: TargetObjects> Kv<T> {
 
     /// Reads one value.
     pub async fn get(&self, epoch: Epoch, key: &[u8]) -> Result<Fetched, DsrError> {
-        self.0
+        if let Some(call) = self.split(async |store| store.get(epoch, key).await) {
+            return call.await;
+        }
+        self.object
             .repeat(async || {
-                let shard = self.0.shard_of_key(key)?;
-                let fetched = self.0.targets().fetch(shard, epoch, None, &[key]).await?;
+                let shard = self.object.shard_of_key(key)?;
+                let fetched = self.object.targets().fetch(shard, epoch, None, &[key]).await?;
                 Ok(fetched.into_iter().next().unwrap_or(Fetched::Miss))
             })
             .await
@@ -60,55 +111,75 @@ impl<T: TargetObjects> Kv<T> {
 
     /// Removes keys. Those that are not there are no error.
     pub async fn remove(&self, epoch: Epoch, keys: &[&[u8]]) -> Result<(), DsrError> {
-        self.0
+        if let Some(call) = self.split_change(epoch, async |store| store.remove(keys).await) {
+            return call.await;
+        }
+        self.object
             .repeat(async || {
-                let by_group = self.by_group(keys, |key| key)?;
-                let mut punches = Vec::with_capacity(by_group.len());
-                for (group, keys) in &by_group {
-                    let shard = self.0.shard(*group)?;
-                    punches.push(self.0.targets().punch(shard, epoch, Punch::Keys(keys)));
+                let by_shard = self.by_shard(keys, |key| key);
+                let mut punches = Vec::with_capacity(by_shard.len());
+                for (shard, keys) in &by_shard {
+                    punches.push(self.object.targets().punch(
+                        self.object.shard(*shard)?,
+                        epoch,
+                        Punch::Keys(keys),
+                    ));
                 }
                 all(punches).await.into_iter().collect()
             })
             .await
     }
 
-    /// Makes a change of one key if it holds what the condition says. False if it does not: nothing was changed then. Only in
-    /// timed containers.
-    pub async fn change_if(
-        &self,
-        key: &[u8],
-        condition: Condition<'_>,
-        change: Change<'_>,
-    ) -> Result<bool, DsrError> {
-        self.0.change_if(key, b"", &[condition], change).await
+    /// Gives a key the value `new` if it has `old`; `None` is no value. False if it has not: nothing was changed then. Only in timed
+    /// containers.
+    pub async fn swap(&self, key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) -> Result<bool, DsrError> {
+        if let Some(call) = self.split(async |store| store.swap(key, old, new).await) {
+            return call.await;
+        }
+        let records = [(key, new.unwrap_or_default())];
+        let condition = old.map_or(Condition::Free(key), |old| Condition::Holds(key, old));
+        let change = if new.is_some() { Change::Set(&records) } else { Change::Remove(Punch::Key(key)) };
+        self.object.change_if(key, b"", &[condition], change).await
     }
 
-    /// Lists keys, at most `keys_max` at once: shard after shard, within a shard in the object's key order.
+    /// Lists keys, at most `keys_max` at once: shard after shard, within a shard in the object's key order. A dynamic class has no order.
     pub async fn list(
         &self,
         epoch: Epoch,
         anchor: &Anchor,
         keys_max: u32,
     ) -> Result<Page<Vec<u8>>, DsrError> {
-        self.0.repeat(async || self.0.list(epoch, Listing::Keys, anchor, keys_max).await).await
+        if let Some(call) = self.split(async |store| store.list(epoch, anchor, keys_max).await) {
+            return call.await;
+        }
+        self.object.repeat(async || self.object.list(epoch, Listing::Keys, anchor, keys_max).await).await
     }
 
     /// Removes all keys. Earlier epochs keep them.
     pub async fn punch(&self, epoch: Epoch) -> Result<(), DsrError> {
-        self.0.punch(epoch).await
+        match self.split_change(epoch, async |store| store.punch().await) {
+            Some(call) => call.await,
+            None => self.object.punch(epoch).await,
+        }
     }
 
-    fn by_group<R: Copy>(
+    /// The shards that it uses at `epoch`, in order.
+    pub async fn shards(&self, epoch: Epoch) -> Result<Vec<u32>, DsrError> {
+        match self.split(async |store| store.shards(epoch).await) {
+            Some(call) => call.await,
+            None => self.object.learn_layout().await.map(|()| (0..self.object.striping().shards()).collect()),
+        }
+    }
+
+    fn by_shard<R: Copy>(
         &self,
         items: &[R],
         key: impl for<'r> Fn(&'r R) -> &'r [u8],
-    ) -> Result<std::collections::BTreeMap<u32, Vec<R>>, DsrError> {
-        let striping = self.0.striping()?;
-        let mut groups = std::collections::BTreeMap::<u32, Vec<R>>::new();
+    ) -> BTreeMap<u32, Vec<R>> {
+        let (striping, mut shards) = (self.object.striping(), BTreeMap::<u32, Vec<R>>::new());
         for item in items {
-            groups.entry(striping.group_of_key(key(item))).or_default().push(*item);
+            shards.entry(striping.shard_of_key(key(item))).or_default().push(*item);
         }
-        Ok(groups)
+        shards
     }
 }

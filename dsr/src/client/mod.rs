@@ -13,9 +13,12 @@ mod container;
 mod document;
 mod epochs;
 mod error;
+mod index;
 mod kv;
+mod listing;
 mod object;
 mod room;
+mod splitting;
 mod targets;
 
 pub use daos_dsm::client::ObjectAddress;
@@ -26,11 +29,21 @@ pub use document::Document;
 pub use epochs::{Epochs, Ticket};
 pub use error::DsrError;
 pub use kv::Kv;
-pub use object::{Anchor, Page, ShardPlace, enumerate_objects, places_of};
+pub use listing::ObjectList;
+pub use object::{Anchor, Page, ShardPlace, places_of};
 pub use targets::{
     ARRAY_BYTES_MAX, Change, Condition, ContainerEpochs, EnumeratePage, Enumeration, Extent, ExtentKind,
     Fetched, Listing, ObjectQuery, Punch, Record, Step, TargetObjects,
 };
+
+/// Whether the conditions of a change have held. A repetition of a call that was carried out is told so, and not that its own change is in its way.
+fn held(changed: Result<(), DsrError>) -> Result<bool, DsrError> {
+    use daos_xstream::rpc::Status;
+    match changed {
+        Err(error) if error.is_one_of(&[Status::CHANGED, Status::EXISTS, Status::NOT_EMPTY]) => Ok(false),
+        changed => changed.map(|()| true),
+    }
+}
 
 /// Waits for all results, which come in the order of the futures. One future is awaited in place.
 pub(crate) async fn all<T, F: Future<Output = T>>(mut futures: Vec<F>) -> Vec<T> {

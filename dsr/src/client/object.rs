@@ -1,16 +1,19 @@
 //! What handles of all object types have in common: layout, and listing across shards.
 
-use std::cell::{Ref, RefCell};
+use std::{
+    cell::{Ref, RefCell},
+    rc::Rc,
+};
 
 use daos_types::{Epoch, ObjectId, ObjectType};
-use daos_xstream::rpc::Status;
 
 use super::{
-    Change, Condition, DsrError, Enumeration, Listing, ObjectAddress, Punch, Step, TargetObjects, all,
+    Change, Condition, DsrError, Enumeration, Listing, ObjectAddress, Punch, Step, TargetObjects, all, held,
+    index,
 };
 use crate::{
-    class::Schema,
-    placement::{Layout, Placement},
+    class::{Family, Schema},
+    placement::{Layout, Placement, Standing, UNKNOWN_TARGET},
     striping::Striping,
 };
 
@@ -60,7 +63,8 @@ pub(crate) struct Object<T> {
     targets: T,
     id: ObjectId,
     schema: Schema,
-    layout: RefCell<Layout>,
+    /// With the map from which it was computed.
+    layout: RefCell<(Rc<Placement>, Layout)>,
 }
 
 impl<T: TargetObjects> Object<T> {
@@ -70,10 +74,12 @@ impl<T: TargetObjects> Object<T> {
         if found != wanted {
             return Err(DsrError::WrongType { object: id, found, wanted });
         }
-        let schema = Schema::served(id.class())?;
-        let object = Self { targets: targets.clone(), id, schema, layout: RefCell::new(Layout::new()) };
-        object.current_layout()?;
-        Ok(object)
+        if id == index::table() {
+            return Err(DsrError::Invalid(format!("object {id} is the object index table")));
+        }
+        let (schema, placement) = (Schema::for_type(id.class(), found)?, targets.placement());
+        let layout = placement.layout(id, &schema);
+        Ok(Self { targets: targets.clone(), id, schema, layout: RefCell::new((placement, layout)) })
     }
 
     pub(crate) fn id(&self) -> ObjectId {
@@ -84,39 +90,59 @@ impl<T: TargetObjects> Object<T> {
         &self.targets
     }
 
-    fn current_layout(&self) -> Result<Ref<'_, Layout>, DsrError> {
+    /// Whether it begins with one shard. That takes conditions: in a transactional container it has all from the start.
+    pub(crate) fn grows(&self) -> bool {
+        self.schema.family == Family::Dynamic && self.targets.is_timed()
+    }
+
+    fn current_layout(&self) -> Ref<'_, (Rc<Placement>, Layout)> {
         let placement = self.targets.placement();
-        if self.layout.borrow().map_version() != placement.map_version() {
-            placement.compute(self.id, &self.schema, &mut self.layout.borrow_mut())?;
+        if self.layout.borrow().0.map_version() != placement.map_version() {
+            let layout = placement.layout(self.id, &self.schema);
+            self.layout.replace((placement, layout));
         }
-        Ok(self.layout.borrow())
+        self.layout.borrow()
     }
 
     /// How the object is striped at the moment.
-    pub(crate) fn striping(&self) -> Result<Striping, DsrError> {
-        let groups = self.current_layout()?.group_count();
-        Ok(Striping::new(self.id, groups, self.schema.cell_bytes))
+    pub(crate) fn striping(&self) -> Striping {
+        Striping::new(self.id, self.current_layout().1.shard_count(), &self.schema)
     }
 
-    /// The shard that serves `group`.
-    pub(crate) fn shard(&self, group: u32) -> Result<ObjectAddress, DsrError> {
-        let layout = self.current_layout()?;
-        let shard = layout.group(group)[0];
-        if !shard.available {
-            return Err(lost(&self.targets.placement(), self.id, shard.ordinal));
+    /// Returns once the map is known that the object was made with.
+    pub(crate) async fn learn_layout(&self) -> Result<(), DsrError> {
+        while let Ok(at @ ObjectAddress { ordinal: UNKNOWN_TARGET, .. }) = self.shard(0) {
+            match self.targets.query(at, Epoch::MAX).await {
+                Ok(_) | Err(DsrError::StaleMap { .. }) => {}
+                Err(error) => return Err(error),
+            }
         }
-        Ok(ObjectAddress { ordinal: shard.ordinal, map_version: layout.map_version(), object: self.id })
+        Ok(())
+    }
+
+    /// Where a shard is.
+    pub(crate) fn shard(&self, shard: u32) -> Result<ObjectAddress, DsrError> {
+        let (placement, layout) = &*self.current_layout();
+        let ordinal = layout.ordinal(shard);
+        match placement.targets().get(ordinal as usize) {
+            Some(place) if place.standing != Standing::Placed => {
+                Err(DsrError::ShardLost { object: self.id, rank: place.rank, target: place.target })
+            }
+            _ => Ok(ObjectAddress { ordinal, map_version: placement.map_version(), object: self.id }),
+        }
     }
 
     /// The shard that holds a distribution key.
     pub(crate) fn shard_of_key(&self, key: &[u8]) -> Result<ObjectAddress, DsrError> {
-        let group = self.striping()?.group_of_key(key);
-        self.shard(group)
+        self.shard(self.striping().shard_of_key(key))
     }
 
-    /// Every shard.
-    pub(crate) fn shards(&self) -> Result<Vec<ObjectAddress>, DsrError> {
-        (0..self.striping()?.groups()).map(|group| self.shard(group)).collect()
+    /// Where these shards are.
+    pub(crate) fn shards(
+        &self,
+        shards: impl IntoIterator<Item = u32>,
+    ) -> Result<Vec<ObjectAddress>, DsrError> {
+        shards.into_iter().map(|shard| self.shard(shard)).collect()
     }
 
     /// Does something, and again with a new layout for as long as the pool map changes under it.
@@ -134,15 +160,15 @@ impl<T: TargetObjects> Object<T> {
         }
     }
 
+    /// Removes everything from the first shards.
+    pub(crate) async fn punch_shards(&self, epoch: Epoch, count: u32) -> Result<(), DsrError> {
+        let punch = |shard| self.targets.punch(shard, epoch, Punch::Object);
+        all(self.shards(0..count)?.into_iter().map(punch).collect()).await.into_iter().collect()
+    }
+
     /// Removes the whole object.
     pub(crate) async fn punch(&self, epoch: Epoch) -> Result<(), DsrError> {
-        self.repeat(async || {
-            let shards = self.shards()?;
-            let punches =
-                shards.into_iter().map(|shard| self.targets.punch(shard, epoch, Punch::Object)).collect();
-            all(punches).await.into_iter().collect()
-        })
-        .await
+        self.repeat(async || self.punch_shards(epoch, self.striping().shards()).await).await
     }
 
     /// Makes a change on the shard of `key`, in the same step in which all conditions hold. False if one does not: nothing
@@ -158,22 +184,17 @@ impl<T: TargetObjects> Object<T> {
             let step = Step { at: self.shard_of_key(key)?, dkey, conditions: conditions.to_vec(), change };
             self.targets.transact(&[step]).await
         };
-        match self.repeat(step).await {
-            Ok(()) => Ok(true),
-            // A repetition of a call that was carried out is told so, and not that its own change is in its way.
-            Err(DsrError::Target { status, .. })
-                if matches!(Status(status), Status::CHANGED | Status::EXISTS | Status::NOT_EMPTY) =>
-            {
-                Ok(false)
-            }
-            Err(error) => Err(error),
-        }
+        held(self.repeat(step).await)
     }
 
-    /// The steps of a transaction that remove the whole object.
-    pub(crate) fn steps_to_remove(&self) -> Result<Vec<Step<'static>>, DsrError> {
-        let step = |at| Step { at, dkey: b"", conditions: Vec::new(), change: Change::Remove(Punch::Object) };
-        Ok(self.shards()?.into_iter().map(step).collect())
+    /// The steps of a transaction that remove something from each of these shards.
+    pub(crate) fn steps_to_punch(
+        &self,
+        shards: impl IntoIterator<Item = u32>,
+        punch: Punch<'static>,
+    ) -> Result<Vec<Step<'static>>, DsrError> {
+        let step = |at| Step { at, dkey: b"", conditions: Vec::new(), change: Change::Remove(punch) };
+        Ok(self.shards(shards)?.into_iter().map(step).collect())
     }
 
     /// Lists keys, shard after shard; one page comes from one shard.
@@ -184,11 +205,8 @@ impl<T: TargetObjects> Object<T> {
         anchor: &Anchor,
         keys_max: u32,
     ) -> Result<Page<Vec<u8>>, DsrError> {
-        if let Some(at) = self.shard(0).ok().filter(|at| at.ordinal == crate::placement::UNKNOWN_TARGET) {
-            // That brings the newer map, by which the anchor was made.
-            self.targets.query(at, epoch).await?;
-        }
-        let groups = self.striping()?.groups();
+        self.learn_layout().await?;
+        let groups = self.striping().shards();
         let (mut group, mut rest) = anchor.split(groups)?;
         loop {
             let shard = self.shard(group)?;
@@ -209,11 +227,6 @@ impl<T: TargetObjects> Object<T> {
     }
 }
 
-fn lost(placement: &Placement, object: ObjectId, ordinal: u32) -> DsrError {
-    let target = placement.targets()[ordinal as usize];
-    DsrError::ShardLost { object, rank: target.rank, target: target.target }
-}
-
 /// Where a part of an object lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardPlace {
@@ -227,78 +240,15 @@ pub struct ShardPlace {
 
 /// Where the parts of an object lie, in order, by the newest pool map that is known. Nobody is asked: it is computed.
 pub fn places_of<T: TargetObjects>(targets: &T, object: ObjectId) -> Result<Vec<ShardPlace>, DsrError> {
-    let (placement, mut layout) = (targets.placement(), Layout::new());
-    placement.compute(object, &Schema::served(object.class())?, &mut layout)?;
-    let place = |shard: &crate::placement::Shard| {
-        let target = placement.targets().get(shard.ordinal as usize);
-        let target = target.ok_or(DsrError::StaleMap { version: placement.map_version() })?;
-        Ok(ShardPlace { rank: target.rank, target: target.target, is_there: shard.available })
-    };
-    layout.shards().iter().map(place).collect()
-}
-
-/// Lists the objects of the container, target after target. An object with several shards is listed once: by the first
-/// target of its layout that holds something of it.
-pub async fn enumerate_objects<T: TargetObjects>(
-    targets: &T,
-    epoch: Epoch,
-    anchor: &Anchor,
-    objects_max: u32,
-) -> Result<Page<ObjectId>, DsrError> {
-    loop {
-        // By the new map who was asked first may have nothing to say any more.
-        match page_of_objects(targets, epoch, anchor, objects_max).await {
-            Err(DsrError::StaleMap { .. }) => {}
-            done => return done,
-        }
-    }
-}
-
-async fn page_of_objects<T: TargetObjects>(
-    targets: &T,
-    epoch: Epoch,
-    anchor: &Anchor,
-    objects_max: u32,
-) -> Result<Page<ObjectId>, DsrError> {
     let placement = targets.placement();
-    let count = placement.targets().len() as u32;
-    let (ordinal, rest) = anchor.split(count)?;
-    let (found, next) = targets.enumerate_objects(ordinal, epoch, rest, objects_max).await?;
-    let mut items = Vec::with_capacity(found.len());
-    for object in found {
-        if is_first_holder(targets, &placement, epoch, ordinal, object).await? {
-            items.push(object);
-        }
-    }
-    let next = match next {
-        Some(next) => Some(Anchor::new(ordinal, &next)),
-        None => (ordinal + 1..count)
-            .find(|ordinal| {
-                placement.targets()[*ordinal as usize].standing == crate::placement::Standing::Placed
-            })
-            .map(|ordinal| Anchor::new(ordinal, &[])),
+    let place = |ordinal: u32| {
+        let target = placement.targets().get(ordinal as usize);
+        let target = target.ok_or(DsrError::StaleMap { version: placement.map_version() })?;
+        Ok(ShardPlace {
+            rank: target.rank,
+            target: target.target,
+            is_there: target.standing == Standing::Placed,
+        })
     };
-    Ok(Page { items, next })
-}
-
-async fn is_first_holder<T: TargetObjects>(
-    targets: &T,
-    placement: &Placement,
-    epoch: Epoch,
-    ordinal: u32,
-    object: ObjectId,
-) -> Result<bool, DsrError> {
-    let mut layout = Layout::new();
-    placement.compute(object, &Schema::served(object.class())?, &mut layout)?;
-    for shard in layout.shards() {
-        if shard.ordinal == ordinal {
-            return Ok(true);
-        }
-        let at = ObjectAddress { ordinal: shard.ordinal, map_version: layout.map_version(), object };
-        if shard.available && targets.query(at, epoch).await?.exists {
-            return Ok(false);
-        }
-    }
-    // Not a place where the object belongs by this map: whoever holds it there is being rebuilt or left over.
-    Ok(false)
+    placement.layout(object, &Schema::of(object.class())?).ordinals().map(place).collect()
 }

@@ -6,11 +6,18 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm::{client::PoolHandle, pool_map::TargetId, rpc::control::TargetSpace};
+use daos_dsm::{
+    client::PoolHandle,
+    pool_map::{PoolMap, TargetId},
+    rpc::control::TargetSpace,
+};
 use daos_types::ObjectId;
 use daos_xstream::{Class, Clock, Env, Rng, Spawn, Time};
 
-use crate::placement::{Placement, room};
+use crate::{
+    class::{Family, Schema},
+    placement::{Placement, room},
+};
 
 /// How long an answer is good.
 const GOOD_FOR: Duration = Duration::from_secs(10);
@@ -38,6 +45,14 @@ impl Room {
         self.free.replace(free);
     }
 
+    /// The ordinal of a target of these engines, if the pool has one there.
+    pub(super) fn on_ranks<E: Env>(&self, env: &E, map: &PoolMap, ranks: &[u32]) -> Option<u32> {
+        let of = |&rank: &u32| (0..).map_while(move |index| map.ordinal(TargetId { rank, index }));
+        let has_place = |ordinal: &u32| map.targets()[*ordinal as usize].state.has_place();
+        let ordinals: Vec<u32> = ranks.iter().flat_map(of).filter(has_place).collect();
+        room::one_of(&ordinals, &self.free.borrow(), env.rng().next_u64())
+    }
+
     /// An ID like this one whose targets have room. Nobody waits for an answer: the next objects follow it.
     pub(super) fn place<E: Env>(
         self: &Rc<Self>,
@@ -46,7 +61,8 @@ impl Room {
         placement: &Placement,
         id: ObjectId,
     ) -> ObjectId {
-        if !room::has_choice(placement, id) {
+        let wants_near = Schema::of(id.class()).is_ok_and(|schema| schema.family == Family::Affinity);
+        if !wants_near && !room::has_choice(placement, id) {
             return id;
         }
         let (now, targets) = (env.clock().now(), placement.targets().len());
@@ -56,6 +72,14 @@ impl Room {
             env.scheduler()
                 .spawn(Class::Foreground, "ask for room", async move { room.learn(&there, &pool).await });
         }
+        let id = match wants_near {
+            true => match self.on_ranks(env, &pool.map(), pool.near_ranks().unwrap_or_default()) {
+                Some(ordinal) => return placement.anchored(id, ordinal),
+                // All targets are equally near.
+                None => id.with_top(env.rng().next_u64() as u32),
+            },
+            false => id,
+        };
         let dice = env.rng().next_u64() as f64 / u64::MAX as f64;
         let free = self.free.borrow();
         let id = match placement.spans().len() {

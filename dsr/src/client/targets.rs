@@ -4,7 +4,7 @@ use std::{future::Future, ops::Range, rc::Rc};
 
 use daos_dsm::client::ObjectAddress;
 use daos_types::{Epoch, ObjectId};
-use daos_xstream::IoBuffer;
+use daos_xstream::{Bug, IoBuffer};
 
 use super::DsrError;
 use crate::placement::Placement;
@@ -58,6 +58,8 @@ pub struct Extent {
 pub enum Punch<'a> {
     /// The whole object.
     Object,
+    /// A key of a KV.
+    Key(&'a [u8]),
     /// Keys of a KV.
     Keys(&'a [&'a [u8]]),
     /// A document's dkey with all it holds.
@@ -75,6 +77,8 @@ pub enum Condition<'a> {
     Holds(&'a [u8], &'a [u8]),
     /// The key holds nothing.
     Free(&'a [u8]),
+    /// The key holds nothing, or a value that begins with a number not above this one (8 bytes, little-endian).
+    AtMost(&'a [u8], u64),
     /// The document holds nothing but below the dkey of the step.
     Empty,
     /// Nobody [uses](TargetObjects::begin_use) the object but the user of this number (0: nobody at all).
@@ -187,7 +191,18 @@ pub trait TargetObjects: Clone + 'static {
     /// How many engines may fail at once without a loss.
     fn rd_fac(&self) -> u8;
 
-    /// The ID for a new object, such that its targets have room. It may differ from `id` in its [span](ObjectId::in_span) and in the
+    /// How many parts of the pool fail apart: racks, nodes or engines.
+    fn failure_units(&self) -> u32;
+
+    /// Whether targets give the epochs. Only then changes can have conditions.
+    fn is_timed(&self) -> bool;
+
+    /// Whether the simulator has planted this bug.
+    fn planted(&self, _bug: Bug) -> bool {
+        false
+    }
+
+    /// The ID for a new object, such that its targets have room. One of an affinity class lies on this node. It may differ from `id` in its [span](ObjectId::in_span) and in the
     /// caller's top 32 bits. So it has to be kept somewhere.
     fn with_room(&self, id: ObjectId) -> ObjectId {
         id
@@ -249,6 +264,11 @@ pub trait TargetObjects: Clone + 'static {
     /// Carries out all steps, or none: if all conditions of all of them hold. Only in timed containers.
     fn transact(&self, steps: &[Step<'_>]) -> impl Future<Output = Result<(), DsrError>>;
 
+    /// The same for one step that sets or removes keys. Its values may be as long as those of an update, if its conditions are about numbers only.
+    fn change(&self, step: Step<'_>) -> impl Future<Output = Result<(), DsrError>> {
+        async move { self.transact(&[step]).await }
+    }
+
     /// Uses an object from now on, as the user of this number (random, not 0), until [the end](Self::end_uses) or until the
     /// container handle is closed. Returns what others have [noted](Change::Note) for its users. Only in timed containers.
     fn begin_use(&self, at: ObjectAddress, user: u64) -> impl Future<Output = Result<Vec<u8>, DsrError>>;
@@ -274,7 +294,7 @@ pub trait TargetObjects: Clone + 'static {
     /// Asks for an object as a whole.
     fn query(&self, at: ObjectAddress, epoch: Epoch) -> impl Future<Output = Result<ObjectQuery, DsrError>>;
 
-    /// Lists the objects of which the target at `ordinal` holds a shard.
+    /// Lists the objects of which the target at `ordinal` holds a shard, in the order of their IDs.
     fn enumerate_objects(
         &self,
         ordinal: u32,

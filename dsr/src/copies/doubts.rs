@@ -126,10 +126,20 @@ impl Doubts {
         }
     }
 
+    /// The same for another session, whose changes have other numbers: all of this is older than they are.
+    pub fn anew(mut self) -> Self {
+        self.files.values_mut().flat_map(BTreeMap::values_mut).for_each(|change| *change = 0);
+        self
+    }
+
     /// With what is in doubt there, too.
     pub fn and(mut self, other: Self) -> Self {
         for (path, pieces) in other.files {
-            self.files.entry(path).or_default().extend(pieces);
+            let file = self.files.entry(path).or_default();
+            for (piece, change) in pieces {
+                let last = file.entry(piece).or_default();
+                *last = change.max(*last);
+            }
         }
         self.pieces = self.files.values().map(BTreeMap::len).sum();
         self.before = self.before.max(other.before);

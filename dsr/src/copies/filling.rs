@@ -2,21 +2,36 @@
 
 use std::{ops::Range, time::Duration};
 
+use daos_dsm::service::{Target, is_block_tier};
 use daos_xstream::{
-    BLOCK_BYTES, Clock, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, Spawn, is_zero, join_all,
+    BLOCK_BYTES, Bug, Clock, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, Spawn, is_zero,
+    join_all,
 };
 
 use super::{
     ROOT, Step,
     doubts::{Doubts, PIECE_BYTES},
     folders_of, hash_of,
+    keeper::copy_count,
     line::Part,
+    pace::PIECES_AT_ONCE,
     sender::Inner,
     session::{Session, State},
 };
 
 /// How often what has come to both storages is settled.
 const SETTLE_INTERVAL: Duration = Duration::from_secs(3);
+/// How often it is looked whether the engine is in.
+const LEASE_LOOK: Duration = Duration::from_millis(20);
+
+/// Who waits for a file to be equal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Haste {
+    /// Nobody: applications come first.
+    GivesWay,
+    /// The pool that is being opened.
+    Urgent,
+}
 
 /// Brings what is on the media here already.
 fn bring(offset: u64, length: u64) -> Step {
@@ -36,13 +51,13 @@ impl<E: Env> Inner<E> {
             session.copy(last.clone(), follows, None).await?;
             let Some(next) = next else {
                 self.line.end();
-                let life = self.life.get();
-                return session.copy(String::new(), Step::Whole { life }, None).await.map(drop);
+                let whole = Step::Whole { life: self.life.get(), doubts: Doubts::default() };
+                return session.copy(String::new(), whole, None).await.map(drop);
             };
             // What is made before it from now on is made at the copy, too.
-            self.line.advance(&next, 0);
+            self.line.advance(&next, false);
             drop(closed);
-            match self.fill_file(session, &next, doubts).await {
+            match self.fill_file(session, &next, doubts, Haste::GivesWay).await {
                 // It was removed meanwhile, here and there.
                 Err(MediaError::NotFound(_)) => {}
                 result => result?,
@@ -52,7 +67,7 @@ impl<E: Env> Inner<E> {
     }
 
     /// All files of this target.
-    async fn files(&self) -> Result<Vec<String>, MediaError> {
+    pub async fn files(&self) -> Result<Vec<String>, MediaError> {
         let mut files: Vec<String> = Vec::new();
         while let Some(next) = self.file_after(files.last().map_or("", |last| last)).await? {
             files.push(next);
@@ -85,33 +100,49 @@ impl<E: Env> Inner<E> {
         Ok(None)
     }
 
-    async fn fill_file(&self, session: &Session<E>, path: &str, doubts: &Doubts) -> Result<(), MediaError> {
+    /// Makes a file of the copy equal, where it is in `doubts` or has changed without the copy.
+    pub async fn fill_file(
+        &self,
+        session: &Session<E>,
+        path: &str,
+        doubts: &Doubts,
+        haste: Haste,
+    ) -> Result<(), MediaError> {
         let closed = self.line.close(Part::all(path)).await;
         let open = async || self.endpoint.env().media().open(path, OpenOptions::default()).await;
-        let mut file = open().await?;
-        let size = file.size();
+        let size = open().await?.size();
         let is_new = session.copy(path.to_owned(), Step::Fill { bytes: size }, None).await?;
+        let missed =
+            if self.line.has_passed(path) { Doubts::default() } else { self.doubts.borrow().clone() };
+        self.line.advance(path, true);
         drop(closed);
         let (clock, scheduler) = (self.endpoint.env().clock(), self.endpoint.env().scheduler());
         let piece_at = |start: u64| start..size.min(start + PIECE_BYTES);
-        // Whatever changes beyond the line is in doubt as soon as it has passed.
-        let is_in_doubt =
-            |start: &u64| is_new || doubts.has(path, *start) || self.doubts.borrow().has(path, *start);
+        let is_in_doubt = |start: &u64| is_new || doubts.has(path, *start) || missed.has(path, *start);
+        // A copy that only catches up goes on: otherwise each restart would leave data in one place.
+        let is_stopped = || self.pace.is_stopped() && doubts.count().is_none();
+        // If this is the only storage, nothing could be mended.
+        if is_block_tier(path) && (!is_new || copy_count(self.endpoint.env()) > 1) {
+            self.mend_first(path, size, is_in_doubt, is_stopped).await;
+        }
+        let mut file = open().await?;
         let (mut offset, mut worked) = (0, Duration::ZERO);
         while offset < size {
-            // A copy that only catches up goes on: otherwise each restart would leave data in one place.
-            if self.pace.is_stopped() && doubts.count().is_none() {
+            if is_stopped() {
                 // Its pool may be destroyed meanwhile.
                 drop(file);
                 self.pace.started().await;
                 file = open().await?;
             }
-            let (mut end, mut closed) = (piece_at(offset).end, None);
+            let mut end = piece_at(offset).end;
             if is_in_doubt(&offset) {
-                let count = self.pace.next(&self.endpoint, worked).await;
+                let count = match haste {
+                    Haste::GivesWay => self.pace.next(&self.endpoint, worked).await,
+                    Haste::Urgent => PIECES_AT_ONCE,
+                };
                 let further = (end..size).step_by(PIECE_BYTES as usize).take(count - 1);
                 end = further.take_while(is_in_doubt).last().map_or(end, |last| piece_at(last).end);
-                closed = Some(self.line.close(Part { path: path.to_owned(), bytes: offset..end }).await);
+                let _closed = self.line.close(Part { path: path.to_owned(), bytes: offset..end }).await;
                 let (begun, pieces) =
                     (clock.now(), (offset..end).step_by(PIECE_BYTES as usize).map(piece_at));
                 let filled =
@@ -119,17 +150,48 @@ impl<E: Env> Inner<E> {
                 filled.await.into_iter().collect::<Result<(), _>>()?;
                 worked = clock.now().since(begun);
             }
-            self.line.advance(path, end);
-            drop(closed);
             self.copied.update(|(done, all)| (done + end - offset, all));
             offset = end;
             if scheduler.should_yield() {
                 scheduler.yield_now().await;
             }
         }
-        // Here, too: what was compared may not have been on media yet.
-        file.flush().await?;
+        // Here, too: what was compared may not have been on media yet. But a flush is a change, and would wait for who is urgent.
+        if haste == Haste::GivesWay {
+            file.flush().await?;
+        }
         session.copy(path.to_owned(), Step::Flush, None).await.map(drop)
+    }
+
+    /// Has the store read the blocks that are about to be copied. What has decayed here is taken from a copy then, and does not cover it.
+    async fn mend_first(
+        &self,
+        path: &str,
+        size: u64,
+        is_in_doubt: impl Fn(&u64) -> bool,
+        is_stopped: impl Fn() -> bool,
+    ) {
+        let env = self.endpoint.env();
+        let wanted = |bytes: Range<u64>| {
+            (bytes.start / PIECE_BYTES..bytes.end.div_ceil(PIECE_BYTES))
+                .any(|piece| is_in_doubt(&(piece * PIECE_BYTES)))
+        };
+        let rest = async |worked| {
+            if is_stopped() {
+                self.pace.started().await;
+            }
+            self.pace.next(&self.endpoint, worked).await;
+        };
+        if let Some(target) = env.locals().get::<Target<E>>()
+            && wanted(0..size)
+            && !env.planted(Bug::SpreadDecay)
+        {
+            // All pools of an engine are open when it is in.
+            while target.check_lease().is_err() {
+                env.clock().sleep_until(env.clock().now() + LEASE_LOOK).await;
+            }
+            target.mend_blocks(path, &wanted, rest).await;
+        }
     }
 
     async fn fill_piece(
@@ -155,7 +217,9 @@ impl<E: Env> Inner<E> {
             true => is_zero(piece.as_slice()),
             false => {
                 let hash = hash_of(self.endpoint.env(), piece.as_slice()).await;
-                session.copy(path.to_owned(), Step::Compare { offset, length, hash }, None).await?
+                session
+                    .copy(path.to_owned(), Step::Compare { offset, length, hash, may_be_gone: true }, None)
+                    .await?
             }
         };
         if !is_there {
@@ -199,7 +263,7 @@ impl<E: Env> Inner<E> {
             session.state() == State::Copying && self.whole_in.get() == Some(session.number)
         };
         let Some(session) = session.filter(|session| is_whole(session)) else { return Ok(()) };
-        if self.doubts.borrow().is_none() || self.has_failed.get() {
+        if !self.level_the_rest(&session).await? || self.doubts.borrow().is_none() || self.has_failed.get() {
             return Ok(());
         }
         loop {

@@ -266,7 +266,14 @@ impl<E: Env> Inner<E> {
             let touched = step.touches(&path);
             session.doubts.borrow_mut().touch(&touched, number);
             session.keep(target.1, &touched).await?;
-            session.apply(target.1, &path, step, bytes).await
+            let may_be_gone = matches!(
+                step,
+                Step::Compare { may_be_gone: true, .. } | Step::Write { is_change: false, .. } | Step::Flush
+            );
+            match session.apply(target.1, &path, step, bytes).await {
+                Err(MediaError::NotFound(_)) if may_be_gone => Ok(true),
+                outcome => outcome,
+            }
         });
         outcome.await.map_err(failed)
     }
@@ -385,7 +392,7 @@ impl<E: Env> Session<E> {
         match step {
             Step::Follows { next } => self.remove_between(target, path, next.as_deref()).await?,
             Step::Fill { bytes } => return self.fill(path, bytes).await,
-            Step::Compare { offset, length, hash } => {
+            Step::Compare { offset, length, hash, .. } => {
                 let piece = IoBuffer::for_overwrite(length.min(WRITE_BYTES_MAX) as usize);
                 let (piece, read) = self.file(path).await?.read(offset, piece).await;
                 if self.env.planted(Bug::ForgottenDifference) {
@@ -414,7 +421,8 @@ impl<E: Env> Session<E> {
                 media.rename(&self.path(path), &self.path(&to)).await?;
             }
             Step::Close => self.close(path),
-            Step::Whole { life } => {
+            Step::Whole { life, doubts } => {
+                self.doubts.replace_with(|known| std::mem::take(known).and(doubts.anew()));
                 let _alone = self.keeping.acquire().await;
                 self.whole.set(Some(life));
                 let kept = self.doubts.borrow().around(REGION_BYTES);

@@ -31,7 +31,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 /// Between two attempts to copy a storage.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// How long clients wait for a holder that is asked whether its copy is equal.
+/// How long clients wait for a holder that is asked where its copy may differ.
 const RESUME_MAX: Duration = Duration::from_secs(2);
 
 /// Whoever starts engines beside this one.
@@ -59,6 +59,13 @@ pub fn open<E: Env>(endpoint: &Endpoint<E>, rank: u32, copies: u8) -> Senders<E>
     let holder = Holder::start(endpoint, rank);
     endpoint.env().locals().insert(Rc::new(Part { senders: senders.clone(), holder }));
     senders
+}
+
+/// How many copies this xstream brings its changes to.
+pub(super) fn copy_count<E: Env>(env: &E) -> usize {
+    env.locals()
+        .get::<Part<E>>()
+        .map_or(0, |part| part.senders.iter().filter(|sender| sender.has_copy()).count())
 }
 
 async fn part<E: Env>(env: &E) -> Rc<Part<E>> {
@@ -237,24 +244,29 @@ impl<E: Env> Inner<E> {
         self.report_loss(index, session);
     }
 
-    /// Goes on with a copy if it is equal on all xstreams. Otherwise none of them touches it.
+    /// Goes on with a copy if all xstreams know where it may differ. Otherwise none of them touches it.
     async fn resume(self: &Rc<Self>, index: usize, to: CopyTo) {
         let (copy, session, clock) = (&self.copies[index], to.session, self.env.clock());
         let (asked, told) = (to.clone(), to.clone());
-        let are_equal = self.everywhere(move |core, part| {
+        let differences = self.everywhere(move |core, part| {
             let place = place_of(&asked, core);
-            async move { part.senders[index].is_equal(place, session).await }
+            async move { part.senders[index].differences(place, session).await }
         });
-        let are_equal = timeout(clock, clock.now() + RESUME_MAX, are_equal).await;
-        if !are_equal.is_ok_and(|all| all.into_iter().all(|is_equal| is_equal == Some(true))) {
-            return tracing::info!(session, "a copy may differ, and is made equal while this storage serves");
-        }
+        let differences = timeout(clock, clock.now() + RESUME_MAX, differences).await.ok();
+        let Some(differences) =
+            differences.and_then(|all| all.into_iter().map(Option::flatten).collect::<Option<Vec<_>>>())
+        else {
+            return tracing::info!(
+                session,
+                "a copy may differ anywhere, and is made equal while this storage serves"
+            );
+        };
         self.everywhere(move |core, part| {
-            part.senders[index].resume(place_of(&told, core), session);
+            part.senders[index].resume(place_of(&told, core), session, differences[core as usize].clone());
             std::future::ready(())
         })
         .await;
-        tracing::info!(session, "a copy is equal, and stays whole");
+        tracing::info!(session, "a copy stays whole");
         copy.last.replace(to.targets.clone());
         copy.to.replace(Some(to));
         copy.report.set(CopyReport { session, state: CopyState::Whole, ..CopyReport::default() });

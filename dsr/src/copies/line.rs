@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! * Files are copied in the order of their names, each from its beginning. What changes before the line changes at the copy too. What changes
-//!   beyond it does not: it comes with the rest.
+//! * Files are copied in the order of their names. What changes before the line, or in the file that is being copied, changes at the copy too.
+//!   What changes beyond it does not: it comes with the rest.
 //! * Nobody changes a part while it is being copied.
 
 use std::{
@@ -47,8 +47,8 @@ impl Part {
 /// The line between what is copied and what is not.
 #[derive(Default)]
 pub struct Line {
-    /// The first byte that is not copied, and its file. `None`: all is.
-    place: RefCell<Option<(String, u64)>>,
+    /// The first file that is not copied, and whether the copy has a file of that name and size. `None`: all are copied.
+    place: RefCell<Option<(String, bool)>>,
     /// What nobody may change now, by the number of who has closed it.
     closed: RefCell<BTreeMap<u64, Part>>,
     /// What is being changed.
@@ -86,12 +86,14 @@ impl Drop for Closed<'_> {
 impl Line {
     /// Begins at the beginning.
     pub fn start(&self) {
-        *self.place.borrow_mut() = Some((String::new(), 0));
+        *self.place.borrow_mut() = Some((String::new(), false));
     }
 
-    /// Everything before this is copied.
-    pub fn advance(&self, path: &str, offset: u64) {
-        *self.place.borrow_mut() = Some((path.to_owned(), offset));
+    /// The files before this one are copied. If it `is_there` at the copy, its changes go there from now on.
+    pub fn advance(&self, path: &str, is_there: bool) {
+        if let Some(place) = &mut *self.place.borrow_mut() {
+            *place = (path.to_owned(), is_there);
+        }
     }
 
     /// Everything is copied.
@@ -104,9 +106,9 @@ impl Line {
         self.last.get() + 1
     }
 
-    /// Whether the copy has everything before this place.
-    pub fn has_reached(&self, path: &str, offset: u64) -> bool {
-        self.place.borrow().as_ref().is_none_or(|place| (path, offset) <= (&*place.0, place.1))
+    /// Whether the copy has all of a file.
+    pub fn has_passed(&self, path: &str) -> bool {
+        self.place.borrow().as_ref().is_none_or(|(next, _)| path < next.as_str())
     }
 
     /// Returns when all changes before this one have ended.
@@ -121,10 +123,8 @@ impl Line {
         while self.closed.borrow().values().any(|closed| closed.overlaps(&part)) {
             self.moved.notified().await;
         }
-        let is_copied =
-            self.place.borrow().as_ref().is_none_or(|(path, offset)| {
-                (part.path.as_str(), part.bytes.start) < (path.as_str(), *offset)
-            });
+        let is_open = |(path, is_there): &(String, bool)| *is_there && *path == part.path;
+        let is_copied = self.has_passed(&part.path) || self.place.borrow().as_ref().is_some_and(is_open);
         let number = self.next_number();
         self.last.set(number);
         self.changing.borrow_mut().insert(number, part);

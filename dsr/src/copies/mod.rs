@@ -12,6 +12,7 @@
 //! * A change is carried out once, however often it comes. None comes after a later change that its sender has waited for.
 //! * Before a piece of a file is changed here, its holder knows that the storages may differ there. So whoever of the two is lost, the other one can say
 //!   what has to be compared. If both have forgotten it, everything is.
+//! * Blocks are compared with their checksums before they cover what a copy has. So decay here does not spread.
 //! * A holder takes changes of one session only. It has forgotten the session when it has restarted: it may lack what it had not flushed.
 //!
 //! The reasons are in `docs/decisions/copies.md`.
@@ -20,6 +21,7 @@ mod doubts;
 mod filling;
 mod holder;
 mod keeper;
+mod levelling;
 mod line;
 mod once;
 mod pace;
@@ -52,7 +54,7 @@ mod procedure {
     pub const CHANGE: u8 = 2;
     /// Say what the copy has of a part of a file. The body is an [`Asked`](super::Asked).
     pub const READ: u8 = 3;
-    /// The same as [`BEGIN`], for a copy that may be equal already. It keeps its stamp until a change comes. Then it is whole, and of the sender's
+    /// The same as [`BEGIN`], for a copy that has all that was acknowledged. It keeps its stamp until a change comes. Then it is whole, and of the sender's
     /// life. The body is the session's number and that life.
     pub const RESUME: u8 = 4;
 }
@@ -124,6 +126,8 @@ enum Step {
         offset: u64,
         length: u64,
         hash: [u8; 32],
+        /// The file is being made equal, and its pool may be destroyed meanwhile.
+        may_be_gone: bool,
     },
     Make {
         bytes: u64,
@@ -145,9 +149,10 @@ enum Step {
         to: String,
     },
     Close,
-    /// The copy has everything, of this life of the engine.
+    /// The copy has all that is acknowledged, of this life of the engine. It may differ in `doubts`.
     Whole {
         life: Uuid,
+        doubts: Doubts,
     },
     /// What earlier changes than this one have done is on media here and there.
     Settled {

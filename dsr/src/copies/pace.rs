@@ -10,7 +10,7 @@ use std::{cell::Cell, time::Duration};
 use daos_xstream::{Bug, Clock, Env, Time, rpc::Endpoint, sync::Notify};
 
 /// Pieces that are under way at once while no application works. Both disks and the network have something to do then.
-const PIECES_AT_ONCE: usize = 8;
+pub(super) const PIECES_AT_ONCE: usize = 8;
 /// Applications count as working for so long after their last request.
 const WORKING_FOR: Duration = Duration::from_millis(50);
 /// Beside applications a copy rests so many times as long as it has worked.

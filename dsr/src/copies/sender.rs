@@ -6,6 +6,7 @@ use std::{
     rc::Rc,
 };
 
+use daos_dsm::rpc::control;
 use daos_xstream::{
     Address, Bug, Bytes, Change, Choose, Class, Copier, Doing, Durability, Either, Env, IoBuffer, MediaError,
     Mending, Spawn, both, race,
@@ -18,6 +19,7 @@ use super::{
     ROOT, Step, at_rest,
     doubts::Doubts,
     hash_of,
+    levelling::Lag,
     line::{Line, Part},
     pace::Pace,
     session::{Session, State},
@@ -45,6 +47,8 @@ pub struct Inner<E: Env> {
     before: RefCell<Option<Stamp>>,
     /// Where the copy may differ, or another storage that was equal when this life began.
     pub doubts: RefCell<Doubts>,
+    /// Where the copy may differ since it was resumed.
+    pub lag: RefCell<Option<Rc<Lag>>>,
     /// The session by which the copy had everything.
     pub whole_in: Cell<Option<u64>>,
     /// Something is not in doubt any more for that copy, and may be for another one.
@@ -92,6 +96,7 @@ impl<E: Env> Sender<E> {
             life: Cell::default(),
             before: RefCell::default(),
             doubts: RefCell::default(),
+            lag: RefCell::default(),
             whole_in: Cell::default(),
             has_settled: Cell::new(false),
             has_failed: Cell::new(false),
@@ -170,24 +175,32 @@ impl<E: Env> Sender<E> {
         Ok(())
     }
 
-    /// Whether the storage at a holder is known to be equal to this one, which has not changed in this life. Nothing changes there.
-    pub async fn is_equal(&self, holder: Vec<Address>, number: u64) -> bool {
-        let there =
-            Session::new(&self.0.endpoint, self.0.rank, holder, number).resume(self.0.life.get()).await;
-        there.is_ok_and(|there| self.0.doubts_about(there.as_ref(), true).is_none())
-            && self.0.doubts.borrow().is_none()
+    /// Where the storage at a holder may differ from this one, which has not changed in this life. `None`: that is not known. Nothing changes there.
+    pub async fn differences(&self, holder: Vec<Address>, number: u64) -> Option<Doubts> {
+        let session = Session::new(&self.0.endpoint, self.0.rank, holder, number);
+        let there = session.resume(self.0.life.get()).await.ok()?;
+        let doubts = self.0.doubts_about(there.as_ref(), true).anew();
+        // They have to travel in one message.
+        let fit = doubts.count().is_some()
+            && control::encode(&doubts).len() + 256 <= self.0.endpoint.body_bytes_max();
+        (fit && self.0.doubts.borrow().is_none()).then_some(doubts)
     }
 
-    /// Brings all changes to a copy that [is equal](Self::is_equal). It is whole at once.
-    pub fn resume(&self, holder: Vec<Address>, number: u64) {
+    /// Brings all changes to a copy that has these [differences](Self::differences). It is whole at once.
+    pub fn resume(&self, holder: Vec<Address>, number: u64, doubts: Doubts) {
         let session = Rc::new(Session::new(&self.0.endpoint, self.0.rank, holder, number));
         self.0.session.replace(Some(session.clone()));
         self.0.line.end();
         self.0.whole_in.set(Some(number));
         self.0.has_settled.set(true);
-        let whole = Step::Whole { life: self.0.life.get() };
-        let stamp = async move { drop(session.copy(String::new(), whole, None).await) };
-        self.env().scheduler().spawn(Class::Foreground, "stamp a copy", stamp);
+        self.0.doubts.replace(doubts.clone());
+        let (lag, told) = (!doubts.is_none()).then(|| Lag::new(doubts.clone())).unzip();
+        self.0.lag.replace(lag);
+        let whole = Step::Whole { life: self.0.life.get(), doubts };
+        self.env().scheduler().spawn(Class::Foreground, "stamp a copy", async move {
+            let _ = session.copy(String::new(), whole, None).await;
+            drop(told);
+        });
     }
 
     /// Has both storages flush what they have, and forget that it was in doubt. If that fails it stays in doubt.
@@ -203,6 +216,11 @@ impl<E: Env> Sender<E> {
     /// Stops making the copy, or goes on with that. What the copy has by now stays up to date.
     pub fn stop(&self, is_stopped: bool) {
         self.0.pace.stop(is_stopped);
+    }
+
+    /// Whether it has a copy, whole or not.
+    pub fn has_copy(&self) -> bool {
+        self.0.session.borrow().is_some()
     }
 
     /// Whether the holder does not take changes any more.
@@ -250,6 +268,12 @@ impl<E: Env> Copier for Sender<E> {
                 Step::Flush | Step::Close => 0..0,
                 _ => 0..u64::MAX,
             };
+            if matches!(step, Step::Close) {
+                // A pool that cannot be opened is closed, too.
+                inner.until_told().await;
+            } else if let Err(error) = inner.level_before(&path).await {
+                return done.send(Err(error));
+            }
             let passage = inner.line.pass(Part { path: path.clone(), bytes: bytes_changed }).await;
             // It may have had to wait for that.
             if inner.rests.get() && !matches!(step, Step::Close) {
@@ -313,9 +337,7 @@ impl<E: Env> Copier for Sender<E> {
             let Some(session) = inner.session.borrow().clone() else { return (mended, false) };
             // Nobody changes it meanwhile, here or there.
             let _closed = inner.line.close(Part { path: path.clone(), bytes: bytes.clone() }).await;
-            if !inner.line.has_reached(&path, bytes.end) {
-                return (mended, false);
-            }
+            // Also a copy that is not whole may have it: checksums tell.
             let Ok(copy) = session.read(&path, bytes).await else { return (mended, false) };
             let is_right = choose(mended.as_mut_slice(), copy.as_slice());
             if is_right {
@@ -337,13 +359,13 @@ impl<E: Env> Copier for Sender<E> {
             let Some(session) = inner.session.borrow().clone() else { return (bytes, false) };
             // Nobody changes it meanwhile, here or there.
             let _closed = inner.line.close(Part { path: path.clone(), bytes: offset..offset + length }).await;
-            if !inner.line.has_reached(&path, offset + length)
-                || inner.endpoint.env().planted(Bug::ForgottenDecay)
-            {
+            if !inner.line.has_passed(&path) || inner.endpoint.env().planted(Bug::ForgottenDecay) {
                 return (bytes, false);
             }
             let hash = hash_of(inner.endpoint.env(), bytes.as_slice()).await;
-            let is_same = session.copy(path.clone(), Step::Compare { offset, length, hash }, None).await;
+            let is_same = session
+                .copy(path.clone(), Step::Compare { offset, length, hash, may_be_gone: false }, None)
+                .await;
             // Of a copy that does not matter any more nothing is known.
             let differs = matches!(is_same, Ok(false)) && session.state() == State::Copying;
             if differs && are_right {
@@ -397,6 +419,7 @@ impl<E: Env> Inner<E> {
     fn leave(&self, why: State) {
         self.wish.set(self.wish.get() + 1);
         self.line.start();
+        self.lag.take();
         if let Some(session) = self.session.take() {
             session.set(why);
         }

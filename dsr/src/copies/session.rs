@@ -27,6 +27,8 @@ use super::{Asked, FLAG_REMOTE, Step, Told, at_rest, doubts::Doubts, line::Part,
 const ATTEMPT: Duration = Duration::from_secs(5);
 /// Between two attempts.
 const PAUSE: Duration = Duration::from_millis(20);
+/// A connection may break just then.
+const RESUME_ATTEMPTS: u32 = 3;
 
 /// What is brought to one holder, since it has begun.
 pub struct Session<E: Env> {
@@ -57,6 +59,14 @@ pub enum State {
     GivenUp,
 }
 
+/// Whether another attempt cannot help.
+fn is_final(error: &RpcError) -> bool {
+    match error {
+        RpcError::Refused { status, .. } => !status.retry_helps(),
+        error => matches!(error, RpcError::TimedOut),
+    }
+}
+
 impl<E: Env> Session<E> {
     /// A session that has not begun yet.
     pub fn new(endpoint: &Endpoint<E>, rank: u32, holder: Vec<Address>, number: u64) -> Self {
@@ -79,9 +89,17 @@ impl<E: Env> Session<E> {
         self.greet(procedure::BEGIN, &control::encode(&self.number)).await
     }
 
-    /// The same without touching the copy. If it is equal, changes of this life of the engine may follow.
+    /// The same without touching the copy. If it has all that was acknowledged, changes of this life of the engine may follow.
     pub async fn resume(&self, life: Uuid) -> Result<Option<Stamp>, RpcError> {
-        self.greet(procedure::RESUME, &control::encode(&(self.number, life))).await
+        let (body, clock) = (control::encode(&(self.number, life)), self.endpoint.env().clock());
+        // There is no later chance.
+        for _ in 1..RESUME_ATTEMPTS {
+            match self.greet(procedure::RESUME, &body).await {
+                Err(error) if !is_final(&error) => clock.sleep_until(clock.now() + PAUSE).await,
+                answered => return answered,
+            }
+        }
+        self.greet(procedure::RESUME, &body).await
     }
 
     async fn greet(&self, procedure: u8, body: &[u8]) -> Result<Option<Stamp>, RpcError> {
@@ -120,8 +138,24 @@ impl<E: Env> Session<E> {
         self.last.get() + 1
     }
 
-    /// What the copy has of a part of a file.
+    /// What the copy has of a part of a file. An error means that it has nothing, or that the session is over: whoever goes on covers those bytes.
     pub async fn read(&self, path: &str, bytes: Range<u64>) -> Result<IoBuffer, RpcError> {
+        let clock = self.endpoint.env().clock();
+        while self.state() == State::Copying {
+            match race(self.until(|state| state != State::Copying), self.try_read(path, bytes.clone())).await
+            {
+                Either::First(()) => {}
+                Either::Second(Err(RpcError::TimedOut)) => self.set(State::Lost),
+                Either::Second(Err(error)) if !is_final(&error) => {
+                    clock.sleep_until(clock.now() + PAUSE).await
+                }
+                Either::Second(answered) => return answered,
+            }
+        }
+        Err(RpcError::TimedOut)
+    }
+
+    async fn try_read(&self, path: &str, bytes: Range<u64>) -> Result<IoBuffer, RpcError> {
         let mut copy = IoBuffer::for_overwrite((bytes.end - bytes.start) as usize);
         let peer = self.connect().await?;
         let step = self.endpoint.body_bytes_max() / BLOCK_BYTES * BLOCK_BYTES;
@@ -175,11 +209,7 @@ impl<E: Env> Session<E> {
                 Ok(said) => return said,
                 Err(error) => error,
             };
-            let is_final = match &error {
-                RpcError::Refused { status, .. } => !status.retry_helps(),
-                error => matches!(error, RpcError::TimedOut),
-            };
-            if is_final {
+            if is_final(&error) {
                 tracing::warn!(%error, "the copy of this storage is not whole any more");
                 if self.state.get() == State::Copying {
                     self.set(State::Lost);

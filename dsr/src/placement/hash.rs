@@ -68,6 +68,18 @@ pub fn bucket(key: u64, buckets: u32) -> u32 {
     0
 }
 
+/// A step with which a walk over `places` meets each of them once: it shares no divisor with their number.
+pub fn step(key: u64, places: u32) -> u32 {
+    let is_prime_to = |step: &u32| {
+        let (mut one, mut other) = (*step, places);
+        while other > 0 {
+            (one, other) = (other, one % other);
+        }
+        one == 1
+    };
+    (bucket(!key, places)..places).find(is_prime_to).unwrap_or(1)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,25 +1,23 @@
 //! Where the shards of an object live: computed from object ID, class and pool map, never looked up.
 //!
-//! This is consistent hashing without stored ring points. Every slot of the layout draws targets until it meets one
-//! that its redundancy group can take. It draws them from a consistent hash over the pool map's ordinals
-//! ([`hash::bucket`]). Compared with a ring of virtual points, this
+//! This is consistent hashing without stored ring points. Every shard draws targets until it meets one that the object
+//! does not have yet. It draws them from a consistent hash over the pool map's ordinals ([`hash::bucket`]). Compared with
+//! a ring of virtual points, this
 //!
 //! * balances exactly; a ring needs about a thousand points a target to come within 10 %,
 //! * needs no memory beside the pool map,
-//! * costs the same at 10^5 targets as at 10^3,
-//! * spreads the neighbours of a target over the whole pool, so that all of it takes part in a rebuild.
+//! * costs the same at 10^5 targets as at 10^3.
+//!
+//! Classes over all targets, of affinity, and dynamic ones draw nothing. They walk over the ordinals in equal steps.
 //!
 //! # Invariants
 //!
-//! * The same (object ID, class, map) gives the same layout in every process, for ever.
-//! * No two shards of an object are on one target; an object has at most as many shards as there are targets. No two of
-//!   a redundancy group share a fault domain, while there are as many domains as the group has shards (an object that
-//!   takes nearly all targets of uneven domains has groups for which none is left).
+//! * The same (object ID, map) gives the same layout in every process, for ever.
+//! * No two shards of an object are on one target.
 //! * Ordinals are for ever: targets are appended to a map and never removed, a failed one keeps its ordinal.
 //! * An object lies within its **span**, a range of ordinals that its ID names. So nothing moves when a pool grows.
-//! * A target that is out of service keeps its place until a rebuild elsewhere is decided. If it returns before that, no
-//!   layout has changed.
-//! * Computing into a [`Layout`] that has been used before does not allocate.
+//! * What a target holds does not decide about layouts. Its storage is copied, and others stand in for it.
+//! * A layout takes time and memory for the shards that it draws, and none for the targets of the pool.
 
 pub mod hash;
 pub mod room;
@@ -27,36 +25,26 @@ pub mod room;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-};
+use std::ops::Range;
 
 use daos_types::ObjectId;
 
 use crate::class::{Family, Groups, Schema};
 
-/// How often a slot draws before it takes the next target that fits in map order.
+/// How often a shard draws before it takes the next free target in map order.
 const DRAWS_MAX: u64 = 64;
-
-/// Layouts up to so many shards look for a target by comparing; larger ones by a stamp per target.
-const COMPARED_MAX: usize = 16;
 
 /// Stands for the ordinal of a target that only a newer map has.
 pub const UNKNOWN_TARGET: u32 = u32::MAX;
 
-/// Whether a target has its place in layouts.
+/// Whether a target has what belongs there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// It has. It may be out of service for a while: its shards wait for it.
     Placed,
-    /// Others have it, by a decision of the pool's administration. A target that returns later has it again only once it
-    /// is filled.
-    Replaced {
-        /// The map version of that decision, which orders it among others.
-        version: u32,
-    },
-    /// It never had one: it is being added. Such targets are the last of a map, as a rule.
+    /// It was given up, by a decision of the pool's administration.
+    Lost,
+    /// It has nothing yet: it is being added. Such targets are the last of a map, as a rule.
     Joining,
 }
 
@@ -67,66 +55,27 @@ pub struct PlacedTarget {
     pub rank: u32,
     /// Its target.
     pub target: u32,
-    /// The fault domain, any number that is the same for the targets of one domain.
-    pub domain: u32,
-    /// Whether it has its place.
+    /// Whether it has what belongs there.
     pub standing: Standing,
 }
 
-/// One shard of a layout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shard {
-    /// Ordinal of its target in the map.
-    pub ordinal: u32,
-    /// Whether the target holds the shard's data, or brings it back when it returns. If not, the shard is lost (no
-    /// redundancy, or no spare left).
-    pub available: bool,
-    /// Whether the target is a replacement, which has the shard's data only once it is rebuilt.
-    pub replacement: bool,
-}
-
-/// Where the shards of an object live: groups of [`Layout::group_size`] shards, one after the other.
-#[derive(Clone, Debug, Default)]
+/// Where the shards of an object live.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
-    shards: Vec<Shard>,
-    group_size: u32,
-    map_version: u32,
-    span: Span,
-    /// Stamp of each target: equal to `generation` if the layout under construction has it. A new layout takes a new
-    /// generation instead of clearing the stamps.
-    stamps: Vec<u32>,
-    generation: u32,
-    lost: Vec<(u32, u32)>,
+    span: Range<u32>,
+    shard_count: u32,
+    /// Places within the span.
+    places: Places,
 }
 
-/// Why an object cannot be placed. Nothing was changed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum PlacementError {
-    /// The pool has fewer targets than a redundancy group of the class has shards. A retry helps once it has more.
-    #[error("object class {class} needs {needed} targets, and the pool has {targets}")]
-    TooFewTargets {
-        /// Name of the class.
-        class: String,
-        /// Targets that it needs.
-        needed: u32,
-        /// Targets of the pool.
-        targets: u32,
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Places {
+    Drawn(Vec<u32>),
+    /// `step` shares no divisor with the length of the span.
+    Walked {
+        first: u32,
+        step: u32,
     },
-}
-
-/// Targets among which an object chooses.
-#[derive(Clone, Debug, Default)]
-struct Span {
-    ordinals: Range<u32>,
-    /// Fault domains that these targets are in.
-    domains: u32,
-}
-
-impl Span {
-    fn len(&self) -> u32 {
-        self.ordinals.end - self.ordinals.start
-    }
 }
 
 /// A pool map, prepared for computing layouts.
@@ -134,54 +83,24 @@ impl Span {
 pub struct Placement {
     map_version: u32,
     targets: Vec<PlacedTarget>,
-    spans: Vec<Span>,
+    spans: Vec<Range<u32>>,
     /// The place in `spans` of that of objects whose ID names none.
     own: usize,
-    replacements: bool,
-    /// Ordinals such that neighbours are in different domains: the first target of each domain, then the second, …
-    across_domains: Vec<u32>,
 }
 
 impl Placement {
     /// Prepares the targets of a map, in the order in which they were added. All of them are one span, but for those that join at the end.
     pub fn new(map_version: u32, targets: Vec<PlacedTarget>) -> Self {
         let had_place = |target: &PlacedTarget| target.standing != Standing::Joining;
-        let placed = targets.iter().rposition(had_place).map_or(0, |last| last + 1);
-        let mut seen = BTreeMap::new();
-        let mut across: Vec<(u32, u32, u32)> = (0..)
-            .zip(&targets[..placed])
-            .map(|(ordinal, target)| {
-                let row = seen.entry(target.domain).or_insert(0u32);
-                *row += 1;
-                (*row, target.domain, ordinal)
-            })
-            .collect();
-        across.sort_unstable();
-        Self {
-            map_version,
-            spans: vec![Span { ordinals: 0..placed as u32, domains: seen.len() as u32 }],
-            own: 0,
-            replacements: targets[..placed].iter().any(|target| target.standing != Standing::Placed),
-            across_domains: across.into_iter().map(|(_, _, ordinal)| ordinal).collect(),
-            targets,
-        }
+        let all = 0..targets.iter().rposition(had_place).map_or(0, |last| last as u32 + 1);
+        Self { map_version, spans: vec![all], own: 0, targets }
     }
 
     /// The same for a pool that has grown: with these spans of it. Objects whose ID names none are in that of number `own`.
     pub fn with_spans(self, spans: Vec<Range<u32>>, own: u8) -> Self {
         // The container may be newer than this map.
         let own = usize::from(own);
-        if spans.len() == 1 {
-            return Self { own, ..self };
-        }
-        let span = |ordinals: Range<u32>| {
-            let targets = &self.targets[ordinals.start as usize..ordinals.end as usize];
-            let domains: BTreeSet<u32> = targets.iter().map(|target| target.domain).collect();
-            Span { ordinals, domains: domains.len() as u32 }
-        };
-        let spans: Vec<Span> = spans.into_iter().map(span).collect();
-
-        Self { spans, own, ..self }
+        if spans.len() == 1 { Self { own, ..self } } else { Self { spans, own, ..self } }
     }
 
     /// Version of the map.
@@ -191,7 +110,7 @@ impl Placement {
 
     /// The spans of the pool.
     pub fn spans(&self) -> impl ExactSizeIterator<Item = &Range<u32>> + Clone {
-        self.spans.iter().map(|span| &span.ordinals)
+        self.spans.iter()
     }
 
     /// The targets, by ordinal.
@@ -199,226 +118,81 @@ impl Placement {
         &self.targets
     }
 
-    /// Computes the layout of `object` into `layout`. An object that was made with a newer map has one shard, on [`UNKNOWN_TARGET`].
-    pub fn compute(
-        &self,
-        object: ObjectId,
-        schema: &Schema,
-        layout: &mut Layout,
-    ) -> Result<(), PlacementError> {
+    /// The layout of `object`. One that was made with a newer map has one shard, on [`UNKNOWN_TARGET`].
+    pub fn layout(&self, object: ObjectId, schema: &Schema) -> Layout {
         let number = match object.span() {
             0 => self.own,
             named => usize::from(named) - 1,
         };
-        let Some(span) = self.spans.get(number) else {
-            layout.begin(self, &Span::default(), 1);
-            layout.shards.push(Shard::first_choice(UNKNOWN_TARGET));
-            return Ok(());
+        let Some(span) = self.spans.get(number).filter(|span| !span.is_empty()).cloned() else {
+            let places = Places::Walked { first: 0, step: 0 };
+            return Layout { span: UNKNOWN_TARGET..UNKNOWN_TARGET, shard_count: 1, places };
         };
-        let group_size = schema.group_size();
-        let groups = schema.group_count(span.len());
-        if groups == 0 {
-            return Err(PlacementError::TooFewTargets {
-                class: schema.to_string(),
-                needed: group_size,
-                targets: span.len(),
-            });
-        }
-        layout.begin(self, span, group_size);
-        let seed = hash::hash_object(object);
-        match (schema.groups, group_size) {
-            (Groups::All, 1) => {
-                layout.shards.extend(span.ordinals.clone().map(Shard::first_choice));
+        let (seed, length) = (hash::hash_object(object), span.end - span.start);
+        let shard_count = schema.shard_count(length);
+        let places = match (schema.family, schema.groups) {
+            (Family::Computed, Groups::Fixed(_)) => Places::Drawn(draw(seed, shard_count, length)),
+            (Family::Computed, Groups::All) => Places::Walked { first: 0, step: 1 },
+            // The targets of an engine are neighbours.
+            (Family::Affinity, _) => Places::Walked { first: object.caller().0 % length, step: 1 },
+            // Each object begins elsewhere, and its first shards lie far apart.
+            (Family::Dynamic, _) => {
+                Places::Walked { first: hash::bucket(seed, length), step: hash::step(seed, length) }
             }
-            (Groups::All, _) => self.walk_groups(seed, groups, layout),
-            // Groups that take nearly every target can paint themselves into a corner.
-            (Groups::Fixed(_), _) => {
-                if !self.draw_groups(seed, groups, layout) {
-                    self.walk_groups(seed, groups, layout);
-                }
-            }
-        }
-        if self.replacements {
-            self.replace(seed, schema, layout);
-        }
-        Ok(())
-    }
-
-    /// Takes neighbours of the order across domains, from a place that the object ID decides.
-    fn walk_groups(&self, seed: u64, groups: u32, layout: &mut Layout) {
-        let start = hash::bucket(seed, layout.span.len());
-        let all = || self.across_domains.iter().filter(|ordinal| layout.span.ordinals.contains(ordinal));
-        let ordinals = all().skip(start as usize).chain(all()).take((groups * layout.group_size) as usize);
-        layout.shards.clear();
-        layout.shards.extend(ordinals.map(|ordinal| Shard::first_choice(*ordinal)));
-    }
-
-    /// Draws a target for every slot; false if a slot found none in a domain of its own.
-    fn draw_groups(&self, seed: u64, groups: u32, layout: &mut Layout) -> bool {
-        let total = (groups * layout.group_size) as usize;
-        let by_stamp = total > COMPARED_MAX;
-        let distinct_domains = layout.group_size > 1 && layout.span.domains >= layout.group_size;
-        for slot in 0..total {
-            let group = slot - slot % layout.group_size as usize;
-            let drawn =
-                self.draw(stream(seed, slot as u64), group, by_stamp, distinct_domains, layout, |_| true);
-            let Some(ordinal) = drawn else { return false };
-            if by_stamp {
-                layout.stamps[ordinal as usize] = layout.generation;
-            }
-            layout.shards.push(Shard::first_choice(ordinal));
-        }
-        true
-    }
-
-    /// The first target of a stream that the layout does not have yet and that is `fit`. With `distinct_domains` it
-    /// must also be in a domain that the group which starts at `group` does not have yet.
-    fn draw(
-        &self,
-        stream: u64,
-        group: usize,
-        by_stamp: bool,
-        distinct_domains: bool,
-        layout: &Layout,
-        fit: impl Fn(&PlacedTarget) -> bool,
-    ) -> Option<u32> {
-        let members = &layout.shards[group..layout.shards.len().min(group + layout.group_size as usize)];
-        let takes = |ordinal: u32| {
-            let target = &self.targets[ordinal as usize];
-            let used = if by_stamp {
-                layout.stamps[ordinal as usize] == layout.generation
-            } else {
-                layout.shards.iter().any(|shard| shard.ordinal == ordinal)
-            };
-            let apart = || {
-                let domain = |shard: &Shard| self.targets[shard.ordinal as usize].domain;
-                !distinct_domains || members.iter().all(|shard| domain(shard) != target.domain)
-            };
-            !used && fit(target) && apart()
         };
-        let (all, mut ordinal) = (&layout.span.ordinals, 0);
-        for turn in 0..DRAWS_MAX {
-            let drawn = hash::bucket(stream.wrapping_add(turn.wrapping_mul(TURN)), layout.span.len());
-            ordinal = all.start + drawn;
-            if takes(ordinal) {
-                return Some(ordinal);
-            }
-        }
-        (ordinal..all.end).chain(all.start..ordinal).find(|next| takes(*next))
+        Layout { span, shard_count, places }
     }
 
-    /// Gives the shards of replaced targets to spares, earliest decision first. A spare that was replaced later is replaced in
-    /// turn. So a client with any map in between finds the data where that map puts it.
-    ///
-    /// Whether a target is in service does not count: a spare that is out for a while, and comes back, must not move shards.
-    fn replace(&self, seed: u64, schema: &Schema, layout: &mut Layout) {
-        let replaced_in = |ordinal: u32| match self.targets[ordinal as usize].standing {
-            Standing::Placed => None,
-            Standing::Replaced { version } => Some(version),
-            Standing::Joining => Some(0),
-        };
-        let mut lost = std::mem::take(&mut layout.lost);
-        lost.clear();
-        for (slot, shard) in (0..).zip(&mut layout.shards) {
-            if let Some(version) = replaced_in(shard.ordinal) {
-                shard.available = false;
-                lost.push((version, slot));
-            }
-        }
-        if layout.group_size > 1 && schema.family != Family::Affinity {
-            let mut turn = 0;
-            while let Some(next) =
-                lost.iter().enumerate().min_by_key(|(_, entry)| **entry).map(|(next, _)| next)
-            {
-                let (version, slot) = lost.swap_remove(next);
-                let group = slot as usize - slot as usize % layout.group_size as usize;
-                turn += 1;
-                let spares = stream(!seed, u64::from(slot) << 32 | turn);
-                let fit = |spare: &PlacedTarget| match spare.standing {
-                    Standing::Placed => true,
-                    Standing::Replaced { version: later } => later > version,
-                    Standing::Joining => false,
-                };
-                // A spare in a domain of its own, or else any.
-                let spare = self
-                    .draw(spares, group, false, true, layout, fit)
-                    .or_else(|| self.draw(spares, group, false, false, layout, fit));
-                let Some(ordinal) = spare else { continue };
-                let available = match replaced_in(ordinal) {
-                    None => true,
-                    Some(later) => {
-                        lost.push((later, slot));
-                        false
-                    }
-                };
-                layout.shards[slot as usize] = Shard { ordinal, available, replacement: true };
-            }
-        }
-        layout.lost = lost;
+    /// An ID like `object`, of an affinity class, whose first shard is on the target at `ordinal`.
+    pub fn anchored(&self, object: ObjectId, ordinal: u32) -> ObjectId {
+        // The last span but one has all targets.
+        object.in_span(self.spans.len().saturating_sub(1).max(1) as u8).with_top(ordinal)
     }
 }
 
-const TURN: u64 = 0xd1b5_4a32_d192_ed03;
-
-/// The stream of draws of one slot. Each slot has its own, so that a collision in one does not move the others.
-fn stream(seed: u64, slot: u64) -> u64 {
-    hash::mix(seed ^ slot.wrapping_mul(0x8cb9_2ba7_2f3d_8dd7))
-}
-
-impl Shard {
-    fn first_choice(ordinal: u32) -> Self {
-        Self { ordinal, available: true, replacement: false }
+/// Draws `count` different places among `length`.
+fn draw(seed: u64, count: u32, length: u32) -> Vec<u32> {
+    const TURN: u64 = 0xd1b5_4a32_d192_ed03;
+    let mut places = Vec::with_capacity(count as usize);
+    for shard in 0..u64::from(count) {
+        // Each shard has a stream of its own, so that a collision in one does not move the others.
+        let stream = hash::mix(seed ^ shard.wrapping_mul(0x8cb9_2ba7_2f3d_8dd7));
+        let drawn = |turn: u64| hash::bucket(stream.wrapping_add(turn.wrapping_mul(TURN)), length);
+        let is_free = |place: &u32| !places.contains(place);
+        let place = (0..DRAWS_MAX).map(drawn).find(is_free).or_else(|| {
+            let last = drawn(DRAWS_MAX - 1);
+            (last..length).chain(0..last).find(is_free)
+        });
+        places.push(place.expect("there are no more shards than places"));
     }
+    places
 }
 
 impl Layout {
-    /// An empty layout, to compute into.
-    pub fn new() -> Self {
-        Self::default()
+    /// How many shards there are.
+    pub fn shard_count(&self) -> u32 {
+        self.shard_count
     }
 
-    /// All shards: group by group.
-    pub fn shards(&self) -> &[Shard] {
-        &self.shards
-    }
-
-    /// Shards of one redundancy group.
-    pub fn group_size(&self) -> u32 {
-        self.group_size
-    }
-
-    /// How many redundancy groups there are.
-    pub fn group_count(&self) -> u32 {
-        self.shards.len() as u32 / self.group_size.max(1)
-    }
-
-    /// The shards of one redundancy group.
+    /// The ordinal of a shard's target.
     ///
     /// # Panics
     ///
-    /// If there is no such group.
-    pub fn group(&self, group: u32) -> &[Shard] {
-        let size = self.group_size as usize;
-        &self.shards[group as usize * size..][..size]
+    /// If there is no such shard.
+    pub fn ordinal(&self, shard: u32) -> u32 {
+        assert!(shard < self.shard_count, "shard {shard} of {}", self.shard_count);
+        let place = match self.places {
+            Places::Drawn(ref places) => places[shard as usize],
+            Places::Walked { first, step } => {
+                let far = u64::from(first) + u64::from(shard) * u64::from(step);
+                far.checked_rem(u64::from(self.span.end - self.span.start)).unwrap_or(0) as u32
+            }
+        };
+        self.span.start + place
     }
 
-    /// Version of the map from which it was computed.
-    pub fn map_version(&self) -> u32 {
-        self.map_version
-    }
-
-    fn begin(&mut self, placement: &Placement, span: &Span, group_size: u32) {
-        self.shards.clear();
-        self.span.clone_from(span);
-        self.group_size = group_size;
-        self.map_version = placement.map_version;
-        if self.stamps.len() < placement.targets.len() {
-            self.stamps.resize(placement.targets.len(), 0);
-        }
-        self.generation = self.generation.wrapping_add(1);
-        if self.generation == 0 {
-            self.stamps.fill(0);
-            self.generation = 1;
-        }
+    /// The ordinals of all shards, in order.
+    pub fn ordinals(&self) -> impl Iterator<Item = u32> {
+        (0..self.shard_count).map(|shard| self.ordinal(shard))
     }
 }

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use daos_types::ObjectId;
 
-use super::{Layout, Placement};
+use super::Placement;
 use crate::class::Schema;
 
 /// New objects avoid a target that has less than this part free.
@@ -21,25 +21,24 @@ const ATTEMPTS_MAX: u32 = 32;
 pub fn has_choice(placement: &Placement, id: ObjectId) -> bool {
     let targets = placement.targets().len() as u32;
     placement.spans().len() > 1
-        || Schema::served(id.class()).is_ok_and(|schema| schema.group_count(targets) < targets)
+        || Schema::of(id.class()).is_ok_and(|schema| schema.first_shards(targets) < targets)
 }
 
 /// `id`, unless one of its targets is nearly full. Then the next ID that has no such target, or else the best of those that were tried.
 /// Only the caller's top 32 bits differ. `room` is what each target has free, as a part of its size.
 pub fn avoid_full(placement: &Placement, room: &[f64], id: ObjectId) -> ObjectId {
-    let Ok(schema) = Schema::served(id.class()) else { return id };
-    let (top, middle, low) = id.caller();
-    let (mut layout, mut best) = (Layout::new(), (0.0, id));
+    let Ok(schema) = Schema::of(id.class()) else { return id };
+    let mut best = (0.0, id);
     for attempt in 0..ATTEMPTS_MAX {
-        let caller = (top.wrapping_add(attempt), middle, low);
-        let next = ObjectId::new(id.object_type(), id.dkey_order(), id.akey_order(), id.class(), caller)
-            .in_span(id.span());
-        if placement.compute(next, &schema, &mut layout).is_err() {
-            break;
+        let next = id.with_top(id.caller().0.wrapping_add(attempt));
+        let layout = placement.layout(next, &schema);
+        let first = schema.first_shards(layout.shard_count());
+        if first as usize >= layout.span.len() {
+            return next;
         }
-        let known = layout.shards().iter().filter_map(|shard| room.get(shard.ordinal as usize));
+        let known = layout.ordinals().take(first as usize).filter_map(|ordinal| room.get(ordinal as usize));
         let least = known.copied().fold(1.0, f64::min);
-        if least >= NEARLY_FULL || layout.group_count() == layout.span.len() {
+        if least >= NEARLY_FULL {
             return next;
         }
         // A small lead is no reason: all clients would choose the one target that has it.
@@ -48,6 +47,13 @@ pub fn avoid_full(placement: &Placement, room: &[f64], id: ObjectId) -> ObjectId
         }
     }
     best.1
+}
+
+/// One of the targets at `ordinals`, by `dice`: one that is not nearly full, if there is one.
+pub fn one_of(ordinals: &[u32], room: &[f64], dice: u64) -> Option<u32> {
+    let (before, after) = ordinals.split_at(dice.checked_rem(ordinals.len() as u64)? as usize);
+    let has_room = |ordinal: &&u32| room.get(**ordinal as usize).is_none_or(|free| *free >= NEARLY_FULL);
+    after.iter().chain(before).find(has_room).or(after.first()).copied()
 }
 
 /// The number of a span for a new object. `room` is what each target has free, as a part of its size; `dice` lies between 0 and 1.
@@ -135,17 +141,20 @@ mod tests {
         };
         let placement = Placement::new(1, pool(4, 2));
         let load = |class, room: [f64; 8]| {
-            let (schema, mut layout, mut load) = (Schema::of(class).expect("a class"), Layout::new(), [0; 8]);
+            let (schema, mut load) = (Schema::of(class).expect("a class"), [0; 8]);
             for number in 0..800 {
                 let id = avoid_full(&placement, &room, object(class, number));
                 assert_eq!((id.class(), id.caller().2), (class, number));
-                placement.compute(id, &schema, &mut layout).expect("a layout");
-                layout.shards().iter().for_each(|shard| load[shard.ordinal as usize] += 1);
+                let layout = placement.layout(id, &schema);
+                layout
+                    .ordinals()
+                    .take(schema.first_shards(8) as usize)
+                    .for_each(|ordinal| load[ordinal as usize] += 1);
             }
             load
         };
         let one_is_full = [0.1, 0.2, 0.5, 0.5, 0.5, 0.5, 0.5, 0.9];
-        for class in [S1, S4] {
+        for class in [S1, S4, crate::class::class_by_name("DYN_SX").expect("a class")] {
             let load = load(class, one_is_full);
             assert!(load[0] == 0 && load[1..].iter().all(|count| *count > 80), "{load:?}");
         }

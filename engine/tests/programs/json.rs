@@ -117,6 +117,7 @@ pub fn every_command() {
         (&["kv", "del", "tank", "box", "1", "key"], None),
         (&["array", "write", "tank", "box", "2", "--input", &source], Some("/absent")),
         (&["array", "read", "tank", "box", "2"], Some("banana")),
+        (&["object", "new", "tank", "box", "--type", "kv", "--oclass", "DYN_SX"], Some("banana")),
         (&["object", "list", "tank", "box"], Some("absent")),
         (&["object", "query", "tank", "box", "12001ff00000000.7.1"], Some("banana")),
         (&["container", "create-snap", "--snap", "first", "tank", "box"], Some("absent")),

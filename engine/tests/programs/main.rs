@@ -17,6 +17,8 @@ mod input;
 mod json;
 mod log;
 mod many;
+mod mapping;
+mod objects;
 mod raw;
 mod restart;
 mod scrub;
@@ -44,6 +46,9 @@ const TESTS: &[(&str, fn())] = &[
     ("many::a_file_that_is_overwritten_fills_nothing", many::overwriting),
     ("many::epochs_of_a_timed_container_are_times", many::keys),
     ("many::who_has_a_file_open_writes_on_in_it", many::open_files),
+    ("mapping::pages_come_when_touched_and_changed_ones_go_back", mapping::updates),
+    ("mapping::a_page_that_cannot_be_read_is_a_bus_error", mapping::lost_snapshot),
+    ("objects::they_grow_where_they_were_told_to_and_are_listed", objects::classes),
     ("restart::a_client_outlives_its_engine", restart::client),
     ("restart::a_copy_outlives_the_engine", restart::copy),
     ("restart::an_engine_waits_for_the_end_of_one_that_was_killed", restart::at_once),
@@ -60,6 +65,7 @@ fn main() -> ExitCode {
     match std::env::var(engine::PROGRAM).as_deref() {
         Ok("daos") => return daos_cli::daos::main(),
         Ok("dmg") => return daos_cli::dmg::main(),
+        Ok("mapper") => return mapping::mapper(),
         _ => {}
     }
     let arguments: Vec<String> = std::env::args().skip(1).collect();

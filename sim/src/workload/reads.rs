@@ -1,6 +1,6 @@
 //! Reads, compared with the model.
 
-use daos_dsr::client::{Anchor, Array, Document, DsrError, Kv, enumerate_objects};
+use daos_dsr::client::{Anchor, Array, Document, DsrError, Kv, ObjectList};
 use daos_types::{Epoch, ObjectType};
 use daos_xstream::{IoBuffer, rpc::Status};
 
@@ -140,8 +140,7 @@ impl Session {
     pub async fn list_objects(&self, epoch: u64) -> Result<(), Trouble> {
         let reading = self.client.shared.begin_read(self.container, epoch);
         let epoch = reading.epoch;
-        let listing =
-            list(async |anchor| enumerate_objects(&self.targets, Epoch(epoch), &anchor, 3).await).await;
+        let listing = ObjectList::new(&self.targets, Epoch(epoch), None).rest().await;
         let listed = listing.map_err(|error| self.dsr_trouble("list objects", &error))?;
         let mut model = self.client.shared.model.borrow_mut();
         model.comparisons += 1;

@@ -3,6 +3,7 @@
 mod growth;
 mod moves;
 mod parity;
+mod repairs;
 mod returns;
 mod schedules;
 mod space;
@@ -65,7 +66,7 @@ struct Engines {
 impl Owner for Engines {
     fn config(&self, rank: usize) -> ServiceConfig {
         let config = ServiceConfig { scrub: Some(self.scrub), ..ServiceConfig::default() };
-        let config = daos_sim_engine::member(&self.nodes, rank, &config);
+        let config = daos_sim_engine::member(&self.nodes[..self.nodes.len().min(7)], rank, &config);
         let storage = Uuid::from_u128(config.storage.as_u128() + 100 * self.replaced[rank].get());
         ServiceConfig { storage, bytes: self.bytes.get(), ..config }
     }

@@ -302,3 +302,29 @@ fn an_empty_disk_gets_what_the_lost_one_had() {
     coded.lose_disk(coded.holder());
     assert_eq!((coded.after(12).may_fail, counts()), (Some(1), before));
 }
+
+#[test]
+fn an_array_is_copied_up_to_its_own_threshold() {
+    let mut coded = Coded::new(0, 3, 1, "EC_2P1G1");
+    coded.object = coded.object.with_threshold("4MiB".parse().expect("a threshold"));
+    coded.write(0..3 * MIB, MIB).expect("written");
+    assert_eq!(coded.after(6).bytes, 0);
+    coded.write(3 * MIB..5 * MIB, MIB).expect("written");
+    assert_eq!(coded.after(8).bytes, 5 << 20, "what was copied follows");
+    coded.read().expect("read");
+    (coded.object, coded.bytes) =
+        (coded.object.with_threshold("64KiB".parse().expect("a threshold")), Vec::new());
+    coded.write(0..MIB / 8, MIB).expect("written");
+    assert_eq!(coded.after(2).bytes, (5 << 20) + (128 << 10));
+}
+
+/// The widest code, with as many engines gone as it has parity.
+#[test]
+fn sixteen_cells_of_data_survive_three_losses() {
+    let coded = Coded::filled(19, 3, "EC_16P3G1", None);
+    let cells = coded.after(0);
+    assert_eq!((cells.may_fail, cells.cell_bytes), (Some(3), (4 << 20) / 16 * 19));
+    [5, 11, 17].into_iter().for_each(|rank| coded.system.engines[rank].kill(Loss::Power));
+    coded.read().expect("read");
+    assert_eq!(coded.after(3).may_fail, Some(0));
+}

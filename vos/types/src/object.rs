@@ -7,12 +7,13 @@
 //! ```
 //!
 //! The span says on which of a pool's targets the object lies, once the pool has grown. 0 is that of the container.
+//! An array has no keys. Its bits 53..48 are the logarithm of its [threshold](ObjectId::threshold).
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::KeyOrder;
+use crate::{KeyOrder, Threshold};
 
 /// What an object holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -46,6 +47,7 @@ pub struct ParseError(pub String);
 const TYPE_SHIFT: u32 = 56;
 const TYPE_BITS: u64 = 3;
 const SPAN_SHIFT: u32 = 58;
+const THRESHOLD_SHIFT: u32 = 48;
 
 impl ObjectId {
     /// Spans that an ID can name, with 0.
@@ -86,13 +88,15 @@ impl ObjectId {
                 )));
             }
         };
-        let order = |bits: u64| {
-            KeyOrder::from_bits(bits as u8 & 0xf)
-                .ok_or_else(|| ParseError(format!("object ID {id}: {} is no key order", bits & 0xf)))
+        let order = |bits: u64| match object_type {
+            ObjectType::Array => Ok(KeyOrder::Hashed),
+            _ => KeyOrder::from_bits(bits as u8 & 0xf)
+                .ok_or_else(|| ParseError(format!("object ID {id}: {} is no key order", bits & 0xf))),
         };
         let (dkey, akey) = (order(high >> 52)?, order(high >> 48)?);
-        let canonical =
-            Self::new(object_type, dkey, akey, id.class(), (high as u32, middle, low)).in_span(id.span());
+        let canonical = Self::new(object_type, dkey, akey, id.class(), (high as u32, middle, low))
+            .in_span(id.span())
+            .with_threshold(id.threshold());
         if canonical != id {
             return Err(ParseError(format!(
                 "object ID {id}: a key order is set that its type does not have"
@@ -147,14 +151,45 @@ impl ObjectId {
         Self { high: u64::from(span) << SPAN_SHIFT | rest, ..self }
     }
 
+    /// The size from which an array gets the parity that its class names.
+    pub fn threshold(self) -> Threshold {
+        match self.object_type() {
+            ObjectType::Array => Threshold::from_bits((self.high >> THRESHOLD_SHIFT) as u8),
+            _ => Threshold::UNSET,
+        }
+    }
+
+    /// The same array with another threshold. That is another object. Other types have none, and stay as they are.
+    pub fn with_threshold(self, threshold: Threshold) -> Self {
+        match self.object_type() {
+            ObjectType::Array => {
+                let rest = self.high & !(0xff << THRESHOLD_SHIFT);
+                Self { high: rest | u64::from(threshold.to_bits()) << THRESHOLD_SHIFT, ..self }
+            }
+            _ => self,
+        }
+    }
+
+    /// The same with other top 32 bits of the caller's. That is another object.
+    pub fn with_top(self, top: u32) -> Self {
+        Self { high: self.high >> 32 << 32 | u64::from(top), ..self }
+    }
+
     /// Order of a document's distribution keys, or of a KV's keys.
     pub fn dkey_order(self) -> KeyOrder {
-        KeyOrder::from_bits((self.high >> 52) as u8 & 0xf).unwrap_or_default()
+        self.order_at(52)
     }
 
     /// Order of a document's attribute keys.
     pub fn akey_order(self) -> KeyOrder {
-        KeyOrder::from_bits((self.high >> 48) as u8 & 0xf).unwrap_or_default()
+        self.order_at(48)
+    }
+
+    fn order_at(self, shift: u32) -> KeyOrder {
+        match self.object_type() {
+            ObjectType::Array => KeyOrder::Hashed,
+            _ => KeyOrder::from_bits((self.high >> shift) as u8 & 0xf).unwrap_or_default(),
+        }
     }
 
     /// The object's class.
@@ -247,6 +282,18 @@ mod tests {
     }
 
     #[test]
+    fn an_array_keeps_its_threshold_and_has_no_orders() {
+        let plain =
+            ObjectId::new(ObjectType::Array, KeyOrder::Hashed, KeyOrder::Hashed, ObjectClass(1), (0, 0, 7));
+        for bits in 0..64 {
+            let id = plain.with_threshold(Threshold::from_bits(bits)).in_span(5).with_top(u32::MAX);
+            assert_eq!(id.to_string().parse(), Ok(id));
+            assert_eq!((id.threshold().to_bits(), id.span(), id.caller()), (bits, 5, (u32::MAX, 0, 7)));
+            assert_eq!((id.dkey_order(), id.akey_order()), (KeyOrder::Hashed, KeyOrder::Hashed));
+        }
+    }
+
+    #[test]
     fn what_cannot_be_is_refused() {
         for text in [
             "",
@@ -257,7 +304,8 @@ mod tests {
             "x.0.0",
             "+100000000000000.0.0",
             "01f0000000000000.0.0",
-            "0201000000000000.0.0",
+            "0240000000000000.0.0",
+            "0101000000000000.0.0",
             "10000000000000000.0.0",
         ] {
             assert!(text.parse::<ObjectId>().is_err(), "{text:?} was taken");

@@ -2,10 +2,10 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     future::Future,
     pin::Pin,
-    rc::Rc,
+    rc::{Rc, Weak},
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -21,6 +21,8 @@ use crate::{
 };
 
 type BoxedTask = Pin<Box<dyn Future<Output = ()>>>;
+/// Cores with their numbers, in order.
+pub(crate) type Working = Rc<RefCell<Vec<(u64, Weak<Core>)>>>;
 type Source = Box<dyn FnMut() -> usize>;
 
 struct Task {
@@ -61,7 +63,8 @@ pub(crate) struct Core {
     pub mailbox: RefCell<Vec<VecDeque<Mail>>>,
     pub env: RefCell<Option<SimEnv>>,
     /// Cores of the world that may have work.
-    working: Rc<RefCell<BTreeSet<u64>>>,
+    working: Working,
+    own: Weak<Core>,
     poked: Cell<bool>,
     tasks: RefCell<BTreeMap<u64, Task>>,
     ready: RefCell<[Vec<u64>; Class::ALL.len()]>,
@@ -70,8 +73,9 @@ pub(crate) struct Core {
 }
 
 impl Core {
-    pub fn new(world: &World, node: u32, number: u32, cores: u32) -> Self {
-        Self {
+    pub fn new(world: &World, node: u32, number: u32, cores: u32) -> Rc<Self> {
+        Rc::new_cyclic(|own| Self {
+            own: own.clone(),
             id: world.number(),
             node,
             number,
@@ -85,7 +89,7 @@ impl Core {
             ready: RefCell::default(),
             sources: RefCell::default(),
             next_task: Cell::new(1),
-        }
+        })
     }
 
     pub fn spawn(
@@ -117,7 +121,14 @@ impl Core {
     /// Something has come for this core: it looks at its sources again.
     pub fn poke(&self) {
         if !self.poked.replace(true) {
-            self.working.borrow_mut().insert(self.id);
+            self.enlist();
+        }
+    }
+
+    fn enlist(&self) {
+        let mut working = self.working.borrow_mut();
+        if let Err(place) = working.binary_search_by_key(&self.id, |(id, _)| *id) {
+            working.insert(place, (self.id, self.own.clone()));
         }
     }
 
@@ -125,12 +136,12 @@ impl Core {
     pub fn ready(&self, id: u64) {
         if let Some(task) = self.tasks.borrow().get(&id) {
             self.ready.borrow_mut()[task.class as usize].push(id);
-            self.working.borrow_mut().insert(self.id);
+            self.enlist();
         }
     }
 
     pub fn has_work(&self) -> bool {
-        self.poked.get() || self.ready.borrow().iter().any(|list| !list.is_empty())
+        self.alive.get() && (self.poked.get() || self.ready.borrow().iter().any(|list| !list.is_empty()))
     }
 
     /// Tasks that wait, by name; for reports.

@@ -42,6 +42,7 @@
 mod core;
 mod disk;
 mod env;
+mod image;
 mod media;
 mod network;
 mod node;

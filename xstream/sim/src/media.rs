@@ -12,7 +12,8 @@ use daos_xstream::{
 
 use crate::{
     core::Core,
-    disk::{DISCARDED, DiskState, FileImage},
+    disk::DiskState,
+    image::{DISCARDED, FileImage, blocks_of},
     world::{Happening, World},
 };
 
@@ -263,11 +264,11 @@ impl MediaFile for SimFile {
             delay += world.decay.latency(world.config.flush_latency_ns);
         }
         let write = world.number();
-        let data: Rc<[u8]> = buffer.as_slice().into();
+        let data = blocks_of(buffer.as_slice());
         let begun = self
-            .check(offset, data.len() as u64)
+            .check(offset, buffer.len() as u64)
             .and_then(|()| self.media.check_failed(&path))
-            .and_then(|()| match disk.has_room_for_write(number, offset, data.len()) {
+            .and_then(|()| match disk.has_room_for_write(number, offset, buffer.len()) {
                 true => Ok(()),
                 false => Err(MediaError::Full(path.to_string())),
             });
@@ -280,7 +281,11 @@ impl MediaFile for SimFile {
         let written = self.media.later(delay, move |media| {
             drop(alone);
             let result = begun.and_then(|()| media.check_failed(&path)).and_then(|()| {
-                media.world.record(Happening::MediaWrite, offset, u64::from(crc32c::crc32c(&data)));
+                media.world.record(
+                    Happening::MediaWrite,
+                    offset,
+                    u64::from(crc32c::crc32c(buffer.as_slice())),
+                );
                 let mut files = media.disk.files.borrow_mut();
                 let file = files.get_mut(&number).ok_or_else(|| MediaError::NotFound(path.to_string()))?;
                 let order = media.disk.order.get() + 1;

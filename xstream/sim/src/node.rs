@@ -168,7 +168,7 @@ impl Node {
         let life_number = state.lives.get() + 1;
         state.lives.set(life_number);
         world.record(Happening::Start, u64::from(state.number), life_number);
-        let make = |number| Rc::new(Core::new(world, state.number, number, state.cores));
+        let make = |number| Core::new(world, state.number, number, state.cores);
         let cores: Vec<_> = (0..state.cores).map(make).collect();
         let life = Rc::new(Life::new(cores.clone(), world.config.mailbox_capacity));
         // Clocks of different lives have nothing to do with each other.
@@ -260,7 +260,12 @@ impl Disk {
 
     /// A digest of a file as reads see it.
     pub fn digest(&self, path: &str) -> Option<u32> {
-        self.state.digest(path)
+        self.digest_without(path, &[])
+    }
+
+    /// The same without the sectors of these bytes.
+    pub fn digest_without(&self, path: &str, bytes: &[u64]) -> Option<u32> {
+        self.state.digest(path, bytes)
     }
 
     /// Paths and sizes of all files.

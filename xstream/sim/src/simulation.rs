@@ -186,22 +186,22 @@ impl Simulation {
         }
         let now = world.now.get();
         let (chosen, next_core) = {
-            let (cores, mut working) = (world.cores.borrow(), world.working.borrow_mut());
+            let mut working = world.working.borrow_mut();
             let (mut able, mut next) = (0, None);
-            working.retain(|core| {
-                let Some(core) = cores.get(core).filter(|core| core.has_work()) else { return false };
+            working.retain(|(_, core)| {
+                let Some(core) = core.upgrade().filter(|core| core.has_work()) else { return false };
                 match core.busy_until.get() {
                     until if until <= now => able += 1,
                     until => next = Some(next.map_or(until, |next: u64| next.min(until))),
                 }
                 true
             });
-            let is_able = |core: &&Rc<Core>| core.busy_until.get() <= now;
+            let is_able = |core: &Rc<Core>| core.busy_until.get() <= now;
             match able {
                 0 => (None, next),
                 count => {
                     let chosen = world.schedule.below(count) as usize;
-                    (working.iter().map(|core| &cores[core]).filter(is_able).nth(chosen).cloned(), None)
+                    (working.iter().filter_map(|(_, core)| core.upgrade()).filter(is_able).nth(chosen), None)
                 }
             }
         };

@@ -2,7 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     rc::Rc,
     sync::{Arc, Mutex},
     time::Duration,
@@ -10,7 +10,12 @@ use std::{
 
 use daos_xstream::Bug;
 
-use crate::{core::Core, network::Network, node::NodeState, random::Random};
+use crate::{
+    core::{Core, Working},
+    network::Network,
+    node::NodeState,
+    random::Random,
+};
 
 /// How a simulated world behaves. Ranges are (least, most) in nanoseconds; most draws are near the least.
 #[derive(Clone, Debug)]
@@ -122,8 +127,8 @@ pub(crate) struct World {
     pub decay: Random,
     /// Those that live, by their numbers in the world.
     pub cores: RefCell<BTreeMap<u64, Rc<Core>>>,
-    /// Of these, all that have work, and maybe others.
-    pub working: Rc<RefCell<BTreeSet<u64>>>,
+    /// All that have work, and maybe others, in the order of their numbers.
+    pub working: Working,
     pub nodes: RefCell<Vec<Rc<NodeState>>>,
     pub network: Network,
     /// Tasks whose wakers were called. The only part that is `Sync`, because wakers must be.
@@ -221,8 +226,8 @@ impl World {
 
     /// Moves woken tasks to their cores' ready lists.
     pub fn deliver_wakes(&self) {
-        let woken = std::mem::take(&mut *self.woken.lock().expect("no code panics while it holds the list"));
-        for (core, task) in woken {
+        // To make a task ready wakes nobody.
+        for (core, task) in self.woken.lock().expect("no code panics while it holds the list").drain(..) {
             if let Some(core) = self.cores.borrow().get(&core) {
                 core.ready(task);
             }

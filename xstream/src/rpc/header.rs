@@ -23,9 +23,9 @@ use zerocopy::{
 use super::Status;
 
 /// Version of the protocol that this build speaks.
-pub const PROTOCOL_VERSION: u8 = 5;
+pub const PROTOCOL_VERSION: u8 = 6;
 /// The oldest version that this build still answers.
-pub const PROTOCOL_VERSION_MIN: u8 = 5;
+pub const PROTOCOL_VERSION_MIN: u8 = 6;
 /// Bytes of a [`Header`].
 pub const HEADER_BYTES: usize = 64;
 /// "Whichever rank you are": in requests before the caller knows the pool map.

@@ -6,7 +6,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
 use daos::{History, Label, class::class_by_name};
-use daos_types::{ObjectClass, parse_size};
+use daos_types::{ObjectClass, ObjectId, Threshold, parse_size};
 
 use crate::{access::AclCommand, system::SystemArguments};
 
@@ -159,16 +159,21 @@ impl FromStr for Property {
 #[derive(Debug, Args)]
 pub struct Classes {
     /// Class of new objects, files and folders: S1 lies on one target, SX on all. RP_2G1 and RP_2GX do the same, and insist on one copy.
+    ///
+    /// With DYN_SX an array, file or key-value store begins on one target, and spreads as it grows. With AFF_S1 it lies on the node of its maker.
     #[arg(long, value_name = "CLASS", value_parser = class_by_name)]
     pub oclass: Option<ObjectClass>,
     /// Class of folders, with --type POSIX [default: --oclass, or S1].
     #[arg(long, value_name = "CLASS", value_parser = class_by_name)]
     pub dir_oclass: Option<ObjectClass>,
-    /// Class of files, with --type POSIX [default: --oclass, or SX].
+    /// Class of files, with --type POSIX [default: --oclass, or the widest code that the pool can repair, or SX].
     ///
     /// With EC_2P1GX large files take 1.5 times their size on three engines, with EC_4P1GX 1.25 times on five. The number behind P says how many may fail.
     #[arg(long, value_name = "CLASS", value_parser = class_by_name)]
     pub file_oclass: Option<ObjectClass>,
+    /// Files of a class EC_… are copied below this size, and encoded from it on: a power of two [default: 1MiB].
+    #[arg(long, value_name = "SIZE")]
+    pub ec_threshold: Option<Threshold>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -388,21 +393,24 @@ pub enum FilesystemCommand {
         #[arg(long, short)]
         append: bool,
     },
-    /// Class and chunk size of a file, or those that a folder gives to new files.
+    /// Class, chunk size and threshold of a file, or those that a folder gives to new files.
     GetAttr {
         /// daos://POOL/CONT/PATH, or a path on a mount
         path: String,
     },
-    /// Choose class and chunk size of files that will be made in a folder. Where nothing is, a file is made with them.
+    /// Choose class, chunk size and threshold of files that will be made in a folder. Where nothing is, a file is made with them.
     SetAttr {
         /// daos://POOL/CONT/PATH, or a path on a mount
         path: String,
-        /// Object class, such as S1 (one target), SX (all of them) or RP_2GX (all, with one copy).
-        #[arg(long, value_name = "CLASS", required_unless_present = "chunk_size")]
+        /// Object class, such as S1 (one target), SX (all of them), DYN_SX (more as it grows), AFF_S1 (the maker's node) or EC_4P1GX (with parity).
+        #[arg(long, value_name = "CLASS", required_unless_present_any = ["chunk_size", "ec_threshold"])]
         oclass: Option<String>,
         /// What programs should read and write at once: a power of two from 4KiB on.
         #[arg(long, value_name = "SIZE", value_parser = parse_size)]
         chunk_size: Option<u64>,
+        /// Files of a class EC_… are copied below this size, and encoded from it on: a power of two.
+        #[arg(long, value_name = "SIZE")]
+        ec_threshold: Option<Threshold>,
     },
     /// What a mount of dfuse knows and holds open.
     Query {
@@ -509,15 +517,45 @@ pub enum ArrayCommand {
     },
 }
 
+/// What a new object holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum NewObject {
+    /// Keys and values.
+    Kv,
+    /// Bytes.
+    Array,
+}
+
 #[derive(Debug, Subcommand)]
 pub enum ObjectCommand {
-    /// Objects of a container.
+    /// Print the ID of a new object. The object is there once something is written to it.
+    New {
+        #[command(flatten)]
+        container: ContainerPath,
+        /// What it holds.
+        #[arg(long = "type", value_enum, ignore_case = true)]
+        object_type: NewObject,
+        /// Its class, such as S1 (one target), SX (all), DYN_SX (more as it grows) or AFF_S1 (this node) [default: the container's].
+        #[arg(long, value_name = "CLASS")]
+        oclass: Option<String>,
+        /// With a class AFF_…: on this engine instead of this node.
+        #[arg(long)]
+        rank: Option<u32>,
+    },
+    /// Objects of a container, in the order of their IDs.
+    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         container: ContainerPath,
         /// As of this epoch, instead of the newest state.
         #[arg(long)]
         epoch: Option<u64>,
+        /// Only those behind this ID. With it a listing goes on where another one has ended.
+        #[arg(long, value_name = "OID")]
+        after: Option<ObjectId>,
+        /// At most so many.
+        #[arg(long, value_name = "COUNT")]
+        limit: Option<usize>,
     },
     /// Where the parts of an object lie.
     Query {

@@ -3,7 +3,7 @@
 use daos::{
     Capabilities, Client, ContainerEntry, ContainerKind, ContainerProperties, DaosError, Epoch,
     FormatOptions, History, OpenOptions, PropertiesSet, Schedule, SnapshotEntry,
-    class::{Redundancy, Schema},
+    class::{self, Redundancy, Schema},
 };
 use daos_types::show_size;
 use daos_xstream::rpc::Status;
@@ -202,9 +202,9 @@ fn apply_classes(
     layout: Layout,
     properties: &mut ContainerProperties,
 ) -> Result<Option<FormatOptions>, Failure> {
-    let (&Classes { oclass, dir_oclass, file_oclass }, insisted) = (classes, properties.rd_fac);
+    let (&Classes { oclass, dir_oclass, file_oclass, ec_threshold }, insisted) = (classes, properties.rd_fac);
     for class in [oclass, dir_oclass, file_oclass].into_iter().flatten() {
-        let schema = Schema::served(class).and(Schema::of(class)).map_err(DaosError::from)?;
+        let schema = Schema::of(class).map_err(DaosError::from)?;
         let failures = schema.redundancy.failures();
         if matches!(schema.redundancy, Redundancy::Erasure { .. }) && failures < insisted {
             return Err(Failure::new(
@@ -220,14 +220,16 @@ fn apply_classes(
     let usual = FormatOptions::default();
     match layout {
         Layout::Posix => Ok(Some(FormatOptions {
-            directory_class: dir_oclass.or(oclass).unwrap_or(usual.directory_class),
+            directory_class: dir_oclass.or(oclass.map(class::fixed)).unwrap_or(usual.directory_class),
             file_class: file_oclass.or(oclass).unwrap_or(usual.file_class),
+            threshold: ec_threshold.unwrap_or_default(),
             ..usual
         })),
-        Layout::Unknown if dir_oclass.or(file_oclass).is_none() => Ok(None),
-        Layout::Unknown => {
-            Err(Failure::new(Status::INVALID.0, "classes of folders and files take --type POSIX"))
-        }
+        Layout::Unknown if dir_oclass.or(file_oclass).is_none() && ec_threshold.is_none() => Ok(None),
+        Layout::Unknown => Err(Failure::new(
+            Status::INVALID.0,
+            "classes of folders and files, and their threshold, take --type POSIX",
+        )),
     }
 }
 

@@ -118,8 +118,15 @@ pub async fn run(client: &Client, command: FilesystemCommand, json_wanted: bool)
             streams::put(client, &path.parse()?, input.as_deref(), append).await
         }
         FilesystemCommand::GetAttr { path } => options::get(client, &options::place_of(&path)?).await,
-        FilesystemCommand::SetAttr { path, oclass, chunk_size } => {
-            options::set(client, &options::place_of(&path)?, oclass.as_deref(), chunk_size).await
+        FilesystemCommand::SetAttr { path, oclass, chunk_size, ec_threshold } => {
+            options::set(
+                client,
+                &options::place_of(&path)?,
+                oclass.as_deref(),
+                chunk_size,
+                ec_threshold.unwrap_or_default(),
+            )
+            .await
         }
         FilesystemCommand::Query { path } => options::query(&path),
         FilesystemCommand::Diff { path, from, to } => {

@@ -58,7 +58,7 @@ async fn run(client: &Client, command: Command, json: bool) -> Result<Answer, Fa
         Command::Filesystem(command) => files::run(client, command, json).await,
         Command::Kv(command) => objects::kv(client, command, json).await,
         Command::Array(command) => objects::array(client, command, json).await,
-        Command::Object(command) => objects::object(client, command).await,
+        Command::Object(command) => objects::object(client, command, json).await,
         Command::Completion { .. } => unreachable!("handled before the system is asked"),
     }
 }

@@ -7,14 +7,14 @@ use std::{
 };
 
 use daos::{
-    Anchor, Array, At, Client, Epoch, Fetched, KeyOrder, Kv, ObjectId, ObjectType, OpenOptions, ParseError,
-    class,
+    Anchor, Array, At, Client, ClientEnv, Epoch, Fetched, Kv, ObjectId, ObjectList, ObjectType, Objects,
+    OpenOptions, ParseError, class,
 };
 use serde_json::json;
 
 use super::{
     Opened,
-    arguments::{ArrayCommand, ContainerPath, KvCommand, ObjectCommand, ObjectPath},
+    arguments::{ArrayCommand, KvCommand, NewObject, ObjectCommand, ObjectPath},
 };
 use crate::output::{Answer, Failure, print, table};
 
@@ -111,9 +111,25 @@ pub async fn array(client: &Client, command: ArrayCommand, json_wanted: bool) ->
     }
 }
 
-pub async fn object(client: &Client, command: ObjectCommand) -> Result<Answer, Failure> {
+pub async fn object(client: &Client, command: ObjectCommand, json_wanted: bool) -> Result<Answer, Failure> {
     match command {
-        ObjectCommand::List { container, epoch } => list(client, &container, epoch).await,
+        ObjectCommand::New { container, object_type, oclass, rank } => {
+            let object_type =
+                if object_type == NewObject::Kv { ObjectType::KeyValue } else { ObjectType::Array };
+            let opened = Opened::open_path(client, &container, OpenOptions::WRITE).await?;
+            let id = match rank {
+                Some(rank) => opened.container.new_object_id_on(object_type, oclass.as_deref(), rank),
+                None => opened.container.new_object_id(object_type, oclass.as_deref()),
+            };
+            let id = opened.close(id.map_err(Failure::from)).await?;
+            Ok(Answer::new(json!({ "oid": id }), id.to_string()))
+        }
+        ObjectCommand::List { container, epoch, after, limit } => {
+            let opened = Opened::open_path(client, &container, OpenOptions::READ).await?;
+            let outcome =
+                list(opened.container.list_objects(read_at(epoch), after), limit, json_wanted).await;
+            opened.close(outcome).await
+        }
         ObjectCommand::Query { object } => query(client, &object).await,
     }
 }
@@ -122,12 +138,17 @@ async fn query(client: &Client, object: &ObjectPath) -> Result<Answer, Failure> 
     // The N-th array lies where the N-th key-value store does.
     let id = object.object.parse().or_else(|_| object_id(&object.object, ObjectType::KeyValue))?;
     let found = read(client, object, async |opened: &Opened| {
-        Ok((opened.container.places_of(id)?, opened.container.handle().properties().rd_fac))
+        let container = &opened.container;
+        Ok((
+            container.places_of(id)?,
+            container.parts_in_use(At::Auto, id).await?,
+            container.handle().properties().rd_fac,
+        ))
     });
-    let (places, rd_fac) = found.await?;
+    let (places, used, rd_fac) = found.await?;
     let mut rows = vec![["Part", "Engine", "Target", "State"].map(str::to_owned).to_vec()];
     let mut parts = Vec::new();
-    for (part, place) in places.iter().enumerate() {
+    for (part, place) in used.iter().filter_map(|part| Some((part, places.get(*part as usize)?))) {
         let state = if place.is_there { "there" } else { "lost" };
         rows.push(vec![part.to_string(), place.rank.to_string(), place.target.to_string(), state.to_owned()]);
         parts.push(json!({ "engine": place.rank, "target": place.target, "state": state }));
@@ -140,39 +161,50 @@ async fn query(client: &Client, object: &ObjectPath) -> Result<Answer, Failure> 
     };
     let cells = match class::Schema::of(id.class()).map(|schema| schema.redundancy) {
         Ok(class::Redundancy::Erasure { data, parity }) => format!(
-            "the bytes of a large array lie on {} engines instead, of which {parity} may fail\n",
+            "from {} on the bytes of an array lie on {} engines instead, of which {parity} may fail\n",
+            id.threshold(),
             data + parity
         ),
         _ => String::new(),
     };
-    let text = format!("{id}  {:?} {class}, each part {copies}\n{cells}{}", id.object_type(), table(&rows));
-    let response =
-        json!({ "oid": id, "type": id.object_type(), "class": class, "rd_fac": rd_fac, "parts": parts });
+    let growth = match places.len() {
+        most if most > used.len() => format!("it can grow to {most} parts\n"),
+        _ => String::new(),
+    };
+    let text =
+        format!("{id}  {:?} {class}, each part {copies}\n{cells}{growth}{}", id.object_type(), table(&rows));
+    let response = json!({ "oid": id, "type": id.object_type(), "class": class, "rd_fac": rd_fac, "parts": parts,
+ "parts_max": places.len() });
     Ok(Answer::new(response, text))
 }
 
-async fn list(client: &Client, container: &ContainerPath, epoch: Option<u64>) -> Result<Answer, Failure> {
-    let opened = Opened::open_path(client, container, OpenOptions::READ).await?;
-    let listed = async {
-        let (mut objects, mut anchor) = (Vec::new(), Some(Anchor::default()));
-        while let Some(from) = anchor {
-            let page = opened.container.list_objects(read_at(epoch), &from, PAGE_ENTRIES).await?;
-            objects.extend(page.items);
-            anchor = page.next;
+/// For people each page is printed as it comes: a container may have more objects than fit into memory.
+async fn list(
+    mut objects: ObjectList<Objects<ClientEnv>>,
+    limit: Option<usize>,
+    json_wanted: bool,
+) -> Result<Answer, Failure> {
+    let (mut left, mut entries) = (limit.unwrap_or(usize::MAX), Vec::new());
+    while left > 0
+        && let page @ [_, ..] =
+            &objects.next(left.min(PAGE_ENTRIES as usize)).await.map_err(daos::DaosError::from)?[..]
+    {
+        left -= page.len();
+        let described = page.iter().map(|id| (id, id.object_type(), class::class_name(id.class())));
+        if json_wanted {
+            entries.extend(
+                described.map(|(id, kind, class)| json!({ "oid": id, "type": kind, "class": class })),
+            );
+        } else {
+            print(
+                described
+                    .map(|(id, kind, class)| format!("{id}  {kind:?} {class}\n"))
+                    .collect::<String>()
+                    .as_bytes(),
+            )?;
         }
-        Ok(objects)
-    };
-    let outcome = listed.await;
-    let mut objects = opened.close(outcome).await?;
-    objects.sort_unstable();
-    objects.dedup();
-    let describe = |id: &ObjectId| format!("{id}  {:?} {}", id.object_type(), class::class_name(id.class()));
-    let text = objects.iter().map(describe).collect::<Vec<_>>().join("\n");
-    let entries: Vec<_> = objects
-        .iter()
-        .map(|id| json!({ "oid": id, "type": id.object_type(), "class": class::class_name(id.class()) }))
-        .collect();
-    Ok(Answer::new(json!({ "objects": entries }), text))
+    }
+    Ok(Answer::new(json!({ "objects": entries }), ""))
 }
 
 /// Opens the container for writing, has `work` write, and commits that if it takes a commit. Returns the epoch that shows it.
@@ -232,7 +264,7 @@ fn open_array(opened: &Opened, object: &ObjectPath) -> Result<Array, Failure> {
 /// The object that a text names: an object ID, or N for the N-th object of this type over all targets.
 fn object_id(text: &str, object_type: ObjectType) -> Result<ObjectId, Failure> {
     if let Ok(number) = text.parse::<u64>() {
-        return Ok(ObjectId::new(object_type, KeyOrder::Hashed, KeyOrder::Hashed, class::SX, (0, 0, number)));
+        return Ok(class::object_id(object_type, class::SX, (0, 0, number)));
     }
     let id: ObjectId = text.parse().map_err(|error: ParseError| {
         Failure::new(22, format!("{error}; a plain number N stands for the N-th object of this type"))

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use daos::{
-    Client, FsError,
-    class::{class_by_name, class_name},
+    Client, FsError, Threshold,
+    class::{Redundancy, Schema, class_by_name, class_name},
     fs::{Attributes, FileOptions, FileType, SetAttributes},
 };
 use daos_types::show_size;
@@ -22,14 +22,18 @@ pub async fn get(client: &Client, place: &Remote) -> Result<Answer, Failure> {
         Ok((inode, fs.superblock().options))
     };
     let (inode, format) = place.read(client, found).await?;
-    let class = match inode.file_type {
-        FileType::File => inode.object.class(),
-        _ => inode.options.class.unwrap_or(format.file_class),
+    let (class, threshold) = match inode.file_type {
+        FileType::File => (inode.object.class(), inode.object.threshold()),
+        _ => (inode.options.class.unwrap_or(format.file_class), inode.options.threshold.or(format.threshold)),
     };
+    let has_parity =
+        Schema::of(class).is_ok_and(|schema| matches!(schema.redundancy, Redundancy::Erasure { .. }));
     let (class, chunk_bytes) = (class_name(class), inode.options.chunk_bytes.unwrap_or(format.chunk_bytes));
     let of = if inode.file_type == FileType::Directory { " of new files" } else { "" };
-    let text = format!("class{of} {class}, chunks of {}", show_size(chunk_bytes.into()));
-    Ok(Answer::new(json!({ "oclass": class, "chunk_size": chunk_bytes }), text))
+    let encoded = if has_parity { format!(", encoded from {threshold} on") } else { String::new() };
+    let text = format!("class{of} {class}, chunks of {}{encoded}", show_size(chunk_bytes.into()));
+    let threshold = has_parity.then(|| threshold.bytes());
+    Ok(Answer::new(json!({ "oclass": class, "chunk_size": chunk_bytes, "ec_threshold": threshold }), text))
 }
 
 pub async fn set(
@@ -37,13 +41,14 @@ pub async fn set(
     place: &Remote,
     class: Option<&str>,
     chunk_size: Option<u64>,
+    threshold: Threshold,
 ) -> Result<Answer, Failure> {
     let class = class.map(class_by_name).transpose().map_err(daos::DaosError::from)?;
     let is_possible = |bytes: &u64| bytes.is_power_of_two() && (4096..=1 << 30).contains(bytes);
     if chunk_size.is_some_and(|bytes| !is_possible(&bytes)) {
         return Err(Failure::new(22, "a chunk has a power of two of bytes, from 4KiB to 1GiB"));
     }
-    let new = FileOptions { class, chunk_bytes: chunk_size.map(|bytes| bytes as u32) };
+    let new = FileOptions { class, chunk_bytes: chunk_size.map(|bytes| bytes as u32), threshold };
     let changed = place.write(client, async |fs: &FileSystem| {
         let inode = match fs.stat(&place.path).await {
             Err(FsError::NotFound(_)) => {
@@ -58,11 +63,7 @@ pub async fn set(
                 format!("{}: a file keeps what it was made with; copy it to change that", place.path);
             return Err(Failure::new(17, message));
         }
-        let options = FileOptions {
-            class: new.class.or(inode.options.class),
-            chunk_bytes: new.chunk_bytes.or(inode.options.chunk_bytes),
-        };
-        let set = SetAttributes { options: Some(options), ..SetAttributes::default() };
+        let set = SetAttributes { options: Some(new.or(inode.options)), ..SetAttributes::default() };
         fs.set_attributes(&place.path, set).await.map_err(failure)
     });
     changed.await?;

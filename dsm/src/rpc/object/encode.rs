@@ -54,6 +54,13 @@ pub enum UpdateRecord<'a> {
         /// Key of a KV, akey of a document.
         key: &'a [u8],
     },
+    /// A condition of the change: the key holds nothing now, or a value that begins with a number not above this one.
+    AtMost {
+        /// Key of a KV, akey of a document.
+        key: &'a [u8],
+        /// The greatest number.
+        number: u64,
+    },
     /// A condition of the change: the document holds nothing now but below the distribution key of this change.
     Empty,
     /// A condition of the change: nobody uses the object now.
@@ -85,6 +92,7 @@ impl<'a> UpdateRecord<'a> {
             Self::Punch { .. }
             | Self::PunchExtent { .. }
             | Self::Free { .. }
+            | Self::AtMost { .. }
             | Self::Empty
             | Self::Unused { .. }
             | Self::Used { .. } => &[],
@@ -99,6 +107,7 @@ impl<'a> UpdateRecord<'a> {
             Self::PunchExtent { key, offset, length } => (RecordKind::PunchExtent, key, offset, length),
             Self::Holds { key, value } => (RecordKind::Holds, key, 0, value.len() as u64),
             Self::Free { key } => (RecordKind::Free, key, 0, 0),
+            Self::AtMost { key, number } => (RecordKind::AtMost, key, number, 0),
             Self::Empty => (RecordKind::Empty, &[], 0, 0),
             Self::Unused { but } => (RecordKind::Unused, &[], but, 0),
             Self::Used { user } => (RecordKind::Used, &[], user, 0),
@@ -162,6 +171,7 @@ pub fn encode_update(
                 | UpdateRecord::PunchExtent { .. }
                 | UpdateRecord::Holds { .. }
                 | UpdateRecord::Free { .. }
+                | UpdateRecord::AtMost { .. }
                 | UpdateRecord::Empty
                 | UpdateRecord::Unused { .. }
                 | UpdateRecord::Used { .. }

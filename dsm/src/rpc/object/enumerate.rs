@@ -11,6 +11,16 @@ use crate::rpc::Malformed;
 /// Longest anchor, in bytes: a key and what the store adds to it.
 pub const ANCHOR_BYTES_MAX: usize = KEY_BYTES_MAX + 64;
 
+/// The anchor from which a listing goes on behind a key, whether that is there or not. The key of an object is its ID, big-endian.
+pub fn anchor_after(key: &[u8]) -> Vec<u8> {
+    [&[1], key].concat()
+}
+
+/// The key behind which an anchor stands; empty at the beginning.
+pub fn last_of_anchor(anchor: &[u8]) -> &[u8] {
+    anchor.get(1..).unwrap_or_default()
+}
+
 /// What is enumerated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EnumerateKind {

@@ -4,7 +4,7 @@ use daos_types::{Checksum, Epoch, ObjectId, ObjectType, Writer};
 use daos_vos::{
     AkeyData, AkeyUpdate, Anchor, Batch, Checksums, Conflict, Container, Data, Error, ExtentData,
     ExtentUpdate, FetchRequest, Fetched, INLINE_BYTES_MAX, KeyUpdate, Pool, Punch, Sealed, StoredExtent,
-    Update, Value,
+    Update, Value, ValueRef,
 };
 use daos_xstream::{Env, IoBuffer, rpc::Status};
 use smallvec::SmallVec;
@@ -206,8 +206,11 @@ pub(super) fn check_conditions(
                 // Too long to be compared by the way.
                 Data::Stored(_) => Err(Error::Invalid("a value of that length cannot be compared")),
             },
+            (Fetched::Value(ValueRef { data: Data::Inline(bytes), .. }), RecordKind::AtMost) => {
+                Ok(bytes.first_chunk().is_some_and(|number| u64::from_le_bytes(*number) <= record.offset))
+            }
             (Fetched::Value(_), _) => Ok(false),
-            (Fetched::Punched(_) | Fetched::Miss, kind) => Ok(kind == RecordKind::Free),
+            (Fetched::Punched(_) | Fetched::Miss, kind) => Ok(kind != RecordKind::Holds),
         })??;
         if !holds {
             let key = String::from_utf8_lossy(record.key);

@@ -51,7 +51,11 @@ fn a_directory_hands_on_what_it_was_given() {
     cluster.run(&cluster.client(), |tree| async move {
         let fs = &tree.fs;
         fs.mkdir("/d", attributes()).await.expect("made");
-        let options = FileOptions { class: Some(S1), chunk_bytes: Some(1 << 16) };
+        let options = FileOptions {
+            class: Some(S1),
+            chunk_bytes: Some(1 << 16),
+            threshold: "8MiB".parse().expect("a threshold"),
+        };
         let set = SetAttributes { options: Some(options), ..SetAttributes::default() };
         fs.set_attributes("/d", set).await.expect("set");
         let other = tree.remount().await;
@@ -63,8 +67,11 @@ fn a_directory_hands_on_what_it_was_given() {
         file.write_at(100_000, b"far").await.expect("written");
         file.close().await.expect("closed");
         let inode = fs.stat("/d/e/f").await.expect("there");
-        assert_eq!((inode.size, inode.options), (100_003, FileOptions { class: None, ..options }));
-        let chosen = FileOptions { class: Some(S2), chunk_bytes: None };
+        assert_eq!(
+            (inode.size, inode.options),
+            (100_003, FileOptions { chunk_bytes: options.chunk_bytes, ..FileOptions::default() })
+        );
+        let chosen = FileOptions { class: Some(S2), ..FileOptions::default() };
         let chosen = daos_dsp::Attributes { options: chosen, ..attributes() };
         assert_eq!(fs.create("/d/g", chosen).await.expect("made").object().class(), S2);
     });

@@ -3,7 +3,7 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsp::{FsError, SetAttributes, errno, layout};
-use daos_dsr::client::{Anchor, Container, Document, enumerate_objects};
+use daos_dsr::client::{Anchor, Container, Document, ObjectList};
 use daos_types::{Epoch, ObjectType};
 use daos_xstream::IoBuffer;
 use daos_xstream_sim::{Loss, Node};
@@ -77,12 +77,9 @@ impl Writer {
 
 /// How many arrays and orphans there are.
 async fn left(tree: &Tree) -> (usize, usize) {
-    let (objects, mut arrays, mut anchor) = (Container::new(&tree.container), 0, Some(Anchor::default()));
-    while let Some(from) = anchor {
-        let page = enumerate_objects(&objects, Epoch::MAX, &from, 16).await.expect("listed");
-        arrays += page.items.iter().filter(|object| object.object_type() == ObjectType::Array).count();
-        anchor = page.next;
-    }
+    let objects = Container::new(&tree.container);
+    let listed = ObjectList::new(&objects, Epoch::MAX, None).rest().await.expect("listed");
+    let arrays = listed.iter().filter(|object| object.object_type() == ObjectType::Array).count();
     let orphans = layout::orphans_object(tree.fs.superblock().options.directory_class);
     let orphans = Document::open(&objects, orphans).expect("a document");
     let page = orphans.list_dkeys(Epoch::MAX, &Anchor::default(), 16).await.expect("listed");

@@ -15,8 +15,6 @@
 //! * A page and the page-table block with its checksum are in the same batch.
 //! * A page whose checksum is 0 was never written; it is all zeros and is not read.
 
-use std::collections::BTreeMap;
-
 use daos_xstream::{Durability, IoBuffer, MediaFile};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
@@ -139,15 +137,15 @@ pub(crate) struct Image<F> {
     checksums: Vec<u32>,
     /// The buffer of the last batch, or of looking for one when the heap was opened. A fresh one is cleared first, in one piece, and takes a page fault for each block: 1.5 ms.
     spare: Option<IoBuffer>,
-    /// Blocks that count instead of what is at home: those of a batch that is not to be written (inspection).
-    overlay: BTreeMap<u64, Vec<u8>>,
+    /// Blocks that count instead of what is at home: those of a batch that has not gone there yet.
+    overlay: Option<PendingBatch>,
 }
 
 impl<F: MediaFile> Image<F> {
     /// A heap file of which nothing has been read.
     pub fn new(file: F, path: String, geometry: Geometry, super_block: SuperBlock) -> Self {
         let checksums = vec![0; geometry.page_count as usize];
-        Self { file, path, geometry, super_block, checksums, spare: None, overlay: BTreeMap::new() }
+        Self { file, path, geometry, super_block, checksums, spare: None, overlay: None }
     }
 
     fn batch_bytes(&self) -> usize {
@@ -310,33 +308,35 @@ impl<F: MediaFile> Image<F> {
         Some((header, entries, blocks))
     }
 
-    /// Puts a batch home that may have been on its way when the heap was last in use. Gives up to where the log must be
-    /// valid because of it.
-    pub async fn recover_batch(&mut self) -> Result<u64, StoreError> {
-        let Some((header, entries, blocks)) = self.pending_batch().await? else { return Ok(0) };
+    /// Looks for a batch that may have been on its way when the heap was last in use. It counts from now on as if it were at home. Gives up to
+    /// where the log must be valid because of it, and its blocks.
+    pub async fn overlay_batch(&mut self) -> Result<(u64, u64), StoreError> {
+        self.overlay = self.pending_batch().await?;
+        Ok(self
+            .overlay
+            .as_ref()
+            .map_or((0, 0), |(header, entries, _)| (header.valid_position, entries.len() as u64)))
+    }
+
+    /// Puts that batch home.
+    pub async fn recover_batch(&mut self) -> Result<(), StoreError> {
+        let Some((header, entries, blocks)) = self.overlay.take() else { return Ok(()) };
         // If only the process died, the batch may be whole in the device's cache alone. Homes must not be touched while
         // that is so: power could fail with them half written and the batch lost.
         self.file.flush().await?;
         self.write_home(&entries, &blocks).await?;
         self.super_block.batch_sequence = header.sequence;
-        Ok(header.valid_position)
-    }
-
-    /// As [`recover_batch`](Self::recover_batch), without writing: the batch counts from now on as if it were at home.
-    /// Gives the position, and the blocks of the batch.
-    pub async fn overlay_batch(&mut self) -> Result<(u64, u64), StoreError> {
-        let Some((header, entries, blocks)) = self.pending_batch().await? else { return Ok((0, 0)) };
-        for (entry, bytes) in entries.iter().zip(blocks.chunks_exact(BLOCK as usize)) {
-            self.overlay.insert(entry.block, bytes.to_vec());
-        }
-        Ok((header.valid_position, entries.len() as u64))
+        Ok(())
     }
 
     /// Puts blocks of the overlay over what was read from `first` on.
     fn cover(&self, first: u64, bytes: &mut [u8]) {
         let end = first + bytes.len() as u64 / BLOCK;
-        for (block, content) in self.overlay.range(first..end) {
-            bytes[((block - first) * BLOCK) as usize..][..BLOCK as usize].copy_from_slice(content);
+        let Some((_, entries, blocks)) = &self.overlay else { return };
+        for (entry, content) in entries.iter().zip(blocks.chunks_exact(BLOCK as usize)) {
+            if (first..end).contains(&entry.block) {
+                bytes[((entry.block - first) * BLOCK) as usize..][..BLOCK as usize].copy_from_slice(content);
+            }
         }
     }
 

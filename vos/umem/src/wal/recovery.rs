@@ -1,7 +1,11 @@
 //! Making a heap, and opening one after whatever happened to it.
 //!
-//! Opening: choose the super-block; put the last batch of the double-write area home; load the pages; replay the log from
-//! where the last checkpoint began; make durable what was read; write a super-block of a new generation.
+//! Opening: choose the super-block; load the pages, with the last batch of the double-write area over them; replay the log from
+//! where the last checkpoint began; put that batch home; make durable what was read; write a super-block of a new generation.
+//!
+//! # Invariant
+//!
+//! * Nothing is written or flushed before all is read and found sound. Copies of the files rely on that: they follow at the first change.
 
 use std::{
     cell::{Cell, RefCell},
@@ -85,7 +89,7 @@ pub(crate) async fn create<E: Env>(
 /// What happens to a checkpoint batch that was on its way when the heap was last used.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pending {
-    /// It goes home, as recovery must before anything else is written.
+    /// It goes home once all is read, before anything else is written.
     GoesHome,
     /// It is put over what is read, in memory; and frames are told of.
     IsOverlaid,
@@ -120,10 +124,7 @@ impl<E: Env> Loaded<E> {
         let mut arena = Arena::reserve(layout.arena_bytes)?;
         // The header page is not on media before its first change.
         format(&mut arena, &layout);
-        let (batch_valid, batch_blocks_pending) = match pending {
-            Pending::GoesHome => (image.recover_batch().await?, 0),
-            Pending::IsOverlaid => image.overlay_batch().await?,
-        };
+        let (batch_valid, batch_blocks_pending) = image.overlay_batch().await?;
         image
             .load(|page, bytes| {
                 let home = arena.bytes_mut(0, page * PAGE_BYTES, PAGE_BYTES).expect("a page of the arena");
@@ -187,11 +188,8 @@ pub(crate) async fn open<E: Env>(env: &E, directory: &str) -> Result<Rc<Wal<E>>,
     let Loaded { mut image, log, arena, layout, dirty, position, sequence, generation, .. } = loaded;
     let SuperBlock { uuid, log_key, log_bytes, .. } = image.super_block;
 
-    // A frame may have been whole and yet only in the device's cache. Nothing may build on it before it is durable.
-    log.flush().await?;
     image.super_block.generation = image.super_block.generation.max(generation) + 1;
     image.super_block.valid_position = position;
-    image.write_super_block().await?;
 
     let (flush, checkpoint) = (Rc::new(Signal::default()), Rc::new(Signal::default()));
     let start = LogStart {
@@ -204,6 +202,11 @@ pub(crate) async fn open<E: Env>(env: &E, directory: &str) -> Result<Rc<Wal<E>>,
     };
     let buffer = LogBuffer::new(start, dirty, flush.clone(), checkpoint.clone());
     let heap = heap_in(directory, (arena, layout), Journal::Wal(Box::new(buffer)), position)?;
+
+    image.recover_batch().await?;
+    // A frame may have been whole and yet only in the device's cache. Nothing may build on it before it is durable.
+    log.flush().await?;
+    image.write_super_block().await?;
     let wal = Rc::new(Wal {
         env: env.clone(),
         heap: Rc::new(RefCell::new(heap)),

@@ -1,0 +1,22 @@
+#!/usr/bin/env bash
+# Many seeds of the cluster simulator, as fast as they go: scripts/seeds.sh FIRST COUNT [JOBS]
+#
+# Builds the simulator with all optimisation and all assertions, in a folder of its own. Prints each seed that breaks a rule, and a line
+# for each hundred. So a run may be ended at any time, and go on from there. Exit code 0: no rule was broken.
+set -euo pipefail
+if [ $# -lt 2 ]; then sed -n '2,5s/^# \{0,1\}//p' "$0" && exit 2; fi
+first=$1 end=$(($1 + $2)) jobs=${3:-0} failed=0
+cd "$(dirname "$0")/.."
+scripts/install.sh libmimalloc2.0
+[ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
+folder=${CARGO_TARGET_DIR:-$PWD/target}/seeds
+CARGO_TARGET_DIR=$folder CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_OPT_LEVEL=3 cargo build --quiet --package daos-sim --bin sim
+# The allocator keeps what is freed: to get fresh pages costs a fifth of the time.
+export LD_PRELOAD=libmimalloc.so.2 MIMALLOC_ALLOW_DECOMMIT=0
+for ((; first < end; first += 100)); do
+    count=$((end - first < 100 ? end - first : 100))
+    "$folder/debug/sim" --cluster --first $first --seeds $count --jobs "$jobs" --json |
+        jq -r 'select(.violation) | "seed \(.seed): \(.violation.rule): \(.violation.story)"' || failed=1
+    echo "done up to seed $((first + count - 1)), after $SECONDS s"
+done
+exit $failed

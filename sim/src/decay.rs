@@ -1,0 +1,69 @@
+//! Blocks and cells of one of several engines decay.
+//!
+//! # Invariants
+//!
+//! * Until scrubbers have had their time, that engine counts as one that has failed. A read may be refused while its copy is away too.
+//! * After that no read is refused for damage. What has decayed in free space stays.
+
+use std::{
+    cell::{Cell, RefCell},
+    time::Duration,
+};
+
+use daos_dsm::service::is_block_tier;
+use daos_xstream_sim::Stopped;
+
+use crate::{cluster::Cluster, hits::Hit};
+
+/// Scrubbers mend all damage within this time.
+const MENDED_WITHIN: Duration = Duration::from_secs(8);
+
+/// What has decayed.
+#[derive(Default)]
+pub struct State {
+    is_recent: Cell<bool>,
+    /// Bytes of block tiers, of whichever engine.
+    pub bytes: RefCell<Vec<u64>>,
+}
+
+impl State {
+    /// Whether scrubbers may not have mended everything.
+    pub fn is_recent(&self) -> bool {
+        self.is_recent.get()
+    }
+}
+
+impl Cluster {
+    /// Gives scrubbers the time to mend what has decayed. To be called while all copies are whole. Returns whether time has passed.
+    pub(crate) fn let_damage_be_mended(&self) -> Result<bool, Stopped> {
+        let was_damaged = self.shared.decay.is_recent.take();
+        if was_damaged {
+            self.sim.run_for(MENDED_WITHIN)?;
+            self.shared.model.borrow_mut().damaged = false;
+        }
+        Ok(was_damaged)
+    }
+
+    /// Cells and blocks on the disk of one engine decay: its own, and those that it keeps for others.
+    pub(crate) fn damage_one_disk(&self) {
+        let disk = self.engines[self.sim.choose(self.engines.len() as u64) as usize].disk();
+        for (path, _) in disk.files() {
+            let is_cell = path.starts_with(daos_parity::FOLDER);
+            for byte in
+                (0..4).filter(|_| is_cell || is_block_tier(&path)).filter_map(|_| disk.written_byte(&path, 1))
+            {
+                self.shared.hit(if is_cell { Hit::CellDamaged } else { Hit::BlockDamaged });
+                self.shared.decay.is_recent.set(true);
+                if !is_cell {
+                    self.shared.decay.bytes.borrow_mut().push(byte);
+                    self.shared.model.borrow_mut().damaged = true;
+                }
+                self.shared.log(|| format!("{:?} -- byte {byte} of {path} changes", self.sim.elapsed()));
+                match self.sim.choose(4) {
+                    0 => disk.break_sector(&path, byte),
+                    _ => disk.flip_bit(&path, byte * 8),
+                };
+            }
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! The next fault does not wait until the last one is repaired.
+
+use super::*;
+
+/// An engine is lost while clients write. The one that stands in for it is lost as soon as it has served for a moment. Returns how much is lost.
+fn lost_with_stand_in(seed: u64, bug: Option<Bug>) -> usize {
+    let system = System::with_copies(seed, 5, 2);
+    let told = begin_writing(&system);
+    system.run(Duration::from_secs(4));
+    bug.into_iter().for_each(|bug| system.sim.plant(bug));
+    let lost = seed as usize % 5;
+    system.engines[lost].kill(Loss::Power);
+    let stands_in = || system.machines.stand_ins().into_iter().next();
+    system.sim.run_until(Duration::from_secs(10), || stands_in().is_some()).expect("a copy takes over");
+    let before = told.values.borrow().clone();
+    system.sim.run_until(Duration::from_secs(10), || *told.values.borrow() != before).expect("it serves");
+    system.run(Duration::from_millis(system.sim.choose(20)));
+    system.engines[stands_in().expect("it runs").0].kill(Loss::Power);
+    system.run(Duration::from_secs(12));
+    // A call may have met both faults.
+    told.longest.take();
+    lost_by(&system, &told)
+}
+
+/// With two copies the second was struck off when the first took over, until it had caught up. One more loss in that time lost everything.
+#[test]
+fn the_second_copy_can_serve_throughout_a_takeover() {
+    assert!((0..5).all(|seed| lost_with_stand_in(seed, None) == 0));
+    let is_survived = |seed: &u64| {
+        let lost = AssertUnwindSafe(|| lost_with_stand_in(*seed, Some(Bug::ForgottenLevelling)));
+        catch_unwind(lost).is_ok_and(|lost| lost == 0)
+    };
+    assert!(!(0..40).all(|seed| is_survived(&seed)), "nobody notices the canary");
+}
+
+/// Blocks decayed that nobody read. Then the holder of their copy started again, and was made equal: damage covered the only good bytes.
+#[test]
+fn what_has_decayed_does_not_cover_a_copy_that_catches_up() {
+    const BYTES: usize = 6 << 20;
+    let survives = |bug: Option<Bug>| {
+        let system = System::new(0, ENGINES);
+        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        system.do_task(|_, service| make(service));
+        system.run(Duration::from_secs(5));
+        let bytes: Vec<u8> = (0..BYTES).map(|at| (at * at / 999) as u8).collect();
+        let data = IoBuffer::copy_of(&bytes);
+        system
+            .do_task(async move |_, service| array(&service).await.write(EPOCH_NOW, 0, data).await.1)
+            .expect("written");
+        assert!(damage(&system, &system.engines[..1], "pools/", "/blocks") > 8);
+        let holder = system.members()[0].copies[0].holder as usize;
+        system.engines[holder].kill(Loss::Power);
+        system.engines[holder].restart();
+        system.machines.start(holder);
+        system.run(Duration::from_secs(15));
+        system.do_task(async move |_, service| {
+            let (read, outcome) =
+                array(&service).await.read(EPOCH_NOW, 0, IoBuffer::zeroed(bytes.len())).await;
+            outcome.is_ok() && read.as_slice() == bytes
+        })
+    };
+    assert!(survives(None) && !survives(Some(Bug::SpreadDecay)));
+}
