@@ -1,4 +1,4 @@
-#!/usr/bin/env python3
+#!/usr/bin/python3
 """Prints the table of placement, and draws its plot: placement | bench/placement.py docs/pictures/placement.png
 
 Needs Debian's python3-matplotlib.

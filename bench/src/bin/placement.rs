@@ -3,15 +3,12 @@
 //! `bench/placement.py` makes a table and a plot of it.
 
 #![forbid(unsafe_code)]
-#![allow(
-    clippy::disallowed_methods,
-    clippy::print_stdout,
-    reason = "a benchmark measures real time, and says it"
-)]
+#![allow(clippy::print_stdout, reason = "a benchmark says what it has found")]
 
-use std::{collections::BTreeSet, hint::black_box, time::Instant};
+use std::{collections::BTreeSet, hint::black_box};
 
 use clap::Parser;
+use daos_bench::machine::own_cpu_s;
 use daos_dsm::rpc::cells::CellHolder;
 use daos_dsr::{
     class::{Schema, class_by_name, object_id},
@@ -61,12 +58,12 @@ fn imbalance(count: u32, places: impl Iterator<Item = u32>) -> f64 {
     f64::from(load.into_iter().max().unwrap_or(0)) * f64::from(count) / all
 }
 
-/// Nanoseconds for a layout with all its shards: the best of five runs, for the machine is shared.
+/// Nanoseconds of the processor for a layout with all its shards: the best of five runs, for the machine is shared.
 fn nanoseconds(placement: &Placement, name: &str, count: u64) -> f64 {
     let run = |_| {
-        let begun = Instant::now();
+        let begun = own_cpu_s();
         black_box(layouts(placement, name, count).map(|layout| layout.ordinals().fold(0, u32::max)).max());
-        begun.elapsed().as_nanos() as f64 / count as f64
+        (own_cpu_s() - begun) * 1e9 / count as f64
     };
     (0..5).map(run).fold(f64::INFINITY, f64::min)
 }
