@@ -7,7 +7,7 @@ set -euo pipefail
 if [ $# -lt 2 ]; then sed -n '2,5s/^# \{0,1\}//p' "$0" && exit 2; fi
 first=$1 end=$(($1 + $2)) jobs=${3:-0} failed=0
 cd "$(dirname "$0")/.."
-scripts/install.sh libmimalloc2.0
+scripts/install.sh libmimalloc2.0 jq
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
 folder=${CARGO_TARGET_DIR:-$PWD/target}/seeds
 CARGO_TARGET_DIR=$folder CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_OPT_LEVEL=3 cargo build --quiet --package daos-sim --bin sim
@@ -15,8 +15,11 @@ CARGO_TARGET_DIR=$folder CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_OPT_LEVEL=3 cargo
 export LD_PRELOAD=libmimalloc.so.2 MIMALLOC_ALLOW_DECOMMIT=0
 for ((; first < end; first += 100)); do
     count=$((end - first < 100 ? end - first : 100))
-    "$folder/debug/sim" --cluster --first $first --seeds $count --jobs "$jobs" --json |
-        jq -r 'select(.violation) | "seed \(.seed): \(.violation.rule): \(.violation.story)"' || failed=1
+    # That a rare fault is missing in one part is no failure here. That a seed has no outcome is one.
+    outcomes=$("$folder/debug/sim" --cluster --first $first --seeds $count --jobs "$jobs" --json | grep '^{') || true
+    jq -r 'select(.violation) | "seed \(.seed): \(.violation.rule): \(.violation.story)"' <<<"$outcomes"
+    passed=$(jq -s 'map(select(.violation | not)) | length' <<<"$outcomes")
+    if [ "$passed" != $count ]; then echo "only $passed of $count seeds have passed" && failed=1; fi
     echo "done up to seed $((first + count - 1)), after $SECONDS s"
 done
 exit $failed

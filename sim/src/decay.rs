@@ -11,18 +11,21 @@ use std::{
 };
 
 use daos_dsm::service::is_block_tier;
+use daos_xstream::BLOCK_BYTES;
 use daos_xstream_sim::Stopped;
 
 use crate::{cluster::Cluster, hits::Hit};
 
 /// Scrubbers mend all damage within this time.
 const MENDED_WITHIN: Duration = Duration::from_secs(8);
+/// What a disk reads or fails to read as one.
+const SECTOR_BYTES: usize = 512;
 
 /// What has decayed.
 #[derive(Default)]
 pub struct State {
     is_recent: Cell<bool>,
-    /// Bytes of block tiers, of whichever engine.
+    /// A byte of each sector of the blocks, of whichever engine.
     pub bytes: RefCell<Vec<u64>>,
 }
 
@@ -55,7 +58,10 @@ impl Cluster {
                 self.shared.hit(if is_cell { Hit::CellDamaged } else { Hit::BlockDamaged });
                 self.shared.decay.is_recent.set(true);
                 if !is_cell {
-                    self.shared.decay.bytes.borrow_mut().push(byte);
+                    // A free block with a sector that cannot be read is not copied at all.
+                    let block = byte - byte % BLOCK_BYTES as u64;
+                    let sectors = (block..block + BLOCK_BYTES as u64).step_by(SECTOR_BYTES);
+                    self.shared.decay.bytes.borrow_mut().extend(sectors);
                     self.shared.model.borrow_mut().damaged = true;
                 }
                 self.shared.log(|| format!("{:?} -- byte {byte} of {path} changes", self.sim.elapsed()));
