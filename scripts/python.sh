@@ -54,7 +54,7 @@ PATH="$folder/python/bin:$PATH" bash "$folder/page" | tail -n 1
 dmg pool destroy --force tank >/dev/null
 dmg pool create --size 90% tank >/dev/null
 # What editors are told of the part in Rust. Python before 3.12 has no name for buffers.
-echo "daos._daos.Memory.__buffer__" >"$folder/allowed"
+echo "daos._daos.(Mapped|Memory).__buffer__" >"$folder/allowed"
 (cd "$folder" && python/bin/python -m mypy.stubtest daos._daos --allowlist allowed --ignore-unused-allowlist >types.log) ||
     { cat "$folder/types.log" && exit 1; }
 DAOS_ENGINE=$engine "$folder/python/bin/python" -m pytest -q -p no:cacheprovider client/python/tests "$@"

@@ -19,7 +19,7 @@ scripts/reference.py commands "$pages/programs" >"$pages/log" && grep -q 'dmg po
 scripts/reference.py server-file >"$pages/log" && grep -q mgmt_svc_replicas "$pages/log"
 for page in files objects failures operations; do ci/guide.py "docs/$page.md" >"$pages/$page"; done
 # The repository and Rust may lie in a folder that is hidden below. So the pages get scripts that find everything built.
-scripts/install.sh jq iproute2
+scripts/install.sh jq iproute2 fuse3
 mkdir "$pages/scripts" "$pages/srv"
 cp scripts/cluster.sh "$pages/scripts"
 printf '#!/bin/sh\necho %s\n' "$pages/programs" | install /dev/stdin "$pages/scripts/build.sh"

@@ -12,7 +12,7 @@ from typing_extensions import Buffer
 
 _Name: TypeAlias = str | bytes
 
-__all__ = ["Array", "Client", "Container", "DaosError", "Document", "Entry", "File", "Interrupted", "Kv", "Memory", "Mount", "Pool", "Transaction", "connect", "settle"]
+__all__ = ["Array", "Client", "Container", "DaosError", "Document", "Entry", "File", "Interrupted", "Kv", "Mapped", "Memory", "Mount", "Pool", "Transaction", "connect", "settle"]
 
 class DaosError(Exception): ...
 class Interrupted(DaosError): ...
