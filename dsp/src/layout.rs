@@ -67,7 +67,7 @@ impl FileOptions {
     const CHUNK_SHIFT: u32 = 8;
     const CLASS_SHIFT: u32 = 16;
 
-    /// What the flags of an entry say: bits 2 to 7 are the threshold, the second byte is the logarithm of the chunk's size, and the upper half the class.
+    /// What the flags of an entry say. Bits 2 to 7 are the threshold. The second byte is the logarithm of the chunk's size, and the upper half is the class.
     pub(crate) fn of_flags(flags: u32) -> Self {
         let (chunk, class) = (flags >> Self::CHUNK_SHIFT & 0xff, (flags >> Self::CLASS_SHIFT) as u16);
         Self {

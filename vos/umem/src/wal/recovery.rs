@@ -1,7 +1,7 @@
 //! Making a heap, and opening one after whatever happened to it.
 //!
-//! Opening: choose the super-block; load the pages, with the last batch of the double-write area over them; replay the log from
-//! where the last checkpoint began; put that batch home; make durable what was read; write a super-block of a new generation.
+//! Opening chooses the super-block, and loads the pages with the last batch of the double-write area over them. It replays the log from
+//! where the last checkpoint began. Then it puts that batch home, and makes durable what was read. Last it writes a super-block of a new generation.
 //!
 //! # Invariant
 //!
