@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# What an erasure code costs, beside copies and beside no protection: bench/parity.sh [ROUNDS] [DATA] [PARITY]
+# What an erasure code costs, beside copies and beside no protection: bench/parity.sh [ROUNDS] [DATA] [PARITY] [GIB]
 #
-# As many engines as the code has cells (4 + 2 if left out) get a file of 1 GiB from memory, and give it back. Then one loses its disk.
+# As many engines as the code has cells (4 + 2 if left out) get a file (2 GiB) from memory, and give it back. Then one loses its disk.
 # The file is read without it, and its cells are made anew. Beside that dd brings as many bytes from disk to disk over TCP as the repair has to read: the whole file.
+# Then it loses its disk once more. Sixteen writers work while the repair is stopped, and while it runs.
 # Prints one line for each round, in MiB of the file a second.
 set -euo pipefail
-rounds=${1:-3} data=${2:-4} parity=${3:-2}
+rounds=${1:-3} data=${2:-4} parity=${3:-2} gib=${4:-2}
 cd "$(dirname "$0")/.."
 scripts/install.sh jq socat
 PATH="$(scripts/build.sh "${CLUSTER_PROFILE:-release}" daos-engine daos-cli dfuse daos-bench):$PATH"
@@ -13,18 +14,18 @@ folder=$(mktemp -d "${FOLDER:-/var/tmp}/parity.XXXXXX") memory=$(mktemp -d -p /d
 export DAOS_DIR=$folder/engines
 cluster() { scripts/cluster.sh "$@" --dir "$DAOS_DIR" >/dev/null; }
 trap 'cluster down || true; rm -rf "$folder" "$memory"' EXIT
-head -c 1G /dev/urandom >"$memory/file"
+head -c "${gib}G" /dev/urandom >"$memory/file"
 
 rate() { # COMMAND
     local begun=${EPOCHREALTIME/./}
     "$@" >/dev/null || exit
-    echo $((1024000000 / (${EPOCHREALTIME/./} - begun)))
+    echo $((gib * 1024000000 / (${EPOCHREALTIME/./} - begun)))
 }
 await() { until dmg -j pool rebuild status tank | jq -e ".response | $1" >/dev/null; do sleep 0.1; done; }
 begin() { # COPIES CLASS
     if [ -d "$DAOS_DIR" ]; then cluster down && rm -r "$DAOS_DIR"; fi
-    COPIES=$1 SIZE=4 cluster up $((data + parity))
-    dmg pool create --size 3GiB tank >/dev/null
+    COPIES=$1 SIZE=$((4 * gib)) cluster up $((data + parity))
+    dmg pool create --size $((3 * gib))GiB tank >/dev/null
     daos container create tank home --type POSIX --file-oclass "$2" >/dev/null
     await ".may_fail == $1"
 }
@@ -35,6 +36,23 @@ copy_plainly() {
     dd "if=$folder/file" bs=4M iflag=direct status=none >"/dev/tcp/127.0.0.1/$port"
     while kill -0 "$receiver" 2>/dev/null; do sleep 0.01; done
 }
+lose_disk() {
+    await ".may_fail == $parity"
+    dmg pool rebuild stop tank >/dev/null
+    cluster wipe 1
+    cluster start 1 &
+    until [ -d "$DAOS_DIR/1/pools" ]; do kill -0 $! && sleep 0.2 || exit; done
+}
+writers() { daos_perf -j --dir "$DAOS_DIR" --pool tank --fabric local --scratch "$folder" --case spread-put --seconds 2; }
+beside_repair() { # Passes on the rows of the writers. The repair starts after that of one writer, and has to outlast that of sixteen.
+    local row
+    read -r row
+    dmg pool rebuild start tank >/dev/null
+    read -r row
+    dmg -j pool rebuild status tank | jq -e '.response.encoded.degraded_bytes > 0' >/dev/null || { echo "the repair has ended before the writers; name more GiB" >&2 && exit 1; }
+    echo "$row" && cat
+}
+p99() { jq 'select(.depth == 16) | .p99_us | round'; }
 for _ in $(seq "$rounds"); do
     begin 0 SX
     plain_in=$(put) && plain_out=$(get)
@@ -43,17 +61,19 @@ for _ in $(seq "$rounds"); do
     begin "$parity" "EC_${data}P${parity}GX"
     encoded_in=$(put) && encoded_out=$(get)
     room=$(du -cm "$DAOS_DIR"/*/cells $(find "$DAOS_DIR" -name blocks) | tail -n 1 | cut -f 1)
-    dmg pool rebuild stop tank >/dev/null
-    cluster wipe 1
-    cluster start 1 &
-    until [ -d "$DAOS_DIR/1/pools" ]; do kill -0 $! && sleep 0.2 || exit; done
+    lose_disk
     degraded=$(get)
     dmg pool rebuild start tank >/dev/null
     repaired=$(rate await '.encoded.degraded_bytes == 0')
     wait $!
+    lose_disk
+    alone=$(writers | p99) && beside=$(writers | beside_repair | p99) || exit
+    wait $!
+    await '.encoded.degraded_bytes == 0'
     port=$((31000 + RANDOM % 1000))
     socat "TCP-LISTEN:$port,bind=127.0.0.1" "EXEC:dd of=$folder/plain bs=4M iflag=fullblock oflag=direct conv=fsync status=none,nofork" &
     receiver=$! && sleep 0.5
     plainly=$(rate copy_plainly) && rm "$folder/plain"
-    echo "in: unprotected $plain_in, copied $copied_in, encoded $encoded_in; out: unprotected $plain_out, encoded $encoded_out, degraded $degraded; repaired $repaired, plain copying $plainly; $room MiB on devices"
+    echo "in: unprotected $plain_in, copied $copied_in, encoded $encoded_in; out: unprotected $plain_out, encoded $encoded_out, degraded $degraded; repaired $repaired, plain copying $plainly; $room MiB on devices;" \
+        "p99 of writes: $alone us, beside the repair $beside us"
 done

@@ -8,18 +8,18 @@ folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 
 whole() { # PLACE CASE ...: the rows on stdin have all fields, finite and positive where they must be; each case is there
-    local place=$1 beside=limit_name value=limit_value rows
+    local place=$1 beside=limit_name value=limit_value rows broken
     shift
     # Rows of the store by itself have a peer beside them.
     if [ "$place" = media ]; then beside=peer value=peer_value; fi
     rows=$(cat)
-    jq -es --arg place "$place" --arg beside "$beside" --arg value "$value" '
-        length > 0 and all(.[];
-            (.[$place] | type == "string") and (.case | length > 0) and (.durable | type == "boolean")
-            and ([.value_bytes, .depth, .p50_us, .p99_us, .p999_us, .max_us, .cpu_us_per_op, .[$value], .ratio] | all(type == "number" and . >= 0))
-            and (.[$beside] | length > 0)
-            and (.case == "idle-cpu" or (.ops_per_s > 0 and .p50_us > 0 and .p50_us <= .p99_us and .p99_us <= .p999_us and .p999_us <= .max_us)))
-        ' <<<"$rows" >/dev/null || { echo "bench: a row is not whole:" >&2; echo "$rows" >&2; return 1; }
+    broken=$(jq -c --arg place "$place" --arg beside "$beside" --arg value "$value" 'select(
+        (.[$place] | type == "string") and (.case | length > 0) and (.durable | type == "boolean")
+        and ([.value_bytes, .depth, .p50_us, .p99_us, .p999_us, .max_us, .cpu_us_per_op, .[$value], .ratio] | all(type == "number" and . >= 0))
+        and (.[$beside] | length > 0)
+        and (.case == "idle-cpu" or (.ops_per_s > 0 and .p50_us > 0 and .p50_us <= .p99_us and .p99_us <= .p999_us and .p999_us <= .max_us))
+        | not)' <<<"$rows")
+    [ -z "$broken" ] || { echo "bench: these rows are not whole:"$'\n'"$broken" >&2; return 1; }
     for case in "$@"; do
         jq -es --arg case "$case" 'any(.[]; .case == $case)' <<<"$rows" >/dev/null || {
             echo "bench: no row for $case" >&2

@@ -30,6 +30,7 @@ fn system(config: &Config, revocations: &Revocations) -> anyhow::Result<Option<S
     let replicas = membership.replicas.iter().map(address).collect::<anyhow::Result<_>>()?;
     let own = membership.own.map(|own| own as usize);
     Ok(Some(SystemConfig {
+        log_bytes: None,
         replicas,
         own,
         stands_in: config.stands_in.map(|(_, turn)| turn),

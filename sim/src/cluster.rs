@@ -11,7 +11,7 @@ use daos_dsm::{
     access::{Capabilities, Identity},
     client::{Caller, ClientConfig, PoolSpec, Service},
     rpc::control::{ContainerProperties, Label, Name},
-    service::{Limits, Refusal, ScrubConfig, ServiceConfig, Target},
+    service::{Limits, Refusal, ScrubConfig, ServiceConfig, SystemConfig, Target},
 };
 use daos_vos::{MediaKind, ScrubRate};
 use daos_xstream::{
@@ -27,7 +27,7 @@ use crate::{
     machines::{Machines, Owner, Then},
     model::{HandleKey, Model},
     plan::{Helper, Plan},
-    registers, tree,
+    quota, registers, tree,
     violation::Rule,
     workload::{self, Parked},
 };
@@ -95,6 +95,8 @@ pub struct Shared {
     pub decay: decay::State,
     /// Objects of a dynamic class, if there are some.
     pub dynamic: dynamic::State,
+    /// A container with a quota, if there is one.
+    pub quota: quota::State,
     /// Who has storages move.
     pub administrator: administrator::State,
     /// Aggregation, where there is some.
@@ -174,7 +176,9 @@ impl Owner for Shared {
             return config;
         }
         let config = daos_sim_engine::member(&self.engines[..self.plan.replicas], rank, &config);
-        ServiceConfig { storage: self.storages[rank].get(), ..config }
+        let system =
+            config.system.map(|system| SystemConfig { log_bytes: self.plan.metadata_log_bytes, ..system });
+        ServiceConfig { storage: self.storages[rank].get(), system, ..config }
     }
 
     fn started(&self, env: SimEnv, rank: usize, stands_in: bool, result: Result<(), Refusal>) -> Then {
@@ -278,6 +282,7 @@ impl Cluster {
             encoded: encoded::State::default(),
             decay: decay::State::default(),
             dynamic: dynamic::State::default(),
+            quota: quota::State::default(),
             pools: RefCell::default(),
             orphans: Cell::new(false),
             helper_done: Cell::new(plan.helper.is_none()),
@@ -417,6 +422,9 @@ impl Cluster {
             }
             if shared.plan.has_dynamic {
                 dynamic::set_up(&pool).await?;
+            }
+            if shared.plan.has_quota {
+                quota::set_up(&pool).await?;
             }
             pool.disconnect().await
         })?;

@@ -53,11 +53,13 @@ pub enum Hit {
     CellsLost,
     /// A key-value store had spread to another shard.
     ShardSplit,
+    /// A quota refused a value.
+    QuotaReached,
 }
 
 impl Hit {
     /// All of them, with their names.
-    pub const ALL: [(Self, &str); 24] = [
+    pub const ALL: [(Self, &str); 25] = [
         (Self::EngineWithoutPower, "engine without power"),
         (Self::EngineKilled, "engine killed"),
         (Self::CrashBetweenSlices, "engine crashed between slices"),
@@ -82,6 +84,7 @@ impl Hit {
         (Self::CellDamaged, "cell damaged"),
         (Self::CellsLost, "cells lost"),
         (Self::ShardSplit, "shard split"),
+        (Self::QuotaReached, "quota reached"),
     ];
 }
 

@@ -30,6 +30,7 @@ pub mod machines;
 mod model;
 mod objects;
 mod plan;
+mod quota;
 mod registers;
 mod run;
 pub mod scale;

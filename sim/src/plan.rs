@@ -61,6 +61,10 @@ pub struct Plan {
     pub encoded: Option<ObjectClass>,
     /// Clients share objects of a dynamic class besides.
     pub has_dynamic: bool,
+    /// One more client fills a container that has a quota.
+    pub has_quota: bool,
+    /// Bytes of the log of a replica of the metadata; `None`: as in a real engine.
+    pub metadata_log_bytes: Option<u64>,
 }
 
 /// Bytes that a pool has on a target.
@@ -100,7 +104,19 @@ impl Plan {
         }
         let (rounds, faults) = (self.rounds * 3, self.faults * 3);
         let has_dynamic = matches!(bug, Bug::ForgottenSplit | Bug::ForgottenWidth);
-        Self { world, has_dynamic, rounds, faults, think_us_max, storage, aggregates, helper, ..self }
+        let has_quota = bug == Bug::ForgottenLimit;
+        Self {
+            world,
+            has_dynamic,
+            has_quota,
+            rounds,
+            faults,
+            think_us_max,
+            storage,
+            aggregates,
+            helper,
+            ..self
+        }
     }
 
     /// The same with several engines. Media of one may fail or be full for a while. Cells and blocks decay where there are copies.
@@ -124,8 +140,11 @@ impl Plan {
         let encoded = class_by_name(&format!("EC_{data}P{copies}G2")).ok();
         let engines_at_first = if is_administered { (engines - 2).max(2) } else { engines };
         let pool_bytes = TARGET_BYTES * engines_at_first as u64;
+        // A short log goes round within a run, and each start reads all of it.
+        let metadata_log_bytes = (dice.below(16) > 0).then_some(2 << 20);
         Self {
             world,
+            metadata_log_bytes,
             engines,
             replicas,
             engines_at_first,
@@ -187,6 +206,8 @@ impl Plan {
             copies: 0,
             encoded: None,
             has_dynamic: dice.below(3) == 0,
+            has_quota: dice.below(5) == 0,
+            metadata_log_bytes: None,
         }
     }
 }

@@ -138,6 +138,7 @@ fn drive(cluster: &Cluster, options: Options) -> Result<(), Stopped> {
     }
     cluster.start_helper();
     cluster.start_encoded();
+    cluster.start_quota();
     for _ in 0..cluster.shared.plan.faults {
         if cluster.shared.plan.is_administered {
             cluster.administer();
@@ -172,6 +173,7 @@ fn drive(cluster: &Cluster, options: Options) -> Result<(), Stopped> {
     if cluster.shared.plan.has_dynamic && !cluster.is_broken() {
         cluster.sim.block_on(&cluster.admin, |env| dynamic::audit(env, cluster.shared.clone()))?;
     }
+    cluster.audit_quota()?;
     cluster.check_scrubbers();
     cluster.shared.registers.check(&cluster.shared);
     cluster.audit_copies()?;

@@ -101,6 +101,8 @@ pub struct SystemConfig {
     pub stands_in: Option<u64>,
     /// Where the engine learns whose keys are not good any more.
     pub revocations: Revocations,
+    /// Bytes of the log of a new replica of the metadata; `None`: the usual 16 MiB.
+    pub log_bytes: Option<u64>,
 }
 
 impl Default for ServiceConfig {

@@ -210,8 +210,8 @@ impl<E: Env> Links<E> {
                 );
                 self.env.clock().sleep_until(self.env.clock().now() + RETRY_INTERVAL).await;
             };
-            let group =
-                open_or_succeed(&self.env, &founding, config.media.clone(), &carrier, succeed).await?;
+            let storage = (config.media.clone(), system.log_bytes);
+            let group = open_or_succeed(&self.env, &founding, storage, &carrier, succeed).await?;
             let links = self.clone();
             self.env.scheduler().spawn(Class::Service, "lead the services", async move {
                 links.lead(&group, &config, &desk).await;

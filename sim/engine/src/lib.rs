@@ -6,10 +6,7 @@
 
 use std::{cell::Cell, pin::Pin, rc::Rc, time::Duration};
 
-use daos_dsm::{
-    access::Revocations,
-    service::{self, Refusal, ServiceConfig, SystemConfig},
-};
+use daos_dsm::service::{self, Refusal, ServiceConfig, SystemConfig};
 use daos_xstream::{
     Env,
     rpc::{Endpoint, EndpointConfig},
@@ -58,7 +55,7 @@ pub fn member(replicas: &[Node], rank: usize, config: &ServiceConfig) -> Service
         rank: rank as u32,
         storage: Uuid::from_u128(rank as u128 + 1),
         fault_domain: format!("node{rank}"),
-        system: Some(SystemConfig { replicas, own, stands_in: None, revocations: Revocations::default() }),
+        system: Some(SystemConfig { replicas, own, ..SystemConfig::default() }),
         ..config.clone()
     }
 }

@@ -7,7 +7,7 @@ use std::{
     pin::Pin,
     rc::{Rc, Weak},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Wake, Waker},
@@ -17,7 +17,7 @@ use daos_xstream::Class;
 
 use crate::{
     env::{Mail, SimEnv},
-    world::{Happening, TaskKey, World},
+    world::{Happening, TaskKey, Woken, World},
 };
 
 type BoxedTask = Pin<Box<dyn Future<Output = ()>>>;
@@ -37,7 +37,7 @@ struct Task {
 struct TaskWaker {
     key: TaskKey,
     queued: AtomicBool,
-    woken: Arc<Mutex<Vec<TaskKey>>>,
+    woken: Arc<Woken>,
 }
 
 impl Wake for TaskWaker {
@@ -47,7 +47,7 @@ impl Wake for TaskWaker {
 
     fn wake_by_ref(self: &Arc<Self>) {
         if !self.queued.swap(true, Ordering::Relaxed) {
-            self.woken.lock().expect("no code panics while it holds the list").push(self.key);
+            self.woken.add(self.key);
         }
     }
 }

@@ -4,7 +4,10 @@ use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     rc::Rc,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -105,6 +108,21 @@ pub(crate) enum Happening {
 /// A task, in all the world: its core and its number there.
 pub(crate) type TaskKey = (u64, u64);
 
+/// Tasks whose wakers were called.
+#[derive(Default)]
+pub(crate) struct Woken {
+    /// Most steps wake nobody, and need no lock to see that.
+    is_any: AtomicBool,
+    tasks: Mutex<Vec<TaskKey>>,
+}
+
+impl Woken {
+    pub fn add(&self, task: TaskKey) {
+        self.tasks.lock().expect("no code panics while it holds the list").push(task);
+        self.is_any.store(true, Ordering::Relaxed);
+    }
+}
+
 type Action = Box<dyn FnOnce()>;
 
 /// Names an event that has not happened, so that it can be called off.
@@ -131,8 +149,8 @@ pub(crate) struct World {
     pub working: Working,
     pub nodes: RefCell<Vec<Rc<NodeState>>>,
     pub network: Network,
-    /// Tasks whose wakers were called. The only part that is `Sync`, because wakers must be.
-    pub woken: Arc<Mutex<Vec<TaskKey>>>,
+    /// The only part that is `Sync`, because wakers must be.
+    pub woken: Arc<Woken>,
     events: RefCell<BTreeMap<EventKey, Action>>,
     numbers: Cell<u64>,
     hash: Cell<u64>,
@@ -226,8 +244,13 @@ impl World {
 
     /// Moves woken tasks to their cores' ready lists.
     pub fn deliver_wakes(&self) {
+        if !self.woken.is_any.load(Ordering::Relaxed) {
+            return;
+        }
+        self.woken.is_any.store(false, Ordering::Relaxed);
         // To make a task ready wakes nobody.
-        for (core, task) in self.woken.lock().expect("no code panics while it holds the list").drain(..) {
+        for (core, task) in self.woken.tasks.lock().expect("no code panics while it holds the list").drain(..)
+        {
             if let Some(core) = self.cores.borrow().get(&core) {
                 core.ready(task);
             }

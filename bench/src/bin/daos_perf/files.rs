@@ -77,7 +77,7 @@ impl Place<'_> {
             self.calls(FILES[0], depth, create.clone())?;
             // If the disk stood still just then, there are too few to remove.
             let wanted =
-                (REMOVED_PER_S * f64::from(depth).sqrt() * self.bench.seconds) as u64 + u64::from(depth);
+                (REMOVED_PER_S * f64::from(depth).sqrt() * self.bench.seconds) as u64 + 2 * u64::from(depth);
             while made.get() < wanted {
                 let some = made.get()..wanted.min(made.get() + u64::from(CALLERS));
                 let more: Vec<anyhow::Result<()>> = self.client.block_on(join_all(some.map(&create)));

@@ -1,7 +1,7 @@
 //! Keeps requests in flight for a time and measures them.
 
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
     rc::Rc,
     time::{Duration, Instant},
 };
@@ -41,32 +41,34 @@ fn round<F: Future<Output = anyhow::Result<()>> + 'static>(
     operation: &Rc<impl Fn(u64) -> F + 'static>,
     numbers: &Rc<Cell<u64>>,
 ) -> anyhow::Result<hdrhistogram::Histogram<u64>> {
+    // One for all: to make one for each task takes longer than a short round.
+    let all = Rc::new(RefCell::new(latencies()));
     let end = Instant::now() + Duration::from_secs_f64(seconds);
     let tasks: Vec<_> = (0..depth)
         .map(|_| {
-            let (operation, numbers) = (operation.clone(), numbers.clone());
+            let (operation, numbers, all) = (operation.clone(), numbers.clone(), all.clone());
             spawn_joined(client.env().scheduler(), Class::Foreground, "load", async move {
-                let mut histogram = latencies();
                 let mut start = Instant::now();
-                while start < end {
+                // The machine may stand still for all the time. A round without operations would have no rate.
+                while start < end || all.borrow().is_empty() {
                     let number = numbers.get();
                     numbers.set(number + 1);
                     operation(number).await?;
                     let done = Instant::now();
-                    histogram.saturating_record(nanoseconds(done - start));
+                    all.borrow_mut().saturating_record(nanoseconds(done - start));
                     start = done;
                 }
-                anyhow::Ok(histogram)
+                anyhow::Ok(())
             })
         })
         .collect();
     client.block_on(async {
-        let mut all = latencies();
         for task in tasks {
-            all.add(task.await.map_err(|_| anyhow::anyhow!("a task was dropped"))??)?;
+            task.await.map_err(|_| anyhow::anyhow!("a task was dropped"))??;
         }
-        Ok(all)
-    })
+        anyhow::Ok(())
+    })?;
+    Ok(Rc::unwrap_or_clone(all).into_inner())
 }
 
 /// Runs `operation` one at a time and measures `limit_us`, in turns. So the machine treats both alike, even when it

@@ -31,6 +31,9 @@ const TERMS: u64 = 1 << 20;
 const HEAP_BYTES: u64 = 256 << 20;
 const LOG_BYTES: u64 = 16 << 20;
 
+/// Where a new replica lies, and the bytes of its log if they are not the usual ones.
+type Storage = (MediaKind, Option<u64>);
+
 /// Opens the replica of this engine, or makes it, and connects it with the others.
 pub async fn open<E: Env>(
     env: &E,
@@ -38,7 +41,7 @@ pub async fn open<E: Env>(
     media: MediaKind,
     carrier: &Rc<Carrier<E>>,
 ) -> Result<Rc<Group<E>>, Refusal> {
-    open_or_succeed(env, founding, media, carrier, async || {
+    open_or_succeed(env, founding, (media, None), carrier, async || {
         let text = "this storage is new, but the system is not: its copy of the metadata is lost";
         Err(Refusal::new(Status::EXISTS, text))
     })
@@ -49,7 +52,7 @@ pub async fn open<E: Env>(
 pub async fn open_or_succeed<E: Env>(
     env: &E,
     founding: &Founding,
-    media: MediaKind,
+    storage: Storage,
     carrier: &Rc<Carrier<E>>,
     succeed: impl AsyncFnOnce() -> Result<u64, Refusal>,
 ) -> Result<Rc<Group<E>>, Refusal> {
@@ -72,11 +75,11 @@ pub async fn open_or_succeed<E: Env>(
     let pool = match has(MARKER) {
         true => Pool::open(env, FOLDER).await?,
         false if !is_obsolete && carrier.wait_for_founders(founding, Stage::New).await => {
-            make(env, founding, media).await?
+            make(env, founding, storage).await?
         }
         false => {
             let successor = Founding { replica: succeed().await?, voters: Vec::new() };
-            make(env, &successor, media).await?
+            make(env, &successor, storage).await?
         }
     };
     let replica = pool.uuid().as_u128() as u64;
@@ -163,12 +166,13 @@ fn generation(files: &[String]) -> u64 {
     numbers.max().unwrap_or(0)
 }
 
-async fn make<E: Env>(env: &E, founding: &Founding, media: MediaKind) -> Result<Pool<E>, Refusal> {
+async fn make<E: Env>(env: &E, founding: &Founding, (media, log_bytes): Storage) -> Result<Pool<E>, Refusal> {
     // Without its marker nothing else of it counts.
     env.media().remove(&format!("{FOLDER}/{MARKER}")).await?;
     env.media().remove(FOLDER).await?;
     let uuid = Uuid::from_u128(u128::from(founding.replica));
-    let options = PoolOptions { uuid, media, heap_bytes: HEAP_BYTES, log_bytes: LOG_BYTES, block_bytes: 0 };
+    let log_bytes = log_bytes.unwrap_or(LOG_BYTES);
+    let options = PoolOptions { uuid, media, heap_bytes: HEAP_BYTES, log_bytes, block_bytes: 0 };
     let pool = Pool::create(env, FOLDER, options).await?;
     Group::found(&pool, founding).await?;
     mark(env, MARKER).await?;
