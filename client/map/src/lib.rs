@@ -14,7 +14,7 @@
 //! Any array can be mapped. The pages of one of class `AFF_S1` come over shared memory, on the node of its maker.
 //!
 //! * A page that cannot be read ends the process with SIGBUS, as with a mapped file.
-//! * Pages stay until the mapping is dropped. A child of `fork` has none of them.
+//! * Pages stay until the mapping is dropped. A child of `fork` that touches one gets SIGSEGV.
 //! * For users other than root the kernel does not wait for a page. So [`load`](Mapping::load) what a system call shall read, and let none write here.
 //!
 //! # Invariants
@@ -23,6 +23,7 @@
 //! * The engine shares none of its memory. Pages come by ordinary reads, with their checksums.
 //! * The thread that brings pages has a client of its own. So whoever touches a page may hold any other.
 
+mod forks;
 mod memory;
 mod pager;
 

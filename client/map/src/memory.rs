@@ -22,7 +22,7 @@ use rustix::{
     mm::{self, Advice, MapFlags, ProtFlags, UserfaultfdFlags},
 };
 
-use crate::Access;
+use crate::{Access, forks};
 
 /// `UFFDIO_WRITEPROTECT_MODE_WP`.
 const PROTECT: u64 = 1;
@@ -70,6 +70,7 @@ impl Memory {
         let start = unsafe { mm::mmap_anonymous(ptr::null_mut(), length, protection(access), flags) }?;
         let address = start.expose_provenance();
         let memory = Self { address, length, page_bytes, access, faults, ended, changed: Mutex::default() };
+        forks::mappings().insert(address, length);
         // SAFETY: it is that mapping. A child would read zeros where no page has come yet.
         unsafe { mm::madvise(start, length, Advice::LinuxDontFork) }?;
         memory.control(
@@ -214,6 +215,7 @@ fn protection(access: Access) -> ProtFlags {
 
 impl Drop for Memory {
     fn drop(&mut self) {
+        forks::mappings().remove(&self.address);
         // SAFETY: it is this mapping, and nobody has borrowed any of it.
         unsafe { mm::munmap(self.start().cast(), self.length) }.expect("it is mapped");
     }

@@ -1,8 +1,11 @@
 """Pools, containers and objects."""
 
 import asyncio
+import faulthandler
+import mmap
 import multiprocessing
 import os
+import resource
 import signal
 import subprocess
 import sys
@@ -339,6 +342,13 @@ def test_an_array_is_mapped_and_changed_pages_are_stored(container):
     assert (before[-1], numbers[-1]) == (999_999, 1_999_998) and not before.flags.writeable
     with pytest.raises(OSError, match="is no snapshot"):
         array.map(0, 8, snapshot + 1)
+    if (child := os.fork()) == 0:
+        # Its allocations must not get the addresses of the mapping.
+        faulthandler.disable()
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+        others = [mmap.mmap(-1, 1 << 20) for _ in range(500)]
+        os._exit(int(numbers[500_000] > len(others)))
+    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == -signal.SIGSEGV
 
 
 def test_a_store_of_a_dynamic_class_is_like_any_other(container):

@@ -77,6 +77,11 @@ pub fn updates() {
         before.load(0..old.len());
         fs::write(engine.scratch().join("mapped"), &before[..old.len()]).expect("the kernel reads it");
         assert!(fs::read(engine.scratch().join("mapped")).expect("read") == old, "a snapshot stays");
+
+        // So handles go that were idle since a restart of the engine.
+        let idle = map(0..1 << 20, snapshot, Access::Read).expect("mapped");
+        assert!(client.pool_evict("tank", None).await.expect("evicted") > 0);
+        assert!(idle[..] == old[..MIB]);
     });
 }
 
