@@ -178,3 +178,38 @@ fn a_wide_file_is_cut_on_all_its_shards_and_leaves_nothing() {
         }
     });
 }
+
+#[test]
+fn a_store_spreads_when_all_keys_come_at_once() {
+    cluster().run(async |client| {
+        let (container, kv) = new_store(&client).await;
+        join_all((0..480).map(|part| put(&kv, part * 50..(part + 1) * 50))).await;
+        assert_eq!(container.parts_in_use(At::Auto, kv.id()).await.unwrap(), [0, 1, 2, 3, 4]);
+    });
+}
+
+/// The quota has room for a part of the slice only.
+#[test]
+fn a_store_is_punched_while_a_slice_cannot_move() {
+    cluster().run(async |client| {
+        let properties = ContainerProperties { quota: 11 * MIB, ..ContainerProperties::default() };
+        let pool = client.pool_connect("tank").await.unwrap();
+        pool.container_create(Some("small"), properties, None).await.unwrap();
+        let container = open(&client, "small").await;
+        let id = container.new_object_id(ObjectType::KeyValue, Some("DYN_S2")).unwrap();
+        let (kv, value) = (container.kv(id).unwrap(), vec![7; 256 << 10]);
+        let keys = || (0..40u32).map(u32::to_le_bytes);
+        for key in keys() {
+            kv.put(At::Auto, &key, &value).await.unwrap();
+        }
+        let eager = daos_dsr::client::Kv::open(container.objects(), id).unwrap().splitting_beyond(24);
+        for _ in 0..6 {
+            eager.put(daos::Epoch::MAX, &0u32.to_le_bytes(), b"").await.unwrap();
+        }
+        assert_eq!(eager.shards(daos::Epoch::MAX).await.unwrap(), [0, 1]);
+        assert_eq!(numbers(&kv, At::Auto).await.len(), 40);
+        kv.punch(At::Auto).await.unwrap();
+        put(&kv, 40..80).await;
+        assert!(numbers(&kv, At::Auto).await.into_iter().eq(40..80));
+    });
+}

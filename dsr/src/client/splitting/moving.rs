@@ -46,11 +46,20 @@ impl<T: TargetObjects> Splitting<'_, T> {
             // Handles that write only a few keys must not all stop short of it.
             let written = self.known.written.get().unwrap_or(key.position) + 1;
             self.known.written.set(Some(written));
-            if written.is_multiple_of(u64::from(self.batch_keys() / 2))
-                && let Some(_alone) = self.known.moving.try_acquire()
-                // The caller's change is made. What fails here is left to a later one.
-                && self.relieve(self.nearest(key.position)).await.is_err()
-            {
+            if !written.is_multiple_of(u64::from(self.batch_keys() / 2)) {
+                continue;
+            }
+            // Who writes many keys waits for his turn. Otherwise a load of many calls at once would leave all keys on one shard.
+            let alone = if keys.len() > 1 {
+                Some(self.known.moving.acquire().await)
+            } else {
+                self.known.moving.try_acquire()
+            };
+            if alone.is_none() || self.known.resting.get() > 0 {
+                return;
+            }
+            // The caller's change is made. What fails here is left to a later one.
+            if self.relieve(self.nearest(key.position)).await.is_err() {
                 return self.known.resting.set(REST_KEYS);
             }
         }
@@ -188,12 +197,43 @@ impl<T: TargetObjects> Splitting<'_, T> {
         Ok(true)
     }
 
+    /// Says that the last slice of a shard has arrived, although there is no room for it or it cannot be read. What was not copied is gone.
+    ///
+    /// To punch the giver alone would not do: what was copied would come back when somebody finishes the move.
+    async fn give_up_slice(
+        &self,
+        holder: Holder,
+        Bounds { from, slice, .. }: Bounds,
+    ) -> Result<(), DsrError> {
+        let Some(heir) = holder.heir_of(slice) else { return Ok(()) };
+        loop {
+            let version = match self.bounds(heir, Epoch::MAX).await {
+                Ok(Bounds { version, upto, .. }) if upto < from => version,
+                Ok(_) | Err(DsrError::ShardLost { .. }) => return Ok(()),
+                Err(error) => return Err(error),
+            };
+            let arrived = pair(version + 1, from);
+            let attempt = async || {
+                let (at, records) = (self.object.shard(heir.shard())?, [(IN, &arrived[..])]);
+                let step = |conditions, change| Step { at, dkey: b"", conditions, change };
+                // A transaction that removes something is taken by a full target, too.
+                let steps = [
+                    step(vec![Condition::AtMost(IN, version)], Change::Remove(Punch::Key(IN))),
+                    step(Vec::new(), Change::Set(&records)),
+                ];
+                self.object.targets().transact(&steps).await
+            };
+            held(self.object.repeat(attempt).await)?;
+        }
+    }
+
     /// Removes all keys. Each shard keeps its bounds, and is punched before its heirs: no key moves from behind to where that is over.
     pub async fn punch(&self) -> Result<(), DsrError> {
         let punch = async |holder: Holder| loop {
             let bounds = self.bounds(holder, Epoch::MAX).await?;
-            // If there is no room for a frozen slice, or it cannot be read, it goes where it is.
-            let _ = self.settle(holder, bounds).await;
+            if self.settle(holder, bounds).await.is_err() {
+                self.give_up_slice(holder, bounds).await?;
+            }
             // The new version stops whoever has copied a part of a slice here.
             let (out, taken) = (pair(bounds.from, bounds.slice), pair(bounds.version + 1, bounds.upto));
             let (records, has_split) =
