@@ -22,6 +22,13 @@ groups:
     annotations:
       summary: The scrubber has found damaged data on {{ $labels.instance }}
       description: The engine's log names pool, container and place. Check the device.
+  - alert: DaosEncodedDataDegraded
+    expr: sum(engine_system_encoded_bytes{state="degraded"}) > 0
+    for: 30m
+    labels: { severity: ticket }
+    annotations:
+      summary: '{{ $value | humanize1024 }}B of encoded data lack cells'
+      description: dmg pool rebuild status says how far the repair is, and whether it lacks engines.
   - alert: DaosTargetNearlyFull
     expr: engine_space_used_bytes{tier!="log"} / engine_space_bytes{tier!="log"} > 0.9
     for: 10m

@@ -157,7 +157,7 @@ impl Published {
     }
 
     fn copy_system(&mut self, system: SystemUsage) {
-        let SystemUsage { leads, term, joined, missing, excluded, events } = system;
+        let SystemUsage { leads, term, joined, missing, excluded, events, cells } = system;
         self.gauge(
             "engine_system_leads",
             "1: this engine leads the services of its system.",
@@ -174,6 +174,12 @@ impl Published {
         let help = "Engines of the system, as its leader sees them. The others say 0.";
         for (state, engines) in [("joined", joined), ("missing", missing), ("excluded", excluded)] {
             self.labelled_gauge("engine_system_engines", ("state", state), help, engines);
+        }
+        let help = "Data that has an erasure code, as the leader sees it. The others say 0.";
+        for (state, bytes) in
+            [("all", cells.bytes), ("degraded", cells.degraded_bytes), ("unreadable", cells.unreadable_bytes)]
+        {
+            self.labelled_gauge("engine_system_encoded_bytes", ("state", state), help, bytes);
         }
     }
 

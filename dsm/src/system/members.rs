@@ -23,6 +23,7 @@ use crate::{
     rdb::group::{MemberChange, Session},
     refusal::Refusal,
     rpc::{
+        cells::CellState,
         control::page,
         engine::{Asked, Join, LEASE_WAITED},
         members::{
@@ -81,6 +82,8 @@ pub struct SystemUsage {
     pub excluded: u64,
     /// All that has happened to engines.
     pub events: u64,
+    /// How data is that has an erasure code.
+    pub cells: CellState,
 }
 
 impl SystemUsage {
@@ -101,6 +104,7 @@ impl<E: Env> System<E> {
             missing: chronicle.gone.len() as u64,
             excluded: chronicle.excluded.len() as u64,
             events: chronicle.events.back().map_or(0, |event| event.number),
+            cells: CellState::of_all(self.engines.borrow().keys().map(|rank| self.cells_of(*rank))),
         }
     }
 

@@ -10,6 +10,8 @@ use std::{
 };
 
 use daos::{Client, CopyEntry, DaosError, MemberState, Members, PoolEntry, PoolSummary, TargetSpace};
+use daos_dsm::rpc::cells::CellState;
+use daos_types::show_size;
 use daos_xstream::{Clock, Env, join_all, timeout};
 use serde_json::{Value, json};
 
@@ -228,6 +230,17 @@ fn problems(members: &Members) -> Vec<Value> {
         problems.push(
             json!({ "text": text, "advice": "stop no engine until they are: see below how long that takes" }),
         );
+    }
+    let cells = CellState::of_all(members.members.iter().map(|member| member.cells));
+    for (bytes, state, advice) in [
+        (cells.unreadable_bytes, "cannot be read", "start the engines that are missing"),
+        (cells.degraded_bytes, "lack cells, or have to move", "dmg pool rebuild status says how far that is"),
+    ] {
+        if bytes > 0 {
+            problems.push(
+                json!({ "text": format!("{} of encoded data {state}", show_size(bytes)), "advice": advice }),
+            );
+        }
     }
     problems
 }
