@@ -334,8 +334,12 @@ impl BlockRef {
         };
         for part in self.parts(VERIFY_BYTES) {
             let read = part.read(tier, true).await;
-            let (start, right) = read.map_err(|error| damage.clone().unwrap_or(error))?;
-            tier.file.compare_copies(start, right, true).await;
+            let (start, blocks) = read.map_err(|error| damage.clone().unwrap_or(error))?;
+            // Its first and last block may hold bytes of others, which nobody has verified here.
+            let own = part.bytes_of_tier();
+            tier.file
+                .compare_copies(start, blocks, (own.start - start) as usize..(own.end - start) as usize)
+                .await;
         }
         Ok(())
     }
@@ -374,7 +378,7 @@ impl BlockRef {
             }
             if is_same {
                 let differs;
-                (buffer, differs) = tier.file.compare_copies(start, buffer, false).await;
+                (buffer, differs) = tier.file.compare_copies(start, buffer, 0..0).await;
                 is_same = !differs;
             }
             start += buffer.len() as u64;

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use daos_types::{Checksum, EpochRange};
+use daos_types::{Checksum, Epoch, EpochRange};
 use daos_xstream::{Clock, Env, Spawn, Time};
 use uuid::Uuid;
 
@@ -148,7 +148,7 @@ impl<E: Env> Pool<E> {
             let mut at = Some(Sweep::new(EpochRange::ALL));
             while let Some(from) = at.take() {
                 let began = self.0.env.clock().now();
-                let (slice, next) = match self.scrub_slice(container, &from) {
+                let (slice, next) = match self.scrub_slice(container, &from, Epoch::MAX) {
                     Ok(done) => done,
                     // It has been destroyed meanwhile.
                     Err(Error::NotFound(_)) => Default::default(),
@@ -208,9 +208,11 @@ impl<E: Env> Pool<E> {
         let (env, mut after) = (&self.0.env, None);
         while let Ok(Some(container)) = self.next_container(after) {
             after = Some(container);
+            // What is written from now on goes to copies directly. To read it would be to run after writers.
+            let newest = self.container_open(container).and_then(|open| open.newest()).unwrap_or(Epoch::MAX);
             let mut at = Some(Sweep::new(EpochRange::ALL));
             while let Some(Ok((Slice { mut loads, .. }, next))) =
-                at.map(|from| self.scrub_slice(container, &from))
+                at.map(|from| self.scrub_slice(container, &from, newest))
             {
                 let began = env.clock().now();
                 loads.retain(|place| !place.is_far() && wanted(place.bytes_of_tier()));
@@ -242,8 +244,13 @@ impl<E: Env> Pool<E> {
         Ok(found)
     }
 
-    /// Looks at some of a container's records; gives where the next slice begins, if there is one.
-    fn scrub_slice(&self, container: Uuid, from: &Sweep) -> Result<(Slice, Option<Sweep>), Error> {
+    /// Looks at some of a container's records, but for values and extents after `newest`. Gives where the next slice begins, if there is one.
+    fn scrub_slice(
+        &self,
+        container: Uuid,
+        from: &Sweep,
+        newest: Epoch,
+    ) -> Result<(Slice, Option<Sweep>), Error> {
         let heap = self.0.store.heap();
         let place = self.find_container(&heap, container)?.ok_or(Error::NotFound("container"))?;
         let record: &ContainerRecord = memory::read(&heap, place)?;
@@ -256,7 +263,8 @@ impl<E: Env> Pool<E> {
         let count = candidates.len();
         for (candidate, number) in candidates.into_iter().zip(1..) {
             slice.records += 1;
-            if let Err(error) = self.scrub_record(&heap, candidate, &mut slice) {
+            let is_later = matches!(candidate, Candidate::Version(_, epoch) | Candidate::Extent(.., epoch) if epoch > newest.0);
+            if !is_later && let Err(error) = self.scrub_record(&heap, candidate, &mut slice) {
                 slice.faults.push(error.to_string());
             }
             if number < count && slice.taken() >= SLICE_BYTES {

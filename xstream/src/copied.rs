@@ -8,6 +8,7 @@
 use std::{
     cell::{Cell, RefCell},
     future::Future,
+    ops::Range,
     pin::Pin,
     rc::Rc,
 };
@@ -100,8 +101,8 @@ pub trait Copier {
         own: Rc<dyn Fn(IoBuffer) -> Doing>,
     ) -> Mending;
 
-    /// Compares what the copy of `path` has at `offset` with these bytes, and writes them there if it has something else and they `are_right`.
-    fn compare(&self, path: &str, offset: u64, bytes: IoBuffer, are_right: bool) -> Mending;
+    /// Compares what the copy of `path` has at `offset` with these bytes, and writes those there that differ and are `right`.
+    fn compare(&self, path: &str, offset: u64, bytes: IoBuffer, right: Range<usize>) -> Mending;
 }
 
 /// The media of a world, and who copies their changes, if anybody does.
@@ -320,11 +321,11 @@ impl<F: MediaFile> MediaFile for CopiedFile<F> {
         &self,
         offset: u64,
         bytes: IoBuffer,
-        are_right: bool,
+        right: Range<usize>,
     ) -> impl Future<Output = (IoBuffer, bool)> + 'static {
         match &self.copy {
             None => Box::pin(std::future::ready((bytes, false))) as Mending,
-            Some(copy) => copy.copier.compare(&copy.path, offset, bytes, are_right),
+            Some(copy) => copy.copier.compare(&copy.path, offset, bytes, right),
         }
     }
 }

@@ -120,13 +120,13 @@ pub trait MediaFile: Clone + 'static {
         std::future::ready((damaged, false))
     }
 
-    /// Compares what copies of this file have at `offset` with these bytes. Returns whether one has something else there. If these `are_right`
-    /// they are written there. Nobody may change these bytes before.
+    /// Compares what copies of this file have at `offset` with these bytes. Returns whether one has something else there. Those that are known to be
+    /// `right` are written there, and no others. Nobody may change these bytes before.
     fn compare_copies(
         &self,
         _offset: u64,
         bytes: IoBuffer,
-        _are_right: bool,
+        _right: std::ops::Range<usize>,
     ) -> impl Future<Output = (IoBuffer, bool)> + 'static {
         std::future::ready((bytes, false))
     }

@@ -115,16 +115,20 @@ impl Scrubber {
 
 impl<E: Env> Target<E> {
     /// Mends what has decayed in the file at `path`, if that is the block tier of an open pool: see [`Pool::mend_blocks`].
+    /// False: the pool was closed before that was done.
     pub async fn mend_blocks(
         &self,
         path: &str,
         wanted: impl Fn(Range<u64>) -> bool,
         rest: impl AsyncFn(Duration),
-    ) {
+    ) -> bool {
         let is_there = |pool: &Uuid| path.strip_prefix(&self.directory(*pool)).is_some_and(is_block_tier);
-        if let Some(pool) = self.pools().into_iter().find(is_there) {
-            self.scrubber.visit.of(self, pool, async |vpool| vpool.mend_blocks(wanted, rest).await).await;
-        }
+        let Some(pool) = self.pools().into_iter().find(is_there) else { return true };
+        self.scrubber
+            .visit
+            .of(self, pool, async |vpool| vpool.mend_blocks(wanted, rest).await)
+            .await
+            .is_some()
     }
 }
 

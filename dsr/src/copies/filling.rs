@@ -186,11 +186,10 @@ impl<E: Env> Inner<E> {
             && wanted(0..size)
             && !env.planted(Bug::SpreadDecay)
         {
-            // All pools of an engine are open when it is in.
-            while target.check_lease().is_err() {
+            // All pools of an engine are open when it is in. One that stops closes them, and must not go on unmended.
+            while target.check_lease().is_err() || !target.mend_blocks(path, &wanted, &rest).await {
                 env.clock().sleep_until(env.clock().now() + LEASE_LOOK).await;
             }
-            target.mend_blocks(path, &wanted, rest).await;
         }
     }
 

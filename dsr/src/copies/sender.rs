@@ -3,6 +3,7 @@
 use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
+    ops::Range,
     rc::Rc,
 };
 
@@ -353,7 +354,7 @@ impl<E: Env> Copier for Sender<E> {
         })
     }
 
-    fn compare(&self, path: &str, offset: u64, bytes: IoBuffer, are_right: bool) -> Mending {
+    fn compare(&self, path: &str, offset: u64, bytes: IoBuffer, right: Range<usize>) -> Mending {
         let (inner, path, length) = (self.0.clone(), path.to_owned(), bytes.len() as u64);
         Box::pin(async move {
             let Some(session) = inner.session.borrow().clone() else { return (bytes, false) };
@@ -368,10 +369,22 @@ impl<E: Env> Copier for Sender<E> {
                 .await;
             // Of a copy that does not matter any more nothing is known.
             let differs = matches!(is_same, Ok(false)) && session.state() == State::Copying;
-            if differs && are_right {
+            if differs && !right.is_empty() {
+                let mut mended = IoBuffer::copy_of(bytes.as_slice());
+                // The other bytes of these blocks may have decayed here. The copy keeps its own.
+                if right.len() < bytes.len()
+                    && !inner.endpoint.env().planted(Bug::SpreadDecay)
+                    && let Ok(copy) = session.read(&path, offset..offset + length).await
+                {
+                    if copy.as_slice()[right.clone()] == bytes.as_slice()[right.clone()] {
+                        return (bytes, false);
+                    }
+                    mended = copy;
+                    mended.as_mut_slice()[right.clone()].copy_from_slice(&bytes.as_slice()[right]);
+                }
                 tracing::warn!(path, offset, holder = ?session.place(), "what has decayed in a copy is written anew; check the device there");
                 let step = Step::Write { offset, length, durable: true, is_change: false };
-                let _ = session.copy(path, step, Some(IoBuffer::copy_of(bytes.as_slice()))).await;
+                let _ = session.copy(path, step, Some(mended)).await;
             }
             (bytes, differs)
         })

@@ -1,6 +1,6 @@
 //! Several copies of one storage.
 
-use std::{ops::Deref, rc::Rc, time::Duration};
+use std::{ops::Deref, ops::Range, rc::Rc, time::Duration};
 
 use daos_dsm::client::new_uuid;
 use daos_xstream::{Change, Choose, Clock, Copier, Doing, Env, IoBuffer, Mending};
@@ -91,13 +91,13 @@ impl<E: Env> Copier for Senders<E> {
         })
     }
 
-    fn compare(&self, path: &str, offset: u64, bytes: IoBuffer, are_right: bool) -> Mending {
+    fn compare(&self, path: &str, offset: u64, bytes: IoBuffer, right: Range<usize>) -> Mending {
         let (senders, path) = (self.clone(), path.to_owned());
         Box::pin(async move {
             let (mut bytes, mut differs) = (bytes, false);
             for sender in senders.iter() {
                 let differs_there;
-                (bytes, differs_there) = sender.compare(&path, offset, bytes, are_right).await;
+                (bytes, differs_there) = sender.compare(&path, offset, bytes, right.clone()).await;
                 differs |= differs_there;
             }
             (bytes, differs)

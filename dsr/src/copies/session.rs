@@ -67,6 +67,22 @@ fn is_final(error: &RpcError) -> bool {
     }
 }
 
+/// A change is under way until this is dropped. The holder remembers all later ones meanwhile, so a caller that gives up must end it too.
+struct UnderWay<'a>(&'a RefCell<BTreeSet<u64>>, u64);
+
+impl<'a> UnderWay<'a> {
+    fn begin(all: &'a RefCell<BTreeSet<u64>>, number: u64) -> Self {
+        all.borrow_mut().insert(number);
+        Self(all, number)
+    }
+}
+
+impl Drop for UnderWay<'_> {
+    fn drop(&mut self) {
+        self.0.borrow_mut().remove(&self.1);
+    }
+}
+
 impl<E: Env> Session<E> {
     /// A session that has not begun yet.
     pub fn new(endpoint: &Endpoint<E>, rank: u32, holder: Vec<Address>, number: u64) -> Self {
@@ -188,10 +204,10 @@ impl<E: Env> Session<E> {
     pub async fn copy(&self, path: String, step: Step, bytes: Option<IoBuffer>) -> Result<bool, MediaError> {
         let number = self.last.get() + 1;
         self.last.set(number);
-        self.under_way.borrow_mut().insert(number);
+        let under_way = UnderWay::begin(&self.under_way, number);
         let is_over = |state| matches!(state, State::StruckOff | State::GivenUp);
         let brought = race(self.bring(number, path, step, bytes), self.until(is_over)).await;
-        self.under_way.borrow_mut().remove(&number);
+        drop(under_way);
         match brought {
             Either::First(said) => Ok(said),
             Either::Second(()) if self.state.get() == State::GivenUp => Err(at_rest()),

@@ -536,6 +536,40 @@ fn what_decays_is_mended_from_the_copy() {
     }
 }
 
+/// Chunks of a write that begins within a block share blocks. The scrubber must not bring one to the copy that it has verified in part only.
+#[test]
+fn a_block_of_two_chunks_is_mended_from_the_copy() {
+    assert!(survives_decay_of_all_blocks(None));
+    assert!(!survives_decay_of_all_blocks(Some(Bug::SpreadDecay)), "nobody notices decay that spreads");
+}
+
+fn survives_decay_of_all_blocks(bug: Option<Bug>) -> bool {
+    const BYTES: usize = 600 << 10;
+    let scrub = ScrubConfig { period: Duration::from_secs(10), ..ScrubConfig::default() };
+    let system = System::scrubbed(0, ENGINES, 1, scrub);
+    bug.into_iter().for_each(|bug| system.sim.plant(bug));
+    system.do_task(|_, service| make(service));
+    let bytes: Vec<u8> = (0..BYTES).map(|at| (at * at / 999) as u8).collect();
+    let written = IoBuffer::copy_of(&bytes);
+    system.do_task(async |_, service| {
+        array(&service).await.write(EPOCH_NOW, 100, written).await.1.expect("written")
+    });
+    system.run(Duration::from_secs(5));
+    for disk in system.engines.iter().map(Node::disk) {
+        let is_own = |path: &str| path.starts_with("pools/") && path.ends_with("/blocks");
+        for (path, _) in disk.files().iter().filter(|(path, _)| is_own(path)) {
+            for end in (1..=BYTES as u64 / 4096).map(|block| block * 4096) {
+                disk.flip_bit(path, end * 8 - 1);
+            }
+        }
+    }
+    system.run(Duration::from_secs(15));
+    let (read, outcome) = system.do_task(async |_, service| {
+        array(&service).await.read(EPOCH_NOW, 100, IoBuffer::zeroed(BYTES)).await
+    });
+    outcome.is_ok() && read.as_slice() == bytes
+}
+
 /// Copies decay. Then a storage is lost, and its copy serves. Returns whether everything is there.
 fn survives_decay(seed: u64, files: &[&str], bug: Option<Bug>) -> bool {
     const BYTES: usize = 3 << 20;

@@ -411,7 +411,7 @@ impl<F: MediaFile> Image<F> {
             newest.sequence == self.super_block.sequence && !other_is_damaged
         };
         if read.is_ok() && newest.is_ok_and(is_right) {
-            self.file.compare_copies(0, blocks, true).await;
+            self.mend_copies(0, blocks).await;
         } else {
             self.write_super_block().await?;
             self.write_super_block().await?;
@@ -419,10 +419,16 @@ impl<F: MediaFile> Image<F> {
         let (area, bytes) = (self.geometry.double_write * BLOCK, self.batch_bytes());
         let (batch, read) = self.file.read(area, IoBuffer::for_overwrite(bytes)).await;
         match read {
-            Ok(()) => drop(self.file.compare_copies(area, batch, true).await),
+            Ok(()) => self.mend_copies(area, batch).await,
             Err(_) => self.file.write(area, IoBuffer::zeroed(bytes), Durability::Durable).await.1?,
         }
         Ok(())
+    }
+
+    /// Has copies elsewhere get these bytes, if they have others.
+    async fn mend_copies(&self, offset: u64, right: IoBuffer) {
+        let all = 0..right.len();
+        self.file.compare_copies(offset, right, all).await;
     }
 
     /// Compares the next pages at home with their checksums, from `page` on, and with copies elsewhere. So it does with the blocks of the page table
@@ -452,7 +458,7 @@ impl<F: MediaFile> Image<F> {
                 }
             }
             if decayed.len() == found {
-                self.file.compare_copies(blocks.start * BLOCK, buffer, true).await;
+                self.mend_copies(blocks.start * BLOCK, buffer).await;
             }
         }
         (Verified { next: Some(first + count), bytes, decayed: decayed.len() as u64 }, decayed)
