@@ -32,10 +32,6 @@ begin() { # COPIES CLASS
 put() { rate daos filesystem copy --src "$memory/file" --dst daos://tank/home/file; }
 get() { rate daos filesystem copy --src daos://tank/home/file --dst "$memory/back" && cmp "$memory/file" "$memory/back" && rm "$memory/back"; }
 cp "$memory/file" "$folder/file" && sync "$folder/file"
-copy_plainly() {
-    dd "if=$folder/file" bs=4M iflag=direct status=none >"/dev/tcp/127.0.0.1/$port"
-    while kill -0 "$receiver" 2>/dev/null; do sleep 0.01; done
-}
 lose_disk() {
     await ".may_fail == $parity"
     dmg pool rebuild stop tank >/dev/null
@@ -43,16 +39,8 @@ lose_disk() {
     cluster start 1 &
     until [ -d "$DAOS_DIR/1/pools" ]; do kill -0 $! && sleep 0.2 || exit; done
 }
-writers() { daos_perf -j --dir "$DAOS_DIR" --pool tank --fabric local --scratch "$folder" --case spread-put --seconds 2; }
-beside_repair() { # Passes on the rows of the writers. The repair starts after that of one writer, and has to outlast that of sixteen.
-    local row
-    read -r row
-    dmg pool rebuild start tank >/dev/null
-    read -r row
-    dmg -j pool rebuild status tank | jq -e '.response.encoded.degraded_bytes > 0' >/dev/null || { echo "the repair has ended before the writers; name more GiB" >&2 && exit 1; }
-    echo "$row" && cat
-}
-p99() { jq 'select(.depth == 16) | .p99_us | round'; }
+is_repaired() { dmg -j pool rebuild status tank | jq -e '.response.encoded.degraded_bytes == 0' >/dev/null; }
+. bench/repairs.sh
 for _ in $(seq "$rounds"); do
     begin 0 SX
     plain_in=$(put) && plain_out=$(get)
@@ -70,10 +58,7 @@ for _ in $(seq "$rounds"); do
     alone=$(writers | p99) && beside=$(writers | beside_repair | p99) || exit
     wait $!
     await '.encoded.degraded_bytes == 0'
-    port=$((31000 + RANDOM % 1000))
-    socat "TCP-LISTEN:$port,bind=127.0.0.1" "EXEC:dd of=$folder/plain bs=4M iflag=fullblock oflag=direct conv=fsync status=none,nofork" &
-    receiver=$! && sleep 0.5
-    plainly=$(rate copy_plainly) && rm "$folder/plain"
+    plainly=$(copy_plainly) && plainly=$((gib * 1024000000 / plainly)) || exit
     echo "in: unprotected $plain_in, copied $copied_in, encoded $encoded_in; out: unprotected $plain_out, encoded $encoded_out, degraded $degraded; repaired $repaired, plain copying $plainly; $room MiB on devices;" \
         "p99 of writes: $alone us, beside the repair $beside us"
 done

@@ -20,7 +20,7 @@ head -c "${gib}G" /dev/urandom >"$folder/file" && sync "$folder/file"
 daos filesystem copy --src "$folder/file" --dst daos://tank/home/file >/dev/null
 
 now() { echo "${EPOCHREALTIME/./}"; }
-is_whole() { dmg -j pool rebuild status tank | jq -e '.response.engines[1].copies | all(.is_whole)' >/dev/null; }
+is_repaired() { dmg -j pool rebuild status tank | jq -e '.response.engines[1].copies | all(.is_whole)' >/dev/null; }
 empty() { # Engine 1 loses its disk, and waits for the rebuild.
     until [ "$(dmg -j pool rebuild status tank | jq .response.may_fail)" = 1 ]; do sleep 0.2; done
     dmg pool rebuild stop tank >/dev/null
@@ -28,36 +28,20 @@ empty() { # Engine 1 loses its disk, and waits for the rebuild.
     cluster start 1 &
     until [ -d "$folder/1/pools" ]; do kill -0 $! && sleep 0.2 || exit; done
 }
-writers() { daos_perf -j --dir "$folder" --pool tank --fabric local --scratch "$folder" --case spread-put --seconds 2; }
-beside_rebuild() { # Passes on the rows of the writers. The rebuild starts after that of one writer, and has to outlast that of sixteen.
-    local row
-    read -r row
-    dmg pool rebuild start tank >/dev/null
-    read -r row
-    if is_whole; then echo "the rebuild has ended before the writers; name more GiB" >&2 && exit 1; fi
-    echo "$row" && cat
-}
-p99() { jq 'select(.depth == 16) | .p99_us'; }
+. bench/repairs.sh
 for _ in $(seq "$rounds"); do
-    port=$((31000 + RANDOM % 1000))
-    socat "TCP-LISTEN:$port,bind=127.0.0.1" "EXEC:dd of=$folder/plain bs=4M iflag=fullblock oflag=direct conv=fsync status=none,nofork" &
-    sleep 0.5
-    begun=$(now)
-    dd "if=$folder/file" bs=4M iflag=direct status=none >"/dev/tcp/127.0.0.1/$port"
-    wait $!
-    plain=$(($(now) - begun))
-    rm "$folder/plain"
+    plain=$(copy_plainly)
 
     empty
     begun=$(now)
     dmg pool rebuild start tank >/dev/null
-    until is_whole; do sleep 0.2; done
+    until is_repaired; do sleep 0.2; done
     ours=$(($(now) - begun))
     wait $!
 
     empty
     alone=$(writers | p99)
-    beside=$(writers | beside_rebuild | p99)
+    beside=$(writers | beside_repair | p99)
     wait $!
     awk "BEGIN { printf \"rebuild %.0f MiB/s = %.2f x plain copying; p99 of writes beside it %.1f ms = %.2f x without\\n\",
         $gib * 1024e6 / $ours, $plain / $ours, $beside / 1000, $beside / $alone }"

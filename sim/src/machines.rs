@@ -34,7 +34,7 @@ pub trait Owner {
     /// The services of an xstream have started, or have not.
     fn started(&self, env: SimEnv, rank: usize, stands_in: bool, result: Result<(), Refusal>) -> Then;
 
-    /// An engine starts that nobody has killed from outside: a stand-in, or one that has lost its turn.
+    /// An engine starts that nobody has killed from outside: a stand-in, one that follows it, or one that has lost its turn.
     fn takes_over(&self, place: usize, rank: usize);
 }
 
@@ -142,6 +142,7 @@ impl Machines {
         let (owner, storage) = (Rc::downgrade(&owner), stands_in.is_none().then_some(config.storage));
         node.start(move |env| {
             let (all, owner, config) = (Rc::downgrade(&self.0), owner.clone(), config.clone());
+            let machines = all.clone();
             let prepare = move |endpoint: &Endpoint<SimEnv>| {
                 if let Some(all) = all.upgrade().filter(|all| all.copies > 0) {
                     all.copy(endpoint, place, rank as u32, stands_in);
@@ -158,6 +159,12 @@ impl Machines {
                 env.clock().sleep_until(env.clock().now() + starting).await;
                 let result = daos_sim_engine::serve_with(env.clone(), config, Box::new(prepare)).await;
                 if let Some(owner) = owner.upgrade() {
+                    // Its stand-in may have lost its turn without ending (seed 16658).
+                    let had_stand_in =
+                        |all: Rc<Inner>| all.stand_ins.borrow().keys().any(|(_, of)| *of as usize == rank);
+                    if stands_in.is_none() && machines.upgrade().is_some_and(had_stand_in) {
+                        owner.takes_over(place, rank);
+                    }
                     owner.started(env, rank, stands_in.is_some(), result).await;
                 }
             }

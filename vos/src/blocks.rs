@@ -294,6 +294,10 @@ impl BlockRef {
                 let position = start + damage.unwrap_or(first) as u64;
                 return Err(Error::BadChecksum { place: "the block tier", position });
             }
+            // A copy that was made since the damage came has it too. It lacks whole blocks if they could not be read.
+            let whole: usize = self.chunks.iter().map(|&(length, _)| length as usize).sum();
+            let right = if is_read { first..first + whole } else { 0..buffer.len() };
+            (buffer, _) = tier.file.compare_copies(start, buffer, right).await;
         }
         Ok((start, buffer))
     }

@@ -617,6 +617,7 @@ impl<E: Env> ObjectIo<E> {
             }
             // Without a map there is no way on. Somebody has to connect again.
             Err(error) if error.status() == Status::BAD_HANDLE => Err(error),
+            Err(error @ DsmError::BadReply(_)) => Err(error),
             Err(_) => Ok(()),
         }
     }

@@ -237,10 +237,10 @@ impl<E: Env> PoolService<E> {
             self.close(&pool, ask.handle).await?;
         }
         told?;
-        let epochs = self.settled_state(&pool, container, ask.handle).await?;
-        let (_, open) = pool.tables.borrow().open_handle(ask.handle)?;
         let rd_fac = pool.rd_fac();
         let properties = pool.tables.borrow_mut().container(container)?.properties(rd_fac);
+        let epochs = self.settled_state(&pool, container, ask.handle).await?;
+        let (_, open) = pool.tables.borrow().open_handle(ask.handle)?;
         Ok(ContainerOpened { uuid: container, properties, epochs, capabilities: open.capabilities })
     }
 

@@ -228,15 +228,17 @@ impl<E: Env> PoolService<E> {
             Question::History { pool, container, keep_ms_max, now: theirs } => {
                 let pool = self.pools.borrow().get(&pool).cloned();
                 let Some(pool) = pool else { return Ok(Advice::Aggregate(Vec::new())) };
-                // Who was frozen may lead no more, and know nothing of a snapshot.
+                let ranges = {
+                    let mut tables = pool.tables.borrow_mut();
+                    if tables.destroying.contains_key(&container) {
+                        return Ok(Advice::Aggregate(Vec::new()));
+                    }
+                    let (now, clock) = (self.env.clock().now(), self.epoch_now().min(theirs));
+                    tables.container(container).map(|state| state.history_to_drop(now, clock, keep_ms_max))
+                };
+                // Who was frozen may lead no more, and know nothing of a snapshot. One that was just destroyed may come back.
                 pool.rdb.settled().await?;
-                let mut tables = pool.tables.borrow_mut();
-                if tables.destroying.contains_key(&container) {
-                    return Ok(Advice::Aggregate(Vec::new()));
-                }
-                let (now, clock) = (self.env.clock().now(), self.epoch_now().min(theirs));
-                let ranges = tables.container(container)?.history_to_drop(now, clock, keep_ms_max);
-                Ok(Advice::Aggregate(ranges))
+                Ok(Advice::Aggregate(ranges?))
             }
             Question::Allowance { pool, container, asker } => {
                 let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::NOT_FOUND)?;
@@ -245,11 +247,11 @@ impl<E: Env> PoolService<E> {
             }
             Question::Closed { pool, container, mut handles } => {
                 let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::NOT_FOUND)?;
+                let sorted = (pool.tables.borrow_mut().container(container))
+                    .map(|state| handles.retain(|handle| !state.handles.contains_key(handle)));
+                // One that was just closed may be open under the next leader.
                 pool.rdb.settled().await?;
-                let mut tables = pool.tables.borrow_mut();
-                let state = tables.container(container)?;
-                handles.retain(|handle| !state.handles.contains_key(handle));
-                Ok(Advice::Closed(handles))
+                sorted.map(|()| Advice::Closed(handles))
             }
         }
     }

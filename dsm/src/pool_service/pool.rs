@@ -89,8 +89,9 @@ impl<E: Env> PoolService<E> {
         let record = PoolHandleRecord { identity, capabilities: request.capabilities };
         self.apply(&pool, &Command::Connect { handle: ask.handle, record })?;
         self.used(&pool, ask.handle, &ask.responder);
-        pool.rdb.settled().await?;
+        // Not afterwards: a newer one may get lost with this leader, and the next one gives its version to another map (seed 3255).
         let map = pool.tables.borrow().map.changes_since(0);
+        pool.rdb.settled().await?;
         Ok(PoolConnected { uuid: pool.uuid, map, granted })
     }
 

@@ -32,6 +32,9 @@ use store::{Change, Store};
 /// The reserved container. Its UUID is not of a version that is ever generated.
 const CONTAINER: Uuid = Uuid::from_u128(0xda05_0000_0000_0000_0000_0000_0000_0001);
 
+/// What a record takes beside its key and value: a header, a checksum and places in trees.
+const RECORD_BYTES: usize = 512;
+
 /// Whether this is the container that no client may reach, by whatever name.
 pub fn is_reserved(container: Uuid) -> bool {
     container == CONTAINER
@@ -86,8 +89,6 @@ impl Batch {
 
     /// Bytes that the changes take in a store's log, at most.
     pub fn weight(&self) -> usize {
-        // A record has a header, a checksum and places in trees.
-        const RECORD_BYTES: usize = 512;
         self.bytes() + RECORD_BYTES * self.changes.len()
     }
 

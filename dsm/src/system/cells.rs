@@ -64,24 +64,21 @@ impl<E: Env> System<E> {
         let is_destroyed =
             |pool: &Uuid| !self.pools.borrow().contains_key(pool) && !self.busy.borrow().contains_key(pool);
         let destroyed: Vec<Uuid> = asked.pools.iter().copied().filter(is_destroyed).collect();
-        if let Some(session) = self.session.as_ref().filter(|_| !destroyed.is_empty()) {
-            // A former leader does not know all pools.
-            session.settled().await?;
-        }
         if asked.state.is_some() {
             self.cells.said.borrow_mut().insert(asked.rank, asked.clone());
         }
         self.list_cell_holders()?;
-        let (edition, list) = &*self.cells.list.borrow();
-        let news = list.iter().filter(|_| *edition != asked.edition).skip(asked.skip as usize);
-        let (holders, more) = page(news.cloned(), PAGE_BYTES);
-        Ok(Holders {
-            edition: *edition,
-            holders,
-            more,
-            is_stopped: self.wishes.of(asked.rank).is_stopped,
-            destroyed,
-        })
+        let (edition, (holders, more)) = {
+            let (edition, list) = &*self.cells.list.borrow();
+            let news = list.iter().filter(|_| *edition != asked.edition).skip(asked.skip as usize);
+            (*edition, page(news.cloned(), PAGE_BYTES))
+        };
+        if let Some(session) = self.session.as_ref().filter(|_| !destroyed.is_empty() || !holders.is_empty())
+        {
+            // A former leader does not know all pools. A storage that was given up may be back under the next one.
+            session.settled().await?;
+        }
+        Ok(Holders { edition, holders, more, is_stopped: self.wishes.of(asked.rank).is_stopped, destroyed })
     }
 
     /// Brings the list up to date.

@@ -50,11 +50,11 @@ impl<E: Env> System<E> {
             Some(CopyTo { session: other.session, targets, is_behind: true })
         };
         let resumed = storages.others.iter().filter_map(resume).collect();
+        // Copies of others are on its machine, whatever its own storage is.
+        let stand_ins = if asked.stands_in.is_none() { self.stand_ins(rank) } else { Vec::new() };
         if let Some(session) = &self.session {
             session.settled().await?;
         }
-        // Copies of others are on its machine, whatever its own storage is.
-        let stand_ins = if asked.stands_in.is_none() { self.stand_ins(rank) } else { Vec::new() };
         Ok(Turn { number: storages.turn, is_its, stand_ins, has_heir, resumed })
     }
 

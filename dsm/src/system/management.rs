@@ -6,7 +6,7 @@ use std::{
     rc::Rc,
 };
 
-use daos_xstream::{Env, rpc::Status};
+use daos_xstream::{Env, join_all, rpc::Status};
 use uuid::Uuid;
 
 use super::{System, shares::bytes_by_engine};
@@ -206,7 +206,8 @@ impl<E: Env> System<E> {
     ) -> Result<PoolEntry, Refusal> {
         let (uuid, targets) = (request.uuid, self.targets_of(map));
         self.register.begin(map).await?;
-        // What an attempt before a restart may have left.
+        // What an attempt before a restart, or of another leader, may have left.
+        targets.tell(Order::PoolClose { pool: uuid }).await?;
         targets.tell(Order::PoolRemove { pool: uuid }).await?;
         targets.tell(Order::PoolCreate { pool: uuid, share }).await?;
         let owner = request.owner.unwrap_or(asking);
@@ -346,15 +347,33 @@ impl<E: Env> System<E> {
         self.maps_told.borrow_mut().retain(|(pool, _), _| *pool != uuid);
         let removed = async {
             let targets = self.reach.to(self.register.with_earlier(uuid, targets.ids.clone())?);
-            if !self.close_everywhere(uuid, &targets).await {
-                return Ok(());
-            }
-            targets.tell(Order::PoolRemove { pool: uuid }).await?;
+            let removals = targets.ranks().into_iter().map(|rank| self.remove_from(uuid, &targets, rank));
+            join_all(removals).await.into_iter().collect::<Result<(), _>>()?;
             self.register.forget(uuid).await
         };
         if let Err(refusal) = removed.await {
             tracing::warn!(pool = %uuid, error = refusal.message, "a pool was not removed cleanly");
         }
+    }
+
+    /// Takes a pool off one engine. Only one that has itself closed it removes it: one that is being taken in may have it open (seed 7381).
+    async fn remove_from(&self, pool: Uuid, targets: &Targets<E>, rank: u32) -> Result<(), Refusal> {
+        let there = self.reach.to(targets.ids.iter().copied().filter(|id| id.rank == rank).collect());
+        let close =
+            async |id: &TargetId| self.reach.to(vec![*id]).tell_those_there(Order::PoolClose { pool }).await;
+        for closed in join_all(there.ids.iter().map(close)).await {
+            match closed {
+                Ok(true) => {}
+                Ok(false) => {
+                    return Err(Refusal::new(Status::TRY_AGAIN, format!("engine {rank} is not there")));
+                }
+                Err(refusal) if refusal.status.retry_helps() => return Err(refusal),
+                Err(refusal) => {
+                    tracing::warn!(%pool, error = refusal.message, "a pool was not closed cleanly")
+                }
+            }
+        }
+        there.tell(Order::PoolRemove { pool }).await
     }
 
     async fn storage(&self) -> Result<StorageReply, Refusal> {

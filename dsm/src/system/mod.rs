@@ -211,12 +211,11 @@ impl<E: Env> System<E> {
         }
     }
 
-    /// Lets go of a pool that could not be opened as a whole, or that is destroyed. False: a target has it still, and has to be told
-    /// again.
-    async fn close_everywhere(&self, uuid: Uuid, targets: &Targets<E>) -> bool {
-        let Err(refusal) = targets.tell(Order::PoolClose { pool: uuid }).await else { return true };
-        tracing::warn!(pool = %uuid, error = refusal.message, "a pool was not closed cleanly");
-        refusal.status != Status::TRY_AGAIN
+    /// Lets go of a pool that could not be opened as a whole, or whose destruction has failed.
+    async fn close_everywhere(&self, uuid: Uuid, targets: &Targets<E>) {
+        if let Err(refusal) = targets.tell(Order::PoolClose { pool: uuid }).await {
+            tracing::warn!(pool = %uuid, error = refusal.message, "a pool was not closed cleanly");
+        }
     }
 
     /// The newest epoch that `targets` have of a pool.

@@ -21,7 +21,7 @@ use daos_vos::{Error, Pool};
 use daos_xstream::{Clock, Env, Spawn, race, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
-use super::{TICK_MS, Target, misunderstood, visit::Visit};
+use super::{TICK_MS, Target, misunderstood, under_way::UnderWay, visit::Visit};
 use crate::{
     rdb::is_reserved,
     refusal::Refusal,
@@ -58,6 +58,8 @@ pub(super) struct History {
     passed: Notify,
     /// The log has said that space gets short, and not yet that there is plenty again.
     has_warned: Cell<bool>,
+    /// The container that the services were asked about last, and whether their advice is still to come or being followed.
+    advised: (Cell<Uuid>, Rc<UnderWay>),
 }
 
 impl Default for History {
@@ -71,6 +73,7 @@ impl Default for History {
             has_failed: Cell::new(false),
             passed: Notify::new(),
             has_warned: Cell::new(false),
+            advised: Default::default(),
         }
     }
 }
@@ -191,6 +194,14 @@ impl<E: Env> Target<E> {
         if let Some(history) = self.history_of(pool) {
             history.look_again(container);
         }
+    }
+
+    /// Returns when no aggregation of a container is to come that the services have permitted so far.
+    pub(super) async fn follow_advice(&self, pool: Uuid, container: Uuid) -> Result<(), Refusal> {
+        if let Some(history) = self.history_of(pool).filter(|history| history.advised.0.get() == container) {
+            history.advised.1.wait(self.epoch_now()?).await;
+        }
+        Ok(())
     }
 
     /// Returns when a pass has ended that began after this call.
@@ -320,6 +331,8 @@ async fn age<E: Env>(
         return Ok(());
     }
     let now = target.epoch_now()?;
+    history.advised.0.set(container);
+    let _advised = history.advised.1.begin(now);
     let ranges = match target.ask(Question::History { pool, container, keep_ms_max, now }).await? {
         Advice::Aggregate(ranges) => ranges,
         other => return Err(misunderstood(&other)),

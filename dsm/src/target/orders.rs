@@ -121,7 +121,11 @@ impl<E: Env> Target<E> {
                     ));
                 }
             }
-            Order::Readable { pool, container, epoch } => self.check_readable(pool, container, epoch)?,
+            Order::Readable { pool, container, epoch } => {
+                // It has to stay so. Later advice knows of the snapshot.
+                self.follow_advice(pool, container).await?;
+                self.check_readable(pool, container, epoch)?;
+            }
             Order::HistoryChanged { pool, container } => self.age_again(pool, container),
             Order::Age { pool, container } => self.age_now(pool, container).await?,
             Order::Allow { pool, container, bytes, favoured: (ordinal, more) } => {

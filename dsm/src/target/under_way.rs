@@ -1,4 +1,4 @@
-//! Transactions that have an epoch and are not done: who wants a whole state of that epoch waits for them.
+//! Transactions that have an epoch and are not done: who wants a whole state of that epoch waits for them. Aggregations are waited for in the same way.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 

@@ -129,7 +129,9 @@ impl<E: Env> Tier<E> {
         let pieces = runs(&self.vpool.region_use(region.number)?, PIECE_BYTES / region.code.row_bytes());
         let (mut left, mut worked) = (pieces.iter(), Duration::ZERO);
         while left.len() > 0 {
-            let (count, begun) = (pace.next(&self.site.endpoint, worked).await, self.site.now());
+            let engines = (region.code.data + new.len()) as u32;
+            let (count, begun) =
+                (pace.next_of_many(&self.site.endpoint, worked, engines).await, self.site.now());
             let filled = join_all(left.by_ref().take(count).map(|rows| self.fill(region, rows, &new))).await;
             filled.into_iter().collect::<Result<(), _>>()?;
             worked = self.site.now().since(begun);

@@ -121,9 +121,9 @@ impl<E: Env> Inner<E> {
         let is_in_doubt = |start: &u64| is_new || doubts.has(path, *start) || missed.has(path, *start);
         // A copy that only catches up goes on: otherwise each restart would leave data in one place.
         let is_stopped = || self.pace.is_stopped() && doubts.count().is_none();
-        // If this is the only storage, nothing could be mended.
-        if is_block_tier(path) && (!is_new || copy_count(self.endpoint.env()) > 1) {
-            self.mend_first(path, size, is_in_doubt, is_stopped).await;
+        if !is_new {
+            // What has decayed here must not cover what the copy has.
+            self.mend_blocks(path, size, is_in_doubt, is_stopped).await;
         }
         let mut file = open().await?;
         let (mut offset, mut worked) = (0, Duration::ZERO);
@@ -160,11 +160,16 @@ impl<E: Env> Inner<E> {
         if haste == Haste::GivesWay {
             file.flush().await?;
         }
+        drop(file);
+        if (is_new || doubts.count().is_none()) && copy_count(self.endpoint.env()) > 1 {
+            // Something may have decayed just before it was copied, and the copy that has it may go once this one is whole (seed 14250).
+            self.mend_blocks(path, size, is_in_doubt, is_stopped).await;
+        }
         session.copy(path.to_owned(), Step::Flush, None).await.map(drop)
     }
 
-    /// Has the store read the blocks that are about to be copied. What has decayed here is taken from a copy then, and does not cover it.
-    async fn mend_first(
+    /// Has the store read the blocks that are in doubt, if this is a block tier. What has decayed here is taken from a copy, and brought to all.
+    async fn mend_blocks(
         &self,
         path: &str,
         size: u64,
@@ -183,6 +188,7 @@ impl<E: Env> Inner<E> {
             self.pace.next(&self.endpoint, worked).await;
         };
         if let Some(target) = env.locals().get::<Target<E>>()
+            && is_block_tier(path)
             && wanted(0..size)
             && !env.planted(Bug::SpreadDecay)
         {

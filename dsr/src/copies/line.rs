@@ -111,6 +111,12 @@ impl Line {
         self.place.borrow().as_ref().is_none_or(|(next, _)| path < next.as_str())
     }
 
+    /// Whether changes of a file go to the copy.
+    pub fn has_reached(&self, path: &str) -> bool {
+        let is_open = |(next, is_there): &(String, bool)| *is_there && next == path;
+        self.has_passed(path) || self.place.borrow().as_ref().is_some_and(is_open)
+    }
+
     /// Returns when all changes before this one have ended.
     pub async fn until_ended(&self, number: u64) {
         while self.changing.borrow().first_key_value().is_some_and(|(first, _)| *first < number) {
@@ -123,8 +129,7 @@ impl Line {
         while self.closed.borrow().values().any(|closed| closed.overlaps(&part)) {
             self.moved.notified().await;
         }
-        let is_open = |(path, is_there): &(String, bool)| *is_there && *path == part.path;
-        let is_copied = self.has_passed(&part.path) || self.place.borrow().as_ref().is_some_and(is_open);
+        let is_copied = self.has_reached(&part.path);
         let number = self.next_number();
         self.last.set(number);
         self.changing.borrow_mut().insert(number, part);

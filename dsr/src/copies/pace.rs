@@ -49,6 +49,16 @@ impl Pace {
 
     /// Gives way to applications, after a step that has taken so long. Returns how many pieces the next step may have.
     pub async fn next<E: Env>(&self, endpoint: &Endpoint<E>, worked: Duration) -> usize {
+        self.next_of_many(endpoint, worked, 1).await
+    }
+
+    /// The same for work that all engines do at once, and of which each step keeps so many `engines` busy. So each is busy for as many others.
+    pub async fn next_of_many<E: Env>(
+        &self,
+        endpoint: &Endpoint<E>,
+        worked: Duration,
+        engines: u32,
+    ) -> usize {
         let (env, requests) = (endpoint.env(), endpoint.object_requests());
         let now = env.clock().now();
         if self.requests.replace(requests) != requests {
@@ -57,7 +67,7 @@ impl Pace {
         if now >= self.working_until.get() || env.planted(Bug::ForgottenApplications) {
             return PIECES_AT_ONCE;
         }
-        env.clock().sleep_until(now + REST_MAX.min(worked * REST_FACTOR)).await;
+        env.clock().sleep_until(now + REST_MAX.min(worked * REST_FACTOR) * engines).await;
         1
     }
 }

@@ -360,7 +360,9 @@ impl<E: Env> Copier for Sender<E> {
             let Some(session) = inner.session.borrow().clone() else { return (bytes, false) };
             // Nobody changes it meanwhile, here or there.
             let _closed = inner.line.close(Part { path: path.clone(), bytes: offset..offset + length }).await;
-            if !inner.line.has_passed(&path) || inner.endpoint.env().planted(Bug::ForgottenDecay) {
+            // A file that is being copied differs anyway. But what was mended here may have come there damaged.
+            let is_wanted = if right.is_empty() { Line::has_passed } else { Line::has_reached };
+            if !is_wanted(&inner.line, &path) || inner.endpoint.env().planted(Bug::ForgottenDecay) {
                 return (bytes, false);
             }
             let hash = hash_of(inner.endpoint.env(), bytes.as_slice()).await;

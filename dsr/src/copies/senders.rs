@@ -1,6 +1,10 @@
 //! Several copies of one storage.
 
-use std::{ops::Deref, ops::Range, rc::Rc, time::Duration};
+use std::{
+    ops::{Deref, Range},
+    rc::Rc,
+    time::Duration,
+};
 
 use daos_dsm::client::new_uuid;
 use daos_xstream::{Change, Choose, Clock, Copier, Doing, Env, IoBuffer, Mending};

@@ -1,5 +1,7 @@
 //! The next fault does not wait until the last one is repaired.
 
+use daos_dsm::rpc::members::Rebuild;
+
 use super::*;
 
 /// An engine is lost while clients write. The one that stands in for it is lost as soon as it has served for a moment. Returns how much is lost.
@@ -60,4 +62,38 @@ fn what_has_decayed_does_not_cover_a_copy_that_catches_up() {
         })
     };
     assert!(survives(None) && !survives(Some(Bug::SpreadDecay)));
+}
+
+/// Blocks decayed while their only copy moved to another engine. The new copy got the damage, and the old one went (seed 14250).
+#[test]
+fn what_decays_while_its_copy_moves_is_not_lost() {
+    const BYTES: usize = 6 << 20;
+    let survives = |after_ms: u64, bug: Option<Bug>| {
+        let system = System::new(0, ENGINES);
+        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        system.do_task(|_, service| make_on(service, vec![0]));
+        let bytes: Vec<u8> = (0..BYTES).map(|at| (at * at / 999) as u8).collect();
+        let data = IoBuffer::copy_of(&bytes);
+        system
+            .do_task(async move |_, service| array(&service).await.write(EPOCH_NOW, 0, data).await.1)
+            .expect("written");
+        let old = system.members()[0].copies[0].holder as usize;
+        system.wish(Rebuild::Drain(vec![old as u32])).expect("it may go");
+        let new = system.engines[ENGINES - old].disk();
+        let has_begun = || new.files().iter().any(|(path, _)| path.starts_with("copies/0/pools/"));
+        system.sim.run_until(Duration::from_secs(10), has_begun).expect("the copy moves");
+        system.run(Duration::from_millis(after_ms));
+        assert!(damage(&system, &system.engines[..1], "pools/", "/blocks") > 8);
+        system.drain(old);
+        // The new copy has to have it.
+        system.run(Duration::from_secs(3));
+        system.engines[0].kill(Loss::Power);
+        system.run(Duration::from_secs(10));
+        system.do_task(async move |_, service| {
+            let (read, outcome) = array(&service).await.read(EPOCH_NOW, 0, IoBuffer::zeroed(BYTES)).await;
+            outcome.is_ok() && read.as_slice() == bytes
+        })
+    };
+    assert!([0, 3, 10].into_iter().all(|after_ms| survives(after_ms, None)));
+    assert!(!survives(0, Some(Bug::SpreadDecay)), "nobody notices decay that spreads");
 }

@@ -32,7 +32,7 @@ use super::{
 };
 use crate::{
     rdb::{
-        Batch,
+        Batch, RECORD_BYTES,
         records::{decode, encode},
     },
     refusal::Refusal,
@@ -46,8 +46,10 @@ const SILENCE_TICKS: usize = 10;
 const BEHIND_MAX: u64 = 64;
 /// Bytes of entries in one message, as a rule.
 const MESSAGE_BYTES: u64 = 256 << 10;
-/// Bytes of the changes that are agreed on together, or written together, unless one alone has more.
-const TOGETHER_MAX: usize = 256 << 10;
+/// The part of the vpool's log that changes take which are agreed on together, or written together, unless one alone takes more.
+const TOGETHER_PART: u64 = 64;
+/// Some media have no log.
+const TOGETHER_LEAST: u64 = 32 << 10;
 /// Bytes of changes that may wait to be agreed on.
 const OPEN_BYTES_MAX: usize = 8 << 20;
 /// How long a disk may take before the replica waits for it with all else.
@@ -69,6 +71,8 @@ pub struct Member<E: Env> {
     node: RawNode<Log<E>>,
     /// Decides how long the replica is patient.
     seed: u64,
+    /// That [part](TOGETHER_PART) in bytes.
+    together_max: usize,
     /// Up to which question of [`Session::settled`](super::Session::settled) the others have been asked.
     asked: u64,
     /// In the order of the steps.
@@ -96,7 +100,9 @@ impl<E: Env> Member<E> {
         let node = RawNode::new(&config, log.clone(), &quiet).map_err(stopped)?;
         let seed = group.env.rng().next_u64();
         group.vote.set((log.head().term, log.head().vote));
-        Ok(Self { group: group.clone(), log, node, seed, asked: 0, writing: VecDeque::new() })
+        let together_max = (group.state.borrow().store().pool().log_usage().bytes / TOGETHER_PART)
+            .max(TOGETHER_LEAST) as usize;
+        Ok(Self { group: group.clone(), log, node, seed, together_max, asked: 0, writing: VecDeque::new() })
     }
 
     /// Drives the replica until it fails.
@@ -213,7 +219,7 @@ impl<E: Env> Member<E> {
             open += 1;
             let (batches, left) = {
                 let waiting = &mut *self.group.proposals.borrow_mut();
-                let batches: Vec<_> = waiting.drain(..how_many_fit(waiting)).collect();
+                let batches: Vec<_> = waiting.drain(..how_many_fit(waiting, self.together_max)).collect();
                 (batches, waiting.len() as u64)
             };
             let proposal = encode(&Proposal { term, number: self.group.submitted.get() - left, batches });
@@ -308,8 +314,8 @@ impl<E: Env> Member<E> {
         loop {
             let mut bytes = 0;
             let fits = |entry: &&Entry| {
-                bytes += entry.data.len();
-                bytes <= TOGETHER_MAX
+                bytes += RECORD_BYTES + entry.data.len();
+                bytes <= self.together_max
             };
             let count = rest.iter().take_while(fits).count().max(1).min(rest.len());
             let (some, later) = rest.split_at(count);
@@ -341,7 +347,7 @@ impl<E: Env> Member<E> {
                     }
                     weight += proposal.batches.iter().map(|(_, batch)| batch.weight()).sum::<usize>();
                     batches.extend(proposal.batches);
-                    if weight >= TOGETHER_MAX {
+                    if weight >= self.together_max {
                         let _ = self.written(|| state.apply(&batches, entry.index)).await?;
                         (batches, weight) = (Vec::new(), 0);
                     }
@@ -476,11 +482,11 @@ fn stopped(error: impl std::fmt::Display) -> Refusal {
 }
 
 /// How many of the first batches go into one entry: the log stores no longer ones. At least one does.
-fn how_many_fit(batches: &[(Uuid, Batch)]) -> usize {
+fn how_many_fit(batches: &[(Uuid, Batch)], bytes_max: usize) -> usize {
     let mut bytes = 0;
     let fits = |(_, batch): &&(Uuid, Batch)| {
         bytes += batch.weight();
-        bytes <= TOGETHER_MAX
+        bytes <= bytes_max
     };
     batches.iter().take_while(fits).count().max(1)
 }
