@@ -31,6 +31,8 @@ impl Cluster {
     /// Not before all copies are whole: who lacks one cannot lose as much. If fewer are lost, a disk decays besides.
     pub(crate) fn lose_disks(&self, ranks: &[usize]) -> Result<(), Stopped> {
         self.sim.heal_all();
+        // A disk that hangs is one failure more, and its copies count as whole until somebody writes (seed 29027).
+        self.engines.iter().for_each(|engine| engine.disk().hang(Duration::ZERO));
         self.start_engine();
         // Until it is known who was away.
         self.run_for(LEASE_WAITED)?;

@@ -115,6 +115,8 @@ fn leader_named_by(error: &RpcError, engines: &[Vec<Address>]) -> Option<usize> 
 
 /// How long the leader may say nothing before others are asked whether one of them leads.
 const SILENCE: Duration = Duration::from_secs(2);
+/// The same at first, for a target that asks. A client waits with it, and a stand-in begins with engines that may be dead.
+const SILENCE_OF_TARGETS: Duration = Duration::from_millis(250);
 
 /// Whoever refuses for so long may not be the one who serves any more.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -283,13 +285,17 @@ impl<E: Env> Caller<E> {
 
     /// Returns once another engine leads than the one that was asked, with what it says. The asked one may stand still, or work for
     /// long: others know.
-    async fn another_leads(&self, engines: &[Vec<Address>], asked: usize) -> RpcError {
+    async fn another_leads(&self, engines: &[Vec<Address>], asked: usize, call: &Call) -> RpcError {
         let opcode = Opcode::new(module::MANAGEMENT, management::MEMBERS);
-        let call = Call { opcode, timeout: SILENCE, ..Call::default() };
+        // Who is hasty goes on to the next engine by himself.
+        let is_target = call.opcode.module() == module::ENGINE && call.timeout > SILENCE;
+        let mut silence = if is_target { SILENCE_OF_TARGETS } else { SILENCE };
         let request = MembersRequest { identity: self.config().identity, after: Some(u32::MAX) };
         let (clock, body) = (self.env().clock(), control::encode(&request));
         loop {
-            clock.sleep_until(clock.now() + SILENCE).await;
+            clock.sleep_until(clock.now() + silence).await;
+            let call = Call { opcode, timeout: silence, ..Call::default() };
+            silence = SILENCE.min(silence * 2);
             for step in 1..engines.len() {
                 let other = (asked + step) % engines.len();
                 let is_leader = match self.attempt(&engines[other], &call, &[&body]).await {
@@ -343,7 +349,7 @@ impl<E: Env> Caller<E> {
                     _ => self.attempt(addresses, &call, &[&body]).await,
                 }
             };
-            let answer = match race(attempt, self.another_leads(engines, engine)).await {
+            let answer = match race(attempt, self.another_leads(engines, engine, &call)).await {
                 Either::First(answer) => answer,
                 Either::Second(refusal) => Err(refusal),
             };

@@ -456,11 +456,10 @@ fn told_by_a_former_leader(seed: u64, bug: Option<Bug>) -> u8 {
 
 #[test]
 fn a_former_leader_tells_nobody_what_is_old() {
-    assert!((0..8).all(|seed| told_by_a_former_leader(seed, None) != 1));
-    assert!(
-        (0..8).any(|seed| told_by_a_former_leader(seed, Some(Bug::ForgottenLeader)) == 1),
-        "the check sees nothing"
-    );
+    // In few schedules he answers before he hears of the next one.
+    let telling = (0..100).find(|seed| told_by_a_former_leader(*seed, Some(Bug::ForgottenLeader)) == 1);
+    let telling = telling.expect("the check sees nothing");
+    assert!((0..8).chain([telling]).all(|seed| told_by_a_former_leader(seed, None) != 1));
 }
 
 /// The leader of the services stands still, and another one gives somebody a handle, and makes a pool. Then the first one is asked to close and to

@@ -11,7 +11,12 @@ fn lost_with_stand_in(seed: u64, bug: Option<Bug>) -> usize {
     system.run(Duration::from_secs(4));
     bug.into_iter().for_each(|bug| system.sim.plant(bug));
     let lost = seed as usize % 5;
+    // Its last writes reach one copy only.
+    let second = system.members()[lost].copies[1].holder as usize;
+    system.sim.partition(&system.engines[lost], &system.engines[second]);
+    system.run(Duration::from_millis(50));
     system.engines[lost].kill(Loss::Power);
+    system.sim.heal_all();
     let stands_in = || system.machines.stand_ins().into_iter().next();
     system.sim.run_until(Duration::from_secs(10), || stands_in().is_some()).expect("a copy takes over");
     let before = told.values.borrow().clone();
@@ -32,7 +37,7 @@ fn the_second_copy_can_serve_throughout_a_takeover() {
         let lost = AssertUnwindSafe(|| lost_with_stand_in(*seed, Some(Bug::ForgottenLevelling)));
         catch_unwind(lost).is_ok_and(|lost| lost == 0)
     };
-    assert!(!(0..40).all(|seed| is_survived(&seed)), "nobody notices the canary");
+    assert!(!(0..5).all(|seed| is_survived(&seed)), "nobody notices the canary");
 }
 
 /// Blocks decayed that nobody read. Then the holder of their copy started again, and was made equal: damage covered the only good bytes.
@@ -96,4 +101,26 @@ fn what_decays_while_its_copy_moves_is_not_lost() {
     };
     assert!([0, 3, 10].into_iter().all(|after_ms| survives(after_ms, None)));
     assert!(!survives(0, Some(Bug::SpreadDecay)), "nobody notices decay that spreads");
+}
+
+/// Each target of a stand-in looked for the leader at its first call, and waited two seconds for each dead engine before him in the list.
+#[test]
+fn the_first_call_to_a_stand_in_waits_for_no_dead_engine() {
+    let system = System::with_copies(0, 5, 2);
+    system.do_task(|_, service| make(service));
+    let client = system.sim.add_node(1);
+    let service = system.client(&client.env(0));
+    let kv = system.sim.block_on(&client, async move |_| open(&service).await).expect("it ends");
+    system.run(Duration::from_secs(3));
+    system.engines[0].kill(Loss::Power);
+    system.run(Duration::from_secs(8));
+    let took = system.sim.block_on(&client, async move |env| {
+        let begun = env.clock().now();
+        for key in 0..40 {
+            kv.put(EPOCH_NOW, &[key], b"value").await.expect("written");
+        }
+        env.clock().now().since(begun)
+    });
+    let took = took.expect("it ends");
+    assert!(took < Duration::from_secs(2), "{took:?}");
 }
