@@ -126,10 +126,9 @@ impl<E: Env> ObjectIo<E> {
             }
         };
         match race(caller.peer(&addresses), until_moved).await {
-            Either::First(peer) => peer,
-            Either::Second(()) => {
-                Err(FabricError::Unreachable("the target is elsewhere by now".to_owned()).into())
-            }
+            // Another call may have followed a newer map meanwhile. Nobody would forget this way any more (seed 36726).
+            Either::First(peer) if self.addresses(ordinal).as_ref() == Some(&target.addresses) => peer,
+            _ => Err(FabricError::Unreachable("the target is elsewhere by now".to_owned()).into()),
         }
     }
 
