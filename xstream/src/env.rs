@@ -93,6 +93,20 @@ pub enum Bug {
     ForgottenLevelling,
     /// Blocks that have decayed are copied over good ones.
     SpreadDecay,
+    /// A client that connects gets a pool map which is only proposed.
+    ProposedMap,
+    /// A snapshot of a past epoch does not wait for an aggregation that is permitted already.
+    HastySnapshot,
+    /// A pool is removed from an engine that has not been told to close it.
+    HastyRemoval,
+    /// A client keeps the way to a target that has moved while it connected.
+    OldWay,
+    /// An engine that runs is awaited for ever, although its storage cannot be filled.
+    EndlessWait,
+    /// A new leader does not know the racks of engines that are away.
+    ForgottenRack,
+    /// A lost column is not made anew, because its region is older than the racks.
+    NewRack,
     /// Data that was loaded is not compared with its checksum.
     SkippedChecksum,
 }

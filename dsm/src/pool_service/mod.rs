@@ -4,6 +4,7 @@
 //!
 //! * A request is: who asks, then one [command], then [settled](crate::rdb::Rdb::settled), then the reply. Nothing that is
 //!   only proposed is visible to a client or a target.
+//! * So an answer is read before the settling. What is read afterwards may have been proposed meanwhile.
 //! * Targets are told by [orders](crate::rpc::target::Order), and know nothing of what is here.
 
 use std::{

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use daos_xstream::{Env, rpc::Status};
+use daos_xstream::{Bug, Env, rpc::Status};
 use uuid::Uuid;
 
 use super::{
@@ -90,8 +90,10 @@ impl<E: Env> PoolService<E> {
         self.apply(&pool, &Command::Connect { handle: ask.handle, record })?;
         self.used(&pool, ask.handle, &ask.responder);
         // Not afterwards: a newer one may get lost with this leader, and the next one gives its version to another map (seed 3255).
-        let map = pool.tables.borrow().map.changes_since(0);
+        let read_map = || pool.tables.borrow().map.changes_since(0);
+        let map = read_map();
         pool.rdb.settled().await?;
+        let map = if self.env.planted(Bug::ProposedMap) { read_map() } else { map };
         Ok(PoolConnected { uuid: pool.uuid, map, granted })
     }
 

@@ -34,6 +34,8 @@ pub struct Reach<E: Env> {
     is_away: Rc<Cell<bool>>,
     /// How many copies there are of an engine's storage.
     copies: Rc<RefCell<BTreeMap<u32, u8>>>,
+    /// Engines that an administrator has excluded. Nobody stands in for them.
+    pub excluded: Rc<RefCell<BTreeSet<u32>>>,
     /// The engine that this way takes in: no other one leads there yet.
     taking_in: Option<u32>,
 }
@@ -41,8 +43,8 @@ pub struct Reach<E: Env> {
 impl<E: Env> Clone for Reach<E> {
     fn clone(&self) -> Self {
         let (own, others) = (self.own.clone(), self.others.clone());
-        let (is_away, copies) = (self.is_away.clone(), self.copies.clone());
-        Self { rank: self.rank, own, others, term: self.term, is_away, copies, taking_in: self.taking_in }
+        let (is_away, copies, excluded) = (self.is_away.clone(), self.copies.clone(), self.excluded.clone());
+        Self { own, others, is_away, copies, excluded, ..*self }
     }
 }
 
@@ -50,8 +52,8 @@ impl<E: Env> Reach<E> {
     /// The way from the engine of this rank.
     pub fn new(env: &E, rank: u32, others: Option<Rc<Engines<E>>>) -> Self {
         let term = others.as_ref().map_or(0, |others| others.term());
-        let (is_away, copies) = Default::default();
-        Self { rank, own: Peers::new(env), others, term, is_away, copies, taking_in: None }
+        let (is_away, copies, excluded) = Default::default();
+        Self { rank, own: Peers::new(env), others, term, is_away, copies, excluded, taking_in: None }
     }
 
     /// Whether this bug was planted.

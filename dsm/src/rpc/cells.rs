@@ -11,7 +11,7 @@ pub struct CellHolder {
     pub rank: u32,
     /// Identity of its storage. What it held under another one is lost.
     pub storage: Uuid,
-    /// Path of its fault domains; `None`: the leader has not heard it yet.
+    /// Path of its fault domains; `None`: it has never served, or is drained.
     pub fault_domain: Option<String>,
     /// Addresses of each of its targets; none while it is away. A stand-in has no cells.
     pub targets: Vec<Vec<Address>>,

@@ -4,15 +4,15 @@
 //!
 //! # Invariants
 //!
-//! * Nothing here is stored: a new leader hears it again.
+//! * A new leader hears all of this again. Only fault domains are stored: a rack that is away must still count.
 //! * An engine is drained when all have said that it has none of their cells.
 
 use std::{
     cell::RefCell,
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
 };
 
-use daos_xstream::{Clock, Env, Time, rpc::Status};
+use daos_xstream::{Bug, Clock, Env, Time, rpc::Status};
 use uuid::Uuid;
 
 use super::{System, copies::ENGINE_AWAITED, several::Links};
@@ -88,21 +88,27 @@ impl<E: Env> System<E> {
         let holder = |(&rank, &storage): (&u32, &Uuid)| {
             let join = engines.get(&rank).filter(|member| !member.stands_in).map(|member| &member.join);
             let targets = join.map(|join| join.targets.clone()).or_else(|| self.waiting(rank));
-            let (last, fault_domain) = seen.entry(rank).or_insert((now, None));
+            let (last, fault_domain) = match seen.entry(rank) {
+                Entry::Occupied(seen) => seen.into_mut(),
+                Entry::Vacant(unseen) => {
+                    let stored = self.register.fault_domain(rank)?;
+                    unseen.insert((now, stored.filter(|_| !self.env.planted(Bug::ForgottenRack))))
+                }
+            };
             *last = if targets.is_some() { now } else { *last };
             *fault_domain = join.map(|join| join.fault_domain.clone()).or(fault_domain.take());
             let wish = self.wishes.of(rank);
             let is_given_up = targets.is_none() && (wish.is_unawaited || now.since(*last) >= ENGINE_AWAITED);
             let targets = targets.iter().flatten().map(|addresses| over_network(addresses)).collect();
-            CellHolder {
+            Ok(CellHolder {
                 rank,
                 storage,
-                fault_domain: fault_domain.clone(),
+                fault_domain: fault_domain.clone().filter(|_| !wish.is_drained),
                 targets,
                 is_leaving: wish.is_drained || is_given_up,
-            }
+            })
         };
-        let list: Vec<CellHolder> = self.register.engines()?.iter().map(holder).collect();
+        let list = self.register.engines()?.iter().map(holder).collect::<Result<Vec<_>, Refusal>>()?;
         if list != self.cells.list.borrow().1 {
             self.cells.list.replace((new_uuid(&self.env), list));
         }

@@ -57,8 +57,10 @@ pub struct Copies {
     reports: RefCell<BTreeMap<u32, Vec<CopyReport>>>,
     /// What engines have said last of their devices.
     moves: RefCell<BTreeMap<u32, u64>>,
-    /// Engines that are away, and since when.
-    missed: RefCell<BTreeMap<u32, Time>>,
+    /// Engines that cannot hold copies, and since when.
+    missed_holders: RefCell<BTreeMap<u32, Time>>,
+    /// Engines that have gone or have failed to take their storage back, and since when. They stay here until they have everything.
+    missed_owners: RefCell<BTreeMap<u32, Time>>,
     /// Engines that have everything again while another one still stands in for them, and since when.
     returned: RefCell<BTreeMap<u32, Time>>,
     /// Engines that have not taken a copy to its end, and when.
@@ -248,10 +250,10 @@ impl<E: Env> System<E> {
         !self.is_stood_in(rank) && self.engines.borrow().get(&rank).is_some_and(|member| member.is_in)
     }
 
-    /// Whether an engine that is away may be back soon.
-    fn is_awaited(&self, rank: u32, for_long: Duration) -> bool {
+    /// Whether an engine that is missed may be back soon.
+    fn is_awaited(&self, rank: u32, missed: &RefCell<BTreeMap<u32, Time>>, for_long: Duration) -> bool {
         let now = self.env.clock().now();
-        let since = *self.copies.missed.borrow_mut().entry(rank).or_insert(now);
+        let since = *missed.borrow_mut().entry(rank).or_insert(now);
         now.since(since) < for_long && !self.wishes.of(rank).is_unawaited
     }
 
@@ -294,12 +296,14 @@ impl<E: Env> System<E> {
         let (rank, mut storages) = (asked.rank, self.copies.of(asked.rank));
         let others = self.register.engines()?.len().saturating_sub(1);
         storages.wanted = asked.wanted.min(u8::try_from(others).unwrap_or(u8::MAX));
+        let is_lost = self.is_engine_lost(asked, &storages);
         for index in (0..storages.others.len()).rev() {
             let before = storages.others[index];
             let state = asked.state_of(before.session);
             let is_forsaken = self.is_forsaken(rank, before.place);
-            if !is_forsaken {
-                self.copies.missed.borrow_mut().remove(&before.place.engine(rank));
+            let missed = &self.copies.missed_holders;
+            if !is_forsaken && (before.place != Place::Own || self.env.planted(Bug::EndlessWait)) {
+                missed.borrow_mut().remove(&before.place.engine(rank));
             }
             let is_whole = state == Some(CopyState::Whole) && !is_forsaken;
             if is_whole {
@@ -312,9 +316,8 @@ impl<E: Env> System<E> {
                 Place::Own => None,
                 // Who has only started again has forgotten the session, and lacks little.
                 Place::At(_) if !is_forsaken && before.can_serve() => None,
-                Place::At(holder) => {
-                    Some(holder).filter(|holder| !is_forsaken || !self.is_awaited(*holder, HOLDER_AWAITED))
-                }
+                Place::At(holder) => Some(holder)
+                    .filter(|holder| !is_forsaken || !self.is_awaited(*holder, missed, HOLDER_AWAITED)),
             };
             // What nobody has begun is no news.
             if moves_on.is_none() && !before.can_serve() && state.is_none() {
@@ -337,10 +340,6 @@ impl<E: Env> System<E> {
             }
             other.into_iter().for_each(|other| storages.others.insert(index, other));
         }
-        // Who may never return gets everything, if he does. Until then somebody else has it.
-        let is_lost = storages.stands_in()
-            && self.is_forsaken(rank, Place::Own)
-            && !self.is_awaited(rank, ENGINE_AWAITED);
         self.follow_drains(rank, &mut storages);
         self.choose_holders(rank, &mut storages, is_lost);
         self.agree(rank, storages.clone())?;
@@ -354,6 +353,20 @@ impl<E: Env> System<E> {
             Some(CopyTo { session: other.session, targets, is_behind: other.content == Content::Behind })
         };
         Ok(storages.others.iter().filter_map(copy_to).collect())
+    }
+
+    /// Whether an engine may never serve again: it stays away, or copying to it fails. It gets everything if it can. Until then somebody else has it.
+    fn is_engine_lost(&self, asked: &CopyAsked, storages: &Storages) -> bool {
+        let own = storages.others.iter().find(|other| other.place == Place::Own);
+        let (state, missed) = (own.and_then(|own| asked.state_of(own.session)), &self.copies.missed_owners);
+        let fails = state == Some(CopyState::Lost) && !self.env.planted(Bug::EndlessWait);
+        if storages.stands_in() && (fails || self.is_forsaken(asked.rank, Place::Own)) {
+            return !self.is_awaited(asked.rank, missed, ENGINE_AWAITED);
+        }
+        if own.is_none() || state == Some(CopyState::Whole) {
+            missed.borrow_mut().remove(&asked.rank);
+        }
+        false
     }
 
     /// Of the copies that an engine has, those that nobody needs: there are as many elsewhere as there shall be.

@@ -102,6 +102,7 @@ impl<E: Env> System<E> {
         let stands_in = copies.is_some_and(|copies| copies.stands_in);
         if !stands_in {
             self.register.claim(rank, join.storage).await?;
+            self.register.note_fault_domain(rank, &join.fault_domain)?;
         }
         self.check_wanted(rank)?;
         if self.session.is_some() && !stands_in && self.register.engines()?.get(&rank) != Some(&join.storage)

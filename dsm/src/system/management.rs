@@ -6,7 +6,7 @@ use std::{
     rc::Rc,
 };
 
-use daos_xstream::{Env, join_all, rpc::Status};
+use daos_xstream::{Bug, Env, join_all, rpc::Status};
 use uuid::Uuid;
 
 use super::{System, shares::bytes_by_engine};
@@ -346,8 +346,15 @@ impl<E: Env> System<E> {
     pub(super) async fn pool_remove(&self, uuid: Uuid, targets: &Targets<E>) {
         self.maps_told.borrow_mut().retain(|(pool, _), _| *pool != uuid);
         let removed = async {
-            let targets = self.reach.to(self.register.with_earlier(uuid, targets.ids.clone())?);
-            let removals = targets.ranks().into_iter().map(|rank| self.remove_from(uuid, &targets, rank));
+            let mut ids = self.register.with_earlier(uuid, targets.ids.clone())?;
+            if self.env.planted(Bug::HastyRemoval) {
+                targets.tell(Order::PoolClose { pool: uuid }).await?;
+                targets.tell(Order::PoolRemove { pool: uuid }).await?;
+                return self.register.forget(uuid).await;
+            }
+            ids.sort_by_key(|id| id.rank);
+            let engines = ids.chunk_by(|one, other| one.rank == other.rank);
+            let removals = engines.map(|there| self.remove_from(uuid, there));
             join_all(removals).await.into_iter().collect::<Result<(), _>>()?;
             self.register.forget(uuid).await
         };
@@ -357,8 +364,8 @@ impl<E: Env> System<E> {
     }
 
     /// Takes a pool off one engine. Only one that has itself closed it removes it: one that is being taken in may have it open (seed 7381).
-    async fn remove_from(&self, pool: Uuid, targets: &Targets<E>, rank: u32) -> Result<(), Refusal> {
-        let there = self.reach.to(targets.ids.iter().copied().filter(|id| id.rank == rank).collect());
+    async fn remove_from(&self, pool: Uuid, targets: &[TargetId]) -> Result<(), Refusal> {
+        let (there, rank) = (self.reach.to(targets.to_vec()), targets[0].rank);
         let close =
             async |id: &TargetId| self.reach.to(vec![*id]).tell_those_there(Order::PoolClose { pool }).await;
         for closed in join_all(there.ids.iter().map(close)).await {

@@ -44,8 +44,6 @@ const EVENTS_MAX: usize = 1000;
 /// What is known of engines that are not there, and what has happened.
 #[derive(Default)]
 pub struct Chronicle {
-    /// An administrator does not want them.
-    excluded: BTreeSet<u32>,
     /// The system goes on without them. True: they had said that they stop.
     pub gone: BTreeMap<u32, bool>,
     /// They and others do not reach each other, so they have to stay out.
@@ -102,7 +100,7 @@ impl<E: Env> System<E> {
             term: self.session.as_ref().map_or(0, Session::term),
             joined: self.engines.borrow().values().filter(|member| member.is_in).count() as u64,
             missing: chronicle.gone.len() as u64,
-            excluded: chronicle.excluded.len() as u64,
+            excluded: self.reach.excluded.borrow().len() as u64,
             events: chronicle.events.back().map_or(0, |event| event.number),
             cells: CellState::of_all(self.engines.borrow().keys().map(|rank| self.cells_of(*rank))),
         }
@@ -110,7 +108,8 @@ impl<E: Env> System<E> {
 
     /// Loads what is known of the engines, for a new leader.
     pub fn load_chronicle(&self) -> Result<(), Refusal> {
-        let (excluded, events) = (self.register.excluded()?, self.register.events()?);
+        self.reach.excluded.replace(self.register.excluded()?);
+        let events = self.register.events()?;
         let leads = |event: &&Event| event.kind == EventKind::Leads;
         let leader = events.iter().rev().find(leads).map(|event| event.rank);
         let of_engines = events.iter().filter(|event| event.kind != EventKind::Leads);
@@ -121,7 +120,7 @@ impl<E: Env> System<E> {
         let revocations = users.map(|user| (user.revoked_until_us, user.uid)).collect();
         self.learn_revocations(&revocations);
         *self.chronicle.borrow_mut() =
-            Chronicle { excluded, events: events.into(), revocations, apart, ..Chronicle::default() };
+            Chronicle { events: events.into(), revocations, apart, ..Chronicle::default() };
         if leader != Some(self.config.rank) {
             self.note(EventKind::Leads, self.config.rank);
         }
@@ -151,7 +150,7 @@ impl<E: Env> System<E> {
     pub fn members(&self, request: &MembersRequest, bytes_max: usize) -> Result<Members, Refusal> {
         self.list_cell_holders()?;
         let (engines, chronicle) = (self.engines.borrow(), self.chronicle.borrow());
-        let state_of = |rank: u32| match (chronicle.excluded.contains(&rank), engines.get(&rank)) {
+        let state_of = |rank: u32| match (self.is_excluded(rank), engines.get(&rank)) {
             (true, _) => MemberState::AdminExcluded,
             (false, Some(member)) if member.is_in => MemberState::Joined,
             (false, Some(_)) => MemberState::Starting,
@@ -217,7 +216,7 @@ impl<E: Env> System<E> {
         }
         for rank in &request.ranks {
             let changed = {
-                let excluded = &mut self.chronicle.borrow_mut().excluded;
+                let excluded = &mut self.reach.excluded.borrow_mut();
                 if request.is_out { excluded.insert(*rank) } else { excluded.remove(rank) }
             };
             if changed {
@@ -232,7 +231,7 @@ impl<E: Env> System<E> {
                 true => self.engines.borrow().contains_key(rank),
                 false => !self.reach.is_out(*rank),
             };
-            is_there && self.chronicle.borrow().excluded.contains(rank)
+            is_there && self.is_excluded(*rank)
         };
         let clock = self.env.clock();
         while request.is_out && !session.is_over() && request.ranks.iter().any(may_serve) {
@@ -308,7 +307,7 @@ impl<E: Env> System<E> {
         self.register.give_up(rank)?;
         // Whoever takes its place is wanted.
         self.wish(rank, |wish| Wish { is_drained: false, ..wish })?;
-        if self.chronicle.borrow_mut().excluded.remove(&rank) {
+        if self.reach.excluded.borrow_mut().remove(&rank) {
             self.register.exclude(rank, false)?;
         }
         self.note(
@@ -345,7 +344,7 @@ impl<E: Env> System<E> {
 
     /// Whether an administrator has excluded an engine.
     pub fn is_excluded(&self, rank: u32) -> bool {
-        self.chronicle.borrow().excluded.contains(&rank)
+        self.reach.excluded.borrow().contains(&rank)
     }
 
     /// An engine has stopped, and serves nobody.
@@ -396,10 +395,7 @@ impl<E: Env> System<E> {
         let stood_in = self.engines.borrow_mut().remove(&rank).is_some_and(|member| member.stands_in);
         self.reach.lose(rank);
         self.chronicle.borrow_mut().gone.insert(rank, has_stopped);
-        let (is_excluded, is_apart) = {
-            let chronicle = self.chronicle.borrow();
-            (chronicle.excluded.contains(&rank), chronicle.apart.contains(&rank))
-        };
+        let (is_excluded, is_apart) = (self.is_excluded(rank), self.chronicle.borrow().apart.contains(&rank));
         match (has_stopped, is_apart) {
             _ if is_excluded || self.wishes.is_leaving(rank, self.copies.of(rank).serves) => {}
             // The engine itself is back.

@@ -43,6 +43,8 @@ const EXCLUDED: &[u8] = b"x ";
 const STORAGES: &[u8] = b"s ";
 /// The same of what an administrator wants of an engine.
 const WISH: &[u8] = b"w ";
+/// The same of the fault domains in which an engine has served last.
+const FAULT_DOMAIN: &[u8] = b"d ";
 /// The same of users with keys: their numbers follow, highest byte first.
 const USER: &[u8] = b"u ";
 /// What the keys of events begin with. Their numbers follow, highest byte first.
@@ -289,11 +291,14 @@ impl<E: Env> Register<E> {
         }
     }
 
-    /// The rank of a storage. A new one gets one that was given up, or the next that is free, from `first` on.
+    /// The rank of a storage. A new one gets one that was given up, or the next that is free, from `first` on. Drained ranks stay empty.
     pub async fn enrol(&self, storage: Uuid, first: u32) -> Result<u32, Refusal> {
         let engines = self.engines()?;
+        let wishes = self.wishes()?;
+        let is_drained = |rank: &u32| wishes.get(rank).is_some_and(|wish| wish.is_drained);
         let next = || {
-            let given_up = engines.range(first..).find(|(_, storage)| storage.is_nil());
+            let given_up =
+                engines.range(first..).find(|(rank, storage)| storage.is_nil() && !is_drained(rank));
             let after_last = || engines.last_key_value().map_or(first, |(last, _)| first.max(last + 1));
             given_up.map_or_else(after_last, |(rank, _)| *rank)
         };
@@ -366,6 +371,21 @@ impl<E: Env> Register<E> {
     /// Notes what an administrator wants of an engine. The session settles it.
     pub fn note_wish(&self, rank: u32, wish: Wish) -> Result<(), Refusal> {
         self.note_of_rank(WISH, rank, &wish)
+    }
+
+    /// The fault domains in which an engine has served last.
+    pub fn fault_domain(&self, rank: u32) -> Result<Option<String>, Refusal> {
+        let Self::Records(session, _) = self else { return Ok(None) };
+        let bytes = session.get(Uuid::nil(), Table::Main, &[FAULT_DOMAIN, &rank.to_be_bytes()].concat())?;
+        bytes.map(|bytes| decode(&bytes)).transpose()
+    }
+
+    /// Notes them, if that is news. The session settles it.
+    pub fn note_fault_domain(&self, rank: u32, path: &str) -> Result<(), Refusal> {
+        match self.fault_domain(rank)?.as_deref() == Some(path) {
+            true => Ok(()),
+            false => self.note_of_rank(FAULT_DOMAIN, rank, &path),
+        }
     }
 
     fn by_rank<T: DeserializeOwned>(&self, kind: &[u8]) -> Result<BTreeMap<u32, T>, Refusal> {

@@ -123,7 +123,9 @@ impl<E: Env> Target<E> {
             }
             Order::Readable { pool, container, epoch } => {
                 // It has to stay so. Later advice knows of the snapshot.
-                self.follow_advice(pool, container).await?;
+                if !self.env.planted(Bug::HastySnapshot) {
+                    self.follow_advice(pool, container).await?;
+                }
                 self.check_readable(pool, container, epoch)?;
             }
             Order::HistoryChanged { pool, container } => self.age_again(pool, container),

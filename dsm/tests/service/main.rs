@@ -13,6 +13,7 @@ mod members;
 mod objects;
 mod pools;
 mod quota;
+mod races;
 mod replica_room;
 mod replicas;
 mod schedules;

@@ -2,27 +2,30 @@
 
 use std::time::Duration;
 
-use crate::common::{Cluster, POOL_BYTES, label, name};
+use crate::{
+    common::{Cluster, POOL_BYTES, at, kv, label, name},
+    several::{Engines, connect},
+};
 use daos_dsm::{
     access::Capabilities,
     client::{ContainerHandle, DsmError, OpenOptions, PoolHandle, PoolSpec},
     rpc::{
         container,
-        control::{self, Name},
+        control::{self, ContainerProperties, Name},
         module,
         object::{UpdateRecord, flags},
     },
 };
 use daos_types::Epoch;
 use daos_xstream::{
-    Clock, Either, Env, race,
+    Bug, Clock, Either, Env, race,
     rpc::{Call, Opcode, Status},
 };
 use daos_xstream_sim::{Config, Loss};
 use uuid::Uuid;
 
 /// A disk so slow that whoever asks meanwhile is answered before something is durable, if he is answered too early.
-fn slow() -> Config {
+pub fn slow() -> Config {
     Config {
         flush_latency_ns: (5_000_000, 40_000_000),
         write_latency_ns: (1_000_000, 20_000_000),
@@ -204,8 +207,7 @@ fn a_target_hears_of_a_handle_when_it_is_settled() {
                 hold: true,
                 shared: false,
             };
-            let global =
-                (handle, container, control::ContainerProperties::transactional(), capabilities, Epoch(1));
+            let global = (handle, container, ContainerProperties::transactional(), capabilities, Epoch(1));
             let known =
                 ContainerHandle::global_to_local(pool.clone(), &control::encode(&global)).expect("a handle");
             let opened = async {
@@ -220,7 +222,7 @@ fn a_target_hears_of_a_handle_when_it_is_settled() {
                 let (io, clock) = (known.objects(), client.caller.env().clock());
                 let record = [UpdateRecord::Value { key: b"stray", value: b"v" }];
                 // The other target than that of the pool's records: it has a log of its own.
-                let place = crate::common::at(1, crate::common::kv(1));
+                let place = at(1, kv(1));
                 while let Err(error) = io.update(place, Epoch(1), flags::DURABLE, b"", &record).await {
                     assert_eq!(error.status(), Status::BAD_HANDLE, "{error}");
                     clock.sleep_until(clock.now() + Duration::from_micros(300)).await;
@@ -238,4 +240,47 @@ fn a_target_hears_of_a_handle_when_it_is_settled() {
         });
         assert_eq!(found, None, "seed {seed}");
     }
+}
+
+/// Clients connect while a pool grows. All power fails when one of them has the new map. Returns whether the pool has grown for good.
+fn keeps_the_map_that_was_told(seed: u64, bug: Option<Bug>) -> bool {
+    let system = Engines::new(seed);
+    bug.into_iter().for_each(|bug| system.sim.plant(bug));
+    let client = system.sim.add_node(1);
+    let service = system.client(&client.env(0));
+    let told = system.sim.block_on(&client, |_| async move {
+        let spec =
+            PoolSpec { label: Some(label("tank")), bytes: POOL_BYTES, ranks: vec![0], ..PoolSpec::default() };
+        let before = service.pool_create(&spec).await.expect("a pool").targets as usize;
+        let grown = async {
+            service.pool_extend(name("tank"), Vec::new()).await.expect("grown");
+            std::future::pending().await
+        };
+        let seen = async {
+            loop {
+                let targets = connect(&service).await.map().targets().len();
+                if targets > before {
+                    return targets;
+                }
+            }
+        };
+        let (Either::First(targets) | Either::Second(targets)) = race(grown, seen).await;
+        targets
+    });
+    client.kill(Loss::Process);
+    let before = system.up.get();
+    (0..system.engines.len()).for_each(|rank| system.restart(rank));
+    system.wait_for(before + system.engines.len() as u32);
+    let client = system.sim.add_node(1);
+    let service = system.client(&client.env(0));
+    let kept = system.sim.block_on(&client, |_| async move { connect(&service).await.map().targets().len() });
+    kept.expect("it ends") == told.expect("it ends")
+}
+
+/// A client got a map that was only proposed. The next leader gave its version to another map, which the client never took (seed 3255).
+#[test]
+fn who_connects_gets_a_map_that_lasts() {
+    let is_lost = |seed: &u64| !keeps_the_map_that_was_told(*seed, Some(Bug::ProposedMap));
+    let telling = (0..40).find(is_lost).expect("the check sees nothing");
+    assert!((0..4).chain([telling]).all(|seed| keeps_the_map_that_was_told(seed, None)));
 }

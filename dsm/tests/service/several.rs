@@ -44,7 +44,7 @@ impl Engines {
         Self::with(seed, Config::default())
     }
 
-    fn with(seed: u64, config: Config) -> Self {
+    pub fn with(seed: u64, config: Config) -> Self {
         let sim = Simulation::new(seed, config);
         let engines: Vec<Node> = (0..ENGINES).map(|_| sim.add_node(CORES)).collect();
         engines.iter().for_each(Node::trust);

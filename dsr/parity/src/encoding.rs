@@ -91,6 +91,14 @@ impl<E: Env> Tier<E> {
             if is_thorough {
                 rests_until = self.site.now() + WAITED.min(self.site.now().since(begun) * REST_FACTOR);
             }
+        }
+    }
+
+    /// Gives free blocks to the device for ever. A pass over all arrays takes long, and their cells need the room meanwhile.
+    pub async fn keep_trimming(&self) {
+        loop {
+            self.site.sleep(INTERVAL).await;
+            self.site.in_service().await;
             if let Err(error) = self.vpool.trim().await {
                 tracing::warn!(%error, "free blocks still take room on the device");
             }
@@ -179,7 +187,7 @@ impl<E: Env> Tier<E> {
         code: Code,
         batch: &'a [Movable],
     ) -> Result<Option<(FarBlocks, Vec<(&'a Movable, u64)>)>, Refusal> {
-        if self.new_columns(code, Vec::new()).len() < code.width() {
+        if self.new_columns(&self.site.holders(), code, Vec::new()).len() < code.width() {
             return Err(Refusal::new(Status::TRY_AGAIN, "too few engines are there"));
         }
         let (mut packed, mut places) = (Vec::new(), Vec::new());

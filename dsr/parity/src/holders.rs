@@ -6,8 +6,9 @@
 //! * Any two engines share regions equally often. So all take part in a repair.
 //! * Fault domains count at the first level at which engines differ: racks, if there are several.
 //! * A domain has several columns only if the code still survives as many lost domains as copies do.
+//! * A region that is older than the racks, and cannot spread over them, still gets a column for each that it loses.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, rc::Rc};
 
 use daos_dsm::rpc::cells::CellHolder;
 use daos_dsr::placement::hash;
@@ -26,7 +27,7 @@ pub enum Standing {
 }
 
 /// An edition of the leader's list.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Holders {
     /// Nil: the leader has said nothing yet.
     pub(crate) edition: Uuid,
@@ -36,6 +37,8 @@ pub struct Holders {
     /// For each engine, the lowest rank in its fault domain.
     domains: BTreeMap<u32, u32>,
     copies: usize,
+    /// The same list, in which each engine is a fault domain.
+    by_engine: Option<Rc<Self>>,
 }
 
 impl Holders {
@@ -53,13 +56,16 @@ impl Holders {
             .iter()
             .filter_map(|(rank, path)| Some((*rank, *first.entry(path.get(level?)).or_insert(*rank))));
         let all: BTreeMap<_, _> = list.iter().map(|holder| (holder.rank, holder.clone())).collect();
-        Self {
-            edition,
-            ranks: all.keys().copied().collect(),
-            all,
-            domains: domains.collect(),
-            copies: copies.into(),
-        }
+        let ranks = all.keys().copied().collect();
+        let by_engine = Self { edition, ranks, all, copies: copies.into(), ..Self::default() };
+        Self { domains: domains.collect(), by_engine: Some(Rc::new(by_engine.clone())), ..by_engine }
+    }
+
+    /// The list by which a region is repaired that has columns on these engines.
+    pub fn for_region(self: Rc<Self>, code: Code, mut ranks: Vec<u32>) -> Rc<Self> {
+        ranks.retain(|rank| !self.is_leaving(*rank));
+        let is_crowded = (0..ranks.len()).any(|at| !self.admits(code, ranks[at], &ranks[..at]));
+        self.by_engine.clone().filter(|_| is_crowded && !self.suffice_for(code)).unwrap_or(self)
     }
 
     pub(crate) fn standing(&self, column: &Column) -> Standing {

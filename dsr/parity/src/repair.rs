@@ -106,7 +106,7 @@ impl<E: Env> Tier<E> {
 
     /// Makes anew the columns that are lost, or have to leave.
     async fn repair(&self, region: &Region, pace: &Pace) -> Result<(), Refusal> {
-        let ((staying, going), old) = (self.judge(region), region.columns());
+        let ((staying, going), old) = (self.judge(&self.holders_for(region), region), region.columns());
         if going.is_empty() || self.site.is_stopped.get() {
             return Ok(());
         }
@@ -166,7 +166,7 @@ impl<E: Env> Tier<E> {
         mut taken: Vec<u32>,
         mut going: Vec<usize>,
     ) -> Vec<(usize, Column)> {
-        let (holders, old, mut new) = (self.site.holders(), region.columns(), Vec::new());
+        let (holders, old, mut new) = (self.holders_for(region), region.columns(), Vec::new());
         // An empty disk gets what the lost one had, while it is awaited. Otherwise the others would be fuller for ever.
         going.retain(|&index| {
             let rank = old[index].rank;
@@ -182,7 +182,7 @@ impl<E: Env> Tier<E> {
         });
         // What cannot be read is more urgent than what only moves.
         going.sort_by_key(|index| self.standing(region, &old[*index]) == Standing::There);
-        new.extend(going.into_iter().zip(self.new_columns(region.code, taken)));
+        new.extend(going.into_iter().zip(self.new_columns(&holders, region.code, taken)));
         new
     }
 
@@ -209,14 +209,18 @@ impl<E: Env> Tier<E> {
 
     /// Removes the files that are no columns, and the region with the last of them.
     async fn remove_waste(&self, region: &Region) -> Result<(), Refusal> {
-        let waste = region.note.borrow().waste.clone();
+        let (waste, mut outcome) = (region.note.borrow().waste.clone(), Ok(()));
         for column in waste {
             match self.site.holders().standing(&column) {
                 Standing::Away => continue,
                 Standing::Lost => {}
                 Standing::There => {
                     self.settle().await?;
-                    self.ask(column, Step::Remove).await?;
+                    // One that fails must not keep the room of the others.
+                    if let Err(refusal) = self.ask(column, Step::Remove).await {
+                        outcome = Err(refusal);
+                        continue;
+                    }
                 }
             }
             self.note(region, |note| note.waste.retain(|other| *other != column)).await?;
@@ -225,6 +229,6 @@ impl<E: Env> Tier<E> {
             self.logged(|| self.vpool.region_remove(region.number)).await?;
             self.regions.borrow_mut().remove(&region.number);
         }
-        Ok(())
+        outcome
     }
 }

@@ -85,7 +85,7 @@ impl<E: Env> Tender<E> for Site<E> {
         self.tiers.borrow_mut().push(Rc::downgrade(&tier));
         Ok(Box::pin(async move {
             tier.site.until(|holders| !holders.edition.is_nil()).await;
-            let _ = race(tier.keep_repairing(), tier.keep_encoding()).await;
+            let _ = race(tier.keep_repairing(), race(tier.keep_encoding(), tier.keep_trimming())).await;
         }))
     }
 }

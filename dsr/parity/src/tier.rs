@@ -24,7 +24,7 @@ use uuid::Uuid;
 use crate::{
     CELL_BYTES, Code,
     encoding::Backlog,
-    holders::Standing,
+    holders::{Holders, Standing},
     region::{Column, Due, Note, Region},
     shelf::Step,
     site::Site,
@@ -134,8 +134,8 @@ impl<E: Env> Tier<E> {
     }
 
     /// Columns that fill a region up beside those on the engines `taken`, as far as there are engines.
-    pub fn new_columns(&self, code: Code, taken: Vec<u32>) -> Vec<Column> {
-        let (env, holders) = (self.site.env(), self.site.holders());
+    pub fn new_columns(&self, holders: &Holders, code: Code, taken: Vec<u32>) -> Vec<Column> {
+        let env = self.site.env();
         let chosen = holders.choose(code, taken, env.rng().next_u64(), |rank| !self.site.is_shunned(rank));
         chosen
             .iter()
@@ -153,8 +153,8 @@ impl<E: Env> Tier<E> {
     }
 
     /// The engines whose columns of a region may stay, and the numbers of those columns that have to be made anew.
-    pub fn judge(&self, region: &Region) -> (Vec<u32>, Vec<usize>) {
-        let (holders, mut staying, mut going) = (self.site.holders(), Vec::new(), Vec::new());
+    pub fn judge(&self, holders: &Holders, region: &Region) -> (Vec<u32>, Vec<usize>) {
+        let (mut staying, mut going) = (Vec::new(), Vec::new());
         for (index, column) in region.note.borrow().columns.iter().enumerate() {
             match !self.is_gone(region, column) && holders.admits(region.code, column.rank, &staying) {
                 true => staying.push(column.rank),
@@ -164,9 +164,16 @@ impl<E: Env> Tier<E> {
         (staying, going)
     }
 
+    /// The list by which a region is repaired.
+    pub fn holders_for(&self, region: &Region) -> Rc<Holders> {
+        let (holders, ranks) =
+            (self.site.holders(), region.columns().iter().map(|column| column.rank).collect());
+        if self.site.env().planted(Bug::NewRack) { holders } else { holders.for_region(region.code, ranks) }
+    }
+
     /// Whether a region loses a column, and there are too few engines for its code. Its data has to be copied again.
     pub fn is_stranded(&self, region: &Region) -> bool {
-        let holders = self.site.holders();
+        let holders = self.holders_for(region);
         let goes = |column: &Column| self.is_gone(region, column) || holders.is_leaving(column.rank);
         region.columns().iter().any(goes) && !holders.suffice_for(region.code)
     }
@@ -204,11 +211,12 @@ impl<E: Env> Tier<E> {
         let rows = self.vpool.region_rows_used(region.number).unwrap_or(0);
         let missing =
             columns.iter().filter(|column| self.standing(region, column) != Standing::There).count();
+        let is_misplaced = !self.judge(&self.site.holders(), region).1.is_empty();
         let bytes = rows * code.row_bytes() as u64;
         let state = CellState {
             bytes,
             cell_bytes: rows * (code.width() * CELL_BYTES) as u64,
-            degraded_bytes: if missing > 0 || !self.judge(region).1.is_empty() { bytes } else { 0 },
+            degraded_bytes: if missing > 0 || is_misplaced { bytes } else { 0 },
             unreadable_bytes: if missing > code.parity { bytes } else { 0 },
             may_fail: (rows > 0 || region.is_claimed()).then_some(code.parity.saturating_sub(missing) as u8),
             ..CellState::default()

@@ -73,7 +73,9 @@ impl<E: Env> Tier<E> {
             let is_fit = |column: &Column| {
                 self.standing(&region, column) == Standing::There && !self.site.is_shunned(column.rank)
             };
-            if region.columns().iter().all(is_fit) && self.judge(&region).0.len() == code.width() {
+            if region.columns().iter().all(is_fit)
+                && self.judge(&self.site.holders(), &region).0.len() == code.width()
+            {
                 if let Some(claim) = region.claim(count, &self.due) {
                     return Ok(claim);
                 }
@@ -87,7 +89,11 @@ impl<E: Env> Tier<E> {
     async fn make_region(&self, code: Code, rows: u32, claimed: u32) -> Result<Claim, Refusal> {
         self.vpool.log_space().await?;
         // From here to its entry nothing waits: no survey may miss a column on an engine that is leaving.
-        let note = Note { code, columns: self.new_columns(code, Vec::new()), waste: Vec::new() };
+        let note = Note {
+            code,
+            columns: self.new_columns(&self.site.holders(), code, Vec::new()),
+            waste: Vec::new(),
+        };
         if note.columns.len() < code.width() {
             return Err(Refusal::new(Status::TRY_AGAIN, "too few engines are there"));
         }

@@ -12,7 +12,8 @@
 //! * A change is carried out once, however often it comes. None comes after a later change that its sender has waited for.
 //! * Before a piece of a file is changed here, its holder knows that the storages may differ there. So whoever of the two is lost, the other one can say
 //!   what has to be compared. If both have forgotten it, everything is.
-//! * Blocks are compared with their checksums before they cover what a copy has, and before a new copy replaces another. So decay here does not spread.
+//! * Blocks are compared with their checksums before they cover what a copy has, and before a new copy replaces another. So decay here does not spread,
+//!   unless it comes between that comparison and the copying.
 //! * A holder takes changes of one session only. It has forgotten the session when it has restarted: it may lack what it had not flushed.
 //!
 //! The reasons are in `docs/decisions/copies.md`.

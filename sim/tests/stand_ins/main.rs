@@ -56,6 +56,8 @@ struct Engines {
     nodes: Vec<Node>,
     /// How often the disk of each was replaced. What its storage is called follows from that.
     replaced: Vec<Cell<u128>>,
+    /// In which each is at its next start.
+    racks: Vec<Cell<char>>,
     scrub: ScrubConfig,
     /// What each offers to pools at its next start; 0: no limit.
     bytes: Cell<u64>,
@@ -68,7 +70,8 @@ impl Owner for Engines {
         let config = ServiceConfig { scrub: Some(self.scrub), ..ServiceConfig::default() };
         let config = daos_sim_engine::member(&self.nodes[..self.nodes.len().min(7)], rank, &config);
         let storage = Uuid::from_u128(config.storage.as_u128() + 100 * self.replaced[rank].get());
-        ServiceConfig { storage, bytes: self.bytes.get(), ..config }
+        let fault_domain = format!("{}/{}", self.racks[rank].get(), config.fault_domain);
+        ServiceConfig { storage, fault_domain, bytes: self.bytes.get(), ..config }
     }
 
     fn started(&self, env: SimEnv, _: usize, stands_in: bool, result: Result<(), Refusal>) -> Then {
@@ -98,6 +101,7 @@ impl System {
         let owner = Rc::new(Engines {
             nodes: nodes.clone(),
             replaced: vec![Cell::new(0); engines],
+            racks: vec![Cell::new('a'); engines],
             scrub,
             bytes: Cell::new(0),
             starts: Cell::new(0),

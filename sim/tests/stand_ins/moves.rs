@@ -140,3 +140,31 @@ fn a_rebuild_waits_while_it_is_stopped_and_begins_by_command() {
     system.run(Duration::from_secs(3));
     assert_eq!(system.may_fail(), 1, "nobody has waited for ten minutes");
 }
+
+/// An engine returns, and who stands in for it does not reach it. Both its storage and the one of which it held the copy stayed in one place for ever.
+#[test]
+fn an_engine_that_cannot_be_filled_is_repaired_elsewhere() {
+    let are_copied = |bug: Option<Bug>| {
+        let system = System::new(0, 5);
+        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        system.do_task(|_, service| make(service));
+        let members = system.do_task(async |_, service| service.members().await.expect("an answer"));
+        let holder_of = |rank: usize| members.members[rank].copies[0].holder as usize;
+        let avoids_leader = |rank: &usize| ![*rank, holder_of(*rank)].contains(&(members.leader as usize));
+        let neighbour = (0..5).find(|rank| avoids_leader(&holder_of(*rank))).expect("there is one");
+        let (unfit, heir) = (holder_of(neighbour), holder_of(holder_of(neighbour)));
+        system.engines[unfit].kill(Loss::Power);
+        system.run(Duration::from_secs(5));
+        system.sim.partition(&system.engines[unfit], &system.engines[heir]);
+        system.engines[unfit].restart();
+        system.machines.start(unfit);
+        let is_copied = |rank: usize| {
+            system.run(Duration::from_secs(20));
+            system.members()[rank].copies.iter().any(|copy| copy.is_whole && !copy.serves)
+        };
+        let by_itself = is_copied(neighbour);
+        system.wish(Rebuild::Start(name("tank"))).expect("started");
+        [by_itself, is_copied(unfit)]
+    };
+    assert_eq!([None, Some(Bug::EndlessWait)].map(are_copied), [[true; 2], [false; 2]]);
+}

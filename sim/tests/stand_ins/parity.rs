@@ -101,9 +101,10 @@ impl Coded {
         self.system.replace_disks(&[rank]);
     }
 
-    fn lose_power(&self) {
+    /// All engines lose their power, and so many get it back.
+    fn lose_power(&self, returning: usize) {
         self.system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
-        for (rank, engine) in self.system.engines.iter().enumerate() {
+        for (rank, engine) in self.system.engines[..returning].iter().enumerate() {
             engine.restart();
             self.system.machines.start(rank);
         }
@@ -173,7 +174,7 @@ fn a_pool_takes_a_third_more_than_with_copies() {
 fn cells_are_on_media_when_a_write_returns() {
     let survives = |bug| {
         let coded = Coded::filled(3, 1, "EC_2P1GX", bug);
-        coded.lose_power();
+        coded.lose_power(3);
         coded.read().is_ok()
     };
     assert!(survives(None) && !survives(Some(Bug::ForgottenCells)));
@@ -327,4 +328,37 @@ fn sixteen_cells_of_data_survive_three_losses() {
     [5, 11, 17].into_iter().for_each(|rank| coded.system.engines[rank].kill(Loss::Power));
     coded.read().expect("read");
     assert_eq!(coded.after(3).may_fail, Some(0));
+}
+
+/// Two racks are too few for 2 + 1, so the array is copied from one to the other. A leader that had never seen the second one encoded it into the first.
+#[test]
+fn a_rack_that_is_away_still_counts() {
+    let encoded = |bug: Option<Bug>| {
+        let mut coded = Coded::new(0, 5, 1, "EC_2P1GX");
+        bug.into_iter().for_each(|bug| coded.system.sim.plant(bug));
+        coded.system.owner.racks[3..].iter().for_each(|rack| rack.set('b'));
+        coded.lose_power(5);
+        coded.after(10);
+        coded.write(0..4 * MIB, MIB).expect("written");
+        coded.lose_power(3);
+        coded.after(25).bytes
+    };
+    assert_eq!([None, Some(Bug::ForgottenRack)].map(encoded), [0, 4 << 20]);
+}
+
+/// One engine moves to a second rack. From then on the first rack had more columns than it may, and got none for one that was lost.
+#[test]
+fn a_region_that_is_older_than_the_racks_is_repaired() {
+    let is_repaired = |bug| {
+        let coded = Coded::filled(5, 1, "EC_2P1GX", bug);
+        coded.system.owner.racks[4].set('b');
+        coded.lose_power(5);
+        coded.after(15);
+        let columns = |rank: &usize| columns_on(&coded.system.engines[*rank]).count();
+        coded.lose_disk((0..4).max_by_key(columns).expect("engines"));
+        let cells = coded.after(15);
+        coded.read().expect("read");
+        (cells.may_fail, cells.bytes) == (Some(1), 4 << 20)
+    };
+    assert!(is_repaired(None) && !is_repaired(Some(Bug::NewRack)));
 }

@@ -1,6 +1,9 @@
 //! An engine came back, and its copy was struck off until it had caught up. If the engine failed again in that moment, no storage could serve.
 
-use daos_dsm::rpc::members::Rebuild;
+use daos_dsm::{
+    pool_map::PoolMap,
+    rpc::{members::Rebuild, object::UpdateRecord},
+};
 
 use super::*;
 
@@ -68,4 +71,50 @@ fn a_storage_has_a_whole_copy_throughout_a_drain_and_its_return() {
     };
     assert_eq!([0, 1, 2].map(|rank| stays_safe(rank, None)), [true; ENGINES]);
     assert!(!stays_safe(0, Some(Bug::ForgottenHeir)), "nobody notices the canary");
+}
+
+/// A client does not reach an engine that is drained, until another call has seen its targets move. Returns whether the first call ends.
+fn follows_a_target_that_moves(bug: Option<Bug>) -> bool {
+    let system = System::new(0, ENGINES);
+    bug.into_iter().for_each(|bug| system.sim.plant(bug));
+    system.do_task(|_, service| make(service));
+    let leader = system.do_task(async |_, service| service.members().await.expect("an answer").leader);
+    let (moving, client) = ((leader + 1) % ENGINES as u32, system.sim.add_node(1));
+    let service = system.client(&client.env(0));
+    let opened = system.sim.block_on(&client, async |_| {
+        let service = service;
+        let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
+        pool.container_open(name("box"), OpenOptions::WRITE).await.expect("opened")
+    });
+    let handle = opened.expect("it ends");
+    let object = ObjectId::new(ObjectType::KeyValue, KeyOrder::Hashed, KeyOrder::Hashed, SX, (0, 0, 1));
+    let (io, has_ended) = (handle.objects(), Rc::new(Cell::new(false)));
+    let put = async move |rank: u32| {
+        let at = ObjectAddress { ordinal: rank * CORES + 1, object, map_version: 0 };
+        io.update(at, EPOCH_NOW, 0, b"", &[UpdateRecord::Value { key: b"key", value: b"value" }])
+            .await
+            .is_ok()
+    };
+    system.sim.partition(&client, &system.engines[moving as usize]);
+    client.start(|_| {
+        let (put, has_ended) = (put.clone(), has_ended.clone());
+        async move { has_ended.set(put(moving).await) }
+    });
+    system.wish(Rebuild::Drain(vec![moving])).expect("it may go");
+    let seen = system.sim.block_on(&client, async move |_| {
+        let place = |map: Rc<PoolMap>| map.targets()[(moving * CORES) as usize].addresses.clone();
+        let before = place(handle.pool().map());
+        while place(handle.pool().refresh_map().await.expect("a map")) == before {}
+        assert!(put(leader).await);
+    });
+    seen.expect("it ends");
+    system.sim.heal_all();
+    system.sim.run_until(Duration::from_secs(10), || has_ended.get()).is_ok()
+}
+
+/// The way led to an engine that serves nobody, and the client tried again for ever (seed 36726).
+#[test]
+fn a_client_keeps_no_way_to_a_target_that_has_moved() {
+    assert!(follows_a_target_that_moves(None));
+    assert!(!follows_a_target_that_moves(Some(Bug::OldWay)), "nobody notices the canary");
 }

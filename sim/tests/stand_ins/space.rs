@@ -5,22 +5,45 @@ use daos_dsr::{class::S1, client::places_of};
 
 use super::*;
 
+const PIECE: u64 = 64 << 10;
+/// Of the quota.
+const PIECES: u64 = 60;
+
+fn make_limited(system: &System) {
+    system.do_task(|_, service| make(service));
+    system.do_task(async |_, service| {
+        let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
+        let handle = pool.container_open(name("box"), OpenOptions::WRITE).await.expect("opened");
+        let limited = PropertiesSet { quota: Some(PIECES * PIECE), ..Default::default() };
+        handle.properties_set(&limited).await.expect("set");
+    });
+}
+
+/// Nobody stands in for an excluded engine. The others waited for one all the same, whenever they had used up what they were allowed.
+#[test]
+fn a_quota_does_not_wait_for_an_excluded_engine() {
+    let system = System::new(0, ENGINES);
+    make_limited(&system);
+    system.do_task(async |_, service| {
+        let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
+        let io = pool.container_open(name("box"), OpenOptions::WRITE).await.expect("opened").objects();
+        let object = ObjectId::new(ObjectType::Array, KeyOrder::Hashed, KeyOrder::Hashed, S1, (0, 0, 1));
+        let leader = service.members().await.expect("an answer").leader;
+        service.members_exclude(&[(leader + 1) % ENGINES as u32], true).await.expect("excluded");
+        let at = ObjectAddress { ordinal: leader * CORES, object, map_version: 0 };
+        for piece in 0..PIECES - 1 {
+            let data = IoBuffer::zeroed(PIECE as usize);
+            io.write(at, EPOCH_NOW, 0, None, piece * PIECE, data).await.1.expect("written");
+        }
+    });
+}
+
 /// An engine is lost while a container fills. Each of them is the leader once.
 #[test]
 fn a_quota_holds_while_an_engine_is_lost() {
-    const PIECE: u64 = 64 << 10;
-    const PIECES: u64 = 60;
     for lost in 0..ENGINES {
         let system = System::new(0, ENGINES);
-        system.do_task(|_, service| make(service));
-        system.do_task(async |_, service| {
-            let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
-            let handle = pool.container_open(name("box"), OpenOptions::WRITE).await.expect("opened");
-            handle
-                .properties_set(&PropertiesSet { quota: Some(PIECES * PIECE), ..Default::default() })
-                .await
-                .expect("set");
-        });
+        make_limited(&system);
         let (written, refusal) = (Rc::new(Cell::new(0)), Rc::new(RefCell::new(String::new())));
         system.sim.add_node(1).start(|env| {
             let (service, written, refusal) = (system.client(&env), written.clone(), refusal.clone());

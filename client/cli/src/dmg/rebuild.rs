@@ -164,10 +164,12 @@ pub fn safety(members: &[MemberEntry]) -> Option<(Value, String)> {
     text.extend(members.iter().filter_map(work_of).map(|work| format!("  {work}\n")));
     text += &encoded(&cells);
     let replicas = members.iter().filter(|member| member.replica == ReplicaState::Votes);
-    let (all, running) = (replicas.clone().count(), replicas.filter(|member| !is_away(member)).count());
+    // One that is drained may be switched off at any time.
+    let stays = |member: &&MemberEntry| !is_away(member) && member.drain.is_none();
+    let (all, running) = (replicas.clone().count(), replicas.filter(stays).count());
     if may_fail > running.saturating_sub(all / 2 + 1) {
         text += &format!(
-            "but the system stands still unless {} engines with metadata run, and {running} do\n",
+            "but the system stands still unless {} engines with metadata run, and {running} do that are not drained\n",
             all / 2 + 1
         );
     }

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use daos_xstream::{Class, Clock, Either, Env, FabricError, PeerId, Spawn, Time, race, rpc::RpcError};
+use daos_xstream::{Bug, Class, Clock, Either, Env, FabricError, PeerId, Spawn, Time, race, rpc::RpcError};
 
 use super::ObjectIo;
 use crate::pool_map::{PoolMap, Target};
@@ -125,9 +125,11 @@ impl<E: Env> ObjectIo<E> {
                 pause = (pause * 2).min(LOOK_INTERVAL);
             }
         };
+        let is_there =
+            || self.addresses(ordinal).as_ref() == Some(&target.addresses) || self.env().planted(Bug::OldWay);
         match race(caller.peer(&addresses), until_moved).await {
             // Another call may have followed a newer map meanwhile. Nobody would forget this way any more (seed 36726).
-            Either::First(peer) if self.addresses(ordinal).as_ref() == Some(&target.addresses) => peer,
+            Either::First(peer) if is_there() => peer,
             _ => Err(FabricError::Unreachable("the target is elsewhere by now".to_owned()).into()),
         }
     }
