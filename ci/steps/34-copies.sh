@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Three engines whose storage is copied: the pool grows, one is killed, one loses its disk, one is drained: ci/steps/34-copies.sh
+# Three engines whose storage is copied: the pool grows, one is killed, one loses its disk and is repaired elsewhere, one is drained: ci/steps/34-copies.sh
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 export CLUSTER_PROFILE=dev SIZE=2 COPIES=1
@@ -46,6 +46,9 @@ if daos filesystem copy --src "$folder/tree" --dst daos://tank/small/tree 2>"$fo
 grep "quota of" "$folder/refusal"
 cluster wipe 2
 compare
+# The other two repair it.
+dmg pool rebuild start tank
+heal
 cluster start 2
 compare
 timeout 120 dmg pool drain tank --ranks 1

@@ -238,6 +238,11 @@ impl<E: Env> Array<E> {
         Ok(Self { container: container.clone(), inner })
     }
 
+    /// The container that it is in.
+    pub fn container(&self) -> &Container<E> {
+        &self.container
+    }
+
     /// Its ID.
     pub fn id(&self) -> ObjectId {
         self.inner.id()

@@ -46,7 +46,7 @@ pub struct Directory<T> {
     /// Where the directory's own attributes are, as long as no directory has moved since.
     pub(crate) place: Place<T>,
     moves: u64,
-    /// What it hands on to what is made in it, as far as this handle knows.
+    /// See [`handed_on`](Self::handed_on).
     options: Cell<FileOptions>,
 }
 
@@ -67,6 +67,12 @@ impl<T: Store> Directory<T> {
         let document = Rc::new(Document::open(&shared.targets, object)?);
         let (shared, moves) = (shared.clone(), shared.moves.get());
         Ok(Self { shared, document, place, moves, options: Cell::default() })
+    }
+
+    /// What it hands on to what is made in it, as far as this handle knows. No lookup leads to the root, so its handles know that together.
+    fn handed_on(&self) -> &Cell<FileOptions> {
+        let is_root = Rc::ptr_eq(&self.place.document, &self.shared.superblock_document);
+        if is_root { &self.shared.root_options } else { &self.options }
     }
 
     /// The document that holds the entries.
@@ -124,7 +130,7 @@ impl<T: Store> Directory<T> {
             // Another directory may have the name now.
             .filter(|inode| inode.object == self.object())
             .ok_or_else(|| FsError::NotFound(shown(&self.place.dkey)))?;
-        self.options.set(inode.options);
+        self.handed_on().set(inode.options);
         self.exact(inode).await
     }
 
@@ -277,7 +283,7 @@ impl<T: Store> Directory<T> {
         }
         // What the folder says was checked when it was said.
         self.shared.check_class(attributes.options)?;
-        let object = self.shared.new_file(attributes.options.or(self.options.get())).await?;
+        let object = self.shared.new_file(attributes.options.or(self.handed_on().get())).await?;
         let inode = self.new_inode(FileType::File, attributes, object, size, None);
         let data: [Record<'_>; 1] = [(akey::DATA, first)];
         let extra = if first.is_empty() { &data[..0] } else { &data[..] };
@@ -341,7 +347,7 @@ impl<T: Store> Directory<T> {
         link: Option<Vec<u8>>,
     ) -> Inode {
         let now = self.shared.now();
-        let mut options = attributes.options.or(self.options.get());
+        let mut options = attributes.options.or(self.handed_on().get());
         if file_type != FileType::Directory {
             // Its object ID says class and threshold.
             options = FileOptions { chunk_bytes: options.chunk_bytes, ..FileOptions::default() };
@@ -542,10 +548,13 @@ impl<T: Store> Directory<T> {
             return Err(FsError::IsADirectory(shown(&self.place.dkey)));
         }
         if self.shared.is_timed() {
-            return self.set_own_attributes_timed(&self.place, set).await;
+            self.set_own_attributes_timed(&self.place, set).await?;
+        } else {
+            let inode = self.own_inode().await?;
+            self.write_attributes(ticket.epoch(), &self.place, &inode, set).await?;
         }
-        let inode = self.own_inode().await?;
-        self.write_attributes(ticket.epoch(), &self.place, &inode, set).await
+        self.handed_on().update(|before| set.options.unwrap_or(before));
+        Ok(())
     }
 
     async fn write_attributes(

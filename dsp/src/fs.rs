@@ -18,6 +18,7 @@ use crate::{
     error::shown,
     file::OpenFile,
     ids::{FIRST_NUMBER, IdAllocator},
+    inode::akeys_without_data,
     layout::{self, FileOptions},
     locks::{LockKey, Locks, Turn},
     path::{Last, Walked, walk},
@@ -59,6 +60,8 @@ pub(crate) struct Shared<T> {
     pub(crate) options: Options,
     /// What [`Epochs::given_up`] said when this was mounted: what a mount remembers of its writes is wrong after a change.
     given_up: u64,
+    /// What the root hands on, as far as this mount knows.
+    pub(crate) root_options: Cell<FileOptions>,
     pub(crate) locks: Locks,
     pub(crate) ids: IdAllocator<T>,
     /// Changes whenever a directory is moved or removed, so that a handle can tell that its place may be another.
@@ -254,7 +257,13 @@ impl<T: Store> Fs<T> {
         let next = values.next().flatten().and_then(|bytes| bytes.try_into().ok().map(u64::from_le_bytes));
         let next =
             next.ok_or_else(|| FsError::NotMountable("the allocator's counter is not there".to_owned()))?;
+        let root = superblock
+            .options
+            .form()
+            .fetch(&document, epoch, layout::ROOT_DKEY, akeys_without_data())
+            .await?;
         Ok(Self(Rc::new(Shared {
+            root_options: Cell::new(Inode::decode(&root)?.map(|root| root.options).unwrap_or_default()),
             targets: targets.clone(),
             ids: IdAllocator::new(document.clone(), options.random, next),
             superblock_document: document,

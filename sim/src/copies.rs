@@ -5,14 +5,20 @@ use std::{collections::BTreeMap, time::Duration};
 use daos_dsm::rpc::{
     cells::CellState,
     engine::LEASE_WAITED,
-    members::{CopyEntry, Drain, MemberEntry, MemberState, ReplicaState},
+    members::{CopyEntry, Drain, MemberEntry, MemberState, Rebuild, ReplicaState},
 };
 use daos_dsm::service::is_block_tier;
 use daos_xstream::{Clock, Env, Media, MediaError};
 use daos_xstream_sim::{Loss, SimEnv, Stopped};
 use uuid::Uuid;
 
-use crate::{cluster::Cluster, columns_on, hits::Hit, run::TIDY_MAX, violation::Rule};
+use crate::{
+    cluster::{Cluster, pool_name},
+    columns_on,
+    hits::Hit,
+    run::TIDY_MAX,
+    violation::Rule,
+};
 
 /// How long engines may need until each has a copy again.
 const WHOLE_MAX: Duration = Duration::from_secs(120);
@@ -42,24 +48,58 @@ impl Cluster {
         if ranks.len() < usize::from(self.shared.plan.copies) {
             self.damage_one_disk();
         }
+        if self.shared.plan.is_administered && self.sim.choose(2) == 0 {
+            // What he had begun before is over by now.
+            self.administer();
+            self.run_for(Duration::from_micros(self.sim.choose(200_000) >> self.sim.choose(4)))?;
+        }
         let (mut lost, is_at_once) = (Vec::new(), self.sim.choose(3) == 0);
         for (number, &rank) in ranks.iter().enumerate() {
-            if columns_on(&self.engines[rank]).next().is_some() {
-                self.shared.hit(Hit::CellsLost);
-            }
-            self.shared.log(|| format!("{:?} -- the disk of engine {rank} is lost", self.sim.elapsed()));
             self.shared.hit(if number == 0 { Hit::DiskLost } else { Hit::DisksLost });
-            self.crash(rank, Loss::Power);
-            lost.push(rank);
+            self.lose_disk(rank, &mut lost);
             let is_last = number + 1 == ranks.len();
             if is_last || !is_at_once {
                 self.run_for(Duration::from_micros(self.sim.choose(8_000_000) >> self.sim.choose(2)))?;
+            }
+            if is_last {
+                self.repair_elsewhere(&mut lost)?;
             }
             if is_last || (!is_at_once && self.sim.choose(2) == 0) {
                 lost.drain(..).try_for_each(|rank| self.replace_disk(rank))?;
                 self.start_engine();
                 self.run_for(Duration::from_micros(self.sim.choose(2_000_000) * u64::from(!is_last)))?;
             }
+        }
+        Ok(())
+    }
+
+    fn lose_disk(&self, rank: usize, lost: &mut Vec<usize>) {
+        if columns_on(&self.engines[rank]).next().is_some() {
+            self.shared.hit(Hit::CellsLost);
+        }
+        self.shared.log(|| format!("{:?} -- the disk of engine {rank} is lost", self.sim.elapsed()));
+        self.crash(rank, Loss::Power);
+        lost.push(rank);
+    }
+
+    /// Nobody waits for the `lost` engines, if enough are left. Others get what they had. Then one more disk may be lost, and is.
+    fn repair_elsewhere(&self, lost: &mut Vec<usize>) -> Result<(), Stopped> {
+        let plan = &self.shared.plan;
+        let is_possible = plan.engines > lost.len() + usize::from(plan.copies) && !plan.is_administered;
+        if !is_possible || self.sim.choose(3) == 0 {
+            return Ok(());
+        }
+        self.shared.log(|| format!("{:?} -- engines {lost:?} are repaired elsewhere", self.sim.elapsed()));
+        if !self.are_whole_without(lost)? {
+            self.shared.model.borrow_mut().violate(Rule::Copies, "what was lost is not repaired elsewhere");
+            return Ok(());
+        }
+        self.shared.hit(Hit::RepairedElsewhere);
+        let next = self.sim.choose(plan.engines as u64) as usize;
+        let replicas = lost.iter().chain([&next]).filter(|rank| **rank < plan.replicas).count();
+        if !lost.contains(&next) && replicas <= plan.replicas / 2 {
+            self.lose_disk(next, lost);
+            self.run_for(Duration::from_micros(self.sim.choose(8_000_000)))?;
         }
         Ok(())
     }
@@ -79,20 +119,33 @@ impl Cluster {
 
     /// Waits until all copies are whole. False: there is something in the way.
     fn are_all_whole(&self) -> Result<bool, Stopped> {
+        self.are_whole_without(&[])
+    }
+
+    /// The same, while nobody waits for the `lost` engines.
+    fn are_whole_without(&self, lost: &[usize]) -> Result<bool, Stopped> {
         let (shared, wanted) = (self.shared.clone(), usize::from(self.shared.plan.copies));
+        let lost: Vec<u32> = lost.iter().map(|rank| *rank as u32).collect();
         let replicas = self.shared.plan.replicas as u32;
         self.sim.block_on(&self.admin, |env| async move {
             let (service, clock) = (shared.service(&env), env.clock());
             let end = clock.now() + WHOLE_MAX;
             while clock.now() < end && shared.model.borrow().violation().is_none() {
+                if !lost.is_empty() {
+                    // It counts for those that are known to be away.
+                    let _ = service.members_rebuild(Rebuild::Start(pool_name())).await;
+                }
                 if let Ok(all) = service.members().await {
-                    let is_whole = |copy: &CopyEntry| copy.is_whole && !copy.serves;
+                    let is_whole =
+                        |copy: &CopyEntry| copy.is_whole && !copy.serves && !lost.contains(&copy.holder);
                     let is_draining = all.members.iter().any(|member| member.drain == Some(Drain::UnderWay));
                     let has_all = |member: &MemberEntry| {
                         let whole = member.copies.iter().filter(|copy| is_whole(copy)).count();
                         // A disk may be lost while copies move.
-                        if is_draining {
+                        if is_draining || !lost.is_empty() {
+                            let is_served = |copy: &CopyEntry| copy.serves && !lost.contains(&copy.holder);
                             whole >= wanted
+                                && (!lost.contains(&member.rank) || member.copies.iter().any(is_served))
                         } else {
                             whole == wanted && member.copies.len() == wanted
                         }

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! * It reads what it was told it had written. Of a change that has failed it knows nothing.
+//! * It reads what it was told it had written, also in a snapshot. Of a change that has failed it knows nothing.
 //! * Damage and lost disks together never take more cells of a row than it has of parity.
 
 use std::{
@@ -24,7 +24,7 @@ use daos_dsr::{
     class::CELL_BYTES,
     client::{Array, Container, DsrError},
 };
-use daos_types::{KeyOrder, ObjectId, ObjectType};
+use daos_types::{Epoch, KeyOrder, ObjectId, ObjectType};
 use daos_xstream::{Clock, Env, IoBuffer, Rng, rpc::Status};
 use daos_xstream_sim::{Node, SimEnv, Stopped};
 
@@ -47,6 +47,8 @@ const PAUSE_MS_MAX: u64 = 4000;
 #[derive(Default)]
 pub struct State {
     bytes: RefCell<Vec<Option<u8>>>,
+    /// A snapshot, and what it knew then.
+    snapshot: RefCell<Option<(Epoch, Vec<Option<u8>>)>>,
     is_working: Cell<bool>,
 }
 
@@ -70,7 +72,33 @@ async fn visit(env: &SimEnv, shared: &Shared, writes: bool) -> Result<(), Box<dy
     if writes {
         change(env, shared, &array).await?;
     }
-    let (found, read) = array.read(EPOCH_NOW, START, IoBuffer::zeroed(BYTES)).await;
+    let known = shared.encoded.bytes.borrow().clone();
+    compare(shared, &array, (EPOCH_NOW, known.clone())).await?;
+    let (snapshot, dice) = (shared.encoded.snapshot.borrow().clone(), env.rng().next_u64() % 8);
+    match snapshot {
+        None if dice < 2 => {
+            let epoch = handle.snapshot_create(EPOCH_NOW).await?;
+            shared.encoded.snapshot.replace(Some((epoch, known)));
+        }
+        Some(snapshot) if dice < 2 || !writes => {
+            compare(shared, &array, snapshot.clone()).await?;
+            if dice == 0 {
+                shared.encoded.snapshot.take();
+                handle.snapshot_destroy(snapshot.0).await?;
+            }
+        }
+        _ => {}
+    }
+    handle.close().await?;
+    Ok(pool.disconnect().await?)
+}
+
+async fn compare(
+    shared: &Shared,
+    array: &Array<Container<SimEnv>>,
+    (epoch, known): (Epoch, Vec<Option<u8>>),
+) -> Result<(), DsrError> {
+    let (found, read) = array.read(epoch, START, IoBuffer::zeroed(BYTES)).await;
     if let Err(DsrError::Target { status, message, .. }) = &read
         && matches!(Status(*status), Status::BAD_CHECKSUM | Status::CORRUPT)
         && !shared.model.borrow().may_be_sick()
@@ -80,11 +108,13 @@ async fn visit(env: &SimEnv, shared: &Shared, writes: bool) -> Result<(), Box<dy
     }
     read?;
     let differs = |(known, found): (&Option<u8>, &u8)| known.is_some_and(|known| known != *found);
-    if let Some(at) = shared.encoded.bytes.borrow().iter().zip(found.as_slice()).position(differs) {
-        shared.model.borrow_mut().violate(Rule::Parity, format!("byte {at} is not what was written"));
+    if let Some(at) = known.iter().zip(found.as_slice()).position(differs) {
+        shared
+            .model
+            .borrow_mut()
+            .violate(Rule::Parity, format!("byte {at} of {epoch} is not what was written"));
     }
-    handle.close().await?;
-    Ok(pool.disconnect().await?)
+    Ok(())
 }
 
 async fn change(env: &SimEnv, shared: &Shared, array: &Array<Container<SimEnv>>) -> Result<(), DsrError> {

@@ -55,11 +55,13 @@ pub enum Hit {
     ShardSplit,
     /// A quota refused a value.
     QuotaReached,
+    /// Other engines got what lost ones had.
+    RepairedElsewhere,
 }
 
 impl Hit {
     /// All of them, with their names.
-    pub const ALL: [(Self, &str); 25] = [
+    pub const ALL: [(Self, &str); 26] = [
         (Self::EngineWithoutPower, "engine without power"),
         (Self::EngineKilled, "engine killed"),
         (Self::CrashBetweenSlices, "engine crashed between slices"),
@@ -85,6 +87,7 @@ impl Hit {
         (Self::CellsLost, "cells lost"),
         (Self::ShardSplit, "shard split"),
         (Self::QuotaReached, "quota reached"),
+        (Self::RepairedElsewhere, "repaired elsewhere"),
     ];
 }
 
@@ -109,7 +112,7 @@ impl Hits {
             Hit::SeveralEnginesCrashed | Hit::EngineCutOff | Hit::EngineFrozen => several,
             Hit::DiskHung | Hit::StorageTakenOver | Hit::DiskLost | Hit::DisksLost => several,
             Hit::PoolGrown | Hit::EngineDrained | Hit::RebuildStopped => several,
-            Hit::CellDamaged | Hit::CellsLost => several,
+            Hit::CellDamaged | Hit::CellsLost | Hit::RepairedElsewhere => several,
             Hit::HeapDamaged => !several,
             Hit::CrashWhileDestroying => !several,
             _ => true,

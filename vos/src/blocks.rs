@@ -22,7 +22,7 @@ use daos_umem::{
     Sealed, Transaction,
     space::{Extent, Freed, Reservation as Room, SpaceMap},
 };
-use daos_xstream::{BLOCK_BYTES, Durability, Env, IoBuffer, Media, MediaError, MediaFile};
+use daos_xstream::{BLOCK_BYTES, Durability, Env, IoBuffer, Media, MediaError, MediaFile, sync::Semaphore};
 
 use crate::{
     Checksums, Error, FarBlocks, FarPlace, FarTier, Purpose,
@@ -40,6 +40,10 @@ pub(crate) struct BlockTier<E: Env> {
     file: <E::Media as Media>::File,
     pub space: Rc<RefCell<SpaceMap>>,
     failed: Cell<bool>,
+    /// Held while something is mended: chunks share blocks, and each mending writes whole ones.
+    mending: Rc<Semaphore>,
+    /// Mendings that have ended.
+    mendings: Cell<u64>,
 }
 
 /// Blocks taken in memory, and whether a record names them.
@@ -280,10 +284,21 @@ impl BlockRef {
     /// Reads the blocks of all chunks; gives where they begin, too.
     async fn read<E: Env>(&self, tier: &BlockTier<E>, verify: bool) -> Result<(u64, IoBuffer), Error> {
         let (start, length) = self.blocks()?;
-        let buffer = IoBuffer::for_overwrite(length as usize);
-        let (mut buffer, result) = tier.file.read(start, buffer).await;
-        let first = (self.position - start) as usize;
-        let damage = if verify { self.damaged_chunk(first, buffer.as_slice()) } else { None };
+        let (first, mendings) = ((self.position - start) as usize, tier.mendings.get());
+        let read = async |buffer| {
+            let (buffer, result) = tier.file.read(start, buffer).await;
+            let damage = if verify { self.damaged_chunk(first, buffer.as_slice()) } else { None };
+            (buffer, result, damage)
+        };
+        let (mut buffer, mut result, mut damage) = read(IoBuffer::for_overwrite(length as usize)).await;
+        if result.is_ok() && damage.is_none() {
+            return Ok((start, buffer));
+        }
+        let _alone = tier.mending.acquire().await;
+        if tier.mendings.get() != mendings {
+            // What was read before would bring damage back that somebody has mended since.
+            (buffer, result, damage) = read(buffer).await;
+        }
         if result.is_err() || damage.is_some() {
             let (chunks, is_read) = (self.clone(), result.is_ok());
             let choose = move |own: &mut [u8], copy: &[u8]| chunks.choose(first, own, copy, is_read);
@@ -294,6 +309,7 @@ impl BlockRef {
                 let position = start + damage.unwrap_or(first) as u64;
                 return Err(Error::BadChecksum { place: "the block tier", position });
             }
+            tier.mendings.update(|mendings| mendings + 1);
             // A copy that was made since the damage came has it too. It lacks whole blocks if they could not be read.
             let whole: usize = self.chunks.iter().map(|&(length, _)| length as usize).sum();
             let right = if is_read { first..first + whole } else { 0..buffer.len() };
@@ -393,7 +409,8 @@ impl BlockRef {
 
 impl<E: Env> BlockTier<E> {
     pub fn new(file: <E::Media as Media>::File, space: SpaceMap) -> Self {
-        Self { file, space: Rc::new(RefCell::new(space)), failed: Cell::new(false) }
+        let (space, mending) = (Rc::new(RefCell::new(space)), Semaphore::new(1));
+        Self { file, space, failed: Cell::new(false), mending, mendings: Cell::new(0) }
     }
 
     /// Lets blocks be handed out again whose frees are settled at `persisted` and unseen by readers.

@@ -37,8 +37,8 @@ const SLICE_RECORDS: usize = 16;
 const SLICE_BYTES: u64 = 256 << 10;
 /// What has been read without a pause may take as long as this at the rate asked for.
 const BURST: Duration = Duration::from_millis(10);
-/// Reads that fail in a row after which the device counts as gone.
-const UNREADABLE_MAX: u32 = 16;
+/// Reads that fail in a row after which the device counts as gone. It may be one bad place only, so the next pass bears so many times as many.
+const UNREADABLE_MAX: u64 = 16;
 
 /// How fast the scrubber may read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +66,8 @@ pub struct ScrubCounters {
     pub faults: Cell<u64>,
     /// Pages of the memory tier that had decayed on media. They are in memory, and written anew.
     pub renewed: Cell<u64>,
+    /// Passes that were given up since one has come to its end.
+    given_up: Cell<u32>,
 }
 
 fn add(counter: &Cell<u64>, more: u64) {
@@ -176,7 +178,8 @@ impl<E: Env> Pool<E> {
                     };
                     if let Err(error) = outcome {
                         tell(error.to_string());
-                        if unreadable > UNREADABLE_MAX {
+                        if unreadable > UNREADABLE_MAX.saturating_pow(1 + counters.given_up.get()) {
+                            counters.given_up.update(|given_up| given_up + 1);
                             return Err(error);
                         }
                     }
@@ -198,6 +201,7 @@ impl<E: Env> Pool<E> {
         }
         pace.settle().await;
         add(&counters.passes, 1);
+        counters.given_up.set(0);
         Ok(())
     }
 

@@ -105,7 +105,7 @@ pub enum Bug {
     EndlessWait,
     /// A new leader does not know the racks of engines that are away.
     ForgottenRack,
-    /// A lost column is not made anew, because its region is older than the racks.
+    /// A rack has come later. Copies do not move there, and the regions of before get no new columns.
     NewRack,
     /// Data that was loaded is not compared with its checksum.
     SkippedChecksum,

@@ -112,3 +112,17 @@ pub fn fullest(space: &[TargetSpace]) -> Option<String> {
         format!("the {tier} of target {rank}.{index} is {percent} % full; remove something, or add an engine and run dmg pool extend")
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_tier_of_one_target_is_enough_for_a_warning() {
+        let empty = TargetSpace { scm_bytes: 100, scm_bytes_free: 100, ..TargetSpace::default() };
+        let with = |block_bytes_free| TargetSpace { rank: 3, block_bytes: 100, block_bytes_free, ..empty };
+        assert_eq!(fullest(&[empty, with(11)]), None);
+        let warning = fullest(&[empty, with(10)]).expect("a warning");
+        assert!(warning.starts_with("the block tier of target 3.0 is 90 % full"), "{warning}");
+    }
+}

@@ -58,6 +58,8 @@ pub struct Mapping {
     memory: Arc<Memory>,
     array: ObjectId,
     bytes: Range<u64>,
+    /// UUIDs of its pool and its container: others may have an array of the same ID.
+    home: [u128; 2],
     pager: Option<JoinHandle<()>>,
     is_timed: bool,
     is_storing: AtomicBool,
@@ -84,6 +86,10 @@ fn invalid(what: impl ToString) -> DaosError {
     DsmError::Invalid(what.to_string()).into()
 }
 
+fn home_of(container: &Container) -> [u128; 2] {
+    [container.handle().pool().pool().as_u128(), container.handle().container().as_u128()]
+}
+
 impl Mapping {
     /// Maps `bytes` of an array as they are in a snapshot. That has to stay for as long as the mapping.
     ///
@@ -107,7 +113,8 @@ impl Mapping {
         let memory = Arc::new(memory);
         let pager = Some(pager::start(container, (array, bytes.clone(), snapshot), memory.clone())?);
         let (is_timed, is_storing) = (container.handle().is_timed(), AtomicBool::new(false));
-        Ok(Self { memory, array, bytes, pager, is_timed, is_storing, process: std::process::id() })
+        let home = home_of(container);
+        Ok(Self { memory, array, bytes, home, pager, is_timed, is_storing, process: std::process::id() })
     }
 
     /// What may be done with it.
@@ -139,6 +146,9 @@ impl Mapping {
                 self.array,
                 array.id()
             )));
+        }
+        if home_of(array.container()) != self.home {
+            return Err(invalid("this is a mapping of an array in another container"));
         }
         // The older bytes of a page could arrive last.
         let _alone =

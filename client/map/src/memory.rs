@@ -19,7 +19,7 @@ use rustix::{
     event::{EventfdFlags, PollFd, PollFlags, eventfd, poll},
     fs::{MemfdFlags, memfd_create},
     io::Errno,
-    mm::{self, Advice, MapFlags, ProtFlags, UserfaultfdFlags},
+    mm::{self, Advice, MapFlags, MprotectFlags, ProtFlags, UserfaultfdFlags},
 };
 
 use crate::{Access, forks};
@@ -67,7 +67,7 @@ impl Memory {
         let (ended, page_bytes) = (eventfd(0, EventfdFlags::CLOEXEC)?, rustix::param::page_size());
         let (length, flags) = (length.next_multiple_of(page_bytes), MapFlags::PRIVATE | MapFlags::NORESERVE);
         // SAFETY: the kernel chooses addresses that nothing has.
-        let start = unsafe { mm::mmap_anonymous(ptr::null_mut(), length, protection(access), flags) }?;
+        let start = unsafe { mm::mmap_anonymous(ptr::null_mut(), length, ProtFlags::empty(), flags) }?;
         let address = start.expose_provenance();
         let memory = Self { address, length, page_bytes, access, faults, ended, changed: Mutex::default() };
         forks::mappings().insert(address, length);
@@ -81,6 +81,9 @@ impl Memory {
             (linux::UFFDIO_REGISTER_MODE_MISSING | memory.if_updated(linux::UFFDIO_REGISTER_MODE_WP)).into();
         let range = memory.range(0..length);
         memory.control(ioctl::UFFDIO_REGISTER, &mut linux::uffdio_register { range, mode, ioctls: 0 })?;
+        let permitted = MprotectFlags::from_bits_retain(protection(access).bits());
+        // SAFETY: it is that mapping. After `mlockall` the kernel would fill it with zeros as soon as it can be read.
+        unsafe { mm::munlock(start, length).and_then(|()| mm::mprotect(start, length, permitted)) }?;
         Ok(memory)
     }
 

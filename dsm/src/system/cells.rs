@@ -105,7 +105,7 @@ impl<E: Env> System<E> {
                 storage,
                 fault_domain: fault_domain.clone().filter(|_| !wish.is_drained),
                 targets,
-                is_leaving: wish.is_drained || is_given_up,
+                is_leaving: wish.is_drained || is_given_up || self.copies.unfit.borrow().contains(&rank),
             })
         };
         let list = self.register.engines()?.iter().map(holder).collect::<Result<Vec<_>, Refusal>>()?;

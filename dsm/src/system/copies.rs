@@ -9,7 +9,11 @@
 //! * Replicas of the metadata agree that a storage is not whole before anybody is answered without it.
 //! * Sessions of copying have numbers that grow. Who takes over lets nobody write to his storage any more who has begun before.
 
-use std::{cell::RefCell, collections::BTreeMap, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use daos_xstream::{Address, Bug, Clock, Env, Time, rpc::Status};
 
@@ -30,6 +34,8 @@ use crate::{
 pub(super) const START_MAX: Duration = Duration::from_secs(10);
 /// How long the holder of a copy may be away until another one gets it: who only starts again lacks little.
 const HOLDER_AWAITED: Duration = Duration::from_secs(15);
+/// The same of one that is back, and catches up.
+const CATCHING_UP_AWAITED: Duration = Duration::from_secs(60);
 
 /// How long a stand-in still serves once the engine has everything again: nobody is to wait for both changes in one call.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(2);
@@ -59,8 +65,12 @@ pub struct Copies {
     moves: RefCell<BTreeMap<u32, u64>>,
     /// Engines that cannot hold copies, and since when.
     missed_holders: RefCell<BTreeMap<u32, Time>>,
-    /// Engines that have gone or have failed to take their storage back, and since when. They stay here until they have everything.
+    /// Engines that are away while another one stands in for them, and since when.
     missed_owners: RefCell<BTreeMap<u32, Time>>,
+    /// Engines that have failed to take their storage back, and when they did first. They stay here until they have everything.
+    failed_owners: RefCell<BTreeMap<u32, Time>>,
+    /// Those of them that are awaited no more.
+    pub(super) unfit: RefCell<BTreeSet<u32>>,
     /// Engines that have everything again while another one still stands in for them, and since when.
     returned: RefCell<BTreeMap<u32, Time>>,
     /// Engines that have not taken a copy to its end, and when.
@@ -302,8 +312,10 @@ impl<E: Env> System<E> {
             let state = asked.state_of(before.session);
             let is_forsaken = self.is_forsaken(rank, before.place);
             let missed = &self.copies.missed_holders;
-            if !is_forsaken && (before.place != Place::Own || self.env.planted(Bug::EndlessWait)) {
-                missed.borrow_mut().remove(&before.place.engine(rank));
+            // One that is being taken in may fail in that again and again.
+            let engine = before.place.engine(rank);
+            if self.can_hold(engine) || (!is_forsaken && self.env.planted(Bug::EndlessWait)) {
+                missed.borrow_mut().remove(&engine);
             }
             let is_whole = state == Some(CopyState::Whole) && !is_forsaken;
             if is_whole {
@@ -312,12 +324,14 @@ impl<E: Env> System<E> {
             if !is_forsaken && state != Some(CopyState::Lost) && (is_whole || !before.can_serve()) {
                 continue;
             }
+            let patience = if self.waiting(engine).is_some() { CATCHING_UP_AWAITED } else { HOLDER_AWAITED };
             let moves_on = match before.place {
                 Place::Own => None,
                 // Who has only started again has forgotten the session, and lacks little.
                 Place::At(_) if !is_forsaken && before.can_serve() => None,
-                Place::At(holder) => Some(holder)
-                    .filter(|holder| !is_forsaken || !self.is_awaited(*holder, missed, HOLDER_AWAITED)),
+                Place::At(holder) => {
+                    Some(holder).filter(|holder| !is_forsaken || !self.is_awaited(*holder, missed, patience))
+                }
             };
             // What nobody has begun is no news.
             if moves_on.is_none() && !before.can_serve() && state.is_none() {
@@ -355,18 +369,25 @@ impl<E: Env> System<E> {
         Ok(storages.others.iter().filter_map(copy_to).collect())
     }
 
-    /// Whether an engine may never serve again: it stays away, or copying to it fails. It gets everything if it can. Until then somebody else has it.
+    /// Whether an engine may never serve again: it stays away, or copying to it fails again and again. It gets everything if it can. Until then somebody else has it.
     fn is_engine_lost(&self, asked: &CopyAsked, storages: &Storages) -> bool {
+        let (rank, Copies { missed_owners, failed_owners, unfit, .. }) = (asked.rank, &self.copies);
         let own = storages.others.iter().find(|other| other.place == Place::Own);
-        let (state, missed) = (own.and_then(|own| asked.state_of(own.session)), &self.copies.missed_owners);
-        let fails = state == Some(CopyState::Lost) && !self.env.planted(Bug::EndlessWait);
-        if storages.stands_in() && (fails || self.is_forsaken(asked.rank, Place::Own)) {
-            return !self.is_awaited(asked.rank, missed, ENGINE_AWAITED);
+        match own.map(|own| asked.state_of(own.session)) {
+            None | Some(Some(CopyState::Whole)) => {
+                failed_owners.borrow_mut().remove(&rank);
+                unfit.borrow_mut().remove(&rank);
+            }
+            Some(Some(CopyState::Lost)) if !self.is_awaited(rank, failed_owners, ENGINE_AWAITED) => {
+                unfit.borrow_mut().extend((!self.env.planted(Bug::EndlessWait)).then_some(rank));
+            }
+            Some(_) => {}
         }
-        if own.is_none() || state == Some(CopyState::Whole) {
-            missed.borrow_mut().remove(&asked.rank);
+        let is_away = storages.stands_in() && self.is_forsaken(rank, Place::Own);
+        if !is_away {
+            missed_owners.borrow_mut().remove(&rank);
         }
-        false
+        (is_away && !self.is_awaited(rank, missed_owners, ENGINE_AWAITED)) || unfit.borrow().contains(&rank)
     }
 
     /// Of the copies that an engine has, those that nobody needs: there are as many elsewhere as there shall be.
@@ -374,10 +395,8 @@ impl<E: Env> System<E> {
         let former = |rank: &u32| {
             let storages = self.copies.of(*rank);
             let whole = storages.others.iter().filter(|other| other.content == Content::Whole).count();
-            let is_needed = (storages.stands_in() && storages.is_at(Place::Own))
-                || storages.is_at(Place::At(engine))
-                || whole == 0
-                || whole < usize::from(storages.wanted);
+            let is_needed =
+                storages.is_at(Place::At(engine)) || whole == 0 || whole < usize::from(storages.wanted);
             (!is_needed).then_some(FormerCopy { rank: *rank, session: storages.last })
         };
         holds.iter().filter_map(former).collect()

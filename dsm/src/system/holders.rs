@@ -50,7 +50,7 @@ impl<E: Env> System<E> {
             storages.new_session();
         }
         if let Some(next) = self.less_laden(rank, storages) {
-            tracing::info!(rank, to = next, "a copy moves: its engine has more than others");
+            tracing::info!(rank, to = next, "a copy moves to a better place");
             storages.add(Place::At(next));
         }
     }
@@ -148,8 +148,8 @@ impl<E: Env> System<E> {
         copies.filter_map(|(index, other)| Some((worth(other)?, index))).max().map(|(_, index)| index)
     }
 
-    /// An engine to which a copy of this storage should move, because the one that has it has no room, or two copies more. They move one at a time, when all is
-    /// whole.
+    /// An engine to which a copy of this storage should move, because the one that has it has no room, or two copies more. Or it shares more fault domains
+    /// with the storage than one that has room. They move one at a time, when all is whole.
     fn less_laden(&self, rank: u32, storages: &Storages) -> Option<u32> {
         let known = self.copies.known.borrow();
         let is_settled = |storages: &Storages| {
@@ -170,7 +170,9 @@ impl<E: Env> System<E> {
                 (one, other) if one == other => self.held_by(holder) >= most,
                 (one, _) => one,
             };
-            is_fuller && shared <= self.shared(rank, storages, holder, None)
+            let at_present = self.shared(rank, storages, holder, None);
+            let is_safer = shared < at_present && !crowded.contains(&next);
+            (is_fuller && shared <= at_present) || (is_safer && !self.env.planted(Bug::NewRack))
         };
         let mut places = storages.others.iter().map(|other| other.place);
         places.any(|place| matches!(place, Place::At(holder) if is_worse(holder))).then_some(next)

@@ -22,9 +22,10 @@ use crate::{
     tier::Tier,
 };
 
-/// Between two rounds, and until what has failed is tried again.
+/// Between two rounds.
 const INTERVAL: Duration = Duration::from_millis(500);
-const RETRY: Duration = Duration::from_secs(4);
+/// Until what has failed is tried again. A holder that has failed is still shunned then, so the others get their columns.
+const RETRY: Duration = Duration::from_secs(2);
 /// Bytes of data that are repaired in one piece.
 const PIECE_BYTES: usize = 1 << 20;
 /// Runs of rows in one message.
@@ -67,6 +68,14 @@ impl<E: Env> Tier<E> {
         if self.site.env().planted(Bug::HastyRelease) { Ok(()) } else { self.vpool.settle().await }
     }
 
+    /// Has a holder give something up. One that has just failed is not asked: all repairs would wait for its silence, region after region.
+    async fn tidy(&self, column: Column, step: Step) -> Result<(), Refusal> {
+        if self.site.is_shunned(column.rank) {
+            return Err(Refusal::new(Status::TRY_AGAIN, "its holder has just failed"));
+        }
+        self.ask(column, step).await.map(drop)
+    }
+
     /// Gives up the rows that no record names.
     async fn release(&self, region: &Region) -> Result<(), Refusal> {
         let (columns, used) = (region.columns(), self.vpool.region_rows_used(region.number)?);
@@ -88,12 +97,12 @@ impl<E: Env> Tier<E> {
             columns.iter().filter(|column| self.standing(region, column) == Standing::There).collect();
         for some in dead.chunks(RUNS_AT_ONCE) {
             let release =
-                async |column: &&Column| match self.ask(**column, Step::Release(some.to_vec())).await {
+                async |column: &&Column| match self.tidy(**column, Step::Release(some.to_vec())).await {
                     Err(refusal) if refusal.status == Status::NOT_FOUND => {
                         self.condemn(region, **column);
                         Ok(())
                     }
-                    released => released.map(drop),
+                    released => released,
                 };
             join_all(there.iter().map(release)).await.into_iter().collect::<Result<(), _>>()?;
         }
@@ -217,7 +226,7 @@ impl<E: Env> Tier<E> {
                 Standing::There => {
                     self.settle().await?;
                     // One that fails must not keep the room of the others.
-                    if let Err(refusal) = self.ask(column, Step::Remove).await {
+                    if let Err(refusal) = self.tidy(column, Step::Remove).await {
                         outcome = Err(refusal);
                         continue;
                     }

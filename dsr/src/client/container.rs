@@ -390,6 +390,10 @@ impl<E: Env> TargetObjects for Container<E> {
         Ok(ObjectQuery { exists: reply.exists(), size: reply.end() })
     }
 
+    async fn refresh_map(&self) -> Result<(), DsrError> {
+        Ok(self.handle().pool().refresh_map().await.map(drop)?)
+    }
+
     async fn enumerate_objects(
         &self,
         ordinal: u32,

@@ -69,6 +69,10 @@ impl<T: TargetObjects> ObjectList<T> {
 
     /// The next objects: at least one and at most `objects_max`, or none at the end. After an error it may be called again.
     pub async fn next(&mut self, objects_max: usize) -> Result<Vec<ObjectId>, DsrError> {
+        if self.known == 0 {
+            // New targets may have objects before the old ones have heard of them.
+            self.targets.refresh_map().await?;
+        }
         loop {
             self.follow_growth();
             let lagging = self.sources.first().map(|source| &source.reached);

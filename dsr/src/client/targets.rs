@@ -294,6 +294,11 @@ pub trait TargetObjects: Clone + 'static {
     /// Asks for an object as a whole.
     fn query(&self, at: ObjectAddress, epoch: Epoch) -> impl Future<Output = Result<ObjectQuery, DsrError>>;
 
+    /// Asks for the newest pool map: the pool may have grown.
+    fn refresh_map(&self) -> impl Future<Output = Result<(), DsrError>> {
+        async { Ok(()) }
+    }
+
     /// Lists the objects of which the target at `ordinal` holds a shard, in the order of their IDs.
     fn enumerate_objects(
         &self,

@@ -4,7 +4,7 @@ use std::{fs, os::unix::process::ExitStatusExt, process::ExitCode, thread};
 
 use daos::{Array, At, Client, Container, Epoch, FabricChoice, ObjectType, OpenOptions};
 use daos_map::{Access, Mapping};
-use rustix::process::Signal;
+use rustix::{mm::MlockAllFlags, process::Signal};
 
 use crate::engine::{Engine, program};
 
@@ -65,6 +65,11 @@ pub fn updates() {
             assert!(mapping.store(&array, snapshot).await.is_err());
             mapping.store(&array, At::Auto).await.expect("stored");
         }
+        engine.daos(&["container", "create", "tank", "twin"]).ok();
+        let pool = client.pool_connect("tank").await.expect("connected");
+        let twin = pool.container_open("twin", OpenOptions::WRITE).await.expect("opened").array(array.id());
+        let refused = mapping.store(&twin.expect("an array"), At::Auto).await.expect_err("another array");
+        assert!(refused.to_string().contains("another container"), "{refused}");
         container.discard().await.expect("discarded");
         for at in [5000, 10_000] {
             array.write_at(At::Auto, at, b"other").await.expect("written");
@@ -90,6 +95,10 @@ pub fn mapper() -> ExitCode {
     let client = Client::connect(std::env::args().nth(1).expect("the engine's folder")).expect("a client");
     client.block_on(async {
         let (container, array, bytes, snapshot) = filled(&client).await;
+        if rustix::process::geteuid().is_root() {
+            // The kernel filled the whole mapping with zeros then.
+            rustix::mm::mlockall(MlockAllFlags::FUTURE).expect("root has no limit");
+        }
         let mapping =
             Mapping::open(&container, array.id(), 0..3 << 20, snapshot, Access::Read).expect("mapped");
         assert_eq!(mapping[9], bytes[9]);

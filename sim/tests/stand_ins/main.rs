@@ -3,6 +3,7 @@
 mod growth;
 mod moves;
 mod parity;
+mod racks;
 mod repairs;
 mod returns;
 mod schedules;

@@ -158,13 +158,38 @@ fn an_engine_that_cannot_be_filled_is_repaired_elsewhere() {
         system.sim.partition(&system.engines[unfit], &system.engines[heir]);
         system.engines[unfit].restart();
         system.machines.start(unfit);
-        let is_copied = |rank: usize| {
-            system.run(Duration::from_secs(20));
+        let is_copied = |rank: usize, seconds| {
+            system.run(Duration::from_secs(seconds));
             system.members()[rank].copies.iter().any(|copy| copy.is_whole && !copy.serves)
         };
-        let by_itself = is_copied(neighbour);
+        let by_itself = is_copied(neighbour, 65);
         system.wish(Rebuild::Start(name("tank"))).expect("started");
-        [by_itself, is_copied(unfit)]
+        [by_itself, is_copied(unfit, 20)]
     };
     assert_eq!([None, Some(Bug::EndlessWait)].map(are_copied), [[true; 2], [false; 2]]);
+}
+
+/// Files that appear anywhere during a drain and its undoing are no more than those that the engine had.
+#[test]
+fn little_more_moves_than_an_engine_has() {
+    let system = System::new(0, 5);
+    system.do_task(|_, service| make(service));
+    system.run(Duration::from_secs(2));
+    let files_of = |rank: usize| {
+        let files = system.engines[rank].disk().files().into_iter();
+        files.filter(|(path, _)| path.contains("pools/")).map(move |(path, bytes)| ((rank, path), bytes))
+    };
+    let had: u64 = files_of(4).map(|(_, bytes)| bytes).sum();
+    for wish in [Rebuild::Drain(vec![4]), Rebuild::Reintegrate(vec![4])] {
+        let (before, mut made) = ((0..5).flat_map(files_of).collect::<BTreeMap<_, _>>(), BTreeMap::new());
+        let is_drain = matches!(wish, Rebuild::Drain(_));
+        system.wish(wish).expect("agreed");
+        for _ in 0..100 {
+            system.run(Duration::from_millis(100));
+            made.extend((0..5).flat_map(files_of).filter(|(file, _)| !before.contains_key(file)));
+        }
+        let moved: u64 = made.values().sum();
+        assert_eq!(system.machines.stand_ins().len(), usize::from(is_drain));
+        assert!(moved * 10 <= had * 12 && (moved >= had || !is_drain), "{moved} of {had}");
+    }
 }

@@ -8,20 +8,21 @@ use daos_dsm::{
 };
 use daos_dsr::class::class_by_name;
 use daos_sim::columns_on;
+use daos_types::{Epoch, EpochRange};
 
 use super::*;
 
-const MIB: usize = 1 << 20;
+pub const MIB: usize = 1 << 20;
 
 /// A system with one array, and what that has to hold.
-struct Coded {
-    system: System,
+pub struct Coded {
+    pub system: System,
     object: ObjectId,
     bytes: Vec<u8>,
 }
 
 impl Coded {
-    fn new(seed: u64, engines: usize, copies: u8, class: &str) -> Self {
+    pub fn new(seed: u64, engines: usize, copies: u8, class: &str) -> Self {
         let scrub = ScrubConfig { period: Duration::from_secs(10), ..ScrubConfig::default() };
         let system = System::scrubbed(seed, engines, copies, scrub);
         system.do_task(async |_, service| {
@@ -42,7 +43,7 @@ impl Coded {
     }
 
     /// The same with 4 MiB in it.
-    fn filled(engines: usize, copies: u8, class: &str, bug: Option<Bug>) -> Self {
+    pub fn filled(engines: usize, copies: u8, class: &str, bug: Option<Bug>) -> Self {
         let mut coded = Self::new(0, engines, copies, class);
         bug.into_iter().for_each(|bug| coded.system.sim.plant(bug));
         coded.write(0..4 * MIB, MIB).expect("written");
@@ -62,7 +63,7 @@ impl Coded {
     }
 
     /// Writes new bytes, so many in each call.
-    fn write(&mut self, range: Range<usize>, piece: usize) -> Result<(), DsrError> {
+    pub fn write(&mut self, range: Range<usize>, piece: usize) -> Result<(), DsrError> {
         let (seed, start) = (self.system.sim.choose(1 << 20) as usize, range.start);
         let data: Vec<u8> = range.clone().map(|at| ((at + seed) * at / 999) as u8).collect();
         let data = self.with_array(async move |array| {
@@ -77,7 +78,7 @@ impl Coded {
     }
 
     /// Reads all of it, and a small odd part. Wrong bytes are never an answer.
-    fn read(&self) -> Result<(), DsrError> {
+    pub fn read(&self) -> Result<(), DsrError> {
         let at = self.system.sim.choose(self.bytes.len() as u64 - 20_000) as usize;
         for Range { start, end } in [0..self.bytes.len(), at..at + 20_000] {
             let (found, read) = self.with_array(async move |array| {
@@ -90,19 +91,19 @@ impl Coded {
     }
 
     /// What an administrator hears after so many seconds.
-    fn after(&self, seconds: u64) -> CellState {
+    pub fn after(&self, seconds: u64) -> CellState {
         self.system.run(Duration::from_secs(seconds));
         CellState::of_all(self.system.members().iter().map(|member| member.cells))
     }
 
-    fn lose_disk(&self, rank: usize) {
+    pub fn lose_disk(&self, rank: usize) {
         self.system.engines[rank].kill(Loss::Power);
         assert_eq!(self.system.give_up(rank), 0);
         self.system.replace_disks(&[rank]);
     }
 
     /// All engines lose their power, and so many get it back.
-    fn lose_power(&self, returning: usize) {
+    pub fn lose_power(&self, returning: usize) {
         self.system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
         for (rank, engine) in self.system.engines[..returning].iter().enumerate() {
             engine.restart();
@@ -330,35 +331,87 @@ fn sixteen_cells_of_data_survive_three_losses() {
     assert_eq!(coded.after(3).may_fail, Some(0));
 }
 
-/// Two racks are too few for 2 + 1, so the array is copied from one to the other. A leader that had never seen the second one encoded it into the first.
+/// An engine returns, and who stands in for it does not reach it. Its cells counted as healthy for ever.
 #[test]
-fn a_rack_that_is_away_still_counts() {
-    let encoded = |bug: Option<Bug>| {
-        let mut coded = Coded::new(0, 5, 1, "EC_2P1GX");
-        bug.into_iter().for_each(|bug| coded.system.sim.plant(bug));
-        coded.system.owner.racks[3..].iter().for_each(|rack| rack.set('b'));
-        coded.lose_power(5);
-        coded.after(10);
-        coded.write(0..4 * MIB, MIB).expect("written");
-        coded.lose_power(3);
-        coded.after(25).bytes
+fn cells_leave_an_engine_that_cannot_be_filled() {
+    let may_fail = |bug| {
+        let coded = Coded::filled(5, 1, "EC_2P1GX", bug);
+        let system = &coded.system;
+        let members = system.do_task(async |_, service| service.members().await.expect("an answer"));
+        let pairs = members.members.iter().map(|member| [member.rank, member.copies[0].holder]);
+        let columns = |[rank, _]: &[u32; 2]| columns_on(&system.engines[*rank as usize]).count();
+        let pair = pairs.filter(|pair| !pair.contains(&members.leader)).max_by_key(columns);
+        let [unfit, heir] = pair.expect("two do not lead").map(|rank| rank as usize);
+        system.engines[unfit].kill(Loss::Power);
+        coded.after(6);
+        system.sim.partition(&system.engines[unfit], &system.engines[heir]);
+        system.engines[unfit].restart();
+        system.machines.start(unfit);
+        coded.after(3);
+        system.wish(Rebuild::Start(name("tank"))).expect("started");
+        coded.after(25);
+        system.engines[unfit].kill(Loss::Power);
+        coded.after(3).may_fail
     };
-    assert_eq!([None, Some(Bug::ForgottenRack)].map(encoded), [0, 4 << 20]);
+    assert_eq!([None, Some(Bug::EndlessWait)].map(may_fail), [Some(1), Some(0)]);
 }
 
-/// One engine moves to a second rack. From then on the first rack had more columns than it may, and got none for one that was lost.
+/// Two epochs are committed, and a third is discarded. Each has rows of its own.
 #[test]
-fn a_region_that_is_older_than_the_racks_is_repaired() {
-    let is_repaired = |bug| {
-        let coded = Coded::filled(5, 1, "EC_2P1GX", bug);
-        coded.system.owner.racks[4].set('b');
-        coded.lose_power(5);
-        coded.after(15);
-        let columns = |rank: &usize| columns_on(&coded.system.engines[*rank]).count();
-        coded.lose_disk((0..4).max_by_key(columns).expect("engines"));
-        let cells = coded.after(15);
-        coded.read().expect("read");
-        (cells.may_fail, cells.bytes) == (Some(1), 4 << 20)
+fn old_epochs_of_a_transactional_container_survive_a_lost_disk() {
+    let coded = Coded::new(0, 3, 1, "EC_2P1GX");
+    let object = coded.object;
+    let open = async move |service: Service<SimEnv>| {
+        let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
+        if pool.list_containers().await.expect("a list").len() == 1 {
+            let made =
+                pool.container_create("epochs".parse().ok(), ContainerProperties::transactional(), None);
+            made.await.expect("a container");
+        }
+        let handle = pool.container_open(name("epochs"), OpenOptions::WRITE).await.expect("opened");
+        (Array::open(&Container::new(&handle), object).expect("an array"), handle)
     };
-    assert!(is_repaired(None) && !is_repaired(Some(Bug::NewRack)));
+    coded.system.do_task(async move |_, service| {
+        let (array, handle) = open(service).await;
+        handle.hold(Epoch(1)).await.expect("held");
+        for epoch in [1, 2, 3].map(Epoch) {
+            array.write(epoch, 0, IoBuffer::copy_of(&vec![epoch.0 as u8; 2 * MIB])).await.1.expect("written");
+            handle.flush(epoch).await.expect("flushed");
+        }
+        handle.discard(EpochRange { low: Epoch(3), high: Epoch(3) }).await.expect("discarded");
+        handle.commit(Epoch(2)).await.expect("committed");
+        handle.close().await.expect("closed");
+    });
+    assert_eq!(coded.after(3).bytes, 4 << 20);
+    coded.lose_disk(coded.holder());
+    coded.system.do_task(async move |_, service| {
+        let (array, _handle) = open(service).await;
+        for (epoch, byte) in [(1, 1), (2, 2), (3, 2)] {
+            let (found, read) = array.read(Epoch(epoch), 0, IoBuffer::zeroed(2 * MIB)).await;
+            assert!(read.is_ok() && found.as_slice().iter().all(|found| *found == byte), "epoch {epoch}");
+        }
+    });
+}
+
+/// All power fails when an empty disk has two thirds of its columns. Each target makes one of those again at most.
+#[test]
+fn a_repair_goes_on_where_it_was() {
+    let mut coded = Coded::filled(3, 1, "EC_2P1GX", None);
+    coded.write(4 * MIB..32 * MIB, MIB).expect("written");
+    let columns = || columns_on(&coded.system.engines[2]).collect::<Vec<_>>();
+    let all = columns().len();
+    coded.lose_disk(2);
+    let is_far = || columns().len() > all * 2 / 3;
+    coded.system.sim.run_until(Duration::from_secs(20), is_far).expect("it is being repaired");
+    let made = columns();
+    coded.lose_power(3);
+    assert_eq!((coded.after(15).may_fail, columns().len()), (Some(1), all));
+    let again = made.iter().filter(|path| !columns().contains(path)).count();
+    let targets = 2 * CORES as usize;
+    assert!(
+        again <= targets && made.len() > targets && made.len() < all,
+        "{again} of {} of {all}",
+        made.len()
+    );
+    coded.read().expect("read");
 }

@@ -74,6 +74,11 @@ fn a_directory_hands_on_what_it_was_given() {
         let chosen = FileOptions { class: Some(S2), ..FileOptions::default() };
         let chosen = daos_dsp::Attributes { options: chosen, ..attributes() };
         assert_eq!(fs.create("/d/g", chosen).await.expect("made").object().class(), S2);
+        // The root did not.
+        fs.set_attributes("/", set).await.expect("set");
+        for (fs, path) in [(fs, "/a"), (&tree.remount().await, "/b")] {
+            assert_eq!(fs.create(path, attributes()).await.expect("made").object().class(), S1);
+        }
     });
 }
 
