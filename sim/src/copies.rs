@@ -141,13 +141,16 @@ impl Cluster {
                     let is_draining = all.members.iter().any(|member| member.drain == Some(Drain::UnderWay));
                     let has_all = |member: &MemberEntry| {
                         let whole = member.copies.iter().filter(|copy| is_whole(copy)).count();
+                        let is_served = |copy: &CopyEntry| copy.serves && !lost.contains(&copy.holder);
                         // A disk may be lost while copies move.
-                        if is_draining || !lost.is_empty() {
-                            let is_served = |copy: &CopyEntry| copy.serves && !lost.contains(&copy.holder);
+                        if is_draining {
                             whole >= wanted
-                                && (!lost.contains(&member.rank) || member.copies.iter().any(is_served))
-                        } else {
+                        } else if lost.is_empty() {
                             whole == wanted && member.copies.len() == wanted
+                        } else {
+                            // One that has just got an empty disk has its replica of the metadata when it serves (seed 46331).
+                            whole >= wanted
+                                && member.copies.iter().any(is_served) == lost.contains(&member.rank)
                         }
                     };
                     let is_there = |member: &MemberEntry| {
