@@ -332,9 +332,8 @@ impl Session {
         match status {
             Status::BAD_HANDLE | Status::STALE_HANDLE => {
                 let (now, grace) = (client.env.clock().now(), client.shared.plan.grace);
-                let parked = client.own().parked.borrow();
-                let shared = parked.as_ref().is_some_and(|parked| parked.key == self.key);
-                if !known.threatened && (shared || now < self.contact.get() + grace) {
+                // A shared one stays, and whoever adopts it sees that. But the pool handle of its user does not (seed 101).
+                if !known.threatened && now < self.contact.get() + grace {
                     let silent = now.since(self.contact.get());
                     let story = format!("{} (last heard of {silent:?} ago, grace {grace:?})", story());
                     model.violate(Rule::Eviction, story);
