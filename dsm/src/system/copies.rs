@@ -73,6 +73,8 @@ pub struct Copies {
     pub(super) unfit: RefCell<BTreeSet<u32>>,
     /// Engines that have everything again while another one still stands in for them, and since when.
     returned: RefCell<BTreeMap<u32, Time>>,
+    /// Ranks whose last request for a lease was refused, because their storage is leaving.
+    pub(super) dismissed: RefCell<BTreeSet<u32>>,
     /// Engines that have not taken a copy to its end, and when.
     pub(super) refused: RefCell<BTreeMap<u32, Time>>,
 }
@@ -495,6 +497,7 @@ impl<E: Env> System<E> {
 
     fn agree(&self, rank: u32, storages: Storages) -> Result<(), Refusal> {
         if storages != self.copies.of(rank) {
+            tracing::debug!(rank, ?storages, "the storages of an engine change");
             self.register.note_storages(rank, &storages)?;
             self.reach.set_copies(rank, storages.wanted);
             if rank == self.config.rank {

@@ -160,7 +160,11 @@ impl<E: Env> System<E> {
 
     /// Lets those storages of a rank go that are leaving, and not needed. Takes the engine's own one back if it is drained no more.
     pub(super) fn follow_drains(&self, rank: u32, storages: &mut Storages) {
-        for index in (0..storages.others.len()).rev() {
+        // Who has been told to go counts on all storages that were whole then (seed 58027). An earlier leader may have told one that is not in.
+        let is_in = self.engines.borrow().get(&rank).is_some_and(|member| member.is_in);
+        let hands_over = self.wishes.is_leaving(rank, storages.serves)
+            && (!is_in || self.copies.dismissed.borrow().contains(&rank));
+        for index in (0..storages.others.len()).rev().filter(|_| !hands_over) {
             let other = storages.others[index];
             let without = storages.whole() - usize::from(other.content == Content::Whole);
             let is_relieved =
@@ -189,9 +193,11 @@ impl<E: Env> System<E> {
             && self.engines.borrow().get(&rank).is_some_and(|member| member.is_in)
             && storages.others.iter().filter(is_heir).count() > usize::from(storages.wanted)
             && (storages.stands_in() || self.held_by(rank) == 0);
-        match has_to_go {
-            true => Err(Refusal::new(DRAINED, "this engine is drained: another one takes over")),
-            false => Ok(()),
+        if has_to_go {
+            self.copies.dismissed.borrow_mut().insert(rank);
+            return Err(Refusal::new(DRAINED, "this engine is drained: another one takes over"));
         }
+        self.copies.dismissed.borrow_mut().remove(&rank);
+        Ok(())
     }
 }
