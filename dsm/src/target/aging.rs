@@ -32,6 +32,8 @@ use crate::{
 const PERIOD: Duration = Duration::from_secs(5);
 /// The same while space is short, or is running out.
 const PERIOD_SHORT: Duration = Duration::from_millis(100);
+/// From one attempt of a writer to the next, while there is no space and no history.
+const REST: Duration = Duration::from_millis(TICK_MS / 4);
 /// Space is short while less than this part of it is free.
 const SHORT_PART: u64 = 8;
 /// There is plenty of space while more than this part of it is free: history may grow again.
@@ -221,6 +223,12 @@ impl<E: Env> Target<E> {
 
     /// Waits until more history is gone, after a change has found no space. False: there is none left to give back.
     pub(super) async fn make_room(&self, pool: Uuid, patience: &Patience) -> bool {
+        // If no history is kept, only time lets more go. The pool may be closed meanwhile, so it is looked up afterwards.
+        if patience.0.get().is_some()
+            && self.history_of(pool).is_some_and(|history| history.keep_ms_max.get() == 0)
+        {
+            self.env.clock().sleep_until(self.env.clock().now() + REST).await;
+        }
         let (Some(history), Ok(now)) = (self.history_of(pool), self.epoch_now()) else { return false };
         let since = patience.0.get().unwrap_or(now);
         patience.0.set(Some(since));
