@@ -223,19 +223,21 @@ impl<E: Env> Target<E> {
 
     /// Waits until more history is gone, after a change has found no space. False: there is none left to give back.
     pub(super) async fn make_room(&self, pool: Uuid, patience: &Patience) -> bool {
-        // If no history is kept, only time lets more go. The pool may be closed meanwhile, so it is looked up afterwards.
-        if patience.0.get().is_some()
-            && self.history_of(pool).is_some_and(|history| history.keep_ms_max.get() == 0)
-        {
-            self.env.clock().sleep_until(self.env.clock().now() + REST).await;
-        }
         let (Some(history), Ok(now)) = (self.history_of(pool), self.epoch_now()) else { return false };
         let since = patience.0.get().unwrap_or(now);
-        patience.0.set(Some(since));
+        let has_waited = patience.0.replace(Some(since)).is_some();
         if history.exhausted.get() >= since {
             return false;
         }
         let _waiting = Waiting::begin(&history);
+        // If no history is kept, only time lets more go.
+        if has_waited && history.keep_ms_max.get() == 0 {
+            self.env.clock().sleep_until(self.env.clock().now() + REST).await;
+            // A pool that was closed meanwhile gets no more passes.
+            if !self.history_of(pool).is_some_and(|present| Rc::ptr_eq(&present, &history)) {
+                return false;
+            }
+        }
         self.aging.pools_changed();
         history.passed.notified().await;
         !history.is_alone.get()
