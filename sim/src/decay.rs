@@ -24,7 +24,8 @@ const SECTOR_BYTES: usize = 512;
 /// What has decayed.
 #[derive(Default)]
 pub struct State {
-    is_recent: Cell<bool>,
+    /// The engine whose damage scrubbers may not have mended yet.
+    recent: Cell<Option<usize>>,
     /// A byte of each sector of the blocks, of whichever engine.
     pub bytes: RefCell<Vec<u64>>,
 }
@@ -32,14 +33,19 @@ pub struct State {
 impl State {
     /// Whether scrubbers may not have mended everything.
     pub fn is_recent(&self) -> bool {
-        self.is_recent.get()
+        self.recent.get().is_some()
+    }
+
+    /// Whether that is so at another engine than this one.
+    pub fn is_recent_beside(&self, engine: usize) -> bool {
+        self.recent.get().is_some_and(|decayed| decayed != engine)
     }
 }
 
 impl Cluster {
     /// Gives scrubbers the time to mend what has decayed. To be called while all copies are whole. Returns whether time has passed.
     pub(crate) fn let_damage_be_mended(&self) -> Result<bool, Stopped> {
-        let was_damaged = self.shared.decay.is_recent.take();
+        let was_damaged = self.shared.decay.recent.take().is_some();
         if was_damaged {
             self.sim.run_for(MENDED_WITHIN)?;
             self.shared.model.borrow_mut().damaged = false;
@@ -49,14 +55,15 @@ impl Cluster {
 
     /// Cells and blocks on the disk of one engine decay: its own, and those that it keeps for others.
     pub(crate) fn damage_one_disk(&self) {
-        let disk = self.engines[self.sim.choose(self.engines.len() as u64) as usize].disk();
+        let engine = self.sim.choose(self.engines.len() as u64) as usize;
+        let disk = self.engines[engine].disk();
         for (path, _) in disk.files() {
             let is_cell = path.starts_with(daos_parity::FOLDER);
             for byte in
                 (0..4).filter(|_| is_cell || is_block_tier(&path)).filter_map(|_| disk.written_byte(&path, 1))
             {
                 self.shared.hit(if is_cell { Hit::CellDamaged } else { Hit::BlockDamaged });
-                self.shared.decay.is_recent.set(true);
+                self.shared.decay.recent.set(Some(engine));
                 if !is_cell {
                     // A free block with a sector that cannot be read is not copied at all.
                     let block = byte - byte % BLOCK_BYTES as u64;

@@ -87,6 +87,8 @@ impl Cluster {
         let one = self.sim.choose(engines as u64) as usize;
         if self.shared.plan.storage != Storage::Sound && self.sim.choose(4) == 0 {
             return match self.shared.plan.storage {
+                // Copies on such media are given up. Beside decay at another engine that is one failure too many (seed 71276).
+                Storage::Failing if self.shared.decay.is_recent_beside(one) => Ok(()),
                 Storage::Failing => self.media_fail(one, slot, loss),
                 _ => self.media_are_full(one, loss),
             };
