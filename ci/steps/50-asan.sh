@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Runs the heap and the binding to libpmem under AddressSanitizer: ci/steps/50-asan.sh [all]
+# Runs the heap and the binding to libpmem under AddressSanitizer: ci/steps/50-asan.sh [all | build]
 #
-# Only they have unsafe code. The store's calls run on them under the same sanitizer while they are fuzzed (20-fuzz.sh). With
+# Only they have unsafe code. The store's calls run on them under the same sanitizer while they are fuzzed (49-fuzz.sh). With
 # `all` the store's seeded tests do so too, which takes a quarter of an hour.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -14,7 +14,9 @@ export ASAN_OPTIONS=detect_leaks=0
 export RUSTFLAGS=-Zsanitizer=address
 # Five seeds of umem's crash test are one round of its lengths.
 export UMEM_CRASH_SEEDS=5 VOS_MODEL_RUNS=8 VOS_SPACE_ROUNDS=5 VOS_CRASH_RUNS=2
-cargo +nightly test --quiet --target x86_64-unknown-linux-gnu -p daos-umem --lib --tests
+heap=(cargo +nightly test --quiet --target x86_64-unknown-linux-gnu -p daos-umem --lib --tests)
+if [ "${1:-}" = build ]; then exec "${heap[@]}" --no-run; fi
+"${heap[@]}"
 if [ "${1:-}" = all ]; then
     cargo +nightly test --quiet --target x86_64-unknown-linux-gnu -p daos-vos --lib
     cargo +nightly test --quiet --target x86_64-unknown-linux-gnu -p daos-vos --test store -- \

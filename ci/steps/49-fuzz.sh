@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Fuzzes every decoder of bytes from outside: ci/steps/20-fuzz.sh [SECONDS]  (per target; 5 if left out)
+# Fuzzes every decoder of bytes from outside: ci/steps/49-fuzz.sh [SECONDS | build]  (per target; 5 if left out)
 # Findings stay in fuzz/artifacts. The corpus that is in the tree only grows in a copy.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -11,13 +11,15 @@ fi
 tools=$PWD/target/tools
 PATH=$tools/bin:$PATH
 if ! command -v cargo-fuzz >/dev/null; then
-    cargo install cargo-fuzz --debug --locked --quiet --root "$tools"
+    CARGO_TARGET_DIR=$tools/build-fuzz cargo install cargo-fuzz --debug --locked --quiet --root "$tools"
 fi
+
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}/fuzz
+cargo +nightly fuzz build --dev 2>&1 | grep -E "^(warning|error)" || true
+if [ "$seconds" = build ]; then exit; fi
 
 corpus=$(mktemp -d)
 trap 'rm -rf "$corpus"' EXIT
-export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}/fuzz
-cargo +nightly fuzz build --dev 2>&1 | grep -E "^(warning|error)" || true
 for target in $(cargo +nightly fuzz list); do
     mkdir -p "$corpus/$target"
     cargo +nightly fuzz run --dev "$target" "$corpus/$target" "fuzz/seeds/$target" -- \
