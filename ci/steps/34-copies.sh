@@ -56,8 +56,11 @@ cluster stop 1
 [ "$(dmg -j pool rebuild status tank | jq '[.response.engines[].copies[].is_whole] | all')" = true ]
 heal
 compare
+# Who forgets to start it is told so.
+timeout 120 dmg pool reintegrate tank --ranks 1 2>"$folder/told" &
+until grep -s "start it" "$folder/told"; do kill -0 $! && sleep 0.2 || exit; done
 cluster start 1
-timeout 120 dmg pool reintegrate tank --ranks 1
+wait $!
 compare
 grep -q "a copy stays whole" "$engines"/*.log
 cluster down

@@ -10,7 +10,7 @@ use crate::output::Failure;
 /// How to find the system, and how to answer.
 #[derive(Clone, Debug, Args)]
 pub struct SystemArguments {
-    /// Folder of a development engine.
+    /// Folder of a development engine, or of the engines of `scripts/cluster.sh`.
     #[arg(long, env = "DAOS_DIR", global = true, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// File with the addresses of the system's engines, as an engine writes it (`daos.json`).

@@ -187,7 +187,7 @@ async fn count<E: Env>(pool: &PoolState<E>, container: Uuid) -> Result<u64, Refu
 
 fn reached(quota: u64) -> Refusal {
     let text = format!(
-        "the container has reached its quota of {}; what snapshots and history:all keep counts too. Remove something, or raise it: daos container set-prop --properties quota:SIZE",
+        "the container has reached its quota of {}; what snapshots and history:all keep counts too. Remove something, or raise it: daos container set-prop POOL CONTAINER --properties quota:SIZE",
         show_size(quota)
     );
     Refusal::new(Status::NO_SPACE, text)

@@ -190,7 +190,10 @@ async fn pool_extend(client: &Client, name: &str, ranks: &[u32]) -> Result<Answe
     let pool = client.pool_extend(name, ranks).await?;
     let more = (pool.targets as usize).saturating_sub(before);
     let text = match more {
-        0 => format!("pool {name} has {} targets: these engines take part already", pool.targets),
+        0 => format!(
+            "pool {name} has {} targets: nothing was added, because those engines take part already",
+            pool.targets
+        ),
         _ => format!(
             "pool {name} has grown from {before} to {} targets, and to {}; what is stored stays where it is",
             pool.targets,

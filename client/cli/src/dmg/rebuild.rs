@@ -1,8 +1,12 @@
 //! Where storages lie: what may fail now, rebuilds, and engines that are drained.
 
-use std::time::Duration;
+use std::{
+    collections::BTreeSet,
+    io::{Write, stderr},
+    time::Duration,
+};
 
-use daos::{CellState, Client, Drain, MemberEntry, MemberState, Rebuild, ReplicaState};
+use daos::{CellState, Client, CopyEntry, Drain, MemberEntry, MemberState, Rebuild, ReplicaState};
 use daos_xstream::{Clock, Env, rpc::Status};
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
@@ -15,6 +19,8 @@ use crate::output::{Answer, Failure};
 
 /// Between two looks at work that somebody waits for. Engines ask for their duties more often.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// Who has waited so long hears what is in the way, also without a terminal.
+const PATIENCE: Duration = Duration::from_secs(4);
 
 pub async fn run(client: &Client, command: RebuildCommand) -> Result<Answer, Failure> {
     let name = |pool: &str| pool.parse().map_err(|error| Failure::new(22, format!("pool {pool:?}: {error}")));
@@ -76,10 +82,11 @@ async fn follow(
     }
     let style = ProgressStyle::with_template("{bar:30} {elapsed} {wide_msg}").expect("a template");
     let (bar, clock) = (ProgressBar::new(1).with_style(style), client.env().clock());
+    let (begun, mut told) = (clock.now(), BTreeSet::new());
     loop {
         let members = client.members().await?.members;
         let named = members.iter().filter(|member| ranks.contains(&member.rank));
-        let Some(done) = named.map(&is_done).collect::<Option<Vec<bool>>>() else {
+        let Some(done) = named.clone().map(&is_done).collect::<Option<Vec<bool>>>() else {
             return Err(Failure::new(125, "another administrator has undone this; see dmg system events"));
         };
         if !done.contains(&false) {
@@ -87,11 +94,30 @@ async fn follow(
             let lines: Vec<_> = ranks.iter().map(|rank| format!("engine {rank} {then}\n")).collect();
             return Ok(Answer::new(response, lines.concat()));
         }
+        let waiting =
+            named.filter(|member| is_done(member) == Some(false) && clock.now().since(begun) > PATIENCE);
+        for text in waiting.filter_map(obstacle).filter(|text| told.insert(text.clone())) {
+            // A closed pipe is no reason to end.
+            let _ = bar.suspend(|| writeln!(stderr(), "{text}"));
+        }
         let progress = members.iter().flat_map(|member| &member.copies).map(|copy| copy.progress);
         bar.set_length(progress.clone().map(|progress| progress.bytes).sum::<u64>().max(1));
         bar.set_position(progress.map(|progress| progress.done).sum());
         bar.set_message(members.iter().filter_map(work_of).collect::<Vec<_>>().join("; "));
         clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
+    }
+}
+
+/// What an administrator has to do, so that the storage of this engine moves on.
+fn obstacle(member: &MemberEntry) -> Option<String> {
+    let rank = member.rank;
+    let gets_nothing = |copy: &CopyEntry| copy.serves && !copy.is_whole && copy.progress.done == 0;
+    if member.is_rebuild_stopped {
+        Some(format!("rebuilds of engine {rank} are stopped: this waits for dmg pool rebuild start"))
+    } else if member.drain.is_none() && member.copies.iter().any(gets_nothing) {
+        Some(format!("engine {rank} has got nothing of its storage yet: start it, if it does not run"))
+    } else {
+        None
     }
 }
 
@@ -117,7 +143,7 @@ fn work_of(member: &MemberEntry) -> Option<String> {
         .extend(member.is_rebuild_stopped.then(|| "no copy is made until dmg pool rebuild start".to_owned()));
     if let Some(cells) = member.cells.filter(|cells| cells.degraded_bytes > 0) {
         parts.push(format!(
-            "cells of {} are away or have to move, those of {} were made anew",
+            "{} of encoded data lack cells or have to move, {} are repaired",
             BinaryBytes(cells.degraded_bytes),
             BinaryBytes(cells.repaired_bytes)
         ));
@@ -162,21 +188,25 @@ pub fn safety(members: &[MemberEntry]) -> Option<(Value, String)> {
         _ => format!("any {may_fail} engines may fail: what each has stored is on {may_fail} others, too\n"),
     };
     text.extend(members.iter().filter_map(work_of).map(|work| format!("  {work}\n")));
-    text += &encoded(&cells);
+    let waits = |member: &MemberEntry| member.copies.iter().any(|copy| !copy.is_whole && !copy.is_there);
+    if members.iter().any(waits) {
+        text += "start the engines that are away; others replace them after ten minutes, or after dmg pool rebuild start\n";
+    }
     let replicas = members.iter().filter(|member| member.replica == ReplicaState::Votes);
     // One that is drained may be switched off at any time.
     let stays = |member: &&MemberEntry| !is_away(member) && member.drain.is_none();
     let (all, running) = (replicas.clone().count(), replicas.filter(stays).count());
     if may_fail > running.saturating_sub(all / 2 + 1) {
         text += &format!(
-            "but the system stands still unless {} engines with metadata run, and {running} do that are not drained\n",
+            "that holds for data only: the system stands still with fewer than {} engines that keep its metadata, and it can count on {running}\n",
             all / 2 + 1
         );
     }
+    text += &encoded(&cells);
     let may_repair = Reserve::of(members).repairs();
     text += &match may_repair {
         0 if members.iter().any(is_away) => {
-            "the engines have no room to repair another failure; start those that are away\n".to_owned()
+            "beyond those that are away, the engines have no room to repair a failure once the pools are full\n".to_owned()
         }
         0 => {
             "the engines have no room to repair a failure once the pools are full; add an engine\n".to_owned()
