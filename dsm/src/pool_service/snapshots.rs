@@ -46,7 +46,13 @@ impl<E: Env> PoolService<E> {
             pool.rdb.settled().await?;
             return Ok(epoch);
         }
-        self.snapshot(&pool, container, epoch, SnapshotRecord { name, request, scheduled: None }).await
+        let taken =
+            self.snapshot(&pool, container, epoch, SnapshotRecord { name, request, scheduled: None }).await;
+        if taken.is_err() {
+            // A handle that was evicted meanwhile kept the epoch no more. Its user has to hear of that cause (seed 71959).
+            self.open_container(ask, Capabilities::WRITE)?;
+        }
+        taken
     }
 
     /// Takes a snapshot, of now with [`EPOCH_NOW`].
