@@ -36,6 +36,7 @@ daos filesystem copy --src "$folder/tree/later" --dst daos://tank/home/tree/late
 heal
 cluster kill 1
 compare
+until [ "$(dmg -j system query | jq -r '.response.members[1].state')" = "away (a copy serves)" ]; do sleep 0.2; done
 echo "written while engine 1 is gone" >"$folder/tree/new"
 daos filesystem copy --src "$folder/tree/new" --dst daos://tank/home/tree/new
 cluster start 1

@@ -25,6 +25,8 @@ use crate::{
 
 /// What the engine has of the metadata that has the services.
 const LEADS: &str = "leads";
+/// The rank is joined, and its engine is not.
+const AWAY: &str = "away (a copy serves)";
 /// How long one engine of several may be silent before it is listed so, and the services before they are not waited for.
 const SILENT: Duration = Duration::from_secs(2);
 
@@ -154,7 +156,11 @@ async fn known(client: &Client) -> BTreeMap<u32, Known> {
         let is_out = matches!(state, MemberState::AdminExcluded | MemberState::Apart | MemberState::Starting);
         let metadata = if rank == leader { LEADS.to_owned() } else { replica.to_string() };
         let drain = drain.filter(|_| state == MemberState::Joined);
-        let state = drain.map_or_else(|| state.to_string(), |drain| drain.to_string());
+        let state = match (drain, state) {
+            (Some(drain), _) => drain.to_string(),
+            (None, MemberState::Joined) if copies.iter().any(|copy| copy.serves) => AWAY.to_owned(),
+            (None, state) => state.to_string(),
+        };
         (rank, Known { state, is_out: is_out || drain.is_some(), metadata, copies })
     };
     members.into_iter().map(known).collect()
