@@ -107,6 +107,8 @@ pub enum Bug {
     ForgottenRack,
     /// A rack has come later. Copies do not move there, and the regions of before get no new columns.
     NewRack,
+    /// Cells that have left an engine stay away when it is back.
+    ForgottenHome,
     /// Data that was loaded is not compared with its checksum.
     SkippedChecksum,
 }

@@ -117,8 +117,17 @@ impl Holders {
         turn: u64,
         is_fit: impl Fn(u32) -> bool,
     ) -> Vec<&CellHolder> {
-        self.fill(code, taken, turn, |holder| {
-            !holder.targets.is_empty() && holder.fault_domain.is_some() && is_fit(holder.rank)
+        self.fill(code, taken, turn, |holder| takes_columns(holder) && is_fit(holder.rank))
+    }
+
+    /// Of a region on these engines: the number of a column that is on none of its `homes`, and a home that may have it.
+    pub(crate) fn way_home(&self, code: Code, ranks: &[u32], homes: &[u32]) -> Option<(usize, u32)> {
+        (0..ranks.len()).filter(|index| !homes.contains(&ranks[*index])).find_map(|index| {
+            let others = [&ranks[..index], &ranks[index + 1..]].concat();
+            let is_fit = |home: &&u32| {
+                self.all.get(home).is_some_and(takes_columns) && self.admits(code, **home, &others)
+            };
+            Some((index, *homes.iter().find(is_fit)?))
         })
     }
 
@@ -126,6 +135,10 @@ impl Holders {
     pub fn suffice_for(&self, code: Code) -> bool {
         self.fill(code, Vec::new(), 0, |_| true).len() == code.width()
     }
+}
+
+fn takes_columns(holder: &CellHolder) -> bool {
+    !holder.targets.is_empty() && holder.fault_domain.is_some()
 }
 
 #[cfg(test)]
@@ -150,6 +163,14 @@ mod tests {
         let regions = (0..2000).map(|turn| all.choose(code, Vec::new(), turn, |_| true));
         let shared = regions.filter(|columns| columns.iter().any(|holder| holder.rank == 7)).flatten();
         assert_eq!(shared.map(|holder| holder.rank).collect::<std::collections::BTreeSet<_>>().len(), 60);
+    }
+
+    #[test]
+    fn a_column_goes_home_unless_that_crowds_a_rack() {
+        let (all, code) = (holders("/a/0 /a/1 /b/2 /c/3 /d/4", 1), Code { data: 2, parity: 1 });
+        assert_eq!(all.way_home(code, &[0, 4, 3], &[0, 2, 3]), Some((1, 2)));
+        assert_eq!(all.way_home(code, &[2, 0, 3], &[0, 2, 3]), None);
+        assert_eq!(all.way_home(code, &[0, 4, 3], &[0, 1, 3]), None);
     }
 
     #[test]

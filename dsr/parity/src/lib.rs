@@ -26,6 +26,7 @@ mod isal;
 mod reading;
 mod region;
 mod repair;
+mod returning;
 mod shelf;
 mod site;
 mod tier;

@@ -12,6 +12,7 @@ use std::{
     rc::Rc,
 };
 
+use daos_dsm::rpc::control;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -36,6 +37,15 @@ pub struct Note {
     pub columns: Vec<Column>,
     /// Files that are to be removed: former columns, and those that are not whole yet.
     pub waste: Vec<Column>,
+    /// The engines that had the first columns. None until one is replaced.
+    pub homes: Vec<u32>,
+}
+
+impl Note {
+    /// Reads what the store has kept. Older notes end before `homes`, and a zero is an empty list.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        control::decode(bytes).or_else(|_| control::decode(&[bytes, &[0]].concat())).ok()
+    }
 }
 
 /// Numbers of regions that have to be looked after.
@@ -58,6 +68,8 @@ pub struct Region {
     pub former: RefCell<Option<Vec<Column>>>,
     /// The last repair has begun, and not ended. The next one may take any engine.
     pub is_unfinished: Cell<bool>,
+    /// How often a column has failed to go home, since the list of holders has changed.
+    pub failed_returns: Cell<u8>,
 }
 
 /// Rows that are being written, or about to be named.
@@ -77,7 +89,7 @@ impl Drop for Claim {
 impl Region {
     /// A region that takes new rows.
     pub fn new(number: u64, rows: u32, note: Note) -> Rc<Self> {
-        let (next, claimed, released, broken, former, is_unfinished) = Default::default();
+        let (next, claimed, released, broken, former, is_unfinished, failed_returns) = Default::default();
         Rc::new(Self {
             number,
             rows,
@@ -89,6 +101,7 @@ impl Region {
             broken,
             former,
             is_unfinished,
+            failed_returns,
         })
     }
 
@@ -133,4 +146,17 @@ pub fn runs(rows: &[bool], most: usize) -> Vec<Range<u32>> {
         }
     }
     runs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_note_without_homes_is_read() {
+        let columns = vec![Column { rank: 7, storage: Uuid::max(), file: Uuid::max() }];
+        let old = control::encode(&(Code { data: 2, parity: 1 }, &columns, &columns));
+        let note = Note::decode(&old).expect("a note");
+        assert_eq!((note.waste, note.homes), (columns, Vec::new()));
+    }
 }

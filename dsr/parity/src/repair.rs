@@ -36,12 +36,14 @@ impl<E: Env> Tier<E> {
     pub async fn keep_repairing(&self) {
         let (pace, mut known, mut failed, mut retry) =
             (Pace::default(), (Uuid::nil(), false), BTreeSet::new(), self.site.now());
+        let mut returning = BTreeSet::new();
         loop {
             let mut due = self.due.take();
             due.append(&mut self.vpool.take_thinned_regions());
             let news = (self.site.holders().edition, self.site.is_stopped.get());
             if std::mem::replace(&mut known, news) != news {
                 due.extend(self.regions.borrow().keys());
+                self.regions.borrow().values().for_each(|region| region.failed_returns.set(0));
             }
             if self.site.now() >= retry {
                 due.append(&mut failed);
@@ -57,6 +59,16 @@ impl<E: Env> Tier<E> {
                 if let Some(refusal) = outcomes.into_iter().find_map(Result::err) {
                     tracing::debug!(region = region.number, error = refusal.message, "a region has to wait");
                     failed.insert(region.number);
+                }
+                returning.extend(self.way_home(&region).map(|_| region.number));
+                self.site.give_way().await;
+            }
+            // Only for a short time in each round, because a repair must not wait for this.
+            let until = self.site.now() + INTERVAL;
+            while let Some(number) = (self.site.now() < until).then(|| returning.pop_first()).flatten() {
+                if let Err(refusal) = self.bring_home(number, &pace).await {
+                    tracing::debug!(region = number, error = refusal.message, "a column cannot go home yet");
+                    failed.insert(number);
                 }
                 self.site.give_way().await;
             }
@@ -129,10 +141,21 @@ impl<E: Env> Tier<E> {
         if new.is_empty() || region.is_claimed() || there < region.code.data {
             return Err(Refusal::new(Status::TRY_AGAIN, "it is being written, or too few engines are there"));
         }
+        self.replace(region, &new, pace).await
+    }
+
+    /// Fills new columns of a closed region, and puts each in the place of the one with its number.
+    pub async fn replace(
+        &self,
+        region: &Region,
+        new: &[(usize, Column)],
+        pace: &Pace,
+    ) -> Result<(), Refusal> {
+        let old = region.columns();
         region.is_unfinished.set(true);
         self.note(region, |note| note.waste.extend(new.iter().map(|(_, column)| column))).await?;
         let _ = self.vpool.flush().await?;
-        for (_, column) in &new {
+        for (_, column) in new {
             self.ask(*column, Step::Make(region.rows)).await?;
         }
         let pieces = runs(&self.vpool.region_use(region.number)?, PIECE_BYTES / region.code.row_bytes());
@@ -141,7 +164,7 @@ impl<E: Env> Tier<E> {
             let engines = (region.code.data + new.len()) as u32;
             let (count, begun) =
                 (pace.next_of_many(&self.site.endpoint, worked, engines).await, self.site.now());
-            let filled = join_all(left.by_ref().take(count).map(|rows| self.fill(region, rows, &new))).await;
+            let filled = join_all(left.by_ref().take(count).map(|rows| self.fill(region, rows, new))).await;
             filled.into_iter().collect::<Result<(), _>>()?;
             worked = self.site.now().since(begun);
         }
@@ -149,6 +172,9 @@ impl<E: Env> Tier<E> {
         self.settle().await?;
         region.former.replace(Some(old));
         self.note(region, |note| {
+            if note.homes.is_empty() {
+                note.homes = note.columns.iter().map(|column| column.rank).collect();
+            }
             // An engine may have begun to leave since, and the leader have heard that it has nothing.
             for (index, column) in
                 new.iter().filter(|(_, column)| !self.site.holders().is_leaving(column.rank))

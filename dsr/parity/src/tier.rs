@@ -77,8 +77,7 @@ impl<E: Env> Tier<E> {
                 let is_code = (1..=16).contains(&code.data) && (1..=3).contains(&code.parity);
                 is_code && shape.width as usize == code.width() && [0, code.width()].contains(&columns.len())
             };
-            let note = control::decode(note)
-                .ok()
+            let note = Note::decode(note)
                 .filter(fits)
                 .ok_or(Error::Corrupt { place: "note of a region", position: number })?;
             regions.entry(number).or_insert(Region::new(number, shape.rows, note)).close();
@@ -211,7 +210,8 @@ impl<E: Env> Tier<E> {
         let rows = self.vpool.region_rows_used(region.number).unwrap_or(0);
         let missing =
             columns.iter().filter(|column| self.standing(region, column) != Standing::There).count();
-        let is_misplaced = !self.judge(&self.site.holders(), region).1.is_empty();
+        let is_misplaced =
+            !self.judge(&self.site.holders(), region).1.is_empty() || self.way_home(region).is_some();
         let bytes = rows * code.row_bytes() as u64;
         let state = CellState {
             bytes,

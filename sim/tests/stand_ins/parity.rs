@@ -117,8 +117,13 @@ impl Coded {
         engines.max_by_key(|(_, engine)| columns_on(engine).count()).expect("one runs").0
     }
 
+    /// How many columns each engine has.
+    fn counts(&self) -> Vec<usize> {
+        self.system.engines.iter().map(|engine| columns_on(engine).count()).collect()
+    }
+
     fn columns(&self) -> usize {
-        self.system.engines.iter().flat_map(columns_on).count()
+        self.counts().iter().sum()
     }
 
     /// Holds the stores of two targets against their format. Returns their bytes on the far tier.
@@ -299,10 +304,40 @@ fn columns_whose_files_are_gone_are_made_anew() {
 #[test]
 fn an_empty_disk_gets_what_the_lost_one_had() {
     let coded = Coded::filled(5, 1, "EC_2P1GX", None);
-    let counts = || coded.system.engines.iter().map(|engine| columns_on(engine).count()).collect::<Vec<_>>();
-    let before = counts();
+    let before = coded.counts();
     coded.lose_disk(coded.holder());
-    assert_eq!((coded.after(12).may_fail, counts()), (Some(1), before));
+    assert_eq!((coded.after(12).may_fail, coded.counts()), (Some(1), before));
+}
+
+#[test]
+fn an_engine_that_is_reintegrated_gets_its_cells_back() {
+    let are_back = |bug| {
+        let coded = Coded::filled(5, 1, "EC_2P1GX", bug);
+        let (before, drained) = (coded.counts(), coded.holder());
+        coded.system.drain(drained);
+        coded.after(3);
+        assert_eq!(coded.counts()[drained], 0);
+        coded.system.wish(Rebuild::Reintegrate(vec![drained as u32])).expect("wished");
+        let is_back = coded.after(12).degraded_bytes == 0 && coded.counts() == before;
+        coded.lose_disk((drained + 1) % 5);
+        coded.read().expect("read");
+        is_back
+    };
+    assert!(are_back(None) && !are_back(Some(Bug::ForgottenHome)));
+}
+
+/// Targets know the way home after a loss of all power, too.
+#[test]
+fn cells_that_were_made_elsewhere_go_home() {
+    let coded = Coded::filled(5, 1, "EC_2P1GX", None);
+    let (before, away) = (coded.counts(), coded.holder());
+    coded.system.engines[away].kill(Loss::Power);
+    coded.after(8);
+    coded.system.wish(Rebuild::Start(name("tank"))).expect("started");
+    assert_eq!(coded.after(8).may_fail, Some(1));
+    coded.lose_power(5);
+    assert_eq!((coded.after(25).may_fail, coded.counts()), (Some(1), before));
+    coded.read().expect("read");
 }
 
 #[test]
