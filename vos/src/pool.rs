@@ -25,8 +25,8 @@ use crate::{
     far::regions,
     memory,
     records::{
-        ContainerRecord, Containers, Counts, POOL_MAGIC, POOL_VERSION, POOL_VERSION_FAR, POOL_VERSION_OLDEST,
-        PoolRoot,
+        ContainerRecord, Containers, Counts, POOL_MAGIC, POOL_VERSION, POOL_VERSION_NEWEST,
+        POOL_VERSION_OLDEST, PoolRoot,
     },
     slices::{Slices, Waiting},
     tree::{self, Bound, Probe},
@@ -215,8 +215,8 @@ impl<E: Env> Pool<E> {
             if root.magic != POOL_MAGIC {
                 return Err(Error::Corrupt { place: "root of the pool", position: off.raw() });
             }
-            if !(POOL_VERSION_OLDEST..=POOL_VERSION_FAR).contains(&root.version) {
-                return Err(Error::UnknownFormat { found: root.version, known: POOL_VERSION_FAR });
+            if !(POOL_VERSION_OLDEST..=POOL_VERSION_NEWEST).contains(&root.version) {
+                return Err(Error::UnknownFormat { found: root.version, known: POOL_VERSION_NEWEST });
             }
             let space: Off<SpaceRoot> = Off::new(root.space);
             let space = match root.block_bytes {

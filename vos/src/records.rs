@@ -51,6 +51,8 @@ pub(crate) const POOL_VERSION_OLDEST: u64 = 1;
 
 /// Version 2 with a far tier: the offset of a [`FarRoot`] follows the [`PoolRoot`].
 pub(crate) const POOL_VERSION_FAR: u64 = 3;
+/// Version 3 in which the note of a region may name its homes.
+pub(crate) const POOL_VERSION_NEWEST: u64 = 4;
 
 /// Entry point of the far tier.
 #[derive(Clone, Copy, Debug, Default, FromBytes, IntoBytes, Immutable, KnownLayout)]

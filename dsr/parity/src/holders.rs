@@ -121,13 +121,21 @@ impl Holders {
     }
 
     /// Of a region on these engines: the number of a column that is on none of its `homes`, and a home that may have it.
-    pub(crate) fn way_home(&self, code: Code, ranks: &[u32], homes: &[u32]) -> Option<(usize, u32)> {
+    pub(crate) fn way_home(
+        &self,
+        code: Code,
+        ranks: &[u32],
+        homes: &[u32],
+        is_fit: impl Fn(u32) -> bool,
+    ) -> Option<(usize, u32)> {
         (0..ranks.len()).filter(|index| !homes.contains(&ranks[*index])).find_map(|index| {
             let others = [&ranks[..index], &ranks[index + 1..]].concat();
-            let is_fit = |home: &&u32| {
-                self.all.get(home).is_some_and(takes_columns) && self.admits(code, **home, &others)
+            let may_have = |home: &&u32| {
+                is_fit(**home)
+                    && self.all.get(home).is_some_and(takes_columns)
+                    && self.admits(code, **home, &others)
             };
-            Some((index, *homes.iter().find(is_fit)?))
+            Some((index, *homes.iter().find(may_have)?))
         })
     }
 
@@ -168,9 +176,9 @@ mod tests {
     #[test]
     fn a_column_goes_home_unless_that_crowds_a_rack() {
         let (all, code) = (holders("/a/0 /a/1 /b/2 /c/3 /d/4", 1), Code { data: 2, parity: 1 });
-        assert_eq!(all.way_home(code, &[0, 4, 3], &[0, 2, 3]), Some((1, 2)));
-        assert_eq!(all.way_home(code, &[2, 0, 3], &[0, 2, 3]), None);
-        assert_eq!(all.way_home(code, &[0, 4, 3], &[0, 1, 3]), None);
+        assert_eq!(all.way_home(code, &[0, 4, 3], &[0, 2, 3], |_| true), Some((1, 2)));
+        assert_eq!(all.way_home(code, &[2, 0, 3], &[0, 2, 3], |_| true), None);
+        assert_eq!(all.way_home(code, &[0, 4, 3], &[0, 1, 3], |_| true), None);
     }
 
     #[test]

@@ -68,8 +68,6 @@ pub struct Region {
     pub former: RefCell<Option<Vec<Column>>>,
     /// The last repair has begun, and not ended. The next one may take any engine.
     pub is_unfinished: Cell<bool>,
-    /// How often a column has failed to go home, since the list of holders has changed.
-    pub failed_returns: Cell<u8>,
 }
 
 /// Rows that are being written, or about to be named.
@@ -89,7 +87,7 @@ impl Drop for Claim {
 impl Region {
     /// A region that takes new rows.
     pub fn new(number: u64, rows: u32, note: Note) -> Rc<Self> {
-        let (next, claimed, released, broken, former, is_unfinished, failed_returns) = Default::default();
+        let (next, claimed, released, broken, former, is_unfinished) = Default::default();
         Rc::new(Self {
             number,
             rows,
@@ -101,7 +99,6 @@ impl Region {
             broken,
             former,
             is_unfinished,
-            failed_returns,
         })
     }
 

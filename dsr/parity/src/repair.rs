@@ -43,7 +43,7 @@ impl<E: Env> Tier<E> {
             let news = (self.site.holders().edition, self.site.is_stopped.get());
             if std::mem::replace(&mut known, news) != news {
                 due.extend(self.regions.borrow().keys());
-                self.regions.borrow().values().for_each(|region| region.failed_returns.set(0));
+                self.setbacks.forget();
             }
             if self.site.now() >= retry {
                 due.append(&mut failed);
@@ -51,11 +51,11 @@ impl<E: Env> Tier<E> {
             }
             for region in due.into_iter().filter_map(|number| self.region(number)) {
                 self.site.in_service().await;
-                let outcomes = [
-                    self.release(&region).await,
-                    self.repair(&region, &pace).await,
-                    self.remove_waste(&region).await,
-                ];
+                let released = self.release(&region).await;
+                // Even after a stop that ends within this round, all regions are due again.
+                known.1 |= self.site.is_stopped.get();
+                let outcomes =
+                    [released, self.repair(&region, &pace).await, self.remove_waste(&region).await];
                 if let Some(refusal) = outcomes.into_iter().find_map(Result::err) {
                     tracing::debug!(region = region.number, error = refusal.message, "a region has to wait");
                     failed.insert(region.number);
@@ -65,7 +65,8 @@ impl<E: Env> Tier<E> {
             }
             // Only for a short time in each round, because a repair must not wait for this.
             let until = self.site.now() + INTERVAL;
-            while let Some(number) = (self.site.now() < until).then(|| returning.pop_first()).flatten() {
+            while self.site.now() < until && !self.site.is_stopped.get() {
+                let Some(number) = returning.pop_first() else { break };
                 if let Err(refusal) = self.bring_home(number, &pace).await {
                     tracing::debug!(region = number, error = refusal.message, "a column cannot go home yet");
                     failed.insert(number);
@@ -141,7 +142,7 @@ impl<E: Env> Tier<E> {
         if new.is_empty() || region.is_claimed() || there < region.code.data {
             return Err(Refusal::new(Status::TRY_AGAIN, "it is being written, or too few engines are there"));
         }
-        self.replace(region, &new, pace).await
+        self.replace(region, &new, pace, || false).await
     }
 
     /// Fills new columns of a closed region, and puts each in the place of the one with its number.
@@ -150,6 +151,7 @@ impl<E: Env> Tier<E> {
         region: &Region,
         new: &[(usize, Column)],
         pace: &Pace,
+        gives_way: impl Fn() -> bool,
     ) -> Result<(), Refusal> {
         let old = region.columns();
         region.is_unfinished.set(true);
@@ -161,6 +163,9 @@ impl<E: Env> Tier<E> {
         let pieces = runs(&self.vpool.region_use(region.number)?, PIECE_BYTES / region.code.row_bytes());
         let (mut left, mut worked) = (pieces.iter(), Duration::ZERO);
         while left.len() > 0 {
+            if gives_way() {
+                return Err(Refusal::new(Status::TRY_AGAIN, "something may be more urgent"));
+            }
             let engines = (region.code.data + new.len()) as u32;
             let (count, begun) =
                 (pace.next_of_many(&self.site.endpoint, worked, engines).await, self.site.now());
@@ -176,9 +181,14 @@ impl<E: Env> Tier<E> {
                 note.homes = note.columns.iter().map(|column| column.rank).collect();
             }
             // An engine may have begun to leave since, and the leader have heard that it has nothing.
-            for (index, column) in
-                new.iter().filter(|(_, column)| !self.site.holders().is_leaving(column.rank))
-            {
+            // It may have failed, too. Then a column that serves has to stay.
+            let is_there = |column: &Column| self.standing(region, column) == Standing::There;
+            for (index, column) in new {
+                if self.site.holders().is_leaving(column.rank)
+                    || (!is_there(column) && is_there(&note.columns[*index]))
+                {
+                    continue;
+                }
                 note.waste.retain(|other| other != column);
                 note.waste.push(std::mem::replace(&mut note.columns[*index], *column));
             }

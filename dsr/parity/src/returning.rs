@@ -3,7 +3,10 @@
 //! # Invariants
 //!
 //! * Only a region that lacks nothing moves a column home. The old one serves until the new one is whole.
+//! * A move gives up as soon as the list of holders changes. So no repair of a lost disk waits for it.
 //! * A column leaves only an engine that is no home of its region. So no more goes back than has left.
+
+use std::{cell::RefCell, collections::BTreeMap};
 
 use daos_dsm::{client::new_uuid, service::Refusal};
 use daos_dsr::copies::Pace;
@@ -15,15 +18,43 @@ use crate::{
     tier::Tier,
 };
 
-/// An engine with a full disk fails each of them. Then it is left alone until the list of holders changes.
+/// Who has failed so often in a row is left alone, until the list of holders changes.
 const ATTEMPTS: u8 = 3;
+
+/// Why a column has not got home: an engine with a full disk, say, or a region that cannot be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    Engine(u32),
+    Region(u64),
+}
+
+/// Moves that have failed.
+#[derive(Default)]
+pub struct Setbacks(RefCell<BTreeMap<Cause, u8>>);
+
+impl Setbacks {
+    pub fn forget(&self) {
+        self.0.take();
+    }
+
+    fn add(&self, cause: Cause, refusal: &Refusal) {
+        *self.0.borrow_mut().entry(cause).or_default() += 1;
+        if self.are_too_many(cause) {
+            tracing::warn!(?cause, error = refusal.message, "cells do not go back to their engine for now");
+        }
+    }
+
+    fn are_too_many(&self, cause: Cause) -> bool {
+        self.0.borrow().get(&cause).is_some_and(|count| *count >= ATTEMPTS)
+    }
+}
 
 impl<E: Env> Tier<E> {
     /// The number of a column that can go home now, and the rank of that engine.
     pub fn way_home(&self, region: &Region) -> Option<(usize, u32)> {
         let (holders, note) = (self.site.holders(), region.note.borrow());
         if note.homes.is_empty()
-            || region.failed_returns.get() >= ATTEMPTS
+            || self.setbacks.are_too_many(Cause::Region(region.number))
             || note.columns.iter().any(|column| self.standing(region, column) != Standing::There)
             || !self.judge(&holders, region).1.is_empty()
             || self.site.env().planted(Bug::ForgottenHome)
@@ -31,13 +62,15 @@ impl<E: Env> Tier<E> {
             return None;
         }
         let ranks: Vec<_> = note.columns.iter().map(|column| column.rank).collect();
-        holders.way_home(region.code, &ranks, &note.homes)
+        holders.way_home(region.code, &ranks, &note.homes, |rank| {
+            !self.setbacks.are_too_many(Cause::Engine(rank))
+        })
     }
 
     /// Moves one column of a region home, if one can go. The region is due again then.
     pub async fn bring_home(&self, number: u64, pace: &Pace) -> Result<(), Refusal> {
         self.site.in_service().await;
-        let Some(region) = self.region(number).filter(|_| !self.site.is_stopped.get()) else { return Ok(()) };
+        let Some(region) = self.region(number) else { return Ok(()) };
         let Some((index, rank)) = self.way_home(&region) else { return Ok(()) };
         region.close();
         if region.is_claimed() || self.site.is_shunned(rank) {
@@ -46,10 +79,16 @@ impl<E: Env> Tier<E> {
                 "it is being written, or that engine has just failed",
             ));
         }
-        let storage = self.site.holders().all[&rank].storage;
-        let column = Column { rank, storage, file: new_uuid(self.site.env()) };
-        let moved = self.replace(&region, &[(index, column)], pace).await;
-        region.failed_returns.update(|count| count + u8::from(moved.is_err()));
+        let holders = self.site.holders();
+        let column = Column { rank, storage: holders.all[&rank].storage, file: new_uuid(self.site.env()) };
+        let gives_way = || self.site.holders().edition != holders.edition || self.site.is_stopped.get();
+        let moved = self.replace(&region, &[(index, column)], pace, gives_way).await;
+        match &moved {
+            Ok(()) => drop(self.setbacks.0.borrow_mut().remove(&Cause::Engine(rank))),
+            Err(_) if gives_way() => {}
+            Err(refusal) if self.site.is_shunned(rank) => self.setbacks.add(Cause::Engine(rank), refusal),
+            Err(refusal) => self.setbacks.add(Cause::Region(number), refusal),
+        }
         moved
     }
 }

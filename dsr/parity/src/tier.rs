@@ -26,6 +26,7 @@ use crate::{
     encoding::Backlog,
     holders::{Holders, Standing},
     region::{Column, Due, Note, Region},
+    returning::Setbacks,
     shelf::Step,
     site::Site,
 };
@@ -45,6 +46,7 @@ pub struct Tier<E: Env> {
     pub making: Rc<Semaphore>,
     pub due: Due,
     pub backlog: Backlog,
+    pub setbacks: Setbacks,
     pub repaired_bytes: Cell<u64>,
     /// The last survey: by which edition of the list of holders, and until when it is good.
     surveyed: RefCell<(Uuid, Time, Survey)>,
@@ -83,7 +85,7 @@ impl<E: Env> Tier<E> {
             regions.entry(number).or_insert(Region::new(number, shape.rows, note)).close();
             Ok(())
         })?;
-        let (newest, due, backlog, repaired_bytes, surveyed) = Default::default();
+        let (newest, due, backlog, setbacks, repaired_bytes, surveyed) = Default::default();
         let (site, regions, making) = (site.clone(), RefCell::new(regions), Semaphore::new(1));
         let tier = Rc::new(Self {
             site,
@@ -93,6 +95,7 @@ impl<E: Env> Tier<E> {
             making,
             due,
             backlog,
+            setbacks,
             repaired_bytes,
             surveyed,
         });

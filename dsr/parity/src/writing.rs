@@ -90,10 +90,10 @@ impl<E: Env> Tier<E> {
         self.vpool.log_space().await?;
         // From here to its entry nothing waits: no survey may miss a column on an engine that is leaving.
         let note = Note {
-            homes: Vec::new(),
             code,
             columns: self.new_columns(&self.site.holders(), code, Vec::new()),
             waste: Vec::new(),
+            homes: Vec::new(),
         };
         if note.columns.len() < code.width() {
             return Err(Refusal::new(Status::TRY_AGAIN, "too few engines are there"));

@@ -6,7 +6,7 @@
 //!
 //! * The bit of a block changes in the transaction that names or frees it.
 //! * The number of a region is never used again.
-//! * A pool has [`POOL_VERSION_FAR`] from its first region on. So software that knows no regions refuses only such pools.
+//! * A pool gets [`POOL_VERSION_NEWEST`] with each note. So older software refuses only pools whose regions it cannot read.
 
 use std::{
     mem::offset_of,
@@ -22,7 +22,7 @@ use crate::{
     Error, Pool,
     error::from_heap,
     memory,
-    records::{FarRoot, POOL_VERSION_FAR, PoolRoot, Region, Regions},
+    records::{FarRoot, POOL_VERSION_FAR, POOL_VERSION_NEWEST, PoolRoot, Region, Regions},
     tree::{self, Bound, Probe},
 };
 
@@ -125,8 +125,14 @@ fn make_root(tx: &mut Transaction<'_>) -> Result<(u64, FarRoot), Error> {
     let root = FarRoot::default();
     let place = memory::allocate_with(tx, &[root.as_bytes()])?;
     memory::write(tx, pool.raw() + FAR_ROOT, &place)?;
-    memory::write(tx, pool.raw() + offset_of!(PoolRoot, version) as u64, &POOL_VERSION_FAR)?;
     Ok((place, root))
+}
+
+/// Stores a note in a pool that has a [`FarRoot`], and returns where.
+fn store_note(tx: &mut Transaction<'_>, note: &[u8]) -> Result<u64, Error> {
+    let pool: Off<PoolRoot> = tx.root();
+    memory::write(tx, pool.raw() + offset_of!(PoolRoot, version) as u64, &POOL_VERSION_NEWEST)?;
+    memory::allocate_with(tx, &[note])
 }
 
 /// Where the checksums of some rows lie, and how many they are.
@@ -155,7 +161,7 @@ impl<E: Env> Pool<E> {
             rows_used: 0,
             used: tx.allocate_zeroed(u64::from(shape.rows) * 8, 8).map_err(from_heap)?.raw(),
             checksums: memory::allocate(&mut tx, shape.checksum_bytes())?,
-            note: memory::allocate_with(&mut tx, &[note])?,
+            note: store_note(&mut tx, note)?,
             note_bytes: note.len() as u64,
         };
         let place = memory::allocate_with(&mut tx, &[region.as_bytes()])?;
@@ -208,8 +214,7 @@ impl<E: Env> Pool<E> {
     pub fn region_set_note(&self, number: u64, note: &[u8]) -> Result<(), Error> {
         let noted = self.transaction(|tx| {
             let (_, place, old) = find(tx.heap(), number)?;
-            let new =
-                Region { note: memory::allocate_with(tx, &[note])?, note_bytes: note.len() as u64, ..old };
+            let new = Region { note: store_note(tx, note)?, note_bytes: note.len() as u64, ..old };
             memory::free(tx, old.note)?;
             memory::write(tx, place, &new)
         });

@@ -107,6 +107,8 @@ pub enum SystemCommand {
     /// Programs go on meanwhile, and wait for some seconds once. Pools keep their size: the disks of the others need room for what comes.
     Drain(Draining),
     /// Give engines their storage back that were drained. Start them first.
+    ///
+    /// Their cells of encoded files follow in the background: dmg pool rebuild status says how many are left.
     Reintegrate(Moving),
     /// What has happened to the engines, and what to do about it.
     Events,
