@@ -16,8 +16,8 @@ use uuid::Uuid;
 
 use crate::{Code, region::Column};
 
-/// How a column is, by what the leader says of its engine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// How a column is, by what the leader says of its engine. The best comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Standing {
     There,
     /// It may come back.

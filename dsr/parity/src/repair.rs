@@ -65,9 +65,10 @@ impl<E: Env> Tier<E> {
             }
             // Only for a short time in each round, because a repair must not wait for this.
             let until = self.site.now() + INTERVAL;
-            while self.site.now() < until && !self.site.is_stopped.get() {
+            let gives_way = || self.site.holders().edition != known.0 || self.site.is_stopped.get();
+            while self.site.now() < until && !gives_way() {
                 let Some(number) = returning.pop_first() else { break };
-                if let Err(refusal) = self.bring_home(number, &pace).await {
+                if let Err(refusal) = self.bring_home(number, &pace, &gives_way).await {
                     tracing::debug!(region = number, error = refusal.message, "a column cannot go home yet");
                     failed.insert(number);
                 }
@@ -142,7 +143,9 @@ impl<E: Env> Tier<E> {
         if new.is_empty() || region.is_claimed() || there < region.code.data {
             return Err(Refusal::new(Status::TRY_AGAIN, "it is being written, or too few engines are there"));
         }
-        self.replace(region, &new, pace, || false).await
+        let replaced = self.replace(region, &new, pace, || false).await;
+        region.is_unfinished.set(replaced.is_err());
+        replaced
     }
 
     /// Fills new columns of a closed region, and puts each in the place of the one with its number.
@@ -154,7 +157,6 @@ impl<E: Env> Tier<E> {
         gives_way: impl Fn() -> bool,
     ) -> Result<(), Refusal> {
         let old = region.columns();
-        region.is_unfinished.set(true);
         self.note(region, |note| note.waste.extend(new.iter().map(|(_, column)| column))).await?;
         let _ = self.vpool.flush().await?;
         for (_, column) in new {
@@ -181,12 +183,10 @@ impl<E: Env> Tier<E> {
                 note.homes = note.columns.iter().map(|column| column.rank).collect();
             }
             // An engine may have begun to leave since, and the leader have heard that it has nothing.
-            // It may have failed, too. Then a column that serves has to stay.
-            let is_there = |column: &Column| self.standing(region, column) == Standing::There;
+            // It may have failed, too. Then a column that is better off has to stay.
             for (index, column) in new {
-                if self.site.holders().is_leaving(column.rank)
-                    || (!is_there(column) && is_there(&note.columns[*index]))
-                {
+                let is_worse = self.standing(region, column) > self.standing(region, &note.columns[*index]);
+                if is_worse || self.site.holders().is_leaving(column.rank) {
                     continue;
                 }
                 note.waste.retain(|other| other != column);
@@ -196,7 +196,6 @@ impl<E: Env> Tier<E> {
         .await?;
         let _ = self.vpool.flush().await?;
         region.former.take();
-        region.is_unfinished.set(false);
         self.repaired_bytes.update(|bytes| {
             bytes + (pieces.iter().map(Range::len).sum::<usize>() * region.code.row_bytes()) as u64
         });

@@ -68,7 +68,12 @@ impl<E: Env> Tier<E> {
     }
 
     /// Moves one column of a region home, if one can go. The region is due again then.
-    pub async fn bring_home(&self, number: u64, pace: &Pace) -> Result<(), Refusal> {
+    pub async fn bring_home(
+        &self,
+        number: u64,
+        pace: &Pace,
+        gives_way: &impl Fn() -> bool,
+    ) -> Result<(), Refusal> {
         self.site.in_service().await;
         let Some(region) = self.region(number) else { return Ok(()) };
         let Some((index, rank)) = self.way_home(&region) else { return Ok(()) };
@@ -79,9 +84,8 @@ impl<E: Env> Tier<E> {
                 "it is being written, or that engine has just failed",
             ));
         }
-        let holders = self.site.holders();
-        let column = Column { rank, storage: holders.all[&rank].storage, file: new_uuid(self.site.env()) };
-        let gives_way = || self.site.holders().edition != holders.edition || self.site.is_stopped.get();
+        let storage = self.site.holders().all[&rank].storage;
+        let column = Column { rank, storage, file: new_uuid(self.site.env()) };
         let moved = self.replace(&region, &[(index, column)], pace, gives_way).await;
         match &moved {
             Ok(()) => drop(self.setbacks.0.borrow_mut().remove(&Cause::Engine(rank))),
