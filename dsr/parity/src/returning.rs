@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! * Only a region that lacks nothing moves a column home. The old one serves until the new one is whole.
-//! * A move gives up as soon as the list of holders changes. So no repair of a lost disk waits for it.
+//! * A move gives up as soon as the list of holders changes. So the repair of a lost disk begins at once.
 //! * A column leaves only an engine that is no home of its region. So no more goes back than has left.
 
 use std::{cell::RefCell, collections::BTreeMap};
