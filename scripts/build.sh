@@ -3,7 +3,9 @@
 #
 # With profile dev everything is built, tests included. So the checks of scripts/test.sh share one build: a choice of packages
 # would select other features of their libraries, and build most of these anew.
+# If DAOS_PROGRAMS names a folder of programs, nothing is built, and that folder is printed.
 set -euo pipefail
+if [ -n "${DAOS_PROGRAMS:-}" ]; then exec realpath -e "$DAOS_PROGRAMS"; fi
 cd "$(dirname "$0")/.."
 profile=$1
 shift

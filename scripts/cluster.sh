@@ -16,6 +16,7 @@
 #
 # Every engine has a folder of its own in DIR, a server file and a log. SIZE=4 gives each so many GiB (3 if left out), TARGETS=2 so many
 # targets (1). COPIES=1 has each engine's storage copied to another one. CLUSTER_PROFILE=dev uses a build without optimisation.
+# FIRST_PORT=20000 has a new system use the 256 ports from there on, instead of any that are free.
 set -euo pipefail
 usage() { sed -n '2,19s/^# \{0,1\}//p' "$0"; }
 command=${1:-} number='' dir='' hosts=
@@ -142,7 +143,7 @@ configure() { # COUNT
         [ -z "$(ip route)" ] || fail "--hosts takes a network namespace that leads nowhere: begin with unshare --net bash"
         printf 'daos%02x%02x' $((64 + RANDOM % 64)) $((RANDOM % 256)) >"$dir/network"
     fi
-    first=$(free_ports)
+    first=${FIRST_PORT:-$(free_ports)}
     cores=$(nproc)
     (umask 077 && head -c 32 /dev/urandom | base64 >"$dir/secret")
     # Half of them and one more have to be there, so an even number has no use.

@@ -8,7 +8,6 @@ case "${1:-}" in
 -h | --help) sed -n '2,5s/^# \{0,1\}//p' "$0" && exit ;;
 esac
 cd "$(dirname "$0")/.."
-scripts/install.sh jq python3-venv
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
 programs=$(scripts/build.sh "${PYTHON_PROFILE:-release}" daos-engine daos-cli daos-python)
 PATH="$programs:$PATH"
@@ -28,10 +27,12 @@ clean_up() {
 }
 trap clean_up EXIT
 
-python3 -m venv "$folder/python"
-"$folder/python/bin/pip" install --quiet --disable-pip-version-check dask fsspec mypy numpy pandas pyarrow pytest zarr
+# An environment of its own for the package, which sees the libraries of the shared one.
+libraries=$("$(scripts/venv.sh)/bin/python" -c 'import site; print(site.getsitepackages()[0])')
+python3 -m venv --without-pip "$folder/python"
 # As a wheel would lay it out, without building it once more.
 site=$("$folder/python/bin/python" -c 'import site; print(site.getsitepackages()[0])')
+echo "$libraries" >"$site/libraries.pth"
 cp -r client/python/python/daos "$site"
 cp "$programs/lib_daos.so" "$site/daos/_daos.abi3.so"
 "$folder/python/bin/python" - "$site" <<'PYTHON'

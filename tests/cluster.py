@@ -1,0 +1,154 @@
+"""Engines as processes, for tests: `Engine` is one development engine, `Cluster` a system of several.
+
+Tests get them from the fixtures in `conftest.py`. Nothing here sleeps for a fixed time: `wait_until` polls a condition.
+"""
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, TypeVar
+
+REPOSITORY = Path(__file__).resolve().parent.parent
+# Generous, because tests share two cores. No test measures time with it.
+TIMEOUT_SECONDS = 180.0
+# Blocks of ports as scripts/cluster.sh uses them.
+PORT_BLOCKS = range(20000, 30240, 256)
+
+Argument = str | bytes | int | Path
+T = TypeVar("T")
+
+
+def programs() -> Path:
+    """The folder of the programs under test."""
+    return Path(os.environ.get("DAOS_PROGRAMS", REPOSITORY / "target/debug")).resolve()
+
+
+def wait_until(what: str, condition: Callable[[], T], seconds: float = TIMEOUT_SECONDS) -> T:
+    """Polls `condition` until it returns something true, and returns that."""
+    deadline = time.monotonic() + seconds
+    while not (result := condition()):
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"waited {seconds:.0f} s until {what}")
+        time.sleep(0.05)
+    return result
+
+
+class System:
+    """A folder of engines, and the programs that talk to them."""
+
+    def __init__(self, folder: Path, programs_folder: Path | None = None) -> None:
+        self.folder = folder
+        self.programs = programs_folder or programs()
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """What a process needs to find the programs and this system."""
+        path = f"{self.programs}:{os.environ['PATH']}"
+        return {**os.environ, "PATH": path, "DAOS_DIR": str(self.folder), "DAOS_PROGRAMS": str(self.programs)}
+
+    def run(self, *command: Argument, check: bool = True, **options: Any) -> subprocess.CompletedProcess[str]:
+        """Runs a command to its end. With `check` a failure raises an error that holds the command's output."""
+        words = [word if isinstance(word, bytes) else str(word) for word in command]
+        options = {"env": self.environment, "timeout": TIMEOUT_SECONDS, **options}
+        done = subprocess.run(words, capture_output=True, text=True, errors="surrogateescape", check=False, **options)
+        if check and done.returncode != 0:
+            raise AssertionError(f"{words} ended with {done.returncode}:\n{done.stdout}{done.stderr}")
+        return done
+
+    def json(self, program: str, *arguments: Argument) -> Any:
+        """The response of `daos -j` or `dmg -j`."""
+        return json.loads(self.run(program, "-j", *arguments).stdout)["response"]
+
+    @contextmanager
+    def mounted(self, container: str, *options: str) -> Iterator[Path]:
+        """Mounts `POOL/CONTAINER` on a new folder."""
+        point = self.folder.parent / f"mount-{time.monotonic_ns()}"
+        point.mkdir()
+        self.run("dfuse", *options, container, point)
+        try:
+            yield point
+        finally:
+            self.run("umount", "--lazy", point)
+
+    def logs(self) -> str:
+        """The last lines of each engine's log."""
+        files = sorted(self.folder.parent.glob(f"{self.folder.name}.log")) + sorted(self.folder.glob("*.log"))
+        tails = (f"--- {log}\n" + "".join(log.read_text(errors="replace").splitlines(True)[-30:]) for log in files)
+        return "\n".join(tails)
+
+
+class Engine(System):
+    """One development engine. `arguments` follow `daos_engine --dev`."""
+
+    def __init__(self, folder: Path, *arguments: str, programs_folder: Path | None = None) -> None:
+        super().__init__(folder, programs_folder)
+        self.arguments = arguments or ("--targets", "2", "--size", "2GiB")
+        self.process: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        """Starts the engine, and waits until it serves."""
+        with open(f"{self.folder}.log", "ab") as log:
+            command = ["daos_engine", "--dev", *self.arguments]
+            process = subprocess.Popen(command, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.process = process
+
+        def serves() -> bool:
+            assert process.poll() is None, f"the engine has ended:\n{self.logs()}"
+            return self.run("dmg", "system", "query", check=False).returncode == 0
+
+        wait_until("the engine serves", serves)
+
+    def stop(self, how: signal.Signals = signal.SIGTERM) -> None:
+        """Ends the engine if it runs. `SIGKILL` is a crash."""
+        if self.process is not None:
+            self.process.send_signal(how)
+            self.process.send_signal(signal.SIGCONT)
+            self.process.wait(TIMEOUT_SECONDS)
+            self.process = None
+
+
+class Cluster(System):
+    """Several engines, run by scripts/cluster.sh."""
+
+    def __init__(self, folder: Path, programs_folder: Path | None = None) -> None:
+        super().__init__(folder, programs_folder)
+        self.reservation: socket.socket | None = None
+
+    def start(self, engines: int, copies: int = 0, size_gib: int = 2, targets: int = 1) -> None:
+        """Makes a new system, and waits until all its engines serve."""
+        settings = {"COPIES": copies, "SIZE": size_gib, "TARGETS": targets, "FIRST_PORT": self._reserve_ports()}
+        self.control("up", engines, **{name: str(value) for name, value in settings.items()})
+
+    def control(self, *command: Argument, **settings: str) -> None:
+        """A command of scripts/cluster.sh, such as `kill 1`, `start 1` or `wipe 2`."""
+        script = REPOSITORY / "scripts/cluster.sh"
+        self.run(script, *command, "--dir", self.folder, env={**self.environment, **settings})
+
+    def wait_for_copies(self, pool: str, may_fail: int = 1) -> None:
+        """Waits until `pool` would survive the loss of `may_fail` engines."""
+        wait_until("all copies are in sync", lambda: self.json("dmg", "pool", "query", pool)["copies"]["may_fail"] >= may_fail)
+
+    def stop(self) -> None:
+        """Stops all engines."""
+        if self.folder.exists():
+            self.control("down")
+        if self.reservation is not None:
+            self.reservation.close()
+
+    def _reserve_ports(self) -> int:
+        """Takes a block of ports by listening on its last one, which no engine uses."""
+        for first in PORT_BLOCKS:
+            try:
+                self.reservation = socket.create_server(("127.0.0.1", first + 255))
+            except OSError:
+                continue
+            if not self.run("ss", "-Htln", f"sport >= :{first} and sport < :{first + 255}").stdout:
+                return first
+            self.reservation.close()
+        raise OSError("all blocks of ports are in use")
