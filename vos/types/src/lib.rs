@@ -2,15 +2,17 @@
 //!
 //! # Invariants
 //!
-//! * Types only: no I/O, no clock, nothing that depends on a world.
+//! * Nothing depends on a world: no clock, and no I/O except on a reader that the caller has opened.
 //! * A value that exists is valid: bytes from outside become one of these types by a function that can refuse.
 
 #![forbid(unsafe_code)]
 
 mod epoch;
+pub mod input;
 mod key;
 mod object;
 mod size;
+pub mod text;
 mod threshold;
 mod writer;
 
