@@ -5,6 +5,7 @@ Tests get them from the fixtures in `conftest.py`. Nothing here sleeps for a fix
 
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -27,6 +28,12 @@ T = TypeVar("T")
 def programs() -> Path:
     """The folder of the programs under test."""
     return Path(os.environ.get("DAOS_PROGRAMS", REPOSITORY / "target/debug")).resolve()
+
+
+def lay_out_python_package(site: Path, programs_folder: Path | None = None) -> None:
+    """Puts the Python package `daos` into the folder `site`, as a wheel would, but without the wheel's metadata."""
+    shutil.copytree(REPOSITORY / "client/python/python/daos", site / "daos", ignore=shutil.ignore_patterns("__pycache__", "*.so"))
+    (site / "daos/_daos.abi3.so").symlink_to(((programs_folder or programs()) / "lib_daos.so").resolve(strict=True))
 
 
 def wait_until(what: str, condition: Callable[[], T], seconds: float = TIMEOUT_SECONDS) -> T:

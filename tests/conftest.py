@@ -1,11 +1,13 @@
 """The fixtures of all tests with processes. scripts/pytest.sh runs them."""
 
+import importlib
 import shutil
+import sys
 import tempfile
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, Engine
+from cluster import Cluster, Engine, lay_out_python_package
 
 
 @pytest.fixture
@@ -39,3 +41,18 @@ def cluster(folder):
     finally:
         cluster.stop()
         print(cluster.logs())
+
+
+@pytest.fixture(scope="session")
+def python_site(tmp_path_factory):
+    """A folder with the Python package under test, for the `PYTHONPATH` of a child process."""
+    site = tmp_path_factory.mktemp("site")
+    lay_out_python_package(site)
+    return site
+
+
+@pytest.fixture(scope="session")
+def daos(python_site):
+    """The Python package under test, imported: `daos.connect(engine.folder)`."""
+    sys.path.insert(0, str(python_site))
+    return importlib.import_module("daos")
