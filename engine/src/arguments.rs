@@ -45,7 +45,7 @@ pub struct Arguments {
     #[arg(long, short = 'o')]
     pub config: Option<PathBuf>,
     /// Go on with this engine's copy of the system's metadata, because most of the others are lost for good. Then the program ends: start the
-    /// engine as usual. What others had acknowledged last may be missing (docs/operations.md, "When most replicas are lost").
+    /// engine as usual. What others had acknowledged last may be missing (docs/recovery.md, "When most replicas are lost").
     #[arg(long, requires = "config", conflicts_with = "dev")]
     pub take_over: bool,
     /// Say whether this machine can do what the server file asks for, and end. Nothing is changed.
