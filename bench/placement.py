@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Prints the table of placement, and draws its plot: placement | bench/placement.py docs/pictures/placement.png
+"""Prints the table of placement, and draws its plot: placement | bench/placement.py placement.png
 
 Needs Debian's python3-matplotlib.
 """

@@ -1,4 +1,4 @@
-"""Makes docs/vos-numbers.md and docs/vos-growth.svg of what bench/report.sh measured: report.py FOLDER DOCS"""
+"""Makes vos-numbers.md and vos-growth.svg in DOCS of what bench/report.sh measured: report.py FOLDER DOCS"""
 
 import json
 import math
@@ -139,7 +139,7 @@ text = [
     "# What the store costs",
     "",
     f"Made by `bench/report.sh` of the tree of {date}, on {processor()}. Do not edit; what is missed, and why, is in",
-    "[roadmap.md](roadmap.md) and [bench/README.md](../bench/README.md).",
+    "docs/performance.md.",
     "",
     "## Goals and peers",
     "",

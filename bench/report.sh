@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What the store costs, as docs/vos-numbers.md and docs/vos-growth.svg: bench/report.sh DIR [LARGEST]
+# What the store costs, as vos-numbers.md and vos-growth.svg in target/vos-report: bench/report.sh DIR [LARGEST]
 #
 # DIR is on the disk to be measured. The script measures
 #
@@ -52,4 +52,6 @@ for case in kv-update kv-update-existing kv-fetch doc-update doc-update-existing
         --argjson calls "$(($(calls "$case" "$counted" 2) - $(calls "$case" "$counted" 1)))" \
         '{$case, $records, instructions_per_op: ($instructions / $records), system_calls_per_op: ($calls / $records)}' >>"$folder/counts"
 done
-python3 bench/report.py "$folder" docs
+mkdir -p "$target/vos-report"
+python3 bench/report.py "$folder" "$target/vos-report"
+echo "$target/vos-report/vos-numbers.md"

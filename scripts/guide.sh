@@ -18,13 +18,9 @@ book=$(mktemp -d)
 trap 'rm -rf "$book"' EXIT
 mkdir "$book/src"
 cp -r docs/*.md docs/*.svg docs/pictures "$book/src"
-cp bench/README.md "$book/src/figures.md"
-cp bench/*.svg "$book/src" 2>/dev/null || true
 scripts/reference.py commands "$programs" >"$book/src/commands.md"
 scripts/reference.py server-file >"$book/src/server-file.md"
-# What lies beside the guide in the repository lies in it here.
-sed -i 's,\.\./bench/README\.md,figures.md,g; s,(\.\./docs/,(,g' "$book"/src/*.md
-# And what is for developers stays there.
+# What is for developers stays in the repository.
 pages=$(sed -n 's/.*(\(.*\.md\))/\1/p' docs/SUMMARY.md) perl -pi -e '
     BEGIN { %page = map { $_ => 1 } split " ", $ENV{pages} }
     s{(?<!!)\[([^\]]*)\]\(([^):#\s]+)(#[^)]*)?\)}{$page{$2} ? $& : $1}ge' "$book"/src/*.md

@@ -65,7 +65,7 @@ CONTROL
 
 server=$folder/daos-server
 programs daos-server daos_engine ddb
-document daos-server docs/operations.md docs/format.md
+document daos-server docs/{operations,cluster,redundancy,access,space,monitoring,failures,recovery,limits,format}.md
 install -D -m 644 -t "$server/lib/systemd/system" engine/package/daos-engine.service
 install -D -m 644 -t "$server/usr/share/doc/daos-server" engine/package/{alerts.yml,grafana.json}
 mkdir "$server/DEBIAN"
@@ -111,7 +111,7 @@ pack daos-server "libfabric1, passwd, daos-client (= $version)" "DAOS storage en
  It serves pools, containers, objects and files from this machine's memory and disks."
 
 programs daos-client daos dmg dfuse
-document daos-client docs/files.md docs/c-interface.md docs/glossary.md
+document daos-client docs/files.md docs/scripting.md docs/c-interface.md docs/glossary.md
 install -D -m 644 "$built/libdaos_capi.so" "$folder/daos-client/$libraries/libdaos.so.2"
 strip --strip-debug "$folder/daos-client/$libraries/libdaos.so.2"
 install -D -m 644 -t "$folder/daos-client/lib/systemd/system" engine/package/dfuse@.service
@@ -135,5 +135,5 @@ install -D -m 644 -t "$folder/daos-dev/usr/include" client/capi/include/*.h
 install -D -m 644 -t "$folder/daos-dev/usr/include/gurt" client/capi/include/gurt/*.h
 document daos-dev docs/c-interface.md
 pack daos-dev "daos-client (= $version), uuid-dev" "headers for programs that use DAOS storage
- IOR, mdtest, fio and ROMIO are compiled against them."
+ IOR, mdtest and fio are compiled against them."
 (cd "$packages" && ls -1 ./*"_${version}_"*.deb)

@@ -17,7 +17,8 @@ unset DAOS_DIR
 # The pages that are made from the code.
 scripts/reference.py commands "$pages/programs" >"$pages/log" && grep -q 'dmg pool create' "$pages/log"
 scripts/reference.py server-file >"$pages/log" && grep -q mgmt_svc_replicas "$pages/log"
-for page in files objects failures operations; do ci/guide.py "docs/$page.md" >"$pages/$page"; done
+guide=(files objects failures operations cluster access space monitoring recovery scripting)
+for page in "${guide[@]}"; do ci/guide.py "docs/$page.md" >"$pages/$page"; done
 # The repository and Rust may lie in a folder that is hidden below. So the pages get scripts that find everything built.
 scripts/install.sh jq iproute2 fuse3
 mkdir "$pages/scripts" "$pages/srv"
@@ -27,7 +28,7 @@ ln -s /bin/true "$pages/scripts/install.sh"
 cp -a docs /etc "$pages"
 for folder in etc srv; do mount --bind "$pages/$folder" /$folder; done
 cd "$pages"
-for page in files objects failures operations; do
+for page in "${guide[@]}"; do
     for folder in /var/tmp /root; do
         mount --bind "$(mktemp -d -p "$pages")" $folder
     done
