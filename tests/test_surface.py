@@ -1,0 +1,67 @@
+"""Nothing that a release offers to programs is gone or changed. surface/README.md explains the lists."""
+
+import os
+import re
+from contextlib import closing
+
+import pytest
+from cluster import REPOSITORY, System, programs
+from surface import c, commands, facts, python, rust, rustdoc, scenarios, server_file
+
+# docs/objects.md offers daos-map to users. daos-threads is internal.
+RUST_ROOTS = ["daos", "daos_map"]
+
+
+def check(kind, found):
+    broken = facts.breaks(facts.released(kind), found)
+    assert not broken, f"programs written against the release can break (tests/surface/lists/{kind}.txt):\n" + "\n".join(broken)
+    if os.environ.get("DAOS_RECORD_SURFACE"):
+        facts.record(kind, found)
+    assert facts.released(kind), f"the list {kind} is empty"
+
+
+@pytest.mark.parametrize("program", commands.PROGRAMS)
+def test_command_line(program):
+    check(f"commands-{program}", commands.CommandLines(programs(), commands.hidden_names(REPOSITORY)).facts(program))
+
+
+@pytest.mark.parametrize("scenario", [scenarios.containers, scenarios.data, scenarios.page])
+def test_answers_of_one_engine(engine, scenario):
+    check(f"answers-{scenario.__name__}", scenario(engine))
+
+
+@pytest.mark.parametrize("scenario", [scenarios.copies, scenarios.loss])
+def test_answers_of_a_cluster(cluster, scenario):
+    check(f"answers-{scenario.__name__}", scenario(cluster))
+
+
+def test_answers_of_a_new_machine(folder):
+    with closing(scenarios.Isolated(folder / "engine")) as system:
+        check("answers-machine", scenarios.machine(system))
+
+
+def test_every_released_command_has_a_recorded_answer():
+    answers = {fact for path in facts.LISTS.glob("answers-*") for fact in facts.released(path.stem)}
+    worked = [re.sub(r" (-j|\{target\})", "", fact) for fact in answers if fact.endswith(": exit 0") and " -j " in fact]
+    lines = {fact for program in commands.PROGRAMS for fact in facts.released(f"commands-{program}")}
+    names = {fact.removesuffix(": is a command") for fact in lines if fact.endswith(": is a command")}
+    assert {name for name in names if not any(re.match(f"{name}[ :]", line) for line in worked)} == set(scenarios.WITHOUT_JSON)
+
+
+def test_server_file(folder):
+    with closing(scenarios.Isolated(folder / "engine")) as system:
+        check("server-file", server_file.ServerFiles(system).facts())
+
+
+def test_c(folder):
+    System(folder).run(REPOSITORY / "scripts/install-sdk.sh", folder)
+    check("c", c.installed(folder))
+
+
+def test_python(python_site):
+    check("python", python.package(python_site, "daos") | python.project(REPOSITORY / "client/python/pyproject.toml"))
+
+
+def test_rust():
+    workspace = rustdoc.Workspace(REPOSITORY, programs(), RUST_ROOTS)
+    check("rust", rust.Api(RUST_ROOTS, workspace.members, workspace.document, facts.released("rust")).facts())
