@@ -171,7 +171,11 @@ impl Tree {
 
     pub async fn sync(&self, number: u64) -> Result<(), Refused> {
         match self.opened(number) {
-            Some(file) => Ok(file.sync().await?),
+            Some(file) => match file.sync().await {
+                // Each `close` syncs, and a tree that can only be read has nothing to store.
+                Err(FsError::ReadOnly) => Ok(()),
+                synced => Ok(synced?),
+            },
             None => Ok(()),
         }
     }
