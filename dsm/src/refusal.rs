@@ -58,10 +58,7 @@ pub fn vos_status(error: &VosError) -> Status {
         VosError::Unavailable(_) => Status::TRY_AGAIN,
         VosError::ReadOnly => Status::READ_ONLY,
         VosError::BadChecksum { .. } => Status::BAD_CHECKSUM,
-        VosError::Corrupt { .. }
-        | VosError::UnknownFormat { .. }
-        | VosError::OldFormat { .. }
-        | VosError::Damaged(_) => Status::CORRUPT,
+        VosError::Corrupt { .. } | VosError::UnknownFormat { .. } | VosError::Damaged(_) => Status::CORRUPT,
         _ => Status::MEDIA_FAILED,
     }
 }

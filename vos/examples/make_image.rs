@@ -1,4 +1,5 @@
-//! Writes images of the present media format for `tests/golden.rs`, one of each kind of media, once per format:
+//! Writes images of the present media format for `tests/store/golden.rs`: for each kind of media, with and without a far tier.
+//! Run it once per format:
 //!
 //! ```sh
 //! PMEM_IS_PMEM_FORCE=1 cargo run -p daos-vos --example make_image -- FOLDER
@@ -11,16 +12,18 @@ use daos_xstream_sim::{Config, Loss, Simulation};
 
 #[path = "../tests/store/support/mod.rs"]
 mod support;
-use support::{image, sample};
+use support::{far_sample, image, sample};
 
 fn main() {
     let folder = std::env::args().nth(1).expect("a folder to write the images to");
     let folder = Path::new(&folder);
-    let (version, files) = on_wal();
-    write(&folder.join(format!("format-{version}.image")), &files);
-    let pmem = folder.join("pmem");
-    write(&folder.join(format!("format-{version}-pmem.image")), &on_pmem(&pmem));
-    fs::remove_file(pmem).expect("it was made");
+    for has_far_tier in [false, true] {
+        let (version, files) = on_wal(has_far_tier);
+        write(&folder.join(format!("format-{version}.image")), &files);
+        let pmem = folder.join("pmem");
+        write(&folder.join(format!("format-{version}-pmem.image")), &on_pmem(&pmem, has_far_tier));
+        fs::remove_file(pmem).expect("it was made");
+    }
 }
 
 fn write(path: &Path, files: &[(String, Vec<u8>)]) {
@@ -30,11 +33,14 @@ fn write(path: &Path, files: &[(String, Vec<u8>)]) {
 }
 
 /// The version of the pool's format, and its files.
-fn on_wal() -> (u64, Vec<(String, Vec<u8>)>) {
+fn on_wal(has_far_tier: bool) -> (u64, Vec<(String, Vec<u8>)>) {
     let simulation = Simulation::new(1, Config::default());
     let node = simulation.add_node(1);
     let made = simulation.block_on(&node, |env| async move {
-        let _ = sample::make(&env, "pool").await.expect("a pool");
+        let pool = sample::make(&env, "pool").await.expect("a pool");
+        if has_far_tier {
+            far_sample::add(&pool).await.expect("regions");
+        }
     });
     made.expect("the run ends");
     node.kill(Loss::Process);
@@ -48,12 +54,16 @@ fn on_wal() -> (u64, Vec<(String, Vec<u8>)>) {
 }
 
 /// The file `blocks`, then the arena as `pmem`.
-fn on_pmem(file: &Path) -> Vec<(String, Vec<u8>)> {
+fn on_pmem(file: &Path, has_far_tier: bool) -> Vec<(String, Vec<u8>)> {
     let simulation = Simulation::new(1, Config::default());
     let node = simulation.add_node(1);
     let media = MediaKind::Pmem { file: file.to_owned() };
     let files = simulation.block_on(&node, |env| async move {
-        drop(sample::make_on(&env, "pool", media).await.expect("a pool (with PMEM_IS_PMEM_FORCE=1)"));
+        let pool = sample::make_on(&env, "pool", media).await.expect("a pool (with PMEM_IS_PMEM_FORCE=1)");
+        if has_far_tier {
+            far_sample::add(&pool).await.expect("regions");
+        }
+        drop(pool);
         image::read_files(&env, "pool").await
     });
     let mut files = files.expect("the run ends");

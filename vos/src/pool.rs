@@ -128,6 +128,7 @@ impl<E: Env> Pool<E> {
     }
 
     /// Opens the pool in `directory`, and finishes the discards and destructions that a crash interrupted.
+    /// A pool of an older format is upgraded.
     pub async fn open(env: &E, directory: &str) -> Result<Self, Error> {
         let store = Store::open(env, directory).await.map_err(from_store)?;
         Self::from_store(env, directory, store).await
@@ -168,14 +169,21 @@ impl<E: Env> Pool<E> {
 
     async fn upgrade_in(env: &E, directory: &str, store: Store<E>) -> Result<u64, Error> {
         let pool = Self::attach(env, directory, store, true).await?;
-        let found = pool.format_version()?;
+        let found = pool.raise_version().await?;
+        pool.close().await?;
+        Ok(found)
+    }
+
+    /// Brings an older pool to the present version, durably. Returns the version that it had.
+    async fn raise_version(&self) -> Result<u64, Error> {
+        let found = self.format_version()?;
         if found < POOL_VERSION {
             // What version 1 allows is allowed still, so nothing else is rewritten. Trees stay as wide as they are.
-            let place = pool.0.root + offset_of!(PoolRoot, version) as u64;
-            // Closing makes it durable.
-            let _ = pool.transaction(|tx| memory::write(tx, place, &POOL_VERSION))?;
+            let place = self.0.root + offset_of!(PoolRoot, version) as u64;
+            self.log_space().await?;
+            let _ = self.transaction(|tx| memory::write(tx, place, &POOL_VERSION))?;
+            let _ = self.flush().await?;
         }
-        pool.close().await?;
         Ok(found)
     }
 
@@ -187,10 +195,7 @@ impl<E: Env> Pool<E> {
     /// The pool in an open store, with what was interrupted finished.
     async fn from_store(env: &E, directory: &str, store: Store<E>) -> Result<Self, Error> {
         let pool = Self::attach(env, directory, store, true).await?;
-        let found = pool.format_version()?;
-        if found < POOL_VERSION {
-            return Err(Error::OldFormat { found, known: POOL_VERSION });
-        }
+        pool.raise_version().await?;
         for (uuid, record) in pool.container_records()? {
             let (discards, destroying) = {
                 let heap = pool.0.store.heap();

@@ -1,14 +1,25 @@
 //! Media as earlier software wrote it: images in `tests/data` are opened, and hold what they are known to hold. A change of
 //! the format that these do not survive needs a new version and an upgrade.
 
-use crate::support::{driver::verify, image, sample};
-use daos_vos::{Error, MediaInspection, Pool};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+    rc::Rc,
+};
+
+use crate::support::{driver::verify, far_sample, image, sample};
+use crate::world::{Random, World, media::TestMedia};
+use daos_vos::{MediaInspection, Pool};
 use daos_xstream::Env;
 use daos_xstream_sim::{Config, Simulation};
 use uuid::Uuid;
 
-/// The version in which this software writes.
+/// The version in which this software writes a pool without a far tier.
 const PRESENT: u64 = 2;
+/// The first version with a far tier.
+const FIRST_FAR: u64 = 3;
+/// The version in which this software writes a pool with a far tier. Each version up to this one has images.
+const PRESENT_FAR: u64 = 4;
 
 fn image_of(name: &str) -> Vec<(String, Vec<u8>)> {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data");
@@ -18,13 +29,20 @@ fn image_of(name: &str) -> Vec<(String, Vec<u8>)> {
 async fn holds_what_it_held<E: Env>(pool: &Pool<E>, version: u64) {
     assert_eq!((pool.uuid(), pool.format_version()), (sample::POOL, Ok(version)));
     assert_eq!(sample::check(pool).await, Ok(()));
+    if version >= FIRST_FAR {
+        far_sample::check(pool).await;
+    }
     verify(pool).await.expect("a sound pool");
 }
 
-fn is_refused(error: Option<Error>) {
-    let error = error.expect("it is too old");
-    assert_eq!(error, Error::OldFormat { found: 1, known: PRESENT });
-    assert!(error.to_string().contains("`ddb TARGET upgrade`"), "{error}");
+/// Takes an open pool to the present format, and returns that version. Opening has upgraded a pool without a far tier.
+/// A pool with one is upgraded by its next note.
+fn finish_upgrade<E: Env>(pool: &Pool<E>, version: u64) -> u64 {
+    if version < FIRST_FAR {
+        return PRESENT;
+    }
+    pool.region_set_note(0, &far_sample::note(0)).expect("a note");
+    PRESENT_FAR
 }
 
 /// What `examples/make_image.rs` makes an image of, when the format has changed.
@@ -35,13 +53,15 @@ fn the_pool_of_which_images_are_made_can_be_made() {
     let ended = simulation.block_on(&node, |env| async move {
         let pool = sample::make(&env, "pool").await.expect("a pool");
         holds_what_it_held(&pool, PRESENT).await;
+        far_sample::add(&pool).await.expect("regions");
+        holds_what_it_held(&pool, PRESENT_FAR).await;
     });
     ended.expect("the run ends");
 }
 
 #[test]
 fn an_image_of_each_format_opens_and_holds_what_it_held() {
-    for version in [1, PRESENT] {
+    for version in 1..=PRESENT_FAR {
         let files = image_of(&format!("format-{version}.image"));
         assert_eq!(files.len(), 3);
         let simulation = Simulation::new(2, Config::default());
@@ -54,19 +74,17 @@ fn an_image_of_each_format_opens_and_holds_what_it_held() {
             assert!(!wal.frames.is_empty(), "a part of it is in the log only");
             holds_what_it_held(&inspected, version).await;
             assert!(image::read_files(&env, "pool").await == files, "inspection writes nothing");
-            if version < PRESENT {
-                is_refused(Pool::open(&env, "pool").await.err());
-                assert_eq!(Pool::upgrade(&env, "pool").await, Ok(version));
-            }
-            assert_eq!(Pool::upgrade(&env, "pool").await, Ok(PRESENT), "nothing is left to do");
             let pool = Pool::open(&env, "pool").await.expect("the pool");
-            holds_what_it_held(&pool, PRESENT).await;
+            holds_what_it_held(&pool, version.max(PRESENT)).await;
+            let upgraded = finish_upgrade(&pool, version);
             // Trees that version 1 began stay wide, and grow and shrink as they are, beside narrow ones.
             sample::grow(&pool, 600).await.expect("more keys");
-            holds_what_it_held(&pool, PRESENT).await;
+            holds_what_it_held(&pool, upgraded).await;
             sample::shrink(&pool).await.expect("fewer keys");
-            holds_what_it_held(&pool, PRESENT).await;
+            holds_what_it_held(&pool, upgraded).await;
             pool.close().await.expect("a close");
+            drop(pool);
+            assert_eq!(Pool::upgrade(&env, "pool").await, Ok(upgraded), "nothing is left to do");
         });
         ended.expect("the run ends");
     }
@@ -76,15 +94,17 @@ fn an_image_of_each_format_opens_and_holds_what_it_held() {
 #[test]
 fn an_image_of_each_format_on_pmem_opens_and_holds_what_it_held() {
     if std::env::var_os("PMEM_IS_PMEM_FORCE").is_none() {
-        let status = std::process::Command::new(std::env::current_exe().expect("this program"))
-            .args(["--exact", "an_image_of_each_format_on_pmem_opens_and_holds_what_it_held"])
+        let output = std::process::Command::new(std::env::current_exe().expect("this program"))
+            .args(["--exact", "golden::an_image_of_each_format_on_pmem_opens_and_holds_what_it_held"])
             .env("PMEM_IS_PMEM_FORCE", "1")
-            .status()
+            .output()
             .expect("it runs");
-        assert!(status.success(), "failed with forced pmem");
+        let said = String::from_utf8_lossy(&output.stdout);
+        // A name that matches no test would succeed, too.
+        assert!(output.status.success() && said.contains(" 1 passed"), "with forced pmem: {said}");
         return;
     }
-    for version in [1, PRESENT] {
+    for version in 1..=PRESENT_FAR {
         let mut files = image_of(&format!("format-{version}-pmem.image"));
         let folder = tempfile::tempdir().expect("a folder");
         let place = folder.path().join("pmem");
@@ -104,12 +124,10 @@ fn an_image_of_each_format_on_pmem_opens_and_holds_what_it_held() {
             assert!(committed > 200 && entries_to_undo == 0, "{inspection:?}");
             holds_what_it_held(&inspected, version).await;
             assert!(std::fs::read(&place).expect("the file") == arena, "inspection writes nothing");
-            if version < PRESENT {
-                is_refused(Pool::open_pmem(&env, "pool", &place).await.err());
-                assert_eq!(Pool::upgrade_pmem(&env, "pool", &place).await, Ok(version));
-            }
             let pool = Pool::open_pmem(&env, "pool", &place).await.expect("the pool");
-            holds_what_it_held(&pool, PRESENT).await;
+            holds_what_it_held(&pool, version.max(PRESENT)).await;
+            let upgraded = finish_upgrade(&pool, version);
+            holds_what_it_held(&pool, upgraded).await;
             assert!(Pool::inspect_pmem(&env, "pool", &place).await.is_err(), "it is in use");
             assert!(Pool::open_pmem(&env, "pool", &place).await.is_err(), "it is in use");
             let other = Uuid::from_u128(77);
@@ -119,5 +137,64 @@ fn an_image_of_each_format_on_pmem_opens_and_holds_what_it_held() {
             assert!(pool.containers().expect("containers").contains(&other), "durable once it was sealed");
         });
         ended.expect("the run ends");
+    }
+}
+
+/// Opens and upgrades the pool of an image, and closes it. Returns its new version.
+fn upgrade(media: &TestMedia, seed: u64, version: u64) -> u64 {
+    let world = World::new(seed, media.clone());
+    let env = world.clone();
+    let upgraded = world.run(async move {
+        let pool = Pool::open(&env, "pool").await.expect("the pool");
+        let upgraded = finish_upgrade(&pool, version);
+        pool.close().await.expect("a close");
+        upgraded
+    });
+    world.kill();
+    upgraded.expect("no crash")
+}
+
+/// Compares the pool without writing to it, and returns its version.
+fn compare(media: &TestMedia, seed: u64) -> u64 {
+    let world = World::new(seed, media.clone());
+    let env = world.clone();
+    let version = world.run(async move {
+        let (pool, _) = Pool::inspect(&env, "pool").await.expect("an inspection");
+        let version = pool.format_version().expect("a version");
+        holds_what_it_held(&pool, version).await;
+        version
+    });
+    world.kill();
+    version.expect("no crash")
+}
+
+/// Each write and flush of an upgrade is a crash point. The pool is whole after each, and the upgrade can be repeated.
+#[test]
+fn an_upgrade_of_each_format_survives_a_crash_at_any_write() {
+    for version in 1..=PRESENT_FAR {
+        let (files, media) = (image_of(&format!("format-{version}.image")), TestMedia::default());
+        let world = World::new(version, media.clone());
+        let env = world.clone();
+        world.run(async move { image::write_files(&env, "pool", &files).await }).expect("no crash");
+        world.kill();
+        let (points, survivors) = (Rc::new(Cell::new(0)), Rc::new(RefCell::new(BTreeSet::new())));
+        let (point, found) = (points.clone(), survivors.clone());
+        media.watch(move |media| {
+            point.set(point.get() + 1);
+            let random = Random::new(version << 32 | point.get());
+            for crashed in [media.after_kill(&random), media.after_crash(&random), media.after_crash(&random)]
+            {
+                found.borrow_mut().insert(compare(&crashed, random.next()));
+                let upgraded = upgrade(&crashed, random.next(), version);
+                assert_eq!(compare(&crashed.after_crash(&random), random.next()), upgraded);
+            }
+        });
+        let upgraded = upgrade(&media, version, version);
+        assert_eq!(
+            survivors.take(),
+            BTreeSet::from([version, upgraded]),
+            "crashes before and after the upgrade"
+        );
+        assert!(points.get() >= 5, "only {} crash points in format {version}", points.get());
     }
 }

@@ -4,6 +4,7 @@
 
 pub mod arrays;
 pub mod driver;
+pub mod far_sample;
 pub mod image;
 pub mod pool;
 pub mod reference;
