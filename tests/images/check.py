@@ -1,0 +1,245 @@
+"""What is done with an unpacked image. `run.py check` starts this with the name of a scenario."""
+
+import copy
+import json
+import mmap
+import os
+import random
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import daos
+from cluster import TIMEOUT_SECONDS, wait_until
+
+from images.compare import assert_holds, differences
+from images.engines import ABSENT_RANK, DRAINED_RANK, MANIFEST, ROOT, Engines
+from images.manifest import POOL, PRESENT, SECTOR_BYTES, Manifest, content
+from images.writer import create_container, writing, writing_files
+
+MIB = 1 << 20
+# The files that a start writes to, in its order: the system's metadata, the engines' own targets, and those of stand-ins.
+METADATA, TARGETS, COPIES = "*/system/*", "*/pools/*/*/*", "*/copies/*/pools/*/*/*"
+
+
+def upgrade(engines: Engines, manifest: Manifest) -> None:
+    """The image opens without a command by hand, holds all that it held, takes more, and keeps that over a crash."""
+    assert max(engines.store_formats()) == manifest["store_format"]
+    start(engines)
+    assert_holds(engines, manifest)
+    if manifest["engines"] > 1:
+        check_degraded_system(engines)
+        check_keys(engines)
+        engines.start(ABSENT_RANK)
+        engines.wait_for_redundancy()
+    write_on(engines, manifest)
+    check_quota(engines)
+    if manifest["engines"] > 1:
+        engines.wait_for_redundancy()
+    engines.kill()
+    # Another engine stays down now. Its data has to come from the copies and cells that the new programs have kept in sync.
+    start(engines, absent=0)
+    assert_holds(engines, manifest)
+    engines.kill()
+    if manifest["engines"] > 1:
+        assert max(engines.store_formats()) >= 4, "new regions raise the format"
+    else:
+        for target in engines.folder.glob("0/pools/*/[0-9]*"):
+            assert engines.ddb(target, "verify")["sound"]
+
+
+def crashes(engines: Engines, manifest: Manifest) -> None:
+    """The first start is killed at several seeded writes. Nothing is lost."""
+    numbers = random.Random(manifest["seeds_used"])
+    patterns = [TARGETS] * 4 if manifest["engines"] == 1 else [METADATA, TARGETS, TARGETS, COPIES]
+    seen = [kill_at_write(engines, pattern, numbers.randint(1, 1 + 2 * crash)) for crash, pattern in enumerate(patterns)]
+    print("killed after so many writes:", *zip(patterns, seen, strict=True))
+    assert all(seen), "a start was killed before it had written"
+    start(engines)
+    assert_holds(engines, manifest)
+    write_transaction(engines, manifest)
+
+
+def canary(engines: Engines, manifest: Manifest) -> None:
+    """The comparison notices a difference of each kind, and damage on media."""
+    start(engines)
+    unrecorded = copy.deepcopy(manifest)
+    write_on(engines, unrecorded)
+    engines.run("daos", "container", "set-attr", POOL, "home", "purpose", "another")
+    engines.run("daos", "container", "delete-acl", POOL, "timed", "--principal", "nobody@")
+    engines.run("daos", "container", "set-prop", POOL, "limited", "--properties", "quota:none")
+    manifest["containers"]["home"]["states"]["first"]["tree"]["latest"]["target"] = "elsewhere"
+    found = "\n".join(differences(engines, manifest))
+    for sign in (
+        *("list-attr tank home", "get-acl tank timed", "limited properties quota", "containers: unexpected new"),
+        *("timed: snapshots: unexpected", "wrong value of key 0", "missing key 6", "unexpected upgraded", "missing row 4"),
+        *("present: array", "large: wrong bytes", "files: missing many/3", "notes mode", "notes mtime_ns", "notes uid"),
+        *("wrong value of user.large", "home@first: latest target", "checkpoints@present: files: unexpected"),
+    ):
+        assert sign in found, f"{sign!r} is not among the differences:\n{found}"
+    engines.kill()
+    _, seed, _ = manifest["containers"]["home"]["states"][PRESENT]["tree"]["large"]["extents"][0]
+    sector = content(seed, MIB // 2)[-SECTOR_BYTES:]
+    assert sum(flip_bits(blocks, sector) for blocks in engines.folder.glob("0/pools/*/*/blocks")) > 0
+    start(engines)
+    unrecorded["answers"] = []
+    try:
+        found = "\n".join(differences(engines, unrecorded))
+    except OSError:
+        return
+    raise AssertionError(f"damaged data was read without an error; the differences are:\n{found}")
+
+
+def start(engines: Engines, absent: int = ABSENT_RANK) -> None:
+    """Starts the single engine, or four of five, and waits until all data is served."""
+    if len(engines.ranks) == 1:
+        engines.start(0)
+        engines.wait_for_pool()
+    else:
+        engines.start(*(rank for rank in engines.ranks if rank != absent))
+        engines.wait_for_stand_in(absent)
+
+
+def write_on(engines: Engines, manifest: Manifest) -> None:
+    """Changes old data of each kind, and adds new data."""
+    with writing(engines, manifest, "timed") as writer:
+        container = writer.container
+        writer.snapshot("upgrade")
+        writer.put(container.kv(1), {"key 0": 100, "upgraded": 5000})
+        writer.remove_keys(container.kv(1), ["key 6"])
+        writer.update(container.document(3), "row 0", {"name": 8})
+        writer.remove_dkey(container.document(3), "row 4")
+        writer.write(container.array(4), 4000, 300_000)
+    with writing_files(engines, manifest, "home") as files:
+        files.write("large", 2 * MIB + 7, 2 * MIB)
+        files.write("docs/deep/upgraded", 0, 4 * MIB)
+        files.rename("many/3", "empty folder/moved")
+        files.unlink("many/4")
+        files.set_attributes("docs/notes", 0o640, {"user.large": 100})
+    if "dynamic" in manifest["containers"]:
+        with writing(engines, manifest, "dynamic") as writer:
+            kv = writer.container.kv(1, oclass="DYN_SX")
+            writer.put(kv, {str(number): 6 for number in range(5400, 5600)})
+            writer.remove_keys(kv, map(str, range(20)))
+            writer.write(writer.container.array(2, oclass="DYN_SX"), 300 * MIB, 1000)
+    with writing(engines, manifest, "checkpoints") as writer, writer.container.transaction():
+        writer.create_file("upgraded", 3000)
+    create_container(engines, manifest, "new")
+    with writing(engines, manifest, "new") as writer:
+        writer.put(writer.container.kv(1), {"first": 10})
+    write_transaction(engines, manifest)
+
+
+def write_transaction(engines: Engines, manifest: Manifest) -> None:
+    """Commits after the killed transaction, whose changes must not appear with this commit."""
+    with writing(engines, manifest, "transactional") as writer:
+        # A restarted job does this, so that it need not wait until the dead one's handle expires.
+        writer.container.close_others()
+        with writer.container.transaction():
+            writer.put(writer.container.kv(1), {"upgraded": 10})
+        kv = writer.container.kv(1)
+        assert "upgraded" in kv and "uncommitted" not in kv
+
+
+def check_quota(engines: Engines) -> None:
+    with daos.connect(engines.client_folder).pool(POOL) as pool, pool.open("limited") as container:
+        array = container.array(2)
+
+        def is_refused() -> bool:
+            try:
+                array.write(array.size(), bytes(256 << 10))
+            except OSError as error:
+                assert "quota" in str(error), error
+                return True
+            assert array.size() < 32 * MIB, "the quota of 2 MiB does not hold"
+            return False
+
+        wait_until("the quota refuses a write", is_refused)
+        array.remove()
+
+
+def check_degraded_system(engines: Engines) -> None:
+    """The image is as its name promises: grown, drained, and with encoded data of which the absent engine has cells."""
+    pool = engines.pool()
+    assert len(pool["targets"]) == len(engines.ranks)
+    assert pool["copies"]["engines"][DRAINED_RANK]["drain"]
+    assert any((engines.folder / f"{ABSENT_RANK}/cells").glob("*/*/*"))
+
+    def is_degraded() -> bool:
+        encoded = engines.json("dmg", "pool", "query", POOL)["copies"]["encoded"]
+        return bool(encoded["bytes"] > 8 * MIB and encoded["degraded_bytes"] > 0)
+
+    wait_until("the engines have counted their encoded data", is_degraded)
+
+
+def check_keys(engines: Engines) -> None:
+    """A client on another machine has no shared memory. Its old key admits it as its user, unless the key was revoked."""
+    system = json.loads((engines.folder / "daos.json").read_text())
+    for target in (target for rank in system["ranks"] for target in rank["targets"]):
+        target["addresses"] = [address for address in target["addresses"] if not address.startswith("local")]
+    (ROOT / "remote.json").write_text(json.dumps(system))
+    environment = {name: value for name, value in engines.environment.items() if name != "DAOS_DIR"}
+
+    def list_keys(key_file: str, label: str) -> tuple[int, str]:
+        remote = {**environment, "DAOS_AGENT_FILE": str(ROOT / "remote.json"), "DAOS_KEY_FILE": str(ROOT / key_file)}
+        done = engines.run("daos", "kv", "list", POOL, label, 1, env=remote, check=False)
+        return done.returncode, done.stdout + done.stderr
+
+    code, said = list_keys("valid.key", "timed")
+    assert code == 0 and "key 59" in said, said
+    code, said = list_keys("valid.key", "transactional")
+    assert code == 1 and "permi" in said, said
+    code, said = list_keys("revoked.key", "timed")
+    assert code == 1 and "revoked" in said, said
+
+
+def kill_at_write(engines: Engines, pattern: str, count: int) -> int:
+    """Starts the engines and a writing client. Kills them after `count` observed writes to the files that match.
+
+    Writes mark the progress of a start on any machine, which delays do not. Returns how many were observed: fewer if the
+    client has finished first.
+    """
+    files = list(engines.folder.glob(pattern))
+    times, seen = [file.stat().st_mtime_ns for file in files], 0
+    engines.start(*(rank for rank in engines.ranks if rank != ABSENT_RANK))
+    # The client's first write is part of the upgrade: a new region of encoded data raises the store's format.
+    oclass = "SX" if len(engines.ranks) == 1 else "EC_2P1GX"
+    write = f"""
+        until oid=$(daos object new {POOL} scheduled --type array --oclass {oclass}); do sleep 0.1; done 2>/dev/null
+        head -c 8M /dev/zero | daos array write {POOL} scheduled "$oid"
+    """
+    with subprocess.Popen(["bash", "-c", write], env=engines.environment, start_new_session=True) as client:
+        try:
+            deadline = time.monotonic() + TIMEOUT_SECONDS
+            while seen < count and client.poll() is None:
+                assert time.monotonic() < deadline, "the engines neither write nor serve"
+                before, times = times, [file.stat().st_mtime_ns if file.exists() else 0 for file in files]
+                seen += times != before
+                time.sleep(0.002)
+            engines.kill()
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(client.pid, signal.SIGKILL)
+    return seen
+
+
+def flip_bits(file: Path, data: bytes) -> int:
+    """Damages each occurrence of `data` in a file, and returns how many there were."""
+    count = 0
+    with open(file, "r+b") as opened, mmap.mmap(opened.fileno(), 0) as mapped:
+        offset = mapped.find(data)
+        while offset >= 0:
+            mapped[offset] ^= 1
+            count, offset = count + 1, mapped.find(data, offset)
+    return count
+
+
+SCENARIOS: dict[str, Callable[[Engines, Manifest], None]] = {"upgrade": upgrade, "crashes": crashes, "canary": canary}
+
+if __name__ == "__main__":
+    stored: Manifest = json.loads(MANIFEST.read_text())
+    SCENARIOS[sys.argv[1]](Engines(stored["engines"]), stored)

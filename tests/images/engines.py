@@ -1,0 +1,108 @@
+"""The engines of an image. They run in namespaces of their own, so their folder and ports are the same in every run."""
+
+import json
+import os
+import signal
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from cluster import System, wait_until
+
+from images.manifest import POOL
+
+# `run.py` mounts a scratch folder here.
+ROOT = Path("/run/image")
+MANIFEST = ROOT / "manifest.json"
+# In a system of five engines: the drained one, and the one that a stand-in serves for.
+DRAINED_RANK = 3
+ABSENT_RANK = 1
+
+
+class Engines(System):
+    """A development engine, or the engines that scripts/cluster.sh has configured."""
+
+    def __init__(self, count: int) -> None:
+        super().__init__(ROOT / "engines")
+        self.ranks = range(count)
+        self.folder.mkdir(exist_ok=True)
+
+    @property
+    def environment(self) -> dict[str, str]:
+        return {**super().environment, "DAOS_DIR": str(self.client_folder)}
+
+    @property
+    def client_folder(self) -> Path:
+        """The folder with the `daos.json` that names all engines."""
+        return self.folder if len(self.ranks) > 1 else self.folder / "0"
+
+    def start(self, *ranks: int) -> None:
+        """Starts engines, and does not wait for them."""
+        for rank in ranks:
+            development = ["--dev", "--targets", "2", "--size", "2GiB"]
+            arguments = ["--config", f"{self.folder}/{rank}.yml"] if len(self.ranks) > 1 else development
+            with open(self.folder / f"{rank}.log", "ab") as log:
+                command = ["daos_engine", *arguments]
+                process = subprocess.Popen(command, env=self.environment, stdout=log, stderr=log, start_new_session=True)
+            (self.folder / f"{rank}.pid").write_text(str(process.pid))
+
+    def pids(self) -> dict[int, int]:
+        """The process of each started engine. Its stand-ins are in its process group."""
+        return {int(file.stem): int(file.read_text()) for file in self.folder.glob("*.pid")}
+
+    def kill(self, *ranks: int) -> None:
+        """Crashes these engines, or all, with their stand-ins. All stop first, so that none reacts to another's end."""
+        pids = {rank: pid for rank, pid in self.pids().items() if rank in ranks or not ranks}
+        self.assert_running()
+        for how in (signal.SIGSTOP, signal.SIGKILL):
+            for pid in pids.values():
+                os.killpg(pid, how)
+        for rank in pids:
+            (self.folder / f"{rank}.pid").unlink()
+        wait_until("the killed engines are gone", lambda: all(_is_gone(pid) for pid in pids.values()))
+
+    def assert_running(self) -> None:
+        ended = [rank for rank, pid in self.pids().items() if _is_gone(pid)]
+        assert not ended, f"engines {ended} have ended by themselves"
+
+    def pool(self) -> Any:
+        """The response of `dmg pool query`, or `None` if the command fails."""
+        self.assert_running()
+        done = self.run("dmg", "-j", "pool", "query", POOL, check=False)
+        return json.loads(done.stdout)["response"] if done.returncode == 0 else None
+
+    def wait_for_pool(self) -> None:
+        """Waits until each target of the pool is served."""
+        wait_until("the pool is served", lambda: (pool := self.pool()) and set(pool["target_states"]) == {"UP_IN"})
+
+    def wait_for_redundancy(self) -> None:
+        """Waits until any one engine may fail."""
+        wait_until("all copies and cells are in sync", lambda: (pool := self.pool()) and pool["copies"]["may_fail"] >= 1)
+
+    def wait_for_stand_in(self, rank: int) -> None:
+        """Waits until another engine serves the storage of `rank`."""
+
+        def serves() -> bool:
+            pool = self.pool()
+            return bool(pool) and any(copy["serves"] for copy in pool["copies"]["engines"][rank]["copies"])
+
+        wait_until(f"a stand-in serves for engine {rank}", serves)
+        self.wait_for_pool()
+
+    def store_formats(self) -> set[int]:
+        """The versions of the store's format in the stopped engines' own targets."""
+        return {self.ddb(target, "superblock")["pool_version"] for target in self.folder.glob("*/pools/*/[0-9]*")}
+
+    def ddb(self, target: Path, command: str) -> Any:
+        return json.loads(self.run("ddb", "-j", target, command).stdout)
+
+
+def _is_gone(process_group: int) -> bool:
+    with suppress(ChildProcessError):
+        os.waitpid(process_group, os.WNOHANG)
+    try:
+        os.killpg(process_group, 0)
+    except ProcessLookupError:
+        return True
+    return False

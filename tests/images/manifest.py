@@ -1,0 +1,91 @@
+"""What an image must hold. Nothing here uses the programs under test.
+
+The manifest is stored in the image as JSON. Released images never change, so fields may be added here, but not changed.
+"""
+
+import zlib
+from typing import Any, Literal, NotRequired, TypedDict
+
+POOL = "tank"
+# The name of a container's newest state. All other states are named after their snapshots.
+PRESENT = "present"
+SECTOR_BYTES = 512
+
+# The seed and the length of some `content`.
+Value = tuple[int, int]
+# The offset, seed and length of a write. A later extent covers an earlier one. Seed 0 is a hole.
+Extent = tuple[int, int, int]
+
+
+class Entry(TypedDict):
+    """A file, folder or symbolic link. A missing attribute was never set, and is not compared."""
+
+    type: Literal["file", "folder", "link"]
+    size: NotRequired[int]
+    extents: NotRequired[list[Extent]]
+    target: NotRequired[str]
+    mode: NotRequired[int]
+    uid: NotRequired[int]
+    gid: NotRequired[int]
+    atime_ns: NotRequired[int]
+    mtime_ns: NotRequired[int]
+    xattrs: NotRequired[dict[str, Value]]
+
+
+class State(TypedDict):
+    """A container at one epoch. Objects are keyed by ID, and entries by path."""
+
+    kvs: dict[str, dict[str, Value]]
+    documents: dict[str, dict[str, dict[str, Value]]]
+    arrays: dict[str, list[Extent]]
+    tree: dict[str, Entry]
+
+
+class Container(TypedDict):
+    states: dict[str, State]
+    snapshots: dict[str, int]
+
+
+class Answer(TypedDict):
+    """What a command answered when the image was made. Later programs may add keys."""
+
+    command: list[str]
+    response: Any
+
+
+class Manifest(TypedDict):
+    engines: int
+    # The highest version of the store's format among the targets.
+    store_format: int
+    seeds_used: int
+    containers: dict[str, Container]
+    answers: list[Answer]
+
+
+def content(seed: int, length: int) -> bytes:
+    """Bytes that compress well, although each sector of each seed differs from the others."""
+    if seed == 0:
+        return bytes(length)
+    words = (zlib.crc32(b"%d %d" % (seed, sector)).to_bytes(4, "little") for sector in range(length // SECTOR_BYTES + 1))
+    return b"".join(((word + b"img") * 74)[:SECTOR_BYTES] for word in words)[:length]
+
+
+def windows(extents: list[Extent], size: int) -> list[tuple[int, bytes]]:
+    """The offsets and bytes to compare: all that was written, and the nearby part of each hole."""
+    margin = 64 << 10
+    ranges: list[list[int]] = []
+    for offset, _, length in sorted([*extents, (0, 0, 0), (size, 0, 0)], key=lambda extent: extent[0]):
+        start, end = max(offset - margin, 0), min(offset + length + margin, size)
+        if ranges and start <= ranges[-1][1]:
+            ranges[-1][1] = max(ranges[-1][1], end)
+        elif start < end:
+            ranges.append([start, end])
+    found = []
+    for start, end in ranges:
+        window = bytearray(end - start)
+        for offset, seed, length in extents:
+            if start <= offset < end:
+                data = content(seed, length)[: end - offset]
+                window[offset - start : offset - start + len(data)] = data
+        found.append((start, bytes(window)))
+    return found
