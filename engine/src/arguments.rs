@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Parser;
 
 use crate::{
-    config::{Config, ConfigError, Fabrics, ScrubMode},
+    config::{Config, ConfigError, Fabrics, ScrubMode, log_filter},
     storage::targets_of,
 };
 
@@ -39,7 +39,14 @@ pub struct Arguments {
     pub fabric: String,
     /// Whether a development engine compares what it stores with its checksums in the background: timed (once a week, at
     /// 8 MiB/s for each target) or off.
-    #[arg(long, value_enum, default_value = "timed", hide_possible_values = true, conflicts_with = "config")]
+    #[arg(
+        long,
+        value_enum,
+        ignore_case = true,
+        default_value = "timed",
+        hide_possible_values = true,
+        conflicts_with = "config"
+    )]
     pub scrub: ScrubMode,
     /// Server file of a production engine (YAML, see docs/operations.md).
     #[arg(long, short = 'o')]
@@ -57,7 +64,7 @@ pub struct Arguments {
     /// Serve with the copy of the storage of a rank, whose engine is gone, in a turn. Engines start such processes themselves.
     #[arg(long, num_args = 2, value_names = ["RANK", "TURN"], requires = "config", conflicts_with_all = ["dev", "take_over"], hide = true)]
     pub stand_in: Option<Vec<u64>>,
-    /// What to log, such as `info` or `daos_vos=debug,warn` [default: the server file's log_mask, or info].
+    /// What to log, such as `INFO`, `ERR,rdb=DEBUG` or `daos_dsm=debug,warn`, in any letter case [default: the server file's log_mask, or info].
     #[arg(long, env = "DAOS_LOG", value_name = "FILTER")]
     pub log: Option<String>,
 }
@@ -80,7 +87,7 @@ impl Arguments {
             config = config.for_stand_in(*rank as u32, *turn);
         }
         if let Some(log) = self.log {
-            config.log_mask = log;
+            config.log_mask = log_filter(&log, "--log or DAOS_LOG")?;
         }
         Ok(config)
     }

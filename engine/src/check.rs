@@ -9,13 +9,14 @@ use std::{
     path::Path,
 };
 
+use daos_types::text::escape;
 use rustix::{fs::statvfs, process::Resource};
 
 use crate::{
     config::Config,
     predecessor,
     secrets::{read_password, read_secret},
-    storage::{StorageError, superblock_in},
+    storage::{StorageError, check_folder, superblock_in},
 };
 
 /// What was found out about one thing.
@@ -38,7 +39,7 @@ impl std::fmt::Display for Finding {
             Careful(text) => ("careful", text),
             Wrong(text) => ("wrong", text),
         };
-        write!(f, "{word:8}{text}")
+        write!(f, "{word:8}{}", escape(text))
     }
 }
 
@@ -48,15 +49,11 @@ pub fn machine(config: &Config) -> Vec<Finding> {
     let runs = predecessor::runs(&config.directory) || config.directory.join("daos.json").exists();
     let mut findings =
         vec![cores(config), memory(config), kernel(), locked_memory(config), open_files(config)];
-    match superblock_in(&config.directory) {
-        Err(StorageError::NotFormatted(_)) if !runs => findings.push(disk(config)),
-        Ok(superblock) => {
-            findings.extend(superblock.check(config).err().map(|error| Wrong(error.to_string())));
-            findings.extend(room_to_grow(config));
-        }
-        _ => {}
-    }
-    findings.extend(network(config, runs));
+    findings.extend(storage(config));
+    let network = network(config, runs);
+    // A provider cannot be tried at an address that is wrong.
+    let provider = is_fit(&network).then(|| provider(config)).flatten();
+    findings.extend(network.into_iter().chain(provider));
     findings.extend(ports(config));
     if let Some(address) = config.telemetry_address().filter(|address| !runs && address.port() > 0)
         && let Err(error) = TcpListener::bind(address)
@@ -112,15 +109,16 @@ fn memory(config: &Config) -> Finding {
 /// io_uring has to be there, and allowed.
 fn kernel() -> Finding {
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    let disabled = fs::read_to_string("/proc/sys/kernel/io_uring_disabled").unwrap_or_default();
-    match disabled.trim() {
-        "" | "0" => Good(format!("kernel {release} lets programs use io_uring")),
-        "1" if rustix::process::geteuid().is_root() => Careful(
-            "only root may use io_uring: sysctl kernel.io_uring_disabled=0 lets the engine's user, too"
-                .into(),
-        ),
-        _ => Wrong("the kernel forbids io_uring: sysctl kernel.io_uring_disabled=0".into()),
+    if let Err(error) = daos_xstream_uring::ensure_io_uring() {
+        return Wrong(error.to_string());
     }
+    let disabled = fs::read_to_string("/proc/sys/kernel/io_uring_disabled").unwrap_or_default();
+    if disabled.trim() == "1" && rustix::process::geteuid().is_root() {
+        let text =
+            "only root may use io_uring: sysctl kernel.io_uring_disabled=0 lets the engine's user, too";
+        return Careful(text.into());
+    }
+    Good(format!("kernel {release} lets programs use io_uring"))
 }
 
 fn locked_memory(config: &Config) -> Finding {
@@ -145,6 +143,22 @@ fn open_files(config: &Config) -> Finding {
     }
 }
 
+/// The folder, its superblock and its disk.
+fn storage(config: &Config) -> Vec<Finding> {
+    let folder = fs::metadata(&config.directory);
+    let usable = folder.map_or(Ok(()), |folder| check_folder(&config.directory, folder.uid()));
+    match usable.and_then(|()| superblock_in(&config.directory)) {
+        Ok(superblock) => {
+            let mismatch = superblock.check(config).err().map(|error| Wrong(error.to_string()));
+            mismatch.into_iter().chain(room_to_grow(config)).collect()
+        }
+        Err(StorageError::NotFormatted(_)) => vec![disk(config)],
+        // Only the engine's user and root may look inside.
+        Err(StorageError::Io { error, .. }) if error.kind() == io::ErrorKind::PermissionDenied => Vec::new(),
+        Err(error) => vec![Wrong(error.to_string())],
+    }
+}
+
 /// The disk of a storage that is not formatted yet.
 fn disk(config: &Config) -> Finding {
     let there = config.directory.ancestors().find(|folder| folder.exists()).unwrap_or(Path::new("/"));
@@ -154,7 +168,7 @@ fn disk(config: &Config) -> Finding {
     };
     let text = format!("{} of {} free in {}", gibibytes(config.size), gibibytes(free), there.display());
     if config.size > free {
-        Wrong(format!("{text}: lower `bdev_size`, or choose another folder"))
+        Wrong(format!("{text}: the disk is too small; lower `bdev_size`, or choose another folder"))
     } else {
         Good(text)
     }
@@ -248,6 +262,12 @@ fn network(config: &Config, runs: bool) -> Vec<Finding> {
         first
             .unwrap_or_else(|| Good(format!("{host} is an address of this machine, and its ports are free"))),
     ]
+}
+
+/// Opens an endpoint on a free port, because only libfabric knows which providers work here.
+fn provider(config: &Config) -> Option<Finding> {
+    let error = crate::network::open(config.fabrics.network.as_ref()?, 0, 1).err()?;
+    Some(Wrong(error.to_string()))
 }
 
 fn secret<T>(read: anyhow::Result<T>, path: &Path, engine: Option<u32>) -> Finding {

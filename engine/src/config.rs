@@ -10,11 +10,15 @@ use std::{
 };
 
 use daos_dsm::service::ScrubConfig;
+use daos_types::input::Limit;
 use daos_vos::ScrubRate;
-use serde::Deserialize;
 
-use crate::server_file::{
-    EngineSection, ServerFile, StorageSection, default_host, default_log_mask, default_system,
+use crate::{
+    input::Input,
+    log_mask::{self, BadMask},
+    server_file::{
+        EngineSection, ServerFile, StorageSection, default_host, default_log_mask, default_system,
+    },
 };
 
 /// Bytes in a GiB: the unit of sizes in the server file.
@@ -83,8 +87,7 @@ pub struct Membership {
 }
 
 /// Whether the scrubber runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum ScrubMode {
     /// It does not.
     Off,
@@ -128,23 +131,25 @@ fn wrong(place: impl Into<String>, what: impl Into<String>, remedy: impl Into<St
     ConfigError { place: place.into(), what: what.into(), remedy: remedy.into() }
 }
 
+/// The `tracing` filter for a log mask that was given at `place`.
+pub(crate) fn log_filter(mask: &str, place: &str) -> Result<String, ConfigError> {
+    log_mask::to_filter(mask).map_err(|BadMask { what, remedy }| wrong(place, what, remedy))
+}
+
 impl Config {
     /// Reads a server file.
     pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
         let place = path.display().to_string();
-        let text = std::fs::read_to_string(path).map_err(|error| {
-            wrong(
-                &place,
-                error.to_string(),
-                "name a server file that can be read; dmg system init writes one",
-            )
-        })?;
-        let file: ServerFile = serde_saphyr::from_str(&text).map_err(|error| {
-            wrong(
-                &place,
-                error.to_string(),
-                "operations.md has the keys (in docs/, or /usr/share/doc/daos-server/)",
-            )
+        let text =
+            Input::open(path).and_then(|input| Limit::SERVER_FILE.read_text(input)).map_err(|error| {
+                wrong(
+                    &place,
+                    error.to_string(),
+                    "name a server file that can be read; dmg system init writes one",
+                )
+            })?;
+        let file = ServerFile::parse(&text).map_err(|error| {
+            wrong(&place, error, "operations.md has the keys (in docs/, or /usr/share/doc/daos-server/)")
         })?;
         Self::from_server_file(file, &place)
     }
@@ -185,7 +190,11 @@ impl Config {
         let (directory, memory_size) = memory.ok_or_else(|| {
             wrong(place, "no storage tier of class ram", "add one with `scm_mount` and `scm_size`")
         })?;
-        let provider = file.provider.trim_start_matches("ofi+").to_owned();
+        let mut log_mask = log_filter(&file.control_log_mask, &format!("{place}: control_log_mask"))?;
+        if let Some(mask) = &engine.log_mask {
+            log_mask = log_filter(mask, &format!("{place}: log_mask"))?;
+        }
+        let provider = file.provider.to_ascii_lowercase().trim_start_matches("ofi+").to_owned();
         let port = engine.fabric_iface_port.unwrap_or(PORT);
         let place_of_engine = with_port(&engine.fabric_iface, port);
         let membership = Membership::new(file.mgmt_svc_replicas, &place_of_engine, place)?;
@@ -214,7 +223,7 @@ impl Config {
             },
             telemetry_port: file.telemetry_port,
             telemetry_password_file: file.telemetry_password_file,
-            log_mask: engine.log_mask.unwrap_or(file.control_log_mask).to_lowercase(),
+            log_mask,
             log_file: engine.log_file.or(file.control_log_file),
             format_when_empty: false,
             administrators: file.administrators,
@@ -389,7 +398,7 @@ impl Fabrics {
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
         let mut fabrics = Fabrics { local: false, network: None };
         for name in text.split(',') {
-            match name.trim() {
+            match &*name.trim().to_ascii_lowercase() {
                 "local" => fabrics.local = true,
                 "tcp" => {
                     fabrics.network =
@@ -429,7 +438,7 @@ engines:
 ";
 
     fn parse(text: &str) -> Result<Config, String> {
-        let file = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+        let file = ServerFile::parse(text)?;
         Config::from_server_file(file, "test.yml").map_err(|error| error.to_string())
     }
 
@@ -441,6 +450,17 @@ engines:
         assert_eq!((config.telemetry_port, config.log_mask.as_str()), (Some(9191), "info"));
         assert!(!config.format_when_empty);
         assert!(config.administrators.is_empty());
+    }
+
+    #[test]
+    fn words_may_have_any_letter_case() {
+        let lower = FILE.replace("first_core: 0", "scrub: off");
+        let mut upper = lower.clone();
+        for word in ["ofi+tcp;ofi_rxm", " ram", " file", " off"] {
+            upper = upper.replace(word, &word.to_uppercase());
+        }
+        assert_eq!(parse(&upper).unwrap(), parse(&lower).unwrap());
+        assert_eq!(Fabrics::parse("Local,TCP").unwrap(), Fabrics::parse("local,tcp").unwrap());
     }
 
     #[test]

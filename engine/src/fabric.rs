@@ -3,11 +3,11 @@
 //! An engine that has a secret lets nobody in over the network without a key. One without, for development, lets everybody in.
 
 use daos_dsm::access::Revocations;
-use daos_xstream::{Address, CoreId, FabricError, Pair, WallTime};
+use daos_xstream::{CoreId, FabricError, Pair, WallTime};
 use daos_xstream_local::{LocalFabric, LocalOptions, LocalServer};
 use daos_xstream_ofi::{OfiConfig, OfiFabric};
 use daos_xstream_secure::{Keys, Role, Secret, Secure, Who};
-use daos_xstream_uring::{UringEnv, UringRng};
+use daos_xstream_uring::UringEnv;
 
 use crate::{
     config::{Config, Network},
@@ -94,18 +94,7 @@ impl FabricMaker {
             base => u16::try_from(u32::from(base) + xstream.0)
                 .map_err(|_| FabricError::BadAddress(format!("port {base} + {} is no port", xstream.0)))?,
         };
-        let address: Address = format!("{}://{}:{port}", network.scheme(), network.host).parse()?;
-        let random =
-            UringRng::from_system().map_err(|error| FabricError::Failed(format!("randomness: {error}")))?;
-        let mut config = OfiConfig::server(address).with_provider(&network.provider);
-        config.peers_max = self.shares.network;
-        let opened = OfiFabric::open(config, daos_xstream_uring::now, random).map_err(|error| {
-            let Network { provider, host, .. } = network;
-            FabricError::Failed(format!(
-                "{error} (provider {provider} at {host}); choose a provider and an address that this machine has: fi_info \
-                 lists them"
-            ))
-        })?;
+        let opened = crate::network::open(network, port, self.shares.network)?;
         Ok(match &self.secret {
             Some((secret, revocations)) => {
                 let revocations = revocations.clone();

@@ -14,9 +14,12 @@ mod descriptors;
 #[cfg(not(test))]
 mod fabric;
 pub mod http;
+mod input;
 pub mod log;
+mod log_mask;
 #[cfg(not(test))]
 mod metrics;
+mod network;
 #[cfg(not(test))]
 pub mod node;
 pub mod page;

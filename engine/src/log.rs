@@ -5,6 +5,7 @@
 //! * Only that thread waits for the log's file. A pipe that nobody empties, or a slow disk, holds up no core.
 //! * The queue is bounded. Lines that find it full, or that cannot be written, are dropped and counted. The log says how many are
 //!   missing as soon as it can be written again; `engine_log_lines_lost_total` says it at any time.
+//! * An event is one line of text. Control characters in it are escaped, so no name can command a terminal or forge a line.
 //! * Lines of a thread that panics are waited for, though not for long: the process may be about to end.
 
 use std::{
@@ -19,6 +20,7 @@ use std::{
     time::Duration,
 };
 
+use daos_types::text;
 use daos_xstream::telemetry::Counter;
 use rustix::event::{PollFd, PollFlags, poll};
 
@@ -63,8 +65,13 @@ impl Log {
         Self::start(File::from(io::stderr().as_fd().try_clone_to_owned()?), lost)
     }
 
-    /// Adds whole lines. Never waits, unless the thread panics.
-    pub fn add(&self, lines: &[u8]) {
+    /// Adds one line, whatever `event` holds. Never waits, unless the thread panics.
+    pub fn add_line(&self, event: &[u8]) {
+        self.add((text::escape_bytes(event) + "\n").as_bytes());
+    }
+
+    /// Adds whole lines that are escaped already.
+    fn add(&self, lines: &[u8]) {
         let mut queue = self.0.lock();
         if queue.lines.len() + lines.len() > QUEUE_BYTES_MAX {
             let dropped = count(lines);
@@ -94,21 +101,23 @@ impl Log {
         let log = self.clone();
         panic::set_hook(Box::new(move |what| {
             let thread = thread::current();
-            let mut text = format!("thread {:?} {what}\n", thread.name().unwrap_or("without a name"));
+            let event = format!("thread {:?} {what}", thread.name().unwrap_or("without a name"));
+            // The first line break is the one between the place and the message.
+            let mut lines = format!("{}\n", text::escape(&event.replacen('\n', " ", 1)));
             let trace = Backtrace::capture();
             if trace.status() == BacktraceStatus::Captured {
-                text += &format!("{trace}\n");
+                lines += &format!("{trace}\n");
             }
-            log.add(text.as_bytes());
+            log.add(lines.as_bytes());
         }));
     }
 }
 
 /// As the subscriber of `tracing` writes to it: each event is one call.
 impl Write for Log {
-    fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
-        self.add(lines);
-        Ok(lines.len())
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        self.add_line(event.strip_suffix(b"\n").unwrap_or(event));
+        Ok(event.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -239,6 +248,18 @@ mod tests {
             }
         }
         assert_eq!(told, dropped);
+    }
+
+    /// `tracing` leaves line breaks in messages, and everything in fields that are displayed.
+    #[test]
+    fn an_event_is_one_line_of_text() {
+        let (reader, writer) = pipe();
+        let log = Log::start(writer, Counter::default()).unwrap();
+        let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || log.clone()).finish();
+        let name = "a\x1b[2J\u{9b}\u{202e}\r\nERROR forged";
+        tracing::subscriber::with_default(subscriber, || tracing::warn!(%name, "no pool {name}"));
+        let line = BufReader::new(reader).lines().next().unwrap().unwrap();
+        assert_eq!(line.matches(r"a\x1b[2J\u{9b}\u{202e}\r\nERROR forged").count(), 2, "{line:?}");
     }
 
     #[test]

@@ -20,6 +20,7 @@ use daos_engine::{
     stand_ins,
     storage::Storage,
 };
+use daos_types::text::{escape, escape_lines};
 use daos_xstream::telemetry::{Counter, Registry};
 use daos_xstream_uring::Shutdown;
 use tracing_subscriber::EnvFilter;
@@ -30,7 +31,7 @@ fn main() -> ExitCode {
         Err(error) => {
             // Perhaps nobody reads it: then the exit code has to do.
             if let Ok(stderr) = Log::to_stderr(Counter::default()) {
-                stderr.add(format!("daos_engine: {error:#}\n").as_bytes());
+                stderr.add_line(format!("daos_engine: {error:#}").as_bytes());
                 stderr.finish();
             }
             ExitCode::FAILURE
@@ -39,7 +40,7 @@ fn main() -> ExitCode {
 }
 
 fn start() -> anyhow::Result<()> {
-    let arguments = Arguments::parse();
+    let arguments = parse_arguments();
     let (is_check, clears) = (arguments.check, arguments.clear);
     let config = arguments.into_config()?;
     if is_check {
@@ -68,10 +69,21 @@ fn start() -> anyhow::Result<()> {
     Err(error).context("starting again")
 }
 
+/// Ends the process if the command line is wrong. The message quotes arguments, so it is escaped.
+fn parse_arguments() -> Arguments {
+    Arguments::try_parse().unwrap_or_else(|error| {
+        if !error.use_stderr() {
+            error.exit();
+        }
+        let _ = io::stderr().write_all(escape_lines(&error.to_string()).as_bytes());
+        std::process::exit(error.exit_code())
+    })
+}
+
 /// Removes all data, as the user whose storage it is.
 fn clear(config: &Config) -> anyhow::Result<()> {
-    let folder = config.directory.display();
-    let owner = std::fs::metadata(&config.directory).with_context(|| folder.to_string())?;
+    let folder = escape(&config.directory.to_string_lossy()).into_owned();
+    let owner = std::fs::metadata(&config.directory).with_context(|| folder.clone())?;
     if rustix::process::geteuid().is_root() && owner.uid() != 0 {
         let mut again = Command::new(std::env::current_exe()?);
         again.args(std::env::args_os().skip(1)).uid(owner.uid()).gid(owner.gid());
@@ -95,9 +107,7 @@ fn print_check(config: &Config) -> anyhow::Result<()> {
 }
 
 fn start_log(config: &Config, registry: &Registry) -> anyhow::Result<Log> {
-    let filter = EnvFilter::try_new(&config.log_mask).with_context(|| {
-        format!("log filter {:?}: write for example info or daos_vos=debug,warn", config.log_mask)
-    })?;
+    let filter = EnvFilter::try_new(&config.log_mask).expect("the configuration has checked its filter");
     let help = "Lines of the engine's log that could not be written: nobody read them, or a disk was full.";
     let lost = registry.scope(&[("rank", "0".into())]).counter("engine_log_lines_lost_total", help);
     let log = match &config.log_file {

@@ -28,8 +28,8 @@ use daos_dsm::access::Revocations;
 use daos_xstream::{
     Address, Class, Clock, CoreId, Credentials, Either, Env, Fabric, Rng, Spawn, race,
     rpc::{
-        Endpoint, EndpointConfig, PROTOCOL_VERSION, RANK_ANY,
-        system::{KeyRequest, SystemInfo, SystemService},
+        Endpoint, EndpointConfig, PROTOCOL_VERSION, RANK_ANY, Status,
+        system::{KeyRequest, SystemInfo, SystemService, UNFORMATTED},
     },
     telemetry::Registry,
 };
@@ -92,6 +92,8 @@ struct Inner {
     telemetry_port: Option<u16>,
     history: History,
     superblock: Mutex<Option<Superblock>>,
+    /// Why the last format failed.
+    format_failure: Mutex<Option<String>>,
     /// Addresses of the xstreams that are ready, by number.
     addresses: Mutex<Vec<Option<Vec<Address>>>>,
     /// Why the engine cannot go on, as the first xstream said that noticed.
@@ -118,6 +120,9 @@ pub enum Next {
 /// Runs an engine until `shutdown` is asked for, be it by a signal or by `dmg system stop`.
 pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::Result<Next> {
     let shares = client_shares(config.targets)?;
+    // A machine that cannot run xstreams is refused before anything is stored.
+    daos_xstream_uring::ensure_locked_memory(config.targets)?;
+    daos_xstream_uring::ensure_io_uring()?;
     let stopped = || shutdown.requested();
     let Some(TakenOver { storage, is_sudden }) = predecessor::take_folder(&config.directory, stopped)? else {
         return Ok(Next::End);
@@ -156,6 +161,7 @@ pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::
         telemetry_port: telemetry_port.transpose()?.map(|address| address.port()),
         history,
         superblock: Mutex::new(superblock),
+        format_failure: Mutex::default(),
         addresses: Mutex::new(vec![None; config.targets as usize]),
         failure: Mutex::default(),
         starts_again: AtomicBool::default(),
@@ -230,6 +236,8 @@ impl Node {
         let endpoint = Endpoint::new(env, EndpointConfig::default());
         // Clients may look here for an engine whose disk is lost. They find it elsewhere.
         endpoint.set_starting(true);
+        let node = self.clone();
+        endpoint.set_start_obstacle(move || node.start_obstacle());
         if env.core() == CoreId(0) {
             let clock = env.clock().clone();
             // Others wait for it when the machine starts: those who log in, too.
@@ -341,14 +349,28 @@ impl Node {
         }
     }
 
-    fn format(&self, env: &NodeEnv, force: bool) -> Result<(), String> {
+    fn format(&self, env: &NodeEnv, force: bool) -> Result<(), (Status, String)> {
+        let refusal = |error: StorageError| (error.status(), error.to_string());
         let mut superblock = locked(&self.0.superblock);
         if superblock.is_some() {
-            return Err(StorageError::Formatted(self.0.storage.directory().to_owned()).to_string());
+            return Err(refusal(StorageError::Formatted(self.0.storage.directory().to_owned())));
         }
-        let formatted = self.0.storage.format(&self.0.config, uuid_of(env.rng()), force);
-        *superblock = Some(formatted.map_err(|error| error.to_string())?);
+        let formatted =
+            self.0.storage.format(&self.0.config, uuid_of(env.rng()), force).inspect_err(|error| {
+                tracing::error!("the format has failed: {error}");
+                *locked(&self.0.format_failure) = Some(error.to_string());
+            });
+        *superblock = Some(formatted.map_err(refusal)?);
         Ok(())
+    }
+
+    /// What callers are told for as long as the storage is not formatted.
+    fn start_obstacle(&self) -> Option<String> {
+        let is_missing = locked(&self.0.superblock).is_none();
+        is_missing.then(|| match &*locked(&self.0.format_failure) {
+            Some(failure) => format!("{UNFORMATTED}dmg storage format has failed: {failure}"),
+            None => format!("{UNFORMATTED}the engine's storage is new; run dmg storage format"),
+        })
     }
 
     /// Waits until the storage is formatted. `None`: the engine is to stop.

@@ -4,7 +4,9 @@
 
 use std::path::PathBuf;
 
-use serde::Deserialize;
+use clap::ValueEnum;
+use serde::{Deserialize, Deserializer, de::Error};
+use serde_json::Value;
 
 use crate::config::ScrubMode;
 
@@ -24,7 +26,7 @@ pub struct ServerFile {
     pub telemetry_port: Option<u16>,
     /// File whose first line is the password for them (user `daos`), mode 0600. With it other machines see them, too.
     pub telemetry_password_file: Option<PathBuf>,
-    /// What is logged, such as `info` or `daos_vos=debug,warn`.
+    /// What is logged: a level of DAOS such as `INFO` or `ERR`, or a mask such as `ERR,rdb=DEBUG`.
     #[serde(default = "default_log_mask")]
     pub control_log_mask: String,
     /// Where the log goes instead of standard error.
@@ -65,13 +67,14 @@ pub struct EngineSection {
     /// Instead of `control_log_file`.
     pub log_file: Option<PathBuf>,
     /// Whether stored data is compared with its checksums in the background: `timed` or `off`.
-    #[serde(default = "default_scrub")]
+    #[serde(default = "default_scrub", deserialize_with = "scrub_in_any_case")]
     pub scrub: ScrubMode,
     /// Seconds from the start of one such pass to the start of the next. A week if it is left out.
     pub scrub_freq: Option<u64>,
     /// MiB per second and target that are read for it at most. 8 if it is left out.
     pub scrub_rate: Option<u64>,
     /// First the tier of class `ram`, then the one of class `file`, which may be left out.
+    #[serde(deserialize_with = "tiers_in_any_case")]
     pub storage: Vec<StorageSection>,
 }
 
@@ -93,6 +96,52 @@ pub enum StorageSection {
         /// GiB over all targets.
         bdev_size: u64,
     },
+}
+
+// These limits are far above any real file. They keep aliases from multiplying a small text.
+const VALUES_MAX: usize = 50_000;
+const TEXT_MIB_MAX: usize = 2;
+
+impl ServerFile {
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let options = serde_saphyr::options! {
+            budget: serde_saphyr::budget! { max_nodes: VALUES_MAX, max_total_scalar_bytes: TEXT_MIB_MAX << 20 },
+            // An error is one line, and quotes no lines of a file that may be a secret named by mistake.
+            with_snippet: false,
+        };
+        serde_saphyr::from_str_with_options(text, options).map_err(|error| {
+            if !is_over_budget(&error) {
+                return error.to_string();
+            }
+            format!(
+                "too large: with its aliases expanded, a server file may have at most {VALUES_MAX} values and \
+                 {TEXT_MIB_MAX} MiB of text ({error})"
+            )
+        })
+    }
+}
+
+fn is_over_budget(error: &serde_saphyr::Error) -> bool {
+    match error {
+        serde_saphyr::Error::AliasError { error, .. } => is_over_budget(error),
+        error => matches!(error, serde_saphyr::Error::Budget { .. }),
+    }
+}
+
+fn scrub_in_any_case<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ScrubMode, D::Error> {
+    let word = String::deserialize(deserializer)?;
+    ScrubMode::from_str(&word, true).map_err(|_| D::Error::unknown_variant(&word, &["off", "timed"]))
+}
+
+fn tiers_in_any_case<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<StorageSection>, D::Error> {
+    let tier = |(number, mut tier): (u32, Value)| {
+        if let Some(Value::String(class)) = tier.get_mut("class") {
+            class.make_ascii_lowercase();
+        }
+        StorageSection::deserialize(tier)
+            .map_err(|error| D::Error::custom(format!("tier {number}: {error}, in `storage`")))
+    };
+    (1..).zip(Vec::deserialize(deserializer)?).map(tier).collect()
 }
 
 pub fn default_system() -> String {

@@ -18,15 +18,18 @@
 //!   everybody who can reach the folder: a client is told apart by who it is, not by what it can see.
 //! * Storage without a valid superblock is never written to, except by an explicit format, and what lies in `pools/` without a
 //!   superblock is not taken for nothing.
-//! * The superblock appears whole or not at all: it is written beside its place, flushed, and renamed.
+//! * The superblock appears whole or not at all: it is written beside its place, flushed, and renamed. A format that fails
+//!   removes what it has made.
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
-    io::{self, Read, Write},
+    io::{self, Write},
     os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
+use daos_types::{input::Limit, show_size};
+use daos_xstream::rpc::Status;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -35,6 +38,7 @@ use crate::config::Config;
 /// Version of the superblock and of the folder's layout.
 const FORMAT_VERSION: u32 = 1;
 const MAGIC: &str = "daos-rs engine storage";
+const LOCK_FILE: Limit = Limit { what: "a lock file", bytes_max: 4096 };
 
 /// What the storage remembers about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -163,7 +167,12 @@ pub enum StorageError {
     )]
     Formatted(PathBuf),
     /// The sizes do not fit on the device.
-    #[error("{directory}: {need} bytes asked for, {free} free on the device; choose a smaller size")]
+    #[error(
+        "{directory}: the disk is too small: {} are asked for, and {} are free; make room and try again, or choose a smaller \
+         size (scm_size and bdev_size, or --size) and start the engine with it",
+        show_size(*need),
+        show_size(*free)
+    )]
     TooLarge {
         /// The folder.
         directory: PathBuf,
@@ -182,39 +191,42 @@ pub enum StorageError {
     },
 }
 
+impl StorageError {
+    /// The status that says the same to a client.
+    pub fn status(&self) -> Status {
+        use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+        match self {
+            Self::Formatted(_) => Status::EXISTS,
+            Self::InUse(_) => Status::IN_USE,
+            Self::NotFormatted(_) => Status::NOT_FORMATTED,
+            Self::Foreign { .. } | Self::SuperblockMissing(_) => Status::NOT_EMPTY,
+            Self::NoFolder(_) => Status::NOT_DIRECTORY,
+            Self::NotOurs { .. } | Self::Link(_) => Status::NOT_PERMITTED,
+            Self::Damaged { .. } | Self::UnknownFormat { .. } => Status::CORRUPT,
+            Self::Mismatch { .. } => Status::INVALID,
+            Self::TooLarge { .. } => Status::NO_SPACE,
+            Self::Io { error, .. } => match error.kind() {
+                StorageFull | QuotaExceeded => Status::NO_SPACE,
+                ReadOnlyFilesystem => Status::READ_ONLY,
+                PermissionDenied => Status::ACCESS_DENIED,
+                _ => Status::MEDIA_FAILED,
+            },
+        }
+    }
+}
+
 impl Storage {
     /// Takes the folder for this process; makes it if it is not there.
     pub fn lock(directory: &Path) -> Result<Self, StorageError> {
         let failed = |error| StorageError::Io { path: directory.to_owned(), error };
-        if fs::metadata(directory).is_ok_and(|found| !found.is_dir()) {
-            return Err(StorageError::NoFolder(directory.to_owned()));
+        if !directory.exists() {
+            make_folder(directory).map_err(failed)?;
         }
-        make_folder(directory).map_err(failed)?;
-        check_owner(directory)?;
-        let ours = [
-            "engine.lock",
-            "superblock.json",
-            "superblock.json.new",
-            "daos.json",
-            "daos.json.new",
-            "daos.sock",
-            "daos.sock.lock",
-            "pools",
-            "system",
-            "copies",
-            daos_parity::FOLDER,
-        ];
-        for entry in fs::read_dir(directory).map_err(failed)? {
-            let found = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
-            // A fresh file system has this folder at its root.
-            if !ours.contains(&found.as_str()) && found != "lost+found" {
-                return Err(StorageError::Foreign { directory: directory.to_owned(), found });
-            }
-        }
+        check_folder(directory, rustix::process::geteuid().as_raw())?;
         let lock_path = directory.join("engine.lock");
-        let lock = private(OpenOptions::new().create(true).truncate(false).write(true))
-            .open(&lock_path)
-            .map_err(|error| at(lock_path, error))?;
+        let lock =
+            open_regular(OpenOptions::new().create(true).truncate(false).read(true).write(true), &lock_path)
+                .map_err(|error| at(lock_path, error))?;
         // An earlier version made it readable for everybody.
         lock.set_permissions(fs::Permissions::from_mode(0o600)).map_err(failed)?;
         match lock.try_lock() {
@@ -230,7 +242,8 @@ impl Storage {
 
     /// The process that locked the folder last, if that is known.
     pub fn holder(directory: &Path) -> Option<u32> {
-        fs::read_to_string(directory.join("engine.lock")).ok()?.trim().parse().ok()
+        let file = open_regular(OpenOptions::new().read(true), &directory.join("engine.lock")).ok()?;
+        LOCK_FILE.read_text(file).ok()?.trim().parse().ok()
     }
 
     /// The folder.
@@ -264,8 +277,11 @@ impl Storage {
 
     /// Formats the storage; with `force` also over data, which is lost.
     pub fn format(&self, config: &Config, uuid: Uuid, force: bool) -> Result<Superblock, StorageError> {
-        if !force && !matches!(self.superblock(), Err(StorageError::NotFormatted(_))) {
-            return Err(StorageError::Formatted(self.directory.clone()));
+        match self.superblock() {
+            _ if force => {}
+            Err(StorageError::NotFormatted(_)) => {}
+            Err(error) => return Err(error),
+            Ok(_) => return Err(StorageError::Formatted(self.directory.clone())),
         }
         let failed = |error| StorageError::Io { path: self.directory.clone(), error };
         let pools = self.directory.join("pools");
@@ -284,8 +300,11 @@ impl Storage {
         let rank = config.membership.as_ref().map_or(Some(0), |membership| membership.own);
         let superblock = Superblock::new(config, uuid, rank);
         self.clear()?;
-        fs::DirBuilder::new().mode(0o700).create(&pools).map_err(failed)?;
-        self.write_superblock(&superblock)?;
+        let made = fs::DirBuilder::new().mode(0o700).create(&pools).map_err(failed);
+        made.and_then(|()| self.write_superblock(&superblock)).inspect_err(|_| {
+            // The first error is the one to report. An empty `pools` that stays does not hinder the next format.
+            let _ = self.clear();
+        })?;
         Ok(superblock)
     }
 
@@ -347,15 +366,17 @@ impl Storage {
 /// Reads the superblock of a folder. It may be in use.
 pub fn superblock_in(directory: &Path) -> Result<Superblock, StorageError> {
     let path = directory.join("superblock.json");
-    let mut text = Vec::new();
-    let file = private(OpenOptions::new().read(true)).open(&path);
-    match file.and_then(|mut file| file.read_to_end(&mut text)) {
-        Ok(_) => {}
+    let file = open_regular(OpenOptions::new().read(true), &path);
+    let text = match file.and_then(|file| Limit::SUPERBLOCK.read(file)) {
+        Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(StorageError::NotFormatted(directory.to_owned()));
         }
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+            return Err(StorageError::Damaged { path, why: error.to_string() });
+        }
         Err(error) => return Err(at(path, error)),
-    }
+    };
     // The version is looked at before the rest: another version may have other fields.
     let value: serde_json::Value = serde_json::from_slice(&text)
         .map_err(|error| StorageError::Damaged { path: path.clone(), why: error.to_string() })?;
@@ -421,10 +442,9 @@ impl Superblock {
     }
 }
 
-/// With how many targets a folder was formatted, if it was. Whether the superblock is sound is checked later.
+/// With how many targets a folder was formatted, if it was.
 pub fn targets_of(directory: &Path) -> Option<u32> {
-    let text = fs::read(directory.join("superblock.json")).ok()?;
-    serde_json::from_slice::<Sealed>(&text).ok().map(|sealed| sealed.superblock.targets)
+    superblock_in(directory).ok().map(|superblock| superblock.targets)
 }
 
 fn remove_if_there(path: &Path) -> io::Result<()> {
@@ -444,9 +464,12 @@ fn tiers(config: &Config) -> (u64, u64) {
     (whole_blocks(config.memory_size), whole_blocks(config.size - config.memory_size))
 }
 
-/// Has a file opened for this process alone, and never through a link.
-fn private(options: &mut OpenOptions) -> &mut OpenOptions {
-    options.mode(0o600).custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed())
+/// Opens a regular file, never through a link. A new file is for this user alone.
+fn open_regular(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+    // Without NONBLOCK, opening a FIFO waits for its other end.
+    let flags = rustix::fs::OFlags::NOFOLLOW | rustix::fs::OFlags::NONBLOCK;
+    let file = options.mode(0o600).custom_flags(flags.bits().cast_signed()).open(path)?;
+    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("not a regular file; remove it")) }
 }
 
 fn at(path: PathBuf, error: io::Error) -> StorageError {
@@ -467,17 +490,41 @@ fn make_folder(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Others could put anything into a folder that they may write to, or take everything out of it.
-fn check_owner(directory: &Path) -> Result<(), StorageError> {
+/// Checks that an engine that runs as user `us` may take the folder. Nothing is changed.
+pub fn check_folder(directory: &Path, us: u32) -> Result<(), StorageError> {
+    const OURS: [&str; 12] = [
+        "engine.lock",
+        "superblock.json",
+        "superblock.json.new",
+        "daos.json",
+        "daos.json.new",
+        "daos.sock",
+        "daos.sock.lock",
+        "pools",
+        "system",
+        "copies",
+        daos_parity::FOLDER,
+        // A fresh file system has this folder at its root.
+        "lost+found",
+    ];
+    let failed = |error| StorageError::Io { path: directory.to_owned(), error };
     let not_ours = |why: String| Err(StorageError::NotOurs { directory: directory.to_owned(), why });
-    let found =
-        fs::metadata(directory).map_err(|error| StorageError::Io { path: directory.to_owned(), error })?;
-    let us = rustix::process::geteuid().as_raw();
+    let found = fs::metadata(directory).map_err(failed)?;
+    if !found.is_dir() {
+        return Err(StorageError::NoFolder(directory.to_owned()));
+    }
+    // Others could put anything into a folder that they may write to, or take everything out of it.
     if found.uid() != us {
         return not_ours(format!("belongs to user {}, and the engine runs as {us}", found.uid()));
     }
     if found.mode() & 0o022 != 0 {
         return not_ours(format!("mode {:o} lets others write to it (chmod go-w)", found.mode() & 0o7777));
+    }
+    for entry in fs::read_dir(directory).map_err(failed)? {
+        let found = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
+        if !OURS.contains(&found.as_str()) {
+            return Err(StorageError::Foreign { directory: directory.to_owned(), found });
+        }
     }
     Ok(())
 }
@@ -487,10 +534,11 @@ fn write_whole(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
     beside.push(".new");
     // Whatever is there is a leftover, or a link: it goes, and is not written through.
     remove_if_there(Path::new(&beside))?;
-    let mut file = private(OpenOptions::new().create_new(true).write(true)).mode(mode).open(&beside)?;
-    file.write_all(text)?;
-    file.sync_all()?;
-    fs::rename(&beside, path)?;
+    let mut file = OpenOptions::new().create_new(true).write(true).mode(mode).open(&beside)?;
+    let written = file.write_all(text).and_then(|()| file.sync_all());
+    written.and_then(|()| fs::rename(&beside, path)).inspect_err(|_| {
+        let _ = fs::remove_file(&beside);
+    })?;
     sync_folder(path.parent().unwrap_or(Path::new(".")))
 }
 

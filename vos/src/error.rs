@@ -112,6 +112,7 @@ pub(crate) fn from_heap(error: HeapError) -> Error {
 pub(crate) fn from_store(error: StoreError) -> Error {
     match error {
         StoreError::Heap(error) => from_heap(error),
+        StoreError::Media(MediaError::Full(_)) => Error::NoSpace("device of the pool's log and heap"),
         StoreError::ReadOnly(_) | StoreError::Closed => Error::ReadOnly,
         damaged @ (StoreError::Damaged { .. }
         | StoreError::WrongUuid { .. }

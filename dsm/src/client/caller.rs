@@ -2,14 +2,14 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     rc::Rc,
     time::Duration,
 };
 
 use daos_xstream::{
     Address, Clock, Either, Env, FabricError, PeerId, Rng, Time, race,
-    rpc::{Call, Endpoint, Opcode, Reply, RpcError, Status},
+    rpc::{Call, Endpoint, Opcode, Reply, RpcError, Status, system},
     timeout,
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -338,6 +338,7 @@ impl<E: Env> Caller<E> {
     ) -> Result<Answer, DsmError> {
         let body = control::encode(request);
         let (mut patience, mut silent) = (self.patience(), None);
+        let mut unformatted = BTreeSet::new();
         loop {
             let call = Call { timeout: patience.attempt(), ..call };
             let engine = self.0.leader.get() % engines.len().max(1);
@@ -366,7 +367,17 @@ impl<E: Env> Caller<E> {
                 Err(error) => error,
             };
             let verdict = judge(&error);
-            let leads = matches!(error, RpcError::Refused { status, .. } if leads(status));
+            if let Some(remedy) = system::unformatted(&error) {
+                unformatted.insert(engine);
+                // Only an administrator can help now. Engines wait for that, and clients do not.
+                if unformatted.len() == engines.len() && call.opcode.module() != module::ENGINE {
+                    return Err(DsmError::Refused { status: Status::NOT_FORMATTED, message: remedy.into() });
+                }
+            } else {
+                unformatted.clear();
+            }
+            let leads =
+                unformatted.is_empty() && matches!(error, RpcError::Refused { status, .. } if leads(status));
             // Who has asked for one engine says nothing about who leads.
             if !leads && engines.len() > 1 {
                 let named = leader_named_by(&error, engines);

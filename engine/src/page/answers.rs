@@ -6,6 +6,7 @@ use std::{
     path::Path,
 };
 
+use daos_types::text::{escape, escape_json};
 use daos_xstream::telemetry::Registry;
 use serde_json::json;
 
@@ -81,13 +82,13 @@ impl Page {
         let sum = |name| self.registry.sum(name);
         let (name, version) = &self.title;
         let mut state = json!({
-            "name": name, "version": version, "now_ms": now_ms,
+            "name": escape(name), "version": version, "now_ms": now_ms,
             "samples": self.history.samples(after_ms), "slow": self.history.slow(now_ms),
             "damaged_pools": sum("engine_scrub_damaged_pools"),
         });
         if sight == Sight::Everything {
             state["system"] = system.latest().unwrap_or_else(|| json!({ "error": "no answer yet" }));
         }
-        state.to_string()
+        escape_json(&state.to_string()).into_owned()
     }
 }

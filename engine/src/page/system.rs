@@ -11,7 +11,7 @@ use std::{
 
 use daos::{Client, CopyEntry, DaosError, MemberState, Members, PoolEntry, PoolSummary, TargetSpace};
 use daos_dsm::rpc::cells::CellState;
-use daos_types::show_size;
+use daos_types::{show_size, text::escape};
 use daos_xstream::{Clock, Env, join_all, timeout};
 use serde_json::{Value, json};
 
@@ -97,7 +97,7 @@ impl SystemView {
             *client = Some(connected);
             Ok(answer)
         });
-        asked.unwrap_or_else(|error| json!({ "error": error.to_string() }))
+        asked.unwrap_or_else(|error| json!({ "error": escape(&error.to_string()) }))
     }
 
     fn locked(&self) -> MutexGuard<'_, State> {

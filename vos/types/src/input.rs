@@ -16,6 +16,8 @@ pub struct Limit {
 impl Limit {
     /// For the server file, which both the engine and `dmg` read.
     pub const SERVER_FILE: Self = Self { what: "a server file", bytes_max: 1 << 20 };
+    /// For an engine's `superblock.json`, which `dmg` reads as well.
+    pub const SUPERBLOCK: Self = Self { what: "a superblock", bytes_max: 1 << 20 };
 
     /// Reads `source` to its end. Fails with [`ErrorKind::FileTooLarge`] as soon as one byte too many has arrived.
     pub fn read(self, source: impl Read) -> io::Result<Vec<u8>> {

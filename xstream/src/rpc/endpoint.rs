@@ -49,6 +49,8 @@ pub(super) struct Inner<E: Env> {
     rank: Cell<u32>,
     /// Services may be missing still.
     starts: Cell<bool>,
+    /// Says why the start does not go on, if it does not.
+    start_obstacle: RefCell<Box<dyn Fn() -> Option<String>>>,
     message_bytes_max: usize,
     pub services: RefCell<Vec<Option<Rc<dyn Service<E>>>>>,
     pub calls: Calls,
@@ -92,6 +94,7 @@ impl<E: Env> Endpoint<E> {
             meters: Meters::new(config.poll_limit),
             rank: Cell::new(config.rank),
             starts: Cell::new(false),
+            start_obstacle: RefCell::new(Box::new(|| None)),
             message_bytes_max: env.fabric().message_bytes_max(),
             services: RefCell::new(vec![None; 1 << u8::BITS]),
             calls: Calls::new(env.rng().next_u64() as u32),
@@ -161,6 +164,11 @@ impl<E: Env> Endpoint<E> {
     /// Whoever asks for a service that is not there is to ask again, until this is called with `false`.
     pub fn set_starting(&self, starts: bool) {
         self.0.starts.set(starts);
+    }
+
+    /// While the endpoint is starting, callers are told the text of `obstacle`, if it has one.
+    pub fn set_start_obstacle(&self, obstacle: impl Fn() -> Option<String> + 'static) {
+        *self.0.start_obstacle.borrow_mut() = Box::new(obstacle);
     }
 
     /// The process is about to end. Whose request has no answer by then hears so, and asks again later.
@@ -344,7 +352,8 @@ impl<E: Env> Inner<E> {
         }
         let service = self.services.borrow()[usize::from(header.opcode().module())].clone();
         if service.is_none() && self.starts.get() {
-            return refuse(Status::TRY_AGAIN, "the engine is starting");
+            let obstacle = self.start_obstacle.borrow()();
+            return refuse(Status::TRY_AGAIN, obstacle.as_deref().unwrap_or("the engine is starting"));
         }
         let Some(service) = service else {
             count(&self.counters.requests_unknown_module);

@@ -35,6 +35,17 @@ pub const FORMAT: Opcode = Opcode::new(module::SYSTEM, 5);
 /// Gives a caller the key by which other engines know him. Only where the kernel says who he is.
 pub const KEY: Opcode = Opcode::new(module::SYSTEM, 6);
 
+/// How an engine without formatted storage begins its refusals. The remedy follows.
+///
+/// Their status is [`Status::TRY_AGAIN`], because other engines may serve in place of one whose disk was replaced.
+pub const UNFORMATTED: &str = "not formatted: ";
+
+/// The remedy, if `error` is the refusal of an engine without formatted storage.
+pub fn unformatted(error: &RpcError) -> Option<&str> {
+    let RpcError::Refused { status: Status::TRY_AGAIN, message, .. } = error else { return None };
+    message.strip_prefix(UNFORMATTED)
+}
+
 /// What an engine is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SystemInfo {
@@ -70,7 +81,7 @@ pub struct KeyRequest {
 }
 
 /// Formats the storage; the argument says whether data may be lost.
-type Format = dyn Fn(bool) -> Result<(), String>;
+type Format = dyn Fn(bool) -> Result<(), (Status, String)>;
 
 /// Makes the key of a user.
 type Give = dyn Fn(KeyRequest) -> String;
@@ -100,7 +111,7 @@ impl SystemService {
     }
 
     /// The same, with a way to format the storage; its argument says whether data may be lost.
-    pub fn with_format(mut self, format: impl Fn(bool) -> Result<(), String> + 'static) -> Self {
+    pub fn with_format(mut self, format: impl Fn(bool) -> Result<(), (Status, String)> + 'static) -> Self {
         self.format = Some(Box::new(format));
         self
     }
@@ -130,7 +141,7 @@ impl SystemService {
         };
         let refuse = || (Status::NO_SUCH_PROCEDURE, "this engine has no storage to format".into());
         let format = self.format.as_ref().ok_or_else(refuse)?;
-        format(force == 1).map_err(|message| (Status::EXISTS, message))
+        format(force == 1)
     }
 }
 

@@ -141,11 +141,11 @@ pub enum WorldError {
         /// What the system says.
         source: std::io::Error,
     },
-    /// The executor of an xstream cannot be made. The kernel may lack io_uring, or forbid it.
-    #[error(
-        "the executor of xstream {xstream} cannot start: {reason} (io_uring is needed: Linux 5.11 or newer, \
-         kernel.io_uring_disabled=0, not forbidden by a container's seccomp profile)"
-    )]
+    /// The kernel lacks io_uring, or this process may not use it. The text gives the cause and the remedy.
+    #[error("io_uring cannot be used: {0}")]
+    IoUring(String),
+    /// The executor of an xstream cannot be made.
+    #[error("the executor of xstream {xstream} cannot start: {reason}")]
     Executor {
         /// Which xstream.
         xstream: u32,

@@ -35,6 +35,7 @@ use crate::{
     media::Root,
     mesh::{MeshEnds, Shared, mesh, wait_for_all},
     notify::Notify,
+    probe::{ensure_io_uring, refusal},
     progress::Progress,
     ring::Ring,
 };
@@ -66,6 +67,7 @@ where
 {
     let places = config.places()?;
     ensure_locked_memory(config.xstreams)?;
+    ensure_io_uring()?;
     let root = Root::open(&config.media_root)
         .map_err(|source| WorldError::Media { path: config.media_root.clone(), source })?;
     let shared = Shared::new(config.xstreams).map_err(|source| system("making the doorbells", source))?;
@@ -177,12 +179,15 @@ impl<F: Park + Fabric> Xstream<F> {
             .preempt_timer(PREEMPT)
             .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
             .make()
-            .map_err(|error| WorldError::Executor { xstream: id.0, reason: error.to_string() })?;
+            .map_err(|error| match error.raw_os_error() {
+                Some(errno @ (libc::ENOMEM | libc::EMFILE)) => refusal(&io::Error::from_raw_os_error(errno)),
+                _ => WorldError::Executor { xstream: id.0, reason: error.to_string() },
+            })?;
         let fabric =
             fabric(id).map_err(|error| WorldError::Fabric { xstream: id.0, reason: error.to_string() })?;
         let doorbell = shared.cores[id.0 as usize].doorbell();
         let ring = Ring::new(config.media_depth, doorbell, &fabric.descriptors())
-            .map_err(|source| system("making the media ring", source))?;
+            .map_err(|error| refusal(&error))?;
         let ring = Rc::new(ring);
         let media = UringMedia::new(ring.clone(), root.clone());
         let rng = UringRng::from_system().map_err(|source| system("seeding randomness", source))?;

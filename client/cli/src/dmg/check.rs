@@ -5,7 +5,10 @@ use std::{path::Path, process::Command};
 use daos::{Client, Drain, MemberState, ReplicaState};
 use daos_xstream::{
     Clock, Env,
-    rpc::system::{self, SystemInfo},
+    rpc::{
+        Status,
+        system::{self, SystemInfo},
+    },
 };
 use serde_json::json;
 
@@ -38,7 +41,7 @@ pub fn run(arguments: &SystemArguments, config: &Path) -> (Answer, bool) {
 }
 
 /// What the engine's program says of the machine.
-fn of_machine(config: &Path) -> Vec<String> {
+pub fn of_machine(config: &Path) -> Vec<String> {
     match Command::new("daos_engine").arg("--config").arg(config).arg("--check").output() {
         Ok(output) if output.stdout.is_empty() => {
             vec![format!("wrong   {}", String::from_utf8_lossy(&output.stderr).trim())]
@@ -111,6 +114,7 @@ async fn of_system(client: &Client, lines: &mut Vec<String>) {
                 format!("wrong   engine {}: {}; dmg system events says more", member.rank, member.state)
             }));
         }
+        Err(error) if error.status() == Status::NOT_FORMATTED.0 => lines.push(format!("wrong   {error}")),
         Err(error) => lines.push(format!(
             "wrong   the services do not answer; start most engines of mgmt_svc_replicas ({error})"
         )),

@@ -11,8 +11,8 @@ use std::{
 };
 
 use clap::Args;
-use daos_types::{parse_size, show_size};
-use rustix::fs::statvfs;
+use daos_types::{input::Limit, parse_size, show_size};
+use rustix::fs::{OFlags, statvfs};
 use serde_json::json;
 
 use crate::{
@@ -94,6 +94,10 @@ pub fn run(init: &Init, is_json: bool) -> Result<Answer, Failure> {
         notes.push(secret(&plan)?);
     }
     write(&init.output, 0o644, &plan.text())?;
+    // The file stays: the obstacle may go away, as when the disk is mounted later.
+    let findings = super::check::of_machine(&init.output);
+    let obstacles = findings.iter().filter_map(|line| line.strip_prefix("wrong"));
+    notes.extend(obstacles.map(|text| format!("an engine cannot work here yet: {}", text.trim_start())));
     notes.push(format!("look at it, then: daos_engine --config {} --check", init.output.display()));
     let start = "then start the engine: systemctl enable --now daos-engine";
     notes.push(match formatted(&plan.storage) {
@@ -208,7 +212,11 @@ impl Sizes {
 
 /// What the engine had that has formatted `storage`, if one has.
 fn formatted(storage: &Path) -> Option<Sizes> {
-    let text = fs::read(storage.join("superblock.json")).ok()?;
+    // Without NONBLOCK, opening a FIFO waits for a writer.
+    let flags = OFlags::NONBLOCK.bits().cast_signed();
+    let file =
+        fs::File::options().read(true).custom_flags(flags).open(storage.join("superblock.json")).ok()?;
+    let text = Limit::SUPERBLOCK.read(file).ok()?;
     let sealed: serde_json::Value = serde_json::from_slice(&text).ok()?;
     let number = |key: &str| sealed["superblock"][key].as_u64();
     let targets = number("targets")?;
