@@ -19,7 +19,7 @@ use daos_dsm::{
 use daos_dsp::{Attributes, FormatOptions, Fs};
 use daos_xstream::{
     Address, Clock, Env, Pair,
-    rpc::{Call, Endpoint, EndpointConfig, Opcode},
+    rpc::{Call, Endpoint, EndpointConfig, Opcode, Status},
 };
 use daos_xstream_local::LocalFabric;
 use daos_xstream_ofi::{OfiConfig, OfiFabric};
@@ -202,6 +202,19 @@ impl<E: Env> Client<E> {
         Ok(self.service.pool_evict(name(pool)?, handle).await?)
     }
 
+    /// Gives a container to another user, group or both, and returns the new owner. `None` keeps that part.
+    ///
+    /// Only administrators may call this, and they need no entry in any access list. Users call [`Container::set_owner`].
+    pub async fn container_set_owner(
+        &self,
+        pool: &str,
+        container: &str,
+        uid: Option<u32>,
+        gid: Option<u32>,
+    ) -> Result<Identity, DaosError> {
+        Ok(self.service.container_set_owner(name(pool)?, name(container)?, uid, gid).await?)
+    }
+
     /// Space of the engine's targets.
     pub async fn storage_query(&self) -> Result<StorageReply, DaosError> {
         Ok(self.service.storage_query().await?)
@@ -247,9 +260,17 @@ impl<E: Env> Client<E> {
         Ok(self.service.events().await?)
     }
 
-    /// Connects to a pool by label or UUID, for reading and writing.
+    /// Connects to a pool by label or UUID, for reading and, as far as its access list permits, for writing.
+    ///
+    /// Permission `r` on the pool is enough to open containers, also for writing: their own lists decide that.
+    /// [`pool_connect_as`](Self::pool_connect_as) insists on given permissions.
     pub async fn pool_connect(&self, pool: &str) -> Result<Pool<E>, DaosError> {
-        self.pool_connect_as(pool, Capabilities::READ.with(Capabilities::WRITE)).await
+        match self.pool_connect_as(pool, Capabilities::READ.with(Capabilities::WRITE)).await {
+            Err(error) if error.status() == Status::ACCESS_DENIED.0 => {
+                self.pool_connect_as(pool, Capabilities::READ).await
+            }
+            connected => connected,
+        }
     }
 
     /// Connects to a pool for what `capabilities` say.

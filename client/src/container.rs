@@ -19,7 +19,7 @@ use daos_dsr::{
 use daos_types::{Epoch, EpochRange, ObjectClass, ObjectId, ObjectType};
 use daos_xstream::{Clock, Env, Rng};
 
-use crate::{Array, Client, ClientEnv, DaosError, Document, Kv};
+use crate::{Array, Client, ClientEnv, DaosError, Document, Identity, Kv};
 
 /// When something is written, or read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -94,6 +94,13 @@ impl<E: Env> Container<E> {
         let (pool, container) = (self.handle.pool().local_to_global(), self.handle.local_to_global());
         let length = u32::try_from(pool.len()).expect("a pool map fits into memory");
         [&length.to_le_bytes(), &*pool, &*container].concat()
+    }
+
+    /// Gives the container to another user, group or both, and returns the new owner. `None` keeps that part.
+    ///
+    /// Needs permission `o`. Open handles keep their capabilities, and files in the container keep their owners.
+    pub async fn set_owner(&self, uid: Option<u32>, gid: Option<u32>) -> Result<Identity, DaosError> {
+        Ok(self.handle.set_owner(uid, gid).await?)
     }
 
     /// The client that has opened it.

@@ -6,7 +6,7 @@ use std::{env, fs, path::PathBuf, time::Duration};
 
 use daos_xstream::{
     Address, Clock, Env, FabricError, Pair,
-    rpc::{Call, Endpoint, EndpointConfig, system},
+    rpc::{Call, Endpoint, EndpointConfig, Status, system},
     timeout,
 };
 use daos_xstream_local::LocalFabric;
@@ -51,8 +51,14 @@ fn ask(address: &Address) -> Option<UserKey> {
     let endpoint = Endpoint::new(&env, EndpointConfig::default());
     let asking = async {
         let peer = endpoint.connect(address).await.ok()?;
-        let call = Call { opcode: system::KEY, timeout: TIMEOUT, ..Call::default() };
-        let reply = endpoint.call(peer, &call, &[]).await.ok()?;
+        let call = |opcode| Call { opcode, timeout: TIMEOUT, ..Call::default() };
+        let reply = match endpoint.call(peer, &call(system::KEY_WITH_GROUPS), &[]).await {
+            // An engine of release 0.1.0.
+            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => {
+                endpoint.call(peer, &call(system::KEY), &[]).await.ok()?
+            }
+            reply => reply.ok()?,
+        };
         std::str::from_utf8(reply.body()).ok()?.parse().ok()
     };
     // One that stands still takes connections, too.

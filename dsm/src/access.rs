@@ -2,20 +2,27 @@
 //!
 //! # Invariants
 //!
-//! * Authentication (who somebody is: [`Identity`]) and authorisation (what they may do: [`Acl::grants`]) are separate.
+//! * Authentication (who somebody is: [`Identity`]) and authorisation (what they may do: [`Rights`]) are separate.
 //! * The most specific entry that matches decides, alone: owner, then user, then all matching groups together, then
 //!   everyone. Nobody is special: uid 0 has what the list says.
+//! * One exception: a user who matches through supplementary groups only also keeps what everyone has. Release 0.1.0 gave
+//!   such a user that entry, and stored lists rely on it.
 //! * A handle never carries a capability that the list did not grant when it was opened, or that was not asked for.
 
 use std::{fmt, str::FromStr};
 
+use daos_xstream::Groups;
 use serde::{Deserialize, Serialize};
 
+#[cfg(test)]
+mod compatibility;
 mod revocations;
+mod rights;
 #[cfg(test)]
 mod tests;
 
 pub use revocations::{Revocation, Revocations};
+pub use rights::{Denied, Resource, Rights, User};
 
 /// Most entries of an access control list.
 pub const ENTRIES_MAX: usize = 256;
@@ -52,21 +59,21 @@ impl Capabilities {
     pub const NONE: Self = Self(0);
     /// `r`: read data; connect to the pool.
     pub const READ: Self = Self(1);
-    /// `w`: change data; in a pool: make and destroy containers too.
+    /// `w`: change data; in a pool: the same as `c` with `d`.
     pub const WRITE: Self = Self(2);
     /// `c`: make containers in the pool.
     pub const CREATE_CONTAINER: Self = Self(4);
     /// `d`: destroy this container, or any of the pool.
     pub const DELETE_CONTAINER: Self = Self(8);
-    /// `t`: read properties and attributes.
+    /// `t`: read a container's properties; in a pool: the same as `r`.
     pub const GET_PROPERTIES: Self = Self(16);
-    /// `T`: change properties and attributes.
+    /// `T`: change a container's properties; in a pool: evict connections.
     pub const SET_PROPERTIES: Self = Self(32);
     /// `a`: read the list.
     pub const GET_ACL: Self = Self(64);
     /// `A`: change the list.
     pub const SET_ACL: Self = Self(128);
-    /// `o`: give it to another owner.
+    /// `o`: give a container to another owner.
     pub const SET_OWNER: Self = Self(256);
     /// Everything.
     pub const ALL: Self = Self(511);
@@ -79,6 +86,11 @@ impl Capabilities {
     /// What both have.
     pub const fn within(self, other: Self) -> Self {
         Self(self.0 & other.0)
+    }
+
+    /// What remains when `other` is taken away.
+    pub const fn without(self, other: Self) -> Self {
+        Self(self.0 & !other.0)
     }
 
     /// Whether all of `other` is permitted.
@@ -175,7 +187,7 @@ fn wrong(text: &str) -> AccessError {
 }
 
 impl Ownership {
-    /// What `identity` may do.
+    /// The letters that the list has for `identity`, see [`Acl::grants`].
     pub fn grants(&self, identity: Identity) -> Capabilities {
         self.acl.grants(identity, self.owner)
     }
@@ -196,8 +208,14 @@ impl Acl {
         &self.0
     }
 
-    /// What `identity` may do with what `owner` owns.
+    /// The letters that the list has for `identity`, a user without supplementary groups, on what `owner` owns.
+    /// Letters that these imply, such as `c` and `d` for `w` in a pool, are not added.
     pub fn grants(&self, identity: Identity, owner: Identity) -> Capabilities {
+        self.matching(identity, &Groups::default(), owner)
+    }
+
+    /// The letters of the entries that apply to a user.
+    fn matching(&self, identity: Identity, groups: &Groups, owner: Identity) -> Capabilities {
         let of = |principal: Principal| {
             self.0.iter().find(|entry| entry.principal == principal).map(|entry| entry.capabilities)
         };
@@ -209,13 +227,22 @@ impl Acl {
         if let Some(capabilities) = of(Principal::User(identity.uid)) {
             return capabilities;
         }
-        let owner_group = (identity.gid == owner.gid).then(|| of(Principal::OwnerGroup)).flatten();
-        let groups: Vec<_> =
-            [owner_group, of(Principal::Group(identity.gid))].into_iter().flatten().collect();
-        if !groups.is_empty() {
-            return groups.into_iter().fold(Capabilities::NONE, Capabilities::with);
+        let (mut of_groups, mut primary_matches) = (Capabilities::NONE, false);
+        for entry in &self.0 {
+            let gid = match entry.principal {
+                Principal::OwnerGroup => owner.gid,
+                Principal::Group(gid) => gid,
+                Principal::Owner | Principal::User(_) | Principal::Everyone => continue,
+            };
+            primary_matches |= gid == identity.gid;
+            if gid == identity.gid || groups.contains(gid) {
+                of_groups = of_groups.with(entry.capabilities);
+            }
         }
-        of(Principal::Everyone).unwrap_or_default()
+        match primary_matches {
+            true => of_groups,
+            false => of_groups.with(of(Principal::Everyone).unwrap_or_default()),
+        }
     }
 }
 

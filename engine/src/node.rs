@@ -340,9 +340,11 @@ impl Node {
         match self.0.secret.clone() {
             Some(secret) => {
                 let (env, revocations) = (env.clone(), self.0.revocations.clone());
-                service.with_keys(move |KeyRequest { uid, gid, expires }| {
+                service.with_keys(move |KeyRequest { uid, gid, expires }, groups| {
                     let serial = fabric::serial(env.clock().wall(), revocations.of(uid));
-                    secret.give(Who { role: Role::User, uid, gid, serial, expires }).to_string()
+                    secret
+                        .give_with_groups(Who { role: Role::User, uid, gid, serial, expires }, groups)
+                        .to_string()
                 })
             }
             None => service,

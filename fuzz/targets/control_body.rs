@@ -15,7 +15,7 @@ fn check<T: Serialize + DeserializeOwned>(body: &[u8]) {
 
 fuzz_target!(|input: (u8, &[u8])| {
     let (kind, body) = input;
-    match kind % 16 {
+    match kind % 17 {
         0 => check::<PoolCreate>(body),
         1 => check::<PoolDestroy>(body),
         2 => check::<PoolConnect>(body),
@@ -31,6 +31,7 @@ fuzz_target!(|input: (u8, &[u8])| {
         12 => check::<ContainerLookup>(body),
         13 => check::<PoolExtend>(body),
         14 => check::<daos_dsm::rpc::members::MembersRebuild>(body),
-        _ => check::<SetAcl>(body),
+        15 => check::<SetAcl>(body),
+        _ => check::<ContainerSetOwner>(body),
     }
 });

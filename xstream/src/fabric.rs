@@ -8,7 +8,7 @@ use std::{fmt, future::Future, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{FabricCounters, IoBuffer};
+use crate::{FabricCounters, Groups, IoBuffer, TooManyGroups};
 
 /// A peer of this endpoint: a slot and its generation, so that a number is never used for two peers.
 /// Fabrics leave the top bit 0: [`Pair`](crate::Pair) marks its second fabric's peers with it.
@@ -126,6 +126,13 @@ pub trait Fabric: 'static {
 
     /// Who `peer` is, where something vouches for it.
     fn credentials(&self, peer: PeerId) -> Option<Credentials>;
+
+    /// The supplementary groups of `peer`, from the same source as its [credentials](Self::credentials).
+    /// Not meant for every request. A fabric that wraps another one must pass this on.
+    fn groups(&self, peer: PeerId) -> Result<Groups, TooManyGroups> {
+        let _ = peer;
+        Ok(Groups::default())
+    }
 
     /// The longest message that can be sent to every peer, in bytes.
     fn message_bytes_max(&self) -> usize;

@@ -3,7 +3,8 @@
 use std::future::Future;
 
 use crate::{
-    Access, Address, Credentials, Fabric, FabricCounters, FabricError, IoBuffer, PeerId, RemoteBuffer, Sink,
+    Access, Address, Credentials, Fabric, FabricCounters, FabricError, Groups, IoBuffer, PeerId,
+    RemoteBuffer, Sink, TooManyGroups,
 };
 
 /// `None` reaches nobody and has no peer, so that a process can be built with fewer fabrics than its type allows.
@@ -33,6 +34,10 @@ impl<F: Fabric> Fabric for Option<F> {
         if let Some(fabric) = self {
             fabric.disconnect(peer);
         }
+    }
+
+    fn groups(&self, peer: PeerId) -> Result<Groups, TooManyGroups> {
+        self.as_ref().map_or_else(|| Ok(Groups::default()), |fabric| fabric.groups(peer))
     }
 
     fn credentials(&self, peer: PeerId) -> Option<Credentials> {

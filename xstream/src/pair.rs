@@ -3,8 +3,8 @@
 use std::{cell::Cell, future::Future};
 
 use crate::{
-    Access, Address, Credentials, Either, Fabric, FabricCounters, FabricError, IoBuffer, PeerId,
-    RemoteBuffer, Sink,
+    Access, Address, Credentials, Either, Fabric, FabricCounters, FabricError, Groups, IoBuffer, PeerId,
+    RemoteBuffer, Sink, TooManyGroups,
     combine::Either::{First, Second},
 };
 
@@ -106,6 +106,13 @@ impl<A: Fabric, B: Fabric> Fabric for Pair<A, B> {
         match split(peer) {
             First(peer) => self.first.disconnect(peer),
             Second(peer) => self.second.disconnect(peer),
+        }
+    }
+
+    fn groups(&self, peer: PeerId) -> Result<Groups, TooManyGroups> {
+        match split(peer) {
+            First(peer) => self.first.groups(peer),
+            Second(peer) => self.second.groups(peer),
         }
     }
 

@@ -22,8 +22,12 @@ pub enum AclCommand<Place: Args> {
         #[command(flatten)]
         place: Place,
         /// A::USER@:PERMISSIONS or A:G:GROUP@:PERMISSIONS, by name or number. OWNER@, GROUP@ and EVERYONE@ work, too.
-        /// Permissions: r reads, w writes, c makes containers, d destroys. t and T read and change properties. a and A read and change
-        /// this list. o gives it away.
+        ///
+        /// In a pool: r or t connects. c creates containers. d destroys ANY container. w is c and d together. T evicts connections.
+        ///
+        /// In a container: r reads, w writes, d destroys it. t and T read and change properties. o changes the owner.
+        ///
+        /// In both: a and A read and change this list. The owner of a container always has these two.
         #[arg(long, short, value_name = "ENTRY", required = true)]
         entry: Vec<String>,
     },
@@ -83,7 +87,9 @@ pub async fn of_container<Place: Args>(
 ) -> Result<Answer, Failure> {
     let pool = client.pool_connect_as(pool, Capabilities::READ).await?;
     let outcome = async {
-        let container = pool.container_open(container, OpenOptions::READ).await?;
+        // The list is no data: permissions a and A are enough, and the service checks them with each request.
+        let options = OpenOptions { capabilities: Capabilities::NONE, ..OpenOptions::READ };
+        let container = pool.container_open(container, options).await?;
         let handle = container.handle();
         let outcome = run(
             work,

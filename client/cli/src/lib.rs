@@ -3,9 +3,11 @@
 #![forbid(unsafe_code)]
 
 mod access;
+mod accounts;
 pub mod daos;
 pub mod dmg;
 pub mod moments;
 pub mod output;
+mod owner;
 mod pools;
 pub mod system;

@@ -2,10 +2,7 @@
 
 use std::{path::PathBuf, rc::Rc};
 
-use daos::{
-    Capabilities, ContainerKind, ContainerProperties, DaosError, FormatOptions, History, OpenOptions,
-    PoolSpec,
-};
+use daos::{ContainerKind, ContainerProperties, DaosError, FormatOptions, History, OpenOptions, PoolSpec};
 use pyo3::{
     exceptions::PyValueError,
     prelude::*,
@@ -97,13 +94,7 @@ impl Client {
     fn pool(&self, py: Python<'_>, name: String) -> PyResult<Py<PyAny>> {
         let (link, is_async) = (self.link.clone(), self.is_async);
         let open = move |world: Rc<World>| async move {
-            let pool = match world.client.pool_connect(&name).await {
-                Err(error) if is_refusal(&error) => {
-                    let reading = world.client.pool_connect_as(&name, Capabilities::READ).await;
-                    reading.map_err(|_| error)?
-                }
-                pool => pool?,
-            };
+            let pool = world.client.pool_connect(&name).await?;
             Ok(world.keep(pool))
         };
         self.call(py, open, move |py, number| plain(py, Pool(There::new(&link, number, is_async))))

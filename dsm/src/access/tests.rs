@@ -6,14 +6,25 @@ fn lists_grant_what_the_table_says() {
     let owner = Identity { uid: 10, gid: 20 };
     golden::check("access.txt", include_str!("../../testdata/access.txt"), |row| {
         let (who, list) = row.split_once(" @ ").expect("UID/GID @ LIST");
-        let (uid, gid) = who.split_once('/').expect("UID/GID");
-        let identity = Identity { uid: uid.parse().expect("a uid"), gid: gid.parse().expect("a gid") };
-        match list.parse::<Acl>() {
-            Ok(acl) => match acl.grants(identity, owner) {
-                Capabilities::NONE => "nothing".to_owned(),
-                capabilities => capabilities.to_string(),
-            },
-            Err(error) => error.to_string(),
+        let words: Vec<_> = who.split(' ').collect();
+        let ids: Vec<u32> = words[0].split(['/', '+']).map(|id| id.parse().expect("an ID")).collect();
+        let (identity, groups) = (Identity { uid: ids[0], gid: ids[1] }, ids[2..].to_vec().try_into());
+        let ownership = match list.parse() {
+            Ok(acl) => Ownership { owner, acl },
+            Err(error) => return AccessError::to_string(&error),
+        };
+        let rights = |resource| Rights::of(User::new(identity, &groups), resource, &ownership);
+        let outcome = match words[1..] {
+            [] => Ok(ownership.grants(identity)),
+            ["pool"] => Ok(rights(Resource::Pool).granted()),
+            ["container"] => Ok(rights(Resource::Container).granted()),
+            ["connect", asked] => rights(Resource::Pool).connect(asked.parse().expect("letters")),
+            _ => panic!("an unknown row: {row}"),
+        };
+        match outcome {
+            Ok(Capabilities::NONE) => "nothing".to_owned(),
+            Ok(capabilities) => capabilities.to_string(),
+            Err(denied) => denied.to_string().split(';').next().expect("a text").to_owned(),
         }
     });
 }

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::{Caller, DsmError, ObjectIo, PoolHandle, new_uuid};
 use crate::{
-    access::{Acl, Capabilities, Ownership},
+    access::{Acl, Capabilities, Identity, Ownership},
     epochs::EpochState,
     rpc::{
         container,
@@ -17,7 +17,7 @@ use crate::{
             self, AttributesGet, AttributesReply, AttributesSet, ContainerKind, ContainerOpen,
             ContainerOpened, ContainerProperties, ContainerQuery, ContainerQueryReply, EpochCommit,
             EpochDiscard, EpochRequest, HandlesClosed, Label, Name, PropertiesSet, RightToCache, SetAcl,
-            SnapshotCreate, SnapshotEntry, SnapshotList, SnapshotListRequest,
+            SetOwner, SnapshotCreate, SnapshotEntry, SnapshotList, SnapshotListRequest,
         },
         module,
     },
@@ -307,6 +307,11 @@ impl<E: Env> ContainerHandle<E> {
     /// Replaces the access control list.
     pub async fn set_acl(&self, acl: Acl) -> Result<(), DsmError> {
         self.call(container::SET_ACL, &SetAcl { acl, request: self.0.pool.new_request() }).await
+    }
+
+    /// Changes the owning user, group or both, and returns the new owner. Needs permission `o`.
+    pub async fn set_owner(&self, uid: Option<u32>, gid: Option<u32>) -> Result<Identity, DsmError> {
+        self.call(container::SET_OWNER, &SetOwner { uid, gid, request: self.0.pool.new_request() }).await
     }
 
     /// Changes properties of the container.

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use daos_xstream::{
-    Address, Env,
+    Address, Env, Rng,
     rpc::{Call, Opcode},
 };
 
@@ -12,8 +12,8 @@ use crate::{
     access::{Acl, Capabilities, Identity},
     rpc::{
         control::{
-            Label, ManagementQuery, Name, PoolCreate, PoolDestroy, PoolEntry, PoolEvict, PoolExtend,
-            PoolList, PoolListRequest, PoolLookup, PoolSummary, StorageReply,
+            ContainerSetOwner, Label, ManagementQuery, Name, PoolCreate, PoolDestroy, PoolEntry, PoolEvict,
+            PoolExtend, PoolList, PoolListRequest, PoolLookup, PoolSummary, SetOwner, StorageReply,
         },
         management,
         members::{
@@ -113,6 +113,19 @@ impl<E: Env> Service<E> {
     pub async fn pool_summary(&self, pool: Name) -> Result<PoolSummary, DsmError> {
         let request = PoolLookup { pool, identity: self.identity() };
         self.call(module::MANAGEMENT, management::POOL_QUERY, &request).await
+    }
+
+    /// Changes the owning user or group of a container as an administrator, and returns the new owner.
+    pub async fn container_set_owner(
+        &self,
+        pool: Name,
+        container: Name,
+        uid: Option<u32>,
+        gid: Option<u32>,
+    ) -> Result<Identity, DsmError> {
+        let set = SetOwner { uid, gid, request: self.caller.env().rng().next_u64() | 1 };
+        let request = ContainerSetOwner { pool, container, identity: self.identity(), set };
+        self.call(module::MANAGEMENT, management::CONTAINER_SET_OWNER, &request).await
     }
 
     /// Space of the engine's targets.

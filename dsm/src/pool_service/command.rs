@@ -19,10 +19,11 @@ use uuid::Uuid;
 use super::{
     limits::{Limits, one_more},
     map_records,
-    state::{ContainerState, Destruction, OpenHandle, PoolState, Removal, Tables, permit},
+    permissions::{access_denied, with_acl},
+    state::{ContainerState, Destruction, OpenHandle, PoolState, Removal, Tables},
 };
 use crate::{
-    access::{Acl, Capabilities, Identity, Ownership},
+    access::{Acl, Capabilities, Identity, Ownership, Resource, Rights},
     epochs::{Before, ContainerEpochs},
     pool_map::PoolMap,
     rdb::{
@@ -83,6 +84,8 @@ pub enum Command {
     Properties { container: Uuid, set: PropertiesSet },
     /// The pool (without a container), or a container, has other attributes.
     Attributes { container: Option<Uuid>, attributes: Vec<(String, Option<Vec<u8>>)> },
+    /// A container gets another owning user or group. `asking` is a container handle, or `None` for an administrator.
+    Owner { container: Uuid, asking: Option<Uuid>, uid: Option<u32>, gid: Option<u32> },
 }
 
 impl Command {
@@ -116,19 +119,6 @@ pub struct Open {
     pub cookie: Cookie,
 }
 
-/// The same with another list, if `identity` may change it, and may still do so afterwards.
-fn with_acl(before: &Ownership, identity: Identity, acl: &Acl) -> Result<Ownership, Refusal> {
-    permit(before.grants(identity), Capabilities::SET_ACL)?;
-    let after = Ownership { owner: before.owner, acl: acl.clone() };
-    match after.grants(identity).permits(Capabilities::SET_ACL) {
-        true => Ok(after),
-        false => Err(Refusal::new(
-            Status::INVALID,
-            "with that list you could not change it again: leave yourself the permission A",
-        )),
-    }
-}
-
 impl<E: daos_xstream::Env> PoolState<E> {
     /// Applies a command. Of one that removes a handle, returns the removal.
     pub fn apply(&self, command: &Command, limits: &Limits) -> Result<Option<Removal>, Refusal> {
@@ -157,21 +147,26 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 tables.lost.insert(*rank);
             }
             Command::Acl { asking, acl } => {
-                let identity = tables.pool_handle(*asking, Capabilities::NONE)?.identity;
+                let user = tables.pool_handle(*asking, Capabilities::NONE)?.user();
                 let mut record = tables.record.clone();
-                record.ownership = with_acl(&record.ownership, identity, acl)?;
+                record.ownership = with_acl(user, Resource::Pool, &record.ownership, acl)?;
                 self.store(|batch| batch.put(Table::Main, records::POOL.to_vec(), records::encode(&record)))?;
                 tables.record = record;
             }
             Command::ContainerAcl { asking, acl } => {
-                let (container, open) = tables.open_handle(*asking)?;
-                let identity = tables.pool_handle(open.pool_handle, Capabilities::NONE)?.identity;
-                let state = tables.container(container)?;
-                let mut record = state.record.clone();
-                record.ownership = with_acl(&record.ownership, identity, acl)?;
-                let key = records::key(Kind::Container, &[container.as_bytes()]);
-                self.store(|batch| batch.put(Table::Main, key, records::encode(&record)))?;
-                state.record = record;
+                let (container, _) = tables.open_handle(*asking)?;
+                let (before, user) = tables.container_ownership(*asking, Capabilities::NONE)?;
+                let after = with_acl(user, Resource::Container, before, acl)?;
+                self.set_ownership(tables.container(container)?, container, after)?;
+            }
+            Command::Owner { container, asking, uid, gid } => {
+                if let Some(handle) = asking {
+                    tables.container_ownership(*handle, Capabilities::SET_OWNER)?;
+                }
+                let state = tables.container(*container)?;
+                let Ownership { owner, acl } = state.record.ownership.clone();
+                let owner = Identity { uid: uid.unwrap_or(owner.uid), gid: gid.unwrap_or(owner.gid) };
+                self.set_ownership(state, *container, Ownership { owner, acl })?;
             }
             Command::Connect { handle, record } => {
                 if tables.leaving.contains(handle) {
@@ -324,12 +319,24 @@ impl<E: daos_xstream::Env> PoolState<E> {
         Ok(())
     }
 
+    fn set_ownership(
+        &self,
+        state: &mut ContainerState,
+        container: Uuid,
+        ownership: Ownership,
+    ) -> Result<(), Refusal> {
+        let record = ContainerRecord { ownership, ..state.record.clone() };
+        let key = records::key(Kind::Container, &[container.as_bytes()]);
+        self.store(|batch| batch.put(Table::Main, key, records::encode(&record)))?;
+        state.record = record;
+        Ok(())
+    }
+
     fn mark(&self, tables: &mut Tables, asking: Uuid, container: Uuid, force: bool) -> Result<(), Refusal> {
-        let asking = tables.pool_handle(asking, Capabilities::READ)?.clone();
+        let asking = tables.pool_handle(asking, Capabilities::READ)?;
         let Some(state) = tables.containers.get(&container) else { return Ok(()) };
-        if !state.record.ownership.grants(asking.identity).permits(Capabilities::DELETE_CONTAINER) {
-            permit(asking.capabilities, Capabilities::DELETE_CONTAINER)?;
-        }
+        Rights::of(asking.user(), Resource::Container, &state.record.ownership)
+            .destroy(asking.capabilities)?;
         if tables.destroying.contains_key(&container) {
             return Ok(());
         }
@@ -352,15 +359,8 @@ impl<E: daos_xstream::Env> PoolState<E> {
             one_more(count, max, "container handles in the pool", "close or evict some")?;
         }
         let state = tables.container(open.container)?;
-        let granted = state.record.ownership.grants(asking.identity);
-        permit(granted, open.capabilities).map_err(|refusal| {
-            let message =
-                format!("{} (the container's list: daos container get-acl, and update-acl)", refusal.message);
-            Refusal::new(Status::ACCESS_DENIED, message)
-        })?;
-        if open.capabilities.permits(Capabilities::WRITE) {
-            permit(asking.capabilities, Capabilities::WRITE)?;
-        }
+        let rights = Rights::of(asking.user(), Resource::Container, &state.record.ownership);
+        rights.require(open.capabilities).map_err(access_denied)?;
         if let Some(known) = state.handles.get(&open.handle) {
             return match known.closing || known.revoked {
                 true => Err(Refusal::new(Status::BAD_HANDLE, "the handle is being closed")),

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::{
     Ask, PoolService, Targets, answer,
     command::{Command, Open},
-    state::{Missed, PoolState, permit},
+    state::{Missed, PoolState},
 };
 use crate::{
     access::{Acl, Capabilities, Ownership},
@@ -68,10 +68,10 @@ impl<E: Env> PoolService<E> {
             container::SNAPSHOT_CREATE => answer(&self.snapshot_create(ask).await?),
             container::PROPERTIES_SET => {
                 let set: PropertiesSet = ask.body()?;
-                let (pool, container) = self.open_container(ask, Capabilities::WRITE)?;
+                let (pool, container) = self.open_container(ask, Capabilities::SET_PROPERTIES)?;
                 let changes_quota = set.quota.is_some();
                 if let Some(quota) = set.quota {
-                    ownership_for(&pool, ask.handle, Capabilities::SET_ACL)?;
+                    pool.tables.borrow().container_ownership(ask.handle, Capabilities::SET_ACL)?;
                     self.check_quota(&pool, container, quota).await?;
                 }
                 self.apply_once(&pool, set.request, &Command::Properties { container, set })?;
@@ -84,7 +84,8 @@ impl<E: Env> PoolService<E> {
             }
             container::GET_ACL => {
                 let (pool, _) = self.open_container(ask, Capabilities::NONE)?;
-                let ownership = ownership_for(&pool, ask.handle, Capabilities::GET_ACL)?;
+                let ownership =
+                    pool.tables.borrow().container_ownership(ask.handle, Capabilities::GET_ACL)?.0.clone();
                 pool.rdb.settled().await?;
                 answer(&ownership)
             }
@@ -94,6 +95,7 @@ impl<E: Env> PoolService<E> {
                 self.apply_once(&pool, request, &Command::ContainerAcl { asking: ask.handle, acl })?;
                 answer(&pool.rdb.settled().await?)
             }
+            container::SET_OWNER => answer(&self.set_owner(ask).await?),
             container::ATTRIBUTES_SET => {
                 let (pool, container) = self.open_container(ask, Capabilities::WRITE)?;
                 answer(&self.attributes_set(ask, &pool, Some(container)).await?)
@@ -132,8 +134,7 @@ impl<E: Env> PoolService<E> {
         needed: Capabilities,
     ) -> Result<(Rc<PoolState<E>>, Uuid), Refusal> {
         let pool = self.pool_of(ask.handle, &ask.responder)?;
-        let (container, open) = pool.tables.borrow().open_handle(ask.handle)?;
-        permit(open.capabilities, needed)?;
+        let container = pool.tables.borrow().container_handle(ask.handle, needed)?;
         Ok((pool, container))
     }
 
@@ -183,7 +184,7 @@ impl<E: Env> PoolService<E> {
             );
             return Err(Refusal::new(Status::INVALID, text));
         }
-        let owner = pool.tables.borrow().pool_handle(ask.handle, Capabilities::WRITE)?.identity;
+        let owner = pool.tables.borrow().pool_handle(ask.handle, Capabilities::CREATE_CONTAINER)?.identity;
         let acl = request.acl.unwrap_or_else(Acl::initial);
         let span = pool.tables.borrow().map.widest_span();
         let (properties, settings) = records::split(ContainerProperties { span, ..request.properties });
@@ -362,7 +363,7 @@ impl<E: Env> PoolService<E> {
 
     async fn container_query(&self, ask: &Ask<E>) -> Result<ContainerQueryReply, Refusal> {
         let request: ContainerQuery = ask.body()?;
-        let (pool, container) = self.open_container(ask, Capabilities::READ)?;
+        let (pool, container) = self.open_container(ask, Capabilities::GET_PROPERTIES)?;
         let space = match request.space {
             true => Some(pool.targets().held(pool.uuid, container).await?),
             false => None,
@@ -389,21 +390,7 @@ impl<E: Env> PoolService<E> {
     }
 }
 
-/// Owner and access list of the container of a handle, if they grant its user what is `needed`.
-fn ownership_for<E: Env>(
-    pool: &PoolState<E>,
-    handle: Uuid,
-    needed: Capabilities,
-) -> Result<Ownership, Refusal> {
-    let mut tables = pool.tables.borrow_mut();
-    let (container, open) = tables.open_handle(handle)?;
-    let identity = tables.pool_handle(open.pool_handle, Capabilities::NONE)?.identity;
-    let ownership = &tables.container(container)?.record.ownership;
-    permit(ownership.grants(identity), needed)?;
-    Ok(ownership.clone())
-}
-
-fn no_container(name: &Name) -> Refusal {
+pub(super) fn no_container(name: &Name) -> Refusal {
     let message = format!("the pool has no container {name}; daos container list shows its own");
     Refusal::new(Status::NOT_FOUND, message)
 }

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::{
     Ask, PoolService,
     command::{Command, unless_timed},
-    state::{PoolState, permit},
+    state::PoolState,
 };
 use crate::{
     access::Capabilities,
@@ -224,7 +224,7 @@ impl<E: Env> PoolService<E> {
         let pool = self.pool_of(ask.handle, &ask.responder)?;
         let mut states = Vec::with_capacity(count);
         for (handle, _) in &request.commits {
-            permit(pool.tables.borrow().open_handle(*handle)?.1.capabilities, Capabilities::WRITE)?;
+            pool.tables.borrow().container_handle(*handle, Capabilities::WRITE)?;
             self.used(&pool, *handle, &ask.responder);
         }
         self.apply(&pool, &Command::Commit { commits: request.commits.clone() })?;

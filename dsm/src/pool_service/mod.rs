@@ -44,6 +44,8 @@ mod eviction;
 mod history;
 mod limits;
 pub(crate) mod map_records;
+mod owner;
+mod permissions;
 mod pool;
 mod quota;
 mod snapshots;

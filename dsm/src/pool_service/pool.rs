@@ -5,13 +5,9 @@ use std::rc::Rc;
 use daos_xstream::{Bug, Env, rpc::Status};
 use uuid::Uuid;
 
-use super::{
-    Ask, PoolService, answer,
-    command::Command,
-    state::{PoolState, permit},
-};
+use super::{Ask, PoolService, answer, command::Command, permissions::access_denied, state::PoolState};
 use crate::{
-    access::Capabilities,
+    access::{Capabilities, User},
     rdb::records::PoolHandleRecord,
     refusal::Refusal,
     rpc::{
@@ -48,8 +44,8 @@ impl<E: Env> PoolService<E> {
                 let pool = self.pool_of(ask.handle, &ask.responder)?;
                 let ownership = {
                     let tables = pool.tables.borrow();
-                    let identity = tables.pool_handle(ask.handle, Capabilities::NONE)?.identity;
-                    permit(tables.record.ownership.grants(identity), Capabilities::GET_ACL)?;
+                    let user = tables.pool_handle(ask.handle, Capabilities::NONE)?.user();
+                    tables.pool_rights(user).require(Capabilities::GET_ACL)?;
                     tables.record.ownership.clone()
                 };
                 pool.rdb.settled().await?;
@@ -78,15 +74,11 @@ impl<E: Env> PoolService<E> {
         let pool = self.pool_named(&request.pool)?;
         self.unless_busy(pool.uuid)?;
         self.unless_taken(ask.handle, pool.uuid, None)?;
-        let granted = pool.tables.borrow().record.ownership.grants(identity);
-        permit(granted, request.capabilities.with(Capabilities::READ)).map_err(|refusal| Refusal {
-            status: Status::ACCESS_DENIED,
-            message: format!(
-                "uid {} gid {}: {} (the pool's list: dmg pool get-acl, and update-acl)",
-                identity.uid, identity.gid, refusal.message
-            ),
-        })?;
-        let record = PoolHandleRecord { identity, capabilities: request.capabilities };
+        let groups = ask.responder.groups();
+        let user = User::new(identity, &groups);
+        let rights = pool.tables.borrow().pool_rights(user);
+        let record =
+            PoolHandleRecord::new(user, rights.connect(request.capabilities).map_err(access_denied)?);
         self.apply(&pool, &Command::Connect { handle: ask.handle, record })?;
         self.used(&pool, ask.handle, &ask.responder);
         // Not afterwards: a newer one may get lost with this leader, and the next one gives its version to another map (seed 3255).
@@ -94,7 +86,7 @@ impl<E: Env> PoolService<E> {
         let map = read_map();
         pool.rdb.settled().await?;
         let map = if self.env.planted(Bug::ProposedMap) { read_map() } else { map };
-        Ok(PoolConnected { uuid: pool.uuid, map, granted })
+        Ok(PoolConnected { uuid: pool.uuid, map, granted: rights.granted() })
     }
 
     /// Closes a pool handle: first the container handles that were opened with it. Meanwhile no others are opened with it
@@ -202,11 +194,12 @@ impl<E: Env> PoolService<E> {
         let request: PoolEvict = ask.body()?;
         let identity = self.identity(&ask.responder, request.identity)?;
         let pool = self.pool_named(&request.pool)?;
-        let (granted, mut handles): (_, Vec<_>) = {
+        let groups = ask.responder.groups();
+        let (rights, mut handles): (_, Vec<_>) = {
             let tables = pool.tables.borrow();
-            (tables.record.ownership.grants(identity), tables.handles.keys().copied().collect())
+            (tables.pool_rights(User::new(identity, &groups)), tables.handles.keys().copied().collect())
         };
-        permit(granted, Capabilities::SET_PROPERTIES)?;
+        rights.require(Capabilities::SET_PROPERTIES)?;
         if let Some(only) = request.handle {
             handles.retain(|handle| *handle == only);
         }

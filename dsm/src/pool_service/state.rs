@@ -211,7 +211,7 @@ impl<E: Env> PoolState<E> {
         let of_kind = |kind| records::key(kind, &[]);
         rdb.for_each(Table::Main, &of_kind(Kind::PoolHandle), |key, value| {
             let handle = records::uuid_at(key, 0)?;
-            tables.handles.insert(handle, records::decode(value)?);
+            tables.handles.insert(handle, records::decode_grown(value)?);
             tables.owners.insert(handle, unused);
             Ok::<(), Refusal>(())
         })
@@ -488,17 +488,6 @@ impl Tables {
         }
     }
 
-    /// The pool handle, if it permits `needed`.
-    pub fn pool_handle(&self, handle: Uuid, needed: Capabilities) -> Result<&PoolHandleRecord, Refusal> {
-        let record = self
-            .handles
-            .get(&handle)
-            .filter(|_| !self.leaving.contains(&handle))
-            .ok_or_else(|| Refusal::new(Status::BAD_HANDLE, "the pool handle is not open"))?;
-        permit(record.capabilities, needed)?;
-        Ok(record)
-    }
-
     /// The container of an open handle, and the handle.
     pub fn open_handle(&self, handle: Uuid) -> Result<(Uuid, OpenHandle), Refusal> {
         let bad = || Refusal::new(Status::BAD_HANDLE, "the container handle is not open");
@@ -656,18 +645,6 @@ fn records_of_reserved<E: Env>(rdb: &Rdb<E>, container: Uuid) -> Result<Batch, R
         }
     }
     Ok(batch)
-}
-
-/// Refuses what `granted` does not permit.
-pub fn permit(granted: Capabilities, needed: Capabilities) -> Result<(), Refusal> {
-    if granted.permits(needed) {
-        return Ok(());
-    }
-    let message = match granted {
-        Capabilities::NONE => format!("nothing is permitted, and this needs {needed:?}"),
-        _ => format!("only {granted:?} is permitted, and this needs {needed:?}"),
-    };
-    Err(Refusal::new(Status::NOT_PERMITTED, message))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! Main        pool                       PoolRecord
 //!             map                        PoolMapChanges since version 0
 //!             m PART                     a part of the map, in pools with many targets
-//!             p HANDLE                   PoolHandleRecord
+//!             p HANDLE                   PoolHandleRecord; without groups in older pools
 //!             c CONTAINER                ContainerRecord
 //!             e CONTAINER                ContainerHce
 //!             h CONTAINER HANDLE         HandleRecord
@@ -24,11 +24,11 @@ use uuid::Uuid;
 
 use crate::refusal::Refusal;
 use crate::{
-    access::{Capabilities, Identity, Ownership},
+    access::{Capabilities, Identity, Ownership, User},
     epochs::HandleEpochs,
     rpc::control::{ContainerKind, ContainerProperties, History, Label},
 };
-use daos_xstream::rpc::Status;
+use daos_xstream::{Groups, TooManyGroups, rpc::Status};
 
 /// Key of the [`PoolRecord`].
 pub const POOL: &[u8] = b"pool";
@@ -53,6 +53,30 @@ pub struct PoolHandleRecord {
     pub identity: Identity,
     /// What it permits.
     pub capabilities: Capabilities,
+    /// The supplementary groups of its user. Read with [`decode_grown`], like the next field.
+    groups: Groups,
+    /// The number of supplementary groups if there were too many, otherwise 0.
+    ignored_groups: u32,
+}
+
+impl PoolHandleRecord {
+    /// A handle of `user`.
+    pub fn new(user: User<'_>, capabilities: Capabilities) -> Self {
+        let (groups, ignored_groups) = match user.groups {
+            Ok(groups) => (groups.clone(), 0),
+            Err(TooManyGroups(count)) => (Groups::default(), count),
+        };
+        Self { identity: user.identity, capabilities, groups, ignored_groups }
+    }
+
+    /// The user who opened it.
+    pub fn user(&self) -> User<'_> {
+        let groups = match self.ignored_groups {
+            0 => Ok(&self.groups),
+            count => Err(TooManyGroups(count)),
+        };
+        User { identity: self.identity, groups }
+    }
 }
 
 /// What a container is.
@@ -251,6 +275,15 @@ fn corrupt() -> Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pool_handles_of_release_0_1_0_have_no_groups() {
+        // User 1000 in group 100, with `rw`.
+        let record: PoolHandleRecord = decode_grown(&[0xe8, 0x07, 100, 3]).expect("an old record");
+        assert_eq!(record.identity, Identity { uid: 1000, gid: 100 });
+        assert_eq!(record.capabilities.to_string(), "rw");
+        assert_eq!(record.user().groups, Ok(&Groups::default()));
+    }
 
     #[test]
     fn records_of_before_pools_grew_are_understood() {

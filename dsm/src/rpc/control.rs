@@ -280,7 +280,7 @@ pub struct PoolConnect {
     pub pool: Name,
     /// Who asks, as far as nothing better vouches for it.
     pub identity: Identity,
-    /// What the handle shall permit; refused if the list does not grant all of it.
+    /// What the handle shall permit; refused if the list does not grant all of it. For `w`, either `c` or `d` is enough.
     pub capabilities: Capabilities,
 }
 
@@ -368,6 +368,30 @@ pub struct SetAcl {
     pub acl: Acl,
     /// See [`AttributesSet`].
     pub request: u64,
+}
+
+/// CONTAINER / SET_OWNER, with the container handle in the header. The reply is the new owner, an [`Identity`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetOwner {
+    /// The new owning user; `None` keeps the present one.
+    pub uid: Option<u32>,
+    /// The new owning group; `None` keeps the present one.
+    pub gid: Option<u32>,
+    /// See [`AttributesSet`].
+    pub request: u64,
+}
+
+/// MANAGEMENT / CONTAINER_SET_OWNER. The reply is the new owner, an [`Identity`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ContainerSetOwner {
+    /// The pool.
+    pub pool: Name,
+    /// The container.
+    pub container: Name,
+    /// The caller.
+    pub identity: Identity,
+    /// The change.
+    pub set: SetOwner,
 }
 
 /// What a container is for, how its objects are made, and what it keeps.

@@ -53,6 +53,8 @@ pub mod management {
     pub const POOL_EXTEND: u8 = 14;
     /// Drain engines, or take them back; stop their rebuild, or start it.
     pub const MEMBERS_REBUILD: u8 = 15;
+    /// Change the owner of a container, whatever its access list says.
+    pub const CONTAINER_SET_OWNER: u8 = 16;
 }
 
 /// Procedures of [`module::POOL`].
@@ -127,6 +129,8 @@ pub mod container {
     pub const SET_ACL: u8 = 23;
     /// Close all other handles that the same user has of the container.
     pub const CLOSE_OTHERS: u8 = 24;
+    /// Change the owning user or group.
+    pub const SET_OWNER: u8 = 25;
 }
 
 /// Procedures of [`module::OBJECT`].

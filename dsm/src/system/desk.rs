@@ -107,6 +107,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::POOL_QUERY, "pool_query"),
                 (procedures::POOL_EXTEND, "pool_extend"),
                 (procedures::MEMBERS_REBUILD, "members_rebuild"),
+                (procedures::CONTAINER_SET_OWNER, "container_set_owner"),
             ],
             module::POOL => &[
                 (pool::CONNECT, "connect"),
@@ -144,6 +145,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (container::CLOSE_OTHERS, "close_others"),
                 (container::GET_ACL, "get_acl"),
                 (container::SET_ACL, "set_acl"),
+                (container::SET_OWNER, "set_owner"),
             ],
         }
     }

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::{System, shares::bytes_by_engine};
 use crate::{
-    access::{Acl, Capabilities, Identity, Ownership},
+    access::{Acl, Capabilities, Identity, Ownership, User},
     pool_map::{PoolMap, TargetId},
     pool_service::{
         Ask, Reserved, Targets, answer, map_records,
@@ -24,8 +24,9 @@ use crate::{
     refusal::Refusal,
     rpc::{
         control::{
-            ContainerEntry, Label, ManagementQuery, Name, PoolCreate, PoolDestroy, PoolEntry, PoolExtend,
-            PoolList, PoolListRequest, PoolLookup, PoolSummary, StorageReply, TargetSpace, page,
+            ContainerEntry, ContainerSetOwner, Label, ManagementQuery, Name, PoolCreate, PoolDestroy,
+            PoolEntry, PoolExtend, PoolList, PoolListRequest, PoolLookup, PoolSummary, StorageReply,
+            TargetSpace, page,
         },
         management,
         members::{EventsRequest, MembersExclude, MembersRebuild, MembersReplace, MembersRequest},
@@ -72,13 +73,19 @@ impl<E: Env> System<E> {
                 self.administrator(ask, request.identity)?;
                 answer(&self.pool_extend(&request).await?)
             }
+            management::CONTAINER_SET_OWNER => {
+                let request: ContainerSetOwner = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.set_owner_as_administrator(&request).await?)
+            }
             management::POOL_LIST => {
                 let request: PoolListRequest = ask.body()?;
                 let identity = self.identity(&ask.responder, request.identity)?;
                 // Others see what they may use.
                 let sees_all = self.administrator(ask, request.identity).is_ok();
+                let groups = ask.responder.groups();
                 let sees = |pool: &PoolState<E>| {
-                    let granted = pool.tables.borrow().record.ownership.grants(identity);
+                    let granted = pool.tables.borrow().pool_rights(User::new(identity, &groups)).granted();
                     sees_all || granted.permits(Capabilities::READ)
                 };
                 let pools = self.pools.borrow();

@@ -1,6 +1,7 @@
 //! The services and their clients in the simulator. One program, because each one takes long to compile.
 #![cfg(feature = "service")]
 
+mod access;
 mod caching;
 mod common;
 mod destroy;

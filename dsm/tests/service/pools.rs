@@ -150,8 +150,7 @@ fn lists_decide_who_may_do_what() {
         let reader = client.service.pool_connect(name("tank"), Capabilities::READ).await.expect("connected");
         let refused = reader.container_create(None, crate::common::transactional(), None).await;
         assert_eq!(status(refused), Some(Status::NOT_PERMITTED));
-        let refused = reader.container_open(name("box"), OpenOptions::WRITE).await;
-        assert_eq!(status(refused), Some(Status::NOT_PERMITTED));
+        reader.container_open(name("box"), OpenOptions::WRITE).await.expect("the container's list decides");
         let handle = reader.container_open(name("box"), OpenOptions::READ).await.expect("opened");
         let refused = crate::common::put(&handle.objects(), 0, u64::MAX - 2, "a", b"v").await;
         assert!(refused.is_err());

@@ -103,6 +103,7 @@ pub fn every_command() {
         (&["container", "update-acl", "--entry", "A:G:root@:rw", "tank", "box"], Some("absent")),
         (&["container", "overwrite-acl", "--acl-file", &list, "tank", "box"], Some("absent")),
         (&["container", "delete-acl", "--principal", "EVERYONE@", "tank", "box"], Some("absent")),
+        (&["container", "set-owner", "--group", "7", "tank", "box"], Some("absent")),
         (&["container", "set-attr", "tank", "box", "color", "red"], None),
         (&["container", "get-attr", "tank", "box", "color"], Some("absent")),
         (&["container", "list-attr", "tank", "box"], Some("absent")),
@@ -154,6 +155,7 @@ pub fn every_command() {
         (&["container", "destroy", "tank", "box"], Some("box")),
     ];
     let last: &[(&[&str], Option<&str>)] = &[
+        (&["container", "set-owner", "--user", "7", "tank", "tree"], Some("absent")),
         (&["pool", "evict", "tank"], Some("absent")),
         (&["pool", "destroy", "--force", "tank"], Some("tank")),
         (&["storage", "format"], None),

@@ -11,8 +11,8 @@ use std::{
 };
 
 use daos_xstream::{
-    Access, Address, Credentials, Fabric, FabricCounters, FabricError, IoBuffer, Park, PeerId, RemoteBuffer,
-    Sink, Time,
+    Access, Address, Credentials, Fabric, FabricCounters, FabricError, Groups, IoBuffer, Park, PeerId,
+    RemoteBuffer, Sink, Time, TooManyGroups,
 };
 use rustix::{event::epoll, io::Errno};
 use zerocopy::IntoBytes;
@@ -21,6 +21,7 @@ use crate::{
     LocalCounters, LocalOptions, MESSAGE_BYTES_MAX,
     bulk::{Piece, engine_read, engine_write},
     connect::Attempt,
+    groups::peer_groups,
     handshake::Place,
     peer::{Peer, Role, State},
     ring::{Lie, PushError},
@@ -421,6 +422,17 @@ impl Fabric for LocalFabric {
 
     fn disconnect(&self, peer: PeerId) {
         self.0.forget(peer, false);
+    }
+
+    fn groups(&self, peer: PeerId) -> Result<Groups, TooManyGroups> {
+        match self.0.with_peer(peer, |peer| (peer.credentials.gid, peer_groups(&peer.socket))) {
+            Ok((primary, Ok(all))) => Groups::besides(primary, all),
+            Ok((_, Err(error))) => {
+                tracing::warn!(%error, "SO_PEERGROUPS failed, so only the primary group of a client counts");
+                Ok(Groups::default())
+            }
+            Err(_) => Ok(Groups::default()),
+        }
     }
 
     fn credentials(&self, peer: PeerId) -> Option<Credentials> {

@@ -21,6 +21,7 @@ mod bulk;
 mod connect;
 mod counters;
 mod fabric;
+mod groups;
 mod handshake;
 mod options;
 mod peer;

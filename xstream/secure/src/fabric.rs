@@ -12,15 +12,14 @@ use std::{
 };
 
 use daos_xstream::{
-    Access, Address, Credentials, Fabric, FabricCounters, FabricError, IoBuffer, Park, PeerId, RemoteBuffer,
-    Sink, Time,
+    Access, Address, Credentials, Fabric, FabricCounters, FabricError, Groups, IoBuffer, Park, PeerId,
+    RemoteBuffer, Sink, Time, TooManyGroups,
 };
-use zerocopy::{FromBytes, IntoBytes};
 
 use crate::{
     Keys, Role, Who,
     channel::{self, Channel, Greeting},
-    keys::WhoBytes,
+    keys::Claim,
     wire::{self, Kind, OVERHEAD},
 };
 
@@ -71,9 +70,9 @@ struct Peer {
     /// What became of the call of this side.
     call: Call,
     /// Who has called this side, and has proved to have the key.
-    caller: Option<(Who, Channel)>,
+    caller: Option<(Claim, Channel)>,
     /// Who says that he calls. He takes the place of the one above with the first message that he has sealed.
-    claimant: Option<(Who, Channel)>,
+    claimant: Option<(Claim, Channel)>,
     waiting: Vec<Waker>,
     /// When it has to have proved something, if it has called.
     due: Option<Time>,
@@ -127,9 +126,9 @@ impl<F: Fabric> Secure<F> {
         if !matches!(peer.call, Call::None) {
             return;
         }
-        let (who, key) = guard.keys.own();
+        let (claim, key) = guard.keys.own();
         let (greeting, message) = Greeting::new(&key);
-        let hello = [&[Kind::Hello as u8], who.to_bytes().as_bytes(), &message].concat();
+        let hello = [&[Kind::Hello as u8][..], &claim.to_bytes(), &message].concat();
         let deadline = (guard.now)() + PATIENCE;
         peer.call = Call::Greeted { greeting: Box::new(greeting), unsent: Some(hello), deadline };
         guard.greetings.set(guard.greetings.get() + 1);
@@ -172,7 +171,7 @@ impl<F: Fabric> Secure<F> {
         guard.next_look.set((guard.now)() + LOOK_INTERVAL);
         let now = (guard.now)();
         let unwelcome = |peer: &Peer| match &peer.caller {
-            Some((who, _)) => (guard.objection)(who).map(|why| (*who, why)),
+            Some((Claim { who, .. }, _)) => (guard.objection)(who).map(|why| (*who, why)),
             None if matches!(peer.call, Call::Greeted { .. } | Call::Open(_)) => None,
             None => peer.due.filter(|due| *due <= now).map(|_| (NOBODY, "it has proved nothing")),
         };
@@ -200,23 +199,21 @@ impl<F: Fabric> Secure<F> {
         let Keys::Engine(secret) = &guard.keys else { return };
         let due = (guard.now)() + PATIENCE;
         guard.peers.borrow_mut().entry(id).or_default().due.get_or_insert(due);
-        let hello = WhoBytes::read_from_prefix(bytes).ok();
-        let Some((who, message)) = hello.and_then(|(who, rest)| Some((Who::from_bytes(&who)?, rest))) else {
-            return;
-        };
+        let Some((claim, message)) = Claim::from_prefix(bytes) else { return };
+        let who = claim.who;
         let refuse = |why: &str| {
             tracing::debug!(?who, "a caller is refused: {why}");
             let _ = self.below.send(id, &[&[Kind::Refused as u8], why.as_bytes()]);
         };
         // The key first: only who has it may learn anything.
-        let Some((channel, welcome)) = channel::answer(&secret.key(who), message) else {
+        let Some((channel, welcome)) = channel::answer(&secret.key(&claim), message) else {
             return refuse("the key is not of this system");
         };
         if let Some(why) = (guard.objection)(&who) {
             return refuse(why);
         }
         if self.below.send(id, &[&[Kind::Welcome as u8], &welcome]).is_ok() {
-            guard.peers.borrow_mut().entry(id).or_default().claimant = Some((who, channel));
+            guard.peers.borrow_mut().entry(id).or_default().claimant = Some((claim, channel));
         }
     }
 }
@@ -376,12 +373,19 @@ impl<F: Fabric> Fabric for Secure<F> {
         self.below.disconnect(peer);
     }
 
+    fn groups(&self, peer: PeerId) -> Result<Groups, TooManyGroups> {
+        let Some(guard) = &self.guard else { return self.below.groups(peer) };
+        let peers = guard.peers.borrow();
+        let caller = peers.get(&peer).and_then(|peer| peer.caller.as_ref());
+        Ok(caller.map(|(claim, _)| claim.groups.clone()).unwrap_or_default())
+    }
+
     fn credentials(&self, peer: PeerId) -> Option<Credentials> {
         let Some(guard) = &self.guard else { return self.below.credentials(peer) };
         let peers = guard.peers.borrow();
         let peer = peers.get(&peer)?;
         let who = match (&peer.caller, &guard.keys) {
-            (Some((who, _)), _) => *who,
+            (Some((claim, _)), _) => claim.who,
             // Who has answered an engine with the key of engines is one.
             (None, Keys::Engine(_)) if matches!(peer.call, Call::Open(_)) => Who::ENGINE,
             _ => return None,

@@ -6,6 +6,7 @@ use blake2::{
     Blake2s256, Blake2sMac256, Digest,
     digest::{KeyInit, Mac},
 };
+use daos_xstream::{GROUPS_MAX, Groups};
 use serde::{Deserialize, Serialize};
 use zerocopy::little_endian::{U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -37,14 +38,22 @@ pub struct Who {
     pub expires: u64,
 }
 
-/// [`Who`] as it travels, and as it goes into the key.
+/// Everything that a key proves. All of it goes into the key, so no part can be changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Claim {
+    pub who: Who,
+    pub groups: Groups,
+}
+
+/// The fixed part of a [`Claim`] as it travels, and as it goes into the key. The group IDs follow it.
 #[derive(Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
-pub(crate) struct WhoBytes {
+struct ClaimHeader {
     role: U32,
     uid: U32,
     gid: U32,
-    reserved: U32,
+    /// Release 0.1.0 wrote zero here, so its keys are keys without supplementary groups.
+    group_count: U32,
     serial: U64,
     expires: U64,
 }
@@ -52,30 +61,40 @@ pub(crate) struct WhoBytes {
 impl Who {
     /// An engine.
     pub const ENGINE: Self = Self { role: Role::Engine, uid: 0, gid: 0, serial: 0, expires: 0 };
+}
 
-    pub(crate) fn to_bytes(self) -> WhoBytes {
-        let role = match self.role {
+impl Claim {
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let (who, groups) = (self.who, self.groups.ids());
+        let role = match who.role {
             Role::Engine => 1,
             Role::User => 2,
         };
-        WhoBytes {
+        let header = ClaimHeader {
             role: U32::new(role),
-            uid: U32::new(self.uid),
-            gid: U32::new(self.gid),
-            reserved: U32::new(0),
-            serial: U64::new(self.serial),
-            expires: U64::new(self.expires),
-        }
+            uid: U32::new(who.uid),
+            gid: U32::new(who.gid),
+            group_count: U32::new(groups.len() as u32),
+            serial: U64::new(who.serial),
+            expires: U64::new(who.expires),
+        };
+        header.as_bytes().iter().copied().chain(groups.iter().flat_map(|gid| gid.to_le_bytes())).collect()
     }
 
-    pub(crate) fn from_bytes(bytes: &WhoBytes) -> Option<Self> {
-        let role = match bytes.role.get() {
+    /// The claim at the start of `bytes`, and the rest.
+    pub fn from_prefix(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        let (header, rest) = ClaimHeader::read_from_prefix(bytes).ok()?;
+        let role = match header.role.get() {
             1 => Role::Engine,
             2 => Role::User,
             _ => return None,
         };
-        let (uid, gid) = (bytes.uid.get(), bytes.gid.get());
-        Some(Self { role, uid, gid, serial: bytes.serial.get(), expires: bytes.expires.get() })
+        let count = Some(header.group_count.get() as usize).filter(|count| *count <= GROUPS_MAX)?;
+        let (ids, rest) = <[U32]>::ref_from_prefix_with_elems(rest, count).ok()?;
+        let groups = Groups::try_from(ids.iter().map(|gid| gid.get()).collect::<Vec<_>>()).ok()?;
+        let (uid, gid) = (header.uid.get(), header.gid.get());
+        let who = Who { role, uid, gid, serial: header.serial.get(), expires: header.expires.get() };
+        Some((Self { who, groups }, rest))
     }
 }
 
@@ -114,17 +133,23 @@ impl Secret {
         Ok(Self(Key(Blake2s256::digest(bytes).into())))
     }
 
-    /// The key of `who` in this system.
-    pub(crate) fn key(&self, who: Who) -> Key {
+    /// The key that proves `claim` in this system.
+    pub(crate) fn key(&self, claim: &Claim) -> Key {
         let mut mac = Blake2sMac256::new_from_slice(&self.0.0).expect("BLAKE2s takes keys of 32 bytes");
         mac.update(b"daos-rs key 1 ");
-        mac.update(who.to_bytes().as_bytes());
+        mac.update(&claim.to_bytes());
         Key(mac.finalize().into_bytes().into())
     }
 
-    /// Gives a user a key.
+    /// Gives a user a key without supplementary groups.
     pub fn give(&self, who: Who) -> UserKey {
-        UserKey { who, key: self.key(who) }
+        self.give_with_groups(who, Groups::default())
+    }
+
+    /// Gives a user a key that also proves membership in `groups`.
+    pub fn give_with_groups(&self, who: Who, groups: Groups) -> UserKey {
+        let claim = Claim { who, groups };
+        UserKey { key: self.key(&claim), claim }
     }
 }
 
@@ -132,22 +157,21 @@ impl Secret {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct UserKey {
-    pub(crate) who: Who,
+    pub(crate) claim: Claim,
     pub(crate) key: Key,
 }
 
 impl UserKey {
     /// Whose it is.
     pub fn who(&self) -> Who {
-        self.who
+        self.claim.who
     }
 }
 
 impl fmt::Display for UserKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("daos-user-1-")?;
-        let who = self.who.to_bytes();
-        who.as_bytes().iter().chain(&self.key.0).try_for_each(|byte| write!(f, "{byte:02x}"))
+        self.claim.to_bytes().iter().chain(&self.key.0).try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 
@@ -160,9 +184,9 @@ impl FromStr for UserKey {
         let byte = |pair: &[u8]| Some(digit(pair[0])? << 4 | digit(pair[1])?);
         let bytes: Option<Vec<u8>> = digits.chunks_exact(2).map(byte).collect();
         let parsed = bytes.filter(|bytes| 2 * bytes.len() == digits.len()).and_then(|bytes| {
-            let (who, key) = WhoBytes::read_from_prefix(&bytes).ok()?;
-            let who = Who::from_bytes(&who).filter(|who| who.role == Role::User)?;
-            Some(Self { who, key: Key(key.try_into().ok()?) })
+            let (claim, key) =
+                Claim::from_prefix(&bytes).filter(|(claim, _)| claim.who.role == Role::User)?;
+            Some(Self { claim, key: Key(key.try_into().ok()?) })
         });
         parsed.ok_or(BadKey::Malformed)
     }
@@ -193,10 +217,14 @@ pub enum Keys {
 
 impl Keys {
     /// Who calls, and with which key.
-    pub(crate) fn own(&self) -> (Who, Key) {
+    pub(crate) fn own(&self) -> (Claim, Key) {
         match self {
-            Self::Engine(secret) => (Who::ENGINE, secret.key(Who::ENGINE)),
-            Self::User(user) => (user.who, user.key),
+            Self::Engine(secret) => {
+                let claim = Claim { who: Who::ENGINE, groups: Groups::default() };
+                let key = secret.key(&claim);
+                (claim, key)
+            }
+            Self::User(user) => (user.claim.clone(), user.key),
         }
     }
 }
@@ -220,10 +248,36 @@ mod tests {
             Who { expires: 0, ..ALICE },
             Who { role: Role::Engine, ..ALICE },
         ] {
-            assert_ne!(one.key(who), key.key, "{who:?}");
+            assert_ne!(one.give(who).key, key.key, "{who:?}");
         }
         assert_eq!(Secret::new(b"0123456789abcdef\n").unwrap().give(ALICE), key);
         assert_eq!(Secret::new(b"0123456789 \n        ").err(), Some(BadKey::Short));
+    }
+
+    #[test]
+    fn a_key_of_release_0_1_0_is_a_key_without_groups() {
+        let released = "daos-user-1-02000000e8030000640000000000000007000000000000000900000000000000\
+                        4868a05178e9f1392b5ecb404a95c081a252fb051bc25896fa45597b7bf8da45";
+        let key = Secret::new(b"0123456789abcdef").unwrap().give(ALICE);
+        assert_eq!(released.parse(), Ok(key.clone()));
+        assert_eq!(key.to_string(), released);
+    }
+
+    #[test]
+    fn groups_are_part_of_the_key() {
+        let secret = Secret::new(b"0123456789abcdef").unwrap();
+        let with = |groups: &[u32]| secret.give_with_groups(ALICE, groups.to_vec().try_into().unwrap());
+        let key = with(&[5, 6]);
+        for other in [&[][..], &[5], &[5, 7], &[5, 6, 7]] {
+            assert_ne!(with(other).key, key.key, "{other:?}");
+        }
+        let text = key.to_string();
+        assert_eq!(text.parse(), Ok(key));
+        // The count of groups, which follows group 100, does not match the length any more.
+        for count in ["01000000", "03000000", "ffffffff"] {
+            let wrong = text.replacen("6400000002000000", &format!("64000000{count}"), 1);
+            assert_eq!(wrong.parse::<UserKey>(), Err(BadKey::Malformed), "{count}");
+        }
     }
 
     #[test]

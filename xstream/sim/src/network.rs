@@ -8,7 +8,8 @@ use std::{
 };
 
 use daos_xstream::{
-    Access, Address, Credentials, Fabric, FabricError, IoBuffer, PeerId, RemoteBuffer, Sink, sync::oneshot,
+    Access, Address, Credentials, Fabric, FabricError, Groups, IoBuffer, PeerId, RemoteBuffer, Sink,
+    TooManyGroups, sync::oneshot,
 };
 
 use crate::{
@@ -319,7 +320,15 @@ impl Fabric for SimFabric {
         let link = self.link(peer).ok()?;
         let node = link.connection.ends[1 - link.side].node;
         let is_engine = self.world.nodes.borrow()[node as usize].is_engine.get();
-        Some(Credentials { pid: 1000 + node, uid: 1000, gid: 1000, is_engine })
+        let (uid, gid, _) = *self.world.nodes.borrow()[node as usize].account.borrow();
+        Some(Credentials { pid: 1000 + node, uid, gid, is_engine })
+    }
+
+    fn groups(&self, peer: PeerId) -> Result<Groups, TooManyGroups> {
+        let Ok(link) = self.link(peer) else { return Ok(Groups::default()) };
+        let node = link.connection.ends[1 - link.side].node;
+        let (_, primary, all) = self.world.nodes.borrow()[node as usize].account.borrow().clone();
+        Groups::besides(primary, all)
     }
 
     fn message_bytes_max(&self) -> usize {

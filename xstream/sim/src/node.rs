@@ -36,6 +36,8 @@ pub(crate) struct NodeState {
     lives: Cell<u64>,
     /// It has the key of an engine.
     pub is_engine: Cell<bool>,
+    /// User ID, primary group and all groups of its process.
+    pub account: RefCell<(u32, u32, Vec<u32>)>,
     /// The folder of the disk that it sees, if the disk is another node's.
     folder: Option<Rc<str>>,
     /// Nodes on this one's disk.
@@ -52,6 +54,7 @@ impl NodeState {
             life: RefCell::default(),
             lives: Cell::new(0),
             is_engine: Cell::new(false),
+            account: RefCell::new((1000, 1000, Vec::new())),
             folder: None,
             guests: RefCell::default(),
         }
@@ -104,6 +107,11 @@ impl Node {
     /// Others take it for an engine of their system from now on.
     pub fn trust(&self) {
         self.state.is_engine.set(true);
+    }
+
+    /// Others see its process as this user from now on, instead of user 1000 in group 1000.
+    pub fn log_in(&self, uid: u32, gid: u32, groups: &[u32]) {
+        self.state.account.replace((uid, gid, groups.to_vec()));
     }
 
     /// Whether it is switched on.

@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::{Header, Opcode, Status, counters::count, endpoint::Inner, peer::Peer};
 use crate::{
-    Credentials, Env, Fabric, FabricError, IoBuffer, PeerId, RemoteBuffer, Time,
+    Credentials, Env, Fabric, FabricError, Groups, IoBuffer, PeerId, RemoteBuffer, Time, TooManyGroups,
     sync::{Budget, Share},
 };
 
@@ -146,6 +146,11 @@ impl<E: Env> Responder<E> {
     /// Who the asking process is, where something vouches for it.
     pub fn credentials(&self) -> Option<Credentials> {
         self.endpoint.env.fabric().credentials(self.peer.id)
+    }
+
+    /// The supplementary groups of the asking process.
+    pub fn groups(&self) -> Result<Groups, TooManyGroups> {
+        self.endpoint.env.fabric().groups(self.peer.id)
     }
 
     /// When the request arrived.

@@ -9,6 +9,7 @@
 //! | `STOP` | – | –; the engine shuts down after the reply |
 //! | `FORMAT` | one byte, 1 to format over data | – |
 //! | `KEY` | –, or for who may stop the engine a [`KeyRequest`], postcard | the key of the caller, or of that user, as text |
+//! | `KEY_WITH_GROUPS` | –, or a [`KeyRequest`] and [`Groups`] | the same, with supplementary groups in the key |
 
 use std::{cell::RefCell, collections::VecDeque, rc::Rc};
 
@@ -16,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Call, Endpoint, Opcode, Request, Responder, RpcError, Service, Status, module};
-use crate::{Credentials, Env, PeerId, telemetry::Registry};
+use crate::{Credentials, Env, Groups, PeerId, telemetry::Registry};
 
 /// Does nothing: measures the way.
 pub const NULL: Opcode = Opcode::new(module::SYSTEM, 0);
@@ -45,6 +46,9 @@ pub fn unformatted(error: &RpcError) -> Option<&str> {
     let RpcError::Refused { status: Status::TRY_AGAIN, message, .. } = error else { return None };
     message.strip_prefix(UNFORMATTED)
 }
+
+/// Like [`KEY`], but the key holds the user's supplementary groups. Clients of release 0.1.0 cannot read such a key.
+pub const KEY_WITH_GROUPS: Opcode = Opcode::new(module::SYSTEM, 7);
 
 /// What an engine is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,7 +88,7 @@ pub struct KeyRequest {
 type Format = dyn Fn(bool) -> Result<(), (Status, String)>;
 
 /// Makes the key of a user.
-type Give = dyn Fn(KeyRequest) -> String;
+type Give = dyn Fn(KeyRequest, Groups) -> String;
 
 /// The module. One per xstream.
 pub struct SystemService {
@@ -117,19 +121,32 @@ impl SystemService {
     }
 
     /// The same, with a way to make keys.
-    pub fn with_keys(mut self, give: impl Fn(KeyRequest) -> String + 'static) -> Self {
+    pub fn with_keys(mut self, give: impl Fn(KeyRequest, Groups) -> String + 'static) -> Self {
         self.give = Some(Box::new(give));
         self
     }
 
-    fn key(&self, who: Option<Credentials>, body: &[u8]) -> Result<String, (Status, &'static str)> {
+    /// `own_groups` is `None` for [`KEY`], whose keys hold no groups.
+    fn key(
+        &self,
+        who: Option<Credentials>,
+        own_groups: Option<Groups>,
+        body: &[u8],
+    ) -> Result<String, (Status, &'static str)> {
         let give = self.give.as_ref().ok_or((Status::NO_SUCH_PROCEDURE, "nobody needs a key here"))?;
         // Over the network a key would only vouch for another one.
         let who = who.filter(|who| who.pid != 0);
         let who = who.ok_or((Status::ACCESS_DENIED, "nothing vouches for who you are"))?;
-        match postcard::from_bytes::<KeyRequest>(body) {
-            _ if body.is_empty() => Ok(give(KeyRequest { uid: who.uid, gid: who.gid, expires: 0 })),
-            Ok(request) if (self.may_stop)(Some(who)) => Ok(give(request)),
+        if body.is_empty() {
+            let request = KeyRequest { uid: who.uid, gid: who.gid, expires: 0 };
+            return Ok(give(request, own_groups.unwrap_or_default()));
+        }
+        let request = match own_groups {
+            Some(_) => postcard::from_bytes(body),
+            None => postcard::from_bytes(body).map(|request| (request, Groups::default())),
+        };
+        match request {
+            Ok((request, groups)) if (self.may_stop)(Some(who)) => Ok(give(request, groups)),
             Ok(_) => Err((Status::NOT_PERMITTED, "only root and the user who runs the engine may do this")),
             Err(_) => Err((Status::INVALID, "not a request for a key")),
         }
@@ -192,10 +209,14 @@ impl<E: Env> Service<E> for SystemService {
                 Ok(()) => responder.reply(&[]),
                 Err((status, message)) => responder.fail(status, &message),
             },
-            KEY => match self.key(responder.credentials(), request.body) {
-                Ok(key) => responder.reply(&[key.as_bytes()]),
-                Err((status, text)) => responder.fail(status, text),
-            },
+            opcode @ (KEY | KEY_WITH_GROUPS) => {
+                // A caller with too many groups keeps what the user ID and the primary group permit.
+                let groups = (opcode == KEY_WITH_GROUPS).then(|| responder.groups().unwrap_or_default());
+                match self.key(responder.credentials(), groups, request.body) {
+                    Ok(key) => responder.reply(&[key.as_bytes()]),
+                    Err((status, text)) => responder.fail(status, text),
+                }
+            }
             STOP | FORMAT => responder.fail(
                 Status::NOT_PERMITTED,
                 "only root and the user who runs the engine may do this, from the same node (fabric local)",

@@ -228,6 +228,20 @@ pub enum ContainerCommand {
     },
     #[command(flatten)]
     Acl(AclCommand<ContainerPath>),
+    /// Give a container to another user or group.
+    ///
+    /// This needs permission o in the container's access list; the first owner has it. The list itself stays, so the former owner
+    /// keeps only what other entries grant. In a POSIX container the root folder changes its owner too, if you may write there.
+    /// Other files keep theirs.
+    ///
+    /// If nobody has permission o any more, an administrator can use dmg container set-owner.
+    #[command(after_help = "Example: daos container set-owner --user bob --group physics tank home")]
+    SetOwner {
+        #[command(flatten)]
+        container: ContainerPath,
+        #[command(flatten)]
+        new: crate::owner::NewOwner,
+    },
     /// Set an attribute of a container: a name and a value of your choice.
     SetAttr {
         #[command(flatten)]

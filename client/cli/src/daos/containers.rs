@@ -18,7 +18,17 @@ use crate::{
     access,
     moments::{epoch_of, utc},
     output::{Answer, Failure, table},
+    owner,
     system::printed,
+};
+
+/// Enough to read properties. Permission `r` includes it.
+const GET_PROPERTIES: OpenOptions =
+    OpenOptions { capabilities: Capabilities::GET_PROPERTIES, ..OpenOptions::READ };
+/// Enough to read and change properties. Permissions `rw` include it.
+const SET_PROPERTIES: OpenOptions = OpenOptions {
+    capabilities: Capabilities::GET_PROPERTIES.with(Capabilities::SET_PROPERTIES),
+    ..OpenOptions::READ
 };
 
 pub async fn run(client: &Client, command: ContainerCommand) -> Result<Answer, Failure> {
@@ -42,12 +52,12 @@ pub async fn run(client: &Client, command: ContainerCommand) -> Result<Answer, F
         }
         ContainerCommand::List { pool } => list(client, &pool).await,
         ContainerCommand::Query { container } => {
-            let opened = Opened::open_path(client, &container, OpenOptions::READ).await?;
+            let opened = Opened::open_path(client, &container, GET_PROPERTIES).await?;
             let outcome = query(&opened).await;
             opened.close(outcome).await
         }
         ContainerCommand::GetProp { container } => {
-            let opened = Opened::open_path(client, &container, OpenOptions::READ).await?;
+            let opened = Opened::open_path(client, &container, GET_PROPERTIES).await?;
             let outcome =
                 opened.container.handle().query().await.map_err(|error| DaosError::from(error).into());
             let reply = opened.close(outcome).await?;
@@ -78,7 +88,7 @@ pub async fn run(client: &Client, command: ContainerCommand) -> Result<Answer, F
                     }
                 }
             }
-            let opened = Opened::open_path(client, &container, OpenOptions::WRITE).await?;
+            let opened = Opened::open_path(client, &container, SET_PROPERTIES).await?;
             let outcome = opened.container.handle().properties_set(&set).await;
             opened.close(outcome.map_err(|error| DaosError::from(error).into())).await?;
             Ok(Answer::new(json!({}), String::new()))
@@ -86,6 +96,9 @@ pub async fn run(client: &Client, command: ContainerCommand) -> Result<Answer, F
         ContainerCommand::Acl(work) => {
             let ContainerPath { pool, container } = work.place();
             access::of_container(client, (pool, container), &work).await
+        }
+        ContainerCommand::SetOwner { container, new } => {
+            owner::set_as_user(client, (&container.pool, &container.container), &new).await
         }
         ContainerCommand::SetAttr { container, name, value } => {
             attributes::of_container(client, &container, Work::Set(name, value)).await
@@ -175,7 +188,7 @@ async fn snapshots(
         Some(_) => return Err(Failure::new(Status::INVALID.0, "--every needs a time, such as 10m or 1h")),
         None => off.then_some(None),
     };
-    let options = if schedule.is_some() { OpenOptions::WRITE } else { OpenOptions::READ };
+    let options = if schedule.is_some() { SET_PROPERTIES } else { GET_PROPERTIES };
     let opened = Opened::open_path(client, path, options).await?;
     let work = async {
         let handle = opened.container.handle();
@@ -240,7 +253,8 @@ async fn create(
     format: Option<FormatOptions>,
     properties: ContainerProperties,
 ) -> Result<Answer, Failure> {
-    let pool = client.pool_connect(pool_name).await?;
+    let pool =
+        client.pool_connect_as(pool_name, Capabilities::READ.with(Capabilities::CREATE_CONTAINER)).await?;
     let outcome = match format {
         Some(format) => pool.container_create_posix_with(Some(label), properties, format).await,
         None => pool.container_create(Some(label), properties, None).await,

@@ -8,7 +8,7 @@ use clap_complete::Shell;
 use daos_types::parse_size;
 
 use super::{init::Init, support::CollectLog};
-use crate::{access::AclCommand, system::SystemArguments};
+use crate::{access::AclCommand, owner::NewOwner, system::SystemArguments};
 
 /// Administer a DAOS system.
 #[derive(Debug, Parser)]
@@ -36,6 +36,9 @@ pub enum Command {
     /// Pools.
     #[command(subcommand)]
     Pool(PoolCommand),
+    /// Containers, regardless of their access lists.
+    #[command(subcommand, visible_alias = "cont")]
+    Container(ContainerCommand),
     /// Users who come over the network.
     #[command(subcommand)]
     User(UserCommand),
@@ -174,16 +177,43 @@ impl Ranks {
 }
 
 #[derive(Debug, Subcommand)]
+pub enum ContainerCommand {
+    /// Give a container to another user or group, for example after its owner has left.
+    ///
+    /// Administrators need no entry in any access list for this. The new owner can always read and change the container's list, with
+    /// daos container get-acl and update-acl. So to repair a list, make yourself the owner first. Files in the container keep their owners.
+    #[command(after_help = "Example: dmg container set-owner --user bob tank home")]
+    SetOwner {
+        /// Label or UUID of the pool.
+        pool: String,
+        /// Label or UUID of the container.
+        #[arg(value_name = "CONT")]
+        container: String,
+        #[command(flatten)]
+        new: NewOwner,
+    },
+}
+
+#[derive(Debug, Subcommand)]
 pub enum UserCommand {
     /// Print a key by which a user is let in from nodes without an engine.
     ///
     /// He keeps it in ~/.config/daos/SYSTEM.key, readable for himself only; SYSTEM is the system's name. DAOS_KEY_FILE names another place.
+    ///
+    /// The key holds the groups that the user has now, at most 512 besides the primary one. After a change of groups, revoke the key
+    /// and add a new one.
     Add {
         /// Name or number of the user.
         user: String,
         /// Days for which the key is good [default: for ever].
         #[arg(long)]
         days: Option<u32>,
+        /// Supplementary groups that the key holds, by name or number [default: all groups of the user on this machine].
+        #[arg(long, value_name = "GROUP,...", value_delimiter = ',')]
+        groups: Vec<String>,
+        /// Leave supplementary groups out. Clients of release 0.1.0 read only such keys.
+        #[arg(long, conflicts_with = "groups")]
+        no_groups: bool,
     },
     /// Users who were given keys.
     List,

@@ -22,13 +22,13 @@ use daos_xstream::{
 use serde_json::json;
 
 use self::arguments::{
-    Command, Dmg, PoolCommand, PoolSize, StorageCommand, StorageQuery, SupportCommand, SystemCommand,
-    TelemetryCommand,
+    Command, ContainerCommand, Dmg, PoolCommand, PoolSize, StorageCommand, StorageQuery, SupportCommand,
+    SystemCommand, TelemetryCommand,
 };
 use crate::{
     access,
     output::{Answer, Failure, completion, finish, parse},
-    pools,
+    owner, pools,
     system::TIMEOUT,
 };
 
@@ -71,6 +71,9 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
         Command::Storage(StorageCommand::Format { force }) => storage::format(client, force).await,
         Command::Storage(StorageCommand::Query(StorageQuery::Usage)) => storage::usage(client).await,
         Command::System(command) => members::run(client, command).await,
+        Command::Container(ContainerCommand::SetOwner { pool, container, new }) => {
+            owner::set_as_administrator(client, (&pool, &container), &new).await
+        }
         Command::User(command) => users::run(client, command).await,
         Command::Pool(PoolCommand::Create { size, ranks, label }) => {
             pool_create(client, size, ranks, label).await

@@ -2,7 +2,7 @@
 
 use daos::Client;
 use daos_xstream::{
-    Clock, Env,
+    Clock, Env, Groups,
     rpc::system::{self, KeyRequest},
 };
 use serde_json::json;
@@ -10,6 +10,7 @@ use serde_json::json;
 use super::arguments::UserCommand;
 use crate::{
     access::{fields_of, numbers_of},
+    accounts::{group_id, groups_of},
     moments::utc,
     output::{Answer, Failure, table},
     system::TIMEOUT,
@@ -17,26 +18,44 @@ use crate::{
 
 pub async fn run(client: &Client, command: UserCommand) -> Result<Answer, Failure> {
     match command {
-        UserCommand::Add { user, days } => add(client, &user, days).await,
+        UserCommand::Add { user, days, groups, no_groups } => {
+            let named = (no_groups || !groups.is_empty()).then_some(&groups[..]);
+            add(client, &user, days, named).await
+        }
         UserCommand::List => list(client).await,
         UserCommand::Revoke { user } => revoke(client, &user).await,
     }
 }
 
-/// Makes a key.
-async fn add(client: &Client, user: &str, days: Option<u32>) -> Result<Answer, Failure> {
+/// Makes a key with the `named` supplementary groups, or else with all that the user has.
+async fn add(
+    client: &Client,
+    user: &str,
+    days: Option<u32>,
+    named: Option<&[String]>,
+) -> Result<Answer, Failure> {
     let mut numbers = numbers_of("passwd", user);
     let (Some(Some(uid)), Some(Some(gid))) = (numbers.next(), numbers.next()) else {
         return Err(unknown(user));
     };
+    let groups = match named {
+        Some(names) => names.iter().map(|name| group_id(name)).collect::<Result<_, _>>()?,
+        None => groups_of(user)?,
+    };
+    let groups = Groups::besides(gid, groups).map_err(|too_many| {
+        Failure::new(
+            22,
+            format!("no key for {user:?}: {too_many}; name those that access lists use with --groups"),
+        )
+    })?;
     let now = client.env().clock().wall().0 / 1_000_000_000;
     let expires = days.map_or(0, |days| now + u64::from(days) * 86_400);
-    let request = postcard::to_stdvec(&KeyRequest { uid, gid, expires });
+    let request = postcard::to_stdvec(&(KeyRequest { uid, gid, expires }, &groups));
     let request = request.map_err(|error| Failure::new(22, error.to_string()))?;
-    let key = client.system_call(system::KEY, &request, TIMEOUT).await?;
+    let key = client.system_call(system::KEY_WITH_GROUPS, &request, TIMEOUT).await?;
     client.user_add(uid, expires).await?;
     let key = String::from_utf8_lossy(&key).into_owned();
-    Ok(Answer::new(json!({ "uid": uid, "gid": gid, "expires": expires, "key": key }), key))
+    Ok(Answer::new(json!({ "uid": uid, "gid": gid, "groups": groups, "expires": expires, "key": key }), key))
 }
 
 fn unknown(user: &str) -> Failure {

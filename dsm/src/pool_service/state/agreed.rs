@@ -12,7 +12,7 @@ use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
 
 use super::*;
 use crate::{
-    access::{Acl, Identity, Ownership},
+    access::{Acl, Identity, Ownership, User},
     pool_service::{
         Limits,
         command::{Command, Open},
@@ -103,7 +103,10 @@ fn commands(number: u128) -> Vec<Command> {
     vec![
         Command::Connect {
             handle: pool_handle,
-            record: PoolHandleRecord { identity: identity(), capabilities: Capabilities::ALL },
+            record: PoolHandleRecord::new(
+                User::new(identity(), &Ok(daos_xstream::Groups::default())),
+                Capabilities::ALL,
+            ),
         },
         Command::Create { container, record, settings },
         Command::Open(open),

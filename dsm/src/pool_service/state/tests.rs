@@ -5,7 +5,12 @@ use daos_vos::{MediaKind, Pool, PoolOptions};
 use daos_xstream_sim::{Config, SimEnv, Simulation};
 
 use super::*;
-use crate::{access::Identity, epochs::ContainerHce, pool_map::NewTarget, pool_map::TargetId};
+use crate::{
+    access::{Identity, User},
+    epochs::ContainerHce,
+    pool_map::NewTarget,
+    pool_map::TargetId,
+};
 
 /// Handles and snapshots of every container.
 const HANDLES: u64 = 1;
@@ -55,7 +60,8 @@ async fn vpool_of(env: &SimEnv, containers: u64) -> Pool<SimEnv> {
     let record = PoolRecord { label: None, ownership: ownership.clone(), bytes: 1 };
     batch.put(Table::Main, records::POOL.to_vec(), records::encode(&record));
     batch.put(Table::Main, records::MAP.to_vec(), records::encode(&map));
-    let pool_handle = PoolHandleRecord { identity: owner, capabilities: Capabilities::ALL };
+    let pool_handle =
+        PoolHandleRecord::new(User::new(owner, &Ok(daos_xstream::Groups::default())), Capabilities::ALL);
     let key = records::key(Kind::PoolHandle, &[Uuid::max().as_bytes()]);
     batch.put(Table::Main, key, records::encode(&pool_handle));
     rdb.submit(batch).expect("stored");

@@ -1,0 +1,38 @@
+//! Users and groups of this machine, by name or number.
+
+use std::process::Command;
+
+use crate::{access::numbers_of, output::Failure};
+
+/// The ID of `1000`, `alice` or `alice@`. A number needs no account on this machine.
+pub fn user_id(name: &str) -> Result<u32, Failure> {
+    id_in("passwd", "user", name)
+}
+
+/// The ID of `100`, `physics` or `physics@`. A number needs no group on this machine.
+pub fn group_id(name: &str) -> Result<u32, Failure> {
+    id_in("group", "group", name)
+}
+
+fn id_in(database: &str, kind: &str, name: &str) -> Result<u32, Failure> {
+    let name = name.strip_suffix('@').unwrap_or(name);
+    let id = name.parse().ok().or_else(|| numbers_of(database, name).next().flatten());
+    id.ok_or_else(|| {
+        Failure::new(
+            22,
+            format!("this machine has no {kind} {name:?}; give a name that it knows, or a number"),
+        )
+    })
+}
+
+/// All groups of a user, including those from a directory service.
+pub fn groups_of(user: &str) -> Result<Vec<u32>, Failure> {
+    let listed =
+        Command::new("id").args(["-G", "--", user]).output().ok().filter(|done| done.status.success());
+    let ids = listed.and_then(|done| {
+        String::from_utf8_lossy(&done.stdout).split_whitespace().map(|id| id.parse().ok()).collect()
+    });
+    ids.ok_or_else(|| {
+        Failure::new(22, format!("`id -G` cannot list the groups of {user:?}; name them with --groups"))
+    })
+}
