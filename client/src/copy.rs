@@ -25,7 +25,7 @@ use daos_dsp::{Fs, FsError, Options, Store};
 use daos_dsr::client::DsrError;
 use daos_xstream::{Env, rpc::Status};
 
-use crate::Container;
+use crate::{Container, error::shown};
 use job::Job;
 
 mod between;
@@ -77,7 +77,7 @@ pub struct Progress {
 #[non_exhaustive]
 pub enum CopyError {
     /// The local side failed.
-    #[error("{path}: {error}")]
+    #[error("{}: {error}", shown(path))]
     Local {
         /// What was being copied.
         path: PathBuf,
@@ -85,7 +85,7 @@ pub enum CopyError {
         error: io::Error,
     },
     /// The container's side failed.
-    #[error("{path}: {error}")]
+    #[error("{}: {error}", shown(path))]
     Container {
         /// What was being copied.
         path: PathBuf,
@@ -93,7 +93,7 @@ pub enum CopyError {
         error: FsError,
     },
     /// A local file became shorter while it was copied.
-    #[error("{0}: changed while it was copied")]
+    #[error("{}: changed while it was copied", shown(.0))]
     Changed(PathBuf),
     /// Some of it cannot be read any more. Everything else was copied.
     #[error(

@@ -1,11 +1,14 @@
 //! What can go wrong for a program that uses this library.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use daos_dsm::client::DsmError;
 use daos_dsp::FsError;
 use daos_dsr::{class::ClassError, client::DsrError};
-use daos_types::ParseError;
+use daos_types::{
+    ParseError,
+    text::{escape, escape_bytes},
+};
 use daos_xstream::FabricError;
 
 /// Why a call failed.
@@ -18,7 +21,7 @@ pub enum DaosError {
     )]
     NotNamed,
     /// The file that says where the system is cannot be used. Nothing was sent.
-    #[error("{path}: {why}")]
+    #[error("{}: {}", shown(path), escape(why))]
     NoSystem {
         /// The file.
         path: PathBuf,
@@ -27,7 +30,9 @@ pub enum DaosError {
     },
     /// The system wants to know who calls over the network, and this user has no key. Nothing was sent.
     #[error(
-        "system {system} lets nobody in over the network without a key; ask its administrator for one and put it into {}", path.display()
+        "system {} lets nobody in over the network without a key; ask its administrator for one and put it into {}",
+        escape(system),
+        shown(path)
     )]
     NoKey {
         /// The system.
@@ -53,6 +58,19 @@ pub enum DaosError {
     /// A text is not what it should be. Nothing was sent.
     #[error(transparent)]
     Parse(#[from] ParseError),
+    /// The user's key file exists and cannot be read. Nothing was sent.
+    #[error("{}: {why}; DAOS_KEY_FILE names the file with your key", shown(path))]
+    KeyFile {
+        /// The file.
+        path: PathBuf,
+        /// Why it cannot be read.
+        why: String,
+    },
+}
+
+/// A path for messages, which end up on terminals.
+pub(crate) fn shown(path: &Path) -> String {
+    escape_bytes(path.as_os_str().as_encoded_bytes())
 }
 
 impl DaosError {
@@ -71,7 +89,7 @@ impl DaosError {
             Self::Fs(error) => error.errno(),
             Self::Object(DsrError::HalfDone(_) | DsrError::GivenUp) => 5,
             Self::NotNamed | Self::Class(_) | Self::Parse(_) | Self::Object(_) => 22,
-            Self::NoKey { .. } => 13,
+            Self::NoKey { .. } | Self::KeyFile { .. } => 13,
             Self::NoSystem { .. } | Self::World(_) => 111,
         }
     }

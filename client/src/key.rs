@@ -2,8 +2,9 @@
 //!
 //! An engine on the same node gives a process its key: there the kernel says who asks. On a node without one the user has a file.
 
-use std::{env, fs, path::PathBuf, time::Duration};
+use std::{env, fs::File, io::ErrorKind, path::PathBuf, time::Duration};
 
+use daos_types::input::Limit;
 use daos_xstream::{
     Address, Clock, Env, FabricError, Pair,
     rpc::{Call, Endpoint, EndpointConfig, Status, system},
@@ -21,6 +22,7 @@ use crate::{
 
 /// How long an engine on the same node has to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
+const KEY_FILE: Limit = Limit { what: "a key file", bytes_max: 1 << 20 };
 
 /// The network as this system wants it.
 pub fn secured(
@@ -71,7 +73,12 @@ fn read(system: &System) -> Result<UserKey, DaosError> {
     let home = || PathBuf::from(env::var_os("HOME").unwrap_or_default());
     let default = || home().join(".config/daos").join(format!("{}.key", system.system));
     let path = env::var_os("DAOS_KEY_FILE").map_or_else(default, PathBuf::from);
-    let text = fs::read_to_string(&path).ok();
+    let text = match File::open(&path).and_then(|file| KEY_FILE.read_text(file)) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            return Err(DaosError::KeyFile { path, why: error.to_string() });
+        }
+        text => text.ok(),
+    };
     text.and_then(|text| text.parse().ok())
         .ok_or_else(|| DaosError::NoKey { system: system.system.clone(), path })
 }

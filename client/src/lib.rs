@@ -47,7 +47,7 @@ pub use container::{At, Container};
 pub use env::{ClientClock, ClientEnv, ClientFabric, ClientRng, Tasks};
 pub use error::DaosError;
 pub use event::{Event, EventQueue};
-pub use objects::{Array, Document, Kv};
+pub use objects::{Array, Document, Kv, VALUE_BYTES_MAX};
 pub use system::{PROTOCOL, Rank, RankTarget, System};
 
 pub use daos_dsm::{

@@ -7,6 +7,8 @@
 //! of many clients that try the same thing, one succeeds. The others get `false`, and have changed nothing. These calls need a
 //! timed container, the usual kind; in a transactional one they fail.
 
+use std::collections::BTreeSet;
+
 use daos_dsr::client::{
     Anchor, Change, Condition, Container as Objects, DsrError, Fetched, Page, Punch, ReadOutcome, Record,
 };
@@ -14,6 +16,9 @@ use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Env, IoBuffer, rpc::Status};
 
 use crate::{At, ClientEnv, Container, DaosError, container::read_epoch};
+
+/// The largest value of a key, in bytes. A class `DYN_…` takes 32 bytes less.
+pub const VALUE_BYTES_MAX: u64 = daos_dsm::rpc::object::REQUEST_DATA_BYTES_MAX;
 
 /// A key-value object: key → value.
 pub struct Kv<E: Env = ClientEnv> {
@@ -83,6 +88,11 @@ impl<E: Env> Kv<E> {
     /// Reads one value.
     pub async fn get(&self, at: impl Into<At>, key: &[u8]) -> Result<Fetched, DaosError> {
         Ok(self.inner.get(read_epoch(at.into()), key).await?)
+    }
+
+    /// The epoch in which a key was last written or removed, if the store knows one. A class `DYN_…` reports no removals.
+    pub async fn version(&self, key: &[u8]) -> Result<Option<Epoch>, DaosError> {
+        Ok(self.inner.version(key).await?)
     }
 
     /// Removes keys; those that are not there are no error.
@@ -296,6 +306,11 @@ impl<E: Env> Array<E> {
         let (room, result) = self.read(at, offset, IoBuffer::zeroed(length)).await;
         result?;
         Ok(room.as_slice().to_vec())
+    }
+
+    /// The epochs in which the `length` bytes at `offset` were last written or removed.
+    pub async fn versions(&self, offset: u64, length: u64) -> Result<BTreeSet<Epoch>, DaosError> {
+        Ok(self.inner.versions(offset, length).await?)
     }
 
     /// One more than the highest offset that holds data.

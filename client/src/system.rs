@@ -1,10 +1,12 @@
 //! Where a system is: the file that an engine writes for its clients.
 
 use std::{
-    env, fs,
+    env,
+    fs::File,
     path::{Path, PathBuf},
 };
 
+use daos_types::input::Limit;
 use daos_xstream::Address;
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +19,8 @@ pub const PROTOCOL: u32 = daos_xstream::rpc::PROTOCOL_VERSION as u32;
 const USUAL: [&str; 3] = ["/etc/daos/daos.json", "/run/daos/daos.json", "/var/lib/daos/daos.json"];
 /// Says what the engine of this machine is to be, if it has one.
 const SERVER_FILE: &str = "/etc/daos/server.yml";
+/// Enough for the addresses of about 100,000 targets.
+const AGENT_FILE: Limit = Limit { what: "an agent file", bytes_max: 16 << 20 };
 
 /// The engines of a system and their addresses, as in `daos.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +59,8 @@ impl System {
     pub fn read(path: &Path) -> Result<Self, DaosError> {
         let file: PathBuf = if path.is_dir() { path.join("daos.json") } else { path.to_owned() };
         let wrong = |why: String| DaosError::NoSystem { path: file.clone(), why };
-        let text = fs::read_to_string(&file).map_err(|error| match error.kind() {
+        let text = File::open(&file).and_then(|source| AGENT_FILE.read_text(source));
+        let text = text.map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => wrong("no engine is running there".to_owned()),
             _ => wrong(error.to_string()),
         })?;

@@ -1,6 +1,9 @@
 //! What can go wrong with a file system call.
 
 use daos_dsr::client::DsrError;
+use daos_types::text::escape_bytes;
+
+use crate::{NAME_BYTES_MAX, PATH_BYTES_MAX};
 
 /// Numbers of errors, as Linux has them.
 pub mod errno {
@@ -64,7 +67,9 @@ pub enum FsError {
     #[error("{0}: too many levels of symbolic links")]
     Loop(String),
     /// A name or path is longer than allowed.
-    #[error("{0}: name too long")]
+    #[error(
+        "{0}: name too long: a name may have at most {NAME_BYTES_MAX} bytes, and a path {PATH_BYTES_MAX}"
+    )]
     NameTooLong(String),
     /// The arguments make no sense. The text says why.
     #[error("{0}")]
@@ -141,7 +146,7 @@ impl FsError {
     }
 }
 
-/// A name for messages.
+/// A name for messages, which end up on terminals.
 pub(crate) fn shown(name: &[u8]) -> String {
-    String::from_utf8_lossy(name).into_owned()
+    escape_bytes(name)
 }

@@ -28,6 +28,7 @@ mod inode;
 pub mod layout;
 mod locks;
 mod opened;
+mod parents;
 mod path;
 mod removal;
 mod rename;

@@ -47,6 +47,20 @@ pub(crate) fn check_name(name: &[u8]) -> Result<(), FsError> {
     Ok(())
 }
 
+/// Refuses what cannot be a path.
+pub(crate) fn check_path(path: &[u8]) -> Result<(), FsError> {
+    if path.is_empty() {
+        return Err(FsError::NotFound(String::new()));
+    }
+    if path.len() > PATH_BYTES_MAX {
+        return Err(FsError::NameTooLong(shown(&path[..80])));
+    }
+    if path.contains(&0) {
+        return Err(FsError::Invalid("a path with a zero byte".to_owned()));
+    }
+    Ok(())
+}
+
 fn components(path: &[u8]) -> impl DoubleEndedIterator<Item = Vec<u8>> + '_ {
     path.split(|byte| *byte == b'/').filter(|part| !part.is_empty()).map(<[u8]>::to_vec)
 }
@@ -57,15 +71,7 @@ pub(crate) async fn walk<T: Store>(
     path: &[u8],
     at_end: Last,
 ) -> Result<Walked<T>, FsError> {
-    if path.is_empty() {
-        return Err(FsError::NotFound(String::new()));
-    }
-    if path.len() > PATH_BYTES_MAX {
-        return Err(FsError::NameTooLong(shown(&path[..80])));
-    }
-    if path.contains(&0) {
-        return Err(FsError::Invalid("a path with a zero byte".to_owned()));
-    }
+    check_path(path)?;
     let mut slash = path.ends_with(b"/");
     let mut pending: VecDeque<Vec<u8>> = components(path).collect();
     let mut way = vec![root];

@@ -163,6 +163,10 @@ impl From<DaosError> for Fault {
                 let _ = writeln!(io::stderr(), "daos: {error}");
                 Self::UNREACH
             }
+            DaosError::KeyFile { .. } => {
+                let _ = writeln!(io::stderr(), "daos: {error}");
+                Self::of_status(error.status())
+            }
             DaosError::Fs(error) => error.into(),
             error => Self::of_status(error.status()),
         }

@@ -147,7 +147,8 @@ fn named(name: Option<&str>) -> Result<System, Fault> {
     }
     let system = System::find(None)?;
     if name != system.system && name != DEFAULT_NAME {
-        let _ = writeln!(io::stderr(), "daos: the system is called {}, not {name}", system.system);
+        let (called, wanted) = (system.system.escape_debug(), name.escape_debug());
+        let _ = writeln!(io::stderr(), "daos: the system is called {called}, not {wanted}");
         return Err(Fault::NONEXIST);
     }
     Ok(system)

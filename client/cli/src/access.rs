@@ -1,6 +1,6 @@
 //! Who may do what with a pool or a container: the commands of both programs.
 
-use std::{fs, path::PathBuf, process::Command};
+use std::{path::PathBuf, process::Command};
 
 use clap::{Args, Subcommand};
 use daos::{Acl, Capabilities, Client, DaosError, Entry, OpenOptions, Ownership};
@@ -135,7 +135,7 @@ async fn run<Place: Args>(
             }
         }
         AclCommand::OverwriteAcl { acl_file, .. } => {
-            let text = fs::read_to_string(acl_file);
+            let text = crate::input::acl_file(acl_file);
             let text = text.map_err(|error| Failure::new(22, format!("{}: {error}", acl_file.display())))?;
             let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
             entries = lines.filter(|line| !line.is_empty()).map(parsed).collect::<Result<_, _>>()?;

@@ -6,6 +6,7 @@ mod access;
 mod accounts;
 pub mod daos;
 pub mod dmg;
+mod input;
 pub mod moments;
 pub mod output;
 mod owner;

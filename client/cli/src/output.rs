@@ -2,14 +2,18 @@
 //!
 //! The object has DAOS's form: `{"response": …, "error": null, "status": 0}`. On failure `response` is null, `error` says
 //! what happened and what to do, and `status` is the code. Errors for people go to standard error, in one line.
+//!
+//! Names come from other users, so everything but raw data passes an escape here. Only line feeds and tabs pass in
+//! [`Answer::text`]: a command that puts one name on each line uses [`lines`] or [`table`], which escape those too.
 
 use std::{
-    io::{self, Write},
+    io::{self, IsTerminal, Write},
     process::ExitCode,
 };
 
 use clap::Parser;
 use daos::{DaosError, copy::CopyError};
+use daos_types::text::{escape, escape_bytes, escape_json, escape_lines, is_command};
 use daos_xstream::rpc::Status;
 use serde::Serialize;
 
@@ -50,7 +54,7 @@ impl Failure {
 
     /// A failure with an errno, or a number of our own, and what to do.
     pub fn new(status: i32, message: impl Into<String>) -> Self {
-        Self { status, message: message.into() }
+        Self { status, message: escape(&message.into()).into_owned() }
     }
 }
 
@@ -62,7 +66,11 @@ impl From<DaosError> for Failure {
 
 impl From<CopyError> for Failure {
     fn from(error: CopyError) -> Self {
-        Self::with_remedy(error.errno(), error.to_string())
+        match error {
+            // This error lists the missing files, one on each line, and has escaped their names.
+            CopyError::Damaged { .. } => Self { status: error.errno(), message: error.to_string() },
+            _ => Self::with_remedy(error.errno(), error.to_string()),
+        }
     }
 }
 
@@ -106,6 +114,26 @@ pub fn print(bytes: &[u8]) -> Result<(), Failure> {
     }
 }
 
+/// Writes a stored value to standard output: as it is into a pipe or file, and as text to a terminal.
+pub fn print_value(value: &[u8]) -> Result<(), Failure> {
+    if !io::stdout().is_terminal() {
+        return print(value);
+    }
+    let chunks =
+        value.utf8_chunks().map(|chunk| escape_layout(chunk.valid()) + &escape_bytes(chunk.invalid()));
+    print(chunks.collect::<String>().as_bytes())
+}
+
+/// Writes a message to standard error, as text. A closed standard error is no reason to end.
+pub fn warn(message: &str) {
+    let _ = writeln!(io::stderr(), "{}", escape_layout(message));
+}
+
+/// Escapes everything but line feeds and tabs.
+fn escape_layout(text: &str) -> String {
+    text.split('\t').map(escape_lines).collect::<Vec<_>>().join("\t")
+}
+
 /// The status of a failure that nobody is told of: nobody listens.
 const QUIET: i32 = 32;
 /// The exit code that shells give a program that SIGPIPE has ended.
@@ -120,11 +148,18 @@ impl From<io::Error> for Failure {
 /// Parses the command line; if it is wrong, says so (also as JSON, if that is asked for) and gives the exit code.
 pub fn parse<P: Parser>(program: &str) -> Result<P, ExitCode> {
     P::try_parse().map_err(|error| {
-        let json = std::env::args().any(|argument| argument == "-j" || argument == "--json");
-        if !error.use_stderr() || !json {
+        let json = std::env::args_os().any(|argument| argument == "-j" || argument == "--json");
+        // Clap quotes a wrong argument as it is, between its own colours.
+        let is_harmless =
+            !std::env::args_os().any(|argument| argument.to_string_lossy().contains(is_command));
+        if !error.use_stderr() || !json && is_harmless {
             error.exit();
         }
         let text = error.to_string();
+        if !json {
+            warn(text.trim_end());
+            return ExitCode::from(2);
+        }
         let line = text.lines().next().unwrap_or_default();
         let line = line.strip_prefix("error: ").unwrap_or(line).to_owned();
         finish(program, true, Err(Failure::new(22, line)));
@@ -144,7 +179,7 @@ pub fn finish(program: &str, json: bool, outcome: Result<Answer, Failure>) -> Ex
     let print_json = |envelope: &Envelope| {
         let mut text = serde_json::to_string_pretty(envelope).expect("answers are plain data");
         text.push('\n');
-        print(text.as_bytes())
+        print(escape_json(&text).as_bytes())
     };
     let printed = match outcome {
         Ok(Answer { response, .. }) if json => print_json(&Envelope { response, error: None, status: 0 }),
@@ -152,7 +187,7 @@ pub fn finish(program: &str, json: bool, outcome: Result<Answer, Failure>) -> Ex
             if !text.is_empty() && !text.ends_with('\n') {
                 text.push('\n');
             }
-            print(text.as_bytes())
+            print(escape_layout(&text).as_bytes())
         }
         Err(failure) => Err(failure),
     };
@@ -166,8 +201,7 @@ pub fn finish(program: &str, json: bool, outcome: Result<Answer, Failure>) -> Ex
             return ExitCode::FAILURE;
         }
     }
-    // Standard error may be closed, too: then the exit code says it.
-    let _ = writeln!(io::stderr(), "{program}: {message}");
+    warn(&format!("{program}: {message}"));
     ExitCode::FAILURE
 }
 
@@ -178,8 +212,14 @@ pub fn completion(shell: clap_complete::Shell, command: &mut clap::Command, prog
     Answer::new(serde_json::Value::Null, String::from_utf8_lossy(&script))
 }
 
+/// Puts each name on a line of its own.
+pub fn lines(names: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
+    names.into_iter().map(|name| escape_bytes(name.as_ref())).collect::<Vec<_>>().join("\n")
+}
+
 /// Lays out rows in columns, each as wide as its widest cell; the first row is the head.
 pub fn table(rows: &[Vec<String>]) -> String {
+    let rows: Vec<Vec<_>> = rows.iter().map(|row| row.iter().map(|cell| escape(cell)).collect()).collect();
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns)
         .map(|column| {

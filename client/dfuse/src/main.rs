@@ -26,7 +26,7 @@ mod xattrs;
 
 use std::process::ExitCode;
 
-use daos_cli::output::parse;
+use daos_cli::output::{parse, warn};
 
 use crate::arguments::Dfuse;
 
@@ -42,7 +42,7 @@ fn main() -> ExitCode {
     match outcome {
         Ok(code) => code,
         Err(failure) => {
-            eprintln!("dfuse: {}", failure.message);
+            warn(&format!("dfuse: {}", failure.message));
             ExitCode::FAILURE
         }
     }

@@ -3,7 +3,6 @@
 use std::{
     cell::{Cell, RefCell},
     collections::{HashMap, HashSet},
-    io::{self, Write},
     rc::Rc,
     time::Duration,
 };
@@ -12,6 +11,7 @@ use daos::{
     ClientEnv, Container, Fs, FsError, Objects, Pool,
     fs::{Attributes, FileType, Inode, SetAttributes, errno},
 };
+use daos_cli::output::warn;
 use daos_xstream::{Clock, Env, Time, timeout};
 use serde_json::json;
 
@@ -53,7 +53,7 @@ impl From<FsError> for Refused {
         let number = error.errno();
         if number == errno::EIO || !KERNELS.contains(&number) {
             // All that the program hears is "input/output error". The reason is for who keeps the mount in the foreground.
-            let _ = writeln!(io::stderr(), "dfuse: {error}");
+            warn(&format!("dfuse: {error}"));
         }
         Self(number)
     }

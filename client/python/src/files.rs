@@ -28,6 +28,12 @@ fn attributes(world: &World, mode: u32) -> Attributes {
     Attributes::new(mode, identity.uid, identity.gid)
 }
 
+/// The path that the link at `link` names with `target`.
+fn linked_path(link: &[u8], target: &[u8]) -> Vec<u8> {
+    let folder = link.iter().rposition(|byte| *byte == b'/').filter(|_| !target.starts_with(b"/"));
+    [&link[..folder.map_or(0, |slash| slash + 1)], target].concat()
+}
+
 /// What is known of a file or folder.
 #[pyclass(frozen, get_all, module = "daos")]
 pub struct Entry {
@@ -144,6 +150,15 @@ impl Mount {
         )
     }
 
+    /// Makes a folder and its missing parents. Returns whether the folder is new.
+    #[pyo3(signature = (path, mode = 0o755))]
+    fn makedirs(&self, py: Python<'_>, path: Name, mode: u32) -> PyResult<Py<PyAny>> {
+        let make = move |fs: Rc<FileSystem>, world: Rc<World>| async move {
+            Ok(fs.mkdir_all(&path.0, attributes(&world, mode)).await?)
+        };
+        self.0.call(py, make, plain)
+    }
+
     /// Removes an empty folder.
     fn rmdir(&self, py: Python<'_>, path: Name) -> PyResult<Py<PyAny>> {
         self.act(py, move |fs, _| async move { fs.rmdir(&path.0).await })
@@ -198,6 +213,7 @@ impl Mount {
         };
         let opened = self.0.opened();
         let open = move |fs: Rc<FileSystem>, world: Rc<World>| async move {
+            let mut path = path;
             let file = loop {
                 let made = match is_made {
                     true => fs.create(&path.0, attributes(&world, permissions)).await,
@@ -208,8 +224,12 @@ impl Mount {
                     made => break made?,
                 }
                 match fs.open(&path.0).await {
-                    // Somebody has removed it just now.
-                    Err(FsError::NotFound(_)) if is_made => {}
+                    // The name is a dangling link, whose target is made as POSIX does. Or the file was removed just now.
+                    Err(FsError::NotFound(_)) if is_made => {
+                        if let Ok(target) = fs.readlink(&path.0).await {
+                            path.0 = linked_path(&path.0, &target);
+                        }
+                    }
                     file => {
                         let file = file?;
                         if is_cut {

@@ -106,6 +106,12 @@ async fn start<E: Env, T: Store>(
             Place { parent, name: to_name.to_vec(), path: to.to_vec() }
         }
     };
+    // The copy of a link would replace the file that the link leads to, and leave a loop.
+    let is_link = source.lstat(from).await.map_err(read)?.file_type == FileType::Symlink;
+    if is_link && place.parent.stat(&place.name).await.is_ok_and(|replaced| replaced.object == inode.object) {
+        let what = "the link that is copied leads to this file; name another place";
+        return Err(write(FsError::Invalid(what.to_owned())));
+    }
     let own = place.parent.object();
     copy_entry(job, &directory, from_name, &place, own).await.map(drop)
 }

@@ -24,12 +24,11 @@ use crate::{
         },
         target::{HandleInfo, Order},
     },
+    target::{SPREAD_MS, TICK_MS},
 };
 
 /// The longest that a request waits for an epoch.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// How often the clock is looked at while somebody waits for a time.
-const TICK: Duration = Duration::from_millis(crate::target::TICK_MS);
 
 impl<E: Env> PoolService<E> {
     /// The procedures that answer with the handle's epochs.
@@ -120,14 +119,22 @@ impl<E: Env> PoolService<E> {
             container::EPOCH_WAIT => {
                 let epoch = ask.body::<EpochRequest>()?.epoch;
                 let end = ask.responder.deadline().min(self.env.clock().now() + WAIT_MAX);
-                while self.epoch_now() <= epoch {
+                // The caller's next change must get a later epoch, also from an engine whose clock is behind.
+                let spread_ms = if self.reach.is_wide() { SPREAD_MS } else { 0 };
+                let over_ms = (epoch.0 / TICK_MS * TICK_MS).saturating_add(TICK_MS + spread_ms);
+                loop {
                     let now = self.env.clock().now();
+                    let left_ms = over_ms.saturating_sub(now.0 / 1_000_000 + self.ahead.get());
+                    if left_ms == 0 {
+                        return Ok(());
+                    }
                     if now >= end {
                         return Err(Status::TIMED_OUT.into());
                     }
-                    self.env.clock().sleep_until(end.min(now + TICK)).await;
+                    // The clock may be set ahead meanwhile, so no sleep is longer than a tick.
+                    let pause = Duration::from_millis(left_ms.min(TICK_MS));
+                    self.env.clock().sleep_until(end.min(now + pause)).await;
                 }
-                Ok(())
             }
             container::SNAPSHOT_DESTROY => self.snapshot_destroy(ask, pool, container).await,
             container::EPOCH_HOLD | container::EPOCH_DISCARD => {

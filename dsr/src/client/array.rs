@@ -1,12 +1,15 @@
 //! Byte arrays.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use daos_types::{Epoch, ObjectId, ObjectType};
-use daos_xstream::IoBuffer;
+use daos_xstream::{Env, IoBuffer};
 
 use super::{
-    ARRAY_BYTES_MAX, Change, Condition, DsrError, Extent, ExtentKind, ObjectAddress, Punch, Step,
+    ARRAY_BYTES_MAX, Change, Condition, Container, DsrError, Extent, ExtentKind, ObjectAddress, Punch, Step,
     TargetObjects, all, index::Entry, object::Object,
 };
 use crate::striping::Piece;
@@ -30,6 +33,23 @@ impl ReadOutcome {
             .filter(|extent| extent.kind == ExtentKind::Data)
             .map(|extent| extent.range.end - extent.range.start)
             .sum()
+    }
+}
+
+impl<E: Env> Array<Container<E>> {
+    /// The epochs in which the `length` bytes at `offset` were last written or removed.
+    pub async fn versions(&self, offset: u64, length: u64) -> Result<BTreeSet<Epoch>, DsrError> {
+        let range = offset..end_of(offset, length)?;
+        let look = async || {
+            let shards = self.shards_of(Epoch::MAX, range.clone()).await?.into_iter();
+            let asked = shards.map(|shard| self.0.targets().versions(shard, range.clone())).collect();
+            let mut epochs = BTreeSet::new();
+            for found in all(asked).await {
+                epochs.extend(found?);
+            }
+            Ok(epochs)
+        };
+        if range.is_empty() { Ok(BTreeSet::new()) } else { self.0.repeat(look).await }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Objects of single targets through DSM's client half: the [`TargetObjects`] of the real system and of the simulator.
 
-use std::{cell::RefCell, ops::Range, rc::Rc};
+use std::{cell::RefCell, collections::BTreeSet, ops::Range, rc::Rc};
 
 use daos_dsm::{
     client::{ContainerHandle, DsmError, ObjectAddress, ObjectIo, Parts, ReadPiece},
@@ -72,6 +72,37 @@ impl<E: Env> Container<E> {
     /// The same, with changes that are acknowledged only once they survive any crash.
     pub fn durable(&self) -> Self {
         Self { flags: self.flags | flags::DURABLE, ..self.clone() }
+    }
+
+    /// The epoch of a key's newest version, and whether that version is a value and not a removal.
+    pub(super) async fn version(
+        &self,
+        at: ObjectAddress,
+        key: &[u8],
+    ) -> Result<Option<(Epoch, bool)>, DsrError> {
+        let fetched = self.objects.fetch(at, Epoch::MAX, b"", &[ReadRecord::Value { key, room: 0 }]).await?;
+        let outcome = fetched.records().next().map(|record| record.outcome);
+        Ok(match outcome {
+            Some(Outcome::Value { epoch, .. }) => Some((epoch, true)),
+            Some(Outcome::Punched(epoch)) => Some((epoch, false)),
+            _ => None,
+        })
+    }
+
+    /// The epochs of the writes and punches that one shard shows in a range of an array. No data travels.
+    pub(super) async fn versions(
+        &self,
+        at: ObjectAddress,
+        range: Range<u64>,
+    ) -> Result<BTreeSet<Epoch>, DsrError> {
+        let (mut epochs, mut start) = (BTreeSet::new(), range.start);
+        while start < range.end {
+            let pieces = self.objects.places(at, Epoch::MAX, start, range.end - start).await?;
+            let changed = pieces.iter().filter(|piece| !matches!(piece.kind, PieceKind::Miss));
+            epochs.extend(changed.map(|piece| piece.epoch));
+            start = pieces.last().map_or(range.end, |last| last.range.end);
+        }
+        Ok(epochs)
     }
 
     /// The container handle.

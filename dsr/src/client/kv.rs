@@ -3,9 +3,11 @@
 use std::{collections::BTreeMap, pin::Pin};
 
 use daos_types::{Epoch, ObjectId, ObjectType};
+use daos_xstream::Env;
 
 use super::{
-    Anchor, Change, Condition, DsrError, Fetched, Listing, Page, Punch, Record, TargetObjects, all,
+    Anchor, Change, Condition, Container, DsrError, Fetched, Listing, Page, Punch, Record, TargetObjects,
+    all,
     object::Object,
     splitting::{Known, Splitting},
 };
@@ -20,6 +22,23 @@ pub struct Kv<T> {
 
 /// A call of a store that splits. It is boxed, so that the futures of other stores stay small.
 type Boxed<'a, R> = Pin<Box<dyn Future<Output = Result<R, DsrError>> + 'a>>;
+
+impl<E: Env> Kv<Container<E>> {
+    /// The epoch in which a key was last written or removed, if the store knows one.
+    ///
+    /// A store that splits moves only values, so it reports no removals. A value that has moved has the epoch of the move.
+    pub async fn version(&self, key: &[u8]) -> Result<Option<Epoch>, DsrError> {
+        let (object, targets) = (&self.object, self.object.targets());
+        let look = async || match self.split(async |store| store.locate(key).await) {
+            Some(located) => {
+                let (shard, stored) = located.await?;
+                Ok(targets.version(object.shard(shard)?, &stored).await?.filter(|(_, is_value)| *is_value))
+            }
+            None => targets.version(object.shard_of_key(key)?, key).await,
+        };
+        Ok(object.repeat(look).await?.map(|(epoch, _)| epoch))
+    }
+}
 
 impl<T: TargetObjects> Kv<T> {
     /// A handle of the KV `id`. No request is made.

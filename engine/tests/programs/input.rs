@@ -230,7 +230,7 @@ pub fn requests() {
     engine.daos(&["kv", "put", "tank", "box", "1", &key, "x"]).refused(&["key", "65536"]);
     let value = vec![7; (16 << 20) + 1];
     let large = engine.run_with("daos", &["kv", "put", "tank", "box", "1", "big", "-"], &value);
-    large.refused(&["16777217", "16777216"]);
+    large.refused(&["standard input", "at most 16.0 MiB"]);
     let value = &value[1..];
     engine.run_with("daos", &["kv", "put", "tank", "box", "2", "big", "-"], value).ok();
     let back = engine.daos(&["kv", "get", "tank", "box", "2", "big"]).ok();

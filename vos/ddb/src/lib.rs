@@ -15,6 +15,7 @@ mod world;
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::{Parser, Subcommand};
+use daos_types::text::{escape, escape_json, escape_lines, is_command};
 use uuid::Uuid;
 
 pub use world::{Files, ToolWorld, block_on};
@@ -110,12 +111,24 @@ pub struct Answer {
 
 /// Runs the program.
 pub fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    // Clap quotes a wrong argument as it is, between its own colours.
+    let is_harmless = !std::env::args_os().any(|argument| argument.to_string_lossy().contains(is_command));
+    let arguments = match Arguments::try_parse() {
+        Ok(arguments) => arguments,
+        Err(error) if is_harmless || !error.use_stderr() => error.exit(),
+        Err(error) => {
+            eprint!("{}", escape_lines(&error.to_string()));
+            return ExitCode::from(2);
+        }
+    };
     let json = arguments.json || matches!(arguments.command, Command::Dump { .. });
     match commands::run(&arguments) {
         Ok(answer) => {
             if json {
-                println!("{}", serde_json::to_string_pretty(&answer.value).expect("plain data"));
+                println!(
+                    "{}",
+                    escape_json(&serde_json::to_string_pretty(&answer.value).expect("plain data"))
+                );
             } else {
                 print!("{}", text::of(&answer.value));
             }
@@ -123,9 +136,9 @@ pub fn main() -> ExitCode {
         }
         Err(Failure(message)) => {
             if json {
-                println!("{}", serde_json::json!({ "error": message }));
+                println!("{}", escape_json(&serde_json::json!({ "error": message }).to_string()));
             }
-            eprintln!("ddb: {message}");
+            eprintln!("ddb: {}", escape(&message));
             ExitCode::FAILURE
         }
     }

@@ -1,5 +1,6 @@
 //! Answers for people: fields as lines, lists of alike things as tables.
 
+use daos_types::text::escape;
 use serde_json::{Map, Value};
 
 /// The text of an answer.
@@ -31,7 +32,7 @@ fn put(text: &mut String, value: &Value, depth: usize) {
 
 fn word(value: &Value) -> String {
     match value {
-        Value::String(word) => word.clone(),
+        Value::String(word) => escape(word).into_owned(),
         Value::Null => "-".to_owned(),
         other => other.to_string(),
     }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     moments::epoch_of,
-    output::{Answer, Failure},
+    output::{Answer, Failure, lines},
 };
 
 /// Entries of a folder by name.
@@ -39,7 +39,7 @@ pub async fn run(client: &Client, place: &Remote, from: &str, to: Option<&str>) 
     };
     let outcome = compared.await;
     let changes = opened.close(outcome).await?;
-    let text: Vec<String> = changes.iter().map(|(sign, path)| format!("{sign} {path}")).collect();
+    let text = lines(changes.iter().map(|(sign, path)| format!("{sign} {path}")));
     let list: Vec<_> = changes
         .iter()
         .map(|(sign, path)| {
@@ -51,11 +51,12 @@ pub async fn run(client: &Client, place: &Remote, from: &str, to: Option<&str>) 
             json!({ "change": change, "path": path })
         })
         .collect();
-    Ok(Answer::new(json!({ "changes": list }), text.join("\n")))
+    Ok(Answer::new(json!({ "changes": list }), text))
 }
 
-async fn entries(fs: &FileSystem, path: &[u8]) -> Result<Entries, Failure> {
-    let (mut found, mut anchor) = (Entries::new(), Some(Anchor::default()));
+/// The entries of a folder. Nothing is listed unless `is_folder`, because a link in a folder's place would be followed.
+async fn entries(fs: &FileSystem, path: &[u8], is_folder: bool) -> Result<Entries, Failure> {
+    let (mut found, mut anchor) = (Entries::new(), is_folder.then(Anchor::default));
     while let Some(from) = anchor {
         let page = match fs.list(path, &from, PAGE_ENTRIES).await {
             // It was not there yet, or is no more, or is no folder.
@@ -85,10 +86,11 @@ async fn compare(
     if before.stat(root).await.is_err() {
         after.stat(root).await.map_err(failure)?;
     }
-    let (mut changes, mut pending) = (Vec::new(), vec![root.trim_end_matches('/').as_bytes().to_vec()]);
-    while let Some(folder) = pending.pop() {
+    let mut changes = Vec::new();
+    let mut pending = vec![(root.trim_end_matches('/').as_bytes().to_vec(), true, true)];
+    while let Some((folder, was_folder, is_folder)) = pending.pop() {
         let path = [&folder[..], b"/"].concat();
-        let (old, new) = both(entries(before, &path), entries(after, &path)).await;
+        let (old, new) = both(entries(before, &path, was_folder), entries(after, &path, is_folder)).await;
         let (old, new) = (old?, new?);
         let names = old.keys().chain(new.keys().filter(|name| !old.contains_key(*name)));
         for name in names {
@@ -104,8 +106,9 @@ async fn compare(
             }
             let is_directory =
                 |inode: Option<&Inode>| inode.is_some_and(|inode| inode.file_type == FileType::Directory);
-            if is_directory(old.get(name)) || is_directory(new.get(name)) {
-                pending.push(path);
+            let (was_folder, is_folder) = (is_directory(old.get(name)), is_directory(new.get(name)));
+            if was_folder || is_folder {
+                pending.push((path, was_folder, is_folder));
             }
         }
     }

@@ -7,13 +7,14 @@ use daos::{
     copy::{self, CopyOptions, Progress},
     fs::{Entry, FileType, Inode},
 };
+use daos_types::text::escape_bytes;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use super::{Opened, arguments::FilesystemCommand, diff, options, streams, tree};
 use crate::{
     moments::utc,
-    output::{Answer, Failure, table},
+    output::{Answer, Failure, lines, table},
 };
 
 /// Entries that one request lists.
@@ -258,9 +259,14 @@ async fn list(client: &Client, place: &Remote, long: bool) -> Result<Answer, Fai
     entries.sort_by(|left, right| left.name.cmp(&right.name));
     let name = |entry: &Entry| String::from_utf8_lossy(&entry.name).into_owned();
     let text = if long {
-        table(&entries.iter().map(|entry| long_row(&entry.inode, name(entry))).collect::<Vec<_>>())
+        table(
+            &entries
+                .iter()
+                .map(|entry| long_row(&entry.inode, escape_bytes(&entry.name)))
+                .collect::<Vec<_>>(),
+        )
     } else {
-        entries.iter().map(name).collect::<Vec<_>>().join("\n")
+        lines(entries.iter().map(|entry| &entry.name))
     };
     let response: Vec<_> = entries.iter().map(|entry| attributes(&entry.inode, &name(entry))).collect();
     Ok(Answer::new(json!({ "entries": response }), text))

@@ -1,9 +1,11 @@
 //! `daos`: work with pools, containers, objects and files.
 
 mod arguments;
+mod arrays;
 mod attributes;
 mod containers;
 mod diff;
+mod epochs;
 mod files;
 mod objects;
 mod options;
@@ -57,7 +59,7 @@ async fn run(client: &Client, command: Command, json: bool) -> Result<Answer, Fa
         Command::Container(command) => containers::run(client, command).await,
         Command::Filesystem(command) => files::run(client, command, json).await,
         Command::Kv(command) => objects::kv(client, command, json).await,
-        Command::Array(command) => objects::array(client, command, json).await,
+        Command::Array(command) => arrays::run(client, command, json).await,
         Command::Object(command) => objects::object(client, command, json).await,
         Command::Completion { .. } => unreachable!("handled before the system is asked"),
     }

@@ -1,47 +1,46 @@
-//! `daos kv`, `daos array`, `daos object`.
+//! `daos kv` and `daos object`.
 
-use std::{
-    fs::File,
-    io::{self, Read},
-    path::Path,
-};
+use std::{collections::BTreeSet, io, path::Path};
 
 use daos::{
-    Anchor, Array, At, Client, ClientEnv, Epoch, Fetched, Kv, ObjectId, ObjectList, ObjectType, Objects,
-    OpenOptions, ParseError, class,
+    Anchor, At, Client, ClientEnv, Container, DaosError, Epoch, Fetched, ObjectId, ObjectList, ObjectType,
+    Objects, OpenOptions, ParseError, class,
 };
+use daos_types::show_size;
 use serde_json::json;
 
 use super::{
     Opened,
-    arguments::{ArrayCommand, KvCommand, NewObject, ObjectCommand, ObjectPath},
+    arguments::{KvCommand, NewObject, ObjectCommand, ObjectPath},
+    epochs::{self, Change},
 };
-use crate::output::{Answer, Failure, print, table};
+use crate::{
+    input::{Input, VALUE},
+    output::{Answer, Failure, lines, print, print_value, table},
+};
 
 /// Entries that one request lists.
 const PAGE_ENTRIES: u32 = 512;
-/// Bytes that one request of an array moves.
-const PIECE_BYTES: usize = 1 << 20;
+/// The most stored bytes in one JSON answer. The answer is built in memory, at many times that size.
+const JSON_BYTES_MAX: u64 = 256 << 20;
 
 pub async fn kv(client: &Client, command: KvCommand, json_wanted: bool) -> Result<Answer, Failure> {
+    let id = |object: &ObjectPath| object_id(&object.object, ObjectType::KeyValue);
     match command {
         KvCommand::Put { object, key, value, epoch } => {
-            let value = if value == "-" { read_all(&mut io::stdin())? } else { value.into_bytes() };
-            let written = write(client, &object, epoch, async |opened: &Opened, at| {
-                open_kv(opened, &object)?.put(at, key.as_bytes(), &value).await.map_err(Failure::from)
-            });
-            done(written.await?)
+            let value = if value == "-" { Input::open(None)?.read_whole(VALUE)? } else { value.into_bytes() };
+            let change = KeyChange { id: id(&object)?, key, value: Some(value) };
+            epochs::write(client, &object.container, epoch, &change).await
         }
         KvCommand::Del { object, key, epoch } => {
-            let written = write(client, &object, epoch, async |opened: &Opened, at| {
-                open_kv(opened, &object)?.remove(at, &[key.as_bytes()]).await.map_err(Failure::from)
-            });
-            done(written.await?)
+            let change = KeyChange { id: id(&object)?, key, value: None };
+            epochs::write(client, &object.container, epoch, &change).await
         }
         KvCommand::Get { object, key, epoch } => {
-            let fetched = read(client, &object, async |opened: &Opened| {
-                Ok(open_kv(opened, &object)?.get(read_at(epoch), key.as_bytes()).await?)
-            });
+            let fetched =
+                epochs::read(client, &object.container, epoch, async |container: &Container, at| {
+                    Ok(container.kv(id(&object)?)?.get(at, key.as_bytes()).await?)
+                });
             match fetched.await? {
                 Fetched::Value(value) => value_answer(&value, json_wanted),
                 Fetched::Punched => {
@@ -51,63 +50,42 @@ pub async fn kv(client: &Client, command: KvCommand, json_wanted: bool) -> Resul
             }
         }
         KvCommand::List { object, epoch } => {
-            let keys = read(client, &object, async |opened: &Opened| {
+            let keys = epochs::read(client, &object.container, epoch, async |container: &Container, at| {
                 let (kv, mut keys, mut anchor) =
-                    (open_kv(opened, &object)?, Vec::new(), Some(Anchor::default()));
+                    (container.kv(id(&object)?)?, Vec::new(), Some(Anchor::default()));
                 while let Some(from) = anchor {
-                    let page = kv.list(read_at(epoch), &from, PAGE_ENTRIES).await?;
-                    keys.extend(page.items.iter().map(|key| String::from_utf8_lossy(key).into_owned()));
+                    let page = kv.list(at, &from, PAGE_ENTRIES).await?;
+                    keys.extend(page.items);
                     anchor = page.next;
                 }
                 Ok(keys)
             });
             let keys = keys.await?;
-            let text = keys.join("\n");
-            Ok(Answer::new(json!({ "keys": keys }), text))
+            let names: Vec<_> = keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
+            Ok(Answer::new(json!({ "keys": names }), lines(&keys)))
         }
     }
 }
 
-pub async fn array(client: &Client, command: ArrayCommand, json_wanted: bool) -> Result<Answer, Failure> {
-    match command {
-        ArrayCommand::Write { object, offset, input, epoch } => {
-            let data = match &input {
-                Some(path) => read_all(&mut File::open(path).map_err(|error| at_path(path, error))?)?,
-                None => read_all(&mut io::stdin())?,
-            };
-            let written = write(client, &object, epoch, async |opened: &Opened, at| {
-                let array = open_array(opened, &object)?;
-                for (place, piece) in (offset..).step_by(PIECE_BYTES).zip(data.chunks(PIECE_BYTES)) {
-                    array.write_at(at, place, piece).await?;
-                }
-                Ok(())
-            });
-            done(written.await?)
+/// A put, or without a value a removal.
+struct KeyChange {
+    id: ObjectId,
+    key: String,
+    value: Option<Vec<u8>>,
+}
+
+impl Change for KeyChange {
+    async fn versions(&self, container: &Container) -> Result<BTreeSet<Epoch>, DaosError> {
+        Ok(BTreeSet::from_iter(container.kv(self.id)?.version(self.key.as_bytes()).await?))
+    }
+
+    async fn apply(&self, container: &Container, at: At) -> Result<(), Failure> {
+        let (kv, key) = (container.kv(self.id)?, self.key.as_bytes());
+        match &self.value {
+            Some(value) => kv.put(at, key, value).await?,
+            None => kv.remove(at, &[key]).await?,
         }
-        ArrayCommand::Read { object, offset, length, output, epoch } => {
-            let data = read(client, &object, async |opened: &Opened| {
-                let array = open_array(opened, &object)?;
-                let end = array.size(read_at(epoch)).await?.max(offset);
-                let end = length.map_or(end, |length| end.min(offset.saturating_add(length)));
-                let mut data = Vec::new();
-                let mut place = offset;
-                while place < end {
-                    let piece = (end - place).min(PIECE_BYTES as u64);
-                    data.extend(array.read_at(read_at(epoch), place, piece as usize).await?);
-                    place += piece;
-                }
-                Ok(data)
-            });
-            let data = data.await?;
-            match output {
-                None => value_answer(&data, json_wanted),
-                Some(path) => {
-                    std::fs::write(&path, &data).map_err(|error| at_path(&path, error))?;
-                    let text = format!("{} bytes in {}", data.len(), path.display());
-                    Ok(Answer::new(json!({ "bytes": data.len() }), text))
-                }
-            }
-        }
+        Ok(())
     }
 }
 
@@ -125,10 +103,10 @@ pub async fn object(client: &Client, command: ObjectCommand, json_wanted: bool) 
             Ok(Answer::new(json!({ "oid": id }), id.to_string()))
         }
         ObjectCommand::List { container, epoch, after, limit } => {
-            let opened = Opened::open_path(client, &container, OpenOptions::READ).await?;
-            let outcome =
-                list(opened.container.list_objects(read_at(epoch), after), limit, json_wanted).await;
-            opened.close(outcome).await
+            let listed = async |container: &Container, at: At| {
+                list(container.list_objects(at, after), limit, json_wanted).await
+            };
+            epochs::read(client, &container, epoch, listed).await
         }
         ObjectCommand::Query { object } => query(client, &object).await,
     }
@@ -137,11 +115,10 @@ pub async fn object(client: &Client, command: ObjectCommand, json_wanted: bool) 
 async fn query(client: &Client, object: &ObjectPath) -> Result<Answer, Failure> {
     // The N-th array lies where the N-th key-value store does.
     let id = object.object.parse().or_else(|_| object_id(&object.object, ObjectType::KeyValue))?;
-    let found = read(client, object, async |opened: &Opened| {
-        let container = &opened.container;
+    let found = epochs::read(client, &object.container, None, async |container: &Container, at: At| {
         Ok((
             container.places_of(id)?,
-            container.parts_in_use(At::Auto, id).await?,
+            container.parts_in_use(at, id).await?,
             container.handle().properties().rd_fac,
         ))
     });
@@ -207,62 +184,8 @@ async fn list(
     Ok(Answer::new(json!({ "objects": entries }), ""))
 }
 
-/// Opens the container for writing, has `work` write, and commits that if it takes a commit. Returns the epoch that shows it.
-async fn write(
-    client: &Client,
-    object: &ObjectPath,
-    epoch: Option<u64>,
-    work: impl AsyncFnOnce(&Opened, At) -> Result<(), Failure>,
-) -> Result<Epoch, Failure> {
-    let opened = Opened::open_path(client, &object.container, OpenOptions::WRITE).await?;
-    let written = async {
-        if opened.container.handle().is_timed() {
-            if epoch.is_some() {
-                let what = "the container gives epochs by itself: leave --epoch out, or make a container with --transactional";
-                return Err(Failure::new(22, what));
-            }
-            work(&opened, At::Auto).await?;
-            let epoch = opened.container.sync().await?;
-            // An epoch has one state of a key. Who reads at this one shall find what was written here, whatever comes next.
-            opened.container.wait(epoch).await?;
-            return Ok(epoch);
-        }
-        let wanted = Epoch(epoch.unwrap_or(0));
-        let held = opened.container.hold(wanted).await?;
-        if epoch.is_some() && held != wanted {
-            let what = format!("epoch {wanted} cannot be written any more: the first that can is {held}");
-            return Err(Failure::new(22, what));
-        }
-        work(&opened, At::Epoch(held)).await?;
-        opened.container.flush(held).await?;
-        opened.container.commit(held).await?;
-        Ok(held)
-    };
-    let outcome = written.await;
-    opened.close(outcome).await
-}
-
-/// Opens the container for reading and has `work` read.
-async fn read<T>(
-    client: &Client,
-    object: &ObjectPath,
-    work: impl AsyncFnOnce(&Opened) -> Result<T, Failure>,
-) -> Result<T, Failure> {
-    let opened = Opened::open_path(client, &object.container, OpenOptions::READ).await?;
-    let outcome = work(&opened).await;
-    opened.close(outcome).await
-}
-
-fn open_kv(opened: &Opened, object: &ObjectPath) -> Result<Kv, Failure> {
-    Ok(opened.container.kv(object_id(&object.object, ObjectType::KeyValue)?)?)
-}
-
-fn open_array(opened: &Opened, object: &ObjectPath) -> Result<Array, Failure> {
-    Ok(opened.container.array(object_id(&object.object, ObjectType::Array)?)?)
-}
-
 /// The object that a text names: an object ID, or N for the N-th object of this type over all targets.
-fn object_id(text: &str, object_type: ObjectType) -> Result<ObjectId, Failure> {
+pub(super) fn object_id(text: &str, object_type: ObjectType) -> Result<ObjectId, Failure> {
     if let Ok(number) = text.parse::<u64>() {
         return Ok(class::object_id(object_type, class::SX, (0, 0, number)));
     }
@@ -277,21 +200,11 @@ fn object_id(text: &str, object_type: ObjectType) -> Result<ObjectId, Failure> {
     Ok(id)
 }
 
-fn read_at(epoch: Option<u64>) -> At {
-    epoch.map_or(At::Auto, |epoch| At::Epoch(Epoch(epoch)))
-}
-
-fn done(epoch: Epoch) -> Result<Answer, Failure> {
-    Ok(Answer::new(json!({ "epoch": epoch }), format!("committed as epoch {epoch}")))
-}
-
 /// Bytes: as they are for people, who may pipe them on; as text where that is possible, else as numbers, for programs.
 pub(super) fn value_answer(value: &[u8], json_wanted: bool) -> Result<Answer, Failure> {
     if !json_wanted {
-        print(value)?;
-        if io::IsTerminal::is_terminal(&io::stdout()) {
-            print(b"\n")?;
-        }
+        print_value(value)?;
+        end_value()?;
     }
     Ok(match std::str::from_utf8(value) {
         Ok(text) => Answer::new(json!({ "value": text, "bytes": value.len() }), ""),
@@ -299,10 +212,21 @@ pub(super) fn value_answer(value: &[u8], json_wanted: bool) -> Result<Answer, Fa
     })
 }
 
-fn read_all(source: &mut impl Read) -> Result<Vec<u8>, Failure> {
-    let mut bytes = Vec::new();
-    source.read_to_end(&mut bytes)?;
-    Ok(bytes)
+/// Ends a printed value. A terminal's prompt needs a line of its own.
+pub(super) fn end_value() -> Result<(), Failure> {
+    if io::IsTerminal::is_terminal(&io::stdout()) { print(b"\n") } else { Ok(()) }
+}
+
+/// Refuses more stored bytes than one JSON answer holds.
+pub(super) fn check_json_length(bytes: u64) -> Result<(), Failure> {
+    if bytes <= JSON_BYTES_MAX {
+        return Ok(());
+    }
+    let limit = show_size(JSON_BYTES_MAX);
+    Err(Failure::new(
+        27,
+        format!("too large: a JSON answer may have at most {limit} of data; leave --json out"),
+    ))
 }
 
 pub(super) fn at_path(path: &Path, error: io::Error) -> Failure {

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::{
     files::{FileSystem, Remote, failure},
-    objects::{at_path, value_answer},
+    objects::{at_path, check_json_length, value_answer},
     tree::own_attributes,
 };
 use crate::output::{Answer, Failure, print};
@@ -30,6 +30,9 @@ const ATTEMPTS_MAX: usize = 10;
 pub async fn cat(client: &Client, place: &Remote, json_wanted: bool) -> Result<Answer, Failure> {
     let printed = place.read(client, async |fs: &FileSystem| {
         let file = fs.open(&place.path).await.map_err(failure)?;
+        if json_wanted {
+            check_json_length(file.size().await.map_err(failure)?)?;
+        }
         let (mut all, mut offset) = (Vec::new(), 0);
         let mut buffer = IoBuffer::zeroed(PIECE_BYTES);
         loop {

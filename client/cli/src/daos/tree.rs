@@ -20,15 +20,7 @@ pub async fn mkdir(client: &Client, place: &Remote, parents: bool) -> Result<Ans
         if !parents {
             return fs.mkdir(path, own_attributes(0o755)).await.map(drop).map_err(failure);
         }
-        let ends = path.match_indices('/').map(|(at, _)| at).filter(|at| *at > 0);
-        for end in ends.chain([path.len()]) {
-            match fs.mkdir(&path[..end], own_attributes(0o755)).await {
-                Ok(_) => {}
-                Err(FsError::Exists(_)) => drop(fs.open_directory(&path[..end]).await.map_err(failure)?),
-                Err(error) => return Err(failure(error)),
-            }
-        }
-        Ok(())
+        fs.mkdir_all(path, own_attributes(0o755)).await.map(drop).map_err(failure)
     });
     made.await?;
     Ok(Answer::new(json!({ "path": path }), ""))
@@ -80,9 +72,22 @@ pub async fn rename(client: &Client, from: &Remote, to: &Remote) -> Result<Answe
             let name = from.path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
             target = format!("{}/{name}", target.trim_end_matches('/'));
         }
+        if is_link_to(fs, &from.path, &target).await {
+            let what = format!(
+                "{} is a link to {target}, and would replace that file; name another place",
+                from.path
+            );
+            return Err(Failure::new(22, what));
+        }
         fs.rename(&from.path, &target).await.map_err(failure)?;
         Ok(target)
     });
     let target = moved.await?;
     Ok(Answer::new(json!({ "path": target }), ""))
+}
+
+/// Whether `link` is a symbolic link that leads to the file with the name `file`.
+async fn is_link_to(fs: &FileSystem, link: &str, file: &str) -> bool {
+    fs.readlink(link).await.is_ok()
+        && matches!((fs.stat(link).await, fs.lstat(file).await), (Ok(found), Ok(named)) if found.object == named.object)
 }

@@ -1,10 +1,6 @@
 //! Where storages lie: what may fail now, rebuilds, and engines that are drained.
 
-use std::{
-    collections::BTreeSet,
-    io::{Write, stderr},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use daos::{CellState, Client, CopyEntry, Drain, MemberEntry, MemberState, Rebuild, ReplicaState};
 use daos_xstream::{Clock, Env, rpc::Status};
@@ -15,7 +11,7 @@ use super::{
     arguments::{Draining, Moving, RebuildCommand},
     reserve::{REPAIRS_MAX, Reserve},
 };
-use crate::output::{Answer, Failure};
+use crate::output::{Answer, Failure, warn};
 
 /// Between two looks at work that somebody waits for. Engines ask for their duties more often.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
@@ -97,8 +93,7 @@ async fn follow(
         let waiting =
             named.filter(|member| is_done(member) == Some(false) && clock.now().since(begun) > PATIENCE);
         for text in waiting.filter_map(obstacle).filter(|text| told.insert(text.clone())) {
-            // A closed pipe is no reason to end.
-            let _ = bar.suspend(|| writeln!(stderr(), "{text}"));
+            bar.suspend(|| warn(&text));
         }
         let progress = members.iter().flat_map(|member| &member.copies).map(|copy| copy.progress);
         bar.set_length(progress.clone().map(|progress| progress.bytes).sum::<u64>().max(1));

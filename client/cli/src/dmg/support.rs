@@ -9,6 +9,7 @@ use std::{
 };
 
 use clap::Args;
+use daos_types::input::Limit;
 use daos_xstream::{Clock, Env, timeout};
 use serde_json::json;
 
@@ -92,7 +93,13 @@ fn gather(arguments: &SystemArguments, work: &CollectLog, folder: &Path) -> Resu
             Err(error) => missing.push(format!("{}: {error}", command[0])),
         }
     }
-    let server_file = fs::read_to_string(&work.config).unwrap_or_default();
+    let server_file = match fs::File::open(&work.config).and_then(|file| Limit::SERVER_FILE.read_text(file)) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            missing.push(format!("the logs that {config} names: {error}"));
+            String::new()
+        }
+        text => text.unwrap_or_default(),
+    };
     let logs = server_file.lines().filter_map(|line| {
         let (key, path) = line.trim_start_matches([' ', '-']).split_once(':')?;
         let path = path.split(" #").next().unwrap_or_default().trim().trim_matches(['"', '\'']);

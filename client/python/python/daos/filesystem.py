@@ -3,6 +3,7 @@
 A path is `daos://POOL/CONTAINER/PATH`. Options are those of `DaosFileSystem`: `pandas.read_csv(path, storage_options={"system": "/var/tmp/daos"})`.
 """
 
+import errno
 import os
 import shutil
 import threading
@@ -12,8 +13,10 @@ from datetime import datetime, timezone
 
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 from fsspec.transaction import Transaction
+from fsspec.utils import read_block
 
 import daos
+from daos._links import LinksAsFiles
 
 # What one request moves when a whole file is read or copied.
 PIECE_BYTES = 8 << 20
@@ -150,8 +153,9 @@ class DaosFileSystem(AbstractFileSystem):
     def _change(self, path, change):
         place, path = self._place(path)
         self._begin(place)
-        change(place.mount, path)
+        outcome = change(place.mount, path)
         self._count(place)
+        return outcome
 
     def _begin(self, place):
         """Something is about to be changed: a transaction undoes that if it fails."""
@@ -177,7 +181,7 @@ class DaosFileSystem(AbstractFileSystem):
         info = {field: getattr(entry, field) for field in ("size", "type", "mode", "uid", "gid", "mtime", "ino")}
         if entry.type == "link":
             info["destination"] = entry.target
-        return {"name": name, **info, "created": entry.ctime}
+        return {"name": name, **info, "created": entry.ctime, "islink": entry.type == "link"}
 
     def ls(self, path, detail=True, **options):
         path = self._strip_protocol(path)
@@ -205,18 +209,43 @@ class DaosFileSystem(AbstractFileSystem):
                 raise FileNotFoundError(2, "there is no such pool", path)
             return self._folder(path)
         place, inner = self._place(path)
-        return self._info(path, place.mount.stat(inner))
+        entry = place.mount.stat(inner, follow=False)
+        if entry.type != "link":
+            return self._info(path, entry)
+        return {**self._info(path, place.mount.stat(inner)), "islink": True, "destination": entry.target}
+
+    def _own_info(self, path):
+        """As `info`, but a link at the end of the path is not followed."""
+        path = self._strip_protocol(path)
+        if path.count("/") < 2:
+            return self.info(path)
+        place, inner = self._place(path)
+        return self._info(path, place.mount.stat(inner, follow=False))
+
+    @staticmethod
+    def _found(look, path):
+        """What `look` says of a path, or None if the path leads nowhere."""
+        try:
+            return look(path)
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
+                raise
+            return None
 
     def exists(self, path, **options):
-        try:
-            self.info(path)
-            return True
-        except (FileNotFoundError, NotADirectoryError):
-            return False
+        return self._found(self.info, path) is not None
+
+    def lexists(self, path, **options):
+        """Whether something has this name, be it a link that leads nowhere."""
+        return self._found(self._own_info, path) is not None
+
+    def islink(self, path):
+        """Whether the path names a symbolic link."""
+        return (self._found(self._own_info, path) or {}).get("islink", False)
 
     def mkdir(self, path, create_parents=True, **options):
-        if create_parents:
-            self.makedirs(self._parent(path), exist_ok=True)
+        if create_parents and self._strip_protocol(path).count("/") >= 2:
+            return self.makedirs(path)
         self._change(path, lambda mount, path: mount.mkdir(path))
 
     def makedirs(self, path, exist_ok=False):
@@ -229,13 +258,11 @@ class DaosFileSystem(AbstractFileSystem):
             if exist_ok:
                 return
             raise FileExistsError(17, "exists already", path)
-        self.makedirs(self._parent(path), exist_ok=True)
-        try:
-            self._change(path, lambda mount, path: mount.mkdir(path))
-        except FileExistsError:
-            # Somebody else has made it meanwhile.
-            if not (exist_ok and self.isdir(path)):
-                raise
+        if self.lexists(path) and not (exist_ok and self.isdir(path)):
+            raise FileExistsError(17, "exists already", path)
+        # Another client may have made it meanwhile.
+        if not self._change(path, lambda mount, path: mount.makedirs(path)) and not exist_ok:
+            raise FileExistsError(17, "exists already", path)
 
     def rmdir(self, path):
         self._change(path, lambda mount, path: mount.rmdir(path))
@@ -251,26 +278,59 @@ class DaosFileSystem(AbstractFileSystem):
 
     _rm = rm_file
 
+    def rm(self, path, recursive=False, maxdepth=None):
+        """Removes files and folders. Of a symbolic link only the link goes."""
+        LinksAsFiles(self).rm(path, recursive=recursive, maxdepth=maxdepth)
+
     def mv(self, path1, path2, recursive=False, maxdepth=None, **options):
         if isinstance(path1, str) and isinstance(path2, str) and not set("*?[") & set(path1):
             source, target = self._strip_protocol(path1), self._strip_protocol(path2)
-            if self.isdir(target):
+            if source != target and self.isdir(target):
                 target = f"{target}/{source.rsplit('/', 1)[1]}"
             if source == target:
                 return
             (place, old), (other, new) = self._place(source), self._place(target)
             if place is other:
+                if self.islink(source):
+                    self._check_link_move(source, target)
                 self._begin(place)
                 self._make(target, lambda: place.mount.rename(old, new))
                 return self._count(place)
-        super().mv(path1, path2, recursive=recursive, maxdepth=maxdepth, **options)
+        LinksAsFiles(self).mv(path1, path2, recursive=recursive, maxdepth=maxdepth)
+
+    def _check_link_move(self, link, target):
+        """Refuses to replace a file by a link that leads to that file."""
+        linked, replaced = self._found(self.info, link), self._found(self._own_info, target)
+        if linked and replaced and linked.get("ino") == replaced.get("ino"):
+            if self._place(link)[0] is self._place(target)[0]:
+                raise shutil.SameFileError(f"{link} is a link to {target}")
+
+    def _copy_link(self, link, target):
+        """Makes `target` a link that says the same as `link`, in the place of a file or link of that name."""
+        self._check_link_move(link, target)
+        destination = self._own_info(link)["destination"]
+
+        def replace(mount, path):
+            draft = f"{path.rpartition('/')[0]}/.link-{uuid.uuid4().hex}"
+            mount.symlink(destination, draft)
+            try:
+                mount.rename(draft, path)
+            except OSError:
+                mount.unlink(draft)
+                raise
+
+        self._make(target, lambda: self._change(target, replace))
 
     def cp_file(self, path1, path2, autocommit=None, **options):
-        if self.isdir(path1):
+        info = self._found(self.info, path1)
+        if info is None:
+            # A recursive copy skips this error, and so skips links that dangle or loop.
+            raise FileNotFoundError(2, "no such file or directory", path1)
+        if info["type"] == "directory":
             return self.makedirs(path2, exist_ok=True)
         with self.open(path1, "rb", cache_type="none") as source:
             if self.exists(path2) and self._place(path1)[0] is self._place(path2)[0]:
-                if self.info(path1).get("ino") == self.info(path2).get("ino"):
+                if info.get("ino") == self.info(path2).get("ino"):
                     raise shutil.SameFileError(f"{path1} and {path2} are the same file")
             autocommit = not self._intrans if autocommit is None else autocommit
             with self.open(path2, "wb", autocommit=autocommit) as target:
@@ -281,7 +341,30 @@ class DaosFileSystem(AbstractFileSystem):
         if start is None and end is None:
             place, inner = self._place(path)
             return place.mount.read(inner)
-        return super().cat_file(path, start, end, **options)
+        if options.get("compression"):
+            return super().cat_file(path, start, end, **options)
+        with self._open_exact(path, **options) as file:
+            start, end, _ = slice(start, end).indices(file.size)
+            file.seek(start)
+            return file.read(max(end - start, 0))
+
+    def head(self, path, size=1024):
+        with self._open_exact(path) as file:
+            return file.read(size)
+
+    def tail(self, path, size=1024):
+        with self._open_exact(path) as file:
+            file.seek(max(file.size - size, 0))
+            return file.read(size)
+
+    def read_block(self, fn, offset, length, delimiter=None):
+        with self._open_exact(fn) as file:
+            rest = max(file.size - offset, 0)
+            return read_block(file, offset, rest if length is None else min(length, rest), delimiter)
+
+    def _open_exact(self, path, **options):
+        """Opens a file for a single read. Reading ahead would fetch `PIECE_BYTES` that nobody uses."""
+        return self.open(path, "rb", **{"cache_type": "none", **options})
 
     def created(self, path):
         return self._time(path, "created")
@@ -341,7 +424,8 @@ class DaosFile(AbstractBufferedFile):
         self.loc = self._first
 
     def _fetch_range(self, start, end):
-        return bytes(self._file.read(start, end - start))
+        # The room for a read is allocated first, so a range far beyond the end must not get that far.
+        return bytes(self._file.read(start, max(min(end, self.size) - start, 0)))
 
     def _upload_chunk(self, final=False):
         data = self.buffer.getbuffer()

@@ -103,6 +103,13 @@ impl<'a, T: TargetObjects> Splitting<'a, T> {
         Ok(values.pop().unwrap_or(Fetched::Miss))
     }
 
+    /// The shard that has a key now, and the form in which that shard stores the key.
+    pub async fn locate(&self, key: &[u8]) -> Result<(u32, Vec<u8>), DsrError> {
+        let key = self.key(key)?;
+        let read = async |holder: Holder| Ok((self.bounds(holder, Epoch::MAX).await?, holder.shard()));
+        Ok((self.find(key.position, read).await?.1, key.stored))
+    }
+
     /// Writes values.
     pub async fn put_all(&self, records: &[Record<'_>]) -> Result<(), DsrError> {
         if let Some(bytes) =
