@@ -25,6 +25,7 @@ pub use crate::{
     refusal::Refusal,
     system::{SystemUsage, ask_for_holders, enrol, start, stop, take_over},
     target::{
-        AgingUsage, ScrubConfig, ScrubUsage, TICK_MS, Target, TargetUsage, Tender, Tending, is_block_tier,
+        AgingUsage, Caps, OpenFileLimits, ScrubConfig, ScrubUsage, TICK_MS, Target, TargetUsage, Tender,
+        Tending, is_block_tier,
     },
 };

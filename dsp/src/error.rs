@@ -2,6 +2,7 @@
 
 use daos_dsr::client::DsrError;
 use daos_types::text::escape_bytes;
+use daos_xstream::rpc::Status;
 
 use crate::{NAME_BYTES_MAX, PATH_BYTES_MAX};
 
@@ -33,6 +34,8 @@ pub mod errno {
     pub const ENOTEMPTY: i32 = 39;
     /// No locks available.
     pub const ENOLCK: i32 = 37;
+    /// Too many open files in the system.
+    pub const ENFILE: i32 = 23;
     /// Too many levels of symbolic links.
     pub const ELOOP: i32 = 40;
     /// No data available: no such extended attribute.
@@ -139,6 +142,10 @@ impl FsError {
             Self::NotMountable(_) => errno::EINVAL,
             Self::Corrupt(_) => errno::EUCLEAN,
             Self::HalfDone(_) | Self::GivenUp => errno::EIO,
+            // The only limits that a target counts are those on open files.
+            Self::Storage(DsrError::Target { status, .. }) if Status(*status) == Status::LIMIT_REACHED => {
+                errno::ENFILE
+            }
             // Numbers from 1000 on are this system's own and mean nothing to POSIX.
             Self::Storage(DsrError::Target { status, .. }) if (1..1000).contains(status) => *status,
             Self::Storage(_) => errno::EIO,

@@ -94,12 +94,13 @@ impl FabricMaker {
             base => u16::try_from(u32::from(base) + xstream.0)
                 .map_err(|_| FabricError::BadAddress(format!("port {base} + {} is no port", xstream.0)))?,
         };
-        let opened = crate::network::open(network, port, self.shares.network)?;
+        let opened = crate::network::open(network, port, self.shares.network, self.secret.is_some())?;
         Ok(match &self.secret {
             Some((secret, revocations)) => {
                 let revocations = revocations.clone();
                 let objection = move |who: &Who| objection(who, &revocations);
                 Secure::new(opened, Keys::Engine(secret.clone()), daos_xstream_uring::now, objection)
+                    .with_connections_per_user(self.shares.network / 4 * 3)
             }
             None => Secure::open(opened),
         })

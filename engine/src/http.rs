@@ -5,15 +5,16 @@
 
 use std::{
     io::{self, Read, Write},
-    net::{SocketAddr, TcpListener, TcpStream},
-    sync::Arc,
+    net::{IpAddr, SocketAddr, TcpListener, TcpStream},
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
 const REQUEST_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(2);
-const CONNECTIONS_MAX: usize = 32;
+const CONNECTIONS_MAX: usize = 128;
+const CONNECTIONS_PER_HOST_MAX: usize = 32;
 
 /// What somebody asks for.
 #[derive(Debug, Default)]
@@ -37,6 +38,24 @@ pub struct Response {
     pub body: String,
 }
 
+/// The connections that are being answered, by host.
+#[derive(Default)]
+struct Places(Vec<(IpAddr, Weak<()>)>);
+
+impl Places {
+    /// A place for a connection of `host`, which is free again when the result is dropped.
+    fn take(&mut self, host: IpAddr) -> Option<Arc<()>> {
+        self.0.retain(|(_, place)| place.strong_count() > 0);
+        let of_host = self.0.iter().filter(|(other, _)| *other == host).count();
+        if self.0.len() >= CONNECTIONS_MAX || of_host >= CONNECTIONS_PER_HOST_MAX {
+            return None;
+        }
+        let place = Arc::new(());
+        self.0.push((host, Arc::downgrade(&place)));
+        Some(place)
+    }
+}
+
 /// Answers requests at `address` until the process ends; returns where. Port 0 lets the system choose.
 #[allow(clippy::disallowed_methods, reason = "this thread touches no service")]
 pub fn serve(
@@ -47,23 +66,25 @@ pub fn serve(
     let address = listener.local_addr()?;
     let respond = Arc::new(respond);
     std::thread::Builder::new().name("http".into()).spawn(move || {
-        let open = Arc::new(());
-        for connection in listener.incoming() {
-            if let Err(error) = &connection {
-                // Most likely there is no descriptor left, and the connection waits on: do not ask at once again.
-                tracing::debug!("http: {error}");
-                std::thread::sleep(Duration::from_millis(100));
+        let mut places = Places::default();
+        loop {
+            let (connection, from) = match listener.accept() {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    // Most likely there is no descriptor left, and the connection waits on: do not ask at once again.
+                    tracing::debug!("http: {error}");
+                    std::thread::sleep(Duration::from_millis(100));
+                    continue;
+                }
+            };
+            let Some(place) = places.take(from.ip()) else {
+                tracing::debug!(%from, "http: at most {CONNECTIONS_MAX} connections, {CONNECTIONS_PER_HOST_MAX} of one host");
                 continue;
-            }
-            let (respond, here) = (respond.clone(), open.clone());
-            // Everybody who is answered holds a handle, and so does this thread.
-            if Arc::strong_count(&open) > CONNECTIONS_MAX + 1 {
-                tracing::debug!("http: {CONNECTIONS_MAX} connections already");
-                continue;
-            }
+            };
+            let respond = respond.clone();
             let answer = move || {
-                let _here = here;
-                if let Err(error) = connection.and_then(|connection| answer(connection, &*respond)) {
+                let _place = place;
+                if let Err(error) = answer(connection, &*respond) {
                     tracing::debug!("http: {error}");
                 }
             };
@@ -176,6 +197,21 @@ mod tests {
             !matches!(dripping.read(&mut [0]), Err(error) if error.kind() == io::ErrorKind::WouldBlock)
         });
         assert!(ended, "answered for ever");
+    }
+
+    /// One host with 32 silent connections took all places, and Prometheus got no metrics.
+    #[test]
+    fn one_host_cannot_take_all_places() {
+        use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
+        let port = port();
+        let from_another_host = |_| {
+            let socket = socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
+            bind(&socket, &SocketAddr::from(([127, 0, 0, 2], 0))).unwrap();
+            connect(&socket, &SocketAddr::from(([127, 0, 0, 1], port))).unwrap();
+            socket
+        };
+        let _silent: Vec<_> = (0..CONNECTIONS_MAX).map(from_another_host).collect();
+        assert!(get(port, b"GET /metrics HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 200"));
     }
 
     #[test]

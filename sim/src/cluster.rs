@@ -11,7 +11,7 @@ use daos_dsm::{
     access::{Capabilities, Identity},
     client::{Caller, ClientConfig, PoolSpec, Service},
     rpc::control::{ContainerProperties, Label, Name},
-    service::{Limits, Refusal, ScrubConfig, ServiceConfig, SystemConfig, Target},
+    service::{Limits, OpenFileLimits, Refusal, ScrubConfig, ServiceConfig, SystemConfig, Target},
 };
 use daos_vos::{MediaKind, ScrubRate};
 use daos_xstream::{
@@ -169,6 +169,7 @@ impl Owner for Shared {
             grace_verified: self.plan.grace,
             not_lent_for: Duration::ZERO,
             limits: Limits::default(),
+            open_files: OpenFileLimits::default(),
             scrub: Some(SCRUB),
             system: None,
         };

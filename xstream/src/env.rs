@@ -56,6 +56,7 @@ pub enum Bug {
     /// Nobody looks whether copies have decayed.
     ForgottenDecay,
     /// What an engine brings to its copy waits for room behind the requests of clients.
+    /// Also, a user may take all room: the connections of a user are not added up, nor are open files.
     ForgottenRoom,
     /// A copy is made as fast as it can be, whatever applications do.
     ForgottenApplications,
@@ -102,6 +103,7 @@ pub enum Bug {
     /// A client keeps the way to a target that has moved while it connected.
     OldWay,
     /// An engine that runs is awaited for ever, although its storage cannot be filled.
+    /// Also, a request waits for a held key after its caller has given up.
     EndlessWait,
     /// A new leader does not know the racks of engines that are away.
     ForgottenRack,

@@ -124,6 +124,11 @@ pub trait Fabric: 'static {
     /// Nothing of this peer is handed up afterwards, not even [`Sink::closed`]. A peer that is not known is no error.
     fn disconnect(&self, peer: PeerId);
 
+    /// Reports that `peer` has proved its identity to a layer above. A fabric may limit and end peers that never do.
+    fn admit(&self, peer: PeerId) {
+        let _ = peer;
+    }
+
     /// Who `peer` is, where something vouches for it.
     fn credentials(&self, peer: PeerId) -> Option<Credentials>;
 

@@ -87,6 +87,8 @@ pub struct ServiceConfig {
     pub not_lent_for: Duration,
     /// How much clients may make a pool hold.
     pub limits: Limits,
+    /// How much open files may make a target hold.
+    pub open_files: crate::target::OpenFileLimits,
     /// Whether and how targets compare what they store with its checksums in the background.
     pub scrub: Option<ScrubConfig>,
     /// The system that the engine belongs to; `None`: it is alone.
@@ -123,6 +125,7 @@ impl Default for ServiceConfig {
             grace_verified: Duration::from_secs(1),
             not_lent_for: Duration::from_secs(5),
             limits: Limits::default(),
+            open_files: crate::target::OpenFileLimits::default(),
             scrub: Some(ScrubConfig::default()),
             system: None,
         }

@@ -585,6 +585,7 @@ impl Tables {
             holds: self.holds_before + open.holds,
             flushed: epochs.flushed,
             has_quota: state.settings.quota > 0,
+            uid: self.handles.get(&open.pool_handle).map(|record| record.identity.uid),
         })
     }
 }

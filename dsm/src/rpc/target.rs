@@ -341,6 +341,8 @@ pub struct HandleInfo {
     pub flushed: Epoch,
     /// The container takes only what the services allow.
     pub has_quota: bool,
+    /// The user who has opened it, if its pool handle is still there.
+    pub uid: Option<u32>,
 }
 
 /// How a target's share of a pool is used.

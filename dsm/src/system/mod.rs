@@ -122,7 +122,7 @@ impl<E: Env> Deref for System<E> {
 pub async fn start<E: Env>(env: &E, endpoint: &Endpoint<E>, config: ServiceConfig) -> Result<(), Refusal> {
     let several = config.system.as_ref().map(|system| several::Links::open(endpoint, &config, system));
     let ask = several.as_ref().map_or_else(|| to_services(env), several::Links::to_leader);
-    let target = Target::start(env, config.media.clone(), ask);
+    let target = Target::start(env, config.media.clone(), config.open_files, ask);
     if let Some(links) = &several {
         target.set_links(links.engines());
     }

@@ -44,6 +44,8 @@ pub struct Handle<E: Env> {
     flushes: Cell<u64>,
     /// When something that it has written was last given up here, and all epochs that this was ever done to.
     discarded: Cell<Option<(Time, EpochRange)>>,
+    /// The user who has opened it.
+    pub(super) uid: Option<u32>,
     pub(super) pool: Uuid,
     pub(super) container_uuid: Uuid,
     map_version: Rc<Cell<u32>>,
@@ -76,6 +78,7 @@ impl<E: Env> Handle<E> {
             flushed: Cell::new(info.flushed),
             flushes: Cell::new(0),
             discarded: Cell::new(None),
+            uid: info.uid,
             pool: info.pool,
             container_uuid: info.container,
             map_version,

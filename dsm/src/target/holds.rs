@@ -11,13 +11,25 @@
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
+    time::Duration,
 };
 
 use daos_types::{Epoch, ObjectId};
-use daos_xstream::sync::Notify;
+use daos_xstream::{
+    Bug, Clock, Env, Time, race,
+    rpc::{Responder, Status},
+    sync::Notify,
+    timeout,
+};
 use uuid::Uuid;
 
-use super::settling::Part;
+use super::{ledger::Charge, settling::Part};
+use crate::refusal::Refusal;
+
+/// How long a transaction waits for its keys.
+const TAKE_WAIT_MAX: Duration = Duration::from_secs(60);
+/// How often a waiting request checks that its caller is still connected.
+const CALLER_CHECK: Duration = Duration::from_secs(1);
 
 /// A key of an object of a container; without a key, the whole object.
 pub(super) type HoldKey = (Uuid, ObjectId, Option<Vec<u8>>);
@@ -28,6 +40,8 @@ pub(super) struct Holds {
     held: RefCell<BTreeMap<HoldKey, Uuid>>,
     /// The container of each transaction, and when it has taken its keys.
     since: RefCell<BTreeMap<Uuid, (Uuid, Epoch)>>,
+    /// Room for the notes that each transaction will leave.
+    reserved: RefCell<BTreeMap<Uuid, Vec<Charge>>>,
     count: Cell<usize>,
     released: Notify,
 }
@@ -71,9 +85,29 @@ impl Holds {
         self.count.set(held.len());
     }
 
+    /// The same, unless it takes longer than any client waits. The transaction's leader holds memory meanwhile.
+    pub async fn take_in_time<E: Env>(
+        &self,
+        env: &E,
+        transaction: Uuid,
+        keys: BTreeSet<HoldKey>,
+    ) -> Result<(), Refusal> {
+        let deadline = if self.are_none() { Time::NEVER } else { env.clock().now() + TAKE_WAIT_MAX };
+        let taken = timeout(env.clock(), deadline, self.take(transaction, keys)).await;
+        taken.map_err(|_| Refusal::new(Status::TRY_AGAIN, "an unfinished transaction holds some of the keys"))
+    }
+
     /// Says that a transaction has taken its keys now. To be called in the same step.
     pub fn begin(&self, transaction: Uuid, (container, now): (Uuid, Epoch)) {
         self.since.borrow_mut().insert(transaction, (container, now));
+    }
+
+    /// Keeps room for a transaction's notes until its keys are released: once decided, it cannot be refused.
+    pub fn reserve(&self, transaction: Uuid, charges: Vec<Charge>) {
+        // The transaction may have been released while it was being prepared.
+        if !charges.is_empty() && self.since.borrow().contains_key(&transaction) {
+            self.reserved.borrow_mut().insert(transaction, charges);
+        }
     }
 
     /// When the first of the transactions began that hold something of a container. None of them has an earlier epoch.
@@ -89,11 +123,27 @@ impl Holds {
         }
     }
 
+    /// The same for a request, but only while its caller waits. Keys may stay held for as long as an engine is away, and
+    /// the request holds a place and memory. The caller of this finds out by `check_awaited` whether to go on.
+    pub async fn wait_as<E: Env>(&self, env: &E, responder: &Responder<E>, keys: &[HoldKey]) {
+        while keys.iter().any(|key| self.is_held(key)) {
+            let (now, deadline) = (env.clock().now(), responder.deadline());
+            if env.planted(Bug::EndlessWait) {
+                return self.wait(keys).await;
+            }
+            if !responder.is_wanted() || now >= deadline {
+                return;
+            }
+            race(self.released.notified(), env.clock().sleep_until(deadline.min(now + CALLER_CHECK))).await;
+        }
+    }
+
     /// Lets go of all that a transaction holds.
     pub fn release(&self, transaction: Uuid) {
         let mut held = self.held.borrow_mut();
         held.retain(|_, holder| *holder != transaction);
         self.since.borrow_mut().remove(&transaction);
+        self.reserved.borrow_mut().remove(&transaction);
         self.count.set(held.len());
         drop(held);
         self.released.notify_all();

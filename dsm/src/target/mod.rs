@@ -42,6 +42,8 @@ mod epoch_clock;
 mod far;
 mod handle;
 mod holds;
+mod ledger;
+mod notes;
 mod obeyed;
 mod object;
 mod once;
@@ -58,6 +60,7 @@ mod visit;
 pub use aging::AgingUsage;
 pub use epoch_clock::{SPREAD_MS, TICK_MS, ahead_for, epoch_at, time_us};
 pub use handle::Handle;
+pub use ledger::{Caps, OpenFileLimits};
 pub use scrub::{ScrubConfig, ScrubUsage, is_block_tier};
 pub use tending::{Tender, Tending};
 
@@ -68,6 +71,7 @@ use disk_watch::DiskWatch;
 use epoch_clock::EpochClock;
 use far::Promised;
 use holds::Holds;
+use ledger::Ledger;
 use obeyed::Obeyed;
 pub(crate) use object::{Failed, ObjectService};
 pub(crate) use peers::Peers;
@@ -184,6 +188,7 @@ pub struct Target<E: Env> {
     allowances: Allowances,
     counting: Counting,
     holds: Holds,
+    ledger: Rc<Ledger>,
     /// Places of the decisions that are under way.
     decisions: RefCell<BTreeSet<u32>>,
     /// Containers that were destroyed in this life of the engine: what comes late must not bring them back.
@@ -198,7 +203,7 @@ pub fn pool_directory(pool: Uuid) -> String {
 
 impl<E: Env> Target<E> {
     /// Makes the target of `env`'s xstream and leaves it in its locals.
-    pub fn start(env: &E, media: MediaKind, ask: Ask) -> Rc<Self> {
+    pub fn start(env: &E, media: MediaKind, open_files: OpenFileLimits, ask: Ask) -> Rc<Self> {
         let target = Rc::new(Self {
             env: env.clone(),
             media,
@@ -229,6 +234,7 @@ impl<E: Env> Target<E> {
             allowances: Allowances::default(),
             counting: Counting::default(),
             holds: Holds::default(),
+            ledger: Ledger::new(open_files),
             decisions: RefCell::default(),
             destroyed: RefCell::default(),
             disk: DiskWatch::default(),
@@ -377,7 +383,7 @@ impl<E: Env> Target<E> {
         let options = PoolOptions { uuid, media, heap_bytes, log_bytes, block_bytes };
         let make = async {
             let vpool = Pool::create(&self.env, &self.directory(uuid), options).await?;
-            self.keep(uuid, vpool, Users::default())
+            self.keep(uuid, vpool, Users::new(&self.ledger))
         };
         self.one_at_a_time(uuid, make).await
     }
@@ -388,7 +394,7 @@ impl<E: Env> Target<E> {
         }
         let open = async {
             let vpool = Pool::open(&self.env, &self.directory(uuid)).await?;
-            let users = Users::load(&vpool).await?;
+            let users = Users::load(&vpool, &self.ledger).await?;
             self.keep(uuid, vpool, users)?;
             self.renew_promises(uuid).await
         };
@@ -591,6 +597,7 @@ impl<E: Env> Target<E> {
         let handle =
             Rc::new(Handle::new(info, container, self.traffic.clone(), settling, map_version, allowance));
         self.handles.borrow_mut().insert(info.handle, handle.clone());
+        self.identify(&handle);
         Ok(handle)
     }
 

@@ -8,6 +8,7 @@
 //!
 //! * A use lasts until its client ends it, or its handle is closed. It survives a restart of the engine.
 //! * A transaction that must not touch an object in use is refused, or the use begins after it.
+//! * Uses and notes count against the limits of the [ledger](super::ledger).
 //! * What a note wants removed is removed once, after the last use, also if the engine ends in between.
 //!
 //! Files are opened all the time, mostly for a moment. So a use is written down only when it has lasted for a while, and a crash
@@ -21,7 +22,7 @@ use std::{
 };
 
 use daos_types::{ObjectId, ObjectType};
-use daos_vos::{Batch, Container, Error, Pool};
+use daos_vos::{Container, Error, Pool};
 use daos_xstream::{Bug, Class, Clock, Either, Env, Spawn, join_all, race, rpc::Status};
 use uuid::Uuid;
 
@@ -29,7 +30,9 @@ use super::{
     Failed, Handle, Peers, Target,
     aging::Patience,
     holds::hold_key,
+    ledger::{Charge, Ledger, Resource},
     misunderstood,
+    notes::{KeptNote, NOBODY, decode_note, notes, put_note},
     once::{own_object, own_values, put_own},
     settling::Part,
 };
@@ -37,13 +40,11 @@ use crate::{
     rdb::is_reserved,
     refusal::Refusal,
     rpc::{
-        object::{Note, ObjectRequest, RecordKind, TransactPart, UseOf, parse_parts},
+        object::{ObjectRequest, RecordKind, TransactPart, UseOf, parse_parts},
         target::{Advice, Question},
     },
 };
 
-/// Objects that one handle may use at a time, on one target.
-const USES_MAX: usize = 1 << 16;
 /// A use is written down when it has lasted for one to two of these.
 const WRITTEN_AFTER: Duration = Duration::from_millis(400);
 /// How long the last ones may take when a pool is closed.
@@ -56,29 +57,31 @@ fn uses() -> ObjectId {
     own_object(ObjectType::KeyValue, 3)
 }
 
-/// Where notes are kept, by object.
-fn notes() -> ObjectId {
-    own_object(ObjectType::KeyValue, 4)
-}
-
 /// An object of a container.
 type Key = (Uuid, ObjectId);
 
-#[derive(Debug, PartialEq, Eq)]
 struct User {
     handle: Uuid,
     number: u64,
     slot: u32,
+    _charge: Charge,
 }
 
 /// What is known of an object in use.
 #[derive(Default)]
 struct InUse {
     users: Vec<User>,
-    /// How many bytes of the note are for the users, and the note.
-    note: Option<(usize, Vec<u8>)>,
+    note: Option<KeptNote>,
     /// What the note wants removed is being removed.
     ending: bool,
+}
+
+impl InUse {
+    /// The handle that a new note counts against: the oldest user, because the note is kept for the users.
+    fn payer(&self) -> Uuid {
+        let user = self.users.first().map(|user| user.handle);
+        user.or(self.note.as_ref().map(KeptNote::payer)).unwrap_or(NOBODY)
+    }
 }
 
 /// The uses of one handle.
@@ -103,11 +106,11 @@ impl Uses {
 }
 
 /// Who uses the objects of a pool on one target.
-#[derive(Default)]
 pub(super) struct Users(RefCell<State>);
 
 #[derive(Default)]
 struct State {
+    ledger: Rc<Ledger>,
     objects: BTreeMap<Key, InUse>,
     handles: BTreeMap<Uuid, Uses>,
     /// Uses that are not written down: those that were there at the last round, and newer ones.
@@ -120,7 +123,16 @@ impl State {
         uses.free.retain(|free| *free != slot);
         uses.by_slot.insert(slot, of);
         let object = self.objects.entry((container, of.object)).or_default();
-        object.users.push(User { handle, number: of.user, slot });
+        let _charge = self.ledger.charge(handle, Resource::Files, 1);
+        object.users.push(User { handle, number: of.user, slot, _charge });
+        if let Some(note) = object.note.as_mut().filter(|note| note.payer() == NOBODY) {
+            note.pass_to(&self.ledger, handle);
+        }
+    }
+
+    fn keep_note(&mut self, key: Key, told: usize, bytes: Vec<u8>) {
+        let object = self.objects.entry(key).or_default();
+        object.note = Some(KeptNote::new(&self.ledger, object.payer(), told, bytes));
     }
 
     fn set_written(&mut self, handle: Uuid, slot: u32, written: bool) {
@@ -151,9 +163,14 @@ impl State {
 }
 
 impl Users {
+    /// Those of a new pool.
+    pub fn new(ledger: &Rc<Ledger>) -> Self {
+        Self(RefCell::new(State { ledger: ledger.clone(), ..State::default() }))
+    }
+
     /// Reads what an earlier start of the engine knew.
-    pub async fn load<E: Env>(vpool: &Pool<E>) -> Result<Self, Error> {
-        let users = Self::default();
+    pub async fn load<E: Env>(vpool: &Pool<E>, ledger: &Rc<Ledger>) -> Result<Self, Error> {
+        let users = Self::new(ledger);
         for container in vpool.containers()? {
             if is_reserved(container) {
                 continue;
@@ -176,9 +193,9 @@ impl Users {
             state.set_written(handle, slot, true);
         }
         for (key, value) in own_values(store, notes())? {
-            let (object, note) =
+            let (object, told, bytes) =
                 decode_note(&key, &value).ok_or(Error::Invalid("a stored note that makes no sense"))?;
-            state.objects.entry((container, object)).or_default().note = Some(note);
+            state.keep_note((container, object), told, bytes.to_vec());
         }
         Ok(())
     }
@@ -203,11 +220,21 @@ impl Users {
     fn told(&self, key: &Key) -> Vec<u8> {
         let state = self.0.borrow();
         let note = state.objects.get(key).and_then(|object| object.note.as_ref());
-        note.map_or_else(Vec::new, |(told, bytes)| bytes[..*told].to_vec())
+        note.map_or_else(Vec::new, |note| note.told().to_vec())
     }
 
-    fn count_of(&self, handle: Uuid) -> usize {
-        self.0.borrow().handles.get(&handle).map_or(0, |uses| uses.by_slot.len())
+    /// The handle that a new note about an object counts against, and the bytes that the note replaces in that account.
+    pub fn payer_of(&self, key: &Key) -> (Uuid, u64) {
+        let state = self.0.borrow();
+        let Some(object) = state.objects.get(key) else { return (NOBODY, 0) };
+        let payer = object.payer();
+        (payer, object.note.as_ref().map_or(0, |note| note.bytes_of(payer)))
+    }
+
+    /// Bytes of an object's note that its next user takes over.
+    fn unpaid(&self, key: &Key) -> u64 {
+        let state = self.0.borrow();
+        state.objects.get(key).and_then(|object| object.note.as_ref()).map_or(0, |note| note.bytes_of(NOBODY))
     }
 
     fn slots_of(&self, handle: Uuid) -> Option<(Uuid, Vec<u32>)> {
@@ -219,7 +246,7 @@ impl Users {
     fn removal(&self, key: &Key) -> Option<Vec<u8>> {
         let state = self.0.borrow();
         let object = state.objects.get(key).filter(|object| object.users.is_empty())?;
-        object.note.as_ref().map(|(told, bytes)| bytes[*told..].to_vec())
+        object.note.as_ref().map(|note| note.removal().to_vec())
     }
 
     /// Whether an object is on its way out: nobody begins to use it any more.
@@ -256,24 +283,6 @@ fn decode_use(key: &[u8], value: &[u8]) -> Option<(Uuid, u32, UseOf)> {
     Some((Uuid::from_slice(handle).ok()?, slot, UseOf { object: ObjectId::from_bytes(object)?, user }))
 }
 
-fn decode_note(key: &[u8], value: &[u8]) -> Option<(ObjectId, (usize, Vec<u8>))> {
-    let (told, bytes) = value.split_first_chunk()?;
-    let told = u32::from_le_bytes(*told) as usize;
-    (told <= bytes.len()).then_some((ObjectId::from_bytes(key)?, (told, bytes.to_vec())))
-}
-
-/// Writes a note down, as a part of a transaction.
-pub(super) fn put_note(
-    tx: &mut Batch<'_, '_, '_>,
-    oldest: daos_types::Epoch,
-    object: ObjectId,
-    note: Option<Note<'_>>,
-) -> Result<(), Error> {
-    let told = note.map_or(0, |note| note.told().len() as u32).to_le_bytes();
-    let value = note.map(|note| [&told, note.told(), note.removal()].concat());
-    put_own(tx, notes(), oldest, &object.to_bytes(), value.as_deref())
-}
-
 impl<E: Env> Target<E> {
     /// Forgets the uses of a container that is being destroyed.
     pub(super) fn forget_uses(&self, pool: Uuid, container: Uuid) {
@@ -282,7 +291,7 @@ impl<E: Env> Target<E> {
         }
     }
 
-    fn users_of(&self, pool: Uuid) -> Result<Rc<Users>, Refusal> {
+    pub(super) fn users_of(&self, pool: Uuid) -> Result<Rc<Users>, Refusal> {
         let users = self.pools.borrow().get(&pool).map(|pool| pool.users.clone());
         users.ok_or_else(|| Refusal::new(Status::SHUTTING_DOWN, "the pool is being closed"))
     }
@@ -310,7 +319,7 @@ impl<E: Env> Target<E> {
             let (Some(note), Ok(users)) = (part.note(), self.users_of(pool)) else { continue };
             let key = (container, part.request.object());
             let bytes = [note.told(), note.removal()].concat();
-            users.0.borrow_mut().objects.entry(key).or_default().note = Some((note.told().len(), bytes));
+            users.0.borrow_mut().keep_note(key, note.told().len(), bytes);
             if !users.is_used(&key, 0) {
                 self.end_soon(pool, key);
             }
@@ -324,11 +333,18 @@ impl<E: Env> Target<E> {
         if users.is_leaving(&key) {
             return Err(Refusal::new(Status::NOT_FOUND, "the object is being removed"));
         }
-        if users.count_of(handle.uuid) >= USES_MAX && users.slot_of(&key, handle.uuid, of.user).is_none() {
-            let message = format!("the process uses {USES_MAX} objects of this target: close some");
-            return Err(Refusal::new(Status::LIMIT_REACHED, message));
+        if users.slot_of(&key, handle.uuid, of.user).is_some() || self.env.planted(Bug::ForgottenRoom) {
+            return Ok(());
         }
-        Ok(())
+        self.ledger.check((handle.uuid, handle.uid), Resource::Files, 1)?;
+        self.ledger.check((handle.uuid, handle.uid), Resource::NoteBytes, users.unpaid(&key))
+    }
+
+    /// Counts what a handle holds against its user.
+    pub(super) fn identify(&self, handle: &Handle<E>) {
+        if let Some(uid) = handle.uid {
+            self.ledger.identify(handle.uuid, uid);
+        }
     }
 
     /// Begins a use. Returns what a note tells the users of the object.
@@ -341,6 +357,7 @@ impl<E: Env> Target<E> {
             let slot = state.handles.get(&handle.uuid).map_or(0, Uses::next);
             state.begin((container, handle.uuid), slot, of);
             state.young[1].push((handle.uuid, slot, of));
+            self.identify(handle);
         }
         Ok(users.told(&key))
     }
@@ -602,7 +619,7 @@ mod tests {
             ObjectId::new(ObjectType::Array, KeyOrder::Hashed, KeyOrder::Hashed, ObjectClass(1), (0, 0, low))
         };
         let (container, first, second) = (Uuid::from_u128(1), Uuid::from_u128(2), Uuid::from_u128(3));
-        let users = Users::default();
+        let users = Users::new(&Rc::default());
         let begin = |handle, object, user| {
             let slot = users.0.borrow().handles.get(&handle).map_or(0, Uses::next);
             users.0.borrow_mut().begin((container, handle), slot, UseOf { object, user });
@@ -615,7 +632,7 @@ mod tests {
         assert_eq!(begin(second, object(1), 8), 0);
         let key = (container, object(1));
         assert!(users.is_used(&key, 0) && users.is_used(&key, 7) && users.is_used(&key, 8));
-        users.0.borrow_mut().objects.entry(key).or_default().note = Some((2, b"torest".to_vec()));
+        users.0.borrow_mut().keep_note(key, 2, b"torest".to_vec());
         assert_eq!(users.told(&key), b"to");
         assert!(!users.0.borrow_mut().end((container, first), 0), "the second one uses it");
         assert!(users.is_used(&key, 0) && !users.is_used(&key, 8));
@@ -637,8 +654,5 @@ mod tests {
         let of = UseOf { object, user: 9 };
         assert_eq!(decode_use(&key_of_use(handle, 4), &value), Some((handle, 4, of)));
         assert_eq!(decode_use(&key_of_use(handle, 4), &value[1..]), None);
-        let stored = [&2u32.to_le_bytes()[..], b"torest"].concat();
-        assert_eq!(decode_note(&object.to_bytes(), &stored), Some((object, (2, b"torest".to_vec()))));
-        assert_eq!(decode_note(&object.to_bytes(), &stored[..5]), None);
     }
 }

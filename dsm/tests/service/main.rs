@@ -7,6 +7,7 @@ mod common;
 mod destroy;
 mod epochs;
 mod exclusion;
+mod fairness;
 mod holds;
 mod hostile;
 mod limits;

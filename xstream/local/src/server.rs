@@ -6,7 +6,8 @@
 //!   leftover. Whoever holds the lock may replace the socket. The lock file is never removed, so two engines can never
 //!   lock two different files of that name.
 //! * What xstreams share (the inboxes) is touched when a client connects, never on an I/O path.
-//! * A connection that does not say hello holds one of a bounded number of places; the oldest gives way.
+//! * A connection that does not say hello holds one of a bounded number of places. The oldest one of the user with
+//!   the most of them gives way.
 
 use std::{
     cell::{Cell, RefCell},
@@ -249,6 +250,13 @@ struct Pending {
     credentials: Credentials,
 }
 
+/// Which waiting connection gives way, given their users from the oldest on: the oldest of the user with the most.
+fn giving_way(uids: impl Iterator<Item = u32> + Clone) -> usize {
+    let count = |uid| uids.clone().filter(|other| *other == uid).count();
+    let most = uids.clone().enumerate().min_by_key(|(_, uid)| std::cmp::Reverse(count(*uid)));
+    most.map_or(0, |(index, _)| index)
+}
+
 /// What the acceptor did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Accepted {
@@ -287,7 +295,8 @@ impl Acceptor {
             }
             let mut pending = self.pending.borrow_mut();
             if pending.len() >= seat.options().handshakes_max as usize {
-                pending.pop_front();
+                let index = giving_way(pending.iter().map(|pending| pending.credentials.uid));
+                pending.remove(index);
                 done.refused += 1;
             }
             pending.push_back(Pending { number, socket, credentials });
@@ -328,5 +337,17 @@ impl Acceptor {
             Err(_) => false,
         };
         Accepted { handed_over: u64::from(handed_over), refused: u64::from(!handed_over) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::giving_way;
+
+    /// A user that connected without a pause pushed out the connections of others before their hello was read.
+    #[test]
+    fn a_flood_of_connections_displaces_only_its_own() {
+        assert_eq!(giving_way([7, 9, 8, 9, 9].into_iter()), 1);
+        assert_eq!(giving_way([7, 8, 9].into_iter()), 0);
     }
 }

@@ -21,11 +21,17 @@ pub struct OfiConfig {
     pub peers_max: usize,
     /// Peers at most that have introduced themselves and not yet proved that they can be reached.
     pub strangers_max: usize,
+    /// How long a caller has until the layer above [admits](daos_xstream::Fabric::admit) it. `None`: a caller is admitted
+    /// once it can be reached.
+    pub admission_timeout: Option<Duration>,
+    /// Callers of one host at most that are not admitted yet. A quarter of `peers_max` is the limit if that is less.
+    pub newcomers_per_host_max: usize,
     /// Receive buffers that are always posted.
     pub receive_buffers: usize,
     /// Messages that may be on their way out, over all peers.
     pub transmit_buffers: usize,
-    /// Of these, how many one peer may hold, so that one that does not read cannot stop the others.
+    /// Of these, how many one peer may hold, so that one that does not read cannot stop the others. The last quarter
+    /// of all is only for peers that hold none.
     pub sends_per_peer_max: u32,
     /// Transfers under way with one peer.
     pub transfers_per_peer_max: u32,
@@ -71,8 +77,10 @@ impl OfiConfig {
         Self {
             provider: DEFAULT_PROVIDER.to_owned(),
             place,
-            peers_max: 4096,
+            peers_max: 6144,
             strangers_max: 256,
+            admission_timeout: None,
+            newcomers_per_host_max: 128,
             receive_buffers: 256,
             transmit_buffers: 256,
             sends_per_peer_max: 64,

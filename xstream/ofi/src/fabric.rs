@@ -112,6 +112,7 @@ impl OfiFabric {
         let deadline = now + inner.config.connect_timeout;
         let id = match state.peers.by_name(&name) {
             Some(id) => {
+                state.peers.admit(id);
                 state.peers.call(id, deadline, now);
                 id
             }
@@ -232,6 +233,10 @@ impl Fabric for OfiFabric {
 
     fn disconnect(&self, peer: PeerId) {
         self.inner.close_peer(&mut self.inner.state.borrow_mut(), peer, true, false);
+    }
+
+    fn admit(&self, peer: PeerId) {
+        self.inner.state.borrow_mut().peers.admit(peer);
     }
 
     /// Always `None`: over a network nobody vouches for a peer.

@@ -7,7 +7,7 @@
 //!   a whole.
 //! * An address is in libfabric's address vector exactly as long as a peer, or a newcomer that claims it, has it.
 
-use std::{collections::BTreeMap, task::Waker, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, task::Waker, time::Duration};
 
 use daos_xstream::{PeerId, Time};
 
@@ -42,12 +42,23 @@ pub(crate) enum Owed {
     Pong { serial: u64 },
 }
 
+/// A caller that is not admitted yet.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Newcomer {
+    /// The host in its address, if addresses have one.
+    pub(crate) host: Option<IpAddr>,
+    /// When it is given up.
+    pub(crate) deadline: Time,
+}
+
 /// One peer.
 pub(crate) struct Peer {
     pub(crate) id: PeerId,
     pub(crate) name: Box<[u8]>,
     pub(crate) destination: Destination,
     pub(crate) stage: Stage,
+    /// Set until it is admitted.
+    pub(crate) newcomer: Option<Newcomer>,
     /// What its messages must carry.
     pub(crate) receive_token: u64,
     /// What messages to it must carry; 0 while it has not said.
@@ -147,6 +158,8 @@ pub(crate) struct Peers {
     destinations: BTreeMap<Box<[u8]>, (Destination, u32)>,
     strangers: usize,
     introducing: usize,
+    /// How many peers of each host are not admitted yet.
+    newcomers: BTreeMap<IpAddr, usize>,
 }
 
 fn slot_of(id: PeerId) -> usize {
@@ -167,6 +180,30 @@ impl Peers {
     /// How many have not proved themselves, whoever called.
     pub(crate) fn introducing(&self) -> usize {
         self.introducing
+    }
+
+    /// How many peers of `host` are not admitted yet.
+    pub(crate) fn newcomers_of(&self, host: IpAddr) -> usize {
+        self.newcomers.get(&host).copied().unwrap_or(0)
+    }
+
+    /// Counts a peer that was just added against its host, until it is admitted or removed.
+    pub(crate) fn set_newcomer(&mut self, id: PeerId, newcomer: Newcomer) {
+        let earlier = self.get_mut(id).expect("the peer was just added").newcomer.replace(newcomer);
+        assert!(earlier.is_none(), "a peer is a newcomer once");
+        if let Some(host) = newcomer.host {
+            *self.newcomers.entry(host).or_default() += 1;
+        }
+    }
+
+    /// Makes a newcomer an ordinary peer. Any other peer stays as it is.
+    pub(crate) fn admit(&mut self, id: PeerId) {
+        let Some(host) = self.get_mut(id).and_then(|peer| peer.newcomer.take()?.host) else { return };
+        let count = self.newcomers.get_mut(&host).expect("a newcomer is counted");
+        *count -= 1;
+        if *count == 0 {
+            self.newcomers.remove(&host);
+        }
     }
 
     pub(crate) fn get(&self, id: PeerId) -> Option<&Peer> {
@@ -225,6 +262,7 @@ impl Peers {
             name: name.into(),
             destination,
             stage,
+            newcomer: None,
             receive_token,
             send_token: 0,
             known: false,
@@ -285,6 +323,7 @@ impl Peers {
 
     /// Removes a peer. Its address stays until it is [released](Self::release).
     pub(crate) fn remove(&mut self, id: PeerId) -> Option<Peer> {
+        self.admit(id);
         let slot = self.slots.get_mut(slot_of(id))?;
         let peer = slot.peer.take_if(|peer| peer.id == id)?;
         // A slot whose generations are used up is not used again. The top bit of a number stays 0.

@@ -1,11 +1,11 @@
 //! The way in: completions, messages, introductions.
 
-use daos_xstream::{PeerId, Sink};
+use daos_xstream::{PeerId, Sink, Time};
 
 use crate::{
     address,
     inner::{Inner, Operation, State},
-    peers::{Owed, PEERS_LIMIT, Stage},
+    peers::{Newcomer, Owed, PEERS_LIMIT, Stage},
     raw::{BATCH, Completion, Completions},
     wire::{self, Message, Stranger},
 };
@@ -145,6 +145,9 @@ impl Inner {
     #[cold]
     fn establish(&self, state: &mut State, id: PeerId) {
         state.counters.peers_established += 1;
+        if self.config.admission_timeout.is_none() {
+            state.peers.admit(id);
+        }
         if let Some(predecessor) = state.peers.establish(id) {
             self.close_peer(state, predecessor, false, true);
         }
@@ -173,8 +176,12 @@ impl Inner {
                 return;
             }
         }
+        let socket = address::from_bytes(stranger.name).filter(|_| self.config.uses_sockets());
+        let host = socket.map(|socket| socket.ip());
+        let per_host_max = self.config.newcomers_per_host_max.min(self.config.peers_max.div_ceil(4));
         if state.peers.count() + state.leaving.len() >= self.config.peers_max.min(PEERS_LIMIT)
             || state.peers.strangers() >= self.config.strangers_max
+            || host.is_some_and(|host| state.peers.newcomers_of(host) >= per_host_max)
         {
             state.counters.peers_refused += 1;
             return;
@@ -189,6 +196,8 @@ impl Inner {
         };
         let stage = Stage::Introducing { deadline: now + self.config.connect_timeout, hello: None };
         let id = state.peers.add(stranger.name, destination, stage, self.rng.next_u64(), now);
+        let deadline = self.config.admission_timeout.map_or(Time::NEVER, |timeout| now + timeout);
+        state.peers.set_newcomer(id, Newcomer { host, deadline });
         if let Some(peer) = state.peers.get_mut(id) {
             peer.send_token = stranger.reply_token;
         }

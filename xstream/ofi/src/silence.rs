@@ -11,6 +11,8 @@
 //!   and closes them. They are shut down, never closed: the descriptor stays libfabric's.
 //! * A peer that keeps to the protocol answers pings. So it is heard more often than a silent connection is looked for.
 //!   An endpoint that was not polled has asked nobody. It ends nothing until it has had time to ask.
+//! * Every peer is welcomed, and pinged from then on. So a connection over which the endpoint sends nothing belongs to no
+//!   peer, whatever arrives on it.
 //! * A look costs a bounded number of system calls.
 
 use std::{net::SocketAddr, os::fd::RawFd, time::Duration};
@@ -23,6 +25,8 @@ use crate::raw::sockets::{
 
 /// Bytes of the shortest word that libfabric's tcp provider begins a connection with.
 const FIRST_WORD_BYTES: u64 = 8;
+/// Segments that libfabric sends by itself to accept a connection. The welcome of a peer is the next one.
+const GREETING_SEGMENTS: u32 = 1;
 /// Descriptors looked at in one look, at least and at most: the most is less than a millisecond.
 const LOOKS_MIN: RawFd = 64;
 const LOOKS_MAX: RawFd = 1024;
@@ -32,7 +36,7 @@ const WALK: Duration = Duration::from_secs(2);
 /// How long a connection may be silent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Patience {
-    /// Before its first word.
+    /// Before it is welcomed as a peer.
     pub(crate) before_first_word: Duration,
     /// Afterwards.
     pub(crate) afterwards: Duration,
@@ -98,10 +102,13 @@ impl Silence {
         ended
     }
 
-    /// The fewer descriptors are left, the less time has a stranger for its first word.
+    /// The fewer descriptors are left, the less time has a stranger to become a peer.
     fn is_too_silent(&self, connection: Accepted, now: Time) -> bool {
-        if connection.received >= FIRST_WORD_BYTES {
-            return now >= self.absent_until && connection.silent >= self.patience.afterwards;
+        if connection.received >= FIRST_WORD_BYTES && now < self.absent_until {
+            return false;
+        }
+        if connection.segments_sent > GREETING_SEGMENTS {
+            return connection.silent.max(connection.unanswered) >= self.patience.afterwards;
         }
         let open = self.open.max(self.met);
         let patience = match self.limit {
@@ -109,7 +116,7 @@ impl Silence {
             limit if open >= limit / 2 => self.patience.before_first_word / 10,
             _ => self.patience.before_first_word,
         };
-        connection.silent >= patience
+        connection.unanswered >= patience
     }
 }
 
@@ -123,10 +130,25 @@ mod tests {
         Silence { limit, open, ..Silence::new(patience) }
     }
 
+    /// A connection that has been quiet both ways. It was welcomed if it has said a whole word.
+    fn connection(received: u64, milliseconds: u64) -> Accepted {
+        let silent = Duration::from_millis(milliseconds);
+        let segments_sent = if received >= FIRST_WORD_BYTES { GREETING_SEGMENTS + 1 } else { 0 };
+        Accepted { received, silent, segments_sent, unanswered: silent }
+    }
+
+    #[test]
+    fn noise_keeps_no_connection_open() {
+        let (silence, now) = (silence(10, 1000), Time(1 << 40));
+        for (segments_sent, milliseconds) in [(GREETING_SEGMENTS, 5000), (GREETING_SEGMENTS + 1, 45_000)] {
+            let noisy = |age| Accepted { silent: Duration::ZERO, segments_sent, ..connection(1000, age) };
+            assert!(!silence.is_too_silent(noisy(milliseconds - 1), now));
+            assert!(silence.is_too_silent(noisy(milliseconds), now));
+        }
+    }
+
     #[test]
     fn patience_ends_with_the_descriptors() {
-        let connection =
-            |received, milliseconds| Accepted { received, silent: Duration::from_millis(milliseconds) };
         let now = Time(1 << 40);
         for (open, milliseconds) in [(10, 5000), (500, 500), (750, 0)] {
             let silence = silence(open, 1000);
@@ -145,9 +167,9 @@ mod tests {
         let mut silence = silence(10, 1000);
         let now = Time(1 << 40);
         silence.was_absent(now);
-        let connection = Accepted { received: 100, silent: Duration::from_secs(1000) };
+        let connection = connection(100, 1_000_000);
         assert!(!silence.is_too_silent(connection, now + Duration::from_secs(44)));
         assert!(silence.is_too_silent(connection, now + Duration::from_secs(45)));
-        assert!(silence.is_too_silent(Accepted { received: 0, ..connection }, now));
+        assert!(silence.is_too_silent(Accepted { received: 0, segments_sent: 0, ..connection }, now));
     }
 }

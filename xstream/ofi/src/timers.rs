@@ -84,7 +84,15 @@ impl Inner {
             state.counters.silent_ended += ended;
         }
         let (mut lost, mut callers, mut silent) = (Vec::new(), Vec::new(), Vec::new());
+        let ends_silent_connections = state.silence.is_some();
         for peer in state.peers.iter_mut() {
+            if let Some(newcomer) = &mut peer.newcomer {
+                newcomer.deadline = newcomer.deadline + absent;
+                if now >= newcomer.deadline {
+                    lost.push(peer.id);
+                    continue;
+                }
+            }
             match &mut peer.stage {
                 Stage::Introducing { deadline, .. } if now >= *deadline => lost.push(peer.id),
                 Stage::Introducing { hello: Some(again), .. } if now >= *again => {
@@ -97,12 +105,16 @@ impl Inner {
                     peer.stalled = peer.stalled.map(|since| since + absent);
                     let idle = now.since(peer.heard);
                     let stalled = peer.stalled.map_or(Duration::ZERO, |since| now.since(since));
+                    // A connection over which nothing is sent counts as a stranger's, so busy peers are pinged, too.
+                    let is_ping_due =
+                        ends_silent_connections && now >= peer.ask_again + config.keep_alive_idle;
                     if idle >= config.keep_alive_idle + config.keep_alive_timeout
                         || stalled >= config.stall_timeout
                     {
                         lost.push(peer.id);
                     } else if (idle >= config.keep_alive_idle && now >= peer.ask_again)
                         || peer.stalled.is_some()
+                        || is_ping_due
                     {
                         peer.ask_again = now + config.keep_alive_idle / 2;
                         silent.push(peer.id);

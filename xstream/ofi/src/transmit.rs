@@ -73,7 +73,9 @@ impl Inner {
                 let outcome = self.port.inject(place, peer.destination);
                 peer.injected += u32::from(outcome.is_ok());
                 outcome
-            } else if peer.sends >= self.config.sends_per_peer_max {
+            } else if peer.sends >= self.config.sends_per_peer_max
+                || peer.sends > 0 && state.transmit_free.len() <= self.transmit.count() / 4
+            {
                 Err(AGAIN)
             } else if let Some(piece) = state.transmit_free.pop() {
                 let outcome = self.send_piece(piece, peer.destination, parts(), total);

@@ -43,6 +43,7 @@ const TESTS: &[(&str, fn())] = &[
         what_waits_for_a_peer_that_does_not_read_is_bounded,
     ),
     ("silent_connections_are_ended", silent_connections_are_ended),
+    ("connections_of_no_peer_are_ended_despite_noise", connections_of_no_peer_are_ended_despite_noise),
     ("garbage_on_the_port_does_not_stop_the_endpoint", garbage_on_the_port_does_not_stop_the_endpoint),
     ("hosts_that_cannot_be_reached_are_given_up", hosts_that_cannot_be_reached_are_given_up),
 ];
@@ -490,6 +491,36 @@ fn silent_connections_are_ended() {
     client.fabric.send(to_server, &[b"still there"]).expect("sent");
     run_until("message", &mut [&mut server, &mut client], |nodes| !nodes[0].inbox.messages.is_empty());
     assert_eq!(server.fabric.counters().peers_lost, 0);
+}
+
+/// A connection that had finished libfabric's greeting kept its descriptor for as long as any bytes came over it.
+fn connections_of_no_peer_are_ended_despite_noise() {
+    let node = Node::new(open(impatient("tcp://127.0.0.1:0")));
+    let address = node.fabric.addresses()[0].clone();
+    let mut config = OfiConfig::client_of(address.clone());
+    config.keep_alive_idle = PATIENCE;
+    let (mut server, mut client, to_server, _) = common::join(node, Node::new(open(config)), &address);
+    // A peer that only sends, and gets no answers, keeps its connection.
+    let end = Instant::now() + Duration::from_secs(3);
+    run_until("a while", &mut [&mut server, &mut client], |nodes| {
+        let _ = nodes[1].fabric.send(to_server, &[b"news"]);
+        nodes[0].inbox.messages.clear();
+        std::thread::sleep(Duration::from_millis(1));
+        Instant::now() > end
+    });
+    assert_eq!((server.fabric.counters().peers, server.fabric.counters().silent_ended), (1, 0));
+
+    // An endpoint without places refuses each hello, and the caller repeats it twice a second.
+    let mut full = Node::new(open(OfiConfig { peers_max: 0, ..impatient("tcp://127.0.0.1:0") }));
+    let address = full.fabric.addresses()[0].clone();
+    let mut stranger =
+        Node::new(open(OfiConfig { connect_timeout: PATIENCE, ..OfiConfig::client_of(address.clone()) }));
+    drop(stranger.fabric.connect(&address));
+    run_until("ended", &mut [&mut full, &mut stranger], |nodes| {
+        std::thread::sleep(Duration::from_millis(1));
+        let counters = nodes[0].fabric.counters();
+        counters.peers_refused > 0 && counters.silent_ended > 0
+    });
 }
 
 /// Plain sockets that connect to the endpoint's port and say nothing, nonsense, or half a word.

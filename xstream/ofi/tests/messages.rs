@@ -3,6 +3,8 @@
 
 mod common;
 
+use std::time::{Duration, Instant};
+
 use common::{Node, anywhere, client_of, drive, join, open, pair, run_until, server};
 use daos_xstream::{Address, Fabric, FabricError, PeerId, SplitMix64};
 use daos_xstream_ofi::{OfiConfig, OfiFabric};
@@ -215,4 +217,34 @@ fn a_parked_endpoint_is_woken_by_its_descriptor() {
     client.poll();
     assert!(common::readable(descriptor, 1000), "the descriptor does not tell");
     run_until("message", &mut [&mut server], |nodes| !nodes[0].inbox.messages.is_empty());
+}
+
+/// Four peers that did not read held all transmit buffers, and no long message reached anybody else.
+#[test]
+fn peers_that_do_not_read_leave_transmit_buffers_for_others() {
+    let mut config = OfiConfig::server(anywhere());
+    (config.transmit_buffers, config.sends_per_peer_max) = (16, 4);
+    config.stall_timeout = Duration::from_secs(600);
+    let mut server = Node::new(open(config));
+    let (address, long) = (server.fabric.addresses()[0].clone(), vec![7; server.fabric.message_bytes_max()]);
+    let mut clients = Vec::new();
+    for _ in 0..5 {
+        let (joined, client, _, to_client) = join(server, Node::new(client_of(&address)), &address);
+        server = joined;
+        clients.push((client, to_client));
+    }
+    let (mut reader, to_reader) = clients.pop().expect("five clients");
+    // The kernel's buffers are full once nothing has been taken for a while.
+    let mut taken = Instant::now();
+    run_until("full buffers", &mut [&mut server], |nodes| {
+        for (_, peer) in &clients {
+            if nodes[0].fabric.send(*peer, &[&long]).is_ok() {
+                taken = Instant::now();
+            }
+        }
+        taken.elapsed() > Duration::from_millis(500)
+    });
+    send(&mut reader, &mut server, to_reader, &[&long]);
+    run_until("the message", &mut [&mut server, &mut reader], |nodes| !nodes[1].inbox.messages.is_empty());
+    assert_eq!(server.fabric.counters().peers, 5, "nobody had to be given up for that");
 }

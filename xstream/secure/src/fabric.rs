@@ -55,6 +55,8 @@ struct Guard {
     now: Box<dyn Fn() -> Time>,
     objection: Box<Objection>,
     peers: RefCell<BTreeMap<PeerId, Peer>>,
+    /// Connections that one user may have.
+    per_user_max: Cell<usize>,
     /// Calls that have not been answered.
     greetings: Cell<u32>,
     /// What was disconnected here: the layer above has to hear of it.
@@ -105,6 +107,7 @@ impl<F: Fabric> Secure<F> {
             now: Box::new(now),
             objection: Box::new(objection),
             peers: RefCell::default(),
+            per_user_max: Cell::new(usize::MAX),
             greetings: Cell::new(0),
             closed: RefCell::default(),
             polls: Cell::new(0),
@@ -112,6 +115,15 @@ impl<F: Fabric> Secure<F> {
             rooms: RefCell::default(),
         };
         Self { below, guard: Some(Rc::new(guard)) }
+    }
+
+    /// Refuses a user that has `connections` already, so that one user cannot take all places. Engines are not counted.
+    #[must_use]
+    pub fn with_connections_per_user(self, connections: usize) -> Self {
+        if let Some(guard) = &self.guard {
+            guard.per_user_max.set(connections);
+        }
+        self
     }
 
     /// Lets everybody in.
@@ -212,6 +224,12 @@ impl<F: Fabric> Secure<F> {
         if let Some(why) = (guard.objection)(&who) {
             return refuse(why);
         }
+        if guard.has_too_many(&who, id) {
+            let most = guard.per_user_max.get();
+            return refuse(&format!(
+                "one user may have at most {most} connections to a target: end some programs"
+            ));
+        }
         if self.below.send(id, &[&[Kind::Welcome as u8], &welcome]).is_ok() {
             guard.peers.borrow_mut().entry(id).or_default().claimant = Some((claim, channel));
         }
@@ -219,6 +237,17 @@ impl<F: Fabric> Secure<F> {
 }
 
 impl Guard {
+    /// Whether a user has all the connections that it may have, not counting `id`.
+    fn has_too_many(&self, who: &Who, id: PeerId) -> bool {
+        let (peers, most) = (self.peers.borrow(), self.per_user_max.get());
+        let is_same =
+            |(other, _): &(Claim, Channel)| other.who.role == Role::User && other.who.uid == who.uid;
+        let is_own = |(other, peer): &(&PeerId, &Peer)| {
+            **other != id && peer.caller.iter().chain(&peer.claimant).any(is_same)
+        };
+        who.role == Role::User && peers.len() >= most && peers.iter().filter(is_own).count() >= most
+    }
+
     /// Notes what became of a call.
     fn answered(&self, peer: &mut Peer, outcome: Call) {
         if matches!(mem::replace(&mut peer.call, outcome), Call::Greeted { .. }) {
@@ -275,7 +304,14 @@ impl Guard {
     }
 
     /// Writes what an encrypted message carries to `plain`, if it is one of this peer.
-    fn unseal(&self, id: PeerId, kind: Kind, numbered: &[u8], plain: &mut Vec<u8>) -> bool {
+    fn unseal(
+        &self,
+        below: &impl Fabric,
+        id: PeerId,
+        kind: Kind,
+        numbered: &[u8],
+        plain: &mut Vec<u8>,
+    ) -> bool {
         let mut peers = self.peers.borrow_mut();
         let Some(peer) = peers.get_mut(&id) else { return false };
         if kind == Kind::FromCalled {
@@ -290,6 +326,7 @@ impl Guard {
         let is_proved = peer.claimant.as_mut().is_some_and(|(_, channel)| channel.open(numbered, plain));
         if is_proved {
             peer.caller = peer.claimant.take();
+            below.admit(id);
         }
         is_proved
     }
@@ -308,7 +345,7 @@ impl<F: Fabric, S: Sink> Sink for Opened<'_, F, S> {
             Some((kind, rest)) => {
                 // The sink may send, and needs the room then.
                 let mut plain = mem::take(&mut guard.rooms.borrow_mut().0);
-                if guard.unseal(id, kind, rest, &mut plain) {
+                if guard.unseal(&secure.below, id, kind, rest, &mut plain) {
                     sink.message(id, &plain);
                 } else {
                     tracing::debug!(

@@ -77,6 +77,7 @@ impl Sink for Inbox {
 /// An engine whose doors open and close.
 struct Engine {
     fabric: Secure<OfiFabric>,
+    network: OfiFabric,
     address: Address,
     inbox: Inbox,
     objection: Rc<Cell<Option<&'static str>>>,
@@ -84,11 +85,16 @@ struct Engine {
 
 impl Engine {
     fn new(secret: Secret) -> Self {
+        Self::at(anywhere(), secret)
+    }
+
+    fn at(config: OfiConfig, secret: Secret) -> Self {
         let objection: Rc<Cell<Option<&'static str>>> = Rc::default();
         let asked = objection.clone();
-        let fabric = Secure::new(below(anywhere(), 3), Keys::Engine(secret), now(), move |_| asked.get());
+        let network = below(config, 3);
+        let fabric = Secure::new(network.clone(), Keys::Engine(secret), now(), move |_| asked.get());
         let address = fabric.addresses().remove(0);
-        Self { fabric, address, inbox: Inbox::default(), objection }
+        Self { fabric, network, address, inbox: Inbox::default(), objection }
     }
 
     /// Polls both sides until a future is done.
@@ -193,4 +199,70 @@ fn who_is_not_welcome_any_more_is_disconnected() {
     let (clock, mut inbox) = (now(), Inbox::default());
     engine.run(&caller, &mut inbox, until(move || clock() > Time(0) + wait));
     assert_eq!(engine.inbox.closed, [engine.inbox.messages[0].0]);
+}
+
+/// A stranger that answered pings and said nothing else kept its place for ever.
+#[test]
+fn a_stranger_that_proves_no_key_is_disconnected() {
+    let admission_timeout = Some(Duration::from_secs(2));
+    let mut engine = Engine::at(OfiConfig { admission_timeout, ..anywhere() }, ours());
+    let (alice, to_engine) = engine.call(Keys::User(ours().give(ALICE))).expect("she comes in");
+    alice.send(to_engine, &[b"hello"]).expect("sent");
+    let (network, address) = (engine.network.clone(), engine.address.clone());
+    for (seed, noise) in [(5, None), (6, Some([0xff; 40]))] {
+        let stranger = below(OfiConfig::client_of(address.clone()), seed);
+        let peer =
+            engine.run(&stranger, &mut Inbox::default(), stranger.connect(&address)).expect("connected");
+        assert_eq!(network.counters().peers, 2);
+        let is_gone = until(|| {
+            alice.poll(64, &mut Inbox::default());
+            let _ = noise.map(|noise| stranger.send(peer, &[&noise]));
+            network.counters().peers < 2
+        });
+        engine.run(&stranger, &mut Inbox::default(), is_gone);
+    }
+    assert!(engine.inbox.closed.is_empty(), "a user with a key stays");
+    assert_eq!(engine.fabric.credentials(engine.inbox.messages[0].0).map(|who| who.uid), Some(ALICE.uid));
+}
+
+/// Strangers from one host took all places, and users of other hosts could not connect.
+#[test]
+fn strangers_of_one_host_leave_places_for_other_hosts() {
+    const PLACES: usize = 4;
+    let admission_timeout = Some(Duration::from_secs(600));
+    let mut engine = Engine::at(OfiConfig { admission_timeout, peers_max: PLACES, ..anywhere() }, ours());
+    let (network, address) = (engine.network.clone(), engine.address.clone());
+    let mut strangers = Vec::new();
+    for seed in 0..PLACES as u64 {
+        let stranger = below(OfiConfig::server("tcp://127.0.0.2:0".parse().expect("an address")), 10 + seed);
+        let refused = network.counters().peers_refused;
+        drop(stranger.connect(&address));
+        let is_decided =
+            || network.counters().peers_established > seed || network.counters().peers_refused > refused;
+        engine.run(&stranger, &mut Inbox::default(), until(is_decided));
+        strangers.push(stranger);
+    }
+    assert_eq!(network.counters().peers, 1, "a host gets a quarter of the places");
+    // Users that have proved their keys do not count against their host.
+    let mut users = Vec::new();
+    for _ in 1..PLACES {
+        let (user, peer) = engine.call(Keys::User(ours().give(ALICE))).expect("she comes in");
+        let received = network.counters().messages_received;
+        user.send(peer, &[b"hello"]).expect("sent");
+        engine.run(&user, &mut Inbox::default(), until(|| network.counters().messages_received > received));
+        users.push(user);
+    }
+    assert_eq!(engine.inbox.messages.len(), PLACES - 1);
+}
+
+/// One user could take all places of a target.
+#[test]
+fn a_user_has_a_limited_number_of_connections() {
+    let mut engine = Engine::new(ours());
+    engine.fabric = engine.fabric.clone().with_connections_per_user(2);
+    let key_of = |uid| Keys::User(ours().give(Who { uid, ..ALICE }));
+    let _open = [1000; 2].map(|uid| engine.call(key_of(uid)).expect("there is room"));
+    let Err(FabricError::Refused(why)) = engine.call(key_of(1000)) else { panic!("a third one comes in") };
+    assert!(why.contains("at most 2 connections"), "{why}");
+    engine.call(key_of(2000)).expect("another user comes in");
 }

@@ -17,9 +17,10 @@ use super::{
     meter::Meters,
     module,
     peer::{Peer, Peers},
+    shares::{Client, Shares},
 };
 use crate::{
-    Access, Address, Class, Clock, Env, Fabric, FabricError, IoBuffer, PeerId, RemoteBuffer, Rng, Sink,
+    Access, Address, Bug, Class, Clock, Env, Fabric, FabricError, IoBuffer, PeerId, RemoteBuffer, Rng, Sink,
     Spawn, Time,
     combine::race,
     sync::{Budget, Notify},
@@ -57,7 +58,7 @@ pub(super) struct Inner<E: Env> {
     pub peers: Peers,
     pub buffers: Rc<BufferPool>,
     /// Bounds what bulk transfers of all requests hold, but for those of copies.
-    pub bulk: Rc<Budget>,
+    pub shares: Shares,
     /// The same for copies. Clients hold their room until the copy has their data. With one room, two engines would wait for each other.
     pub bulk_of_copies: Rc<Budget>,
     /// Requests for objects that have come.
@@ -100,7 +101,7 @@ impl<E: Env> Endpoint<E> {
             calls: Calls::new(env.rng().next_u64() as u32),
             peers: Peers::default(),
             buffers: Rc::new(BufferPool::new(config.buffers_kept)),
-            bulk: Budget::new(config.bulk_bytes_max),
+            shares: Shares::new(&config),
             bulk_of_copies: Budget::new(config.bulk_bytes_max / COPIES_SHARE),
             object_requests: Cell::new(0),
             outbox_bytes: Cell::new(0),
@@ -193,7 +194,7 @@ impl<E: Env> Endpoint<E> {
 
     /// Bytes kept for peers that have not taken them yet, and bytes that bulk transfers hold.
     pub fn bytes_held(&self) -> (usize, u64) {
-        (self.0.outbox_bytes.get(), self.0.config.bulk_bytes_max - self.0.bulk.free())
+        (self.0.outbox_bytes.get(), self.0.shares.bytes_held())
     }
 
     /// A number that grows while applications use this xstream.
@@ -363,7 +364,7 @@ impl<E: Env> Inner<E> {
         // A reply that waits for its peer to take it has its request's place still: who never reads gets no more.
         let places = peer.requests_open.get() as usize + peer.outbox.borrow().len();
         if places >= self.config.requests_per_peer_max as usize
-            || self.requests_open.get() >= self.requests_max_for(header.opcode().module())
+            || !self.has_place(peer, header.opcode().module())
         {
             count(&self.counters.requests_refused_busy);
             return refuse(Status::BUSY, "");
@@ -380,14 +381,39 @@ impl<E: Env> Inner<E> {
         service.call(Request { header, body, peer: peer.id }, responder);
     }
 
-    /// Requests that may be open when one for `module` comes. The last places are for those who look after the engine, and for copies.
-    fn requests_max_for(&self, module: u8) -> u32 {
-        let all = self.config.requests_max;
+    /// Whether there is a place for a request of `peer` to `module`. The last places are for those who look after the
+    /// engine and for copies. Those before them are for engines, and for users and connections that have none yet.
+    fn has_place(&self, peer: &Peer, module: u8) -> bool {
+        let (open, all) = (self.requests_open.get(), self.config.requests_max);
+        let reserved = all / REQUESTS_RESERVED_SHARE;
+        let client = self.client(peer);
         match module {
-            module::SYSTEM | module::MANAGEMENT => all,
-            module::COPY | module::CELL => all - all / REQUESTS_RESERVED_SHARE / 2,
-            _ => all - all / REQUESTS_RESERVED_SHARE,
+            module::SYSTEM | module::MANAGEMENT => open < all,
+            module::COPY | module::CELL => open < all - reserved / 2,
+            _ if client.is_engine || client.user.requests_open.get() == 0 => open < all - reserved,
+            _ => {
+                let of_user = self.config.requests_per_user_max;
+                let of_user = if peer.requests_open.get() == 0 { of_user } else { of_user / 4 * 3 };
+                open < all - 2 * reserved && client.user.requests_open.get() < of_user
+            }
         }
+    }
+
+    /// The share of a peer that sends requests.
+    #[inline]
+    pub fn client<'a>(&self, peer: &'a Peer) -> &'a Client {
+        peer.client.get_or_init(|| {
+            let credentials = self.env.fabric().credentials(peer.id);
+            let is_engine = credentials.as_ref().is_some_and(|known| known.is_engine);
+            let is_counted = !is_engine && !self.env.planted(Bug::ForgottenRoom);
+            self.shares.client(credentials.filter(|_| is_counted).map(|known| known.uid), is_engine)
+        })
+    }
+
+    /// The counts of open requests that a request of `peer` is a part of.
+    #[inline]
+    pub fn request_counts<'a>(&'a self, peer: &'a Peer) -> [&'a Cell<u32>; 3] {
+        [&peer.requests_open, &self.client(peer).user.requests_open, &self.requests_open]
     }
 
     /// Takes a reply.

@@ -12,6 +12,7 @@
 //!   request ID names a place *and* how often that place has been used.
 //! * What a peer can make this process hold is bounded: calls in flight, requests being served, replies not taken. Who
 //!   exceeds the first two waits or is told `BUSY`; who does not take its replies is disconnected.
+//! * No user can take all places for requests or all memory for bulk transfers, however many connections it has.
 //! * No bytes of a peer cause a panic. Malformed messages are counted, answered if it can be known to whom, and end the
 //!   connection when they persist.
 //! * No borrow of the endpoint's state is held while a service or a waker runs, so both may call the endpoint.
@@ -26,6 +27,7 @@ mod meter;
 mod peer;
 mod sending;
 mod service;
+mod shares;
 mod slowest;
 mod status;
 pub mod system;
@@ -37,7 +39,8 @@ pub use endpoint::Endpoint;
 pub use header::{
     HEADER_BYTES, Header, Kind, Malformed, Opcode, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, RANK_ANY, Rejected,
 };
-pub use service::{BulkRoom, Request, Responder, Service};
+pub use service::{Request, Responder, Service};
+pub use shares::BulkRoom;
 pub use slowest::SlowRequest;
 pub use status::Status;
 

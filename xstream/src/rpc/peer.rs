@@ -7,8 +7,8 @@ use std::{
     rc::Rc,
 };
 
-use super::call::CallId;
-use crate::{PeerId, Time, sync::Budget};
+use super::{call::CallId, shares::Client};
+use crate::{PeerId, Time};
 
 /// Weight of one malformed message against well-formed ones.
 const OFFENCE_WEIGHT: u32 = 16;
@@ -30,8 +30,8 @@ pub(super) struct Peer {
     pub outbox_bytes: Cell<usize>,
     /// Since when the first of them has waited.
     pub outbox_since: Cell<Time>,
-    /// Bounds what bulk transfers of its requests hold.
-    pub bulk: OnceCell<Rc<Budget>>,
+    /// Its share of the endpoint, from its first request on.
+    pub client: OnceCell<Client>,
     guilt: Cell<u32>,
 }
 
@@ -45,7 +45,7 @@ impl Peer {
             requests_open: Cell::new(0),
             outbox: RefCell::default(),
             outbox_bytes: Cell::new(0),
-            bulk: OnceCell::new(),
+            client: OnceCell::new(),
             outbox_since: Cell::new(Time::NEVER),
             guilt: Cell::new(0),
         }

@@ -4,10 +4,9 @@ use std::{cell::Cell, rc::Rc};
 
 use uuid::Uuid;
 
-use super::{Header, Opcode, Status, counters::count, endpoint::Inner, peer::Peer};
+use super::{BulkRoom, Header, Opcode, Status, counters::count, endpoint::Inner, peer::Peer};
 use crate::{
     Credentials, Env, Fabric, FabricError, Groups, IoBuffer, PeerId, RemoteBuffer, Time, TooManyGroups,
-    sync::{Budget, Share},
 };
 
 /// A module: answers the requests of one module number.
@@ -71,13 +70,6 @@ impl Request<'_> {
     }
 }
 
-/// The right to hold memory for a bulk transfer, until it is dropped. Each peer has so much of it, and all peers together.
-#[must_use = "the memory is to be given back after this, not before"]
-pub struct BulkRoom {
-    _peers: Option<Share>,
-    _all: Share,
-}
-
 /// The right, and the duty, to answer one request. Dropped without an answer it answers [`Status::INTERNAL`].
 #[must_use = "a request must be answered"]
 pub struct Responder<E: Env> {
@@ -101,8 +93,9 @@ impl<E: Env> Responder<E> {
         arrived: Time,
         deadline: Time,
     ) -> Self {
-        peer.requests_open.set(peer.requests_open.get() + 1);
-        endpoint.requests_open.set(endpoint.requests_open.get() + 1);
+        for open in endpoint.request_counts(peer) {
+            open.set(open.get() + 1);
+        }
         Self {
             endpoint: endpoint.clone(),
             peer: peer.clone(),
@@ -180,23 +173,17 @@ impl<E: Env> Responder<E> {
 
     /// The right to hold so many bytes for a bulk transfer of this request, if there is room now and nobody waits for it.
     pub fn try_bulk_room(&self, bytes: u64) -> Option<BulkRoom> {
-        let peers = self.peer_bulk().try_take(bytes)?;
-        Some(BulkRoom { _peers: Some(peers), _all: self.endpoint.bulk.try_take(bytes)? })
+        self.endpoint.shares.try_room(self.endpoint.client(&self.peer), bytes)
     }
 
     /// The same, once there is room. To be had before the memory is: a client may name 16 MiB in a message of 200 bytes.
     pub async fn bulk_room(&self, bytes: u64) -> BulkRoom {
-        let peers = self.peer_bulk().take(bytes).await;
-        BulkRoom { _peers: Some(peers), _all: self.endpoint.bulk.take(bytes).await }
+        self.endpoint.shares.room(self.endpoint.client(&self.peer), bytes).await
     }
 
     /// The same for what another engine brings to its copy. No other request holds that room.
     pub async fn bulk_room_for_copy(&self, bytes: u64) -> BulkRoom {
-        BulkRoom { _peers: None, _all: self.endpoint.bulk_of_copies.take(bytes).await }
-    }
-
-    fn peer_bulk(&self) -> &Rc<Budget> {
-        self.peer.bulk.get_or_init(|| Budget::new(self.endpoint.config.bulk_bytes_per_peer_max))
+        BulkRoom::apart(self.endpoint.bulk_of_copies.take(bytes).await)
     }
 
     /// Reads the caller's memory into `buffer`, from `skip` bytes after the start of `remote`.
@@ -223,8 +210,9 @@ impl<E: Env> Responder<E> {
 
 impl<E: Env> Drop for Responder<E> {
     fn drop(&mut self) {
-        self.peer.requests_open.set(self.peer.requests_open.get() - 1);
-        self.endpoint.requests_open.set(self.endpoint.requests_open.get() - 1);
+        for open in self.endpoint.request_counts(&self.peer) {
+            open.set(open.get() - 1);
+        }
         if !self.answered {
             count(&self.endpoint.counters.requests_unanswered);
             let (status, text) = match self.endpoint.stops.get() {

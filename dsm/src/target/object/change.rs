@@ -265,7 +265,7 @@ async fn change_with_room<E: Env>(
         vpool.turn().await;
         if handle.is_timed() {
             // A transaction may have taken the keys since the request was looked at.
-            target.holds.wait(&keys).await;
+            target.holds.wait_as(vpool.env(), responder, &keys).await;
         }
         // Time has passed since the handle was looked at, and since the caller asked.
         check_awaited(vpool.env(), responder)?;

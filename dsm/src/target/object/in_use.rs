@@ -65,7 +65,7 @@ impl<E: Env> ObjectService<E> {
                     let (target, vpool, patience) =
                         (&service.target, handle.container.pool(), Patience::default());
                     let refusal = loop {
-                        target.holds.wait(&keys(&uses)).await;
+                        target.holds.wait_as(&service.env, &responder, &keys(&uses)).await;
                         let changed = check_awaited(&service.env, &responder)
                             .and_then(|()| check_permitted(&handle, &responder, Capabilities::READ))
                             .map_err(Failed::from)

@@ -172,7 +172,7 @@ impl<E: Env> ObjectService<E> {
         let service = self.clone();
         self.env.scheduler().spawn(Class::Foreground, "wait for a transaction", async move {
             let Waiting { procedure, body, responder } = waiting;
-            service.target.holds.wait(&keys).await;
+            service.target.holds.wait_as(&service.env, &responder, &keys).await;
             match check_awaited(&service.env, &responder) {
                 Ok(()) => service.serve(&handle, procedure, &body, responder),
                 Err(refusal) => responder.fail(refusal.status, &refusal.message),
@@ -245,7 +245,8 @@ impl<E: Env> ObjectService<E> {
             let room = responder.bulk_room(bytes).await;
             if let Ok(request) = ObjectRequest::parse(Procedure::Fetch, &body) {
                 // A transaction may have taken the keys since the request was looked at.
-                service.target.holds.wait(&held_by(&handle, Procedure::Fetch, &request)).await;
+                let keys = held_by(&handle, Procedure::Fetch, &request);
+                service.target.holds.wait_as(&service.env, &responder, &keys).await;
             }
             let request = check_awaited(&service.env, &responder)
                 .and_then(|()| Ok(ObjectRequest::parse(Procedure::Fetch, &body)?))

@@ -39,9 +39,9 @@ use crate::{
         aging::Patience,
         allowance::cost_of_all,
         holds::{HoldKey, hold_key},
+        notes::put_note,
         once::{self, Turn},
         settling::Settling,
-        users::put_note,
     },
 };
 
@@ -215,7 +215,7 @@ impl<E: Env> ObjectService<E> {
         let patience = Patience::default();
         loop {
             vpool.turn().await;
-            self.target.holds.wait(&keys).await;
+            self.target.holds.wait_as(&self.env, responder, &keys).await;
             check_awaited(&self.env, responder)?;
             check_permitted(handle, responder, Capabilities::WRITE)?;
             match self.target.transact_here(handle, transact.call, &parts, &stored, false) {
@@ -298,6 +298,7 @@ impl<E: Env> Target<E> {
             let turn = once::begin(tx, oldest, handle.uuid, call)?;
             if turn == Turn::New {
                 self.check_conditions(at, tx, parts, seen_empty)?;
+                drop(self.reserve_notes(at, parts)?);
                 parts.iter().flat_map(TransactPart::uses).try_for_each(|of| self.check_use(handle, of))?;
                 make(tx, (epoch, oldest), parts, stored)?;
             }
@@ -413,7 +414,7 @@ impl<E: Env> Target<E> {
         let parts = parse_parts(&share.parts)?;
         let keys: BTreeSet<HoldKey> =
             parts.iter().flat_map(|part| keys_held(share.container, part)).collect();
-        self.holds.take(share.transaction, keys).await;
+        self.holds.take_in_time(&self.env, share.transaction, keys).await?;
         self.holds.begin(share.transaction, (share.container, self.epoch_now()?));
         let vpool = self.vpool(share.pool)?;
         let container = self.open_or_make(&vpool, share.container)?;
@@ -448,6 +449,7 @@ impl<E: Env> Target<E> {
             }
         };
         self.with_room(&vpool, share.pool, rehearse).await?;
+        self.holds.reserve(share.transaction, self.reserve_notes((share.pool, share.container), &parts)?);
         let rests =
             |part: &TransactPart<'_>| part.request.records().any(|record| record.kind.is_about_data());
         if role == Role::Follows && parts.iter().any(rests) {

@@ -8,7 +8,7 @@ use daos_dsm::{
     access::{Capabilities, Identity},
     client::{Caller, ClientConfig, ContainerHandle, OpenOptions, PoolSpec, Service},
     rpc::control::{ContainerProperties, Label, Name},
-    service::ServiceConfig,
+    service::{OpenFileLimits, ServiceConfig},
 };
 use daos_dsp::{Attributes, FileType, FormatOptions, Fs, Options};
 use daos_dsr::client::{Anchor, Container, Epochs};
@@ -22,6 +22,8 @@ use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
 pub struct Cluster {
     pub sim: Simulation,
     pub engines: Vec<Node>,
+    /// The limits that engines get at their next start.
+    pub open_files: OpenFileLimits,
     /// Of each engine.
     targets: u32,
 }
@@ -64,7 +66,7 @@ impl Cluster {
         let (engines, targets) = if seed.is_multiple_of(2) { (1, targets) } else { (targets, 1) };
         let engines: Vec<Node> = (0..engines).map(|_| sim.add_node(targets)).collect();
         engines.iter().for_each(Node::trust);
-        let cluster = Self { sim, engines, targets };
+        let cluster = Self { sim, engines, open_files: OpenFileLimits::default(), targets };
         cluster.start(&cluster.engines.iter().enumerate().collect::<Vec<_>>());
         let addresses = cluster.addresses();
         let made = cluster.sim.block_on(&cluster.client(), move |env| async move {
@@ -88,9 +90,10 @@ impl Cluster {
     /// Starts these engines, and waits until they serve.
     fn start(&self, engines: &[(usize, &Node)]) {
         let begin = |(rank, engine): &(usize, &Node)| {
+            let config = ServiceConfig { open_files: self.open_files, ..config() };
             let config = match self.engines.len() {
-                1 => config(),
-                _ => daos_sim_engine::member(&self.engines, *rank, &config()),
+                1 => config,
+                _ => daos_sim_engine::member(&self.engines, *rank, &config),
             };
             daos_sim_engine::begin(engine, &config)
         };

@@ -345,3 +345,33 @@ fn entries_move_between_open_directories() {
         assert_eq!(tree.dump(None).await.into_keys().collect::<Vec<_>>(), ["/a", "/b", "/b/g"]);
     });
 }
+
+/// The limits of a process are scaled down alike. So this shows that the default limit on notes lets a mount remove
+/// all the files that it may have open. A refusal at the limit was an I/O error.
+#[test]
+fn a_mount_opens_and_removes_files_up_to_its_limit_and_then_hears_enfile() {
+    const SCALE: u64 = 512;
+    let mut cluster = Cluster::new(2, 2);
+    cluster.open_files.files.client /= SCALE;
+    cluster.open_files.note_bytes.client /= SCALE;
+    cluster.stop_and_start();
+    let per_target = cluster.open_files.files.client as usize;
+    cluster.run(&cluster.client(), move |tree| async move {
+        let mut open = Vec::new();
+        let refusal = loop {
+            match tree.fs.create(format!("/file{}", open.len()), attributes()).await {
+                Ok(file) => open.push(file),
+                Err(error) => break error,
+            }
+            assert!(open.len() <= 2 * per_target, "there is no limit");
+        };
+        assert!(open.len() >= per_target);
+        assert_eq!(refusal.errno(), errno::ENFILE, "{refusal}");
+        assert!(refusal.to_string().contains(&format!("at most {per_target} open files")), "{refusal}");
+        let other = tree.remount().await;
+        for (number, file) in open.iter().enumerate() {
+            other.unlink(format!("/file{number}")).await.expect("removed");
+            file.write_at(0, b"still there").await.expect("written");
+        }
+    });
+}

@@ -16,6 +16,10 @@ pub(crate) struct Accepted {
     pub(crate) received: u64,
     /// Since when nothing has come.
     pub(crate) silent: Duration,
+    /// TCP segments with data that this side has sent.
+    pub(crate) segments_sent: u32,
+    /// Since when this side has sent nothing.
+    pub(crate) unanswered: Duration,
 }
 
 /// What a descriptor is.
@@ -72,7 +76,7 @@ pub(crate) fn look_at(descriptor: RawFd, own: SocketAddr) -> Descriptor {
         )
     };
     // An old kernel fills less; what it does not tell must not be taken for "nothing".
-    let needed = offset_of!(libc::tcp_info, tcpi_bytes_received) + size_of::<u64>();
+    let needed = offset_of!(libc::tcp_info, tcpi_data_segs_out) + size_of::<u32>();
     if status != 0 || (length as usize) < needed {
         return Descriptor::Other;
     }
@@ -84,6 +88,8 @@ pub(crate) fn look_at(descriptor: RawFd, own: SocketAddr) -> Descriptor {
     Descriptor::Accepted(Accepted {
         received: info.tcpi_bytes_received,
         silent: Duration::from_millis(u64::from(info.tcpi_last_data_recv)),
+        segments_sent: info.tcpi_data_segs_out,
+        unanswered: Duration::from_millis(u64::from(info.tcpi_last_data_sent)),
     })
 }
 
