@@ -122,6 +122,19 @@ impl From<DsrError> for FsError {
 }
 
 impl FsError {
+    /// The error of a write at `offset` that has stored its first `written` bytes.
+    pub(crate) fn after_prefix(self, written: usize, offset: u64) -> Self {
+        match self {
+            Self::Storage(DsrError::Target { status, message, .. }) if written > 0 => {
+                let message = format!(
+                    "{message}; the first {written} bytes of the write at offset {offset} were stored"
+                );
+                Self::Storage(DsrError::Target { status, message, in_doubt: true })
+            }
+            other => other,
+        }
+    }
+
     /// The number that POSIX has for it.
     pub fn errno(&self) -> i32 {
         match self {

@@ -241,11 +241,19 @@ impl<T: Store> File<T> {
         (room, result.map(drop).map_err(FsError::from))
     }
 
-    /// Writes the buffer's bytes in use at `offset` and gives the buffer back.
+    /// Writes the buffer's bytes in use at `offset` and gives the buffer back. A write that a full pool refuses may leave a prefix of its data,
+    /// and no gap. The error then says how long that is; [`write_some`](Self::write_some) returns the number.
     pub async fn write(&self, offset: u64, data: IoBuffer) -> (IoBuffer, Result<(), FsError>) {
-        match self.write_parts(offset, data).await {
-            Ok(data) => (data, Ok(())),
-            Err((data, error)) => (data, Err(error)),
+        let (data, written, result) = self.write_prefix(offset, data).await;
+        let result = result.map_err(|error| error.after_prefix(written, offset));
+        (data, result)
+    }
+
+    /// Writes like POSIX's `pwrite`: returns how many bytes from the start were written, and fails only if none was.
+    pub async fn write_some(&self, offset: u64, data: IoBuffer) -> (IoBuffer, Result<usize, FsError>) {
+        match self.write_prefix(offset, data).await {
+            (data, 0, Err(error)) => (data, Err(error)),
+            (data, written, _) => (data, Ok(written)),
         }
     }
 
@@ -254,56 +262,29 @@ impl<T: Store> File<T> {
         self.write(offset, IoBuffer::copy_of(data)).await.1
     }
 
-    async fn write_parts(&self, offset: u64, data: IoBuffer) -> Result<IoBuffer, (IoBuffer, FsError)> {
+    /// Writes from front to back. Returns how many bytes were written, also with an error.
+    async fn write_prefix(&self, offset: u64, data: IoBuffer) -> (IoBuffer, usize, Result<(), FsError>) {
         let file = &self.0;
         let place = match file.place().and_then(|place| file.shared.check_writable().map(|()| place)) {
             Ok(place) => place,
-            Err(error) => return Err((data, error)),
+            Err(error) => return (data, 0, Err(error)),
         };
         if data.is_empty() {
-            return Ok(data);
+            return (data, 0, Ok(()));
         }
-        let Some(end) = offset.checked_add(data.len() as u64).filter(|end| *end <= FILE_BYTES_MAX) else {
-            return Err((data, FsError::TooLarge(shown(&place.dkey))));
-        };
-        let first_block = file.shared.first_block();
-        if offset >= first_block {
-            let _write = ArrayWrite::begin(&file.writes);
-            // The entry first: in no epoch does the array reach beyond what the entry admits.
-            let ticket = match file.begin_writing().await.and_then(|()| file.shared.ticket()) {
-                Ok(ticket) => ticket,
-                Err(error) => return Err((data, error)),
-            };
-            let (data, result) = file.array.write(ticket.epoch(), offset, data).await;
-            return match result {
-                Ok(()) => {
-                    file.end.set(file.end.get().max(end));
-                    Ok(data)
-                }
-                Err(error) => Err((data, error.into())),
-            };
+        if offset.checked_add(data.len() as u64).is_none_or(|end| end > FILE_BYTES_MAX) {
+            return (data, 0, Err(FsError::TooLarge(shown(&place.dkey))));
         }
-        let head = (first_block - offset).min(data.len() as u64) as usize;
-        if file.shared.is_timed() {
-            return match file.write_across(offset, &data, head).await {
-                Ok(()) => Ok(data),
-                Err(error) => Err((data, error)),
-            };
+        if offset < file.first_block() {
+            let mut written = 0;
+            let result = file.write_from_first_block(offset as usize, data.as_slice(), &mut written).await;
+            return (data, written, result);
         }
-        let (place, turn) = match file.lock().await {
-            Ok(locked) => locked,
-            Err(error) => return Err((data, error)),
-        };
-        if head < data.len() {
-            let tail = IoBuffer::copy_of(&data.as_slice()[head..]);
-            let (_, result) = file.array.write(turn.epoch(), first_block, tail).await;
-            if let Err(error) = result {
-                return Err((data, error.into()));
-            }
-        }
-        match file.write_first(&place, &turn, offset as usize, &data.as_slice()[..head], end).await {
-            Ok(()) => Ok(data),
-            Err(error) => Err((data, error)),
+        let _write = ArrayWrite::begin(&file.writes);
+        // The entry first: in no epoch does the array reach beyond what the entry admits.
+        match file.begin_writing().await.and_then(|()| file.shared.ticket()) {
+            Ok(ticket) => file.write_array(ticket.epoch(), offset, data).await,
+            Err(error) => (data, 0, Err(error)),
         }
     }
 
@@ -420,19 +401,53 @@ impl<T: Store> OpenFile<T> {
         self.shared.first_block()
     }
 
-    /// Writes data that begins in the first block, of which `head` bytes lie there: in one step, or from front to back.
-    async fn write_across(&self, offset: u64, data: &IoBuffer, head: usize) -> Result<(), FsError> {
-        let bytes = data.as_slice();
-        if bytes.len() <= TOGETHER_BYTES_MAX {
-            return self.write_first_timed(offset as usize, bytes, head).await;
+    /// Writes data that begins in the first block: in one step, or from front to back. Counts the bytes in `written`.
+    async fn write_from_first_block(
+        &self,
+        offset: usize,
+        data: &[u8],
+        written: &mut usize,
+    ) -> Result<(), FsError> {
+        let (head, tail) = data.split_at(data.len().min(self.first_block() as usize - offset));
+        if self.shared.is_timed() && data.len() <= TOGETHER_BYTES_MAX {
+            self.write_first_timed(offset, data, head.len()).await?;
+            *written = data.len();
+            return Ok(());
         }
-        let _write = ArrayWrite::begin(&self.writes);
-        self.write_first_timed(offset as usize, &bytes[..head], head).await?;
-        self.begin_writing().await?;
-        let tail = IoBuffer::copy_of(&bytes[head..]);
-        self.array.write(Epoch::MAX, self.first_block(), tail).await.1?;
-        self.end.set(self.end.get().max(offset + bytes.len() as u64));
-        Ok(())
+        let _write = (!tail.is_empty()).then(|| ArrayWrite::begin(&self.writes));
+        // Held to the end, so that both parts are in one epoch.
+        let turn = if self.shared.is_timed() {
+            self.write_first_timed(offset, head, head.len()).await?;
+            *written = head.len();
+            self.begin_writing().await?;
+            None
+        } else {
+            let (place, turn) = self.lock().await?;
+            self.write_first(&place, &turn, offset, head, !tail.is_empty()).await?;
+            *written = head.len();
+            Some(turn)
+        };
+        if tail.is_empty() {
+            return Ok(());
+        }
+        let epoch = turn.as_ref().map_or(Epoch::MAX, Turn::epoch);
+        let (_, more, result) = self.write_array(epoch, self.first_block(), IoBuffer::copy_of(tail)).await;
+        *written += more;
+        result
+    }
+
+    /// Writes beyond the first block, once the entry admits that. Returns how many bytes were written, also with an error.
+    async fn write_array(
+        &self,
+        epoch: Epoch,
+        offset: u64,
+        data: IoBuffer,
+    ) -> (IoBuffer, usize, Result<(), FsError>) {
+        let (data, written, result) = self.array.write_in_order(epoch, offset, data).await;
+        if written > 0 {
+            self.end.set(self.end.get().max(offset + written as u64));
+        }
+        (data, written, result.map_err(FsError::from))
     }
 
     /// Reads once: the entry, and what of the range lies in the array, at the same time.
@@ -536,14 +551,14 @@ impl<T: Store> OpenFile<T> {
         Ok(())
     }
 
-    /// Replaces a part of the first block and raises the size to `end`.
+    /// Replaces a part of the first block and raises the size to its end. If the write `goes_on` in the array, the entry admits that too.
     async fn write_first(
         &self,
         place: &Place<T>,
         turn: &Turn,
         offset: usize,
         data: &[u8],
-        end: u64,
+        goes_on: bool,
     ) -> Result<(), FsError> {
         let mut content = self.content(place, turn.epoch(), &CONTENT).await?;
         let first = &mut content.first;
@@ -551,11 +566,19 @@ impl<T: Store> OpenFile<T> {
             first.resize(offset + data.len(), 0);
         }
         first[offset..offset + data.len()].copy_from_slice(data);
-        let size = content.size.max(end).to_le_bytes();
-        let now = self.shared.now().to_le_bytes();
-        let records: [Record<'_>; 4] =
-            [(akey::DATA, first), (akey::SIZE, &size), (akey::MTIME, &now), (akey::CTIME, &now)];
-        Ok(place.document.update(turn.epoch(), &place.dkey, &records).await?)
+        let size = content.size.max((offset + data.len()) as u64).to_le_bytes();
+        let (now, flags) = (self.shared.now().to_le_bytes(), flags_of(self.options, true));
+        let records: [Record<'_>; 5] = [
+            (akey::DATA, first),
+            (akey::SIZE, &size),
+            (akey::MTIME, &now),
+            (akey::CTIME, &now),
+            (akey::FLAGS, &flags),
+        ];
+        let records = if goes_on { &records[..] } else { &records[..4] };
+        place.document.update(turn.epoch(), &place.dkey, records).await?;
+        self.writing.set(self.writing.get() || goes_on);
+        Ok(())
     }
 
     /// Stores the size that was reached; if `last`, also that nobody writes any more, unless somebody has begun to.
@@ -607,7 +630,12 @@ impl<T: Store> OpenFile<T> {
         let end = self.end.get();
         let content = self.content(place, turn.epoch(), &CONTENT[..4]).await?;
         // Somebody else may have written before this handle was opened, and died.
-        let reached = if content.writing { self.exact_size(&content).await? } else { content.size };
+        // While a write is under way the array's size is not final: a refusal takes cells back.
+        let reached = if content.writing && (last || self.writes.get() == 0) {
+            self.exact_size(&content).await?
+        } else {
+            content.size
+        };
         let size = reached.max(end).to_le_bytes();
         let now = self.shared.now().to_le_bytes();
         let flags = flags_of(self.options, false);

@@ -63,6 +63,12 @@ pub struct MemoryTargets {
     seed: Rc<Cell<u64>>,
     committed: Rc<Cell<Epoch>>,
     full: Rc<Cell<bool>>,
+    full_of_bytes: Rc<Cell<Option<u32>>>,
+}
+
+fn no_space() -> DsrError {
+    let status = daos_xstream::rpc::Status::NO_SPACE.0;
+    DsrError::Target { status, message: "no space".to_owned(), in_doubt: false }
 }
 
 impl MemoryTargets {
@@ -76,12 +82,18 @@ impl MemoryTargets {
             seed: Rc::new(Cell::new(seed)),
             committed: Rc::default(),
             full: Rc::default(),
+            full_of_bytes: Rc::default(),
         }
     }
 
     /// Whether updates find no space; what removes something has a reserve.
     pub fn set_full(&self, full: bool) {
         self.full.set(full);
+    }
+
+    /// The ordinal of a target on which writes to arrays find no space.
+    pub fn set_full_of_bytes(&self, ordinal: Option<u32>) {
+        self.full_of_bytes.set(ordinal);
     }
 
     /// Gives the pool another map.
@@ -281,8 +293,7 @@ impl TargetObjects for MemoryTargets {
     ) -> Result<(), DsrError> {
         self.begin_change(at, epoch).await?;
         if self.full.get() {
-            let status = daos_xstream::rpc::Status::NO_SPACE.0;
-            return Err(DsrError::Target { status, message: "no space".to_owned(), in_doubt: false });
+            return Err(no_space());
         }
         let dkey = dkey.unwrap_or_default();
         self.with(at, |stored| {
@@ -317,6 +328,9 @@ impl TargetObjects for MemoryTargets {
     ) -> (IoBuffer, Result<(), DsrError>) {
         if let Err(error) = self.begin_change(at, epoch).await {
             return (data, Err(error));
+        }
+        if self.full_of_bytes.get() == Some(at.ordinal) {
+            return (data, Err(no_space()));
         }
         let stroke = Stroke {
             epoch,

@@ -101,8 +101,9 @@ impl Service<SimEnv> for Hollow {
 
     fn call(&self, request: Request<'_>, responder: Responder<SimEnv>) {
         let (flags, body, map_version) = (request.flags(), request.body.to_vec(), self.map_version.clone());
+        let env = self.env.clone();
         self.env.scheduler().spawn(Class::Service, "order", async move {
-            let told = long::body(flags, body, &responder).await.map(|body| decode::<Told>(&body));
+            let told = long::body(&env, flags, body, &responder).await.map(|body| decode::<Told>(&body));
             let Ok(Ok(Told { order, .. })) = told else {
                 return responder.fail(Status::INVALID, "not an order");
             };

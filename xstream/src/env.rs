@@ -113,6 +113,12 @@ pub enum Bug {
     ForgottenHome,
     /// Data that was loaded is not compared with its checksum.
     SkippedChecksum,
+    /// A repeated request that the service has forgotten is taken for a new one.
+    ForgottenAge,
+    /// A client does nothing to keep a change that it has given up from landing later.
+    ForgottenOrder,
+    /// Bulk data that has travelled between engines is not compared with its checksum.
+    UncheckedTransfer,
 }
 
 /// The world in which a service runs: real, or simulated.

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! * A read is short only where the file ends: callers go on as if they had everything.
-//! * A write that succeeds has written everything.
+//! * A write that succeeds has written everything. One that is refused leaves a prefix of each contiguous range, and no gap within it.
 
 use std::{cell::RefCell, ffi::c_int, rc::Rc, slice};
 
@@ -94,7 +94,35 @@ impl Transfer {
         Self::new(ranges, memory)
     }
 
-    /// Does all parts, several at a time; returns how many bytes there were.
+    /// Writes contiguous parts from front to back, several in one call of `write`. Ranges that lie apart are written at the same time.
+    async fn write<F>(self, write: impl Fn(u64, IoBuffer) -> F) -> Result<(), FsError>
+    where
+        F: Future<Output = (IoBuffer, Result<(), FsError>)>,
+    {
+        let runs: Vec<_> =
+            self.parts.chunk_by(|(one, _), (next, _)| one.offset + one.length == next.offset).collect();
+        let workers = runs.len().min(PARTS_AT_ONCE);
+        let next = RefCell::new(runs.into_iter());
+        let work = async || -> Result<(), FsError> {
+            loop {
+                let Some(run) = next.borrow_mut().next() else { return Ok(()) };
+                for parts in run.chunks(PARTS_AT_ONCE / workers) {
+                    let mut data =
+                        IoBuffer::for_overwrite(parts.iter().map(|(range, _)| range.length as usize).sum());
+                    let mut rest = data.as_mut_slice();
+                    for (range, memory) in parts {
+                        let place;
+                        (place, rest) = rest.split_at_mut(range.length as usize);
+                        memory.read(place);
+                    }
+                    write(parts[0].0.offset, data).await.1?;
+                }
+            }
+        };
+        join_all((0..workers).map(|_| work())).await.into_iter().collect()
+    }
+
+    /// Reads all parts, several at a time; returns how many bytes there were.
     async fn run(self, one: impl AsyncFn(Range, &Memory) -> Result<usize, FsError>) -> Result<u64, Fault> {
         let (next, parts) = (RefCell::new(0..self.parts.len()), &self.parts);
         let done = RefCell::new(vec![0; parts.len()]);
@@ -160,13 +188,7 @@ unsafe fn write(
         }
         Ok(async move |world: Rc<World>| {
             let file = world.get::<Entry>(entry)?.file_to_change()?;
-            let one = async |range: Range, memory: &Memory| {
-                let mut data = IoBuffer::for_overwrite(range.length as usize);
-                memory.read(data.as_mut_slice());
-                file.write(range.offset, data).await.1?;
-                Ok(range.length as usize)
-            };
-            transfer.run(one).await.map(drop)
+            Ok(transfer.write(|offset, data| file.write(offset, data)).await?)
         })
     };
     // SAFETY: the event is the caller's.

@@ -135,8 +135,7 @@ impl Tree {
         let file = self.opened(number).ok_or(EBADF)?;
         let all = data.len();
         if let Some(offset) = offset {
-            file.write(offset, data).await.1?;
-            return Ok(all);
+            return Ok(file.write_some(offset, data).await.1?);
         }
         let (mut data, mut written) = (data, 0);
         loop {

@@ -9,15 +9,21 @@ use std::{
 
 use daos_xstream::{
     Address, Clock, Either, Env, FabricError, PeerId, Rng, Time, race,
-    rpc::{Call, Endpoint, Opcode, Reply, RpcError, Status, system},
+    rpc::{Call, Endpoint, Opcode, OrderedCall, Reply, RpcError, Status, system},
     timeout,
 };
 use serde::{Serialize, de::DeserializeOwned};
+use zerocopy::IntoBytes;
 
 use super::DsmError;
 use crate::{
     access::Identity,
-    rpc::{control, long, management, members::MembersRequest, module},
+    rpc::{
+        control, long, management,
+        members::MembersRequest,
+        module,
+        repeat::{FLAG_REPEAT, Repeat},
+    },
 };
 
 /// How a client behaves.
@@ -136,6 +142,11 @@ impl<E: Env> Patience<'_, E> {
     /// How long the next attempt may take.
     pub fn attempt(&self) -> Duration {
         self.deadline.since(self.now).min(self.caller.config().attempt_timeout)
+    }
+
+    /// When the next attempt ends.
+    pub fn attempt_end(&self) -> Time {
+        self.now + self.attempt()
     }
 
     /// Whether it is time to look whether another engine serves by now, because this one refuses again and again.
@@ -273,6 +284,17 @@ impl<E: Env> Caller<E> {
         self.judged(peer, long::call(self.endpoint(), peer, call, body).await)
     }
 
+    async fn attempt_change(
+        &self,
+        addresses: &[Address],
+        (call, deadline): (&Call, Time),
+        body: &[&[u8]],
+        ordered: &OrderedCall<'_, E>,
+    ) -> Result<Reply, RpcError> {
+        let peer = self.peer_within(addresses, call.timeout).await?;
+        self.judged(peer, ordered.attempt(peer, &Call { flags: FLAG_REPEAT, ..*call }, body, deadline).await)
+    }
+
     async fn attempt_with_room(
         &self,
         addresses: &[Address],
@@ -336,18 +358,59 @@ impl<E: Env> Caller<E> {
         call: Call,
         request: &Request,
     ) -> Result<Answer, DsmError> {
-        let body = control::encode(request);
+        self.repeat(engines, call, &control::encode(request), None).await
+    }
+
+    /// A number for a request that must be applied once, however often it is repeated.
+    pub(super) fn new_request(&self) -> u64 {
+        self.env().rng().next_u64() | 1
+    }
+
+    /// Calls a control procedure whose change must not land after the caller has given it up. `number`: see [`Repeat::request`].
+    pub(super) async fn change<Request: Serialize, Answer: DeserializeOwned>(
+        &self,
+        engines: &[Vec<Address>],
+        call: Call,
+        number: u64,
+        request: &Request,
+    ) -> Result<Answer, DsmError> {
+        let ordered = OrderedCall::begin(self.endpoint()).await;
+        let result = self.repeat(engines, call, &control::encode(request), Some((number, &ordered))).await;
+        if let Err(DsmError::TimedOut { .. }) = result {
+            ordered.expire().await;
+        }
+        ordered.end();
+        result
+    }
+
+    async fn repeat<Answer: DeserializeOwned>(
+        &self,
+        engines: &[Vec<Address>],
+        call: Call,
+        body: &[u8],
+        change: Option<(u64, &OrderedCall<'_, E>)>,
+    ) -> Result<Answer, DsmError> {
         let (mut patience, mut silent) = (self.patience(), None);
         let mut unformatted = BTreeSet::new();
+        // When the first attempt began that may have been applied.
+        let mut in_doubt_since: Option<Time> = None;
         loop {
             let call = Call { timeout: patience.attempt(), ..call };
             let engine = self.0.leader.get() % engines.len().max(1);
             let addresses = engines.get(engine).map_or(&[][..], |addresses| addresses);
             let attempt = async {
-                match call.opcode.module() {
+                match (change, call.opcode.module()) {
+                    (Some((number, ordered)), _) => {
+                        let deadline = patience.attempt_end();
+                        let span_us =
+                            in_doubt_since.map_or(0, |since| deadline.since(since).as_micros() as u64 + 1);
+                        let repeat = Repeat { request: number.into(), span_us: span_us.into() };
+                        self.attempt_change(addresses, (&call, deadline), &[repeat.as_bytes(), body], ordered)
+                            .await
+                    }
                     // Engines tell each other what may be longer than a message.
-                    module::ENGINE => self.attempt_long(addresses, &call, &body).await,
-                    _ => self.attempt(addresses, &call, &[&body]).await,
+                    (None, module::ENGINE) => self.attempt_long(addresses, &call, body).await,
+                    (None, _) => self.attempt(addresses, &call, &[body]).await,
                 }
             };
             let answer = match race(attempt, self.another_leads(engines, engine, &call)).await {
@@ -357,15 +420,19 @@ impl<E: Env> Caller<E> {
             let error = match answer {
                 Ok(reply) => return Ok(control::decode(reply.body())?),
                 Err(RpcError::Refused { status: Status::TOO_LONG, .. })
-                    if call.opcode.module() != module::ENGINE =>
+                    if call.opcode.module() != module::ENGINE && change.is_none() =>
                 {
-                    match self.attempt_with_room(addresses, &call, &body).await {
+                    match self.attempt_with_room(addresses, &call, body).await {
                         Ok(answer) => return Ok(control::decode(&answer)?),
                         Err(error) => error,
                     }
                 }
                 Err(error) => error,
             };
+            // Every other refusal may follow the change: a leader can lose its term before the change is settled.
+            if !matches!(error, RpcError::Refused { status: Status::BUSY, .. }) {
+                in_doubt_since.get_or_insert(patience.now);
+            }
             let verdict = judge(&error);
             if let Some(remedy) = system::unformatted(&error) {
                 unformatted.insert(engine);

@@ -136,7 +136,7 @@ impl<E: Env> ContainerHandle<E> {
 
     /// Closes all other handles that the same user has of the container.
     pub async fn close_others(&self) -> Result<EpochState, DsmError> {
-        self.epochs(container::CLOSE_OTHERS, &()).await
+        self.change_epochs(container::CLOSE_OTHERS, self.0.pool.new_request(), &()).await
     }
 
     /// The handle's UUID.
@@ -199,7 +199,7 @@ impl<E: Env> ContainerHandle<E> {
     /// Holds `epoch`, or the first above the committed ones if that is later, and all above it; the result tells which.
     /// Writes below it, of this handle, are discarded. [`Epoch::MAX`] holds nothing any more.
     pub async fn hold(&self, epoch: Epoch) -> Result<EpochState, DsmError> {
-        self.epochs(container::EPOCH_HOLD, &EpochRequest { epoch }).await
+        self.change_epochs(container::EPOCH_HOLD, 0, &EpochRequest { epoch }).await
     }
 
     /// Moves the lowest referenced epoch forward, at most to the container's highest committed one.
@@ -214,7 +214,7 @@ impl<E: Env> ContainerHandle<E> {
 
     /// Forgets what this handle has written and not committed in `range`.
     pub async fn discard(&self, range: EpochRange) -> Result<EpochState, DsmError> {
-        self.epochs(container::EPOCH_DISCARD, &EpochDiscard { range }).await
+        self.change_epochs(container::EPOCH_DISCARD, 0, &EpochDiscard { range }).await
     }
 
     /// Commits what this handle has written up to `epoch` and [flushed](Self::flush) before.
@@ -259,12 +259,13 @@ impl<E: Env> ContainerHandle<E> {
     /// The same, with a name that no other snapshot of the container has.
     pub async fn snapshot_create_named(&self, epoch: Epoch, name: Option<Label>) -> Result<Epoch, DsmError> {
         let request = self.0.pool.new_request();
-        self.call(container::SNAPSHOT_CREATE, &SnapshotCreate { epoch, name, request }).await
+        self.change(container::SNAPSHOT_CREATE, request, &SnapshotCreate { epoch, name, request }).await
     }
 
     /// Gives a snapshot up.
     pub async fn snapshot_destroy(&self, epoch: Epoch) -> Result<EpochState, DsmError> {
-        self.epochs(container::SNAPSHOT_DESTROY, &EpochRequest { epoch }).await
+        self.change_epochs(container::SNAPSHOT_DESTROY, self.0.pool.new_request(), &EpochRequest { epoch })
+            .await
     }
 
     /// Epochs of the snapshots, oldest first.
@@ -306,18 +307,20 @@ impl<E: Env> ContainerHandle<E> {
 
     /// Replaces the access control list.
     pub async fn set_acl(&self, acl: Acl) -> Result<(), DsmError> {
-        self.call(container::SET_ACL, &SetAcl { acl, request: self.0.pool.new_request() }).await
+        let request = self.0.pool.new_request();
+        self.change(container::SET_ACL, request, &SetAcl { acl, request }).await
     }
 
     /// Changes the owning user, group or both, and returns the new owner. Needs permission `o`.
     pub async fn set_owner(&self, uid: Option<u32>, gid: Option<u32>) -> Result<Identity, DsmError> {
-        self.call(container::SET_OWNER, &SetOwner { uid, gid, request: self.0.pool.new_request() }).await
+        let request = self.0.pool.new_request();
+        self.change(container::SET_OWNER, request, &SetOwner { uid, gid, request }).await
     }
 
     /// Changes properties of the container.
     pub async fn properties_set(&self, set: &PropertiesSet) -> Result<(), DsmError> {
         let set = PropertiesSet { request: self.0.pool.new_request(), ..set.clone() };
-        self.call(container::PROPERTIES_SET, &set).await
+        self.change(container::PROPERTIES_SET, set.request, &set).await
     }
 
     /// Whether the targets give the container's epochs.
@@ -328,7 +331,7 @@ impl<E: Env> ContainerHandle<E> {
     /// Sets attributes, or removes those whose value is `None`.
     pub async fn attributes_set(&self, attributes: Vec<(String, Option<Vec<u8>>)>) -> Result<(), DsmError> {
         let request = self.0.pool.new_request();
-        self.call(container::ATTRIBUTES_SET, &AttributesSet { attributes, request }).await
+        self.change(container::ATTRIBUTES_SET, request, &AttributesSet { attributes, request }).await
     }
 
     /// The attributes of these names that are there, by name; of all names if none is given.
@@ -349,6 +352,27 @@ impl<E: Env> ContainerHandle<E> {
         let state: EpochState = self.call(procedure, request).await?;
         self.0.held.set(state.lhe);
         Ok(state)
+    }
+
+    async fn change_epochs<Request: Serialize>(
+        &self,
+        procedure: u8,
+        number: u64,
+        request: &Request,
+    ) -> Result<EpochState, DsmError> {
+        let state: EpochState = self.change(procedure, number, request).await?;
+        self.0.held.set(state.lhe);
+        Ok(state)
+    }
+
+    /// See [`Caller::change`].
+    async fn change<Request: Serialize, Answer: DeserializeOwned>(
+        &self,
+        procedure: u8,
+        number: u64,
+        request: &Request,
+    ) -> Result<Answer, DsmError> {
+        self.0.pool.change(self.0.handle, (module::CONTAINER, procedure), number, request).await
     }
 
     async fn call<Request: Serialize, Answer: DeserializeOwned>(

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use daos_xstream::{
-    Address, Env, Rng,
+    Address, Env,
     rpc::{Call, Opcode},
 };
 
@@ -72,13 +72,13 @@ impl<E: Env> Service<E> {
             scm_bytes: spec.scm_bytes,
             ranks: spec.ranks.clone(),
         };
-        self.call(module::MANAGEMENT, management::POOL_CREATE, &request).await
+        self.change_as(request.number(), module::MANAGEMENT, management::POOL_CREATE, &request).await
     }
 
     /// Has more engines take part in a pool: those of these ranks, or all that are there.
     pub async fn pool_extend(&self, pool: Name, ranks: Vec<u32>) -> Result<PoolEntry, DsmError> {
         let request = PoolExtend { pool, identity: self.identity(), ranks };
-        self.call(module::MANAGEMENT, management::POOL_EXTEND, &request).await
+        self.change_as(0, module::MANAGEMENT, management::POOL_EXTEND, &request).await
     }
 
     /// Destroys a pool with all it holds; refused while somebody is connected, unless forced.
@@ -91,7 +91,7 @@ impl<E: Env> Service<E> {
             }
         };
         let request = PoolDestroy { pool, identity: self.identity(), force };
-        self.call(module::MANAGEMENT, management::POOL_DESTROY, &request).await
+        self.change_as(0, module::MANAGEMENT, management::POOL_DESTROY, &request).await
     }
 
     /// All pools of the engine.
@@ -123,9 +123,9 @@ impl<E: Env> Service<E> {
         uid: Option<u32>,
         gid: Option<u32>,
     ) -> Result<Identity, DsmError> {
-        let set = SetOwner { uid, gid, request: self.caller.env().rng().next_u64() | 1 };
+        let set = SetOwner { uid, gid, request: self.caller.new_request() };
         let request = ContainerSetOwner { pool, container, identity: self.identity(), set };
-        self.call(module::MANAGEMENT, management::CONTAINER_SET_OWNER, &request).await
+        self.change_as(set.request, module::MANAGEMENT, management::CONTAINER_SET_OWNER, &request).await
     }
 
     /// Space of the engine's targets.
@@ -158,31 +158,31 @@ impl<E: Env> Service<E> {
     /// Takes engines out of service, or lets them in again. Returns when those that are out serve nobody.
     pub async fn members_exclude(&self, ranks: &[u32], is_out: bool) -> Result<(), DsmError> {
         let request = MembersExclude { identity: self.identity(), ranks: ranks.to_vec(), is_out };
-        self.call(module::MANAGEMENT, management::MEMBERS_EXCLUDE, &request).await
+        self.change(module::MANAGEMENT, management::MEMBERS_EXCLUDE, &request).await
     }
 
     /// Says where storages shall lie, or whether they are copied now. The work goes on after the return.
     pub async fn members_rebuild(&self, wish: Rebuild) -> Result<(), DsmError> {
         let request = MembersRebuild { identity: self.identity(), wish };
-        self.call(module::MANAGEMENT, management::MEMBERS_REBUILD, &request).await
+        self.change(module::MANAGEMENT, management::MEMBERS_REBUILD, &request).await
     }
 
     /// Gives up the storage of an engine for lost. Returns how many pools have lost something.
     pub async fn members_replace(&self, rank: u32) -> Result<u32, DsmError> {
         let request = MembersReplace { identity: self.identity(), rank };
-        self.call(module::MANAGEMENT, management::MEMBERS_REPLACE, &request).await
+        self.change(module::MANAGEMENT, management::MEMBERS_REPLACE, &request).await
     }
 
     /// Notes that a user is given a key, good until `expires`: seconds since 1970, or 0 for ever.
     pub async fn user_add(&self, uid: u32, expires: u64) -> Result<(), DsmError> {
         let request = UserAdd { identity: self.identity(), uid, expires };
-        self.call(module::MANAGEMENT, management::USER_ADD, &request).await
+        self.change(module::MANAGEMENT, management::USER_ADD, &request).await
     }
 
     /// Has no engine let a user in any more with the keys that he has. Returns when that is so.
     pub async fn user_revoke(&self, uid: u32) -> Result<(), DsmError> {
         let request = UserRevoke { identity: self.identity(), uid };
-        self.call(module::MANAGEMENT, management::USER_REVOKE, &request).await
+        self.change(module::MANAGEMENT, management::USER_REVOKE, &request).await
     }
 
     /// Users who were given keys, or whose keys were revoked.
@@ -218,7 +218,7 @@ impl<E: Env> Service<E> {
     /// Closes handles of a pool, of whomever they are; returns how many.
     pub async fn pool_evict(&self, pool: Name, handle: Option<uuid::Uuid>) -> Result<u64, DsmError> {
         let request = PoolEvict { pool, identity: self.identity(), handle };
-        self.call(module::POOL, pool::EVICT, &request).await
+        self.change(module::POOL, pool::EVICT, &request).await
     }
 
     /// Connects to a pool.
@@ -232,6 +232,28 @@ impl<E: Env> Service<E> {
 
     fn identity(&self) -> Identity {
         self.caller.config().identity
+    }
+
+    /// Makes a change that is applied once.
+    async fn change<Request: serde::Serialize, Answer: serde::de::DeserializeOwned>(
+        &self,
+        module: u8,
+        procedure: u8,
+        request: &Request,
+    ) -> Result<Answer, DsmError> {
+        self.change_as(self.caller.new_request(), module, procedure, request).await
+    }
+
+    /// See [`Caller::change`].
+    async fn change_as<Request: serde::Serialize, Answer: serde::de::DeserializeOwned>(
+        &self,
+        number: u64,
+        module: u8,
+        procedure: u8,
+        request: &Request,
+    ) -> Result<Answer, DsmError> {
+        let call = Call { opcode: Opcode::new(module, procedure), ..Call::default() };
+        self.caller.change(&self.engines, call, number, request).await
     }
 
     async fn call<Request: serde::Serialize, Answer: serde::de::DeserializeOwned>(

@@ -8,12 +8,12 @@ use std::{
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{
     Access, Address, Env, IoBuffer, PeerId, RemoteBuffer, Rng,
-    rpc::{Call, Opcode, Reply, RpcError, Status},
+    rpc::{Call, Opcode, OrderedCall, Reply, RpcError, Status},
 };
 
 use super::{
     ContainerHandle, DsmError,
-    caller::{Verdict, judge},
+    caller::{Patience, Verdict, judge},
 };
 use crate::rpc::{
     module,
@@ -437,9 +437,11 @@ impl<E: Env> ObjectIo<E> {
         if self.container.pool().map().targets().len() <= at.ordinal as usize {
             return (bulk.map(|(buffer, _)| buffer), Err(self.learn_growth(at).await));
         }
+        let changes = procedure::changes(procedure);
+        let ordered =
+            if changes { Some(OrderedCall::begin(self.container.caller().endpoint()).await) } else { None };
         let mut body = self.shared.scratch.borrow_mut().pop().unwrap_or_default();
         let mut patience = self.container.caller().patience();
-        let changes = matches!(procedure, procedure::UPDATE | procedure::PUNCH | procedure::TRANSACT);
         // Kept until the call has ended: a repetition has the same number.
         let call = match (changes && self.container.is_timed()).then(|| self.shared.calls.begin()).transpose()
         {
@@ -456,8 +458,8 @@ impl<E: Env> ObjectIo<E> {
         // An attempt may have been carried out, or still be.
         let mut in_doubt = false;
         let result = loop {
-            let timeout = patience.attempt();
-            let error = match self.attempt(at, procedure, &mut bulk, &encode, &mut body, timeout).await {
+            let timing = (&patience, ordered.as_ref());
+            let error = match self.attempt(at, procedure, &mut bulk, &encode, &mut body, timing).await {
                 Ok(reply) => break Ok(reply),
                 Err(error) => error,
             };
@@ -498,6 +500,12 @@ impl<E: Env> ObjectIo<E> {
                 break Err(error);
             }
         };
+        if let Some(ordered) = ordered {
+            if let Err(DsmError::TimedOut { .. }) = result {
+                ordered.expire().await;
+            }
+            ordered.end();
+        }
         body.clear();
         self.shared.scratch.borrow_mut().push(body);
         let result = result.map_err(|error| if in_doubt { error.late() } else { error });
@@ -511,7 +519,7 @@ impl<E: Env> ObjectIo<E> {
         bulk: &mut Option<(IoBuffer, Access)>,
         encode: &impl Fn(&mut Vec<u8>, Option<RemoteBuffer>),
         body: &mut Vec<u8>,
-        timeout: std::time::Duration,
+        (patience, ordered): (&Patience<'_, E>, Option<&OrderedCall<'_, E>>),
     ) -> Result<Reply, RpcError> {
         let (peer, rank, target) = self.target(at.ordinal).await?;
         let call = Call {
@@ -521,30 +529,28 @@ impl<E: Env> ObjectIo<E> {
             map_version: at.map_version,
             handle: self.container.handle(),
             flags: 0,
-            timeout,
+            timeout: patience.attempt(),
         };
         let endpoint = self.container.caller().endpoint();
         let _waiting = self.wait_for(at.ordinal);
+        let lent = match bulk.take() {
+            None => None,
+            Some((buffer, access)) => match endpoint.expose(peer, buffer, access) {
+                Ok((exposed, remote)) => Some((exposed, remote, access)),
+                Err((buffer, error)) => {
+                    *bulk = Some((buffer, access));
+                    return Err(error);
+                }
+            },
+        };
         body.clear();
-        match bulk.take() {
-            None => {
-                encode(body, None);
-                endpoint.call(peer, &call, &[body]).await
-            }
-            Some((buffer, access)) => {
-                let (exposed, remote) = match endpoint.expose(peer, buffer, access) {
-                    Ok(exposed) => exposed,
-                    Err((buffer, error)) => {
-                        *bulk = Some((buffer, access));
-                        return Err(error);
-                    }
-                };
-                encode(body, Some(remote));
-                let result = endpoint.call(peer, &call, &[body]).await;
-                *bulk = Some((endpoint.withdraw(exposed, result.is_ok()), access));
-                result
-            }
-        }
+        encode(body, lent.as_ref().map(|(_, remote, _)| *remote));
+        let result = match ordered {
+            Some(ordered) => ordered.attempt(peer, &call, &[body], patience.attempt_end()).await,
+            None => endpoint.call(peer, &call, &[body]).await,
+        };
+        *bulk = lent.map(|(exposed, _, access)| (endpoint.withdraw(exposed, result.is_ok()), access));
+        result
     }
 
     /// Peer, rank and index of a target.

@@ -3,7 +3,7 @@
 use std::{cell::RefCell, rc::Rc};
 
 use daos_xstream::{
-    Address, Env, Rng,
+    Address, Env,
     rpc::{Call, Opcode},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -131,13 +131,15 @@ impl<E: Env> PoolHandle<E> {
 
     /// Replaces the access control list.
     pub async fn set_acl(&self, acl: Acl) -> Result<(), DsmError> {
-        self.call(module::POOL, pool::SET_ACL, &SetAcl { acl, request: self.new_request() }).await
+        let request = self.new_request();
+        self.change(self.0.handle, (module::POOL, pool::SET_ACL), request, &SetAcl { acl, request }).await
     }
 
     /// Sets attributes of the pool, or removes those whose value is `None`.
     pub async fn attributes_set(&self, attributes: Vec<(String, Option<Vec<u8>>)>) -> Result<(), DsmError> {
         let request = self.new_request();
-        self.call(module::POOL, pool::ATTRIBUTES_SET, &AttributesSet { attributes, request }).await
+        let set = AttributesSet { attributes, request };
+        self.change(self.0.handle, (module::POOL, pool::ATTRIBUTES_SET), request, &set).await
     }
 
     /// The pool's attributes of these names that are there, by name; of all names if none is given.
@@ -170,7 +172,9 @@ impl<E: Env> PoolHandle<E> {
     ) -> Result<Uuid, DsmError> {
         let uuid = new_uuid(self.0.caller.env());
         let request = ContainerCreate { uuid, label, properties, acl, request: self.new_request() };
-        let () = self.call(module::CONTAINER, container::CREATE, &request).await?;
+        let () = self
+            .change(self.0.handle, (module::CONTAINER, container::CREATE), request.request, &request)
+            .await?;
         Ok(uuid)
     }
 
@@ -183,7 +187,8 @@ impl<E: Env> PoolHandle<E> {
                 self.call(module::CONTAINER, container::LOOKUP, &request).await?
             }
         };
-        self.call(module::CONTAINER, container::DESTROY, &ContainerDestroy { container, force }).await
+        let request = ContainerDestroy { container, force };
+        self.change(self.0.handle, (module::CONTAINER, container::DESTROY), 0, &request).await
     }
 
     /// Opens a container.
@@ -202,7 +207,7 @@ impl<E: Env> PoolHandle<E> {
 
     /// A number for a request that may be repeated.
     pub(super) fn new_request(&self) -> u64 {
-        self.0.caller.env().rng().next_u64() | 1
+        self.0.caller.new_request()
     }
 
     pub(super) fn caller(&self) -> &Caller<E> {
@@ -216,6 +221,19 @@ impl<E: Env> PoolHandle<E> {
         request: &Request,
     ) -> Result<Answer, DsmError> {
         self.call_with(self.0.handle, module, procedure, request).await
+    }
+
+    /// See [`Caller::change`].
+    pub(super) async fn change<Request: Serialize, Answer: DeserializeOwned>(
+        &self,
+        handle: Uuid,
+        (module, procedure): (u8, u8),
+        number: u64,
+        request: &Request,
+    ) -> Result<Answer, DsmError> {
+        let map_version = self.map().version();
+        let call = Call { opcode: Opcode::new(module, procedure), handle, map_version, ..Call::default() };
+        self.0.caller.change(&self.0.service, call, number, request).await
     }
 
     pub(super) async fn call_with<Request: Serialize, Answer: DeserializeOwned>(

@@ -258,13 +258,19 @@ impl<E: daos_xstream::Env> PoolState<E> {
     }
 
     /// The same, if the request of this number (0: it has none) has not been carried out before.
-    pub fn apply_once(&self, request: u64, command: &Command, limits: &Limits) -> Result<(), Refusal> {
-        if request != 0 && self.calls.borrow().has(request) {
+    pub fn apply_once(
+        &self,
+        (request, now): (u64, daos_xstream::Time),
+        command: &Command,
+        limits: &Limits,
+    ) -> Result<(), Refusal> {
+        if self.calls.borrow().outcome(request).is_some() {
             return Ok(());
         }
-        self.request.set(request);
+        let outcome = if let Command::Snapshot { epoch, .. } = command { epoch.0 } else { 0 };
+        self.request.set((request != 0).then_some(((request, outcome), now)));
         let applied = self.apply(command, limits);
-        self.request.set(0);
+        self.request.set(None);
         applied.map(drop)
     }
 
@@ -279,16 +285,13 @@ impl<E: daos_xstream::Env> PoolState<E> {
         self.submit(batch)
     }
 
-    fn submit(&self, mut batch: Batch) -> Result<(), Refusal> {
-        let request = self.request.get();
-        if request == 0 {
-            return self.rdb.submit(batch);
+    fn submit(&self, batch: Batch) -> Result<(), Refusal> {
+        match self.request.take() {
+            Some((request, now)) => {
+                self.calls.borrow_mut().store(request, now, batch, |batch| self.rdb.submit(batch))
+            }
+            None => self.rdb.submit(batch),
         }
-        let mut calls = self.calls.borrow_mut();
-        let place = calls.put(request, &mut batch);
-        self.rdb.submit(batch)?;
-        calls.note(place, request);
-        Ok(())
     }
 
     fn create(

@@ -73,6 +73,7 @@ impl<E: Env> PoolService<E> {
                 if let Some(quota) = set.quota {
                     pool.tables.borrow().container_ownership(ask.handle, Capabilities::SET_ACL)?;
                     self.check_quota(&pool, container, quota).await?;
+                    self.admit(ask)?;
                 }
                 self.apply_once(&pool, set.request, &Command::Properties { container, set })?;
                 pool.rdb.settled().await?;
@@ -107,9 +108,13 @@ impl<E: Env> PoolService<E> {
             container::CLOSE_OTHERS => {
                 let (pool, container) = self.open_container(ask, Capabilities::WRITE)?;
                 let others = pool.tables.borrow().others_of_user(container, ask.handle);
-                for other in others {
-                    self.close(&pool, other).await?;
-                }
+                let close_all = async {
+                    for other in others {
+                        self.close(&pool, other).await?;
+                    }
+                    Ok(())
+                };
+                self.work_once(&pool, ask.request(), close_all).await?;
                 answer(&self.settled_state(&pool, container, ask.handle).await?)
             }
             container::HANDLES_CLOSED => {

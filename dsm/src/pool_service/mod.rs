@@ -17,7 +17,7 @@ use std::{
 use daos_types::Epoch;
 use daos_vos::MediaKind;
 use daos_xstream::{
-    Address, Bug, Clock, Env, PeerId,
+    Address, Bug, Clock, Env, PeerId, Time,
     rpc::{Responder, Status},
     sync::Notify,
 };
@@ -29,6 +29,7 @@ use crate::{
     refusal::Refusal,
     rpc::{
         control::{self, Label},
+        repeat::Repeat,
         target::{Advice, HandleInfo, Question},
     },
     target::{ScrubConfig, epoch_at},
@@ -44,6 +45,7 @@ mod eviction;
 mod history;
 mod limits;
 pub(crate) mod map_records;
+mod once;
 mod owner;
 mod permissions;
 mod pool;
@@ -55,6 +57,7 @@ mod targets;
 pub use limits::Limits;
 pub(crate) use targets::{Reach, Targets};
 
+use calls::Calls;
 use command::Command;
 use state::{Owner, PoolState, Removal};
 
@@ -164,12 +167,18 @@ pub(crate) struct PoolService<E: Env> {
     halted: Notify,
     /// Told when a container may have another schedule of snapshots.
     rescheduled: Notify,
+    /// When this engine got the services.
+    began: Time,
+    /// Requests to the system that were applied; `None` until the first one of this term.
+    system_calls: RefCell<Option<Calls>>,
 }
 
 /// A request that is dealt with in a task.
 pub(crate) struct Ask<E: Env> {
     pub procedure: u8,
     pub handle: Uuid,
+    /// Present if the request is a change that names its age.
+    pub repeat: Option<Repeat>,
     pub body: Vec<u8>,
     pub responder: Responder<E>,
 }
@@ -202,6 +211,8 @@ impl<E: Env> PoolService<E> {
             lost: Notify::new(),
             halted: Notify::new(),
             rescheduled: Notify::new(),
+            began: env.clock().now(),
+            system_calls: RefCell::default(),
         })
     }
 
@@ -218,7 +229,7 @@ impl<E: Env> PoolService<E> {
     /// The same for a request that a client repeats with the same number until it is answered: it changes something once.
     fn apply_once(&self, pool: &PoolState<E>, request: u64, command: &Command) -> Result<(), Refusal> {
         let request = if self.env.planted(Bug::ForgottenRequest) { 0 } else { request };
-        pool.apply_once(request, command, &self.config.limits)
+        pool.apply_once((request, self.env.clock().now()), command, &self.config.limits)
     }
 
     /// Answers a target.

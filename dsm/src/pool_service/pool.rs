@@ -200,12 +200,18 @@ impl<E: Env> PoolService<E> {
             (tables.pool_rights(User::new(identity, &groups)), tables.handles.keys().copied().collect())
         };
         rights.require(Capabilities::SET_PROPERTIES)?;
+        if let Some(count) = self.system_outcome(ask.request())? {
+            // Whoever has connected since then stays.
+            self.leads_still().await?;
+            return Ok(count);
+        }
         if let Some(only) = request.handle {
             handles.retain(|handle| *handle == only);
         }
         for handle in &handles {
             self.disconnect(&pool, *handle).await?;
         }
+        self.log_system_request(ask.request(), handles.len() as u64)?;
         // Those that are gone already may have been closed just now, by a request that was repeated.
         pool.rdb.settled().await?;
         Ok(handles.len() as u64)

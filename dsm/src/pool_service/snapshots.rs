@@ -42,17 +42,19 @@ impl<E: Env> PoolService<E> {
             let mut snapshots = tables.container(container)?.snapshots.iter();
             snapshots.find(|(_, record)| same(record)).map(|(epoch, _)| *epoch)
         };
-        if let Some(epoch) = known {
+        let logged = || pool.calls.borrow().outcome(request).map(Epoch);
+        if let Some(epoch) = known.or_else(logged) {
             pool.rdb.settled().await?;
             return Ok(epoch);
         }
-        let taken =
-            self.snapshot(&pool, container, epoch, SnapshotRecord { name, request, scheduled: None }).await;
+        let record = SnapshotRecord { name, request, scheduled: None };
+        let taken = self.snapshot(&pool, container, epoch, record, Some(ask)).await;
         if taken.is_err() {
             // A handle that was evicted meanwhile kept the epoch no more. Its user has to hear of that cause (seed 71959).
             self.open_container(ask, Capabilities::WRITE)?;
         }
-        taken
+        // An earlier attempt that was still running may have been faster.
+        taken.map(|epoch| logged().unwrap_or(epoch))
     }
 
     /// Takes a snapshot, of now with [`EPOCH_NOW`].
@@ -62,6 +64,7 @@ impl<E: Env> PoolService<E> {
         container: Uuid,
         epoch: Epoch,
         record: SnapshotRecord,
+        ask: Option<&Ask<E>>,
     ) -> Result<Epoch, Refusal> {
         let is_past = epoch != EPOCH_NOW;
         // The clocks of engines differ a little, and more while one takes over from another.
@@ -87,7 +90,7 @@ impl<E: Env> PoolService<E> {
             state.ages.begin_taking(epoch);
             (state.settings.kind, epoch)
         };
-        let taken = self.take(pool, container, (kind, epoch, is_past), record).await;
+        let taken = self.take(pool, container, (kind, epoch, is_past), record, ask).await;
         if let Ok(state) = pool.tables.borrow_mut().container(container) {
             state.ages.end_taking(epoch);
         }
@@ -100,6 +103,7 @@ impl<E: Env> PoolService<E> {
         container: Uuid,
         (kind, epoch, is_past): (ContainerKind, Epoch, bool),
         record: SnapshotRecord,
+        ask: Option<&Ask<E>>,
     ) -> Result<(), Refusal> {
         if kind == ContainerKind::Timed {
             // It shows one moment: every change of that time has ended, and none comes any more.
@@ -116,7 +120,8 @@ impl<E: Env> PoolService<E> {
             // An aggregation that was permitted before may have gone beyond it.
             pool.targets().tell(Order::Readable { pool: pool.uuid, container, epoch }).await?;
         }
-        self.apply(pool, &Command::Snapshot { container, epoch, record })?;
+        ask.map_or(Ok(()), |ask| self.check_remembered(ask))?;
+        self.apply_once(pool, record.request, &Command::Snapshot { container, epoch, record })?;
         pool.rdb.settled().await
     }
 
@@ -177,7 +182,7 @@ impl<E: Env> PoolService<E> {
         };
         if is_due {
             let record = SnapshotRecord { name: name_at(now), request: 0, scheduled: Some(now) };
-            self.snapshot(pool, container, EPOCH_NOW, record).await?;
+            self.snapshot(pool, container, EPOCH_NOW, record, None).await?;
         }
         let too_many: Vec<Epoch> = {
             let mut tables = pool.tables.borrow_mut();
@@ -203,7 +208,7 @@ impl<E: Env> PoolService<E> {
         container: Uuid,
     ) -> Result<(), Refusal> {
         let EpochRequest { epoch } = ask.body()?;
-        self.apply(pool, &Command::Release { container, epoch })?;
+        self.apply_once(pool, ask.request(), &Command::Release { container, epoch })?;
         pool.rdb.settled().await?;
         pool.targets().tell(Order::HistoryChanged { pool: pool.uuid, container }).await
     }

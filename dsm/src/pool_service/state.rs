@@ -58,8 +58,8 @@ pub struct PoolState<E: Env> {
     pub(super) attributes: RefCell<BTreeMap<Option<Uuid>, usize>>,
     /// Requests that were carried out.
     pub(super) calls: RefCell<Calls>,
-    /// The number of the request that is being carried out; 0: it has none.
-    pub(super) request: Cell<u64>,
+    /// Number and outcome of the request that is being applied, and the time; the next batch takes them into `calls`.
+    pub(super) request: Cell<Option<((u64, u64), Time)>>,
 }
 
 /// What changes in a pool.
@@ -165,14 +165,21 @@ pub struct Owner {
 
 impl<E: Env> PoolState<E> {
     /// The state of a new pool; nothing is stored yet.
-    pub fn new(uuid: Uuid, (rdb, reach): (Rdb<E>, Reach<E>), record: PoolRecord, map: PoolMap) -> Rc<Self> {
-        Self::with(uuid, (rdb, reach), Tables::new(record, map), Calls::default())
+    pub fn new(
+        uuid: Uuid,
+        (rdb, reach): (Rdb<E>, Reach<E>),
+        record: PoolRecord,
+        map: PoolMap,
+        now: Time,
+    ) -> Rc<Self> {
+        let calls = Calls::new(records::key(Kind::Request, &[]), now);
+        Self::with(uuid, (rdb, reach), Tables::new(record, map), calls)
     }
 
     fn with(uuid: Uuid, (rdb, reach): (Rdb<E>, Reach<E>), tables: Tables, calls: Calls) -> Rc<Self> {
         let tables = Tables { holds_before: reach.term() << 32, ..tables };
         let (tables, last_taken) = (RefCell::new(tables), Cell::new(Epoch::ZERO));
-        let (calls, request) = (RefCell::new(calls), Cell::new(0));
+        let (calls, request) = (RefCell::new(calls), Cell::new(None));
         let (committed, attributes) = (Notify::new(), RefCell::default());
         Rc::new(Self { uuid, rdb, reach, tables, committed, last_taken, attributes, calls, request })
     }
@@ -269,7 +276,7 @@ impl<E: Env> PoolState<E> {
             Ok::<(), Refusal>(())
         })
         .await?;
-        let mut calls = Calls::default();
+        let mut calls = Calls::new(of_kind(Kind::Request), now);
         rdb.for_each(Table::Main, &of_kind(Kind::Request), |key, value| calls.load(key, value)).await?;
         for (uuid, found) in found {
             for (handle, record) in &found.handles {

@@ -11,7 +11,7 @@
 //!             s CONTAINER EPOCH          SnapshotRecord; empty in older pools
 //!             d CONTAINER                (empty): it is being destroyed
 //!             k CONTAINER                ContainerSettings; absent in containers of older pools
-//!             r PLACE                    the number of a request that was carried out; a later one has a greater place
+//!             r PLACE                    a request that was applied: number, time and outcome; a later one has a greater place
 //!             t CONTAINER                Schedule of its snapshots, if it has one
 //! Attributes  NAME                       value
 //! ```

@@ -158,6 +158,19 @@ pub struct PoolCreate {
     pub ranks: Vec<u32>,
 }
 
+impl PoolCreate {
+    /// The number of this request.
+    pub fn number(&self) -> u64 {
+        Self::number_for(self.uuid)
+    }
+
+    /// The number of the request that creates `pool`. It follows from the UUID, so that the service can log it when the pool is destroyed.
+    pub fn number_for(pool: Uuid) -> u64 {
+        let (high, low) = pool.as_u64_pair();
+        (high ^ low).max(1)
+    }
+}
+
 /// MANAGEMENT / POOL_EXTEND. The reply is a [`PoolEntry`]. What is there already changes nothing, so the request can be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolExtend {

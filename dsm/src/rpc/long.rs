@@ -4,6 +4,7 @@
 //!
 //! * A request between engines that is too long is read from the sender's memory, piece by piece, for as long as the call lasts.
 //! * An answer that is too long is refused. Whoever wants it asks again, and says where in his memory there is room for it.
+//! * Both travel with a [checksum](transit), and are asked for again if it does not match.
 
 use daos_xstream::{
     Access, Env, IoBuffer, PeerId,
@@ -11,13 +12,17 @@ use daos_xstream::{
 };
 use zerocopy::IntoBytes;
 
-#[cfg(feature = "service")]
-pub use receiving::{body, fill, room};
+use super::transit;
 
-/// Set where the body names the sender's memory.
+#[cfg(feature = "service")]
+pub use receiving::{Room, body, fill, room};
+
+/// Set where the body names the sender's memory, and the checksum of its content.
 const FLAG_LONG: u16 = 1;
 /// Set where the body begins with the place where the answer belongs.
 const FLAG_ROOM: u16 = 2;
+/// Set beside it where the reply shall have the answer's checksum after its length. Clients of release 0.1.0 do not set it.
+const FLAG_CHECKSUM: u16 = 8;
 /// The first attempt to make room for an answer, and the last one. Each makes eight times as much as the one before.
 const ROOM_BYTES: (usize, usize) = (256 << 10, 16 << 20);
 
@@ -33,7 +38,8 @@ pub async fn call<E: Env>(
     }
     let exposed = endpoint.expose(peer, IoBuffer::copy_of(body), Access::Read);
     let (exposed, remote) = exposed.map_err(|(_, error)| error)?;
-    let reply = endpoint.call(peer, &Call { flags: FLAG_LONG, ..*call }, &[remote.as_bytes()]).await;
+    let place = [remote.as_bytes(), &transit::checksum(body)].concat();
+    let reply = endpoint.call(peer, &Call { flags: FLAG_LONG, ..*call }, &[&place]).await;
     let _ = endpoint.withdraw(exposed, reply.is_ok());
     reply
 }
@@ -49,15 +55,23 @@ pub async fn call_with_room<E: Env>(
     loop {
         let exposed = endpoint.expose(peer, IoBuffer::zeroed(bytes), Access::Write);
         let (exposed, remote) = exposed.map_err(|(_, error)| error)?;
-        let reply =
-            endpoint.call(peer, &Call { flags: FLAG_ROOM, ..*call }, &[remote.as_bytes(), body]).await;
+        let reply = endpoint
+            .call(peer, &Call { flags: FLAG_ROOM | FLAG_CHECKSUM, ..*call }, &[remote.as_bytes(), body])
+            .await;
         let filled = endpoint.withdraw(exposed, reply.is_ok());
         match reply {
             Err(RpcError::Refused { status: Status::TOO_LONG, .. }) if bytes < ROOM_BYTES.1 => bytes *= 8,
             Err(error) => return Err(error),
             Ok(reply) => {
-                let length = reply.body().try_into().map_or(0, u64::from_le_bytes) as usize;
-                return Ok(filled.as_slice()[..length.min(bytes)].to_vec());
+                let intact = reply.body().split_first_chunk().and_then(|(length, checksum)| {
+                    let answer = filled.as_slice().get(..u64::from_le_bytes(*length) as usize)?;
+                    transit::is_intact(endpoint.env(), answer, checksum.try_into().ok()?).then_some(answer)
+                });
+                return intact.map(<[u8]>::to_vec).ok_or_else(|| RpcError::Refused {
+                    status: transit::DAMAGED,
+                    map_version: 0,
+                    message: transit::DAMAGED_TEXT.to_owned(),
+                });
             }
         }
     }
@@ -71,22 +85,32 @@ mod receiving {
     };
     use zerocopy::FromBytes;
 
+    use super::transit;
+
     const PIECE_BYTES: u64 = 1 << 20;
     /// The longest body.
     const BYTES_MAX: u64 = 1 << 30;
 
+    /// The caller's memory for a long answer.
+    #[derive(Clone, Copy)]
+    pub struct Room {
+        /// Where it is.
+        pub remote: RemoteBuffer,
+        wants_checksum: bool,
+    }
+
     /// Where the answer belongs, of a request that came with these flags and bytes, and the body of the request.
-    pub fn room(flags: u16, bytes: &[u8]) -> Result<(Option<RemoteBuffer>, &[u8]), Status> {
+    pub fn room(flags: u16, bytes: &[u8]) -> Result<(Option<Room>, &[u8]), Status> {
         if flags & super::FLAG_ROOM == 0 {
             return Ok((None, bytes));
         }
         let (remote, body) = RemoteBuffer::read_from_prefix(bytes).map_err(|_| Status::INVALID)?;
-        Ok((Some(remote), body))
+        Ok((Some(Room { remote, wants_checksum: flags & super::FLAG_CHECKSUM != 0 }), body))
     }
 
     /// Answers a request, in a message or where there is room for it. Whoever calls this has the right to hold so much.
-    pub async fn fill<E: Env>(responder: Responder<E>, room: Option<RemoteBuffer>, body: &[u8]) {
-        let Some(remote) = room else { return responder.reply(&[body]) };
+    pub async fn fill<E: Env>(responder: Responder<E>, room: Option<Room>, body: &[u8]) {
+        let Some(Room { remote, wants_checksum }) = room else { return responder.reply(&[body]) };
         if remote.length < body.len() as u64 {
             return responder.fail(Status::TOO_LONG, "there is too little room for the answer");
         }
@@ -95,11 +119,16 @@ mod receiving {
                 return responder.fail(Status::BULK_FAILED, &error.to_string());
             }
         }
-        responder.reply(&[&(body.len() as u64).to_le_bytes()]);
+        let length = (body.len() as u64).to_le_bytes();
+        match wants_checksum {
+            true => responder.reply(&[&length, &transit::checksum(body)]),
+            false => responder.reply(&[&length]),
+        }
     }
 
     /// The body of a request that came with these flags and bytes.
     pub async fn body<E: Env>(
+        env: &E,
         flags: u16,
         bytes: Vec<u8>,
         responder: &Responder<E>,
@@ -107,7 +136,8 @@ mod receiving {
         if flags & super::FLAG_LONG == 0 {
             return Ok(bytes);
         }
-        let remote = RemoteBuffer::read_from_bytes(&bytes).map_err(|_| Status::INVALID)?;
+        let (remote, checksum) = RemoteBuffer::read_from_prefix(&bytes).map_err(|_| Status::INVALID)?;
+        let checksum = checksum.try_into().map_err(|_| Status::INVALID)?;
         if remote.length > BYTES_MAX {
             return Err(Status::TOO_LARGE);
         }
@@ -120,6 +150,6 @@ mod receiving {
             read.map_err(|_| Status::BULK_FAILED)?;
             body.extend_from_slice(piece.as_slice());
         }
-        Ok(body)
+        if transit::is_intact(env, &body, checksum) { Ok(body) } else { Err(transit::DAMAGED) }
     }
 }

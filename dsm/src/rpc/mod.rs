@@ -16,7 +16,9 @@ mod kind;
 pub mod long;
 pub mod members;
 pub mod object;
+pub mod repeat;
 pub mod target;
+pub mod transit;
 pub mod users;
 
 pub use daos_xstream::rpc::module;
@@ -151,6 +153,11 @@ pub mod object_procedure {
     pub const BEGIN_USE: u8 = 7;
     /// Use an object no more.
     pub const END_USE: u8 = 8;
+
+    /// Whether a procedure changes stored data.
+    pub fn changes(procedure: u8) -> bool {
+        matches!(procedure, UPDATE | PUNCH | TRANSACT)
+    }
 }
 
 /// Why bytes are no body of their procedure. A retry cannot help.

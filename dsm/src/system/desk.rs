@@ -7,6 +7,8 @@ use daos_xstream::{
     rpc::{Endpoint, Request, Responder, Service, Status},
 };
 
+use zerocopy::FromBytes;
+
 use super::System;
 use crate::{
     engines::Engines,
@@ -14,6 +16,7 @@ use crate::{
     refusal::Refusal,
     rpc::{
         container, long, management as procedures, module, pool,
+        repeat::{FLAG_REPEAT, Repeat},
         target::{Advice, Question},
     },
 };
@@ -158,22 +161,28 @@ impl<E: Env> Service<E> for Requests<E> {
         let module = self.module;
         let (procedure, handle) = (request.procedure(), request.handle());
         let (room, body) = match long::room(request.flags(), request.body) {
-            Ok((room, body)) => (room, body.to_vec()),
+            Ok(parts) => parts,
             Err(status) => {
                 return responder.fail(status, "the request does not say where its answer belongs");
             }
         };
-        let ask = Ask { procedure, handle, body, responder };
+        let (repeat, body) = match Repeat::read_from_prefix(body) {
+            _ if request.flags() & FLAG_REPEAT == 0 => (None, body),
+            Ok((repeat, body)) => (Some(repeat), body),
+            Err(_) => return responder.fail(Status::INVALID, "the request is too short to hold its number"),
+        };
+        let ask = Ask { procedure, handle, repeat, body: body.to_vec(), responder };
         self.desk.env.scheduler().spawn(Class::Service, self.name(), async move {
             // Before there is an answer: it is in memory until it has been fetched.
             let _room = match room {
-                Some(remote) => Some(ask.responder.bulk_room(remote.length).await),
+                Some(room) => Some(ask.responder.bulk_room(room.remote.length).await),
                 None => None,
             };
-            let result = match module {
-                module::MANAGEMENT => system.management(&ask).await,
-                module::POOL => system.service.pool(&ask).await,
-                _ => system.service.container(&ask).await,
+            let result = match (system.admit(&ask), module) {
+                (Err(refusal), _) => Err(refusal),
+                (Ok(()), module::MANAGEMENT) => system.management(&ask).await,
+                (Ok(()), module::POOL) => system.service.pool(&ask).await,
+                (Ok(()), _) => system.service.container(&ask).await,
             };
             match result {
                 Ok(body) => long::fill(ask.responder, room, &body).await,

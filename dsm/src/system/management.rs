@@ -6,7 +6,7 @@ use std::{
     rc::Rc,
 };
 
-use daos_xstream::{Bug, Env, join_all, rpc::Status};
+use daos_xstream::{Bug, Clock, Env, join_all, rpc::Status};
 use uuid::Uuid;
 
 use super::{System, shares::bytes_by_engine};
@@ -76,7 +76,13 @@ impl<E: Env> System<E> {
             management::CONTAINER_SET_OWNER => {
                 let request: ContainerSetOwner = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&self.set_owner_as_administrator(&request).await?)
+                // The request has no handle, so it was admitted by the system's log, and belongs there too.
+                if let Some(owner) = self.system_outcome(ask.request())? {
+                    return answer(&Identity { uid: (owner >> 32) as u32, gid: owner as u32 });
+                }
+                let owner = self.set_owner_as_administrator(&request).await?;
+                self.log_system_request(ask.request(), u64::from(owner.uid) << 32 | u64::from(owner.gid))?;
+                answer(&owner)
             }
             management::POOL_LIST => {
                 let request: PoolListRequest = ask.body()?;
@@ -108,17 +114,17 @@ impl<E: Env> System<E> {
             management::MEMBERS_EXCLUDE => {
                 let request: MembersExclude = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&self.exclude(&request).await?)
+                answer(&self.exclude(&request, ask.request()).await?)
             }
             management::MEMBERS_REPLACE => {
                 let request: MembersReplace = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&self.give_up(request.rank).await?)
+                answer(&self.give_up(request.rank, ask.request()).await?)
             }
             management::MEMBERS_REBUILD => {
                 let request: MembersRebuild = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&self.rebuild(&request.wish).await?)
+                answer(&self.rebuild(&request.wish, ask.request()).await?)
             }
             management::EVENTS => {
                 let request: EventsRequest = ask.body()?;
@@ -128,7 +134,7 @@ impl<E: Env> System<E> {
             management::USER_ADD => {
                 let request: UserAdd = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&self.user_add(&request).await?)
+                answer(&self.user_add(&request, ask.request()).await?)
             }
             management::USER_LIST => {
                 let request: UserList = ask.body()?;
@@ -138,7 +144,7 @@ impl<E: Env> System<E> {
             management::USER_REVOKE => {
                 let request: UserRevoke = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&self.user_revoke(&request).await?)
+                answer(&self.user_revoke(&request, ask.request()).await?)
             }
             _ => Err(Status::NO_SUCH_PROCEDURE.into()),
         }
@@ -170,6 +176,12 @@ impl<E: Env> System<E> {
         if let Some(why) = self.broken.borrow().get(&uuid) {
             // It was made, and what is left of it must not be overwritten.
             return Err(why.clone());
+        }
+        if self.system_outcome(request.number())?.is_some() {
+            let text = format!(
+                "pool {uuid} was created by an earlier attempt of this request, and has been destroyed since"
+            );
+            return Err(Refusal::new(Status::NOT_FOUND, text));
         }
         if let Some(label) = &request.label
             && self.pool_named(&Name::Label(label.clone())).is_ok()
@@ -232,7 +244,8 @@ impl<E: Env> System<E> {
         }
         rdb.submit(batch)?;
         rdb.settled().await?;
-        let pool = PoolState::new(uuid, (rdb, self.reach.clone()), record, map.clone());
+        let pool =
+            PoolState::new(uuid, (rdb, self.reach.clone()), record, map.clone(), self.env.clock().now());
         let told = self.tell_map_version(&pool).await;
         self.register.complete(map).await?;
         let entry = entry(&pool);
@@ -315,6 +328,8 @@ impl<E: Env> System<E> {
             );
             return Err(Refusal::new(Status::IN_USE, message));
         }
+        // A repeat of its creation must not bring it back.
+        self.log_system_request(PoolCreate::number_for(uuid), 0)?;
         self.busy.borrow_mut().insert(pool.uuid, Reserved { label, bytes });
         // From then on it is gone for the next start; only then nobody is told of it any more.
         let map = pool.tables.borrow().map.clone();

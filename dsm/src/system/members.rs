@@ -202,11 +202,29 @@ impl<E: Env> System<E> {
     }
 
     /// Takes engines out of service, or lets them in again. Returns when those that are out serve nobody.
-    pub async fn exclude(&self, request: &MembersExclude) -> Result<(), Refusal> {
+    pub async fn exclude(&self, request: &MembersExclude, number: u64) -> Result<(), Refusal> {
         let Some(session) = &self.session else {
             let text = "this engine is alone; dmg system stop takes it out of service";
             return Err(Refusal::new(Status::INVALID, text));
         };
+        self.change_system_once(number, || self.set_excluded(request))?;
+        session.settled().await?;
+        // Somebody may let them in again meanwhile.
+        let may_serve = |rank: &u32| {
+            let is_there = match *rank == self.config.rank {
+                true => self.engines.borrow().contains_key(rank),
+                false => !self.reach.is_out(*rank),
+            };
+            is_there && self.is_excluded(*rank)
+        };
+        let clock = self.env.clock();
+        while request.is_out && !session.is_over() && request.ranks.iter().any(may_serve) {
+            clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
+        }
+        session.settled().await
+    }
+
+    fn set_excluded(&self, request: &MembersExclude) -> Result<(), Refusal> {
         self.check_known(&request.ranks)?;
         if let Some(rank) =
             request.ranks.iter().find(|rank| request.is_out && self.wishes.of(**rank).is_drained)
@@ -224,20 +242,7 @@ impl<E: Env> System<E> {
                 self.note(if request.is_out { EventKind::Excluded } else { EventKind::Readmitted }, *rank);
             }
         }
-        session.settled().await?;
-        // Somebody may let them in again meanwhile.
-        let may_serve = |rank: &u32| {
-            let is_there = match *rank == self.config.rank {
-                true => self.engines.borrow().contains_key(rank),
-                false => !self.reach.is_out(*rank),
-            };
-            is_there && self.is_excluded(*rank)
-        };
-        let clock = self.env.clock();
-        while request.is_out && !session.is_over() && request.ranks.iter().any(may_serve) {
-            clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
-        }
-        session.settled().await
+        Ok(())
     }
 
     pub(super) fn check_known(&self, ranks: &[u32]) -> Result<(), Refusal> {
@@ -252,11 +257,16 @@ impl<E: Env> System<E> {
     }
 
     /// Gives up the storage of an engine for lost: an empty one may take its rank. Returns how many pools have lost something.
-    pub async fn give_up(self: &Rc<Self>, rank: u32) -> Result<u32, Refusal> {
+    pub async fn give_up(self: &Rc<Self>, rank: u32, number: u64) -> Result<u32, Refusal> {
         let Some(session) = &self.session else {
             let text = "this engine is alone: format its storage anew, and nothing is left of its pools";
             return Err(Refusal::new(Status::INVALID, text));
         };
+        if let Some(count) = self.system_outcome(number)? {
+            // Another storage may have taken the rank since then.
+            session.settled().await?;
+            return Ok(count as u32);
+        }
         self.check_known(&[rank])?;
         let holder = self.whole_copy_of(rank);
         let is_there = |holder| self.engines.borrow().contains_key(&holder);
@@ -314,6 +324,7 @@ impl<E: Env> System<E> {
             if lost.is_empty() && poorer.is_empty() { EventKind::Replaced } else { EventKind::GivenUp },
             rank,
         );
+        self.log_system_request(number, poorer.len() as u64)?;
         session.settled().await?;
         // What waited for it waits for nobody now.
         self.take_up_what_waits();

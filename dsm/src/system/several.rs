@@ -555,7 +555,7 @@ impl<E: Env> Service<E> for Incoming<E> {
         let (links, procedure) = (self.0.clone(), request.procedure());
         let (flags, body) = (request.flags(), request.body.to_vec());
         self.0.env.scheduler().spawn(Class::Service, "engine", async move {
-            let answer = match long::body(flags, body, &responder).await {
+            let answer = match long::body(&links.env, flags, body, &responder).await {
                 Ok(body) => links.answer(procedure, &body).await,
                 Err(status) => Err(status.into()),
             };

@@ -38,11 +38,12 @@ impl<E: Env> System<E> {
     }
 
     /// Notes that a user is given a key.
-    pub async fn user_add(&self, request: &UserAdd) -> Result<(), Refusal> {
+    pub async fn user_add(&self, request: &UserAdd, number: u64) -> Result<(), Refusal> {
         let Some(session) = &self.session else { return Ok(()) };
         let known = self.register.users()?.remove(&request.uid).unwrap_or_default();
         let given = self.env.clock().wall().0 / 1_000_000_000;
-        self.register.note_user(&UserEntry { uid: request.uid, given, expires: request.expires, ..known })?;
+        let user = UserEntry { uid: request.uid, given, expires: request.expires, ..known };
+        self.change_system_once(number, || self.register.note_user(&user))?;
         session.settled().await
     }
 
@@ -56,8 +57,32 @@ impl<E: Env> System<E> {
     }
 
     /// Has no engine let a user in any more with the keys that he has. Returns when that is so.
-    pub async fn user_revoke(&self, request: &UserRevoke) -> Result<(), Refusal> {
+    pub async fn user_revoke(&self, request: &UserRevoke, number: u64) -> Result<(), Refusal> {
         let session = self.keys_of()?;
+        let until_us = match self.system_outcome(number)? {
+            // Keys that the user has got since then stay good.
+            Some(until_us) => until_us,
+            None => self.note_revocation(request)?,
+        };
+        self.log_system_request(number, until_us)?;
+        session.settled().await?;
+        self.learn_revocations(&BTreeMap::from([(until_us, request.uid)]));
+        let clock = self.env.clock();
+        let ranks = self.register.engines()?;
+        // An engine that does not answer serves nobody when its lease has ended.
+        let knows = |rank: &u32| match self.engines.borrow().get(rank) {
+            _ if *rank == self.config.rank => true,
+            Some(member) => member.revoked_us >= until_us,
+            None => self.reach.is_out(*rank),
+        };
+        while !session.is_over() && !ranks.keys().all(knows) {
+            clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
+        }
+        session.settled().await
+    }
+
+    /// Revokes the keys of a user. Returns the time of the revocation. The session settles it.
+    fn note_revocation(&self, request: &UserRevoke) -> Result<u64, Refusal> {
         let mut users = self.register.users()?;
         let wall_us = self.env.clock().wall().0 / 1000;
         // Also later than those that a former leader has told to some, and that were never agreed on.
@@ -73,20 +98,7 @@ impl<E: Env> System<E> {
             revocations.retain(|_, uid| *uid != request.uid);
             revocations.insert(until_us, request.uid);
         }
-        session.settled().await?;
-        self.learn_revocations(&BTreeMap::from([(until_us, request.uid)]));
-        let clock = self.env.clock();
-        let ranks = self.register.engines()?;
-        // An engine that does not answer serves nobody when its lease has ended.
-        let knows = |rank: &u32| match self.engines.borrow().get(rank) {
-            _ if *rank == self.config.rank => true,
-            Some(member) => member.revoked_us >= until_us,
-            None => self.reach.is_out(*rank),
-        };
-        while !session.is_over() && !ranks.keys().all(knows) {
-            clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
-        }
-        session.settled().await
+        Ok(until_us)
     }
 
     /// Who leads lets nobody in either.

@@ -61,17 +61,17 @@ impl Wishes {
 
 impl<E: Env> System<E> {
     /// Takes a wish of an administrator. Returns when replicas have agreed on it.
-    pub async fn rebuild(&self, wish: &Rebuild) -> Result<(), Refusal> {
+    pub async fn rebuild(&self, wish: &Rebuild, number: u64) -> Result<(), Refusal> {
         let Some(session) = &self.session else {
             let text = "this engine is alone, and nobody can take over its storage; that takes a system of several engines";
             return Err(Refusal::new(Status::INVALID, text));
         };
-        match wish {
-            Rebuild::Drain(ranks) => self.set_drained(ranks, true)?,
-            Rebuild::Reintegrate(ranks) => self.set_drained(ranks, false)?,
-            Rebuild::Stop(pool) => self.set_stopped(pool, true)?,
-            Rebuild::Start(pool) => self.set_stopped(pool, false)?,
-        }
+        self.change_system_once(number, || match wish {
+            Rebuild::Drain(ranks) => self.set_drained(ranks, true),
+            Rebuild::Reintegrate(ranks) => self.set_drained(ranks, false),
+            Rebuild::Stop(pool) => self.set_stopped(pool, true),
+            Rebuild::Start(pool) => self.set_stopped(pool, false),
+        })?;
         session.settled().await
     }
 

@@ -73,7 +73,7 @@ use far::Promised;
 use holds::Holds;
 use ledger::Ledger;
 use obeyed::Obeyed;
-pub(crate) use object::{Failed, ObjectService};
+pub(crate) use object::{Failed, ObjectService, check_awaited};
 pub(crate) use peers::Peers;
 use recent::Recent;
 use scrub::{Health, Scrubber};

@@ -4,5 +4,6 @@
 mod memory;
 mod model;
 mod overlapping;
+mod refused;
 mod shared;
 mod together;

@@ -12,7 +12,10 @@ use std::{
     rc::Rc,
 };
 
-use daos_dsm::{rpc::control, service::Refusal};
+use daos_dsm::{
+    rpc::{control, transit},
+    service::Refusal,
+};
 use daos_xstream::{
     Bug, Class, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, RemoteBuffer, Spawn,
     rpc::{Request, Responder, Service, Status, module},
@@ -28,7 +31,8 @@ use crate::{CELL_BYTES, code::cell, region::Column};
 pub const FOLDER: &str = "cells";
 /// Rows of a region, at most.
 pub const ROWS_MAX: u32 = 2048;
-/// The procedure of [`module::CELL`]. The body is the caller's memory as a [`RemoteBuffer`], and an [`Errand`].
+/// The procedure of [`module::CELL`]. The body is the caller's memory as a [`RemoteBuffer`], the checksum of the cells to write, and an
+/// [`Errand`]. The reply is the checksum of the cells that were read. Both are zero for other steps.
 pub const ERRAND: u8 = 1;
 /// Files that stay open.
 const OPEN_MAX: usize = 32;
@@ -179,8 +183,9 @@ impl<E: Env> Shelf<E> {
         outcome.await.unwrap_or_else(|_| Err(MediaError::Failed("the engine is ending".to_owned())))
     }
 
-    async fn answer(&self, body: &[u8], responder: &Responder<E>) -> Result<(), Refusal> {
+    async fn answer(&self, body: &[u8], responder: &Responder<E>) -> Result<transit::Checksum, Refusal> {
         let (remote, errand) = RemoteBuffer::read_from_prefix(body).map_err(|_| Status::INVALID)?;
+        let (checksum, errand) = errand.split_first_chunk().ok_or(Status::INVALID)?;
         let errand: Errand = control::decode(errand)?;
         if errand.step.bytes() as u64 != remote.length || remote.length > offset_of(ROWS_MAX) {
             return Err(Refusal::new(Status::INVALID, "these are no cells of a column"));
@@ -189,16 +194,20 @@ impl<E: Env> Shelf<E> {
             return Err(Refusal::new(Status::BAD_TARGET, "this engine has another storage"));
         }
         let _room = responder.bulk_room_for_copy(remote.length).await;
-        let (mut cells, mut moved) = (IoBuffer::for_overwrite(errand.step.bytes()), Ok(()));
+        let mut cells = IoBuffer::for_overwrite(errand.step.bytes());
         if let Step::Write(_) = errand.step {
+            let moved;
             (cells, moved) = responder.pull(remote, 0, cells).await;
+            moved.map_err(|_| Status::BULK_FAILED)?;
+            if !transit::is_intact(&self.env, cells.as_slice(), *checksum) {
+                return Err(Refusal::new(Status::BAD_CHECKSUM, transit::DAMAGED_TEXT));
+            }
         }
-        moved.map_err(|_| Status::BULK_FAILED)?;
         cells = self.run(&errand, cells).await?;
-        if let Step::Read(_) = errand.step {
-            responder.push(remote, 0, cells).await.1.map_err(|_| Status::BULK_FAILED)?;
-        }
-        Ok(())
+        let Step::Read(_) = errand.step else { return Ok(transit::Checksum::default()) };
+        let checksum = transit::checksum(cells.as_slice());
+        responder.push(remote, 0, cells).await.1.map_err(|_| Status::BULK_FAILED)?;
+        Ok(checksum)
     }
 }
 
@@ -239,7 +248,7 @@ impl<E: Env> Service<E> for Shelf<E> {
         let (shelf, body) = (self.clone(), request.body.to_vec());
         self.env.scheduler().spawn(Class::Foreground, "cells", async move {
             match shelf.answer(&body, &responder).await {
-                Ok(()) => responder.reply(&[]),
+                Ok(checksum) => responder.reply(&[&checksum]),
                 Err(refusal) => responder.fail(refusal.status, &refusal.message),
             }
         });

@@ -2,7 +2,7 @@
 //!
 //! # Invariant
 //!
-//! * An errand is tried once. Whoever needs it has another way: parity, the block tier, or the next round.
+//! * An errand is tried once, unless its cells are damaged in transit. Whoever needs it has another way: parity, the block tier, or the next round.
 
 use std::{
     cell::{Cell, RefCell},
@@ -13,7 +13,7 @@ use std::{
 };
 
 use daos_dsm::{
-    rpc::control,
+    rpc::{control, transit},
     service::{Refusal, Target, Tender, Tending},
 };
 use daos_vos::{Error, Pool};
@@ -36,6 +36,8 @@ use crate::{
 
 /// How long a holder may take that the leader calls there.
 const ATTEMPT: Duration = Duration::from_secs(5);
+/// A holder has failed if the cells of one errand arrive damaged so often.
+const DAMAGED_MAX: u32 = 4;
 /// How long others are preferred to a holder that has failed.
 const SHUNNED_FOR: Duration = Duration::from_secs(3);
 /// How often it is looked whether the target serves.
@@ -182,24 +184,48 @@ impl<E: Env> Site<E> {
         Err(refusal)
     }
 
-    async fn call(&self, errand: &Errand, cells: IoBuffer) -> Result<IoBuffer, RpcError> {
+    /// Sends an errand, and again while its cells are damaged in transit.
+    async fn call(&self, errand: &Errand, mut cells: IoBuffer) -> Result<IoBuffer, RpcError> {
         let (peer, body) = (self.connect(errand.column.rank).await?, control::encode(errand));
         // It ends before the attempt does, so that a dead connection is given up.
         let call =
             Call { opcode: Opcode::new(module::CELL, ERRAND), timeout: ATTEMPT * 9 / 10, ..Call::default() };
-        let (reply, cells) = if cells.is_empty() {
-            (self.endpoint.call(peer, &call, &[RemoteBuffer::new_zeroed().as_bytes(), &body]).await, cells)
-        } else {
-            let access = if matches!(errand.step, Step::Read(_)) { Access::Write } else { Access::Read };
-            let (exposed, remote) = self.endpoint.expose(peer, cells, access).map_err(|(_, error)| error)?;
-            let reply = self.endpoint.call(peer, &call, &[remote.as_bytes(), &body]).await;
-            let cells = self.endpoint.withdraw(exposed, reply.is_ok());
-            (reply, cells)
+        let (access, checksum) = match errand.step {
+            Step::Read(_) => (Access::Write, transit::Checksum::default()),
+            _ => (Access::Read, transit::checksum(cells.as_slice())),
         };
-        if reply.as_ref().is_err_and(|error| !matches!(error, RpcError::Refused { .. })) {
-            self.endpoint.disconnect(peer);
+        for _ in 0..DAMAGED_MAX {
+            let reply = if cells.is_empty() {
+                self.endpoint
+                    .call(peer, &call, &[RemoteBuffer::new_zeroed().as_bytes(), &checksum, &body])
+                    .await
+            } else {
+                let (exposed, remote) =
+                    self.endpoint.expose(peer, cells, access).map_err(|(_, error)| error)?;
+                let reply = self.endpoint.call(peer, &call, &[remote.as_bytes(), &checksum, &body]).await;
+                cells = self.endpoint.withdraw(exposed, reply.is_ok());
+                reply
+            };
+            match reply {
+                Ok(reply) => {
+                    let is_intact = |sent| transit::is_intact(self.env(), cells.as_slice(), sent);
+                    if access == Access::Read || reply.body().try_into().is_ok_and(is_intact) {
+                        return Ok(cells);
+                    }
+                }
+                Err(RpcError::Refused { status: Status::BAD_CHECKSUM, .. }) => {}
+                Err(error @ RpcError::Refused { .. }) => return Err(error),
+                Err(error) => {
+                    self.endpoint.disconnect(peer);
+                    return Err(error);
+                }
+            }
         }
-        reply.map(|_| cells)
+        Err(RpcError::Refused {
+            status: transit::DAMAGED,
+            map_version: 0,
+            message: transit::DAMAGED_TEXT.to_owned(),
+        })
     }
 
     /// Reaches the xstream of an engine that has this one's number, or what is left of that.

@@ -14,6 +14,8 @@ use super::{
 };
 use crate::striping::Piece;
 
+mod in_order;
+
 /// A byte array, striped over the shards in cells.
 #[derive(Debug)]
 pub struct Array<T>(Object<T>, Entry);
@@ -65,7 +67,7 @@ impl<T: TargetObjects> Array<T> {
     }
 
     /// Writes the buffer's bytes in use at `offset` and gives the buffer back. Data of one cell goes out without being
-    /// copied; data of several is split into a buffer for each.
+    /// copied; data of several is split into a buffer for each. After an error any of the cells may be written.
     pub async fn write(
         &self,
         epoch: Epoch,

@@ -6,7 +6,7 @@ use std::{
     rc::Rc,
 };
 
-use daos_dsm::rpc::control;
+use daos_dsm::rpc::{control, transit};
 use daos_xstream::{
     Bug, Class, Clock, Durability, Env, IoBuffer, Mailbox, Media, MediaError, MediaFile, OpenOptions,
     RemoteBuffer, Spawn, open_alone,
@@ -243,7 +243,8 @@ impl<E: Env> Inner<E> {
         let session = self.session(target, told.session)?;
         let bytes = match (&told.step, flags & FLAG_REMOTE != 0) {
             (Step::Write { length, .. }, true) => {
-                let remote = RemoteBuffer::read_from_bytes(bytes).map_err(|_| malformed())?;
+                let (remote, checksum) = RemoteBuffer::read_from_prefix(bytes).map_err(|_| malformed())?;
+                let checksum = checksum.try_into().map_err(|_| malformed())?;
                 if *length != remote.length || *length > WRITE_BYTES_MAX {
                     return Err(malformed());
                 }
@@ -254,6 +255,9 @@ impl<E: Env> Inner<E> {
                 let (bytes, read) =
                     responder.pull(remote, 0, IoBuffer::for_overwrite(*length as usize)).await;
                 read.map_err(|error| (Status::BULK_FAILED, error.to_string()))?;
+                if !transit::is_intact(&self.env, bytes.as_slice(), checksum) {
+                    return Err((Status::BAD_CHECKSUM, transit::DAMAGED_TEXT.to_owned()));
+                }
                 bytes
             }
             (Step::Write { length, .. }, false) if *length != bytes.len() as u64 => return Err(malformed()),

@@ -14,6 +14,7 @@
 //!   what has to be compared. If both have forgotten it, everything is.
 //! * Blocks are compared with their checksums before they cover what a copy has, and before a new copy replaces another. So decay here does not spread,
 //!   unless it comes between that comparison and the copying.
+//! * Bytes travel with a checksum. A holder refuses those that arrive damaged, and the sender repeats them.
 //! * A holder takes changes of one session only. It has forgotten the session when it has restarted: it may lack what it had not flushed.
 //!
 //! The reasons are in `docs/decisions/copies.md`.
@@ -84,7 +85,7 @@ async fn hash_of<E: Env>(env: &E, piece: &[u8]) -> [u8; 32] {
     hasher.finalize().into()
 }
 
-/// Set where the sender's memory is named in place of the bytes to write.
+/// Set where the sender's memory and the checksum of its content are named in place of the bytes to write.
 const FLAG_REMOTE: u16 = 1;
 
 /// A change, as it travels.

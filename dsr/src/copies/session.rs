@@ -12,10 +12,10 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm::rpc::control;
+use daos_dsm::rpc::{control, transit};
 use daos_xstream::{
     Access, Address, BLOCK_BYTES, Clock, Either, Env, IoBuffer, MediaError, PeerId, race,
-    rpc::{Call, Endpoint, Opcode, Reply, RpcError, module},
+    rpc::{Call, Endpoint, Opcode, Reply, RpcError, Status, module},
     sync::Notify,
 };
 use uuid::Uuid;
@@ -29,6 +29,8 @@ const ATTEMPT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(20);
 /// A connection may break just then.
 const RESUME_ATTEMPTS: u32 = 3;
+/// A change that arrives damaged so often ends the session: clients wait for it.
+const DAMAGED_MAX: u32 = 8;
 
 /// What is brought to one holder, since it has begun.
 pub struct Session<E: Env> {
@@ -220,12 +222,20 @@ impl<E: Env> Session<E> {
         let told = control::encode(&Told { session: self.number, number, oldest, path, step });
         let length = u16::try_from(told.len()).expect("paths are short").to_le_bytes();
         let clock = self.endpoint.env().clock();
+        let mut damaged = 0;
         loop {
             let error = match self.attempt(&[&length, &told], &mut bytes).await {
                 Ok(said) => return said,
                 Err(error) => error,
             };
-            if is_final(&error) {
+            let gives_up = match error {
+                RpcError::Refused { status: Status::BAD_CHECKSUM, .. } => {
+                    damaged += 1;
+                    damaged >= DAMAGED_MAX
+                }
+                _ => is_final(&error),
+            };
+            if gives_up {
                 tracing::warn!(%error, "the copy of this storage is not whole any more");
                 if self.state.get() == State::Copying {
                     self.set(State::Lost);
@@ -244,6 +254,7 @@ impl<E: Env> Session<E> {
             let here = bytes.as_ref().map_or(&[][..], IoBuffer::as_slice);
             return Ok(self.call(peer, procedure::CHANGE, 0, &[length, told, here]).await?.body() == [1]);
         };
+        let checksum = transit::checksum(long.as_slice());
         let (exposed, remote) = match self.endpoint.expose(peer, long, Access::Read) {
             Ok(exposed) => exposed,
             Err((long, error)) => {
@@ -251,8 +262,9 @@ impl<E: Env> Session<E> {
                 return Err(error);
             }
         };
-        let outcome =
-            self.call(peer, procedure::CHANGE, FLAG_REMOTE, &[length, told, remote.as_bytes()]).await;
+        let outcome = self
+            .call(peer, procedure::CHANGE, FLAG_REMOTE, &[length, told, remote.as_bytes(), &checksum])
+            .await;
         *bytes = Some(self.endpoint.withdraw(exposed, outcome.is_ok()));
         Ok(outcome?.body() == [1])
     }

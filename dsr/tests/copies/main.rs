@@ -1,6 +1,7 @@
 //! A store whose engine is lost opens where its copy is, with all that was acknowledged.
 
 mod applications;
+mod transit;
 
 use std::{
     cell::{Cell, RefCell},

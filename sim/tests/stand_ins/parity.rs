@@ -450,3 +450,23 @@ fn a_repair_goes_on_where_it_was() {
     );
     coded.read().expect("read");
 }
+
+/// Cells travelled without a checksum. A holder stored the damage, so the row had lost its redundancy from the start.
+#[test]
+fn cells_that_are_damaged_in_transit_are_sent_again() {
+    let is_stored_intact = |bug| {
+        let mut coded = Coded::filled(3, 1, "EC_2P1GX", bug);
+        // The pool has no target there.
+        let holder = coded.system.engines[2].clone();
+        holder.damage_transfers(3);
+        coded.write(4 * MIB..8 * MIB, MIB).expect("written");
+        assert_eq!(holder.damage_transfers(0), 0);
+        coded.system.engines[1].kill(Loss::Power);
+        coded.after(5);
+        // No parity is left to make up for cells that arrive damaged at a reader.
+        coded.system.engines[0].damage_transfers(2);
+        coded.read().is_ok()
+    };
+    assert!(is_stored_intact(None));
+    assert!(!is_stored_intact(Some(Bug::UncheckedTransfer)), "the check sees nothing");
+}

@@ -38,6 +38,8 @@ pub(crate) struct NodeState {
     pub is_engine: Cell<bool>,
     /// User ID, primary group and all groups of its process.
     pub account: RefCell<(u32, u32, Vec<u32>)>,
+    /// How many of the next bulk transfers to it are damaged.
+    pub transfers_to_damage: Cell<u32>,
     /// The folder of the disk that it sees, if the disk is another node's.
     folder: Option<Rc<str>>,
     /// Nodes on this one's disk.
@@ -55,6 +57,7 @@ impl NodeState {
             lives: Cell::new(0),
             is_engine: Cell::new(false),
             account: RefCell::new((1000, 1000, Vec::new())),
+            transfers_to_damage: Cell::new(0),
             folder: None,
             guests: RefCell::default(),
         }
@@ -167,6 +170,13 @@ impl Node {
         world.record(Happening::Freeze, u64::from(self.number()), duration.as_nanos() as u64);
         let end = world.now.get() + duration.as_nanos() as u64;
         life.iter().flat_map(|life| &life.cores).for_each(|core| core.busy_until.set(end));
+    }
+
+    /// Flips one bit in each of the next `count` bulk transfers that bring data to this node. The fabric notices nothing. Returns what was left
+    /// of the previous count.
+    pub fn damage_transfers(&self, count: u32) -> u32 {
+        self.world.record(Happening::Fault, 11, count.into());
+        self.state.transfers_to_damage.replace(count)
     }
 
     /// Switches the node on again, with what its disk holds and nothing running yet.

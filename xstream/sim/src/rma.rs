@@ -142,9 +142,17 @@ impl Transfer {
         let theirs = self.range(memory.len()).ok_or(FabricError::NotExposed)?;
         let moved = self.moved.get();
         let (theirs, ours) = (theirs.start + moved..theirs.start + moved + part, moved..moved + part);
-        match self.access {
-            Access::Read => self.buffer.as_mut_slice()[ours].copy_from_slice(&memory.as_slice()[theirs]),
-            Access::Write => memory.as_mut_slice()[theirs].copy_from_slice(&self.buffer.as_slice()[ours]),
+        let (from, to) = match self.access {
+            Access::Read => (&memory.as_slice()[theirs], &mut self.buffer.as_mut_slice()[ours]),
+            Access::Write => (&self.buffer.as_slice()[ours], &mut memory.as_mut_slice()[theirs]),
+        };
+        to.copy_from_slice(from);
+        let side = if self.access == Access::Read { self.link.side } else { exposure.link.side };
+        let receiver = self.world.nodes.borrow()[self.link.connection.ends[side].node as usize].clone();
+        let to_damage = &receiver.transfers_to_damage;
+        if moved == 0 && part > 0 && to_damage.get() > 0 {
+            to_damage.set(to_damage.get() - 1);
+            to[self.world.weather.below(part as u64) as usize] ^= 1;
         }
         self.moved.set(moved + part);
         Ok(())

@@ -302,6 +302,13 @@ impl Calls {
         progress
     }
 
+    /// Whether the call has its reply, and its caller has not taken it.
+    pub fn is_answered(&self, id: CallId) -> bool {
+        let is_answered =
+            |slot: &mut Slot| matches!(slot.state, State::Done(Ok(_) | Err(RpcError::Refused { .. })));
+        self.with(id, is_answered).unwrap_or(false)
+    }
+
     /// The call did not go out after all.
     pub fn unsent(&self, id: CallId) {
         self.with(id, |slot| {

@@ -16,6 +16,7 @@ use super::{
     header::RequestFields,
     meter::Meters,
     module,
+    ordering::{self, GREET, Ordering, Unanswered},
     peer::{Peer, Peers},
     shares::{Client, Shares},
 };
@@ -39,7 +40,7 @@ const COPIES_SHARE: u64 = 4;
 pub type Exposure<E> = Result<(<<E as Env>::Fabric as Fabric>::Exposed, RemoteBuffer), (IoBuffer, RpcError)>;
 
 /// The way of one xstream, or one client, to call and be called. A cheap handle.
-pub struct Endpoint<E: Env>(Rc<Inner<E>>);
+pub struct Endpoint<E: Env>(pub(super) Rc<Inner<E>>);
 
 pub(super) struct Inner<E: Env> {
     pub env: E,
@@ -56,6 +57,7 @@ pub(super) struct Inner<E: Env> {
     pub services: RefCell<Vec<Option<Rc<dyn Service<E>>>>>,
     pub calls: Calls,
     pub peers: Peers,
+    pub ordering: Ordering,
     pub buffers: Rc<BufferPool>,
     /// Bounds what bulk transfers of all requests hold, but for those of copies.
     pub shares: Shares,
@@ -100,6 +102,7 @@ impl<E: Env> Endpoint<E> {
             services: RefCell::new(vec![None; 1 << u8::BITS]),
             calls: Calls::new(env.rng().next_u64() as u32),
             peers: Peers::default(),
+            ordering: Ordering::default(),
             buffers: Rc::new(BufferPool::new(config.buffers_kept)),
             shares: Shares::new(&config),
             bulk_of_copies: Budget::new(config.bulk_bytes_max / COPIES_SHARE),
@@ -235,14 +238,30 @@ impl<E: Env> Endpoint<E> {
 
     /// Calls a procedure with the concatenation of `body` and waits for its reply. Dropping the future gives the call
     /// up; whether it is still carried out is unknown then.
-    pub async fn call(&self, peer: PeerId, call: &Call, body: &[&[u8]]) -> Result<Reply, RpcError> {
+    pub fn call(
+        &self,
+        peer: PeerId,
+        call: &Call,
+        body: &[&[u8]],
+    ) -> impl Future<Output = Result<Reply, RpcError>> {
+        self.send_and_wait(peer, call, body, None)
+    }
+
+    /// `change`: for an [`OrderedCall`](super::OrderedCall), its deadline and where to note that it was sent.
+    pub(super) async fn send_and_wait(
+        &self,
+        peer: PeerId,
+        call: &Call,
+        body: &[&[u8]],
+        change: Option<(Time, &Cell<Option<Unanswered>>)>,
+    ) -> Result<Reply, RpcError> {
         let inner = &*self.0;
         inner.check_length(peer, body)?;
         let peer = inner.peers.get(peer);
         let mut now = inner.env.clock().now();
-        let deadline = now + call.timeout;
+        let deadline = change.map_or(now + call.timeout, |(deadline, _)| deadline);
         let (id, granted) = inner.open(&peer, deadline);
-        let mut open = OpenCall { inner, id, ended: false };
+        let mut open = OpenCall { inner, id, ended: false, unanswered: None };
         if !granted {
             poll_fn(|context| match inner.calls.progress(id, context.waker()) {
                 Progress::Granted => Poll::Ready(Ok(())),
@@ -264,6 +283,7 @@ impl<E: Env> Endpoint<E> {
             map_version: call.map_version,
             // What is left of the budget; 0 would mean that there is none.
             deadline_us: u32::try_from(deadline.since(now).as_micros()).unwrap_or(u32::MAX).max(1),
+            sent_ticks: change.map_or(0, |_| peer.ordering.stamp(now, deadline)),
             handle: call.handle,
         };
         inner.calls.sent(id);
@@ -271,6 +291,10 @@ impl<E: Env> Endpoint<E> {
         if let Err(error) = inner.transmit(&peer, &Header::request(&fields, body), body) {
             inner.calls.unsent(id);
             return Err(error.into());
+        }
+        if let Some((_, unanswered)) = change {
+            unanswered.set(Some(Unanswered { id: Some(id), deadline }));
+            open.unanswered = Some(unanswered);
         }
         poll_fn(|context| match inner.calls.progress(id, context.waker()) {
             Progress::Done(result) => {
@@ -288,11 +312,15 @@ struct OpenCall<'a, E: Env> {
     inner: &'a Inner<E>,
     id: CallId,
     ended: bool,
+    unanswered: Option<&'a Cell<Option<Unanswered>>>,
 }
 
 impl<E: Env> Drop for OpenCall<'_, E> {
     fn drop(&mut self) {
         if !self.ended {
+            if let Some(unanswered) = self.unanswered.filter(|_| self.inner.calls.is_answered(self.id)) {
+                unanswered.set(None);
+            }
             let credit = self.inner.calls.abandon(self.id);
             self.inner.settle(Ended { credit, waker: None });
         }
@@ -347,6 +375,9 @@ impl<E: Env> Inner<E> {
             self.answer(peer, header.opcode(), header.request_id(), status, 0, &[text.as_bytes()]);
         };
         count(&self.counters.requests);
+        if header.opcode() == GREET {
+            return self.welcome(peer, header, body);
+        }
         if header.rank() != RANK_ANY && self.rank.get() != RANK_ANY && header.rank() != self.rank.get() {
             count(&self.counters.requests_wrong_rank);
             return refuse(Status::WRONG_RANK, "the engine here has another rank");
@@ -370,14 +401,15 @@ impl<E: Env> Inner<E> {
             return refuse(Status::BUSY, "");
         }
         let arrived = self.poll_time();
+        let sent = ordering::sent_at(header, arrived);
         let deadline = match header.deadline_us() {
             0 => Time::NEVER,
-            budget => arrived + Duration::from_micros(u64::from(budget)),
+            budget => sent + Duration::from_micros(u64::from(budget)),
         };
         if header.opcode().module() == module::OBJECT {
             count(&self.object_requests);
         }
-        let responder = Responder::new(self, peer, header, arrived, deadline);
+        let responder = Responder::new(self, peer, header, (sent, arrived), deadline);
         service.call(Request { header, body, peer: peer.id }, responder);
     }
 
@@ -426,8 +458,12 @@ impl<E: Env> Inner<E> {
                 Err(RpcError::Refused { status, map_version: header.map_version(), message })
             }
         };
-        match self.calls.complete(CallId::from_wire(header.request_id()), peer.id, make) {
-            Some(ended) => self.settle(ended),
+        let id = CallId::from_wire(header.request_id());
+        match self.calls.complete(id, peer.id, make) {
+            Some(ended) => {
+                self.ordering.replied(id);
+                self.settle(ended);
+            }
             None => count(&self.counters.replies_unexpected),
         }
     }

@@ -12,7 +12,7 @@
 //! * In every version of the protocol the header is 64 bytes. Its first 16 bytes mean the same. The last 4 are the
 //!   CRC32C of the 60 before them. So peers of different versions can tell each other so.
 //! * `body_length` counts all bytes that follow the header, and `body_checksum` is their CRC32C.
-//! * `status` is zero in a request.
+//! * In a request, `status` holds the [send time](Header::sent_ticks) of a change, and is zero otherwise.
 
 use uuid::Uuid;
 use zerocopy::{
@@ -102,6 +102,7 @@ pub(super) struct RequestFields {
     pub target: u32,
     pub map_version: u32,
     pub deadline_us: u32,
+    pub sent_ticks: u32,
     pub handle: Uuid,
 }
 
@@ -119,7 +120,7 @@ impl Header {
             map_version: U32::new(fields.map_version),
             deadline_us: U32::new(fields.deadline_us),
             handle: fields.handle.into_bytes(),
-            status: I32::ZERO,
+            status: I32::new(fields.sent_ticks.cast_signed()),
             body_length: U32::ZERO,
             body_checksum: U32::ZERO,
             header_checksum: U32::ZERO,
@@ -242,9 +243,14 @@ impl Header {
         self.map_version.get()
     }
 
-    /// How long the caller waits, in microseconds from the receipt of the request; 0 for no limit.
+    /// How long the caller waits, in microseconds from the send time or else the receipt of the request; 0 for no limit.
     pub fn deadline_us(&self) -> u32 {
         self.deadline_us.get()
+    }
+
+    /// When a request was sent at the earliest: the low 32 bits of the receiver's monotonic clock, in units of 10 µs. 0 if unknown.
+    pub fn sent_ticks(&self) -> u32 {
+        self.status.get().cast_unsigned()
     }
 
     /// The pool or container handle that the request is made with; nil if none.
@@ -317,6 +323,7 @@ mod tests {
             target: 10,
             map_version: 11,
             deadline_us: 12,
+            sent_ticks: 0,
             handle: Uuid::from_u128(13),
         };
         let mut message = Header::request(&fields, &[body]).as_bytes().to_vec();

@@ -24,6 +24,7 @@ mod counters;
 mod endpoint;
 mod header;
 mod meter;
+mod ordering;
 mod peer;
 mod sending;
 mod service;
@@ -39,6 +40,7 @@ pub use endpoint::Endpoint;
 pub use header::{
     HEADER_BYTES, Header, Kind, Malformed, Opcode, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, RANK_ANY, Rejected,
 };
+pub use ordering::OrderedCall;
 pub use service::{Request, Responder, Service};
 pub use shares::BulkRoom;
 pub use slowest::SlowRequest;

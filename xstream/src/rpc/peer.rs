@@ -7,7 +7,7 @@ use std::{
     rc::Rc,
 };
 
-use super::{call::CallId, shares::Client};
+use super::{call::CallId, ordering::PeerOrdering, shares::Client};
 use crate::{PeerId, Time};
 
 /// Weight of one malformed message against well-formed ones.
@@ -32,6 +32,7 @@ pub(super) struct Peer {
     pub outbox_since: Cell<Time>,
     /// Its share of the endpoint, from its first request on.
     pub client: OnceCell<Client>,
+    pub ordering: PeerOrdering,
     guilt: Cell<u32>,
 }
 
@@ -47,6 +48,7 @@ impl Peer {
             outbox_bytes: Cell::new(0),
             client: OnceCell::new(),
             outbox_since: Cell::new(Time::NEVER),
+            ordering: PeerOrdering::default(),
             guilt: Cell::new(0),
         }
     }
@@ -83,6 +85,11 @@ impl Peers {
         let peer = self.all.borrow_mut().entry(id).or_insert_with(|| Rc::new(Peer::new(id))).clone();
         *last = Some(peer.clone());
         peer
+    }
+
+    /// The peer's state, if there is one.
+    pub fn find(&self, id: PeerId) -> Option<Rc<Peer>> {
+        self.all.borrow().get(&id).cloned()
     }
 
     /// Takes the peer's state out, if there is one.

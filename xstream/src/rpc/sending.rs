@@ -157,6 +157,7 @@ impl<E: Env> Inner<E> {
     pub(super) fn forget(&self, id: PeerId) {
         let Some(peer) = self.peers.remove(id) else { return };
         peer.gone.set(true);
+        self.ordering.peer_lost(&peer, self.env.clock().recent());
         self.empty_outbox(&peer);
         self.backlog.borrow_mut().retain(|other| !Rc::ptr_eq(other, &peer));
         self.calls.sweep(Time::default(), Some(id), |ended, _| {

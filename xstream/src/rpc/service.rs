@@ -76,6 +76,7 @@ pub struct Responder<E: Env> {
     endpoint: Rc<Inner<E>>,
     peer: Rc<Peer>,
     request_id: u64,
+    sent: Time,
     arrived: Time,
     deadline: Time,
     /// The map version that the request was made with.
@@ -90,7 +91,7 @@ impl<E: Env> Responder<E> {
         endpoint: &Rc<Inner<E>>,
         peer: &Rc<Peer>,
         header: &Header,
-        arrived: Time,
+        (sent, arrived): (Time, Time),
         deadline: Time,
     ) -> Self {
         for open in endpoint.request_counts(peer) {
@@ -100,6 +101,7 @@ impl<E: Env> Responder<E> {
             endpoint: endpoint.clone(),
             peer: peer.clone(),
             request_id: header.request_id(),
+            sent,
             arrived,
             deadline,
             asked_map_version: header.map_version(),
@@ -144,6 +146,11 @@ impl<E: Env> Responder<E> {
     /// The supplementary groups of the asking process.
     pub fn groups(&self) -> Result<Groups, TooManyGroups> {
         self.endpoint.env.fabric().groups(self.peer.id)
+    }
+
+    /// When the request was sent at the earliest, if it is an [`OrderedCall`](super::OrderedCall). Otherwise when it arrived.
+    pub fn sent(&self) -> Time {
+        self.sent
     }
 
     /// When the request arrived.

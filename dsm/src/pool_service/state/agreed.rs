@@ -78,7 +78,7 @@ fn make(env: &SimEnv, session: Session<SimEnv>) -> Rc<PoolState<SimEnv>> {
     batch.put(Table::Main, records::POOL.to_vec(), records::encode(&record));
     batch.put(Table::Main, records::MAP.to_vec(), records::encode(&map));
     rdb.submit(batch).expect("submitted");
-    PoolState::new(POOL, (rdb, Reach::new(env, 0, None)), record, map)
+    PoolState::new(POOL, (rdb, Reach::new(env, 0, None)), record, map, env.clock().now())
 }
 
 /// Some of all that may happen to a pool, by number.

@@ -299,7 +299,7 @@ impl<E: Env> Service<E> for Messages<E> {
             return carrier.answer(&bytes, responder);
         }
         self.0.endpoint.env().scheduler().spawn(Class::Service, "long messages", async move {
-            match long::body(flags, bytes, &responder).await {
+            match long::body(carrier.endpoint.env(), flags, bytes, &responder).await {
                 Ok(bytes) => carrier.answer(&bytes, responder),
                 Err(status) => responder.fail(status, "the messages could not be read"),
             }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! transact:  TransactHeader  (PartHeader  body) × part_count     the parts inline, or in the remote buffer
+//!            TransactHeader  checksum                           of the remote buffer's parts; release 0.1.0 sends none
 //! ```
 //!
 //! # Invariants
@@ -18,7 +19,7 @@ use zerocopy::{
 };
 
 use super::{CallNumber, EPOCH_NOW, Note, ObjectRequest, Procedure, RecordKind, UseOf, flags};
-use crate::rpc::Malformed;
+use crate::rpc::{Malformed, transit};
 
 /// Most bytes of all parts together.
 pub const TRANSACT_BYTES_MAX: usize = 768 << 10;
@@ -53,6 +54,8 @@ pub struct Transact<'a> {
     pub call: CallNumber,
     /// Where the parts are, if they did not come with the request.
     pub remote: Option<RemoteBuffer>,
+    /// The checksum of the parts there, if the client has sent one.
+    pub checksum: Option<transit::Checksum>,
     /// Bytes of all parts.
     pub length: usize,
     /// The parts, if they came with the request.
@@ -73,12 +76,16 @@ impl<'a> Transact<'a> {
         if length > TRANSACT_BYTES_MAX {
             return Err(Malformed("more than one transaction may hold"));
         }
+        let (checksum, parts) = match (remote, transit::Checksum::try_from(parts)) {
+            (Some(_), Ok(checksum)) => (Some(checksum), &[][..]),
+            _ => (None, parts),
+        };
         let fits = match remote {
             Some(remote) => parts.is_empty() && remote.length >= length as u64,
             None => parts.len() == length,
         };
         match fits {
-            true => Ok(Self { call, remote, length, parts }),
+            true => Ok(Self { call, remote, checksum, length, parts }),
             false => Err(Malformed("the body is not as long as its parts")),
         }
     }
@@ -198,8 +205,9 @@ pub fn encode_transact(body: &mut Vec<u8>, parts: &[u8], remote: Option<RemoteBu
         length: (parts.len() as u64).into(),
     };
     body.extend_from_slice(header.as_bytes());
-    if remote.is_none() {
-        body.extend_from_slice(parts);
+    match remote {
+        None => body.extend_from_slice(parts),
+        Some(_) => body.extend_from_slice(&transit::checksum(parts)),
     }
 }
 

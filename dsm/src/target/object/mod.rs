@@ -104,6 +104,12 @@ impl<E: Env> Service<E> for ObjectService<E> {
         if let Err(refusal) = self.target.check_lease() {
             return responder.fail(refusal.status, &refusal.message);
         }
+        // It may have waited in the network, or in this engine's queue.
+        if object_procedure::changes(request.procedure())
+            && let Err(refusal) = check_awaited(&self.env, &responder)
+        {
+            return responder.fail(refusal.status, &refusal.message);
+        }
         match self.target.handle(request.handle()) {
             Some(handle) => {
                 handle.user.set(Some(request.peer));
@@ -272,8 +278,8 @@ impl<E: Env> Target<E> {
     }
 }
 
-/// Refuses what nobody waits for any more. The caller's time is counted from when its request arrived, so it has given up
-/// before. And what it sends then, over the same connection, arrives after its time is up here.
+/// Refuses what nobody waits for any more. To be called in the step that makes a change: see
+/// [`OrderedCall`](daos_xstream::rpc::OrderedCall).
 pub(crate) fn check_awaited<E: Env>(env: &E, responder: &Responder<E>) -> Result<(), Refusal> {
     if !responder.is_wanted() {
         return Err(Refusal::new(Status::CANCELED, "who asked is gone"));

@@ -33,6 +33,7 @@ use crate::{
         Malformed,
         object::{CallNumber, Procedure, RecordKind, RecordRef, Transact, TransactPart, flags, parse_parts},
         target::TransactShare,
+        transit,
     },
     target::{
         Peers,
@@ -198,6 +199,12 @@ impl<E: Env> ObjectService<E> {
                 let (buffer, result) =
                     responder.pull(remote, 0, IoBuffer::for_overwrite(transact.length)).await;
                 result?;
+                if transact
+                    .checksum
+                    .is_some_and(|sent| !transit::is_intact(&self.env, buffer.as_slice(), sent))
+                {
+                    return Err(Refusal::new(transit::DAMAGED, transit::DAMAGED_TEXT));
+                }
                 pulled = buffer;
                 pulled.as_slice()
             }

@@ -62,6 +62,11 @@ impl Cluster {
 
     /// The same, with the attributes of an entry in one record or apart. Both must behave the same.
     pub fn formatted(seed: u64, targets: u32, packed_attributes: bool) -> Self {
+        Self::sized(seed, targets, packed_attributes, 256 << 20)
+    }
+
+    /// The same, with a pool of so many bytes.
+    pub fn sized(seed: u64, targets: u32, packed_attributes: bool, bytes: u64) -> Self {
         let sim = Simulation::new(seed, Config::default());
         let (engines, targets) = if seed.is_multiple_of(2) { (1, targets) } else { (targets, 1) };
         let engines: Vec<Node> = (0..engines).map(|_| sim.add_node(targets)).collect();
@@ -72,7 +77,7 @@ impl Cluster {
         let made = cluster.sim.block_on(&cluster.client(), move |env| async move {
             let service = service_of(&env, addresses);
             let label = |text: &str| text.parse::<Label>().ok();
-            let spec = PoolSpec { label: label("tank"), bytes: 256 << 20, ..PoolSpec::default() };
+            let spec = PoolSpec { label: label("tank"), bytes, ..PoolSpec::default() };
             service.pool_create(&spec).await?;
             let pool = connect(&service).await;
             let properties = ContainerProperties::default();

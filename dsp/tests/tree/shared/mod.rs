@@ -2,6 +2,7 @@
 
 mod attributes;
 mod cluster;
+mod full;
 mod locks;
 mod open_files;
 
