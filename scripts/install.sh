@@ -13,6 +13,9 @@ if [ ${#missing[@]} -gt 0 ]; then
     echo "installing Debian packages: ${missing[*]}"
     as_root=()
     if [ "$(id -u)" != 0 ]; then as_root=(sudo); fi
+    # Checks run side by side, and apt fails instead of waiting for another apt.
+    exec 9</var/lib/apt
+    flock 9
     "${as_root[@]}" apt-get update -qq
     DEBIAN_FRONTEND=noninteractive "${as_root[@]}" apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
 fi

@@ -16,11 +16,11 @@ source_tree=$(realpath -e "${1:-/usr/share/doc}") || {
 }
 cd "$(dirname "$0")/.."
 
-scripts/install.sh
+scripts/install.sh fuse3
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
 profile=${QUICKSTART_PROFILE:-release}
 echo "building (the first time takes some minutes)"
-programs=$(scripts/build.sh "$profile" daos-engine daos-cli daos-bench)
+programs=$(scripts/build.sh "$profile" daos-engine daos-cli daos-bench dfuse)
 PATH="$programs:$PATH"
 
 # Everything of this run, and the peer that `cp` is, on one disk.
@@ -97,18 +97,18 @@ cp -r --no-dereference --preserve=mode,timestamps,links "$source_tree" "$work/cp
 sync -f "$work/cp"
 peer=$(elapsed "$from")
 rm -rf "$work/cp" "$work/back"
-printf 'copy in %s s, copy back %s s, cp -r and sync %s s: in %s x, back %s x the speed of cp\n' \
-    "$copy_in" "$copy_out" "$peer" "$(ratio "$peer" "$copy_in")" "$(ratio "$peer" "$copy_out")"
+echo "cp -r and sync took $peer s"
 
 echo
 echo "== latencies beside the limits of this machine"
-echo "(microseconds at depth 1; \`daos_perf\` shows every case, percentile and the CPU time)"
-read -ra cases <<<"${QUICKSTART_CASES:-}" # arguments of daos_perf that choose some of its cases
-daos_perf --seconds 0.5 --scratch "$work" --json "${cases[@]}" |
-    jq -r 'select(.case == "wake-after-idle" or .depth == 1 and (.case != "idle-cpu"))
-        | [.fabric, .case, .value_bytes, .p50_us, .p99_us, .limit_name, .limit_value, .limit_unit, .ratio, (.goal // "")] | @tsv' |
-    awk -F '\t' 'BEGIN { printf "%-6s %-25s %8s %9s %9s  %s\n", "fabric", "case", "bytes", "p50", "p99", "limit measured beside it" }
-        { printf "%-6s %-25s %8d %9.2f %9.2f  %.2f x %s (%.2f %s)%s\n", $1, $2, $3, $4, $5, $9, $6, $7, $8, $10 ? ", goal " $10 : "" }'
+daos_perf --seconds "${QUICKSTART_SECONDS:-0.5}" --scratch "$work" --json --fabric local --case kv-fetch --case kv-update-durable >"$work/rows"
+latency() { # CASE: of 64 bytes, one call at a time
+    jq -ers --arg case "$1" 'map(select(.case == $case and .value_bytes == 64 and .depth == 1))[0]
+        | "\(.p50_us * 10 | round / 10) µs, \(.ratio * 100 | round / 100) x a \(.limit_name)"' "$work/rows"
+}
+fetch=$(latency kv-fetch)
+update=$(latency kv-update-durable)
+echo "measured; $programs/daos_perf shows every case"
 
 echo
 echo "== stop"
@@ -120,3 +120,12 @@ if [ -e "$DAOS_DIR/daos.sock" ] || [ -e "$DAOS_DIR/daos.json" ]; then
     exit 1
 fi
 echo "stopped cleanly; nothing is left"
+
+echo
+echo "== summary"
+echo "stored            $files files, $((bytes >> 20)) MiB; all as they were after SIGKILL"
+echo "copy in           $copy_in s, $(ratio "$peer" "$copy_in") x the speed of cp -r and sync"
+echo "copy back         $copy_out s, $(ratio "$peer" "$copy_out") x that speed"
+echo "fetch of 64 B     $fetch"
+echo "durable update    $update"
+echo "The programs are in $programs. README.md goes on with a mount."

@@ -25,6 +25,5 @@ chmod 0400 size-1 && chmod 4755 size-4095 && chmod 0604 size-4096
 touch -d 1969-07-20T20:17:40Z size-4097
 cd - >/dev/null
 
-# 40-bench.sh runs all cases.
-export QUICKSTART_CASES=${QUICKSTART_CASES:---fabric local --case null-rpc}
+export QUICKSTART_SECONDS=0.05
 QUICKSTART_PROFILE=${QUICKSTART_PROFILE:-dev} scripts/quickstart.sh "$tree" | grep -v '^$'

@@ -2,7 +2,7 @@
 # The packages in a bare Debian 12, from their installation to their removal: ci/steps/41-packages.sh
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-if [ "$(id -u)" != 0 ]; then echo "this needs root: left out" && exit; fi
+if [ "$(id -u)" != 0 ]; then echo "this check needs root" >&2 && exit 1; fi
 scripts/install.sh debootstrap systemd-container
 # Whatever is mounted here is gone with this process.
 if [ -z "${PACKAGES_APART:-}" ]; then PACKAGES_APART=1 exec unshare --mount ci/steps/41-packages.sh; fi
@@ -37,7 +37,7 @@ for package in "$folder"/old/*.deb; do
 done
 if ! timeout 400 debootstrap --variant=minbase --include=systemd-sysv bookworm "$root" http://deb.debian.org/debian >"$folder/debootstrap.log" 2>&1; then
     tail -3 "$folder/debootstrap.log"
-    echo "the packages are made, but there is no bare Debian to try them in: left out" && exit
+    echo "the packages are made, but debootstrap could not make a bare Debian to try them in" >&2 && exit 1
 fi
 mkdir "$root/packages"
 cp "$folder"/old/*.deb "$root/packages"

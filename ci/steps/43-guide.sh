@@ -4,7 +4,7 @@
 # docs/first-steps.md is for a bare Debian: 41-packages.sh has one. docs/python.md is for scripts/python.sh.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-if [ "$(id -u)" != 0 ]; then echo "this needs root: left out" && exit; fi
+if [ "$(id -u)" != 0 ]; then echo "this check needs root" >&2 && exit 1; fi
 programs=$(scripts/build.sh dev)
 # What the pages write to /etc, /srv, /var/tmp and ~ is gone with this process.
 if [ -z "${GUIDE_APART:-}" ]; then GUIDE_APART=1 exec unshare --mount --pid --fork --mount-proc --kill-child ci/steps/43-guide.sh; fi

@@ -1,0 +1,189 @@
+#!/usr/bin/env python3
+"""Runs the checks of a finished dev build side by side. scripts/test.sh builds first, and then calls it.
+
+A check is a Rust test binary, a script of ci/steps, or the tests of tests/. Each prints one line. A failed one shows the end of
+its output, and all output stays in target/checks.
+"""
+
+import argparse
+import contextlib
+import enum
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import Future, ThreadPoolExecutor, as_completed
+from dataclasses import dataclass
+from pathlib import Path
+
+REPOSITORY = Path(__file__).resolve().parent.parent
+LOGS = Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target")) / "checks"
+# A check that hangs has to fail, or nobody sees its output.
+TIMEOUT_SECONDS = 1200
+CLEANUP_SECONDS = 60
+LINES_SHOWN = 60
+# scripts/cluster.sh takes 256 ports. These blocks lie above those of tests/cluster.py, and below the ephemeral ports.
+PORT_BLOCKS = range(30464, 32768, 256)
+
+
+class Lane(enum.Enum):
+    """How a check shares the machine."""
+
+    # Needs processors, and no real clock. It gets the time that the others leave.
+    COMPUTES = enum.auto()
+    # Has real processes or timers, and mostly waits for them.
+    WAITS = enum.auto()
+    # Loads the machine so much that deadlines of other checks would pass. It runs when those that wait have ended.
+    ALONE = enum.auto()
+
+
+@dataclass(frozen=True)
+class Check:
+    """A command that has to end with exit code 0."""
+
+    name: str
+    lane: Lane
+    command: tuple[str, ...]
+    folder: Path = REPOSITORY
+
+
+def step(script: str, lane: Lane, *arguments: str) -> Check:
+    """A script of ci/steps."""
+    return Check(" ".join([script.split("-", 1)[1], *arguments]), lane, (f"ci/steps/{script}.sh", *arguments))
+
+
+# Within a lane the longest come first, so that the lanes end together.
+DEFAULT = [
+    Check("tests/", Lane.WAITS, ("scripts/pytest.sh", "--numprocesses=2")),
+    step("34-copies", Lane.WAITS),
+    step("32-python", Lane.WAITS),
+    step("39-c-programs", Lane.WAITS),
+    step("10-quickstart", Lane.WAITS),
+    step("30-sim", Lane.COMPUTES, "cluster"),
+    step("30-sim", Lane.COMPUTES, "canaries"),
+    step("30-sim", Lane.COMPUTES, "engine"),
+]
+FULL = [
+    step("41-packages", Lane.WAITS),
+    step("37-cluster", Lane.WAITS),
+    step("43-guide", Lane.WAITS),
+    step("38-programs", Lane.WAITS),
+    step("35-soak", Lane.WAITS),
+    step("33-examples", Lane.WAITS),
+    step("49-fuzz", Lane.COMPUTES),
+    step("50-asan", Lane.COMPUTES),
+    step("36-chaos", Lane.ALONE),
+    step("42-page", Lane.ALONE),
+    step("40-bench", Lane.ALONE),
+]
+DOCUMENTATION = Check("examples in documentation", Lane.COMPUTES, ("cargo", "test", "--workspace", "--quiet", "--doc"))
+# Crates whose tests use the real clock.
+REAL_TIME_CRATES = {"bench", "engine", "xstream/local", "xstream/ofi", "xstream/secure", "xstream/uring"}
+
+
+def rust_tests() -> list[Check]:
+    """One check for each test binary of the workspace, the largest first."""
+    command = ["cargo", "build", "--quiet", "--workspace", "--lib", "--bins", "--tests", "--message-format=json"]
+    messages = subprocess.run(command, cwd=REPOSITORY, stdout=subprocess.PIPE, text=True, check=True).stdout
+    checks = []
+    for message in map(json.loads, messages.splitlines()):
+        if message.get("executable") and message["profile"]["test"]:
+            folder = Path(message["manifest_path"]).parent
+            crate = str(folder.relative_to(REPOSITORY))
+            source = Path(message["target"]["src_path"]).relative_to(REPOSITORY)
+            lane = Lane.WAITS if crate in REAL_TIME_CRATES else Lane.COMPUTES
+            checks.append(Check(str(source), lane, (message["executable"],), folder))
+    if not checks:
+        sys.exit("checks: cargo has named no test binary")
+    return sorted(checks, key=lambda check: -os.path.getsize(check.command[0]))
+
+
+class Runner:
+    """Runs checks in process groups of their own, and ends those when it is interrupted."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.running: set[subprocess.Popen[bytes]] = set()
+        self.free_ports = list(PORT_BLOCKS)
+        self.interrupted = False
+
+    def run(self, check: Check) -> bool:
+        """Runs one check, and prints how it ended."""
+        log = LOGS / f"{check.name.strip('/').replace('/', '-').replace(' ', '-')}.log"
+        nice = ("nice", "-n", "19") if check.lane is Lane.COMPUTES else ()
+        # `timeout` makes the process group, and passes signals on to all of it.
+        command = ["timeout", "--verbose", f"--kill-after={CLEANUP_SECONDS}", str(TIMEOUT_SECONDS), *nice, *check.command]
+        begun = time.monotonic()
+        with self.lock, log.open("wb") as output:
+            if self.interrupted:
+                return False
+            ports = self.free_ports.pop()
+            environment = {**os.environ, "FIRST_PORT": str(ports)}
+            process = subprocess.Popen(
+                command, cwd=check.folder, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output
+            )
+            self.running.add(process)
+        passed = process.wait() == 0
+        with self.lock:
+            self.running.remove(process)
+            self.free_ports.insert(0, ports)
+            print(f"{'ok' if passed else 'FAILED':6} {time.monotonic() - begun:5.0f} s  {check.name}", flush=True)
+            if not passed and not self.interrupted:
+                lines = log.read_text(errors="replace").splitlines()[-LINES_SHOWN:]
+                print(*(f"    {line}" for line in lines), f"    (all of it: {log})", sep="\n", flush=True)
+        return passed
+
+    def interrupt(self) -> None:
+        """Ends the checks that run, which clean up after themselves, and starts no other."""
+        with self.lock:
+            self.interrupted = True
+            for process in self.running:
+                process.terminate()
+
+
+def run_all(checks: list[Check]) -> list[str]:
+    """Runs the lanes, and returns the names of the checks that have failed."""
+    runner, cores = Runner(), len(os.sched_getaffinity(0))
+    for ending in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(ending, lambda *_: runner.interrupt())
+    widths = {Lane.COMPUTES: min(cores, 4), Lane.WAITS: min(cores + 1, 4), Lane.ALONE: 1}
+    assert sum(widths.values()) <= len(PORT_BLOCKS)
+    outcomes: dict[Future[bool], Check] = {}
+    with contextlib.ExitStack() as stack:
+        for lane, width in widths.items():
+            if lane is Lane.ALONE:
+                list(as_completed(outcome for outcome, check in outcomes.items() if check.lane is Lane.WAITS))
+            pool = stack.enter_context(ThreadPoolExecutor(width))
+            outcomes |= {pool.submit(runner.run, check): check for check in checks if check.lane is lane}
+    if runner.interrupted:
+        sys.exit("checks: interrupted")
+    return [check.name for outcome, check in outcomes.items() if not outcome.result()]
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    extent = parser.add_mutually_exclusive_group()
+    extent.add_argument("--quick", action="store_true", help="only the Rust tests")
+    extent.add_argument("--full", action="store_true", help="also the long checks")
+    parser.add_argument("names", nargs="*", help="only the checks whose name contains one of these")
+    options = parser.parse_args()
+
+    steps = [] if options.quick else FULL + DEFAULT if options.full else DEFAULT
+    checks = [*steps, *rust_tests(), DOCUMENTATION]
+    for name in options.names:
+        if not any(name in check.name for check in checks):
+            parser.error(f"no check is called {name!r}; there are: {', '.join(check.name for check in checks)}")
+    checks = [check for check in checks if not options.names or any(name in check.name for name in options.names)]
+    LOGS.mkdir(parents=True, exist_ok=True)
+    failed = run_all(checks)
+    if failed:
+        print(f"failed: {', '.join(failed)}")
+    print(f"checks: {len(checks) - len(failed)} passed, {len(failed)} failed")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
