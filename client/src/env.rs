@@ -24,7 +24,7 @@ use std::{
 };
 
 use daos_xstream::{
-    Class, Clock, CoreId, Env, Locals, NoMailbox, NoMedia, Pair, Park, Rng, Spawn, Time, WallTime,
+    Class, Clock, CoreId, Crowding, Env, Locals, NoMailbox, NoMedia, Pair, Park, Rng, Spawn, Time, WallTime,
 };
 use daos_xstream_local::{LocalFabric, wait_readable};
 use daos_xstream_ofi::OfiFabric;
@@ -45,10 +45,6 @@ const SPIN: Duration = Duration::from_micros(50);
 /// How long it spins altogether, from then on giving way to whoever wants the CPU: longer than an engine takes to wake up,
 /// or a disk to flush. A process that sleeps is woken about 100 µs late.
 const SPIN_POLITELY: Duration = Duration::from_micros(300);
-/// Whoever gives way, and is back only after so long, shares the CPU with somebody who works: an engine maybe, which is waited for.
-const OTHERS_WORK: Duration = Duration::from_micros(50);
-/// For how long a client that has seen that sleeps at once.
-const CROWDED_FOR: Duration = Duration::from_millis(20);
 /// Rounds between two looks at the clock, which take as long as a round: timers and deadlines hold to a microsecond.
 const ROUNDS_PER_CLOCK: u32 = 8;
 /// The longest sleep. Nothing depends on it; it bounds what a missed wake-up could cost.
@@ -59,8 +55,7 @@ const SLEEP_MAX: Duration = Duration::from_millis(500);
 pub struct ClientEnv(Rc<World>);
 
 struct World {
-    /// Until then somebody else works on this CPU, as far as is known.
-    crowded_until: Cell<Time>,
+    crowding: Crowding,
     clock: ClientClock,
     rng: ClientRng,
     tasks: Tasks,
@@ -74,7 +69,7 @@ struct World {
 impl ClientEnv {
     pub(crate) fn new(clock: ClientClock, rng: ClientRng, fabric: ClientFabric) -> Self {
         Self(Rc::new(World {
-            crowded_until: Cell::new(Time(0)),
+            crowding: Crowding::default(),
             clock,
             rng,
             tasks: Tasks::default(),
@@ -145,15 +140,12 @@ impl ClientEnv {
             }
             match idle_since {
                 None => idle_since = Some(now),
-                Some(since) if now.since(since) < SPIN && now >= world.crowded_until.get() => {
+                Some(since) if now.since(since) < SPIN && !world.crowding.is_crowded(now) => {
                     std::hint::spin_loop();
                 }
-                Some(since) if now.since(since) < SPIN_POLITELY && now >= world.crowded_until.get() => {
+                Some(since) if now.since(since) < SPIN_POLITELY && !world.crowding.is_crowded(now) => {
                     rustix::thread::sched_yield();
-                    let back = world.clock.now();
-                    if back.since(now) > OTHERS_WORK {
-                        world.crowded_until.set(back + CROWDED_FOR);
-                    }
+                    world.crowding.record_yield(now, world.clock.now());
                 }
                 Some(_) => {
                     let bell = &world.tasks.ready.bell;

@@ -22,6 +22,7 @@ mod combine;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 mod copied;
+mod crowding;
 mod env;
 mod fabric;
 mod fabric_counters;
@@ -44,6 +45,7 @@ pub use absent::{NoFabric, NoFile, NoMailbox, NoMedia};
 pub use buffer::{BLOCK_BYTES, IoBuffer, is_zero};
 pub use combine::{Either, Elapsed, both, join_all, race, spawn_joined, submit_to, timeout};
 pub use copied::{Bytes, Change, Copied, CopiedFile, Copier, Doing, Mending};
+pub use crowding::Crowding;
 pub use env::{Bug, Env};
 pub use fabric::{Access, Address, Credentials, Fabric, FabricError, PeerId, RemoteBuffer, Sink};
 pub use fabric_counters::{FabricCounters, Kind as CounterKind};

@@ -33,7 +33,7 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-use daos_xstream::{Env, Fabric, Time};
+use daos_xstream::{Crowding, Env, Fabric, Time};
 
 use crate::{
     Park, UringEnv,
@@ -47,11 +47,6 @@ const ROUNDS_PER_CLOCK: u32 = 16;
 /// The idle budget while media is at work: longer than a flush of a fast disk takes, short against a slow one's.
 const MEDIA_BUDGET: Duration = Duration::from_millis(1);
 
-/// Whoever gives way, and is back only after so long, shares the CPU with somebody who works. The kernel's own threads need less.
-const OTHERS_WORK: Duration = Duration::from_micros(50);
-/// For how long a core that has seen that parks at once.
-const CROWDED_FOR: Duration = Duration::from_millis(20);
-
 /// Who was woken sooner than this should have polled on: to wake up takes about as long.
 const SLEEP_WORTH: Duration = Duration::from_micros(200);
 /// The idle budget does not grow beyond this.
@@ -64,8 +59,7 @@ pub(crate) struct Progress<F: Park + Fabric> {
     idle_budget: Duration,
     /// That of now.
     patience: Cell<Duration>,
-    /// Until then somebody else works on this CPU, as far as is known.
-    crowded_until: Cell<Time>,
+    crowding: Crowding,
     stopped: Cell<bool>,
     receiving: Cell<bool>,
     /// Notified by rounds once the main futures of all xstreams have ended.
@@ -80,7 +74,7 @@ impl<F: Park + Fabric> Progress<F> {
             core,
             idle_budget,
             patience: Cell::new(idle_budget),
-            crowded_until: Cell::new(Time(0)),
+            crowding: Crowding::default(),
             stopped: Cell::new(false),
             receiving: Cell::new(false),
             ended: Notify::default(),
@@ -159,10 +153,7 @@ impl<F: Park + Fabric> Progress<F> {
             } else if !core.ring.is_idle() || idle >= self.idle_budget {
                 // The kernel's thread that flushes may be queued behind this one, on this CPU, or the program that asks.
                 rustix::thread::sched_yield();
-                let back = core.timers.now();
-                if back.since(now) > OTHERS_WORK {
-                    self.crowded_until.set(back + CROWDED_FOR);
-                }
+                self.crowding.record_yield(now, core.timers.now());
             }
         }
     }
@@ -170,7 +161,7 @@ impl<F: Park + Fabric> Progress<F> {
     /// How long a core that finds nothing polls on before it parks.
     fn budget(&self) -> Duration {
         // A core that shares its CPU must not spin, whatever it waits for.
-        if self.core.timers.recent() < self.crowded_until.get() {
+        if self.crowding.is_crowded(self.core.timers.recent()) {
             return Duration::ZERO;
         }
         if self.idle_budget.is_zero() || self.core.ring.is_idle() {
