@@ -50,6 +50,7 @@ pub use event::{Event, EventQueue};
 pub use objects::{Array, Document, Kv, VALUE_BYTES_MAX};
 pub use system::{PROTOCOL, Rank, RankTarget, System};
 
+pub use bytes::Bytes;
 pub use daos_dsm::{
     access::{AccessError, Acl, Capabilities, Entry, Identity, Ownership},
     client::{ClientConfig, OpenOptions, PoolSpec},

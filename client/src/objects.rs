@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use daos_dsr::client::{
     Anchor, Change, Condition, Container as Objects, DsrError, Fetched, Page, Punch, ReadOutcome, Record,
 };
@@ -80,6 +81,11 @@ impl<E: Env> Kv<E> {
         write(&self.container, at.into(), async |epoch| self.inner.put(epoch, key, value).await).await
     }
 
+    /// Writes one value. A large one is not copied, unless the class is dynamic: the fabric takes it from the caller's memory.
+    pub async fn put_bytes(&self, at: impl Into<At>, key: &[u8], value: Bytes) -> Result<(), DaosError> {
+        write(&self.container, at.into(), async |epoch| self.inner.put_bytes(epoch, key, &value).await).await
+    }
+
     /// Writes many values at once.
     pub async fn put_all(&self, at: impl Into<At>, records: &[Record<'_>]) -> Result<(), DaosError> {
         write(&self.container, at.into(), async |epoch| self.inner.put_all(epoch, records).await).await
@@ -93,6 +99,11 @@ impl<E: Env> Kv<E> {
     /// The epoch in which a key was last written or removed, if the store knows one. A class `DYN_…` reports no removals.
     pub async fn version(&self, key: &[u8]) -> Result<Option<Epoch>, DaosError> {
         Ok(self.inner.version(key).await?)
+    }
+
+    /// Reads one value, if the key has one. A large one is not copied, unless the class is dynamic.
+    pub async fn get_bytes(&self, at: impl Into<At>, key: &[u8]) -> Result<Option<Bytes>, DaosError> {
+        Ok(self.inner.get_bytes(read_epoch(at.into()), key).await?)
     }
 
     /// Removes keys; those that are not there are no error.
@@ -290,6 +301,11 @@ impl<E: Env> Array<E> {
         self.write(at, offset, IoBuffer::copy_of(data)).await.1
     }
 
+    /// Writes `data` at `offset`. Large data is not copied: the fabric takes it from the caller's memory.
+    pub async fn write_bytes(&self, at: impl Into<At>, offset: u64, data: Bytes) -> Result<(), DaosError> {
+        self.write(at, offset, data.into()).await.1
+    }
+
     /// Fills the buffer's bytes in use from `offset`; what holds no data becomes zero, and the outcome says which.
     pub async fn read(
         &self,
@@ -311,6 +327,19 @@ impl<E: Env> Array<E> {
     /// The epochs in which the `length` bytes at `offset` were last written or removed.
     pub async fn versions(&self, offset: u64, length: u64) -> Result<BTreeSet<Epoch>, DaosError> {
         Ok(self.inner.versions(offset, length).await?)
+    }
+
+    /// Reads `length` bytes at `offset`; what holds no data is zero.
+    ///
+    /// The result is the memory that the fabric has filled. A range that spans several cells is assembled with one copy.
+    pub async fn read_bytes(
+        &self,
+        at: impl Into<At>,
+        offset: u64,
+        length: usize,
+    ) -> Result<Bytes, DaosError> {
+        let (room, result) = self.read(at, offset, IoBuffer::for_overwrite(length)).await;
+        result.map(|_| room.into())
     }
 
     /// One more than the highest offset that holds data.

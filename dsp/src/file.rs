@@ -277,7 +277,7 @@ impl<T: Store> File<T> {
         }
         if offset < file.first_block() {
             let mut written = 0;
-            let result = file.write_from_first_block(offset as usize, data.as_slice(), &mut written).await;
+            let result = file.write_from_first_block(offset as usize, &data, &mut written).await;
             return (data, written, result);
         }
         let _write = ArrayWrite::begin(&file.writes);
@@ -405,9 +405,10 @@ impl<T: Store> OpenFile<T> {
     async fn write_from_first_block(
         &self,
         offset: usize,
-        data: &[u8],
+        buffer: &IoBuffer,
         written: &mut usize,
     ) -> Result<(), FsError> {
+        let data = buffer.as_slice();
         let (head, tail) = data.split_at(data.len().min(self.first_block() as usize - offset));
         if self.shared.is_timed() && data.len() <= TOGETHER_BYTES_MAX {
             self.write_first_timed(offset, data, head.len()).await?;
@@ -431,7 +432,7 @@ impl<T: Store> OpenFile<T> {
             return Ok(());
         }
         let epoch = turn.as_ref().map_or(Epoch::MAX, Turn::epoch);
-        let (_, more, result) = self.write_array(epoch, self.first_block(), IoBuffer::copy_of(tail)).await;
+        let (_, more, result) = self.write_array(epoch, self.first_block(), buffer.part(head.len()..data.len())).await;
         *written += more;
         result
     }

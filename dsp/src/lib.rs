@@ -19,6 +19,7 @@
 mod directory;
 mod error;
 mod file;
+mod file_bytes;
 mod file_locks;
 mod fs;
 mod gaps;

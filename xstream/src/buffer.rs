@@ -2,6 +2,7 @@
 
 use std::{cell::RefCell, collections::VecDeque, fmt, ops::Range};
 
+use bytes::Bytes;
 use zerocopy::{FromZeros, Immutable, IntoBytes, KnownLayout};
 
 /// Alignment and unit of capacity of an [`IoBuffer`], and the unit of block media, in bytes.
@@ -14,9 +15,17 @@ struct Block([u8; BLOCK_BYTES]);
 /// A run of bytes on 4 KiB-aligned memory, fit for O_DIRECT and for remote memory access.
 ///
 /// It is moved into an I/O call and comes back with the result. Its address never changes while it lives.
+///
+/// The exception is a buffer made from [`Bytes`], which shares their memory and need not be aligned. The first
+/// [`as_mut_slice`](Self::as_mut_slice) gives it an aligned copy.
 pub struct IoBuffer {
-    blocks: Vec<Block>,
+    memory: Memory,
     length: usize,
+}
+
+enum Memory {
+    Own(Vec<Block>),
+    Shared(Bytes),
 }
 
 /// Smaller buffers cost the allocator nothing worth saving.
@@ -56,7 +65,7 @@ impl IoBuffer {
             Some(run)
         });
         match spare.ok().flatten() {
-            Some(blocks) => Self { blocks, length },
+            Some(blocks) => Self { memory: Memory::Own(blocks), length },
             None => Self::zeroed(length),
         }
     }
@@ -65,7 +74,7 @@ impl IoBuffer {
     pub fn zeroed(length: usize) -> Self {
         // In place: made one by one, blocks would be copied. Aligned memory is cleared at once, not when it is touched.
         let blocks = Block::new_vec_zeroed(length.div_ceil(BLOCK_BYTES)).expect("memory for an I/O buffer");
-        Self { blocks, length }
+        Self { memory: Memory::Own(blocks), length }
     }
 
     /// A buffer with a copy of `bytes`.
@@ -73,6 +82,19 @@ impl IoBuffer {
         let mut buffer = Self::for_overwrite(bytes.len());
         buffer.as_mut_slice().copy_from_slice(bytes);
         buffer
+    }
+
+    /// A buffer with part of the bytes in use. It shares them if this buffer was made from [`Bytes`], and copies them otherwise.
+    ///
+    /// # Panics
+    ///
+    /// If `range` does not lie within the bytes in use.
+    pub fn part(&self, range: Range<usize>) -> Self {
+        let part = &self.as_slice()[range];
+        match &self.memory {
+            Memory::Own(_) => Self::copy_of(part),
+            Memory::Shared(bytes) => bytes.slice_ref(part).into(),
+        }
     }
 
     /// Bytes in use.
@@ -85,9 +107,9 @@ impl IoBuffer {
         self.length == 0
     }
 
-    /// Bytes that fit without moving: a multiple of [`BLOCK_BYTES`].
+    /// Bytes that fit without moving: a multiple of [`BLOCK_BYTES`], unless the memory is shared.
     pub fn capacity(&self) -> usize {
-        self.blocks.len() * BLOCK_BYTES
+        self.memory.bytes().len()
     }
 
     /// Changes how many bytes are in use. Bytes beyond the old length keep what they held.
@@ -102,12 +124,17 @@ impl IoBuffer {
 
     /// The bytes in use.
     pub fn as_slice(&self) -> &[u8] {
-        &self.blocks.as_bytes()[..self.length]
+        &self.memory.bytes()[..self.length]
     }
 
     /// The bytes in use, writable.
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
-        &mut self.blocks.as_mut_bytes()[..self.length]
+        if let Memory::Shared(bytes) = &self.memory {
+            let mut own = Self::copy_of(bytes);
+            std::mem::swap(&mut self.memory, &mut own.memory);
+        }
+        let Memory::Own(blocks) = &mut self.memory else { unreachable!("shared memory was just copied") };
+        &mut blocks.as_mut_bytes()[..self.length]
     }
 
     /// Part of the bytes in use; `None` if it does not lie within them.
@@ -116,9 +143,42 @@ impl IoBuffer {
     }
 }
 
+impl Memory {
+    fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Own(blocks) => blocks.as_bytes(),
+            Self::Shared(bytes) => bytes,
+        }
+    }
+}
+
+impl AsRef<[u8]> for IoBuffer {
+    fn as_ref(&self) -> &[u8] {
+        self.as_slice()
+    }
+}
+
+/// Shares the memory, without a copy.
+impl From<Bytes> for IoBuffer {
+    fn from(bytes: Bytes) -> Self {
+        Self { length: bytes.len(), memory: Memory::Shared(bytes) }
+    }
+}
+
+/// The bytes in use, without a copy.
+impl From<IoBuffer> for Bytes {
+    fn from(buffer: IoBuffer) -> Self {
+        match &buffer.memory {
+            Memory::Own(_) => Self::from_owner(buffer),
+            Memory::Shared(bytes) => bytes.slice(..buffer.length),
+        }
+    }
+}
+
 impl Drop for IoBuffer {
     fn drop(&mut self) {
-        let run = std::mem::take(&mut self.blocks);
+        let Memory::Own(blocks) = &mut self.memory else { return };
+        let run = std::mem::take(blocks);
         if (SPARE_BLOCKS_MIN..=SPARE_BLOCKS_MAX).contains(&run.len()) {
             // A thread that is ending keeps nothing any more.
             let _ = SPARE.try_with(|spare| {
@@ -162,6 +222,22 @@ mod tests {
             assert_eq!(spare.blocks, spare.runs.iter().map(Vec::len).sum::<usize>());
             assert!(spare.blocks <= SPARE_BLOCKS_MAX);
         });
+    }
+
+    #[test]
+    fn bytes_are_shared_until_they_are_written() {
+        let bytes = Bytes::from(vec![7; 10_000]).slice(1..);
+        let mut buffer = IoBuffer::from(bytes.clone());
+        assert_eq!(buffer.as_slice().as_ptr(), bytes.as_ptr());
+        assert_eq!(Bytes::from(buffer.part(5..9)).as_ptr(), bytes[5..].as_ptr());
+
+        buffer.set_len(100);
+        buffer.as_mut_slice()[0] = 8;
+        buffer.set_len(bytes.len());
+        assert_eq!((bytes[0], buffer.as_slice()[0], &buffer.as_slice()[1..]), (7, 8, &bytes[1..]));
+        let address = buffer.as_slice().as_ptr();
+        assert_eq!(address.addr() % BLOCK_BYTES, 0);
+        assert_eq!(Bytes::from(buffer).as_ptr(), address);
     }
 
     #[test]

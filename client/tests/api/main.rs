@@ -4,5 +4,6 @@ mod common;
 mod conditions;
 mod dynamic;
 mod reference;
+mod shared_bytes;
 mod simulated;
 mod whole_operations;

@@ -162,29 +162,50 @@ impl<E: Env> ObjectIo<E> {
         offset: u64,
         buffer: IoBuffer,
     ) -> (IoBuffer, Result<(), DsmError>) {
-        if let Err(error) = check_length(buffer.len()).and_then(|()| self.check_held(epoch)) {
+        if buffer.is_empty() {
+            return (buffer, self.check_held(epoch));
+        }
+        self.update_from(at, epoch, flags, document.unwrap_or_default(), Some(offset), buffer).await
+    }
+
+    /// Writes the buffer's bytes in use as the value of a key of a key-value object. As with [`write`](Self::write), large data is
+    /// not copied here.
+    pub async fn put(
+        &self,
+        at: ObjectAddress,
+        epoch: Epoch,
+        flags: u16,
+        key: &[u8],
+        buffer: IoBuffer,
+    ) -> Result<(), DsmError> {
+        self.update_from(at, epoch, flags, (b"", key), None, buffer).await.1
+    }
+
+    /// Writes one record from a buffer: an extent at `offset`, or a value if there is no offset.
+    async fn update_from(
+        &self,
+        at: ObjectAddress,
+        epoch: Epoch,
+        flags: u16,
+        (dkey, key): (&[u8], &[u8]),
+        offset: Option<u64>,
+        buffer: IoBuffer,
+    ) -> (IoBuffer, Result<(), DsmError>) {
+        let records = [match offset {
+            Some(offset) => UpdateRecord::Extent { key, offset, data: buffer.as_slice() },
+            None => UpdateRecord::Value { key, value: buffer.as_slice() },
+        }];
+        let checked = check_length(buffer.len()).and_then(|()| check_keys(dkey, &records));
+        if let Err(error) = checked.and_then(|()| self.check_held(epoch)) {
             return (buffer, Err(error));
         }
-        if buffer.is_empty() {
-            return (buffer, Ok(()));
-        }
-        let (dkey, key) = document.unwrap_or_default();
-        let inline = {
-            let records = [UpdateRecord::Extent { key, offset, data: buffer.as_slice() }];
-            self.fits_message(buffer.len() + overhead(dkey, &records))
-        };
-        if inline {
-            let records = [UpdateRecord::Extent { key, offset, data: buffer.as_slice() }];
+        if self.fits_message(buffer.len() + overhead(dkey, &records)) {
             let result = self.update(at, epoch, flags, dkey, &records).await;
             return (buffer, result);
         }
         // The head of the body holds checksums of the data, so it is made before the buffer is lent out.
         let mut head = Vec::new();
-        {
-            let records = [UpdateRecord::Extent { key, offset, data: buffer.as_slice() }];
-            let nowhere = RemoteBuffer::default();
-            encode_update(&mut head, at.object, epoch, flags, dkey, &records, Some(nowhere));
-        }
+        encode_update(&mut head, at.object, epoch, flags, dkey, &records, Some(RemoteBuffer::default()));
         let encode = |body: &mut Vec<u8>, remote: Option<RemoteBuffer>| {
             body.extend_from_slice(&head);
             crate::rpc::object::set_remote(body, remote.unwrap_or_default());

@@ -101,8 +101,7 @@ impl<T: TargetObjects> Array<T> {
                     .iter()
                     .map(|(piece, shard)| {
                         let part = (piece.range.start - offset) as usize..(piece.range.end - offset) as usize;
-                        let part = IoBuffer::copy_of(&data.as_slice()[part]);
-                        self.0.targets().write(*shard, epoch, piece.range.start, part)
+                        self.0.targets().write(*shard, epoch, piece.range.start, data.part(part))
                     })
                     .collect();
                 let results = all(writes).await;

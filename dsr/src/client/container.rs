@@ -2,6 +2,7 @@
 
 use std::{cell::RefCell, collections::BTreeSet, ops::Range, rc::Rc};
 
+use bytes::Bytes;
 use daos_dsm::{
     client::{ContainerHandle, DsmError, ObjectAddress, ObjectIo, Parts, ReadPiece},
     pool_map::{PoolMap, TargetState},
@@ -299,6 +300,25 @@ impl<E: Env> TargetObjects for Container<E> {
                 Outcome::Miss | Outcome::TooLong { .. } | Outcome::Extent { .. } => Fetched::Miss,
             })
             .collect())
+    }
+
+    async fn put_bytes(
+        &self,
+        at: ObjectAddress,
+        epoch: Epoch,
+        key: &[u8],
+        value: Bytes,
+    ) -> Result<(), DsrError> {
+        Ok(self.objects.put(at, epoch, self.flags, key, value.into()).await?)
+    }
+
+    async fn get_bytes(
+        &self,
+        at: ObjectAddress,
+        epoch: Epoch,
+        key: &[u8],
+    ) -> Result<Option<Bytes>, DsrError> {
+        Ok(self.objects.fetch(at, epoch, b"", &[ReadRecord::Value { key, room: 0 }]).await?.into_value())
     }
 
     async fn write(

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, pin::Pin};
 
+use bytes::Bytes;
 use daos_types::{Epoch, ObjectId, ObjectType};
 use daos_xstream::Env;
 
@@ -92,6 +93,19 @@ impl<T: TargetObjects> Kv<T> {
             .await
     }
 
+    /// Writes one value without copying it, unless the store splits.
+    pub async fn put_bytes(&self, epoch: Epoch, key: &[u8], value: &Bytes) -> Result<(), DsrError> {
+        if self.known.is_some() {
+            return self.put(epoch, key, value).await;
+        }
+        let object = &self.object;
+        object
+            .repeat(async || {
+                object.targets().put_bytes(object.shard_of_key(key)?, epoch, key, value.clone()).await
+            })
+            .await
+    }
+
     /// Writes many values. Those of one shard are written in one atomic step.
     pub async fn put_all(&self, epoch: Epoch, records: &[Record<'_>]) -> Result<(), DsrError> {
         if let Some(call) = self.split_change(epoch, async |store| store.put_all(records).await) {
@@ -126,6 +140,15 @@ impl<T: TargetObjects> Kv<T> {
                 Ok(fetched.into_iter().next().unwrap_or(Fetched::Miss))
             })
             .await
+    }
+
+    /// Reads one value without copying it, unless the store splits.
+    pub async fn get_bytes(&self, epoch: Epoch, key: &[u8]) -> Result<Option<Bytes>, DsrError> {
+        if self.known.is_some() {
+            return Ok(self.get(epoch, key).await?.value().map(Bytes::from));
+        }
+        let object = &self.object;
+        object.repeat(async || object.targets().get_bytes(object.shard_of_key(key)?, epoch, key).await).await
     }
 
     /// Removes keys. Those that are not there are no error.

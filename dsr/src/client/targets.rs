@@ -2,6 +2,7 @@
 
 use std::{future::Future, ops::Range, rc::Rc};
 
+use bytes::Bytes;
 use daos_dsm::client::ObjectAddress;
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Bug, IoBuffer};
@@ -225,6 +226,29 @@ pub trait TargetObjects: Clone + 'static {
         dkey: Option<&[u8]>,
         keys: &[&[u8]],
     ) -> impl Future<Output = Result<Vec<Fetched>, DsrError>>;
+
+    /// Writes one value of a KV. The real targets read a large one from the caller's memory.
+    fn put_bytes(
+        &self,
+        at: ObjectAddress,
+        epoch: Epoch,
+        key: &[u8],
+        value: Bytes,
+    ) -> impl Future<Output = Result<(), DsrError>> {
+        async move { self.update(at, epoch, None, &[(key, &value)]).await }
+    }
+
+    /// Reads one value of a KV. The real targets write a large one into the memory that the caller gets.
+    fn get_bytes(
+        &self,
+        at: ObjectAddress,
+        epoch: Epoch,
+        key: &[u8],
+    ) -> impl Future<Output = Result<Option<Bytes>, DsrError>> {
+        async move {
+            Ok(self.fetch(at, epoch, None, &[key]).await?.pop().and_then(Fetched::value).map(Bytes::from))
+        }
+    }
 
     /// Writes the buffer's bytes in use to an array, and gives the buffer back.
     fn write(

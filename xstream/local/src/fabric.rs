@@ -98,6 +98,7 @@ pub struct Exposed {
     peer: PeerId,
     piece: Piece,
     remote: RemoteBuffer,
+    access: Access,
     buffer: Option<IoBuffer>,
 }
 
@@ -510,7 +511,7 @@ impl Fabric for LocalFabric {
         });
         match taken {
             Ok((piece, remote)) => {
-                Ok(Exposed { fabric: self.0.clone(), peer, piece, remote, buffer: Some(buffer) })
+                Ok(Exposed { fabric: self.0.clone(), peer, piece, remote, access, buffer: Some(buffer) })
             }
             Err(error) => Err((buffer, error)),
         }
@@ -574,7 +575,7 @@ impl Exposed {
         // With the peer, its area is gone, and with it the exposure.
         let _ = self.fabric.with_peer(self.peer, |peer| {
             if let Role::Client { area, .. } = &peer.role {
-                let bytes = buffer.map(IoBuffer::as_mut_slice);
+                let bytes = buffer.filter(|_| self.access == Access::Write).map(IoBuffer::as_mut_slice);
                 area.borrow_mut().withdraw(&peer.region, self.piece, self.remote.key, bytes);
             }
         });

@@ -52,7 +52,11 @@ impl Exposed {
             if length == 0 {
                 break;
             }
-            let start = buffer.as_mut_slice().as_mut_ptr();
+            let start = match access {
+                // The memory may be shared with the caller, and the peer gets no right to write it.
+                Access::Read => buffer.as_slice().as_ptr().cast_mut(),
+                Access::Write => buffer.as_mut_slice().as_mut_ptr(),
+            };
             // SAFETY: the buffer's memory does not move. This value keeps it until the region is closed, and after that
             // until nothing that the peer had begun can be under way (see the invariants above).
             match unsafe { inner.port.register(start, length, access == Access::Write, remote.key) } {
@@ -77,7 +81,7 @@ impl Exposed {
         let exposed = self.region.take().is_some();
         let buffer = self.buffer.take().expect("a buffer is withdrawn once");
         if exposed && (!answered || self.may_be_in_use()) {
-            let copy = IoBuffer::copy_of(buffer.as_slice());
+            let copy = buffer.part(0..buffer.len());
             self.fence(buffer);
             return copy;
         }

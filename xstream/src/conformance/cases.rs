@@ -53,6 +53,7 @@ pub async fn drive<E: Env>(endpoint: &Endpoint<E>, address: &Address) -> Result<
         errors_are_told_apart,
         deadlines_hold,
         bulk_reads,
+        bulk_reads_of_shared_memory,
         bulk_writes,
         bulk_stays_within_bounds,
         bulk_needs_the_right_access,
@@ -281,6 +282,15 @@ impl<'a, E: Env> Driver<'a, E> {
             check(buffer.as_slice() == content, || format!("{}: reading changed the buffer", what()))?;
         }
         Ok(())
+    }
+
+    async fn bulk_reads_of_shared_memory(&self) -> Outcome {
+        let shared = bytes::Bytes::from(pattern_of(5, 100_001)).slice(1..);
+        let (exposed, remote) = self.expose(shared.clone().into(), Access::Read)?;
+        let moved = self.transfer(PULL, remote, (0, shared.len() as u64), 0).await?;
+        check(moved == (0, crc32c::crc32c(&shared)), || format!("code and checksum are {moved:?}"))?;
+        let buffer = self.endpoint.withdraw(exposed, true);
+        check(buffer.as_slice().as_ptr() == shared.as_ptr(), || "the memory was copied".to_owned())
     }
 
     async fn bulk_writes(&self) -> Outcome {

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
 use daos_types::{Checksum, Epoch};
 use daos_xstream::{IoBuffer, rpc::Reply};
 
@@ -71,6 +72,17 @@ impl Fetched {
             base += rooms.next().map_or(0, |room| *room as usize);
             data_of(&record, bulk.map(|bytes| bytes.get(place..).unwrap_or_default()))
         })
+    }
+
+    /// The value of the first record, if it has one. A value that came by bulk transfer keeps its memory, and is not copied.
+    pub fn into_value(self) -> Option<Bytes> {
+        let record =
+            self.records().next().filter(|record| matches!(record.outcome, Outcome::Value { .. }))?;
+        if !FetchReply::parse(self.reply.body()).is_ok_and(|reply| reply.is_bulk()) {
+            return Some(Bytes::copy_from_slice(record.value));
+        }
+        let length = record.value.len();
+        Some(self.bulk.map(Bytes::from).unwrap_or_default().slice(..length))
     }
 
     /// Room that each record needs in a buffer to be fetched whole; empty if all are here.
