@@ -432,7 +432,8 @@ impl<T: Store> OpenFile<T> {
             return Ok(());
         }
         let epoch = turn.as_ref().map_or(Epoch::MAX, Turn::epoch);
-        let (_, more, result) = self.write_array(epoch, self.first_block(), buffer.part(head.len()..data.len())).await;
+        let (_, more, result) =
+            self.write_array(epoch, self.first_block(), buffer.part(head.len()..data.len())).await;
         *written += more;
         result
     }

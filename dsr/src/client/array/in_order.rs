@@ -34,7 +34,7 @@ impl<T: TargetObjects> Array<T> {
             return (data, written, result);
         };
         // Boxed: the futures of writes within one cell stay small.
-        let (reached, result) = match Box::pin(self.write_cells(epoch, offset..end, data.as_slice())).await {
+        let (reached, result) = match Box::pin(self.write_cells(epoch, offset..end, &data)).await {
             Ok(()) => (end, Ok(())),
             Err((reached, error)) => (reached, Err(error)),
         };
@@ -42,11 +42,16 @@ impl<T: TargetObjects> Array<T> {
     }
 
     /// An error comes with the offset of the first byte that was not written.
-    async fn write_cells(&self, epoch: Epoch, range: Range<u64>, data: &[u8]) -> Result<(), (u64, DsrError)> {
+    async fn write_cells(
+        &self,
+        epoch: Epoch,
+        range: Range<u64>,
+        data: &IoBuffer,
+    ) -> Result<(), (u64, DsrError)> {
         let cells: Vec<_> = self.0.striping().pieces(range.clone()).map(|piece| piece.range).collect();
         let write = |cell: &Range<u64>| {
-            let bytes = &data[(cell.start - range.start) as usize..(cell.end - range.start) as usize];
-            self.write(epoch, cell.start, IoBuffer::copy_of(bytes))
+            let part = data.part((cell.start - range.start) as usize..(cell.end - range.start) as usize);
+            self.write(epoch, cell.start, part)
         };
         for group in cells.chunks(CELLS_AT_ONCE) {
             // The first cell is never taken back. For two cells the question would cost the round trip that it saves.
