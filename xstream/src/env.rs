@@ -4,6 +4,7 @@ use crate::{Clock, CoreId, Fabric, Locals, Mailbox, Media, Rng, Spawn};
 
 /// A bug that the simulator plants to see whether its checks notice it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Bug {
     /// A flush is acknowledged before the log is durable.
     EarlyFlush,
