@@ -22,7 +22,7 @@ use crate::{
 };
 
 const MODULE: u8 = 200;
-const LONG: [u8; 50_000] = [7; 50_000];
+static LONG: [u8; 50_000] = [7; 50_000];
 
 /// Answers a long request with whether it is [`LONG`], and a request with room with [`LONG`].
 struct Long(SimEnv);
