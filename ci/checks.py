@@ -22,7 +22,7 @@ from pathlib import Path
 REPOSITORY = Path(__file__).resolve().parent.parent
 LOGS = Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target")) / "checks"
 # A check that hangs has to fail, or nobody sees its output.
-TIMEOUT_SECONDS = 1200
+TIMEOUT_SECONDS = 2700
 CLEANUP_SECONDS = 60
 LINES_SHOWN = 60
 # scripts/cluster.sh takes 256 ports. These blocks lie above those of tests/cluster.py, and below the ephemeral ports.

@@ -632,7 +632,7 @@ impl<T: Store> OpenFile<T> {
         let end = self.end.get();
         let content = self.content(place, turn.epoch(), &CONTENT[..4]).await?;
         // Somebody else may have written before this handle was opened, and died.
-        // While a write is under way the array's size is not final: a refusal takes cells back.
+        // While a write is under way the array's size is not final.
         let reached = if content.writing && (last || self.writes.get() == 0) {
             self.exact_size(&content).await?
         } else {

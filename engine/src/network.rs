@@ -25,11 +25,14 @@ pub fn open(
         UringRng::from_system().map_err(|error| FabricError::Failed(format!("randomness: {error}")))?;
     let mut config = OfiConfig::server(address).with_provider(provider);
     config.peers_max = peers_max;
-    config.admission_timeout = needs_key.then_some(ADMISSION_TIMEOUT);
-    OfiFabric::open(config, daos_xstream_uring::now, random).map_err(|error| {
+    let fabric = OfiFabric::open(config, daos_xstream_uring::now, random).map_err(|error| {
         FabricError::Failed(format!(
             "{error} (provider {provider} at {host}); choose a provider and an address that this machine has: fi_info \
              lists them"
         ))
-    })
+    })?;
+    if needs_key {
+        fabric.require_admission_within(ADMISSION_TIMEOUT);
+    }
+    Ok(fabric)
 }

@@ -144,7 +144,7 @@ fn stalled_transfers_hold_up_neither_other_users_nor_other_processes() {
     assert!(goes_on(&cluster, ALICE) && goes_on(&cluster, BOB));
     // With ever more connections a user holds up only that user.
     (0..STALLED).for_each(|_| stall(&cluster, 4, 16 * MIB));
-    assert_eq!(held(), EndpointConfig::default().bulk_bytes_per_user_max);
+    assert_eq!(held(), EndpointConfig::BULK_BYTES_PER_USER_MAX);
     assert!(goes_on(&cluster, BOB));
 }
 
@@ -175,7 +175,11 @@ fn waiting_requests_of_one_user_leave_places_for_others() {
         }
         let open = endpoint_of(&cluster).load().2;
         assert!(open >= 2048, "only {open} requests wait");
-        assert_eq!(open <= limits.requests_per_user_max as usize, bug.is_none(), "{open} requests wait");
+        assert_eq!(
+            open <= EndpointConfig::REQUESTS_PER_USER_MAX as usize,
+            bug.is_none(),
+            "{open} requests wait"
+        );
         assert!(goes_on(&cluster, ALICE) && goes_on(&cluster, BOB));
     }
 }

@@ -21,11 +21,6 @@ pub struct OfiConfig {
     pub peers_max: usize,
     /// Peers at most that have introduced themselves and not yet proved that they can be reached.
     pub strangers_max: usize,
-    /// How long a caller has until the layer above [admits](daos_xstream::Fabric::admit) it. `None`: a caller is admitted
-    /// once it can be reached.
-    pub admission_timeout: Option<Duration>,
-    /// Callers of one host at most that are not admitted yet. A quarter of `peers_max` is the limit if that is less.
-    pub newcomers_per_host_max: usize,
     /// Receive buffers that are always posted.
     pub receive_buffers: usize,
     /// Messages that may be on their way out, over all peers.
@@ -79,8 +74,6 @@ impl OfiConfig {
             place,
             peers_max: 6144,
             strangers_max: 256,
-            admission_timeout: None,
-            newcomers_per_host_max: 128,
             receive_buffers: 256,
             transmit_buffers: 256,
             sends_per_peer_max: 64,

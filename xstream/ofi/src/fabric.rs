@@ -46,6 +46,12 @@ impl OfiFabric {
         Ok(Self { inner: Rc::new(inner) })
     }
 
+    /// Disconnects later callers that the layer above does not [admit](Fabric::admit) within `timeout`. Without this a caller is
+    /// admitted once it can be reached.
+    pub fn require_admission_within(&self, timeout: std::time::Duration) {
+        self.inner.admission_timeout.set(Some(timeout));
+    }
+
     /// The descriptor to wait for while the thread sleeps; `None` if the provider has none, in which case the endpoint
     /// must be polled.
     pub fn wait_descriptor(&self) -> Option<RawFd> {

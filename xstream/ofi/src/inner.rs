@@ -5,7 +5,11 @@
 //! * `port` is the first field, so libfabric's endpoint is closed before any memory that it may still use is freed.
 //! * `state` is never borrowed while the layer above is called: a sink may call any method of the fabric.
 
-use std::{cell::RefCell, collections::VecDeque, rc::Rc};
+use std::{
+    cell::{Cell, RefCell},
+    collections::VecDeque,
+    rc::Rc,
+};
 
 use daos_xstream::{FabricError, IoBuffer, PeerId, Rng, Time};
 
@@ -116,6 +120,8 @@ pub(crate) struct Inner {
     pub(crate) transmit: Pieces,
     pub(crate) state: RefCell<State>,
     pub(crate) config: OfiConfig,
+    /// `None`: a caller is admitted once it can be reached.
+    pub(crate) admission_timeout: Cell<Option<std::time::Duration>>,
     pub(crate) name: Vec<u8>,
     pub(crate) clock: Box<dyn Fn() -> Time>,
     pub(crate) rng: Box<dyn Rng>,
@@ -161,6 +167,7 @@ impl Inner {
         let now = clock();
         let scratch = vec![0; port.inject_bytes_max().min(crate::BUFFER_BYTES)].into_boxed_slice();
         let inner = Self {
+            admission_timeout: Cell::new(None),
             port: Rc::new(port),
             receive: Pieces::new(receive_pieces, crate::BUFFER_BYTES),
             transmit: Pieces::new(transmit_pieces, crate::BUFFER_BYTES),

@@ -10,6 +10,9 @@ use crate::{
     wire::{self, Message, Stranger},
 };
 
+/// Callers of one host at most that are not admitted yet. A quarter of `peers_max` is the limit if that is less.
+const NEWCOMERS_PER_HOST_MAX: usize = 128;
+
 impl Inner {
     /// Moves the endpoint forward; see [`daos_xstream::Fabric::poll`].
     pub(crate) fn poll(&self, limit: usize, sink: &mut impl Sink) -> usize {
@@ -145,7 +148,7 @@ impl Inner {
     #[cold]
     fn establish(&self, state: &mut State, id: PeerId) {
         state.counters.peers_established += 1;
-        if self.config.admission_timeout.is_none() {
+        if self.admission_timeout.get().is_none() {
             state.peers.admit(id);
         }
         if let Some(predecessor) = state.peers.establish(id) {
@@ -178,7 +181,7 @@ impl Inner {
         }
         let socket = address::from_bytes(stranger.name).filter(|_| self.config.uses_sockets());
         let host = socket.map(|socket| socket.ip());
-        let per_host_max = self.config.newcomers_per_host_max.min(self.config.peers_max.div_ceil(4));
+        let per_host_max = NEWCOMERS_PER_HOST_MAX.min(self.config.peers_max.div_ceil(4));
         if state.peers.count() + state.leaving.len() >= self.config.peers_max.min(PEERS_LIMIT)
             || state.peers.strangers() >= self.config.strangers_max
             || host.is_some_and(|host| state.peers.newcomers_of(host) >= per_host_max)
@@ -196,7 +199,7 @@ impl Inner {
         };
         let stage = Stage::Introducing { deadline: now + self.config.connect_timeout, hello: None };
         let id = state.peers.add(stranger.name, destination, stage, self.rng.next_u64(), now);
-        let deadline = self.config.admission_timeout.map_or(Time::NEVER, |timeout| now + timeout);
+        let deadline = self.admission_timeout.get().map_or(Time::NEVER, |timeout| now + timeout);
         state.peers.set_newcomer(id, Newcomer { host, deadline });
         if let Some(peer) = state.peers.get_mut(id) {
             peer.send_token = stranger.reply_token;

@@ -204,8 +204,8 @@ fn who_is_not_welcome_any_more_is_disconnected() {
 /// A stranger that answered pings and said nothing else kept its place for ever.
 #[test]
 fn a_stranger_that_proves_no_key_is_disconnected() {
-    let admission_timeout = Some(Duration::from_secs(2));
-    let mut engine = Engine::at(OfiConfig { admission_timeout, ..anywhere() }, ours());
+    let mut engine = Engine::at(anywhere(), ours());
+    engine.network.require_admission_within(Duration::from_secs(2));
     let (alice, to_engine) = engine.call(Keys::User(ours().give(ALICE))).expect("she comes in");
     alice.send(to_engine, &[b"hello"]).expect("sent");
     let (network, address) = (engine.network.clone(), engine.address.clone());
@@ -229,8 +229,8 @@ fn a_stranger_that_proves_no_key_is_disconnected() {
 #[test]
 fn strangers_of_one_host_leave_places_for_other_hosts() {
     const PLACES: usize = 4;
-    let admission_timeout = Some(Duration::from_secs(600));
-    let mut engine = Engine::at(OfiConfig { admission_timeout, peers_max: PLACES, ..anywhere() }, ours());
+    let mut engine = Engine::at(OfiConfig { peers_max: PLACES, ..anywhere() }, ours());
+    engine.network.require_admission_within(Duration::from_secs(600));
     let (network, address) = (engine.network.clone(), engine.address.clone());
     let mut strangers = Vec::new();
     for seed in 0..PLACES as u64 {

@@ -15,9 +15,6 @@ pub struct EndpointConfig {
     pub calls_per_peer_max: u32,
     /// Requests of one peer being served, and messages kept for it; more requests are refused as busy.
     pub requests_per_peer_max: u32,
-    /// Requests of one user being served; more are refused as busy. The last quarter of these places is only for
-    /// connections without an open request.
-    pub requests_per_user_max: u32,
     /// Requests of all peers being served; more are refused as busy. One in 16 of these places is only for the modules
     /// `SYSTEM` and `MANAGEMENT`. `COPY` may use half of those. As many again are only for engines, and for users
     /// without an open request.
@@ -29,8 +26,6 @@ pub struct EndpointConfig {
     pub outbox_bytes_max: usize,
     /// Bytes of memory that bulk transfers of one peer's requests may hold; further ones wait.
     pub bulk_bytes_per_peer_max: u64,
-    /// The same, of all connections of one user. Three quarters are a reserve, from which each connection gets one transfer.
-    pub bulk_bytes_per_user_max: u64,
     /// The same, of all peers together. A quarter is a reserve, from which each user gets one transfer. Copies of other
     /// engines have another quarter besides.
     pub bulk_bytes_max: u64,
@@ -42,6 +37,15 @@ pub struct EndpointConfig {
     pub buffers_kept: usize,
 }
 
+// Constants and not fields: programs may write all fields in a literal.
+impl EndpointConfig {
+    /// Requests of one user being served; more are refused as busy. The last quarter of these places is only for
+    /// connections without an open request.
+    pub const REQUESTS_PER_USER_MAX: u32 = 3072;
+    /// Bytes in bulk transfers of all connections of one user. Three quarters are a reserve, from which each connection gets one transfer.
+    pub const BULK_BYTES_PER_USER_MAX: u64 = 512 << 20;
+}
+
 impl Default for EndpointConfig {
     fn default() -> Self {
         Self {
@@ -49,12 +53,10 @@ impl Default for EndpointConfig {
             poll_limit: 64,
             calls_per_peer_max: 128,
             requests_per_peer_max: 256,
-            requests_per_user_max: 3072,
             requests_max: 4096,
             outbox_messages_max: 1024,
             outbox_bytes_max: 128 << 20,
             bulk_bytes_per_peer_max: 64 << 20,
-            bulk_bytes_per_user_max: 512 << 20,
             bulk_bytes_max: 1 << 30,
             drain_timeout: Duration::from_secs(10),
             offences_max: 8,

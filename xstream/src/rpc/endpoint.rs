@@ -238,13 +238,8 @@ impl<E: Env> Endpoint<E> {
 
     /// Calls a procedure with the concatenation of `body` and waits for its reply. Dropping the future gives the call
     /// up; whether it is still carried out is unknown then.
-    pub fn call(
-        &self,
-        peer: PeerId,
-        call: &Call,
-        body: &[&[u8]],
-    ) -> impl Future<Output = Result<Reply, RpcError>> {
-        self.send_and_wait(peer, call, body, None)
+    pub async fn call(&self, peer: PeerId, call: &Call, body: &[&[u8]]) -> Result<Reply, RpcError> {
+        self.send_and_wait(peer, call, body, None).await
     }
 
     /// `change`: for an [`OrderedCall`](super::OrderedCall), its deadline and where to note that it was sent.
@@ -424,7 +419,7 @@ impl<E: Env> Inner<E> {
             module::COPY | module::CELL => open < all - reserved / 2,
             _ if client.is_engine || client.user.requests_open.get() == 0 => open < all - reserved,
             _ => {
-                let of_user = self.config.requests_per_user_max;
+                let of_user = EndpointConfig::REQUESTS_PER_USER_MAX;
                 let of_user = if peer.requests_open.get() == 0 { of_user } else { of_user / 4 * 3 };
                 open < all - 2 * reserved && client.user.requests_open.get() < of_user
             }

@@ -111,7 +111,7 @@ impl Shares {
         Self {
             bulk: Tier::new(config.bulk_bytes_max, config.bulk_bytes_max / 4),
             bytes_max: config.bulk_bytes_max,
-            bytes_per_user_max: config.bulk_bytes_per_user_max,
+            bytes_per_user_max: EndpointConfig::BULK_BYTES_PER_USER_MAX,
             bytes_per_peer_max: config.bulk_bytes_per_peer_max,
             users: RefCell::default(),
         }
