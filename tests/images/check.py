@@ -19,7 +19,7 @@ from cluster import TIMEOUT_SECONDS, wait_until
 from images.compare import assert_holds, differences
 from images.engines import ABSENT_RANK, DRAINED_RANK, MANIFEST, ROOT, Engines
 from images.manifest import POOL, PRESENT, SECTOR_BYTES, Manifest, content
-from images.writer import create_container, writing, writing_files
+from images.writer import Writer, create_container, writing, writing_files
 
 MIB = 1 << 20
 # The files that a start writes to, in its order: the system's metadata, the engines' own targets, and those of stand-ins.
@@ -126,21 +126,32 @@ def write_on(engines: Engines, manifest: Manifest) -> None:
             writer.put(kv, {str(number): 6 for number in range(5400, 5600)})
             writer.remove_keys(kv, map(str, range(20)))
             writer.write(writer.container.array(2, oclass="DYN_SX"), 300 * MIB, 1000)
-    with writing(engines, manifest, "checkpoints") as writer, writer.container.transaction():
-        writer.create_file("upgraded", 3000)
+    commit(engines, manifest, "checkpoints", lambda writer: writer.create_file("upgraded", 3000))
     create_container(engines, manifest, "new")
     with writing(engines, manifest, "new") as writer:
         writer.put(writer.container.kv(1), {"first": 10})
     write_transaction(engines, manifest)
 
 
+def commit(engines: Engines, manifest: Manifest, container: str, change: Callable[[Writer], object]) -> None:
+    """Commits one transaction. A failover or failback interrupts it, and then it is repeated, as programs have to."""
+
+    def committed() -> bool:
+        with suppress(daos.Interrupted), writing(engines, manifest, container) as writer:
+            # A restarted job does this, so that it need not wait until the dead one's handle expires.
+            writer.container.close_others()
+            with writer.container.transaction():
+                change(writer)
+            return True
+        return False
+
+    wait_until(f"a transaction in {container} is committed", committed)
+
+
 def write_transaction(engines: Engines, manifest: Manifest) -> None:
     """Commits after the killed transaction, whose changes must not appear with this commit."""
+    commit(engines, manifest, "transactional", lambda writer: writer.put(writer.container.kv(1), {"upgraded": 10}))
     with writing(engines, manifest, "transactional") as writer:
-        # A restarted job does this, so that it need not wait until the dead one's handle expires.
-        writer.container.close_others()
-        with writer.container.transaction():
-            writer.put(writer.container.kv(1), {"upgraded": 10})
         kv = writer.container.kv(1)
         assert "upgraded" in kv and "uncommitted" not in kv
 

@@ -217,7 +217,8 @@ pub fn completion() {
                 count - 1
             )
         };
-        let typed = |words: &str| output(Command::new("bash").arg("-c").arg(press(words)), b"").ok();
+        // The script is longer than an argument may be.
+        let typed = |words: &str| output(&mut Command::new("bash"), press(words).as_bytes()).ok();
         assert_eq!(typed(&format!("{name} po")).trim_end(), "pool");
         let subcommands = typed(&format!("{name} pool "));
         assert!(subcommands.contains("query"), "{subcommands:?}");
