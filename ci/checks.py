@@ -80,8 +80,11 @@ FULL = [
     step("40-bench", Lane.ALONE),
 ]
 DOCUMENTATION = Check("examples in documentation", Lane.COMPUTES, ("cargo", "test", "--workspace", "--quiet", "--doc"))
-# Crates whose tests use the real clock.
-REAL_TIME_CRATES = {"bench", "engine", "xstream/local", "xstream/ofi", "xstream/secure", "xstream/uring"}
+# Sources of the test binaries that use the real clock.
+REAL_TIME = (
+    *("bench/", "engine/", "client/src/", "client/threads/", "client/dfuse/"),
+    *("xstream/local/", "xstream/ofi/", "xstream/secure/", "xstream/uring/"),
+)
 
 
 def rust_tests() -> list[Check]:
@@ -92,9 +95,8 @@ def rust_tests() -> list[Check]:
     for message in map(json.loads, messages.splitlines()):
         if message.get("executable") and message["profile"]["test"]:
             folder = Path(message["manifest_path"]).parent
-            crate = str(folder.relative_to(REPOSITORY))
             source = Path(message["target"]["src_path"]).relative_to(REPOSITORY)
-            lane = Lane.WAITS if crate in REAL_TIME_CRATES else Lane.COMPUTES
+            lane = Lane.WAITS if str(source).startswith(REAL_TIME) else Lane.COMPUTES
             checks.append(Check(str(source), lane, (message["executable"],), folder))
     if not checks:
         sys.exit("checks: cargo has named no test binary")
