@@ -36,7 +36,8 @@ class Lane(enum.Enum):
     COMPUTES = enum.auto()
     # Has real processes or timers, and mostly waits for them.
     WAITS = enum.auto()
-    # Loads the machine so much that deadlines of other checks would pass. It runs when those that wait have ended.
+    # Loads the machine so much that deadlines of other checks would pass, or needs it quiet.
+    # It runs when those that wait have ended.
     ALONE = enum.auto()
 
 
@@ -85,6 +86,8 @@ REAL_TIME = (
     *("bench/", "engine/", "client/src/", "client/threads/", "client/dfuse/"),
     *("xstream/local/", "xstream/ofi/", "xstream/secure/", "xstream/uring/"),
 )
+# It takes the memory after two rounds as its baseline. Beside other processes, libfabric's pools fill only later.
+ALONE_TEST = "xstream/ofi/tests/deaths.rs"
 
 
 def rust_tests() -> list[Check]:
@@ -97,6 +100,7 @@ def rust_tests() -> list[Check]:
             folder = Path(message["manifest_path"]).parent
             source = Path(message["target"]["src_path"]).relative_to(REPOSITORY)
             lane = Lane.WAITS if str(source).startswith(REAL_TIME) else Lane.COMPUTES
+            lane = Lane.ALONE if str(source) == ALONE_TEST else lane
             checks.append(Check(str(source), lane, (message["executable"],), folder))
     if not checks:
         sys.exit("checks: cargo has named no test binary")
