@@ -299,6 +299,10 @@ def test_who_waits_for_an_engine_can_be_interrupted(container):
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     os.kill(engine, signal.SIGSTOP)
     try:
+        # A polling thread serves on until the signal has reached it.
+        deadline = time.monotonic() + 30
+        while set(subprocess.check_output(["ps", "-Lo", "state=", "-p", str(engine)]).split()) != {b"T"}:
+            assert time.monotonic() < deadline, "the engine does not stop"
         threading.Timer(0.5, lambda: os.kill(os.getpid(), signal.SIGINT)).start()
         begun = time.monotonic()
         with pytest.raises(KeyboardInterrupt):
