@@ -151,3 +151,12 @@ def test_clients_pass_over_an_engine_that_is_not_formatted(cluster):
         for engine in engines:
             engine.terminate()
             engine.wait()
+
+
+def test_an_engine_without_a_secret_says_why_it_gives_no_key(engine):
+    assert "secret_file" in engine.run("dmg", "user", "add", "root", check=False).stderr
+
+
+def test_a_forced_format_says_how_to_empty_a_stopped_engine(engine):
+    engine.stop()
+    assert "--clear" in engine.run("dmg", "storage", "format", "--force", check=False).stderr

@@ -70,5 +70,11 @@ def test_a_refused_write_leaves_a_prefix(full, daos):
     assert re.findall(r"the first (\d+) bytes", str(refused.value)) == [str(len(found["python"]))]
 
 
+def test_put_says_what_it_has_left(full):
+    refused = full.run("daos", "filesystem", "put", "daos://tank/ballast/put", input="x" * (40 * MIB), check=False)
+    kept = full.run("daos", "filesystem", "cat", "daos://tank/ballast/put").stdout
+    assert re.findall(r"at least (\d+) bytes", refused.stderr) == [str(len(kept))]
+
+
 if __name__ == "__main__":
     sys.exit(write_through_c())

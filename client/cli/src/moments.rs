@@ -38,7 +38,7 @@ pub async fn epoch_at(container: &Container, text: &str) -> Result<Epoch, Failur
         return Ok(epoch);
     }
     let message = format!(
-        "what was there before {} is not kept any more; to keep more from now on: \
+        "what was there before {} is not kept any more, or the container is younger; to keep more from now on: \
          daos container set-prop POOL CONT --properties history:7d",
         utc(oldest.0.div_ceil(1000))
     );

@@ -92,7 +92,7 @@ pub async fn put(
                     true => file.append(data).await.1.map(|range| (range.end - range.start) as usize),
                     false => file.write(written, data).await.1.map(|()| rest.len()),
                 };
-                let done = done.map_err(failure)?;
+                let done = done.map_err(|error| cut_short(failure(error), written, fs.is_timed()))?;
                 rest = &rest[done..];
                 written += done as u64;
             }
@@ -102,6 +102,17 @@ pub async fn put(
     });
     let written = written.await?;
     Ok(Answer::new(json!({ "bytes": written }), ""))
+}
+
+/// In a timed container each piece is stored when it is written, and stays.
+fn cut_short(failure: Failure, written: u64, is_timed: bool) -> Failure {
+    match is_timed && written > 0 {
+        true => Failure {
+            message: format!("{}; the file keeps at least {written} bytes of the input", failure.message),
+            ..failure
+        },
+        false => failure,
+    }
 }
 
 /// Reads the input on a thread of its own: it may take its time, and a client that says nothing for long is taken for dead.

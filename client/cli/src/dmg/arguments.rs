@@ -60,6 +60,8 @@ pub enum StorageCommand {
     /// Prepare empty storage for use.
     Format {
         /// Also when it holds data: everything is lost. Stop the engine first. Then this empties the storage; start the engine, and format it.
+        ///
+        /// A stopped engine is found by /etc/daos/server.yml, if no folder is named. Empty any other with `daos_engine --config FILE --clear`.
         #[arg(long)]
         force: bool,
     },

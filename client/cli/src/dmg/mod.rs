@@ -57,7 +57,8 @@ pub fn main() -> ExitCode {
         Command::Storage(StorageCommand::Format { force }) => {
             let cleared = if force { storage::clear(&arguments.system) } else { None };
             cleared.unwrap_or_else(|| {
-                let client = storage::connect(&arguments.system)?;
+                let client = storage::connect(&arguments.system)
+                    .map_err(|failure| storage::no_engine(failure, force))?;
                 client.block_on(run(&client, arguments.command))
             })
         }

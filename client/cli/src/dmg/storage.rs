@@ -32,6 +32,12 @@ pub fn connect(arguments: &SystemArguments) -> Result<Client, Failure> {
     arguments.connect()
 }
 
+/// Says how to empty a stopped engine that [`clear`] does not know.
+pub fn no_engine(failure: Failure, force: bool) -> Failure {
+    let remedy = "; to remove all data of a stopped engine: daos_engine --config SERVER_FILE --clear";
+    Failure { message: failure.message + if force { remedy } else { "" }, ..failure }
+}
+
 /// Removes all data of the engine of this machine, which does not run. `None`: there is none, or it runs.
 pub fn clear(arguments: &SystemArguments) -> Option<Result<Answer, Failure>> {
     let is_named = arguments.dir.is_some() || arguments.agent_file.is_some();

@@ -3,7 +3,10 @@
 use daos::Client;
 use daos_xstream::{
     Clock, Env, Groups,
-    rpc::system::{self, KeyRequest},
+    rpc::{
+        Status,
+        system::{self, KeyRequest},
+    },
 };
 use serde_json::json;
 
@@ -52,7 +55,14 @@ async fn add(
     let expires = days.map_or(0, |days| now + u64::from(days) * 86_400);
     let request = postcard::to_stdvec(&(KeyRequest { uid, gid, expires }, &groups));
     let request = request.map_err(|error| Failure::new(22, error.to_string()))?;
-    let key = client.system_call(system::KEY_WITH_GROUPS, &request, TIMEOUT).await?;
+    let key = client.system_call(system::KEY_WITH_GROUPS, &request, TIMEOUT).await.map_err(|error| {
+        match Failure::from(error) {
+            Failure { status, .. } if status == Status::NO_SUCH_PROCEDURE.0 => {
+                Failure::new(status, "this engine gives no keys: it has no `secret_file` in its server file, is not formatted, or is older than dmg")
+            }
+            other => other,
+        }
+    })?;
     client.user_add(uid, expires).await?;
     let key = String::from_utf8_lossy(&key).into_owned();
     Ok(Answer::new(json!({ "uid": uid, "gid": gid, "groups": groups, "expires": expires, "key": key }), key))
