@@ -395,7 +395,8 @@ impl<E: Env> Pool<E> {
         };
         let bytes = buffer.len() as u64;
         blocks.reclaim(&self.0.store, &self.0.pins);
-        let reserve = || blocks.reserve(bytes, regions::charge(&self.0.store.heap()).ok()?);
+        let promised = || self.far_tier().map_or(0, |tier| tier.promised_bytes() / BLOCK_BYTES as u64);
+        let reserve = || blocks.reserve(bytes, regions::charge(&self.0.store.heap()).ok()? + promised());
         let mut reservation = reserve();
         if reservation.is_none() && blocks.space.borrow().settling_blocks() > 0 {
             if let Err(error) = self.flush().await {

@@ -120,6 +120,8 @@ pub enum Bug {
     ForgottenOrder,
     /// Bulk data that has travelled between engines is not compared with its checksum.
     UncheckedTransfer,
+    /// The cells of a file are written at once.
+    UnorderedCells,
 }
 
 /// The world in which a service runs: real, or simulated.

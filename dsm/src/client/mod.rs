@@ -19,7 +19,7 @@ pub use caller::{Caller, ClientConfig};
 pub use container::{ContainerHandle, OpenOptions};
 pub use error::DsmError;
 pub use management::{PoolSpec, Service};
-pub use object::{Fetched, FetchedData, ObjectAddress, ObjectIo, Parts, ReadPiece};
+pub use object::{Fetched, FetchedData, ObjectAddress, ObjectIo, Parts, ReadPiece, StagedWrite};
 pub use pool::PoolHandle;
 
 use daos_xstream::{Env, Rng};

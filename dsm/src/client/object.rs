@@ -29,11 +29,13 @@ use crate::rpc::{
 mod calls;
 mod fetched;
 mod limits;
+mod staging;
 mod ways;
 
 use calls::Calls;
 pub use fetched::{Fetched, FetchedData, ReadPiece};
 use limits::{check_count, check_keys, check_length, overhead, too_far};
+pub use staging::StagedWrite;
 use ways::Ways;
 
 /// Requests of one fetch after which a value that grows faster than we can make room is given up.

@@ -47,7 +47,7 @@ impl<E: Env> PoolService<E> {
     }
 
     /// Refuses a repeat if an earlier attempt may have been applied and forgotten.
-    pub(super) fn check_remembered(&self, ask: &Ask<E>) -> Result<(), Refusal> {
+    fn check_remembered(&self, ask: &Ask<E>) -> Result<(), Refusal> {
         let span = Duration::from_micros(ask.repeat.map_or(0, |repeat| repeat.span_us.get()));
         if ask.request() == 0 || span.is_zero() || self.env.planted(Bug::ForgottenAge) {
             return Ok(());

@@ -201,7 +201,7 @@ impl<E: Env> PoolService<E> {
         };
         rights.require(Capabilities::SET_PROPERTIES)?;
         if let Some(count) = self.system_outcome(ask.request())? {
-            // Whoever has connected since then stays.
+            // Clients that have connected since then stay.
             self.leads_still().await?;
             return Ok(count);
         }

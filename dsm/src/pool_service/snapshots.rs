@@ -120,7 +120,7 @@ impl<E: Env> PoolService<E> {
             // An aggregation that was permitted before may have gone beyond it.
             pool.targets().tell(Order::Readable { pool: pool.uuid, container, epoch }).await?;
         }
-        ask.map_or(Ok(()), |ask| self.check_remembered(ask))?;
+        ask.map_or(Ok(()), |ask| self.admit(ask))?;
         self.apply_once(pool, record.request, &Command::Snapshot { container, epoch, record })?;
         pool.rdb.settled().await
     }

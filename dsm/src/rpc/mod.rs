@@ -153,10 +153,14 @@ pub mod object_procedure {
     pub const BEGIN_USE: u8 = 7;
     /// Use an object no more.
     pub const END_USE: u8 = 8;
+    /// Write the data of an update to the block tier, and change nothing yet. The body is that of the update, and a ticket.
+    pub const STAGE: u8 = 9;
+    /// An update that takes its data from what was staged under its ticket, if that is still there.
+    pub const UPDATE_STAGED: u8 = 10;
 
     /// Whether a procedure changes stored data.
     pub fn changes(procedure: u8) -> bool {
-        matches!(procedure, UPDATE | PUNCH | TRANSACT)
+        matches!(procedure, UPDATE | UPDATE_STAGED | PUNCH | TRANSACT)
     }
 }
 

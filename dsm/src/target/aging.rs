@@ -223,6 +223,9 @@ impl<E: Env> Target<E> {
 
     /// Waits until more history is gone, after a change has found no space. False: there is none left to give back.
     pub(super) async fn make_room(&self, pool: Uuid, patience: &Patience) -> bool {
+        if self.drop_staged(pool) {
+            return true;
+        }
         let (Some(history), Ok(now)) = (self.history_of(pool), self.epoch_now()) else { return false };
         let since = patience.0.get().unwrap_or(now);
         let has_waited = patience.0.replace(Some(since)).is_some();

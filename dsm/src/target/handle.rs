@@ -7,7 +7,7 @@ use daos_vos::Container;
 use daos_xstream::{Env, PeerId, Time, rpc::Status};
 use uuid::Uuid;
 
-use super::{STOPPING, Traffic, allowance::Allowance, settling::Settling};
+use super::{STOPPING, Traffic, allowance::Allowance, object::Staging, settling::Settling};
 use crate::{
     access::Capabilities,
     refusal::Refusal,
@@ -36,6 +36,8 @@ pub struct Handle<E: Env> {
     pub(super) settling: Rc<Settling>,
     /// What the target may still take for the container.
     pub(super) allowance: Rc<Allowance>,
+    /// Data that waits for its update.
+    pub(super) staging: Staging,
     /// The number of holds that this comes from.
     holds: Cell<u64>,
     /// The highest epoch that was flushed. Writes up to here ask the service first: it must not commit them unflushed.
@@ -74,6 +76,7 @@ impl<E: Env> Handle<E> {
             user: Cell::new(None),
             allowance,
             settling,
+            staging: Staging::default(),
             holds: Cell::new(info.holds),
             flushed: Cell::new(info.flushed),
             flushes: Cell::new(0),
@@ -116,6 +119,7 @@ impl<E: Env> Handle<E> {
     /// Refuses everything from now on.
     pub(super) fn revoke(&self, why: Status) {
         self.revoked.set(why);
+        self.staging.clear();
     }
 
     /// Takes in what the service told of the held epochs. Answers and collectives may come in any order; a newer hold may

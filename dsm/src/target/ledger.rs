@@ -66,7 +66,7 @@ struct Sums {
     total: Held,
 }
 
-/// Who holds how much on one target.
+/// What each client holds on one target.
 #[derive(Default)]
 pub(super) struct Ledger {
     limits: OpenFileLimits,

@@ -24,5 +24,6 @@ mod schedules;
 mod scrub;
 mod settled;
 mod several;
+mod staging;
 mod timed;
 mod transit;

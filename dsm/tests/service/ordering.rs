@@ -8,7 +8,7 @@ use daos_dsm::{
     rpc::{
         control::{AttributesSet, encode},
         module,
-        object::flags,
+        object::{EPOCH_NOW, flags},
         pool,
         repeat::{FLAG_REPEAT, Repeat},
     },
@@ -41,21 +41,25 @@ async fn sleep(env: &SimEnv, time: Duration) {
     env.clock().sleep_until(env.clock().now() + time).await;
 }
 
+/// The same client, whose calls give up after a second.
+fn hasty(client: Client) -> Client {
+    let config =
+        ClientConfig { call_timeout: SECOND, ..ClientConfig::new(Identity { uid: 1000, gid: 1000 }) };
+    let caller = Caller::new(client.caller.endpoint().clone(), config);
+    Client { service: Service::new(caller.clone(), vec![client.address.clone()]), caller, ..client }
+}
+
 /// A value and an attribute wait in the network until their caller times out. Another client writes 2, and then the old ones arrive.
 fn values_after_a_timeout(bug: Option<Bug>) -> (u8, u8) {
     let cluster = patient_cluster(config(), bug);
     let (node, sim, engine) = (cluster.client(), cluster.sim.clone(), cluster.engine.clone());
-    let hasty = node.clone();
+    let cut_off = node.clone();
     cluster.run(&node, async move |client| {
-        let config =
-            ClientConfig { call_timeout: SECOND, ..ClientConfig::new(Identity { uid: 1000, gid: 1000 }) };
-        let caller = Caller::new(client.caller.endpoint().clone(), config);
-        let client =
-            Client { service: Service::new(caller.clone(), vec![client.address.clone()]), caller, ..client };
+        let client = hasty(client);
         let (handle, io) = timed::open(&client).await;
         timed::put(&io, 1, "key", &[0]).await.expect("written");
         set_word(handle.pool(), 0).await.expect("set");
-        sim.partition(&hasty, &engine);
+        sim.partition(&cut_off, &engine);
         let (put, set) = both(timed::put(&io, 1, "key", &[1]), set_word(handle.pool(), 1)).await;
         assert_eq!([put, set].map(timed::status), [Some(Status::TIMED_OUT); 2]);
     });
@@ -75,6 +79,28 @@ fn values_after_a_timeout(bug: Option<Bug>) -> (u8, u8) {
 fn a_change_that_has_timed_out_in_the_network_is_not_applied() {
     assert_eq!(values_after_a_timeout(None), (2, 2));
     assert_eq!(values_after_a_timeout(Some(Bug::ForgottenOrder)), (1, 1), "the check sees nothing");
+}
+
+/// The snapshot waits for a write whose disk hangs. It was taken when the disk came back, although its caller had long given up.
+#[test]
+fn a_snapshot_that_has_timed_out_is_not_taken() {
+    let cluster = patient_cluster(config(), None);
+    let disk = cluster.engine.disk();
+    cluster.run(&cluster.client(), async move |client| {
+        let (patient, io) = timed::open(&client).await;
+        timed::put(&io, 1, "key", &[0]).await.expect("written");
+        let client = hasty(client);
+        let ((handle, _), env) = (timed::open(&client).await, client.caller.endpoint().env());
+        disk.hang(3 * SECOND);
+        let snapshot = async {
+            sleep(env, SECOND / 100).await;
+            handle.snapshot_create(EPOCH_NOW).await
+        };
+        let (put, taken) = both(timed::put(&io, 1, "key", &[1]), snapshot).await;
+        assert_eq!((timed::status(put), timed::status(taken)), (None, Some(Status::TIMED_OUT)));
+        sleep(env, 5 * SECOND).await;
+        assert_eq!(patient.snapshots().await.expect("a list"), []);
+    });
 }
 
 async fn write(io: &ObjectIo<SimEnv>, value: u8, bytes: usize) -> Result<(), DsmError> {

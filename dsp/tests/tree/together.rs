@@ -226,3 +226,30 @@ fn too_many_links_and_long_names_are_refused() {
     assert!(matches!(block_on(fs.stat("/x".repeat(2048))), Err(FsError::NameTooLong(_))));
     assert!(matches!(block_on(fs.stat("")), Err(FsError::NotFound(_))));
 }
+
+#[test]
+fn a_read_within_the_stored_size_asks_for_no_size() {
+    let (pool, fs) = new_fs(4, 0);
+    let file = block_on(fs.create("/large", attributes())).expect("a file");
+    block_on(file.write_at(0, &[7; 70_000])).expect("written");
+    block_on(file.close()).expect("closed");
+    let (file, before) = (block_on(fs.open("/large")).expect("opened"), pool.requests());
+    assert_eq!(block_on(file.read(0, IoBuffer::zeroed(8))).1, Ok(8));
+    assert_eq!(pool.requests() - before, 1);
+}
+
+/// Closing a file that is longer than its first block stored its size and the time, also after a read.
+#[test]
+fn reading_a_large_file_leaves_its_times() {
+    let (_, fs) = new_fs(2, 0);
+    block_on(async {
+        let file = fs.create("/large", attributes()).await.expect("a file");
+        file.write_at(1 << 20, b"end").await.expect("written");
+        file.close().await.expect("closed");
+        let before = fs.stat("/large").await.expect("it is there");
+        let file = fs.open("/large").await.expect("opened");
+        assert_eq!(file.read(1 << 20, IoBuffer::zeroed(8)).await.1, Ok(3));
+        file.close().await.expect("closed");
+        assert_eq!(fs.stat("/large").await, Ok(before));
+    });
+}

@@ -2,7 +2,7 @@
 //!
 //! # Invariant
 //!
-//! * An errand is tried once, unless its cells are damaged in transit. Whoever needs it has another way: parity, the block tier, or the next round.
+//! * An errand is tried once, unless its cells are damaged in transit. Its caller has another way: parity, the block tier, or the next round.
 
 use std::{
     cell::{Cell, RefCell},

@@ -45,6 +45,8 @@ pub struct Tier<E: Env> {
     pub newest: RefCell<BTreeMap<Code, Rc<Region>>>,
     pub making: Rc<Semaphore>,
     pub due: Due,
+    /// Bytes of the pool that writes under way will take.
+    pub promised: Rc<Cell<u64>>,
     pub backlog: Backlog,
     pub setbacks: Setbacks,
     pub repaired_bytes: Cell<u64>,
@@ -94,6 +96,7 @@ impl<E: Env> Tier<E> {
             newest,
             making,
             due,
+            promised: Rc::default(),
             backlog,
             setbacks,
             repaired_bytes,
@@ -252,6 +255,10 @@ impl<E: Env> FarTier for Tier<E> {
             }
             far
         })
+    }
+
+    fn promised_bytes(&self) -> u64 {
+        self.promised.get()
     }
 
     fn read(&self, place: FarPlace, bytes: u64, purpose: Purpose) -> FarWork<'_, Result<IoBuffer, Error>> {

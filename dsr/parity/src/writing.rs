@@ -4,6 +4,8 @@
 //!
 //! * A write has all its cells, or it has failed. Then its bytes stay on the block tier, which is copied. So no data is born degraded.
 
+use std::{cell::Cell, rc::Rc};
+
 use daos_dsm::{rpc::control, service::Refusal};
 use daos_vos::{FarBlocks, FarPlace};
 use daos_xstream::{BLOCK_BYTES, Env, IoBuffer, join_all, rpc::Status};
@@ -20,14 +22,34 @@ use crate::{
 /// Rows of the first region. Each that gets full is followed by a larger one, so that little data takes little memory.
 const ROWS_MIN: u32 = 128;
 
+/// The price of rows that no record names yet. The store counts it only from then on.
+struct Promise {
+    sum: Rc<Cell<u64>>,
+    price: u64,
+}
+
+impl Promise {
+    fn new(sum: &Rc<Cell<u64>>, price: u64) -> Self {
+        sum.set(sum.get() + price);
+        Self { sum: sum.clone(), price }
+    }
+}
+
+impl Drop for Promise {
+    fn drop(&mut self) {
+        self.sum.set(self.sum.get() - self.price);
+    }
+}
+
 impl<E: Env> Tier<E> {
     /// Brings bytes and their parity to media.
     pub async fn write(&self, code: Code, bytes: &[u8]) -> Result<FarBlocks, Refusal> {
         let count = bytes.len().div_ceil(code.row_bytes()) as u32;
         let price = u64::from(count * code.shape(count, self.site.config.copies).price) * BLOCK_BYTES as u64;
-        if count > ROWS_MAX || price > self.vpool.usage()?.block_bytes_free {
+        if count > ROWS_MAX || price + self.promised.get() > self.vpool.usage()?.block_bytes_free {
             return Err(Status::NO_SPACE.into());
         }
+        let promise = Promise::new(&self.promised, price);
         let claim = self.claim(code, count).await?;
         let (Claim { region, rows, .. }, pool) = (&claim, self.vpool.uuid());
         let (cells, checksums) = self.encode(code, bytes).await;
@@ -41,7 +63,7 @@ impl<E: Env> Tier<E> {
         self.logged(|| self.vpool.region_set_checksums(region.number, rows.clone(), &checksums)).await?;
         let place =
             FarPlace { region: region.number, offset: u64::from(rows.start) * code.row_bytes() as u64 };
-        Ok(FarBlocks { place, claim: Box::new(claim) })
+        Ok(FarBlocks { place, claim: Box::new((claim, promise)) })
     }
 
     /// The cells of each column, and the checksums of each row. A row is done while it is in the processor's cache.

@@ -4,7 +4,7 @@ use std::{cell::RefCell, collections::BTreeSet, ops::Range, rc::Rc};
 
 use bytes::Bytes;
 use daos_dsm::{
-    client::{ContainerHandle, DsmError, ObjectAddress, ObjectIo, Parts, ReadPiece},
+    client::{ContainerHandle, DsmError, ObjectAddress, ObjectIo, Parts, ReadPiece, StagedWrite},
     pool_map::{PoolMap, TargetState},
     rpc::object::{EnumerateKind, Enumerated, Outcome, PieceKind, ReadRecord, UpdateRecord, flags},
 };
@@ -330,6 +330,20 @@ impl<E: Env> TargetObjects for Container<E> {
     ) -> (IoBuffer, Result<(), DsrError>) {
         let (data, result) = self.objects.write(at, epoch, self.flags, None, offset, data).await;
         (data, result.map_err(DsrError::from))
+    }
+
+    async fn stage(
+        &self,
+        at: ObjectAddress,
+        epoch: Epoch,
+        offset: u64,
+        data: IoBuffer,
+    ) -> Option<StagedWrite> {
+        self.objects.stage(at, epoch, self.flags, offset, data).await
+    }
+
+    async fn write_staged(&self, staged: StagedWrite) -> Result<(), DsrError> {
+        Ok(self.objects.write_staged(staged).await?)
     }
 
     async fn read(

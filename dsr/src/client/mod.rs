@@ -21,7 +21,7 @@ mod room;
 mod splitting;
 mod targets;
 
-pub use daos_dsm::client::ObjectAddress;
+pub use daos_dsm::client::{ObjectAddress, StagedWrite};
 
 pub use array::{Array, ReadOutcome, end_uses};
 pub use container::{Container, placement_of};

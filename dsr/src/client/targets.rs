@@ -3,7 +3,7 @@
 use std::{future::Future, ops::Range, rc::Rc};
 
 use bytes::Bytes;
-use daos_dsm::client::ObjectAddress;
+use daos_dsm::client::{ObjectAddress, StagedWrite};
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Bug, IoBuffer};
 
@@ -258,6 +258,22 @@ pub trait TargetObjects: Clone + 'static {
         offset: u64,
         data: IoBuffer,
     ) -> impl Future<Output = (IoBuffer, Result<(), DsrError>)>;
+
+    /// Sends the data of a [`write`](Self::write) ahead, and changes nothing. `None`: the caller writes it the usual way.
+    fn stage(
+        &self,
+        _at: ObjectAddress,
+        _epoch: Epoch,
+        _offset: u64,
+        _data: IoBuffer,
+    ) -> impl Future<Output = Option<StagedWrite>> {
+        async { None }
+    }
+
+    /// Makes a write that [`stage`](Self::stage) has returned.
+    fn write_staged(&self, _staged: StagedWrite) -> impl Future<Output = Result<(), DsrError>> {
+        async { Err(DsrError::Invalid("these targets stage no writes".to_owned())) }
+    }
 
     /// Fills the buffer's bytes in use from an array; what holds no data becomes zero. The extents cover the range
     /// exactly, in order.

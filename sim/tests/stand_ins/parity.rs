@@ -141,6 +141,25 @@ impl Coded {
     }
 }
 
+/// Staged cells did not count against the pool before their update. So each of them found the same last room.
+#[test]
+fn staged_cells_do_not_overfill_a_pool() {
+    let [by_cell, staged] = [MIB, 32 * MIB].map(|piece| {
+        Coded::new(0, 3, 1, "EC_2P1GX").with_array(async move |array| {
+            let mut end = 0;
+            loop {
+                let data = IoBuffer::copy_of(&vec![7; piece]);
+                let (_, written, result) = array.write_in_order(EPOCH_NOW, end as u64, data).await;
+                end += written;
+                if result.is_err() {
+                    return end;
+                }
+            }
+        })
+    });
+    assert!(by_cell > 32 * MIB && staged.abs_diff(by_cell) <= MIB, "{staged} bytes, against {by_cell}");
+}
+
 #[test]
 fn small_writes_become_parity_and_all_room_comes_back() {
     let mut coded = Coded::new(0, 3, 1, "EC_2P1GX");

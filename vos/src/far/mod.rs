@@ -84,6 +84,11 @@ pub trait FarTier {
     /// Is offered bytes that belong at `offset` of an object. `None`: they go to the block tier.
     fn offer<'a>(&'a self, object: ObjectId, offset: u64, bytes: &'a [u8]) -> FarWork<'a, Option<FarBlocks>>;
 
+    /// Bytes of the pool that far blocks will count as, once records name them.
+    fn promised_bytes(&self) -> u64 {
+        0
+    }
+
     /// Reads so many bytes, in whole blocks.
     fn read(&self, place: FarPlace, bytes: u64, purpose: Purpose) -> FarWork<'_, Result<IoBuffer, Error>>;
 }

@@ -184,16 +184,15 @@ impl<E: Env> ObjectService<E> {
         }
     }
 
-    /// Pulls the data from the client, then updates.
+    /// Pulls the data from the client, unless it is staged under `ticket`. Then updates.
     pub(super) fn update_by_bulk(
         &self,
         handle: &Rc<Handle<E>>,
-        request: &ObjectRequest<'_>,
         body: &[u8],
+        ticket: Option<u64>,
         responder: Responder<E>,
     ) {
         let (service, handle, body) = (self.clone(), handle.clone(), body.to_vec());
-        let (remote, length) = (request.remote(), request.data_length());
         self.env.scheduler().spawn(Class::Foreground, "bulk update", async move {
             let pull_and_change = async {
                 let request = ObjectRequest::parse(Procedure::Update, &body)?;
@@ -201,31 +200,44 @@ impl<E: Env> ObjectService<E> {
                     .target
                     .charge(&handle, request.call(), cost(Procedure::Update, &request), &responder)
                     .await?;
-                // Held until the end: the data is in memory for that long.
-                let _room = responder.bulk_room(length).await;
-                check_awaited(&service.env, &responder)?;
-                let (holds, is_early) = (&service.target.holds, service.env.planted(Bug::EarlyHold));
-                if is_early {
-                    holds
-                        .take(
-                            handle.uuid,
-                            held_by(&handle, Procedure::Update, &request).into_iter().collect(),
-                        )
-                        .await;
-                }
-                let buffer = IoBuffer::for_overwrite(length as usize);
-                let (buffer, pulled) = responder.pull(remote, 0, buffer).await;
-                if is_early {
-                    holds.release(handle.uuid);
-                }
-                pulled?;
-                let stored = service.target.store(&handle, &request, buffer).await?;
+                let staged =
+                    ticket.and_then(|ticket| handle.staging.take(responder.peer(), ticket, &request));
+                // The room is held until the end: the data is in memory for that long.
+                let (stored, _room) = match staged {
+                    Some(stored) => (stored, None),
+                    None => {
+                        let room = responder.bulk_room(request.data_length()).await;
+                        let buffer = service.pull(&handle, &request, &responder).await?;
+                        (service.target.store(&handle, &request, buffer).await?, Some(room))
+                    }
+                };
                 let call = (Procedure::Update, &request);
                 change_with_room(&service.target, &handle, call, stored, &responder).await
             };
             let changed = pull_and_change.await;
             answer(responder, changed);
         });
+    }
+
+    /// Fetches the data of an update from the client's memory. The caller holds room for it.
+    pub(super) async fn pull(
+        &self,
+        handle: &Handle<E>,
+        request: &ObjectRequest<'_>,
+        responder: &Responder<E>,
+    ) -> Result<IoBuffer, Refusal> {
+        check_awaited(&self.env, responder)?;
+        let (holds, is_early) = (&self.target.holds, self.env.planted(Bug::EarlyHold));
+        if is_early {
+            holds.take(handle.uuid, held_by(handle, Procedure::Update, request).into_iter().collect()).await;
+        }
+        let buffer = IoBuffer::for_overwrite(request.data_length() as usize);
+        let (buffer, pulled) = responder.pull(request.remote(), 0, buffer).await;
+        if is_early {
+            holds.release(handle.uuid);
+        }
+        pulled?;
+        Ok(buffer)
     }
 }
 

@@ -41,11 +41,13 @@ mod fetch;
 mod in_use;
 mod lists;
 mod reading;
+mod staging;
 mod transact;
 mod update;
 
 pub(crate) use change::Failed;
 use reading::Reading;
+pub(super) use staging::Staging;
 pub(super) use transact::Role;
 
 /// The module of object I/O of one xstream.
@@ -94,6 +96,8 @@ impl<E: Env> Service<E> for ObjectService<E> {
             (object_procedure::TRANSACT, "transact"),
             (object_procedure::BEGIN_USE, "begin_use"),
             (object_procedure::END_USE, "end_use"),
+            (object_procedure::STAGE, "stage"),
+            (object_procedure::UPDATE_STAGED, "update_staged"),
         ]
     }
 
@@ -187,8 +191,16 @@ impl<E: Env> ObjectService<E> {
     }
 
     fn serve(&self, handle: &Rc<Handle<E>>, procedure: u8, body: &[u8], responder: Responder<E>) {
+        let (mut proper, mut ticket) = (body, None);
         let kind = match procedure {
             object_procedure::UPDATE => Procedure::Update,
+            object_procedure::STAGE | object_procedure::UPDATE_STAGED => {
+                let Some((update, last)) = body.split_last_chunk() else {
+                    return responder.fail(Status::INVALID, "shorter than its ticket");
+                };
+                (proper, ticket) = (update, Some(u64::from_le_bytes(*last)));
+                Procedure::Update
+            }
             object_procedure::FETCH => Procedure::Fetch,
             object_procedure::PUNCH => Procedure::Punch,
             object_procedure::QUERY => Procedure::Query,
@@ -199,7 +211,7 @@ impl<E: Env> ObjectService<E> {
             }
             _ => return responder.fail(Status::NO_SUCH_PROCEDURE, ""),
         };
-        let request = match ObjectRequest::parse(kind, body) {
+        let request = match ObjectRequest::parse(kind, proper) {
             Ok(request) => request,
             Err(Malformed(text)) => return responder.fail(Status::INVALID, text),
         };
@@ -222,14 +234,15 @@ impl<E: Env> ObjectService<E> {
                 return self.wait_for(handle.clone(), keys, waiting);
             }
         }
+        if let (object_procedure::STAGE, Some(ticket)) = (procedure, ticket) {
+            return self.stage(handle, proper, ticket, responder);
+        }
         match kind {
-            Procedure::Update if request.is_bulk() => {
-                self.update_by_bulk(handle, &request, body, responder);
-            }
+            Procedure::Update if request.is_bulk() => self.update_by_bulk(handle, proper, ticket, responder),
             Procedure::Fetch if request.is_bulk() => self.fetch_by_bulk(handle, &request, body, responder),
             Procedure::Fetch => self.fetch(handle, &request, None, responder),
             Procedure::Query => self.query(handle, &request, body, responder),
-            _ => self.change(handle, kind, &request, body, responder),
+            _ => self.change(handle, kind, &request, proper, responder),
         }
     }
 

@@ -6,7 +6,7 @@ use daos_dsm::{
 };
 use daos_dsp::layout::file_object;
 use daos_dsr::class;
-use daos_xstream::{IoBuffer, rpc::Status};
+use daos_xstream::{Bug, IoBuffer, rpc::Status};
 
 use super::cluster::{Cluster, Tree, attributes};
 
@@ -24,14 +24,20 @@ async fn fill(tree: &Tree, ordinal: u32) {
     }
 }
 
-/// The cells of a write went to their targets at once. The accepted ones made the file longer, and the refused ones read as zeros.
-#[test]
-fn a_refused_write_leaves_a_reported_prefix_and_no_gap() {
+/// The cases in which a file is not its old content with the prefix that the write has reported.
+fn cases_with_a_gap(bug: Option<Bug>) -> Vec<usize> {
     let cluster = Cluster::sized(0, 2, true, 64 << 20);
+    bug.into_iter().for_each(|bug| cluster.sim.plant(bug));
     cluster.run(&cluster.client(), async |tree| {
-        let mut files = Vec::new();
-        // Old length, and offset and length of the write: a new file, an append, two cells, an overwrite.
-        let cases = [(0, 0, 4 * MIB), (MIB, MIB, 4 * MIB), (MIB, MIB, 2 * MIB), (3 * MIB, 0, 4 * MIB)];
+        let (mut files, mut wrong) = (Vec::new(), Vec::new());
+        // Old length, and offset and length of the write: a new file, an append, two cells, an overwrite, several groups of cells.
+        let cases = [
+            (0, 0, 4 * MIB),
+            (MIB, MIB, 4 * MIB),
+            (MIB, MIB, 2 * MIB),
+            (3 * MIB, 0, 4 * MIB),
+            (0, 0, 12 * MIB),
+        ];
         for (number, (old, offset, length)) in cases.into_iter().enumerate() {
             let file = tree.fs.create(format!("/{number}"), attributes()).await.expect("a file");
             file.write_at(0, &vec![1; old]).await.expect("written");
@@ -45,13 +51,40 @@ fn a_refused_write_leaves_a_reported_prefix_and_no_gap() {
             assert!(written < length, "case {number}: the pool is full");
             expected.resize(expected.len().max(offset + written), 0);
             expected[offset..offset + written].fill(2);
-            assert_eq!(file.size().await, Ok(expected.len() as u64), "case {number}");
+            let size = file.size().await.expect("a size");
             file.close().await.expect("closed");
             let found = tree.remount().await.read_file(format!("/{number}")).await.expect("read");
-            assert!(
-                found == expected,
-                "case {number}: the file is not its old content with {written} new bytes"
-            );
+            wrong.extend((size != expected.len() as u64 || found != expected).then_some(number));
         }
+        wrong
+    })
+}
+
+/// The cells of a write went to their targets at once. The accepted ones made the file longer, and the refused ones read as zeros.
+#[test]
+fn a_refused_write_leaves_a_reported_prefix_and_no_gap() {
+    assert_eq!(cases_with_a_gap(None), [0; 0]);
+    assert!(!cases_with_a_gap(Some(Bug::UnorderedCells)).is_empty(), "the check sees nothing");
+}
+
+/// Simulated time: the order of the cells must not make their data wait for each other.
+#[test]
+fn the_cells_of_one_write_travel_at_once() {
+    let cluster = Cluster::sized(0, 4, true, 256 << 20);
+    let data: Vec<u8> = (0..20 * MIB).map(|at| (at / 4099) as u8).collect();
+    let [whole, by_cell] = [data.len(), MIB].map(|bytes| {
+        let (data, sim) = (data.clone(), cluster.sim.clone());
+        cluster.run(&cluster.client(), async move |tree| {
+            let file = tree.fs.create(format!("/{bytes}"), attributes()).await.expect("a file");
+            let begun = sim.elapsed();
+            for (number, part) in data.chunks(bytes).enumerate() {
+                file.write_at((number * bytes) as u64, part).await.expect("written");
+            }
+            let took = sim.elapsed() - begun;
+            file.close().await.expect("closed");
+            assert!(tree.remount().await.read_file(format!("/{bytes}")).await.expect("read") == data);
+            took
+        })
     });
+    assert!(whole < by_cell * 3 / 4, "{whole:?} in one call, {by_cell:?} in a call for each cell");
 }

@@ -1,0 +1,226 @@
+//! Changing the bytes of an open file, and the size that its entry states.
+
+use std::rc::Weak;
+
+use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Document, Fetched, Record};
+use daos_types::Epoch;
+use daos_xstream::IoBuffer;
+
+use super::{ArrayWrite, CONTENT, FILE_BYTES_MAX, OpenFile, TOGETHER_BYTES_MAX};
+use crate::{
+    Directory, FsError, Inode, directory::Place, error::shown, fs::Store, layout::akey, locks::Turn,
+    timed::flags_of,
+};
+
+impl<T: Store> OpenFile<T> {
+    /// Writes data that begins in the first block: in one step, or from front to back. Counts the bytes in `written`.
+    pub(super) async fn write_from_first_block(
+        &self,
+        offset: usize,
+        buffer: &IoBuffer,
+        written: &mut usize,
+    ) -> Result<(), FsError> {
+        let data = buffer.as_slice();
+        let (head, tail) = data.split_at(data.len().min(self.first_block() as usize - offset));
+        if self.shared.is_timed() && data.len() <= TOGETHER_BYTES_MAX {
+            self.write_first_timed(offset, data, head.len()).await?;
+            *written = data.len();
+            return Ok(());
+        }
+        let _write = (!tail.is_empty()).then(|| ArrayWrite::begin(&self.writes));
+        // Held to the end, so that both parts are in one epoch.
+        let turn = if self.shared.is_timed() {
+            self.write_first_timed(offset, head, head.len()).await?;
+            *written = head.len();
+            self.begin_writing().await?;
+            None
+        } else {
+            let (place, turn) = self.lock().await?;
+            self.write_first(&place, &turn, offset, head, !tail.is_empty()).await?;
+            *written = head.len();
+            Some(turn)
+        };
+        if tail.is_empty() {
+            return Ok(());
+        }
+        let epoch = turn.as_ref().map_or(Epoch::MAX, Turn::epoch);
+        let (_, more, result) =
+            self.write_array(epoch, self.first_block(), buffer.part(head.len()..data.len())).await;
+        *written += more;
+        result
+    }
+
+    /// Writes beyond the first block, once the entry admits that. Returns how many bytes were written, also with an error.
+    pub(super) async fn write_array(
+        &self,
+        epoch: Epoch,
+        offset: u64,
+        data: IoBuffer,
+    ) -> (IoBuffer, usize, Result<(), FsError>) {
+        let (data, written, result) = self.array.write_in_order(epoch, offset, data).await;
+        if written > 0 {
+            self.end.set(self.end.get().max(offset + written as u64));
+        }
+        (data, written, result.map_err(FsError::from))
+    }
+
+    /// Notes in the entry that the array may reach beyond the stored size.
+    pub(super) async fn begin_writing(&self) -> Result<(), FsError> {
+        if self.writing.get() {
+            return Ok(());
+        }
+        if self.shared.is_timed() {
+            let _one = self.marking.acquire().await;
+            if !self.writing.get() {
+                self.begin_writing_timed().await?;
+                self.writing.set(true);
+            }
+            return Ok(());
+        }
+        let (place, turn) = self.lock().await?;
+        if !self.writing.get() {
+            let records: [Record<'_>; 1] = [(akey::FLAGS, &flags_of(self.options, true))];
+            place.document.update(turn.epoch(), &place.dkey, &records).await?;
+            self.writing.set(true);
+        }
+        Ok(())
+    }
+
+    /// Replaces a part of the first block and raises the size to its end. If the write `goes_on` in the array, the entry admits that too.
+    async fn write_first(
+        &self,
+        place: &Place<T>,
+        turn: &Turn,
+        offset: usize,
+        data: &[u8],
+        goes_on: bool,
+    ) -> Result<(), FsError> {
+        let mut content = self.content(place, turn.epoch(), &CONTENT).await?;
+        let first = &mut content.first;
+        if first.len() < offset + data.len() {
+            first.resize(offset + data.len(), 0);
+        }
+        first[offset..offset + data.len()].copy_from_slice(data);
+        let size = content.size.max((offset + data.len()) as u64).to_le_bytes();
+        let (now, flags) = (self.shared.now().to_le_bytes(), flags_of(self.options, true));
+        let records: [Record<'_>; 5] = [
+            (akey::DATA, first),
+            (akey::SIZE, &size),
+            (akey::MTIME, &now),
+            (akey::CTIME, &now),
+            (akey::FLAGS, &flags),
+        ];
+        let records = if goes_on { &records[..] } else { &records[..4] };
+        place.document.update(turn.epoch(), &place.dkey, records).await?;
+        self.writing.set(self.writing.get() || goes_on);
+        Ok(())
+    }
+
+    /// Stores the size that was reached; if `last`, also that nobody writes any more, unless somebody has begun to.
+    ///
+    /// A transactional container keeps the mark. It does not know who has a file open, and other processes of a job may still write.
+    pub(crate) async fn store_size(&self, last: bool) -> Result<(), FsError> {
+        let has_written = self.end.get() > 0 || self.writing.get();
+        let tidies = last && self.is_marked.get() && self.shared.is_timed();
+        if !(has_written || tidies) || self.place.borrow().is_none() {
+            return Ok(());
+        }
+        match self.store_reached_size(last).await {
+            // Who has only read tidies up behind others, if he can. Else readers ask the array, which is right too.
+            Err(_) if !has_written => Ok(()),
+            stored => stored,
+        }
+    }
+
+    async fn store_reached_size(&self, last: bool) -> Result<(), FsError> {
+        if self.shared.is_timed() {
+            let _one = self.marking.acquire().await;
+            let reached = self.end.replace(0);
+            let changed = reached > 0;
+            // Who begins to write from here on finds the mark taken back, and waits to set it again.
+            let ends = last && self.writes.get() == 0;
+            if ends {
+                self.writing.set(false);
+            }
+            return match self.store_size_timed(changed, ends, self.user()).await {
+                // Its entry has gone; what was written is where it was written.
+                Err(FsError::NotFound(_)) => Ok(()),
+                Err(error) => {
+                    // Whoever syncs next must not take it for stored.
+                    self.end.set(self.end.get().max(reached));
+                    Err(error)
+                }
+                Ok(()) => Ok(()),
+            };
+        }
+        let (place, turn) = self.lock().await?;
+        self.store_size_in(&place, &turn).await
+    }
+
+    async fn store_size_in(&self, place: &Place<T>, turn: &Turn) -> Result<(), FsError> {
+        let end = self.end.get();
+        let content = self.content(place, turn.epoch(), &CONTENT[..4]).await?;
+        // Somebody else may have written before this handle was opened, and died.
+        // While a write is under way the array's size is not final.
+        let reached = if content.writing && self.writes.get() == 0 {
+            self.exact_size(&content).await?
+        } else {
+            content.size
+        };
+        let size = reached.max(end).to_le_bytes();
+        let now = self.shared.now().to_le_bytes();
+        let records: [Record<'_>; 3] = [(akey::SIZE, &size), (akey::MTIME, &now), (akey::CTIME, &now)];
+        place.document.update(turn.epoch(), &place.dkey, &records).await?;
+        // A write that has ended meanwhile is stored next time.
+        if self.end.get() == end {
+            self.end.set(0);
+        }
+        Ok(())
+    }
+}
+
+/// Cuts or extends a file; the caller holds the lock of its name.
+pub(crate) async fn truncate<T: Store>(
+    parent: &Directory<T>,
+    turn: &Turn,
+    name: &[u8],
+    inode: &Inode,
+    size: u64,
+) -> Result<(), FsError> {
+    if size > FILE_BYTES_MAX {
+        return Err(FsError::TooLarge(shown(name)));
+    }
+    let shared = &parent.shared;
+    let document: &Document<T> = &parent.document;
+    let first_block = shared.first_block();
+    let current = parent.exact(inode.clone()).await?.size;
+    let cuts_array = size < current && (inode.writing || current > first_block);
+    let stored = document.fetch(turn.epoch(), name, &[akey::DATA]).await?;
+    let mut first = stored.into_iter().next().and_then(Fetched::value).unwrap_or_default();
+    let bytes = size.to_le_bytes();
+    let mut records: Vec<Record<'_>> = vec![(akey::SIZE, &bytes)];
+    if size < first.len() as u64 {
+        first.truncate(size as usize);
+        records.push((akey::DATA, &first));
+    }
+    // Writing comes first, because it may find no space; removing may use what is kept in reserve.
+    let array = cuts_array.then(|| Array::open(&shared.targets, inode.object)).transpose()?;
+    let steps = cuts_array.then(|| turn.begin_steps(format!("truncating {}", shown(name))));
+    if let Err(error) = document.update(turn.epoch(), name, &records).await {
+        if let Some(steps) = steps
+            && error.nothing_changed()
+        {
+            steps.end();
+        }
+        return Err(error.into());
+    }
+    if let (Some(steps), Some(array)) = (steps, array) {
+        array.punch_range(turn.epoch(), size.max(first_block), ARRAY_BYTES_MAX).await?;
+        steps.end();
+    }
+    let open = shared.open_files.borrow().get(&(parent.object(), name.to_vec())).and_then(Weak::upgrade);
+    if let Some(open) = open {
+        open.end.set(open.end.get().min(size));
+    }
+    Ok(())
+}
