@@ -10,14 +10,10 @@ folder=$(mktemp -d)
 root=$folder/root
 clean_up() {
     local code=$?
-    if [ "$code" != 0 ]; then tail -20 "$folder"/*.log "$root/var/log/daos-engine.log" >&2 || true; fi
+    if [ "$code" != 0 ]; then tail -20 "$folder"/*.log >&2 || true; fi
     if [ -n "$system" ]; then
         [ "$code" = 0 ] || inside journalctl --no-pager --lines 20 --unit daos-engine >&2 || true
         kill -s RTMIN+4 "$system" && wait "$container" || true
-    else
-        kill "$(cat "$root/run/daos-engine.pid" 2>/dev/null)" 2>/dev/null && sleep 2
-        umount --lazy "$root/srv/home" 2>/dev/null || true
-        umount --recursive --lazy "$root/proc" "$root/sys" "$root/dev" 2>/dev/null || true
     fi
     rm -rf --one-file-system "$folder"
     exit "$code"
@@ -50,28 +46,7 @@ until system=$(pgrep --parent $container) && inside systemctl is-active --quiet 
     sleep 0.1
     kill -0 $container 2>/dev/null || break
 done
-if [ -z "$system" ]; then
-    echo "systemd does not boot in a container here: the engine is started by the command of its unit"
-    for name in proc sys dev; do mount --rbind "/$name" "$root/$name"; done
-    inside() { chroot "$root" "${clean[@]}" "$@"; }
-    cat >"$root/usr/local/bin/systemctl" <<'SCRIPT'
-#!/bin/sh
-set -e
-unit=$3
-case "$1 $2" in
-"enable --now")
-    command=$(sed -n 's/^ExecStart=//p' "/lib/systemd/system/$unit.service")
-    setsid setpriv --reuid daos --regid daos --init-groups $command </dev/null >>"/var/log/$unit.log" 2>&1 &
-    echo $! >"/run/$unit.pid"
-    ;;
-"disable --now")
-    kill "$(cat "/run/$unit.pid")"
-    while kill -0 "$(cat "/run/$unit.pid")" 2>/dev/null; do sleep 0.1; done
-    ;;
-esac
-SCRIPT
-    chmod +x "$root/usr/local/bin/systemctl"
-fi
+if [ -z "$system" ]; then echo "this check needs systemd-nspawn, and systemd did not boot in its container" >&2 && exit 1; fi
 install_new() { inside apt-get install -y -qq --no-install-recommends $(cd "$root" && ls packages/*.deb | sed 's,^,/,') >>"$folder/apt.log" 2>&1; }
 
 # What a newcomer types. Each line of the answers gets its time.
@@ -88,23 +63,17 @@ inside dmg system init
 inside systemctl enable --now daos-engine
 until inside daos filesystem cat daos://tank/home/greeting >/dev/null 2>&1; do sleep 0.1; done
 inside daos filesystem copy --src /etc --dst daos://tank/home/etc >/dev/null
-if [ -n "$system" ]; then
-    # The engine and a mount run while they are upgraded.
-    inside systemctl enable --now dfuse@tank-home
-    before=$(inside systemctl show --property MainPID daos-engine)
-else
-    inside systemctl disable --now daos-engine
-fi
+# The engine and a mount run while they are upgraded.
+inside systemctl enable --now dfuse@tank-home
+before=$(inside systemctl show --property MainPID daos-engine)
 rm "$root"/packages/*
 cp "$folder"/new/*.deb "$root/packages"
 install_new
 [ "$(inside dpkg-query -W -f '${Version}' daos-server)" = 0.1.0+2 ]
-if [ -n "$system" ]; then
-    [ "$(inside systemctl show --property MainPID daos-engine)" != "$before" ]
-    [ "$(inside cat /mnt/daos/tank/home/greeting)" = hello ]
-    inside systemctl disable --now dfuse@tank-home
-    inside test ! -e /mnt/daos/tank/home/greeting
-fi
+[ "$(inside systemctl show --property MainPID daos-engine)" != "$before" ]
+[ "$(inside cat /mnt/daos/tank/home/greeting)" = hello ]
+inside systemctl disable --now dfuse@tank-home
+inside test ! -e /mnt/daos/tank/home/greeting
 inside systemctl enable --now daos-engine
 until inside dmg pool list >/dev/null 2>&1; do sleep 0.1; done
 inside daos filesystem copy --src daos://tank/home/etc --dst /root/etc >/dev/null
