@@ -76,6 +76,7 @@ FULL = [
     step("33-examples", Lane.WAITS),
     step("49-fuzz", Lane.COMPUTES),
     step("50-asan", Lane.COMPUTES),
+    step("30-sim", Lane.COMPUTES, "more"),
     step("36-chaos", Lane.ALONE),
     step("42-page", Lane.ALONE),
     step("40-bench", Lane.ALONE),
@@ -119,9 +120,10 @@ class Runner:
     def run(self, check: Check) -> bool:
         """Runs one check, and prints how it ended."""
         log = LOGS / f"{check.name.strip('/').replace('/', '-').replace(' ', '-')}.log"
-        nice = ("nice", "-n", "19") if check.lane is Lane.COMPUTES else ()
+        # Not `nice`: a process that wakes up preempts only the idle class at once, and waits for the time slice of any other.
+        idle = ("chrt", "--idle", "0") if check.lane is Lane.COMPUTES else ()
         # `timeout` makes the process group, and passes signals on to all of it.
-        command = ["timeout", "--verbose", f"--kill-after={CLEANUP_SECONDS}", str(TIMEOUT_SECONDS), *nice, *check.command]
+        command = ["timeout", "--verbose", f"--kill-after={CLEANUP_SECONDS}", str(TIMEOUT_SECONDS), *idle, *check.command]
         begun = time.monotonic()
         with self.lock, log.open("wb") as output:
             if self.interrupted:

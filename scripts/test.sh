@@ -26,9 +26,6 @@ fi
 scripts/install.sh fuse3 git iproute2 procps
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
 if [ "$extent" = full ]; then cargo +nightly --version &>/dev/null || rustup toolchain install nightly --profile minimal; fi
-# A clean checkout builds everything once: what would make the next build quicker only costs time.
-# One unit for each crate: otherwise the body of an async function is compiled anew in every unit that calls it.
-if [ -n "${CI:-}" ]; then export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=1; fi
 
 step() {
     echo

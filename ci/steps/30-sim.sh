@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | canaries]  (all three if left out)
+# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | more | canaries]  (all if left out)
 #
-# Seeds 0 to 200 must break no rule, nor 300 seeds with several engines. The same seed must give the same hash twice. Planted bugs must
+# Seeds 0 to 200 must break no rule, nor 200 seeds with several engines, nor 300 more. The same seed must give the same hash twice. Planted bugs must
 # be found.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 programs=$(scripts/build.sh dev)
 sim() { "$programs/sim" "$@"; }
 
-for part in ${1:-engine cluster canaries}; do
+for part in ${1:-engine cluster more canaries}; do
     case $part in
     engine)
         sim --first 0 --seeds 201
@@ -16,11 +16,12 @@ for part in ${1:-engine cluster canaries}; do
         ;;
     cluster)
         # In parts: some 20 MB of a run with several engines are given back only when the program ends.
-        for first in 0 100 200; do sim --cluster --first "$first" --seeds 100; done
+        for first in 0 100; do sim --cluster --first "$first" --seeds 100; done
         sim --cluster --first 0 --seeds 5 --twice
         ;;
+    more) for first in 200 300 400; do sim --cluster --first "$first" --seeds 100; done ;;
     # A canary that stays silent means that the checkers see nothing.
     canaries) sim --seeds 1000 --canary ;;
-    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | canaries]" >&2 && exit 2 ;;
+    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | more | canaries]" >&2 && exit 2 ;;
     esac
 done
