@@ -125,22 +125,26 @@ fn rate(
     call: impl Fn(usize, usize) -> io::Result<()> + Sync,
 ) -> io::Result<f64> {
     let each = calls.div_ceil(callers);
-    let (barrier, call) = (&Barrier::new(callers + 1), &call);
+    let (barrier, call) = (&Barrier::new(callers), &call);
     thread::scope(|scope| {
         let threads: Vec<_> = (0..callers)
             .map(|caller| {
                 scope.spawn(move || {
                     barrier.wait();
-                    (0..each).try_for_each(|count| call(caller, count))
+                    // Each caller reads the clock: a thread that only watches may get a CPU after the work is done.
+                    let start = Instant::now();
+                    (0..each).try_for_each(|count| call(caller, count)).map(|()| start..Instant::now())
                 })
             })
             .collect();
-        barrier.wait();
-        let start = Instant::now();
-        for thread in threads {
-            thread.join().expect("a caller does not panic")?;
-        }
-        Ok((each * callers) as f64 / start.elapsed().as_secs_f64())
+        let spans = threads.into_iter().map(|thread| thread.join().expect("a caller does not panic"));
+        let all = spans
+            .reduce(|one, other| {
+                let (one, other) = (one?, other?);
+                Ok(one.start.min(other.start)..one.end.max(other.end))
+            })
+            .expect("there is a caller")?;
+        Ok((each * callers) as f64 / (all.end - all.start).as_secs_f64())
     })
 }
 
@@ -222,4 +226,26 @@ fn streamed(place: &Path, mib: usize) -> io::Result<Rates> {
 fn forget(what: &[u8]) -> bool {
     rustix::fs::sync();
     fs::write("/proc/sys/vm/drop_caches", what).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use super::*;
+
+    /// The clock once started after the callers had finished, which gave 200 million `stat`s a second.
+    #[test]
+    fn a_rate_covers_all_calls() {
+        for _ in 0..200 {
+            let times = Mutex::new(Vec::new());
+            let note = |_, _| {
+                times.lock().unwrap().push(Instant::now());
+                Ok(())
+            };
+            let seconds = 64.0 / rate(16, 64, note).unwrap();
+            let times = times.into_inner().unwrap();
+            assert!(seconds >= (times[63] - times[0]).as_secs_f64() * 0.999);
+        }
+    }
 }
