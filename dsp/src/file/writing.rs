@@ -126,7 +126,7 @@ impl<T: Store> OpenFile<T> {
             return Ok(());
         }
         match self.store_reached_size(last).await {
-            // Who has only read tidies up behind others, if he can. Else readers ask the array, which is right too.
+            // A reader need not store the size that other writers left. Later readers then ask the array.
             Err(_) if !has_written => Ok(()),
             stored => stored,
         }
@@ -137,7 +137,7 @@ impl<T: Store> OpenFile<T> {
             let _one = self.marking.acquire().await;
             let reached = self.end.replace(0);
             let changed = reached > 0;
-            // Who begins to write from here on finds the mark taken back, and waits to set it again.
+            // A write that begins from here on finds the mark cleared, and waits to set it again.
             let ends = last && self.writes.get() == 0;
             if ends {
                 self.writing.set(false);
@@ -146,7 +146,7 @@ impl<T: Store> OpenFile<T> {
                 // Its entry has gone; what was written is where it was written.
                 Err(FsError::NotFound(_)) => Ok(()),
                 Err(error) => {
-                    // Whoever syncs next must not take it for stored.
+                    // The next sync has to store this size.
                     self.end.set(self.end.get().max(reached));
                     Err(error)
                 }
