@@ -55,7 +55,7 @@ pub fn vos_status(error: &VosError) -> Status {
         VosError::EpochGone { .. } => Status::EPOCH_GONE,
         VosError::NoSpace(_) => Status::NO_SPACE,
         VosError::LogFull => Status::BUSY,
-        VosError::Unavailable(_) => Status::TRY_AGAIN,
+        VosError::Unavailable(_) | VosError::Repairing | VosError::NotResident => Status::TRY_AGAIN,
         VosError::ReadOnly => Status::READ_ONLY,
         VosError::BadChecksum { .. } => Status::BAD_CHECKSUM,
         VosError::Corrupt { .. } | VosError::UnknownFormat { .. } | VosError::Damaged(_) => Status::CORRUPT,

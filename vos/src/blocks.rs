@@ -19,10 +19,10 @@ use std::{
 
 use daos_types::Checksum;
 use daos_umem::{
-    Sealed, Transaction,
+    Heap, Sealed, Series, Store, Transaction,
     space::{Extent, Freed, Reservation as Room, SpaceMap},
 };
-use daos_xstream::{BLOCK_BYTES, Durability, Env, IoBuffer, Media, MediaError, MediaFile, sync::Semaphore};
+use daos_xstream::{BLOCK_BYTES, Durability, Env, IoBuffer, MediaError, MediaFile, sync::Semaphore};
 
 use crate::{
     Checksums, Error, FarBlocks, FarPlace, FarTier, Purpose,
@@ -37,11 +37,13 @@ const TRIM_BLOCKS: u64 = 16 << 10;
 
 /// The block tier of a pool.
 pub(crate) struct BlockTier<E: Env> {
-    file: <E::Media as Media>::File,
+    pub series: Series<E>,
     pub space: Rc<RefCell<SpaceMap>>,
     failed: Cell<bool>,
     /// Held while something is mended: chunks share blocks, and each mending writes whole ones.
     mending: Rc<Semaphore>,
+    /// Held while the tier grows.
+    pub growing: Rc<Semaphore>,
     /// Mendings that have ended.
     mendings: Cell<u64>,
 }
@@ -80,6 +82,9 @@ impl Reservation {
 
     pub fn published(&self) {
         self.0.published.set(true);
+        if let Some(room) = self.0.room.take() {
+            self.0.space.borrow_mut().published(room);
+        }
     }
 }
 
@@ -96,7 +101,7 @@ impl UnderWay {
 impl Drop for UnderWay {
     fn drop(&mut self) {
         if let Some(reservation) = &self.0 {
-            reservation.published();
+            reservation.0.published.set(true);
         }
     }
 }
@@ -284,9 +289,10 @@ impl BlockRef {
     /// Reads the blocks of all chunks; gives where they begin, too.
     async fn read<E: Env>(&self, tier: &BlockTier<E>, verify: bool) -> Result<(u64, IoBuffer), Error> {
         let (start, length) = self.blocks()?;
+        let (file, place) = tier.series.locate(start);
         let (first, mendings) = ((self.position - start) as usize, tier.mendings.get());
         let read = async |buffer| {
-            let (buffer, result) = tier.file.read(start, buffer).await;
+            let (buffer, result) = file.read(place, buffer).await;
             let damage = if verify { self.damaged_chunk(first, buffer.as_slice()) } else { None };
             (buffer, result, damage)
         };
@@ -303,7 +309,7 @@ impl BlockRef {
             let (chunks, is_read) = (self.clone(), result.is_ok());
             let choose = move |own: &mut [u8], copy: &[u8]| chunks.choose(first, own, copy, is_read);
             let is_mended;
-            (buffer, is_mended) = tier.file.mend(start, buffer, Rc::new(choose)).await;
+            (buffer, is_mended) = file.mend(place, buffer, Rc::new(choose)).await;
             if !is_mended {
                 result.map_err(from_media)?;
                 let position = start + damage.unwrap_or(first) as u64;
@@ -313,7 +319,7 @@ impl BlockRef {
             // A copy that was made since the damage came has it too. It lacks whole blocks if they could not be read.
             let whole: usize = self.chunks.iter().map(|&(length, _)| length as usize).sum();
             let right = if is_read { first..first + whole } else { 0..buffer.len() };
-            (buffer, _) = tier.file.compare_copies(start, buffer, right).await;
+            (buffer, _) = file.compare_copies(place, buffer, right).await;
         }
         Ok((start, buffer))
     }
@@ -357,8 +363,8 @@ impl BlockRef {
             let (start, blocks) = read.map_err(|error| damage.clone().unwrap_or(error))?;
             // Its first and last block may hold bytes of others, which nobody has verified here.
             let own = part.bytes_of_tier();
-            tier.file
-                .compare_copies(start, blocks, (own.start - start) as usize..(own.end - start) as usize)
+            let (file, place) = tier.series.locate(start);
+            file.compare_copies(place, blocks, (own.start - start) as usize..(own.end - start) as usize)
                 .await;
         }
         Ok(())
@@ -377,8 +383,9 @@ impl BlockRef {
         let mut is_same = true;
         while start < last {
             buffer.set_len((last - start).min(VERIFY_BYTES) as usize);
+            let (file, place) = tier.series.locate(start);
             let result;
-            (buffer, result) = tier.file.read(start, buffer).await;
+            (buffer, result) = file.read(place, buffer).await;
             result.map_err(from_media)?;
             let mut at = self.position.saturating_sub(start).min(buffer.len() as u64) as usize;
             loop {
@@ -398,7 +405,7 @@ impl BlockRef {
             }
             if is_same {
                 let differs;
-                (buffer, differs) = tier.file.compare_copies(start, buffer, 0..0).await;
+                (buffer, differs) = file.compare_copies(place, buffer, 0..0).await;
                 is_same = !differs;
             }
             start += buffer.len() as u64;
@@ -408,13 +415,21 @@ impl BlockRef {
 }
 
 impl<E: Env> BlockTier<E> {
-    pub fn new(file: <E::Media as Media>::File, space: SpaceMap) -> Self {
-        let (space, mending) = (Rc::new(RefCell::new(space)), Semaphore::new(1));
-        Self { file, space, failed: Cell::new(false), mending, mendings: Cell::new(0) }
+    pub fn new(series: Series<E>, space: SpaceMap) -> Self {
+        let (space, mending, growing) = (Rc::new(RefCell::new(space)), Semaphore::new(1), Semaphore::new(1));
+        let tier = Self { series, space, failed: Cell::new(false), mending, growing, mendings: Cell::new(0) };
+        tier.note_files();
+        tier
+    }
+
+    /// Keeps extents from reaching across two files.
+    pub fn note_files(&self) {
+        let seams = self.series.files().into_iter().map(|(start, _)| start / BLOCK);
+        self.space.borrow_mut().set_seams(seams.collect());
     }
 
     /// Lets blocks be handed out again whose frees are settled at `persisted` and unseen by readers.
-    pub fn reclaim(&self, store: &daos_umem::Store<E>, pins: &Pins) {
+    pub fn reclaim(&self, store: &Store<E>, pins: &Pins) {
         let persisted = store.persisted_position();
         let up_to = pins.oldest().map_or(persisted, |seen| seen.min(persisted));
         if let Some(proof) = store.is_persisted(up_to) {
@@ -422,13 +437,10 @@ impl<E: Env> BlockTier<E> {
         }
     }
 
-    /// Takes room for `bytes` bytes. `charge` blocks have to stay free: the far tier counts as those.
-    pub fn reserve(&self, bytes: u64, charge: u64) -> Option<Reservation> {
-        let (mut space, count) = (self.space.borrow_mut(), bytes.div_ceil(BLOCK));
-        if space.free_blocks().saturating_sub(charge) < count {
-            return None;
-        }
-        Some(self.reservation(Some(space.reserve(count)?), None))
+    /// Takes `count` blocks in a row.
+    pub fn reserve(&self, heap: &Heap, count: u64) -> Result<Option<Reservation>, Error> {
+        let room = self.space.borrow_mut().reserve(heap, count).map_err(from_heap)?;
+        Ok(room.map(|room| self.reservation(Some(room), None)))
     }
 
     /// Holds room here, or far blocks, until a record names them.
@@ -438,16 +450,25 @@ impl<E: Env> BlockTier<E> {
     }
 
     /// Gives the device those of these blocks that are free.
-    pub async fn trim(&self, mut blocks: Range<u64>) -> Result<(), Error> {
+    pub async fn trim(&self, store: &Store<E>, mut blocks: Range<u64>) -> Result<(), Error> {
         loop {
             // Writers have to find room meanwhile.
             let most = (self.space.borrow().free_blocks() / 16).clamp(1, TRIM_BLOCKS);
-            let Some(room) = self.space.borrow_mut().reserve_within(blocks.clone(), most) else {
-                return Ok(());
+            // A step looks at one page of the bitmap.
+            let end = blocks.end.min(self.space.borrow().block_count());
+            let some = blocks.start..end.min(blocks.start.saturating_add(BLOCK * 8));
+            let reserve = || self.space.borrow_mut().reserve_within(&store.heap(), some.clone(), most);
+            let Some(room) = store.walk(reserve).await.map_err(from_heap)? else {
+                blocks.start = some.end;
+                match some.end < end {
+                    true => continue,
+                    false => return Ok(()),
+                }
             };
             let Extent { start, count } = room.extent();
             let under_way = UnderWay(Some(self.reservation(Some(room), None)));
-            self.file.discard(start * BLOCK, count * BLOCK).await.map_err(from_media)?;
+            let (file, place) = self.series.locate(start * BLOCK);
+            file.discard(place, count * BLOCK).await.map_err(from_media)?;
             drop(under_way.ended());
             blocks.start = start + count;
         }
@@ -475,7 +496,8 @@ impl<E: Env> BlockTier<E> {
         buffer.set_len(padded);
         buffer.as_mut_slice()[length..].fill(0);
         let under_way = UnderWay(Some(reservation));
-        let (mut buffer, result) = self.file.write(position, buffer, Durability::Durable).await;
+        let (file, place) = self.series.locate(position);
+        let (mut buffer, result) = file.write(place, buffer, Durability::Durable).await;
         let reservation = under_way.ended();
         buffer.set_len(length);
         let length = length as u64;

@@ -202,7 +202,7 @@ impl<E: Env> Container<E> {
         change: impl FnOnce(&mut Editor<'_, '_>) -> Result<R, Error>,
     ) -> Result<(R, Sealed), Error> {
         let pool = &self.0.pool.0;
-        let mut heap = pool.store.heap_mut();
+        let mut heap = self.0.pool.heap_to_change()?;
         let mut cache = pool.cache.borrow_mut();
         let space = pool.blocks.as_ref().map(|blocks| blocks.space.borrow());
         let mut tx = heap.begin();

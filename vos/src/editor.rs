@@ -131,7 +131,7 @@ impl<'t, 'h> Editor<'t, 'h> {
                 Some(place) => regions::mark(self.tx, place, extent.1, false)?,
                 None => self.freed.push(blocks::free(space, self.tx, extent)?),
             }
-            if regions::root_of(self.heap())?.is_some() {
+            if self.heap().shared_bytes() > 0 || regions::root_of(self.heap())?.is_some() {
                 self.cache.leftovers.note(extent.0, extent.1);
             }
         }

@@ -43,6 +43,10 @@ pub enum Error {
     /// The log is full for the moment. Retry after [`crate::Pool::log_space`].
     #[error("the log is full for the moment")]
     LogFull,
+    /// A page of the heap is not in memory. Only work within [`crate::Pool::attempt`], [`crate::Pool::paged`] or
+    /// [`crate::Pool::paged_cold`] meets this, and its caller never does.
+    #[error("a page of the heap is not in memory")]
+    NotResident,
     /// The change is larger than the log takes in one piece. A retry cannot help; smaller steps do.
     #[error("the change is larger than the log takes in one piece")]
     TooLarge,
@@ -68,6 +72,9 @@ pub enum Error {
     /// The data lies on the far tier, and cannot be had now. A retry helps when its keeper reaches it again.
     #[error("this data lies on other engines: {0}")]
     Unavailable(&'static str),
+    /// A page of the heap is damaged, and a copy of it is being looked for. A retry helps.
+    #[error("a damaged page of the heap is being repaired; try again")]
+    Repairing,
     /// A structure on media is not what the format says. The target should be taken out of service.
     #[error("corrupt {place} at {position:#x}")]
     Corrupt {
@@ -91,6 +98,9 @@ pub enum Error {
     Heap(String),
 }
 
+/// The place that [`Error::BadChecksum`] names for a page of the heap that is damaged in all copies.
+pub const DAMAGED_PAGE: &str = "a page of the heap";
+
 /// What an error of the heap means here.
 #[cold]
 pub(crate) fn from_heap(error: HeapError) -> Error {
@@ -100,6 +110,9 @@ pub(crate) fn from_heap(error: HeapError) -> Error {
         | HeapError::Misaligned(position)
         | HeapError::NotAllocated(position)
         | HeapError::DamagedTable(position) => Error::Corrupt { place: "heap", position },
+        HeapError::NotResident(_) => Error::NotResident,
+        HeapError::Repairing(_) => Error::Repairing,
+        HeapError::DamagedPage(position) => Error::BadChecksum { place: DAMAGED_PAGE, position },
         HeapError::LogFull => Error::LogFull,
         HeapError::TransactionTooLarge => Error::TooLarge,
         HeapError::ReadOnly => Error::ReadOnly,

@@ -95,6 +95,8 @@ pub struct Usage {
     pub block_bytes: u64,
     /// Of these, free.
     pub block_bytes_free: u64,
+    /// Bytes that arena and block tier share; 0 if each has a fixed size. Otherwise each of them counts all free bytes as its own.
+    pub shared_bytes: u64,
     /// Containers.
     pub containers: u64,
 }

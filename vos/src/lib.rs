@@ -36,12 +36,14 @@ mod fetched;
 mod groups;
 mod keys;
 mod memory;
+mod paging;
 mod past;
 mod pool;
 mod read;
 mod records;
 mod scrub;
 mod slices;
+mod space;
 mod sweep;
 #[cfg(test)]
 mod testing;
@@ -55,8 +57,11 @@ mod write;
 
 pub use blocks::{BlockRef, StoredExtent};
 pub use container::{ArrayKeys, Batch, Census, Container};
-pub use daos_umem::{FrameInfo, Inspection, MediaInspection, MediaKind, Persisted, Sealed, WalInspection};
-pub use error::Error;
+pub use daos_umem::{
+    CacheUsage, FrameInfo, Inspection, MediaInspection, MediaKind, Missed, PageCache, Persisted, Sealed,
+    WalInspection,
+};
+pub use error::{DAMAGED_PAGE, Error};
 pub use extents::EndSearch;
 pub use far::{FarBlocks, FarPlace, FarTier, FarWork, Movable, MoveAnchor, Purpose, RegionShape};
 pub use fetched::{
@@ -66,6 +71,7 @@ pub use fetched::{
 pub use pool::{Pool, PoolOptions};
 pub use read::FetchRequest;
 pub use scrub::{ScrubCounters, ScrubRate};
+pub use space::POOL_BYTES_MAX;
 pub use update::{
     ARRAY_BYTES_MAX, AkeyData, AkeyUpdate, Checksums, Conflict, ExtentData, ExtentUpdate, INLINE_BYTES_MAX,
     KeyUpdate, Punch, Update, Value,

@@ -20,6 +20,12 @@ pub(crate) fn prefetch(heap: &Heap, offset: u64, lines: u64) {
     heap.prefetch(Off::<u8>::new(offset), lines);
 }
 
+/// Says that a record will be read soon: see [`Heap::expect`].
+#[inline]
+pub(crate) fn expect(heap: &Heap, offset: u64) {
+    heap.expect(Off::<u8>::new(offset));
+}
+
 #[inline]
 pub(crate) fn write<T: Durable>(tx: &mut Transaction<'_>, offset: u64, value: &T) -> Result<(), Error> {
     tx.set(Off::new(offset), value).map_err(from_heap)

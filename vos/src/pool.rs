@@ -9,21 +9,20 @@ use std::{
 
 use daos_types::{Checksum, ObjectId};
 use daos_umem::{
-    Heap, Inspection, MediaKind, Off, Persisted, Sealed, Store, StoreOptions, Transaction,
+    Heap, Inspection, MediaKind, Off, PageCache, Persisted, Sealed, Series, Store, StoreOptions, Transaction,
     space::{SpaceMap, SpaceRoot},
 };
-use daos_xstream::{BLOCK_BYTES, Bug, Env, IoBuffer, Media, OpenOptions, Rng, Spawn, open_alone};
+use daos_xstream::{BLOCK_BYTES, Bug, Env, IoBuffer, Media, OpenOptions, Rng, Spawn};
 use uuid::Uuid;
 use zerocopy::IntoBytes;
 
 use crate::{
-    BlockRef, Checksums, Container, Error, FarTier, LogUsage, Purpose, StoredExtent, Usage,
+    BlockRef, Checksums, Container, Error, FarTier, LogUsage, Purpose, StoredExtent,
     blocks::{BlockTier, Pins},
     editor::Cache,
     error::{from_heap, from_media, from_store, not_persisted},
-    extents,
-    far::regions,
-    memory,
+    extents, memory,
+    past::Past,
     records::{
         ContainerRecord, Containers, Counts, POOL_MAGIC, POOL_VERSION, POOL_VERSION_NEWEST,
         POOL_VERSION_OLDEST, PoolRoot,
@@ -47,10 +46,6 @@ pub struct PoolOptions {
     pub block_bytes: u64,
 }
 
-/// The part of the arena (and the least) that only punches, discards, aggregation and destruction may use: a pool that
-/// updates have filled can still be emptied.
-const RESERVE_PART: u64 = 64;
-const RESERVE_BYTES_MIN: u64 = 128 << 10;
 /// Bytes of the far tier that the scrubber reads in one piece.
 const FAR_VERIFY_BYTES: u64 = 1 << 20;
 
@@ -87,6 +82,25 @@ impl<E: Env> Clone for Pool<E> {
 impl<E: Env> Pool<E> {
     /// Makes a pool in `directory` of the world's media, and opens it. Durable on return.
     pub async fn create(env: &E, directory: &str, options: PoolOptions) -> Result<Self, Error> {
+        Self::create_in(env, directory, options, None).await
+    }
+
+    /// As [`create`](Self::create), and then as [`open_cached`](Self::open_cached).
+    pub async fn create_cached(
+        env: &E,
+        directory: &str,
+        options: PoolOptions,
+        cache: &PageCache,
+    ) -> Result<Self, Error> {
+        Self::create_in(env, directory, options, Some(cache)).await
+    }
+
+    async fn create_in(
+        env: &E,
+        directory: &str,
+        options: PoolOptions,
+        cache: Option<&PageCache>,
+    ) -> Result<Self, Error> {
         let PoolOptions { uuid, media, heap_bytes, log_bytes, block_bytes } = options;
         let block_bytes = block_bytes.next_multiple_of(BLOCK_BYTES as u64);
         if block_bytes > 0 {
@@ -98,9 +112,10 @@ impl<E: Env> Pool<E> {
             };
             env.media().open(&blocks_file(directory), open).await.map_err(from_media)?;
         }
-        let store = Store::create(env, directory, StoreOptions { uuid, media, heap_bytes, log_bytes })
-            .await
-            .map_err(from_store)?;
+        let store =
+            Store::create_in(env, directory, StoreOptions { uuid, media, heap_bytes, log_bytes }, cache)
+                .await
+                .map_err(from_store)?;
         {
             let mut heap = store.heap_mut();
             let mut tx = heap.begin();
@@ -128,9 +143,16 @@ impl<E: Env> Pool<E> {
     }
 
     /// Opens the pool in `directory`, and finishes the discards and destructions that a crash interrupted.
-    /// A pool of an older format is upgraded.
+    /// A pool of an older format is upgraded. Its whole heap is loaded, and stays in memory.
     pub async fn open(env: &E, directory: &str) -> Result<Self, Error> {
         let store = Store::open(env, directory).await.map_err(from_store)?;
+        Self::from_store(env, directory, store).await
+    }
+
+    /// As [`open`](Self::open), but pages of the heap are loaded when they are needed, within the budget of `cache`. A damaged page fails
+    /// only what lies on it. Use the pool within [`paged`](Self::paged): elsewhere the core stands still for each absent page.
+    pub async fn open_cached(env: &E, directory: &str, cache: &PageCache) -> Result<Self, Error> {
+        let store = Store::open_in(env, directory, Some(cache)).await.map_err(from_store)?;
         Self::from_store(env, directory, store).await
     }
 
@@ -196,12 +218,13 @@ impl<E: Env> Pool<E> {
     async fn from_store(env: &E, directory: &str, store: Store<E>) -> Result<Self, Error> {
         let pool = Self::attach(env, directory, store, true).await?;
         pool.raise_version().await?;
-        for (uuid, record) in pool.container_records()? {
-            let (discards, destroying) = {
-                let heap = pool.0.store.heap();
-                let record: &ContainerRecord = memory::read(&heap, record)?;
-                (record.discards, record.destroying)
+        for (uuid, record) in pool.paged(|| pool.container_records()).await? {
+            let read = || {
+                // So that nobody has to wait for them with a blocking read, also not for a copy of a damaged page.
+                let _ = Past::read(&pool.0.store.heap(), record);
+                memory::read::<ContainerRecord>(&pool.0.store.heap(), record).copied()
             };
+            let ContainerRecord { discards, destroying, .. } = pool.paged(read).await?;
             if destroying != 0 {
                 let _ = pool.container_destroy(uuid).await?;
             } else if discards != 0 {
@@ -213,7 +236,7 @@ impl<E: Env> Pool<E> {
 
     /// The pool in an open store; its block file is opened as by the only writer if `alone`.
     async fn attach(env: &E, directory: &str, store: Store<E>, alone: bool) -> Result<Self, Error> {
-        let (uuid, seed, root, space) = {
+        let read_root = || {
             let heap = store.heap();
             let off: Off<PoolRoot> = heap.root();
             let root: &PoolRoot = memory::read(&heap, off.raw())?;
@@ -228,26 +251,23 @@ impl<E: Env> Pool<E> {
                 0 => None,
                 bytes => Some((bytes, SpaceMap::open(&heap, space).map_err(from_heap)?)),
             };
-            (Uuid::from_bytes(root.uuid), root.seed, off.raw(), space)
+            Ok((Uuid::from_bytes(root.uuid), root.seed, off.raw(), space))
         };
-        let arena_bytes = store.heap().arena_bytes();
-        store.heap_mut().set_reserve((arena_bytes / RESERVE_PART).max(RESERVE_BYTES_MIN));
+        let (uuid, seed, root, space) = store.paged(read_root).await?;
         let blocks = match space {
             None => None,
             Some((bytes, space)) => {
-                let path = blocks_file(directory);
-                let file = match alone {
-                    true => open_alone(env, &path).await,
-                    false => env.media().open(&path, OpenOptions::default()).await,
-                };
-                let file = file.map_err(from_media)?;
-                if daos_xstream::MediaFile::size(&file) < bytes {
+                let series = Series::open(env, blocks_file(directory), alone).await.map_err(from_media)?;
+                if store.heap().shared_bytes() > 0 {
+                    series.open_to(bytes).await.map_err(from_media)?;
+                }
+                if series.bytes() < bytes {
                     return Err(Error::Corrupt { place: "size of the block file", position: bytes });
                 }
-                Some(BlockTier::new(file, space))
+                Some(BlockTier::new(series, space))
             }
         };
-        Ok(Self(Rc::new(Inner {
+        let pool = Self(Rc::new(Inner {
             env: env.clone(),
             store,
             uuid,
@@ -259,7 +279,9 @@ impl<E: Env> Pool<E> {
             generation: Cell::new(0),
             cache: RefCell::default(),
             slices: Slices::new(),
-        })))
+        }));
+        pool.open_space();
+        Ok(pool)
     }
 
     /// Writes over bytes of the arena, wherever they are; for fuzzers. False if they are not in it.
@@ -272,7 +294,11 @@ impl<E: Env> Pool<E> {
     #[cfg(any(test, feature = "fuzzing"))]
     pub fn arena_blocks(&self) -> Vec<(u64, u64)> {
         let mut blocks = Vec::new();
-        self.0.store.heap().for_each_block(&mut |offset, bytes| blocks.push((offset, bytes)));
+        self.0
+            .store
+            .heap()
+            .for_each_block(&mut |offset, bytes| blocks.push((offset, bytes)))
+            .expect("sound tables");
         blocks
     }
 
@@ -393,20 +419,8 @@ impl<E: Env> Pool<E> {
         let Some(blocks) = &self.0.blocks else {
             return (buffer, Err(Error::Invalid("the pool has no block tier")));
         };
-        let bytes = buffer.len() as u64;
-        blocks.reclaim(&self.0.store, &self.0.pins);
-        let promised = || self.far_tier().map_or(0, |tier| tier.promised_bytes() / BLOCK_BYTES as u64);
-        let reserve = || blocks.reserve(bytes, regions::charge(&self.0.store.heap()).ok()? + promised());
-        let mut reservation = reserve();
-        if reservation.is_none() && blocks.space.borrow().settling_blocks() > 0 {
-            if let Err(error) = self.flush().await {
-                return (buffer, Err(error));
-            }
-            blocks.reclaim(&self.0.store, &self.0.pins);
-            reservation = reserve();
-        }
-        match reservation {
-            Some(reservation) => {
+        match self.reserve_blocks(blocks, buffer.len().div_ceil(BLOCK_BYTES) as u64).await {
+            Ok(reservation) => {
                 let (buffer, stored) = blocks.write(reservation, buffer, chunk, checksums).await;
                 if blocks.has_failed() {
                     // A flush may have covered data of others whose own flush then reports success.
@@ -414,7 +428,7 @@ impl<E: Env> Pool<E> {
                 }
                 (buffer, stored)
             }
-            None => (buffer, Err(Error::NoSpace("block tier"))),
+            Err(error) => (buffer, Err(error)),
         }
     }
 
@@ -480,7 +494,7 @@ impl<E: Env> Pool<E> {
     /// Destroys a container with all it holds, in slices. What is not there is no error. Once this has begun (its first
     /// slice is durable) the container is gone; a crash does not bring it back.
     pub async fn container_destroy(&self, uuid: Uuid) -> Result<Sealed, Error> {
-        let Some(record) = self.find_container(&self.0.store.heap(), uuid)? else {
+        let Some(record) = self.paged(|| self.find_container(&self.0.store.heap(), uuid)).await? else {
             return Ok(self.0.store.heap().sealed());
         };
         let ((), sealed) = self.transaction(|tx| {
@@ -523,27 +537,6 @@ impl<E: Env> Pool<E> {
             }
         }
         Ok(found)
-    }
-
-    /// How the pool's space is used.
-    pub fn usage(&self) -> Result<Usage, Error> {
-        let heap = self.0.store.heap();
-        let (used, free) = heap.used_and_free();
-        let root: &PoolRoot = memory::read(&heap, self.0.root)?;
-        Ok(Usage {
-            arena_bytes: used + free,
-            arena_bytes_free: free,
-            block_bytes: root.block_bytes,
-            block_bytes_free: match &self.0.blocks {
-                None => 0,
-                Some(blocks) => {
-                    let used = blocks.space.borrow().used_blocks(&heap).map_err(from_heap)?;
-                    let used = used.saturating_add(regions::charge(&heap)?);
-                    root.block_bytes.saturating_sub(used.saturating_mul(BLOCK_BYTES as u64))
-                }
-            },
-            containers: root.container_count,
-        })
     }
 
     /// How the pool's log is used, and what it has done since the pool was opened.
@@ -602,7 +595,7 @@ impl<E: Env> Pool<E> {
         &self,
         change: impl FnOnce(&mut Transaction<'_>) -> Result<R, Error>,
     ) -> Result<(R, Sealed), Error> {
-        let mut heap = self.0.store.heap_mut();
+        let mut heap = self.heap_to_change()?;
         let mut tx = heap.begin();
         tx.use_reserve();
         let result = change(&mut tx)?;

@@ -52,7 +52,9 @@ pub(crate) const POOL_VERSION_OLDEST: u64 = 1;
 /// Version 2 with a far tier: the offset of a [`FarRoot`] follows the [`PoolRoot`].
 pub(crate) const POOL_VERSION_FAR: u64 = 3;
 /// Version 3 in which the note of a region may name its homes.
-pub(crate) const POOL_VERSION_NEWEST: u64 = 4;
+pub(crate) const POOL_VERSION_HOMES: u64 = 4;
+/// Version 4 in which heap and block tier share one space, and grow. The offset of the [`FarRoot`] may be 0.
+pub(crate) const POOL_VERSION_NEWEST: u64 = 5;
 
 /// Entry point of the far tier.
 #[derive(Clone, Copy, Debug, Default, FromBytes, IntoBytes, Immutable, KnownLayout)]

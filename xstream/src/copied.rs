@@ -103,6 +103,11 @@ pub trait Copier {
 
     /// Compares what the copy of `path` has at `offset` with these bytes, and writes those there that differ and are `right`.
     fn compare(&self, path: &str, offset: u64, bytes: IoBuffer, right: Range<usize>) -> Mending;
+
+    /// See [`MediaFile::awaits_resync`]. The file at `path` has `bytes` bytes.
+    fn awaits_resync(&self, _path: &str, _bytes: u64) -> Vec<Range<u64>> {
+        Vec::new()
+    }
 }
 
 /// The media of a world, and who copies their changes, if anybody does.
@@ -243,6 +248,18 @@ impl<F: MediaFile> MediaFile for CopiedFile<F> {
         buffer: IoBuffer,
     ) -> impl Future<Output = (IoBuffer, Result<(), MediaError>)> + 'static {
         self.own.read(offset, buffer)
+    }
+
+    fn read_blocking(&self, offset: u64, buffer: &mut IoBuffer) -> Result<(), MediaError> {
+        self.own.read_blocking(offset, buffer)
+    }
+
+    fn is_replicated(&self) -> bool {
+        self.copy.is_some()
+    }
+
+    fn awaits_resync(&self) -> Vec<Range<u64>> {
+        self.copy.as_ref().map(|copy| copy.copier.awaits_resync(&copy.path, self.size())).unwrap_or_default()
     }
 
     fn write(

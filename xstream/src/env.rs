@@ -95,6 +95,16 @@ pub enum Bug {
     ForgottenLevelling,
     /// Blocks that have decayed are copied over good ones.
     SpreadDecay,
+    /// Pages of a heap that have decayed are copied over good ones.
+    SpreadPage,
+    /// A page is evicted while a checkpoint is still writing it.
+    EarlyEviction,
+    /// Dirty pages start no checkpoint and slow no writer down.
+    UnlimitedDirtyPages,
+    /// A decayed page is written again from memory, although it is not resident.
+    BlankRenewal,
+    /// A damaged page keeps its heap from opening.
+    FatalPage,
     /// A client that connects gets a pool map which is only proposed.
     ProposedMap,
     /// A snapshot of a past epoch does not wait for an aggregation that is permitted already.

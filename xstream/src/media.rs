@@ -95,6 +95,11 @@ pub trait MediaFile: Clone + 'static {
         buffer: IoBuffer,
     ) -> impl Future<Output = (IoBuffer, Result<(), MediaError>)> + 'static;
 
+    /// As [`read`](Self::read), but the core stands still until the bytes are there. For the rare caller that cannot wait otherwise.
+    fn read_blocking(&self, _offset: u64, _buffer: &mut IoBuffer) -> Result<(), MediaError> {
+        Err(MediaError::Failed("this kind of media has no blocking read".to_owned()))
+    }
+
     /// Writes the buffer's bytes in use at `offset`.
     fn write(
         &self,
@@ -129,6 +134,16 @@ pub trait MediaFile: Clone + 'static {
         _right: std::ops::Range<usize>,
     ) -> impl Future<Output = (IoBuffer, bool)> + 'static {
         std::future::ready((bytes, false))
+    }
+
+    /// Whether changes of this file go to replicas, whether or not one can be reached now.
+    fn is_replicated(&self) -> bool {
+        false
+    }
+
+    /// The ranges that go to a replica before the next change in this file's folder. The owner verifies them first, so that no damage spreads.
+    fn awaits_resync(&self) -> Vec<std::ops::Range<u64>> {
+        Vec::new()
     }
 }
 

@@ -240,11 +240,14 @@ impl MediaFile for DiskFile {
         offset: u64,
         mut buffer: IoBuffer,
     ) -> impl Future<Output = (IoBuffer, Result<(), MediaError>)> + 'static {
-        let result = self.check(offset, buffer.len()).and_then(|()| {
-            let read = self.0.0.read_exact_at(buffer.as_mut_slice(), offset);
-            read.map_err(|error| MediaError::Failed(format!("reading at {offset:#x}: {error}")))
-        });
+        let result = self.read_blocking(offset, &mut buffer);
         ready((buffer, result))
+    }
+
+    fn read_blocking(&self, offset: u64, buffer: &mut IoBuffer) -> Result<(), MediaError> {
+        self.check(offset, buffer.len())?;
+        let read = self.0.0.read_exact_at(buffer.as_mut_slice(), offset);
+        read.map_err(|error| MediaError::Failed(format!("reading at {offset:#x}: {error}")))
     }
 
     fn write(

@@ -42,8 +42,7 @@ impl<E: Env> Container<E> {
     /// Forgets every change that `cookie` made in `range`: what they hid is visible again. Atomic across a crash: once the
     /// first slice is durable the rest is done when the pool is opened. Durable changes of others are not touched.
     pub async fn discard(&self, cookie: Cookie, range: EpochRange) -> Result<Sealed, Error> {
-        self.check()?;
-        let (found, sealed) = self.edit_reserved(|editor| epochs::begin_discard(editor, cookie, range))?;
+        let (found, sealed) = self.step(|editor| epochs::begin_discard(editor, cookie, range)).await?;
         if !found {
             return Ok(sealed);
         }
@@ -52,9 +51,7 @@ impl<E: Env> Container<E> {
 
     pub(crate) async fn finish_discards(&self) -> Result<Sealed, Error> {
         loop {
-            self.0.pool.between_slices().await?;
-            self.check()?;
-            let (more, sealed) = self.edit_slice(epochs::discard_slice)?;
+            let (more, sealed) = self.next_slice(epochs::discard_slice).await?;
             if !more {
                 return Ok(sealed);
             }
@@ -74,51 +71,73 @@ impl<E: Env> Container<E> {
         if range.high == Epoch::MAX {
             return Err(Error::Invalid("an aggregation ends at an epoch that can be written"));
         }
-        self.check()?;
         let pool = &self.0.pool;
-        {
-            let heap = pool.0.store.heap();
-            if range.is_empty() || Aggregation::of(&heap, self.0.record, range)?.is_none() {
-                return Ok(heap.sealed());
-            }
+        let plan = || self.check().and_then(|()| Aggregation::of(&pool.0.store.heap(), self.0.record, range));
+        if range.is_empty() {
+            return self.check().map(|()| pool.changed());
+        } else if pool.paged_cold(plan).await?.is_none() {
+            return Ok(pool.changed());
         }
         pool.between_slices().await?;
-        self.check()?;
-        let (begun, mut sealed) = self.edit_reserved(|editor| Aggregation::begin(editor, range))?;
+        let (begun, mut sealed) = self.step(|editor| Aggregation::begin(editor, range)).await?;
         let Some(aggregation) = begun else { return Ok(sealed) };
         // All handles are to know which epochs have gone.
         pool.0.generation.set(pool.0.generation.get() + 1);
         let (range, mut at) = (aggregation.range, Next::Change);
         while !matches!(at, Next::End) {
-            pool.between_slices().await?;
-            self.check()?;
-            let mut scratch = self.0.scratch.borrow_mut();
-            (at, sealed) = self.edit_slice(|editor, size| {
-                epochs::aggregate_slice(editor, at.clone(), range, size, &mut scratch)
-            })?;
+            let slice = |editor: &mut Editor<'_, '_>, size| {
+                epochs::aggregate_slice(editor, at.clone(), range, size, &mut self.0.scratch.borrow_mut())
+            };
+            (at, sealed) = self.next_slice(slice).await?;
         }
         if !aggregation.sweep {
             return Ok(sealed);
         }
         let mut sweep = Some(Sweep::new(range));
         while let Some(at) = sweep.take() {
-            pool.between_slices().await?;
-            self.check()?;
-            let mut scratch = self.0.scratch.borrow_mut();
-            (sweep, _) = self.edit_slice(|editor, size| at.slice(editor, None, size, &mut scratch))?;
+            let slice = |editor: &mut Editor<'_, '_>, size| {
+                at.slice(editor, None, size, &mut self.0.scratch.borrow_mut())
+            };
+            (sweep, _) = self.next_slice(slice).await?;
         }
-        self.edit_reserved(|editor| aggregation.swept(editor)).map(|((), sealed)| sealed)
+        self.step(|editor| aggregation.swept(editor)).await.map(|((), sealed)| sealed)
     }
 
-    /// One transaction of long work, made smaller until log and arena take it.
-    fn edit_slice<R>(
+    /// One transaction of long work, once its pages are in memory.
+    async fn step<R>(
+        &self,
+        mut change: impl FnMut(&mut Editor<'_, '_>) -> Result<R, Error>,
+    ) -> Result<(R, Sealed), Error> {
+        self.0.pool.cold_with_room(|| self.check().and_then(|()| self.edit_reserved(&mut change))).await
+    }
+
+    /// The next slice of long work, once others have had their turn and its pages are in memory.
+    async fn next_slice<R>(
         &self,
         mut slice: impl FnMut(&mut Editor<'_, '_>, SliceSize) -> Result<R, Error>,
     ) -> Result<(R, Sealed), Error> {
+        self.0.pool.between_slices().await?;
         let mut size = self.0.pool.0.slices.size();
+        self.0
+            .pool
+            .cold_with_room(|| self.check().and_then(|()| self.edit_slice(&mut size, &mut slice)))
+            .await
+    }
+
+    /// One transaction of long work, made smaller until log and arena take it. A slice that misses a page begins again, so it gets
+    /// smaller, too.
+    fn edit_slice<R>(
+        &self,
+        size: &mut SliceSize,
+        mut slice: impl FnMut(&mut Editor<'_, '_>, SliceSize) -> Result<R, Error>,
+    ) -> Result<(R, Sealed), Error> {
         loop {
-            match self.edit_reserved(|editor| slice(editor, size)) {
-                Err(error) => size = size.smaller(&error).ok_or(error)?,
+            match self.edit_reserved(|editor| slice(editor, *size)) {
+                Err(Error::NotResident) => {
+                    size.entries = size.entries.div_ceil(2);
+                    return Err(Error::NotResident);
+                }
+                Err(error) => *size = size.smaller(&error).ok_or(error)?,
                 done => return done,
             }
         }
@@ -129,7 +148,12 @@ impl<E: Env> Container<E> {
         let mut more = true;
         while more {
             self.0.pool.between_slices().await?;
-            more = is_there()? && self.edit_slice(destroy::slice)?.0;
+            let mut size = self.0.pool.0.slices.size();
+            more = self
+                .0
+                .pool
+                .cold_with_room(|| Ok(is_there()? && self.edit_slice(&mut size, destroy::slice)?.0))
+                .await?;
         }
         Ok(())
     }

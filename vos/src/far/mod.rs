@@ -117,7 +117,7 @@ impl Leftovers {
         }
     }
 
-    fn note_all(&mut self) {
+    pub fn note_all(&mut self) {
         self.stale.clear();
         self.stale.push_back(0..u64::MAX);
     }
@@ -156,7 +156,7 @@ impl<E: Env> Pool<E> {
         self.settle().await?;
         blocks.reclaim(&self.0.store, &self.0.pins);
         for range in stale {
-            blocks.trim(range).await?;
+            blocks.trim(&self.0.store, range).await?;
             self.between_slices().await?;
         }
         Ok(())

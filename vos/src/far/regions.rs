@@ -6,7 +6,7 @@
 //!
 //! * The bit of a block changes in the transaction that names or frees it.
 //! * The number of a region is never used again.
-//! * A pool gets [`POOL_VERSION_NEWEST`] with each note. So older software refuses only pools whose regions it cannot read.
+//! * A pool gets [`POOL_VERSION_HOMES`] with each note. So older software refuses only pools whose regions it cannot read.
 
 use std::{
     mem::offset_of,
@@ -22,7 +22,7 @@ use crate::{
     Error, Pool,
     error::from_heap,
     memory,
-    records::{FarRoot, POOL_VERSION_FAR, POOL_VERSION_NEWEST, PoolRoot, Region, Regions},
+    records::{FarRoot, POOL_VERSION_FAR, POOL_VERSION_HOMES, PoolRoot, Region, Regions},
     tree::{self, Bound, Probe},
 };
 
@@ -31,7 +31,7 @@ const REGIONS_MAX: u64 = 1 << 30;
 /// Rows of a region, at most. Its last position must not touch the first one of the next.
 const ROWS_MAX: u32 = 4096;
 /// Where the offset of the [`FarRoot`] lies, behind the [`PoolRoot`]. The allocator has always left room there.
-const FAR_ROOT: u64 = size_of::<PoolRoot>() as u64;
+pub(crate) const FAR_ROOT: u64 = size_of::<PoolRoot>() as u64;
 
 /// What never changes of a region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, FromBytes, IntoBytes, Immutable, KnownLayout)]
@@ -77,7 +77,7 @@ pub(crate) fn root_of(heap: &Heap) -> Result<Option<(u64, FarRoot)>, Error> {
         return Ok(None);
     }
     let place = *memory::read(heap, pool + FAR_ROOT)?;
-    Ok(Some((place, *memory::read(heap, place)?)))
+    Ok(if place == 0 { None } else { Some((place, *memory::read(heap, place)?)) })
 }
 
 /// Blocks of the block tier that all far ones count as.
@@ -131,7 +131,8 @@ fn make_root(tx: &mut Transaction<'_>) -> Result<(u64, FarRoot), Error> {
 /// Stores a note in a pool that has a [`FarRoot`], and returns where.
 fn store_note(tx: &mut Transaction<'_>, note: &[u8]) -> Result<u64, Error> {
     let pool: Off<PoolRoot> = tx.root();
-    memory::write(tx, pool.raw() + offset_of!(PoolRoot, version) as u64, &POOL_VERSION_NEWEST)?;
+    let version = memory::read::<PoolRoot>(tx.heap(), pool.raw())?.version.max(POOL_VERSION_HOMES);
+    memory::write(tx, pool.raw() + offset_of!(PoolRoot, version) as u64, &version)?;
     memory::allocate_with(tx, &[note])
 }
 
@@ -148,7 +149,7 @@ impl<E: Env> Pool<E> {
     /// Makes a region, and returns its number.
     pub fn region_create(&self, shape: RegionShape, note: &[u8]) -> Result<u64, Error> {
         assert!(shape.is_sound(), "{shape:?}");
-        let mut heap = self.0.store.heap_mut();
+        let mut heap = self.heap_to_change()?;
         let mut tx = heap.begin();
         let (root_place, root) = root_of(tx.heap())?.map_or_else(|| make_root(&mut tx), Ok)?;
         let number = root.made;

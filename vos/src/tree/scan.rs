@@ -103,6 +103,7 @@ fn scan_leaf<C: KeyClass>(
     }
     for entry in &all[..kept] {
         memory::prefetch(heap, entry.record, 1);
+        memory::expect(heap, entry.record);
     }
     sort(heap, class, &mut all[..kept])?;
     for entry in &all[..kept] {

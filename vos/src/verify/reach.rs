@@ -18,7 +18,11 @@ impl Blocks {
     /// Notes a reference to the block at `offset`, which must have `bytes` bytes; says what is wrong with it.
     pub fn reach(&mut self, heap: &Heap, offset: u64, bytes: u64) -> Result<(), String> {
         let has = heap.block_bytes(Off::<u8>::new(offset));
-        let has = has.map_err(|_| format!("a reference to {offset:#x}, where no block is in use"))?;
+        let has = match has {
+            // Only the allocator's tables are lost: the block itself can still be read.
+            Err(daos_umem::HeapError::DamagedPage(_)) if offset < heap.arena_bytes() => bytes,
+            has => has.map_err(|_| format!("a reference to {offset:#x}, where no block is in use"))?,
+        };
         if has < bytes {
             return Err(format!("the block at {offset:#x} has {has} bytes, its content {bytes}"));
         }
@@ -34,7 +38,7 @@ impl Blocks {
     /// How many blocks are in use, and what to say of those that nothing refers to.
     pub fn compare(&self, heap: &Heap) -> (u64, Option<String>) {
         let (mut blocks, mut lost, mut lost_bytes, mut first) = (0, 0u64, 0, 0);
-        heap.for_each_block(&mut |offset, bytes| {
+        let walked = heap.for_each_block(&mut |offset, bytes| {
             blocks += 1;
             let granule = offset / GRANULE_BYTES;
             if self.0[(granule / 64) as usize] >> (granule % 64) & 1 == 0 {
@@ -44,7 +48,8 @@ impl Blocks {
         });
         let what =
             format!("nothing refers to {lost} blocks in use ({lost_bytes} bytes), the first at {first:#x}");
-        (blocks, (lost > 0).then_some(what))
+        let unread = walked.err().map(|error| format!("the allocator's tables cannot be read: {error}"));
+        (blocks, unread.or((lost > 0).then_some(what)))
     }
 }
 

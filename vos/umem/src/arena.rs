@@ -1,4 +1,4 @@
-//! The arena: one contiguous range of memory, reserved once and never moved.
+//! The arena: one contiguous range of memory. It moves only when it grows, which takes an exclusive borrow.
 //!
 //! # Invariants
 //!
@@ -6,10 +6,14 @@
 //! * Every byte has been initialised (by the system, with zeros, or by a mapped file).
 //! * Only this value refers to the range; references into it borrow it. The only other readers and writers of a mapped
 //!   file would be other processes, which the file's lock keeps out.
+//! * In a paged arena nothing refers to an absent page. So one can be filled through a shared borrow. Evicting a page
+//!   takes an exclusive one.
 
-use std::{fmt, ptr::NonNull};
+mod system;
 
-use crate::{Durable, HeapError, pmem::LINE_BYTES};
+use std::{fmt, ops::Range, ptr::NonNull, rc::Rc};
+
+use crate::{Durable, HeapError, paging::Residency, pmem::LINE_BYTES};
 
 /// Bytes of a page: the unit in which memory is marked dirty and the arena is written to a file.
 pub const PAGE_BYTES: u64 = 4096;
@@ -18,8 +22,8 @@ const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 /// Who gave the memory, and so how it is given back.
 enum Owner {
-    /// An anonymous mapping: (start, length) of the whole reservation, which may begin before the arena to align it.
-    Anonymous(NonNull<u8>, usize),
+    /// An anonymous mapping of so many bytes, which may be more than the arena has.
+    Anonymous(usize),
     /// Something else that keeps the memory valid while it lives, and gives it back when dropped.
     #[allow(dead_code, reason = "held for its destructor")]
     Held(Box<dyn std::any::Any>),
@@ -30,20 +34,114 @@ pub struct Arena {
     base: NonNull<u8>,
     length: u64,
     owner: Owner,
+    /// Which pages are in memory, if the others can be read from a file.
+    residency: Option<Rc<Residency>>,
+    /// Whether a page may be absent, so that every access has to look.
+    is_paged: bool,
 }
 
 impl Arena {
     /// Reserves `length` bytes of zeros, on huge pages where the system has them. Memory is taken as it is touched.
     pub fn reserve(length: u64) -> Result<Self, HeapError> {
+        let arena = Self::map(length)?;
+        arena.use_huge_pages(true);
+        Ok(arena)
+    }
+
+    /// Reserves `length` bytes, all of whose pages are absent.
+    pub(crate) fn paged(length: u64, residency: Rc<Residency>) -> Result<Self, HeapError> {
+        let mut arena = Self::map(length)?;
+        arena.use_huge_pages(false);
+        (arena.residency, arena.is_paged) = (Some(residency), true);
+        Ok(arena)
+    }
+
+    fn map(length: u64) -> Result<Self, HeapError> {
+        let bytes = mapped_bytes(length)?;
+        let base = system::map(bytes).ok_or(HeapError::NoMemory(length))?;
+        Ok(Self { base, length, owner: Owner::Anonymous(bytes), residency: None, is_paged: false })
+    }
+
+    /// Makes it `length` bytes long, unless it is. New bytes are zeros, or absent.
+    pub(crate) fn grow(&mut self, length: u64) -> Result<(), HeapError> {
         let no_memory = HeapError::NoMemory(length);
-        let bytes = usize::try_from(length).map_err(|_| no_memory)?;
-        let (start, mapped) =
-            system::map(bytes.checked_add(HUGE_PAGE_BYTES).ok_or(no_memory)?).ok_or(no_memory)?;
-        let skip = start.as_ptr().align_offset(HUGE_PAGE_BYTES);
-        // SAFETY: `skip` is less than `HUGE_PAGE_BYTES`, by which the mapping is longer than `bytes`.
-        let base = unsafe { start.add(skip) };
-        system::advise_huge(base, bytes);
-        Ok(Self { base, length, owner: Owner::Anonymous(start, mapped) })
+        let Owner::Anonymous(mapped) = &mut self.owner else { return Err(no_memory) };
+        if length > *mapped as u64 {
+            let bytes = mapped_bytes(length + length / 2)?;
+            // SAFETY: this is the mapping that `map` made, and `&mut self` proves that nothing refers to it.
+            self.base = unsafe { system::remap(self.base, *mapped, bytes) }.ok_or(no_memory)?;
+            *mapped = bytes;
+        }
+        self.length = self.length.max(length);
+        Ok(())
+    }
+
+    /// Asks for huge pages, or for none: a huge page would keep absent neighbours in memory.
+    pub(crate) fn use_huge_pages(&self, is_wanted: bool) {
+        if let Owner::Anonymous(mapped) = self.owner {
+            system::advise_huge(self.base, mapped, is_wanted);
+        }
+    }
+
+    /// Which pages are in memory, if the arena has a file.
+    #[inline]
+    pub(crate) fn residency(&self) -> Option<&Rc<Residency>> {
+        self.residency.as_ref()
+    }
+
+    /// Says whether a page may be absent from now on.
+    pub(crate) fn set_paged(&mut self, is_paged: bool) {
+        self.is_paged = is_paged;
+    }
+
+    /// Fails unless this range of the arena is in memory.
+    #[inline]
+    pub(crate) fn require(&self, offset: u64, length: u64) -> Result<(), HeapError> {
+        if self.is_paged { self.look_up(offset, length) } else { Ok(()) }
+    }
+
+    #[inline(never)]
+    fn look_up(&self, offset: u64, length: u64) -> Result<(), HeapError> {
+        match &self.residency {
+            Some(residency) if length > 0 => {
+                residency.require(offset / PAGE_BYTES..(offset + length).div_ceil(PAGE_BYTES), self)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Says that what this range holds has no meaning: absent pages that lie wholly in it need not be read.
+    #[inline]
+    pub(crate) fn claim(&self, offset: u64, length: u64) {
+        if let (true, Some(residency)) = (length >= PAGE_BYTES, &self.residency) {
+            residency.claim(offset.div_ceil(PAGE_BYTES)..(offset + length) / PAGE_BYTES);
+        }
+    }
+
+    /// Gives an absent page its content. The caller admits it next.
+    pub(crate) fn fill(&self, page: u64, bytes: &[u8]) {
+        let is_absent =
+            self.is_paged && self.residency.as_ref().is_some_and(|pages| !pages.is_resident(page));
+        assert!(is_absent && page < self.length / PAGE_BYTES && bytes.len() as u64 == PAGE_BYTES);
+        // SAFETY: the page lies in the arena. It is absent, so no reference to it exists, and `bytes` lie elsewhere.
+        unsafe {
+            let home = self.base.as_ptr().add((page * PAGE_BYTES) as usize);
+            home.copy_from_nonoverlapping(bytes.as_ptr(), bytes.len());
+        }
+    }
+
+    /// Gives the memory of these runs of pages back to the system. They hold zeros then.
+    pub(crate) fn discard(&mut self, runs: impl Iterator<Item = Range<u64>>) {
+        let Owner::Anonymous(mapped) = self.owner else { return };
+        let byte = |page: u64| (page * PAGE_BYTES).min(mapped as u64) as usize;
+        let runs = runs.map(|pages| byte(pages.start)..byte(pages.end)).filter(|bytes| !bytes.is_empty());
+        // SAFETY: the ranges lie in the mapping, and `&mut self` proves that nothing refers to them.
+        unsafe { system::discard(self.base, runs) }
+    }
+
+    /// A page as it lies in memory, without counting as a use. Exclusive, because an absent page may be filled at any time.
+    pub(crate) fn page(&mut self, page: u64) -> &[u8] {
+        &self.as_mut_slice()[(page * PAGE_BYTES) as usize..][..PAGE_BYTES as usize]
     }
 
     /// An arena in plain memory with a copy of `bytes`: for tests that keep an image of their own.
@@ -60,7 +158,7 @@ impl Arena {
     /// `length` initialised bytes from `base`, which is aligned to [`PAGE_BYTES`], are valid for reads and writes while
     /// `holder` lives, and nothing else refers to them.
     pub(crate) unsafe fn adopt(base: NonNull<u8>, length: u64, holder: Box<dyn std::any::Any>) -> Self {
-        Self { base, length, owner: Owner::Held(holder) }
+        Self { base, length, owner: Owner::Held(holder), residency: None, is_paged: false }
     }
 
     /// Bytes.
@@ -98,8 +196,9 @@ impl Arena {
         if !offset.is_multiple_of(align_of::<T>() as u64) {
             return Err(HeapError::Misaligned(offset));
         }
+        self.require(offset, length)?;
         // SAFETY: the range lies in the arena, is aligned (so is the base), is initialised, and any bytes are a `T`. The
-        // result borrows the arena, whose bytes change only through `&mut self`.
+        // result borrows the arena, whose resident bytes change only through `&mut self`.
         Ok(unsafe {
             std::slice::from_raw_parts(self.base.as_ptr().add(offset as usize).cast::<T>(), count as usize)
         })
@@ -111,14 +210,16 @@ impl Arena {
         if !self.holds(first, offset, length) {
             return Err(HeapError::OutOfBounds { offset, length });
         }
+        self.require(offset, length)?;
         // SAFETY: the range lies in the arena and is initialised; `&mut self` makes the borrow the only one.
         Ok(unsafe {
             std::slice::from_raw_parts_mut(self.base.as_ptr().add(offset as usize), length as usize)
         })
     }
 
-    /// All bytes.
+    /// All bytes of an arena that is not paged.
     pub fn as_slice(&self) -> &[u8] {
+        assert!(!self.is_paged, "an absent page must not be referred to");
         // SAFETY: the whole range is initialised and borrowed from `self`.
         unsafe { std::slice::from_raw_parts(self.base.as_ptr(), self.length as usize) }
     }
@@ -145,9 +246,9 @@ impl Arena {
 
 impl Drop for Arena {
     fn drop(&mut self) {
-        if let Owner::Anonymous(start, length) = self.owner {
-            // SAFETY: this is the mapping that `reserve` made, and nothing borrows it any more.
-            unsafe { system::unmap(start, length) }
+        if let Owner::Anonymous(length) = self.owner {
+            // SAFETY: this is the mapping that `map` made, and nothing borrows it any more.
+            unsafe { system::unmap(self.base, length) }
         }
     }
 }
@@ -158,72 +259,9 @@ impl fmt::Debug for Arena {
     }
 }
 
-#[cfg(not(miri))]
-mod system {
-    use std::ptr::{NonNull, null_mut};
-
-    use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
-
-    /// Maps at least `bytes` bytes of zeros; gives the mapping's start and length.
-    pub fn map(bytes: usize) -> Option<(NonNull<u8>, usize)> {
-        let protection = ProtFlags::READ | ProtFlags::WRITE;
-        // SAFETY: a new private mapping at an address that the kernel chooses touches no memory in use.
-        let start =
-            unsafe { mmap_anonymous(null_mut(), bytes, protection, MapFlags::PRIVATE | MapFlags::NORESERVE) };
-        Some((NonNull::new(start.ok()?.cast())?, bytes))
-    }
-
-    /// Asks for huge pages. Without them the arena is slower, not wrong, so a refusal is no error.
-    pub fn advise_huge(base: std::ptr::NonNull<u8>, bytes: usize) {
-        // SAFETY: the range is a mapping of ours, and the advice does not change what it holds.
-        let _ = unsafe { madvise(base.as_ptr().cast(), bytes, Advice::LinuxHugepage) };
-    }
-
-    /// # Safety
-    ///
-    /// The range is a mapping made by [`map`], and nothing uses it any more.
-    pub unsafe fn unmap(start: NonNull<u8>, length: usize) {
-        // SAFETY: as the caller promises. A failure would leak address space; there is nobody to tell.
-        let _ = unsafe { munmap(start.as_ptr().cast(), length) };
-    }
-
-    /// # Safety
-    ///
-    /// `address` lies in mapped memory.
-    #[inline]
-    pub unsafe fn prefetch(address: *const u8) {
-        #[cfg(target_arch = "x86_64")]
-        // SAFETY: a prefetch has no effect that the program can see.
-        unsafe {
-            std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(address.cast());
-        }
-        #[cfg(not(target_arch = "x86_64"))]
-        let _ = address;
-    }
-}
-
-/// Under Miri memory comes from the allocator.
-#[cfg(miri)]
-mod system {
-    use std::{
-        alloc::{Layout, alloc_zeroed, dealloc},
-        ptr::NonNull,
-    };
-
-    pub fn map(bytes: usize) -> Option<(NonNull<u8>, usize)> {
-        // SAFETY: the layout has a size above zero.
-        let start = unsafe { alloc_zeroed(Layout::from_size_align(bytes, super::HUGE_PAGE_BYTES).ok()?) };
-        Some((NonNull::new(start)?, bytes))
-    }
-
-    pub fn advise_huge(_: NonNull<u8>, _: usize) {}
-
-    pub unsafe fn unmap(start: NonNull<u8>, length: usize) {
-        let layout =
-            Layout::from_size_align(length, super::HUGE_PAGE_BYTES).expect("the layout it was made with");
-        // SAFETY: `map` made it with this layout, and the caller promises that nothing uses it any more.
-        unsafe { dealloc(start.as_ptr(), layout) }
-    }
-
-    pub unsafe fn prefetch(_: *const u8) {}
+/// Bytes of the mapping for an arena of `length`.
+fn mapped_bytes(length: u64) -> Result<usize, HeapError> {
+    let bytes =
+        usize::try_from(length.max(1)).ok().and_then(|bytes| bytes.checked_next_multiple_of(HUGE_PAGE_BYTES));
+    bytes.ok_or(HeapError::NoMemory(length))
 }

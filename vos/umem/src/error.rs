@@ -35,6 +35,16 @@ pub enum HeapError {
     /// The allocator's tables contradict themselves: a damaged image. Nothing changed; a retry does not help.
     #[error("the allocator's table for the chunk at {0:#x} is damaged")]
     DamagedTable(u64),
+    /// The page at this offset is not in memory. Only work within [`crate::Store::attempt`] or [`crate::Store::paged`] meets
+    /// this. The transaction must be dropped.
+    #[error("the page at {0:#x} is not in memory")]
+    NotResident(u64),
+    /// The page at this offset is damaged on media, and a copy is being looked for. Nothing changed; a retry helps.
+    #[error("the page at {0:#x} is being repaired")]
+    Repairing(u64),
+    /// The page at this offset is damaged on media, and no copy has it. Nothing changed; other pages are not affected.
+    #[error("the page at {0:#x} is damaged")]
+    DamagedPage(u64),
     /// The sizes asked for do not make an arena. Nothing was made.
     #[error("{0} bytes are no size for an arena: it needs at least 256 KiB and whole pages")]
     BadGeometry(u64),

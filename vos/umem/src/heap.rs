@@ -17,8 +17,6 @@ use crate::{
 pub struct Heap {
     pub(crate) ledger: Ledger,
     pub(crate) allocator: Allocator,
-    /// Blocks that the running transaction allocated or freed at its seal.
-    pub(crate) touched: Vec<Block>,
     /// Blocks that the running transaction will free when it is sealed.
     pub(crate) frees: Vec<Block>,
     /// Free chunks kept for transactions that give space back.
@@ -42,18 +40,12 @@ impl Heap {
         sealed: Sealed,
     ) -> Result<Self, HeapError> {
         let header = arena.value::<ArenaHeader>(0, HEADER_OFFSET)?;
-        if arena.len() < layout.arena_bytes || !layout.agrees_with(header) {
+        if !layout.agrees_with(header) || arena.len() < layout.bytes_with(header.added_zones) {
             return Err(HeapError::DamagedTable(HEADER_OFFSET));
         }
         let ledger = Ledger::new(arena, layout, journal, sealed.0);
         let allocator = Allocator::open(&ledger)?;
-        Ok(Self {
-            ledger,
-            allocator,
-            touched: Vec::with_capacity(64),
-            frees: Vec::with_capacity(16),
-            reserve_chunks: 0,
-        })
+        Ok(Self { ledger, allocator, frees: Vec::with_capacity(16), reserve_chunks: 0 })
     }
 
     /// The value at `off`. Bounds and alignment are checked; what the bytes mean is the caller's to check.
@@ -79,6 +71,14 @@ impl Heap {
     #[inline(always)]
     pub fn prefetch<T>(&self, off: Off<T>, lines: u64) {
         self.ledger.arena.prefetch(off.raw(), lines);
+    }
+
+    /// Says that the byte at `off` will be read soon. If the running attempt misses, that page is loaded together with the missing one.
+    #[inline]
+    pub fn expect<T>(&self, off: Off<T>) {
+        if let Some(residency) = self.ledger.arena.residency().filter(|_| off.raw() < self.arena_bytes()) {
+            residency.expect(off.raw() / PAGE_BYTES);
+        }
     }
 
     /// The entry point that [`Transaction::set_root`] stored; null in a new heap.
@@ -107,8 +107,8 @@ impl Heap {
         }
     }
 
-    /// How the space is used, in detail.
-    pub fn usage(&self) -> Usage {
+    /// How the space is used, in detail. Reads all of the allocator's tables.
+    pub fn usage(&self) -> Result<Usage, HeapError> {
         self.allocator.usage(&self.ledger)
     }
 
@@ -123,14 +123,37 @@ impl Heap {
         self.reserve_chunks = bytes.div_ceil(crate::CHUNK_BYTES);
     }
 
+    /// Bytes that the heap shares with other data of its user, who says with [`Heap::set_limit`] what is left of them. 0: it has a fixed size.
+    pub fn shared_bytes(&self) -> u64 {
+        self.header().shared_bytes
+    }
+
+    /// Lets the chunks in use take at most so many bytes, whatever size the heap was made with: it grows as far as it must.
+    /// A heap on persistent memory does not grow.
+    #[inline]
+    pub fn set_limit(&mut self, bytes: u64) {
+        self.allocator.chunks_max = Some(bytes / crate::CHUNK_BYTES);
+    }
+
+    /// Bytes of the chunks in use: the blocks, and the free room between them.
+    #[inline]
+    pub fn taken_bytes(&self) -> u64 {
+        self.allocator.chunks_used() * crate::CHUNK_BYTES
+    }
+
+    /// Of those, the bytes of free blocks.
+    pub fn spare_bytes(&self) -> u64 {
+        self.allocator.spare_bytes().min(self.taken_bytes())
+    }
+
     /// Bytes of the arena: every offset of a block is below.
     pub fn arena_bytes(&self) -> u64 {
-        self.ledger.layout.arena_bytes
+        self.ledger.arena.len()
     }
 
     /// Calls `visit` with offset and bytes of every block in use, in order. For checkers.
-    pub fn for_each_block(&self, visit: &mut dyn FnMut(u64, u64)) {
-        self.allocator.for_each_block(&self.ledger, visit);
+    pub fn for_each_block(&self, visit: &mut dyn FnMut(u64, u64)) -> Result<(), HeapError> {
+        self.allocator.for_each_block(&self.ledger, visit)
     }
 
     /// Whether a block in use starts at `off`, and how many bytes it has. For checkers.
@@ -139,7 +162,7 @@ impl Heap {
     }
 
     pub(crate) fn header(&self) -> &ArenaHeader {
-        self.ledger.arena.value(0, HEADER_OFFSET).expect("the header lies in the arena")
+        self.ledger.arena.value(0, HEADER_OFFSET).expect("the header lies in the arena, and stays in memory")
     }
 }
 

@@ -192,10 +192,10 @@ impl Ledger {
 
     /// A word of the allocator's tables.
     #[inline]
-    pub fn word(&self, offset: u64) -> u64 {
+    pub fn word(&self, offset: u64) -> Result<u64, HeapError> {
         match self.pending.iter().rev().find(|(place, _)| *place == offset) {
-            Some((_, value)) => *value,
-            None => *self.arena.value::<u64>(0, offset).expect("the allocator's tables lie in the arena"),
+            Some((_, value)) => Ok(*value),
+            None => self.arena.value::<u64>(0, offset).copied(),
         }
     }
 
@@ -206,7 +206,11 @@ impl Ledger {
             Journal::Wal(log) => {
                 if !self.notes.is_empty() {
                     let changed = self.notes.iter().map(|note| (note.offset, u64::from(note.length)));
-                    self.sealed = log.append(&self.arena, changed)?;
+                    let mut append = || log.append(&self.arena, changed.clone());
+                    self.sealed = match self.arena.residency() {
+                        Some(residency) => residency.commit(append)?,
+                        None => append()?,
+                    };
                 }
             }
             Journal::Pmem(_) => {
@@ -271,7 +275,7 @@ impl Ledger {
         }
     }
 
-    /// How long a change should wait that comes now, so that the log does not become full.
+    /// How long a change should wait that comes now, so that neither the log nor the cache becomes full.
     pub fn pause(&self) -> Duration {
         match &self.journal {
             Journal::Wal(log) => log.pause(),

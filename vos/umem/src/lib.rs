@@ -6,11 +6,12 @@
 //! * This crate is the only home of raw memory in the store. Outside [`arena`](Arena) every access is checked against
 //!   bounds and alignment. Every type that can lie in the arena ([`Durable`]) takes any bytes. So a damaged image gives
 //!   errors or wrong values, never undefined behaviour.
-//! * The arena never moves. It changes only through a [`Transaction`], which borrows the [`Heap`] exclusively. So no
+//! * The arena changes, grows and moves only through a [`Transaction`], which borrows the [`Heap`] exclusively. So no
 //!   store can go unnoted, no reader overlaps a change, and there is no suspension point inside.
 //! * A transaction happens whole or not at all, in memory and on media. Durable is what has a [`Persisted`] proof, and
 //!   everything sealed before it.
-//! * In steady state a transaction makes no memory allocation and no system call.
+//! * In steady state a transaction on resident pages makes no memory allocation and no system call.
+//! * A heap behind a log may be larger than its memory: see [`PageCache`].
 //!
 //! The media format is described in `docs/format.md`.
 
@@ -22,8 +23,10 @@ mod inspection;
 mod layout;
 mod ledger;
 mod offset;
+mod paging;
 pub mod pmem;
 mod position;
+mod series;
 mod signal;
 pub mod space;
 mod store;
@@ -37,7 +40,9 @@ pub use heap::Heap;
 pub use inspection::{FrameInfo, Inspection, MediaInspection, WalInspection};
 pub use layout::CHUNK_BYTES;
 pub use offset::{Durable, Off};
+pub use paging::{CacheUsage, Missed, PageCache};
 pub use position::{Persisted, Sealed};
+pub use series::Series;
 pub use store::{Counters, MediaKind, Store, StoreError, StoreOptions, Verified};
 pub use transaction::Transaction;
 pub use wal::FORMAT_VERSION;

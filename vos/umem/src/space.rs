@@ -8,17 +8,20 @@
 //! * A block is handed out only if it is free in all three senses. So data is never written over blocks that a
 //!   recovered heap could refer to. That excludes blocks whose free a crash would undo, and blocks that somebody else
 //!   is writing.
+//! * Memory holds nothing for blocks that are free or in use. A search reads the bitmap, which may be paged out.
 //! * A crash forgets reservations. Their blocks are free again, and no durable transaction refers to them.
 
-use std::{collections::VecDeque, ops::Range};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+};
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
 use crate::{Heap, HeapError, Off, Persisted, Sealed, Transaction};
 
-/// Blocks in a segment: the unit of the summary that finds space.
+/// A search begins at a multiple of this many blocks, so that it finds what was freed just before its last find.
 const SEGMENT_BLOCKS: u64 = 4096;
-const SEGMENT_WORDS: usize = (SEGMENT_BLOCKS / 64) as usize;
 
 /// The persistent half of a space map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, FromBytes, IntoBytes, Immutable, KnownLayout)]
@@ -35,7 +38,8 @@ pub struct SpaceRoot {
 
 /// Words of the bitmap in one block of the arena (32 KiB, 1 GiB of 4 KiB blocks).
 const PIECE_WORDS: u64 = 4096;
-const PIECE_BLOCKS: u64 = PIECE_WORDS * 64;
+/// Blocks that such a piece describes.
+pub const PIECE_BLOCKS: u64 = PIECE_WORDS * 64;
 
 /// Blocks in a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -65,18 +69,27 @@ impl Reservation {
 #[must_use = "freed blocks are handed out again only after `settle`"]
 pub struct Freed(Extent);
 
+/// A longer device, which a transaction has described.
+#[must_use = "the new blocks are handed out only after `grown`"]
+pub struct Growth {
+    block_count: u64,
+    pieces: Vec<Off<u64>>,
+}
+
 /// The space of a block device, as one process sees it.
 pub struct SpaceMap {
     root: Off<SpaceRoot>,
     pieces: Vec<Off<u64>>,
     block_count: u64,
-    /// A bit per block that must not be handed out.
-    busy: Vec<u64>,
-    /// Blocks that may be handed out, by segment.
-    free_in_segment: Vec<u32>,
+    /// By word of the bitmap: blocks that are reserved or settling.
+    held: BTreeMap<u64, u64>,
+    /// No row of blocks reaches across the beginning of one of these.
+    seams: Vec<u64>,
     free: u64,
     /// Where the last search ended.
-    cursor: usize,
+    cursor: u64,
+    /// There is no row of so many free blocks.
+    too_long: u64,
     /// Freed, in order of the positions at which that becomes durable.
     settling: VecDeque<(Sealed, Extent)>,
 }
@@ -93,47 +106,48 @@ impl SpaceMap {
         transaction.allocate(&SpaceRoot { block_count, used: 0, pieces, piece_count })
     }
 
-    /// The map at `root`. The work is bounded by the size of the bitmap: 32 KiB per GiB of the device.
+    /// The map at `root`. Its bitmap is not read.
     pub fn open(heap: &Heap, root: Off<SpaceRoot>) -> Result<Self, HeapError> {
         let SpaceRoot { block_count, used, pieces, piece_count } = *heap.get(root)?;
-        let damaged = HeapError::DamagedTable(root.raw());
         if piece_count != block_count.div_ceil(PIECE_BLOCKS) || used > block_count {
-            return Err(damaged);
+            return Err(HeapError::DamagedTable(root.raw()));
         }
-        let pieces = heap.slice(pieces, piece_count)?.to_vec();
-        let mut busy = Vec::new();
-        for &piece in &pieces {
-            busy.extend_from_slice(heap.slice(piece, PIECE_WORDS)?);
-        }
-        busy.truncate(block_count.div_ceil(64) as usize);
-        let found: u64 = busy.iter().map(|word| u64::from(word.count_ones())).sum();
-        let mut last = u64::MAX;
-        if !block_count.is_multiple_of(64)
-            && let Some(word) = busy.last_mut()
-        {
-            // What lies beyond the device is never free.
-            last <<= block_count % 64;
-            if *word & last != 0 {
-                return Err(damaged);
-            }
-            *word |= last;
-        }
-        if found != used {
-            return Err(damaged);
-        }
-        let free_in_segment =
-            busy.chunks(SEGMENT_WORDS).map(|words| words.iter().map(|w| w.count_zeros()).sum());
-        let free_in_segment: Vec<u32> = free_in_segment.collect();
         Ok(Self {
             root,
-            pieces,
+            pieces: heap.slice(pieces, piece_count)?.to_vec(),
             block_count,
+            held: BTreeMap::new(),
+            seams: Vec::new(),
             free: block_count - used,
-            busy,
-            free_in_segment,
-            cursor: 0,
+            // A device that was only filled is free from there on.
+            cursor: used,
+            too_long: u64::MAX,
             settling: VecDeque::new(),
         })
+    }
+
+    /// Says that no row of blocks may reach across the beginning of one of these, which ascend.
+    pub fn set_seams(&mut self, seams: Vec<u64>) {
+        self.seams = seams;
+    }
+
+    /// Makes the device longer. Once the transaction is sealed, hand the result to [`SpaceMap::grown`].
+    pub fn grow(&self, transaction: &mut Transaction<'_>, block_count: u64) -> Result<Growth, HeapError> {
+        assert!(block_count > self.block_count, "a device only grows");
+        let (before, mut pieces) = (*transaction.get(self.root)?, self.pieces.clone());
+        while (pieces.len() as u64) < block_count.div_ceil(PIECE_BLOCKS) {
+            pieces.push(transaction.allocate_zeroed(PIECE_WORDS * 8, 8)?.cast());
+        }
+        let (list, piece_count) = (transaction.allocate_slice(&pieces)?, pieces.len() as u64);
+        transaction.free(before.pieces)?;
+        transaction.set(self.root, &SpaceRoot { block_count, pieces: list, piece_count, ..before })?;
+        Ok(Growth { block_count, pieces })
+    }
+
+    /// Says that the transaction which made the device longer was sealed.
+    pub fn grown(&mut self, growth: Growth) {
+        self.free += growth.block_count - self.block_count;
+        (self.block_count, self.pieces, self.too_long) = (growth.block_count, growth.pieces, u64::MAX);
     }
 
     /// The blocks of the arena that the map is made of: offset and bytes. For checkers.
@@ -179,34 +193,38 @@ impl SpaceMap {
 
     /// Reserves `count` blocks in a row, the first that fit after the last ones found. `None` if there is no such row:
     /// nothing changed, and a retry helps after frees have settled.
-    pub fn reserve(&mut self, count: u64) -> Option<Reservation> {
-        if count == 0 || self.free < count {
-            return None;
+    pub fn reserve(&mut self, heap: &Heap, count: u64) -> Result<Option<Reservation>, HeapError> {
+        if count == 0 || self.free < count || count >= self.too_long {
+            return Ok(None);
         }
-        let start = self.find(self.cursor, self.free_in_segment.len(), count);
-        let start = start.or_else(|| self.find(0, self.free_in_segment.len(), count))?;
-        let extent = Extent { start, count };
-        self.set_busy(extent, true);
-        self.cursor = (start / SEGMENT_BLOCKS) as usize;
-        Some(Reservation(extent))
+        let first = self.cursor / SEGMENT_BLOCKS * SEGMENT_BLOCKS;
+        for starts in [first..self.block_count, 0..first] {
+            if let Some(start) = self.find(heap, starts, count)? {
+                return Ok(Some(self.hold(Extent { start, count })));
+            }
+        }
+        self.too_long = count;
+        Ok(None)
     }
 
     /// Reserves the first free blocks in a row among these, at least one and at most `most`.
-    pub fn reserve_within(&mut self, blocks: Range<u64>, most: u64) -> Option<Reservation> {
+    pub fn reserve_within(
+        &mut self,
+        heap: &Heap,
+        blocks: Range<u64>,
+        most: u64,
+    ) -> Result<Option<Reservation>, HeapError> {
         let end = blocks.end.min(self.block_count);
-        let free = |(word, mask): (u64, u64)| (word, !self.busy[word as usize] & mask);
-        let all = Extent { start: blocks.start, count: end.checked_sub(blocks.start)? };
-        let (word, bits) = words(all).map(free).find(|(_, bits)| *bits != 0)?;
-        let start = word * 64 + u64::from(bits.trailing_zeros());
-        let is_free = |block: &u64| self.busy[(block / 64) as usize] >> (block % 64) & 1 == 0;
-        let extent =
-            Extent { start, count: (start..end.min(start + most)).take_while(is_free).count() as u64 };
-        self.set_busy(extent, true);
-        Some(Reservation(extent))
+        let start = self.next(heap, blocks.start..end, true)?;
+        if start >= end {
+            return Ok(None);
+        }
+        let end = self.next(heap, start..end.min(start + most).min(self.seam_after(start)), false)?;
+        Ok(Some(self.hold(Extent { start, count: end - start })))
     }
 
     /// Makes reserved blocks part of the heap. If the transaction is not sealed, `reservation` is still what it was: keep
-    /// it until the seal, then drop it, or [`SpaceMap::cancel`] it.
+    /// it until the seal, then hand it to [`SpaceMap::published`], or [`SpaceMap::cancel`] it.
     pub fn publish(
         &self,
         transaction: &mut Transaction<'_>,
@@ -217,7 +235,12 @@ impl SpaceMap {
 
     /// Gives reserved blocks back that were not published.
     pub fn cancel(&mut self, reservation: Reservation) {
-        self.set_busy(reservation.0, false);
+        self.release(reservation.0);
+    }
+
+    /// Says that the transaction which published these blocks was sealed.
+    pub fn published(&mut self, reservation: Reservation) {
+        self.set_held(reservation.0, false);
     }
 
     /// Frees blocks that the heap refers to.
@@ -228,6 +251,7 @@ impl SpaceMap {
 
     /// Says that the transaction which freed these blocks was sealed at `sealed`.
     pub fn settle(&mut self, freed: Freed, sealed: Sealed) {
+        self.set_held(freed.0, true);
         self.settling.push_back((sealed, freed.0));
     }
 
@@ -237,83 +261,75 @@ impl SpaceMap {
             && sealed <= persisted
         {
             self.settling.pop_front();
-            self.set_busy(extent, false);
+            self.release(extent);
         }
     }
 
-    /// The first row of `count` free blocks that begins in the segments `from..to`.
-    fn find(&self, from: usize, to: usize, count: u64) -> Option<u64> {
-        let mut segment = from;
-        // The row that ends where the search stands.
-        let (mut start, mut length) = (0, 0);
-        while segment < self.free_in_segment.len() {
-            let free = u64::from(self.free_in_segment[segment]);
-            let first = segment as u64 * SEGMENT_BLOCKS;
-            let blocks = SEGMENT_BLOCKS.min(self.block_count - first);
-            if free == 0 {
-                length = 0;
-            } else if free == blocks {
-                if length == 0 {
-                    start = first;
+    /// The first row of `count` free blocks that begins among `starts`. The cursor follows, so a search that has missed a page gets on.
+    fn find(&mut self, heap: &Heap, mut starts: Range<u64>, count: u64) -> Result<Option<u64>, HeapError> {
+        while !starts.is_empty() {
+            self.cursor = starts.start;
+            let segment_end = starts.end.min((starts.start + 1).next_multiple_of(SEGMENT_BLOCKS));
+            let start = self.next(heap, starts.start..segment_end, true)?;
+            starts.start = start;
+            if start < segment_end {
+                let limit = (start + count).min(self.seam_after(start));
+                starts.start = self.next(heap, start..limit, false)?;
+                if starts.start == start + count {
+                    self.cursor = start;
+                    return Ok(Some(start));
                 }
-                length += blocks;
-                if length >= count {
-                    return Some(start);
-                }
-            } else if length + free >= count
-                || count <= SEGMENT_BLOCKS
-                || length > 0
-                || self.ends_free(segment)
-            {
-                for word in segment * SEGMENT_WORDS..((segment + 1) * SEGMENT_WORDS).min(self.busy.len()) {
-                    let (mut bits, mut bit) = (self.busy[word], 0);
-                    while bit < 64 {
-                        let zeros = u64::from(bits.trailing_zeros()).min(64 - bit);
-                        if zeros > 0 {
-                            if length == 0 {
-                                start = word as u64 * 64 + bit;
-                            }
-                            length += zeros;
-                            if length >= count {
-                                return Some(start);
-                            }
-                            bit += zeros;
-                            bits = bits.checked_shr(zeros as u32).unwrap_or(0);
-                        }
-                        if bit < 64 {
-                            let ones = u64::from(bits.trailing_ones()).min(64 - bit);
-                            bit += ones;
-                            bits = bits.checked_shr(ones as u32).unwrap_or(0);
-                            length = 0;
-                        }
-                    }
-                }
-            }
-            segment += 1;
-            if segment >= to && length == 0 {
-                return None;
             }
         }
-        None
+        Ok(None)
     }
 
-    fn ends_free(&self, segment: usize) -> bool {
-        self.busy.get((segment + 1) * SEGMENT_WORDS - 1).is_some_and(|word| word >> 63 == 0)
+    fn seam_after(&self, block: u64) -> u64 {
+        let next = self.seams.get(self.seams.partition_point(|seam| *seam <= block));
+        next.map_or(self.block_count, |seam| self.block_count.min(*seam))
     }
 
-    fn set_busy(&mut self, extent: Extent, busy: bool) {
+    /// The first of these blocks that can be handed out, or that cannot; their end if there is none.
+    fn next(&self, heap: &Heap, blocks: Range<u64>, is_free: bool) -> Result<u64, HeapError> {
+        let extent = Extent { start: blocks.start, count: blocks.end.saturating_sub(blocks.start) };
+        for (word, mask) in words(extent).filter(|_| extent.count > 0) {
+            let busy = match self.word(heap, word) {
+                // Blocks of which nothing is known are never handed out.
+                Ok(u64::MAX) | Err(HeapError::DamagedPage(_)) => u64::MAX,
+                used => used? | self.held.get(&word).copied().unwrap_or(0),
+            };
+            let found = if is_free { !busy } else { busy } & mask;
+            if found != 0 {
+                return Ok(word * 64 + u64::from(found.trailing_zeros()));
+            }
+        }
+        Ok(blocks.end)
+    }
+
+    fn hold(&mut self, extent: Extent) -> Reservation {
+        self.set_held(extent, true);
+        self.free = self.free.saturating_sub(extent.count);
+        Reservation(extent)
+    }
+
+    fn release(&mut self, extent: Extent) {
+        self.set_held(extent, false);
+        (self.free, self.too_long) = (self.block_count.min(self.free + extent.count), u64::MAX);
+    }
+
+    fn set_held(&mut self, extent: Extent, is_held: bool) {
         for (word, mask) in words(extent) {
-            let bits = &mut self.busy[word as usize];
+            let bits = self.held.entry(word).or_default();
             debug_assert_eq!(
                 *bits & mask,
-                if busy { 0 } else { mask },
+                if is_held { 0 } else { mask },
                 "blocks of {extent:?} are used twice"
             );
-            *bits = if busy { *bits | mask } else { *bits & !mask };
-            let segment = &mut self.free_in_segment[word as usize / SEGMENT_WORDS];
-            *segment = if busy { *segment - mask.count_ones() } else { *segment + mask.count_ones() };
+            *bits ^= mask;
+            if *bits == 0 {
+                self.held.remove(&word);
+            }
         }
-        self.free = if busy { self.free - extent.count } else { self.free + extent.count };
     }
 
     fn set_used(

@@ -184,19 +184,25 @@ impl<'h> Transaction<'h> {
         Ok(())
     }
 
+    /// Stores how many bytes the heap shares with other data of its user: see [`Heap::shared_bytes`].
+    pub fn set_shared_bytes(&mut self, bytes: u64) -> Result<(), HeapError> {
+        let place = HEADER_OFFSET + std::mem::offset_of!(ArenaHeader, shared_bytes) as u64;
+        self.heap.ledger.change(0, place, 8)?.copy_from_slice(&bytes.to_le_bytes());
+        Ok(())
+    }
+
     /// Makes the changes part of the heap. On an error the transaction has been undone. A transaction that changed
     /// nothing gets the position of the newest one that did.
     #[inline]
     pub fn seal(mut self) -> Result<Sealed, HeapError> {
         let heap = &mut *self.heap;
         for index in 0..heap.frees.len() {
-            let block = heap.frees[index];
-            heap.touched.push(block);
-            heap.allocator.release(&mut heap.ledger, block)?;
+            heap.allocator.release(&mut heap.ledger, heap.frees[index])?;
         }
+        heap.allocator.store_summaries(&mut heap.ledger)?;
         let sealed = heap.ledger.seal()?;
         heap.frees.clear();
-        heap.touched.clear();
+        heap.allocator.keep();
         self.sealed = true;
         Ok(sealed)
     }
@@ -204,9 +210,7 @@ impl<'h> Transaction<'h> {
     #[inline]
     fn allocate_block(&mut self, length: u64, align: u64) -> Result<Off<u8>, HeapError> {
         let heap = &mut *self.heap;
-        let (offset, _, block) = heap.allocator.allocate(&mut heap.ledger, length, align)?;
-        heap.touched.push(block);
-        Ok(Off::new(offset))
+        heap.allocator.allocate(&mut heap.ledger, length, align).map(Off::new)
     }
 
     #[inline]
@@ -221,9 +225,8 @@ impl Drop for Transaction<'_> {
         if !self.sealed {
             let heap = &mut *self.heap;
             heap.ledger.abort();
-            heap.allocator.resync(&heap.ledger, &heap.touched);
+            heap.allocator.undo();
             heap.frees.clear();
-            heap.touched.clear();
         }
     }
 }

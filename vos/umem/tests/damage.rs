@@ -339,7 +339,7 @@ fn a_full_log_refuses_and_then_makes_room() {
     let store = create(&world, options());
     let mut number = 0;
     let before = loop {
-        let before = store.heap().usage();
+        let before = store.heap().usage().expect("sound tables");
         match step(&store, 3, number) {
             Ok(_) => number += 1,
             Err(HeapError::LogFull) => break before,
@@ -347,7 +347,7 @@ fn a_full_log_refuses_and_then_makes_room() {
         }
     };
     assert!(number > 10 && !store.has_log_space());
-    assert_eq!(store.heap().usage(), before, "a refused transaction left something");
+    assert_eq!(store.heap().usage().expect("sound tables"), before, "a refused transaction left something");
     check(3, &store.heap(), number, number);
     let waiting = store.clone();
     world.run(async move { waiting.log_space().await }).expect("no crash").expect("room");
@@ -375,13 +375,13 @@ fn a_full_log_refuses_and_then_makes_room() {
 fn a_transaction_larger_than_the_log_takes_is_undone() {
     let world = World::new(3, TestMedia::default());
     let store = create(&world, options());
-    let before = store.heap().usage();
+    let before = store.heap().usage().expect("sound tables");
     let mut heap = store.heap_mut();
     let mut transaction = heap.begin();
     let block: Off<u8> = transaction.allocate_zeroed(100_000, 1).expect("room");
     transaction.write(block, &[1; 100_000]).expect("in bounds");
     assert_eq!(transaction.seal(), Err(HeapError::TransactionTooLarge));
-    assert_eq!(heap.usage(), before);
+    assert_eq!(heap.usage().expect("sound tables"), before);
     drop(heap);
     world.kill();
 }

@@ -50,7 +50,7 @@ fn check(heap: &Heap, blocks: &Blocks) {
         end_before = offset + bytes;
         used += bytes;
     }
-    let usage = heap.usage();
+    let usage = heap.usage().expect("sound tables");
     assert_eq!(usage.used_bytes, used);
     assert_eq!((usage.used_bytes, usage.free_bytes), heap.used_and_free());
 }
@@ -61,7 +61,7 @@ proptest! {
     #[test]
     fn transactions_happen_whole_or_not_at_all(script in transactions()) {
         let mut heap = Heap::volatile(1 << 20).expect("a heap");
-        let empty = heap.usage();
+        let empty = heap.usage().expect("sound tables");
         let mut blocks = Blocks::new();
         for (steps, seal) in script {
             let mut after = blocks.clone();
@@ -127,7 +127,7 @@ proptest! {
             transaction.free(Off::<u8>::new(offset)).expect("a block in use");
         }
         let _ = transaction.seal().expect("sealed");
-        prop_assert_eq!(heap.usage(), empty, "everything freed gives everything back");
+        prop_assert_eq!(heap.usage().expect("sound tables"), empty, "everything freed gives everything back");
     }
 }
 
@@ -138,7 +138,7 @@ fn wrong_frees_are_refused_and_change_nothing() {
     let block = transaction.allocate_bytes(100).expect("room");
     let other = transaction.allocate_bytes(100).expect("room");
     let _ = transaction.seal().expect("sealed");
-    let before = heap.usage();
+    let before = heap.usage().expect("sound tables");
 
     let mut transaction = heap.begin();
     for wrong in [0, 8, block.raw() + 1, block.raw() + 112 * 5, u64::MAX, 1 << 19] {
@@ -151,7 +151,7 @@ fn wrong_frees_are_refused_and_change_nothing() {
     transaction.free(block).expect("a block in use");
     transaction.free(block).expect("a double free is found at the seal");
     assert_eq!(transaction.seal(), Err(HeapError::NotAllocated(block.raw())));
-    assert_eq!(heap.usage(), before);
+    assert_eq!(heap.usage().expect("sound tables"), before);
 
     let mut transaction = heap.begin();
     transaction.free(block).expect("still in use");

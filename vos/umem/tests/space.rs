@@ -64,7 +64,7 @@ proptest! {
                         .chain(used.iter().copied())
                         .flat_map(blocks)
                         .collect();
-                    match map.reserve(count) {
+                    match map.reserve(&heap, count).expect("a bitmap") {
                         Some(reservation) => {
                             let extent = reservation.extent();
                             prop_assert_eq!(extent.count, count);
@@ -84,7 +84,8 @@ proptest! {
                     map.publish(&mut transaction, &reserved[index]).expect("published");
                     if seal {
                         let _ = transaction.seal().expect("sealed");
-                        used.push(reserved.swap_remove(index).extent());
+                        used.push(reserved[index].extent());
+                        map.published(reserved.swap_remove(index));
                     }
                 }
                 Step::Free { which, seal } if !used.is_empty() => {

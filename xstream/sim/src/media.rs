@@ -206,6 +206,26 @@ impl Media for SimMedia {
     }
 }
 
+impl SimMedia {
+    /// What a read of the file with this path and number finds at this moment.
+    fn read_now(
+        &self,
+        (path, number): (&str, u64),
+        offset: u64,
+        buffer: &mut IoBuffer,
+    ) -> Result<(), MediaError> {
+        self.check_failed(path)?;
+        self.world.record(Happening::MediaRead, number, offset);
+        let mut files = self.disk.files.borrow_mut();
+        let file = files.get_mut(&number).ok_or_else(|| MediaError::NotFound(path.to_string()))?;
+        let loss = if self.world.calm.get() { 0 } else { self.world.config.sector_loss_ppm };
+        match file.read(offset, buffer.as_mut_slice(), &self.world.decay, loss) {
+            true => Ok(()),
+            false => Err(MediaError::Failed(format!("{path}: a sector near {offset} cannot be read"))),
+        }
+    }
+}
+
 impl SimFile {
     fn check(&self, offset: u64, length: u64) -> Result<(), MediaError> {
         let block = BLOCK_BYTES as u64;
@@ -231,23 +251,16 @@ impl MediaFile for SimFile {
         let checked = self.check(offset, buffer.len() as u64);
         let delay = world.decay.latency(world.config.read_latency_ns);
         let read = self.media.later(delay, move |media| {
-            let result = checked.and_then(|()| media.check_failed(&path)).and_then(|()| {
-                media.world.record(Happening::MediaRead, number, offset);
-                let mut files = media.disk.files.borrow_mut();
-                let file = files.get_mut(&number).ok_or_else(|| MediaError::NotFound(path.to_string()))?;
-                let calm = media.world.calm.get();
-                let loss = if calm { 0 } else { media.world.config.sector_loss_ppm };
-                match file.read(offset, buffer.as_mut_slice(), &media.world.decay, loss) {
-                    true => Ok(()),
-                    false => {
-                        Err(MediaError::Failed(format!("{path}: a sector near {offset} cannot be read")))
-                    }
-                }
-            });
+            let result = checked.and_then(|()| media.read_now((&path, number), offset, &mut buffer));
             (buffer, result)
         });
         let path = self.path.clone();
         async move { read.await.unwrap_or_else(|_| (IoBuffer::zeroed(0), gone(&path))) }
+    }
+
+    fn read_blocking(&self, offset: u64, buffer: &mut IoBuffer) -> Result<(), MediaError> {
+        self.check(offset, buffer.len() as u64)?;
+        self.media.read_now((&self.path, self.number), offset, buffer)
     }
 
     fn write(

@@ -127,6 +127,25 @@ impl MediaFile for UringFile {
         self.transfer(false, false, offset, buffer)
     }
 
+    fn read_blocking(&self, offset: u64, buffer: &mut IoBuffer) -> Result<(), MediaError> {
+        self.check(offset, buffer.len() as u64)?;
+        let failed = |errno| Err(media_error(&self.inner.path, "read", errno));
+        let mut done = 0;
+        while done < buffer.len() {
+            match rustix::io::pread(
+                self.descriptor(),
+                &mut buffer.as_mut_slice()[done..],
+                offset + done as u64,
+            ) {
+                Ok(0) => return failed(libc::EIO),
+                Ok(bytes) => done += bytes,
+                Err(rustix::io::Errno::INTR) => {}
+                Err(error) => return failed(error.raw_os_error()),
+            }
+        }
+        Ok(())
+    }
+
     fn write(
         &self,
         offset: u64,

@@ -3,38 +3,45 @@
 //! # Invariants
 //!
 //! * The truth is in the arena. The chunk table says what a chunk is used for. For a run, the bitmap table says which
-//!   of its blocks are allocated. Everything in [`Allocator`] is derived from these tables. It is derived again for
-//!   every chunk that an aborted transaction touched.
+//!   of its blocks are allocated. Memory holds only a summary of each zone, so the tables can be paged out.
 //! * The bitmap of a chunk that is no run is all zeros, as are bits beyond a run's last block.
 //! * A run always has an allocated block at the end of a transaction: an empty one goes back to the free chunks. So the
 //!   free space after everything is freed is that before anything was allocated.
 //! * A block freed by a transaction is allocated again only after that transaction was sealed.
+//! * No block is allocated on a damaged page.
 //!
-//! An allocation from a run changes one word of the arena, and so does a free.
+//! An allocation from a run changes one word of a bitmap, and so does a free. In an added zone the summary changes, too.
 
-mod chunks;
 mod classes;
+mod survey;
+mod zones;
+
+use std::{mem::offset_of, ops::Range};
 
 pub(crate) use classes::CLASS_BYTES;
 use classes::{blocks, class_of};
+pub use survey::{ClassUsage, Usage};
+use zones::{Zone, ZoneSet, Zones, bit_of, chunks_of};
 
 use crate::{
     HeapError,
-    layout::{CHUNK_BYTES, Layout},
-    ledger::Ledger,
+    layout::{
+        ARENA_BYTES_MAX, ArenaHeader, CHUNK_BYTES, HEADER_OFFSET, Layout, ZONE_BYTES, ZONE_CHUNKS,
+        chunk_start,
+    },
+    ledger::{Journal, Ledger},
 };
-use chunks::FreeChunks;
 
-const NONE: u32 = u32::MAX;
 const CLASS_COUNT: usize = CLASS_BYTES.len();
 
 const KIND_FREE: u8 = 0;
 const KIND_RUN: u8 = 1;
 const KIND_EXTENT: u8 = 2;
 
-/// What a chunk is used for.
+/// What the entry of a chunk says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Use {
+    /// It is free, or a later chunk of an extent.
     Free,
     Run {
         class: u8,
@@ -43,48 +50,36 @@ enum Use {
     Extent {
         chunks: u32,
     },
-    /// A later chunk of an extent.
-    Tail,
 }
 
 impl Use {
+    #[inline]
     fn to_entry(self) -> u64 {
         match self {
-            Use::Free | Use::Tail => u64::from(KIND_FREE),
+            Use::Free => u64::from(KIND_FREE),
             Use::Run { class } => u64::from(KIND_RUN) | u64::from(class) << 8,
             Use::Extent { chunks } => u64::from(KIND_EXTENT) | u64::from(chunks) << 32,
         }
     }
-
-    /// What a chunk with this entry is used for, if anything can be.
-    fn from_entry(entry: u64) -> Option<Self> {
-        let usage = match entry as u8 {
-            KIND_FREE => Use::Free,
-            KIND_RUN => Use::Run { class: (entry >> 8) as u8 },
-            KIND_EXTENT => Use::Extent { chunks: (entry >> 32) as u32 },
-            _ => return None,
-        };
-        let possible = match usage {
-            Use::Run { class } => usize::from(class) < CLASS_COUNT,
-            Use::Extent { chunks } => chunks > 0,
-            Use::Free | Use::Tail => true,
-        };
-        (possible && usage.to_entry() == entry).then_some(usage)
-    }
 }
 
-/// What is known of one chunk.
-#[derive(Clone, Copy, Debug)]
-struct Chunk {
-    usage: Use,
-    /// Free blocks, if it is a run.
-    free: u16,
-    /// No word of the bitmap before this one has a free block.
-    first_word: u8,
-    /// Whether it is in its class's list of runs with free blocks, between these neighbours.
-    listed: bool,
-    next: u32,
-    previous: u32,
+/// What the chunk table says of `chunk`, if it can be.
+#[inline]
+fn entry(ledger: &Ledger, chunk: u32) -> Result<Use, HeapError> {
+    let (damaged, word) =
+        (HeapError::DamagedTable(chunk_start(chunk)), ledger.word(ledger.layout.chunk_entry(chunk))?);
+    let (class, chunks) = ((word >> 8) as u8, (word >> 32) as u32);
+    let room = || match ledger.layout.first_chunks() {
+        first if first.contains(&chunk) => first.end - chunk,
+        _ => ZONE_CHUNKS - chunk % ZONE_CHUNKS,
+    };
+    let usage = match word as u8 {
+        KIND_FREE => Use::Free,
+        KIND_RUN if usize::from(class) < CLASS_COUNT => Use::Run { class },
+        KIND_EXTENT if (1..=room()).contains(&chunks) => Use::Extent { chunks },
+        _ => return Err(damaged),
+    };
+    if usage.to_entry() == word { Ok(usage) } else { Err(damaged) }
 }
 
 /// A block in use.
@@ -93,186 +88,201 @@ pub(crate) struct Block {
     chunk: u32,
     /// Which block of a run; 0 for an extent.
     index: u32,
+    usage: Use,
 }
 
-/// Numbers of one size class.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ClassUsage {
-    /// Bytes of a block.
-    pub block_bytes: u32,
-    /// Chunks cut into such blocks.
-    pub runs: u64,
-    /// Blocks in use.
-    pub blocks_used: u64,
-    /// Blocks of those runs that are free.
-    pub blocks_free: u64,
+/// The run from which a class is allocated. It has a free block.
+#[derive(Clone, Copy, Debug)]
+struct Cursor {
+    chunk: u32,
+    /// No word of its bitmap before this one has a free block.
+    word: u32,
 }
 
-/// How the arena's space is used.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Usage {
-    /// Bytes that blocks can have.
-    pub capacity_bytes: u64,
-    /// Bytes of blocks in use, as allocated (rounded up to their class).
-    pub used_bytes: u64,
-    /// Bytes that can be allocated, in blocks of some size.
-    pub free_bytes: u64,
-    /// Bytes in chunks that any size can use.
-    pub free_chunk_bytes: u64,
-    /// The largest block that can be allocated.
-    pub largest_free_bytes: u64,
-    /// Large blocks in use.
-    pub extents: u64,
-    /// By size of small blocks, ascending; classes without a run are left out.
-    pub classes: Vec<ClassUsage>,
-}
-
-impl Usage {
-    /// The part of the free space that only blocks of certain sizes can use, 0.0 to 1.0.
-    pub fn fragmentation(&self) -> f64 {
-        if self.free_bytes == 0 { 0.0 } else { 1.0 - self.free_chunk_bytes as f64 / self.free_bytes as f64 }
-    }
-}
-
-/// What is derived from the allocator's tables, to find space fast.
+/// Finds space fast, without keeping anything in memory for each chunk.
 pub(crate) struct Allocator {
-    chunks: Vec<Chunk>,
-    free_chunks: FreeChunks,
-    /// The first run with free blocks, by class.
-    partial: [u32; CLASS_COUNT],
-    /// (runs, free blocks) by class.
-    counts: [(u64, u64); CLASS_COUNT],
-    extents: u64,
-    extent_chunks: u64,
+    layout: Layout,
+    zones: Zones,
+    cursors: [Option<Cursor>; CLASS_COUNT],
+    /// Zones with free chunks whose pages may still take room on the device.
+    pub freed: ZoneSet,
     /// Free chunks that the running transaction must leave.
     pub spare_chunks: u64,
+    /// Chunks that may be in use, if the arena grows.
+    pub chunks_max: Option<u64>,
 }
 
 impl Allocator {
-    /// Reads the tables. The work is bounded by their size; no block is looked at.
+    /// Reads the tables of the chunks that the heap was made with, and the summaries of added zones. No block is looked at.
     pub fn open(ledger: &Ledger) -> Result<Self, HeapError> {
-        let count = ledger.layout.chunk_count as usize;
-        let unknown =
-            Chunk { usage: Use::Tail, free: 0, first_word: 0, listed: false, next: NONE, previous: NONE };
-        let mut allocator = Self {
-            chunks: vec![unknown; count],
-            free_chunks: FreeChunks::none(count),
-            partial: [NONE; CLASS_COUNT],
-            counts: [(0, 0); CLASS_COUNT],
-            extents: 0,
-            extent_chunks: 0,
-            spare_chunks: 0,
-        };
-        // From the back, so that the lists begin with the lowest chunks.
-        let mut starts = Vec::new();
-        let mut chunk = 0;
-        while (chunk as usize) < count {
-            starts.push(chunk);
-            chunk += match allocator.entry(ledger, chunk)? {
-                Use::Extent { chunks } => chunks,
-                _ => 1,
-            };
-        }
-        for &chunk in starts.iter().rev() {
-            allocator.load(ledger, chunk)?;
-        }
-        Ok(allocator)
+        let (zones, mut freed) = (Zones::new(survey::summaries(ledger)?), ZoneSet::default());
+        (0..zones.count()).filter(|zone| zones.get(*zone).free != 0).for_each(|zone| freed.insert(zone));
+        let cursors = [None; CLASS_COUNT];
+        Ok(Self { layout: ledger.layout, zones, cursors, freed, spare_chunks: 0, chunks_max: None })
     }
 
-    /// Allocates a block of at least `bytes`, aligned to `align`. Gives its offset and how many bytes it really has.
+    /// Allocates a block of at least `bytes`, aligned to `align`, and gives its offset.
     #[inline]
-    pub fn allocate(
-        &mut self,
-        ledger: &mut Ledger,
-        bytes: u64,
-        align: u64,
-    ) -> Result<(u64, u64, Block), HeapError> {
-        let (offset, got, block) = match class_of(bytes, align) {
+    pub fn allocate(&mut self, ledger: &mut Ledger, bytes: u64, align: u64) -> Result<u64, HeapError> {
+        let (offset, got) = match class_of(bytes, align) {
             Some(class) => self.allocate_small(ledger, class)?,
             None => self.allocate_large(ledger, bytes)?,
         };
         ledger.allocated(offset, got);
-        Ok((offset, got, block))
+        Ok(offset)
     }
 
-    fn allocate_small(&mut self, ledger: &mut Ledger, class: u8) -> Result<(u64, u64, Block), HeapError> {
-        let size = u64::from(CLASS_BYTES[usize::from(class)]);
-        let chunk = match self.partial[usize::from(class)] {
-            NONE => self.new_run(ledger, class)?,
-            chunk => chunk,
+    fn allocate_small(&mut self, ledger: &mut Ledger, class: u8) -> Result<(u64, u64), HeapError> {
+        loop {
+            let cursor = match self.cursors[usize::from(class)] {
+                Some(cursor) => cursor,
+                None => self.next_run(ledger, class)?,
+            };
+            match self.take_block(ledger, class, cursor) {
+                Err(HeapError::DamagedPage(_)) => self.retire(class, cursor.chunk),
+                taken => return taken,
+            }
+        }
+    }
+
+    #[inline]
+    fn take_block(&mut self, ledger: &mut Ledger, class: u8, at: Cursor) -> Result<(u64, u64), HeapError> {
+        let (size, count, bitmap) =
+            (CLASS_BYTES[usize::from(class)], blocks(class), self.layout.bitmap(at.chunk));
+        let (word, bits) = first_free(ledger, bitmap, count, at.word)?
+            .ok_or(HeapError::DamagedTable(chunk_start(at.chunk)))?;
+        let bit = bits.trailing_ones();
+        let offset = chunk_start(at.chunk) + u64::from((word * 64 + bit) * size);
+        ledger.arena.claim(offset, size.into());
+        ledger.arena.require(offset, size.into())?;
+        ledger.set_word(bitmap + u64::from(word) * 8, bits | 1 << bit)?;
+        let next = match bits | 1 << bit == word_mask(count, word) {
+            true => first_free(ledger, bitmap, count, word + 1)?.map(|(word, _)| word),
+            false => Some(word),
         };
-        let state = self.chunks[chunk as usize];
-        let count = blocks(class);
-        let bitmap = ledger.layout.bitmap(chunk);
-        for word in u32::from(state.first_word)..count.div_ceil(64) {
-            let offset = bitmap + u64::from(word) * 8;
-            let bits = ledger.word(offset);
-            let free = !bits & word_mask(count, word);
-            if free == 0 {
-                continue;
+        self.cursors[usize::from(class)] = next.map(|word| Cursor { word, ..at });
+        let (zone, chunk_bit) = bit_of(at.chunk);
+        self.zones.change(zone, |zone| {
+            zone.used_bytes = zone.used_bytes.saturating_add(size);
+            zone.spare_bytes = zone.spare_bytes.saturating_sub(size);
+            if next.is_none() {
+                zone.partial &= !chunk_bit;
             }
-            let bit = free.trailing_zeros();
-            ledger.set_word(offset, bits | 1 << bit)?;
-            let state = &mut self.chunks[chunk as usize];
-            state.first_word = word as u8;
-            state.free -= 1;
-            self.counts[usize::from(class)].1 -= 1;
-            if state.free == 0 {
-                self.unlist(chunk, class);
+        });
+        Ok((offset, size.into()))
+    }
+
+    /// Allocates no more from a run that has met a damaged page.
+    #[cold]
+    fn retire(&mut self, class: u8, chunk: u32) {
+        let (zone, bit) = bit_of(chunk);
+        self.zones.change(zone, |zone| zone.partial &= !bit);
+        self.cursors[usize::from(class)] = None;
+    }
+
+    /// The lowest run of `class` with a free block, or a new one.
+    fn next_run(&mut self, ledger: &mut Ledger, class: u8) -> Result<Cursor, HeapError> {
+        while let Some(zone) = self.zones.first_of_class(class) {
+            for chunk in chunks_of(zone, self.zones.get(zone).partial) {
+                match entry(ledger, chunk) {
+                    Ok(usage) if usage == (Use::Run { class }) => return Ok(Cursor { chunk, word: 0 }),
+                    Ok(_) | Err(HeapError::DamagedPage(_)) => {}
+                    Err(error) => return Err(error),
+                }
             }
-            let index = word * 64 + bit;
-            return Ok((ledger.layout.chunk(chunk) + u64::from(index) * size, size, Block { chunk, index }));
+            self.zones.change(zone, |zone| zone.classes &= !(1 << class));
         }
-        Err(HeapError::DamagedTable(ledger.layout.chunk(chunk)))
+        let size = CLASS_BYTES[usize::from(class)];
+        let chunk =
+            self.take_chunks(ledger, Use::Run { class }, 1)?.ok_or(HeapError::NoSpace(size.into()))?;
+        let (zone, bit) = bit_of(chunk);
+        self.zones.change(zone, |zone| {
+            zone.spare_bytes = zone.spare_bytes.saturating_add(blocks(class) * size);
+            zone.partial |= bit;
+            zone.classes |= 1 << class;
+        });
+        Ok(Cursor { chunk, word: 0 })
     }
 
-    fn find_chunks(&mut self, count: u32) -> Option<u32> {
-        if self.free_chunks.count() < u64::from(count) + self.spare_chunks {
-            return None;
-        }
-        self.free_chunks.find(count)
-    }
-
-    fn new_run(&mut self, ledger: &mut Ledger, class: u8) -> Result<u32, HeapError> {
-        let size = u64::from(CLASS_BYTES[usize::from(class)]);
-        let chunk = self.find_chunks(1).ok_or(HeapError::NoSpace(size))?;
-        ledger.set_word(ledger.layout.chunk_entry(chunk), Use::Run { class }.to_entry())?;
-        self.set_run(chunk, class, blocks(class) as u16, 0);
-        Ok(chunk)
-    }
-
-    fn allocate_large(&mut self, ledger: &mut Ledger, bytes: u64) -> Result<(u64, u64, Block), HeapError> {
+    fn allocate_large(&mut self, ledger: &mut Ledger, bytes: u64) -> Result<(u64, u64), HeapError> {
         let no_space = HeapError::NoSpace(bytes);
         let chunks = u32::try_from(bytes.div_ceil(CHUNK_BYTES)).map_err(|_| no_space)?;
-        let chunk = self.find_chunks(chunks).ok_or(no_space)?;
-        ledger.set_word(ledger.layout.chunk_entry(chunk), Use::Extent { chunks }.to_entry())?;
-        self.set_extent(chunk, chunks);
-        Ok((ledger.layout.chunk(chunk), u64::from(chunks) * CHUNK_BYTES, Block { chunk, index: 0 }))
+        let chunk = self.take_chunks(ledger, Use::Extent { chunks }, chunks)?.ok_or(no_space)?;
+        for part in chunk..chunk + chunks {
+            let add = |zone: &mut Zone| zone.used_bytes = zone.used_bytes.saturating_add(CHUNK_BYTES as u32);
+            self.zones.change(part / ZONE_CHUNKS, add);
+        }
+        Ok((chunk_start(chunk), u64::from(chunks) * CHUNK_BYTES))
+    }
+
+    /// Gives the lowest `count` free chunks in a row a use. `None`: there is no space.
+    fn take_chunks(&mut self, ledger: &mut Ledger, usage: Use, count: u32) -> Result<Option<u32>, HeapError> {
+        loop {
+            if self.chunks_left() < u64::from(count) + self.spare_chunks {
+                return Ok(None);
+            }
+            let Some(chunk) = self.zones.find_chunks(count) else {
+                match count < ZONE_CHUNKS && self.add_zone(ledger)? {
+                    true => continue,
+                    false => return Ok(None),
+                }
+            };
+            let entered = match ledger.set_word(self.layout.chunk_entry(chunk), usage.to_entry()) {
+                // Such chunks are lost, but others can be had.
+                Err(HeapError::DamagedPage(_)) => false,
+                entered => entered.map(|()| true)?,
+            };
+            for (zone, bit) in (chunk..chunk + count).map(bit_of) {
+                self.zones.change(zone, |zone| zone.free &= !bit);
+            }
+            if entered {
+                ledger.arena.claim(chunk_start(chunk), u64::from(count) * CHUNK_BYTES);
+                return Ok(Some(chunk));
+            }
+        }
+    }
+
+    /// Makes the arena longer by a zone, if it may grow.
+    fn add_zone(&mut self, ledger: &mut Ledger) -> Result<bool, HeapError> {
+        let start = u64::from(self.zones.count()) * ZONE_BYTES;
+        let may_grow = self.chunks_max.is_some() && !matches!(ledger.journal, Journal::Pmem(_));
+        if !may_grow || start + ZONE_BYTES > ARENA_BYTES_MAX || ledger.arena.grow(start + ZONE_BYTES).is_err()
+        {
+            return Ok(false);
+        }
+        let added = self.zones.count() + 1 - self.layout.first_added_zone();
+        ledger.set_word(HEADER_OFFSET + offset_of!(ArenaHeader, added_zones) as u64, added.into())?;
+        // Nothing was ever stored there.
+        ledger.arena.claim(start, CHUNK_BYTES);
+        let zone = self.zones.add();
+        self.zones.change(zone, |zone| zone.free = !1);
+        Ok(true)
     }
 
     /// The block in use that starts at `offset`.
     #[inline]
     pub fn block_at(&self, ledger: &Ledger, offset: u64) -> Result<(Block, u64), HeapError> {
         let not_allocated = HeapError::NotAllocated(offset);
-        let within = offset.checked_sub(ledger.layout.chunks).ok_or(not_allocated)?;
-        let chunk = u32::try_from(within / CHUNK_BYTES).map_err(|_| not_allocated)?;
-        let state = self.chunks.get(chunk as usize).ok_or(not_allocated)?;
-        let within = (within % CHUNK_BYTES) as u32;
-        match state.usage {
+        let (chunk, within) = ((offset / CHUNK_BYTES) as u32, (offset % CHUNK_BYTES) as u32);
+        if offset / ZONE_BYTES >= u64::from(self.zones.count()) || !self.layout.holds_blocks(chunk) {
+            return Err(not_allocated);
+        }
+        let usage = entry(ledger, chunk)?;
+        match usage {
             Use::Run { class } => {
                 let size = CLASS_BYTES[usize::from(class)];
                 let index = within / size;
                 if index * size != within || index >= blocks(class) {
                     return Err(not_allocated);
                 }
-                let bits = ledger.word(ledger.layout.bitmap(chunk) + u64::from(index / 64) * 8);
+                let bits = ledger.word(self.layout.bitmap(chunk) + u64::from(index / 64) * 8)?;
                 if bits >> (index % 64) & 1 == 0 {
                     return Err(not_allocated);
                 }
-                Ok((Block { chunk, index }, u64::from(size)))
+                Ok((Block { chunk, index, usage }, u64::from(size)))
             }
             Use::Extent { chunks } if within == 0 => {
-                Ok((Block { chunk, index: 0 }, u64::from(chunks) * CHUNK_BYTES))
+                Ok((Block { chunk, index: 0, usage }, u64::from(chunks) * CHUNK_BYTES))
             }
             _ => Err(not_allocated),
         }
@@ -280,225 +290,171 @@ impl Allocator {
 
     /// Frees a block; at the end of a transaction only, because it may be allocated again at once.
     pub fn release(&mut self, ledger: &mut Ledger, block: Block) -> Result<(), HeapError> {
-        let Block { chunk, index } = block;
-        let start = ledger.layout.chunk(chunk);
-        match self.chunks[chunk as usize].usage {
-            Use::Run { class } => {
-                let offset = ledger.layout.bitmap(chunk) + u64::from(index / 64) * 8;
-                let bits = ledger.word(offset);
-                let bit = 1 << (index % 64);
-                if bits & bit == 0 {
-                    let size = u64::from(CLASS_BYTES[usize::from(class)]);
-                    return Err(HeapError::NotAllocated(start + u64::from(index) * size));
-                }
-                ledger.set_word(offset, bits & !bit)?;
-                let state = &mut self.chunks[chunk as usize];
-                state.free += 1;
-                state.first_word = state.first_word.min((index / 64) as u8);
-                let free = u32::from(state.free);
-                self.counts[usize::from(class)].1 += 1;
-                if free == blocks(class) {
-                    ledger.set_word(ledger.layout.chunk_entry(chunk), Use::Free.to_entry())?;
-                    self.clear(chunk);
-                    self.free_chunks.insert(chunk, 1);
-                } else if free == 1 {
-                    self.list(chunk, class);
-                }
-                Ok(())
-            }
-            Use::Extent { chunks } => {
-                ledger.set_word(ledger.layout.chunk_entry(chunk), Use::Free.to_entry())?;
-                self.clear(chunk);
-                self.free_chunks.insert(chunk, chunks);
-                Ok(())
-            }
-            Use::Free | Use::Tail => Err(HeapError::NotAllocated(start)),
-        }
-    }
-
-    /// Derives the states of these chunks again, after the arena was put back to what it was before a transaction.
-    pub fn resync(&mut self, ledger: &Ledger, touched: &[Block]) {
-        // Two steps, because an extent that was allocated may lie over chunks that were freed, or the reverse.
-        for block in touched {
-            let chunks = match self.chunks[block.chunk as usize].usage {
-                Use::Extent { chunks } => chunks,
-                Use::Tail => continue,
-                _ => 1,
-            };
-            self.clear(block.chunk);
-            self.free_chunks.insert(block.chunk, chunks);
-        }
-        for block in touched {
-            self.clear(block.chunk);
-            self.load(ledger, block.chunk).expect("tables that were sound before the transaction");
-        }
-    }
-
-    /// How the space is used.
-    pub fn usage(&self, ledger: &Ledger) -> Usage {
-        let free_chunk_bytes = self.free_chunks.count() * CHUNK_BYTES;
-        let mut usage = Usage {
-            capacity_bytes: ledger.layout.chunk_count * CHUNK_BYTES,
-            used_bytes: self.extent_chunks * CHUNK_BYTES,
-            free_bytes: free_chunk_bytes,
-            free_chunk_bytes,
-            largest_free_bytes: self.free_chunks.longest() * CHUNK_BYTES,
-            extents: self.extents,
-            classes: Vec::new(),
-        };
-        for (class, &(runs, blocks_free)) in self.counts.iter().enumerate().filter(|(_, count)| count.0 > 0) {
-            let block_bytes = CLASS_BYTES[class];
-            let blocks_used = runs * u64::from(blocks(class as u8)) - blocks_free;
-            usage.used_bytes += blocks_used * u64::from(block_bytes);
-            usage.free_bytes += blocks_free * u64::from(block_bytes);
-            if blocks_free > 0 {
-                usage.largest_free_bytes = usage.largest_free_bytes.max(u64::from(block_bytes));
-            }
-            usage.classes.push(ClassUsage { block_bytes, runs, blocks_used, blocks_free });
-        }
-        usage
-    }
-
-    /// Calls `visit` with offset and bytes of every block in use, in order.
-    pub fn for_each_block(&self, ledger: &Ledger, visit: &mut dyn FnMut(u64, u64)) {
-        for (chunk, state) in (0..).zip(&self.chunks) {
-            let start = ledger.layout.chunk(chunk);
-            match state.usage {
-                Use::Free | Use::Tail => {}
-                Use::Extent { chunks } => visit(start, u64::from(chunks) * CHUNK_BYTES),
-                Use::Run { class } => {
-                    let size = u64::from(CLASS_BYTES[usize::from(class)]);
-                    for word in 0..blocks(class).div_ceil(64) {
-                        let mut bits = ledger.word(ledger.layout.bitmap(chunk) + u64::from(word) * 8);
-                        while bits != 0 {
-                            let index = u64::from(word * 64 + bits.trailing_zeros());
-                            visit(start + index * size, size);
-                            bits &= bits - 1;
-                        }
-                    }
-                }
-            }
-        }
-    }
-
-    /// (used bytes, free bytes), without walking anything that grows.
-    pub fn used_and_free(&self) -> (u64, u64) {
-        let mut used = self.extent_chunks * CHUNK_BYTES;
-        let mut free = self.free_chunks.count() * CHUNK_BYTES;
-        for (class, &(runs, blocks_free)) in self.counts.iter().enumerate() {
-            let size = u64::from(CLASS_BYTES[class]);
-            used += (runs * u64::from(blocks(class as u8)) - blocks_free) * size;
-            free += blocks_free * size;
-        }
-        (used, free)
-    }
-
-    /// What the chunk table says of `chunk`, if it can be.
-    fn entry(&self, ledger: &Ledger, chunk: u32) -> Result<Use, HeapError> {
-        let damaged = HeapError::DamagedTable(ledger.layout.chunk(chunk));
-        let usage = Use::from_entry(ledger.word(ledger.layout.chunk_entry(chunk))).ok_or(damaged)?;
+        let Block { chunk, index, usage } = block;
         match usage {
-            Use::Extent { chunks } if chunks as usize > self.chunks.len() - chunk as usize => Err(damaged),
-            _ => Ok(usage),
+            Use::Run { class } => self.release_small(ledger, class, chunk, index),
+            Use::Extent { chunks } if !self.is_free(chunk) => {
+                self.free_chunks(ledger, chunk..chunk + chunks, |zone| {
+                    zone.used_bytes = zone.used_bytes.saturating_sub(CHUNK_BYTES as u32);
+                })
+            }
+            Use::Extent { .. } | Use::Free => Err(HeapError::NotAllocated(chunk_start(chunk))),
         }
     }
 
-    /// Takes over what the tables say of `chunk`, of which nothing is known so far.
-    fn load(&mut self, ledger: &Ledger, chunk: u32) -> Result<(), HeapError> {
-        let damaged = HeapError::DamagedTable(ledger.layout.chunk(chunk));
-        match self.entry(ledger, chunk)? {
-            Use::Run { class } => {
-                let (count, mut used, mut first_word) = (blocks(class), 0, None);
-                for word in 0..count.div_ceil(64) {
-                    let bits = ledger.word(ledger.layout.bitmap(chunk) + u64::from(word) * 8);
-                    let mask = word_mask(count, word);
-                    if bits & !mask != 0 {
-                        return Err(damaged);
-                    }
-                    if bits != mask && first_word.is_none() {
-                        first_word = Some(word as u8);
-                    }
-                    used += bits.count_ones();
-                }
-                if used == 0 {
-                    return Err(damaged);
-                }
-                self.set_run(chunk, class, (count - used) as u16, first_word.unwrap_or(0));
-            }
-            Use::Extent { chunks } => self.set_extent(chunk, chunks),
-            _ => {
-                self.chunks[chunk as usize].usage = Use::Free;
-                self.free_chunks.insert(chunk, 1);
+    #[inline]
+    fn release_small(
+        &mut self,
+        ledger: &mut Ledger,
+        class: u8,
+        chunk: u32,
+        index: u32,
+    ) -> Result<(), HeapError> {
+        let (size, count, bitmap) =
+            (CLASS_BYTES[usize::from(class)], blocks(class), self.layout.bitmap(chunk));
+        let (word, bit) = (index / 64, 1 << (index % 64));
+        let bits = ledger.word(bitmap + u64::from(word) * 8)?;
+        if bits & bit == 0 {
+            return Err(HeapError::NotAllocated(chunk_start(chunk) + u64::from(index * size)));
+        }
+        ledger.set_word(bitmap + u64::from(word) * 8, bits & !bit)?;
+        let (zone, chunk_bit) = bit_of(chunk);
+        let was_full = self.zones.get(zone).partial & chunk_bit == 0;
+        self.zones.change(zone, |zone| {
+            zone.used_bytes = zone.used_bytes.saturating_sub(size);
+            zone.spare_bytes = zone.spare_bytes.saturating_add(size);
+            zone.partial |= chunk_bit;
+            zone.classes |= 1 << class;
+        });
+        let cursor = &mut self.cursors[usize::from(class)];
+        if bits == bit && is_empty(ledger, bitmap, count)? {
+            cursor.take_if(|cursor| cursor.chunk == chunk);
+            return self.free_chunks(ledger, chunk..chunk + 1, |zone| {
+                zone.spare_bytes = zone.spare_bytes.saturating_sub(count * size);
+                zone.partial &= !chunk_bit;
+            });
+        }
+        match cursor {
+            Some(cursor) if cursor.chunk == chunk => cursor.word = cursor.word.min(word),
+            // The block's page and its bitmap are in memory now, and probably in the processor's cache.
+            _ if was_full => *cursor = Some(Cursor { chunk, word }),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Frees the chunks of a run or an extent; `count` changes the summary once for each.
+    fn free_chunks(
+        &mut self,
+        ledger: &mut Ledger,
+        chunks: Range<u32>,
+        count: impl Fn(&mut Zone),
+    ) -> Result<(), HeapError> {
+        ledger.set_word(self.layout.chunk_entry(chunks.start), Use::Free.to_entry())?;
+        for (zone, bit) in chunks.map(bit_of) {
+            self.zones.change(zone, |zone| {
+                count(zone);
+                zone.free |= bit;
+            });
+            self.freed.insert(zone);
+        }
+        Ok(())
+    }
+
+    /// Writes the summaries of the added zones that the running transaction has changed: the last step before its seal.
+    #[inline]
+    pub fn store_summaries(&self, ledger: &mut Ledger) -> Result<(), HeapError> {
+        let first = self.layout.first_added_zone();
+        for (zone, before, now) in self.zones.changed().filter(|(zone, ..)| *zone >= first) {
+            let [before, now]: [[u64; 4]; 2] = zerocopy::transmute!([*before, *now]);
+            for index in (0..4).filter(|index| before[*index] != now[*index]) {
+                ledger.set_word(self.layout.summary(zone) + index as u64 * 8, now[index])?;
             }
         }
         Ok(())
     }
 
-    fn set_run(&mut self, chunk: u32, class: u8, free: u16, first_word: u8) {
-        self.free_chunks.remove(chunk, 1);
-        self.chunks[chunk as usize] =
-            Chunk { usage: Use::Run { class }, free, first_word, listed: false, next: NONE, previous: NONE };
-        let count = &mut self.counts[usize::from(class)];
-        *count = (count.0 + 1, count.1 + u64::from(free));
-        if free > 0 {
-            self.list(chunk, class);
-        }
+    /// Ends a transaction that was sealed.
+    #[inline]
+    pub fn keep(&mut self) {
+        self.zones.keep();
     }
 
-    fn set_extent(&mut self, chunk: u32, chunks: u32) {
-        self.free_chunks.remove(chunk, chunks);
-        for tail in chunk + 1..chunk + chunks {
-            self.chunks[tail as usize].usage = Use::Tail;
-        }
-        self.chunks[chunk as usize].usage = Use::Extent { chunks };
-        self.extents += 1;
-        self.extent_chunks += u64::from(chunks);
-    }
-
-    /// Forgets what is known of `chunk` (and of the chunks of the extent that it begins), which is free after that.
-    fn clear(&mut self, chunk: u32) {
-        match self.chunks[chunk as usize].usage {
-            Use::Run { class } => {
-                self.unlist(chunk, class);
-                let free = u64::from(self.chunks[chunk as usize].free);
-                let count = &mut self.counts[usize::from(class)];
-                *count = (count.0 - 1, count.1 - free);
-            }
-            Use::Extent { chunks } => {
-                for tail in chunk + 1..chunk + chunks {
-                    self.chunks[tail as usize].usage = Use::Free;
-                }
-                self.extents -= 1;
-                self.extent_chunks -= u64::from(chunks);
-            }
-            Use::Free | Use::Tail => {}
-        }
-        self.chunks[chunk as usize].usage = Use::Free;
-    }
-
-    fn list(&mut self, chunk: u32, class: u8) {
-        let head = std::mem::replace(&mut self.partial[usize::from(class)], chunk);
-        let state = &mut self.chunks[chunk as usize];
-        (state.listed, state.next, state.previous) = (true, head, NONE);
-        if head != NONE {
-            self.chunks[head as usize].previous = chunk;
-        }
-    }
-
-    fn unlist(&mut self, chunk: u32, class: u8) {
-        let Chunk { listed, next, previous, .. } = self.chunks[chunk as usize];
-        if !listed {
+    /// Ends a transaction whose changes of the arena were taken back.
+    pub fn undo(&mut self) {
+        if !self.zones.undo() {
             return;
         }
-        self.chunks[chunk as usize].listed = false;
-        match previous {
-            NONE => self.partial[usize::from(class)] = next,
-            previous => self.chunks[previous as usize].next = next,
-        }
-        if next != NONE {
-            self.chunks[next as usize].previous = previous;
+        // Frees come last in a transaction. So a run that had a free block before it has kept its class.
+        let has_room = |(zone, bit)| zone < self.zones.count() && self.zones.get(zone).partial & bit != 0;
+        for cursor in &mut self.cursors {
+            *cursor = cursor.filter(|at| has_room(bit_of(at.chunk))).map(|at| Cursor { word: 0, ..at });
         }
     }
+
+    /// Whether the arena has this chunk, and it is free.
+    pub fn is_free(&self, chunk: u32) -> bool {
+        let (zone, bit) = bit_of(chunk);
+        zone < self.zones.count() && self.zones.get(zone).free & bit != 0
+    }
+
+    /// The end of the last chunk in use, or of the last zone that was added.
+    pub fn end(&self) -> u64 {
+        if self.zones.count() > self.layout.first_added_zone() {
+            return u64::from(self.zones.count()) * ZONE_BYTES;
+        }
+        let last = self.layout.first_chunks().rfind(|chunk| !self.is_free(*chunk));
+        last.map_or(self.layout.chunks, |chunk| chunk_start(chunk + 1))
+    }
+
+    /// Chunks for blocks that the arena has.
+    #[inline]
+    fn chunk_count(&self) -> u64 {
+        let added = self.zones.count() - self.layout.first_added_zone();
+        self.layout.chunk_count + u64::from(added) * u64::from(ZONE_CHUNKS - 1)
+    }
+
+    #[inline]
+    pub fn chunks_used(&self) -> u64 {
+        self.chunk_count() - self.zones.totals().free_chunks
+    }
+
+    /// Bytes of the free blocks of runs.
+    pub fn spare_bytes(&self) -> u64 {
+        self.zones.totals().spare_bytes
+    }
+
+    /// Chunks that can still be taken.
+    fn chunks_left(&self) -> u64 {
+        self.chunks_max.map_or(self.zones.totals().free_chunks, |max| max.saturating_sub(self.chunks_used()))
+    }
+
+    /// (used bytes, free bytes), without walking anything that grows.
+    pub fn used_and_free(&self) -> (u64, u64) {
+        let totals = self.zones.totals();
+        (totals.used_bytes, totals.spare_bytes + self.chunks_left() * CHUNK_BYTES)
+    }
+}
+
+/// The first word from `from` on with a free block, in the bitmap of a run of `count` blocks: its index and its bits.
+#[inline]
+fn first_free(ledger: &Ledger, bitmap: u64, count: u32, from: u32) -> Result<Option<(u32, u64)>, HeapError> {
+    for word in from..count.div_ceil(64) {
+        let bits = ledger.word(bitmap + u64::from(word) * 8)?;
+        if !bits & word_mask(count, word) != 0 {
+            return Ok(Some((word, bits)));
+        }
+    }
+    Ok(None)
+}
+
+fn is_empty(ledger: &Ledger, bitmap: u64, count: u32) -> Result<bool, HeapError> {
+    for word in 0..count.div_ceil(64) {
+        if ledger.word(bitmap + u64::from(word) * 8)? != 0 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// The bits of `word` that stand for blocks, in a run of `count`.
@@ -518,5 +474,4 @@ const _: () = {
         assert!(CLASS_BYTES[class].is_multiple_of(16));
         class += 1;
     }
-    assert!(size_of::<Layout>() > 0);
 };

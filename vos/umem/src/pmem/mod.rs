@@ -82,6 +82,7 @@ pub fn create(
         replay_sequence: 0,
         valid_position: 0,
         batch_sequence: 0,
+        series_bytes: 0,
     };
     for _ in 0..2 {
         write_super_block(&mut arena, &mut *persistence, &mut super_block)?;

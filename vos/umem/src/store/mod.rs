@@ -7,6 +7,7 @@ pub use error::StoreError;
 use std::{
     cell::{Ref, RefCell, RefMut},
     future::Future,
+    ops::Range,
     path::{Path, PathBuf},
     rc::Rc,
 };
@@ -14,7 +15,10 @@ use std::{
 use daos_xstream::{Env, Rng};
 use uuid::Uuid;
 
-use crate::{Heap, Inspection, Persisted, Sealed, pmem, wal, wal::Wal};
+use crate::{
+    Heap, Inspection, Missed, PageCache, Persisted, Sealed, ledger::Journal, paging::Access, pmem, wal,
+    wal::Wal,
+};
 
 /// Where a heap lives.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,14 +61,16 @@ pub struct Counters {
 }
 
 /// What [`Store::verify_home`] has looked at.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verified {
     /// Where to go on; `None`: nothing is left.
     pub next: Option<u64>,
     /// Bytes read.
     pub bytes: u64,
-    /// Pages that cannot be read, or are not what was written. The next checkpoint writes them anew.
+    /// Pages that cannot be read, or are not what was written. They were taken from a copy, or the next checkpoint writes them from memory.
     pub decayed: u64,
+    /// Such pages in use that neither memory nor a copy has.
+    pub lost: Vec<u64>,
 }
 
 /// A heap and its media. Clones share it. When the last one is dropped, everything that is not persisted is lost, as in a
@@ -101,6 +107,16 @@ impl<E: Env> Store<E> {
     /// Makes a store in `directory` (of the world's media) and opens it. If it fails half way, what is there is no heap;
     /// remove the directory before the next try.
     pub async fn create(env: &E, directory: &str, options: StoreOptions) -> Result<Self, StoreError> {
+        Self::create_in(env, directory, options, None).await
+    }
+
+    /// As [`create`](Self::create). With a cache, a `wal` heap is paged within its budget.
+    pub async fn create_in(
+        env: &E,
+        directory: &str,
+        options: StoreOptions,
+        cache: Option<&PageCache>,
+    ) -> Result<Self, StoreError> {
         match options.media {
             MediaKind::Heap => Ok(Self::in_memory(Heap::volatile(options.heap_bytes)?, options.uuid)),
             MediaKind::Pmem { file } => {
@@ -110,19 +126,25 @@ impl<E: Env> Store<E> {
             }
             MediaKind::Wal => {
                 wal::create(env, directory, options.uuid, options.heap_bytes, options.log_bytes).await?;
-                Self::open(env, directory).await
+                Self::open_in(env, directory, cache).await
             }
         }
     }
 
     /// Opens the store in `directory`: loads the checkpoint, replays the log.
     pub async fn open(env: &E, directory: &str) -> Result<Self, StoreError> {
-        let wal = wal::open(env, directory).await?;
+        Self::open_in(env, directory, None).await
+    }
+
+    /// As [`open`](Self::open). With a cache it loads only what the log changes, and is paged within the cache's budget. A damaged
+    /// page then fails only the accesses to it.
+    pub async fn open_in(env: &E, directory: &str, cache: Option<&PageCache>) -> Result<Self, StoreError> {
+        let wal = wal::open(env, directory, cache).await?;
         Ok(Self(Rc::new(Handle { heap: wal.heap.clone(), uuid: Some(wal.uuid), wal: Some(wal) })))
     }
 
-    /// Reads the store in `directory` into memory, as opening it would find it, without writing to its files. Changes to it
-    /// are changes in memory.
+    /// The store in `directory` as opening it would find it, without writing to its files. Pages are read when they are used.
+    /// Changes to it are changes in memory.
     pub async fn inspect(env: &E, directory: &str) -> Result<(Self, Inspection), StoreError> {
         let (heap, inspection) = wal::inspect(env, directory).await?;
         Ok((Self::in_memory(heap, inspection.uuid), inspection))
@@ -158,6 +180,54 @@ impl<E: Env> Store<E> {
     #[inline]
     pub fn heap_mut(&self) -> RefMut<'_, Heap> {
         self.0.heap.borrow_mut()
+    }
+
+    /// Runs synchronous work on the heap, which ends if it meets an absent page. It must have no effect outside the heap before its last
+    /// access, or its first seal.
+    #[inline]
+    pub fn attempt<R>(&self, work: impl FnOnce() -> R) -> Result<R, Missed> {
+        let Some(wal) = &self.0.wal else { return Ok(work()) };
+        let result = wal.residency.attempt(Access::Attempt, work).map_err(|_| Missed)?;
+        wal.cache().count(|usage| usage.lookups += 1);
+        Ok(result)
+    }
+
+    /// Runs such work again and again, and loads the pages that it misses in between. Returns in the step in which it has ended well.
+    pub async fn paged<R>(&self, mut work: impl FnMut() -> R) -> R {
+        let Some(wal) = &self.0.wal else { return work() };
+        let (result, has_missed) = wal.until_resident(Access::Attempt, work).await;
+        wal.cache().count(|usage| {
+            usage.lookups += 1;
+            usage.misses += u64::from(has_missed);
+        });
+        result
+    }
+
+    /// As [`paged`](Self::paged), for a rehearsal of work whose [attempt](Self::attempt) has missed. In the step in which this
+    /// returns, the attempt does not miss.
+    pub async fn preload(&self, rehearsal: impl FnMut()) {
+        if let Some(wal) = &self.0.wal {
+            wal.until_resident(Access::Attempt, rehearsal).await;
+            wal.cache().count(|usage| usage.misses += 1);
+        }
+    }
+
+    /// As [`paged`](Self::paged), for a step of a walk over much data. What it loads is evicted first.
+    pub async fn walk<R>(&self, mut work: impl FnMut() -> R) -> R {
+        match &self.0.wal {
+            Some(wal) => wal.until_resident(Access::Walk, work).await.0,
+            None => work(),
+        }
+    }
+
+    /// The pages that were found damaged, and that no copy had; in order.
+    pub fn damaged_pages(&self) -> Vec<u64> {
+        self.heap().ledger.arena.residency().map(|residency| residency.damaged()).unwrap_or_default()
+    }
+
+    /// Whether the heap lies on persistent memory.
+    pub fn is_on_pmem(&self) -> bool {
+        matches!(self.heap().ledger.journal, Journal::Pmem(_))
     }
 
     /// The heap's identity.
@@ -198,7 +268,7 @@ impl<E: Env> Store<E> {
         self.persisted(sealed).await
     }
 
-    /// Waits until the log has room for any transaction. Await it before a transaction begins; between its completion
+    /// Waits until the log has room for any transaction, and the cache for its dirty pages. Await it before a transaction begins; between its completion
     /// and the seal must lie no other await. Cheap while there is room.
     pub async fn log_space(&self) -> Result<(), StoreError> {
         match &self.0.wal {
@@ -210,7 +280,7 @@ impl<E: Env> Store<E> {
     /// Whether [`Store::log_space`] would complete at once, and the store can be written.
     pub fn has_log_space(&self) -> bool {
         match &self.0.wal {
-            Some(wal) => wal.check().is_ok() && wal.with_log(|log| log.has_room()),
+            Some(wal) => wal.check().is_ok() && wal.with_log(|log| log.has_room()) && !wal.cache().is_full(),
             None => true,
         }
     }
@@ -221,7 +291,7 @@ impl<E: Env> Store<E> {
         !self.0.heap.borrow().ledger.pause().is_zero()
     }
 
-    /// Waits until it is a change's turn: at most a tenth of a second, and not at all unless the store [is
+    /// Waits until it is a change's turn: at most a tenth of a second unless half of the cache is dirty, and not at all unless the store [is
     /// pressed](Self::is_pressed). Writers who await it before each transaction do not find the log full.
     pub async fn turn(&self) {
         if let Some(wal) = &self.0.wal {
@@ -237,13 +307,30 @@ impl<E: Env> Store<E> {
         }
     }
 
-    /// Compares some pages of the heap file with their checksums, from this one on, and has copies of the file elsewhere compared with them. One caller
-    /// at a time.
+    /// Compares some pages of the heap file with their checksums, from this one on, and has copies of the file elsewhere compared with them.
     pub async fn verify_home(&self, page: u64) -> Result<Verified, StoreError> {
+        self.verify_pages(page..u64::MAX).await
+    }
+
+    /// The same, for no other pages than these.
+    pub async fn verify_pages(&self, pages: Range<u64>) -> Result<Verified, StoreError> {
         match &self.0.wal {
-            Some(wal) => wal.verify_home(page).await,
+            Some(wal) => wal.verify_home(pages).await,
             None => Ok(Verified::default()),
         }
+    }
+
+    /// The pages that lie in these bytes of the heap's file with this index, or have their checksums there.
+    pub fn pages_in(&self, file: usize, bytes: Range<u64>) -> Vec<Range<u64>> {
+        self.0.wal.as_ref().map(|wal| wal.pages_in(file, bytes)).unwrap_or_default()
+    }
+
+    /// Gives the device the pages of free chunks, but for those that are dirty.
+    pub async fn give_back(&self) -> Result<(), StoreError> {
+        if let Some(wal) = &self.0.wal {
+            while wal.give_back().await? {}
+        }
+        Ok(())
     }
 
     /// Makes everything durable, checkpoints, and ends the store's tasks. Afterwards the heap can only be read.

@@ -162,7 +162,7 @@ impl LogBuffer {
         if self.open.transactions == 1 || (self.open.used as u64 >= EAGER_BYTES && used < EAGER_BYTES) {
             self.flush.raise();
         }
-        if self.used() > self.checkpoint_due() {
+        if self.used() > self.checkpoint_due() || self.course.is_none() && self.dirty.wants_checkpoint() {
             self.checkpoint.raise();
         }
         Ok(self.open.position + self.open.used as u64)
@@ -244,12 +244,13 @@ impl LogBuffer {
     /// How long a change should wait that comes now.
     pub fn pause(&self) -> Duration {
         let (used, due) = (self.used(), self.checkpoint_due());
-        match self.course {
+        let for_log = match self.course {
             Some(course) => course.pause(self.tail + used),
             None if used <= due => Duration::ZERO,
             // It is about to begin.
             None => Course::new(self.tail + due, self.log_bytes - due).pause(self.tail + used),
-        }
+        };
+        self.dirty.cache().map_or(for_log, |cache| for_log.max(cache.pause()))
     }
 
     /// Ends the open frame, if it has anything, and begins the next. Gives where that begins, and its number.
@@ -329,6 +330,8 @@ impl LogBuffer {
     /// From now on nothing can be sealed.
     pub fn fail(&mut self) {
         self.failed = true;
+        // No checkpoint will write them, so other heaps must not wait for one.
+        self.dirty.count_in(None);
     }
 }
 
@@ -350,7 +353,7 @@ mod tests {
             head: 0,
             sequence: 1,
         };
-        LogBuffer::new(start, DirtyPages::none(ARENA_BYTES), Rc::default(), Rc::default())
+        LogBuffer::new(start, DirtyPages::default(), Rc::default(), Rc::default())
     }
 
     /// What the log holds of changes to these ranges: each range's offset and length.

@@ -11,14 +11,14 @@
 
 use std::{rc::Rc, time::Duration};
 
-use daos_xstream::{Clock, Either, Env, Spawn, race};
+use daos_xstream::{Bug, Clock, Either, Env, Spawn, race};
 
 use crate::{
-    PAGE_BYTES,
     store::StoreError,
     wal::{
-        File, Wal,
+        Chore, Wal,
         image::{Batch, Image},
+        scrub,
     },
 };
 
@@ -28,25 +28,24 @@ const IN_LOG_MAX: Duration = Duration::from_secs(3600);
 const PAGES_PER_SLICE: usize = 16;
 
 /// Runs checkpoints when asked to, until the store closes or the device fails.
-pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>, mut image: Image<File<E>>) {
+pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>, mut image: Image<E>) {
     let clock = wal.env.clock();
     loop {
         let rest = clock.sleep_until(clock.now() + IN_LOG_MAX);
-        let woken = race(wal.checkpoint.wait(), race(wal.verify.wait(), rest)).await;
+        let woken = race(wal.checkpoint.wait(), race(wal.chore.wait(), rest)).await;
         if wal.check().is_err() {
             return;
         }
+        // One chore for each turn, also if checkpoints follow each other without a pause.
+        match do_chore(&wal, &mut image).await {
+            Ok(()) => {}
+            Err(StoreError::ReadOnly(_) | StoreError::Closed) => return,
+            Err(error) => return wal.fail(&format_args!("rewriting a part of the heap: {error}")),
+        }
         match woken {
-            Either::First(()) => {}
-            Either::Second(Either::First(())) => {
-                if let Err(error) = verify(&wal, &mut image).await {
-                    wal.fail(&format_args!("writing anew what has decayed: {error}"));
-                    return;
-                }
-                continue;
-            }
+            Either::Second(Either::First(())) => continue,
             Either::Second(Either::Second(())) if wal.with_log(|log| log.is_at_home()) => continue,
-            Either::Second(Either::Second(())) => {}
+            Either::First(()) | Either::Second(Either::Second(())) => {}
         }
         loop {
             let mut numbers = wal.checkpoints.get();
@@ -65,6 +64,9 @@ pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>, mut image: Image<File<E>>) {
             wal.checkpoints.set(numbers);
             wal.checkpoint_waiters.wake(numbers.completed);
             wal.room_waiters.wake(u64::MAX);
+            if wal.with_log(|log| log.dirty.wants_checkpoint()) {
+                wal.checkpoint.raise();
+            }
             if numbers.asked <= numbers.completed {
                 break;
             }
@@ -72,24 +74,25 @@ pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>, mut image: Image<File<E>>) {
     }
 }
 
-/// Does what [`Wal::verify_home`] asks for.
-async fn verify<E: Env>(wal: &Wal<E>, image: &mut Image<File<E>>) -> Result<(), StoreError> {
-    let Some((page, done)) = wal.to_verify.take() else { return Ok(()) };
-    if page == 0 {
-        image.verify_head().await?;
+/// Does the oldest chore, if there is one.
+async fn do_chore<E: Env>(wal: &Wal<E>, image: &mut Image<E>) -> Result<(), StoreError> {
+    let Some(chore) = wal.chores.borrow_mut().pop_front() else { return Ok(()) };
+    wal.chore.raise();
+    match chore {
+        Chore::Verify(pages, done) => done.send(scrub::verify(wal, image, pages).await?),
+        Chore::GiveBack(done) => done.send(scrub::give_back(wal, image).await?),
     }
-    let (verified, decayed) = image.verify(page).await;
-    // They are in memory: the next checkpoint writes them, here and to copies.
-    wal.with_log(|log| decayed.iter().for_each(|page| log.dirty.mark(page * PAGE_BYTES, PAGE_BYTES)));
-    done.send(verified);
     Ok(())
 }
 
-async fn pass<E: Env>(wal: &Wal<E>, image: &mut Image<File<E>>) -> Result<(), StoreError> {
+async fn pass<E: Env>(wal: &Wal<E>, image: &mut Image<E>) -> Result<(), StoreError> {
+    while let Some(table) = image.unwritten.pop() {
+        image.write_tables(wal, vec![table]).await?;
+    }
     let (replay_position, replay_sequence) = wal.with_log(|log| log.begin_checkpoint());
-    let (mut next_page, mut written) = (0, 0);
+    let mut written = 0;
     loop {
-        let batch = fill(wal, image, &mut next_page).await;
+        let batch = fill(wal, image).await;
         let pages = batch.pages();
         // Of three steps that a batch takes: the log, the double-write area, home.
         let advance = |steps: u64| {
@@ -107,11 +110,15 @@ async fn pass<E: Env>(wal: &Wal<E>, image: &mut Image<File<E>>) -> Result<(), St
             image.give_back(batch);
             break;
         }
+        if wal.env.planted(Bug::EarlyEviction) {
+            release(wal);
+        }
         // Whatever the copies contain was sealed by now.
         let newest = wal.heap.borrow().sealed();
         wal.persisted(newest.0).await?;
         advance(1);
         let blocks = image.write_batch(batch, newest.0, || advance(2)).await?;
+        release(wal);
         advance(3);
         written += pages;
         wal.count(|counters| counters.checkpoint_blocks += blocks);
@@ -128,20 +135,21 @@ async fn pass<E: Env>(wal: &Wal<E>, image: &mut Image<File<E>>) -> Result<(), St
     Ok(())
 }
 
-/// Copies pages that are due from `next_page` on until the batch is full or none is left.
-async fn fill<E: Env>(wal: &Wal<E>, image: &mut Image<File<E>>, next_page: &mut u64) -> Batch {
+/// Lets the cache evict the pages of a batch that is at home.
+fn release<E: Env>(wal: &Wal<E>) {
+    wal.home.cache.unpark(&wal.residency, &wal.with_log(|log| log.dirty.written()));
+    wal.upkeep.raise();
+}
+
+/// Copies pages that are due until the batch is full or none is left.
+async fn fill<E: Env>(wal: &Wal<E>, image: &mut Image<E>) -> Batch {
     let mut batch = image.batch();
     let mut in_slice = 0;
     while image.has_room(&batch) {
-        {
-            let mut heap = wal.heap.borrow_mut();
-            let log = heap.ledger.log().expect("a wal heap has a log");
-            let Some(page) = log.dirty.take_from(*next_page) else { break };
-            let bytes =
-                heap.ledger.arena.values(0, page * PAGE_BYTES, PAGE_BYTES).expect("a page of the arena");
-            image.add_page(&mut batch, page, bytes);
-            *next_page = page + 1;
-        }
+        let Some(page) = wal.with_log(|log| log.dirty.next_due()) else { break };
+        image.prepare(&mut batch, page).await;
+        image.add_page(&mut batch, page, wal.heap.borrow_mut().ledger.arena.page(page));
+        wal.with_log(|log| log.dirty.copied());
         in_slice += 1;
         if in_slice >= PAGES_PER_SLICE {
             in_slice = 0;

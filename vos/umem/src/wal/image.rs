@@ -1,11 +1,4 @@
-//! The heap file: super-blocks, checksums of pages, the double-write area, and the arena's pages.
-//!
-//! ```text
-//! block 0, 1        super-block copies
-//! block 2 …         page table: 1022 checksums a block
-//! …                 double-write area: header, then the blocks of one batch
-//! …                 pages of the arena, each at its own place
-//! ```
+//! Writing the files of a heap: super-blocks, and batches of pages with their checksums.
 //!
 //! # Invariants
 //!
@@ -13,75 +6,35 @@
 //!   every block at home, then a flush. So at any time either the double-write area holds what a home may lack, or all
 //!   homes are whole.
 //! * A page and the page-table block with its checksum are in the same batch.
-//! * A page whose checksum is 0 was never written; it is all zeros and is not read.
+//! * Both super-blocks name a further file before a batch writes to it.
 
-use daos_xstream::{Durability, IoBuffer, MediaFile};
+use std::{collections::BTreeSet, rc::Rc};
+
+use daos_xstream::{Durability, Env, IoBuffer, MediaFile};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
 use crate::{
-    PAGE_BYTES,
     signal::join_bounded,
-    store::{StoreError, Verified},
-    wal::{BLOCK, IO_DEPTH, superblock::SuperBlock},
+    store::StoreError,
+    wal::{
+        BLOCK, File, Wal,
+        geometry::{BATCH_ENTRY_BYTES, BATCH_HEADER_BYTES, Geometry},
+        home::{Home, Table},
+        scrub::mend_copies,
+        superblock::{FORMAT_VERSION_SERIES, SuperBlock},
+    },
 };
 
-/// Checksums in a block of the page table.
-const CHECKSUMS_PER_BLOCK: u64 = (BLOCK - 8) / 4;
 const BATCH_MAGIC: u64 = u64::from_le_bytes(*b"daosbtch");
-const BATCH_BLOCKS_MAX: u64 = 1000;
-/// Blocks that one read joins.
-const RUN_BLOCKS_MAX: u64 = 64;
 /// Blocks that one write at home joins, and writes that overlap: what is copied before the first of them ends is a slice of
 /// work that nobody can interrupt.
 const HOME_RUN_BLOCKS_MAX: usize = 32;
 const HOME_WRITES: usize = 8;
+/// Writes that overlap where the pages are scattered.
+const SCATTERED_WRITES: usize = 64;
 
-/// Where things lie in the heap file; all in blocks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Geometry {
-    pub table: u64,
-    pub double_write: u64,
-    pub batch_header_blocks: u64,
-    pub batch_blocks: u64,
-    pub pages: u64,
-    pub page_count: u64,
-}
-
-impl Geometry {
-    /// The layout of a heap file of `heap_bytes`.
-    pub fn new(heap_bytes: u64) -> Result<Self, StoreError> {
-        let blocks = heap_bytes / BLOCK;
-        if !heap_bytes.is_multiple_of(BLOCK) || blocks < 128 {
-            return Err(StoreError::BadGeometry(format!(
-                "a heap file has whole 4 KiB blocks and at least 512 KiB, not {heap_bytes} bytes"
-            )));
-        }
-        let batch_blocks = (blocks / 32).clamp(16, BATCH_BLOCKS_MAX);
-        let batch_header_blocks = (size_of::<BatchHeader>() as u64 + batch_blocks * 16).div_ceil(BLOCK);
-        let rest = blocks - 2 - batch_header_blocks - batch_blocks;
-        // p pages need p / CHECKSUMS_PER_BLOCK blocks of checksums, rounded up.
-        let table_blocks = rest.div_ceil(CHECKSUMS_PER_BLOCK + 1);
-        let double_write = 2 + table_blocks;
-        let pages = double_write + batch_header_blocks + batch_blocks;
-        Ok(Self {
-            table: 2,
-            double_write,
-            batch_header_blocks,
-            batch_blocks,
-            pages,
-            page_count: blocks - pages,
-        })
-    }
-
-    /// Bytes of the arena.
-    pub fn arena_bytes(&self) -> u64 {
-        self.page_count * PAGE_BYTES
-    }
-
-    fn table_blocks(&self) -> u64 {
-        self.double_write - self.table
-    }
-}
+const _: () = assert!(size_of::<BatchHeader>() as u64 == BATCH_HEADER_BYTES);
+const _: () = assert!(size_of::<BatchEntry>() as u64 == BATCH_ENTRY_BYTES);
 
 #[derive(Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
@@ -110,7 +63,7 @@ pub(crate) struct Batch {
     buffer: IoBuffer,
     entries: Vec<BatchEntry>,
     /// Blocks of the page table that must go along, ascending.
-    table_blocks: Vec<u64>,
+    tables: Vec<Rc<Table>>,
 }
 
 impl Batch {
@@ -128,24 +81,37 @@ impl Batch {
 /// A batch that was found in the double-write area: its header, its entries and their blocks.
 type PendingBatch = (BatchHeader, Vec<BatchEntry>, Vec<u8>);
 
-/// The heap file.
-pub(crate) struct Image<F> {
-    file: F,
-    pub path: String,
-    pub geometry: Geometry,
+/// The files of a heap, for writing.
+pub(crate) struct Image<E: Env> {
+    pub home: Rc<Home<E>>,
+    /// The first file.
+    file: File<E>,
+    geometry: Geometry,
     pub super_block: SuperBlock,
-    checksums: Vec<u32>,
     /// The buffer of the last batch, or of looking for one when the heap was opened. A fresh one is cleared first, in one piece, and takes a page fault for each block: 1.5 ms.
     spare: Option<IoBuffer>,
-    /// Blocks that count instead of what is at home: those of a batch that has not gone there yet.
-    overlay: Option<PendingBatch>,
+    /// A batch that was found in the double-write area, and has not gone home yet.
+    pending: Option<PendingBatch>,
+    /// Blocks of the page table that must be at home before the log is let go.
+    pub(super) unwritten: Vec<Rc<Table>>,
+    /// Zones whose free pages could not all be given back in this round.
+    pub held_back: Vec<u32>,
 }
 
-impl<F: MediaFile> Image<F> {
-    /// A heap file of which nothing has been read.
-    pub fn new(file: F, path: String, geometry: Geometry, super_block: SuperBlock) -> Self {
-        let checksums = vec![0; geometry.page_count as usize];
-        Self { file, path, geometry, super_block, checksums, spare: None, overlay: None }
+impl<E: Env> Image<E> {
+    /// Files of which nothing has been read.
+    pub fn new(home: Rc<Home<E>>, super_block: SuperBlock) -> Self {
+        let (file, geometry) = (home.series.locate(0).0, home.geometry);
+        Self {
+            home,
+            file,
+            geometry,
+            super_block,
+            spare: None,
+            pending: None,
+            unwritten: Vec::new(),
+            held_back: Vec::new(),
+        }
     }
 
     fn batch_bytes(&self) -> usize {
@@ -157,7 +123,7 @@ impl<F: MediaFile> Image<F> {
         let bytes = self.batch_bytes();
         let mut buffer = self.spare.take().unwrap_or_else(|| IoBuffer::zeroed(bytes));
         buffer.set_len(bytes);
-        Batch { buffer, entries: Vec::new(), table_blocks: Vec::new() }
+        Batch { buffer, entries: Vec::new(), tables: Vec::new() }
     }
 
     /// Takes a batch back that nothing came into.
@@ -167,23 +133,51 @@ impl<F: MediaFile> Image<F> {
 
     /// Whether the batch has room for another page and its checksum.
     pub fn has_room(&self, batch: &Batch) -> bool {
-        (batch.entries.len() + batch.table_blocks.len() + 2) as u64 <= self.geometry.batch_blocks
+        (batch.entries.len() + batch.tables.len() + 2) as u64 <= self.geometry.batch_blocks
     }
 
-    /// Copies a page into the batch. Pages come in ascending order.
-    pub fn add_page(&mut self, batch: &mut Batch, page: u64, bytes: &[u8]) {
-        let block = self.geometry.pages + page;
-        self.checksums[page as usize] = self.add_block(batch, block, bytes);
-        let table_block = page / CHECKSUMS_PER_BLOCK;
-        if batch.table_blocks.last() != Some(&table_block) {
-            batch.table_blocks.push(table_block);
+    /// Has the batch take the block of the page table along that describes `page`. Pages come in ascending order.
+    pub async fn prepare(&self, batch: &mut Batch, page: u64) {
+        if !batch.tables.last().is_some_and(|table| table.pages.contains(&page)) {
+            batch.tables.push(self.home.table(page).await);
         }
+    }
+
+    /// Copies the page into the batch that it was [prepared](Self::prepare) for.
+    pub fn add_page(&self, batch: &mut Batch, page: u64, bytes: &[u8]) {
+        let checksum = self.add_block(batch, self.geometry.home_of(page), bytes);
+        batch.tables.last().expect("it was prepared").checksum(page).set(checksum);
+    }
+
+    /// Writes blocks of the page table as they are in memory.
+    pub(super) async fn write_tables(
+        &mut self,
+        wal: &Wal<E>,
+        tables: Vec<Rc<Table>>,
+    ) -> Result<(), StoreError> {
+        let newest = wal.heap.borrow().sealed().0;
+        wal.persisted(newest).await?;
+        wal.check()?;
+        let batch = Batch { tables, ..self.batch() };
+        self.write_batch(batch, newest, || {}).await.map(drop)
+    }
+
+    /// Makes the files that reach to this block.
+    async fn extend_to(&mut self, block: u64) -> Result<(), StoreError> {
+        if block * BLOCK < self.home.series.bytes() {
+            return Ok(());
+        }
+        self.home.series.grow_to((block + 1) * BLOCK).await?;
+        self.super_block.series_bytes = self.home.series.bytes();
+        self.super_block.format_version = FORMAT_VERSION_SERIES;
+        self.write_super_block().await?;
+        self.write_super_block().await
     }
 
     fn add_block(&self, batch: &mut Batch, block: u64, bytes: &[u8]) -> u32 {
         let place = ((self.geometry.batch_header_blocks + batch.entries.len() as u64) * BLOCK) as usize;
         batch.buffer.as_mut_slice()[place..][..BLOCK as usize].copy_from_slice(bytes);
-        let checksum = self.checksum(block, bytes);
+        let checksum = self.home.checksum(block, bytes);
         batch.entries.push(BatchEntry { block, checksum, reserved: 0 });
         checksum
     }
@@ -196,10 +190,12 @@ impl<F: MediaFile> Image<F> {
         valid_position: u64,
         half_way: impl FnOnce(),
     ) -> Result<u64, StoreError> {
-        for table_block in std::mem::take(&mut batch.table_blocks) {
-            let bytes = self.table_block(table_block);
-            self.add_block(&mut batch, self.geometry.table + table_block, &bytes);
+        // They are held until they are at home.
+        let tables = std::mem::take(&mut batch.tables);
+        for table in &tables {
+            self.add_block(&mut batch, table.block, &self.home.bytes_of(table));
         }
+        self.extend_to(batch.entries.iter().map(|entry| entry.block).max().unwrap_or(0)).await?;
         let sequence = self.super_block.batch_sequence + 1;
         let Geometry { batch_header_blocks, double_write, .. } = self.geometry;
         let header_bytes = (batch_header_blocks * BLOCK) as usize;
@@ -240,30 +236,34 @@ impl<F: MediaFile> Image<F> {
             while end < entries.len()
                 && entries[end].block == entries[end - 1].block + 1
                 && (end - start) < HOME_RUN_BLOCKS_MAX
+                && self.home.share_a_file(entries[start].block, entries[end].block)
             {
                 end += 1;
             }
             runs.push((entries[start].block, start * BLOCK as usize..end * BLOCK as usize));
             start = end;
         }
+        let series = &self.home.series;
+        let depth =
+            (HOME_WRITES * HOME_RUN_BLOCKS_MAX * runs.len() / entries.len().max(1)).min(SCATTERED_WRITES);
         // Each copy is dropped once it is written, so that the next one gets its memory.
         let writes = runs.into_iter().map(async |(block, range)| {
-            let copy = IoBuffer::copy_of(&blocks[range]);
-            self.file.write(block * BLOCK, copy, Durability::Volatile).await.1
+            let (file, offset) = series.locate(block * BLOCK);
+            file.write(offset, IoBuffer::copy_of(&blocks[range]), Durability::Volatile).await.1
         });
-        for result in join_bounded(writes, HOME_WRITES).await {
+        for result in join_bounded(writes, depth.max(1)).await {
             result?;
         }
-        Ok(self.file.flush().await?)
+        let touched: BTreeSet<usize> =
+            entries.iter().map(|entry| series.index_of(entry.block * BLOCK)).collect();
+        let files = series.files();
+        let flushes = touched.into_iter().map(|index| files[index].1.flush());
+        Ok(join_bounded(flushes, HOME_WRITES).await.into_iter().collect::<Result<(), _>>()?)
     }
 
     /// Writes the next super-block; durable on return.
     pub async fn write_super_block(&mut self) -> Result<(), StoreError> {
-        self.super_block.sequence += 1;
-        let block = IoBuffer::copy_of(&self.super_block.to_block());
-        let place = self.super_block.sequence % 2 * BLOCK;
-        let (_, result) = self.file.write(place, block, Durability::Durable).await;
-        Ok(result?)
+        self.super_block.write_next(&self.file).await
     }
 
     /// The batch in the double-write area, if it is whole and newer than what is at home for certain.
@@ -297,10 +297,8 @@ impl<F: MediaFile> Image<F> {
             entries.chunks_exact(16).map(|entry| BatchEntry::read_from_bytes(entry).expect("16 bytes"));
         let entries: Vec<_> = entries.collect();
         for (entry, bytes) in entries.iter().zip(blocks.chunks_exact(BLOCK as usize)) {
-            let home = (self.geometry.table..self.geometry.double_write).contains(&entry.block)
-                || (self.geometry.pages..self.geometry.pages + self.geometry.page_count)
-                    .contains(&entry.block);
-            if !home || self.checksum(entry.block, bytes) != entry.checksum {
+            let home = self.geometry.is_home(entry.block) && entry.block < self.home.series.bytes() / BLOCK;
+            if !home || self.home.checksum(entry.block, bytes) != entry.checksum {
                 return None;
             }
         }
@@ -311,94 +309,23 @@ impl<F: MediaFile> Image<F> {
     /// Looks for a batch that may have been on its way when the heap was last in use. It counts from now on as if it were at home. Gives up to
     /// where the log must be valid because of it, and its blocks.
     pub async fn overlay_batch(&mut self) -> Result<(u64, u64), StoreError> {
-        self.overlay = self.pending_batch().await?;
-        Ok(self
-            .overlay
-            .as_ref()
-            .map_or((0, 0), |(header, entries, _)| (header.valid_position, entries.len() as u64)))
+        self.pending = self.pending_batch().await?;
+        let Some((header, entries, blocks)) = &self.pending else { return Ok((0, 0)) };
+        let blocks = blocks.chunks_exact(BLOCK as usize).map(<[u8]>::to_vec);
+        self.home.overlay.replace(entries.iter().map(|entry| entry.block).zip(blocks).collect());
+        Ok((header.valid_position, entries.len() as u64))
     }
 
     /// Puts that batch home.
     pub async fn recover_batch(&mut self) -> Result<(), StoreError> {
-        let Some((header, entries, blocks)) = self.overlay.take() else { return Ok(()) };
+        let Some((header, entries, blocks)) = self.pending.take() else { return Ok(()) };
         // If only the process died, the batch may be whole in the device's cache alone. Homes must not be touched while
         // that is so: power could fail with them half written and the batch lost.
         self.file.flush().await?;
         self.write_home(&entries, &blocks).await?;
+        self.home.overlay.take();
         self.super_block.batch_sequence = header.sequence;
         Ok(())
-    }
-
-    /// Puts blocks of the overlay over what was read from `first` on.
-    fn cover(&self, first: u64, bytes: &mut [u8]) {
-        let end = first + bytes.len() as u64 / BLOCK;
-        let Some((_, entries, blocks)) = &self.overlay else { return };
-        for (entry, content) in entries.iter().zip(blocks.chunks_exact(BLOCK as usize)) {
-            if (first..end).contains(&entry.block) {
-                bytes[((entry.block - first) * BLOCK) as usize..][..BLOCK as usize].copy_from_slice(content);
-            }
-        }
-    }
-
-    /// How many pages were ever written.
-    pub fn pages_written(&self) -> u64 {
-        self.checksums.iter().filter(|&&checksum| checksum != 0).count() as u64
-    }
-
-    /// Reads the page table and every page that was ever written; hands them to `page(number, bytes)`.
-    pub async fn load(&mut self, page: impl FnMut(u64, &[u8])) -> Result<(), StoreError> {
-        let table_blocks = self.geometry.table_blocks();
-        let buffer = IoBuffer::zeroed((table_blocks * BLOCK) as usize);
-        let (mut buffer, result) = self.file.read(self.geometry.table * BLOCK, buffer).await;
-        result?;
-        self.cover(self.geometry.table, buffer.as_mut_slice());
-        for (index, bytes) in buffer.as_slice().chunks_exact(BLOCK as usize).enumerate() {
-            self.read_table_block(index as u64, bytes)?;
-        }
-        let page = std::cell::RefCell::new(page);
-        let image = &*self;
-        let reads = self.written_runs().map(|(first, count)| {
-            let page = &page;
-            async move {
-                let buffer = IoBuffer::for_overwrite((count * PAGE_BYTES) as usize);
-                let home = image.geometry.pages + first;
-                let (mut buffer, result) = image.file.read(home * BLOCK, buffer).await;
-                result?;
-                image.cover(home, buffer.as_mut_slice());
-                for (number, bytes) in (first..).zip(buffer.as_slice().chunks_exact(PAGE_BYTES as usize)) {
-                    let block = image.geometry.pages + number;
-                    if image.checksum(block, bytes) != image.checksums[number as usize] {
-                        return Err(
-                            image.damaged(block, format!("page {number} of the arena has a wrong checksum"))
-                        );
-                    }
-                    page.borrow_mut()(number, bytes);
-                }
-                Ok(())
-            }
-        });
-        join_bounded(reads, IO_DEPTH).await.into_iter().collect()
-    }
-
-    /// Rows of pages that were written: (first, count).
-    fn written_runs(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
-        let mut next = 0;
-        std::iter::from_fn(move || {
-            let (first, count) = self.written_run(next)?;
-            next = first + count;
-            Some((first, count))
-        })
-    }
-
-    /// The first row of pages from this one on that were written: (first, count).
-    fn written_run(&self, page: u64) -> Option<(u64, u64)> {
-        let page = page as usize;
-        let first = page + self.checksums.get(page..)?.iter().position(|&checksum| checksum != 0)?;
-        // No further than the longest run: what comes after it is looked at in its turn.
-        let longest = (first + RUN_BLOCKS_MAX as usize).min(self.checksums.len());
-        let rest = &self.checksums[first..longest];
-        let count = rest.iter().position(|&checksum| checksum == 0).unwrap_or(rest.len());
-        Some((first as u64, count as u64))
     }
 
     /// Sees that super-blocks and the double-write area can be read, here and in copies elsewhere. No batch is on its way, so it does not matter what
@@ -406,12 +333,12 @@ impl<F: MediaFile> Image<F> {
     pub async fn verify_head(&mut self) -> Result<(), StoreError> {
         let (blocks, read) = self.file.read(0, IoBuffer::for_overwrite(2 * BLOCK as usize)).await;
         let (first, second) = blocks.as_slice().split_at(BLOCK as usize);
-        let newest = SuperBlock::choose(&self.path, [first, second]);
+        let newest = SuperBlock::choose(&self.home.series.path_of(0), [first, second]);
         let is_right = |(newest, other_is_damaged): (SuperBlock, bool)| {
             newest.sequence == self.super_block.sequence && !other_is_damaged
         };
         if read.is_ok() && newest.is_ok_and(is_right) {
-            self.mend_copies(0, blocks).await;
+            mend_copies(&self.home, 0, blocks).await;
         } else {
             self.write_super_block().await?;
             self.write_super_block().await?;
@@ -419,100 +346,9 @@ impl<F: MediaFile> Image<F> {
         let (area, bytes) = (self.geometry.double_write * BLOCK, self.batch_bytes());
         let (batch, read) = self.file.read(area, IoBuffer::for_overwrite(bytes)).await;
         match read {
-            Ok(()) => self.mend_copies(area, batch).await,
+            Ok(()) => mend_copies(&self.home, area / BLOCK, batch).await,
             Err(_) => self.file.write(area, IoBuffer::zeroed(bytes), Durability::Durable).await.1?,
         }
         Ok(())
-    }
-
-    /// Has copies elsewhere get these bytes, if they have others.
-    async fn mend_copies(&self, offset: u64, right: IoBuffer) {
-        let all = 0..right.len();
-        self.file.compare_copies(offset, right, all).await;
-    }
-
-    /// Compares the next pages at home with their checksums, from `page` on, and with copies elsewhere. So it does with the blocks of the page table
-    /// that speak of them. Gives which pages have to be written anew.
-    pub async fn verify(&self, page: u64) -> (Verified, Vec<u64>) {
-        let Some((first, count)) = self.written_run(page) else { return Default::default() };
-        let Geometry { table, pages, .. } = self.geometry;
-        let speaks_of = |page| table + page / CHECKSUMS_PER_BLOCK;
-        let speaking = speaks_of(first)..speaks_of(first + count - 1) + 1;
-        let (mut bytes, mut decayed) = (0, Vec::new());
-        for blocks in [speaking, pages + first..pages + first + count] {
-            let buffer = IoBuffer::for_overwrite(((blocks.end - blocks.start) * BLOCK) as usize);
-            let (buffer, read) = self.file.read(blocks.start * BLOCK, buffer).await;
-            bytes += buffer.len() as u64;
-            let found = decayed.len();
-            for (block, bytes) in blocks.clone().zip(buffer.as_slice().chunks_exact(BLOCK as usize)) {
-                // With a page goes the block that speaks of it.
-                let (page, is_right) = match block.checked_sub(pages) {
-                    Some(page) => (page, self.checksum(block, bytes) == self.checksums[page as usize]),
-                    None => {
-                        let index = block - table;
-                        (first.max(index * CHECKSUMS_PER_BLOCK), self.table_block(index) == bytes)
-                    }
-                };
-                if read.is_err() || !is_right {
-                    decayed.push(page);
-                }
-            }
-            if decayed.len() == found {
-                self.mend_copies(blocks.start * BLOCK, buffer).await;
-            }
-        }
-        (Verified { next: Some(first + count), bytes, decayed: decayed.len() as u64 }, decayed)
-    }
-
-    fn table_block(&self, index: u64) -> Vec<u8> {
-        let mut block = vec![0; BLOCK as usize];
-        let first = (index * CHECKSUMS_PER_BLOCK) as usize;
-        let last = (first + CHECKSUMS_PER_BLOCK as usize).min(self.checksums.len());
-        block[8..][..(last - first) * 4].copy_from_slice(self.checksums[first..last].as_bytes());
-        let checksum = self.checksum(self.geometry.table + index, &block);
-        block[..4].copy_from_slice(&checksum.to_le_bytes());
-        block
-    }
-
-    fn read_table_block(&mut self, index: u64, bytes: &[u8]) -> Result<(), StoreError> {
-        if bytes.iter().all(|&byte| byte == 0) {
-            return Ok(());
-        }
-        let first = (index * CHECKSUMS_PER_BLOCK) as usize;
-        let last = (first + CHECKSUMS_PER_BLOCK as usize).min(self.checksums.len());
-        self.checksums[first..last].as_mut_bytes().copy_from_slice(&bytes[8..][..(last - first) * 4]);
-        if self.table_block(index) != bytes {
-            return Err(
-                self.damaged(self.geometry.table + index, "a page-table block has a wrong checksum".into())
-            );
-        }
-        Ok(())
-    }
-
-    /// The checksum of a block at its place in this heap's file; never 0.
-    fn checksum(&self, block: u64, bytes: &[u8]) -> u32 {
-        let seed = crc32c::crc32c_append(block as u32, &self.super_block.uuid);
-        crc32c::crc32c_append(seed, bytes).max(1)
-    }
-
-    fn damaged(&self, block: u64, what: String) -> StoreError {
-        StoreError::Damaged { file: self.path.clone(), offset: block * BLOCK, what }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn everything_fits_at_every_size() {
-        for blocks in (128..100_000).step_by(101) {
-            let geometry = Geometry::new(blocks * BLOCK).expect("a geometry");
-            assert!(geometry.table_blocks() * CHECKSUMS_PER_BLOCK >= geometry.page_count, "{geometry:?}");
-            assert_eq!(geometry.pages + geometry.page_count, blocks);
-            assert!(geometry.batch_header_blocks * BLOCK >= 64 + geometry.batch_blocks * 16);
-        }
-        assert!(Geometry::new(127 * BLOCK).is_err());
-        assert!(Geometry::new(128 * BLOCK + 1).is_err());
     }
 }

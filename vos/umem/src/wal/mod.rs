@@ -14,40 +14,47 @@ mod checkpoint;
 mod dirty;
 mod flusher;
 mod frame;
+mod geometry;
+mod home;
 mod image;
+mod loader;
 mod log_file;
 mod pace;
 mod recovery;
+mod replay;
+mod scrub;
 mod superblock;
 
 pub(crate) use buffer::LogBuffer;
+pub(crate) use pace::pause_for;
 pub(crate) use recovery::{create, inspect, open};
 pub use superblock::FORMAT_VERSION;
 pub(crate) use superblock::{KIND_PMEM, SuperBlock};
 
 use std::{
     cell::{Cell, RefCell},
+    collections::VecDeque,
+    ops::Range,
     rc::Rc,
 };
 
 use daos_xstream::{
-    Class, Clock, Env, Media, Spawn, Time, race,
+    Bug, Class, Clock, Env, Media, Spawn, Time, race,
     sync::{Notify, Sender, oneshot},
 };
 
 use crate::{
-    Heap,
+    Heap, PageCache,
+    paging::Residency,
     signal::{Signal, Waiters},
     store::{StoreError, Verified},
 };
+use home::Home;
 use image::Image;
 use log_file::LogFile;
 
 /// The unit of media, in bytes.
 pub(crate) const BLOCK: u64 = daos_xstream::BLOCK_BYTES as u64;
-
-/// Writes of a checkpoint and reads of an open that overlap.
-pub(crate) const IO_DEPTH: usize = 16;
 
 pub(crate) type File<E> = <<E as Env>::Media as Media>::File;
 
@@ -56,10 +63,14 @@ pub(crate) struct Wal<E: Env> {
     pub env: E,
     pub heap: Rc<RefCell<Heap>>,
     log: LogFile<File<E>>,
+    pub home: Rc<Home<E>>,
+    pub residency: Rc<Residency>,
     pub uuid: uuid::Uuid,
     /// Raised when there is something to write.
     pub flush: Rc<Signal>,
     pub checkpoint: Rc<Signal>,
+    /// Raised when pages may have to be evicted or repaired.
+    pub upkeep: Rc<Signal>,
     /// Everything before this position is durable.
     pub persisted: Cell<u64>,
     /// Somebody waits for this position.
@@ -70,9 +81,9 @@ pub(crate) struct Wal<E: Env> {
     /// Checkpoints asked for, begun and completed.
     pub checkpoints: Cell<Checkpoints>,
     pub checkpoint_waiters: Waiters,
-    /// Raised when some of what lies at home is to be compared with its checksums: from this page on.
-    pub verify: Signal,
-    pub to_verify: RefCell<Option<(u64, Sender<Verified>)>>,
+    /// Raised when the checkpoint task has one of these.
+    chore: Signal,
+    chores: RefCell<VecDeque<Chore>>,
     /// Tells those who wait for their turn that a checkpoint has got on.
     pub progress: Notify,
     /// Why the heap is read-only, if it is.
@@ -80,6 +91,14 @@ pub(crate) struct Wal<E: Env> {
     /// The store was dropped or closed: the tasks end.
     pub closing: Cell<bool>,
     pub counters: Cell<crate::Counters>,
+}
+
+/// Work on the files of a heap that must not overlap a checkpoint.
+enum Chore {
+    /// Compare the first of these pages with their checksums.
+    Verify(Range<u64>, Sender<Verified>),
+    /// Give some free pages back to the device, and say whether more are left.
+    GiveBack(Sender<bool>),
 }
 
 /// Numbers of checkpoints.
@@ -92,10 +111,19 @@ pub(crate) struct Checkpoints {
 
 impl<E: Env> Wal<E> {
     /// Starts the tasks that write the log and the checkpoints.
-    fn start(self: &Rc<Self>, image: Image<File<E>>) {
+    fn start(self: &Rc<Self>, image: Image<E>) {
+        self.residency.start(&self.heap, self.checkpoint.clone(), self.upkeep.clone());
+        if !self.env.planted(Bug::UnlimitedDirtyPages) {
+            self.with_log(|log| log.dirty.count_in(Some(self.home.cache.clone())));
+        }
+        if self.with_log(|log| log.dirty.wants_checkpoint()) {
+            self.checkpoint.raise();
+        }
+        self.upkeep.raise();
         let scheduler = self.env.scheduler();
         scheduler.spawn(Class::Foreground, "umem-log", flusher::run(self.clone()));
         scheduler.spawn(Class::Background, "umem-checkpoint", checkpoint::run(self.clone(), image));
+        scheduler.spawn(Class::Foreground, "umem-evict", loader::upkeep(self.clone()));
     }
 
     /// Makes the heap read-only, because `error` left media in an unknown state.
@@ -110,6 +138,7 @@ impl<E: Env> Wal<E> {
     /// Ends the tasks, and tells those who wait that nothing more becomes durable.
     pub fn end(&self) {
         self.closing.set(true);
+        self.upkeep.raise();
         self.wake_everybody();
     }
 
@@ -118,7 +147,8 @@ impl<E: Env> Wal<E> {
             waiters.wake(u64::MAX);
         }
         self.progress.notify_all();
-        self.to_verify.take();
+        self.home.cache.wake();
+        self.chores.take();
         self.flush.raise();
         self.checkpoint.raise();
     }
@@ -156,8 +186,23 @@ impl<E: Env> Wal<E> {
             .await
     }
 
-    /// Waits until the log has room for any transaction.
+    /// The cache that holds the heap's pages.
+    pub fn cache(&self) -> &PageCache {
+        &self.home.cache
+    }
+
+    /// Waits until the log has room for any transaction, and the cache for more dirty pages.
     pub async fn log_space(&self) -> Result<(), StoreError> {
+        loop {
+            self.room_in_log().await?;
+            if !self.cache().is_full() {
+                return Ok(());
+            }
+            self.cache().clean().await;
+        }
+    }
+
+    async fn room_in_log(&self) -> Result<(), StoreError> {
         self.room_waiters
             .wait(0, || {
                 if let Err(error) = self.check() {
@@ -185,20 +230,37 @@ impl<E: Env> Wal<E> {
         loop {
             // What others write meanwhile does not make it later; a checkpoint that gets on makes it sooner.
             due = due.min(begin + self.heap.borrow().ledger.pause());
-            if due <= clock.now() || self.check().is_err() {
+            if self.check().is_err() || due <= clock.now() && !self.cache().is_full() {
                 return;
             }
-            let _ = race(self.progress.notified(), clock.sleep_until(due)).await;
+            let until = if due <= clock.now() { Time::NEVER } else { due };
+            let _ =
+                race(race(self.progress.notified(), self.cache().clean()), clock.sleep_until(until)).await;
         }
     }
 
-    /// Has some of what lies at home compared with its checksums.
-    pub async fn verify_home(&self, page: u64) -> Result<Verified, StoreError> {
+    /// Has the first of these pages compared with their checksums.
+    pub async fn verify_home(&self, pages: Range<u64>) -> Result<Verified, StoreError> {
+        self.have_done(|done| Chore::Verify(pages, done)).await
+    }
+
+    /// Has some free pages given back to the device. Returns whether more are left.
+    pub async fn give_back(&self) -> Result<bool, StoreError> {
+        self.have_done(Chore::GiveBack).await
+    }
+
+    async fn have_done<R>(&self, chore: impl FnOnce(Sender<R>) -> Chore) -> Result<R, StoreError> {
         self.check()?;
-        let (done, verified) = oneshot();
-        self.to_verify.replace(Some((page, done)));
-        self.verify.raise();
-        verified.await.map_err(|_| self.check().err().unwrap_or(StoreError::Closed))
+        let (done, result) = oneshot();
+        self.chores.borrow_mut().push_back(chore(done));
+        self.chore.raise();
+        result.await.map_err(|_| self.check().err().unwrap_or(StoreError::Closed))
+    }
+
+    /// The pages that lie in these bytes of the file with this index, or have their checksums there.
+    pub fn pages_in(&self, file: usize, bytes: Range<u64>) -> Vec<Range<u64>> {
+        let Some((start, _)) = self.home.series.files().get(file).cloned() else { return Vec::new() };
+        self.home.geometry.pages_in((start + bytes.start) / BLOCK..(start + bytes.end).div_ceil(BLOCK)).into()
     }
 
     /// Runs a checkpoint that begins from now on, and waits for it.

@@ -45,11 +45,16 @@ impl Course {
     pub fn pause(&self, head: u64) -> Duration {
         let used = part(head.saturating_sub(self.begin), self.room);
         let done = if self.left == 0 { WHOLE } else { part(self.done, self.done + self.left) };
-        let ahead = used.saturating_sub(done).min(AHEAD_MAX);
-        // The fourth power goes from nothing to much without a step, so that one writer and a thousand find their place on it.
-        let pause = PAUSE_MAX.as_nanos() as u64 * ahead.pow(4) / AHEAD_MAX.pow(4);
-        Some(Duration::from_nanos(pause)).filter(|pause| *pause >= PAUSE_MIN).unwrap_or_default()
+        pause_for(used.saturating_sub(done), AHEAD_MAX)
     }
+}
+
+/// How long a change waits when writers are `ahead`, of `most` at which it waits longest.
+pub(crate) fn pause_for(ahead: u64, most: u64) -> Duration {
+    let ahead = part(ahead.min(most), most) * AHEAD_MAX / WHOLE;
+    // The fourth power goes from nothing to much without a step, so that one writer and a thousand find their place on it.
+    let pause = PAUSE_MAX.as_nanos() as u64 * ahead.pow(4) / AHEAD_MAX.pow(4);
+    Some(Duration::from_nanos(pause)).filter(|pause| *pause >= PAUSE_MIN).unwrap_or_default()
 }
 
 fn part(some: u64, whole: u64) -> u64 {

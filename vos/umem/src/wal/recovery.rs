@@ -1,46 +1,54 @@
 //! Making a heap, and opening one after whatever happened to it.
 //!
-//! Opening chooses the super-block, and loads the pages with the last batch of the double-write area over them. It replays the log from
-//! where the last checkpoint began. Then it puts that batch home, and makes durable what was read. Last it writes a super-block of a new generation.
+//! Opening chooses the super-block, and lays the last batch of the double-write area over the homes. It replays the log from where the last
+//! checkpoint began, and loads only the pages that this changes, and the allocator's summaries. Then it puts that batch home, and makes
+//! durable what was read. Last it writes a super-block of a new generation.
 //!
 //! # Invariant
 //!
-//! * Nothing is written or flushed before all is read and found sound. Copies of the files rely on that: they follow at the first change.
+//! * Nothing is written or flushed before the log is found sound, and every page is verified that a replica is about to get. Replicas
+//!   are resynchronised at the first change.
 
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeMap,
     rc::Rc,
 };
 
-use daos_xstream::{Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, Rng, open_alone, sync::Notify};
+use daos_xstream::{
+    Bug, Class, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, Rng, Spawn, open_alone,
+    sync::Notify,
+};
 use uuid::Uuid;
 
 use crate::{
-    Heap, PAGE_BYTES, Sealed,
+    Heap, PAGE_BYTES, PageCache, Sealed, Series,
     arena::Arena,
     heap::format,
     inspection::{FrameInfo, Inspection, MediaInspection, WalInspection},
-    layout::{HEADER_OFFSET, Layout},
+    layout::{HEADER_OFFSET, Layout, ZONE_BYTES},
     ledger::Journal,
+    paging::{Access, Residency},
     signal::{Signal, Waiters},
     store::StoreError,
     wal::{
         BLOCK, File, LogBuffer, Wal,
         buffer::LogStart,
         dirty::DirtyPages,
-        frame::{FrameHeader, HEADER_BYTES, LogIdentity, apply_payload},
-        image::{Geometry, Image},
+        frame::LogIdentity,
+        geometry::Geometry,
+        home::Home,
+        image::Image,
+        loader::Loader,
         log_file::LogFile,
+        replay::{LogReader, Replay, grow_to_header},
+        scrub,
         superblock::{FORMAT_VERSION, KIND_WAL, SuperBlock},
     },
 };
 
 const LOG_BYTES_MIN: u64 = 256 * 1024;
-/// What is read of a log at once: little at first, for there may be no more.
-const READ_BYTES_MIN: usize = 64 << 10;
-const READ_BYTES_MAX: usize = 1 << 20;
-/// Beyond the end of the log, this far is looked for frames that should not be there.
-const SCAN_BYTES_MIN: u64 = 64 << 20;
+const HEADER_PAGE: u64 = HEADER_OFFSET / PAGE_BYTES;
 
 /// Makes the files of a heap in `directory`. The super-blocks are written last: until then there is no heap.
 pub(crate) async fn create<E: Env>(
@@ -62,7 +70,7 @@ pub(crate) async fn create<E: Env>(
     let new =
         OpenOptions { create_new: true, size: heap_bytes, preallocate: false, ..OpenOptions::default() };
     let file = env.media().open(&heap_path(directory), new).await?;
-    let super_block = SuperBlock {
+    let mut super_block = SuperBlock {
         magic: SuperBlock::magic(),
         format_version: FORMAT_VERSION,
         checksum: 0,
@@ -80,10 +88,10 @@ pub(crate) async fn create<E: Env>(
         replay_sequence: 1,
         valid_position: 0,
         batch_sequence: 0,
+        series_bytes: 0,
     };
-    let mut image = Image::new(file, heap_path(directory), geometry, super_block);
-    image.write_super_block().await?;
-    image.write_super_block().await
+    super_block.write_next(&file).await?;
+    super_block.write_next(&file).await
 }
 
 /// What happens to a checkpoint batch that was on its way when the heap was last used.
@@ -95,11 +103,12 @@ enum Pending {
     IsOverlaid,
 }
 
-/// A heap as it is found on media: its image in the arena, its log applied.
+/// A heap as it is found on media, with its log applied.
 struct Loaded<E: Env> {
-    image: Image<File<E>>,
+    image: Image<E>,
     log: LogFile<File<E>>,
     arena: Arena,
+    residency: Rc<Residency>,
     layout: Layout,
     /// What the log has that the image has not.
     dirty: DirtyPages,
@@ -113,28 +122,32 @@ struct Loaded<E: Env> {
 }
 
 impl<E: Env> Loaded<E> {
-    /// Reads the heap in `directory`. Damage of log or image is an error.
-    async fn read(env: &E, directory: &str, pending: Pending) -> Result<Self, StoreError> {
-        let (mut image, promise_may_be_lost) = open_image(env, directory, pending).await?;
+    /// Reads the heap in `directory`. Damage of the log, or of the page with the arena's header, is an error.
+    async fn read(env: &E, directory: &str, pending: Pending, cache: &PageCache) -> Result<Self, StoreError> {
+        let (mut image, promise_may_be_lost) = open_image(env, directory, pending, cache).await?;
         let SuperBlock { uuid, log_key, log_bytes, .. } = image.super_block;
         let path = log_path(directory);
         let log = LogFile::new(open_file(env, &path, pending).await?);
         check_log_size(&log, &path, log_bytes)?;
-        let layout = Layout::new(image.geometry.arena_bytes(), 0)?;
-        let mut arena = Arena::reserve(layout.arena_bytes)?;
-        // The header page is not on media before its first change.
-        format(&mut arena, &layout);
+        let home = image.home.clone();
+        let (layout, residency) =
+            (Layout::new(home.geometry.arena_bytes(), 0)?, Residency::new(cache, home.clone()));
+        let mut arena = Arena::paged(layout.arena_bytes, residency.clone())?;
         let (batch_valid, batch_blocks_pending) = image.overlay_batch().await?;
-        image
-            .load(|page, bytes| {
-                let home = arena.bytes_mut(0, page * PAGE_BYTES, PAGE_BYTES).expect("a page of the arena");
-                home.copy_from_slice(bytes);
-            })
-            .await?;
+        with_loader(&home, &arena, async |loader| loader.load(&[HEADER_PAGE]).await).await;
+        check_undamaged(&home, &residency)?;
+        if home.table(HEADER_PAGE).await.checksum(HEADER_PAGE).get() == 0 {
+            // The header page is not on media before its first change.
+            format(&mut arena, &layout);
+        }
+        grow_to_header(&mut arena, &layout).map_err(|error| damaged_heap(directory, error))?;
         let start = image.super_block.replay_position;
         let mut replay = Replay {
+            home: &home,
             arena: &mut arena,
-            dirty: DirtyPages::none(layout.arena_bytes),
+            layout,
+            dirty: DirtyPages::default(),
+            lost: BTreeMap::new(),
             reader: LogReader::new(log.clone(), start),
             identity: LogIdentity { uuid, key: log_key },
             path,
@@ -151,12 +164,23 @@ impl<E: Env> Loaded<E> {
             replay.check_remnant().await?;
         }
         replay.check_end(batch_valid.max(image.super_block.valid_position)).await?;
-        let Replay { dirty, position, sequence, generation, frames, .. } = replay;
+        let Replay { dirty, lost, position, sequence, generation, frames, .. } = replay;
         let frames = frames.unwrap_or_default();
+        image.unwritten = lost.into_values().collect();
+        grow_to_header(&mut arena, &layout).map_err(|error| damaged_heap(directory, error))?;
+        let added = layout.first_added_zone()..(arena.len() / ZONE_BYTES) as u32;
+        let mut summaries: Vec<u64> = added.map(|zone| layout.summary(zone) / PAGE_BYTES).collect();
+        summaries.dedup();
+        with_loader(&home, &arena, async |loader| {
+            loader.load_written(HEADER_PAGE..layout.chunks / PAGE_BYTES).await;
+            loader.load(&summaries).await;
+        })
+        .await;
         Ok(Self {
             image,
             log,
             arena,
+            residency,
             layout,
             dirty,
             position,
@@ -175,17 +199,59 @@ fn heap_in(
     journal: Journal,
     position: u64,
 ) -> Result<Heap, StoreError> {
-    Heap::open(arena, layout, journal, Sealed(position)).map_err(|error| StoreError::Damaged {
-        file: heap_path(directory),
-        offset: HEADER_OFFSET,
-        what: error.to_string(),
-    })
+    let heap = Heap::open(arena, layout, journal, Sealed(position))
+        .map_err(|error| damaged_heap(directory, error))?;
+    heap.ledger.arena.residency().expect("it is paged").reach(heap.allocator.end() / PAGE_BYTES);
+    Ok(heap)
 }
 
-/// Opens the heap in `directory` and starts its tasks.
-pub(crate) async fn open<E: Env>(env: &E, directory: &str) -> Result<Rc<Wal<E>>, StoreError> {
-    let loaded = Loaded::read(env, directory, Pending::GoesHome).await?;
-    let Loaded { mut image, log, arena, layout, dirty, position, sequence, generation, .. } = loaded;
+fn damaged_heap(directory: &str, error: crate::HeapError) -> StoreError {
+    StoreError::Damaged { file: heap_path(directory), offset: HEADER_OFFSET, what: error.to_string() }
+}
+
+/// Loads pages into an arena that has no tasks yet.
+async fn with_loader<E: Env>(home: &Rc<Home<E>>, arena: &Arena, work: impl AsyncFnOnce(Loader<'_, E>)) {
+    let (residency, fill) =
+        (arena.residency().expect("it is paged"), |page, bytes: &[u8]| arena.fill(page, bytes));
+    work(Loader { home, residency, fill: &fill, access: Access::Walk }).await;
+}
+
+/// Fails if a page could not be loaded.
+fn check_undamaged<E: Env>(home: &Home<E>, residency: &Residency) -> Result<(), StoreError> {
+    let Some(&page) = residency.damaged().first() else { return Ok(()) };
+    Err(home.damaged(home.geometry.home_of(page), format!("page {page} of the arena has a wrong checksum")))
+}
+
+/// Verifies the pages that go to a replica at the first change. A damaged one is taken from the replica before it could cover it.
+async fn verify_before_resync<E: Env>(home: &Rc<Home<E>>, end: u64) {
+    for (start, file) in home.series.files() {
+        let blocks = file
+            .awaits_resync()
+            .into_iter()
+            .map(|bytes| (start + bytes.start) / BLOCK..(start + bytes.end) / BLOCK);
+        for pages in blocks.flat_map(|blocks| home.geometry.pages_in(blocks)) {
+            let mut pages = pages.start..pages.end.min(end);
+            while !pages.is_empty() {
+                let checked = scrub::check(home, pages.clone()).await;
+                for page in checked.damaged {
+                    home.recover(page, checked.table.checksum(page).get()).await;
+                }
+                pages.start = checked.pages.end;
+            }
+        }
+    }
+}
+
+/// Opens the heap in `directory` and starts its tasks. Without a cache all of it is loaded first, and any damage is an error.
+pub(crate) async fn open<E: Env>(
+    env: &E,
+    directory: &str,
+    cache: Option<&PageCache>,
+) -> Result<Rc<Wal<E>>, StoreError> {
+    let own_cache = cache.cloned().unwrap_or_else(|| PageCache::new(u64::MAX));
+    let loaded = Loaded::read(env, directory, Pending::GoesHome, &own_cache).await?;
+    let Loaded { mut image, log, arena, residency, layout, dirty, position, sequence, generation, .. } =
+        loaded;
     let SuperBlock { uuid, log_key, log_bytes, .. } = image.super_block;
 
     image.super_block.generation = image.super_block.generation.max(generation) + 1;
@@ -201,7 +267,16 @@ pub(crate) async fn open<E: Env>(env: &E, directory: &str) -> Result<Rc<Wal<E>>,
         sequence,
     };
     let buffer = LogBuffer::new(start, dirty, flush.clone(), checkpoint.clone());
-    let heap = heap_in(directory, (arena, layout), Journal::Wal(Box::new(buffer)), position)?;
+    let mut heap = heap_in(directory, (arena, layout), Journal::Wal(Box::new(buffer)), position)?;
+    let (home, arena) = (image.home.clone(), &mut heap.ledger.arena);
+    if cache.is_none() || env.planted(Bug::FatalPage) {
+        residency.begin_warming(arena);
+        with_loader(&home, arena, async |loader| loader.load_written(0..residency.end()).await).await;
+        check_undamaged(&home, &residency)?;
+        residency.end_warming(arena);
+    } else if !env.planted(Bug::SpreadPage) {
+        verify_before_resync(&home, residency.end()).await;
+    }
 
     image.recover_batch().await?;
     // A frame may have been whole and yet only in the device's cache. Nothing may build on it before it is durable.
@@ -211,8 +286,11 @@ pub(crate) async fn open<E: Env>(env: &E, directory: &str) -> Result<Rc<Wal<E>>,
         env: env.clone(),
         heap: Rc::new(RefCell::new(heap)),
         log,
+        home,
+        residency,
         flush,
         checkpoint,
+        upkeep: Rc::default(),
         uuid: Uuid::from_bytes(uuid),
         persisted: Cell::new(position),
         wanted: Cell::new(0),
@@ -220,29 +298,39 @@ pub(crate) async fn open<E: Env>(env: &E, directory: &str) -> Result<Rc<Wal<E>>,
         room_waiters: Waiters::default(),
         checkpoints: Cell::default(),
         checkpoint_waiters: Waiters::default(),
-        verify: Signal::default(),
-        to_verify: RefCell::default(),
+        chore: Signal::default(),
+        chores: RefCell::default(),
         progress: Notify::new(),
         failure: RefCell::default(),
         closing: Cell::new(false),
         counters: Cell::default(),
     });
     wal.start(image);
+    if cache.is_some() {
+        let warming = wal.clone();
+        env.scheduler().spawn(Class::Background, "umem-warm", async move { warming.warm().await });
+    }
     Ok(wal)
 }
 
 /// Reads the heap in `directory` as opening it would find it, and writes nothing: a checkpoint batch that was on its way
-/// and the log are applied in memory only.
+/// and the log are applied in memory only. Other pages are read when they are used.
 pub(crate) async fn inspect<E: Env>(env: &E, directory: &str) -> Result<(Heap, Inspection), StoreError> {
-    let loaded = Loaded::read(env, directory, Pending::IsOverlaid).await?;
+    let loaded = Loaded::read(env, directory, Pending::IsOverlaid, &PageCache::new(u64::MAX)).await?;
     let Loaded { image, arena, layout, position, batch_blocks_pending, frames, .. } = loaded;
     let heap = heap_in(directory, (arena, layout), Journal::Volatile, position)?;
+    let (mut pages_written, mut page) = (0, 0);
+    while page < heap.arena_bytes() / PAGE_BYTES {
+        let table = image.home.table(page).await;
+        pages_written += table.pages.clone().filter(|page| table.checksum(*page).get() != 0).count() as u64;
+        page = table.pages.end;
+    }
     let media = MediaInspection::Wal(WalInspection {
         log_bytes: image.super_block.log_bytes,
         batch_blocks: image.super_block.batch_blocks,
         batch_sequence: image.super_block.batch_sequence,
         batch_blocks_pending,
-        pages_written: image.pages_written(),
+        pages_written,
         replay_position: image.super_block.replay_position,
         replay_sequence: image.super_block.replay_sequence,
         valid_position: image.super_block.valid_position,
@@ -275,9 +363,11 @@ async fn open_image<E: Env>(
     env: &E,
     directory: &str,
     pending: Pending,
-) -> Result<(Image<File<E>>, bool), StoreError> {
+    cache: &PageCache,
+) -> Result<(Image<E>, bool), StoreError> {
     let path = heap_path(directory);
-    let file = open_file(env, &path, pending).await?;
+    let series = Series::open(env, path.clone(), pending == Pending::GoesHome).await?;
+    let (file, _) = series.locate(0);
     if file.size() < 2 * BLOCK {
         return Err(StoreError::NotFormatted(path));
     }
@@ -295,7 +385,8 @@ async fn open_image<E: Env>(
         let what = "the super-block's sizes are not those of the file, or not of a wal heap".to_owned();
         return Err(StoreError::Damaged { file: path, offset: 0, what });
     }
-    Ok((Image::new(file, path, geometry, super_block), other_is_damaged))
+    series.open_to(super_block.series_bytes).await?;
+    Ok((Image::new(Home::new(series, geometry, super_block.uuid, cache), super_block), other_is_damaged))
 }
 
 fn heap_path(directory: &str) -> String {
@@ -304,175 +395,4 @@ fn heap_path(directory: &str) -> String {
 
 fn log_path(directory: &str) -> String {
     format!("{directory}/log")
-}
-
-/// Reads the log forward.
-struct LogReader<F> {
-    log: LogFile<F>,
-    /// What was read last, and the position of its first byte.
-    window: IoBuffer,
-    start: u64,
-    /// How much is read next.
-    next: usize,
-}
-
-impl<F: MediaFile> LogReader<F> {
-    fn new(log: LogFile<F>, start: u64) -> Self {
-        Self { log, window: IoBuffer::zeroed(0), start, next: READ_BYTES_MIN }
-    }
-
-    /// `length` bytes at `position`, which does not go back. Both are in whole blocks.
-    async fn get(&mut self, position: u64, length: u64) -> Result<&[u8], StoreError> {
-        let length = length as usize;
-        if position + length as u64 > self.start + self.window.len() as u64 {
-            // The beginning of a frame may be there already. To read it again costs less than to move it.
-            let buffer = self.buffer(self.next.max(length));
-            let read = self.log.read(position, buffer).await?;
-            self.next = (self.next * 2).min(READ_BYTES_MAX);
-            self.window =
-                if read.len() < length { self.go_round(position, read, length).await? } else { read };
-            self.start = position;
-        }
-        Ok(&self.window.as_slice()[(position - self.start) as usize..][..length])
-    }
-
-    /// The memory of the window, if that is enough.
-    fn buffer(&mut self, bytes: usize) -> IoBuffer {
-        let mut buffer = std::mem::replace(&mut self.window, IoBuffer::zeroed(0));
-        if buffer.capacity() < bytes {
-            return IoBuffer::for_overwrite(bytes);
-        }
-        buffer.set_len(bytes);
-        buffer
-    }
-
-    /// A frame that goes over the end of the file, of which `head` was read.
-    async fn go_round(&self, position: u64, head: IoBuffer, length: usize) -> Result<IoBuffer, StoreError> {
-        let rest = IoBuffer::for_overwrite(length - head.len());
-        let tail = self.log.read(position + head.len() as u64, rest).await?;
-        let mut whole = IoBuffer::for_overwrite(length);
-        let (first, second) = whole.as_mut_slice().split_at_mut(head.len());
-        first.copy_from_slice(head.as_slice());
-        second.copy_from_slice(tail.as_slice());
-        Ok(whole)
-    }
-}
-
-/// The replay of a log into an arena.
-struct Replay<'a, F> {
-    arena: &'a mut Arena,
-    dirty: DirtyPages,
-    reader: LogReader<F>,
-    identity: LogIdentity,
-    path: String,
-    /// Where the next frame is expected, and its number.
-    position: u64,
-    sequence: u64,
-    generation: u64,
-    /// Where the log ended when it was opened last, or later, and the generation that has written from there on.
-    opened: (u64, u64),
-    /// One round of the log.
-    limit: u64,
-    /// Where applied frames are told of, if anybody asks.
-    frames: Option<Vec<FrameInfo>>,
-}
-
-impl<F: MediaFile> Replay<'_, F> {
-    /// Applies frames until there is none where the next one belongs.
-    async fn run(&mut self) -> Result<(), StoreError> {
-        while self.position + BLOCK <= self.limit {
-            let block = self.reader.get(self.position, BLOCK).await?;
-            let Some(header) = FrameHeader::parse(&self.identity, block) else { return Ok(()) };
-            let follows = header.position == self.position
-                && header.sequence == self.sequence
-                && header.generation >= self.generation_at(self.position)
-                && header.frame_bytes() <= self.limit - self.position;
-            if !follows {
-                return Ok(());
-            }
-            let frame = self.reader.get(self.position, header.frame_bytes()).await?;
-            let payload = &frame[HEADER_BYTES..][..header.payload_bytes as usize];
-            if !header.matches(&self.identity, payload) {
-                return Ok(());
-            }
-            let (arena, dirty) = (&mut *self.arena, &mut self.dirty);
-            let applied = apply_payload(header.transactions, payload, |offset, bytes| {
-                arena.bytes_mut(HEADER_OFFSET, offset, bytes.len() as u64).ok()?.copy_from_slice(bytes);
-                dirty.mark(offset, bytes.len() as u64);
-                Some(())
-            });
-            if applied.is_none() {
-                return Err(self.damaged("a frame with a right checksum makes no sense"));
-            }
-            if let Some(frames) = &mut self.frames {
-                frames.push(FrameInfo {
-                    position: header.position,
-                    sequence: header.sequence,
-                    generation: header.generation,
-                    transactions: header.transactions,
-                    payload_bytes: header.payload_bytes,
-                });
-            }
-            self.position += header.frame_bytes();
-            self.sequence += 1;
-            self.generation = header.generation;
-        }
-        Ok(())
-    }
-
-    /// The least generation of a frame at `position`. Where the log ended when it was opened, a frame may lie that a crash had
-    /// torn: what is written there later could make it whole.
-    fn generation_at(&self, position: u64) -> u64 {
-        let (end, generation) = self.opened;
-        if position >= end { self.generation.max(generation) } else { self.generation }
-    }
-
-    /// That no frame begins here that is not whole. A crash leaves one; but where a super-block is damaged that may have vouched for
-    /// it, that cannot be told from the loss of what was durable.
-    async fn check_remnant(&mut self) -> Result<(), StoreError> {
-        if self.position + BLOCK > self.limit {
-            return Ok(());
-        }
-        let generation = self.generation_at(self.position);
-        let block = self.reader.get(self.position, BLOCK).await?;
-        // One that was whole and left out is none that a super-block vouches for.
-        let left_out =
-            FrameHeader::parse(&self.identity, block).is_some_and(|header| header.generation < generation);
-        if !left_out && FrameHeader::is_remnant(&self.identity, block, self.position, self.sequence) {
-            return Err(self
-                .damaged("the last frame is not whole, and a super-block is damaged that may vouch for it"));
-        }
-        Ok(())
-    }
-
-    /// Whether the log may end here. A crash damages the newest frame only, because it is the only one on its way. So a
-    /// frame beyond, or a promise that the log reaches further, means that media lost something.
-    async fn check_end(&mut self, valid_position: u64) -> Result<(), StoreError> {
-        if self.position < valid_position {
-            return Err(
-                self.damaged(&format!("a frame is damaged, and the log was durable up to {valid_position}"))
-            );
-        }
-        let scan = SCAN_BYTES_MIN.max((self.limit - self.position) / 4);
-        let end = self.limit.min(self.position + scan);
-        let mut position = self.position;
-        while position + BLOCK <= end {
-            let place = self.reader.log.place(position);
-            let block = self.reader.get(position, BLOCK).await?;
-            if let Some(header) = FrameHeader::parse(&self.identity, block)
-                && self.reader.log.place(header.position) == place
-                && header.position > self.position
-            {
-                let beyond = header.position;
-                return Err(self.damaged(&format!("a frame is damaged, and a later one exists at {beyond}")));
-            }
-            position += BLOCK;
-        }
-        Ok(())
-    }
-
-    fn damaged(&self, what: &str) -> StoreError {
-        let offset = self.reader.log.place(self.position);
-        StoreError::Damaged { file: self.path.clone(), offset, what: what.to_owned() }
-    }
 }

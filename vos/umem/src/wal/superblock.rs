@@ -7,13 +7,16 @@
 //! * All its fields lie in the first 512 bytes: under the assumption that a sector is written whole or not, a crash never
 //!   leaves a copy that is neither old nor new. A copy whose checksum is wrong is damaged, not torn.
 
+use daos_xstream::{Durability, IoBuffer, MediaFile};
 use uuid::Uuid;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
 use crate::{store::StoreError, wal::BLOCK};
 
-/// The media format that this code writes and reads.
+/// The media format of a heap in one file.
 pub const FORMAT_VERSION: u32 = 1;
+/// That of a heap that has grown into further files: the newest that this code reads.
+pub(crate) const FORMAT_VERSION_SERIES: u32 = 2;
 const MAGIC: u64 = u64::from_le_bytes(*b"daosheap");
 
 /// The fields, in the order of media.
@@ -48,11 +51,13 @@ pub(crate) struct SuperBlock {
     pub valid_position: u64,
     /// The newest double-write batch that is at home for certain.
     pub batch_sequence: u64,
+    /// Bytes of all files of the heap; 0 while there is only one.
+    pub series_bytes: u64,
 }
 
 const _: () = {
     use std::mem::offset_of;
-    assert!(size_of::<SuperBlock>() == 136);
+    assert!(size_of::<SuperBlock>() == 144);
     // `docs/format.md` says so.
     assert!(offset_of!(SuperBlock, checksum) == 12 && offset_of!(SuperBlock, uuid) == 16);
     assert!(offset_of!(SuperBlock, log_bytes) == 72 && offset_of!(SuperBlock, replay_position) == 104);
@@ -75,6 +80,13 @@ impl SuperBlock {
         let checksum = crc32c::crc32c(&block);
         block[..size_of::<Self>()].copy_from_slice(Self { checksum, ..self }.as_bytes());
         block
+    }
+
+    /// Writes it with the next sequence number, over the older copy; durable on return.
+    pub async fn write_next(&mut self, file: &impl MediaFile) -> Result<(), StoreError> {
+        self.sequence += 1;
+        let block = IoBuffer::copy_of(&self.to_block());
+        Ok(file.write(self.sequence % 2 * BLOCK, block, Durability::Durable).await.1?)
     }
 
     /// The super-block of `file` from its two copies, and whether the other copy is damaged: that may have been the newer one.
@@ -116,11 +128,11 @@ impl SuperBlock {
         if crc32c::crc32c(&unsigned) != fields.checksum {
             return Err(damaged(file, "no super-block has a right checksum"));
         }
-        if fields.format_version != FORMAT_VERSION {
+        if !(FORMAT_VERSION..=FORMAT_VERSION_SERIES).contains(&fields.format_version) {
             return Err(StoreError::UnknownFormat {
                 file: file.to_owned(),
                 found: fields.format_version,
-                known: FORMAT_VERSION,
+                known: FORMAT_VERSION_SERIES,
             });
         }
         Ok(fields)

@@ -257,11 +257,16 @@ impl MediaFile for TestFile {
         offset: u64,
         mut buffer: IoBuffer,
     ) -> impl Future<Output = (IoBuffer, Result<(), MediaError>)> + 'static {
+        let result = self.read_blocking(offset, &mut buffer);
+        std::future::ready((buffer, result))
+    }
+
+    fn read_blocking(&self, offset: u64, buffer: &mut IoBuffer) -> Result<(), MediaError> {
         let mut disk = self.media.0.borrow_mut();
         disk.bytes_read += buffer.len() as u64;
         let end = offset as usize + buffer.len();
         buffer.as_mut_slice().copy_from_slice(&disk.files[&self.path].live[offset as usize..end]);
-        std::future::ready((buffer, Ok(())))
+        Ok(())
     }
 
     fn write(

@@ -111,7 +111,7 @@ pub fn check(seed: u64, heap: &Heap, acknowledged: u64, begun: u64) -> u64 {
     let root = heap.root::<Table>();
     if root.is_null() {
         assert_eq!(acknowledged, 0, "everything is gone");
-        assert_eq!(heap.usage().used_bytes, 0);
+        assert_eq!(heap.usage().expect("sound tables").used_bytes, 0);
         return 0;
     }
     let table = heap.get(root).expect("the table");
@@ -133,6 +133,6 @@ pub fn check(seed: u64, heap: &Heap, acknowledged: u64, begun: u64) -> u64 {
             }
         }
     }
-    assert_eq!(heap.usage().used_bytes, used, "blocks leaked or lost");
+    assert_eq!(heap.usage().expect("sound tables").used_bytes, used, "blocks leaked or lost");
     count
 }

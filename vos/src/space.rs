@@ -1,0 +1,226 @@
+//! The space of a pool: two tiers of fixed sizes, or one space that heap and block tier share.
+//!
+//! # Invariants
+//!
+//! * In one space, the heap's chunks with their tables, the blocks in use and the charge of the far tier together never exceed the pool's size.
+//! * A part of the space is kept for changes that give space back. So a pool that updates have filled can still be emptied.
+//! * Each tier grows at first use. A file of the block tier is durable before the space map names its blocks.
+//! * Freed space goes back to the device whenever both tiers together could occupy more of it than the pool's size.
+
+use std::{cell::RefMut, mem::offset_of};
+
+use daos_umem::{Heap, Transaction, space::PIECE_BLOCKS};
+use daos_xstream::{BLOCK_BYTES, Env};
+
+use crate::{
+    Error, Pool, Usage,
+    blocks::{BlockTier, Reservation},
+    error::{from_heap, from_media, from_store},
+    far::regions,
+    memory,
+    records::{POOL_VERSION_FAR, POOL_VERSION_NEWEST, PoolRoot},
+};
+
+/// The most bytes that a pool can have on one target.
+pub const POOL_BYTES_MAX: u64 = 256 << 40;
+
+const BLOCK: u64 = BLOCK_BYTES as u64;
+/// The part of the heap (and the least) that only punches, discards, aggregation and destruction may use.
+const RESERVE_PART: u64 = 64;
+const RESERVE_BYTES_MIN: u64 = 128 << 10;
+/// In one space it is a part of the whole, and at most this.
+const RESERVE_BYTES_MAX: u64 = 1 << 30;
+/// The heap's tables and checksums take less than this part of its chunks.
+const TABLES_PART: u64 = 64;
+/// The block tier grows when less than this part of it is free: searches stay short.
+const GROWTH_PART: u64 = 8;
+
+/// Bytes of one space of `size` that are kept for changes that give space back.
+fn reserve_of(size: u64) -> u64 {
+    (size / RESERVE_PART).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
+}
+
+/// Bytes of the device that the heap's chunks take, with their tables.
+fn heap_bytes(heap: &Heap) -> u64 {
+    heap.taken_bytes() + heap.taken_bytes() / TABLES_PART
+}
+
+impl<E: Env> Pool<E> {
+    /// Sets the heap's reserve, when the pool is opened or resized.
+    pub(crate) fn open_space(&self) {
+        let mut heap = self.0.store.heap_mut();
+        let reserve = match heap.shared_bytes() {
+            0 => (heap.arena_bytes() / RESERVE_PART).max(RESERVE_BYTES_MIN),
+            size => {
+                // What was freed before may not have gone back to the device.
+                self.0.cache.borrow_mut().leftovers.note_all();
+                reserve_of(size)
+            }
+        };
+        heap.set_reserve(reserve);
+    }
+
+    /// Bytes of the block tier that are in use or reserved, and those that the far tier counts as.
+    fn block_bytes_taken(&self, heap: &Heap) -> Result<u64, Error> {
+        let Some(blocks) = &self.0.blocks else { return Ok(0) };
+        let space = blocks.space.borrow();
+        Ok((space.block_count() - space.free_blocks())
+            .saturating_add(regions::charge(heap)?)
+            .saturating_mul(BLOCK))
+    }
+
+    /// The heap, to begin a transaction. In one space it may take what the block tier has left.
+    #[inline]
+    pub(crate) fn heap_to_change(&self) -> Result<RefMut<'_, Heap>, Error> {
+        if let Some(blocks) =
+            self.0.blocks.as_ref().filter(|blocks| blocks.space.borrow().settles_at().is_some())
+        {
+            blocks.reclaim(&self.0.store, &self.0.pins);
+        }
+        let mut heap = self.0.store.heap_mut();
+        if heap.shared_bytes() > 0 {
+            let left = heap.shared_bytes().saturating_sub(self.block_bytes_taken(&heap)?);
+            heap.set_limit(left / (TABLES_PART + 1) * TABLES_PART);
+        }
+        Ok(heap)
+    }
+
+    /// Whether `count` more blocks may be taken.
+    fn has_room_for(&self, blocks: &BlockTier<E>, count: u64) -> Result<bool, Error> {
+        let heap = self.0.store.heap();
+        let promised = self.far_tier().map_or(0, |tier| tier.promised_bytes());
+        let (size, others) = match heap.shared_bytes() {
+            0 => (blocks.space.borrow().block_count() * BLOCK, 0),
+            size => (size, heap_bytes(&heap) + reserve_of(size)),
+        };
+        let taken = self.block_bytes_taken(&heap)?.saturating_add(others + promised / BLOCK * BLOCK);
+        Ok(size.saturating_sub(taken) >= count * BLOCK)
+    }
+
+    /// Takes `count` blocks in a row. The block tier grows if it may, and frees that are not durable yet are waited for.
+    pub(crate) async fn reserve_blocks(
+        &self,
+        blocks: &BlockTier<E>,
+        count: u64,
+    ) -> Result<Reservation, Error> {
+        let mut has_flushed = false;
+        loop {
+            blocks.reclaim(&self.0.store, &self.0.pins);
+            let (all, free) = (blocks.space.borrow().block_count(), blocks.space.borrow().free_blocks());
+            let may_grow = all < self.0.store.heap().shared_bytes() / BLOCK;
+            let reserve = || match self.has_room_for(blocks, count)? {
+                true if may_grow && free < all / GROWTH_PART => Ok((true, None)),
+                true => Ok::<_, Error>((true, blocks.reserve(&self.0.store.heap(), count)?)),
+                false => Ok((false, None)),
+            };
+            match self.0.store.walk(reserve).await? {
+                (_, Some(reservation)) => return Ok(reservation),
+                (true, None) if may_grow => self.grow_blocks(blocks, all).await?,
+                _ if !has_flushed && blocks.space.borrow().settles_at().is_some() => {
+                    let _ = self.flush().await?;
+                    has_flushed = true;
+                }
+                _ => return Err(Error::NoSpace("block tier")),
+            }
+        }
+    }
+
+    /// Makes the block tier longer by up to a piece of its space map, unless it has more than `before` blocks by now.
+    async fn grow_blocks(&self, blocks: &BlockTier<E>, before: u64) -> Result<(), Error> {
+        let _alone = blocks.growing.acquire().await;
+        if blocks.space.borrow().block_count() > before {
+            return Ok(());
+        }
+        let count =
+            (before + 1).next_multiple_of(PIECE_BLOCKS).min(self.0.store.heap().shared_bytes() / BLOCK);
+        self.log_space().await?;
+        blocks.series.grow_to(count * BLOCK).await.map_err(from_media)?;
+        blocks.note_files();
+        let grow = |tx: &mut Transaction<'_>| {
+            memory::write(tx, self.0.root + offset_of!(PoolRoot, block_bytes) as u64, &(count * BLOCK))?;
+            blocks.space.borrow().grow(tx, count).map_err(from_heap)
+        };
+        let (growth, _) = self.cold_with_room(|| self.transaction(grow)).await?;
+        blocks.space.borrow_mut().grown(growth);
+        Ok(())
+    }
+
+    /// Lets heap and block tier share `bytes` from now on, whatever sizes they were made with. Durable on return. A pool does not shrink.
+    pub async fn resize(&self, bytes: u64) -> Result<(), Error> {
+        if bytes > POOL_BYTES_MAX {
+            return Err(Error::Invalid("a pool has at most 256 TiB on a target"));
+        }
+        let resize = |tx: &mut Transaction<'_>| {
+            let (root, heap): (PoolRoot, _) = (*memory::read(tx.heap(), self.0.root)?, tx.heap());
+            let present = match heap.shared_bytes() {
+                0 => heap.arena_bytes() + root.block_bytes,
+                size => size,
+            };
+            if bytes < present {
+                return Err(Error::Invalid("a pool cannot shrink"));
+            }
+            if root.version < POOL_VERSION_FAR {
+                memory::write(tx, self.0.root + regions::FAR_ROOT, &0u64)?;
+            }
+            memory::write(tx, self.0.root + offset_of!(PoolRoot, version) as u64, &POOL_VERSION_NEWEST)?;
+            tx.set_shared_bytes(bytes).map_err(from_heap)
+        };
+        if self.0.store.is_on_pmem() {
+            return Err(Error::Invalid("a pool on persistent memory cannot grow"));
+        }
+        let _ = self.cold_with_room(|| self.transaction(resize)).await?;
+        self.open_space();
+        // Damage to the newest frame of a log looks like a write that was torn. So the size must not rest on one.
+        self.0.store.checkpoint().await.map_err(from_store)
+    }
+
+    /// Gives freed blocks and chunks back to the device, if the other tier may need their room. Call it now and then.
+    pub async fn give_back(&self) -> Result<(), Error> {
+        let (size, arena) = (self.0.store.heap().shared_bytes(), self.0.store.heap().arena_bytes());
+        let blocks = self.0.blocks.as_ref().map_or(0, |blocks| blocks.space.borrow().block_count() * BLOCK);
+        if size == 0 || arena + blocks <= size {
+            return Ok(());
+        }
+        self.trim().await?;
+        self.0.store.give_back().await.map_err(from_store)
+    }
+
+    /// How the pool's space is used.
+    pub fn usage(&self) -> Result<Usage, Error> {
+        let heap = self.0.store.heap();
+        let root: &PoolRoot = memory::read(&heap, self.0.root)?;
+        let blocks_used = match &self.0.blocks {
+            None => 0,
+            Some(blocks) => {
+                let used = blocks.space.borrow().used_blocks(&heap).map_err(from_heap)?;
+                used.saturating_add(regions::charge(&heap)?).saturating_mul(BLOCK)
+            }
+        };
+        let (shared_bytes, containers) = (heap.shared_bytes(), root.container_count);
+        if shared_bytes == 0 {
+            let ((used, arena_bytes_free), block_bytes) = (heap.used_and_free(), root.block_bytes);
+            let (arena_bytes, block_bytes_free) =
+                (used + arena_bytes_free, block_bytes.saturating_sub(blocks_used));
+            return Ok(Usage {
+                arena_bytes,
+                arena_bytes_free,
+                block_bytes,
+                block_bytes_free,
+                shared_bytes,
+                containers,
+            });
+        }
+        // Free blocks between used ones count as free: they are what removed records leave.
+        let heap_used = heap_bytes(&heap) - heap.spare_bytes();
+        let free = shared_bytes.saturating_sub(heap_used + blocks_used);
+        let block_bytes_free = if self.0.blocks.is_some() { free } else { 0 };
+        Ok(Usage {
+            arena_bytes: heap_used + free,
+            arena_bytes_free: free,
+            block_bytes: blocks_used + block_bytes_free,
+            block_bytes_free,
+            shared_bytes,
+            containers,
+        })
+    }
+}

@@ -1,0 +1,268 @@
+//! The homes of pages, for reading: the files of a heap, and the blocks of its page table that are in memory.
+//!
+//! # Invariants
+//!
+//! * A page whose checksum is 0 is all zeros, and is not read.
+//! * A block of the page table stays in memory while anybody holds it. A checkpoint does so until the block is at home. So a read of
+//!   a block that is not in memory finds its newest state.
+//! * A checksum is taken from a copy only if the page here agrees with it: a copy may be out of date.
+
+use std::{
+    cell::{Cell, OnceCell, RefCell},
+    collections::BTreeMap,
+    ops::Range,
+    rc::Rc,
+};
+
+use daos_xstream::{Env, IoBuffer, MediaFile, is_zero};
+use zerocopy::IntoBytes;
+
+use crate::{
+    PageCache, Series,
+    paging::Source,
+    store::StoreError,
+    wal::{
+        BLOCK,
+        geometry::{CHECKSUMS_PER_BLOCK, Geometry},
+    },
+};
+
+const BLOCK_BYTES: usize = BLOCK as usize;
+
+/// The checksum of a page that no content is right for.
+pub(super) const LOST: u32 = 1;
+
+type Checksums = Box<[Cell<u32>]>;
+
+/// A block of the page table in memory.
+pub(super) struct Table {
+    pub block: u64,
+    pub pages: Range<u64>,
+    /// Empty while it is being read.
+    checksums: OnceCell<Checksums>,
+    is_used: Cell<bool>,
+}
+
+impl Table {
+    /// The checksum of one of its pages.
+    pub fn checksum(&self, page: u64) -> &Cell<u32> {
+        &self.checksums.get().expect("it was loaded")[(page - self.pages.start) as usize]
+    }
+}
+
+/// The files of a heap, for reading.
+pub(crate) struct Home<E: Env> {
+    pub series: Series<E>,
+    pub geometry: Geometry,
+    pub cache: PageCache,
+    uuid: [u8; 16],
+    /// By block.
+    tables: RefCell<BTreeMap<u64, Rc<Table>>>,
+    /// Where the clock stands that evicts them.
+    hand: Cell<u64>,
+    /// Blocks that count instead of what is at home: those of a batch that has not gone there yet.
+    pub overlay: RefCell<BTreeMap<u64, Vec<u8>>>,
+}
+
+impl<E: Env> Home<E> {
+    pub fn new(series: Series<E>, geometry: Geometry, uuid: [u8; 16], cache: &PageCache) -> Rc<Self> {
+        let (tables, overlay, cache) = (RefCell::default(), RefCell::default(), cache.clone());
+        Rc::new(Self { series, geometry, cache, uuid, tables, hand: Cell::new(0), overlay })
+    }
+
+    /// The checksum of a block at its place in this heap's files; never 0.
+    pub fn checksum(&self, block: u64, bytes: &[u8]) -> u32 {
+        let seed = crc32c::crc32c_append(block as u32, &self.uuid);
+        crc32c::crc32c_append(seed, bytes).max(1)
+    }
+
+    pub fn damaged(&self, block: u64, what: String) -> StoreError {
+        let file = self.series.path_of(self.series.index_of(block * BLOCK));
+        StoreError::Damaged { file, offset: self.series.locate(block * BLOCK).1, what }
+    }
+
+    /// Whether two blocks lie in the same file.
+    pub fn share_a_file(&self, one: u64, other: u64) -> bool {
+        self.series.index_of(one * BLOCK) == self.series.index_of(other * BLOCK)
+    }
+
+    /// Reads blocks of one file. Returns whether the device could; if not, they are zeros.
+    pub async fn read(&self, blocks: Range<u64>) -> (IoBuffer, bool) {
+        let ((file, offset), bytes) =
+            (self.series.locate(blocks.start * BLOCK), blocks.clone().count() * BLOCK_BYTES);
+        self.cache.count(|usage| usage.reads += 1);
+        match file.read(offset, IoBuffer::for_overwrite(bytes)).await {
+            (buffer, Ok(())) => (self.covered(blocks, buffer), true),
+            (_, Err(_)) => (self.covered(blocks, IoBuffer::zeroed(bytes)), false),
+        }
+    }
+
+    fn read_blocking(&self, block: u64) -> Option<IoBuffer> {
+        let ((file, offset), mut buffer) =
+            (self.series.locate(block * BLOCK), IoBuffer::for_overwrite(BLOCK_BYTES));
+        self.cache.count(|usage| {
+            usage.reads += 1;
+            usage.blocking_reads += 1;
+        });
+        file.read_blocking(offset, &mut buffer).ok()?;
+        Some(self.covered(block..block + 1, buffer))
+    }
+
+    /// Puts blocks of the overlay over what was read.
+    fn covered(&self, blocks: Range<u64>, mut buffer: IoBuffer) -> IoBuffer {
+        for (block, content) in self.overlay.borrow().range(blocks.clone()) {
+            let place = (block - blocks.start) as usize * BLOCK_BYTES;
+            buffer.as_mut_slice()[place..][..BLOCK_BYTES].copy_from_slice(content);
+        }
+        buffer
+    }
+
+    /// Reads one page again, whose home should have this checksum. If it has not, it is taken from a copy and written here.
+    pub async fn recover(self: &Rc<Self>, page: u64, checksum: u32) -> Option<IoBuffer> {
+        let block = self.geometry.home_of(page);
+        let (own, _) = self.read(block..block + 1).await;
+        if self.checksum(block, own.as_slice()) == checksum {
+            return Some(own);
+        }
+        let home = self.clone();
+        let right = self.take_from_copy(block, own, move |copy| home.checksum(block, copy) == checksum).await;
+        right.inspect(|_| self.cache.count(|usage| usage.mended_pages += 1))
+    }
+
+    /// Replaces a block by the first copy of it that `is_right` accepts.
+    async fn take_from_copy(
+        &self,
+        block: u64,
+        own: IoBuffer,
+        is_right: impl Fn(&[u8]) -> bool + 'static,
+    ) -> Option<IoBuffer> {
+        let choose =
+            move |own: &mut [u8], copy: &[u8]| is_right(copy).then(|| own.copy_from_slice(copy)).is_some();
+        let (file, offset) = self.series.locate(block * BLOCK);
+        let (bytes, is_mended) = file.mend(offset, own, Rc::new(choose)).await;
+        is_mended.then_some(bytes)
+    }
+
+    /// The block of the page table that describes `page`, loaded or not.
+    fn entry(&self, page: u64) -> Rc<Table> {
+        let (block, pages) = self.geometry.table_of(page);
+        if let Some(table) = self.tables.borrow().get(&block) {
+            table.is_used.set(true);
+            return table.clone();
+        }
+        let table = Rc::new(Table { block, pages, checksums: OnceCell::new(), is_used: Cell::new(false) });
+        if block * BLOCK >= self.series.bytes() {
+            table.checksums.get_or_init(|| checksums_in(&[0; BLOCK_BYTES]));
+        }
+        self.tables.borrow_mut().insert(block, table.clone());
+        let mut are_too_many = self.cache.charge_tables(1);
+        while are_too_many && self.evict_table() {
+            are_too_many = self.cache.charge_tables(-1);
+        }
+        table
+    }
+
+    /// Evicts a block of the page table that nobody holds, as a clock does.
+    fn evict_table(&self) -> bool {
+        let (mut tables, hand) = (self.tables.borrow_mut(), self.hand.get());
+        let round = || tables.range(hand..).chain(tables.range(..hand)).map(|(_, table)| table);
+        let is_due = |table: &&Rc<Table>| Rc::strong_count(table) == 1 && !table.is_used.replace(false);
+        let Some(block) = round().chain(round()).find(is_due).map(|table| table.block) else { return false };
+        self.hand.set(block);
+        tables.remove(&block).is_some()
+    }
+
+    /// The block of the page table that describes `page`.
+    pub(super) async fn table(self: &Rc<Self>, page: u64) -> Rc<Table> {
+        let table = self.entry(page);
+        if table.checksums.get().is_none() {
+            let (bytes, is_read) = self.read(table.block..table.block + 1).await;
+            let checksums = match is_read && self.is_whole_table(table.block, bytes.as_slice()) {
+                true => checksums_in(bytes.as_slice()),
+                false => Box::pin(self.salvage(&table, bytes)).await,
+            };
+            table.checksums.get_or_init(|| checksums);
+        }
+        table
+    }
+
+    /// What can be known of a damaged block of the page table. Each wrong checksum that stays costs one page.
+    async fn salvage(self: &Rc<Self>, table: &Table, own: IoBuffer) -> Checksums {
+        let (block, checksums) = (table.block, checksums_in(own.as_slice()));
+        let (home, copies) = (self.clone(), Rc::new(RefCell::new(Vec::new())));
+        let found = copies.clone();
+        let collect = move |copy: &[u8]| {
+            found.borrow_mut().extend(home.is_whole_table(block, copy).then(|| checksums_in(copy)));
+            false
+        };
+        self.take_from_copy(block, IoBuffer::copy_of(own.as_slice()), collect).await;
+        let copies: Vec<Checksums> = copies.take();
+        for (index, page) in table.pages.clone().enumerate() {
+            let (home, own) = (self.geometry.home_of(page), &checksums[index]);
+            let is_agreed = !copies.is_empty() && copies.iter().all(|copy| copy[index] == *own);
+            if is_agreed || home * BLOCK >= self.series.bytes() {
+                continue;
+            }
+            let (bytes, is_read) = self.read(home..home + 1).await;
+            let (actual, is_blank) =
+                (self.checksum(home, bytes.as_slice()), is_read && is_zero(bytes.as_slice()));
+            let fits = |checksum: &u32| *checksum == actual || *checksum == 0 && is_blank;
+            // A 0 that may be damage must not pass a page that holds something for a blank one.
+            let offered = copies.iter().map(|copy| copy[index].get()).chain([own.get()]).find(fits);
+            own.set(offered.unwrap_or(own.get().max(LOST)));
+        }
+        let salvaged = self.table_bytes(block, &checksums);
+        self.take_from_copy(block, own, move |copy| copy == salvaged).await;
+        checksums
+    }
+
+    fn is_whole_table(&self, block: u64, bytes: &[u8]) -> bool {
+        is_zero(bytes) || self.table_bytes(block, &checksums_in(bytes)) == bytes
+    }
+
+    /// A block of the page table as it lies on media.
+    pub(super) fn bytes_of(&self, table: &Table) -> Vec<u8> {
+        self.table_bytes(table.block, table.checksums.get().expect("it was loaded"))
+    }
+
+    fn table_bytes(&self, block: u64, checksums: &Checksums) -> Vec<u8> {
+        let mut words = vec![0u32; 2];
+        words.extend(checksums.iter().map(Cell::get));
+        words[0] = self.checksum(block, words.as_bytes());
+        words.as_bytes().to_vec()
+    }
+}
+
+/// The checksums in the bytes of a block of the page table.
+fn checksums_in(bytes: &[u8]) -> Checksums {
+    let words = bytes[8..].as_chunks::<4>().0.iter().take(CHECKSUMS_PER_BLOCK as usize);
+    words.map(|word| Cell::new(u32::from_le_bytes(*word))).collect()
+}
+
+impl<E: Env> Source for Home<E> {
+    fn is_blank(&self, page: u64) -> bool {
+        let table = self.entry(page);
+        table.checksums.get().is_some() && table.checksum(page).get() == 0
+    }
+
+    fn read_blocking(&self, page: u64, fill: &dyn Fn(&[u8])) -> bool {
+        let (table, home) = (self.entry(page), self.geometry.home_of(page));
+        if table.checksums.get().is_none() {
+            let read = self.read_blocking(table.block);
+            let Some(bytes) = read.filter(|bytes| self.is_whole_table(table.block, bytes.as_slice())) else {
+                return false;
+            };
+            table.checksums.get_or_init(|| checksums_in(bytes.as_slice()));
+        }
+        let checksum = table.checksum(page).get();
+        let is_right = |bytes: &IoBuffer| self.checksum(home, bytes.as_slice()) == checksum;
+        checksum == 0
+            || self.read_blocking(home).filter(is_right).map(|bytes| fill(bytes.as_slice())).is_some()
+    }
+}
+
+impl<E: Env> Drop for Home<E> {
+    fn drop(&mut self) {
+        self.cache.charge_tables(-(self.tables.borrow().len() as i64));
+    }
+}

@@ -1,0 +1,284 @@
+//! Replaying the log into an arena, whose pages are loaded as the log names them.
+
+use std::{collections::BTreeMap, rc::Rc};
+
+use daos_xstream::{Env, IoBuffer, MediaFile};
+
+use crate::{
+    HeapError, PAGE_BYTES,
+    arena::Arena,
+    inspection::FrameInfo,
+    layout::{ArenaHeader, HEADER_OFFSET, Layout},
+    paging::Access,
+    store::StoreError,
+    wal::{
+        BLOCK, File,
+        dirty::DirtyPages,
+        frame::{FrameHeader, HEADER_BYTES, LogIdentity, apply_payload},
+        home::{Home, LOST, Table},
+        loader::Loader,
+        log_file::LogFile,
+    },
+};
+
+/// What is read of a log at once: little at first, for there may be no more.
+const READ_BYTES_MIN: usize = 64 << 10;
+const READ_BYTES_MAX: usize = 1 << 20;
+/// Beyond the end of the log, this far is looked for frames that should not be there.
+const SCAN_BYTES_MIN: u64 = 64 << 20;
+/// Bytes of frames whose pages are loaded together.
+const WINDOW_BYTES: usize = 2 << 20;
+
+const NO_SENSE: &str = "a frame with a right checksum makes no sense";
+
+/// Makes the arena as long as its header says.
+pub(super) fn grow_to_header(arena: &mut Arena, layout: &Layout) -> Result<(), HeapError> {
+    let header = *arena.value::<ArenaHeader>(0, HEADER_OFFSET)?;
+    match layout.agrees_with(&header) {
+        true => arena.grow(layout.bytes_with(header.added_zones)),
+        false => Err(HeapError::DamagedTable(HEADER_OFFSET)),
+    }
+}
+
+/// Reads the log forward.
+pub(super) struct LogReader<F> {
+    log: LogFile<F>,
+    /// What was read last, and the position of its first byte.
+    window: IoBuffer,
+    start: u64,
+    /// How much is read next.
+    next: usize,
+}
+
+impl<F: MediaFile> LogReader<F> {
+    pub fn new(log: LogFile<F>, start: u64) -> Self {
+        Self { log, window: IoBuffer::zeroed(0), start, next: READ_BYTES_MIN }
+    }
+
+    /// `length` bytes at `position`, which does not go back. Both are in whole blocks.
+    async fn get(&mut self, position: u64, length: u64) -> Result<&[u8], StoreError> {
+        let length = length as usize;
+        if position + length as u64 > self.start + self.window.len() as u64 {
+            // The beginning of a frame may be there already. To read it again costs less than to move it.
+            let buffer = self.buffer(self.next.max(length));
+            let read = self.log.read(position, buffer).await?;
+            self.next = (self.next * 2).min(READ_BYTES_MAX);
+            self.window =
+                if read.len() < length { self.go_round(position, read, length).await? } else { read };
+            self.start = position;
+        }
+        Ok(&self.window.as_slice()[(position - self.start) as usize..][..length])
+    }
+
+    /// The memory of the window, if that is enough.
+    fn buffer(&mut self, bytes: usize) -> IoBuffer {
+        let mut buffer = std::mem::replace(&mut self.window, IoBuffer::zeroed(0));
+        if buffer.capacity() < bytes {
+            return IoBuffer::for_overwrite(bytes);
+        }
+        buffer.set_len(bytes);
+        buffer
+    }
+
+    /// A frame that goes over the end of the file, of which `head` was read.
+    async fn go_round(&self, position: u64, head: IoBuffer, length: usize) -> Result<IoBuffer, StoreError> {
+        let rest = IoBuffer::for_overwrite(length - head.len());
+        let tail = self.log.read(position + head.len() as u64, rest).await?;
+        let mut whole = IoBuffer::for_overwrite(length);
+        let (first, second) = whole.as_mut_slice().split_at_mut(head.len());
+        first.copy_from_slice(head.as_slice());
+        second.copy_from_slice(tail.as_slice());
+        Ok(whole)
+    }
+}
+
+/// The replay of a log into an arena.
+pub(super) struct Replay<'a, E: Env> {
+    pub home: &'a Rc<Home<E>>,
+    pub arena: &'a mut Arena,
+    pub layout: Layout,
+    pub dirty: DirtyPages,
+    /// The blocks of the page table in which pages were marked as lost.
+    pub lost: BTreeMap<u64, Rc<Table>>,
+    pub reader: LogReader<File<E>>,
+    pub identity: LogIdentity,
+    pub path: String,
+    /// Where the next frame is expected, and its number.
+    pub position: u64,
+    pub sequence: u64,
+    pub generation: u64,
+    /// Where the log ended when it was opened last, or later, and the generation that has written from there on.
+    pub opened: (u64, u64),
+    /// One round of the log.
+    pub limit: u64,
+    /// Where applied frames are told of, if anybody asks.
+    pub frames: Option<Vec<FrameInfo>>,
+}
+
+/// Frames that were read, and are not applied yet.
+#[derive(Default)]
+struct Window {
+    payloads: Vec<u8>,
+    transactions: u32,
+    /// The pages that they change.
+    pages: Vec<u64>,
+}
+
+impl<E: Env> Replay<'_, E> {
+    /// Applies frames until there is none where the next one belongs.
+    pub async fn run(&mut self) -> Result<(), StoreError> {
+        let mut window = Window::default();
+        loop {
+            let is_full = self.read_frames(&mut window).await?;
+            self.apply(&mut window).await?;
+            if !is_full {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Loads the pages of a window, and changes them.
+    async fn apply(&mut self, window: &mut Window) -> Result<(), StoreError> {
+        let (arena, dirty, layout) = (&mut *self.arena, &mut self.dirty, self.layout);
+        let residency = arena.residency().expect("a heap with a log is paged").clone();
+        // A zone that this window adds was never written: its pages need no read.
+        window.pages.retain(|page| *page < arena.len() / PAGE_BYTES);
+        window.pages.sort_unstable();
+        window.pages.dedup();
+        let fill = |page, bytes: &[u8]| arena.fill(page, bytes);
+        let loader = Loader { home: self.home, residency: &residency, fill: &fill, access: Access::Attempt };
+        loader.load(&window.pages).await;
+        for &page in window.pages.iter().filter(|page| !residency.is_resident(**page)) {
+            // The page lacks these changes for ever, so it must never be taken for whole. A replica can still replay them.
+            let (home, table) = (self.home.geometry.home_of(page), self.home.table(page).await);
+            if self.home.series.locate(0).0.is_replicated() {
+                return Err(self
+                    .home
+                    .damaged(home, format!("page {page}, which the log changes, has a wrong checksum")));
+            }
+            table.checksum(page).set(LOST);
+            self.lost.insert(table.block, table);
+        }
+        let applied = apply_payload(window.transactions, &window.payloads, |mut offset, mut bytes| {
+            if offset + bytes.len() as u64 > arena.len() {
+                grow_to_header(arena, &layout).ok()?;
+            }
+            while !bytes.is_empty() {
+                let (part, rest) =
+                    bytes.split_at(bytes.len().min((PAGE_BYTES - offset % PAGE_BYTES) as usize));
+                match arena.bytes_mut(HEADER_OFFSET, offset, part.len() as u64) {
+                    Err(HeapError::DamagedPage(_)) => {}
+                    place => {
+                        place.ok()?.copy_from_slice(part);
+                        dirty.mark(offset, part.len() as u64);
+                    }
+                }
+                (offset, bytes) = (offset + part.len() as u64, rest);
+            }
+            Some(())
+        });
+        window.payloads.clear();
+        window.pages.clear();
+        window.transactions = 0;
+        applied.ok_or_else(|| self.damaged(NO_SENSE))
+    }
+
+    /// Reads frames into a window. Returns whether more may follow.
+    async fn read_frames(&mut self, window: &mut Window) -> Result<bool, StoreError> {
+        while self.position + BLOCK <= self.limit {
+            if window.payloads.len() >= WINDOW_BYTES {
+                return Ok(true);
+            }
+            let block = self.reader.get(self.position, BLOCK).await?;
+            let Some(header) = FrameHeader::parse(&self.identity, block) else { break };
+            let follows = header.position == self.position
+                && header.sequence == self.sequence
+                && header.generation >= self.generation_at(self.position)
+                && header.frame_bytes() <= self.limit - self.position;
+            if !follows {
+                break;
+            }
+            let frame = self.reader.get(self.position, header.frame_bytes()).await?;
+            let payload = &frame[HEADER_BYTES..][..header.payload_bytes as usize];
+            if !header.matches(&self.identity, payload) {
+                break;
+            }
+            let parsed = apply_payload(header.transactions, payload, |offset, bytes| {
+                window.pages.extend(offset / PAGE_BYTES..(offset + bytes.len() as u64).div_ceil(PAGE_BYTES));
+                Some(())
+            });
+            window.payloads.extend_from_slice(payload);
+            parsed.ok_or_else(|| self.damaged(NO_SENSE))?;
+            window.transactions += header.transactions;
+            if let Some(frames) = &mut self.frames {
+                frames.push(FrameInfo {
+                    position: header.position,
+                    sequence: header.sequence,
+                    generation: header.generation,
+                    transactions: header.transactions,
+                    payload_bytes: header.payload_bytes,
+                });
+            }
+            self.position += header.frame_bytes();
+            self.sequence += 1;
+            self.generation = header.generation;
+        }
+        Ok(false)
+    }
+
+    /// The least generation of a frame at `position`. Where the log ended when it was opened, a frame may lie that a crash had
+    /// torn: what is written there later could make it whole.
+    fn generation_at(&self, position: u64) -> u64 {
+        let (end, generation) = self.opened;
+        if position >= end { self.generation.max(generation) } else { self.generation }
+    }
+
+    /// That no frame begins here that is not whole. A crash leaves one; but where a super-block is damaged that may have vouched for
+    /// it, that cannot be told from the loss of what was durable.
+    pub async fn check_remnant(&mut self) -> Result<(), StoreError> {
+        if self.position + BLOCK > self.limit {
+            return Ok(());
+        }
+        let generation = self.generation_at(self.position);
+        let block = self.reader.get(self.position, BLOCK).await?;
+        // One that was whole and left out is none that a super-block vouches for.
+        let left_out =
+            FrameHeader::parse(&self.identity, block).is_some_and(|header| header.generation < generation);
+        if !left_out && FrameHeader::is_remnant(&self.identity, block, self.position, self.sequence) {
+            return Err(self
+                .damaged("the last frame is not whole, and a super-block is damaged that may vouch for it"));
+        }
+        Ok(())
+    }
+
+    /// Whether the log may end here. A crash damages the newest frame only, because it is the only one on its way. So a
+    /// frame beyond, or a promise that the log reaches further, means that media lost something.
+    pub async fn check_end(&mut self, valid_position: u64) -> Result<(), StoreError> {
+        if self.position < valid_position {
+            return Err(
+                self.damaged(&format!("a frame is damaged, and the log was durable up to {valid_position}"))
+            );
+        }
+        let scan = SCAN_BYTES_MIN.max((self.limit - self.position) / 4);
+        let end = self.limit.min(self.position + scan);
+        let mut position = self.position;
+        while position + BLOCK <= end {
+            let place = self.reader.log.place(position);
+            let block = self.reader.get(position, BLOCK).await?;
+            if let Some(header) = FrameHeader::parse(&self.identity, block)
+                && self.reader.log.place(header.position) == place
+                && header.position > self.position
+            {
+                let beyond = header.position;
+                return Err(self.damaged(&format!("a frame is damaged, and a later one exists at {beyond}")));
+            }
+            position += BLOCK;
+        }
+        Ok(())
+    }
+
+    fn damaged(&self, what: &str) -> StoreError {
+        let offset = self.reader.log.place(self.position);
+        StoreError::Damaged { file: self.path.clone(), offset, what: what.to_owned() }
+    }
+}

@@ -1,0 +1,159 @@
+//! What the checkpoint task does between two checkpoints: it compares homes with their checksums, and gives free ones back to the device.
+//!
+//! # Invariants
+//!
+//! * Nobody else writes to homes meanwhile, but for repairs.
+//! * A damaged page is written again from memory only if it is resident.
+//! * A page is discarded only after its checksum is 0 on media.
+
+use std::{ops::Range, rc::Rc};
+
+use daos_xstream::{Bug, Env, IoBuffer, MediaFile, is_zero};
+
+use crate::{
+    CHUNK_BYTES, Heap, PAGE_BYTES,
+    layout::{ZONE_BYTES, ZONE_CHUNKS},
+    paging::Pins,
+    store::{StoreError, Verified},
+    wal::{
+        BLOCK, Wal,
+        home::{Home, Table},
+        image::Image,
+        loader::RUN_PAGES_MAX,
+    },
+};
+
+const ZONE_PAGES: u64 = ZONE_BYTES / PAGE_BYTES;
+
+/// What was found of some pages in a row.
+pub(super) struct Checked {
+    pub table: Rc<Table>,
+    pub pages: Range<u64>,
+    /// Those whose homes are not what was written, or cannot be read.
+    pub damaged: Vec<u64>,
+    pub bytes: Option<IoBuffer>,
+}
+
+/// Compares the first written pages in a row among `pages` with their checksums. The next call goes on at the end of [`Checked::pages`].
+pub(super) async fn check<E: Env>(home: &Rc<Home<E>>, pages: Range<u64>) -> Checked {
+    let (table, home_of) = (home.table(pages.start).await, |page| home.geometry.home_of(page));
+    let (end, is_written) = (pages.end.min(table.pages.end), |page: &u64| table.checksum(*page).get() != 0);
+    let Some(first) = (pages.start..end).find(is_written) else {
+        return Checked { table, pages: end..end, damaged: Vec::new(), bytes: None };
+    };
+    let joins = |page: &u64| is_written(page) && home.share_a_file(home_of(first), home_of(*page));
+    let pages = first..first + (first..end.min(first + RUN_PAGES_MAX)).take_while(joins).count() as u64;
+    let (bytes, is_read) = home.read(home_of(first)..home_of(pages.end - 1) + 1).await;
+    let found = pages.clone().zip(bytes.as_slice().chunks_exact(PAGE_BYTES as usize));
+    let is_damaged = |(page, bytes): &(u64, &[u8])| {
+        !is_read || home.checksum(home_of(*page), bytes) != table.checksum(*page).get()
+    };
+    let damaged = found.filter(is_damaged).map(|(page, _)| page).collect();
+    Checked { table, pages, damaged, bytes: Some(bytes) }
+}
+
+/// Has copies elsewhere get these blocks, if they have others.
+pub(super) async fn mend_copies<E: Env>(home: &Home<E>, block: u64, right: IoBuffer) {
+    let ((file, offset), all) = (home.series.locate(block * BLOCK), 0..right.len());
+    file.compare_copies(offset, right, all).await;
+}
+
+fn is_free(heap: &Heap, page: u64) -> bool {
+    heap.allocator.is_free((page * PAGE_BYTES / CHUNK_BYTES) as u32)
+}
+
+/// Does what [`Store::verify_home`](crate::Store::verify_home) asks for.
+pub(super) async fn verify<E: Env>(
+    wal: &Wal<E>,
+    image: &mut Image<E>,
+    pages: Range<u64>,
+) -> Result<Verified, StoreError> {
+    let (home, pages) = (&wal.home, pages.start..pages.end.min(wal.residency.end()));
+    if pages.is_empty() {
+        return Ok(Verified::default());
+    }
+    if pages.start == 0 {
+        image.verify_head().await?;
+    }
+    let Checked { table, pages, damaged, bytes } = check(home, pages).await;
+    let mut verified = Verified { next: Some(pages.end), bytes: BLOCK, ..Verified::default() };
+    if table.block * BLOCK < home.series.bytes() {
+        let (stored, is_read) = home.read(table.block..table.block + 1).await;
+        let right = home.bytes_of(&table);
+        if is_read && (stored.as_slice() == right || is_zero(stored.as_slice()) && is_zero(&right[8..])) {
+            mend_copies(home, table.block, stored).await;
+        } else {
+            verified.decayed += 1;
+            image.write_tables(wal, vec![table.clone()]).await?;
+        }
+    }
+    verified.bytes += bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);
+    if let Some(bytes) = bytes.filter(|_| damaged.is_empty()) {
+        mend_copies(home, home.geometry.home_of(pages.start), bytes).await;
+    }
+    let mut pins = Pins::new(&wal.residency);
+    pins.add(&damaged);
+    for page in damaged {
+        let is_resident = || wal.residency.is_resident(page) || wal.env.planted(Bug::BlankRenewal);
+        if !is_resident() && home.recover(page, table.checksum(page).get()).await.is_some() {
+            verified.decayed += 1;
+        } else if is_resident() {
+            // The next checkpoint writes it, here and to copies.
+            wal.with_log(|log| log.dirty.mark(page * PAGE_BYTES, PAGE_BYTES));
+            verified.decayed += 1;
+        } else if !is_free(&wal.heap.borrow(), page) {
+            wal.residency.note_damaged(page);
+            verified.lost.push(page);
+        }
+    }
+    Ok(verified)
+}
+
+/// Gives the device the homes of the free chunks of the next zones that have such homes. Returns whether other zones are left.
+pub(super) async fn give_back<E: Env>(wal: &Wal<E>, image: &mut Image<E>) -> Result<bool, StoreError> {
+    let (mut tables, mut blank, mut later) = (Vec::<Rc<Table>>::new(), Vec::new(), Vec::new());
+    let mut has_more = true;
+    // A zone has its checksums in three blocks at most.
+    for _ in 0..wal.home.geometry.batch_blocks.min(u64::from(ZONE_CHUNKS)) / 3 {
+        let Some(zone) = wal.heap.borrow_mut().allocator.freed.first() else {
+            has_more = false;
+            break;
+        };
+        wal.heap.borrow_mut().allocator.freed.remove(zone);
+        let mut pages =
+            u64::from(zone) * ZONE_PAGES..wal.residency.end().min(u64::from(zone + 1) * ZONE_PAGES);
+        while !pages.is_empty() {
+            let table = wal.home.table(pages.start).await;
+            let (end, found) = (pages.end.min(table.pages.end), blank.len());
+            let mut heap = wal.heap.borrow_mut();
+            for page in pages.start..end {
+                if !is_free(&heap, page) {
+                    continue;
+                } else if wal.residency.is_pinned(page)
+                    || heap.ledger.log().is_some_and(|log| log.dirty.holds(page))
+                {
+                    later.push(zone);
+                } else if table.checksum(page).replace(0) != 0 {
+                    blank.push(wal.home.geometry.home_of(page));
+                }
+            }
+            if blank.len() > found && tables.iter().all(|other| other.block != table.block) {
+                tables.push(table);
+            }
+            pages.start = end;
+        }
+        later.dedup();
+    }
+    image.held_back.append(&mut later);
+    if !tables.is_empty() {
+        image.write_tables(wal, tables).await?;
+    }
+    for run in blank.chunk_by(|one, next| one + 1 == *next && wal.home.share_a_file(*one, *next)) {
+        let (file, offset) = wal.home.series.locate(run[0] * BLOCK);
+        file.discard(offset, run.len() as u64 * BLOCK).await?;
+    }
+    if !has_more {
+        image.held_back.drain(..).for_each(|zone| wal.heap.borrow_mut().allocator.freed.insert(zone));
+    }
+    Ok(has_more)
+}
