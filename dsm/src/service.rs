@@ -26,6 +26,6 @@ pub use crate::{
     system::{SystemUsage, ask_for_holders, enrol, start, stop, take_over},
     target::{
         AgingUsage, Caps, OpenFileLimits, ScrubConfig, ScrubUsage, TICK_MS, Target, TargetUsage, Tender,
-        Tending, is_block_tier,
+        Tending, is_block_tier, is_heap,
     },
 };

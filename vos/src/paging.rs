@@ -44,6 +44,11 @@ impl<E: Env> Pool<E> {
         }
     }
 
+    /// Whether the pool's files have replicas, from which damaged pages can be taken.
+    pub fn is_replicated(&self) -> bool {
+        self.0.store.is_replicated()
+    }
+
     /// The offsets of the heap's pages that were found damaged, and that no copy had.
     pub fn damaged_pages(&self) -> Vec<u64> {
         self.0.store.damaged_pages().into_iter().map(|page| page * daos_umem::PAGE_BYTES).collect()

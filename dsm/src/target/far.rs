@@ -306,7 +306,7 @@ impl<E: Env> Target<E> {
         let vpool = self.vpool(pool)?;
         for uuid in vpool.containers()? {
             let container = vpool.container_open(uuid)?;
-            for (_, bytes) in own_values(&container, promises())? {
+            for (_, bytes) in own_values(&container, promises()).await? {
                 let corrupt = |_| Refusal::new(Status::CORRUPT, "a promise cannot be understood");
                 let promise: Promise = postcard::from_bytes(&bytes).map_err(corrupt)?;
                 self.hold_again(&promise.share).await?;

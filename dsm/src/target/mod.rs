@@ -43,6 +43,7 @@ mod far;
 mod handle;
 mod holds;
 mod ledger;
+mod mending;
 mod notes;
 mod obeyed;
 mod object;
@@ -61,7 +62,8 @@ pub use aging::AgingUsage;
 pub use epoch_clock::{SPREAD_MS, TICK_MS, ahead_for, epoch_at, time_us};
 pub use handle::Handle;
 pub use ledger::{Caps, OpenFileLimits};
-pub use scrub::{ScrubConfig, ScrubUsage, is_block_tier};
+pub use mending::{is_block_tier, is_heap};
+pub use scrub::{ScrubConfig, ScrubUsage};
 pub use tending::{Tender, Tending};
 
 use accounts::{Accounts, Counting};

@@ -12,8 +12,8 @@
 
 use daos_types::{Checksum, Cookie, Epoch, KeyOrder, ObjectId, ObjectType, Writer, WriterKind};
 use daos_vos::{
-    Anchor, Batch, Conflict, Container, Data, Error, FetchRequest, Fetched, KeyUpdate, Update, Value,
-    ValueRef,
+    Anchor, Batch, Conflict, Container, DAMAGED_PAGE, Data, Error, FetchRequest, Fetched, KeyUpdate, Update,
+    Value, ValueRef,
 };
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
@@ -61,19 +61,39 @@ pub(super) fn put_own(
 type KeyValue = (Vec<u8>, Vec<u8>);
 
 /// All keys and values of an object of a target's own.
-pub(super) fn own_values<E: Env>(container: &Container<E>, object: ObjectId) -> Result<Vec<KeyValue>, Error> {
-    let (mut keys, mut anchor) = (Vec::new(), Anchor::default());
+///
+/// Without a replica, what lies on a damaged page is lost for good. It is left out, so that the rest of the pool can be used.
+pub(super) async fn own_values<E: Env>(
+    container: &Container<E>,
+    object: ObjectId,
+) -> Result<Vec<KeyValue>, Error> {
+    let (mut found, mut anchor, vpool) = (Vec::new(), Anchor::default(), container.pool());
     while !anchor.at_end() {
-        container.enumerate_keys(object, Epoch::MAX, &mut anchor, 64, |key| keys.push(key.to_vec()))?;
-    }
-    let mut found = Vec::with_capacity(keys.len());
-    for key in keys {
-        let request = FetchRequest { object, dkey: &key, akey: None };
-        let value = container.fetch(&request, Epoch::MAX, |fetched| match fetched {
-            Fetched::Value(ValueRef { data: Data::Inline(bytes), .. }) => Some(bytes.to_vec()),
-            _ => None,
-        })?;
-        found.extend(value.map(|value| (key, value)));
+        let list = || {
+            let (mut keys, mut next, mut values) = (Vec::new(), anchor.clone(), Vec::new());
+            container.enumerate_keys(object, Epoch::MAX, &mut next, 64, |key| keys.push(key.to_vec()))?;
+            for key in keys {
+                let request = FetchRequest { object, dkey: &key, akey: None };
+                let value = container.fetch(&request, Epoch::MAX, |fetched| match fetched {
+                    Fetched::Value(ValueRef { data: Data::Inline(bytes), .. }) => Some(bytes.to_vec()),
+                    _ => None,
+                })?;
+                values.extend(value.map(|value| (key, value)));
+            }
+            Ok((values, next))
+        };
+        match vpool.paged(list).await {
+            Ok((values, next)) => {
+                found.extend(values);
+                anchor = next;
+            }
+            Err(error @ Error::BadChecksum { place: DAMAGED_PAGE, .. }) if !vpool.is_replicated() => {
+                let container = container.uuid();
+                tracing::error!(%container, %error, "open files or unfinished transactions are forgotten; ddb verify names the damage");
+                break;
+            }
+            Err(error) => return Err(error),
+        }
     }
     Ok(found)
 }

@@ -5,7 +5,7 @@
 //! * One pool at a time, so the rate is that of the target, however many pools there are.
 //! * What is right in memory or in a copy is written anew. Other damage is counted and told; reads of it fail, scrubbed or not.
 
-use std::{cell::Cell, ops::Range, rc::Rc, time::Duration};
+use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_vos::{Fault, Pool, ScrubCounters, ScrubRate};
 use daos_xstream::{Clock, Env, Time, WallTime, race, sync::Notify};
@@ -87,7 +87,7 @@ pub(super) struct Scrubber {
     counters: ScrubCounters,
     last: Cell<ScrubUsage>,
     changed: Notify,
-    visit: Visit,
+    pub visit: Visit,
 }
 
 impl Scrubber {
@@ -111,30 +111,6 @@ impl Scrubber {
             ..self.last.get()
         }
     }
-}
-
-impl<E: Env> Target<E> {
-    /// Mends what has decayed in the file at `path`, if that is the block tier of an open pool: see [`Pool::mend_blocks`].
-    /// False: the pool was closed before that was done.
-    pub async fn mend_blocks(
-        &self,
-        path: &str,
-        wanted: impl Fn(Range<u64>) -> bool,
-        rest: impl AsyncFn(Duration),
-    ) -> bool {
-        let is_there = |pool: &Uuid| path.strip_prefix(&self.directory(*pool)).is_some_and(is_block_tier);
-        let Some(pool) = self.pools().into_iter().find(is_there) else { return true };
-        self.scrubber
-            .visit
-            .of(self, pool, async |vpool| vpool.mend_blocks(wanted, rest).await)
-            .await
-            .is_some()
-    }
-}
-
-/// Whether a file of a pool is its block tier. What differs there between a storage and its copy is free space, or has decayed.
-pub fn is_block_tier(path: &str) -> bool {
-    path.ends_with("/blocks")
 }
 
 /// Scrubs the pools of a target for ever.

@@ -176,7 +176,7 @@ impl Users {
                 continue;
             }
             let store = vpool.container_open(container)?;
-            users.load_container(&store, container)?;
+            users.load_container(&store, container).await?;
             if vpool.env().scheduler().should_yield() {
                 vpool.env().scheduler().yield_now().await;
             }
@@ -184,15 +184,16 @@ impl Users {
         Ok(users)
     }
 
-    fn load_container<E: Env>(&self, store: &Container<E>, container: Uuid) -> Result<(), Error> {
+    async fn load_container<E: Env>(&self, store: &Container<E>, container: Uuid) -> Result<(), Error> {
+        let (uses, notes) = (own_values(store, uses()).await?, own_values(store, notes()).await?);
         let state = &mut *self.0.borrow_mut();
-        for (key, value) in own_values(store, uses())? {
+        for (key, value) in uses {
             let (handle, slot, of) =
                 decode_use(&key, &value).ok_or(Error::Invalid("a stored use that makes no sense"))?;
             state.begin((container, handle), slot, of);
             state.set_written(handle, slot, true);
         }
-        for (key, value) in own_values(store, notes())? {
+        for (key, value) in notes {
             let (object, told, bytes) =
                 decode_note(&key, &value).ok_or(Error::Invalid("a stored note that makes no sense"))?;
             state.keep_note((container, object), told, bytes.to_vec());
@@ -483,7 +484,7 @@ impl<E: Env> Target<E> {
     ) -> Result<R, Refusal> {
         let patience = Patience::default();
         loop {
-            match work() {
+            match vpool.paged(&mut work).await {
                 Ok(done) => return Ok(done),
                 Err(failed) => self.room_after(vpool, (pool, &patience), failed).await?,
             }

@@ -107,6 +107,17 @@ impl Doubts {
             || folders.into_iter().any(|folder| is_in(folder, ALL))
     }
 
+    /// The ranges in doubt of the file at `path`, which has so many bytes.
+    pub fn ranges(&self, path: &str, bytes: u64) -> Vec<Range<u64>> {
+        let piece = |piece: u64| piece * PIECE_BYTES..bytes.min((piece + 1) * PIECE_BYTES);
+        // No piece begins there, so it is in doubt only with the whole file.
+        if self.has(path, u64::MAX - 1) {
+            return std::iter::once(0..bytes).collect();
+        }
+        let pieces = self.files.get(path).into_iter().flat_map(BTreeMap::keys);
+        pieces.map(|number| piece(*number)).filter(|range| !range.is_empty()).collect()
+    }
+
     /// Whether all of a range of bytes is named here. A file as a whole never is.
     pub fn names(&self, part: &Part) -> bool {
         let pieces = pieces_of(&part.bytes);

@@ -2,7 +2,7 @@
 
 use std::{ops::Range, time::Duration};
 
-use daos_dsm::service::{Target, is_block_tier};
+use daos_dsm::service::{Target, is_block_tier, is_heap};
 use daos_xstream::{
     BLOCK_BYTES, Bug, Clock, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, Spawn, is_zero,
     join_all,
@@ -121,7 +121,8 @@ impl<E: Env> Inner<E> {
         let is_in_doubt = |start: &u64| is_new || doubts.has(path, *start) || missed.has(path, *start);
         // A copy that only catches up goes on: otherwise each restart would leave data in one place.
         let is_stopped = || self.pace.is_stopped() && doubts.count().is_none();
-        if !is_new {
+        // A pool that is being opened has verified its heap by itself.
+        if !is_new && haste == Haste::GivesWay {
             // What has decayed here must not cover what the copy has.
             self.mend_blocks(path, size, is_in_doubt, is_stopped).await;
         }
@@ -161,14 +162,17 @@ impl<E: Env> Inner<E> {
             file.flush().await?;
         }
         drop(file);
-        if (is_new || doubts.count().is_none()) && copy_count(self.endpoint.env()) > 1 {
+        if (is_new || doubts.count().is_none())
+            && haste == Haste::GivesWay
+            && copy_count(self.endpoint.env()) > 1
+        {
             // Something may have decayed just before it was copied, and the copy that has it may go once this one is whole (seed 14250).
             self.mend_blocks(path, size, is_in_doubt, is_stopped).await;
         }
         session.copy(path.to_owned(), Step::Flush, None).await.map(drop)
     }
 
-    /// Has the store read the blocks that are in doubt, if this is a block tier. What has decayed here is taken from a copy, and brought to all.
+    /// Has the store read the blocks that are in doubt, if this is a file of a block tier or a heap. What has decayed here is taken from a copy, and brought to all.
     async fn mend_blocks(
         &self,
         path: &str,
@@ -188,12 +192,12 @@ impl<E: Env> Inner<E> {
             self.pace.next(&self.endpoint, worked).await;
         };
         if let Some(target) = env.locals().get::<Target<E>>()
-            && is_block_tier(path)
+            && (is_block_tier(path) && !env.planted(Bug::SpreadDecay)
+                || is_heap(path) && !env.planted(Bug::SpreadPage))
             && wanted(0..size)
-            && !env.planted(Bug::SpreadDecay)
         {
             // All pools of an engine are open when it is in. One that stops closes them, and must not go on unmended.
-            while target.check_lease().is_err() || !target.mend_blocks(path, &wanted, &rest).await {
+            while target.check_lease().is_err() || !target.mend_file((path, size), &wanted, &rest).await {
                 env.clock().sleep_until(env.clock().now() + LEASE_LOOK).await;
             }
         }

@@ -7,10 +7,10 @@
 //! # Invariants
 //!
 //! * The holder hears where the storages may differ before anything changes.
-//! * Log and heap of a pool are made equal right before its first change. By then the pool has been read and found sound, so no damage spreads.
+//! * Log and heap of a pool are made equal right before its first change. By then the pool has verified its log, and the pages in doubt, so no damage spreads.
 //! * Block tiers follow once the engine is in. No record names what differs there, so nobody waits for them.
 
-use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
+use std::{cell::RefCell, collections::BTreeSet, ops::Range, rc::Rc};
 
 use daos_dsm::service::{Target, is_block_tier};
 use daos_xstream::{
@@ -40,6 +40,14 @@ impl Lag {
         let alone = Semaphore::new(1);
         let permit = alone.try_acquire().expect("it is new");
         (Rc::new(Self { doubts, level: RefCell::default(), alone }), permit)
+    }
+
+    /// What has still to be made equal of the file at `path`, which has so many bytes.
+    pub fn awaits_resync(&self, path: &str, bytes: u64) -> Vec<Range<u64>> {
+        match self.level.borrow().contains(folder_of(path)) {
+            true => Vec::new(),
+            false => self.doubts.ranges(path, bytes),
+        }
     }
 }
 

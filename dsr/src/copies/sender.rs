@@ -354,6 +354,10 @@ impl<E: Env> Copier for Sender<E> {
         })
     }
 
+    fn awaits_resync(&self, path: &str, bytes: u64) -> Vec<Range<u64>> {
+        self.0.lag.borrow().as_ref().map(|lag| lag.awaits_resync(path, bytes)).unwrap_or_default()
+    }
+
     fn compare(&self, path: &str, offset: u64, bytes: IoBuffer, right: Range<usize>) -> Mending {
         let (inner, path, length) = (self.0.clone(), path.to_owned(), bytes.len() as u64);
         Box::pin(async move {

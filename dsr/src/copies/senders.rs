@@ -95,6 +95,10 @@ impl<E: Env> Copier for Senders<E> {
         })
     }
 
+    fn awaits_resync(&self, path: &str, bytes: u64) -> Vec<Range<u64>> {
+        self.iter().flat_map(|sender| sender.awaits_resync(path, bytes)).collect()
+    }
+
     fn compare(&self, path: &str, offset: u64, bytes: IoBuffer, right: Range<usize>) -> Mending {
         let (senders, path) = (self.clone(), path.to_owned());
         Box::pin(async move {

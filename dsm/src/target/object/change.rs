@@ -38,6 +38,8 @@ pub(crate) enum Failed {
     Long,
     /// Its tick may not have begun on other engines.
     Early,
+    /// Something has changed while it waited for pages: it has to wait for that, and begin again.
+    Again,
 }
 
 impl From<Error> for Failed {
@@ -60,6 +62,7 @@ impl From<Failed> for Refusal {
             Failed::Long => {
                 Refusal::new(Status::TRY_AGAIN, "too many keys of the document were removed lately")
             }
+            Failed::Again => Refusal::new(Status::TRY_AGAIN, "it has to wait for a page or a key"),
             Failed::Early => Refusal::new(Status::TRY_AGAIN, "it is too early"),
         }
     }
@@ -139,7 +142,9 @@ impl<E: Env> ObjectService<E> {
         let made = match !is_charged || vpool.is_pressed() || update::wants_blocks(vpool, request) {
             // It has to wait for an allowance, its turn, or the block tier, and is treated as if the log were full.
             true => Err(Failed::Store(Error::LogFull)),
-            false => make(&self.target, handle, (procedure, request), &Pulled::default(), writer),
+            false => vpool
+                .attempt(|| make(&self.target, handle, (procedure, request), &Pulled::default(), writer))
+                .unwrap_or(Err(Failed::Again)),
         };
         match made {
             Ok(_) if !handle.is_timed() && !request.has(flags::DURABLE) => responder.reply(&[]),
@@ -152,10 +157,12 @@ impl<E: Env> ObjectService<E> {
                     }
                 });
             }
-            Err(Failed::Store(error)) if !matches!(error, Error::LogFull | Error::NoSpace(_)) => {
+            Err(Failed::Store(error))
+                if !matches!(error, Error::LogFull | Error::NoSpace(_) | Error::Repairing) =>
+            {
                 super::fail(responder, &error);
             }
-            // The log fills too fast, the log or the media are full, it is early, or it must be settled why the change is refused.
+            // The log fills too fast, the log or the media are full, it is early, a page is absent, or it must be settled why the change is refused.
             Err(_) => {
                 let (service, handle, body) = (self.clone(), handle.clone(), body.to_vec());
                 self.env.scheduler().spawn(Class::Foreground, "wait for room", async move {
@@ -286,7 +293,17 @@ async fn change_with_room<E: Env>(
             target.announce(handle, request.epoch()).await?;
             continue;
         }
-        match make(target, handle, (procedure, request), &data, writer) {
+        let change = || {
+            check_awaited(vpool.env(), responder)?;
+            check(handle, responder, request, true)?;
+            match handle.is_timed() {
+                true => target.check_unheld(&keys)?,
+                false if handle.is_flushed(request.epoch()) => return Err(Failed::Again),
+                false => {}
+            }
+            make(target, handle, (procedure, request), &data, writer)
+        };
+        match vpool.paged(change).await {
             Err(failed) => target.room_after(vpool, (handle.pool, &patience), failed).await?,
             Ok(sealed) => {
                 if handle.is_timed() || request.has(flags::DURABLE) {

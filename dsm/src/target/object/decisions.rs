@@ -22,10 +22,7 @@ use crate::{
     access::Capabilities,
     refusal::Refusal,
     rpc::{object::CallNumber, target::TransactShare},
-    target::{
-        aging::Patience,
-        once::{self, Turn, own_object, own_values, put_own},
-    },
+    target::once::{self, Turn, own_object, own_values, put_own},
 };
 
 /// A transaction that was decided and may not be done everywhere.
@@ -79,39 +76,26 @@ impl<E: Env> Target<E> {
     ) -> Result<(), Undone> {
         let (container, vpool) = (&handle.container, handle.container.pool());
         let mut decision = Decision { epoch: Epoch::ZERO, shares: shares.into_iter().collect() };
-        let (under_way, patience) = (self.under_way(handle.pool), Patience::default());
-        let (place, sealed, turn) = loop {
+        let under_way = self.under_way(handle.pool);
+        let decide = || {
             // Time has passed since the client asked. It may have been evicted, and others were told that it does nothing more.
             check_awaited(&self.env, responder)?;
             check_permitted(handle, responder, Capabilities::WRITE)?;
-            decision.epoch = match self.epoch_of_change() {
-                Ok(epoch) => epoch,
-                Err(failed) => {
-                    self.room_after(vpool, (handle.pool, &patience), failed).await?;
-                    continue;
-                }
-            };
+            decision.epoch = self.epoch_of_change()?;
             let (turn, place) = (under_way.begin(decision.epoch), self.free_place());
             let bytes = postcard::to_stdvec(&decision).expect("decisions are plain data");
             let oldest = container.oldest_readable()?;
-            let decided = container.transaction(|tx| {
-                let turn = once::begin(tx, oldest, handle.uuid, call)?;
-                if turn == Turn::New {
+            let (is_new, sealed) = container.transaction(|tx| {
+                let is_new = once::begin(tx, oldest, handle.uuid, call)? == Turn::New;
+                if is_new {
                     put_own(tx, decisions(), oldest, &place.to_be_bytes(), Some(&bytes))?;
                 }
-                Ok::<_, Failed>(turn)
-            });
-            match decided {
-                Ok((Turn::New, sealed)) => break (place, sealed, turn),
-                Ok((Turn::Repeated, _)) => {
-                    drop(turn);
-                    return Ok(self.done_before(handle).await?);
-                }
-                Err(failed) => {
-                    drop(turn);
-                    self.room_after(vpool, (handle.pool, &patience), failed).await?;
-                }
-            }
+                Ok::<_, Failed>(is_new)
+            })?;
+            Ok(is_new.then_some((place, sealed, turn)))
+        };
+        let Some((place, sealed, turn)) = self.with_room(vpool, handle.pool, decide).await? else {
+            return Ok(self.done_before(handle).await?);
         };
         self.decisions.borrow_mut().insert(place);
         let done = match vpool.persisted(sealed).await {
@@ -214,7 +198,7 @@ impl<E: Env> Target<E> {
         let vpool = self.vpool(pool)?;
         for uuid in vpool.containers()? {
             let container = vpool.container_open(uuid)?;
-            for (place, decision) in decided(&container)? {
+            for (place, decision) in decided(&container).await? {
                 tracing::info!(%pool, container = %uuid, "finishing a transaction");
                 self.finish_again(pool, &container, place, decision).await?;
             }
@@ -227,10 +211,10 @@ impl<E: Env> Target<E> {
 }
 
 /// The decisions that a container holds, by place.
-fn decided<E: Env>(container: &Container<E>) -> Result<Vec<(Vec<u8>, Decision)>, Refusal> {
+async fn decided<E: Env>(container: &Container<E>) -> Result<Vec<(Vec<u8>, Decision)>, Refusal> {
     let corrupt = |_| Refusal::new(Status::CORRUPT, "a decided transaction cannot be understood");
     let decode = |(place, decision): (Vec<u8>, Vec<u8>)| {
         Ok((place, postcard::from_bytes(&decision).map_err(corrupt)?))
     };
-    own_values(container, decisions())?.into_iter().map(decode).collect()
+    own_values(container, decisions()).await?.into_iter().map(decode).collect()
 }

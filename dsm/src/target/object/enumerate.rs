@@ -13,7 +13,9 @@ use crate::{
 };
 
 /// Most entries of one reply, so that no request keeps the core for long.
-const ENTRIES_MAX: usize = 1024;
+pub(super) const ENTRIES_MAX: usize = 1024;
+/// The same for a list that needs pages from the disk: each entry may lie on another one.
+pub(super) const COLD_ENTRIES_MAX: usize = 64;
 /// Bytes that an entry takes at least.
 const ENTRY_BYTES_MIN: usize = 32;
 
@@ -29,10 +31,10 @@ pub(super) fn enumerate<E: Env>(
     container: &Container<E>,
     request: &Enumerate<'_>,
     start: &mut Anchor,
-    room: usize,
+    (room, entries_max): (usize, usize),
 ) -> Result<Option<Vec<u8>>, Refusal> {
     let room = room.saturating_sub(size_of::<EnumerateReply>());
-    let mut limit = (request.entries_max as usize).min(room / ENTRY_BYTES_MIN).clamp(1, ENTRIES_MAX);
+    let mut limit = (request.entries_max as usize).min(room / ENTRY_BYTES_MIN).clamp(1, entries_max);
     loop {
         let mut anchor = start.clone();
         let (mut entries, mut count, mut fitting) = (Vec::new(), 0u32, 0);
@@ -100,7 +102,7 @@ fn list<E: Env>(
 }
 
 /// How far a question about an object has come.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Course {
     /// The end of its array is looked for.
     end: EndSearch,

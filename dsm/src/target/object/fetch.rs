@@ -3,7 +3,7 @@
 use std::{cell::Cell, rc::Rc};
 
 use daos_types::{Checksum, Epoch, ObjectType};
-use daos_vos::{BlockRef, Container, Data, Error, FetchRequest, Fetched, Piece, PieceData, ValueRef};
+use daos_vos::{BlockRef, Container, Data, Error, FetchRequest, Fetched, Missed, Piece, PieceData, ValueRef};
 use daos_xstream::{
     Bug, Class, Env, IoBuffer, RemoteBuffer, Spawn, join_all,
     rpc::{BulkRoom, Responder},
@@ -60,28 +60,36 @@ enum Source {
 }
 
 impl<E: Env> ObjectService<E> {
-    /// Answers a fetch; one by bulk has `room` for what it finds.
+    /// Answers a fetch; one by bulk has `room` for what it finds. The responder comes back if a page is not in memory.
     pub(super) fn fetch(
         &self,
         handle: &Rc<Handle<E>>,
         request: &ObjectRequest<'_>,
-        room: Option<BulkRoom>,
+        room: &mut Option<BulkRoom>,
         responder: Responder<E>,
-    ) {
+    ) -> Result<(), Responder<E>> {
         // Before anything is read, so that it covers all that is.
         let responder = Reading::of_records(handle, request, responder);
-        if request.record_count() == 1
-            && let Some(record) = request.records().next()
-            && record.kind == RecordKind::Value
-            && !request.is_bulk()
-            && !request.has(flags::PLACES)
-        {
+        if let Some(record) = only_value(request) {
             return self.fetch_one(handle, request, &record, responder);
         }
-        let found = match find(&handle.container, request, responder.body_bytes_max()) {
-            Ok(found) => found,
-            Err(error) => return responder.fail(vos_status(&error), &error.to_string()),
-        };
+        match handle.container.pool().attempt(|| find(&handle.container, request, responder.body_bytes_max()))
+        {
+            Ok(Ok(found)) => self.deliver(handle, request, (found, room.take()), responder),
+            Ok(Err(error)) => responder.fail(vos_status(&error), &error.to_string()),
+            Err(Missed) => return Err(responder.unanswered()),
+        }
+        Ok(())
+    }
+
+    /// Answers with what was found, once that is loaded from the block tier.
+    fn deliver(
+        &self,
+        handle: &Rc<Handle<E>>,
+        request: &ObjectRequest<'_>,
+        (found, room): (Found, Option<BulkRoom>),
+        responder: Reading<E>,
+    ) {
         if request.has(flags::PLACES) {
             return found.reply_by_bulk(responder);
         }
@@ -118,11 +126,11 @@ impl<E: Env> ObjectService<E> {
         request: &ObjectRequest<'_>,
         record: &RecordRef<'_>,
         responder: Reading<E>,
-    ) {
+    ) -> Result<(), Responder<E>> {
         let room = responder.body_bytes_max() - HEADER_BYTES - RECORD_BYTES;
         let mut responder = Some(responder);
         let wanted = value_request(request, record);
-        let fetched = handle.container.fetch(&wanted, epoch_of(&handle.container, request), |fetched| {
+        let visit = |fetched: Fetched<ValueRef<'_>>| {
             let (outcome, data): (_, &[u8]) = match &fetched {
                 Fetched::Miss => (Outcome::Miss, &[]),
                 Fetched::Punched(epoch) => (Outcome::Punched(*epoch), &[]),
@@ -141,8 +149,12 @@ impl<E: Env> ObjectService<E> {
                 responder.reply(&[header.as_bytes(), record.as_bytes(), data]);
             }
             None
-        });
-        let Some(responder) = responder else { return };
+        };
+        let container = &handle.container;
+        let fetched =
+            container.pool().attempt(|| container.fetch(&wanted, epoch_of(container, request), visit));
+        let Some(responder) = responder else { return Ok(()) };
+        let Ok(fetched) = fetched else { return Err(responder.unanswered()) };
         match fetched {
             Ok(Some((outcome, block))) => {
                 let mut found = Found::default();
@@ -162,7 +174,20 @@ impl<E: Env> ObjectService<E> {
             Ok(None) => responder.fail(daos_xstream::rpc::Status::INTERNAL, ""),
             Err(error) => responder.fail(vos_status(&error), &error.to_string()),
         }
+        Ok(())
     }
+}
+
+/// The record of a request for one value that comes with the reply.
+#[inline]
+fn only_value<'a>(request: &ObjectRequest<'a>) -> Option<RecordRef<'a>> {
+    let is_simple = request.record_count() == 1 && !request.is_bulk() && !request.has(flags::PLACES);
+    request.records().next().filter(|record| is_simple && record.kind == RecordKind::Value)
+}
+
+/// Loads the pages that a fetch with `room` in its reply reads.
+pub(super) async fn preload<E: Env>(container: &Container<E>, request: &ObjectRequest<'_>, room: usize) {
+    container.pool().preload(|| drop(find(container, request, room))).await;
 }
 
 /// The epoch at which a request reads.

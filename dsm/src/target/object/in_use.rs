@@ -57,20 +57,23 @@ impl<E: Env> ObjectService<E> {
             let waiting = Waiting { procedure, body: body.to_vec(), responder };
             return self.wait_for(handle.clone(), keys(&uses), waiting);
         }
-        match change(&self.target, handle, procedure, &uses) {
+        let changed = handle.container.pool().attempt(|| change(&self.target, handle, procedure, &uses));
+        match changed.unwrap_or(Err(Failed::Again)) {
             Ok(told) => tell(handle, &uses, &told, responder),
-            Err(Failed::Store(_)) => {
+            Err(Failed::Store(_) | Failed::Again) => {
                 let (service, handle) = (self.clone(), handle.clone());
                 self.env.scheduler().spawn(Class::Foreground, "wait for room", async move {
                     let (target, vpool, patience) =
                         (&service.target, handle.container.pool(), Patience::default());
                     let refusal = loop {
                         target.holds.wait_as(&service.env, &responder, &keys(&uses)).await;
-                        let changed = check_awaited(&service.env, &responder)
-                            .and_then(|()| check_permitted(&handle, &responder, Capabilities::READ))
-                            .map_err(Failed::from)
-                            .and_then(|()| change(target, &handle, procedure, &uses));
-                        let waited = match changed {
+                        let changed = vpool.paged(|| {
+                            check_awaited(&service.env, &responder)?;
+                            check_permitted(&handle, &responder, Capabilities::READ)?;
+                            target.check_unheld(&keys(&uses))?;
+                            change(target, &handle, procedure, &uses)
+                        });
+                        let waited = match changed.await {
                             Ok(told) => return tell(&handle, &uses, &told, responder),
                             Err(failed) => target.room_after(vpool, (handle.pool, &patience), failed).await,
                         };

@@ -6,6 +6,7 @@ use daos_vos::Anchor;
 use daos_xstream::{Class, Env, Spawn, rpc::Responder};
 use zerocopy::IntoBytes;
 
+use super::enumerate::{COLD_ENTRIES_MAX, ENTRIES_MAX};
 use super::{
     Handle, ObjectService, Part, Reading, Waiting, check, check_awaited, check_permitted, enumerate, fail,
     hold_key,
@@ -29,7 +30,17 @@ impl<E: Env> ObjectService<E> {
         responder: Responder<E>,
     ) {
         let mut course = enumerate::Course::default();
-        match enumerate::query(&handle.container, request, &mut course) {
+        let Ok(answer) =
+            handle.container.pool().attempt(|| enumerate::query(&handle.container, request, &mut course))
+        else {
+            let waiting = Waiting { procedure: object_procedure::QUERY, body: body.to_vec(), responder };
+            return self.wait_for_pages(handle.clone(), waiting, |handle, body| {
+                if let Ok(request) = ObjectRequest::parse(Procedure::Query, body) {
+                    let _ = enumerate::query(&handle.container, &request, &mut enumerate::Course::default());
+                }
+            });
+        };
+        match answer {
             Ok(Some(reply)) => {
                 let newest =
                     || handle.settling.newest(handle.container_uuid(), request.object(), Part::Object);
@@ -64,15 +75,24 @@ impl<E: Env> ObjectService<E> {
             }
         }
         let room = responder.body_bytes_max();
-        let page = |anchor: &mut Option<Anchor>| {
+        let page = move |handle: &Handle<E>, body: &[u8], entries_max, anchor: &mut Option<Anchor>| {
             let request = Enumerate::parse(body)?;
-            check_permitted(handle, &responder, Capabilities::READ)?;
             let start = anchor.insert(enumerate::start(&request)?);
-            let page = enumerate::enumerate(&handle.container, &request, start, room)?;
+            let page = enumerate::enumerate(&handle.container, &request, start, (room, entries_max))?;
             Ok::<_, Refusal>(page.map(|page| (page, request.object)))
         };
+        if let Err(refusal) = check_permitted(handle, &responder, Capabilities::READ) {
+            return responder.fail(refusal.status, &refusal.message);
+        }
         let mut anchor = None;
-        match page(&mut anchor) {
+        let mut attempt = |most| handle.container.pool().attempt(|| page(handle, body, most, &mut anchor));
+        let Ok(answer) = attempt(ENTRIES_MAX).or_else(|_| attempt(COLD_ENTRIES_MAX)) else {
+            let waiting = Waiting { procedure: object_procedure::ENUMERATE, body: body.to_vec(), responder };
+            let rehearse =
+                move |handle: &Handle<E>, body: &[u8]| drop(page(handle, body, COLD_ENTRIES_MAX, &mut None));
+            return self.wait_for_pages(handle.clone(), waiting, rehearse);
+        };
+        match answer {
             Ok(Some((reply, object))) => {
                 let newest = || match object {
                     Some(object) => handle.settling.newest(handle.container_uuid(), object, Part::Object),
@@ -109,9 +129,15 @@ async fn query_in_slices<E: Env>(
     let request = ObjectRequest::parse(Procedure::Query, body)?;
     loop {
         env.scheduler().yield_now().await;
-        check_awaited(env, responder)?;
-        check(handle, responder, &request, false)?;
-        if let Some(reply) = enumerate::query(&handle.container, &request, &mut course)? {
+        let slice = || {
+            check_awaited(env, responder)?;
+            check(handle, responder, &request, false)?;
+            let mut next = course.clone();
+            Ok::<_, Refusal>((enumerate::query(&handle.container, &request, &mut next)?, next))
+        };
+        let answer;
+        (answer, course) = handle.container.pool().paged(slice).await?;
+        if let Some(reply) = answer {
             return Ok(reply);
         }
     }
@@ -128,10 +154,15 @@ async fn enumerate_in_slices<E: Env>(
     let request = Enumerate::parse(body)?;
     loop {
         env.scheduler().yield_now().await;
-        check_awaited(env, responder)?;
-        check_permitted(handle, responder, Capabilities::READ)?;
-        let page = enumerate::enumerate(&handle.container, &request, &mut anchor, responder.body_bytes_max());
-        if let Some(reply) = page? {
+        let slice = || {
+            check_awaited(env, responder)?;
+            check_permitted(handle, responder, Capabilities::READ)?;
+            let (mut next, limits) = (anchor.clone(), (responder.body_bytes_max(), COLD_ENTRIES_MAX));
+            Ok::<_, Refusal>((enumerate::enumerate(&handle.container, &request, &mut next, limits)?, next))
+        };
+        let page;
+        (page, anchor) = handle.container.pool().paged(slice).await?;
+        if let Some(reply) = page {
             return Ok(reply);
         }
     }

@@ -7,6 +7,7 @@
 //! * A request that waited checks its handle again before it changes anything: a discard that ran meanwhile must not be
 //!   followed by a write that it should have removed. And it checks that its caller still waits: who has given up may have
 //!   written something newer in the same place.
+//! * A request that needs an absent page of the heap waits in a task while that is loaded, and is checked again afterwards.
 //! * In a timed container the target gives the epoch, and no answer rests on what a crash could take back.
 
 use std::rc::Rc;
@@ -15,7 +16,7 @@ use daos_types::Epoch;
 use daos_vos::Error;
 use daos_xstream::{
     Bug, Class, Clock, Env, PeerId, Spawn,
-    rpc::{Request, Responder, Service, Status},
+    rpc::{BulkRoom, Request, Responder, Service, Status},
 };
 use uuid::Uuid;
 
@@ -239,39 +240,82 @@ impl<E: Env> ObjectService<E> {
         }
         match kind {
             Procedure::Update if request.is_bulk() => self.update_by_bulk(handle, proper, ticket, responder),
-            Procedure::Fetch if request.is_bulk() => self.fetch_by_bulk(handle, &request, body, responder),
-            Procedure::Fetch => self.fetch(handle, &request, None, responder),
+            Procedure::Fetch => self.begin_fetch(handle, &request, body, responder),
             Procedure::Query => self.query(handle, &request, body, responder),
             _ => self.change(handle, kind, &request, proper, responder),
         }
     }
 
-    /// A fetch to the client's memory: at once if there is room for what it may find.
-    fn fetch_by_bulk(
+    /// A fetch: at once if its pages are in memory, and there is room for what it may bring to the client's memory.
+    #[inline]
+    fn begin_fetch(
         &self,
         handle: &Rc<Handle<E>>,
         request: &ObjectRequest<'_>,
         body: &[u8],
-        responder: Responder<E>,
+        mut responder: Responder<E>,
     ) {
-        let bytes = request.records().map(|record| record.length).sum();
-        if let Some(room) = responder.try_bulk_room(bytes) {
-            return self.fetch(handle, request, Some(room), responder);
-        }
-        let service = self.clone();
-        let (handle, body) = (handle.clone(), body.to_vec());
-        self.env.scheduler().spawn(Class::Foreground, "wait for memory", async move {
-            let room = responder.bulk_room(bytes).await;
-            if let Ok(request) = ObjectRequest::parse(Procedure::Fetch, &body) {
-                // A transaction may have taken the keys since the request was looked at.
-                let keys = held_by(&handle, Procedure::Fetch, &request);
-                service.target.holds.wait_as(&service.env, &responder, &keys).await;
+        let bytes = request.is_bulk().then(|| request.records().map(|record| record.length).sum());
+        let mut room = bytes.and_then(|bytes| responder.try_bulk_room(bytes));
+        if bytes.is_none() || room.is_some() {
+            match self.fetch(handle, request, &mut room, responder) {
+                Ok(()) => return,
+                Err(unanswered) => responder = unanswered,
             }
-            let request = check_awaited(&service.env, &responder)
-                .and_then(|()| Ok(ObjectRequest::parse(Procedure::Fetch, &body)?))
-                .and_then(|request| check(&handle, &responder, &request, false).map(|()| request));
-            match request {
-                Ok(request) => service.fetch(&handle, &request, Some(room), responder),
+        }
+        let (service, handle, body) = (self.clone(), handle.clone(), body.to_vec());
+        self.env.scheduler().spawn(Class::Foreground, "wait for memory or pages", async move {
+            let is_cold = bytes.is_none() || room.is_some();
+            if let (Some(bytes), false) = (bytes, is_cold) {
+                room = Some(responder.bulk_room(bytes).await);
+            }
+            match ObjectRequest::parse(Procedure::Fetch, &body) {
+                Ok(request) => service.fetch_in_task(&handle, &request, (room, is_cold), responder).await,
+                Err(Malformed(text)) => responder.fail(Status::INVALID, text),
+            }
+        });
+    }
+
+    /// Answers a fetch that had to wait; `is_cold`: for pages.
+    async fn fetch_in_task(
+        &self,
+        handle: &Rc<Handle<E>>,
+        request: &ObjectRequest<'_>,
+        (mut room, mut is_cold): (Option<BulkRoom>, bool),
+        mut responder: Responder<E>,
+    ) {
+        let keys = held_by(handle, Procedure::Fetch, request);
+        loop {
+            if is_cold {
+                fetch::preload(&handle.container, request, responder.body_bytes_max()).await;
+            }
+            // A transaction may have taken the keys since the request was looked at.
+            self.target.holds.wait_as(&self.env, &responder, &keys).await;
+            let checked =
+                check_awaited(&self.env, &responder).and_then(|()| check(handle, &responder, request, false));
+            if let Err(refusal) = checked {
+                return responder.fail(refusal.status, &refusal.message);
+            }
+            match self.fetch(handle, request, &mut room, responder) {
+                Ok(()) => return,
+                Err(unanswered) => (responder, is_cold) = (unanswered, true),
+            }
+        }
+    }
+
+    /// Serves a request again once the pages are in memory that `rehearse` reads for its body.
+    fn wait_for_pages(
+        &self,
+        handle: Rc<Handle<E>>,
+        waiting: Waiting<E>,
+        rehearse: impl Fn(&Handle<E>, &[u8]) + 'static,
+    ) {
+        let service = self.clone();
+        self.env.scheduler().spawn(Class::Foreground, "wait for pages", async move {
+            let Waiting { procedure, body, responder } = waiting;
+            handle.container.pool().preload(|| rehearse(&handle, &body)).await;
+            match check_awaited(&service.env, &responder) {
+                Ok(()) => service.serve(&handle, procedure, &body, responder),
                 Err(refusal) => responder.fail(refusal.status, &refusal.message),
             }
         });
@@ -279,6 +323,14 @@ impl<E: Env> ObjectService<E> {
 }
 
 impl<E: Env> Target<E> {
+    /// Has a change begin again if a transaction has taken one of its keys while it waited for pages.
+    fn check_unheld(&self, keys: &[HoldKey]) -> Result<(), Failed> {
+        match !self.holds.are_none() && keys.iter().any(|key| self.holds.is_held(key)) {
+            true => Err(Failed::Again),
+            false => Ok(()),
+        }
+    }
+
     /// A handle that a request names and this target does not know: asked for, and kept. Refused once nobody waits for it.
     pub(crate) async fn handle_wanted(
         &self,

@@ -58,6 +58,11 @@ impl<E: Env> Reading<E> {
         });
     }
 
+    /// Gives the right up: nothing was read.
+    pub fn unanswered(self) -> Responder<E> {
+        self.responder
+    }
+
     /// Answers with an error.
     pub fn fail(self, status: daos_xstream::rpc::Status, message: &str) {
         self.responder.fail(status, message);

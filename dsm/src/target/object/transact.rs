@@ -153,7 +153,10 @@ impl<E: Env> ObjectService<E> {
             if self.is_free_here(handle, &parts)
                 && !parts.iter().any(|part| is_long(handle.container.pool(), part))
                 && handle.allowance.take(|| cost_of_all(&parts))
-                && let Ok(sealed) = self.target.transact_here(handle, transact.call, &parts, &[], false)
+                && let Ok(Ok(sealed)) = handle
+                    .container
+                    .pool()
+                    .attempt(|| self.target.transact_here(handle, transact.call, &parts, &[], false))
             {
                 let vpool = handle.container.pool().clone();
                 self.env.scheduler().spawn(Class::Foreground, "transaction", async move {
@@ -225,7 +228,13 @@ impl<E: Env> ObjectService<E> {
             self.target.holds.wait_as(&self.env, responder, &keys).await;
             check_awaited(&self.env, responder)?;
             check_permitted(handle, responder, Capabilities::WRITE)?;
-            match self.target.transact_here(handle, transact.call, &parts, &stored, false) {
+            let change = || {
+                check_awaited(&self.env, responder)?;
+                check_permitted(handle, responder, Capabilities::WRITE)?;
+                self.target.check_unheld(&keys)?;
+                self.target.transact_here(handle, transact.call, &parts, &stored, false)
+            };
+            match vpool.paged(change).await {
                 Ok(sealed) => return Ok(vpool.persisted(sealed).await.map(drop)?),
                 // While the keys are held there is time to look.
                 Err(Failed::Long) => {
@@ -264,6 +273,7 @@ impl<E: Env> Target<E> {
             },
             Failed::Store(error) => Err(error.into()),
             Failed::Long => Err(failed.into()),
+            Failed::Again => Ok(()),
             Failed::Early => {
                 let clock = self.env.clock();
                 clock.sleep_until(self.clock.early_until(clock.now()).unwrap_or_default()).await;
@@ -516,7 +526,13 @@ impl<E: Env> Target<E> {
             let (object, but) = (part.request.object(), part.request.dkey());
             let (mut anchor, mut found) = (Anchor::default(), false);
             while !anchor.at_end() {
-                container.enumerate_keys(object, Epoch::MAX, &mut anchor, 2, |key| found |= key != but)?;
+                let list = || {
+                    let mut next = anchor.clone();
+                    container
+                        .enumerate_keys(object, Epoch::MAX, &mut next, 2, |key| found |= key != but)
+                        .map(|()| next)
+                };
+                anchor = container.pool().paged(list).await?;
                 if found {
                     // What was found may not be on media yet, and a crash could take it back.
                     let _ = container.pool().flush().await?;

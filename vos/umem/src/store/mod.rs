@@ -12,7 +12,7 @@ use std::{
     rc::Rc,
 };
 
-use daos_xstream::{Env, Rng};
+use daos_xstream::{Env, MediaFile, Rng};
 use uuid::Uuid;
 
 use crate::{
@@ -223,6 +223,11 @@ impl<E: Env> Store<E> {
     /// The pages that were found damaged, and that no copy had; in order.
     pub fn damaged_pages(&self) -> Vec<u64> {
         self.heap().ledger.arena.residency().map(|residency| residency.damaged()).unwrap_or_default()
+    }
+
+    /// Whether the heap's files have replicas.
+    pub fn is_replicated(&self) -> bool {
+        self.0.wal.as_ref().is_some_and(|wal| wal.home.series.locate(0).0.is_replicated())
     }
 
     /// Whether the heap lies on persistent memory.
