@@ -12,6 +12,7 @@ mod handles;
 mod listings;
 mod model;
 mod overwritten_blocks;
+mod paging;
 mod past;
 mod pressure;
 mod removed_extents;

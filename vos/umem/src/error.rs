@@ -45,6 +45,9 @@ pub enum HeapError {
     /// The page at this offset is damaged on media, and no copy has it. Nothing changed; other pages are not affected.
     #[error("the page at {0:#x} is damaged")]
     DamagedPage(u64),
+    /// The device failed to read the page at this offset, and no copy has it. Nothing changed; a retry helps if the device recovers.
+    #[error("the device cannot read the page of the heap at {0:#x}")]
+    UnreadablePage(u64),
     /// The sizes asked for do not make an arena. Nothing was made.
     #[error("{0} bytes are no size for an arena: it needs at least 256 KiB and whole pages")]
     BadGeometry(u64),

@@ -134,7 +134,7 @@ impl DiskState {
         self.names.borrow().iter().map(|(name, number)| (name.clone(), files[number].size)).collect()
     }
 
-    fn with(&self, path: &str, work: impl FnOnce(&mut FileImage) -> bool) -> bool {
+    pub fn with(&self, path: &str, work: impl FnOnce(&mut FileImage) -> bool) -> bool {
         let number = self.names.borrow().get(path).copied();
         number.is_some_and(|number| self.files.borrow_mut().get_mut(&number).is_some_and(work))
     }

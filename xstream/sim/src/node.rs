@@ -276,6 +276,13 @@ impl Disk {
         self.state.written_byte(path, part, |bound| self.world.weather.below(bound))
     }
 
+    /// These bytes of a file as reads see them, also in sectors that cannot be read. They are whole blocks.
+    pub fn bytes(&self, path: &str, range: std::ops::Range<u64>) -> Vec<u8> {
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        self.state.with(path, |file| file.read(range.start, &mut bytes, &self.world.decay, 0));
+        bytes
+    }
+
     /// A digest of a file as reads see it.
     pub fn digest(&self, path: &str) -> Option<u32> {
         self.digest_without(path, &[])

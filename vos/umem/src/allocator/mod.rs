@@ -139,7 +139,9 @@ impl Allocator {
                 None => self.next_run(ledger, class)?,
             };
             match self.take_block(ledger, class, cursor) {
-                Err(HeapError::DamagedPage(_)) => self.retire(class, cursor.chunk),
+                Err(HeapError::DamagedPage(_) | HeapError::UnreadablePage(_)) => {
+                    self.retire(class, cursor.chunk)
+                }
                 taken => return taken,
             }
         }
@@ -186,7 +188,7 @@ impl Allocator {
             for chunk in chunks_of(zone, self.zones.get(zone).partial) {
                 match entry(ledger, chunk) {
                     Ok(usage) if usage == (Use::Run { class }) => return Ok(Cursor { chunk, word: 0 }),
-                    Ok(_) | Err(HeapError::DamagedPage(_)) => {}
+                    Ok(_) | Err(HeapError::DamagedPage(_) | HeapError::UnreadablePage(_)) => {}
                     Err(error) => return Err(error),
                 }
             }

@@ -20,7 +20,7 @@ mod cache;
 mod residency;
 
 pub use cache::{CacheUsage, PageCache};
-pub(crate) use residency::{Access, Pins, Residency, Source};
+pub(crate) use residency::{Access, Damage, Pins, Residency, Source};
 
 /// The work has met a page that is not in memory, and has changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -28,8 +28,26 @@ pub(crate) trait Source {
     /// Whether the page is known to be all zeros, without any read.
     fn is_blank(&self, page: u64) -> bool;
 
-    /// Reads and verifies a page while the core stands still, and hands it to `fill`. False: it is damaged.
-    fn read_blocking(&self, page: u64, fill: &dyn Fn(&[u8])) -> bool;
+    /// Reads and verifies a page while the core stands still, and hands it to `fill`.
+    fn read_blocking(&self, page: u64, fill: &dyn Fn(&[u8])) -> Result<(), Damage>;
+}
+
+/// Why a page could not be loaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Damage {
+    /// It is not what was written.
+    Corrupt,
+    /// The device failed to read it, or its checksum. That may pass, so nothing is given up for it.
+    Unreadable,
+}
+
+impl Damage {
+    fn at(self, offset: u64) -> HeapError {
+        match self {
+            Self::Corrupt => HeapError::DamagedPage(offset),
+            Self::Unreadable => HeapError::UnreadablePage(offset),
+        }
+    }
 }
 
 /// What a miss does, and how loaded pages are kept.
@@ -80,7 +98,7 @@ pub(crate) struct Residency {
     expected: RefCell<Vec<u64>>,
     pins: RefCell<BTreeMap<u64, u32>>,
     /// Absent pages that could not be loaded.
-    damaged: RefCell<BTreeSet<u64>>,
+    damaged: RefCell<BTreeMap<u64, Damage>>,
     /// Pages that a blocking read has found damaged. A task looks for them in copies.
     to_repair: RefCell<BTreeSet<u64>>,
 }
@@ -150,31 +168,37 @@ impl Residency {
     #[cold]
     fn miss(&self, pages: Range<u64>, arena: &Arena) -> Result<(), HeapError> {
         let (page, offset, access) = (pages.start, pages.start * PAGE_BYTES, self.access.get());
-        let is_damaged = self.damaged.borrow().contains(&page);
+        let known = self.damage_of(page);
         if self.source.is_blank(page) {
             self.admit(page, access);
-        } else if is_damaged && self.is_pinned(page) {
+            return Ok(());
+        } else if let Some(damage) = known.filter(|_| self.is_pinned(page)) {
             // It was looked for just now. Later work looks again: a copy may be back by then.
-            return Err(HeapError::DamagedPage(offset));
+            return Err(damage.at(offset));
         } else if access != Access::Blocking {
             self.missed.borrow_mut().extend(pages.filter(|page| !self.is_resident(*page)));
             return Err(HeapError::NotResident(offset));
-        } else if self.source.read_blocking(page, &|bytes| arena.fill(page, bytes)) {
-            self.admit(page, access);
-        } else {
-            let Some(owner) = self.owner.get() else {
-                self.note_damaged(page);
-                return Err(HeapError::DamagedPage(offset));
-            };
-            self.to_repair.borrow_mut().insert(page);
-            owner.upkeep.raise();
-            return Err(if is_damaged {
-                HeapError::DamagedPage(offset)
-            } else {
-                HeapError::Repairing(offset)
-            });
         }
-        Ok(())
+        match (self.source.read_blocking(page, &|bytes| arena.fill(page, bytes)), self.owner.get()) {
+            (Ok(()), _) => {
+                self.admit(page, access);
+                Ok(())
+            }
+            (Err(damage), None) => {
+                self.note_damaged(page, known.unwrap_or(damage));
+                Err(known.unwrap_or(damage).at(offset))
+            }
+            (Err(_), Some(owner)) => {
+                self.to_repair.borrow_mut().insert(page);
+                owner.upkeep.raise();
+                Err(known.map_or(HeapError::Repairing(offset), |damage| damage.at(offset)))
+            }
+        }
+    }
+
+    /// Why the page could not be loaded, if that was tried in vain.
+    pub fn damage_of(&self, page: u64) -> Option<Damage> {
+        self.damaged.borrow().get(&page).copied()
     }
 
     /// Makes pages resident whose content has no meaning.
@@ -200,7 +224,7 @@ impl Residency {
     /// An absent page has its content now.
     pub fn admit(&self, page: u64, access: Access) {
         self.reach(page + 1);
-        if self.damaged.borrow_mut().remove(&page) {
+        if self.damaged.borrow_mut().remove(&page).is_some() {
             self.cache.count(|usage| usage.damaged_pages -= 1);
         }
         let pages = self.set_resident(page);
@@ -346,15 +370,15 @@ impl Residency {
     }
 
     /// An absent page could not be loaded.
-    pub fn note_damaged(&self, page: u64) {
-        if self.damaged.borrow_mut().insert(page) {
+    pub fn note_damaged(&self, page: u64, damage: Damage) {
+        if self.damaged.borrow_mut().insert(page, damage).is_none() {
             self.cache.count(|usage| usage.damaged_pages += 1);
         }
     }
 
     /// The pages that could not be loaded, in order.
     pub fn damaged(&self) -> Vec<u64> {
-        self.damaged.borrow().iter().copied().collect()
+        self.damaged.borrow().keys().copied().collect()
     }
 
     /// Takes the pages that wait for a repair, in order.

@@ -19,7 +19,7 @@ use zerocopy::IntoBytes;
 
 use crate::{
     PageCache, Series,
-    paging::Source,
+    paging::{Damage, Source},
     store::StoreError,
     wal::{
         BLOCK,
@@ -41,6 +41,8 @@ pub(super) struct Table {
     /// Empty while it is being read.
     checksums: OnceCell<Checksums>,
     is_used: Cell<bool>,
+    /// The device failed to read it, and no copy could stand in. It is never written, and is read again when nobody holds it.
+    pub is_unread: Cell<bool>,
 }
 
 impl Table {
@@ -117,16 +119,20 @@ impl<E: Env> Home<E> {
         buffer
     }
 
-    /// Reads one page again, whose home should have this checksum. If it has not, it is taken from a copy and written here.
-    pub async fn recover(self: &Rc<Self>, page: u64, checksum: u32) -> Option<IoBuffer> {
-        let block = self.geometry.home_of(page);
-        let (own, _) = self.read(block..block + 1).await;
+    /// Reads a page of `table` again. If it is damaged, it is taken from a copy and written here.
+    pub(super) async fn recover(self: &Rc<Self>, page: u64, table: &Table) -> Result<IoBuffer, Damage> {
+        let (block, checksum) = (self.geometry.home_of(page), table.checksum(page).get());
+        if table.is_unread.get() {
+            return Err(Damage::Unreadable);
+        }
+        let (own, is_read) = self.read(block..block + 1).await;
         if self.checksum(block, own.as_slice()) == checksum {
-            return Some(own);
+            return Ok(own);
         }
         let home = self.clone();
         let right = self.take_from_copy(block, own, move |copy| home.checksum(block, copy) == checksum).await;
-        right.inspect(|_| self.cache.count(|usage| usage.mended_pages += 1))
+        let right = right.inspect(|_| self.cache.count(|usage| usage.mended_pages += 1));
+        right.ok_or(if is_read { Damage::Corrupt } else { Damage::Unreadable })
     }
 
     /// Replaces a block by the first copy of it that `is_right` accepts.
@@ -146,16 +152,23 @@ impl<E: Env> Home<E> {
     /// The block of the page table that describes `page`, loaded or not.
     fn entry(&self, page: u64) -> Rc<Table> {
         let (block, pages) = self.geometry.table_of(page);
-        if let Some(table) = self.tables.borrow().get(&block) {
+        let is_kept = |table: &&Rc<Table>| !table.is_unread.get() || Rc::strong_count(table) > 1;
+        if let Some(table) = self.tables.borrow().get(&block).filter(is_kept) {
             table.is_used.set(true);
             return table.clone();
         }
-        let table = Rc::new(Table { block, pages, checksums: OnceCell::new(), is_used: Cell::new(false) });
+        let table = Rc::new(Table {
+            block,
+            pages,
+            checksums: OnceCell::new(),
+            is_used: Cell::new(false),
+            is_unread: Cell::new(false),
+        });
         if block * BLOCK >= self.series.bytes() {
             table.checksums.get_or_init(|| checksums_in(&[0; BLOCK_BYTES]));
         }
-        self.tables.borrow_mut().insert(block, table.clone());
-        let mut are_too_many = self.cache.charge_tables(1);
+        let is_new = self.tables.borrow_mut().insert(block, table.clone()).is_none();
+        let mut are_too_many = self.cache.charge_tables(is_new.into());
         while are_too_many && self.evict_table() {
             are_too_many = self.cache.charge_tables(-1);
         }
@@ -176,18 +189,24 @@ impl<E: Env> Home<E> {
     pub(super) async fn table(self: &Rc<Self>, page: u64) -> Rc<Table> {
         let table = self.entry(page);
         if table.checksums.get().is_none() {
-            let (bytes, is_read) = self.read(table.block..table.block + 1).await;
-            let checksums = match is_read && self.is_whole_table(table.block, bytes.as_slice()) {
-                true => checksums_in(bytes.as_slice()),
-                false => Box::pin(self.salvage(&table, bytes)).await,
+            let (mut bytes, mut is_read) = self.read(table.block..table.block + 1).await;
+            if !is_read {
+                (bytes, is_read) = self.read(table.block..table.block + 1).await;
+            }
+            let (checksums, is_proven) = match is_read && self.is_whole_table(table.block, bytes.as_slice()) {
+                true => (checksums_in(bytes.as_slice()), true),
+                false => Box::pin(self.salvage(&table, bytes, is_read)).await,
             };
-            table.checksums.get_or_init(|| checksums);
+            if table.checksums.set(checksums).is_ok() {
+                table.is_unread.set(!is_read && !is_proven);
+            }
         }
         table
     }
 
-    /// What can be known of a damaged block of the page table. Each wrong checksum that stays costs one page.
-    async fn salvage(self: &Rc<Self>, table: &Table, own: IoBuffer) -> Checksums {
+    /// What can be known of a damaged block of the page table, and whether that is proven to be all of it. Each wrong checksum
+    /// that stays costs one page.
+    async fn salvage(self: &Rc<Self>, table: &Table, own: IoBuffer, is_read: bool) -> (Checksums, bool) {
         let (block, checksums) = (table.block, checksums_in(own.as_slice()));
         let (home, copies) = (self.clone(), Rc::new(RefCell::new(Vec::new())));
         let found = copies.clone();
@@ -196,7 +215,11 @@ impl<E: Env> Home<E> {
             false
         };
         self.take_from_copy(block, IoBuffer::copy_of(own.as_slice()), collect).await;
-        let copies: Vec<Checksums> = copies.take();
+        let (copies, by_pages): (Vec<Checksums>, _) = (copies.take(), checksums.clone());
+        if !is_read && copies.is_empty() {
+            checksums.iter().for_each(|checksum| checksum.set(LOST));
+            return (checksums, false);
+        }
         for (index, page) in table.pages.clone().enumerate() {
             let (home, own) = (self.geometry.home_of(page), &checksums[index]);
             let is_agreed = !copies.is_empty() && copies.iter().all(|copy| copy[index] == *own);
@@ -207,13 +230,22 @@ impl<E: Env> Home<E> {
             let (actual, is_blank) =
                 (self.checksum(home, bytes.as_slice()), is_read && is_zero(bytes.as_slice()));
             let fits = |checksum: &u32| *checksum == actual || *checksum == 0 && is_blank;
-            // A 0 that may be damage must not pass a page that holds something for a blank one.
             let offered = copies.iter().map(|copy| copy[index].get()).chain([own.get()]).find(fits);
+            // A 0 that may be damage must not pass a page that holds something for a blank one.
             own.set(offered.unwrap_or(own.get().max(LOST)));
+            by_pages[index].set(offered.unwrap_or(if is_blank { 0 } else { actual }));
         }
-        let salvaged = self.table_bytes(block, &checksums);
-        self.take_from_copy(block, own, move |copy| copy == salvaged).await;
-        checksums
+        for all in [&checksums, &by_pages] {
+            all[table.pages.clone().count()..].iter().for_each(|beyond| beyond.set(0));
+        }
+        // The block's own checksum proves what the pages say.
+        let is_proven = is_read && self.table_bytes(block, &by_pages)[..4] == own.as_slice()[..4];
+        let checksums = if is_proven { by_pages } else { checksums };
+        let (salvaged, is_empty) =
+            (self.table_bytes(block, &checksums), checksums.iter().all(|sum| sum.get() == 0));
+        let is_same = move |copy: &[u8]| copy == salvaged || is_empty && is_zero(copy);
+        let is_mended = self.take_from_copy(block, own, is_same).await.is_some();
+        (checksums, is_proven || is_mended)
     }
 
     fn is_whole_table(&self, block: u64, bytes: &[u8]) -> bool {
@@ -245,19 +277,25 @@ impl<E: Env> Source for Home<E> {
         table.checksums.get().is_some() && table.checksum(page).get() == 0
     }
 
-    fn read_blocking(&self, page: u64, fill: &dyn Fn(&[u8])) -> bool {
+    fn read_blocking(&self, page: u64, fill: &dyn Fn(&[u8])) -> Result<(), Damage> {
         let (table, home) = (self.entry(page), self.geometry.home_of(page));
         if table.checksums.get().is_none() {
-            let read = self.read_blocking(table.block);
-            let Some(bytes) = read.filter(|bytes| self.is_whole_table(table.block, bytes.as_slice())) else {
-                return false;
-            };
+            let bytes = self.read_blocking(table.block).ok_or(Damage::Unreadable)?;
+            if !self.is_whole_table(table.block, bytes.as_slice()) {
+                return Err(Damage::Corrupt);
+            }
             table.checksums.get_or_init(|| checksums_in(bytes.as_slice()));
         }
         let checksum = table.checksum(page).get();
-        let is_right = |bytes: &IoBuffer| self.checksum(home, bytes.as_slice()) == checksum;
-        checksum == 0
-            || self.read_blocking(home).filter(is_right).map(|bytes| fill(bytes.as_slice())).is_some()
+        if checksum != 0 {
+            let bytes =
+                self.read_blocking(home).filter(|_| !table.is_unread.get()).ok_or(Damage::Unreadable)?;
+            if self.checksum(home, bytes.as_slice()) != checksum {
+                return Err(Damage::Corrupt);
+            }
+            fill(bytes.as_slice());
+        }
+        Ok(())
     }
 }
 

@@ -193,6 +193,11 @@ impl<E: Env> Image<E> {
         // They are held until they are at home.
         let tables = std::mem::take(&mut batch.tables);
         for table in &tables {
+            if table.is_unread.get() {
+                return Err(self
+                    .home
+                    .damaged(table.block, "a block of the page table cannot be read".to_owned()));
+            }
             self.add_block(&mut batch, table.block, &self.home.bytes_of(table));
         }
         self.extend_to(batch.entries.iter().map(|entry| entry.block).max().unwrap_or(0)).await?;

@@ -71,10 +71,10 @@ impl<E: Env> Loader<'_, E> {
                 } else if home.checksum(block + page - first, bytes) == checksum {
                     self.admit(page, bytes);
                 } else {
-                    match Box::pin(home.recover(page, checksum)).await {
+                    match Box::pin(home.recover(page, &table)).await {
                         _ if residency.is_resident(page) => {}
-                        Some(bytes) => self.admit(page, bytes.as_slice()),
-                        None => residency.note_damaged(page),
+                        Ok(bytes) => self.admit(page, bytes.as_slice()),
+                        Err(damage) => residency.note_damaged(page, damage),
                     }
                 }
             }

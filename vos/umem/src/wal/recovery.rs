@@ -234,7 +234,7 @@ async fn verify_before_resync<E: Env>(home: &Rc<Home<E>>, end: u64) {
             while !pages.is_empty() {
                 let checked = scrub::check(home, pages.clone()).await;
                 for page in checked.damaged {
-                    home.recover(page, checked.table.checksum(page).get()).await;
+                    let _ = home.recover(page, &checked.table).await;
                 }
                 pages.start = checked.pages.end;
             }

@@ -9,7 +9,7 @@ use crate::{
     arena::Arena,
     inspection::FrameInfo,
     layout::{ArenaHeader, HEADER_OFFSET, Layout},
-    paging::Access,
+    paging::{Access, Damage},
     store::StoreError,
     wal::{
         BLOCK, File,
@@ -149,12 +149,15 @@ impl<E: Env> Replay<'_, E> {
         let loader = Loader { home: self.home, residency: &residency, fill: &fill, access: Access::Attempt };
         loader.load(&window.pages).await;
         for &page in window.pages.iter().filter(|page| !residency.is_resident(**page)) {
-            // The page lacks these changes for ever, so it must never be taken for whole. A replica can still replay them.
+            // The page lacks these changes for ever, so it must never be taken for whole. A replica, or a device that recovers, can still have them.
             let (home, table) = (self.home.geometry.home_of(page), self.home.table(page).await);
-            if self.home.series.locate(0).0.is_replicated() {
-                return Err(self
-                    .home
-                    .damaged(home, format!("page {page}, which the log changes, has a wrong checksum")));
+            if self.home.series.locate(0).0.is_replicated()
+                || residency.damage_of(page) != Some(Damage::Corrupt)
+            {
+                return Err(self.home.damaged(
+                    home,
+                    format!("page {page}, which the log changes, is damaged or cannot be read"),
+                ));
             }
             table.checksum(page).set(LOST);
             self.lost.insert(table.block, table);

@@ -77,7 +77,7 @@ pub(super) async fn verify<E: Env>(
     }
     let Checked { table, pages, damaged, bytes } = check(home, pages).await;
     let mut verified = Verified { next: Some(pages.end), bytes: BLOCK, ..Verified::default() };
-    if table.block * BLOCK < home.series.bytes() {
+    if table.block * BLOCK < home.series.bytes() && !table.is_unread.get() {
         let (stored, is_read) = home.read(table.block..table.block + 1).await;
         let right = home.bytes_of(&table);
         if is_read && (stored.as_slice() == right || is_zero(stored.as_slice()) && is_zero(&right[8..])) {
@@ -91,20 +91,28 @@ pub(super) async fn verify<E: Env>(
     if let Some(bytes) = bytes.filter(|_| damaged.is_empty()) {
         mend_copies(home, home.geometry.home_of(pages.start), bytes).await;
     }
+    if table.is_unread.get() {
+        // Without their checksums nothing is known of these pages, and none can be written.
+        verified.lost = damaged.into_iter().filter(|page| !wal.residency.is_resident(*page)).collect();
+        return Ok(verified);
+    }
     let mut pins = Pins::new(&wal.residency);
     pins.add(&damaged);
     for page in damaged {
         let is_resident = || wal.residency.is_resident(page) || wal.env.planted(Bug::BlankRenewal);
-        if !is_resident() && home.recover(page, table.checksum(page).get()).await.is_some() {
-            verified.decayed += 1;
-        } else if is_resident() {
+        let recovered = if is_resident() { Ok(()) } else { home.recover(page, &table).await.map(drop) };
+        match recovered {
             // The next checkpoint writes it, here and to copies.
-            wal.with_log(|log| log.dirty.mark(page * PAGE_BYTES, PAGE_BYTES));
-            verified.decayed += 1;
-        } else if !is_free(&wal.heap.borrow(), page) {
-            wal.residency.note_damaged(page);
-            verified.lost.push(page);
+            _ if is_resident() => wal.with_log(|log| log.dirty.mark(page * PAGE_BYTES, PAGE_BYTES)),
+            Ok(()) => {}
+            Err(_) if is_free(&wal.heap.borrow(), page) => continue,
+            Err(damage) => {
+                wal.residency.note_damaged(page, damage);
+                verified.lost.push(page);
+                continue;
+            }
         }
+        verified.decayed += 1;
     }
     Ok(verified)
 }
@@ -127,7 +135,7 @@ pub(super) async fn give_back<E: Env>(wal: &Wal<E>, image: &mut Image<E>) -> Res
             let (end, found) = (pages.end.min(table.pages.end), blank.len());
             let mut heap = wal.heap.borrow_mut();
             for page in pages.start..end {
-                if !is_free(&heap, page) {
+                if !is_free(&heap, page) || table.is_unread.get() {
                     continue;
                 } else if wal.residency.is_pinned(page)
                     || heap.ledger.log().is_some_and(|log| log.dirty.holds(page))
