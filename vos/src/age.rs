@@ -16,6 +16,7 @@ use daos_umem::Heap;
 
 use crate::{
     Error,
+    container::Backlog,
     editor::Editor,
     epochs::SliceSize,
     extents::{self, Holder, Scratch, Windows, compact},
@@ -24,7 +25,7 @@ use crate::{
     memory,
     records::{
         AGED, ArrayHead, Extent, Extents, KeyRecord, Kind, ObjectRecord, PUNCHED, PunchRecord, Punches,
-        Version, Versions,
+        STORED, Version, Versions,
     },
     sweep::{Below, Sweep},
     tree::{self, Probe},
@@ -98,7 +99,7 @@ pub(crate) fn age(
 }
 
 /// The newest punch at or before `epoch` of what is above a key, or above the array of a holder.
-fn punched_above(heap: &Heap, holder: Holder, epoch: Epoch) -> Result<u64, Error> {
+pub(crate) fn punched_above(heap: &Heap, holder: Holder, epoch: Epoch) -> Result<u64, Error> {
     let (object, dkey) = match holder {
         Holder::Object(object) => (object, None),
         Holder::Akey(key) => {
@@ -187,6 +188,9 @@ pub(crate) fn age_extent(
         }
     }
     compact::mark_aged(editor, place)?;
+    if extent.flags & (PUNCHED | STORED) == 0 {
+        Backlog::note(editor, holder, &extent, range)?;
+    }
     if size.compact {
         let pieces = compact::trim(editor, holder, place, range.high.0, scratch)?;
         let starts =

@@ -2,6 +2,7 @@
 
 mod batch;
 mod census;
+mod gathering;
 mod history;
 
 use std::{
@@ -31,6 +32,7 @@ use crate::{
 };
 pub use batch::Batch;
 pub use census::Census;
+pub(crate) use gathering::Backlog;
 
 /// Dkey and akey of a document's array; `None` for an array object.
 pub type ArrayKeys<'a> = Option<(&'a [u8], &'a [u8])>;

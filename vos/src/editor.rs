@@ -9,6 +9,7 @@ use daos_umem::{
 use crate::{
     Error, FarPlace, StoredExtent,
     blocks::{self, Reservation},
+    container::Backlog,
     far::{Leftovers, regions},
     groups, memory,
     records::{ContainerRecord, Counts, KeyRecord},
@@ -23,6 +24,7 @@ pub(crate) struct Cache {
     /// Where records are put together before they are written.
     pub scratch: Vec<u8>,
     pub leftovers: Leftovers,
+    pub backlog: Backlog,
 }
 
 /// A transaction over one container.

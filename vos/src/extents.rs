@@ -38,6 +38,7 @@ mod cost;
 mod damaged;
 mod data;
 mod end;
+pub(crate) mod gather;
 mod resolve;
 mod windows;
 mod write;

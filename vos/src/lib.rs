@@ -24,6 +24,7 @@
 mod age;
 mod below;
 mod blocks;
+mod bookmarks;
 mod container;
 mod destroy;
 mod editor;
@@ -56,6 +57,7 @@ mod walk;
 mod write;
 
 pub use blocks::{BlockRef, StoredExtent};
+pub use bookmarks::BOOKMARKS;
 pub use container::{ArrayKeys, Batch, Census, Container};
 pub use daos_umem::{
     CacheUsage, FrameInfo, Inspection, MediaInspection, MediaKind, Missed, PageCache, Persisted, Sealed,
@@ -70,7 +72,7 @@ pub use fetched::{
 };
 pub use pool::{Pool, PoolOptions};
 pub use read::FetchRequest;
-pub use scrub::{ScrubCounters, ScrubRate};
+pub use scrub::{ScrubCounters, ScrubPosition, ScrubRate};
 pub use space::POOL_BYTES_MAX;
 pub use update::{
     ARRAY_BYTES_MAX, AkeyData, AkeyUpdate, Checksums, Conflict, ExtentData, ExtentUpdate, INLINE_BYTES_MAX,

@@ -527,12 +527,12 @@ impl<E: Env> Pool<E> {
         Ok(memory::read::<ContainerRecord>(&heap, record)?.destroying != 0)
     }
 
-    /// The UUIDs of all containers, in order.
+    /// The UUIDs of all containers, in order, without that of the bookmarks.
     pub fn containers(&self) -> Result<Vec<Uuid>, Error> {
         let heap = self.0.store.heap();
         let mut found = Vec::new();
         for (uuid, record) in self.container_records()? {
-            if memory::read::<ContainerRecord>(&heap, record)?.destroying == 0 {
+            if uuid != crate::BOOKMARKS && memory::read::<ContainerRecord>(&heap, record)?.destroying == 0 {
                 found.push(uuid);
             }
         }

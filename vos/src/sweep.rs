@@ -9,6 +9,8 @@
 //!   before newer ones. So when a punch is met, nothing is left that it hides within the range.
 //! * A sweep below the punch of an epoch leaves alone what is newer: changes between both may still be to come, and a newer punch hides them.
 
+mod position;
+
 use std::{mem::offset_of, ops::ControlFlow};
 
 use daos_types::{Epoch, EpochRange, KeyOrder, ObjectId, ObjectType};
@@ -26,7 +28,7 @@ use crate::{
         AGED, ArrayHead, ContainerRecord, Extent, Extents, KeyRecord, Keys, Kind, ObjectRecord, Objects,
         PUNCHED, PunchRecord, Punches, Version, Versions, key_of, object_id, object_tail,
     },
-    tree::{self, Bound, Probe},
+    tree::{self, Bound, Damage, Probe},
 };
 
 /// Records that one slice looks at.
@@ -97,16 +99,17 @@ impl Sweep {
     }
 
     /// The next up to `limit` records of a container, whatever they are, and where to go on, if there are more. All
-    /// punches of one object or dkey count as one record.
+    /// punches of one object or dkey count as one record. With `damage`, what cannot be read is noted there and left out.
     pub fn look(
         &self,
         heap: &Heap,
         seed: u64,
         objects: u64,
         limit: usize,
+        damage: Option<&Damage>,
     ) -> Result<(Vec<Candidate>, Option<Self>), Error> {
         let (Self { range, last, cursor }, found) = (self.clone(), Vec::new());
-        let mut walk = Walk { heap, seed, range, last, cursor, found, limit, looks: 0, all: true };
+        let mut walk = Walk { heap, seed, range, last, cursor, found, limit, looks: 0, all: true, damage };
         let done = walk.objects(objects)?;
         let Walk { cursor, found, .. } = walk;
         Ok((found, (!done).then_some(Self { range, last, cursor })))
@@ -131,6 +134,7 @@ impl Sweep {
             limit: size.entries,
             looks: 0,
             all: false,
+            damage: None,
         };
         let done = match below {
             None => walk.objects(objects)?,
@@ -229,6 +233,7 @@ struct Walk<'h> {
     looks: usize,
     /// Every record is one.
     all: bool,
+    damage: Option<&'h Damage>,
 }
 
 impl<'h> Walk<'h> {
@@ -254,7 +259,7 @@ impl<'h> Walk<'h> {
             (Some(At::After(_)), Some(probe)) => Bound::After(probe),
             _ => Bound::First,
         };
-        let flow = tree::scan(self.heap, Objects, root, bound, &mut |object| {
+        let flow = tree::scan_past(self.damage, self.heap, (Objects, root), bound, &mut |object| {
             let record: &ObjectRecord = memory::read(self.heap, object)?;
             let id = object_id(record, object)?;
             if self.cursor.object != Some(At::Within(id)) {
@@ -300,25 +305,26 @@ impl<'h> Walk<'h> {
         let class = Keys { order, seed: self.seed };
         let at = self.cursor.dkey.clone();
         let probe = probe_of(class, &at);
-        let flow = tree::scan(self.heap, class, root, bound_of(&at, &probe), &mut |key| {
-            let bytes = key_of(self.heap, key)?;
-            if !is_within(&self.cursor.dkey, bytes) {
-                self.cursor.dkey = Some(At::Within(bytes.to_vec()));
+        let flow =
+            tree::scan_past(self.damage, self.heap, (class, root), bound_of(&at, &probe), &mut |key| {
+                let bytes = key_of(self.heap, key)?;
+                if !is_within(&self.cursor.dkey, bytes) {
+                    self.cursor.dkey = Some(At::Within(bytes.to_vec()));
+                    (self.cursor.akey, self.cursor.record) = (None, None);
+                }
+                let record: &KeyRecord = memory::read(self.heap, key)?;
+                let ended = if record.kind() == Kind::Dkey {
+                    self.dkey(key, below, hidden)?
+                } else {
+                    self.versions(key, record.root, hidden)?
+                };
+                if !ended {
+                    return Ok(ControlFlow::Break(()));
+                }
+                self.cursor.dkey = Some(At::After(bytes.to_vec()));
                 (self.cursor.akey, self.cursor.record) = (None, None);
-            }
-            let record: &KeyRecord = memory::read(self.heap, key)?;
-            let ended = if record.kind() == Kind::Dkey {
-                self.dkey(key, below, hidden)?
-            } else {
-                self.versions(key, record.root, hidden)?
-            };
-            if !ended {
-                return Ok(ControlFlow::Break(()));
-            }
-            self.cursor.dkey = Some(At::After(bytes.to_vec()));
-            (self.cursor.akey, self.cursor.record) = (None, None);
-            Ok(if self.enough() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-        })?;
+                Ok(if self.enough() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            })?;
         Ok(flow.is_continue())
     }
 
@@ -326,24 +332,25 @@ impl<'h> Walk<'h> {
         let class = Keys { order, seed: self.seed };
         let at = self.cursor.akey.clone();
         let probe = probe_of(class, &at);
-        let flow = tree::scan(self.heap, class, root, bound_of(&at, &probe), &mut |key| {
-            let bytes = key_of(self.heap, key)?;
-            if !is_within(&self.cursor.akey, bytes) {
-                self.cursor.akey = Some(At::Within(bytes.to_vec()));
+        let flow =
+            tree::scan_past(self.damage, self.heap, (class, root), bound_of(&at, &probe), &mut |key| {
+                let bytes = key_of(self.heap, key)?;
+                if !is_within(&self.cursor.akey, bytes) {
+                    self.cursor.akey = Some(At::Within(bytes.to_vec()));
+                    self.cursor.record = None;
+                }
+                let record: &KeyRecord = memory::read(self.heap, key)?;
+                let ended = match record.kind() {
+                    Kind::Array => self.array(Holder::Akey(key))?,
+                    _ => self.versions(key, record.root, hidden)?,
+                };
+                if !ended {
+                    return Ok(ControlFlow::Break(()));
+                }
+                self.cursor.akey = Some(At::After(bytes.to_vec()));
                 self.cursor.record = None;
-            }
-            let record: &KeyRecord = memory::read(self.heap, key)?;
-            let ended = match record.kind() {
-                Kind::Array => self.array(Holder::Akey(key))?,
-                _ => self.versions(key, record.root, hidden)?,
-            };
-            if !ended {
-                return Ok(ControlFlow::Break(()));
-            }
-            self.cursor.akey = Some(At::After(bytes.to_vec()));
-            self.cursor.record = None;
-            Ok(if self.enough() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-        })?;
+                Ok(if self.enough() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            })?;
         Ok(flow.is_continue())
     }
 
@@ -354,7 +361,7 @@ impl<'h> Walk<'h> {
         };
         let from = self.cursor.record.map(|(_, epoch)| Probe::number(epoch));
         let bound = from.as_ref().map_or(Bound::First, Bound::After);
-        let flow = tree::scan(self.heap, Versions, root, bound, &mut |place| {
+        let flow = tree::scan_past(self.damage, self.heap, (Versions, root), bound, &mut |place| {
             let version: &Version = memory::read(self.heap, place)?;
             if version.epoch > self.range.high.0 {
                 return Ok(ControlFlow::Continue(()));
@@ -379,7 +386,7 @@ impl<'h> Walk<'h> {
         for pass in first..2 {
             let from = self.cursor.record.filter(|&(at, _)| at == pass).map(|(_, at)| Probe::number(at));
             let bound = from.as_ref().map_or(Bound::First, Bound::After);
-            let flow = tree::scan(self.heap, Extents, root, bound, &mut |place| {
+            let flow = tree::scan_past(self.damage, self.heap, (Extents, root), bound, &mut |place| {
                 let extent: &Extent = memory::read(self.heap, place)?;
                 let block = extents::block_of(extent.start, extent.end);
                 let punched = extent.flags & PUNCHED != 0;

@@ -132,6 +132,12 @@ pub enum Bug {
     UncheckedTransfer,
     /// The cells of a file are written at once.
     UnorderedCells,
+    /// Small extents are replaced by their copy on the block tier, although they have changed since it was written.
+    HastyGathering,
+    /// A restart loses the census of a large container.
+    ForgottenCensus,
+    /// A restart loses the position of the scrubber, and the time of its last pass.
+    ForgottenScrub,
 }
 
 /// The world in which a service runs: real, or simulated.

@@ -45,8 +45,13 @@ impl<E: Env> Container<E> {
         let mut pace = Pace::new(self.pool().env(), rate);
         let (mut visible_bytes, mut anchor) = (0, Anchor::default());
         while !anchor.at_end() {
-            let (began, mut objects) = (pace.now(), Vec::new());
-            self.enumerate_objects(Epoch::MAX, &mut anchor, PAGE, |object| objects.push(object))?;
+            let began = pace.now();
+            let list = |anchor: &mut Anchor| {
+                let mut objects = Vec::new();
+                self.enumerate_objects(Epoch::MAX, anchor, PAGE, |object| objects.push(object))?;
+                Ok(objects)
+            };
+            let objects = self.walk_step(&mut anchor, list).await?;
             pace.spend_records(began, objects.len()).await;
             for object in objects {
                 visible_bytes += match object.object_type() {
@@ -56,14 +61,45 @@ impl<E: Env> Container<E> {
                 };
             }
         }
-        Ok(Census { visible_bytes, data_bytes: self.usage()?.data_bytes })
+        Ok(Census { visible_bytes, data_bytes: self.pool().paged(|| self.usage()).await?.data_bytes })
+    }
+
+    /// Does a step of the walk. It works on a copy of `position`, so that an absent page restarts it from the same place.
+    async fn walk_step<P: Clone, R>(
+        &self,
+        position: &mut P,
+        step: impl Fn(&mut P) -> Result<R, Error>,
+    ) -> Result<R, Error> {
+        let attempt = || {
+            let mut next = position.clone();
+            step(&mut next).map(|found| (found, next))
+        };
+        let (found, next) = self.pool().paged_cold(attempt).await?;
+        *position = next;
+        Ok(found)
+    }
+
+    /// The next keys of a KV or a document, or the next akeys of a dkey.
+    fn next_keys(
+        &self,
+        object: ObjectId,
+        dkey: Option<&[u8]>,
+        anchor: &mut Anchor,
+    ) -> Result<Vec<Vec<u8>>, Error> {
+        let mut keys = Vec::new();
+        let found = |key: &[u8]| keys.push(key.to_vec());
+        match dkey {
+            None => self.enumerate_keys(object, Epoch::MAX, anchor, PAGE, found)?,
+            Some(dkey) => self.enumerate_akeys(object, dkey, Epoch::MAX, anchor, PAGE, found)?,
+        }
+        Ok(keys)
     }
 
     async fn visible_in_document(&self, object: ObjectId, pace: &mut Pace<'_, E>) -> Result<u64, Error> {
         let (mut bytes, mut anchor) = (0, Anchor::default());
         while !anchor.at_end() {
-            let (began, mut dkeys) = (pace.now(), Vec::new());
-            self.enumerate_keys(object, Epoch::MAX, &mut anchor, PAGE, |dkey| dkeys.push(dkey.to_vec()))?;
+            let began = pace.now();
+            let dkeys = self.walk_step(&mut anchor, |anchor| self.next_keys(object, None, anchor)).await?;
             pace.spend_records(began, dkeys.len()).await;
             for dkey in dkeys {
                 bytes += self.visible_in_keys(object, Some(&dkey), pace).await?;
@@ -81,37 +117,32 @@ impl<E: Env> Container<E> {
     ) -> Result<u64, Error> {
         let (mut bytes, mut anchor) = (0, Anchor::default());
         while !anchor.at_end() {
-            let (began, mut keys, mut arrays) = (pace.now(), Vec::new(), Vec::new());
-            let mut found = |key: &[u8]| keys.push(key.to_vec());
-            match dkey {
-                None => self.enumerate_keys(object, Epoch::MAX, &mut anchor, PAGE, &mut found)?,
-                Some(dkey) => {
-                    self.enumerate_akeys(object, dkey, Epoch::MAX, &mut anchor, PAGE, &mut found)?;
+            let (began, mut arrays) = (pace.now(), Vec::new());
+            let keys = self.walk_step(&mut anchor, |anchor| self.next_keys(object, dkey, anchor)).await?;
+            for key in &keys {
+                let request = match dkey {
+                    None => FetchRequest { object, dkey: key, akey: None },
+                    Some(dkey) => FetchRequest { object, dkey, akey: Some(key) },
+                };
+                match self.pool().paged_cold(|| self.visible_in_value(&request)).await {
+                    Ok(length) => bytes += length,
+                    Err(Error::WrongType(_)) => arrays.push(key),
+                    Err(error) => return Err(error),
                 }
             }
-            self.view(|view| {
-                for key in &keys {
-                    let request = match dkey {
-                        None => FetchRequest { object, dkey: key, akey: None },
-                        Some(dkey) => FetchRequest { object, dkey, akey: Some(key) },
-                    };
-                    match view.version(&request, Epoch::MAX) {
-                        Ok(Fetched::Value(place)) => {
-                            bytes += u64::from(memory::read::<Version>(view.heap, place)?.length);
-                        }
-                        Ok(Fetched::Punched(_) | Fetched::Miss) => {}
-                        Err(Error::WrongType(_)) => arrays.push(key.clone()),
-                        Err(error) => return Err(error),
-                    }
-                }
-                Ok(())
-            })?;
             pace.spend_records(began, keys.len()).await;
-            for akey in &arrays {
+            for akey in arrays {
                 bytes += self.visible_in_array(object, dkey.map(|dkey| (dkey, &akey[..])), pace).await?;
             }
         }
         Ok(bytes)
+    }
+
+    fn visible_in_value(&self, request: &FetchRequest<'_>) -> Result<u64, Error> {
+        self.view(|view| match view.version(request, Epoch::MAX)? {
+            Fetched::Value(place) => Ok(u64::from(memory::read::<Version>(view.heap, place)?.length)),
+            Fetched::Punched(_) | Fetched::Miss => Ok(0),
+        })
     }
 
     async fn visible_in_array(
@@ -120,14 +151,12 @@ impl<E: Env> Container<E> {
         keys: ArrayKeys<'_>,
         pace: &mut Pace<'_, E>,
     ) -> Result<u64, Error> {
-        let (mut bytes, mut left) = (0, None);
-        loop {
-            let began = pace.now();
-            let looked_at = self.view(|view| {
+        let next_window = |left: &mut Option<Windows>| {
+            self.view(|view| {
                 let (Some(head), hidden) = view.array(object, keys, Epoch::MAX)? else { return Ok(None) };
                 let written = tree::summary(view.heap, Extents, head.extents)?;
                 let windows = left.get_or_insert_with(|| Windows::new(written.start..written.end));
-                let mut scratch = self.0.scratch.borrow_mut();
+                let (mut scratch, mut bytes) = (self.0.scratch.borrow_mut(), 0);
                 if windows.next(view.heap, head, (hidden, u64::MAX), &mut scratch)?.is_none() {
                     return Ok(None);
                 }
@@ -136,10 +165,17 @@ impl<E: Env> Container<E> {
                         bytes += segment.end - segment.start;
                     }
                 }
-                Ok(Some(scratch.segments.len()))
-            });
-            match looked_at {
-                Ok(Some(records)) => pace.spend_records(began, records).await,
+                Ok(Some((bytes, scratch.segments.len())))
+            })
+        };
+        let (mut bytes, mut left) = (0, None);
+        loop {
+            let began = pace.now();
+            match self.walk_step(&mut left, next_window).await {
+                Ok(Some((more, records))) => {
+                    bytes += more;
+                    pace.spend_records(began, records).await;
+                }
                 // It may have gone meanwhile, or be another thing now.
                 Ok(None) | Err(Error::WrongType(_)) => return Ok(bytes),
                 Err(error) => return Err(error),

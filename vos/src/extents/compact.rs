@@ -226,7 +226,7 @@ fn put(
     place_extent(editor, holder, head_place, like, range, source)
 }
 
-fn place_extent(
+pub(super) fn place_extent(
     editor: &mut Editor<'_, '_>,
     holder: Holder,
     head_place: u64,

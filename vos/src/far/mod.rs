@@ -84,6 +84,9 @@ pub trait FarTier {
     /// Is offered bytes that belong at `offset` of an object. `None`: they go to the block tier.
     fn offer<'a>(&'a self, object: ObjectId, offset: u64, bytes: &'a [u8]) -> FarWork<'a, Option<FarBlocks>>;
 
+    /// Hears that small extents of an object have moved from the heap to the block tier.
+    fn note_gathered(&self, _object: ObjectId) {}
+
     /// Bytes of the pool that far blocks will count as, once records name them.
     fn promised_bytes(&self) -> u64 {
         0

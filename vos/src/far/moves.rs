@@ -184,14 +184,13 @@ impl<E: Env> Container<E> {
         assert_eq!(bytes.len() as u64, extent.bytes.len(), "the bytes of this extent");
         let stored = self.pool().store_checked(bytes, (0, 0), Box::<[Checksum]>::default()).await.1?;
         self.pool().log_space().await?;
-        self.checked_record()?;
-        let moved = self.edit(|editor| {
+        let swap = |editor: &mut Editor<'_, '_>| {
             let is_moved = repoint(editor, extent, stored.position)?;
             if is_moved {
                 editor.publish(&stored)?;
             }
             Ok(is_moved)
-        });
-        Ok(moved?.0)
+        };
+        Ok(self.pool().paged(|| self.checked_record().and_then(|_| self.edit(swap))).await?.0)
     }
 }

@@ -45,6 +45,7 @@ mod check;
 mod insert;
 pub(crate) mod node;
 mod remove;
+mod salvage;
 mod scan;
 
 use std::cmp::Ordering;
@@ -57,6 +58,7 @@ use node::Node;
 pub(crate) use check::check;
 pub(crate) use insert::{insert, insert_at};
 pub(crate) use remove::remove;
+pub(crate) use salvage::{Damage, scan_past};
 pub(crate) use scan::{Bound, floor, scan, scan_back, summary};
 
 /// Cache lines of a leaf that a search in a class with tails asks for.

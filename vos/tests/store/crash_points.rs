@@ -1,7 +1,7 @@
 //! Every write and every flush of a run is a crash point. There power is lost (or the process killed), and any part of
 //! what was not flushed is gone. Then the pool is opened. All its invariants hold, and every checksum is right. Its
 //! state is one in which the run once was, no earlier than what had been acknowledged. The log, the checkpoints and the
-//! block tier are covered.
+//! block tier are covered, and so is the gathering of small extents.
 
 use std::{
     cell::{Cell, RefCell},
@@ -13,7 +13,7 @@ use std::{
 use crate::support::{
     Random,
     arrays::{self, options},
-    driver::{Plan, Readable, change, compare_all, verify},
+    driver::{Plan, Readable, change, compare_loading, verify},
     reference::Reference,
 };
 use crate::world::{World, media::TestMedia};
@@ -24,6 +24,9 @@ use uuid::Uuid;
 const CONTAINER: Uuid = Uuid::from_u128(7);
 /// What the reference does not know: extents on the block tier.
 const STORED: Uuid = Uuid::from_u128(8);
+
+/// Bytes that all runs have gathered.
+static GATHERED: AtomicU64 = AtomicU64::new(0);
 
 /// A state of the run: of all records a digest, and (where slices may be cut short) all that can be read.
 struct State {
@@ -37,6 +40,8 @@ struct Run {
     states: Vec<State>,
     /// States before this one were superseded durably.
     acknowledged: usize,
+    /// Bytes that have moved from the heap to the block tier.
+    gathered: u64,
 }
 
 /// Of everything that is recorded, with its checksums.
@@ -83,6 +88,7 @@ async fn work(pool: Pool<World>, seed: u64, steps: usize, run: Rc<RefCell<Run>>)
     let stored = pool.container_open(STORED).expect("the container");
     let mut random = Random::new(seed);
     let (mut reference, mut readable) = (Reference::default(), Readable::default());
+    pool.set_gather_bytes_min(64);
     for step in 0..steps {
         pool.log_space().await.expect("room in the log");
         let mut sealed = None;
@@ -98,6 +104,10 @@ async fn work(pool: Pool<World>, seed: u64, steps: usize, run: Rc<RefCell<Run>>)
                     state.readable = Some((reference.clone(), readable.clone()));
                 }
                 sealed = Some(plan.run(&container).await.expect("a plan for whole epochs"));
+                let gathered = pool.gather().await.expect("gathered");
+                run.borrow_mut().gathered += gathered;
+                // That position does not cover what was gathered since.
+                sealed = sealed.filter(|_| gathered == 0);
             }
             2 => {
                 if let Some(state) = run.borrow_mut().states.last_mut() {
@@ -159,7 +169,10 @@ fn recover(media: &TestMedia, seed: u64, point: u64, run: &Run) {
         let container = pool.container_open(CONTAINER).expect("the container");
         let mut last = format!("one of {} states", states.len());
         let same = states.iter().filter_map(|state| state.readable.as_ref()).any(|(reference, readable)| {
-            compare_all(&container, reference, readable).map_err(|what| last = what).is_ok()
+            let (container, reference, readable) = (container.clone(), reference.clone(), readable.clone());
+            let same =
+                async move { compare_loading(&container, &reference, &readable, readable.epochs()).await };
+            world.run(same).expect("no crash").map_err(|what| last = what).is_ok()
         });
         assert!(same, "seed {seed}, point {point}: {last}");
     }
@@ -189,7 +202,8 @@ fn one_run(seed: u64, steps: usize) -> u64 {
         // What the running step is about to reach is the state after it: a discard counts once its first slice is durable.
         recover(media, seed, point.get(), &known.borrow());
     });
-    world.run(work(pool.clone(), seed, steps, run)).expect("no crash");
+    world.run(work(pool.clone(), seed, steps, run.clone())).expect("no crash");
+    GATHERED.fetch_add(run.borrow().gathered, Ordering::Relaxed);
     drop(pool);
     world.kill();
     points.get()
@@ -215,4 +229,6 @@ fn a_crash_at_any_write_leaves_a_sound_pool_in_a_state_that_was() {
     let points = points.load(Ordering::Relaxed);
     println!("{points} crash points");
     assert!(points > 150 * runs, "only {points} crash points");
+    let gathered = GATHERED.load(Ordering::Relaxed);
+    assert!(gathered > 1000 * runs, "only {gathered} bytes were gathered");
 }

@@ -7,6 +7,7 @@ mod crash;
 mod crash_points;
 mod destroy;
 mod dropped;
+mod gathering;
 mod golden;
 mod handles;
 mod listings;

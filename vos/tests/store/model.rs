@@ -9,7 +9,7 @@ use std::{
 
 use crate::support::{
     Random,
-    driver::{EPOCHS, Readable, compare, compare_all, operate, verify},
+    driver::{EPOCHS, Readable, compare_loading, operate, verify},
     pool::{self, CONTAINER},
     reference::Reference,
 };
@@ -17,7 +17,7 @@ use daos_vos::{MediaKind, Pool, PoolOptions};
 use daos_xstream_sim::{Config, Loss, Simulation};
 
 fn options(media: MediaKind) -> PoolOptions {
-    PoolOptions { media, ..pool::wal(24 << 20, 8 << 20, 0) }
+    PoolOptions { media, ..pool::wal(24 << 20, 8 << 20, 4 << 20) }
 }
 
 fn number(variable: &str, otherwise: u64) -> u64 {
@@ -30,6 +30,11 @@ const STEPS: usize = 2500;
 const CRASHING: u64 = 8;
 /// Lives of a run with crashes.
 const LIVES: usize = 5;
+/// Of so many runs one gathers small extents on the block tier.
+const GATHERING: u64 = 3;
+
+/// Bytes that all runs have gathered.
+static GATHERED: AtomicU64 = AtomicU64::new(0);
 
 /// What a run is in the middle of.
 struct Run {
@@ -44,16 +49,23 @@ impl Run {
     async fn go(&mut self, pool: &Pool<daos_xstream_sim::SimEnv>, steps: usize) {
         let container = pool.container_open(CONTAINER).expect("the container");
         let Self { seed, random, reference, readable, .. } = self;
+        pool.set_gather_bytes_min(16 << (*seed % 5));
         for step in self.steps..self.steps + steps {
             pool.log_space().await.expect("room in the log");
             operate(random, &container, reference, readable).await;
+            // Hints wait for a while, so that changes and further aggregations come between.
+            if seed.is_multiple_of(GATHERING) && step % 70 == 0 {
+                let before = container.usage().expect("usage").data_bytes;
+                GATHERED.fetch_add(pool.gather().await.expect("gathered"), Ordering::Relaxed);
+                assert_eq!(container.usage().expect("usage").data_bytes, before, "seed {seed}, step {step}");
+            }
             let epoch = readable.from + random.below(EPOCHS + 2);
             let result = match step % 500 {
-                499 => match compare_all(&container, reference, readable) {
+                499 => match compare_loading(&container, reference, readable, readable.epochs()).await {
                     Ok(()) => verify(pool).await,
                     wrong => wrong,
                 },
-                rest if rest % 25 == 0 => compare(&container, reference, readable, epoch),
+                rest if rest % 25 == 0 => compare_loading(&container, reference, readable, [epoch]).await,
                 _ => Ok(()),
             };
             result.unwrap_or_else(|what| panic!("seed {seed}, step {step}: {what}"));
@@ -98,7 +110,8 @@ fn run(seed: u64) {
             let pool = Pool::open(&env, "pool").await.expect("the pool");
             let mut run = at.take().expect("the run");
             let container = pool.container_open(CONTAINER).expect("the container");
-            let same = compare_all(&container, &run.reference, &run.readable);
+            let same =
+                compare_loading(&container, &run.reference, &run.readable, run.readable.epochs()).await;
             same.unwrap_or_else(|what| panic!("seed {seed}, life {life}: {what}"));
             run.go(&pool, STEPS / LIVES).await;
             let _ = pool.flush().await.expect("a flush");
@@ -126,4 +139,6 @@ fn it_does_what_the_reference_does() {
             });
         }
     });
+    let gathered = GATHERED.load(Ordering::Relaxed);
+    assert!(gathered >= runs / GATHERING * 1000, "only {gathered} bytes were gathered");
 }

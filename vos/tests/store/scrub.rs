@@ -11,7 +11,8 @@ use crate::support::{image, pool};
 use daos_types::{Checksum, Epoch, KeyOrder, ObjectClass, ObjectId, ObjectType};
 use daos_types::{Cookie, Writer, WriterKind};
 use daos_vos::{
-    AkeyData, AkeyUpdate, Conflict, KeyUpdate, Pool, Punch, ScrubCounters, ScrubRate, Update, Value,
+    AkeyData, AkeyUpdate, Conflict, KeyUpdate, Pool, Punch, ScrubCounters, ScrubPosition, ScrubRate, Update,
+    Value,
 };
 use daos_xstream::{Clock, Env, IoBuffer};
 use daos_xstream_sim::{Config, Simulation};
@@ -156,4 +157,35 @@ fn damaged_values_are_read_at_the_same_rate() {
         assert!(took >= least, "{took} ns, not {least}");
     });
     ended.expect("the run ends");
+}
+
+#[test]
+fn a_pass_goes_on_from_any_stored_position() {
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/format-2.image");
+    let files = image::unpack(&std::fs::read(path).expect("the image"));
+    pool::run(|env| async move {
+        image::write_files(&env, "pool", &files).await;
+        let pool = Pool::open(&env, "pool").await.expect("the pool");
+        let (rate, whole) = (ScrubRate { bytes_per_second: u64::MAX }, ScrubCounters::default());
+        let mut positions = Vec::new();
+        let note =
+            async |position: &ScrubPosition| positions.push((position.to_bytes(), whole.records.get()));
+        pool.scrub_from(ScrubPosition::default(), rate, &whole, |_| {}, note).await.expect("a pass");
+        assert!(positions.len() > 5, "{} slices", positions.len());
+        let containers = pool.containers();
+        for (bytes, before) in positions {
+            pool.set_bookmark("position", &bytes).await.expect("stored");
+            let bytes = pool.bookmark("position").await.expect("read").expect("it is there");
+            let (position, rest) = (ScrubPosition::from_bytes(&bytes), ScrubCounters::default());
+            let position = position.expect("a position");
+            pool.scrub_from(position, rate, &rest, |fault| panic!("{fault}"), async |_| {})
+                .await
+                .expect("a pass");
+            assert_eq!(before + rest.records.get(), whole.records.get());
+            assert!(ScrubPosition::from_bytes(&bytes[..bytes.len() - 1]).is_none());
+        }
+        assert_eq!(pool.containers(), containers, "bookmarks are not listed");
+        assert_eq!(pool.bookmark("another").await, Ok(None));
+        assert!(pool.verify().await.expect("verified").is_sound());
+    });
 }

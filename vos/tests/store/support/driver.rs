@@ -6,8 +6,8 @@ use daos_types::{
     Checksum, Cookie, Epoch, EpochRange, KeyOrder, ObjectClass, ObjectId, ObjectType, Writer, WriterKind,
 };
 use daos_vos::{
-    AkeyData, AkeyUpdate, Anchor, Checksums, Conflict, Container, Data, EndSearch, Error, ExtentData,
-    ExtentUpdate, FetchRequest, Fetched, KeyUpdate, Punch, Update, Value,
+    AkeyData, AkeyUpdate, Anchor, BlockRef, Checksums, Conflict, Container, Data, EndSearch, Error,
+    ExtentData, ExtentUpdate, FetchRequest, Fetched, KeyUpdate, Punch, Update, Value,
 };
 use daos_xstream::Env;
 
@@ -38,6 +38,13 @@ pub fn objects() -> Vec<ObjectId> {
 pub struct Readable {
     pub from: u64,
     pub snapshots: BTreeSet<u64>,
+}
+
+impl Readable {
+    /// All of them, up to one after the last that can have been written.
+    pub fn epochs(&self) -> impl Iterator<Item = u64> {
+        self.snapshots.iter().copied().chain(self.from..=self.from + EPOCHS + 1)
+    }
 }
 
 fn key(random: &mut Random, order: KeyOrder) -> Vec<u8> {
@@ -244,13 +251,47 @@ fn agrees<T: PartialEq>(real: &Answer<T>, wanted: &Answer<T>, readable: &Readabl
             if *one < *other && *other <= readable.from)
 }
 
-/// Compares everything at `epoch`; says what differs.
+/// Pieces on the block tier, and what they must hold.
+type Loads = Vec<(BlockRef, Vec<Answer<u8>>)>;
+
+/// Compares everything at `epoch`; says what differs. Nothing may lie on the block tier.
 pub fn compare<E: Env>(
     container: &Container<E>,
     reference: &Reference,
     readable: &Readable,
     epoch: u64,
 ) -> Result<(), String> {
+    let loads = compare_heap(container, reference, readable, epoch)?;
+    assert!(loads.is_empty(), "nothing was stored");
+    Ok(())
+}
+
+/// Compares everything at these epochs, also the extents that were gathered on the block tier.
+pub async fn compare_loading<E: Env>(
+    container: &Container<E>,
+    reference: &Reference,
+    readable: &Readable,
+    epochs: impl IntoIterator<Item = u64>,
+) -> Result<(), String> {
+    for epoch in epochs {
+        for (place, wanted) in compare_heap(container, reference, readable, epoch)? {
+            let loaded = container.pool().load(&place).await.map_err(|error| error.to_string())?;
+            if !loaded.as_slice().iter().map(|byte| Answer::Value(*byte)).eq(wanted) {
+                return Err(format!("at {epoch}: {place:?} has other bytes"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Compares what the heap has at `epoch`. Gives what is left to compare.
+fn compare_heap<E: Env>(
+    container: &Container<E>,
+    reference: &Reference,
+    readable: &Readable,
+    epoch: u64,
+) -> Result<Loads, String> {
+    let mut loads = Loads::new();
     let ids = objects();
     let mut visible: BTreeSet<Name> = BTreeSet::new();
     let at = Epoch(epoch);
@@ -290,7 +331,10 @@ pub fn compare<E: Env>(
                 let real = match &piece.content {
                     Fetched::Value(data) => match &data.data {
                         Data::Inline(bytes) => Answer::Value(bytes[(offset - piece.range.start) as usize]),
-                        Data::Stored(_) => panic!("nothing was stored"),
+                        Data::Stored(place) => {
+                            let wanted = &wanted[piece.range.start as usize..piece.range.end as usize];
+                            return loads.push((place.clone(), wanted.to_vec()));
+                        }
                     },
                     Fetched::Punched(at) => Answer::Punched(at.0),
                     Fetched::Miss => Answer::Miss,
@@ -319,7 +363,7 @@ pub fn compare<E: Env>(
             visible.insert(name.clone());
         }
     }
-    compare_lists(container, &visible, at)
+    compare_lists(container, &visible, at).map(|()| loads)
 }
 
 /// Compares what is listed with what is visible.
@@ -388,7 +432,7 @@ pub fn compare_all<E: Env>(
     reference: &Reference,
     readable: &Readable,
 ) -> Result<(), String> {
-    for epoch in readable.snapshots.iter().copied().chain(readable.from..=readable.from + EPOCHS + 1) {
+    for epoch in readable.epochs() {
         compare(container, reference, readable, epoch)?;
     }
     Ok(())
