@@ -14,13 +14,16 @@ use daos_xstream::{Bug, Clock, Env, Rng};
 use daos_xstream_sim::SimEnv;
 use uuid::Uuid;
 
-use crate::{cluster::Shared, violation::Rule};
+use crate::{cluster::Shared, hits::Hit, violation::Rule};
 
 /// Longest pause between two aggregations of a target.
 const PAUSE_US_MAX: u64 = 200_000;
 
 /// Changes of a slice, at most: a history of the simulator would fit into one.
 const SLICE_CHANGES_MAX: u64 = 8;
+
+/// Runs of small extents move to the block tier from this length on: the arrays of the simulator are short.
+const GATHER_BYTES_MIN: u64 = 512;
 
 /// What all targets share.
 #[derive(Default)]
@@ -47,10 +50,15 @@ pub async fn live(env: SimEnv, shared: Weak<Shared>) {
         let Some((uuid, range)) = choose(&env, &shared) else { continue };
         let Some(Ok(pool)) = shared.aggregation.pool.get().map(|pool| target.vpool(pool)) else { continue };
         pool.set_slice_changes(1 + (env.rng().next_u64() % SLICE_CHANGES_MAX) as usize);
+        pool.set_gather_bytes_min(GATHER_BYTES_MIN);
         let result = match pool.container_open(uuid) {
             Ok(container) => container.aggregate(range).await.map(drop),
             Err(error) => Err(error),
         };
+        // The target gathers too, but only once in a second.
+        if env.rng().next_u64().is_multiple_of(2) && pool.gather().await.is_ok_and(|bytes| bytes > 0) {
+            shared.hit(Hit::Gathered);
+        }
         let model = &mut *shared.model.borrow_mut();
         match result {
             Ok(()) => shared.aggregation.done.set(shared.aggregation.done.get() + 1),

@@ -57,11 +57,13 @@ pub enum Hit {
     QuotaReached,
     /// Other engines got what lost ones had.
     RepairedElsewhere,
+    /// Small extents moved from the heap to the block tier.
+    Gathered,
 }
 
 impl Hit {
     /// All of them, with their names.
-    pub const ALL: [(Self, &str); 26] = [
+    pub const ALL: [(Self, &str); 27] = [
         (Self::EngineWithoutPower, "engine without power"),
         (Self::EngineKilled, "engine killed"),
         (Self::CrashBetweenSlices, "engine crashed between slices"),
@@ -88,6 +90,7 @@ impl Hit {
         (Self::ShardSplit, "shard split"),
         (Self::QuotaReached, "quota reached"),
         (Self::RepairedElsewhere, "repaired elsewhere"),
+        (Self::Gathered, "extents gathered"),
     ];
 }
 

@@ -35,9 +35,9 @@ const CONTAINER: Uuid = Uuid::from_u128(0xda05_0000_0000_0000_0000_0000_0000_000
 /// What a record takes beside its key and value: a header, a checksum and places in trees.
 const RECORD_BYTES: usize = 512;
 
-/// Whether this is the container that no client may reach, by whatever name.
+/// Whether this is a container that no client may reach, by whatever name.
 pub fn is_reserved(container: Uuid) -> bool {
-    container == CONTAINER
+    container == CONTAINER || container == daos_vos::BOOKMARKS
 }
 
 /// Which table a record is in.

@@ -8,6 +8,7 @@
 //!   room. Later it lets history grow again.
 //! * Who finds no space waits for passes. He hears "no space" once one has given back all that was history when he began
 //!   to wait.
+//! * Small extents leave the heap in a task of their own. So no pass waits for their writes.
 
 use std::{
     cell::{Cell, RefCell},
@@ -17,7 +18,7 @@ use std::{
 };
 
 use daos_types::{Epoch, EpochRange};
-use daos_vos::{Error, Pool};
+use daos_vos::{Error, Pool, Usage};
 use daos_xstream::{Clock, Env, Spawn, race, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
@@ -32,6 +33,8 @@ use crate::{
 const PERIOD: Duration = Duration::from_secs(5);
 /// The same while space is short, or is running out.
 const PERIOD_SHORT: Duration = Duration::from_millis(100);
+/// From one round of gathering to the next.
+const GATHER_PERIOD: Duration = Duration::from_secs(1);
 /// From one attempt of a writer to the next, while there is no space and no history.
 const REST: Duration = Duration::from_millis(TICK_MS / 4);
 /// Space is short while less than this part of it is free.
@@ -97,6 +100,16 @@ impl Room {
         }
     }
 
+    /// That of a pool: of the space that its tiers share, or of the tier with the least room.
+    fn of_pool(usage: &Usage) -> Self {
+        let arena = Self::of(usage.arena_bytes, usage.arena_bytes_free);
+        match usage {
+            Usage { shared_bytes: 0, block_bytes: 0, .. } => arena,
+            Usage { shared_bytes: 0, .. } => arena.and(Self::of(usage.block_bytes, usage.block_bytes_free)),
+            _ => Self::of(usage.shared_bytes, usage.arena_bytes_free),
+        }
+    }
+
     /// The lesser of two.
     fn and(self, other: Self) -> Self {
         match (self, other) {
@@ -153,6 +166,8 @@ pub struct AgingUsage {
     pub aggregations: u64,
     /// Passes that an error cut short.
     pub failures: u64,
+    /// Bytes of small extents that have moved from the heap to the block tier.
+    pub gathered_bytes: u64,
 }
 
 /// The aging of one target.
@@ -297,6 +312,22 @@ pub(super) async fn run<E: Env>(env: E, target: Rc<Target<E>>) {
     }
 }
 
+/// Moves the small extents that aggregation has kept to the block tier, for ever.
+pub(super) async fn gather<E: Env>(env: E, target: Rc<Target<E>>) {
+    loop {
+        env.clock().sleep_until(env.clock().now() + GATHER_PERIOD).await;
+        for pool in target.pools().into_iter().filter(|_| target.is_in_service()) {
+            match target.aging.visit.of(&target, pool, async |vpool| vpool.gather().await).await {
+                None => {}
+                Some(Ok(bytes)) => target.aging.count(|usage| usage.gathered_bytes += bytes),
+                Some(Err(error)) => {
+                    tracing::debug!(%pool, target = env.core().0, %error, "small extents stay in the heap for now");
+                }
+            }
+        }
+    }
+}
+
 /// Gives back what may go of one pool. Returns how much room there is then.
 async fn pass<E: Env>(
     env: &E,
@@ -305,11 +336,11 @@ async fn pass<E: Env>(
     history: &History,
 ) -> Result<Room, Refusal> {
     let begun = target.epoch_now()?;
-    let room_before = room_of(vpool)?;
+    let room_before = room_of(vpool).await?;
     let wanted = if history.waiting.get() > 0 { Room::Short } else { room_before };
     let keep_ms_max = next_bound(history.keep_ms_max.get(), wanted);
     history.keep_ms_max.set(keep_ms_max);
-    for container in vpool.containers()? {
+    for container in vpool.paged(|| vpool.containers()).await? {
         if env.scheduler().should_yield() {
             env.scheduler().yield_now().await;
         }
@@ -325,11 +356,12 @@ async fn pass<E: Env>(
     }
     // What was freed on the block tier can be used again once that is on media.
     let _ = vpool.flush().await?;
+    vpool.give_back().await?;
     if keep_ms_max == 0 {
         // What is younger than two ticks stays in any case.
         history.exhausted.set(Epoch(begun.0.saturating_sub(3 * TICK_MS)));
     }
-    room_of(vpool)
+    room_of(vpool).await
 }
 
 async fn age<E: Env>(
@@ -338,8 +370,8 @@ async fn age<E: Env>(
     history: &History,
     keep_ms_max: u64,
 ) -> Result<(), Refusal> {
-    let store = vpool.container_open(container)?;
-    let newest = store.newest()?;
+    let store = vpool.paged(|| vpool.container_open(container)).await?;
+    let newest = vpool.paged(|| store.newest()).await?;
     if newest == Epoch::ZERO || history.done.borrow().get(&container) == Some(&newest) {
         return Ok(());
     }
@@ -374,13 +406,8 @@ async fn age<E: Env>(
 }
 
 /// How much room a pool has.
-fn room_of<E: Env>(vpool: &Pool<E>) -> Result<Room, Refusal> {
-    let usage = vpool.usage()?;
-    let mut room = Room::of(usage.arena_bytes, usage.arena_bytes_free);
-    if usage.block_bytes > 0 {
-        room = room.and(Room::of(usage.block_bytes, usage.block_bytes_free));
-    }
-    Ok(room)
+async fn room_of<E: Env>(vpool: &Pool<E>) -> Result<Room, Refusal> {
+    Ok(Room::of_pool(&vpool.paged(|| vpool.usage()).await?))
 }
 
 #[cfg(test)]
@@ -414,5 +441,19 @@ mod tests {
         assert_eq!(plenty.and(enough), Room::Enough);
         assert_eq!(enough.and(short), Room::Short);
         assert_eq!(plenty.and(plenty), Room::Plenty);
+    }
+
+    #[test]
+    fn tiers_that_share_their_space_count_as_one() {
+        let (arena_bytes_free, block_bytes_free) = (300, 300);
+        let apart = Usage {
+            arena_bytes: 8000,
+            arena_bytes_free,
+            block_bytes: 800,
+            block_bytes_free,
+            ..Usage::default()
+        };
+        assert_eq!(Room::of_pool(&apart), Room::Short);
+        assert_eq!(Room::of_pool(&Usage { shared_bytes: 1000, ..apart }), Room::Plenty);
     }
 }

@@ -147,6 +147,8 @@ pub struct TargetUsage {
     pub scrub: ScrubUsage,
     /// What aggregation has done.
     pub aging: AgingUsage,
+    /// Walks over a container that have counted its history.
+    pub censuses: u64,
 }
 
 /// The target of one xstream.
@@ -437,7 +439,7 @@ impl<E: Env> Target<E> {
                 pool.history.give_up();
                 self.scrubber.let_go(uuid).await;
                 self.aging.let_go(uuid).await;
-                self.counting.let_go(uuid).await;
+                self.counting.visit.let_go(uuid).await;
                 if let Some(tended) = pool.tended {
                     tended.end().await;
                 }
@@ -536,6 +538,7 @@ impl<E: Env> Target<E> {
         usage.log = self.past_logs.get();
         usage.scrub = self.scrubber.usage();
         usage.aging = self.aging.usage();
+        usage.censuses = self.counting.censuses.get();
         for pool in pools.values() {
             let log = pool.vpool.log_usage();
             usage.log = with_counts(usage.log, &log);
@@ -638,6 +641,7 @@ pub fn start_background<E: Env>(env: &E, target: &Rc<Target<E>>, scrub: Option<S
     }
     env.scheduler().spawn(Class::Background, "write uses", users::run(env.clone(), target.clone()));
     env.scheduler().spawn(Class::Background, "age history", aging::run(env.clone(), target.clone()));
+    env.scheduler().spawn(Class::Background, "gather extents", aging::gather(env.clone(), target.clone()));
     env.scheduler().spawn(Class::Background, "count history", accounts::run(env.clone(), target.clone()));
 }
 

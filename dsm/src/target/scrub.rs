@@ -4,11 +4,17 @@
 //!
 //! * One pool at a time, so the rate is that of the target, however many pools there are.
 //! * What is right in memory or in a copy is written anew. Other damage is counted and told; reads of it fail, scrubbed or not.
+//! * A restart neither begins a pass nor ends one. It repeats the last seconds of a pass that was under way.
 
-use std::{cell::Cell, rc::Rc, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    time::Duration,
+};
 
-use daos_vos::{Fault, Pool, ScrubCounters, ScrubRate};
-use daos_xstream::{Clock, Env, Time, WallTime, race, sync::Notify};
+use daos_vos::{Fault, Pool, ScrubCounters, ScrubPosition, ScrubRate};
+use daos_xstream::{Bug, Clock, Env, Time, WallTime, race, sync::Notify};
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Target, visit::Visit};
@@ -17,11 +23,17 @@ use super::{Target, visit::Visit};
 const FAULTS_LOGGED: u64 = 20;
 /// How soon a pass that media cut short is begun again, if the period is not shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
+/// The bookmark with a pool's [`Progress`].
+const BOOKMARK: &str = "scrub";
+/// How often the position of a pass is stored.
+const STORE_INTERVAL: Duration = Duration::from_secs(10);
+/// A longer position is not stored: it has very long keys. A later one is.
+const POSITION_BYTES_MAX: usize = 16 << 10;
 
 /// When and how fast targets are scrubbed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrubConfig {
-    /// From the beginning of a pass over a pool to that of the next. The first begins when the pool is opened.
+    /// From the beginning of a pass over a pool to that of the next. The first begins when the pool is made.
     pub period: Duration,
     /// How fast one target is read.
     pub rate: ScrubRate,
@@ -34,6 +46,42 @@ impl Default for ScrubConfig {
     }
 }
 
+/// What the scrubber stores in a pool. Times are those of the wall clock, in nanoseconds.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Progress {
+    /// When the newest pass began.
+    began: u64,
+    /// Where it stands, and how many faults it has found so far. `None`: it has ended.
+    under_way: Option<(Vec<u8>, u64)>,
+    /// When the last whole pass ended; 0 if none has.
+    last_end: u64,
+    /// How long it took.
+    last_took: u64,
+    /// What it found.
+    last_faults: u64,
+}
+
+impl Progress {
+    /// That of a pool. `None`: there is none, or it cannot be read; then a pass is due.
+    async fn load<E: Env>(vpool: &Pool<E>) -> Option<Self> {
+        let bytes = vpool.bookmark(BOOKMARK).await.ok()??;
+        postcard::from_bytes(&bytes).ok().filter(|_| !vpool.env().planted(Bug::ForgottenScrub))
+    }
+
+    /// A pool that cannot be written is scrubbed all the same.
+    async fn store<E: Env>(&self, vpool: &Pool<E>) {
+        let bytes = postcard::to_stdvec(self).expect("plain numbers");
+        if let Err(error) = vpool.set_bookmark(BOOKMARK, &bytes).await {
+            tracing::debug!(pool = %vpool.uuid(), %error, "the position of the scrubber was not stored");
+        }
+    }
+
+    /// The time since the newest pass began.
+    fn age(&self, now: WallTime) -> Duration {
+        Duration::from_nanos(now.0.saturating_sub(self.began))
+    }
+}
+
 /// What the scrubber knows of a pool.
 #[derive(Debug)]
 pub(super) struct Health {
@@ -41,12 +89,14 @@ pub(super) struct Health {
     due: Cell<Time>,
     /// Faults that the last pass found; while the next one is under way, that one if it has found more.
     faults: Cell<u64>,
+    /// `None` until the stored progress has been read.
+    progress: RefCell<Option<Progress>>,
 }
 
 impl Health {
     /// Of a pool that has just been opened.
     pub fn unknown(now: Time) -> Rc<Self> {
-        Rc::new(Self { due: Cell::new(now), faults: Cell::new(0) })
+        Rc::new(Self { due: Cell::new(now), faults: Cell::new(0), progress: RefCell::default() })
     }
 
     /// When the next pass begins.
@@ -128,13 +178,42 @@ pub(super) async fn run<E: Env>(env: E, target: Rc<Target<E>>, config: ScrubConf
     }
 }
 
-/// Scrubs one pool, unless it is closed meanwhile.
+/// Reads what the scrubber has stored in a pool that has just been opened.
+async fn recall<E: Env>(target: &Target<E>, pool: Uuid, health: &Health, period: Duration) {
+    let (scrubber, clock) = (&target.scrubber, target.env.clock());
+    let stored = scrubber.visit.of(target, pool, Progress::load).await.flatten();
+    health.progress.replace(Some(stored.clone().unwrap_or_default()));
+    let Some(progress) = stored else { return };
+    match progress.under_way {
+        Some((_, found)) => health.faults.set(progress.last_faults.max(found)),
+        None => {
+            health.faults.set(progress.last_faults);
+            health.due.set(clock.now() + period.saturating_sub(progress.age(clock.wall())));
+        }
+    }
+    if progress.last_end > scrubber.last.get().last_pass_end.0 {
+        let (last_pass, last_pass_end) =
+            (Duration::from_nanos(progress.last_took), WallTime(progress.last_end));
+        scrubber.last.set(ScrubUsage { last_pass, last_pass_end, ..scrubber.last.get() });
+    }
+}
+
+/// Scrubs one pool, or the rest of it, unless it is closed meanwhile.
 async fn pass<E: Env>(env: &E, target: &Rc<Target<E>>, pool: Uuid, config: ScrubConfig) {
-    let scrubber = &target.scrubber;
+    let (scrubber, clock) = (&target.scrubber, env.clock());
     let Some(health) = target.health_of(pool) else { return };
-    let began = env.clock().now();
-    health.due.set(began + config.period);
-    let found = Cell::new(0);
+    let Some(mut progress) = health.progress.take() else {
+        return recall(target, pool, &health, config.period).await;
+    };
+    let resumed = progress.under_way.take();
+    let resumed = resumed.and_then(|(position, found)| Some((ScrubPosition::from_bytes(&position)?, found)));
+    if resumed.is_none() {
+        progress.began = clock.wall().0;
+    }
+    let (began, earlier) = (clock.now(), progress.age(clock.wall()));
+    health.due.set(began + config.period.saturating_sub(earlier));
+    let (position, found) = resumed.unwrap_or_default();
+    let found = Cell::new(found);
     let tell = |fault: &Fault| {
         found.set(found.get() + 1);
         health.faults.set(health.faults.get().max(found.get()));
@@ -149,7 +228,20 @@ async fn pass<E: Env>(env: &E, target: &Rc<Target<E>>, pool: Uuid, config: Scrub
         }
     };
     let renewed = scrubber.counters.renewed.get();
-    let work = async |vpool: &Pool<E>| vpool.scrub(config.rate, &scrubber.counters, tell).await;
+    let work = async |vpool: &Pool<E>| {
+        let mut stored = began;
+        let store = async |position: &ScrubPosition| {
+            if clock.now().since(stored) < STORE_INTERVAL {
+                return;
+            }
+            let position = position.to_bytes();
+            if position.len() <= POSITION_BYTES_MAX {
+                Progress { under_way: Some((position, found.get())), ..progress }.store(vpool).await;
+                stored = clock.now();
+            }
+        };
+        vpool.scrub_from(position, config.rate, &scrubber.counters, tell, store).await
+    };
     let outcome = scrubber.visit.of(target, pool, work).await;
     let renewed = scrubber.counters.renewed.get() - renewed;
     if renewed > 0 {
@@ -159,7 +251,7 @@ async fn pass<E: Env>(env: &E, target: &Rc<Target<E>>, pool: Uuid, config: Scrub
         None => {}
         Some(Ok(())) => {
             health.faults.set(found.get());
-            let (last_pass, last_pass_end) = (env.clock().now().since(began), env.clock().wall());
+            let (last_pass, last_pass_end) = (earlier + clock.now().since(began), clock.wall());
             scrubber.last.set(ScrubUsage { last_pass, last_pass_end, ..scrubber.last.get() });
             match found.get() {
                 0 => tracing::debug!(%pool, target = env.core().0, ?last_pass, "scrubbed: no damage"),
@@ -167,6 +259,9 @@ async fn pass<E: Env>(env: &E, target: &Rc<Target<E>>, pool: Uuid, config: Scrub
                     tracing::error!(%pool, target = env.core().0, faults, ?last_pass, "scrubbed: damage");
                 }
             }
+            let (last_end, last_took) = (last_pass_end.0, last_pass.as_nanos() as u64);
+            progress = Progress { last_end, last_took, last_faults: found.get(), ..progress };
+            scrubber.visit.of(target, pool, async |vpool| progress.store(vpool).await).await;
         }
         Some(Err(error)) => {
             let last = scrubber.last.get();
@@ -175,4 +270,5 @@ async fn pass<E: Env>(env: &E, target: &Rc<Target<E>>, pool: Uuid, config: Scrub
             tracing::warn!(%pool, target = env.core().0, %error, "scrubbing was cut short; it will be tried again");
         }
     }
+    health.progress.replace(Some(progress));
 }

@@ -2,6 +2,7 @@
 #![cfg(feature = "service")]
 
 mod access;
+mod background;
 mod caching;
 mod common;
 mod destroy;

@@ -10,7 +10,7 @@ use daos_dsm::{
 };
 use daos_types::Epoch;
 use daos_vos::ScrubRate;
-use daos_xstream::{Clock, Env, WallTime};
+use daos_xstream::{Bug, Clock, Env, WallTime};
 use daos_xstream_sim::{Config, Loss, SimEnv, Simulation};
 
 const TARGETS: u32 = 2;
@@ -52,6 +52,13 @@ fn scrubbed(cluster: &Cluster, target: u32) -> ScrubUsage {
     target.map(|target| target.usage().scrub).unwrap_or_default()
 }
 
+/// Starts an engine that was killed, when the next pass is due.
+fn start_when_due(cluster: &Cluster) {
+    cluster.sim.run_for(PERIOD).expect("it runs");
+    cluster.engine.restart();
+    cluster.start();
+}
+
 /// A byte of a value changed on a disk that stood still, and nobody was to know before the value was read.
 #[test]
 fn damage_is_found_while_others_are_served() {
@@ -66,8 +73,7 @@ fn damage_is_found_while_others_are_served() {
         let (blocks, _) = files.iter().find(|(path, _)| path.ends_with("/1/blocks")).expect("a block tier");
         let byte = disk.written_byte(blocks, 1).expect("something written");
         assert!(disk.flip_bit(blocks, byte * 8));
-        cluster.engine.restart();
-        cluster.start();
+        start_when_due(&cluster);
         // Everything else is read meanwhile, over and over.
         let engine = cluster.engine.env(1);
         let (refused, rounds) = cluster.run(&client, move |client| async move {
@@ -126,8 +132,7 @@ fn one_sector_is_a_fault_and_a_whole_device_is_another_matter() {
     let files = disk.files();
     let (blocks, _) = files.iter().find(|(path, _)| path.ends_with("/1/blocks")).expect("a block tier");
     assert!(disk.break_sector(blocks, disk.written_byte(blocks, 1).expect("something written")));
-    cluster.engine.restart();
-    cluster.start();
+    start_when_due(&cluster);
     cluster.sim.run_for(Duration::from_secs(20)).expect("it runs");
     let found = scrubbed(&cluster, 1);
     assert_eq!(
@@ -160,7 +165,8 @@ fn the_rate_is_kept_and_used() {
     let cluster = cluster(1, RATE);
     let client = cluster.client();
     cluster.run(&client, |client| async move { fill(&client).await });
-    cluster.restart(Loss::Process);
+    cluster.engine.kill(Loss::Process);
+    start_when_due(&cluster);
     let mut seen = vec![0];
     while scrubbed(&cluster, 0).passes == 0 {
         cluster.sim.run_for(STEP).expect("it runs");
@@ -192,7 +198,8 @@ fn a_pass_is_given_up_when_its_pool_goes() {
         let client = cluster.client();
         cluster.run(&client, |client| async move { fill(&client).await });
         // The pass that began when the pool was empty is over.
-        cluster.restart(Loss::Process);
+        cluster.engine.kill(Loss::Process);
+        start_when_due(&cluster);
         cluster.sim.run_for(Duration::from_secs(60)).expect("it runs");
         let took = cluster.run(&client, |client| async move {
             let env = client.caller.env().clone();
@@ -220,4 +227,39 @@ fn a_pass_is_given_up_when_its_pool_goes() {
             closed.expect("it ends").expect("closed cleanly");
         }
     }
+}
+
+#[test]
+fn a_restart_neither_begins_a_pass_nor_gives_one_up() {
+    let holds = |bug: Option<Bug>| {
+        // A pass takes five minutes.
+        let cluster = cluster(5, RATE / 100);
+        bug.into_iter().for_each(|bug| cluster.sim.plant(bug));
+        let wait = |seconds| cluster.sim.run_for(Duration::from_secs(seconds)).expect("it runs");
+        cluster.run(&cluster.client(), |client| async move { fill(&client).await });
+        wait(600);
+        cluster.engine.kill(Loss::Process);
+        let disk = cluster.engine.disk();
+        let files = disk.files();
+        let (blocks, _) = files.iter().find(|(path, _)| path.ends_with("/1/blocks")).expect("a block tier");
+        assert!(disk.flip_bit(blocks, disk.written_byte(blocks, 1).expect("something written") * 8));
+        start_when_due(&cluster);
+        wait(200);
+        let first = scrubbed(&cluster, 1);
+        cluster.restart(Loss::Power);
+        wait(1000);
+        let rest = scrubbed(&cluster, 1);
+        assert_eq!((first.passes, rest.passes, rest.damaged_pools), (0, 1, 1), "{first:?}, then {rest:?}");
+        let records = first.records + rest.records;
+        let is_resumed = (u64::from(VALUES)..=u64::from(VALUES) + 4).contains(&records);
+        // The result of that pass is known after the next restart, and the next pass comes a period after its beginning.
+        cluster.restart(Loss::Power);
+        wait(PERIOD.as_secs() - 1300);
+        let early = scrubbed(&cluster, 1);
+        let is_remembered =
+            (early.records, early.damaged_pools, early.last_pass_end) == (0, 1, rest.last_pass_end);
+        wait(200);
+        (is_resumed, is_remembered && scrubbed(&cluster, 1).records > 0)
+    };
+    assert_eq!((holds(None), holds(Some(Bug::ForgottenScrub))), ((true, true), (false, false)));
 }

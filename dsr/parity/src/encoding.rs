@@ -110,13 +110,18 @@ impl<E: Env> Tier<E> {
         if some.is_empty() && !is_thorough {
             return Ok(());
         }
-        for uuid in self.vpool.containers()? {
-            let (container, mut named, mut last) =
-                (self.vpool.container_open(uuid)?, some.iter().copied(), None);
+        let vpool = &self.vpool;
+        for uuid in vpool.paged(|| vpool.containers()).await? {
+            let container = vpool.paged(|| vpool.container_open(uuid)).await?;
+            let (mut named, mut last) = (some.iter().copied(), None);
             loop {
                 self.site.give_way().await;
                 last = match is_thorough {
-                    true => container.next_array(last, |class| Code::of(class).is_some())?,
+                    true => {
+                        vpool
+                            .paged_cold(|| container.next_array(last, |class| Code::of(class).is_some()))
+                            .await?
+                    }
                     false => named.next(),
                 };
                 let Some(array) = last else { break };
@@ -137,7 +142,7 @@ impl<E: Env> Tier<E> {
     ) -> Result<(), Refusal> {
         let code = Code::of(array.class()).expect("no others are noted");
         let (is_large, is_possible) = (
-            container.recorded_end(array)? >= array.threshold().bytes(),
+            self.vpool.paged_cold(|| container.recorded_end(array)).await? >= array.threshold().bytes(),
             self.site.holders().suffice_for(code),
         );
         self.backlog.lacks_engines.update(|lacks| lacks || (is_large && !is_possible));
@@ -153,7 +158,13 @@ impl<E: Env> Tier<E> {
             let mut batch = Vec::new();
             while !anchor.is_at_end && lengths(&batch).iter().sum::<u64>() < BATCH_BYTES {
                 self.site.give_way().await;
-                batch.extend(container.movable(array, &mut anchor, BATCH_BYTES, is_misplaced)?);
+                let list = || {
+                    let mut next = anchor;
+                    container.movable(array, &mut next, BATCH_BYTES, is_misplaced).map(|found| (found, next))
+                };
+                let (found, next) = self.vpool.paged_cold(list).await?;
+                batch.extend(found);
+                anchor = next;
             }
             Ok::<_, Error>((batch, anchor))
         };
@@ -208,8 +219,9 @@ impl<E: Env> Tier<E> {
     }
 
     async fn move_near(&self, container: &Container<E>, batch: &[Movable]) -> Result<(), Refusal> {
-        let usage = self.vpool.usage()?;
-        if usage.block_bytes_free < usage.block_bytes / SPARED_PART {
+        let usage = self.vpool.paged(|| self.vpool.usage()).await?;
+        let bytes = if usage.shared_bytes > 0 { usage.shared_bytes } else { usage.block_bytes };
+        if usage.block_bytes_free < bytes / SPARED_PART {
             return Err(Status::NO_SPACE.into());
         }
         for extent in batch {

@@ -113,7 +113,7 @@ impl<E: Env> Tier<E> {
     /// Changes the store, as soon as its log has room.
     pub async fn logged<T>(&self, change: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
         loop {
-            match change() {
+            match self.vpool.paged(&change).await {
                 Err(Error::LogFull) => self.vpool.log_space().await?,
                 done => return done,
             }
@@ -255,6 +255,12 @@ impl<E: Env> FarTier for Tier<E> {
             }
             far
         })
+    }
+
+    fn note_gathered(&self, object: ObjectId) {
+        if object.object_type() == ObjectType::Array && Code::of(object.class()).is_some() {
+            self.backlog.note(object, self.site.now());
+        }
     }
 
     fn promised_bytes(&self) -> u64 {

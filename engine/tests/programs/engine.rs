@@ -91,7 +91,8 @@ pub fn program(name: &str) -> Command {
 pub struct Engine {
     folder: TempDir,
     process: Option<Child>,
-    arguments: Vec<String>,
+    /// Those of the next start.
+    pub arguments: Vec<String>,
     /// Where it logs to instead of its file.
     stderr: Option<File>,
 }

@@ -20,7 +20,8 @@ fn blocks(engine: &Engine) -> PathBuf {
 }
 
 pub fn damage() {
-    let mut engine = Engine::start();
+    // A pool that was never scrubbed is due at once.
+    let mut engine = Engine::start_with(&["--size", "1GiB", "--scrub=off"]);
     engine.make("256MiB");
     let client = engine.client(FabricChoice::Local);
     let id = client.block_on(async {
@@ -45,6 +46,7 @@ pub fn damage() {
     content[byte] ^= 0x10;
     fs::write(&path, &content).expect("written");
 
+    engine.arguments.retain(|argument| argument != "--scrub=off");
     engine.start_again();
     let metrics = Metrics::of(&engine);
     let client = engine.client(FabricChoice::Local);

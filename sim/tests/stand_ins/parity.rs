@@ -141,6 +141,16 @@ impl Coded {
     }
 }
 
+#[test]
+fn a_file_of_small_appends_gets_parity() {
+    let mut coded = Coded::new(0, 3, 1, "EC_2P1GX");
+    coded.write(0..4 * MIB, 2000).expect("written");
+    let encoded = coded.after(30).bytes;
+    assert!(encoded > 3 << 20, "only {encoded} bytes are encoded");
+    coded.lose_disk(2);
+    coded.read().expect("read");
+}
+
 /// Staged cells did not count against the pool before their update. So each of them found the same last room.
 #[test]
 fn staged_cells_do_not_overfill_a_pool() {
