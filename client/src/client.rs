@@ -13,6 +13,7 @@ use daos_dsm::{
             PropertiesSet, StorageReply,
         },
         members::{Event as SystemEvent, Members, Rebuild},
+        sizes::{PoolSize, TargetCache, Tiers},
         users::UserEntry,
     },
 };
@@ -180,6 +181,22 @@ impl<E: Env> Client<E> {
     /// go where there is room.
     pub async fn pool_extend(&self, pool: &str, ranks: &[u32]) -> Result<PoolEntry, DaosError> {
         Ok(self.service.pool_extend(name(pool)?, ranks.to_vec()).await?)
+    }
+
+    /// Makes a pool larger while it serves, on the targets that it has. Its tiers share one space from then on, also if the size
+    /// stays. A smaller size is refused. An engine that is away grows its shares when it returns.
+    pub async fn pool_resize(&self, pool: &str, size: PoolSize) -> Result<PoolEntry, DaosError> {
+        Ok(self.service.pool_resize(name(pool)?, size).await?)
+    }
+
+    /// How a pool divides its space between the tiers. For administrators, and for users who may read the pool.
+    pub async fn pool_tiers(&self, pool: &str) -> Result<Tiers, DaosError> {
+        Ok(self.service.pool_tiers(name(pool)?).await?)
+    }
+
+    /// Budget, resident bytes and misses of each target's page cache, for administrators. Targets that do not answer are left out.
+    pub async fn cache_query(&self) -> Result<Vec<TargetCache>, DaosError> {
+        Ok(self.service.cache_query().await?)
     }
 
     /// The engine's pools.
@@ -376,6 +393,11 @@ impl<E: Env> Pool<E> {
     /// State, access and, if asked for, the space of every target.
     pub async fn query(&self, space: bool) -> Result<PoolQueryReply, DaosError> {
         Ok(self.handle.query(space).await?)
+    }
+
+    /// How the pool divides its space between the tiers.
+    pub async fn tiers(&self) -> Result<Tiers, DaosError> {
+        Ok(self.client.service.pool_tiers(Name::Uuid(self.handle.pool())).await?)
     }
 
     /// The pool's containers.

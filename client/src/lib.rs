@@ -66,6 +66,7 @@ pub use daos_dsm::{
             CopyEntry, Drain, Event as SystemEvent, MemberEntry, MemberState, Members, Rebuild, ReplicaState,
             Room,
         },
+        sizes::{PoolSize, TargetCache, Tiers},
         users::UserEntry,
     },
 };

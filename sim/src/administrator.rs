@@ -1,4 +1,4 @@
-//! An administrator who has storages move while all else goes on: the pool grows, engines are drained, rebuilds are stopped.
+//! An administrator who has storages move while all else goes on: the pool grows or is resized, engines are drained, rebuilds are stopped.
 //!
 //! # Invariant
 //!
@@ -6,7 +6,14 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-use daos_dsm::{client::DsmError, rpc::members::Rebuild};
+use daos_dsm::{
+    client::DsmError,
+    rpc::{
+        control::{Name, PoolEntry},
+        members::Rebuild,
+        sizes::PoolSize,
+    },
+};
 use daos_xstream::{Clock, Env, Rng};
 use daos_xstream_sim::{SimEnv, Stopped};
 
@@ -18,6 +25,8 @@ use crate::{
 
 const PAUSE: Duration = Duration::from_millis(100);
 const STOPPED_MS_MAX: u64 = 5000;
+/// Most MiB that a target gains in one resize.
+const RESIZE_MIB_MAX: u64 = 16;
 
 /// What he is at.
 #[derive(Default)]
@@ -65,9 +74,25 @@ async fn insist(env: &SimEnv, shared: &Shared, wish: Rebuild) {
     }
 }
 
+/// Gives each target of the pool `more` bytes.
+async fn resize(env: &SimEnv, shared: &Shared, more: u64) -> Result<(), DsmError> {
+    let service = shared.service(env);
+    let pools = service.pool_list().await?;
+    let is_it = |pool: &&PoolEntry| pool.label.clone().map(Name::Label) == Some(pool_name());
+    let Some(pool) = pools.iter().find(is_it) else { return Ok(()) };
+    let bytes = pool.bytes + more * u64::from(pool.targets);
+    shared.log(|| format!("-- the pool is resized to {bytes} bytes"));
+    service.pool_resize(pool_name(), PoolSize::Bytes(bytes)).await?;
+    shared.hit(Hit::PoolResized);
+    Ok(())
+}
+
 async fn act(env: &SimEnv, shared: &Rc<Shared>) -> Result<(), DsmError> {
     let (service, plan) = (shared.service(env), &shared.plan);
     let below = |end: u64| env.rng().next_u64() % end;
+    if below(5) == 0 {
+        return resize(env, shared, (1 + below(RESIZE_MIB_MAX)) << 20).await;
+    }
     match below(if plan.copies > 0 { 7 } else { 2 }) {
         0 | 1 => {
             let rank = (plan.engines_at_first as u64 + below(2)).min(plan.engines as u64 - 1) as u32;

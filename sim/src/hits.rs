@@ -43,6 +43,8 @@ pub enum Hit {
     DisksLost,
     /// More engines took part in the pool.
     PoolGrown,
+    /// The pool was made larger on its targets.
+    PoolResized,
     /// An engine was drained.
     EngineDrained,
     /// The making of copies was stopped for a while.
@@ -83,6 +85,7 @@ impl Hit {
         (Self::DiskLost, "disk lost"),
         (Self::DisksLost, "second disk lost"),
         (Self::PoolGrown, "pool grown"),
+        (Self::PoolResized, "pool resized"),
         (Self::EngineDrained, "engine drained"),
         (Self::RebuildStopped, "rebuild stopped"),
         (Self::CellDamaged, "cell damaged"),
@@ -114,7 +117,7 @@ impl Hits {
         let happens = move |hit| match hit {
             Hit::SeveralEnginesCrashed | Hit::EngineCutOff | Hit::EngineFrozen => several,
             Hit::DiskHung | Hit::StorageTakenOver | Hit::DiskLost | Hit::DisksLost => several,
-            Hit::PoolGrown | Hit::EngineDrained | Hit::RebuildStopped => several,
+            Hit::PoolGrown | Hit::PoolResized | Hit::EngineDrained | Hit::RebuildStopped => several,
             Hit::CellDamaged | Hit::CellsLost | Hit::RepairedElsewhere => several,
             Hit::HeapDamaged => !several,
             Hit::CrashWhileDestroying => !several,

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use daos_xstream::{
     Address, Env,
-    rpc::{Call, Opcode},
+    rpc::{Call, Opcode, Status},
 };
 
 use super::{Caller, DsmError, PoolHandle, new_uuid};
@@ -21,6 +21,7 @@ use crate::{
             MembersRequest, Rebuild,
         },
         module, pool,
+        sizes::{CacheList, CacheQuery, PoolResize, PoolSize, TargetCache, Tiers},
         users::{UserAdd, UserEntry, UserList, UserRevoke, Users},
     },
 };
@@ -32,7 +33,7 @@ pub struct PoolSpec {
     pub label: Option<Label>,
     /// Bytes of all targets together.
     pub bytes: u64,
-    /// Of these, bytes for small data and metadata; `None` for a share that suits most uses.
+    /// Of these, bytes of a fixed memory tier, for small data and metadata; `None`: both tiers share one space.
     pub scm_bytes: Option<u64>,
     /// Whom it shall belong to; `None` for who asks.
     pub owner: Option<Identity>,
@@ -79,6 +80,40 @@ impl<E: Env> Service<E> {
     pub async fn pool_extend(&self, pool: Name, ranks: Vec<u32>) -> Result<PoolEntry, DsmError> {
         let request = PoolExtend { pool, identity: self.identity(), ranks };
         self.change_as(0, module::MANAGEMENT, management::POOL_EXTEND, &request).await
+    }
+
+    /// Makes a pool larger on the targets that it has. Its tiers share one space from then on.
+    pub async fn pool_resize(&self, pool: Name, size: PoolSize) -> Result<PoolEntry, DsmError> {
+        let request = PoolResize { pool, identity: self.identity(), size };
+        self.change_as(0, module::MANAGEMENT, management::POOL_RESIZE, &request).await
+    }
+
+    /// How a pool divides its space between the tiers.
+    pub async fn pool_tiers(&self, pool: Name) -> Result<Tiers, DsmError> {
+        let request = PoolLookup { pool, identity: self.identity() };
+        match self.call(module::MANAGEMENT, management::POOL_TIERS, &request).await {
+            // Engines of release 0.1.0 have no other kind.
+            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => Ok(Tiers::Fixed),
+            tiers => tiers,
+        }
+    }
+
+    /// The page caches of the targets that answer. Engines of release 0.1.0 have none.
+    pub async fn cache_query(&self) -> Result<Vec<TargetCache>, DsmError> {
+        let (mut caches, mut from) = (Vec::new(), None);
+        loop {
+            let request = CacheQuery { identity: self.identity(), from };
+            let list: CacheList = match self.call(module::MANAGEMENT, management::CACHE_QUERY, &request).await
+            {
+                Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => return Ok(caches),
+                list => list?,
+            };
+            caches.extend(list.caches);
+            if list.next <= from {
+                return Ok(caches);
+            }
+            from = list.next;
+        }
     }
 
     /// Destroys a pool with all it holds; refused while somebody is connected, unless forced.

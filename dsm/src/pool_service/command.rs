@@ -46,6 +46,8 @@ pub enum Command {
     Map(PoolMap),
     /// The pool has grown: this is its map now, and it has so many bytes.
     Grow { map: PoolMap, bytes: u64 },
+    /// The pool has this many bytes on the same targets, as one space for both tiers.
+    Resize { bytes: u64 },
     /// What the engine of this rank had of the pool is lost for good.
     Lose { rank: u32 },
     /// Whoever has this pool handle replaces the pool's access control list.
@@ -140,6 +142,11 @@ impl<E: daos_xstream::Env> PoolState<E> {
                     batch.put(Table::Main, records::POOL.to_vec(), records::encode(&record));
                 })?;
                 (tables.map, tables.record) = (map.clone(), record);
+            }
+            Command::Resize { bytes } => {
+                let record = PoolRecord { bytes: *bytes, is_one_space: true, ..tables.record.clone() };
+                self.store(|batch| batch.put(Table::Main, records::POOL.to_vec(), records::encode(&record)))?;
+                tables.record = record;
             }
             Command::Lose { rank } => {
                 let key = records::key(Kind::Lost, &[&rank.to_be_bytes()]);

@@ -77,6 +77,8 @@ pub struct ServiceConfig {
     pub media: MediaKind,
     /// Bytes that pools may take; 0 for no limit but the device's.
     pub bytes: u64,
+    /// Bytes of memory for the heaps of all pools on one target; `u64::MAX` for no limit.
+    pub memory_bytes: u64,
     /// Believe the identity that a client states where the kernel does not vouch for it. For development.
     pub trust_stated_identity: bool,
     /// Users who may manage pools; `None` for everybody.
@@ -122,6 +124,7 @@ impl Default for ServiceConfig {
             fault_domain: "node0".to_owned(),
             media: MediaKind::Wal,
             bytes: 0,
+            memory_bytes: u64::MAX,
             trust_stated_identity: true,
             administrators: None,
             grace: Duration::from_secs(30),

@@ -211,7 +211,7 @@ impl<E: Env> PoolState<E> {
 
     /// Loads what the metadata store holds, in one pass over it. Every handle counts as unused since `now`.
     pub async fn load(uuid: Uuid, rdb: Rdb<E>, reach: Reach<E>, now: Time) -> Result<Rc<Self>, Refusal> {
-        let record = records::decode(&rdb.get(Table::Main, records::POOL)?.ok_or_else(incomplete)?)?;
+        let record = records::decode_grown(&rdb.get(Table::Main, records::POOL)?.ok_or_else(incomplete)?)?;
         let map = map_records::load(&rdb).await?;
         let mut tables = Tables::new(record, map);
         let unused = Owner { peer: None, verified: false, gone_since: Some(now) };

@@ -44,6 +44,8 @@ pub struct PoolRecord {
     pub ownership: Ownership,
     /// Bytes of all targets together.
     pub bytes: u64,
+    /// Both tiers of each target share one space. Absent in older pools: read with [`decode_grown`].
+    pub is_one_space: bool,
 }
 
 /// An open pool handle.
@@ -283,6 +285,14 @@ mod tests {
         assert_eq!(record.identity, Identity { uid: 1000, gid: 100 });
         assert_eq!(record.capabilities.to_string(), "rw");
         assert_eq!(record.user().groups, Ok(&Groups::default()));
+    }
+
+    #[test]
+    fn pools_of_release_0_1_0_have_fixed_tiers() {
+        let ownership = Ownership { owner: Identity { uid: 1, gid: 2 }, acl: crate::access::Acl::initial() };
+        let record: PoolRecord =
+            decode_grown(&encode(&(None::<Label>, ownership, 1u64 << 30))).expect("an old record");
+        assert_eq!((record.bytes, record.is_one_space), (1 << 30, false));
     }
 
     #[test]

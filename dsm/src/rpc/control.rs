@@ -152,7 +152,7 @@ pub struct PoolCreate {
     pub acl: Option<Acl>,
     /// Bytes of all targets together.
     pub bytes: u64,
-    /// Of these, bytes for small data and metadata; `None` for a share that suits most uses.
+    /// Of these, bytes of a fixed memory tier, for small data and metadata; `None`: both tiers share one space.
     pub scm_bytes: Option<u64>,
     /// Ranks of the engines that it shall lie on; none: all that are there.
     pub ranks: Vec<u32>,

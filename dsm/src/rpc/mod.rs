@@ -17,6 +17,7 @@ pub mod long;
 pub mod members;
 pub mod object;
 pub mod repeat;
+pub mod sizes;
 pub mod target;
 pub mod transit;
 pub mod users;
@@ -57,6 +58,12 @@ pub mod management {
     pub const MEMBERS_REBUILD: u8 = 15;
     /// Change the owner of a container, whatever its access list says.
     pub const CONTAINER_SET_OWNER: u8 = 16;
+    /// Make a pool larger on the targets that it has.
+    pub const POOL_RESIZE: u8 = 17;
+    /// Whether the tiers of a pool share one space.
+    pub const POOL_TIERS: u8 = 18;
+    /// The page caches of the targets.
+    pub const CACHE_QUERY: u8 = 19;
 }
 
 /// Procedures of [`module::POOL`].

@@ -13,13 +13,13 @@ use daos_xstream::Address;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::control::ContainerKind;
+use super::{control::ContainerKind, sizes::TargetCache};
 use crate::{access::Capabilities, pool_map::PoolMapChanges};
 
 /// What the services tell a target to do, or ask it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Order {
-    /// Make the target's share of a new pool.
+    /// Make the target's share of a new pool, with two fixed tiers.
     PoolCreate {
         /// The pool.
         pool: Uuid,
@@ -228,6 +228,24 @@ pub enum Order {
         /// The container.
         container: Uuid,
     },
+    /// Make the target's share of a new pool, as one space for both tiers.
+    PoolCreateShared {
+        /// The pool.
+        pool: Uuid,
+        /// Bytes of the share.
+        bytes: u64,
+        /// Of these, bytes of the log.
+        log_bytes: u64,
+    },
+    /// Make the target's share of a pool one space of at least this size.
+    PoolResize {
+        /// The pool.
+        pool: Uuid,
+        /// Bytes of the share, with its log.
+        bytes: u64,
+    },
+    /// Tell how the page cache is used. The answer is [`Answer::Cache`].
+    Cache,
 }
 
 /// What one target has to do for a transaction over several.
@@ -260,6 +278,8 @@ pub enum Answer {
     Revoked(Vec<Uuid>),
     /// Addresses of targets that do not answer.
     Unreached(Vec<Address>),
+    /// How the page cache is used. The leader fills in rank and index.
+    Cache(TargetCache),
 }
 
 /// What a target asks the services.

@@ -87,6 +87,7 @@ impl<E: Env> System<E> {
         let pool = PoolState::load(uuid, rdb, reach.clone(), self.env.clock().now()).await?;
         self.store_addresses(&pool)?;
         pool.rdb.settled().await?;
+        self.tell_size(&pool, &reach.own()).await?;
         self.tell_map_version(&pool).await?;
         self.pools.borrow_mut().insert(uuid, pool);
         Ok(())

@@ -111,6 +111,9 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::POOL_EXTEND, "pool_extend"),
                 (procedures::MEMBERS_REBUILD, "members_rebuild"),
                 (procedures::CONTAINER_SET_OWNER, "container_set_owner"),
+                (procedures::POOL_RESIZE, "pool_resize"),
+                (procedures::POOL_TIERS, "pool_tiers"),
+                (procedures::CACHE_QUERY, "cache_query"),
             ],
             module::POOL => &[
                 (pool::CONNECT, "connect"),

@@ -12,7 +12,7 @@ use daos_types::Epoch;
 use daos_xstream::{Bug, Clock, Env, Time, rpc::Status};
 use uuid::Uuid;
 
-use super::{Member, System, wishes::Wish};
+use super::{Member, System, resize::shared_bytes, wishes::Wish};
 use crate::{
     pool_service::{
         Targets,
@@ -103,6 +103,7 @@ impl<E: Env> System<E> {
         if !stands_in {
             self.register.claim(rank, join.storage).await?;
             self.register.note_fault_domain(rank, &join.fault_domain)?;
+            self.register.note_offer(rank, join.bytes)?;
         }
         self.check_wanted(rank)?;
         if self.session.is_some() && !stands_in && self.register.engines()?.get(&rank) != Some(&join.storage)
@@ -195,6 +196,8 @@ impl<E: Env> System<E> {
         let is_there = |pool: &Rc<PoolState<E>>| pool.targets().ids.iter().any(|id| id.rank == *rank);
         // By pool, what the engine has given up of handles that were closed while it was away.
         let mut given_up: BTreeMap<Uuid, Vec<Missed>> = BTreeMap::new();
+        // By pool, the size of its shares that the engine was told.
+        let mut sizes: BTreeMap<Uuid, u64> = BTreeMap::new();
         for round in 0.. {
             let pools: Vec<_> = self.pools.borrow().values().filter(|pool| is_there(pool)).cloned().collect();
             let mut is_news = false;
@@ -218,6 +221,13 @@ impl<E: Env> System<E> {
                 given_up.insert(pool.uuid, missed);
                 if let Some(member) = self.engines.borrow_mut().get_mut(rank) {
                     member.begun = self.env.clock().now();
+                }
+            }
+            for pool in &pools {
+                if shared_bytes(pool).is_some_and(|bytes| sizes.insert(pool.uuid, bytes) != Some(bytes)) {
+                    is_news = true;
+                    let here = pool.targets().ids.into_iter().filter(|id| id.rank == *rank);
+                    self.tell_size(pool, &reach.to(here.collect())).await?;
                 }
             }
             if self.engines.borrow().get(rank).is_none_or(|member| member.join != *join) {

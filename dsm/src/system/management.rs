@@ -30,7 +30,8 @@ use crate::{
         },
         management,
         members::{EventsRequest, MembersExclude, MembersRebuild, MembersReplace, MembersRequest},
-        target::{Order, Share},
+        sizes::{CacheQuery, PoolResize, Tiers},
+        target::Order,
         users::{UserAdd, UserList, UserRevoke},
     },
 };
@@ -72,6 +73,17 @@ impl<E: Env> System<E> {
                 let request: PoolExtend = ask.body()?;
                 self.administrator(ask, request.identity)?;
                 answer(&self.pool_extend(&request).await?)
+            }
+            management::POOL_RESIZE => {
+                let request: PoolResize = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.pool_resize(&request).await?)
+            }
+            management::POOL_TIERS => answer(&self.pool_tiers(ask)?),
+            management::CACHE_QUERY => {
+                let request: CacheQuery = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.caches(&request).await)
             }
             management::CONTAINER_SET_OWNER => {
                 let request: ContainerSetOwner = ask.body()?;
@@ -193,11 +205,11 @@ impl<E: Env> System<E> {
             session.check_room(Room::ToAdd)?;
         }
         let targets = self.targets_on(&request.ranks)?;
-        let share = self.share_of_new(&request, &targets)?;
+        let create = self.share_of_new(&request, &targets)?;
         let map = PoolMap::new(uuid, &targets)?;
         let bytes = bytes_by_engine(&map, request.bytes);
         self.busy.borrow_mut().insert(uuid, Reserved { label: request.label.clone(), bytes });
-        let result = self.pool_make(&request, asking, share, &map).await;
+        let result = self.pool_make(&request, asking, create, &map).await;
         if result.is_err() {
             self.pool_remove(uuid, &self.targets_of(&map)).await;
         }
@@ -220,7 +232,7 @@ impl<E: Env> System<E> {
         &self,
         request: &PoolCreate,
         asking: Identity,
-        share: Share,
+        create: Order,
         map: &PoolMap,
     ) -> Result<PoolEntry, Refusal> {
         let (uuid, targets) = (request.uuid, self.targets_of(map));
@@ -228,13 +240,14 @@ impl<E: Env> System<E> {
         // What an attempt before a restart, or of another leader, may have left.
         targets.tell(Order::PoolClose { pool: uuid }).await?;
         targets.tell(Order::PoolRemove { pool: uuid }).await?;
-        targets.tell(Order::PoolCreate { pool: uuid, share }).await?;
+        targets.tell(create).await?;
         let owner = request.owner.unwrap_or(asking);
         let acl = request.acl.clone().unwrap_or_else(Acl::initial);
         let record = PoolRecord {
             label: request.label.clone(),
             ownership: Ownership { owner, acl },
             bytes: request.bytes,
+            is_one_space: request.scm_bytes.is_none(),
         };
         let rdb = self.register.create(uuid).await?;
         let mut batch = Batch::default();
@@ -279,6 +292,18 @@ impl<E: Env> System<E> {
             self.unless_label_busy(Some(label))?;
         }
         Ok(self.pool_named(&request.pool)?.uuid)
+    }
+
+    /// Answers administrators, and users who may read the pool.
+    fn pool_tiers(&self, ask: &Ask<E>) -> Result<Tiers, Refusal> {
+        let request: PoolLookup = ask.body()?;
+        let identity = self.identity(&ask.responder, request.identity)?;
+        let (pool, groups) = (self.pool_named(&request.pool)?, ask.responder.groups());
+        let tables = pool.tables.borrow();
+        if !tables.pool_rights(User::new(identity, &groups)).granted().permits(Capabilities::READ) {
+            self.administrator(ask, request.identity)?;
+        }
+        Ok(if tables.record.is_one_space { Tiers::Shared } else { Tiers::Fixed })
     }
 
     async fn pool_summary(&self, request: &PoolLookup) -> Result<PoolSummary, Refusal> {

@@ -35,6 +35,7 @@ use crate::{
 
 mod alone;
 mod apart;
+mod caches;
 mod cells;
 mod copies;
 mod desk;
@@ -44,6 +45,7 @@ mod joining;
 mod management;
 mod members;
 mod register;
+mod resize;
 mod several;
 mod shares;
 mod storages;
@@ -78,7 +80,7 @@ struct System<E: Env> {
     cells: cells::Cells,
     /// Which version of a pool's map an engine has taken last, and in which life.
     maps_told: RefCell<BTreeMap<(Uuid, u32), MapTold>>,
-    /// Pools that get more targets, and the bytes that they take, by rank.
+    /// Pools that grow, and the bytes that their new targets take, by rank.
     growing: RefCell<BTreeMap<Uuid, BTreeMap<u32, u64>>>,
     /// Until then no engine is taken in: time has jumped, and others may not have heard of it.
     unsettled_until: Cell<Time>,
@@ -122,7 +124,7 @@ impl<E: Env> Deref for System<E> {
 pub async fn start<E: Env>(env: &E, endpoint: &Endpoint<E>, config: ServiceConfig) -> Result<(), Refusal> {
     let several = config.system.as_ref().map(|system| several::Links::open(endpoint, &config, system));
     let ask = several.as_ref().map_or_else(|| to_services(env), several::Links::to_leader);
-    let target = Target::start(env, config.media.clone(), config.open_files, ask);
+    let target = Target::start(env, config.media.clone(), config.memory_bytes, config.open_files, ask);
     if let Some(links) = &several {
         target.set_links(links.engines());
     }

@@ -45,6 +45,8 @@ const STORAGES: &[u8] = b"s ";
 const WISH: &[u8] = b"w ";
 /// The same of the fault domains in which an engine has served last.
 const FAULT_DOMAIN: &[u8] = b"d ";
+/// The same of the bytes that an engine has last offered to pools.
+const OFFER: &[u8] = b"o ";
 /// The same of users with keys: their numbers follow, highest byte first.
 const USER: &[u8] = b"u ";
 /// What the keys of events begin with. Their numbers follow, highest byte first.
@@ -385,6 +387,21 @@ impl<E: Env> Register<E> {
         match self.fault_domain(rank)?.as_deref() == Some(path) {
             true => Ok(()),
             false => self.note_of_rank(FAULT_DOMAIN, rank, &path),
+        }
+    }
+
+    /// Bytes that an engine has last offered to pools; 0 for no limit.
+    pub fn offer(&self, rank: u32) -> Result<Option<u64>, Refusal> {
+        let Self::Records(session, _) = self else { return Ok(None) };
+        let bytes = session.get(Uuid::nil(), Table::Main, &[OFFER, &rank.to_be_bytes()].concat())?;
+        bytes.map(|bytes| decode(&bytes)).transpose()
+    }
+
+    /// Notes them, if they have changed. The session settles it.
+    pub fn note_offer(&self, rank: u32, bytes: u64) -> Result<(), Refusal> {
+        match self.offer(rank)? == Some(bytes) {
+            true => Ok(()),
+            false => self.note_of_rank(OFFER, rank, &bytes),
         }
     }
 

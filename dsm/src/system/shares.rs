@@ -9,10 +9,12 @@
 
 use std::{collections::BTreeMap, rc::Rc};
 
+use daos_types::show_size;
+use daos_vos::POOL_BYTES_MAX;
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
-use super::{System, management::entry};
+use super::{System, management::entry, resize::shared_bytes};
 use crate::{
     pool_map::{NewTarget, PoolMap},
     pool_service::{command::Command, state::PoolState},
@@ -26,6 +28,8 @@ use crate::{
 
 /// The smallest share of a target that works, in bytes.
 const TARGET_BYTES_MIN: u64 = 16 << 20;
+/// The largest share with two fixed tiers: its space map is made in one transaction.
+const FIXED_BYTES_MAX: u64 = 1 << 40;
 const HEAP_BYTES_MIN: u64 = 8 << 20;
 const LOG_BYTES: (u64, u64) = (4 << 20, 256 << 20);
 const BLOCK: u64 = 1 << 20;
@@ -40,16 +44,42 @@ pub(super) fn bytes_by_engine(map: &PoolMap, bytes: u64) -> BTreeMap<u32, u64> {
     by_engine
 }
 
-/// What a target gives that has so many bytes for a pool, and of these, `heap` for small data.
-fn share(bytes: u64, heap: Option<u64>) -> Share {
-    let log_bytes = (bytes / 16).clamp(LOG_BYTES.0, LOG_BYTES.1);
+fn whole_blocks(bytes: u64) -> u64 {
+    bytes / BLOCK * BLOCK
+}
+
+fn log_bytes(share_bytes: u64) -> u64 {
+    (share_bytes / 16).clamp(LOG_BYTES.0, LOG_BYTES.1)
+}
+
+/// The order that makes a share of `bytes` with two fixed tiers, of which `heap` are for small data.
+fn create_fixed(pool: Uuid, bytes: u64, heap: Option<u64>) -> Order {
+    let log_bytes = log_bytes(bytes);
     let heap_bytes = heap.unwrap_or(bytes / 4).clamp(HEAP_BYTES_MIN, bytes - log_bytes);
-    let whole_blocks = |bytes: u64| bytes / BLOCK * BLOCK;
-    Share {
+    let share = Share {
         heap_bytes: whole_blocks(heap_bytes),
         log_bytes: whole_blocks(log_bytes),
         block_bytes: whole_blocks(bytes - log_bytes - heap_bytes),
+    };
+    Order::PoolCreate { pool, share }
+}
+
+/// The order that makes a share of `bytes` as one space.
+fn create_shared(pool: Uuid, bytes: u64) -> Order {
+    Order::PoolCreateShared { pool, bytes, log_bytes: whole_blocks(log_bytes(bytes)) }
+}
+
+/// Refuses a share that is too large for one target.
+pub(super) fn check_share(bytes: u64) -> Result<(), Refusal> {
+    if bytes <= POOL_BYTES_MAX {
+        return Ok(());
     }
+    let text = format!(
+        "a target can have {} of a pool, not {}; choose a smaller size, or more targets",
+        show_size(POOL_BYTES_MAX),
+        show_size(bytes)
+    );
+    Err(Refusal::new(Status::INVALID, text))
 }
 
 impl<E: Env> System<E> {
@@ -76,8 +106,8 @@ impl<E: Env> System<E> {
         Ok(targets)
     }
 
-    /// How much of each kind a target gives to a new pool.
-    pub(super) fn share_of_new(&self, request: &PoolCreate, on: &[NewTarget]) -> Result<Share, Refusal> {
+    /// The order that makes a target's share of a new pool.
+    pub(super) fn share_of_new(&self, request: &PoolCreate, on: &[NewTarget]) -> Result<Order, Refusal> {
         let targets = (on.len() as u64).max(1);
         let bytes = request.bytes / targets;
         if bytes < TARGET_BYTES_MIN {
@@ -87,7 +117,20 @@ impl<E: Env> System<E> {
             return Err(Refusal::new(Status::INVALID, message));
         }
         self.check_space(request.bytes, on)?;
-        Ok(share(bytes, request.scm_bytes.map(|scm_bytes| scm_bytes / targets)))
+        check_share(bytes)?;
+        match request.scm_bytes {
+            None => Ok(create_shared(request.uuid, bytes)),
+            Some(_) if bytes > FIXED_BYTES_MAX => {
+                let text = format!(
+                    "with a fixed memory tier a target can have {} of a pool, not {}; leave out scm_bytes, so that both tiers \
+                     share one space",
+                    show_size(FIXED_BYTES_MAX),
+                    show_size(bytes)
+                );
+                Err(Refusal::new(Status::INVALID, text))
+            }
+            Some(scm_bytes) => Ok(create_fixed(request.uuid, bytes, Some(scm_bytes / targets))),
+        }
     }
 
     fn check_space(&self, bytes: u64, on: &[NewTarget]) -> Result<(), Refusal> {
@@ -181,16 +224,25 @@ impl<E: Env> System<E> {
         };
         let begun = joins();
         self.growing.borrow_mut().insert(pool.uuid, reserved.clone());
-        // Others may have had another part for small data than is usual. Those that are away say 0.
-        let heap = pool.targets().space(pool.uuid).await?.iter().map(|(_, space)| space.scm.0).max();
-        let share = share(each, heap.filter(|bytes| *bytes > 0).map(|bytes| bytes.next_multiple_of(BLOCK)));
+        let create = match shared_bytes(pool) {
+            Some(bytes) => create_shared(pool.uuid, bytes),
+            None => {
+                // Others may have had another part for small data than is usual. Those that are away say 0.
+                let heap = pool.targets().space(pool.uuid).await?.iter().map(|(_, space)| space.scm.0).max();
+                create_fixed(
+                    pool.uuid,
+                    each,
+                    heap.filter(|bytes| *bytes > 0).map(|bytes| bytes.next_multiple_of(BLOCK)),
+                )
+            }
+        };
         let mut map = before;
         map.extend(&new)?;
         self.register.note_targets(&map).await?;
         let targets = self.reach.to(new.iter().map(|target| target.id).collect());
         targets.tell(Order::PoolClose { pool: pool.uuid }).await?;
         targets.tell(Order::PoolRemove { pool: pool.uuid }).await?;
-        targets.tell(Order::PoolCreate { pool: pool.uuid, share }).await?;
+        targets.tell(create).await?;
         if joins() != begun {
             return Err(Refusal::new(Status::TRY_AGAIN, "an engine has started again meanwhile"));
         }

@@ -17,7 +17,7 @@ use std::{
 };
 
 use daos_types::Epoch;
-use daos_vos::{Error, LogUsage, MediaKind, Pool, PoolOptions};
+use daos_vos::{CacheUsage, Error, LogUsage, MediaKind, PageCache, Pool};
 use daos_xstream::{
     Bug, Class, Clock, Env, Spawn, Time,
     rpc::Status,
@@ -31,7 +31,7 @@ use crate::{
     pool_map::PoolMap,
     rdb::is_reserved,
     refusal::{Refusal, reserved},
-    rpc::target::{Advice, HandleInfo, Question, Share, Space},
+    rpc::target::{Advice, HandleInfo, Question, Space},
 };
 
 mod accounts;
@@ -53,6 +53,7 @@ mod peers;
 mod recent;
 mod scrub;
 mod settling;
+mod space;
 mod tending;
 mod under_way;
 mod users;
@@ -149,12 +150,16 @@ pub struct TargetUsage {
     pub aging: AgingUsage,
     /// Walks over a container that have counted its history.
     pub censuses: u64,
+    /// The page cache.
+    pub cache: CacheUsage,
 }
 
 /// The target of one xstream.
 pub struct Target<E: Env> {
     env: E,
     media: MediaKind,
+    /// Holds the resident pages of all vpools.
+    cache: PageCache,
     ask: Ask,
     clock: EpochClock,
     pools: RefCell<BTreeMap<Uuid, TargetPool<E>>>,
@@ -206,11 +211,18 @@ pub fn pool_directory(pool: Uuid) -> String {
 }
 
 impl<E: Env> Target<E> {
-    /// Makes the target of `env`'s xstream and leaves it in its locals.
-    pub fn start(env: &E, media: MediaKind, open_files: OpenFileLimits, ask: Ask) -> Rc<Self> {
+    /// Makes the target of `env`'s xstream and leaves it in its locals. Its vpools share `memory_bytes` of memory.
+    pub fn start(
+        env: &E,
+        media: MediaKind,
+        memory_bytes: u64,
+        open_files: OpenFileLimits,
+        ask: Ask,
+    ) -> Rc<Self> {
         let target = Rc::new(Self {
             env: env.clone(),
             media,
+            cache: PageCache::new(memory_bytes.max(PageCache::BYTES_MIN)),
             ask,
             clock: EpochClock::default(),
             pools: RefCell::default(),
@@ -381,23 +393,12 @@ impl<E: Env> Target<E> {
         format!("{}/{}", pool_directory(pool), self.env.core().0)
     }
 
-    async fn pool_create(&self, uuid: Uuid, share: Share) -> Result<(), Refusal> {
-        let Share { heap_bytes, log_bytes, block_bytes } = share;
-        let media = self.media.clone();
-        let options = PoolOptions { uuid, media, heap_bytes, log_bytes, block_bytes };
-        let make = async {
-            let vpool = Pool::create(&self.env, &self.directory(uuid), options).await?;
-            self.keep(uuid, vpool, Users::new(&self.ledger))
-        };
-        self.one_at_a_time(uuid, make).await
-    }
-
     async fn pool_open(&self, uuid: Uuid) -> Result<(), Refusal> {
         if self.pools.borrow().contains_key(&uuid) {
             return Ok(());
         }
         let open = async {
-            let vpool = Pool::open(&self.env, &self.directory(uuid)).await?;
+            let vpool = Pool::open_cached(&self.env, &self.directory(uuid), &self.cache).await?;
             let users = Users::load(&vpool, &self.ledger).await?;
             self.keep(uuid, vpool, users)?;
             self.renew_promises(uuid).await
@@ -518,18 +519,6 @@ impl<E: Env> Target<E> {
         }
     }
 
-    /// Space of a pool on this target.
-    fn space(&self, pool: Uuid) -> Result<Space, Refusal> {
-        let usage = self.vpool(pool)?.usage()?;
-        let history =
-            self.pools.borrow().get(&pool).map_or(0, |pool| accounts::history_bytes(&pool.accounts.borrow()));
-        let (scm, block) =
-            ((usage.arena_bytes, usage.arena_bytes_free), (usage.block_bytes, usage.block_bytes_free));
-        // It was counted a while ago, and some may have gone since.
-        let used = scm.0 - scm.1 + block.0 - block.1;
-        Ok(Space { scm, block, history: history.min(used) })
-    }
-
     /// How the target's shares of all pools are used.
     pub fn usage(&self) -> TargetUsage {
         let pools = self.pools.borrow();
@@ -539,6 +528,7 @@ impl<E: Env> Target<E> {
         usage.scrub = self.scrubber.usage();
         usage.aging = self.aging.usage();
         usage.censuses = self.counting.censuses.get();
+        usage.cache = self.cache.usage();
         for pool in pools.values() {
             let log = pool.vpool.log_usage();
             usage.log = with_counts(usage.log, &log);
@@ -546,10 +536,10 @@ impl<E: Env> Target<E> {
             usage.log.bytes_used += log.bytes_used;
             usage.scrub.damaged_pools += u64::from(pool.health.is_damaged());
             // A pool whose memory cannot be read is reported by whoever works with it.
-            if let Ok(space) = pool.vpool.usage() {
+            if let Ok((heap, blocks)) = pool.vpool.usage().map(|usage| space::tiers(&usage)) {
                 let Space { scm, block, history } = &mut usage.space;
-                *scm = (scm.0 + space.arena_bytes, scm.1 + space.arena_bytes_free);
-                *block = (block.0 + space.block_bytes, block.1 + space.block_bytes_free);
+                *scm = (scm.0 + heap.0, scm.1 + heap.1);
+                *block = (block.0 + blocks.0, block.1 + blocks.1);
                 *history += accounts::history_bytes(&pool.accounts.borrow());
             }
         }

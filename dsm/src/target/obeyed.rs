@@ -42,6 +42,8 @@ pub struct Obeyed {
 fn pool_of(order: &Order) -> Option<Uuid> {
     match order {
         Order::PoolCreate { pool, .. }
+        | Order::PoolCreateShared { pool, .. }
+        | Order::PoolResize { pool, .. }
         | Order::PoolOpen { pool }
         | Order::PoolClose { pool }
         | Order::PoolRemove { pool } => Some(*pool),

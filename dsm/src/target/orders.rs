@@ -3,7 +3,7 @@
 use std::{rc::Rc, time::Duration};
 
 use daos_types::{Cookie, Epoch, EpochRange};
-use daos_vos::Error;
+use daos_vos::{CacheUsage, Error};
 use daos_xstream::{Bug, Clock, CoreId, Either, Env, Media, Spawn, Time, race, rpc::Status};
 use uuid::Uuid;
 
@@ -14,6 +14,7 @@ use crate::{
     refusal::{Refusal, reserved},
     rpc::{
         engine::OrderNumber,
+        sizes::TargetCache,
         target::{Answer, Order, TransactShare},
     },
 };
@@ -63,6 +64,16 @@ impl<E: Env> Target<E> {
     pub async fn obey(self: &Rc<Self>, order: Order) -> Result<Answer, Refusal> {
         match order {
             Order::PoolCreate { pool, share } => self.pool_create(pool, share).await?,
+            Order::PoolCreateShared { pool, bytes, log_bytes } => {
+                self.pool_create_shared(pool, bytes, log_bytes).await?
+            }
+            Order::PoolResize { pool, bytes } => self.pool_resize(pool, bytes).await?,
+            Order::Cache => {
+                let CacheUsage { budget_bytes, resident_bytes, lookups, misses, .. } = self.cache.usage();
+                let cache =
+                    TargetCache { budget_bytes, resident_bytes, lookups, misses, ..TargetCache::default() };
+                return Ok(Answer::Cache(cache));
+            }
             Order::PoolOpen { pool } => self.pool_open(pool).await?,
             Order::PoolClose { pool } => self.pool_close(pool).await?,
             Order::PoolRemove { pool } => {

@@ -21,6 +21,7 @@ mod quota;
 mod races;
 mod replica_room;
 mod replicas;
+mod resize;
 mod schedules;
 mod scrub;
 mod settled;

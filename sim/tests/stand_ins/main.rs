@@ -5,6 +5,7 @@ mod moves;
 mod parity;
 mod racks;
 mod repairs;
+mod resize;
 mod returns;
 mod schedules;
 mod space;

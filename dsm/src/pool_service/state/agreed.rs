@@ -67,7 +67,7 @@ fn identity() -> Identity {
 /// A new pool in the store of a session.
 fn make(env: &SimEnv, session: Session<SimEnv>) -> Rc<PoolState<SimEnv>> {
     let ownership = Ownership { owner: identity(), acl: Acl::initial() };
-    let record = PoolRecord { label: None, ownership, bytes: 1 };
+    let record = PoolRecord { label: None, ownership, bytes: 1, is_one_space: true };
     let target = crate::pool_map::NewTarget {
         id: crate::pool_map::TargetId { rank: 0, index: 0 },
         fault_domain: "node0".to_owned(),

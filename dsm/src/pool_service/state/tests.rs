@@ -57,7 +57,7 @@ async fn vpool_of(env: &SimEnv, containers: u64) -> Pool<SimEnv> {
     };
     let map = PoolMap::new(Uuid::from_u128(1), &[target]).expect("a map");
     let mut batch = Batch::default();
-    let record = PoolRecord { label: None, ownership: ownership.clone(), bytes: 1 };
+    let record = PoolRecord { label: None, ownership: ownership.clone(), bytes: 1, is_one_space: true };
     batch.put(Table::Main, records::POOL.to_vec(), records::encode(&record));
     batch.put(Table::Main, records::MAP.to_vec(), records::encode(&map));
     let pool_handle =

@@ -1,0 +1,183 @@
+//! Pools that grow on the targets that they have.
+//!
+//! # Invariants
+//!
+//! * The new size is agreed on before a target hears of it. So no target has more than its engine has promised.
+//! * An engine is told the size of its shares whenever it is taken in. That completes a resize which a failure cut short, or
+//!   which the engine missed.
+//! * A pool never shrinks, so orders may be repeated or late.
+
+use std::collections::BTreeMap;
+
+use daos_types::show_size;
+use daos_xstream::{Env, rpc::Status};
+
+use super::{System, management::entry, shares::check_share};
+use crate::{
+    pool_service::{Targets, command::Command, state::PoolState},
+    refusal::Refusal,
+    rpc::{
+        control::PoolEntry,
+        sizes::{PoolResize, PoolSize},
+        target::Order,
+    },
+};
+
+/// The most that a pool can grow.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Headroom {
+    /// Bytes that each target can gain.
+    bytes_per_target: u64,
+    /// The engine that sets this limit.
+    engine: u32,
+}
+
+/// What lies on one engine.
+#[derive(Clone, Copy, Default)]
+struct Load {
+    /// Bytes of all pools.
+    bytes: u64,
+    /// Shares of the pool that is to grow.
+    shares: u64,
+}
+
+/// Bytes of each target's share of a one-space pool. `None`: the pool has fixed tiers.
+pub(super) fn shared_bytes<E: Env>(pool: &PoolState<E>) -> Option<u64> {
+    let tables = pool.tables.borrow();
+    tables.record.is_one_space.then(|| tables.record.bytes / (tables.map.targets().len() as u64).max(1))
+}
+
+impl<E: Env> System<E> {
+    /// Makes a pool larger, and one space if it had fixed tiers.
+    pub(super) async fn pool_resize(&self, request: &PoolResize) -> Result<PoolEntry, Refusal> {
+        let pool = self.pool_named(&request.pool)?;
+        self.unless_busy(pool.uuid)?;
+        self.unless_growing(pool.uuid)?;
+        let bytes = self.new_size(&pool, request.size)?;
+        // The record reserves the room from here on.
+        pool.apply(&Command::Resize { bytes }, &self.config.limits)?;
+        let resized = entry(&pool);
+        let order = Order::PoolResize { pool: pool.uuid, bytes: bytes / u64::from(resized.targets) };
+        self.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
+        let told = async {
+            pool.rdb.settled().await?;
+            pool.targets().tell_those_there(order).await.map_err(|Refusal { status, message }| {
+                let text = format!(
+                    "the pool has its new size, but a target has not grown ({message}); resize it again"
+                );
+                Refusal::new(status, text)
+            })
+        };
+        let told = told.await;
+        self.growing.borrow_mut().remove(&pool.uuid);
+        told.map(|_| resized)
+    }
+
+    /// Tells targets that have just opened a pool the size of their shares. A target that cannot grow serves with the size that it has.
+    pub(super) async fn tell_size(&self, pool: &PoolState<E>, targets: &Targets<E>) -> Result<(), Refusal> {
+        let Some(bytes) = shared_bytes(pool) else { return Ok(()) };
+        pool.rdb.settled().await?;
+        match targets.tell(Order::PoolResize { pool: pool.uuid, bytes }).await {
+            Err(refusal) if !refusal.status.retry_helps() && refusal.status != Status::NOT_LEADER => {
+                tracing::warn!(
+                    pool = %pool.uuid,
+                    error = refusal.message,
+                    "a target has not grown to the size of its pool; run dmg pool resize again"
+                );
+                Ok(())
+            }
+            told => told,
+        }
+    }
+
+    /// The bytes that `size` means for a pool, if it can have them.
+    fn new_size(&self, pool: &PoolState<E>, size: PoolSize) -> Result<u64, Refusal> {
+        let PoolEntry { bytes: present, targets, .. } = entry(pool);
+        let targets = u64::from(targets);
+        let largest = |room: Headroom| {
+            (present / targets).saturating_add(room.bytes_per_target).saturating_mul(targets).max(present)
+        };
+        let invalid = |text: String| Err(Refusal::new(Status::INVALID, text));
+        let bytes = match size {
+            PoolSize::Bytes(bytes) => bytes,
+            PoolSize::Percent(percent @ 1..=100) => match self.headroom(pool)? {
+                Some(room) => (u128::from(largest(room)) * u128::from(percent) / 100) as u64,
+                None => {
+                    return invalid("the engines have no limit on their space; name the size in bytes".into());
+                }
+            },
+            PoolSize::Percent(percent) => {
+                return invalid(format!("{percent} % is no size; name 1 % to 100 %"));
+            }
+        };
+        if bytes < present {
+            return invalid(format!(
+                "a pool cannot shrink: it has {} ({present} bytes), and {} is less; name a larger size, or copy its \
+                 containers into a smaller pool",
+                show_size(present),
+                show_size(bytes)
+            ));
+        }
+        if bytes > present
+            && let Some(room) = self.headroom(pool)?.filter(|room| bytes > largest(*room))
+        {
+            let text = format!(
+                "engine {} has room for a pool of {} at most, not {}; use --size 100%, raise its bdev_size (--size of a \
+                 development engine), or add engines with dmg pool extend",
+                room.engine,
+                show_size(largest(room)),
+                show_size(bytes)
+            );
+            return Err(Refusal::new(Status::NO_SPACE, text));
+        }
+        check_share(bytes / targets)?;
+        Ok(bytes)
+    }
+
+    /// How far a pool can grow. `None`: no engine has a limit.
+    ///
+    /// An engine's own shares must fit into what it offers to pools. With the replicas that it holds, they must fit into its capacity.
+    fn headroom(&self, pool: &PoolState<E>) -> Result<Option<Headroom>, Refusal> {
+        let mut shares = BTreeMap::<u32, u64>::new();
+        pool.targets().ids.iter().for_each(|id| *shares.entry(id.rank).or_default() += 1);
+        // Engine, load, and how many times its offer it has for that load.
+        let (mut limits, mut loads) = (Vec::new(), BTreeMap::<u32, Load>::new());
+        for (rank, bytes) in self.bytes_taken() {
+            let own = Load { bytes, shares: shares.get(&rank).copied().unwrap_or_default() };
+            if !self.wishes.of(rank).is_drained {
+                limits.push((rank, own, 1));
+            }
+            let storages = self.copies.of(rank);
+            for place in storages.others.iter().map(|other| other.place).chain([storages.serves]) {
+                let load = loads.entry(place.engine(rank)).or_default();
+                *load =
+                    Load { bytes: load.bytes.saturating_add(own.bytes), shares: load.shares + own.shares };
+            }
+        }
+        let staying = loads.into_iter().filter(|(engine, _)| !self.wishes.of(*engine).is_drained);
+        limits.extend(
+            staying.map(|(engine, load)| (engine, load, 1 + u64::from(self.copies.of(engine).wanted))),
+        );
+        let mut rooms = Vec::new();
+        for (engine, load, times) in limits.into_iter().filter(|(_, load, _)| load.shares > 0) {
+            let offered = self.bytes_offered(engine)?;
+            if offered > 0 {
+                let free = offered.saturating_mul(times).saturating_sub(load.bytes);
+                rooms.push(Headroom { bytes_per_target: free / load.shares, engine });
+            }
+        }
+        Ok(rooms.into_iter().min())
+    }
+
+    /// Bytes that an engine offers to pools, or offered when it was last there; 0 for no limit.
+    fn bytes_offered(&self, rank: u32) -> Result<u64, Refusal> {
+        // The register has no entry for an engine that has been away since an older release. Its stand-in is the best guess then.
+        let present = || self.engines.borrow().get(&rank).map(|member| member.join.bytes);
+        self.register.offer(rank)?.or_else(present).ok_or_else(|| {
+            let text = format!(
+                "engine {rank} is not there, and its capacity is unknown; start it, then resize the pool"
+            );
+            Refusal::new(if self.reach.is_out(rank) { Status::NOT_FOUND } else { Status::TRY_AGAIN }, text)
+        })
+    }
+}
