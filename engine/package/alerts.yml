@@ -22,6 +22,12 @@ groups:
     annotations:
       summary: The scrubber has found damaged data on {{ $labels.instance }}
       description: The engine's log names pool, container and place. Check the device.
+  - alert: DaosDamagedMetadata
+    expr: sum by (instance) (increase(engine_cache_damaged_pages_total[1h])) > 0
+    labels: { severity: page }
+    annotations:
+      summary: '{{ $labels.instance }} has read a damaged page of metadata, and has no sound copy of it'
+      description: What lies on that page cannot be read. Check the device. ddb names what is lost.
   - alert: DaosEncodedDataDegraded
     expr: sum(engine_system_encoded_bytes{state="degraded"}) > 0
     for: 30m
@@ -35,7 +41,7 @@ groups:
     labels: { severity: ticket }
     annotations:
       summary: The {{ $labels.tier }} tier of target {{ $labels.target }} of engine {{ $labels.rank }} is more than nine tenths full
-      description: Remove something, keep less history, or make room in other ways. The oldest history goes by itself when a pool is full.
+      description: Remove something, keep less history, or run dmg pool resize. The oldest history goes by itself when a pool is full.
   - alert: DaosCallsFail
     expr: sum by (instance, module) (rate(engine_operations_failed_total[5m])) / sum by (instance, module) (rate(engine_operations_seconds_count[5m])) > 0.1
     for: 10m

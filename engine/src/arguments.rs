@@ -6,8 +6,11 @@ use clap::Parser;
 
 use crate::{
     config::{Config, ConfigError, Fabrics, ScrubMode, log_filter},
-    storage::targets_of,
+    storage::superblock_in,
 };
+
+/// Size of a new development engine without `--size`.
+const DEVELOPMENT_BYTES: u64 = 4 << 30;
 
 /// Serve the DAOS targets of a storage node.
 ///
@@ -31,9 +34,14 @@ pub struct Arguments {
     /// Targets of a development engine, each with a core of its own [default: the machine's cores, at most 4].
     #[arg(long, conflicts_with = "config")]
     pub targets: Option<u32>,
-    /// Space of a development engine over all targets, for example 4GiB; used when the folder is formatted.
-    #[arg(long, default_value = "4GiB", value_parser = daos_types::parse_size, conflicts_with = "config")]
-    pub size: u64,
+    /// Space of a development engine over all targets, for example 20GiB. A formatted folder grows to a larger size, and keeps its
+    /// own otherwise. A new folder needs none [default: 4GiB].
+    #[arg(long, value_parser = daos_types::parse_size, conflicts_with = "config")]
+    pub size: Option<u64>,
+    /// Memory in which a development engine caches metadata and small values, over all targets, for example 256MiB. It may differ at
+    /// each start [default: a quarter of the machine's memory, or of its cgroup's limit].
+    #[arg(long, value_parser = daos_types::parse_size, value_name = "SIZE", conflicts_with = "config")]
+    pub memory: Option<u64>,
     /// Fabrics of a development engine: local (shared memory), tcp (libfabric on loopback), or both.
     #[arg(long, default_value = "local,tcp", conflicts_with = "config")]
     pub fabric: String,
@@ -77,8 +85,13 @@ impl Arguments {
             None => {
                 let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(4) as u32);
                 let fabrics = Fabrics::parse(&self.fabric)?;
-                let targets = self.targets.or_else(|| targets_of(&self.dir)).unwrap_or(cores);
-                let config = Config::development(self.dir, targets, self.size, fabrics)?;
+                let formatted = superblock_in(&self.dir).ok();
+                let targets = self.targets.or(formatted.as_ref().map(|found| found.targets)).unwrap_or(cores);
+                let size = self.size.or(formatted.map(|found| found.capacity())).unwrap_or(DEVELOPMENT_BYTES);
+                let mut config = Config::development(self.dir, targets, size, fabrics)?;
+                if let Some(bytes) = self.memory {
+                    config = config.with_memory_budget(bytes)?;
+                }
                 Config { scrub: config.scrub.filter(|_| self.scrub == ScrubMode::Timed), ..config }
             }
         };

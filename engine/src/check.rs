@@ -14,9 +14,11 @@ use rustix::{fs::statvfs, process::Resource};
 
 use crate::{
     config::Config,
+    descriptors::files_of_share,
+    memory::usable_bytes,
     predecessor,
     secrets::{read_password, read_secret},
-    storage::{StorageError, check_folder, superblock_in},
+    storage::{StorageError, Superblock, bytes_below, check_folder, check_room, superblock_in},
 };
 
 /// What was found out about one thing.
@@ -47,8 +49,14 @@ impl std::fmt::Display for Finding {
 pub fn machine(config: &Config) -> Vec<Finding> {
     // Others than the engine's user cannot see its lock, but where it is reached.
     let runs = predecessor::runs(&config.directory) || config.directory.join("daos.json").exists();
-    let mut findings =
-        vec![cores(config), memory(config), kernel(), locked_memory(config), open_files(config)];
+    let files_max = rustix::process::getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+    let mut findings = vec![
+        cores(config),
+        memory(config, usable_bytes()),
+        kernel(),
+        locked_memory(config),
+        open_files(config, files_max),
+    ];
     findings.extend(storage(config));
     let network = network(config, runs);
     // A provider cannot be tried at an address that is wrong.
@@ -91,17 +99,22 @@ fn cores(config: &Config) -> Finding {
     }
 }
 
-fn memory(config: &Config) -> Finding {
-    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = text
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-    let total = total.unwrap_or_default() << 10;
-    let wanted = config.memory_size;
-    let text = format!("{} of {} memory hold metadata and small values", gibibytes(wanted), gibibytes(total));
-    match wanted {
-        _ if wanted > total / 10 * 9 => Wrong(format!("{text}: lower `scm_size`")),
-        _ if wanted > total / 4 * 3 => Careful(format!("{text}: little is left for anything else")),
+/// The budget beside the `usable` bytes of the machine. Each stand-in is a process with the same budget.
+fn memory(config: &Config, usable: u64) -> Finding {
+    let budget = config.memory_budget;
+    let text = format!(
+        "at most {} of {} memory cache metadata and small values, however much is stored; transfers and connections need more",
+        gibibytes(budget),
+        gibibytes(usable)
+    );
+    let with_stand_ins = budget.saturating_mul(1 + u64::from(config.copies));
+    match budget {
+        _ if budget > usable / 10 * 9 => Wrong(format!("{text}: lower `scm_size`")),
+        _ if budget > usable / 4 * 3 => Careful(format!("{text}: little is left for anything else")),
+        _ if with_stand_ins > usable / 4 * 3 => Careful(format!(
+            "{text}: with stand-ins for failed engines the caches take up to {}; lower `scm_size`",
+            gibibytes(with_stand_ins)
+        )),
         _ => Good(text),
     }
 }
@@ -128,14 +141,19 @@ fn locked_memory(config: &Config) -> Finding {
     }
 }
 
-fn open_files(config: &Config) -> Finding {
-    let limit = rustix::process::getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+fn open_files(config: &Config, limit: u64) -> Finding {
+    let (targets, storages) = (u64::from(config.targets), 1 + u64::from(config.copies));
+    // Files get a quarter of the descriptors.
+    let for_files = 4 * targets * storages * files_of_share(config.size / targets / storages);
     let (least, good) = (64 * u64::from(config.targets), 1024 * u64::from(config.targets));
     let text = format!("{limit} files and connections may be open");
     match limit {
         _ if limit < least => {
             Wrong(format!("{text}, and {least} are needed: LimitNOFILE= in the unit, or ulimit -Hn"))
         }
+        _ if limit < for_files => Careful(format!(
+            "{text}, and a pool that fills this engine needs up to {for_files}: raise LimitNOFILE="
+        )),
         _ if limit < good => {
             Careful(format!("{text}: few clients can connect at a time; raise LimitNOFILE="))
         }
@@ -148,15 +166,32 @@ fn storage(config: &Config) -> Vec<Finding> {
     let folder = fs::metadata(&config.directory);
     let usable = folder.map_or(Ok(()), |folder| check_folder(&config.directory, folder.uid()));
     match usable.and_then(|()| superblock_in(&config.directory)) {
-        Ok(superblock) => {
-            let mismatch = superblock.check(config).err().map(|error| Wrong(error.to_string()));
-            mismatch.into_iter().chain(room_to_grow(config)).collect()
-        }
+        Ok(superblock) => capacity(config, &superblock),
         Err(StorageError::NotFormatted(_)) => vec![disk(config)],
         // Only the engine's user and root may look inside.
         Err(StorageError::Io { error, .. }) if error.kind() == io::ErrorKind::PermissionDenied => Vec::new(),
         Err(error) => vec![Wrong(error.to_string())],
     }
+}
+
+/// The capacity of a formatted storage, as it is after the next start.
+fn capacity(config: &Config, superblock: &Superblock) -> Vec<Finding> {
+    if let Err(error) = superblock.check(config) {
+        return vec![Wrong(error.to_string())];
+    }
+    let present = gibibytes(superblock.capacity());
+    let Some(grown) = superblock.grown(config) else {
+        let found = Good(format!("the storage has a capacity of {present}"));
+        return [found].into_iter().chain(room_to_grow(config, superblock.capacity())).collect();
+    };
+    vec![match check_room(&config.directory, &grown) {
+        Err(error @ StorageError::CannotGrow { .. }) => Wrong(error.to_string()),
+        // Only the engine's user and root may look into all folders.
+        _ => Good(format!(
+            "the capacity grows from {present} to {} at the next start",
+            gibibytes(grown.capacity())
+        )),
+    }]
 }
 
 /// The disk of a storage that is not formatted yet.
@@ -175,10 +210,10 @@ fn disk(config: &Config) -> Finding {
 }
 
 /// Pools take what they need of the disk bit by bit. Others may have taken it.
-fn room_to_grow(config: &Config) -> Option<Finding> {
+fn room_to_grow(config: &Config, capacity: u64) -> Option<Finding> {
     let stat = statvfs(&config.directory).ok()?;
     let (free, taken) = (stat.f_bavail * stat.f_frsize, bytes_below(&config.directory).ok()?);
-    let wanted = config.size.saturating_sub(taken);
+    let wanted = capacity.saturating_sub(taken);
     (wanted > free).then(|| {
         Careful(format!(
             "{} are free in {}, and pools may need {} more: something else fills the disk",
@@ -187,17 +222,6 @@ fn room_to_grow(config: &Config) -> Option<Finding> {
             gibibytes(wanted)
         ))
     })
-}
-
-/// What the files of a folder take of the disk.
-fn bytes_below(folder: &Path) -> io::Result<u64> {
-    let mut bytes = 0;
-    for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        let found = entry.metadata()?;
-        bytes += if found.is_dir() { bytes_below(&entry.path())? } else { found.blocks() * 512 };
-    }
-    Ok(bytes)
 }
 
 /// Ports that the engine cannot have, whoever uses them now.
@@ -292,6 +316,25 @@ mod tests {
     use super::*;
     use crate::config::{Fabrics, TARGET_BYTES_MIN};
 
+    fn engine(size: u64) -> Config {
+        Config::development("/absent".into(), 1, size, Fabrics::parse("local").unwrap()).unwrap()
+    }
+
+    #[test]
+    fn memory_is_the_budget_of_the_engine_and_of_its_stand_ins() {
+        let found = |copies| memory(&Config { memory_budget: 4 << 30, copies, ..engine(1 << 50) }, 8 << 30);
+        assert!(matches!(found(0), Good(text) if text.starts_with("at most 4.0 GiB of 8.0 GiB")));
+        assert!(matches!(found(1), Careful(text) if text.contains("up to 8.0 GiB")));
+    }
+
+    #[test]
+    fn large_pools_need_more_open_files() {
+        assert!(matches!(open_files(&engine(1 << 40), 1024), Good(_)));
+        assert!(
+            matches!(open_files(&engine(200 << 40), 1024), Careful(text) if text.contains("fills this engine"))
+        );
+    }
+
     #[test]
     fn what_a_machine_cannot_do_is_said() {
         let folder = tempfile::tempdir().unwrap();
@@ -306,7 +349,7 @@ mod tests {
             let found = findings.iter().any(|finding| finding.to_string().contains(part));
             assert!(found && !is_fit(&findings), "no {part:?} in {findings:?}");
         };
-        said(&config(1, 1 << 50), "lower `scm_size`");
+        said(&Config { memory_budget: 1 << 50, ..small.clone() }, "lower `scm_size`");
         said(&Config { size: 1 << 50, ..small.clone() }, "lower `bdev_size`");
         let at = |host: &str, port| {
             let mut config = small.clone();

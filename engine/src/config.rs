@@ -10,21 +10,25 @@ use std::{
 };
 
 use daos_dsm::service::ScrubConfig;
-use daos_types::input::Limit;
+use daos_types::{input::Limit, show_size};
 use daos_vos::ScrubRate;
 
 use crate::{
     input::Input,
     log_mask::{self, BadMask},
+    memory,
     server_file::{
         EngineSection, ServerFile, StorageSection, default_host, default_log_mask, default_system,
     },
+    storage::superblock_in,
 };
 
 /// Bytes in a GiB: the unit of sizes in the server file.
 const GIB: u64 = 1 << 30;
 /// The smallest share of storage that a target can work with, in bytes.
 pub const TARGET_BYTES_MIN: u64 = 256 << 20;
+/// The smallest memory budget of a target, in bytes.
+const TARGET_MEMORY_BYTES_MIN: u64 = 4 << 20;
 /// Most copies of an engine's storage: classes of objects go up to `RP_6G…`.
 pub const COPIES_MAX: u8 = 5;
 /// Most targets of an engine.
@@ -43,10 +47,12 @@ pub struct Config {
     pub targets: u32,
     /// The core of target 0; the others follow.
     pub first_core: u32,
-    /// Bytes of all targets together, memory tier and block tier.
+    /// Capacity that a format gives the storage, over all targets.
     pub size: u64,
-    /// Bytes of `size` that are the memory tier.
+    /// Bytes of `size` that `scm_size` contributes. Only a format takes them.
     pub memory_size: u64,
+    /// Bytes of memory for the page caches of all targets together.
+    pub memory_budget: u64,
     /// How clients reach the engine.
     pub fabrics: Fabrics,
     /// TCP port of the metrics and the page; 0 lets the system choose.
@@ -217,6 +223,8 @@ impl Config {
             first_core: engine.first_core,
             size: memory_size.saturating_add(block_bytes.unwrap_or(0)),
             memory_size,
+            // Release 0.1.0 has accepted `scm_size: 0`.
+            memory_budget: memory_size.max(TARGET_MEMORY_BYTES_MIN * u64::from(engine.targets)),
             fabrics: Fabrics {
                 local: true,
                 network: Some(Network { provider, host: engine.fabric_iface, port }),
@@ -251,8 +259,9 @@ impl Config {
             targets,
             first_core: 0,
             size,
-            // Metadata and small values live in memory; a quarter fits a tree of small files, and the rest is bulk.
+            // With a server file that divides the size in the same way, the folder can serve a configured engine.
             memory_size: size / 4,
+            memory_budget: (memory::usable_bytes() / 4).max(TARGET_MEMORY_BYTES_MIN * u64::from(targets)),
             fabrics,
             telemetry_port: Some(0),
             telemetry_password_file: None,
@@ -271,13 +280,30 @@ impl Config {
         .checked("--dev")
     }
 
-    /// What a process is to be that stands in for the engine of this rank, beside the engine of `self`.
+    /// The same development engine with the budget of `--memory`.
+    pub fn with_memory_budget(self, bytes: u64) -> Result<Self, ConfigError> {
+        let least = TARGET_MEMORY_BYTES_MIN * u64::from(self.targets);
+        if bytes < least {
+            let what = format!("{} for {} targets", show_size(bytes), self.targets);
+            return Err(wrong("--memory", what, format!("give at least {}", show_size(least))));
+        }
+        Ok(Self { memory_budget: bytes, ..self })
+    }
+
+    /// What a process is to be that stands in for the engine of this rank, beside the engine of `self`. It has the same capacity,
+    /// and a memory budget of the same size.
     pub fn for_stand_in(self, rank: u32, turn: u64) -> Self {
+        let formatted = superblock_in(&self.directory).ok();
+        let (size, memory_size) = formatted.map_or((self.size, self.memory_size), |host| {
+            (host.capacity(), host.memory_bytes_per_target * u64::from(host.targets))
+        });
         let directory = self.directory.join(daos_dsr::copies::folder(rank));
         let network = self.fabrics.network.map(|network| Network { port: 0, ..network });
         Self {
             targets: targets_in(&directory).unwrap_or(self.targets),
             directory,
+            size,
+            memory_size,
             fabrics: Fabrics { network, ..self.fabrics },
             telemetry_port: self.telemetry_port.map(|_| 0),
             // What it says goes where the engine has it.
@@ -450,6 +476,15 @@ engines:
         assert_eq!((config.telemetry_port, config.log_mask.as_str()), (Some(9191), "info"));
         assert!(!config.format_when_empty);
         assert!(config.administrators.is_empty());
+    }
+
+    #[test]
+    fn scm_size_is_the_memory_budget_also_of_a_stand_in() {
+        let config = parse(&FILE.replace("scm_size: 1", "scm_size: 5")).unwrap();
+        assert_eq!(config.memory_budget, 5 * GIB);
+        assert_eq!(config.for_stand_in(1, 1).memory_budget, 5 * GIB);
+        let none = parse(&FILE.replace("scm_size: 1", "scm_size: 0")).unwrap();
+        assert_eq!(none.memory_budget, 2 * TARGET_MEMORY_BYTES_MIN);
     }
 
     #[test]

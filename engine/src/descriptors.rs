@@ -64,6 +64,14 @@ pub fn shares(limit: u64, targets: u32, most: Shares) -> Result<Shares, TooFew> 
     Ok(Shares { local: local as u32, network: share(limit / 2, most.network as u64) as usize })
 }
 
+/// Most files that a target has open for a share of `bytes`: its log, and the series of files of heap and block tier.
+///
+/// The files of a series double in size from at least 1 MiB to 1 TiB, so each series has at most 20 smaller ones.
+pub fn files_of_share(bytes: u64) -> u64 {
+    let doublings = u64::from((bytes >> 20).max(1).ilog2().min(20));
+    1 + 2 * (1 + doublings + (bytes >> 40))
+}
+
 /// Says in the log when descriptors become few, and when they are no longer: once each time.
 #[derive(Debug, Default)]
 pub struct Watch {

@@ -17,6 +17,7 @@ pub mod http;
 mod input;
 pub mod log;
 mod log_mask;
+mod memory;
 #[cfg(not(test))]
 mod metrics;
 mod network;

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use daos_dsm::service::{ScrubUsage, SystemUsage, Target};
+use daos_vos::CacheUsage;
 use daos_xstream::{
     Class, Clock, CoreId, CounterKind, Env, Fabric, Spawn,
     rpc::{Endpoint, SlowRequest},
@@ -132,6 +133,28 @@ impl Published {
         self.counter("engine_log_bytes_written_total", "Bytes written to the logs.", usage.log.bytes_written);
         self.counter("engine_log_checkpoints_total", "Checkpoints completed.", usage.log.checkpoints);
         self.copy_scrubber(&usage.scrub);
+        self.copy_cache(&usage.cache);
+    }
+
+    fn copy_cache(&mut self, cache: &CacheUsage) {
+        for (name, help, bytes) in [
+            ("budget", "Memory that the target's page cache may take.", cache.budget_bytes),
+            ("resident", "Memory that the page cache has now.", cache.resident_bytes),
+            ("dirty", "Of this, changed pages that wait for a checkpoint.", cache.dirty_bytes),
+        ] {
+            self.gauge(&format!("engine_cache_{name}_bytes"), help, bytes);
+        }
+        for (name, help, total) in [
+            ("lookups", "Operations on the store.", cache.lookups),
+            ("misses", "Operations on the store that waited for pages from the disk.", cache.misses),
+            ("reads", "Disk reads of heap pages.", cache.reads),
+            ("blocking_reads", "Disk reads of heap pages that stopped the core.", cache.blocking_reads),
+            ("evictions", "Pages that left the cache to make room.", cache.evictions),
+            ("mended_pages", "Damaged heap pages that were repaired.", cache.mended_pages),
+            ("damaged_pages", "Damaged heap pages that could not be repaired.", cache.damaged_pages),
+        ] {
+            self.counter(&format!("engine_cache_{name}_total"), help, total);
+        }
     }
 
     fn copy_scrubber(&mut self, scrub: &ScrubUsage) {

@@ -82,18 +82,18 @@ pub struct EngineSection {
 #[derive(Debug, Deserialize)]
 #[serde(tag = "class", rename_all = "lowercase", deny_unknown_fields)]
 pub enum StorageSection {
-    /// Metadata and small values: in memory, and in a log on disk.
+    /// Metadata and small values: on disk, and cached in memory.
     Ram {
         /// Folder of the engine, with all that it stores.
         scm_mount: PathBuf,
-        /// GiB over all targets.
+        /// GiB of memory over all targets. The value at the format also counts as capacity.
         scm_size: u64,
     },
     /// Large values: on disk.
     File {
         /// A file below `scm_mount` that is not there yet.
         bdev_list: Vec<PathBuf>,
-        /// GiB over all targets.
+        /// GiB over all targets. It may be raised between starts.
         bdev_size: u64,
     },
 }

@@ -80,14 +80,14 @@ pub async fn start(
     revocations: &Revocations,
     rank: u32,
 ) -> anyhow::Result<()> {
-    let per_target = superblock.memory_bytes_per_target + superblock.block_bytes_per_target;
     // The rest is for the copies of other engines' storage.
     let share = 1 + u64::from(config.copies);
     let config = ServiceConfig {
         rank,
         storage: superblock.uuid,
         fault_domain: config.fault_path.clone().unwrap_or_else(|| format!("node{rank}")),
-        bytes: per_target * u64::from(superblock.targets) / share,
+        bytes: superblock.capacity() / share,
+        memory_bytes: config.memory_budget / u64::from(config.targets),
         trust_stated_identity: config.format_when_empty,
         administrators: Some(administrators(config)),
         grace: HANDLE_GRACE,

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! DIR/engine.lock        locked by the running engine; holds the number of its process
-//! DIR/superblock.json    what this storage is; written once, when it is formatted
+//! DIR/superblock.json    what this storage is; written when it is formatted, gets its rank or grows
 //! DIR/daos.json          where clients reach the running engine; removed when it stops
 //! DIR/daos.sock          socket of the `local` fabric; removed when it stops
 //! DIR/pools/UUID/N/      target N's share of a pool: heap, log, blocks
@@ -30,61 +30,18 @@ use std::{
 
 use daos_types::{input::Limit, show_size};
 use daos_xstream::rpc::Status;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use uuid::Uuid;
 
 use crate::config::Config;
 
+mod superblock;
+
+pub use superblock::{Superblock, superblock_in};
+
 /// Version of the superblock and of the folder's layout.
 const FORMAT_VERSION: u32 = 1;
-const MAGIC: &str = "daos-rs engine storage";
 const LOCK_FILE: Limit = Limit { what: "a lock file", bytes_max: 4096 };
-
-/// What the storage remembers about itself.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Superblock {
-    magic: String,
-    format_version: u32,
-    /// Identity of this storage.
-    pub uuid: Uuid,
-    /// Name of the system.
-    pub system: String,
-    /// Number of the engine within the system. An engine that joins one gets it from there.
-    pub rank: Option<u32>,
-    /// It belongs to a system of several engines, which keeps the metadata of its pools.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_member: bool,
-    /// Number of targets.
-    pub targets: u32,
-    /// Bytes of the memory tier of one target.
-    pub memory_bytes_per_target: u64,
-    /// Bytes of the block tier of one target.
-    pub block_bytes_per_target: u64,
-}
-
-impl Superblock {
-    fn new(config: &Config, uuid: Uuid, rank: Option<u32>) -> Self {
-        let (memory_bytes_per_target, block_bytes_per_target) = tiers(config);
-        Self {
-            magic: MAGIC.into(),
-            format_version: FORMAT_VERSION,
-            uuid,
-            system: config.system.clone(),
-            rank,
-            is_member: config.membership.is_some(),
-            targets: config.targets,
-            memory_bytes_per_target,
-            block_bytes_per_target,
-        }
-    }
-}
-
-/// The superblock as it lies in the file: its text, and the CRC32C of that text.
-#[derive(Serialize, Deserialize)]
-struct Sealed {
-    crc32c: u32,
-    superblock: Superblock,
-}
 
 /// A folder that this process, and no other, uses.
 pub struct Storage {
@@ -181,6 +138,20 @@ pub enum StorageError {
         /// Bytes free.
         free: u64,
     },
+    /// A larger capacity does not fit on the device.
+    #[error(
+        "{directory}: the disk is too small to grow to {}: it has room for {}; make room, or choose a smaller bdev_size (or --size)",
+        show_size(*need),
+        show_size(*room)
+    )]
+    CannotGrow {
+        /// The folder.
+        directory: PathBuf,
+        /// The capacity that was asked for.
+        need: u64,
+        /// Bytes that the folder has already, and free bytes.
+        room: u64,
+    },
     /// The file system failed.
     #[error("{path}: {error}")]
     Io {
@@ -204,7 +175,7 @@ impl StorageError {
             Self::NotOurs { .. } | Self::Link(_) => Status::NOT_PERMITTED,
             Self::Damaged { .. } | Self::UnknownFormat { .. } => Status::CORRUPT,
             Self::Mismatch { .. } => Status::INVALID,
-            Self::TooLarge { .. } => Status::NO_SPACE,
+            Self::TooLarge { .. } | Self::CannotGrow { .. } => Status::NO_SPACE,
             Self::Io { error, .. } => match error.kind() {
                 StorageFull | QuotaExceeded => Status::NO_SPACE,
                 ReadOnlyFilesystem => Status::READ_ONLY,
@@ -256,7 +227,7 @@ impl Storage {
         superblock_in(&self.directory)
     }
 
-    /// Checks that the storage is what `config` asks for, formats it if it is empty and may be, and returns what it is.
+    /// Checks that the storage is what `config` asks for, formats it if it is empty and may be, lets it grow, and returns what it is.
     pub fn open_or_format(&self, config: &Config, uuid: Uuid) -> Result<Superblock, StorageError> {
         let superblock = match self.superblock() {
             Err(StorageError::NotFormatted(_)) if config.format_when_empty => {
@@ -265,7 +236,22 @@ impl Storage {
             other => other?,
         };
         superblock.check(config)?;
-        Ok(superblock)
+        let Some(grown) = superblock.grown(config) else { return Ok(superblock) };
+        match check_room(&self.directory, &grown) {
+            Ok(()) => self.write_superblock(&grown)?,
+            // Release 0.1.0 has started with any `--size`.
+            Err(error) if config.format_when_empty => {
+                tracing::warn!("{error}");
+                return Ok(superblock);
+            }
+            Err(error) => return Err(error),
+        }
+        tracing::info!(
+            "the capacity grows from {} to {}",
+            show_size(superblock.capacity()),
+            show_size(grown.capacity())
+        );
+        Ok(grown)
     }
 
     /// What a copied storage is. Its pools lie here already.
@@ -326,16 +312,15 @@ impl Storage {
     /// Notes the rank that the system has given to this storage.
     pub fn set_rank(&self, superblock: &Superblock, rank: u32) -> Result<Superblock, StorageError> {
         assert!(superblock.rank.is_none(), "a rank is for life");
-        let superblock = Superblock { rank: Some(rank), ..superblock.clone() };
+        let mut superblock = superblock.clone();
+        superblock.rank = Some(rank);
         self.write_superblock(&superblock)?;
         Ok(superblock)
     }
 
     fn write_superblock(&self, superblock: &Superblock) -> Result<(), StorageError> {
-        let sealed = Sealed { crc32c: superblock.checksum(), superblock: superblock.clone() };
-        let text = serde_json::to_vec_pretty(&sealed).expect("a superblock is plain data");
         let path = self.directory.join("superblock.json");
-        write_whole(&path, &text, 0o600).map_err(|error| StorageError::Io { path, error })
+        write_whole(&path, &superblock.sealed(), 0o600).map_err(|error| StorageError::Io { path, error })
     }
 
     /// Tells clients where the engine is.
@@ -363,88 +348,30 @@ impl Storage {
     }
 }
 
-/// Reads the superblock of a folder. It may be in use.
-pub fn superblock_in(directory: &Path) -> Result<Superblock, StorageError> {
-    let path = directory.join("superblock.json");
-    let file = open_regular(OpenOptions::new().read(true), &path);
-    let text = match file.and_then(|file| Limit::SUPERBLOCK.read(file)) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(StorageError::NotFormatted(directory.to_owned()));
-        }
-        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
-            return Err(StorageError::Damaged { path, why: error.to_string() });
-        }
-        Err(error) => return Err(at(path, error)),
-    };
-    // The version is looked at before the rest: another version may have other fields.
-    let value: serde_json::Value = serde_json::from_slice(&text)
-        .map_err(|error| StorageError::Damaged { path: path.clone(), why: error.to_string() })?;
-    let found =
-        value["superblock"]["format_version"].as_u64().and_then(|version| u32::try_from(version).ok());
-    if let Some(found) = found.filter(|found| *found != FORMAT_VERSION) {
-        return Err(StorageError::UnknownFormat { path, found });
-    }
-    let sealed: Sealed = serde_json::from_value(value)
-        .map_err(|error| StorageError::Damaged { path: path.clone(), why: error.to_string() })?;
-    if sealed.superblock.magic != MAGIC || sealed.crc32c != sealed.superblock.checksum() {
-        return Err(StorageError::Damaged { path, why: "its checksum does not match".into() });
-    }
-    Ok(sealed.superblock)
-}
-
-impl Superblock {
-    /// Whether the storage is what `config` asks for.
-    pub fn check(&self, config: &Config) -> Result<(), StorageError> {
-        if self.targets != config.targets {
-            let what = format!("{} targets, not {}", self.targets, config.targets);
-            return Err(StorageError::Mismatch { directory: config.directory.clone(), what });
-        }
-        if self.system != config.system {
-            let what = format!("system name {:?}, not {:?}", self.system, config.system);
-            return Err(StorageError::Mismatch { directory: config.directory.clone(), what });
-        }
-        let mismatch =
-            |what: &str| StorageError::Mismatch { directory: config.directory.clone(), what: what.into() };
-        match &config.membership {
-            None if self.is_member => {
-                return Err(mismatch("`mgmt_svc_replicas`: it belongs to a system of several engines"));
-            }
-            Some(_) if !self.is_member => {
-                return Err(mismatch("no `mgmt_svc_replicas`: it belongs to an engine that is alone"));
-            }
-            Some(membership) if membership.own.is_some() && membership.own != self.rank => {
-                let rank = self.rank.map_or("another".to_owned(), |rank| rank.to_string());
-                return Err(mismatch(&format!(
-                    "rank {rank}, which is the engine's place in `mgmt_svc_replicas` (from 0): that list never changes its order"
-                )));
-            }
-            _ => {}
-        }
-        let formatted = (self.memory_bytes_per_target, self.block_bytes_per_target);
-        let wanted = tiers(config);
-        if formatted != wanted {
-            let what = format!(
-                "{} bytes of memory and {} of blocks for each target, not {} and {}",
-                formatted.0, formatted.1, wanted.0, wanted.1
-            );
-            // A development engine's size is for the format only.
-            if !config.format_when_empty {
-                return Err(StorageError::Mismatch { directory: config.directory.clone(), what });
-            }
-            tracing::info!("formatted with {what}: the sizes stay");
-        }
-        Ok(())
-    }
-
-    fn checksum(&self) -> u32 {
-        crc32c::crc32c(&serde_json::to_vec(self).expect("a superblock is plain data"))
+/// Checks that the disk has room for the capacity of `grown`.
+pub fn check_room(directory: &Path, grown: &Superblock) -> Result<(), StorageError> {
+    let failed = |error| StorageError::Io { path: directory.to_owned(), error };
+    let space = rustix::fs::statvfs(directory).map_err(|error| failed(error.into()))?;
+    let room =
+        space.f_bavail.saturating_mul(space.f_frsize).saturating_add(bytes_below(directory).map_err(failed)?);
+    match grown.capacity() {
+        need if need > room => Err(StorageError::CannotGrow { directory: directory.to_owned(), need, room }),
+        _ => Ok(()),
     }
 }
 
-/// With how many targets a folder was formatted, if it was.
-pub fn targets_of(directory: &Path) -> Option<u32> {
-    superblock_in(directory).ok().map(|superblock| superblock.targets)
+/// What the files of a folder take of the disk.
+pub fn bytes_below(folder: &Path) -> io::Result<u64> {
+    let mut bytes = 0;
+    // A fresh file system has this folder at its root, and only root may read it.
+    for entry in fs::read_dir(folder)?
+        .filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.file_name() == "lost+found"))
+    {
+        let entry = entry?;
+        let found = entry.metadata()?;
+        bytes += if found.is_dir() { bytes_below(&entry.path())? } else { found.blocks() * 512 };
+    }
+    Ok(bytes)
 }
 
 fn remove_if_there(path: &Path) -> io::Result<()> {
@@ -456,12 +383,6 @@ fn remove_if_there(path: &Path) -> io::Result<()> {
 
 fn sync_folder(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
-}
-
-/// Bytes of the memory tier and of the block tier of each target.
-fn tiers(config: &Config) -> (u64, u64) {
-    let whole_blocks = |bytes: u64| bytes / u64::from(config.targets) / 4096 * 4096;
-    (whole_blocks(config.memory_size), whole_blocks(config.size - config.memory_size))
 }
 
 /// Opens a regular file, never through a link. A new file is for this user alone.
@@ -685,18 +606,33 @@ mod tests {
         assert_eq!(storage.open_or_format(&with(place(None)), Uuid::nil()).unwrap().rank, Some(5));
     }
 
-    /// Sizes that had been changed in the server file were ignored without a word.
     #[test]
-    fn changed_sizes_are_refused() {
+    fn bdev_size_may_grow_and_scm_size_leaves_the_capacity_alone() {
         let folder = tempfile::tempdir().unwrap();
         let storage = Storage::lock(folder.path()).unwrap();
-        let mut config = config(folder.path(), 2);
-        storage.open_or_format(&config, Uuid::from_u128(7)).unwrap();
-        config.size += 1 << 30;
-        storage.open_or_format(&config, Uuid::nil()).expect("a development engine's size is for the format");
-        config.format_when_empty = false;
-        let error = storage.open_or_format(&config, Uuid::nil()).unwrap_err();
-        assert!(matches!(error, StorageError::Mismatch { .. }), "{error}");
+        let start = |scm_mib: u64, bdev_mib: u64| {
+            let (memory_size, size) = (scm_mib << 20, (scm_mib + bdev_mib) << 20);
+            let config = Config { memory_size, size, format_when_empty: false, ..config(folder.path(), 2) };
+            storage.open_or_format(&config, Uuid::nil()).map(|superblock| superblock.capacity() >> 20)
+        };
+        storage.format(&config(folder.path(), 2), Uuid::from_u128(7), false).unwrap();
+        assert_eq!([start(256, 768), start(4096, 768), start(64, 768)].map(Result::unwrap), [1024; 3]);
+        assert_eq!(start(64, 1024).unwrap(), 1280);
+        let error = start(256, 768).unwrap_err();
+        assert!(error.to_string().contains("a `bdev_size` of 1.0 GiB, not 768"), "{error}");
+        assert!(matches!(start(64, 1 << 40), Err(StorageError::CannotGrow { .. })));
+        assert_eq!(storage.superblock().unwrap().capacity(), 1280 << 20);
+    }
+
+    #[test]
+    fn a_development_engine_grows_to_a_larger_size_that_fits() {
+        let folder = tempfile::tempdir().unwrap();
+        let storage = Storage::lock(folder.path()).unwrap();
+        let start = |size: u64| {
+            let config = Config { size, memory_size: size / 4, ..config(folder.path(), 2) };
+            storage.open_or_format(&config, Uuid::from_u128(7)).unwrap().capacity()
+        };
+        assert_eq!([1 << 30, 2 << 30, 1 << 30, 1 << 60].map(start), [1 << 30, 2 << 30, 2 << 30, 2 << 30]);
     }
 
     #[test]

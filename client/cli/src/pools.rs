@@ -1,6 +1,6 @@
 //! What both programs can say about a pool.
 
-use daos::{Capabilities, Client, TargetId, TargetSpace};
+use daos::{Capabilities, Client, TargetId, TargetSpace, Tiers};
 use daos_types::show_size;
 use serde_json::json;
 
@@ -31,9 +31,10 @@ pub async fn list(client: &Client) -> Result<Answer, Failure> {
 pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
     let pool = client.pool_connect_as(name, Capabilities::READ).await?;
     let reply = pool.query(true).await;
+    let tiers = pool.tiers().await;
     let map = pool.handle().map();
     pool.disconnect().await?;
-    let reply = reply?;
+    let (reply, tiers) = (reply?, tiers?);
     let sum = |of: fn(&TargetSpace) -> u64| reply.space.iter().map(of).sum::<u64>();
     let (scm, scm_free) = (sum(|space| space.scm_bytes), sum(|space| space.scm_bytes_free));
     let (block, block_free) = (sum(|space| space.block_bytes), sum(|space| space.block_bytes_free));
@@ -63,18 +64,29 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
     let mut lost: Vec<u32> = map.targets().iter().map(|target| target.id.rank).collect();
     lost.dedup();
     lost.retain(|rank| !is_there(rank));
+    let totals = match tiers {
+        Tiers::Fixed => format!(
+            "memory tier {}, {} free; block tier {}, {} free",
+            show_size(scm),
+            show_size(scm_free),
+            show_size(block),
+            show_size(block_free)
+        ),
+        Tiers::Shared => format!(
+            "one space of {}, {} free for either tier; the memory tier uses {}, the block tier {}",
+            show_size(scm + block),
+            show_size(scm_free + block_free),
+            show_size(scm.saturating_sub(scm_free)),
+            show_size(block.saturating_sub(block_free))
+        ),
+    };
     let mut text = format!(
-        "pool {} ({}), map version {}, {} containers, {} handles\n\
-         memory tier {}, {} free; block tier {}, {} free; {} is history\n{}",
+        "pool {} ({}), map version {}, {} containers, {} handles\n{totals}; {} is history\n{}",
         printed(&reply.label),
         reply.uuid,
         map.version(),
         reply.containers,
         reply.handles,
-        show_size(scm),
-        show_size(scm_free),
-        show_size(block),
-        show_size(block_free),
         show_size(history),
         table(&rows)
     );
@@ -91,7 +103,7 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
         "uuid": reply.uuid, "label": reply.label, "map_version": map.version(),
         "containers": reply.containers, "handles": reply.handles, "target_states": states,
         "memory_bytes": scm, "memory_bytes_free": scm_free, "block_bytes": block, "block_bytes_free": block_free,
-        "history_bytes": history, "is_nearly_full": warning.is_some(),
+        "history_bytes": history, "is_nearly_full": warning.is_some(), "is_one_space": tiers == Tiers::Shared,
         "targets": reply.space, "lost_ranks": lost,
     });
     Ok(Answer::new(response, text))
@@ -109,7 +121,7 @@ pub fn fullest(space: &[TargetSpace]) -> Option<String> {
     };
     let (percent, rank, index, tier) = tiers.filter_map(used).max()?;
     (percent >= FULL_PERCENT).then(|| {
-        format!("the {tier} of target {rank}.{index} is {percent} % full; remove something, or add an engine and run dmg pool extend")
+        format!("the {tier} of target {rank}.{index} is {percent} % full; remove something, run dmg pool resize, or add an engine and run dmg pool extend")
     })
 }
 

@@ -473,7 +473,14 @@ impl Tree {
     async fn space_of_pool(&self) -> Result<Space, Refused> {
         let reply = self.pool.query(true).await.map_err(|error| Refused(error.status()))?;
         let sum = |bytes: fn(&daos::TargetSpace) -> u64| reply.space.iter().map(bytes).sum();
-        // Files lie on the block tier, if there is one. The other one holds names, attributes and little bytes. Where that is full no file
+        // A user who has lost the right to read the pool keeps the mount, and sees the block tier alone.
+        if matches!(self.pool.tiers().await, Ok(daos::Tiers::Shared)) {
+            return Ok(Space {
+                bytes: sum(|target| target.scm_bytes + target.block_bytes),
+                bytes_free: sum(|target| target.scm_bytes_free + target.block_bytes_free),
+            });
+        }
+        // With fixed tiers, files lie on the block tier, if there is one. The other one holds names, attributes and little bytes. Where that is full no file
         // can be made.
         let is_full = |target: &daos::TargetSpace| target.scm_bytes_free < target.scm_bytes / FULL_SHARE;
         let bytes = sum(|target| target.block_bytes);

@@ -85,6 +85,10 @@ impl Page {
             "name": escape(name), "version": version, "now_ms": now_ms,
             "samples": self.history.samples(after_ms), "slow": self.history.slow(now_ms),
             "damaged_pools": sum("engine_scrub_damaged_pools"),
+            "cache": {
+                "budget_bytes": sum("engine_cache_budget_bytes"), "resident_bytes": sum("engine_cache_resident_bytes"),
+                "lookups": sum("engine_cache_lookups_total"), "misses": sum("engine_cache_misses_total"),
+            },
         });
         if sight == Sight::Everything {
             state["system"] = system.latest().unwrap_or_else(|| json!({ "error": "no answer yet" }));

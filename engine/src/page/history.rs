@@ -36,6 +36,8 @@ pub struct Sample {
     pub p50_us: u64,
     /// The time that 99 of a hundred took at most.
     pub p99_us: u64,
+    /// Operations on the store that waited for pages from the disk, each second.
+    pub misses: u64,
 }
 
 /// A request that took long.
@@ -70,6 +72,7 @@ struct Totals {
     failed: u64,
     read: u64,
     written: u64,
+    misses: u64,
 }
 
 impl Totals {
@@ -80,6 +83,7 @@ impl Totals {
             failed: registry.sum("engine_operations_failed_total"),
             read: registry.sum("engine_bytes_read_total"),
             written: registry.sum("engine_bytes_written_total"),
+            misses: registry.sum("engine_cache_misses_total"),
         }
     }
 
@@ -99,6 +103,7 @@ impl Totals {
             written: rate(self.written, earlier.written),
             p50_us: within(50),
             p99_us: within(99),
+            misses: rate(self.misses, earlier.misses),
         }
     }
 }
@@ -192,12 +197,14 @@ mod tests {
         assert!(history.samples(0).is_empty());
         (0..1000).for_each(|_| seconds.record(Duration::from_micros(100)));
         written.add(5000);
+        metrics.counter("engine_cache_misses_total", "").add(50);
         history.sample(&registry, 15_000);
         history.sample(&registry, 20_000);
         let samples = history.samples(0);
         assert_eq!((samples[0].operations, samples[0].written, samples[0].read), (200, 1000, 0));
         assert!((50..200).contains(&samples[0].p99_us), "{samples:?}");
         assert_eq!((samples[1].operations, samples[1].p99_us), (0, 0));
+        assert_eq!((samples[0].misses, samples[1].misses), (10, 0));
         assert_eq!(history.samples(15_000).len(), 1);
         (0..1000).for_each(|step| history.sample(&registry, 25_000 + step));
         assert_eq!(history.samples(0).len(), SAMPLES);

@@ -102,6 +102,14 @@ function bar(name, { bytes, free, fullest_percent: fullest }) {
   return make("div", "", text, make("div", level, fill));
 }
 
+/** The page caches. A full one is no fault, so its bar has no warning colour. */
+function cacheRow({ budget_bytes: budget, resident_bytes: resident, lookups, misses }) {
+  const rate = lookups ? `${(100 * Math.max(0, lookups - misses) / lookups).toFixed(1)} %` : "–";
+  const facts = make("div", "", make("strong", "", `Hit rate ${rate}`));
+  facts.append(make("div", "quiet", `${number.format(misses)} misses since the start, ${number.format(samples.at(-1)?.misses ?? 0)}/s now`));
+  return make("div", "row", facts, bar("Resident", { bytes: budget, free: Math.max(0, budget - resident), fullest_percent: 0 }));
+}
+
 function engineRow(engine) {
   const state = make("div", engine.serves ? "state" : "state away", `Engine ${engine.rank}`);
   const text = make("div", "", engine.state, engine.leads ? ", leads the services" : "");
@@ -125,8 +133,13 @@ function poolRow(pool) {
   }
   const plural = (count, one) => `${number.format(count)} ${one}${count === 1 ? "" : "s"}`;
   facts.append(make("div", "quiet", `${plural(pool.containers, "container")}, ${plural(pool.connections, "connection")}`));
-  space.append(bar("Small data", pool.memory));
-  if (pool.blocks.bytes) space.append(bar("Large data", pool.blocks));
+  if (pool.one_space) {
+    const used = ({ bytes, free }) => size(bytes - free).join(" ");
+    space.append(bar("Used", pool.one_space), make("div", "quiet", `${used(pool.memory)} small data, ${used(pool.blocks)} large data`));
+  } else {
+    space.append(bar("Small data", pool.memory));
+    if (pool.blocks.bytes) space.append(bar("Large data", pool.blocks));
+  }
   if (pool.history_bytes >= 2 ** 20) space.append(make("div", "quiet", `${size(pool.history_bytes).join(" ")} of it is history`));
   if (pool.containers) {
     const more = pool.containers - pool.first_containers.length;
@@ -150,7 +163,7 @@ function problems(state) {
   }
   for (const pool of state.system?.pools ?? []) {
     const fullest = Math.max(pool.memory?.fullest_percent ?? 0, pool.blocks?.fullest_percent ?? 0);
-    if (fullest >= 90) found.push({ text: `pool ${pool.name} is ${fullest} % full`, advice: "remove something, or keep less history" });
+    if (fullest >= 90) found.push({ text: `pool ${pool.name} is ${fullest} % full`, advice: "remove something, keep less history, or run dmg pool resize" });
   }
   return found;
 }
@@ -168,6 +181,7 @@ function show(state) {
   samples.push(...state.samples);
   while (samples.length && samples[0].at_ms < state.now_ms - HOUR_MS) samples.shift();
   charts.forEach((draw) => draw());
+  if (state.cache.budget_bytes) fill("memory", [cacheRow(state.cache)], "");
   const { engines, pools, events } = state.system ?? {};
   if (engines) fill("engines", engines.map(engineRow), "");
   if (pools) fill("pools", pools.map(poolRow), "There is none yet: dmg pool create LABEL makes one.");

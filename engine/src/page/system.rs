@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use daos::{Client, CopyEntry, DaosError, MemberState, Members, PoolEntry, PoolSummary, TargetSpace};
+use daos::{Client, CopyEntry, DaosError, MemberState, Members, PoolEntry, PoolSummary, TargetSpace, Tiers};
 use daos_dsm::rpc::cells::CellState;
 use daos_types::{show_size, text::escape};
 use daos_xstream::{Clock, Env, join_all, timeout};
@@ -125,7 +125,12 @@ async fn overview(client: &Client) -> Result<Value, DaosError> {
         let asked = pools.iter().take(POOLS_ASKED).map(|pool| {
             let name = pool.uuid.to_string();
             // What one pool does not say keeps nobody from the others.
-            async move { timeout(clock, end, client.pool_summary(&name)).await.ok()?.ok() }
+            async move {
+                let ask = async {
+                    Some((client.pool_summary(&name).await.ok()?, client.pool_tiers(&name).await.ok()?))
+                };
+                timeout(clock, end, ask).await.ok()?
+            }
         });
         let summaries = join_all(asked).await;
         let rest = std::iter::repeat(None);
@@ -171,9 +176,9 @@ fn engines(members: &Members) -> Vec<Value> {
 }
 
 /// A pool as the page has it: space over all targets, and how full the fullest one is.
-fn shown(pool: &PoolEntry, summary: Option<PoolSummary>) -> Value {
+fn shown(pool: &PoolEntry, summary: Option<(PoolSummary, Tiers)>) -> Value {
     let name = pool.label.as_ref().map_or_else(|| pool.uuid.to_string(), ToString::to_string);
-    let Some(PoolSummary { handles, containers, first, space }) = summary else {
+    let Some((PoolSummary { handles, containers, first, space }, tiers)) = summary else {
         return json!({ "name": name, "bytes": pool.bytes });
     };
     let sum = |of: fn(&TargetSpace) -> u64| space.iter().map(of).sum::<u64>();
@@ -184,6 +189,12 @@ fn shown(pool: &PoolEntry, summary: Option<PoolSummary>) -> Value {
             .map(|space| all(space).saturating_sub(free(space)).saturating_mul(100) / all(space));
         json!({ "bytes": sum(all), "free": sum(free), "fullest_percent": fullest.max() })
     };
+    let one_space = (tiers == Tiers::Shared).then(|| {
+        tier(
+            |space| space.scm_bytes + space.block_bytes,
+            |space| space.scm_bytes_free + space.block_bytes_free,
+        )
+    });
     let named = first.iter().map(|container| {
         container.label.as_ref().map_or_else(|| container.uuid.to_string(), ToString::to_string)
     });
@@ -192,6 +203,7 @@ fn shown(pool: &PoolEntry, summary: Option<PoolSummary>) -> Value {
         "first_containers": named.collect::<Vec<_>>(),
         "memory": tier(|space| space.scm_bytes, |space| space.scm_bytes_free),
         "blocks": tier(|space| space.block_bytes, |space| space.block_bytes_free),
+        "one_space": one_space,
         "history_bytes": sum(|space| space.history_bytes),
     })
 }

@@ -52,9 +52,9 @@ pub fn server_file() {
     engine.make("256MiB");
     engine.dmg(&["system", "check", "--config", "/absent"]).ok();
     assert!(engine.signal(Signal::TERM).success());
-    // It keeps the sizes with which it was formatted, until somebody gives up all data.
+    // It keeps the capacity that it has, until somebody gives up all data.
     let text = fs::read_to_string(&file).expect("there");
-    fs::write(&file, text.replace("scm_size: 1", "scm_size: 2")).expect("written");
+    fs::write(&file, text.replace("bdev_size: 3", "bdev_size: 2")).expect("written");
     let found = check(&["--check"]);
     assert!(found.code == Some(1) && found.stdout.contains("formatted with"), "{found:?}");
     fs::write(&file, text).expect("written");

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 
+use daos::PoolSize;
 use daos_types::parse_size;
 
 use super::{init::Init, support::CollectLog};
@@ -72,7 +73,7 @@ pub enum StorageCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum StorageQuery {
-    /// Space of each target, used and free.
+    /// Space of each target, used and free, and its memory: budget, resident bytes, hit rate and misses.
     Usage,
 }
 
@@ -241,6 +242,18 @@ pub enum PoolCommand {
         /// Label of the new pool.
         label: String,
     },
+    /// Make a pool larger on the targets that it has, while it serves.
+    ///
+    /// A pool never shrinks. Its two tiers share one space afterwards, also if they were fixed and the size stays. An engine that is away grows
+    /// its shares when it returns. The command is safe to repeat. To give an engine more space, raise its bdev_size and restart it.
+    #[command(after_help = "Example: dmg pool resize tank --size 2TiB")]
+    Resize {
+        /// New space of the pool over all targets, for example 8GiB, or 90% of the pool and the free space together.
+        #[arg(long, short = 'z', value_parser = pool_size)]
+        size: PoolSize,
+        /// Label or UUID of the pool.
+        pool: String,
+    },
     /// Have more engines take part in a pool: those that came later, for instance.
     ///
     /// Each gives it as much space as the others do. What is stored stays where it is. New files and objects go where there is room.
@@ -297,15 +310,6 @@ pub enum PoolCommand {
 pub struct PoolPath {
     /// Label or UUID of the pool.
     pub pool: String,
-}
-
-/// How large a pool is to be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PoolSize {
-    /// This many bytes.
-    Bytes(u64),
-    /// This percentage of what is free.
-    Percent(u8),
 }
 
 fn pool_size(text: &str) -> Result<PoolSize, String> {

@@ -44,7 +44,7 @@ pub struct Init {
     /// Space on the disk for all data, for example 500GiB [default: nine tenths of what is free].
     #[arg(long, value_parser = parse_size)]
     size: Option<u64>,
-    /// Memory for metadata and small values [default: a quarter of the space, at most half of the memory].
+    /// Memory that caches metadata and small values [default: a quarter of the space, at most half of the memory].
     #[arg(long, value_parser = parse_size)]
     memory: Option<u64>,
     /// Address at which other machines reach this one [default: none do; with --replicas the one that leads out].
@@ -151,7 +151,9 @@ fn plan(init: &Init, asks: bool) -> Result<Plan, Failure> {
     let memory = if is_new { proposed.memory.min(size / 4).max(GIB) } else { proposed.memory };
     let memory = init.memory.unwrap_or(memory);
     let memory = sized("Memory for metadata and small values", memory)?;
-    if memory < GIB || size < memory + GIB {
+    // The capacity of formatted storage counts the memory that it was formatted with, whatever the budget is now.
+    let counted = if is_new { memory } else { proposed.memory };
+    if memory < GIB || size < counted + GIB {
         return Err(too_little(size, memory));
     }
     let address = init.address.unwrap_or_else(|| {
@@ -167,7 +169,7 @@ fn plan(init: &Init, asks: bool) -> Result<Plan, Failure> {
         storage,
         targets,
         memory_gib: memory / GIB,
-        blocks_gib: (size - memory) / GIB,
+        blocks_gib: (size - counted) / GIB,
         address,
         port: init.port,
         replicas: init.replicas.clone(),
@@ -340,7 +342,7 @@ impl Plan {
         line(format!("  fabric_iface: {address}"), "");
         line(format!("  fabric_iface_port: {port}"), "the other targets have the next ones");
         line("  storage:".into(), "");
-        line("  - class: ram".into(), "metadata and small values: memory, and a log on disk");
+        line("  - class: ram".into(), "metadata and small values: on disk, and cached in this much memory");
         line(format!("    scm_mount: {}", path(storage)), "");
         line(format!("    scm_size: {memory_gib}"), "GiB");
         line("  - class: file".into(), "large values");

@@ -13,7 +13,7 @@ mod users;
 use std::{process::ExitCode, time::Duration};
 
 use clap::CommandFactory;
-use daos::{Client, PoolSpec};
+use daos::{Client, PoolSize, PoolSpec};
 use daos_types::show_size;
 use daos_xstream::{
     Clock, Env,
@@ -22,8 +22,8 @@ use daos_xstream::{
 use serde_json::json;
 
 use self::arguments::{
-    Command, ContainerCommand, Dmg, PoolCommand, PoolSize, StorageCommand, StorageQuery, SupportCommand,
-    SystemCommand, TelemetryCommand,
+    Command, ContainerCommand, Dmg, PoolCommand, StorageCommand, StorageQuery, SupportCommand, SystemCommand,
+    TelemetryCommand,
 };
 use crate::{
     access,
@@ -80,6 +80,7 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
             pool_create(client, size, ranks, label).await
         }
         Command::Pool(PoolCommand::Extend { ranks, pool }) => pool_extend(client, &pool, &ranks).await,
+        Command::Pool(PoolCommand::Resize { size, pool }) => pool_resize(client, &pool, size).await,
         Command::Pool(PoolCommand::Rebuild(command)) => rebuild::run(client, command).await,
         Command::Pool(PoolCommand::Drain { pool, moving }) => {
             client.pool_summary(&pool).await?;
@@ -147,7 +148,7 @@ async fn pool_create(
             return Err(Failure::new(22, "with --ranks, name the size in bytes, such as --size 100GiB"));
         }
         Some(PoolSize::Percent(percent)) => free(client).await? / 100 * u64::from(percent),
-        None => {
+        _ => {
             let free = free(client).await?;
             let most = reserve::pool_bytes_max(&client.members().await?.members);
             kept = free.saturating_sub(most.unwrap_or(free));
@@ -185,6 +186,20 @@ async fn pool_create(
             "\nnothing of it is on engine {}, which is not there; once it is: dmg pool extend {label}",
             missing.join(", ")
         );
+    }
+    Ok(Answer::new(&pool, text))
+}
+
+async fn pool_resize(client: &Client, name: &str, size: PoolSize) -> Result<Answer, Failure> {
+    let pool = client.pool_resize(name, size).await?;
+    let mut text = format!("pool {name} has {} over {} targets", show_size(pool.bytes), pool.targets);
+    // The pool has its size by now, so a failure here is not the command's.
+    let space = client.pool_summary(name).await.map(|summary| summary.space).unwrap_or_default();
+    let away = space.iter().filter(|target| target.scm_bytes + target.block_bytes == 0);
+    let mut ranks: Vec<_> = away.map(|target| target.rank.to_string()).collect();
+    ranks.dedup();
+    if !ranks.is_empty() {
+        text += &format!("\nengine {} is not there; its shares grow when it returns", ranks.join(", "));
     }
     Ok(Answer::new(&pool, text))
 }

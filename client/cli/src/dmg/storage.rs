@@ -2,7 +2,7 @@
 
 use std::{path::Path, process::Command, time::Duration};
 
-use daos::{Client, TargetSpace};
+use daos::{Client, TargetCache, TargetSpace};
 use daos_types::show_size;
 use daos_xstream::{
     Clock, Env,
@@ -69,7 +69,7 @@ pub async fn format(client: &Client, force: bool) -> Result<Answer, Failure> {
     Ok(Answer::new(json!({}), "formatted"))
 }
 
-/// Space of each target.
+/// Space and page cache of each target.
 pub async fn usage(client: &Client) -> Result<Answer, Failure> {
     let storage = client.storage_query().await?;
     let head = ["Rank", "Target", "Memory tier", "free", "Block tier", "free"].map(str::to_owned).to_vec();
@@ -78,11 +78,36 @@ pub async fn usage(client: &Client) -> Result<Answer, Failure> {
         [space.rank.to_string(), space.index.to_string()].into_iter().chain(sizes.map(show_size)).collect()
     };
     let rows: Vec<_> = std::iter::once(head).chain(storage.targets.iter().map(row)).collect();
-    let text = format!(
+    let mut text = format!(
         "{} for pools, {} of it in pools\n{}",
         show_size(storage.bytes),
         show_size(storage.bytes_in_pools),
         table(&rows)
     );
-    Ok(Answer::new(&storage, text))
+    let caches = client.cache_query().await?;
+    if !caches.is_empty() {
+        let head =
+            ["Rank", "Target", "Memory budget", "resident", "Hit rate", "Misses"].map(str::to_owned).to_vec();
+        let rows: Vec<_> = std::iter::once(head).chain(caches.iter().map(cache_row)).collect();
+        text = format!("{}\n\n{}", text.trim_end(), table(&rows));
+    }
+    let with_rate = |cache: &TargetCache| {
+        let mut value = json!(cache);
+        value["hit_rate"] = json!(cache.hit_rate());
+        value
+    };
+    let mut answer = Answer::new(&storage, text);
+    answer.response["caches"] = caches.iter().map(with_rate).collect();
+    Ok(answer)
+}
+
+fn cache_row(cache: &TargetCache) -> Vec<String> {
+    vec![
+        cache.rank.to_string(),
+        cache.index.to_string(),
+        show_size(cache.budget_bytes),
+        show_size(cache.resident_bytes),
+        cache.hit_rate().map_or_else(|| "-".to_owned(), |rate| format!("{:.1} %", rate * 100.0)),
+        cache.misses.to_string(),
+    ]
 }
