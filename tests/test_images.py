@@ -23,5 +23,10 @@ def test_crashes_during_the_first_start_lose_nothing(image):
     check(image, "crashes", programs())
 
 
+@pytest.mark.parametrize("name", ["4756812-one-engine", "4756812-five-engines"])
+def test_a_pool_of_the_release_grows(name: str) -> None:
+    check(FOLDER / f"{name}.tar.xz", "resize", programs())
+
+
 def test_the_comparison_notices_differences_and_damage():
     check(FOLDER / "4756812-one-engine.tar.xz", "canary", programs())

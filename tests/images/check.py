@@ -64,6 +64,33 @@ def crashes(engines: Engines, manifest: Manifest) -> None:
     write_transaction(engines, manifest)
 
 
+def resize(engines: Engines, manifest: Manifest) -> None:
+    """The pool becomes one space and grows, also on the engine that is away. It keeps its data, and takes more."""
+    start(engines)
+    before = engines.pool()
+    assert not before["is_one_space"]
+    [entry] = engines.json("dmg", "pool", "list")["pools"]
+    more = 32 * MIB * entry["targets"]
+    engines.run("dmg", "pool", "resize", POOL, "--size", entry["bytes"] + more)
+
+    def assert_grown() -> None:
+        after = engines.pool()
+        gain = after["memory_bytes"] + after["block_bytes"] - before["memory_bytes"] - before["block_bytes"]
+        assert after["is_one_space"] and more - entry["targets"] * MIB <= gain <= more + entry["targets"] * 8 * MIB, (before, after)
+
+    assert_grown()
+    if manifest["engines"] > 1:
+        engines.start(ABSENT_RANK)
+        engines.wait_for_redundancy()
+    write_on(engines, manifest)
+    if manifest["engines"] > 1:
+        engines.wait_for_redundancy()
+    engines.kill()
+    start(engines, absent=0)
+    assert_grown()
+    assert_holds(engines, manifest)
+
+
 def canary(engines: Engines, manifest: Manifest) -> None:
     """The comparison notices a difference of each kind, and damage on media."""
     start(engines)
@@ -249,7 +276,7 @@ def flip_bits(file: Path, data: bytes) -> int:
     return count
 
 
-SCENARIOS: dict[str, Callable[[Engines, Manifest], None]] = {"upgrade": upgrade, "crashes": crashes, "canary": canary}
+SCENARIOS: dict[str, Callable[[Engines, Manifest], None]] = {"upgrade": upgrade, "crashes": crashes, "resize": resize, "canary": canary}
 
 if __name__ == "__main__":
     stored: Manifest = json.loads(MANIFEST.read_text())
