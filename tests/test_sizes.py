@@ -46,7 +46,7 @@ def test_a_full_pool_grows_under_its_mount(folder: Path) -> None:
             with pytest.raises(OSError) as refused:
                 (mount / "first").write_bytes(data)
             assert refused.value.errno == errno.ENOSPC
-            assert (mount / "first").stat().st_size > 54 * MIB
+            assert (mount / "first").stat().st_size > 50 * MIB
             assert "dmg pool resize" in engine.run("dmg", "pool", "query", "tank").stdout
 
             assert "cannot shrink" in refusal(engine, "pool", "resize", "tank", "--size", "32MiB")

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import daos
 from cluster import TIMEOUT_SECONDS, wait_until
@@ -66,15 +67,21 @@ def crashes(engines: Engines, manifest: Manifest) -> None:
 
 def resize(engines: Engines, manifest: Manifest) -> None:
     """The pool becomes one space and grows, also on the engine that is away. It keeps its data, and takes more."""
+
+    def served() -> Any:
+        """The pool, if all its targets report their space."""
+        pool = engines.pool()
+        return pool if pool and all(target["scm_bytes"] for target in pool["targets"]) else None
+
     start(engines)
-    before = engines.pool()
+    before = wait_until("all targets are served", served)
     assert not before["is_one_space"]
     [entry] = engines.json("dmg", "pool", "list")["pools"]
     more = 32 * MIB * entry["targets"]
     engines.run("dmg", "pool", "resize", POOL, "--size", entry["bytes"] + more)
 
     def assert_grown() -> None:
-        after = engines.pool()
+        after = wait_until("all targets are served", served)
         gain = after["memory_bytes"] + after["block_bytes"] - before["memory_bytes"] - before["block_bytes"]
         assert after["is_one_space"] and more - entry["targets"] * MIB <= gain <= more + entry["targets"] * 8 * MIB, (before, after)
 

@@ -103,7 +103,9 @@ impl<E: Env> System<E> {
             PoolSize::Percent(percent @ 1..=100) => match self.headroom(pool)? {
                 Some(room) => (u128::from(largest(room)) * u128::from(percent) / 100) as u64,
                 None => {
-                    return invalid("the engines have no limit on their space; name the size in bytes".into());
+                    return invalid(
+                        "the engines have no limit on their space; name the size in bytes".into(),
+                    );
                 }
             },
             PoolSize::Percent(percent) => {
@@ -177,7 +179,8 @@ impl<E: Env> System<E> {
             let text = format!(
                 "engine {rank} is not there, and its capacity is unknown; start it, then resize the pool"
             );
-            Refusal::new(if self.reach.is_out(rank) { Status::NOT_FOUND } else { Status::TRY_AGAIN }, text)
+            let is_coming = self.is_stood_in(rank) || !self.reach.is_out(rank);
+            Refusal::new(if is_coming { Status::TRY_AGAIN } else { Status::NOT_FOUND }, text)
         })
     }
 }

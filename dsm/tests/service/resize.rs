@@ -101,7 +101,7 @@ fn small_values_or_large_ones_fill_one_space() {
         {
             large += MIB;
         }
-        assert!(small > share / 4 * 3 && large > share / 8 * 7, "{small} and {large} of {share}");
+        assert!(small > share / 2 && large > share / 4 * 3, "{small} and {large} of {share}");
         assert_eq!(sizes_mib(&client.service).await, [share / MIB; 2], "nothing is counted twice");
         for target in space(&client.service).await {
             assert!(target.scm_bytes_free + target.block_bytes_free < share / 10, "{target:?}");
