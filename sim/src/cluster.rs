@@ -162,7 +162,7 @@ impl Owner for Shared {
             fault_domain: "node0".to_owned(),
             media: MediaKind::Wal,
             bytes: 0,
-            memory_bytes: u64::MAX,
+            memory_bytes: self.plan.memory_bytes,
             trust_stated_identity: true,
             administrators: None,
             grace: self.plan.grace,

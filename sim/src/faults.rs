@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use daos_xstream::BLOCK_BYTES;
 use daos_xstream_sim::{Loss, Node, Stopped};
 
 use crate::{
@@ -279,7 +280,7 @@ impl Cluster {
     }
 
     /// One bit of a heap's file, or of the first half of its log, flips while the engine is down. It finds that out, or the
-    /// bit did not matter. If it did not touch the file, the bit flips back, and nothing must be lost. (Damage to the newest
+    /// bit did not matter. If it did not write that block again, the bit flips back, and nothing must be lost. (Damage to the newest
     /// frame of the log looks like a torn write, as `docs/format.md` says.)
     fn heap_is_tampered_with(&self, loss: Loss) -> Result<(), Stopped> {
         let disk = self.engine().disk();
@@ -295,14 +296,15 @@ impl Cluster {
         self.shared.log(|| format!("{:?} -- bit {bit} of {path} flips", self.sim.elapsed()));
         self.shared.hit(Hit::HeapDamaged);
         disk.flip_bit(&path, bit);
-        let digest = disk.digest(&path);
+        let block = byte - byte % BLOCK_BYTES as u64;
+        let damaged = disk.bytes(&path, block..block + BLOCK_BYTES as u64);
         self.start_engine();
         self.shared.model.borrow_mut().sicken();
         self.run_for(self.some(Duration::from_secs(2)))?;
         if self.engine().is_alive() {
             self.engine().kill(loss);
         }
-        if disk.digest(&path) == digest {
+        if disk.bytes(&path, block..block + BLOCK_BYTES as u64) == damaged {
             self.shared.log(|| format!("{:?} -- it flips back", self.sim.elapsed()));
             disk.flip_bit(&path, bit);
         }

@@ -65,6 +65,8 @@ pub struct Plan {
     pub has_quota: bool,
     /// Bytes of the log of a replica of the metadata; `None`: as in a real engine.
     pub metadata_log_bytes: Option<u64>,
+    /// The memory budget of each target.
+    pub memory_bytes: u64,
 }
 
 /// Bytes that a pool has on a target.
@@ -208,6 +210,7 @@ impl Plan {
             has_dynamic: dice.below(3) == 0,
             has_quota: dice.below(5) == 0,
             metadata_log_bytes: None,
+            memory_bytes: [128 << 10, 128 << 10, 256 << 10, 1 << 20, u64::MAX][dice.below(5) as usize],
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod growth;
 mod moves;
+mod paging;
 mod parity;
 mod racks;
 mod repairs;
@@ -63,6 +64,8 @@ struct Engines {
     scrub: ScrubConfig,
     /// What each offers to pools at its next start; 0: no limit.
     bytes: Cell<u64>,
+    /// The memory budget of each target at its next start.
+    memory_bytes: Cell<u64>,
     /// How often an engine has begun to serve for itself.
     starts: Cell<u64>,
 }
@@ -73,7 +76,13 @@ impl Owner for Engines {
         let config = daos_sim_engine::member(&self.nodes[..self.nodes.len().min(7)], rank, &config);
         let storage = Uuid::from_u128(config.storage.as_u128() + 100 * self.replaced[rank].get());
         let fault_domain = format!("{}/{}", self.racks[rank].get(), config.fault_domain);
-        ServiceConfig { storage, fault_domain, bytes: self.bytes.get(), ..config }
+        ServiceConfig {
+            storage,
+            fault_domain,
+            bytes: self.bytes.get(),
+            memory_bytes: self.memory_bytes.get(),
+            ..config
+        }
     }
 
     fn started(&self, env: SimEnv, _: usize, stands_in: bool, result: Result<(), Refusal>) -> Then {
@@ -106,6 +115,7 @@ impl System {
             racks: vec![Cell::new('a'); engines],
             scrub,
             bytes: Cell::new(0),
+            memory_bytes: Cell::new(u64::MAX),
             starts: Cell::new(0),
         });
         let seen: Rc<dyn Owner> = owner.clone();

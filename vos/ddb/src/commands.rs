@@ -418,6 +418,7 @@ fn verify(pool: &Pool<ToolWorld>) -> Result<Answer, Failure> {
         "arena_bytes_verified": report.arena_bytes_verified,
         "tier_bytes_verified": report.tier_bytes_verified,
         "far_bytes_not_read": report.far_bytes,
+        "damaged_pages": pool.damaged_pages(),
         "faults": faults,
         "more_faults": report.more_faults,
     });

@@ -74,7 +74,7 @@ fn an_image_of_each_format_opens_and_holds_what_it_held() {
             assert!(!wal.frames.is_empty(), "a part of it is in the log only");
             holds_what_it_held(&inspected, version).await;
             assert!(image::read_files(&env, "pool").await == files, "inspection writes nothing");
-            let pool = Pool::open(&env, "pool").await.expect("the pool");
+            let pool = Pool::open_cached(&env, "pool", &daos_vos::PageCache::new(0)).await.expect("the pool");
             holds_what_it_held(&pool, version.max(PRESENT)).await;
             let upgraded = finish_upgrade(&pool, version);
             // Trees that version 1 began stay wide, and grow and shrink as they are, beside narrow ones.
@@ -145,7 +145,7 @@ fn upgrade(media: &TestMedia, seed: u64, version: u64) -> u64 {
     let world = World::new(seed, media.clone());
     let env = world.clone();
     let upgraded = world.run(async move {
-        let pool = Pool::open(&env, "pool").await.expect("the pool");
+        let pool = Pool::open_cached(&env, "pool", &daos_vos::PageCache::new(0)).await.expect("the pool");
         let upgraded = finish_upgrade(&pool, version);
         pool.close().await.expect("a close");
         upgraded

@@ -13,7 +13,7 @@ use crate::support::{
     pool::{self, CONTAINER},
     reference::Reference,
 };
-use daos_vos::{MediaKind, Pool, PoolOptions};
+use daos_vos::{MediaKind, PageCache, Pool, PoolOptions};
 use daos_xstream_sim::{Config, Loss, Simulation};
 
 fn options(media: MediaKind) -> PoolOptions {
@@ -107,7 +107,9 @@ fn run(seed: u64) {
         node.restart();
         let at = run.clone();
         let ended = simulation.block_on(&node, move |env| async move {
-            let pool = Pool::open(&env, "pool").await.expect("the pool");
+            let pool = Pool::open_cached(&env, "pool", &PageCache::new(PageCache::BYTES_MIN))
+                .await
+                .expect("the pool");
             let mut run = at.take().expect("the run");
             let container = pool.container_open(CONTAINER).expect("the container");
             let same =

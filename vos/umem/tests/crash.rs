@@ -10,7 +10,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use daos_umem::{MediaKind, Store, StoreOptions};
+use daos_umem::{MediaKind, PageCache, Store, StoreError, StoreOptions};
 use support::{
     Random, World,
     media::TestMedia,
@@ -19,11 +19,24 @@ use support::{
 
 const DIRECTORY: &str = "pool";
 
-fn options() -> StoreOptions {
+/// Whether the heap of this seed has the least budget, and grows into a further file.
+fn is_paged(seed: u64) -> bool {
+    seed % 16 == 5
+}
+
+fn cache(seed: u64) -> Option<PageCache> {
+    is_paged(seed).then(|| PageCache::new(0))
+}
+
+async fn open(world: &World, seed: u64) -> Result<Store<World>, StoreError> {
+    Store::open_in(world, DIRECTORY, cache(seed).as_ref()).await
+}
+
+fn options(seed: u64) -> StoreOptions {
     StoreOptions {
         uuid: uuid::Uuid::from_bytes(*b"0123456789abcdef"),
         media: MediaKind::Wal,
-        heap_bytes: 1 << 20,
+        heap_bytes: if is_paged(seed) { 512 << 10 } else { 1 << 20 },
         log_bytes: 256 << 10,
     }
 }
@@ -31,18 +44,25 @@ fn options() -> StoreOptions {
 /// Runs transactions `from..to`; `acknowledged` follows what is known to be durable.
 async fn work(world: World, store: Store<World>, seed: u64, from: u64, to: u64, acknowledged: Rc<Cell<u64>>) {
     let mut ignored = empty();
+    if is_paged(seed) {
+        store.heap_mut().set_limit(64 << 20);
+    }
     for number in from..to {
         store.log_space().await.expect("room in the log");
-        let sealed = {
+        let make = || {
             let mut heap = store.heap_mut();
             if world.random().below(5) == 0 {
                 // One that is given up must leave no trace.
-                change(seed ^ 1, number, &mut heap.begin(), &mut ignored).expect("room");
+                change(seed ^ 1, number, &mut heap.begin(), &mut ignored)?;
             }
             let mut transaction = heap.begin();
-            change(seed, number, &mut transaction, &mut ignored).expect("room");
-            transaction.seal().expect("sealed")
+            change(seed, number, &mut transaction, &mut ignored)?;
+            transaction.seal()
         };
+        let sealed = store.paged(make).await.expect("sealed");
+        if is_paged(seed) && number % 16 == 15 {
+            store.give_back().await.expect("given back");
+        }
         match world.random().below(8) {
             0 => {
                 let _ = store.persisted(sealed).await.expect("durable");
@@ -72,7 +92,9 @@ fn run(seed: u64, transactions: u64) -> u64 {
     let acknowledged = Rc::new(Cell::new(0));
     let store = world.run({
         let world = world.clone();
-        async move { Store::create(&world, DIRECTORY, options()).await.expect("created") }
+        async move {
+            Store::create_in(&world, DIRECTORY, options(seed), cache(seed).as_ref()).await.expect("created")
+        }
     });
     let store = store.expect("no crash yet");
     let points = Rc::new(Cell::new(0));
@@ -82,6 +104,7 @@ fn run(seed: u64, transactions: u64) -> u64 {
         recover(media, seed, point.get(), known.get(), transactions);
     });
     world.run(work(world.clone(), store.clone(), seed, 0, transactions, acknowledged)).expect("no crash");
+    assert_eq!(store.heap().arena_bytes() > 4 << 20, is_paged(seed), "the heap has grown");
     drop(store);
     world.kill();
     points.get()
@@ -99,7 +122,7 @@ fn recover(media: &TestMedia, seed: u64, point: u64, acknowledged: u64, transact
         media.crash_at(random.below(5));
         let opened = world.run({
             let world = world.clone();
-            async move { Store::open(&world, DIRECTORY).await.map(|_| ()) }
+            async move { open(&world, seed).await.map(|_| ()) }
         });
         if let Some(result) = opened {
             result.expect("it opens again");
@@ -108,11 +131,11 @@ fn recover(media: &TestMedia, seed: u64, point: u64, acknowledged: u64, transact
         media = media.after_crash(&random);
     }
     let world = World::new(random.next(), media.clone());
-    let open = |world: &World| {
+    let reopen = |world: &World| {
         let inner = world.clone();
-        world.run(async move { Store::open(&inner, DIRECTORY).await.expect("opens") }).expect("no crash")
+        world.run(async move { open(&inner, seed).await.expect("opens") }).expect("no crash")
     };
-    let store = open(&world);
+    let store = reopen(&world);
     let found = check(seed, &store.heap(), acknowledged, transactions);
     if random.below(4) > 0 {
         world.kill();
@@ -136,7 +159,7 @@ fn recover(media: &TestMedia, seed: u64, point: u64, acknowledged: u64, transact
     drop(store);
     world.kill();
     let world = World::new(random.next(), media.after_crash(&random));
-    check(seed, &open(&world).heap(), found + 5, found + 5);
+    check(seed, &reopen(&world).heap(), found + 5, found + 5);
     world.kill();
 }
 

@@ -1,0 +1,98 @@
+//! Heaps that are larger than their memory: damaged pages come from a replica, and never cover one.
+
+use daos_dsm::service::is_heap;
+use daos_dsr::client::Fetched;
+
+use super::*;
+
+const KEYS: u64 = 1500;
+const VALUE_BYTES: usize = 3000;
+
+fn value(key: u64) -> Vec<u8> {
+    let mut bytes = b"a paged value".to_vec();
+    bytes.extend(key.to_le_bytes());
+    bytes.resize(VALUE_BYTES, key as u8);
+    bytes
+}
+
+impl System {
+    fn restart(&self, engine: usize) {
+        self.engines[engine].kill(Loss::Power);
+        self.engines[engine].restart();
+        self.machines.start(engine);
+    }
+
+    /// A system with small budgets, whose first engine holds many more values than that.
+    fn paged(bug: Option<Bug>) -> Self {
+        let system = Self::new(0, ENGINES);
+        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        system.owner.memory_bytes.set(256 << 10);
+        for engine in 0..ENGINES {
+            system.restart(engine);
+            system.run(Duration::from_secs(15));
+        }
+        system.do_task(|_, service| make_on(service, vec![0]));
+        // The first pass of the scrubber is over then.
+        system.run(Duration::from_secs(5));
+        system.do_task(async |_, service| {
+            let kv = open(&service).await;
+            for key in 0..KEYS {
+                kv.put(EPOCH_NOW, &key.to_le_bytes(), &value(key)).await.expect("written");
+            }
+        });
+        system.run(Duration::from_secs(15));
+        system
+    }
+
+    /// Damages the pages of the first engine on which early values begin. No log has these any more.
+    fn damage_early_values(&self) {
+        let (disk, mut damaged) = (self.engines[0].disk(), 0);
+        for (path, size) in
+            disk.files().into_iter().filter(|(path, _)| path.starts_with("pools/") && is_heap(path))
+        {
+            let bytes = disk.bytes(&path, 0..size);
+            for (index, start) in (0u64..).zip(bytes.chunks(1024)) {
+                if (0..KEYS / 3).step_by(20).any(|key| start[..21] == value(key)[..21]) {
+                    damaged += usize::from(disk.flip_bit(&path, (index * 1024 + 100) * 8));
+                }
+            }
+        }
+        assert!(damaged >= 20, "{damaged} pages were damaged");
+    }
+
+    fn has_all_values(&self) -> bool {
+        self.do_task(async |_, service| {
+            let kv = open(&service).await;
+            for key in 0..KEYS {
+                match kv.get(EPOCH_NOW, &key.to_le_bytes()).await {
+                    Ok(Fetched::Value(bytes)) => assert!(bytes == value(key), "key {key} has another value"),
+                    Ok(_) => panic!("key {key} is gone without an error"),
+                    Err(_) => return false,
+                }
+            }
+            true
+        })
+    }
+}
+
+#[test]
+fn a_damaged_page_is_taken_from_the_copy() {
+    let system = System::paged(None);
+    system.damage_early_values();
+    assert!(system.has_all_values());
+    assert!(system.machines.stand_ins().is_empty(), "the engine has served by itself");
+}
+
+/// The holder of the copy starts again, and all of the heap is compared. The primary has not read the damaged pages.
+#[test]
+fn a_damaged_page_does_not_cover_a_copy_that_catches_up() {
+    let survives = |bug| {
+        let system = System::paged(bug);
+        system.damage_early_values();
+        system.restart(system.members()[0].copies[0].holder as usize);
+        system.run(Duration::from_secs(30));
+        system.has_all_values()
+    };
+    assert!(survives(None));
+    assert!(!survives(Some(Bug::SpreadPage)), "nobody notices damage that spreads");
+}
