@@ -619,7 +619,7 @@ mod tests {
         assert_eq!([start(256, 768), start(4096, 768), start(64, 768)].map(Result::unwrap), [1024; 3]);
         assert_eq!(start(64, 1024).unwrap(), 1280);
         let error = start(256, 768).unwrap_err();
-        assert!(error.to_string().contains("a `bdev_size` of 1.0 GiB, not 768"), "{error}");
+        assert!(error.to_string().contains("a `bdev_size` of 1.00 GiB, not 768"), "{error}");
         assert!(matches!(start(64, 1 << 40), Err(StorageError::CannotGrow { .. })));
         assert_eq!(storage.superblock().unwrap().capacity(), 1280 << 20);
     }
