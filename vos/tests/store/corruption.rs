@@ -77,8 +77,9 @@ impl Part {
     /// Whether a flipped bit of it is noticed; `None` where that depends.
     fn is_checked(self) -> Option<bool> {
         match self {
-            Part::PageTable | Part::Page | Part::Frame | Part::Stored => Some(true),
-            Part::SuperBlock | Part::NewestFrame => None,
+            Part::Page | Part::Frame | Part::Stored => Some(true),
+            // The pages prove what a block of the page table has held.
+            Part::SuperBlock | Part::NewestFrame | Part::PageTable => None,
             Part::DoubleWriteArea | Part::UnwrittenPage | Part::FramePadding => Some(false),
             Part::OldLog | Part::FreeBlock => Some(false),
         }

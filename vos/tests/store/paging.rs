@@ -377,7 +377,8 @@ fn either_tier_can_fill_one_space_and_freed_room_goes_back_to_the_device() {
             assert!(open.pool.usage().expect("usage").arena_bytes_free > SIZE * 95 / 100);
             open.assert_sound().await;
         }
-        let occupied = disk.used() - 16 * MIB;
+        let tiers = disk.files().into_iter().filter(|(path, _)| !path.ends_with("log"));
+        let occupied: u64 = tiers.map(|(path, _)| disk.stored(&path)).sum();
         assert!(occupied < SIZE / 4, "an empty pool occupies {occupied} bytes beside its log");
     });
     world.run(async |env| Open::again(&env, MIB).await.expect("it opens").assert_sound().await);

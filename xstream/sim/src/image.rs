@@ -99,6 +99,13 @@ impl FileImage {
         if self.preallocated { self.size } else { (self.live.len() * BLOCK_BYTES) as u64 }
     }
 
+    /// Bytes of the blocks that were written, and not discarded since.
+    pub fn stored(&self) -> u64 {
+        let blanks = [blank(0), blank(DISCARDED)];
+        let is_stored = |data: &&_| !blanks.iter().any(|blank| Rc::ptr_eq(blank, data));
+        (self.live.values().filter(is_stored).count() * BLOCK_BYTES) as u64
+    }
+
     /// Bytes that a write would add to that.
     pub fn growth(&self, offset: u64, length: usize) -> u64 {
         let there = self.live.range(units(offset, length, BLOCK_BYTES)).count();

@@ -276,6 +276,16 @@ impl Disk {
         self.state.written_byte(path, part, |bound| self.world.weather.below(bound))
     }
 
+    /// Bytes of a file that were written, and not discarded since.
+    pub fn stored(&self, path: &str) -> u64 {
+        let mut bytes = 0;
+        self.state.with(path, |file| {
+            bytes = file.stored();
+            true
+        });
+        bytes
+    }
+
     /// These bytes of a file as reads see them, also in sectors that cannot be read. They are whole blocks.
     pub fn bytes(&self, path: &str, range: std::ops::Range<u64>) -> Vec<u8> {
         let mut bytes = vec![0; (range.end - range.start) as usize];

@@ -75,13 +75,14 @@ impl Pulled {
     }
 }
 
-/// Whether extents that came with their request should go to the block tier: the arena is half full. What is left of it is for what
-/// can lie nowhere else.
+/// Whether extents that came with their request should go to the block tier: the arena is half full, or has an eighth of one space.
+/// What is left of it is for what can lie nowhere else.
 pub(super) fn wants_blocks<E: Env>(vpool: &Pool<E>, request: &ObjectRequest<'_>) -> bool {
     request.records().any(|record| is_large(request, &record))
-        && vpool
-            .usage()
-            .is_ok_and(|usage| usage.block_bytes > 0 && usage.arena_bytes_free < usage.arena_bytes / 2)
+        && vpool.usage().is_ok_and(|usage| {
+            let plenty = if usage.shared_bytes > 0 { usage.shared_bytes / 8 } else { usage.arena_bytes / 2 };
+            usage.block_bytes > 0 && usage.arena_bytes - usage.arena_bytes_free > plenty
+        })
 }
 
 /// Values stay where they are compared, unless they are too long for a message.

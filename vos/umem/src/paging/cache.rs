@@ -237,7 +237,7 @@ impl PageCache {
     /// A checkpoint has written these pages. Those that were due for eviction come first.
     pub(crate) fn unpark(&self, residency: &Residency, pages: &[u64]) {
         let mut queues = self.0.queues.borrow_mut();
-        for page in pages {
+        for page in pages.iter().filter(|_| residency.mode.get() == Mode::Paged) {
             if residency.with_state(*page, |state| std::mem::replace(state, *state & !PARKED) & PARKED != 0)
                 == Some(true)
             {

@@ -138,6 +138,12 @@ impl<E: Env> Wal<E> {
     /// Ends the tasks, and tells those who wait that nothing more becomes durable.
     pub fn end(&self) {
         self.closing.set(true);
+        if let Ok(mut heap) = self.heap.try_borrow_mut()
+            && let Some(log) = heap.ledger.log()
+        {
+            // No checkpoint will write them, so other heaps must not wait for one.
+            log.dirty.count_in(None);
+        }
         self.upkeep.raise();
         self.wake_everybody();
     }
