@@ -31,10 +31,10 @@ def test_files_beyond_the_budget_survive_a_kill_and_a_damaged_page_costs_one(fol
     files = make_tree(folder / "tree")
     engine = start(folder)
     try:
-        engine.run("daos", "filesystem", "copy", "--src", folder / "tree", "--dst", "daos://tank/home/")
+        engine.run("daos", "filesystem", "copy", folder / "tree", "daos://tank/home/tree")
         engine.stop(signal.SIGKILL)
         engine.start()
-        engine.run("daos", "filesystem", "copy", "--src", "daos://tank/home/tree", "--dst", folder / "back")
+        engine.run("daos", "filesystem", "copy", "daos://tank/home/tree", folder / "back")
         assert {path.name: path.read_bytes() for path in (folder / "back").rglob("file-*")} == files
         (cache,) = engine.json("dmg", "storage", "query", "usage")["caches"]
         assert cache["resident_bytes"] <= 5 << 20

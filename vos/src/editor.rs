@@ -111,6 +111,11 @@ impl<'t, 'h> Editor<'t, 'h> {
         groups::append(self, epoch, cookie, entry)
     }
 
+    /// Whether a file of the block tier begins at this position: no extent may reach across it.
+    pub fn is_seam(&self, position: u64) -> bool {
+        self.space.is_some_and(|space| space.is_seam(position / daos_xstream::BLOCK_BYTES as u64))
+    }
+
     /// Notes that a record of this transaction names bytes on the block tier.
     pub fn publish(&mut self, stored: &StoredExtent) -> Result<(), Error> {
         if stored.is_published() || self.published.iter().any(|other| other.is(&stored.reservation)) {

@@ -59,6 +59,7 @@ mod write;
 pub use blocks::{BlockRef, StoredExtent};
 pub use bookmarks::BOOKMARKS;
 pub use container::{ArrayKeys, Batch, Census, Container};
+pub use daos_umem::Pins as PinnedPages;
 pub use daos_umem::{
     CacheUsage, FrameInfo, Inspection, MediaInspection, MediaKind, Missed, PageCache, Persisted, Sealed,
     WalInspection,

@@ -2,7 +2,7 @@
 
 use std::{ops::Range, time::Duration};
 
-use daos_umem::Missed;
+use daos_umem::{Missed, Pins as PinnedPages};
 use daos_xstream::{Clock, Env};
 
 use crate::{Error, Pool, error::from_store};
@@ -21,9 +21,11 @@ impl<E: Env> Pool<E> {
         self.0.store.paged(work).await
     }
 
-    /// Loads what a rehearsal needs of work whose [attempt](Self::attempt) has missed. Attempt it again in the step in which this returns.
-    pub async fn preload(&self, rehearsal: impl FnMut()) {
-        self.0.store.preload(rehearsal).await;
+    /// Loads what a rehearsal needs of work whose [attempt](Self::attempt) has missed. Attempt it again in the step in which this returns,
+    /// and keep the pins until then.
+    #[must_use = "without the pins a damaged page is missed again and again"]
+    pub async fn preload(&self, rehearsal: impl FnMut()) -> Option<PinnedPages> {
+        self.0.store.preload(rehearsal).await
     }
 
     /// As [`paged`](Self::paged), for a step of a walk over much data: what it loads is evicted first.

@@ -12,7 +12,7 @@ use daos_umem::{
     Heap, Inspection, MediaKind, Off, PageCache, Persisted, Sealed, Series, Store, StoreOptions, Transaction,
     space::{SpaceMap, SpaceRoot},
 };
-use daos_xstream::{BLOCK_BYTES, Bug, Env, IoBuffer, Media, OpenOptions, Rng, Spawn};
+use daos_xstream::{BLOCK_BYTES, Bug, Env, IoBuffer, Media, OpenOptions, Rng, Spawn, sync::Semaphore};
 use uuid::Uuid;
 use zerocopy::IntoBytes;
 
@@ -71,6 +71,8 @@ pub(crate) struct Inner<E: Env> {
     /// What changes of all containers remember, whoever's handle they come through.
     pub cache: RefCell<Cache>,
     pub slices: Slices,
+    /// Held while a discard begins. One that waits for pages must not be overtaken by its repetition, and by writes after that.
+    pub discarding: Rc<Semaphore>,
 }
 
 impl<E: Env> Clone for Pool<E> {
@@ -279,6 +281,7 @@ impl<E: Env> Pool<E> {
             generation: Cell::new(0),
             cache: RefCell::default(),
             slices: Slices::new(),
+            discarding: Semaphore::new(1),
         }));
         pool.open_space();
         Ok(pool)

@@ -67,7 +67,10 @@ impl System {
                 match kv.get(EPOCH_NOW, &key.to_le_bytes()).await {
                     Ok(Fetched::Value(bytes)) => assert!(bytes == value(key), "key {key} has another value"),
                     Ok(_) => panic!("key {key} is gone without an error"),
-                    Err(_) => return false,
+                    Err(DsrError::Target { status: daos_xstream::rpc::Status::BAD_CHECKSUM, .. }) => {
+                        return false;
+                    }
+                    Err(error) => panic!("key {key}: {error}"),
                 }
             }
             true

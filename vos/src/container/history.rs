@@ -42,7 +42,9 @@ impl<E: Env> Container<E> {
     /// Forgets every change that `cookie` made in `range`: what they hid is visible again. Atomic across a crash: once the
     /// first slice is durable the rest is done when the pool is opened. Durable changes of others are not touched.
     pub async fn discard(&self, cookie: Cookie, range: EpochRange) -> Result<Sealed, Error> {
+        let turn = self.0.pool.0.discarding.acquire().await;
         let (found, sealed) = self.step(|editor| epochs::begin_discard(editor, cookie, range)).await?;
+        drop(turn);
         if !found {
             return Ok(sealed);
         }

@@ -460,6 +460,7 @@ fn merge_stored(
     let length = left.end - left.start;
     let follows = positions.0 + length == positions.1
         && length.is_multiple_of(BLOCK)
+        && !editor.is_seam(positions.1)
         && left.end.is_multiple_of(u64::from(left.chunk_bytes))
         && right.end - left.start <= MERGED_STORED_BYTES_MAX;
     if !follows {

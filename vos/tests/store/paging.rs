@@ -460,6 +460,45 @@ fn a_damaged_checksum_is_proven_from_its_page() {
     assert_eq!(lost, []);
 }
 
+/// Zeros passed for a block whose pages were never written, so these read as zeros.
+#[test]
+fn a_block_of_the_page_table_that_has_turned_to_zeros_gives_errors() {
+    use daos_xstream::{Durability, Media, MediaFile, OpenOptions};
+    let lost = World::with_values(None, 3000).run(async |env| {
+        let file = env.media().open("pool/heap.1", OpenOptions::default()).await.expect("the file");
+        file.write(1023 * 4096, IoBuffer::zeroed(4096), Durability::Durable).await.1.expect("written");
+        Open::again(&env, MIB).await.expect("it opens").unreadable(0..3000).await
+    });
+    let is_named =
+        |(_, error): &(u64, Error)| matches!(error, Error::BadChecksum { place: DAMAGED_PAGE, .. });
+    assert!(!lost.is_empty() && lost.iter().all(is_named), "{lost:?}");
+}
+
+/// Neighbours at the end of one file and the beginning of the next became one extent, which no read could load.
+#[test]
+fn aggregation_joins_no_extents_across_two_files() {
+    use daos_vos::{Checksums, ExtentData, ExtentUpdate};
+    const PIECE: u64 = 64 << 10;
+    World::new(1, None).run(async |env| {
+        let open = Open::create(&env, 64 * MIB, MIB).await;
+        let array =
+            ObjectId::new(ObjectType::Array, KeyOrder::Hashed, KeyOrder::Hashed, ObjectClass(1), (0, 0, 2));
+        // The end of the first file is at no round offset of the array.
+        for offset in (0..24).map(|piece| (piece + 3) * PIECE) {
+            let bytes = vec![(offset / PIECE) as u8; PIECE as usize];
+            let sums = Checksums { chunk_bytes: PIECE as u32, chunks: &[crc(&bytes)] };
+            let stored = open.pool.store(IoBuffer::copy_of(&bytes), offset, sums).await.1.expect("room");
+            let update = Update::Array(&[ExtentUpdate { offset, data: ExtentData::Stored(&stored) }]);
+            let _ =
+                open.container.update(array, Epoch(1), WRITER, Conflict::LastWins, &update).expect("written");
+        }
+        let _ =
+            open.container.aggregate(EpochRange { low: Epoch(1), high: Epoch(1) }).await.expect("aggregated");
+        assert!(open.container.usage().expect("usage").records < 24, "some were joined");
+        open.assert_sound().await;
+    });
+}
+
 #[test]
 fn reads_that_fail_for_a_while_lose_nothing() {
     let world = World::with_values(None, 3000);

@@ -40,7 +40,7 @@ pub use heap::Heap;
 pub use inspection::{FrameInfo, Inspection, MediaInspection, WalInspection};
 pub use layout::CHUNK_BYTES;
 pub use offset::{Durable, Off};
-pub use paging::{CacheUsage, Missed, PageCache};
+pub use paging::{CacheUsage, Missed, PageCache, Pins};
 pub use position::{Persisted, Sealed};
 pub use series::Series;
 pub use store::{Counters, MediaKind, Store, StoreError, StoreOptions, Verified};

@@ -131,6 +131,11 @@ impl SpaceMap {
         self.seams = seams;
     }
 
+    /// Whether no row of blocks may reach across the beginning of this one.
+    pub fn is_seam(&self, block: u64) -> bool {
+        self.seams.binary_search(&block).is_ok()
+    }
+
     /// Makes the device longer. Once the transaction is sealed, hand the result to [`SpaceMap::grown`].
     pub fn grow(&self, transaction: &mut Transaction<'_>, block_count: u64) -> Result<Growth, HeapError> {
         assert!(block_count > self.block_count, "a device only grows");

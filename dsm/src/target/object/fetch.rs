@@ -3,7 +3,9 @@
 use std::{cell::Cell, rc::Rc};
 
 use daos_types::{Checksum, Epoch, ObjectType};
-use daos_vos::{BlockRef, Container, Data, Error, FetchRequest, Fetched, Missed, Piece, PieceData, ValueRef};
+use daos_vos::{
+    BlockRef, Container, Data, Error, FetchRequest, Fetched, Missed, Piece, PieceData, PinnedPages, ValueRef,
+};
 use daos_xstream::{
     Bug, Class, Env, IoBuffer, RemoteBuffer, Spawn, join_all,
     rpc::{BulkRoom, Responder},
@@ -186,8 +188,12 @@ fn only_value<'a>(request: &ObjectRequest<'a>) -> Option<RecordRef<'a>> {
 }
 
 /// Loads the pages that a fetch with `room` in its reply reads.
-pub(super) async fn preload<E: Env>(container: &Container<E>, request: &ObjectRequest<'_>, room: usize) {
-    container.pool().preload(|| drop(find(container, request, room))).await;
+pub(super) async fn preload<E: Env>(
+    container: &Container<E>,
+    request: &ObjectRequest<'_>,
+    room: usize,
+) -> Option<PinnedPages> {
+    container.pool().preload(|| drop(find(container, request, room))).await
 }
 
 /// The epoch at which a request reads.

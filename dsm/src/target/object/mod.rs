@@ -286,9 +286,10 @@ impl<E: Env> ObjectService<E> {
     ) {
         let keys = held_by(handle, Procedure::Fetch, request);
         loop {
-            if is_cold {
-                fetch::preload(&handle.container, request, responder.body_bytes_max()).await;
-            }
+            let _pins = match is_cold {
+                true => fetch::preload(&handle.container, request, responder.body_bytes_max()).await,
+                false => None,
+            };
             // A transaction may have taken the keys since the request was looked at.
             self.target.holds.wait_as(&self.env, &responder, &keys).await;
             let checked =
@@ -313,7 +314,7 @@ impl<E: Env> ObjectService<E> {
         let service = self.clone();
         self.env.scheduler().spawn(Class::Foreground, "wait for pages", async move {
             let Waiting { procedure, body, responder } = waiting;
-            handle.container.pool().preload(|| rehearse(&handle, &body)).await;
+            let _pins = handle.container.pool().preload(|| rehearse(&handle, &body)).await;
             match check_awaited(&service.env, &responder) {
                 Ok(()) => service.serve(&handle, procedure, &body, responder),
                 Err(refusal) => responder.fail(refusal.status, &refusal.message),

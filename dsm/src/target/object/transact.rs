@@ -8,7 +8,7 @@
 //!   and the keys are free.
 //! * What conditions rest on is on media before anything is decided.
 
-use std::{collections::BTreeSet, rc::Rc};
+use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
 use daos_types::{Cookie, Epoch, ObjectType, Writer, WriterKind};
 use daos_vos::{Anchor, Batch, Container, Error, Pool, Sealed};
@@ -50,6 +50,8 @@ use crate::{
 const LONG_BYTES: u64 = 16 << 10;
 /// Room that a target must have for its part, besides the part itself.
 const ROOM_BYTES: u64 = 256 << 10;
+/// How long a change waits before it looks again at a page that is being repaired.
+const REPAIR_PAUSE: Duration = Duration::from_millis(5);
 /// The writer of what targets keep for themselves, and of all in timed containers.
 const WRITER: Writer = Writer { cookie: Cookie(1), map_version: 0, kind: WriterKind::Application };
 
@@ -271,6 +273,11 @@ impl<E: Env> Target<E> {
                 true => Ok(()),
                 false => Err(error.into()),
             },
+            Failed::Store(Error::Repairing) => {
+                self.env.clock().sleep_until(self.env.clock().now() + REPAIR_PAUSE).await;
+                // A pool that was closed repairs nothing.
+                Ok(vpool.log_space().await?)
+            }
             Failed::Store(error) => Err(error.into()),
             Failed::Long => Err(failed.into()),
             Failed::Again => Ok(()),
@@ -434,7 +441,7 @@ impl<E: Env> Target<E> {
         self.holds.take_in_time(&self.env, share.transaction, keys).await?;
         self.holds.begin(share.transaction, (share.container, self.epoch_now()?));
         let vpool = self.vpool(share.pool)?;
-        let container = self.open_or_make(&vpool, share.container)?;
+        let container = vpool.paged(|| self.open_or_make(&vpool, share.container)).await?;
         self.see_empty(&container, &parts).await?;
         if role == Role::Alone {
             return Ok(());
@@ -550,10 +557,10 @@ impl<E: Env> Target<E> {
     pub(in crate::target) async fn carry(&self, share: &TransactShare, epoch: Epoch) -> Result<(), Refusal> {
         let parts = parse_parts(&share.parts)?;
         let vpool = self.vpool(share.pool)?;
-        let container = self.open_or_make(&vpool, share.container)?;
+        let container = vpool.paged(|| self.open_or_make(&vpool, share.container)).await?;
         let stored = match self.store_long(&vpool, share.pool, &parts).await {
             // It was rehearsed without the block tier.
-            Err(refusal) if refusal.status == Status::NO_SPACE => Vec::new(),
+            Err(refusal) if matches!(refusal.status, Status::NO_SPACE | Status::TRY_AGAIN) => Vec::new(),
             stored => stored?,
         };
         let make = || {

@@ -20,7 +20,8 @@ mod cache;
 mod residency;
 
 pub use cache::{CacheUsage, PageCache};
-pub(crate) use residency::{Access, Damage, Pins, Residency, Source};
+pub use residency::Pins;
+pub(crate) use residency::{Access, Damage, Residency, Source};
 
 /// The work has met a page that is not in memory, and has changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -37,6 +37,8 @@ pub(crate) trait Source {
 pub(crate) enum Damage {
     /// It is not what was written.
     Corrupt,
+    /// The same, but no replica could be asked: one may have it.
+    CorruptHere,
     /// The device failed to read it, or its checksum. That may pass, so nothing is given up for it.
     Unreadable,
 }
@@ -44,7 +46,7 @@ pub(crate) enum Damage {
 impl Damage {
     fn at(self, offset: u64) -> HeapError {
         match self {
-            Self::Corrupt => HeapError::DamagedPage(offset),
+            Self::Corrupt | Self::CorruptHere => HeapError::DamagedPage(offset),
             Self::Unreadable => HeapError::UnreadablePage(offset),
         }
     }
@@ -395,18 +397,18 @@ impl Drop for Residency {
     }
 }
 
-/// Pages that are not evicted while this lives.
-pub(crate) struct Pins {
+/// Pages that are not evicted while this lives. Accesses to those that could not be loaded fail meanwhile, instead of missing.
+pub struct Pins {
     residency: Rc<Residency>,
     pages: Vec<u64>,
 }
 
 impl Pins {
-    pub fn new(residency: &Rc<Residency>) -> Self {
+    pub(crate) fn new(residency: &Rc<Residency>) -> Self {
         Self { residency: residency.clone(), pages: Vec::new() }
     }
 
-    pub fn add(&mut self, pages: &[u64]) {
+    pub(crate) fn add(&mut self, pages: &[u64]) {
         let mut pins = self.residency.pins.borrow_mut();
         pages.iter().for_each(|page| *pins.entry(*page).or_default() += 1);
         self.pages.extend(pages);

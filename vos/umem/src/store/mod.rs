@@ -16,7 +16,7 @@ use daos_xstream::{Env, MediaFile, Rng};
 use uuid::Uuid;
 
 use crate::{
-    Heap, Inspection, Missed, PageCache, Persisted, Sealed, ledger::Journal, paging::Access, pmem, wal,
+    Heap, Inspection, Missed, PageCache, Persisted, Pins, Sealed, ledger::Journal, paging::Access, pmem, wal,
     wal::Wal,
 };
 
@@ -195,21 +195,21 @@ impl<E: Env> Store<E> {
     /// Runs such work again and again, and loads the pages that it misses in between. Returns in the step in which it has ended well.
     pub async fn paged<R>(&self, mut work: impl FnMut() -> R) -> R {
         let Some(wal) = &self.0.wal else { return work() };
-        let (result, has_missed) = wal.until_resident(Access::Attempt, work).await;
+        let (result, pins) = wal.until_resident(Access::Attempt, work).await;
         wal.cache().count(|usage| {
             usage.lookups += 1;
-            usage.misses += u64::from(has_missed);
+            usage.misses += u64::from(pins.is_some());
         });
         result
     }
 
     /// As [`paged`](Self::paged), for a rehearsal of work whose [attempt](Self::attempt) has missed. In the step in which this
-    /// returns, the attempt does not miss.
-    pub async fn preload(&self, rehearsal: impl FnMut()) {
-        if let Some(wal) = &self.0.wal {
-            wal.until_resident(Access::Attempt, rehearsal).await;
-            wal.cache().count(|usage| usage.misses += 1);
-        }
+    /// returns, and while the pins live, the attempt does not miss.
+    #[must_use = "without the pins a damaged page is missed again and again"]
+    pub async fn preload(&self, rehearsal: impl FnMut()) -> Option<Pins> {
+        let wal = self.0.wal.as_ref()?;
+        wal.cache().count(|usage| usage.misses += 1);
+        wal.until_resident(Access::Attempt, rehearsal).await.1
     }
 
     /// As [`paged`](Self::paged), for a step of a walk over much data. What it loads is evicted first.

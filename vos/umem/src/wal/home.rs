@@ -32,6 +32,9 @@ const BLOCK_BYTES: usize = BLOCK as usize;
 /// The checksum of a page that no content is right for.
 pub(super) const LOST: u32 = 1;
 
+/// How often the copies of a damaged page are asked while none of them answers.
+const COPY_READS: u32 = 3;
+
 type Checksums = Box<[Cell<u32>]>;
 
 /// A block of the page table in memory.
@@ -129,10 +132,26 @@ impl<E: Env> Home<E> {
         if self.checksum(block, own.as_slice()) == checksum {
             return Ok(own);
         }
-        let home = self.clone();
-        let right = self.take_from_copy(block, own, move |copy| home.checksum(block, copy) == checksum).await;
-        let right = right.inspect(|_| self.cache.count(|usage| usage.mended_pages += 1));
-        right.ok_or(if is_read { Damage::Corrupt } else { Damage::Unreadable })
+        let was_asked = Rc::new(Cell::new(!self.series.locate(0).0.is_replicated()));
+        for _ in 0..COPY_READS {
+            let (home, asked) = (self.clone(), was_asked.clone());
+            let is_right = move |copy: &[u8]| {
+                asked.set(true);
+                home.checksum(block, copy) == checksum
+            };
+            if let Some(right) = self.take_from_copy(block, IoBuffer::copy_of(own.as_slice()), is_right).await
+            {
+                self.cache.count(|usage| usage.mended_pages += 1);
+                return Ok(right);
+            } else if was_asked.get() {
+                break;
+            }
+        }
+        Err(match (is_read, was_asked.get()) {
+            (false, _) => Damage::Unreadable,
+            (true, true) => Damage::Corrupt,
+            (true, false) => Damage::CorruptHere,
+        })
     }
 
     /// Replaces a block by the first copy of it that `is_right` accepts.
@@ -193,7 +212,13 @@ impl<E: Env> Home<E> {
             if !is_read {
                 (bytes, is_read) = self.read(table.block..table.block + 1).await;
             }
-            let (checksums, is_proven) = match is_read && self.is_whole_table(table.block, bytes.as_slice()) {
+            let mut is_whole = is_read && self.is_whole_table(table.block, bytes.as_slice());
+            if is_whole && is_zero(bytes.as_slice()) {
+                for block in self.probes(&table) {
+                    is_whole &= is_zero(self.read(block..block + 1).await.0.as_slice());
+                }
+            }
+            let (checksums, is_proven) = match is_whole {
                 true => (checksums_in(bytes.as_slice()), true),
                 false => Box::pin(self.salvage(&table, bytes, is_read)).await,
             };
@@ -220,9 +245,11 @@ impl<E: Env> Home<E> {
             checksums.iter().for_each(|checksum| checksum.set(LOST));
             return (checksums, false);
         }
+        // A copy that is still being filled has zeros, too.
+        let is_wiped = is_zero(own.as_slice());
         for (index, page) in table.pages.clone().enumerate() {
             let (home, own) = (self.geometry.home_of(page), &checksums[index]);
-            let is_agreed = !copies.is_empty() && copies.iter().all(|copy| copy[index] == *own);
+            let is_agreed = !is_wiped && !copies.is_empty() && copies.iter().all(|copy| copy[index] == *own);
             if is_agreed || home * BLOCK >= self.series.bytes() {
                 continue;
             }
@@ -246,6 +273,13 @@ impl<E: Env> Home<E> {
         let is_same = move |copy: &[u8]| copy == salvaged || is_empty && is_zero(copy);
         let is_mended = self.take_from_copy(block, own, is_same).await.is_some();
         (checksums, is_proven || is_mended)
+    }
+
+    /// Homes that are looked at when their block of the page table is all zeros. If one holds something, that block was lost.
+    fn probes(&self, table: &Table) -> impl Iterator<Item = u64> + use<E> {
+        let (Range { start, end }, blocks) = (table.pages.clone(), self.series.bytes() / BLOCK);
+        let homes = [start + (end - start) / 32, start.midpoint(end)].map(|page| self.geometry.home_of(page));
+        homes.into_iter().filter(move |home| *home < blocks)
     }
 
     fn is_whole_table(&self, block: u64, bytes: &[u8]) -> bool {
@@ -281,7 +315,10 @@ impl<E: Env> Source for Home<E> {
         let (table, home) = (self.entry(page), self.geometry.home_of(page));
         if table.checksums.get().is_none() {
             let bytes = self.read_blocking(table.block).ok_or(Damage::Unreadable)?;
-            if !self.is_whole_table(table.block, bytes.as_slice()) {
+            let holds_something =
+                |block| self.read_blocking(block).is_some_and(|page| !is_zero(page.as_slice()));
+            let is_lost = is_zero(bytes.as_slice()) && self.probes(&table).any(holds_something);
+            if is_lost || !self.is_whole_table(table.block, bytes.as_slice()) {
                 return Err(Damage::Corrupt);
             }
             table.checksums.get_or_init(|| checksums_in(bytes.as_slice()));

@@ -96,10 +96,10 @@ impl<E: Env> Wal<E> {
         work(Loader { home: &self.home, residency: &self.residency, fill: &fill, access }).await;
     }
 
-    /// Runs `work` until it ends without a miss, and loads what it misses in between. Gives its result, and whether it has missed.
-    pub async fn until_resident<R>(&self, access: Access, mut work: impl FnMut() -> R) -> (R, bool) {
+    /// Runs `work` until it ends without a miss, and loads what it misses in between. Gives its result, and the pins of what it has missed.
+    pub async fn until_resident<R>(&self, access: Access, mut work: impl FnMut() -> R) -> (R, Option<Pins>) {
         let mut pages = match self.residency.attempt(access, &mut work) {
-            Ok(result) => return (result, false),
+            Ok(result) => return (result, None),
             Err(pages) => pages,
         };
         let _loading = self.home.cache.admit_loader().await;
@@ -109,7 +109,7 @@ impl<E: Env> Wal<E> {
             self.home.cache.trim();
             Box::pin(self.with_loader(access, async |loader| loader.load(&pages).await)).await;
             match self.residency.attempt(access, &mut work) {
-                Ok(result) => return (result, true),
+                Ok(result) => return (result, Some(pins)),
                 Err(more) => pages = more,
             }
         }

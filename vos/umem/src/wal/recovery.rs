@@ -28,7 +28,7 @@ use crate::{
     inspection::{FrameInfo, Inspection, MediaInspection, WalInspection},
     layout::{HEADER_OFFSET, Layout, ZONE_BYTES},
     ledger::Journal,
-    paging::{Access, Residency},
+    paging::{Access, Damage, Residency},
     signal::{Signal, Waiters},
     store::StoreError,
     wal::{
@@ -223,7 +223,7 @@ fn check_undamaged<E: Env>(home: &Home<E>, residency: &Residency) -> Result<(), 
 }
 
 /// Verifies the pages that go to a replica at the first change. A damaged one is taken from the replica before it could cover it.
-async fn verify_before_resync<E: Env>(home: &Rc<Home<E>>, end: u64) {
+async fn verify_before_resync<E: Env>(home: &Rc<Home<E>>, end: u64) -> Result<(), StoreError> {
     for (start, file) in home.series.files() {
         let blocks = file
             .awaits_resync()
@@ -234,12 +234,17 @@ async fn verify_before_resync<E: Env>(home: &Rc<Home<E>>, end: u64) {
             while !pages.is_empty() {
                 let checked = scrub::check(home, pages.clone()).await;
                 for page in checked.damaged {
-                    let _ = home.recover(page, &checked.table).await;
+                    if let Err(Damage::CorruptHere) = home.recover(page, &checked.table).await {
+                        let what =
+                            format!("page {page} has a wrong checksum, and its replica cannot be read");
+                        return Err(home.damaged(home.geometry.home_of(page), what));
+                    }
                 }
                 pages.start = checked.pages.end;
             }
         }
     }
+    Ok(())
 }
 
 /// Opens the heap in `directory` and starts its tasks. Without a cache all of it is loaded first, and any damage is an error.
@@ -275,7 +280,7 @@ pub(crate) async fn open<E: Env>(
         check_undamaged(&home, &residency)?;
         residency.end_warming(arena);
     } else if !env.planted(Bug::SpreadPage) {
-        verify_before_resync(&home, residency.end()).await;
+        verify_before_resync(&home, residency.end()).await?;
     }
 
     image.recover_batch().await?;

@@ -142,7 +142,8 @@ impl<E: Env> Replay<'_, E> {
         let (arena, dirty, layout) = (&mut *self.arena, &mut self.dirty, self.layout);
         let residency = arena.residency().expect("a heap with a log is paged").clone();
         // A zone that this window adds was never written: its pages need no read.
-        window.pages.retain(|page| *page < arena.len() / PAGE_BYTES);
+        let added = arena.len();
+        window.pages.retain(|page| *page < added / PAGE_BYTES);
         window.pages.sort_unstable();
         window.pages.dedup();
         let fill = |page, bytes: &[u8]| arena.fill(page, bytes);
@@ -169,6 +170,9 @@ impl<E: Env> Replay<'_, E> {
             while !bytes.is_empty() {
                 let (part, rest) =
                     bytes.split_at(bytes.len().min((PAGE_BYTES - offset % PAGE_BYTES) as usize));
+                if (added..arena.len()).contains(&offset) {
+                    arena.claim(offset - offset % PAGE_BYTES, PAGE_BYTES);
+                }
                 match arena.bytes_mut(HEADER_OFFSET, offset, part.len() as u64) {
                     Err(HeapError::DamagedPage(_)) => {}
                     place => {

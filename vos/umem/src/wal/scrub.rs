@@ -80,8 +80,10 @@ pub(super) async fn verify<E: Env>(
     if table.block * BLOCK < home.series.bytes() && !table.is_unread.get() {
         let (stored, is_read) = home.read(table.block..table.block + 1).await;
         let right = home.bytes_of(&table);
-        if is_read && (stored.as_slice() == right || is_zero(stored.as_slice()) && is_zero(&right[8..])) {
+        if is_read && stored.as_slice() == right {
             mend_copies(home, table.block, stored).await;
+        } else if is_read && is_zero(stored.as_slice()) && is_zero(&right[8..]) {
+            // No checksum vouches for zeros, so they never cover a copy.
         } else {
             verified.decayed += 1;
             image.write_tables(wal, vec![table.clone()]).await?;
@@ -105,7 +107,11 @@ pub(super) async fn verify<E: Env>(
             // The next checkpoint writes it, here and to copies.
             _ if is_resident() => wal.with_log(|log| log.dirty.mark(page * PAGE_BYTES, PAGE_BYTES)),
             Ok(()) => {}
-            Err(_) if is_free(&wal.heap.borrow(), page) => continue,
+            Err(_) if is_free(&wal.heap.borrow(), page) => {
+                // Otherwise a replay would fail to load it once it is in use again.
+                table.checksum(page).set(0);
+                image.write_tables(wal, vec![table.clone()]).await?;
+            }
             Err(damage) => {
                 wal.residency.note_damaged(page, damage);
                 verified.lost.push(page);
