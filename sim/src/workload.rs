@@ -119,7 +119,10 @@ impl Client {
         let model = self.shared.model.borrow();
         let failed =
             matches!(status, Status::READ_ONLY | Status::MEDIA_FAILED | Status::CORRUPT | Status::NO_SPACE);
-        failed && model.may_be_sick()
+        // A page of a heap that was tampered with fails whatever lies on it.
+        let is_tampered =
+            status == Status::BAD_CHECKSUM && self.shared.plan.storage == crate::plan::Storage::Tampered;
+        (failed || is_tampered) && model.may_be_sick()
     }
 
     /// Waits until media are sound again.

@@ -95,16 +95,6 @@ pub enum Bug {
     ForgottenLevelling,
     /// Blocks that have decayed are copied over good ones.
     SpreadDecay,
-    /// Pages of a heap that have decayed are copied over good ones.
-    SpreadPage,
-    /// A page is evicted while a checkpoint is still writing it.
-    EarlyEviction,
-    /// Dirty pages start no checkpoint and slow no writer down.
-    UnlimitedDirtyPages,
-    /// A decayed page is written again from memory, although it is not resident.
-    BlankRenewal,
-    /// A damaged page keeps its heap from opening.
-    FatalPage,
     /// A client that connects gets a pool map which is only proposed.
     ProposedMap,
     /// A snapshot of a past epoch does not wait for an aggregation that is permitted already.
@@ -138,6 +128,16 @@ pub enum Bug {
     ForgottenCensus,
     /// A restart loses the position of the scrubber, and the time of its last pass.
     ForgottenScrub,
+    /// Pages of a heap that have decayed are copied over good ones.
+    SpreadPage,
+    /// A page is evicted while a checkpoint is still writing it.
+    EarlyEviction,
+    /// Dirty pages start no checkpoint and slow no writer down.
+    UnlimitedDirtyPages,
+    /// A decayed page is written again from memory, although it is not resident.
+    BlankRenewal,
+    /// A damaged page keeps its heap from opening.
+    FatalPage,
 }
 
 /// The world in which a service runs: real, or simulated.

@@ -79,6 +79,7 @@ pub fn every_command() {
         (&["pool", "rebuild", "start", "tank"], None),
         (&["pool", "rebuild", "status", "tank"], Some("absent")),
         (&["pool", "extend", "tank"], Some("absent")),
+        (&["pool", "resize", "--size", "256MiB", "tank"], Some("absent")),
         (&["storage", "query", "usage"], None),
         (&["telemetry", "metrics"], None),
         (&["pool", "get-acl", "tank"], Some("absent")),

@@ -148,16 +148,39 @@ pub(super) fn compare<C: KeyClass>(heap: &Heap, class: C, a: &Entry, b: &Entry) 
     }
 }
 
+/// The records whose tails a sort could not read. They count as empty, because a sort panics unless its order is total.
+#[derive(Default)]
+struct Unread(Vec<(u64, Error)>);
+
+impl Unread {
+    #[inline]
+    fn compare<C: KeyClass>(&mut self, heap: &Heap, class: C, a: &Entry, b: &Entry) -> Ordering {
+        match a.prefix.cmp(&b.prefix) {
+            Ordering::Equal if C::TAILS => self.tail(heap, class, a).cmp(self.tail(heap, class, b)),
+            order => order,
+        }
+    }
+
+    fn tail<'h, C: KeyClass>(&mut self, heap: &'h Heap, class: C, entry: &Entry) -> &'h [u8] {
+        if self.0.iter().any(|(record, _)| *record == entry.record) {
+            return &[];
+        }
+        class.tail(heap, entry.record).unwrap_or_else(|error| {
+            self.0.push((entry.record, error));
+            &[]
+        })
+    }
+
+    fn into_result(mut self) -> Result<(), Error> {
+        self.0.pop().map_or(Ok(()), |(_, error)| Err(error))
+    }
+}
+
 /// Sorts entries by key.
 pub(super) fn sort<C: KeyClass>(heap: &Heap, class: C, entries: &mut [Entry]) -> Result<(), Error> {
-    let mut failure = None;
-    entries.sort_unstable_by(|a, b| {
-        compare(heap, class, a, b).unwrap_or_else(|error| {
-            failure = Some(error);
-            Ordering::Equal
-        })
-    });
-    failure.map_or(Ok(()), Err)
+    let mut unread = Unread::default();
+    entries.sort_unstable_by(|a, b| unread.compare(heap, class, a, b));
+    unread.into_result()
 }
 
 fn split_leaf<C: KeyClass>(
@@ -216,14 +239,9 @@ fn is_greatest<C: KeyClass>(heap: &Heap, class: C, entry: &Entry, others: &[Entr
 
 /// Moves the entries with the least keys before `middle`, and the least of the others there.
 fn part<C: KeyClass>(heap: &Heap, class: C, entries: &mut [Entry], middle: usize) -> Result<(), Error> {
-    let mut failure = None;
-    entries.select_nth_unstable_by(middle, |a, b| {
-        compare(heap, class, a, b).unwrap_or_else(|error| {
-            failure = Some(error);
-            Ordering::Equal
-        })
-    });
-    failure.map_or(Ok(()), Err)
+    let mut unread = Unread::default();
+    entries.select_nth_unstable_by(middle, |a, b| unread.compare(heap, class, a, b));
+    unread.into_result()
 }
 
 /// Whether a way leads to the last node of its level.
