@@ -181,7 +181,7 @@ impl<E: Env> Pool<E> {
         if size == 0 || arena + blocks <= size {
             return Ok(());
         }
-        self.trim().await?;
+        self.trim_freed().await?;
         self.0.store.give_back().await.map_err(from_store)
     }
 

@@ -44,7 +44,8 @@ fn an_appended_log_leaves_the_heap() {
     wait(&cluster, 15);
     let after = usage(&cluster);
     assert!(after.aging.gathered_bytes > LINES * LINE_BYTES * 95 / 100, "{after:?}");
-    assert!(before.scm.1 - after.space.scm.1 < LINES * LINE_BYTES / 10, "{before:?}, then {after:?}");
+    let used = |(bytes, free): (u64, u64)| bytes - free;
+    assert!(used(after.space.scm) < used(before.scm) + LINES * LINE_BYTES / 10, "{before:?}, then {after:?}");
     cluster.restart(Loss::Power);
     cluster.run(&cluster.client(), async move |client| {
         let (_handle, io) = open(&client).await;

@@ -174,6 +174,7 @@ fn a_second_destruction_waits_for_the_first() {
         fill(&handle).await;
         let impatient = ClientConfig {
             call_timeout: Duration::from_micros(900),
+            pause_min: Duration::from_millis(200),
             ..ClientConfig::new(Identity { uid: 1000, gid: 1000 })
         };
         let caller = Caller::new(client.caller.endpoint().clone(), impatient);

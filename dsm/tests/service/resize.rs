@@ -331,11 +331,12 @@ fn new_targets_get_the_same_kind_of_share() {
             service.pool_create(&spec).await.expect("a pool");
             service.pool_extend(name("tank"), vec![1]).await.expect("extended");
             let tiers = space(&service).await;
-            assert!(
-                tiers.iter().all(|target| (target.scm_bytes, target.block_bytes)
-                    == (tiers[0].scm_bytes, tiers[0].block_bytes)),
-                "{tiers:?}"
-            );
+            // In one space the division between the tiers follows their use.
+            let kinds: Vec<_> = tiers
+                .iter()
+                .map(|target| (target.scm_bytes + target.block_bytes, target.scm_bytes / MIB))
+                .collect();
+            assert!(kinds.iter().all(|kind| *kind == kinds[0]), "{tiers:?}");
             resize(&service, 4 * POOL_BYTES).await.expect("resized");
             service.pool_extend(name("tank"), vec![2]).await.expect("extended");
             assert_eq!(sizes_mib(&service).await, [60; 6]);

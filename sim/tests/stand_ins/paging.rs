@@ -86,13 +86,28 @@ fn a_damaged_page_is_taken_from_the_copy() {
     assert!(system.machines.stand_ins().is_empty(), "the engine has served by itself");
 }
 
-/// The holder of the copy starts again, and all of the heap is compared. The primary has not read the damaged pages.
+/// The holder of the copy starts again without its stamps, so all of the heap is compared. The primary has not read the damaged pages.
 #[test]
 fn a_damaged_page_does_not_cover_a_copy_that_catches_up() {
     let survives = |bug| {
         let system = System::paged(bug);
         system.damage_early_values();
-        system.restart(system.members()[0].copies[0].holder as usize);
+        let holder = system.members()[0].copies[0].holder as usize;
+        let (node, is_stamp) = (&system.engines[holder], |path: &String| {
+            path.starts_with("copies/0/") && path.contains("/stamps/")
+        });
+        node.kill(Loss::Power);
+        node.restart();
+        let stamps: Vec<String> =
+            node.disk().files().into_iter().map(|(path, _)| path).filter(is_stamp).collect();
+        assert!(!stamps.is_empty());
+        let remove = async move |env: SimEnv| {
+            for stamp in stamps {
+                daos_xstream::Media::remove(env.media(), &stamp).await.expect("removed");
+            }
+        };
+        system.sim.block_on(node, remove).expect("it ends");
+        system.machines.start(holder);
         system.run(Duration::from_secs(30));
         system.has_all_values()
     };

@@ -154,6 +154,12 @@ impl<E: Env> Pool<E> {
 
     /// Gives the device what was freed of the block tier since the pool has regions.
     pub async fn trim(&self) -> Result<(), Error> {
+        let has_regions = self.paged(|| regions::root_of(&self.0.store.heap())).await?.is_some();
+        if has_regions { self.trim_freed().await } else { Ok(()) }
+    }
+
+    /// The same for any pool that notes what it frees.
+    pub(crate) async fn trim_freed(&self) -> Result<(), Error> {
         let stale = std::mem::take(&mut self.0.cache.borrow_mut().leftovers.stale);
         let Some(blocks) = self.0.blocks.as_ref().filter(|_| !stale.is_empty()) else { return Ok(()) };
         self.settle().await?;
