@@ -87,7 +87,9 @@ def test_dmg_the_metrics_and_the_page_show_the_cache(folder: Path, daos: Any) ->
         assert [cache["budget_bytes"] for cache in caches] == [4 * MIB] * 2
         assert all(0 < cache["resident_bytes"] <= 4 * MIB for cache in caches), caches
         assert any(cache["misses"] > 0 and 0 < cache["hit_rate"] < 1 for cache in caches), caches
-        assert re.search(r"Memory budget +resident +Hit rate +Misses\n.* 4\.00 MiB", engine.run("dmg", "storage", "query", "usage").stdout)
+        assert re.search(
+            r"Memory budget +resident +Hit rate +Misses\n.* 4\.00 MiB", engine.run("dmg", "storage", "query", "usage").stdout
+        )
 
         def misses() -> float:
             return float(sum(engine.json("dmg", "telemetry", "metrics", "--filter", "engine_cache_misses")["metrics"].values()))

@@ -83,7 +83,10 @@ def resize(engines: Engines, manifest: Manifest) -> None:
     def assert_grown() -> None:
         after = wait_until("all targets are served", served)
         gain = after["memory_bytes"] + after["block_bytes"] - before["memory_bytes"] - before["block_bytes"]
-        assert after["is_one_space"] and more - entry["targets"] * MIB <= gain <= more + entry["targets"] * 8 * MIB, (before, after)
+        assert after["is_one_space"] and more - entry["targets"] * MIB <= gain <= more + entry["targets"] * 8 * MIB, (
+            before,
+            after,
+        )
 
     assert_grown()
     if manifest["engines"] > 1:
@@ -283,7 +286,12 @@ def flip_bits(file: Path, data: bytes) -> int:
     return count
 
 
-SCENARIOS: dict[str, Callable[[Engines, Manifest], None]] = {"upgrade": upgrade, "crashes": crashes, "resize": resize, "canary": canary}
+SCENARIOS: dict[str, Callable[[Engines, Manifest], None]] = {
+    "upgrade": upgrade,
+    "crashes": crashes,
+    "resize": resize,
+    "canary": canary,
+}
 
 if __name__ == "__main__":
     stored: Manifest = json.loads(MANIFEST.read_text())

@@ -130,6 +130,18 @@ impl Engine {
         })
     }
 
+    fn read_first_file(&self) -> anyhow::Result<()> {
+        self.client.block_on(async {
+            let pool = self.client.pool_connect("large").await?;
+            let container = pool.container_open("files", OpenOptions::READ).await?;
+            ensure!(
+                container.mount().await?.read_file("/0/0").await? == content(0),
+                "file 0 has other bytes"
+            );
+            Ok(())
+        })
+    }
+
     /// Has many callers do `work` for each of these numbers. Gives how many a second.
     fn rate(
         &self,
@@ -261,7 +273,7 @@ impl Bench {
             self.kill(engine)?;
             let began = Instant::now();
             engine = self.start()?;
-            engine.client.block_on(engine.tree("large", 0..1)?.read(0))?;
+            engine.read_first_file()?;
             restarts.push(began.elapsed().as_secs_f64());
         }
         self.kill(engine)?;

@@ -483,8 +483,9 @@ fn aggregation_joins_no_extents_across_two_files() {
         let open = Open::create(&env, 64 * MIB, MIB).await;
         let array =
             ObjectId::new(ObjectType::Array, KeyOrder::Hashed, KeyOrder::Hashed, ObjectClass(1), (0, 0, 2));
-        // The end of the first file is at no round offset of the array.
-        for offset in (0..24).map(|piece| (piece + 3) * PIECE) {
+        // So the end of the first file is at no round distance from the first piece.
+        open.put_large(0, 1).await.expect("room");
+        for offset in (0..24).map(|piece| piece * PIECE) {
             let bytes = vec![(offset / PIECE) as u8; PIECE as usize];
             let sums = Checksums { chunk_bytes: PIECE as u32, chunks: &[crc(&bytes)] };
             let stored = open.pool.store(IoBuffer::copy_of(&bytes), offset, sums).await.1.expect("room");
