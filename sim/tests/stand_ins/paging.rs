@@ -2,6 +2,7 @@
 
 use daos_dsm::service::is_heap;
 use daos_dsr::client::Fetched;
+use daos_xstream::rpc::Status;
 
 use super::*;
 
@@ -67,7 +68,7 @@ impl System {
                 match kv.get(EPOCH_NOW, &key.to_le_bytes()).await {
                     Ok(Fetched::Value(bytes)) => assert!(bytes == value(key), "key {key} has another value"),
                     Ok(_) => panic!("key {key} is gone without an error"),
-                    Err(DsrError::Target { status: daos_xstream::rpc::Status::BAD_CHECKSUM, .. }) => {
+                    Err(DsrError::Target { status, .. }) if status == Status::BAD_CHECKSUM.0 => {
                         return false;
                     }
                     Err(error) => panic!("key {key}: {error}"),
