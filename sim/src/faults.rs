@@ -296,6 +296,15 @@ impl Cluster {
         self.shared.log(|| format!("{:?} -- bit {bit} of {path} flips", self.sim.elapsed()));
         self.shared.hit(Hit::HeapDamaged);
         disk.flip_bit(&path, bit);
+        if let Some(folder) = path.strip_suffix("/heap")
+            && self.opening_meets_damage(folder)?
+        {
+            // A page that the log changes is given up for good, also if its bit flips back.
+            self.shared.log(|| format!("{:?} -- it flips back at once", self.sim.elapsed()));
+            disk.flip_bit(&path, bit);
+            self.start_engine();
+            return Ok(());
+        }
         let block = byte - byte % BLOCK_BYTES as u64;
         let damaged = disk.bytes(&path, block..block + BLOCK_BYTES as u64);
         self.start_engine();
@@ -310,6 +319,20 @@ impl Cluster {
         }
         self.recover(0, loss);
         Ok(())
+    }
+
+    /// Whether opening the vpool in this folder of the stopped engine meets a damaged page of its heap.
+    fn opening_meets_damage(&self, folder: &str) -> Result<bool, Stopped> {
+        let folder = folder.to_owned();
+        self.engine().restart();
+        let meets = self.sim.block_on(self.engine(), async move |env| {
+            match daos_vos::Pool::inspect(&env, &folder).await {
+                Ok((pool, _)) => !pool.damaged_pages().is_empty(),
+                Err(error) => matches!(error, daos_vos::Error::BadChecksum { .. }),
+            }
+        });
+        self.engine().kill(Loss::Process);
+        meets
     }
 
     /// Files of the engine with this end of their names.

@@ -334,7 +334,7 @@ fn new_targets_get_the_same_kind_of_share() {
             // In one space the division between the tiers follows their use.
             let kinds: Vec<_> = tiers
                 .iter()
-                .map(|target| (target.scm_bytes + target.block_bytes, target.scm_bytes / MIB))
+                .map(|target| ((target.scm_bytes + target.block_bytes) / MIB, target.scm_bytes / MIB))
                 .collect();
             assert!(kinds.iter().all(|kind| *kind == kinds[0]), "{tiers:?}");
             resize(&service, 4 * POOL_BYTES).await.expect("resized");

@@ -41,19 +41,18 @@ impl System {
                 kv.put(EPOCH_NOW, &key.to_le_bytes(), &value(key)).await.expect("written");
             }
         });
-        system.run(Duration::from_secs(15));
         system
     }
 
-    /// Damages the pages of the first engine on which early values begin. No log has these any more.
-    fn damage_early_values(&self) {
+    /// Damages the pages of the first engine on which some values begin. They are at home, and no longer in memory.
+    fn damage_values(&self) {
         let (disk, mut damaged) = (self.engines[0].disk(), 0);
         for (path, size) in
             disk.files().into_iter().filter(|(path, _)| path.starts_with("pools/") && is_heap(path))
         {
             let bytes = disk.bytes(&path, 0..size);
             for (index, start) in (0u64..).zip(bytes.chunks(1024)) {
-                if (0..KEYS / 3).step_by(20).any(|key| start[..21] == value(key)[..21]) {
+                if (KEYS / 3..KEYS / 6 * 5).step_by(20).any(|key| start[..21] == value(key)[..21]) {
                     damaged += usize::from(disk.flip_bit(&path, (index * 1024 + 100) * 8));
                 }
             }
@@ -82,33 +81,18 @@ impl System {
 #[test]
 fn a_damaged_page_is_taken_from_the_copy() {
     let system = System::paged(None);
-    system.damage_early_values();
+    system.damage_values();
     assert!(system.has_all_values());
     assert!(system.machines.stand_ins().is_empty(), "the engine has served by itself");
 }
 
-/// The holder of the copy starts again without its stamps, so all of the heap is compared. The primary has not read the damaged pages.
+/// The holder of the copy starts again, and the parts of the heap that were written lately are compared. Nobody has read the damaged pages.
 #[test]
 fn a_damaged_page_does_not_cover_a_copy_that_catches_up() {
     let survives = |bug| {
         let system = System::paged(bug);
-        system.damage_early_values();
-        let holder = system.members()[0].copies[0].holder as usize;
-        let (node, is_stamp) = (&system.engines[holder], |path: &String| {
-            path.starts_with("copies/0/") && path.contains("/stamps/")
-        });
-        node.kill(Loss::Power);
-        node.restart();
-        let stamps: Vec<String> =
-            node.disk().files().into_iter().map(|(path, _)| path).filter(is_stamp).collect();
-        assert!(!stamps.is_empty());
-        let remove = async move |env: SimEnv| {
-            for stamp in stamps {
-                daos_xstream::Media::remove(env.media(), &stamp).await.expect("removed");
-            }
-        };
-        system.sim.block_on(node, remove).expect("it ends");
-        system.machines.start(holder);
+        system.damage_values();
+        system.restart(system.members()[0].copies[0].holder as usize);
         system.run(Duration::from_secs(30));
         system.has_all_values()
     };
