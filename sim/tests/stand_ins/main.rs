@@ -726,5 +726,11 @@ fn what_an_engine_has_missed_is_found_by_comparing() {
             .sim
             .run_until(Duration::from_secs(8), || system.owner.starts.get() > starts)
             .expect("it can open what it has got");
+        // Pages that it lacks would be taken from the copy, and no client would notice.
+        system.run(Duration::from_secs(1));
+        for core in 0..CORES {
+            let target = system.engines[one].env(core).locals().get::<daos_dsm::service::Target<SimEnv>>();
+            assert_eq!(target.expect("it serves").usage().cache.mended_pages, 0);
+        }
     });
 }

@@ -162,8 +162,8 @@ impl World {
     }
 
     /// A pool of 64 MiB with so many values, all at home.
-    fn with_values(bug: Option<Bug>, count: u64) -> Self {
-        let world = Self::new(1, bug);
+    fn with_values(count: u64) -> Self {
+        let world = Self::new(1, None);
         world.run(async move |env| {
             let open = Open::create(&env, 64 * MIB, MIB).await;
             open.fill(0..count).await;
@@ -265,7 +265,7 @@ fn the_budget_holds_while_much_more_is_written_and_read() {
 #[test]
 fn opening_reads_no_more_of_a_larger_pool() {
     let reads = [1000, 10_000].map(|count| {
-        World::with_values(None, count).run(async |env| {
+        World::with_values(count).run(async |env| {
             let open = Open::again(&env, MIB).await.expect("it opens");
             assert_eq!(open.unreadable(7..8).await, []);
             open.cache.usage().reads
@@ -276,7 +276,7 @@ fn opening_reads_no_more_of_a_larger_pool() {
 
 #[test]
 fn a_heap_that_fits_is_loaded_in_the_background_and_paged_again_when_it_outgrows_its_cache() {
-    World::with_values(None, 1000).run(async |env| {
+    World::with_values(1000).run(async |env| {
         let open = Open::again(&env, 16 * MIB).await.expect("it opens");
         env.clock().sleep_until(env.clock().now() + Duration::from_secs(5)).await;
         let before = open.cache.usage();
@@ -292,7 +292,7 @@ fn a_heap_that_fits_is_loaded_in_the_background_and_paged_again_when_it_outgrows
 
 #[test]
 fn a_hot_set_stays_beside_a_scrub_and_a_read_of_everything_else() {
-    World::with_values(None, 8000).run(async |env| {
+    World::with_values(8000).run(async |env| {
         let open = Open::again(&env, 4 * MIB).await.expect("it opens");
         let (mut hot, mut missed, random) = (0, 0, Random::new(1));
         for _ in 0..4 {
@@ -330,7 +330,7 @@ fn a_hot_set_stays_beside_a_scrub_and_a_read_of_everything_else() {
 
 #[test]
 fn work_that_swallows_a_miss_changes_nothing() {
-    World::with_values(None, 2000).run(async |env| {
+    World::with_values(2000).run(async |env| {
         let open = Open::again(&env, PageCache::BYTES_MIN).await.expect("it opens");
         let (before, request) =
             (open.pool.changed(), FetchRequest { object: object(), dkey: &5u64.to_le_bytes(), akey: None });
@@ -418,7 +418,7 @@ fn a_full_pool_of_two_tiers_grows_to_100_tib_and_never_shrinks() {
 #[test]
 fn a_missing_file_of_the_heap_is_an_error() {
     use daos_xstream::Media;
-    World::with_values(None, 1000).run(async |env| {
+    World::with_values(1000).run(async |env| {
         env.media().remove("pool/heap.1").await.expect("removed");
         let error = Open::again(&env, MIB).await.err().expect("it does not open");
         assert!(error.to_string().contains("heap.1"), "{error}");
@@ -427,7 +427,8 @@ fn a_missing_file_of_the_heap_is_an_error() {
 
 /// The keys that cannot be read after one page was damaged and the pool was scrubbed. `None`: it does not open.
 fn lost_with_a_page(bug: Option<Bug>) -> Option<Vec<(u64, Error)>> {
-    let world = World::with_values(bug, 2000);
+    let world = World::with_values(2000);
+    bug.into_iter().for_each(|bug| world.simulation.plant(bug));
     world.damage_value(1500);
     world.run(async |env| {
         let open = Open::again(&env, MIB).await.ok()?;
@@ -452,7 +453,7 @@ fn a_damaged_page_costs_only_what_lies_on_it() {
 
 #[test]
 fn a_damaged_checksum_is_proven_from_its_page() {
-    let world = World::with_values(None, 3000);
+    let world = World::with_values(3000);
     // The second block of the page table in that file, which describes values.
     world.node.disk().flip_bit("pool/heap.1", (1023 * 4096 + 2000) * 8);
     let lost =
@@ -464,7 +465,7 @@ fn a_damaged_checksum_is_proven_from_its_page() {
 #[test]
 fn a_block_of_the_page_table_that_has_turned_to_zeros_gives_errors() {
     use daos_xstream::{Durability, Media, MediaFile, OpenOptions};
-    let lost = World::with_values(None, 3000).run(async |env| {
+    let lost = World::with_values(3000).run(async |env| {
         let file = env.media().open("pool/heap.1", OpenOptions::default()).await.expect("the file");
         file.write(1023 * 4096, IoBuffer::zeroed(4096), Durability::Durable).await.1.expect("written");
         Open::again(&env, MIB).await.expect("it opens").unreadable(0..3000).await
@@ -502,7 +503,7 @@ fn aggregation_joins_no_extents_across_two_files() {
 
 #[test]
 fn reads_that_fail_for_a_while_lose_nothing() {
-    let world = World::with_values(None, 3000);
+    let world = World::with_values(3000);
     let disk = world.node.disk();
     world.run(async move |env| {
         let open = Open::again(&env, PageCache::BYTES_MIN).await.expect("it opens");
@@ -521,7 +522,7 @@ fn reads_that_fail_for_a_while_lose_nothing() {
 /// The page lacked the log's changes, and would have come back without them once the device could read it again.
 #[test]
 fn a_page_that_was_damaged_during_a_replay_never_comes_back_stale() {
-    let world = World::with_values(None, 2000);
+    let world = World::with_values(2000);
     let disk = world.node.disk();
     let files = || disk.files().into_iter().filter(|(path, _)| path.contains("heap."));
     let before: Vec<_> = files().map(|(path, size)| (disk.bytes(&path, 0..size), path)).collect();
