@@ -3,7 +3,7 @@
 use std::{
     cell::{Cell, RefCell},
     ops::Range,
-    rc::{Rc, Weak},
+    rc::Rc,
 };
 
 use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Extent, ExtentKind};
@@ -132,7 +132,7 @@ impl<T: Store> File<T> {
         let shared = &parent.shared;
         let open = match shared.is_timed() {
             true => shared.opened(inode.object),
-            false => shared.open_files.borrow().get(&key).and_then(Weak::upgrade),
+            false => shared.open_files.borrow().get(&key),
         };
         if let Some(open) = open.filter(|open| open.object == inode.object) {
             return Ok(Self(open));
@@ -152,8 +152,8 @@ impl<T: Store> File<T> {
             is_marked: Cell::new(false),
         });
         match shared.is_timed() {
-            true => drop(shared.open_objects.borrow_mut().insert(inode.object, Rc::downgrade(&open))),
-            false => drop(shared.open_files.borrow_mut().insert(key, Rc::downgrade(&open))),
+            true => shared.open_objects.borrow_mut().insert(inode.object, Rc::downgrade(&open)),
+            false => shared.open_files.borrow_mut().insert(key, Rc::downgrade(&open)),
         }
         Ok(Self(open))
     }

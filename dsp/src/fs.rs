@@ -2,8 +2,8 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet},
-    rc::{Rc, Weak},
+    collections::BTreeSet,
+    rc::Rc,
 };
 
 use daos_dsr::{
@@ -26,6 +26,7 @@ use crate::{
     superblock::{FormatOptions, NEXT_NUMBER, PARAMETERS},
     timed::{self, ALIVE, Manner, OWN_DKEY, Renamed},
     uses::Uses,
+    weak_map::WeakMap,
 };
 
 /// What a file system needs of the layers below: objects, and epochs of the container handle.
@@ -50,7 +51,7 @@ pub struct Options {
 }
 
 /// Open files by directory and name.
-type OpenFiles<T> = BTreeMap<(ObjectId, Vec<u8>), Weak<OpenFile<T>>>;
+type OpenFiles<T> = WeakMap<(ObjectId, Vec<u8>), OpenFile<T>>;
 
 /// What all handles of one mount share.
 pub(crate) struct Shared<T> {
@@ -70,7 +71,7 @@ pub(crate) struct Shared<T> {
     pub(crate) removed: RefCell<BTreeSet<ObjectId>>,
     pub(crate) open_files: RefCell<OpenFiles<T>>,
     /// The same in a timed container, where others may give them other names: by object.
-    pub(crate) open_objects: RefCell<BTreeMap<ObjectId, Weak<OpenFile<T>>>>,
+    pub(crate) open_objects: RefCell<WeakMap<ObjectId, OpenFile<T>>>,
     pub(crate) uses: Uses,
 }
 
@@ -137,7 +138,7 @@ impl<T: Store> Shared<T> {
 
     /// The file of a timed container that this mount has open.
     pub(crate) fn opened(&self, object: ObjectId) -> Option<Rc<OpenFile<T>>> {
-        self.open_objects.borrow().get(&object).and_then(Weak::upgrade)
+        self.open_objects.borrow().get(&object)
     }
 
     pub(crate) fn now(&self) -> u64 {

@@ -38,6 +38,7 @@ mod superblock;
 mod timed;
 mod timed_file;
 mod uses;
+mod weak_map;
 mod xattrs;
 
 pub use directory::{Directory, Entry};

@@ -183,9 +183,5 @@ impl<T: Store> Shared<T> {
         if self.uses.is_ending(object) {
             self.uses.known.borrow_mut().remove(&object);
         }
-        let mut open = self.open_objects.borrow_mut();
-        if open.get(&object).is_some_and(|open| open.strong_count() == 0) {
-            open.remove(&object);
-        }
     }
 }

@@ -1,7 +1,5 @@
 //! Changing the bytes of an open file, and the size that its entry states.
 
-use std::rc::Weak;
-
 use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Document, Fetched, Record};
 use daos_types::Epoch;
 use daos_xstream::IoBuffer;
@@ -218,7 +216,7 @@ pub(crate) async fn truncate<T: Store>(
         array.punch_range(turn.epoch(), size.max(first_block), ARRAY_BYTES_MAX).await?;
         steps.end();
     }
-    let open = shared.open_files.borrow().get(&(parent.object(), name.to_vec())).and_then(Weak::upgrade);
+    let open = shared.open_files.borrow().get(&(parent.object(), name.to_vec()));
     if let Some(open) = open {
         open.end.set(open.end.get().min(size));
     }
