@@ -64,16 +64,15 @@ impl<E: Env> Clone for Container<E> {
 impl<E: Env> Container<E> {
     /// The container whose record lies at `record`.
     pub(crate) fn new(pool: Pool<E>, uuid: Uuid, record: u64) -> Result<Self, Error> {
-        let aggregated_to = Cell::new(Past::read(&pool.0.store.heap(), record)?.aggregated_to());
-        let generation = Cell::new(pool.0.generation.get());
-        Ok(Self(Rc::new(Inner {
-            pool,
-            uuid,
-            record,
-            generation,
-            aggregated_to,
-            scratch: RefCell::default(),
-        })))
+        let container = Self::to_destroy(pool, uuid, record);
+        container.0.aggregated_to.set(Past::read(&container.0.pool.0.store.heap(), record)?.aggregated_to());
+        Ok(container)
+    }
+
+    /// A handle that knows nothing of the container's past, which may be damaged.
+    pub(crate) fn to_destroy(pool: Pool<E>, uuid: Uuid, record: u64) -> Self {
+        let (generation, aggregated_to) = (Cell::new(pool.0.generation.get()), Cell::new(Epoch::ZERO));
+        Self(Rc::new(Inner { pool, uuid, record, generation, aggregated_to, scratch: RefCell::default() }))
     }
 
     /// Identifies it.
@@ -226,7 +225,8 @@ impl<E: Env> Container<E> {
             // The group that it remembers may have been made by what was undone.
             Err(_) => cache.group = None,
         }
-        sealed
+        drop(heap);
+        sealed.map_err(|error| self.0.pool.name_full_space(error))
     }
 
     /// The offset of its record, unless it is destroyed.

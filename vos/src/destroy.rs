@@ -7,7 +7,7 @@ use daos_types::{Cookie, Epoch, EpochRange, KeyOrder, ObjectType};
 use crate::{
     Error,
     editor::Editor,
-    epochs::SliceSize,
+    epochs::{Skip, SliceSize},
     extents::{self, Holder},
     groups, keys,
     keys::{prune_key, prune_object},
@@ -22,6 +22,9 @@ use crate::{
 
 /// Removes some of what is left. Says whether there is more.
 pub(crate) fn slice(editor: &mut Editor<'_, '_>, size: SliceSize) -> Result<bool, Error> {
+    if size.skip != Skip::Nothing {
+        return skip(editor, size.skip).map(|()| true);
+    }
     // Groups first: their entries name records, and nothing may read them once these go.
     let by_epoch = editor.container_field(offset_of!(ContainerRecord, by_epoch));
     for _ in 0..size.entries {
@@ -47,6 +50,33 @@ pub(crate) fn slice(editor: &mut Editor<'_, '_>, size: SliceSize) -> Result<bool
         }
     }
     Ok(true)
+}
+
+/// Cuts off what the next step of [`slice`] cannot remove, because a damaged page is in the way.
+fn skip(editor: &mut Editor<'_, '_>, what: Skip) -> Result<(), Error> {
+    let (place, mut record) = (editor.container, *editor.read::<ContainerRecord>(editor.container)?);
+    if record.by_epoch != 0 {
+        (record.by_epoch, record.by_cookie, editor.cache.group) = (0, 0, None);
+    } else if (record.discards, record.boundaries) != (0, 0) {
+        (record.discards, record.boundaries) = (0, 0);
+    } else if what == Skip::Tree {
+        record.objects = 0;
+    } else if let Some(object) = first(editor, Objects, record.objects)? {
+        let found: ObjectRecord = *editor.read(object)?;
+        let has_keys = found.punches == 0 && object_id(&found, object)?.object_type() != ObjectType::Array;
+        let class = Keys { order: KeyOrder::Hashed, seed: editor.seed };
+        if what == Skip::Record
+            && has_keys
+            && let Some(key) = first(editor, class, found.root)?
+        {
+            let bare = editor.read::<KeyRecord>(key)?.emptied();
+            editor.write(key, &bare)?;
+            return prune_key(editor, key);
+        }
+        editor.write(object, &ObjectRecord { root: 0, punches: 0, metadata: 0, ..found })?;
+        return prune_object(editor, object);
+    }
+    editor.write(place, &record)
 }
 
 fn free_list(

@@ -11,6 +11,7 @@
 //!   for it ([`crate::sweep`]). The ends of earlier ranges ([`crate::past`]) say whether there can be any, also after a crash.
 //! * Without a sweep an aggregation costs what has changed since the last one: what that has kept and this one need not is found through
 //!   the changes that hide it.
+//! * A change that was skipped for a damaged page keeps its record, without the flag `AGED`. Sweeps take it for one that has the flag.
 
 use std::mem::offset_of;
 
@@ -125,10 +126,36 @@ pub(crate) struct SliceSize {
     pub entries: usize,
     /// Whether extents are trimmed and merged, which may need space before it gives any.
     pub compact: bool,
+    /// What it leaves behind, because a damaged page is in the way.
+    pub skip: Skip,
+}
+
+/// What a slice leaves behind to get past a damaged page. Its space does not come back. A discard skips nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Skip {
+    Nothing,
+    /// An aggregation: the next change. A destruction: the next key.
+    Record,
+    /// An aggregation: the rest of the next group. A destruction: the next object.
+    Parent,
+    /// A destruction: all groups, or all objects.
+    Tree,
 }
 
 impl SliceSize {
-    pub const WHOLE: Self = Self { entries: SLICE_ENTRIES, compact: true };
+    pub const WHOLE: Self = Self { entries: SLICE_ENTRIES, compact: true, skip: Skip::Nothing };
+
+    /// The next smaller one after a damaged page, or the one that skips more.
+    pub fn past_damage(self) -> Option<Self> {
+        Some(match self.skip {
+            _ if self.entries > 1 => Self { entries: 1, ..self },
+            _ if self.compact => Self { compact: false, ..self },
+            Skip::Nothing => Self { skip: Skip::Record, ..self },
+            Skip::Record => Self { skip: Skip::Parent, ..self },
+            Skip::Parent => Self { skip: Skip::Tree, ..self },
+            Skip::Tree => return None,
+        })
+    }
 
     /// The next smaller one, if there is one, after `error`.
     pub fn smaller(self, error: &Error) -> Option<Self> {
@@ -174,6 +201,13 @@ pub(crate) fn aggregate_slice(
         let Some(group) = groups::next_by_epoch(editor.heap(), root, from, range)? else {
             return Ok(Next::End);
         };
+        match size.skip {
+            Skip::Nothing => {}
+            Skip::Record if groups::first(editor.heap(), group)?.is_some() => {
+                return groups::consume(editor, group).map(|()| Next::Change);
+            }
+            _ => return groups::abandon(editor, group).map(|()| Next::Change),
+        }
         let Some(entry) = groups::first(editor.heap(), group)? else {
             groups::remove(editor, group)?;
             continue;

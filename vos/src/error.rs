@@ -101,11 +101,21 @@ pub enum Error {
 /// The place that [`Error::BadChecksum`] names for a page of the heap that is damaged in all copies.
 pub const DAMAGED_PAGE: &str = "a page of the heap";
 
+/// What [`Error::NoSpace`] names for a full heap.
+pub(crate) const MEMORY_TIER: &str = "memory tier (names and small values)";
+
+impl Error {
+    /// Whether a page of the heap is damaged, and no copy had it.
+    pub(crate) fn is_damaged_page(&self) -> bool {
+        matches!(self, Self::BadChecksum { place: DAMAGED_PAGE, .. })
+    }
+}
+
 /// What an error of the heap means here.
 #[cold]
 pub(crate) fn from_heap(error: HeapError) -> Error {
     match error {
-        HeapError::NoSpace(_) => Error::NoSpace("memory tier (names and small values)"),
+        HeapError::NoSpace(_) => Error::NoSpace(MEMORY_TIER),
         HeapError::OutOfBounds { offset: position, .. }
         | HeapError::Misaligned(position)
         | HeapError::NotAllocated(position)

@@ -259,6 +259,12 @@ pub(crate) fn remove(editor: &mut Editor<'_, '_>, group: u64) -> Result<(), Erro
     memory::free(editor.tx, group)
 }
 
+/// Removes a group whose entries cannot be read. Its chunks stay allocated.
+pub(crate) fn abandon(editor: &mut Editor<'_, '_>, group: u64) -> Result<(), Error> {
+    editor.write(group + std::mem::offset_of!(Group, head) as u64, &0u64)?;
+    remove(editor, group)
+}
+
 /// The newest epoch that has a group; `root` is that of the tree by epoch.
 pub(crate) fn newest(heap: &Heap, root: u64) -> Result<Epoch, Error> {
     Ok(match tree::floor(heap, ByEpoch, root, u128::MAX)? {

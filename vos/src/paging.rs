@@ -5,7 +5,7 @@ use std::{ops::Range, time::Duration};
 use daos_umem::{Missed, Pins as PinnedPages};
 use daos_xstream::{Clock, Env};
 
-use crate::{Error, Pool, error::from_store};
+use crate::{DAMAGED_PAGE, Error, Pool, error::from_store};
 
 impl<E: Env> Pool<E> {
     /// Runs synchronous work on the pool, which ends if it needs a page that is not in memory. It has changed nothing then.
@@ -46,9 +46,19 @@ impl<E: Env> Pool<E> {
         }
     }
 
+    /// For tests: see [`daos_umem::Store::force_misses`].
+    pub fn force_misses(&self) {
+        self.0.store.force_misses();
+    }
+
     /// Whether the pool's files have replicas, from which damaged pages can be taken.
     pub fn is_replicated(&self) -> bool {
         self.0.store.is_replicated()
+    }
+
+    /// Whether the error names a damaged page that no replica can still bring back.
+    pub(crate) fn is_lost(&self, error: &Error) -> bool {
+        matches!(*error, Error::BadChecksum { place: DAMAGED_PAGE, position } if !self.0.store.awaits_replica(position))
     }
 
     /// The offsets of the heap's pages that were found damaged, and that no copy had.

@@ -2,6 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeMap,
     mem::offset_of,
     path::Path,
     rc::{Rc, Weak},
@@ -73,6 +74,8 @@ pub(crate) struct Inner<E: Env> {
     pub slices: Slices,
     /// Held while a discard begins. One that waits for pages must not be overtaken by its repetition, and by writes after that.
     pub discarding: Rc<Semaphore>,
+    /// The records of containers whose interrupted work a damaged page has stopped. They may show what was discarded, so they do not open.
+    pub unusable: RefCell<BTreeMap<u64, Error>>,
 }
 
 impl<E: Env> Clone for Pool<E> {
@@ -220,20 +223,35 @@ impl<E: Env> Pool<E> {
     async fn from_store(env: &E, directory: &str, store: Store<E>) -> Result<Self, Error> {
         let pool = Self::attach(env, directory, store, true).await?;
         pool.raise_version().await?;
-        for (uuid, record) in pool.paged(|| pool.container_records()).await? {
-            let read = || {
-                // So that nobody has to wait for them with a blocking read, also not for a copy of a damaged page.
-                let _ = Past::read(&pool.0.store.heap(), record);
-                memory::read::<ContainerRecord>(&pool.0.store.heap(), record).copied()
-            };
-            let ContainerRecord { discards, destroying, .. } = pool.paged(read).await?;
-            if destroying != 0 {
-                let _ = pool.container_destroy(uuid).await?;
-            } else if discards != 0 {
-                let _ = pool.container_open(uuid)?.finish_discards().await?;
+        for record in pool.paged(|| pool.container_records()).await? {
+            match pool.resume(record).await {
+                Err(error) if pool.is_lost(&error) => {
+                    drop(pool.0.unusable.borrow_mut().insert(record, error))
+                }
+                resumed => resumed?,
             }
         }
         Ok(pool)
+    }
+
+    /// Finishes the destruction or the discards that a crash has interrupted in the container with this record.
+    async fn resume(&self, record: u64) -> Result<(), Error> {
+        let read = || {
+            // So that nobody has to wait for them with a blocking read, also not for a copy of a damaged page.
+            let _ = Past::read(&self.0.store.heap(), record);
+            memory::read::<ContainerRecord>(&self.0.store.heap(), record).copied()
+        };
+        let ContainerRecord { uuid, discards, destroying, .. } = self.paged(read).await?;
+        if destroying != 0 {
+            match self.container_destroy(Uuid::from_bytes(uuid)).await {
+                // Nobody sees it any more, and the next start tries again.
+                Ok(_) | Err(Error::NoSpace(_)) => {}
+                Err(error) => return Err(error),
+            }
+        } else if discards != 0 {
+            let _ = self.container_open(Uuid::from_bytes(uuid))?.finish_discards().await?;
+        }
+        Ok(())
     }
 
     /// The pool in an open store; its block file is opened as by the only writer if `alone`.
@@ -282,6 +300,7 @@ impl<E: Env> Pool<E> {
             cache: RefCell::default(),
             slices: Slices::new(),
             discarding: Semaphore::new(1),
+            unusable: RefCell::default(),
         }));
         pool.open_space();
         Ok(pool)
@@ -490,6 +509,9 @@ impl<E: Env> Pool<E> {
         if memory::read::<ContainerRecord>(&heap, record)?.destroying != 0 {
             return Err(Error::NotFound("container"));
         }
+        if let Some(error) = self.0.unusable.borrow().get(&record) {
+            return Err(error.clone());
+        }
         drop(heap);
         Container::new(self.clone(), uuid, record)
     }
@@ -500,24 +522,41 @@ impl<E: Env> Pool<E> {
         let Some(record) = self.paged(|| self.find_container(&self.0.store.heap(), uuid)).await? else {
             return Ok(self.0.store.heap().sealed());
         };
-        let ((), sealed) = self.transaction(|tx| {
-            memory::write(tx, record + offset_of!(ContainerRecord, destroying) as u64, &1u64)
-        })?;
+        let mark = |tx: &mut Transaction<'_>| match self.find_container(tx.heap(), uuid)? {
+            Some(found) if found == record => {
+                memory::write(tx, record + offset_of!(ContainerRecord, destroying) as u64, &1u64)
+            }
+            _ => Ok(()),
+        };
+        let marked = self.cold_with_room(|| self.transaction(mark)).await;
         self.0.generation.set(self.0.generation.get() + 1);
-        let _ = self.persisted(sealed).await?;
+        let is_lost = marked.as_ref().is_err_and(|error| self.is_lost(error));
         // Somebody else may destroy it too, and be done at any moment; its record is another's then.
-        let is_there = || self.is_being_destroyed(uuid, record);
-        Container::new(self.clone(), uuid, record)?.empty(is_there).await?;
-        if !is_there()? {
-            return Ok(self.0.store.heap().sealed());
+        let is_there = || match is_lost {
+            true => Ok(self.find_container(&self.0.store.heap(), uuid)? == Some(record)),
+            false => self.is_being_destroyed(uuid, record),
+        };
+        if !is_lost {
+            let _ = self.persisted(marked?.1).await?;
+            Container::to_destroy(self.clone(), uuid, record).empty(is_there).await?;
         }
+        let remove = || match is_there()? {
+            true => self.remove_container(uuid, record),
+            false => Ok(self.changed()),
+        };
+        self.cold_with_room(remove).await
+    }
+
+    /// Takes a container out of the pool. What its record still leads to stays allocated.
+    fn remove_container(&self, uuid: Uuid, record: u64) -> Result<Sealed, Error> {
         self.0.cache.borrow_mut().group = None;
-        let root_place = self.containers_place();
         let ((), sealed) = self.transaction(|tx| {
-            let _ = tree::remove(tx, Containers, root_place, &Probe::number(uuid.as_u128()))?;
+            let _ = tree::remove(tx, Containers, self.containers_place(), &Probe::number(uuid.as_u128()))?;
             memory::free(tx, record)?;
             self.count_containers(tx, -1)
         })?;
+        self.0.unusable.borrow_mut().remove(&record);
+        self.0.generation.set(self.0.generation.get() + 1);
         Ok(sealed)
     }
 
@@ -534,11 +573,17 @@ impl<E: Env> Pool<E> {
     pub fn containers(&self) -> Result<Vec<Uuid>, Error> {
         let heap = self.0.store.heap();
         let mut found = Vec::new();
-        for (uuid, record) in self.container_records()? {
-            if uuid != crate::BOOKMARKS && memory::read::<ContainerRecord>(&heap, record)?.destroying == 0 {
-                found.push(uuid);
+        for record in self.container_records()? {
+            if self.0.unusable.borrow().contains_key(&record) {
+                continue;
+            }
+            match memory::read::<ContainerRecord>(&heap, record) {
+                Ok(record) if record.destroying == 0 => found.push(Uuid::from_bytes(record.uuid)),
+                Err(error) if !self.is_lost(&error) => return Err(error),
+                _ => {}
             }
         }
+        found.retain(|uuid| *uuid != crate::BOOKMARKS);
         Ok(found)
     }
 
@@ -575,13 +620,16 @@ impl<E: Env> Pool<E> {
         tree::get(heap, Containers, root, &Probe::number(uuid.as_u128()))
     }
 
-    pub(crate) fn container_records(&self) -> Result<Vec<(Uuid, u64)>, Error> {
+    pub(crate) fn container_records(&self) -> Result<Vec<u64>, Error> {
         let heap = self.0.store.heap();
         let root: u64 = *memory::read(&heap, self.containers_place())?;
+        if let tree::Root::Record(only) = tree::Root::decode(root)? {
+            // A scan would read it, and it may be damaged.
+            return Ok(vec![only]);
+        }
         let mut found = Vec::new();
         let _ = tree::scan(&heap, Containers, root, Bound::First, &mut |record| {
-            let uuid = memory::read::<ContainerRecord>(&heap, record)?.uuid;
-            found.push((Uuid::from_bytes(uuid), record));
+            found.push(record);
             Ok(std::ops::ControlFlow::Continue(()))
         })?;
         Ok(found)

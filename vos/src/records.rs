@@ -262,6 +262,11 @@ impl KeyRecord {
         self.shape |= 1 << 30;
     }
 
+    /// The same key with nothing below it.
+    pub fn emptied(self) -> Self {
+        Self { root: 0, shape: self.shape & !(1 << 30), ..self }
+    }
+
     /// Where the nest of the record at `offset` begins.
     #[inline]
     pub fn nest(&self, offset: u64) -> u64 {

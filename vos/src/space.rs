@@ -15,7 +15,7 @@ use daos_xstream::{BLOCK_BYTES, Env};
 use crate::{
     Error, Pool, Usage,
     blocks::{BlockTier, Reservation},
-    error::{from_heap, from_media, from_store},
+    error::{MEMORY_TIER, from_heap, from_media, from_store},
     far::regions,
     memory,
     records::{POOL_VERSION_FAR, POOL_VERSION_NEWEST, PoolRoot},
@@ -25,6 +25,7 @@ use crate::{
 pub const POOL_BYTES_MAX: u64 = 256 << 40;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
+const BLOCK_TIER: &str = "block tier";
 /// The part of the heap (and the least) that only punches, discards, aggregation and destruction may use.
 const RESERVE_PART: u64 = 64;
 const RESERVE_BYTES_MIN: u64 = 128 << 10;
@@ -85,6 +86,17 @@ impl<E: Env> Pool<E> {
         Ok(heap)
     }
 
+    /// Where both tiers share one space, the error of a full tier names that space.
+    #[cold]
+    pub fn name_full_space(&self, error: Error) -> Error {
+        match error {
+            Error::NoSpace(MEMORY_TIER | BLOCK_TIER) if self.0.store.heap().shared_bytes() > 0 => {
+                Error::NoSpace("pool's share of this target")
+            }
+            error => error,
+        }
+    }
+
     /// Whether `count` more blocks may be taken.
     fn has_room_for(&self, blocks: &BlockTier<E>, count: u64) -> Result<bool, Error> {
         let heap = self.0.store.heap();
@@ -120,7 +132,7 @@ impl<E: Env> Pool<E> {
                     let _ = self.flush().await?;
                     has_flushed = true;
                 }
-                _ => return Err(Error::NoSpace("block tier")),
+                _ => return Err(self.name_full_space(Error::NoSpace(BLOCK_TIER))),
             }
         }
     }

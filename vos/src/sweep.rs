@@ -20,7 +20,7 @@ use crate::{
     Error,
     age::{REMOVED_BYTES, age_extent, age_version},
     editor::Editor,
-    epochs::SliceSize,
+    epochs::{Skip, SliceSize},
     extents::{self, Holder, Scratch},
     keys::{self, dkey_punches, prune_key, prune_object, punched_at},
     memory,
@@ -85,12 +85,14 @@ pub(crate) struct Sweep {
     /// Records of later epochs stay.
     last: u64,
     cursor: Cursor,
+    /// It has skipped something. That may lie below a punch, so all punches stay from here on.
+    has_skipped: bool,
 }
 
 impl Sweep {
     /// Of a whole container, or (`look`) of anything.
     pub fn new(range: EpochRange) -> Self {
-        Self { range, last: u64::MAX, cursor: Cursor::default() }
+        Self { range, last: u64::MAX, cursor: Cursor::default(), has_skipped: false }
     }
 
     /// Of what lies below the punch of an epoch, and is not newer.
@@ -108,11 +110,23 @@ impl Sweep {
         limit: usize,
         damage: Option<&Damage>,
     ) -> Result<(Vec<Candidate>, Option<Self>), Error> {
-        let (Self { range, last, cursor }, found) = (self.clone(), Vec::new());
-        let mut walk = Walk { heap, seed, range, last, cursor, found, limit, looks: 0, all: true, damage };
+        let (Self { range, last, cursor, .. }, found) = (self.clone(), Vec::new());
+        let mut walk = Walk {
+            heap,
+            seed,
+            range,
+            last,
+            cursor,
+            found,
+            limit,
+            looks: 0,
+            all: true,
+            keeps_punches: false,
+            damage,
+        };
         let done = walk.objects(objects)?;
         let Walk { cursor, found, .. } = walk;
-        Ok((found, (!done).then_some(Self { range, last, cursor })))
+        Ok((found, (!done).then_some(Self { cursor, ..self.clone() })))
     }
 
     /// Does a slice, of the whole container or of what is `below` something; returns where the next one goes on, if there is more.
@@ -124,6 +138,8 @@ impl Sweep {
         scratch: &mut Scratch,
     ) -> Result<Option<Self>, Error> {
         let objects: u64 = *editor.read(editor.container_field(offset_of!(ContainerRecord, objects)))?;
+        let (skips, damage) = (size.skip != Skip::Nothing, Damage::default());
+        let has_skipped = self.has_skipped || skips;
         let mut walk = Walk {
             heap: editor.heap(),
             seed: editor.seed,
@@ -134,7 +150,8 @@ impl Sweep {
             limit: size.entries,
             looks: 0,
             all: false,
-            damage: None,
+            keeps_punches: has_skipped,
+            damage: skips.then_some(&damage),
         };
         let done = match below {
             None => walk.objects(objects)?,
@@ -143,10 +160,10 @@ impl Sweep {
         let Walk { cursor, found, .. } = walk;
         let mut gone = None;
         editor.compacted_bytes += found.len() as u64 * REMOVED_BYTES;
-        for candidate in found {
+        for candidate in found.into_iter().filter(|_| !skips) {
             settle(editor, candidate, (self.range, size), scratch, &mut gone)?;
         }
-        Ok((!done).then_some(Self { cursor, ..self.clone() }))
+        Ok((!done).then_some(Self { cursor, has_skipped, ..self.clone() }))
     }
 }
 
@@ -233,6 +250,7 @@ struct Walk<'h> {
     looks: usize,
     /// Every record is one.
     all: bool,
+    keeps_punches: bool,
     damage: Option<&'h Damage>,
 }
 
@@ -243,7 +261,9 @@ impl<'h> Walk<'h> {
     }
 
     fn is_aged(&self, epoch: u64, flags: u32) -> bool {
-        self.all || (flags & AGED != 0 && epoch <= self.last && self.range.contains(Epoch(epoch)))
+        // No group lists an earlier change any more. If its record lacks the flag, it was skipped: a punch must not go and leave it.
+        let is_aged = flags & AGED != 0 || epoch < self.last.min(self.range.high.0);
+        self.all || (is_aged && epoch <= self.last && self.range.contains(Epoch(epoch)))
     }
 
     fn objects(&mut self, root: u64) -> Result<bool, Error> {
@@ -416,6 +436,8 @@ impl<'h> Walk<'h> {
             if root != 0 {
                 self.found.push(candidate(0));
             }
+            return Ok(true);
+        } else if self.keeps_punches {
             return Ok(true);
         }
         let newest = hidden.max(punched_at(self.heap, root, self.range.high)?);

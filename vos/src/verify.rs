@@ -190,7 +190,7 @@ impl<'h> Checker<'h> {
     ) {
         let heap = self.heap;
         let mut nodes = Vec::new();
-        let mut records = Vec::new();
+        let (mut records, mut lost) = (Vec::new(), Vec::new());
         let checked = tree::check(
             heap,
             class,
@@ -203,7 +203,11 @@ impl<'h> Checker<'h> {
                 records.push(record);
                 Ok(())
             },
+            &mut lost,
         );
+        for error in lost {
+            self.fault(format!("a part of its tree cannot be read: {error}"));
+        }
         self.note(checked);
         for (node, bytes) in nodes {
             self.reach(node, bytes);

@@ -110,9 +110,8 @@ impl<E: Env> Pool<E> {
         container: Uuid,
         visit: &mut dyn FnMut(Record<'_>) -> ControlFlow<()>,
     ) -> Result<(), Error> {
-        let found = self.container_records()?.into_iter().find(|(uuid, _)| *uuid == container);
-        let (_, place) = found.ok_or(Error::NotFound("container"))?;
         let heap = self.0.store.heap();
+        let place = self.find_container(&heap, container)?.ok_or(Error::NotFound("container"))?;
         let record: &ContainerRecord = memory::read(&heap, place)?;
         let mut walk = Walk { heap: &heap, seed: self.0.seed, visit };
         let _ = tree::scan(&heap, Objects, record.objects, Bound::First, &mut |object| walk.object(object))?;

@@ -139,6 +139,7 @@ impl<E: Env> Container<E> {
                     size.entries = size.entries.div_ceil(2);
                     return Err(Error::NotResident);
                 }
+                Err(error) if self.0.pool.is_lost(&error) => *size = size.past_damage().ok_or(error)?,
                 Err(error) => *size = size.smaller(&error).ok_or(error)?,
                 done => return done,
             }

@@ -13,33 +13,43 @@ use crate::Error;
 type Reach<'r> = &'r mut dyn FnMut(u64, u64) -> Result<(), Error>;
 
 /// Checks every invariant of the tree with this root word; calls `visit` for each record in order of keys, and `reach` for
-/// each block that the tree itself takes.
+/// each block that the tree itself takes. It goes on behind a damaged page, and adds the error to `lost`.
 pub(crate) fn check<C: KeyClass>(
     heap: &Heap,
     class: C,
     root: u64,
     reach: Reach<'_>,
     visit: &mut dyn FnMut(u64) -> Result<(), Error>,
+    lost: &mut Vec<Error>,
 ) -> Result<(), Error> {
     match Root::decode(root)? {
         Root::Empty => Ok(()),
         Root::Record(record) => visit(record),
         Root::Node(node) => {
-            check_node(heap, class, &Node::read(heap, node)?, true, (None, None), reach, visit)?;
+            check_node(heap, class, &Node::read(heap, node)?, true, (None, None), (reach, visit), lost)?;
             Ok(())
         }
     }
 }
 
+/// `None` for the error of a damaged page.
+fn unless_damaged<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+    match read {
+        Err(error) if error.is_damaged_page() => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// Gives the summary of the node, unless a damaged page hides a part of it.
 fn check_node<C: KeyClass>(
     heap: &Heap,
     class: C,
     node: &Node<'_>,
     is_root: bool,
     (low, high): (Option<Probe<'_>>, Option<Probe<'_>>),
-    reach: Reach<'_>,
-    visit: &mut dyn FnMut(u64) -> Result<(), Error>,
-) -> Result<Summary, Error> {
+    (reach, visit): (Reach<'_>, &mut dyn FnMut(u64) -> Result<(), Error>),
+    lost: &mut Vec<Error>,
+) -> Result<Option<Summary>, Error> {
     let wrong = |place| Error::Corrupt { place, position: node.offset };
     reach(
         node.offset,
@@ -60,10 +70,14 @@ fn check_node<C: KeyClass>(
             return Err(wrong("small leaf below an inner node"));
         }
         let (mut all, count) = entries(node)?;
-        sort(heap, class, &mut all[..count])?;
+        let is_sorted = unless_damaged(sort(heap, class, &mut all[..count]))?.is_some();
         let mut before = low;
         for (index, entry) in all[..count].iter().enumerate() {
-            let probe = class.probe(heap, entry.record)?;
+            let Some(probe) = unless_damaged(class.probe(heap, entry.record))?.filter(|_| is_sorted) else {
+                // The visit meets the damage, too, and tells of it.
+                visit(entry.record)?;
+                continue;
+            };
             let probe = Probe { prefix: node.kept(probe.prefix), ..probe };
             if (probe.prefix, probe.fingerprint) != (entry.prefix, entry.fingerprint) {
                 return Err(wrong("leaf slot that is not its record's"));
@@ -79,26 +93,42 @@ fn check_node<C: KeyClass>(
             before = Some(probe);
             visit(entry.record)?;
         }
-        return if C::SUMMARIES { summarise(heap, class, &all[..count]) } else { Ok(Summary::EMPTY) };
+        return if C::SUMMARIES {
+            unless_damaged(summarise(heap, class, &all[..count]))
+        } else {
+            Ok(Some(Summary::EMPTY))
+        };
     }
     let (children, separators, tails) = (node.children()?, node.separators()?, node.tails::<C>()?);
     let bound = |index: usize| -> Result<Option<Probe<'_>>, Error> {
         let tail = tails.get(index).copied().unwrap_or(0);
-        let tail = if tail == 0 { &[][..] } else { read_tail(heap, tail)? };
-        Ok(Some(Probe { prefix: separators.get(index), fingerprint: 0, tail }))
+        let tail = if tail == 0 { Some(&[][..]) } else { unless_damaged(read_tail(heap, tail))? };
+        Ok(tail.map(|tail| Probe { prefix: separators.get(index), fingerprint: 0, tail }))
     };
     for &tail in tails.iter().filter(|&&tail| tail != 0) {
-        reach(tail, 8 + read_tail(heap, tail)?.len() as u64)?;
+        match read_tail(heap, tail) {
+            Err(error) if error.is_damaged_page() => lost.push(error),
+            bytes => reach(tail, 8 + bytes?.len() as u64)?,
+        }
     }
-    let mut whole = Summary::EMPTY;
+    let mut whole = Some(Summary::EMPTY);
     for (index, &child) in children.iter().enumerate() {
         let low = if index == 0 { low } else { bound(index)? };
         let high = if index + 1 == children.len() { high } else { bound(index + 1)? };
-        let summary = check_node(heap, class, &node.child(child)?, false, (low, high), reach, visit)?;
-        if C::SUMMARIES && summary != node.summaries::<C>()?[index] {
+        let checked = node.child(child).and_then(|child| {
+            check_node(heap, class, &child, false, (low, high), (&mut *reach, &mut *visit), lost)
+        });
+        let summary = match checked {
+            Err(error) if error.is_damaged_page() => {
+                lost.push(error);
+                None
+            }
+            checked => checked?,
+        };
+        if C::SUMMARIES && summary.is_some() && summary != Some(node.summaries::<C>()?[index]) {
             return Err(wrong("inner node with a wrong summary"));
         }
-        whole = whole.merge(summary);
+        whole = whole.zip(summary).map(|(whole, summary)| whole.merge(summary));
     }
     Ok(whole)
 }

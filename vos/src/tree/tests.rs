@@ -67,10 +67,17 @@ impl Fixture {
 
     fn check(&self) {
         let mut found = Vec::new();
-        check(&self.heap, self.class, self.root_word(), &mut |_, _| Ok(()), &mut |record| {
-            found.push(key_of(&self.heap, record)?.to_vec());
-            Ok(())
-        })
+        check(
+            &self.heap,
+            self.class,
+            self.root_word(),
+            &mut |_, _| Ok(()),
+            &mut |record| {
+                found.push(key_of(&self.heap, record)?.to_vec());
+                Ok(())
+            },
+            &mut Vec::new(),
+        )
         .expect("a sound tree");
         if self.class.order != KeyOrder::Lexical {
             found.sort();
@@ -165,10 +172,17 @@ fn a_narrow_tree_tells_keys_of_one_prefix_apart() {
     let sound = |tx: &Transaction<'_>, model: &BTreeMap<Vec<u8>, u64>| {
         let word = *memory::read(tx.heap(), root).expect("the root");
         let mut found = Vec::new();
-        check(tx.heap(), class, word, &mut |_, _| Ok(()), &mut |record| {
-            found.push(key_of(tx.heap(), record)?.to_vec());
-            Ok(())
-        })
+        check(
+            tx.heap(),
+            class,
+            word,
+            &mut |_, _| Ok(()),
+            &mut |record| {
+                found.push(key_of(tx.heap(), record)?.to_vec());
+                Ok(())
+            },
+            &mut Vec::new(),
+        )
         .expect("a sound tree");
         assert!(found.iter().eq(model.keys()), "in the order of (first byte, all bytes)");
         for (key, &record) in model {
@@ -246,7 +260,8 @@ fn numbers_are_found_by_floor_and_backwards() {
         }
     }
     let word = *memory::read(tx.heap(), root).expect("the root");
-    check(tx.heap(), Punches, word, &mut |_, _| Ok(()), &mut |_| Ok(())).expect("a sound tree");
+    check(tx.heap(), Punches, word, &mut |_, _| Ok(()), &mut |_| Ok(()), &mut Vec::new())
+        .expect("a sound tree");
     for asked in (0..30_100u64).step_by(13) {
         let want = model.range(..=asked).next_back().map(|(_, &place)| place);
         assert_eq!(floor(tx.heap(), Punches, word, asked.into()), Ok(want));

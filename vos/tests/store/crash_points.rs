@@ -139,6 +139,10 @@ async fn work(pool: Pool<World>, seed: u64, steps: usize, run: Rc<RefCell<Run>>)
     }
 }
 
+fn least_budget() -> daos_vos::PageCache {
+    daos_vos::PageCache::new(0)
+}
+
 /// Opens the pool after a crash now and looks at it.
 fn recover(media: &TestMedia, seed: u64, point: u64, run: &Run) {
     let random = crate::world::Random::new(seed ^ point << 20);
@@ -148,7 +152,8 @@ fn recover(media: &TestMedia, seed: u64, point: u64, run: &Run) {
         let world = World::new(random.next(), media.clone());
         media.crash_at(random.below(6));
         let inner = world.clone();
-        let opened = world.run(async move { Pool::open(&inner, "pool").await.map(|_| ()) });
+        let opened =
+            world.run(async move { Pool::open_cached(&inner, "pool", &least_budget()).await.map(|_| ()) });
         if let Some(result) = opened {
             result.expect("it opens again");
         }
@@ -159,7 +164,7 @@ fn recover(media: &TestMedia, seed: u64, point: u64, run: &Run) {
     let inner = world.clone();
     let states = &run.states[run.acknowledged..];
     let pool = world.run(async move {
-        let pool = Pool::open(&inner, "pool").await.expect("it opens");
+        let pool = Pool::open_cached(&inner, "pool", &least_budget()).await.expect("it opens");
         verify(&pool).await.unwrap_or_else(|what| panic!("seed {seed}, point {point}: {what}"));
         pool
     });
@@ -187,7 +192,9 @@ fn one_run(seed: u64, steps: usize) -> u64 {
     let inner = world.clone();
     let run = Rc::new(RefCell::new(Run::default()));
     let pool = world.run(async move {
-        let pool = Pool::create(&inner, "pool", options(3 << 20, 256 << 10)).await.expect("a pool");
+        let pool = Pool::create_cached(&inner, "pool", options(3 << 20, 256 << 10), &least_budget())
+            .await
+            .expect("a pool");
         let _ = pool.container_create(CONTAINER).expect("a container");
         let _ = pool.container_create(STORED).expect("a container");
         let _ = pool.flush().await.expect("a flush");

@@ -1,191 +1,17 @@
-//! Pools that are larger than their memory: budgets, misses, lazy opening, one space, and damaged pages.
+//! Pools that are larger than their memory: budgets, misses, lazy opening, and one space.
 
-use std::{ops::Range, time::Duration};
+use std::time::Duration;
 
-use daos_types::{
-    Cookie, Epoch, EpochRange, KeyOrder, ObjectClass, ObjectId, ObjectType, Writer, WriterKind,
-};
-use daos_vos::{
-    Anchor, Conflict, Container, DAMAGED_PAGE, Data, Error, FetchRequest, Fetched, KeyUpdate, PageCache,
-    Pool, Punch, ScrubCounters, ScrubRate, Update, Value,
-};
+use daos_types::{Epoch, EpochRange, KeyOrder, ObjectClass, ObjectId, ObjectType};
+use daos_vos::{Anchor, Conflict, Error, FetchRequest, Fetched, PageCache, ScrubCounters, Update};
 use daos_xstream::{Bug, Clock, Env, IoBuffer, join_all};
-use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
 
 use crate::support::{
     Random,
     driver::crc,
-    pool::{CONTAINER, wal},
+    paged::{FAST, MIB, Open, WRITER, World, object, value},
+    pool::wal,
 };
-
-const MIB: u64 = 1 << 20;
-const WRITER: Writer = Writer { cookie: Cookie(1), map_version: 1, kind: WriterKind::Application };
-const FAST: ScrubRate = ScrubRate { bytes_per_second: 1 << 40 };
-/// Bytes of a value: it takes a page of its own.
-const VALUE_BYTES: usize = 3901;
-
-fn object() -> ObjectId {
-    ObjectId::new(ObjectType::KeyValue, KeyOrder::Hashed, KeyOrder::Hashed, ObjectClass(1), (0, 0, 1))
-}
-
-fn value(number: u64, round: u64) -> Vec<u8> {
-    (0..VALUE_BYTES as u64)
-        .map(|index| (((number + 1) * 0x9e37_79b9 + round) >> (index % 4 * 8)) as u8)
-        .collect()
-}
-
-/// An open pool with one container.
-struct Open {
-    cache: PageCache,
-    pool: Pool<SimEnv>,
-    container: Container<SimEnv>,
-}
-
-impl Open {
-    /// A new pool of one space.
-    async fn create(env: &SimEnv, bytes: u64, budget: u64) -> Self {
-        let cache = PageCache::new(budget);
-        let pool = Pool::create_cached(env, "pool", wal(MIB, 16 * MIB, MIB), &cache).await.expect("a pool");
-        pool.resize(bytes).await.expect("one space");
-        let _ = pool.container_create(CONTAINER).expect("a container");
-        Self { container: pool.container_open(CONTAINER).expect("the container"), cache, pool }
-    }
-
-    async fn again(env: &SimEnv, budget: u64) -> Result<Self, Error> {
-        let cache = PageCache::new(budget);
-        let pool = Pool::open_cached(env, "pool", &cache).await?;
-        Ok(Self { container: pool.paged(|| pool.container_open(CONTAINER)).await?, cache, pool })
-    }
-
-    async fn set(&self, number: u64, round: u64, value: Value<'_>) -> Result<(), Error> {
-        let key = number.to_le_bytes();
-        let update = Update::KeyValue(&[KeyUpdate { key: &key, value: Some(value) }]);
-        loop {
-            self.pool.turn().await;
-            let put = || self.container.update(object(), Epoch(round), WRITER, Conflict::LastWins, &update);
-            match self.pool.paged(put).await {
-                Err(Error::LogFull) => self.pool.log_space().await?,
-                done => return done.map(drop),
-            }
-        }
-    }
-
-    async fn put(&self, number: u64, round: u64) -> Result<(), Error> {
-        let bytes = value(number, round);
-        self.set(number, round, Value::Inline(&bytes, crc(&bytes))).await
-    }
-
-    /// Stores a value of 256 KiB on the block tier.
-    async fn put_large(&self, number: u64, round: u64) -> Result<(), Error> {
-        let bytes = vec![number as u8; 256 << 10];
-        let stored = self.pool.store_value(IoBuffer::copy_of(&bytes), crc(&bytes)).await.1?;
-        self.set(number, round, Value::Stored(&stored)).await
-    }
-
-    async fn fill(&self, numbers: Range<u64>) {
-        for number in numbers {
-            self.put(number, 1).await.expect("room");
-            if number % 32 == 0 {
-                let _ = self.pool.flush().await.expect("durable");
-            }
-        }
-        let _ = self.pool.flush().await.expect("durable");
-    }
-
-    async fn get(&self, number: u64) -> Result<Option<Vec<u8>>, Error> {
-        let request = FetchRequest { object: object(), dkey: &number.to_le_bytes(), akey: None };
-        let fetch = || {
-            self.container.fetch(&request, Epoch::MAX, |found| match found {
-                Fetched::Value(value) => Some(match value.data {
-                    Data::Inline(bytes) => Ok(bytes.to_vec()),
-                    Data::Stored(place) => Err(place),
-                }),
-                _ => None,
-            })
-        };
-        Ok(match self.pool.paged(fetch).await? {
-            Some(Err(place)) => Some(self.pool.load(&place).await?.as_slice().to_vec()),
-            found => found.and_then(Result::ok),
-        })
-    }
-
-    /// The keys among `numbers` that cannot be read. All others have the value of the first round.
-    async fn unreadable(&self, numbers: Range<u64>) -> Vec<(u64, Error)> {
-        let mut failed = Vec::new();
-        for number in numbers {
-            match self.get(number).await {
-                Ok(found) => assert!(found == Some(value(number, 1)), "key {number} has another value"),
-                Err(error) => failed.push((number, error)),
-            }
-        }
-        failed
-    }
-
-    /// Removes everything, and gives its space back.
-    async fn empty(&self, round: u64) {
-        let _ = self
-            .container
-            .punch(object(), Epoch(round), WRITER, Conflict::LastWins, &Punch::Object)
-            .expect("punched");
-        let _ = self
-            .container
-            .aggregate(EpochRange { low: Epoch(1), high: Epoch(round) })
-            .await
-            .expect("aggregated");
-        let _ = self.pool.flush().await.expect("durable");
-    }
-
-    async fn assert_sound(&self) {
-        assert_eq!(self.pool.verify().await.expect("verified").faults, []);
-    }
-}
-
-struct World {
-    simulation: Simulation,
-    node: Node,
-}
-
-impl World {
-    fn new(seed: u64, bug: Option<Bug>) -> Self {
-        let simulation = Simulation::new(seed, Config { steps_max: u64::MAX, ..Config::default() });
-        bug.into_iter().for_each(|bug| simulation.plant(bug));
-        Self { node: simulation.add_node(1), simulation }
-    }
-
-    /// Runs a task, and then cuts the power.
-    fn run<R: 'static>(&self, task: impl AsyncFnOnce(SimEnv) -> R + 'static) -> R {
-        let result =
-            self.simulation.block_on(&self.node, async move |env| task(env).await).expect("the run ends");
-        self.node.kill(Loss::Power);
-        self.node.restart();
-        result
-    }
-
-    /// A pool of 64 MiB with so many values, all at home.
-    fn with_values(count: u64) -> Self {
-        let world = Self::new(1, None);
-        world.run(async move |env| {
-            let open = Open::create(&env, 64 * MIB, MIB).await;
-            open.fill(0..count).await;
-            open.pool.close().await.expect("closed");
-        });
-        world
-    }
-
-    /// Flips a bit in the page that holds the value of this key.
-    fn damage_value(&self, number: u64) {
-        let (disk, wanted) = (self.node.disk(), value(number, 1));
-        // The double-write area of the first file may have the page, too.
-        for (path, size) in disk.files().into_iter().filter(|(path, _)| path.contains("heap.")) {
-            let bytes = disk.bytes(&path, 0..size);
-            if let Some(page) = bytes.chunks(4096).rposition(|page| page.starts_with(&wanted)) {
-                disk.flip_bit(&path, (page as u64 * 4096 + 77) * 8);
-                return;
-            }
-        }
-        panic!("key {number} lies in no further file");
-    }
-}
 
 /// Sixteen callers overwrite and read keys at random; then the power fails. Returns whether all that was acknowledged is there.
 fn survives(seed: u64, bug: Option<Bug>) -> bool {
@@ -367,7 +193,7 @@ fn either_tier_can_fill_one_space_and_freed_room_goes_back_to_the_device() {
                     Err(error) => break error,
                 }
             };
-            assert!(matches!(full, Error::NoSpace(_)), "{full}");
+            assert_eq!(full, Error::NoSpace("pool's share of this target"));
             assert!((SIZE * 85 / 100..SIZE).contains(&(count * bytes)), "round {round}: {count} values");
             assert!(open.get(count - 1).await.expect("read").is_some());
             open.empty(round + 1).await;
@@ -415,66 +241,6 @@ fn a_full_pool_of_two_tiers_grows_to_100_tib_and_never_shrinks() {
     });
 }
 
-#[test]
-fn a_missing_file_of_the_heap_is_an_error() {
-    use daos_xstream::Media;
-    World::with_values(1000).run(async |env| {
-        env.media().remove("pool/heap.1").await.expect("removed");
-        let error = Open::again(&env, MIB).await.err().expect("it does not open");
-        assert!(error.to_string().contains("heap.1"), "{error}");
-    });
-}
-
-/// The keys that cannot be read after one page was damaged and the pool was scrubbed. `None`: it does not open.
-fn lost_with_a_page(bug: Option<Bug>) -> Option<Vec<(u64, Error)>> {
-    let world = World::with_values(2000);
-    bug.into_iter().for_each(|bug| world.simulation.plant(bug));
-    world.damage_value(1500);
-    world.run(async |env| {
-        let open = Open::again(&env, MIB).await.ok()?;
-        open.pool.scrub(FAST, &ScrubCounters::default(), |_| {}).await.expect("scrubbed");
-        open.fill(2000..2600).await;
-        Some(open.unreadable(0..2600).await)
-    })
-}
-
-#[test]
-fn a_damaged_page_costs_only_what_lies_on_it() {
-    let is_local = |bug| {
-        matches!(
-            lost_with_a_page(bug).as_deref(),
-            Some([(1500, Error::BadChecksum { place: DAMAGED_PAGE, .. })])
-        )
-    };
-    assert!(is_local(None));
-    assert!(!is_local(Some(Bug::FatalPage)), "canary: the pool does not open");
-    assert!(!is_local(Some(Bug::BlankRenewal)), "canary: zeros get a valid checksum");
-}
-
-#[test]
-fn a_damaged_checksum_is_proven_from_its_page() {
-    let world = World::with_values(3000);
-    // The second block of the page table in that file, which describes values.
-    world.node.disk().flip_bit("pool/heap.1", (1023 * 4096 + 2000) * 8);
-    let lost =
-        world.run(async |env| Open::again(&env, MIB).await.expect("it opens").unreadable(0..3000).await);
-    assert_eq!(lost, []);
-}
-
-/// Zeros passed for a block whose pages were never written, so these read as zeros.
-#[test]
-fn a_block_of_the_page_table_that_has_turned_to_zeros_gives_errors() {
-    use daos_xstream::{Durability, Media, MediaFile, OpenOptions};
-    let lost = World::with_values(3000).run(async |env| {
-        let file = env.media().open("pool/heap.1", OpenOptions::default()).await.expect("the file");
-        file.write(1023 * 4096, IoBuffer::zeroed(4096), Durability::Durable).await.1.expect("written");
-        Open::again(&env, MIB).await.expect("it opens").unreadable(0..3000).await
-    });
-    let is_named =
-        |(_, error): &(u64, Error)| matches!(error, Error::BadChecksum { place: DAMAGED_PAGE, .. });
-    assert!(!lost.is_empty() && lost.iter().all(is_named), "{lost:?}");
-}
-
 /// Neighbours at the end of one file and the beginning of the next became one extent, which no read could load.
 #[test]
 fn aggregation_joins_no_extents_across_two_files() {
@@ -499,56 +265,4 @@ fn aggregation_joins_no_extents_across_two_files() {
         assert!(open.container.usage().expect("usage").records < 24, "some were joined");
         open.assert_sound().await;
     });
-}
-
-#[test]
-fn reads_that_fail_for_a_while_lose_nothing() {
-    let world = World::with_values(3000);
-    let disk = world.node.disk();
-    world.run(async move |env| {
-        let open = Open::again(&env, PageCache::BYTES_MIN).await.expect("it opens");
-        disk.set_failed(true);
-        let failed = open.unreadable(0..100).await;
-        assert!(
-            failed.len() > 90 && failed.iter().all(|(_, error)| matches!(error, Error::Heap(_))),
-            "{failed:?}"
-        );
-        disk.set_failed(false);
-        open.fill(3000..3200).await;
-        assert_eq!(open.unreadable(0..3200).await, []);
-    });
-}
-
-/// The page lacked the log's changes, and would have come back without them once the device could read it again.
-#[test]
-fn a_page_that_was_damaged_during_a_replay_never_comes_back_stale() {
-    let world = World::with_values(2000);
-    let disk = world.node.disk();
-    let files = || disk.files().into_iter().filter(|(path, _)| path.contains("heap."));
-    let before: Vec<_> = files().map(|(path, size)| (disk.bytes(&path, 0..size), path)).collect();
-    world.run(async |env| {
-        let open = Open::again(&env, 64 * MIB).await.expect("it opens");
-        open.put(1500, 2).await.expect("room");
-        let _ = open.pool.flush().await.expect("durable");
-    });
-    // Every page with that key: its record is changed by the log.
-    let key = 1500u64.to_le_bytes();
-    let flip = || {
-        for (bytes, path) in &before {
-            let has_key = |page: &[u8]| page.chunks(8).any(|word| word == key);
-            for page in (0..).zip(bytes.chunks(4096)).filter(|(_, page)| has_key(page)) {
-                disk.flip_bit(path, page.0 * 4096 * 8);
-            }
-        }
-    };
-    flip();
-    world
-        .run(async |env| Open::again(&env, MIB).await.expect("it opens").pool.close().await.expect("closed"));
-    flip();
-    let found = world.run(async |env| Open::again(&env, MIB).await.expect("it opens").get(1500).await);
-    assert!(
-        matches!(found, Err(Error::BadChecksum { place: DAMAGED_PAGE, .. })),
-        "{:?}",
-        found.map(|_| "a value")
-    );
 }

@@ -13,7 +13,11 @@ mod system;
 
 use std::{fmt, ops::Range, ptr::NonNull, rc::Rc};
 
-use crate::{Durable, HeapError, paging::Residency, pmem::LINE_BYTES};
+use crate::{
+    Durable, HeapError,
+    paging::{Access, Residency},
+    pmem::LINE_BYTES,
+};
 
 /// Bytes of a page: the unit in which memory is marked dirty and the arena is written to a file.
 pub const PAGE_BYTES: u64 = 4096;
@@ -128,6 +132,12 @@ impl Arena {
             let home = self.base.as_ptr().add((page * PAGE_BYTES) as usize);
             home.copy_from_nonoverlapping(bytes.as_ptr(), bytes.len());
         }
+    }
+
+    /// Makes a damaged page resident, with content that is known from elsewhere.
+    pub(crate) fn restore(&self, page: u64, bytes: &[u8]) {
+        self.fill(page, bytes);
+        self.residency.iter().for_each(|residency| residency.admit(page, Access::Attempt));
     }
 
     /// Gives the memory of these runs of pages back to the system. They hold zeros then.

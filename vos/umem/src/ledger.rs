@@ -230,9 +230,8 @@ impl Ledger {
         for note in self.notes.iter().rev() {
             if note.undo != NO_UNDO {
                 let old = &self.undo[note.undo as usize..][..note.length as usize];
-                let bytes =
-                    self.arena.bytes_mut(0, note.offset, old.len() as u64).expect("a range noted before");
-                bytes.copy_from_slice(old);
+                // Nothing is evicted within a transaction, so the page is resident.
+                self.arena.as_mut_slice()[note.offset as usize..][..old.len()].copy_from_slice(old);
             }
         }
         self.commit();

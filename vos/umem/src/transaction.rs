@@ -172,8 +172,11 @@ impl<'h> Transaction<'h> {
     /// that can it be allocated again.
     #[inline]
     pub fn free<T>(&mut self, off: Off<T>) -> Result<(), HeapError> {
-        let (block, _) = self.heap.allocator.block_at(&self.heap.ledger, off.raw())?;
-        self.heap.frees.push(block);
+        match self.heap.allocator.block_at(&self.heap.ledger, off.raw()) {
+            // The allocator's tables are lost there, so the block stays in use.
+            Err(HeapError::DamagedPage(_)) => {}
+            found => self.heap.frees.push(found?.0),
+        }
         Ok(())
     }
 

@@ -457,7 +457,9 @@ impl<E: Env> Target<E> {
         let changes = parts.iter().any(TransactPart::changes);
         while changes && vpool.usage()?.arena_bytes_free < ROOM_BYTES + 2 * share.parts.len() as u64 {
             if !self.make_room(share.pool, &patience).await {
-                return Err(Error::NoSpace("memory tier (names and small values)").into());
+                return Err(vpool
+                    .name_full_space(Error::NoSpace("memory tier (names and small values)"))
+                    .into());
             }
         }
         let rehearse = || {

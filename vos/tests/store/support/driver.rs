@@ -175,6 +175,8 @@ pub fn change<E: Env>(
             let wanted = apply(&mut reference.only(object));
             assert_eq!(wanted, Err(()), "object {object} {by:?}: the store refuses what the reference does");
         }
+        // It is made again.
+        Err(Error::NotResident) => {}
         Err(error) => panic!("object {object} {by:?}: {error}"),
     }
 }
@@ -498,7 +500,12 @@ pub async fn operate<E: Env>(
     } else if random.below(150) == 0 {
         Plan::aggregate(random, readable)
     } else {
-        return change(random, container, reference, readable);
+        let start = random.clone();
+        let attempt = || {
+            *random = start.clone();
+            change(random, container, reference, readable);
+        };
+        return container.pool().paged(attempt).await;
     };
     let _ = plan.run(container).await.expect("a plan for whole epochs");
     plan.apply(reference, readable);

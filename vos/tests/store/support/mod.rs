@@ -6,6 +6,7 @@ pub mod arrays;
 pub mod driver;
 pub mod far_sample;
 pub mod image;
+pub mod paged;
 pub mod pool;
 pub mod reference;
 pub mod sample;

@@ -21,13 +21,14 @@ use std::{mem::offset_of, ops::Range};
 pub(crate) use classes::CLASS_BYTES;
 use classes::{blocks, class_of};
 pub use survey::{ClassUsage, Usage};
+use zerocopy::IntoBytes;
 use zones::{Zone, ZoneSet, Zones, bit_of, chunks_of};
 
 use crate::{
-    HeapError,
+    HeapError, PAGE_BYTES,
     layout::{
-        ARENA_BYTES_MAX, ArenaHeader, CHUNK_BYTES, HEADER_OFFSET, Layout, ZONE_BYTES, ZONE_CHUNKS,
-        chunk_start,
+        ARENA_BYTES_MAX, ArenaHeader, CHUNK_BYTES, HEADER_OFFSET, Layout, SUMMARY_BYTES, ZONE_BYTES,
+        ZONE_CHUNKS, chunk_start,
     },
     ledger::{Journal, Ledger},
 };
@@ -370,10 +371,27 @@ impl Allocator {
         for (zone, before, now) in self.zones.changed().filter(|(zone, ..)| *zone >= first) {
             let [before, now]: [[u64; 4]; 2] = zerocopy::transmute!([*before, *now]);
             for index in (0..4).filter(|index| before[*index] != now[*index]) {
-                ledger.set_word(self.layout.summary(zone) + index as u64 * 8, now[index])?;
+                let place = self.layout.summary(zone) + index as u64 * 8;
+                match ledger.set_word(place, now[index]) {
+                    Err(HeapError::DamagedPage(_)) => {
+                        self.restore_summaries(ledger, zone);
+                        ledger.set_word(place, now[index])?;
+                    }
+                    stored => stored?,
+                }
             }
         }
         Ok(())
+    }
+
+    /// Gives the damaged page with the summary of `zone` its content from memory, as it was before the running transaction.
+    #[cold]
+    fn restore_summaries(&self, ledger: &Ledger, zone: u32) {
+        let place = self.layout.summary(zone);
+        let first = zone - (place % PAGE_BYTES / SUMMARY_BYTES) as u32;
+        let zones = first..first + (PAGE_BYTES / SUMMARY_BYTES) as u32;
+        let page: Vec<Zone> = zones.map(|zone| self.zones.sealed(zone)).collect();
+        ledger.arena.restore(place / PAGE_BYTES, page.as_bytes());
     }
 
     /// Ends a transaction that was sealed.

@@ -1,5 +1,7 @@
 //! Reading the allocator's tables as a whole: when a heap is opened, and for checkers.
 
+use std::ops::Range;
+
 use super::{
     Allocator, CLASS_BYTES, CLASS_COUNT, Use, blocks, entry, word_mask,
     zones::{Zone, bit_of},
@@ -49,11 +51,27 @@ impl Usage {
     }
 }
 
-/// The summaries of all zones. Chunks whose tables lie on a damaged page count as full.
+/// The summaries of all zones. Those on a damaged page are derived from the tables again.
 pub(super) fn summaries(ledger: &Ledger) -> Result<Vec<Zone>, HeapError> {
     let layout = &ledger.layout;
-    let mut zones = vec![Zone::default(); layout.first_added_zone() as usize];
-    let (mut chunk, end) = (layout.first_chunks().start, layout.first_chunks().end);
+    let added = ledger.arena.value::<ArenaHeader>(0, HEADER_OFFSET)?.added_zones as u32;
+    let mut zones = vec![Zone::default(); (layout.first_added_zone() + added) as usize];
+    derive(ledger, layout.first_chunks(), &mut zones)?;
+    for zone in layout.first_added_zone()..layout.first_added_zone() + added {
+        match unless_damaged(ledger.arena.value::<Zone>(0, layout.summary(zone)))? {
+            Some(stored) if (stored.free | stored.partial) & 1 != 0 => {
+                return Err(HeapError::DamagedTable(layout.summary(zone)));
+            }
+            Some(stored) => zones[zone as usize] = *stored,
+            None => derive(ledger, zone * ZONE_CHUNKS + 1..(zone + 1) * ZONE_CHUNKS, &mut zones)?,
+        }
+    }
+    Ok(zones)
+}
+
+/// Adds what the tables say of `chunks` to the summaries of their zones. Chunks whose tables lie on a damaged page count as full.
+fn derive(ledger: &Ledger, chunks: Range<u32>, zones: &mut [Zone]) -> Result<(), HeapError> {
+    let Range { start: mut chunk, end } = chunks;
     // An extent that begins on a damaged page may reach further, and its later chunks look free.
     let mut tail_end = 0;
     while chunk < end {
@@ -85,16 +103,7 @@ pub(super) fn summaries(ledger: &Ledger) -> Result<Vec<Zone>, HeapError> {
             Some(Use::Free) | None => zone.used_bytes += CHUNK_BYTES as u32,
         }
     }
-    let added = ledger.arena.value::<ArenaHeader>(0, HEADER_OFFSET)?.added_zones as u32;
-    for zone in layout.first_added_zone()..layout.first_added_zone() + added {
-        let stored = unless_damaged(ledger.arena.value::<Zone>(0, layout.summary(zone)).copied())?;
-        let stored = stored.unwrap_or_default();
-        if (stored.free | stored.partial) & 1 != 0 {
-            return Err(HeapError::DamagedTable(layout.summary(zone)));
-        }
-        zones.push(stored);
-    }
-    Ok(zones)
+    Ok(())
 }
 
 /// Behind a damaged page of the chunk table, so many chunks count as used: no transaction fills a larger extent.

@@ -119,6 +119,12 @@ impl Zones {
         &self.all[zone as usize]
     }
 
+    /// A summary as it was before the running transaction. All zeros for a zone that did not exist.
+    pub fn sealed(&self, zone: u32) -> Zone {
+        let changed = self.before.iter().find(|(number, _)| *number == zone).map(|(_, before)| before);
+        changed.or(self.all.get(zone as usize)).copied().unwrap_or_default()
+    }
+
     #[inline]
     pub fn totals(&self) -> Totals {
         self.totals

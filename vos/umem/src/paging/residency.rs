@@ -103,6 +103,9 @@ pub(crate) struct Residency {
     damaged: RefCell<BTreeMap<u64, Damage>>,
     /// Pages that a blocking read has found damaged. A task looks for them in copies.
     to_repair: RefCell<BTreeSet<u64>>,
+    /// For tests: the access at which the next attempt misses, counted from 1, and how many the running one has left. 0: none.
+    forced_at: Cell<u64>,
+    forced_in: Cell<u64>,
 }
 
 /// The heap that a [`Residency`] describes.
@@ -132,6 +135,8 @@ impl Residency {
             pins: RefCell::default(),
             damaged: RefCell::default(),
             to_repair: RefCell::default(),
+            forced_at: Cell::new(0),
+            forced_in: Cell::new(0),
         })
     }
 
@@ -158,12 +163,33 @@ impl Residency {
     #[inline]
     pub fn require(&self, pages: Range<u64>, arena: &Arena) -> Result<(), HeapError> {
         let mark = if self.access.get() == Access::Walk { 0 } else { REFERENCED };
+        if self.forced_in.get() > 0 {
+            self.count_down(pages.start)?;
+        }
         for page in pages.clone() {
             if self.with_state(page, |state| *state |= mark).is_none() {
                 self.miss(page..pages.end, arena)?;
             }
         }
         Ok(())
+    }
+
+    /// From now on each piece of work misses at its first access, then at its second, and so on until it comes to its end.
+    pub fn force_misses(&self) {
+        self.forced_at.set(1);
+    }
+
+    #[cold]
+    fn count_down(&self, page: u64) -> Result<(), HeapError> {
+        // The header is never evicted.
+        if page == HEADER_OFFSET / PAGE_BYTES
+            || self.forced_in.replace(self.forced_in.get() - 1) > 1
+            || self.access.get() == Access::Blocking
+        {
+            return Ok(());
+        }
+        self.missed.borrow_mut().push(page);
+        Err(HeapError::NotResident(page * PAGE_BYTES))
     }
 
     /// The first of `pages` is absent.
@@ -331,12 +357,16 @@ impl Residency {
     pub fn attempt<R>(&self, access: Access, work: impl FnOnce() -> R) -> Result<R, Vec<u64>> {
         let outer = self.access.replace(access);
         assert_eq!(outer, Access::Blocking, "attempts do not nest");
+        self.forced_in.set(self.forced_at.get());
         let result = work();
         self.access.set(Access::Blocking);
         if self.mode.get() == Mode::Whole {
             return Ok(result);
         }
         let (mut pages, mut expected) = (self.missed.take(), self.expected.borrow_mut());
+        if self.forced_at.get() > 0 {
+            self.forced_at.update(|at| if pages.is_empty() { 1 } else { at + 1 });
+        }
         if pages.is_empty() {
             expected.clear();
             return Ok(result);
@@ -353,6 +383,8 @@ impl Residency {
         if let Some(page) = self.missed.borrow().first() {
             return Err(HeapError::NotResident(page * PAGE_BYTES));
         }
+        // The changed pages are resident.
+        self.forced_in.set(0);
         append().inspect(|_| self.access.set(Access::Blocking))
     }
 

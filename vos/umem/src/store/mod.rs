@@ -16,7 +16,10 @@ use daos_xstream::{Env, MediaFile, Rng};
 use uuid::Uuid;
 
 use crate::{
-    Heap, Inspection, Missed, PageCache, Persisted, Pins, Sealed, ledger::Journal, paging::Access, pmem, wal,
+    Heap, Inspection, Missed, PageCache, Persisted, Pins, Sealed,
+    ledger::Journal,
+    paging::{Access, Damage},
+    pmem, wal,
     wal::Wal,
 };
 
@@ -220,9 +223,21 @@ impl<E: Env> Store<E> {
         }
     }
 
+    /// For tests of a heap that does not fit its cache: from now on each piece of work misses at its first access, then at its
+    /// second, and so on until it comes to its end.
+    pub fn force_misses(&self) {
+        self.0.wal.iter().for_each(|wal| wal.residency.force_misses());
+    }
+
     /// The pages that were found damaged, and that no copy had; in order.
     pub fn damaged_pages(&self) -> Vec<u64> {
         self.heap().ledger.arena.residency().map(|residency| residency.damaged()).unwrap_or_default()
+    }
+
+    /// Whether the page at this offset is damaged here, and no replica could be asked for it.
+    pub fn awaits_replica(&self, offset: u64) -> bool {
+        let damage = self.0.wal.as_ref().and_then(|wal| wal.residency.damage_of(offset / crate::PAGE_BYTES));
+        damage == Some(Damage::CorruptHere)
     }
 
     /// Whether the heap's files have replicas.
