@@ -7,7 +7,6 @@ use daos_dsm::rpc::{
     engine::LEASE_WAITED,
     members::{CopyEntry, Drain, MemberEntry, MemberState, Rebuild, ReplicaState},
 };
-use daos_dsm::service::is_block_tier;
 use daos_xstream::{Clock, Env, Media, MediaError};
 use daos_xstream_sim::{Loss, SimEnv, Stopped};
 use uuid::Uuid;
@@ -44,6 +43,9 @@ impl Cluster {
         self.run_for(LEASE_WAITED)?;
         if !self.is_mended()? {
             return Ok(());
+        }
+        if ranks.is_empty() && self.sim.choose(3) == 0 {
+            return self.damage_logs();
         }
         if ranks.len() < usize::from(self.shared.plan.copies) {
             self.damage_one_disk();
@@ -219,7 +221,6 @@ impl Cluster {
     fn difference(&self) -> Option<String> {
         let (mut copies, decayed) = (BTreeMap::<_, Vec<_>>::new(), self.shared.decay.bytes.borrow());
         // Free space is not mended. Audits read the rest.
-        let decayed_in = |path: &str| if is_block_tier(path) { &decayed[..] } else { &[] };
         for engine in &self.engines {
             let disk = engine.disk();
             for (path, _) in disk.files() {
@@ -227,15 +228,14 @@ impl Cluster {
                     copies
                         .entry((rank, original.to_owned()))
                         .or_default()
-                        .push(disk.digest_without(&path, decayed_in(&path)));
+                        .push(disk.digest_without(&path, &decayed));
                 }
             }
         }
         for (rank, engine) in self.engines.iter().enumerate() {
             let disk = engine.disk();
             for (path, _) in disk.files().into_iter().filter(|(path, _)| path.starts_with("pools/")) {
-                let wanted =
-                    vec![disk.digest_without(&path, decayed_in(&path)); usize::from(self.shared.plan.copies)];
+                let wanted = vec![disk.digest_without(&path, &decayed); usize::from(self.shared.plan.copies)];
                 if copies.remove(&(rank, path.clone())) != Some(wanted) {
                     return Some(format!("the copies of {path} of engine {rank} are not equal, or too many"));
                 }

@@ -1,4 +1,4 @@
-//! Blocks and cells of one of several engines decay.
+//! Blocks, cells, heaps and logs of one of several engines decay.
 //!
 //! # Invariants
 //!
@@ -10,9 +10,9 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm::service::is_block_tier;
+use daos_dsm::service::{is_block_tier, is_heap};
 use daos_xstream::BLOCK_BYTES;
-use daos_xstream_sim::Stopped;
+use daos_xstream_sim::{Loss, Stopped};
 
 use crate::{cluster::Cluster, hits::Hit};
 
@@ -26,7 +26,7 @@ const SECTOR_BYTES: usize = 512;
 pub struct State {
     /// The engine whose damage scrubbers may not have mended yet.
     recent: Cell<Option<usize>>,
-    /// A byte of each sector of the blocks, of whichever engine.
+    /// A byte of each sector of the files of pools, of whichever engine.
     pub bytes: RefCell<Vec<u64>>,
 }
 
@@ -53,23 +53,55 @@ impl Cluster {
         Ok(was_damaged)
     }
 
-    /// Cells and blocks on the disk of one engine decay: its own, and those that it keeps for others.
+    /// Sectors of the logs of one engine become unreadable, and it starts again: only then is a log read.
+    pub(crate) fn damage_logs(&self) -> Result<(), Stopped> {
+        let engine = self.sim.choose(self.engines.len() as u64) as usize;
+        let disk = self.engines[engine].disk();
+        self.crash(engine, Loss::Process);
+        for (path, _) in
+            disk.files().into_iter().filter(|(path, _)| path.starts_with("pools/") && path.ends_with("/log"))
+        {
+            let Some(byte) = disk.written_byte(&path, 1) else { continue };
+            self.shared.hit(Hit::LogDamaged);
+            self.shared.log(|| format!("{:?} -- byte {byte} of {path} cannot be read", self.sim.elapsed()));
+            self.note_decayed(engine, byte);
+            disk.break_sector(&path, byte);
+        }
+        self.start_engine();
+        self.run_for(MENDED_WITHIN)?;
+        self.is_mended().map(drop)
+    }
+
+    /// A byte of a file of a pool has decayed.
+    fn note_decayed(&self, engine: usize, byte: u64) {
+        self.shared.decay.recent.set(Some(engine));
+        // A free block with a sector that cannot be read is not copied at all.
+        let block = byte - byte % BLOCK_BYTES as u64;
+        self.shared
+            .decay
+            .bytes
+            .borrow_mut()
+            .extend((block..block + BLOCK_BYTES as u64).step_by(SECTOR_BYTES));
+        self.shared.model.borrow_mut().damaged = true;
+    }
+
+    /// Cells, blocks and heaps on the disk of one engine decay: its own, and those that it keeps for others.
     pub(crate) fn damage_one_disk(&self) {
         let engine = self.sim.choose(self.engines.len() as u64) as usize;
         let disk = self.engines[engine].disk();
         for (path, _) in disk.files() {
-            let is_cell = path.starts_with(daos_parity::FOLDER);
-            for byte in
-                (0..4).filter(|_| is_cell || is_block_tier(&path)).filter_map(|_| disk.written_byte(&path, 1))
-            {
-                self.shared.hit(if is_cell { Hit::CellDamaged } else { Hit::BlockDamaged });
+            let hit = match &path {
+                path if path.starts_with(daos_parity::FOLDER) => Hit::CellDamaged,
+                path if is_block_tier(path) => Hit::BlockDamaged,
+                // The system's own store has Raft instead of copies.
+                path if is_heap(path) && path.contains("pools/") => Hit::HeapDamaged,
+                _ => continue,
+            };
+            for byte in (0..4).filter_map(|_| disk.written_byte(&path, 1)) {
+                self.shared.hit(hit);
                 self.shared.decay.recent.set(Some(engine));
-                if !is_cell {
-                    // A free block with a sector that cannot be read is not copied at all.
-                    let block = byte - byte % BLOCK_BYTES as u64;
-                    let sectors = (block..block + BLOCK_BYTES as u64).step_by(SECTOR_BYTES);
-                    self.shared.decay.bytes.borrow_mut().extend(sectors);
-                    self.shared.model.borrow_mut().damaged = true;
+                if hit != Hit::CellDamaged {
+                    self.note_decayed(engine, byte);
                 }
                 self.shared.log(|| format!("{:?} -- byte {byte} of {path} changes", self.sim.elapsed()));
                 match self.sim.choose(4) {

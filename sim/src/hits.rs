@@ -27,6 +27,8 @@ pub enum Hit {
     BlockDamaged,
     /// A bit of a heap or its log changed.
     HeapDamaged,
+    /// A sector of a log became unreadable.
+    LogDamaged,
     /// Several engines crashed at once.
     SeveralEnginesCrashed,
     /// An engine could not reach others.
@@ -65,7 +67,7 @@ pub enum Hit {
 
 impl Hit {
     /// All of them, with their names.
-    pub const ALL: [(Self, &str); 28] = [
+    pub const ALL: [(Self, &str); 29] = [
         (Self::EngineWithoutPower, "engine without power"),
         (Self::EngineKilled, "engine killed"),
         (Self::CrashBetweenSlices, "engine crashed between slices"),
@@ -77,6 +79,7 @@ impl Hit {
         (Self::MediaFull, "media full"),
         (Self::BlockDamaged, "block damaged"),
         (Self::HeapDamaged, "heap damaged"),
+        (Self::LogDamaged, "log damaged"),
         (Self::SeveralEnginesCrashed, "several engines crashed"),
         (Self::EngineCutOff, "engine cut off"),
         (Self::EngineFrozen, "engine frozen"),
@@ -119,7 +122,7 @@ impl Hits {
             Hit::DiskHung | Hit::StorageTakenOver | Hit::DiskLost | Hit::DisksLost => several,
             Hit::PoolGrown | Hit::PoolResized | Hit::EngineDrained | Hit::RebuildStopped => several,
             Hit::CellDamaged | Hit::CellsLost | Hit::RepairedElsewhere => several,
-            Hit::HeapDamaged => !several,
+            Hit::LogDamaged => several,
             Hit::CrashWhileDestroying => !several,
             _ => true,
         };

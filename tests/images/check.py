@@ -295,4 +295,7 @@ SCENARIOS: dict[str, Callable[[Engines, Manifest], None]] = {
 
 if __name__ == "__main__":
     stored: Manifest = json.loads(MANIFEST.read_text())
-    SCENARIOS[sys.argv[1]](Engines(stored["engines"]), stored)
+    image = Engines(stored["engines"])
+    if sys.argv[1] in ("crashes", "resize"):
+        image.give_least_memory()
+    SCENARIOS[sys.argv[1]](image, stored)

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 from contextlib import suppress
@@ -26,6 +27,13 @@ class Engines(System):
     def __init__(self, count: int) -> None:
         super().__init__(ROOT / "engines")
         self.ranks = range(count)
+        self.budget: list[str] = []
+
+    def give_least_memory(self) -> None:
+        """Later starts have the least memory budget that an engine accepts."""
+        self.budget = ["--memory", "8MiB"]
+        for file in self.folder.glob("*.yml"):
+            file.write_text(re.sub(r"scm_size: \d+", "scm_size: 0", file.read_text()))
         self.folder.mkdir(exist_ok=True)
 
     @property
@@ -40,7 +48,7 @@ class Engines(System):
     def start(self, *ranks: int) -> None:
         """Starts engines, and does not wait for them."""
         for rank in ranks:
-            development = ["--dev", "--targets", "2", "--size", "2GiB"]
+            development = ["--dev", "--targets", "2", "--size", "2GiB", *self.budget]
             arguments = ["--config", f"{self.folder}/{rank}.yml"] if len(self.ranks) > 1 else development
             with open(self.folder / f"{rank}.log", "ab") as log:
                 command = ["daos_engine", *arguments]

@@ -99,3 +99,38 @@ fn a_damaged_page_does_not_cover_a_copy_that_catches_up() {
     assert!(survives(None));
     assert!(!survives(Some(Bug::SpreadPage)), "nobody notices damage that spreads");
 }
+
+/// Time is virtual here, so it counts the accesses to disks. `bench/large_pool.sh` measures real engines.
+#[test]
+fn a_pool_with_100_tib_on_each_target_is_made_and_opened_at_once_in_a_small_budget() {
+    const BUDGET: u64 = 1 << 20;
+    let system = System::new(0, ENGINES);
+    system.owner.memory_bytes.set(BUDGET);
+    (0..ENGINES).for_each(|engine| system.restart(engine));
+    system.run(Duration::from_secs(15));
+    let began = system.sim.elapsed();
+    system.do_task(async |_, service| {
+        let bytes = ENGINES as u64 * u64::from(CORES) * (100 << 40);
+        let spec = PoolSpec { label: Some("tank".parse().expect("a label")), bytes, ..PoolSpec::default() };
+        service.pool_create(&spec).await.expect("a pool");
+        let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
+        let label = Some("box".parse().expect("a label"));
+        pool.container_create(label, ContainerProperties::default(), None).await.expect("a container");
+    });
+    assert!(system.sim.elapsed() - began < Duration::from_secs(3));
+    system.do_task(async |_, service| {
+        let kv = open(&service).await;
+        for key in 0..KEYS {
+            kv.put(EPOCH_NOW, &key.to_le_bytes(), &value(key)).await.expect("written");
+        }
+    });
+    system.engines[1].kill(Loss::Power);
+    assert!(system.has_all_values(), "its copy serves");
+    system.restart(1);
+    system.run(Duration::from_secs(30));
+    assert!(system.has_all_values() && system.machines.stand_ins().is_empty());
+    let caches = system.do_task(async |_, service| service.cache_query().await.expect("the caches"));
+    assert!(caches.len() == 6 && caches.iter().all(|cache| cache.resident_bytes <= BUDGET), "{caches:?}");
+    let occupied = |node: &Node| node.disk().used();
+    assert!(system.engines.iter().all(|node| occupied(node) < 4 << 30), "only the logs take room");
+}
