@@ -52,6 +52,9 @@ class Figure:
 
 FIGURES = (
     Figure("fetch of 64 B, µs", "kv-fetch", 64, 1, "p50_us"),
+    Figure("fetches of 64 B by 16, /s", "kv-fetch", 64, 16, "ops_per_s"),
+    Figure("update of 64 B, µs", "kv-update", 64, 1, "p50_us"),
+    Figure("updates of 64 B by 16, /s", "kv-update", 64, 16, "ops_per_s"),
     Figure("fetch of 64 B over tcp, × a raw echo", "kv-fetch", 64, 1, "ratio", fabric="tcp"),
     Figure("durable update of 64 B, × a raw write + flush", "kv-update-durable", 64, 1, "ratio"),
     Figure("file creates by 64 callers, /s", "file-create", 0, 64, "ops_per_s"),

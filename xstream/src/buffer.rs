@@ -28,7 +28,9 @@ enum Memory {
     Shared(Bytes),
 }
 
-/// Smaller buffers cost the allocator nothing worth saving.
+/// Buffers of one block are kept apart, at most so many: aligned memory is slow to get from the allocator.
+const SPARE_SINGLES_MAX: usize = 256;
+/// Buffers between one block and this size are rare.
 const SPARE_BLOCKS_MIN: usize = 4;
 /// Blocks that a thread keeps for buffers to come: 16 MiB.
 const SPARE_BLOCKS_MAX: usize = 4096;
@@ -39,6 +41,7 @@ const SPARE_BLOCKS_MAX: usize = 4096;
 struct Spare {
     runs: VecDeque<Vec<Block>>,
     blocks: usize,
+    singles: Vec<Vec<Block>>,
 }
 
 thread_local! {
@@ -58,6 +61,9 @@ impl IoBuffer {
         let wanted = length.div_ceil(BLOCK_BYTES);
         let spare = SPARE.try_with(|spare| {
             let spare = &mut *spare.borrow_mut();
+            if wanted == 1 {
+                return spare.singles.pop();
+            }
             // The one that was dropped last is the one most likely to be in the cache.
             let place = spare.runs.iter().rposition(|run| (wanted..=2 * wanted).contains(&run.len()))?;
             let run = spare.runs.remove(place)?;
@@ -179,7 +185,12 @@ impl Drop for IoBuffer {
     fn drop(&mut self) {
         let Memory::Own(blocks) = &mut self.memory else { return };
         let run = std::mem::take(blocks);
-        if (SPARE_BLOCKS_MIN..=SPARE_BLOCKS_MAX).contains(&run.len()) {
+        if run.len() == 1 {
+            let _ = SPARE.try_with(|spare| {
+                let singles = &mut spare.borrow_mut().singles;
+                singles.extend((singles.len() < SPARE_SINGLES_MAX).then_some(run));
+            });
+        } else if (SPARE_BLOCKS_MIN..=SPARE_BLOCKS_MAX).contains(&run.len()) {
             // A thread that is ending keeps nothing any more.
             let _ = SPARE.try_with(|spare| {
                 let spare = &mut *spare.borrow_mut();

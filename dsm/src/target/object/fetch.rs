@@ -3,9 +3,7 @@
 use std::{cell::Cell, rc::Rc};
 
 use daos_types::{Checksum, Epoch, ObjectType};
-use daos_vos::{
-    BlockRef, Container, Data, Error, FetchRequest, Fetched, Missed, Piece, PieceData, PinnedPages, ValueRef,
-};
+use daos_vos::{BlockRef, Container, Data, Error, FetchRequest, Fetched, Missed, Piece, PieceData, ValueRef};
 use daos_xstream::{
     Bug, Class, Env, IoBuffer, RemoteBuffer, Spawn, join_all,
     rpc::{BulkRoom, Responder},
@@ -13,7 +11,7 @@ use daos_xstream::{
 };
 use zerocopy::IntoBytes;
 
-use super::{Handle, ObjectService, Reading};
+use super::{Handle, ObjectService, Procedure, Reading, check, check_awaited, held_by};
 use crate::{
     epochs::EPOCH_LAST,
     refusal::{Refusal, vos_status},
@@ -77,11 +75,41 @@ impl<E: Env> ObjectService<E> {
         }
         match handle.container.pool().attempt(|| find(&handle.container, request, responder.body_bytes_max()))
         {
-            Ok(Ok(found)) => self.deliver(handle, request, (found, room.take()), responder),
-            Ok(Err(error)) => responder.fail(vos_status(&error), &error.to_string()),
+            Ok(found) => self.deliver(handle, request, (found, room.take()), responder),
             Err(Missed) => return Err(responder.unanswered()),
         }
         Ok(())
+    }
+
+    /// Answers a fetch that had to wait; `is_cold`: for pages.
+    pub(super) async fn fetch_in_task(
+        &self,
+        handle: &Rc<Handle<E>>,
+        request: &ObjectRequest<'_>,
+        (mut room, mut is_cold): (Option<BulkRoom>, bool),
+        mut responder: Responder<E>,
+    ) {
+        let (keys, holds) = (held_by(handle, Procedure::Fetch, request), &self.target.holds);
+        loop {
+            let read = || find(&handle.container, request, responder.body_bytes_max());
+            let found = if is_cold { Some(handle.container.pool().paged(read).await) } else { None };
+            // A transaction may have taken the keys since the request was looked at. Otherwise nothing runs between reading and answering.
+            let found = found.filter(|_| !keys.iter().any(|key| holds.is_held(key)));
+            holds.wait_as(&self.env, &responder, &keys).await;
+            let checked =
+                check_awaited(&self.env, &responder).and_then(|()| check(handle, &responder, request, false));
+            if let Err(refusal) = checked {
+                return responder.fail(refusal.status, &refusal.message);
+            }
+            if let Some(found) = found {
+                let responder = Reading::of_records(handle, request, responder);
+                return self.deliver(handle, request, (found, room), responder);
+            }
+            match self.fetch(handle, request, &mut room, responder) {
+                Ok(()) => return,
+                Err(unanswered) => (responder, is_cold) = (unanswered, true),
+            }
+        }
     }
 
     /// Answers with what was found, once that is loaded from the block tier.
@@ -89,9 +117,13 @@ impl<E: Env> ObjectService<E> {
         &self,
         handle: &Rc<Handle<E>>,
         request: &ObjectRequest<'_>,
-        (found, room): (Found, Option<BulkRoom>),
+        (found, room): (Result<Found, Error>, Option<BulkRoom>),
         responder: Reading<E>,
     ) {
+        let found = match found {
+            Ok(found) => found,
+            Err(error) => return responder.fail(vos_status(&error), &error.to_string()),
+        };
         if request.has(flags::PLACES) {
             return found.reply_by_bulk(responder);
         }
@@ -185,15 +217,6 @@ impl<E: Env> ObjectService<E> {
 fn only_value<'a>(request: &ObjectRequest<'a>) -> Option<RecordRef<'a>> {
     let is_simple = request.record_count() == 1 && !request.is_bulk() && !request.has(flags::PLACES);
     request.records().next().filter(|record| is_simple && record.kind == RecordKind::Value)
-}
-
-/// Loads the pages that a fetch with `room` in its reply reads.
-pub(super) async fn preload<E: Env>(
-    container: &Container<E>,
-    request: &ObjectRequest<'_>,
-    room: usize,
-) -> Option<PinnedPages> {
-    container.pool().preload(|| drop(find(container, request, room))).await
 }
 
 /// The epoch at which a request reads.

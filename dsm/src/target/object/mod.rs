@@ -16,7 +16,7 @@ use daos_types::Epoch;
 use daos_vos::Error;
 use daos_xstream::{
     Bug, Class, Clock, Env, PeerId, Spawn,
-    rpc::{BulkRoom, Request, Responder, Service, Status},
+    rpc::{Request, Responder, Service, Status},
 };
 use uuid::Uuid;
 
@@ -274,34 +274,6 @@ impl<E: Env> ObjectService<E> {
                 Err(Malformed(text)) => responder.fail(Status::INVALID, text),
             }
         });
-    }
-
-    /// Answers a fetch that had to wait; `is_cold`: for pages.
-    async fn fetch_in_task(
-        &self,
-        handle: &Rc<Handle<E>>,
-        request: &ObjectRequest<'_>,
-        (mut room, mut is_cold): (Option<BulkRoom>, bool),
-        mut responder: Responder<E>,
-    ) {
-        let keys = held_by(handle, Procedure::Fetch, request);
-        loop {
-            let _pins = match is_cold {
-                true => fetch::preload(&handle.container, request, responder.body_bytes_max()).await,
-                false => None,
-            };
-            // A transaction may have taken the keys since the request was looked at.
-            self.target.holds.wait_as(&self.env, &responder, &keys).await;
-            let checked =
-                check_awaited(&self.env, &responder).and_then(|()| check(handle, &responder, request, false));
-            if let Err(refusal) = checked {
-                return responder.fail(refusal.status, &refusal.message);
-            }
-            match self.fetch(handle, request, &mut room, responder) {
-                Ok(()) => return,
-                Err(unanswered) => (responder, is_cold) = (unanswered, true),
-            }
-        }
     }
 
     /// Serves a request again once the pages are in memory that `rehearse` reads for its body.

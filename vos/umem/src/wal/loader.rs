@@ -32,6 +32,13 @@ impl<E: Env> Loader<'_, E> {
     pub async fn load(&self, pages: &[u64]) {
         let mut pins = Pins::new(self.residency);
         pins.add(pages);
+        self.load_pinned(pages).await;
+    }
+
+    async fn load_pinned(&self, pages: &[u64]) {
+        if let [page] = *pages {
+            return self.load_run(page..page + 1).await;
+        }
         let absent: Vec<u64> =
             pages.iter().copied().filter(|page| !self.residency.is_resident(*page)).collect();
         let home_of = |page: &u64| self.home.geometry.home_of(*page);
@@ -107,7 +114,7 @@ impl<E: Env> Wal<E> {
         loop {
             pins.add(&pages);
             self.home.cache.trim();
-            Box::pin(self.with_loader(access, async |loader| loader.load(&pages).await)).await;
+            Box::pin(self.with_loader(access, async |loader| loader.load_pinned(&pages).await)).await;
             match self.residency.attempt(access, &mut work) {
                 Ok(result) => return (result, Some(pins)),
                 Err(more) => pages = more,
