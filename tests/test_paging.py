@@ -6,7 +6,7 @@ import re
 import signal
 from pathlib import Path
 
-from cluster import Engine
+from cluster import Engine, wait_until
 
 FILES, FILE_BYTES = 6000, 3901
 
@@ -61,6 +61,8 @@ def test_files_beyond_the_budget_survive_a_kill_and_a_damaged_page_costs_one(fol
                 except OSError:
                     unreadable.append(name)
             assert unreadable == [lost]
+            assert "damaged pages: 1;" in engine.run("dmg", "system", "check", check=False).stdout
+            wait_until("the log tells of the page", lambda: "no copy has them" in engine.logs())
             (mount / "new").write_bytes(b"the pool goes on")
     finally:
         engine.stop()

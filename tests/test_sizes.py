@@ -129,7 +129,7 @@ def test_scm_size_is_a_budget_and_bdev_size_may_grow(folder: Path) -> None:
         assert capacity_and_budget() == (2, 1)
     configure(2, 2)
     findings = engine.run("daos_engine", "--config", engine.file, "--check", check=False).stdout
-    assert "at most 2.0 GiB of" in findings and "grows from 2.0 GiB to 3.0 GiB" in findings, findings
+    assert "budget is 2.00 GiB of" in findings and "grows from 2.0 GiB to 3.0 GiB" in findings, findings
     with engine.running():
         assert capacity_and_budget() == (3, 2)
     configure(1, 1)

@@ -103,8 +103,8 @@ fn cores(config: &Config) -> Finding {
 fn memory(config: &Config, usable: u64) -> Finding {
     let budget = config.memory_budget;
     let text = format!(
-        "at most {} of {} memory cache metadata and small values, however much is stored; transfers and connections need more",
-        gibibytes(budget),
+        "the memory budget is {} of this machine's {}; transfers and connections need more",
+        daos_types::show_size(budget),
         gibibytes(usable)
     );
     let with_stand_ins = budget.saturating_mul(1 + u64::from(config.copies));
@@ -203,7 +203,9 @@ fn disk(config: &Config) -> Finding {
     };
     let text = format!("{} of {} free in {}", gibibytes(config.size), gibibytes(free), there.display());
     if config.size > free {
-        Wrong(format!("{text}: the disk is too small; lower `bdev_size`, or choose another folder"))
+        Wrong(format!(
+            "{text}: the disk is too small; lower `bdev_size` or `scm_size`, which both take disk space, or choose another folder"
+        ))
     } else {
         Good(text)
     }
@@ -323,7 +325,9 @@ mod tests {
     #[test]
     fn memory_is_the_budget_of_the_engine_and_of_its_stand_ins() {
         let found = |copies| memory(&Config { memory_budget: 4 << 30, copies, ..engine(1 << 50) }, 8 << 30);
-        assert!(matches!(found(0), Good(text) if text.starts_with("at most 4.0 GiB of 8.0 GiB")));
+        assert!(
+            matches!(found(0), Good(text) if text.starts_with("the memory budget is 4.00 GiB of this machine's 8.0 GiB"))
+        );
         assert!(matches!(found(1), Careful(text) if text.contains("up to 8.0 GiB")));
     }
 

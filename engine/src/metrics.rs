@@ -140,7 +140,7 @@ impl Published {
         for (name, help, bytes) in [
             ("budget", "Memory that the target's page cache may take.", cache.budget_bytes),
             ("resident", "Memory that the page cache has now.", cache.resident_bytes),
-            ("dirty", "Of this, changed pages that wait for a checkpoint.", cache.dirty_bytes),
+            ("dirty", "Changed pages in the cache that wait for a checkpoint.", cache.dirty_bytes),
         ] {
             self.gauge(&format!("engine_cache_{name}_bytes"), help, bytes);
         }

@@ -87,6 +87,7 @@ pub enum StorageSection {
         /// Folder of the engine, with all that it stores.
         scm_mount: PathBuf,
         /// GiB of memory over all targets. The value at the format also counts as capacity.
+        #[serde(deserialize_with = "gibibytes")]
         scm_size: u64,
     },
     /// Large values: on disk.
@@ -94,8 +95,18 @@ pub enum StorageSection {
         /// A file below `scm_mount` that is not there yet.
         bdev_list: Vec<PathBuf>,
         /// GiB over all targets. It may be raised between starts.
+        #[serde(deserialize_with = "gibibytes")]
         bdev_size: u64,
     },
+}
+
+/// A size of a tier. People write units there, as they do in commands.
+fn gibibytes<'de, D: serde::Deserializer<'de>>(value: D) -> Result<u64, D::Error> {
+    u64::deserialize(value).map_err(|error| {
+        serde::de::Error::custom(format_args!(
+            "{error}: scm_size and bdev_size are whole numbers of GiB, without a unit"
+        ))
+    })
 }
 
 // These limits are far above any real file. They keep aliases from multiplying a small text.

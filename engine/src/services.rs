@@ -7,8 +7,9 @@ use daos_dsm::{
     access::Revocations,
     service::{self, ServiceConfig, SystemConfig},
 };
+use daos_types::show_size;
 use daos_xstream::{
-    Either, race,
+    Either, Env, race,
     rpc::{Endpoint, Status},
 };
 use uuid::Uuid;
@@ -80,6 +81,13 @@ pub async fn start(
     revocations: &Revocations,
     rank: u32,
 ) -> anyhow::Result<()> {
+    let usable = crate::memory::usable_bytes();
+    if env.core().0 == 0 && config.memory_budget > usable {
+        let (budget, usable) = (show_size(config.memory_budget), show_size(usable));
+        tracing::warn!(
+            "the memory budget of {budget} exceeds the {usable} that the engine can have; lower scm_size (or --memory)"
+        );
+    }
     // The rest is for the copies of other engines' storage.
     let share = 1 + u64::from(config.copies);
     let config = ServiceConfig {

@@ -110,7 +110,7 @@ pub enum StorageError {
     },
     /// It is formatted for something else than what was asked for.
     #[error(
-        "{directory}: formatted with {what}; start with that, or lose all data there: dmg storage format --force while no engine runs"
+        "{directory}: formatted with {what}; start with that, or lose all data there: daos_engine --config SERVER_FILE --clear"
     )]
     Mismatch {
         /// The folder.

@@ -103,6 +103,7 @@ impl<E: Env> Container<E> {
         {
             return Err(Error::NotFound("container"));
         }
+        self.0.pool.check_usable(self.0.record)?;
         self.0.aggregated_to.set(Past::read(&heap, self.0.record)?.aggregated_to());
         self.0.generation.set(pool.generation.get());
         Ok(())

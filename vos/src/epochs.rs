@@ -34,18 +34,22 @@ use crate::{
 /// Entries that one slice deals with.
 const SLICE_ENTRIES: usize = 64;
 
-/// Notes a discard. Says whether there is anything to discard.
+/// Notes a discard, if there may be anything to discard. Says whether any discard is noted now.
 pub(crate) fn begin_discard(
     editor: &mut Editor<'_, '_>,
     cookie: Cookie,
     range: EpochRange,
 ) -> Result<bool, Error> {
     let by_cookie: u64 = *editor.read(editor.container_field(offset_of!(ContainerRecord, by_cookie)))?;
-    if groups::next_by_cookie(editor.heap(), by_cookie, cookie, range)?.is_none() {
-        return Ok(false);
-    }
     let place = editor.container_field(offset_of!(ContainerRecord, discards));
     let next: u64 = *editor.read(place)?;
+    match groups::next_by_cookie(editor.heap(), by_cookie, cookie, range) {
+        // The note of a discard that has failed must go before its range is written again.
+        Ok(None) => return Ok(next != 0),
+        // The note keeps the container from opening after a restart.
+        Err(error) if error.is_damaged_page() => {}
+        found => drop(found?),
+    }
     let note = PendingDiscard { next, cookie: cookie.0, low: range.low.0, high: range.high.0 };
     let note = memory::allocate_with(editor.tx, &[note.as_bytes()])?;
     editor.write(place, &note)?;

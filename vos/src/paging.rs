@@ -51,13 +51,8 @@ impl<E: Env> Pool<E> {
         self.0.store.force_misses();
     }
 
-    /// Whether the pool's files have replicas, from which damaged pages can be taken.
-    pub fn is_replicated(&self) -> bool {
-        self.0.store.is_replicated()
-    }
-
     /// Whether the error names a damaged page that no replica can still bring back.
-    pub(crate) fn is_lost(&self, error: &Error) -> bool {
+    pub fn is_lost(&self, error: &Error) -> bool {
         matches!(*error, Error::BadChecksum { place: DAMAGED_PAGE, position } if !self.0.store.awaits_replica(position))
     }
 

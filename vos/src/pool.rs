@@ -74,7 +74,7 @@ pub(crate) struct Inner<E: Env> {
     pub slices: Slices,
     /// Held while a discard begins. One that waits for pages must not be overtaken by its repetition, and by writes after that.
     pub discarding: Rc<Semaphore>,
-    /// The records of containers whose interrupted work a damaged page has stopped. They may show what was discarded, so they do not open.
+    /// The records of containers whose own pages are damaged, or whose discard a damaged page has stopped. They can only be destroyed.
     pub unusable: RefCell<BTreeMap<u64, Error>>,
 }
 
@@ -237,9 +237,13 @@ impl<E: Env> Pool<E> {
     /// Finishes the destruction or the discards that a crash has interrupted in the container with this record.
     async fn resume(&self, record: u64) -> Result<(), Error> {
         let read = || {
-            // So that nobody has to wait for them with a blocking read, also not for a copy of a damaged page.
-            let _ = Past::read(&self.0.store.heap(), record);
-            memory::read::<ContainerRecord>(&self.0.store.heap(), record).copied()
+            let heap = self.0.store.heap();
+            let found = *memory::read::<ContainerRecord>(&heap, record)?;
+            // Opening the container reads its past. It must not wait for that with a blocking read, or fail there.
+            if found.destroying == 0 {
+                Past::read(&heap, record)?;
+            }
+            Ok::<_, Error>(found)
         };
         let ContainerRecord { uuid, discards, destroying, .. } = self.paged(read).await?;
         if destroying != 0 {
@@ -509,9 +513,7 @@ impl<E: Env> Pool<E> {
         if memory::read::<ContainerRecord>(&heap, record)?.destroying != 0 {
             return Err(Error::NotFound("container"));
         }
-        if let Some(error) = self.0.unusable.borrow().get(&record) {
-            return Err(error.clone());
-        }
+        self.check_usable(record)?;
         drop(heap);
         Container::new(self.clone(), uuid, record)
     }
@@ -545,6 +547,11 @@ impl<E: Env> Pool<E> {
             false => Ok(self.changed()),
         };
         self.cold_with_room(remove).await
+    }
+
+    /// Refuses a container that a damaged page has made unusable.
+    pub(crate) fn check_usable(&self, record: u64) -> Result<(), Error> {
+        self.0.unusable.borrow().get(&record).map_or(Ok(()), |error| Err(error.clone()))
     }
 
     /// Takes a container out of the pool. What its record still leads to stays allocated.
@@ -627,12 +634,12 @@ impl<E: Env> Pool<E> {
             // A scan would read it, and it may be damaged.
             return Ok(vec![only]);
         }
-        let mut found = Vec::new();
-        let _ = tree::scan(&heap, Containers, root, Bound::First, &mut |record| {
+        let (mut found, damage) = (Vec::new(), tree::Damage::default());
+        let _ = tree::scan_past(Some(&damage), &heap, (Containers, root), Bound::First, &mut |record| {
             found.push(record);
             Ok(std::ops::ControlFlow::Continue(()))
         })?;
-        Ok(found)
+        damage.into_errors().into_iter().find(|error| !self.is_lost(error)).map_or(Ok(found), Err)
     }
 
     fn count_containers(&self, tx: &mut Transaction<'_>, change: i64) -> Result<(), Error> {

@@ -70,6 +70,8 @@ pub struct TargetCache {
     pub lookups: u64,
     /// Of these, the operations that waited for the disk.
     pub misses: u64,
+    /// Pages that could not be read since the engine started, and that no copy had.
+    pub damaged_pages: u64,
 }
 
 impl TargetCache {

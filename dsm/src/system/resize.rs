@@ -57,6 +57,7 @@ impl<E: Env> System<E> {
         // The record reserves the room from here on.
         pool.apply(&Command::Resize { bytes }, &self.config.limits)?;
         let resized = entry(&pool);
+        tracing::info!(pool = %pool.uuid, size = show_size(bytes), "a pool is resized");
         let order = Order::PoolResize { pool: pool.uuid, bytes: bytes / u64::from(resized.targets) };
         self.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
         let told = async {

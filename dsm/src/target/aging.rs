@@ -50,6 +50,8 @@ const KEEP_MS_LEAST: u64 = TICK_MS;
 pub(super) struct History {
     /// How much of the past there is room for, in milliseconds.
     keep_ms_max: Cell<u64>,
+    /// How many damaged pages the last pass knew of: more of them are logged.
+    damaged_pages: Cell<usize>,
     /// Containers of which everything up to their newest epoch was aggregated, with that epoch.
     done: RefCell<BTreeMap<Uuid, Epoch>>,
     /// Writers that wait for space.
@@ -71,6 +73,7 @@ impl Default for History {
     fn default() -> Self {
         Self {
             keep_ms_max: Cell::new(u64::MAX),
+            damaged_pages: Cell::new(0),
             done: RefCell::default(),
             waiting: Cell::new(0),
             exhausted: Cell::new(Epoch::ZERO),
@@ -351,8 +354,15 @@ async fn pass<E: Env>(
             Ok(()) => {}
             // It was destroyed meanwhile.
             Err(refusal) if refusal.status == Status::NOT_FOUND => {}
+            // Its damage must not keep the history of the others.
+            Err(refusal) if matches!(refusal.status, Status::BAD_CHECKSUM | Status::CORRUPT) => {}
             Err(refusal) => return Err(refusal),
         }
+    }
+    let damaged = vpool.damaged_pages();
+    if damaged.len() > history.damaged_pages.replace(damaged.len()) {
+        let (target, pages, first) = (env.core().0, damaged.len(), damaged[0]);
+        tracing::error!(%pool, target, pages, first, "pages of the heap cannot be read, and no copy has them; check the device, and see \"A damaged page\" in docs/recovery.md");
     }
     // What was freed on the block tier can be used again once that is on media.
     let _ = vpool.flush().await?;

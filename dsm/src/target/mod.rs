@@ -534,7 +534,8 @@ impl<E: Env> Target<E> {
             usage.log = with_counts(usage.log, &log);
             usage.log.bytes += log.bytes;
             usage.log.bytes_used += log.bytes_used;
-            usage.scrub.damaged_pools += u64::from(pool.health.is_damaged());
+            usage.scrub.damaged_pools +=
+                u64::from(pool.health.is_damaged() || !pool.vpool.damaged_pages().is_empty());
             // A pool whose memory cannot be read is reported by whoever works with it.
             if let Ok((heap, blocks)) = pool.vpool.usage().map(|usage| space::tiers(&usage)) {
                 let Space { scm, block, history } = &mut usage.space;

@@ -12,8 +12,8 @@
 
 use daos_types::{Checksum, Cookie, Epoch, KeyOrder, ObjectId, ObjectType, Writer, WriterKind};
 use daos_vos::{
-    Anchor, Batch, Conflict, Container, DAMAGED_PAGE, Data, Error, FetchRequest, Fetched, KeyUpdate, Update,
-    Value, ValueRef,
+    Anchor, Batch, Conflict, Container, Data, Error, FetchRequest, Fetched, KeyUpdate, Update, Value,
+    ValueRef,
 };
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
@@ -87,7 +87,7 @@ pub(super) async fn own_values<E: Env>(
                 found.extend(values);
                 anchor = next;
             }
-            Err(error @ Error::BadChecksum { place: DAMAGED_PAGE, .. }) if !vpool.is_replicated() => {
+            Err(error) if vpool.is_lost(&error) => {
                 let container = container.uuid();
                 tracing::error!(%container, %error, "open files or unfinished transactions are forgotten; ddb verify names the damage");
                 break;

@@ -69,9 +69,16 @@ impl<E: Env> Target<E> {
             }
             Order::PoolResize { pool, bytes } => self.pool_resize(pool, bytes).await?,
             Order::Cache => {
-                let CacheUsage { budget_bytes, resident_bytes, lookups, misses, .. } = self.cache.usage();
-                let cache =
-                    TargetCache { budget_bytes, resident_bytes, lookups, misses, ..TargetCache::default() };
+                let CacheUsage { budget_bytes, resident_bytes, lookups, misses, damaged_pages, .. } =
+                    self.cache.usage();
+                let cache = TargetCache {
+                    budget_bytes,
+                    resident_bytes,
+                    lookups,
+                    misses,
+                    damaged_pages,
+                    ..TargetCache::default()
+                };
                 return Ok(Answer::Cache(cache));
             }
             Order::PoolOpen { pool } => self.pool_open(pool).await?,
@@ -199,10 +206,16 @@ impl<E: Env> Target<E> {
         let vpool = self.vpool(pool)?;
         let mut newest = Epoch::ZERO;
         for container in containers {
-            match vpool.container_open(*container) {
+            let read = || {
+                let store = vpool.container_open(*container)?;
                 // What was aggregated may have been newer than all that is left.
-                Ok(store) => newest = newest.max(store.newest()?).max(store.oldest_readable()?),
+                newest = newest.max(store.oldest_readable()?);
+                store.newest()
+            };
+            match vpool.paged(read).await {
+                Ok(found) => newest = newest.max(found),
                 Err(Error::NotFound(_)) => {}
+                Err(error) if vpool.is_lost(&error) => {}
                 Err(error) => return Err(error.into()),
             }
             if self.env.scheduler().should_yield() {
@@ -247,12 +260,20 @@ impl<E: Env> Target<E> {
     ) -> Result<(), Refusal> {
         let vpool = self.vpool(pool)?;
         self.note_discarded((pool, container), cookie, range);
-        let store = match vpool.container_open(container) {
+        let discarded = match vpool.container_open(container) {
             // Nothing was ever written here.
             Err(Error::NotFound(_)) => return Ok(()),
-            result => result?,
+            Ok(store) => store.discard(cookie, range).await,
+            Err(error) => Err(error),
         };
-        let sealed = store.discard(cookie, range).await?;
+        let sealed = match discarded {
+            // The container shows nothing here any more. Its handle must still close, and its engine join.
+            Err(error) if vpool.is_lost(&error) => {
+                tracing::error!(%pool, %container, %error, "this target's part of the container is lost; see \"A damaged page\" in docs/recovery.md");
+                vpool.changed()
+            }
+            sealed => sealed?,
+        };
         self.note_discarded((pool, container), cookie, range);
         let _ = vpool.persisted(sealed).await?;
         Ok(())

@@ -5,6 +5,7 @@ mod access;
 mod background;
 mod caching;
 mod common;
+mod damaged_pages;
 mod destroy;
 mod epochs;
 mod exclusion;

@@ -112,23 +112,37 @@ impl<E: Env> Tier<E> {
         }
         let vpool = &self.vpool;
         for uuid in vpool.paged(|| vpool.containers()).await? {
-            let container = vpool.paged(|| vpool.container_open(uuid)).await?;
-            let (mut named, mut last) = (some.iter().copied(), None);
-            loop {
-                self.site.give_way().await;
-                last = match is_thorough {
-                    true => {
-                        vpool
-                            .paged_cold(|| container.next_array(last, |class| Code::of(class).is_some()))
-                            .await?
-                    }
-                    false => named.next(),
-                };
-                let Some(array) = last else { break };
-                if let Err(refusal) = self.move_array(&container, array, pace).await {
-                    tracing::debug!(%array, error = refusal.message, "an array has to wait");
-                    self.backlog.note(array, self.site.now());
+            match self.move_arrays_of(uuid, some, is_thorough, pace).await {
+                // Its damage must not keep parity from the others.
+                Err(Error::BadChecksum { .. } | Error::Corrupt { .. }) => {}
+                moved => moved?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn move_arrays_of(
+        &self,
+        uuid: Uuid,
+        some: &[ObjectId],
+        is_thorough: bool,
+        pace: &Pace,
+    ) -> Result<(), Error> {
+        let vpool = &self.vpool;
+        let container = vpool.paged(|| vpool.container_open(uuid)).await?;
+        let (mut named, mut last) = (some.iter().copied(), None);
+        loop {
+            self.site.give_way().await;
+            last = match is_thorough {
+                true => {
+                    vpool.paged_cold(|| container.next_array(last, |class| Code::of(class).is_some())).await?
                 }
+                false => named.next(),
+            };
+            let Some(array) = last else { break };
+            if let Err(refusal) = self.move_array(&container, array, pace).await {
+                tracing::debug!(%array, error = refusal.message, "an array has to wait");
+                self.backlog.note(array, self.site.now());
             }
         }
         Ok(())

@@ -41,7 +41,20 @@ impl<E: Env> Container<E> {
 
     /// Forgets every change that `cookie` made in `range`: what they hid is visible again. Atomic across a crash: once the
     /// first slice is durable the rest is done when the pool is opened. Durable changes of others are not touched.
+    ///
+    /// If a page is in the way that [is lost](crate::Pool::is_lost), the container can only be destroyed from then on: it would show
+    /// what was discarded. That is durable with the next flush.
     pub async fn discard(&self, cookie: Cookie, range: EpochRange) -> Result<Sealed, Error> {
+        let pool = &self.0.pool;
+        self.try_discard(cookie, range).await.inspect_err(|error| {
+            if pool.is_lost(error) {
+                pool.0.unusable.borrow_mut().insert(self.0.record, error.clone());
+                pool.0.generation.set(pool.0.generation.get() + 1);
+            }
+        })
+    }
+
+    async fn try_discard(&self, cookie: Cookie, range: EpochRange) -> Result<Sealed, Error> {
         let turn = self.0.pool.0.discarding.acquire().await;
         let (found, sealed) = self.step(|editor| epochs::begin_discard(editor, cookie, range)).await?;
         drop(turn);

@@ -9,6 +9,10 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     let (number, unit) = trimmed.split_at(digits);
     let unit = unit.trim().to_ascii_lowercase();
     let multiplier: u64 = match unit.as_str() {
+        unit if unit.starts_with('+') => return Err(wrong("name the whole size, not a difference")),
+        unit if unit.starts_with(',') => {
+            return Err(wrong("a fraction takes a point, and thousands take no comma"));
+        }
         "" | "b" => 1,
         _ => {
             let prefix = unit.chars().next().and_then(|prefix| "kmgtpe".find(prefix));

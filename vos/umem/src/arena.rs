@@ -15,7 +15,7 @@ use std::{fmt, ops::Range, ptr::NonNull, rc::Rc};
 
 use crate::{
     Durable, HeapError,
-    paging::{Access, Residency},
+    paging::{Access, Damage, Residency},
     pmem::LINE_BYTES,
 };
 
@@ -132,6 +132,12 @@ impl Arena {
             let home = self.base.as_ptr().add((page * PAGE_BYTES) as usize);
             home.copy_from_nonoverlapping(bytes.as_ptr(), bytes.len());
         }
+    }
+
+    /// Whether the page at this offset is damaged here, and no replica could be asked for it.
+    pub(crate) fn awaits_replica(&self, offset: u64) -> bool {
+        self.residency.as_ref().and_then(|pages| pages.damage_of(offset / PAGE_BYTES))
+            == Some(Damage::CorruptHere)
     }
 
     /// Makes a damaged page resident, with content that is known from elsewhere.

@@ -174,7 +174,7 @@ impl<'h> Transaction<'h> {
     pub fn free<T>(&mut self, off: Off<T>) -> Result<(), HeapError> {
         match self.heap.allocator.block_at(&self.heap.ledger, off.raw()) {
             // The allocator's tables are lost there, so the block stays in use.
-            Err(HeapError::DamagedPage(_)) => {}
+            Err(HeapError::DamagedPage(place)) if !self.heap.ledger.arena.awaits_replica(place) => {}
             found => self.heap.frees.push(found?.0),
         }
         Ok(())

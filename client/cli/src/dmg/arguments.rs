@@ -316,7 +316,7 @@ fn pool_size(text: &str) -> Result<PoolSize, String> {
     match text.strip_suffix('%') {
         Some(number) => match number.parse() {
             Ok(percent @ 1..=100) => Ok(PoolSize::Percent(percent)),
-            _ => Err(format!("{text:?} is no share: write 1% to 100%")),
+            _ => Err(format!("{text:?} is no share: write a whole number from 1% to 100%")),
         },
         None => parse_size(text).map(PoolSize::Bytes),
     }

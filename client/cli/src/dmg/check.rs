@@ -94,6 +94,13 @@ async fn of_system(client: &Client, lines: &mut Vec<String>) {
             lines.extend(pools::fullest(&summary.space).map(|text| format!("careful pool {name}: {text}")));
         }
     }
+    for cache in client.cache_query().await.unwrap_or_default().iter().filter(|cache| cache.damaged_pages > 0)
+    {
+        lines.push(format!(
+            "wrong   engine {}, target {}: damaged pages: {}; check the device, and see \"A damaged page\" in docs/recovery.md",
+            cache.rank, cache.index, cache.damaged_pages
+        ));
+    }
     if all().any(|member| member.is_rebuild_stopped) {
         lines.push("careful no copies are made after a failure; dmg pool rebuild start ends that".to_owned());
     }

@@ -2,7 +2,7 @@
 
 use std::{path::Path, process::Command, time::Duration};
 
-use daos::{Client, TargetCache, TargetSpace};
+use daos::{Client, MemberState, TargetCache, TargetSpace};
 use daos_types::show_size;
 use daos_xstream::{
     Clock, Env,
@@ -84,6 +84,19 @@ pub async fn usage(client: &Client) -> Result<Answer, Failure> {
         show_size(storage.bytes_in_pools),
         table(&rows)
     );
+    text = format!(
+        "{}\nBoth tiers lie on disk. In a pool of one space, either can take the free bytes of both.",
+        text.trim_end()
+    );
+    let members = client.members().await;
+    for member in members.iter().flat_map(|all| &all.members) {
+        if member.state != MemberState::Joined
+            && storage.targets.iter().all(|space| space.rank != member.rank)
+        {
+            text +=
+                &format!("\nEngine {} is not there: its capacity and its targets are left out.", member.rank);
+        }
+    }
     let caches = client.cache_query().await?;
     if !caches.is_empty() {
         let head =

@@ -12,14 +12,11 @@ use std::{
     rc::Rc,
 };
 
-use daos_xstream::{Env, MediaFile, Rng};
+use daos_xstream::{Env, Rng};
 use uuid::Uuid;
 
 use crate::{
-    Heap, Inspection, Missed, PageCache, Persisted, Pins, Sealed,
-    ledger::Journal,
-    paging::{Access, Damage},
-    pmem, wal,
+    Heap, Inspection, Missed, PageCache, Persisted, Pins, Sealed, ledger::Journal, paging::Access, pmem, wal,
     wal::Wal,
 };
 
@@ -236,13 +233,7 @@ impl<E: Env> Store<E> {
 
     /// Whether the page at this offset is damaged here, and no replica could be asked for it.
     pub fn awaits_replica(&self, offset: u64) -> bool {
-        let damage = self.0.wal.as_ref().and_then(|wal| wal.residency.damage_of(offset / crate::PAGE_BYTES));
-        damage == Some(Damage::CorruptHere)
-    }
-
-    /// Whether the heap's files have replicas.
-    pub fn is_replicated(&self) -> bool {
-        self.0.wal.as_ref().is_some_and(|wal| wal.home.series.locate(0).0.is_replicated())
+        self.heap().ledger.arena.awaits_replica(offset)
     }
 
     /// Whether the heap lies on persistent memory.
