@@ -5,9 +5,10 @@ use std::time::Duration;
 use daos_dsm::{
     client::OpenOptions,
     rpc::control::{ContainerProperties, History},
+    service::Target,
 };
-use daos_xstream::is_zero;
-use daos_xstream_sim::Loss;
+use daos_xstream::{Env, is_zero};
+use daos_xstream_sim::{Loss, SimEnv};
 
 use crate::{
     common::{self, Cluster, name},
@@ -81,14 +82,22 @@ fn the_engine_starts_and_damaged_containers_can_be_destroyed() {
         cluster.engine.disk().flip_bit(&heap, block * 4096 * 8 + 9);
         cluster.start();
         wait(&cluster, 15);
+        let failures = || {
+            cluster.engine.env(1).locals().get::<Target<SimEnv>>().expect("a target").usage().aging.failures
+        };
+        let before = failures();
+        wait(&cluster, 30);
+        let stuck = (failures() > before).then(|| "no container is aggregated".to_owned());
         let outcome = cluster.run(&cluster.client(), async |client| {
             let pool = client.service.pool_connect(name("tank"), daos_dsm::access::Capabilities::ALL).await?;
             pool.container_destroy(name("box"), true).await?;
             pool.container_destroy(name("now"), true).await
         });
-        fatal.extend(outcome.err().map(|error| (block, error.to_string())));
+        fatal.extend(
+            outcome.err().map(|error| error.to_string()).or(stuck).map(|what| (block - header, what)),
+        );
         count += 1;
     }
-    // The chunk table, the pool's root, the root of its containers, and their records, of which the last cannot be removed.
+    // The roots of the pool, of its containers and of its space map, and the list of that map's pieces.
     assert!(count > 20 && fatal.len() <= 4, "of {count} pages: {fatal:#?}");
 }

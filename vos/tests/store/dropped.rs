@@ -138,3 +138,33 @@ fn who_waits_for_a_store_that_is_dropped_is_told() {
     });
     run.expect("it ends");
 }
+
+/// A discard that ended before its last slice left its note. Repeating it found no change and returned. The next start finished the old
+/// discard, and removed what had been written and acknowledged since.
+#[test]
+fn a_repeated_discard_leaves_no_note_behind() {
+    use crate::support::paged::{MIB, Open, WRITER, World};
+    use daos_types::{Epoch, EpochRange};
+    let range = EpochRange { low: Epoch(1), high: Epoch(1) };
+    for (seed, polls) in (0..24).flat_map(|seed| (1..4).map(move |polls| (seed, polls))) {
+        let world = World::new(seed, None);
+        world.run(async move |env| {
+            let open = Open::create(&env, 64 * MIB, MIB).await;
+            open.pool.set_slice_changes(1);
+            open.fill(0..1).await;
+            let mut discard = Box::pin(daos_xstream::both(
+                open.container.discard(WRITER.cookie, range),
+                std::future::pending::<()>(),
+            ));
+            for _ in 0..polls {
+                poll_once(discard.as_mut()).await;
+            }
+            drop(discard);
+            let _ = open.container.discard(WRITER.cookie, range).await.expect("discarded");
+            open.fill(0..1).await;
+        });
+        let lost =
+            world.run(async |env| Open::again(&env, MIB).await.expect("it opens").unreadable(0..1).await);
+        assert_eq!(lost, []);
+    }
+}
