@@ -35,5 +35,5 @@ for _ in $(seq "$rounds"); do
     for rank in 0 1 2; do cluster kill $rank; done
     timed "start and first read after SIGKILL:" start_and_read
     awk '/VmHWM/ { printf "peak resident memory of an engine: %d MiB\n", $2 / 1024 }' "/proc/$(cat "$DAOS_DIR/0.pid")/status"
-    dmg pool destroy --force --recursive tank >/dev/null
+    dmg pool destroy --force tank >/dev/null
 done

@@ -305,9 +305,23 @@ impl UringSpawn {
     }
 }
 
+/// A larger task gets a box of its own.
+const INLINE_TASK_BYTES_MAX: usize = 512;
+
+impl UringSpawn {
+    fn spawn_sized<F: Future<Output = ()> + 'static>(&self, class: Class, name: &'static str, task: F) {
+        // Each wrapper of a task doubles its size, on the heap and on the caller's stack, whose pages are probed at every call.
+        if const { size_of::<F>() > INLINE_TASK_BYTES_MAX } {
+            self.core.spawn(class, name, Box::pin(task) as Pin<Box<dyn Future<Output = ()>>>);
+        } else {
+            self.core.spawn(class, name, task);
+        }
+    }
+}
+
 impl Spawn for UringSpawn {
     fn spawn(&self, class: Class, name: &'static str, task: impl Future<Output = ()> + 'static) {
-        self.core.spawn(class, name, task);
+        self.spawn_sized(class, name, task);
     }
 
     fn yield_now(&self) -> impl Future<Output = ()> + 'static {

@@ -138,6 +138,7 @@ fn settle(settling: &Settling, container: Uuid, parts: &[TransactPart<'_>], seal
 
 impl<E: Env> ObjectService<E> {
     /// Makes a transaction: at once if it is about this target only and there is room, else in a task.
+    #[inline(never)]
     pub(super) fn transact(&self, handle: &Rc<Handle<E>>, body: &[u8], responder: Responder<E>) {
         let begun = check_permitted(handle, &responder, Capabilities::WRITE)
             .and_then(|()| unless_transactional(handle))
@@ -218,7 +219,7 @@ impl<E: Env> ObjectService<E> {
         self.target.charge(handle, Some(transact.call), cost_of_all(&parts), responder).await?;
         let here = self.target.ordinal(handle.pool);
         if parts.iter().any(|part| part.target != here) {
-            return self.target.transact_across(handle, transact.call, &parts, responder).await;
+            return Box::pin(self.target.transact_across(handle, transact.call, &parts, responder)).await;
         }
         let vpool = handle.container.pool();
         let keys: Vec<HoldKey> =
@@ -240,7 +241,8 @@ impl<E: Env> ObjectService<E> {
                 Ok(sealed) => return Ok(vpool.persisted(sealed).await.map(drop)?),
                 // While the keys are held there is time to look.
                 Err(Failed::Long) => {
-                    return self.target.transact_across(handle, transact.call, &parts, responder).await;
+                    return Box::pin(self.target.transact_across(handle, transact.call, &parts, responder))
+                        .await;
                 }
                 Err(failed) => self.target.room_after(vpool, (handle.pool, &patience), failed).await?,
             }
