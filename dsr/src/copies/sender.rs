@@ -369,6 +369,9 @@ impl<E: Env> Copier for Sender<E> {
             if !is_wanted(&inner.line, &path) || inner.endpoint.env().planted(Bug::ForgottenDecay) {
                 return (bytes, false);
             }
+            let dirty = inner.lag.borrow().as_ref().map(|lag| lag.awaits_resync(&path, offset + length));
+            let may_lag =
+                !inner.line.has_passed(&path) || dirty.iter().flatten().any(|region| region.end > offset);
             let hash = hash_of(inner.endpoint.env(), bytes.as_slice()).await;
             let is_same = session
                 .copy(path.clone(), Step::Compare { offset, length, hash, may_be_gone: false }, None)
@@ -388,7 +391,9 @@ impl<E: Env> Copier for Sender<E> {
                     mended = copy;
                     mended.as_mut_slice()[right.clone()].copy_from_slice(&bytes.as_slice()[right]);
                 }
-                tracing::warn!(path, offset, holder = ?session.place(), "what has decayed in a copy is written anew; check the device there");
+                if !may_lag {
+                    tracing::warn!(path, offset, holder = ?session.place(), "what has decayed in a copy is written anew; check the device there");
+                }
                 let step = Step::Write { offset, length, durable: true, is_change: false };
                 let _ = session.copy(path, step, Some(mended)).await;
             }

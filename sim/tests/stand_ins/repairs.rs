@@ -1,5 +1,10 @@
 //! The next fault does not wait until the last one is repaired.
 
+use std::{
+    io,
+    sync::{Arc, Mutex},
+};
+
 use daos_dsm::rpc::members::Rebuild;
 
 use super::*;
@@ -123,4 +128,43 @@ fn the_first_call_to_a_stand_in_waits_for_no_dead_engine() {
     });
     let took = took.expect("it ends");
     assert!(took < Duration::from_secs(2), "{took:?}");
+}
+
+#[derive(Clone, Default)]
+struct Log(Arc<Mutex<Vec<u8>>>);
+
+impl io::Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().expect("one thread").write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// After a crash the scrubber compared a heap with a replica that awaited its partial resync, and blamed the replica's device.
+#[test]
+fn a_replica_that_awaits_its_resync_is_not_reported_as_corrupt() {
+    let log = Log::default();
+    let writer = log.clone();
+    let subscriber = tracing_subscriber::fmt().with_writer(move || writer.clone()).finish();
+    let _logging = tracing::subscriber::set_default(subscriber);
+    let scrub = ScrubConfig { period: Duration::from_secs(1), ..ScrubConfig::default() };
+    let system = System::scrubbed(0, ENGINES, 1, scrub);
+    let told = begin_writing(&system);
+    system.run(Duration::from_secs(1));
+    told.stops.set(true);
+    system.run(Duration::from_millis(100));
+    // The last engine loses its lease, and checkpoints without its replica.
+    for engine in &system.engines {
+        engine.kill(Loss::Power);
+        system.run(Duration::from_secs(2));
+    }
+    system.engines.iter().for_each(Node::restart);
+    (0..ENGINES).for_each(|rank| system.machines.start(rank));
+    system.run(Duration::from_secs(15));
+    assert_eq!(lost_by(&system, &told), 0);
+    let log = String::from_utf8_lossy(&log.0.lock().expect("one thread")).into_owned();
+    assert!(!log.contains("check the device"), "{log}");
 }
