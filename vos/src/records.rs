@@ -404,7 +404,7 @@ impl Keys {
 }
 
 /// The bytes of a key.
-#[inline]
+#[inline(always)]
 pub(crate) fn key_of(heap: &Heap, record: u64) -> Result<&[u8], Error> {
     let key: &KeyRecord = memory::read(heap, record)?;
     memory::read_slice(heap, record + KEY_RECORD_BYTES, key.key_bytes())

@@ -71,7 +71,7 @@ impl<E: Env> Pool<E> {
     }
 
     /// The heap, to begin a transaction. In one space it may take what the block tier has left.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn heap_to_change(&self) -> Result<RefMut<'_, Heap>, Error> {
         if let Some(blocks) =
             self.0.blocks.as_ref().filter(|blocks| blocks.space.borrow().settles_at().is_some())

@@ -253,7 +253,7 @@ fn prefetch_child<C: KeyClass>(heap: &Heap, node: &Node<'_>, child: u64) {
 }
 
 /// Slot and record of the key of `probe` in a leaf.
-#[inline]
+#[inline(always)]
 fn find_in_leaf<C: KeyClass>(
     heap: &Heap,
     class: C,

@@ -168,7 +168,7 @@ pub(crate) struct Node<'h> {
 }
 
 impl<'h> Node<'h> {
-    #[inline]
+    #[inline(always)]
     pub fn read(heap: &'h Heap, offset: u64) -> Result<Self, Error> {
         #[cfg(test)]
         visits::add();
@@ -195,7 +195,7 @@ impl<'h> Node<'h> {
     }
 
     /// Reads a child, which must be one level lower and of the same width.
-    #[inline]
+    #[inline(always)]
     pub fn child(&self, offset: u64) -> Result<Self, Error> {
         let child = Self::read(self.heap, offset)?;
         if child.header.level.checked_add(1) != Some(self.header.level)
@@ -253,7 +253,7 @@ impl<'h> Node<'h> {
         self.slots_start() + index as u64 * slot_bytes(self.is_narrow())
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn slots(&self) -> Result<Slots<'h>, Error> {
         let (start, count) = (self.slots_start(), u64::from(self.header.capacity));
         Ok(if self.is_narrow() {

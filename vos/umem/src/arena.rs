@@ -104,6 +104,8 @@ impl Arena {
         if self.is_paged { self.look_up(offset, length) } else { Ok(()) }
     }
 
+    // Cold, so that a heap which fits keeps its registers across the call.
+    #[cold]
     #[inline(never)]
     fn look_up(&self, offset: u64, length: u64) -> Result<(), HeapError> {
         match &self.residency {
