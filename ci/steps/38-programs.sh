@@ -1,4 +1,5 @@
 #!/usr/bin/env bash
 # Programs on a mounted container: ci/steps/38-programs.sh
 set -euo pipefail
-PROGRAMS_PROFILE=dev exec "$(dirname "$0")/../../scripts/programs.sh"
+# A mount namespace that another check makes meanwhile would keep the mount, and with it dfuse, alive.
+PROGRAMS_PROFILE=dev exec unshare --mount "$(dirname "$0")/../../scripts/programs.sh"

@@ -148,7 +148,7 @@ pub fn storage() {
     engine.start_again();
     stored(&mut engine);
     engine.daos(&["pool", "query", "other"]).refused(&["there is no pool other", "cannot be opened", "heap"]);
-    assert!(engine.log().contains("the pool cannot be opened"));
+    wait_for("error in the log", || engine.log().contains("the pool cannot be opened").then_some(()));
     assert!(engine.signal(Signal::TERM).success());
     fs::write(heap, &bytes).expect("written");
     engine.start_again();
@@ -332,7 +332,9 @@ pub fn garbage() {
     assert_eq!(refused.expect_err("refused").status(), Status::NOT_PERMITTED.0);
     client.block_on(client.pool_connect("tank")).expect("a development engine believes it");
     client.block_on(client.pool_connect("tank")).expect("and again");
-    let believed = engine.log().matches("states who it is and is believed").count();
+    // The log is written by a thread of its own.
+    let count = || engine.log().matches("states who it is and is believed").count();
+    let believed = wait_for("warning", || Some(count()).filter(|count| *count > 0));
     assert_eq!(believed, 1, "said once: {}", engine.log());
     stored(&mut engine);
 }

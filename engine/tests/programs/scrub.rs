@@ -86,9 +86,9 @@ pub fn damage() {
     assert_eq!(metrics().sum("engine_scrub_faults_total", &["target=\"0\""]), 0);
     let printed = engine.dmg(&["telemetry", "metrics", "--filter", "engine_scrub"]).ok();
     assert!(printed.contains("engine_scrub_damaged_pools{rank=\"0\",target=\"1\"} 1"), "{printed}");
-    let log = engine.log();
-    let line =
-        log.lines().find(|line| line.contains("the scrubber found damage")).expect("a line in the log");
+    let line = wait_for("line in the log", || {
+        engine.log().lines().find(|line| line.contains("the scrubber found damage")).map(str::to_owned)
+    });
     for part in ["ERROR", "pool=", "target=1", "checksum mismatch in the block tier at 0x"] {
         assert!(line.contains(part), "no {part:?} in {line}");
     }
