@@ -138,6 +138,12 @@ pub enum Bug {
     BlankRenewal,
     /// A damaged page keeps its heap from opening.
     FatalPage,
+    /// Vpools of one engine share a transaction without promises, and yet one of them closes alone.
+    UnpromisedSibling,
+    /// A target that does not have a vpool answers for it that a transaction has ended.
+    FormerCoordinator,
+    /// A target that does not have a vpool answers for it that a part was applied.
+    FormerParticipant,
 }
 
 /// The world in which a service runs: real, or simulated.

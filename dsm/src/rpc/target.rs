@@ -154,15 +154,19 @@ pub enum Order {
     /// Hold what a transaction over several targets is about, and see whether its conditions hold here. The answer is
     /// [`Answer::Epoch`], the present one.
     Prepare(TransactShare),
-    /// The same for another engine, and do not forget it in a restart.
+    /// The same, and do not forget it in a restart. The answer may be [`Answer::Busy`] instead.
     Promise {
         /// The part.
         share: TransactShare,
         /// The place in the pool map of who leads the transaction.
         leader: u32,
+        /// What to do if another transaction holds one of the keys.
+        if_held: IfHeld,
     },
     /// Make what was promised, with this epoch.
     Keep {
+        /// The pool.
+        pool: Uuid,
         /// The transaction.
         transaction: Uuid,
         /// Its epoch.
@@ -170,10 +174,12 @@ pub enum Order {
     },
     /// Let go of what was promised.
     Break {
+        /// The pool.
+        pool: Uuid,
         /// The transaction.
         transaction: Uuid,
     },
-    /// Tell whether a transaction that this target leads is under way. The answer is an error if not.
+    /// Tell whether a transaction that this target leads is under way. The answer is [`Answer::UnderWay`].
     Outcome {
         /// The pool.
         pool: Uuid,
@@ -189,6 +195,8 @@ pub enum Order {
     },
     /// Let go of what a transaction holds: it is done, or was never decided.
     Release {
+        /// The pool.
+        pool: Uuid,
         /// The transaction.
         transaction: Uuid,
     },
@@ -246,6 +254,21 @@ pub enum Order {
     },
     /// Tell how the page cache is used. The answer is [`Answer::Cache`].
     Cache,
+    /// Close this vpool alone, and keep the handles of its pool open. Its engine's other vpools serve on.
+    /// [`Order::PoolOpen`], [`Order::MapVersion`] and [`Order::Recover`] bring it back.
+    VpoolSuspend {
+        /// The pool.
+        pool: Uuid,
+    },
+}
+
+/// What a transaction does that finds one of its keys held.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum IfHeld {
+    /// It waits. That is free of deadlocks only if it comes to its vpools in ascending order.
+    Wait,
+    /// It takes no key.
+    Yield,
 }
 
 /// What one target has to do for a transaction over several.
@@ -280,6 +303,10 @@ pub enum Answer {
     Unreached(Vec<Address>),
     /// How the page cache is used. The leader fills in rank and index.
     Cache(TargetCache),
+    /// Whether a transaction is under way. If not, it was aborted, or every participant has applied its part.
+    UnderWay(bool),
+    /// Another transaction holds one of the keys. Nothing was promised.
+    Busy,
 }
 
 /// What a target asks the services.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use daos_types::Epoch;
-use daos_xstream::{Bug, Clock, CoreId, Env, Fabric, Time, submit_to};
+use daos_xstream::{Clock, CoreId, Env, Fabric, Time, submit_to};
 use uuid::Uuid;
 
 use super::{Member, Register, System, copies::Copies, desk::Desk, wishes::Wishes};
@@ -116,9 +116,6 @@ impl<E: Env> System<E> {
 
     /// Has targets finish what they had decided before the engine ended. A pool of which one cannot is not served.
     async fn recover(&self) {
-        if self.env.planted(Bug::ForgottenDecision) {
-            return;
-        }
         let pools: Vec<Uuid> = self.pools.borrow().keys().copied().collect();
         for pool in pools {
             let own = self.service.reach.own();

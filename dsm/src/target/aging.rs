@@ -22,7 +22,7 @@ use daos_vos::{Error, Pool, Usage};
 use daos_xstream::{Clock, Env, Spawn, race, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
-use super::{TICK_MS, Target, misunderstood, under_way::UnderWay, visit::Visit};
+use super::{TICK_MS, Target, misunderstood, transactions::Phase, under_way::UnderWay, visit::Visit};
 use crate::{
     rdb::is_reserved,
     refusal::Refusal,
@@ -139,7 +139,7 @@ impl History {
     fn report(&self, pool: Uuid, target: u32, room: Room) {
         match room {
             Room::Short if self.keep_ms_max.get() == 0 && !self.has_warned.replace(true) => {
-                tracing::warn!(%pool, target, "less than an eighth of a target is free; remove something, or see dmg pool extend");
+                tracing::warn!(%pool, target, "less than an eighth of a target is free; remove something, or see dmg pool resize and dmg pool extend");
             }
             Room::Plenty => self.has_warned.set(false),
             _ => {}
@@ -380,6 +380,7 @@ async fn age<E: Env>(
     history: &History,
     keep_ms_max: u64,
 ) -> Result<(), Refusal> {
+    let transactions = target.transactions(pool)?;
     let store = vpool.paged(|| vpool.container_open(container)).await?;
     let newest = vpool.paged(|| store.newest()).await?;
     if newest == Epoch::ZERO || history.done.borrow().get(&container) == Some(&newest) {
@@ -394,8 +395,12 @@ async fn age<E: Env>(
     };
     let mut is_whole = true;
     for range in &ranges {
+        // A stored decision has to find its epoch, too.
+        if transactions.phase() != Phase::Serving {
+            return Ok(());
+        }
         // A transaction that holds keys gets an epoch of this time or later, and has to find it.
-        let high = match target.holds.oldest(container) {
+        let high = match transactions.holds.oldest(container) {
             Some(oldest) if oldest <= range.high => Epoch(oldest.0 - 1),
             _ => range.high,
         };

@@ -1,12 +1,12 @@
-//! Transactions with targets of other engines.
+//! Transactions between vpools that may stop without each other.
 //!
-//! When an engine stops, its targets forget what they hold, all together. So a transaction within one engine needs nothing else. Between
-//! engines one side forgets and the other does not.
+//! A vpool that stops forgets what it holds. In a pool with one engine all vpools stop together, so a transaction needs nothing else there.
+//! In other pools one side may forget while the other does not, also within an engine.
 //!
 //! # Invariants
 //!
-//! * A target promises its part to another engine: it has the part on media before it says yes. After a restart it holds the same keys
-//!   again before it serves anybody.
+//! * A vpool promises its part: it has the part on media before it says yes. When it opens it holds the same keys again, before it serves anybody.
+//! * Only a vpool that serves answers about a transaction. A target that does not have it refuses, and is asked again.
 //! * It lets go when whoever leads says so, or knows nothing of the transaction any more: then that was never decided.
 //! * A part that was promised is made once. If the promise is gone, the part was made before. A question for the promise that comes late
 //!   does not bring it back.
@@ -16,19 +16,21 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_types::{Epoch, ObjectId, ObjectType};
-use daos_xstream::{Clock, Either, Env, Mailbox, Time, race, rpc::Status};
+use daos_vos::{Container, Sealed};
+use daos_xstream::{Bug, Clock, Either, Env, Mailbox, Time, race, rpc::Status};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{
     LOST, Peers, Target,
-    object::Role,
+    object::{Prepared, Role},
     once::{own_object, own_values, put_own},
+    transactions::Transactions,
 };
 use crate::{
     pool_map::{Target as PoolTarget, TargetState},
     refusal::Refusal,
-    rpc::target::{Answer, Order, TransactShare},
+    rpc::target::{Answer, IfHeld, Order, TransactShare},
 };
 
 /// How long a promise may last before who leads is asked about it, and how often he is asked. After a restart he is asked at once.
@@ -38,7 +40,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(200);
 /// How soon a part is sent again to an engine that does not answer.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// What a target keeps of its part in another engine's transaction.
+/// What a target keeps of its part in another vpool's transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Promise {
     /// Ordinal of who leads.
@@ -97,6 +99,16 @@ impl<E: Env> Target<E> {
         self.index_here(pool, ordinal).is_some()
     }
 
+    /// Whether a pool has targets on other engines, as far as this target knows.
+    pub(super) fn has_other_engines(&self, pool: Uuid) -> bool {
+        self.mapped(pool, self.env.mailbox().cores()).is_ok()
+    }
+
+    /// Whether the transactions that begin now need promises, also within this engine.
+    pub(super) fn wants_promises(&self, pool: Uuid) -> bool {
+        self.has_other_engines(pool) && !self.env.planted(Bug::UnpromisedSibling)
+    }
+
     /// Whether a pool has a target at an ordinal.
     pub(super) fn has_target(&self, pool: Uuid, ordinal: u32) -> bool {
         self.is_here(pool, ordinal) || self.mapped(pool, ordinal).is_ok()
@@ -119,12 +131,16 @@ impl<E: Env> Target<E> {
         target.ok_or_else(|| Refusal::new(Status::BAD_TARGET, "a part is for a target that is not there"))
     }
 
-    /// Gives an order to a target of another engine.
+    /// Gives an order to a vpool that may have stopped without this one.
     async fn ask_far(&self, pool: Uuid, ordinal: u32, order: Order) -> Result<Answer, Refusal> {
         if self.is_lost(pool, ordinal) {
             return Err(Refusal::new(Status::MEDIA_FAILED, LOST));
         }
+        // Without the map this target does not know its own ordinal either.
         let target = self.mapped(pool, ordinal)?;
+        if let Some(index) = self.index_here(pool, ordinal) {
+            return Peers::new(&self.env).ask_as_peer(index, order).await;
+        }
         if target.state == TargetState::Down {
             return Err(Refusal::new(Status::TRY_AGAIN, format!("engine {} is not there", target.id.rank)));
         }
@@ -150,55 +166,63 @@ impl<E: Env> Target<E> {
         }
     }
 
-    /// Has a target hold what a share is about. Returns the epoch that it has had by then.
-    pub(super) async fn prepare_at(&self, ordinal: u32, share: &TransactShare) -> Result<Epoch, Refusal> {
-        let answer = match self.index_here(share.pool, ordinal) {
-            Some(index) => Peers::new(&self.env).ask(index, Order::Prepare(share.clone())).await?,
-            None => {
-                let (share, leader) = (share.clone(), self.ordinal(share.pool));
-                self.ask_far(share.pool, ordinal, Order::Promise { share, leader }).await?
+    /// Has another vpool hold what a share is about: by a promise, or without one if `promise` is `None`.
+    pub(super) async fn prepare_at(
+        &self,
+        ordinal: u32,
+        share: &TransactShare,
+        promise: Option<IfHeld>,
+    ) -> Result<Prepared, Refusal> {
+        let (pool, share) = (share.pool, share.clone());
+        let answer = match (promise, self.index_here(pool, ordinal)) {
+            (None, Some(index)) => Peers::new(&self.env).ask(index, Order::Prepare(share)).await?,
+            _ => {
+                let (leader, if_held) = (self.ordinal(pool), promise.unwrap_or(IfHeld::Wait));
+                self.ask_far(pool, ordinal, Order::Promise { share, leader, if_held }).await?
             }
         };
-        Ok(if let Answer::Epoch(epoch) = answer { epoch } else { Epoch::ZERO })
+        match answer {
+            Answer::Epoch(epoch) => Ok(Prepared::Since(epoch)),
+            Answer::Busy => Ok(Prepared::Busy),
+            other => Err(Refusal::new(Status::INTERNAL, format!("a participant answered {other:?}"))),
+        }
     }
 
-    /// Has a target make its part. Whoever does not answer is told again, for as long as this engine has the pool.
+    /// Has a vpool make its part. A share without parts stands for a promise. Whoever does not answer is told again.
     pub(super) async fn carry_at(
         &self,
         ordinal: u32,
         share: TransactShare,
         epoch: Epoch,
     ) -> Result<(), Refusal> {
-        let pool = share.pool;
-        if let Some(index) = self.index_here(pool, ordinal) {
+        let TransactShare { pool, transaction, .. } = share;
+        if let Some(index) = self.index_here(pool, ordinal).filter(|_| !share.parts.is_empty()) {
             return Peers::new(&self.env).ask(index, Order::Carry { share, epoch }).await.map(drop);
         }
-        let transaction = share.transaction;
         // What is lost cannot be changed any more.
         while !self.is_lost(pool, ordinal) {
             let order = match transaction.is_nil() {
                 // Nobody had to promise anything, and history may be gone there before the target is told.
                 true => Order::Carry { share: share.clone(), epoch: epoch.max(self.epoch_now()?) },
-                false => Order::Keep { transaction, epoch },
+                false => Order::Keep { pool, transaction, epoch },
             };
-            match self.ask_far(pool, ordinal, order).await {
-                Ok(_) => return Ok(()),
-                Err(refusal) => {
-                    self.vpool(pool)?;
-                    tracing::debug!(%pool, ordinal, error = refusal.message, "a target has not made its part yet");
-                }
-            }
+            let Err(refusal) = self.ask_far(pool, ordinal, order).await else { break };
+            tracing::debug!(%pool, ordinal, error = refusal.message, "a target has not made its part yet");
             self.env.clock().sleep_until(self.env.clock().now() + AGAIN).await;
         }
         Ok(())
     }
 
-    /// Has a target let go of a transaction.
-    pub(super) async fn release_at(&self, ordinal: u32, share: &TransactShare) {
-        let TransactShare { transaction, pool, .. } = *share;
-        let released = match self.index_here(pool, ordinal) {
-            Some(index) => Peers::new(&self.env).ask(index, Order::Release { transaction }).await,
-            None => self.ask_far(pool, ordinal, Order::Break { transaction }).await,
+    /// Has a vpool let go of a transaction.
+    pub(super) async fn release_at(
+        &self,
+        (pool, ordinal): (Uuid, u32),
+        transaction: Uuid,
+        is_promised: bool,
+    ) {
+        let released = match self.index_here(pool, ordinal).filter(|_| !is_promised) {
+            Some(index) => Peers::new(&self.env).ask(index, Order::Release { pool, transaction }).await,
+            None => self.ask_far(pool, ordinal, Order::Break { pool, transaction }).await,
         };
         if let Err(refusal) = released {
             // It will ask.
@@ -215,51 +239,68 @@ impl<E: Env> Target<E> {
         Ok(())
     }
 
-    /// Promises the part of another engine's transaction.
-    pub(super) async fn promise(&self, share: TransactShare, leader: u32) -> Result<Epoch, Refusal> {
+    /// Promises the part of another vpool's transaction.
+    pub(super) async fn promise(
+        &self,
+        own: &Transactions,
+        share: TransactShare,
+        (leader, if_held): (u32, IfHeld),
+    ) -> Result<Answer, Refusal> {
         let transaction = share.transaction;
-        if let Some(known) = self.promised.borrow().get(&transaction) {
+        if let Some(known) = own.promised.borrow().get(&transaction) {
             // The first answer was lost, or it takes long.
             return match known.is_given.get() {
-                true => self.epoch_now(),
+                true => self.epoch_now().map(Answer::Epoch),
                 false => Err(Refusal::new(Status::TRY_AGAIN, "the part is being prepared")),
             };
         }
-        if self.decided.has(transaction) {
+        if own.ended.has(transaction) {
             return Err(Refusal::new(Status::CANCELED, "the transaction has ended"));
         }
         let promise = Promise { leader, share };
         let promised = Promised::new(promise.clone(), false, self.env.clock().now() + DOUBT);
-        self.promised.borrow_mut().insert(transaction, promised.clone());
-        let given = async {
-            self.prepare(&promise.share, Role::Follows).await?;
-            let bytes = postcard::to_stdvec(&promise).expect("promises are plain data");
-            self.put_promise(&promise.share, Some(&bytes)).await
-        };
-        let given = given.await;
+        own.promised.borrow_mut().insert(transaction, promised.clone());
+        match self.prepare(own, &promise.share, (Role::Follows, if_held)).await {
+            Ok(Prepared::Since(_)) => {}
+            unprepared => {
+                own.promised.borrow_mut().remove(&transaction);
+                own.release(transaction);
+                return unprepared.map(|_| Answer::Busy);
+            }
+        }
+        let bytes = postcard::to_stdvec(&promise).expect("promises are plain data");
+        let given = self.put_promise(&promise.share, Some(&bytes)).await;
         // It may have been broken meanwhile.
-        let stands = self.promised.borrow().get(&transaction).is_some_and(|now| Rc::ptr_eq(now, &promised));
+        let stands = own.promised.borrow().get(&transaction).is_some_and(|now| Rc::ptr_eq(now, &promised));
         if given.is_ok() && stands {
             promised.is_given.set(true);
-            return self.epoch_now();
+            return self.epoch_now().map(Answer::Epoch);
         }
-        self.break_promise(&promise.share).await?;
+        self.break_promise(own, &promise.share).await?;
         given?;
         Err(Refusal::new(Status::CANCELED, "the transaction was given up"))
     }
 
     /// Makes the part that was promised, if that was not done before.
-    pub(super) async fn keep_promise(&self, transaction: Uuid, epoch: Epoch) -> Result<(), Refusal> {
-        let promised = self.promised.borrow().get(&transaction).cloned();
+    pub(super) async fn keep_promise(
+        &self,
+        own: &Transactions,
+        transaction: Uuid,
+        epoch: Epoch,
+    ) -> Result<(), Refusal> {
+        let promised = own.promised.borrow().get(&transaction).cloned();
         let Some(promised) = promised else { return Ok(()) };
         if promised.is_being_kept.replace(true) {
             return Err(Refusal::new(Status::TRY_AGAIN, "the part is being made"));
         }
+        let share = &promised.promise.share;
         let kept = async {
             self.reach(epoch).await?;
-            self.carry(&promised.promise.share, epoch).await?;
-            self.decided.note(transaction);
-            self.break_promise(&promised.promise.share).await
+            // The removal of the promise follows it in the log, so one wait for media serves both.
+            let made = self.make_part(share, epoch).await;
+            self.unless_destroyed(share, made.map(|_: Sealed| ()))?;
+            own.ended.note(transaction);
+            self.break_promise(own, share).await
         };
         let kept = kept.await;
         promised.is_being_kept.set(false);
@@ -267,22 +308,31 @@ impl<E: Env> Target<E> {
     }
 
     /// Lets go of a part, after it was made or because it never will be.
-    pub(super) async fn break_promise(&self, share: &TransactShare) -> Result<(), Refusal> {
-        self.put_promise(share, None).await?;
-        self.promised.borrow_mut().remove(&share.transaction);
-        self.holds.release(share.transaction);
+    async fn break_promise(&self, own: &Transactions, share: &TransactShare) -> Result<(), Refusal> {
+        self.unless_destroyed(share, self.put_promise(share, None).await)?;
+        own.promised.borrow_mut().remove(&share.transaction);
+        own.release(share.transaction);
         Ok(())
     }
 
-    /// The same, as whoever leads says it.
-    pub(super) async fn break_named(&self, transaction: Uuid) -> Result<(), Refusal> {
-        self.decided.note(transaction);
-        let promised = self.promised.borrow().get(&transaction).cloned();
+    /// Forgives the failure of a change whose container is being destroyed. The destruction waits for the transaction's end.
+    fn unless_destroyed(&self, share: &TransactShare, changed: Result<(), Refusal>) -> Result<(), Refusal> {
+        changed.or_else(|refusal| {
+            if self.destroyed.borrow().contains(&share.container) { Ok(()) } else { Err(refusal) }
+        })
+    }
+
+    /// Lets go of a part, as whoever leads says it.
+    pub(super) async fn break_named(&self, own: &Transactions, transaction: Uuid) -> Result<(), Refusal> {
+        own.ended.note(transaction);
+        let promised = own.promised.borrow().get(&transaction).cloned();
         match promised {
-            Some(promised) if promised.is_given.get() => self.break_promise(&promised.promise.share).await,
+            Some(promised) if promised.is_given.get() => {
+                self.break_promise(own, &promised.promise.share).await
+            }
             // Who prepares it finds out.
             Some(_) => {
-                self.promised.borrow_mut().remove(&transaction);
+                own.promised.borrow_mut().remove(&transaction);
                 Ok(())
             }
             None => Ok(()),
@@ -301,21 +351,32 @@ impl<E: Env> Target<E> {
         Ok(vpool.persisted(sealed).await.map(drop)?)
     }
 
-    /// Holds again what was promised before the engine stopped.
-    pub(super) async fn renew_promises(&self, pool: Uuid) -> Result<(), Refusal> {
-        let vpool = self.vpool(pool)?;
-        for uuid in vpool.containers()? {
-            let container = vpool.container_open(uuid)?;
-            for (_, bytes) in own_values(&container, promises()).await? {
-                let corrupt = |_| Refusal::new(Status::CORRUPT, "a promise cannot be understood");
-                let promise: Promise = postcard::from_bytes(&bytes).map_err(corrupt)?;
-                self.hold_again(&promise.share).await?;
-                let transaction = promise.share.transaction;
-                let promised = Promised::new(promise, true, self.env.clock().now());
-                self.promised.borrow_mut().insert(transaction, promised);
-            }
+    /// Holds again what a container had promised when its vpool stopped.
+    pub(super) async fn renew_promises(
+        &self,
+        own: &Transactions,
+        container: &Container<E>,
+    ) -> Result<(), Refusal> {
+        for (_, bytes) in own_values(container, promises()).await? {
+            let corrupt = |_| Refusal::new(Status::CORRUPT, "a promise cannot be understood");
+            let promise: Promise = postcard::from_bytes(&bytes).map_err(corrupt)?;
+            self.hold_again(own, &promise.share).await?;
+            let transaction = promise.share.transaction;
+            own.promised
+                .borrow_mut()
+                .insert(transaction, Promised::new(promise, true, self.env.clock().now()));
         }
         Ok(())
+    }
+
+    /// The promises of all vpools, each with the transactions of its vpool.
+    fn all_promised(&self) -> Vec<(Rc<Transactions>, Rc<Promised>)> {
+        let mut all = Vec::new();
+        for pool in self.pools.borrow().values() {
+            let promised = pool.transactions.promised.borrow();
+            all.extend(promised.values().map(|promised| (pool.transactions.clone(), promised.clone())));
+        }
+        all
     }
 
     /// Asks, for ever, what has become of transactions that last too long.
@@ -323,41 +384,36 @@ impl<E: Env> Target<E> {
         let clock = self.env.clock();
         loop {
             let now = clock.now();
-            let is_old = |promised: &&Rc<Promised>| promised.is_given.get() && promised.doubtful.get() <= now;
-            let old: Vec<_> = self.promised.borrow().values().filter(is_old).cloned().collect();
-            for promised in old {
-                promised.doubtful.set(now + DOUBT);
-                let Promise { leader, share } = &promised.promise;
-                let (transaction, pool) = (share.transaction, share.pool);
-                if self.is_lost(pool, *leader) {
-                    // Nobody knows whether it was decided. What is made twice can be mended; what others have given up for it could not.
-                    tracing::warn!(%transaction, %pool, "who led a transaction is lost; this part is made, others may not be");
-                    let kept = async { self.keep_promise(transaction, self.epoch_now()?).await };
-                    if let Err(refusal) = kept.await {
-                        tracing::warn!(%transaction, error = refusal.message, "a promise could not be kept");
-                    }
+            for (own, promised) in self.all_promised() {
+                if !promised.is_given.get() || promised.doubtful.get() > now {
                     continue;
                 }
-                let asked = self.ask_far(pool, *leader, Order::Outcome { pool, transaction }).await;
-                let Err(refusal) = asked else { continue };
-                if refusal.status != Status::NOT_FOUND {
-                    promised.doubtful.set(clock.now() + ASK_AGAIN);
-                } else if let Err(refusal) = self.break_named(transaction).await {
-                    tracing::warn!(%transaction, error = refusal.message, "a promise could not be broken");
+                promised.doubtful.set(now + DOUBT);
+                if let Err(refusal) = own.run(self.doubt(&own, &promised)).await {
+                    let transaction = promised.promise.share.transaction;
+                    tracing::warn!(%transaction, error = refusal.message, "a promise could not be ended");
                 }
             }
-            let next = self.promised.borrow().values().map(|promised| promised.doubtful.get()).min();
+            let next = self.all_promised().iter().map(|(_, promised)| promised.doubtful.get()).min();
             // New ones come meanwhile.
             let next = next.unwrap_or(Time::NEVER).clamp(clock.now() + AGAIN, clock.now() + DOUBT);
             let _ = race(self.maps_changed.notified(), clock.sleep_until(next)).await;
         }
     }
 
-    /// Whether a transaction that this target leads, or has led, is still under way.
-    pub(super) fn outcome(&self, transaction: Uuid) -> Result<(), Refusal> {
-        match self.leading.borrow().contains(&transaction) {
-            true => Ok(()),
-            false => Err(Refusal::new(Status::NOT_FOUND, "there is no such transaction")),
+    /// Ends a promise if its coordinator has given the transaction up, or is lost.
+    async fn doubt(&self, own: &Transactions, promised: &Promised) -> Result<(), Refusal> {
+        let Promise { leader, share: TransactShare { transaction, pool, .. } } = promised.promise;
+        if self.is_lost(pool, leader) {
+            // Nobody knows whether it was decided. What is made twice can be mended; what others have given up for it could not.
+            tracing::warn!(%transaction, %pool, "who led a transaction is lost; this part is made, others may not be");
+            return self.keep_promise(own, transaction, self.epoch_now()?).await;
         }
+        match self.ask_far(pool, leader, Order::Outcome { pool, transaction }).await {
+            Ok(Answer::UnderWay(false)) => return self.break_named(own, transaction).await,
+            Ok(_) => {}
+            Err(_) => promised.doubtful.set(self.env.clock().now() + ASK_AGAIN),
+        }
+        Ok(())
     }
 }

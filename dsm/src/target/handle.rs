@@ -7,7 +7,9 @@ use daos_vos::Container;
 use daos_xstream::{Env, PeerId, Time, rpc::Status};
 use uuid::Uuid;
 
-use super::{STOPPING, Traffic, allowance::Allowance, object::Staging, settling::Settling};
+use super::{
+    STOPPING, Traffic, allowance::Allowance, object::Staging, settling::Settling, transactions::Transactions,
+};
 use crate::{
     access::Capabilities,
     refusal::Refusal,
@@ -34,6 +36,8 @@ pub struct Handle<E: Env> {
     pub user: Cell<Option<PeerId>>,
     /// What was changed in the pool and may not be on media yet.
     pub(super) settling: Rc<Settling>,
+    /// Those of its vpool.
+    pub(super) transactions: Rc<Transactions>,
     /// What the target may still take for the container.
     pub(super) allowance: Rc<Allowance>,
     /// Data that waits for its update.
@@ -61,7 +65,7 @@ impl<E: Env> Handle<E> {
         info: &HandleInfo,
         container: Container<E>,
         traffic: Traffic,
-        settling: Rc<Settling>,
+        (settling, transactions): (Rc<Settling>, Rc<Transactions>),
         map_version: Rc<Cell<u32>>,
         allowance: Rc<Allowance>,
     ) -> Self {
@@ -76,6 +80,7 @@ impl<E: Env> Handle<E> {
             user: Cell::new(None),
             allowance,
             settling,
+            transactions,
             staging: Staging::default(),
             holds: Cell::new(info.holds),
             flushed: Cell::new(info.flushed),

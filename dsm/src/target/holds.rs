@@ -3,8 +3,8 @@
 //! # Invariants
 //!
 //! * Who changes or reads a held key waits. So nobody sees such a transaction half done.
-//! * A transaction takes all its keys on a target in one step, and comes to targets in ascending order: no two wait for
-//!   each other.
+//! * A transaction takes all its keys in a vpool in one step. If it may wait for them, it comes to vpools in ascending order:
+//!   no two wait for each other.
 //! * Holds are volatile. After a crash, what was decided is done before anybody is served.
 //! * History is not aggregated up to the time of a hold: the change to come must still find its epoch.
 
@@ -34,7 +34,7 @@ const CALLER_CHECK: Duration = Duration::from_secs(1);
 /// A key of an object of a container; without a key, the whole object.
 pub(super) type HoldKey = (Uuid, ObjectId, Option<Vec<u8>>);
 
-/// The held keys of one target.
+/// The held keys of one vpool.
 #[derive(Default)]
 pub(super) struct Holds {
     held: RefCell<BTreeMap<HoldKey, Uuid>>,
@@ -136,6 +136,13 @@ impl Holds {
             }
             race(self.released.notified(), env.clock().sleep_until(deadline.min(now + CALLER_CHECK))).await;
         }
+    }
+
+    /// Lets go of everything, because the vpool closes. Waiting requests wake up, and find their handles gone.
+    pub fn release_all(&self) {
+        drop((self.held.take(), self.since.take(), self.reserved.take()));
+        self.count.set(0);
+        self.released.notify_all();
     }
 
     /// Lets go of all that a transaction holds.

@@ -55,6 +55,7 @@ mod scrub;
 mod settling;
 mod space;
 mod tending;
+mod transactions;
 mod under_way;
 mod users;
 mod visit;
@@ -72,8 +73,6 @@ use aging::{Aging, History};
 use allowance::Allowances;
 use disk_watch::DiskWatch;
 use epoch_clock::EpochClock;
-use far::Promised;
-use holds::Holds;
 use ledger::Ledger;
 use obeyed::Obeyed;
 pub(crate) use object::{Failed, ObjectService, check_awaited};
@@ -82,7 +81,7 @@ use recent::Recent;
 use scrub::{Health, Scrubber};
 use settling::Settling;
 use tending::Tended;
-use under_way::UnderWay;
+use transactions::{Phase, Transactions};
 use users::Users;
 
 /// What a client is told that wants something of a pool whose share was lost with an engine.
@@ -111,7 +110,7 @@ struct TargetPool<E: Env> {
     accounts: Rc<RefCell<Accounts>>,
     settling: Rc<Settling>,
     users: Rc<Users>,
-    under_way: Rc<UnderWay>,
+    transactions: Rc<Transactions>,
     tended: Option<Tended>,
 }
 
@@ -180,26 +179,19 @@ pub struct Target<E: Env> {
     life: Cell<Uuid>,
     /// Pools that are being made or opened.
     opening: RefCell<BTreeSet<Uuid>>,
+    /// Pools whose vpool was closed alone. It is not lost, and nobody answers for it.
+    suspended: RefCell<BTreeSet<Uuid>>,
     /// Told when the map of a pool is another one.
     maps_changed: Notify,
     /// The way to other engines, if there are any.
     links: RefCell<Option<Rc<Engines<E>>>>,
-    /// Transactions over several targets that this one leads.
-    leading: RefCell<BTreeSet<Uuid>>,
-    /// Parts of other engines' transactions.
-    promised: RefCell<BTreeMap<Uuid, Rc<Promised>>>,
-    /// Those that were decided, one way or the other.
-    decided: Recent,
     /// What the logs of pools that are gone had done.
     past_logs: Cell<LogUsage>,
     scrubber: Scrubber,
     aging: Aging,
     allowances: Allowances,
     counting: Counting,
-    holds: Holds,
     ledger: Rc<Ledger>,
-    /// Places of the decisions that are under way.
-    decisions: RefCell<BTreeSet<u32>>,
     /// Containers that were destroyed in this life of the engine: what comes late must not bring them back.
     destroyed: RefCell<BTreeSet<Uuid>>,
     disk: DiskWatch,
@@ -239,19 +231,15 @@ impl<E: Env> Target<E> {
             obeyed: Obeyed::default(),
             life: Cell::default(),
             opening: RefCell::default(),
+            suspended: RefCell::default(),
             maps_changed: Notify::new(),
             links: RefCell::default(),
-            leading: RefCell::default(),
-            promised: RefCell::default(),
-            decided: Recent::default(),
             past_logs: Cell::default(),
             scrubber: Scrubber::default(),
             aging: Aging::default(),
             allowances: Allowances::default(),
             counting: Counting::default(),
-            holds: Holds::default(),
             ledger: Ledger::new(open_files),
-            decisions: RefCell::default(),
             destroyed: RefCell::default(),
             disk: DiskWatch::default(),
         });
@@ -384,9 +372,10 @@ impl<E: Env> Target<E> {
         time_us(self.env.clock().now(), self.ahead())
     }
 
-    /// The transactions that this target leads in a pool.
-    fn under_way(&self, pool: Uuid) -> Rc<UnderWay> {
-        self.pools.borrow().get(&pool).map(|pool| pool.under_way.clone()).unwrap_or_default()
+    /// The transactions of a pool's vpool.
+    fn transactions(&self, pool: Uuid) -> Result<Rc<Transactions>, Refusal> {
+        let found = self.pools.borrow().get(&pool).map(|pool| pool.transactions.clone());
+        found.ok_or_else(|| self.absence(pool))
     }
 
     fn directory(&self, pool: Uuid) -> String {
@@ -394,14 +383,14 @@ impl<E: Env> Target<E> {
     }
 
     async fn pool_open(&self, uuid: Uuid) -> Result<(), Refusal> {
-        if self.pools.borrow().contains_key(&uuid) {
+        if self.pools.borrow().contains_key(&uuid) && !self.suspended.borrow().contains(&uuid) {
             return Ok(());
         }
         let open = async {
             let vpool = Pool::open_cached(&self.env, &self.directory(uuid), &self.cache).await?;
             let users = Users::load(&vpool, &self.ledger).await?;
-            self.keep(uuid, vpool, users)?;
-            self.renew_promises(uuid).await
+            let transactions = self.load_transactions(&vpool).await?;
+            self.keep(uuid, vpool, users, transactions)
         };
         self.one_at_a_time(uuid, open).await
     }
@@ -431,6 +420,35 @@ impl<E: Env> Target<E> {
             // A growth was lost with its leader, and is made again. The handles stay open.
             Err(_) => handles.iter().for_each(|handle| self.set_aside(handle)),
         }
+        self.suspended.borrow_mut().remove(&uuid);
+        self.close_vpool(uuid).await
+    }
+
+    /// Closes a pool's vpool while the engine's other ones serve on. Its handles are asked for again when it is back.
+    async fn vpool_suspend(&self, uuid: Uuid) -> Result<(), Refusal> {
+        if self.suspended.borrow().contains(&uuid) && !self.opening.borrow().contains(&uuid) {
+            return Ok(());
+        }
+        let transactions = self.transactions(uuid)?;
+        self.check_serves()?;
+        transactions.check_serving()?;
+        if !self.has_other_engines(uuid) {
+            return Err(Refusal::new(Status::INVALID, "the vpools of a pool with one engine close together"));
+        }
+        if !transactions.unpromised.borrow().is_empty() && !self.env.planted(Bug::UnpromisedSibling) {
+            return Err(Refusal::new(
+                Status::TRY_AGAIN,
+                "a transaction from before the pool grew is under way",
+            ));
+        }
+        self.suspended.borrow_mut().insert(uuid);
+        self.handles_where(|handle| handle.pool == uuid).iter().for_each(|handle| self.set_aside(handle));
+        self.one_at_a_time(uuid, self.close_vpool(uuid)).await
+    }
+
+    /// Ends the work of a vpool that has no handles, and closes it.
+    async fn close_vpool(&self, uuid: Uuid) -> Result<(), Refusal> {
+        self.transactions(uuid).iter().for_each(|transactions| transactions.enter(Phase::Closed));
         self.allowances.forget(|(pool, _)| pool == uuid);
         let _alone = self.closing.acquire().await;
         self.write_last_uses(uuid).await;
@@ -463,7 +481,13 @@ impl<E: Env> Target<E> {
         outcome
     }
 
-    fn keep(&self, uuid: Uuid, vpool: Pool<E>, users: Users) -> Result<(), Refusal> {
+    fn keep(
+        &self,
+        uuid: Uuid,
+        vpool: Pool<E>,
+        users: Users,
+        transactions: Transactions,
+    ) -> Result<(), Refusal> {
         let pool = TargetPool {
             tended: Tended::begin(&self.env, &vpool)?,
             vpool,
@@ -476,8 +500,9 @@ impl<E: Env> Target<E> {
             accounts: Rc::default(),
             settling: Rc::default(),
             users: Rc::new(users),
-            under_way: Rc::default(),
+            transactions: Rc::new(transactions),
         };
+        self.suspended.borrow_mut().remove(&uuid);
         self.pools.borrow_mut().insert(uuid, pool);
         self.scrubber.pools_changed();
         self.aging.pools_changed();
@@ -497,12 +522,19 @@ impl<E: Env> Target<E> {
 
     /// The vpool of a pool.
     pub fn vpool(&self, pool: Uuid) -> Result<Pool<E>, Refusal> {
-        let pools = self.pools.borrow();
-        let found = pools.get(&pool).ok_or_else(|| match self.stopping.get() {
-            true => Refusal::new(Status::SHUTTING_DOWN, STOPPING),
-            false => Refusal::new(Status::NOT_FOUND, format!("this target holds no part of pool {pool}")),
-        })?;
-        Ok(found.vpool.clone())
+        let found = self.pools.borrow().get(&pool).map(|pool| pool.vpool.clone());
+        found.ok_or_else(|| self.absence(pool))
+    }
+
+    /// Why the target has no vpool of a pool.
+    fn absence(&self, pool: Uuid) -> Refusal {
+        if self.stopping.get() {
+            Refusal::new(Status::SHUTTING_DOWN, STOPPING)
+        } else if self.suspended.borrow().contains(&pool) {
+            Refusal::new(Status::TRY_AGAIN, "the vpool is not served here at the moment")
+        } else {
+            Refusal::new(Status::NOT_FOUND, format!("this target holds no part of pool {pool}"))
+        }
     }
 
     /// Whether an engine of several has no part of a pool that it should have: it serves when all its pools are open.
@@ -575,7 +607,8 @@ impl<E: Env> Target<E> {
         if self.has_lost(info.pool) {
             return Err(Refusal::new(Status::MEDIA_FAILED, LOST));
         }
-        let vpool = self.vpool(info.pool)?;
+        let (vpool, transactions) = (self.vpool(info.pool)?, self.transactions(info.pool)?);
+        transactions.check_serving()?;
         // One of the same UUID may have been made since.
         self.destroyed.borrow_mut().remove(&info.container);
         let container = match vpool.container_open(info.container) {
@@ -590,8 +623,14 @@ impl<E: Env> Target<E> {
         let (settling, map_version) = shared.unwrap_or_default();
         let has_quota = info.has_quota && !self.env.planted(Bug::ForgottenLimit);
         let allowance = self.allowances.of((info.pool, info.container), has_quota);
-        let handle =
-            Rc::new(Handle::new(info, container, self.traffic.clone(), settling, map_version, allowance));
+        let handle = Rc::new(Handle::new(
+            info,
+            container,
+            self.traffic.clone(),
+            (settling, transactions),
+            map_version,
+            allowance,
+        ));
         self.handles.borrow_mut().insert(info.handle, handle.clone());
         self.identify(&handle);
         Ok(handle)

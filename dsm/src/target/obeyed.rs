@@ -46,6 +46,7 @@ fn pool_of(order: &Order) -> Option<Uuid> {
         | Order::PoolResize { pool, .. }
         | Order::PoolOpen { pool }
         | Order::PoolClose { pool }
+        | Order::VpoolSuspend { pool }
         | Order::PoolRemove { pool } => Some(*pool),
         _ => None,
     }

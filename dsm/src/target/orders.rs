@@ -4,10 +4,10 @@ use std::{rc::Rc, time::Duration};
 
 use daos_types::{Cookie, Epoch, EpochRange};
 use daos_vos::{CacheUsage, Error};
-use daos_xstream::{Bug, Clock, CoreId, Either, Env, Media, Spawn, Time, race, rpc::Status};
+use daos_xstream::{Bug, Clock, CoreId, Env, Media, Spawn, Time, rpc::Status, timeout};
 use uuid::Uuid;
 
-use super::{LOST, Target, object::Role, pool_directory};
+use super::{LOST, Target, object::Role, pool_directory, transactions::Phase};
 use crate::{
     pool_map::{PoolMap, PoolMapChanges},
     rdb::is_reserved,
@@ -15,7 +15,7 @@ use crate::{
     rpc::{
         engine::OrderNumber,
         sizes::TargetCache,
-        target::{Answer, Order, TransactShare},
+        target::{Answer, IfHeld, Order, TransactShare},
     },
 };
 
@@ -36,28 +36,46 @@ impl<E: Env> Target<E> {
         self.obeyed.once(number, order, work).await
     }
 
-    /// Does what a target of another engine says. That can only be about a transaction of both.
+    /// Does what another vpool says, of whatever engine. That can only be about a transaction of both.
     pub async fn obey_peer(self: &Rc<Self>, order: Order) -> Result<Answer, Refusal> {
         // Before that a promise may be there and not be known: it would be taken for one that was kept.
         self.check_serves()?;
         self.check_lease()?;
-        match order {
+        let (pool, is_question) = match &order {
+            Order::Promise { share: TransactShare { pool, .. }, .. } | Order::Outcome { pool, .. } => {
+                (*pool, true)
+            }
+            Order::Carry { share: TransactShare { pool, .. }, .. }
+            | Order::Keep { pool, .. }
+            | Order::Break { pool, .. } => (*pool, false),
+            _ => {
+                return Err(Refusal::new(
+                    Status::NOT_PERMITTED,
+                    "only the leader of the services may say that",
+                ));
+            }
+        };
+        if self.has_lost(pool) {
             // There is nothing left to change.
-            Order::Carry { share, .. } if self.has_lost(share.pool) => Ok(Answer::Done),
-            Order::Promise { share: TransactShare { pool, .. }, .. } | Order::Outcome { pool, .. }
-                if self.has_lost(pool) =>
-            {
+            return if is_question {
                 Err(Refusal::new(Status::MEDIA_FAILED, LOST))
-            }
-            Order::Carry { epoch, .. } => {
-                self.reach(epoch).await?;
-                self.obey(order).await
-            }
-            Order::Promise { .. } | Order::Keep { .. } | Order::Break { .. } | Order::Outcome { .. } => {
-                self.obey(order).await
-            }
-            _ => Err(Refusal::new(Status::NOT_PERMITTED, "only the leader of the services may say that")),
+            } else {
+                Ok(Answer::Done)
+            };
         }
+        match (self.transactions(pool), &order) {
+            (Err(_), Order::Outcome { .. }) if self.env.planted(Bug::FormerCoordinator) => {
+                return Ok(Answer::UnderWay(false));
+            }
+            (Err(_), Order::Keep { .. }) if self.env.planted(Bug::FormerParticipant) => {
+                return Ok(Answer::Done);
+            }
+            (transactions, _) => transactions?.check_serving()?,
+        }
+        if let Order::Carry { epoch, .. } = order {
+            self.reach(epoch).await?;
+        }
+        self.obey(order).await
     }
 
     /// Does what an order says; returns when it is done.
@@ -83,6 +101,7 @@ impl<E: Env> Target<E> {
             }
             Order::PoolOpen { pool } => self.pool_open(pool).await?,
             Order::PoolClose { pool } => self.pool_close(pool).await?,
+            Order::VpoolSuspend { pool } => self.vpool_suspend(pool).await?,
             Order::PoolRemove { pool } => {
                 if self.env.core() == CoreId(0) {
                     self.env.media().remove(&pool_directory(pool)).await?;
@@ -130,13 +149,10 @@ impl<E: Env> Target<E> {
             Order::Quiesce { pool, container } => {
                 self.destroyed.borrow_mut().insert(container);
                 self.forget_uses(pool, container);
-                let (under_way, clock) = (self.under_way(pool), self.env.clock());
-                let late = clock.sleep_until(clock.now() + QUIESCE_MAX);
-                if let Either::Second(()) = race(under_way.wait(self.epoch_now()?), late).await {
-                    return Err(Refusal::new(
-                        Status::TRY_AGAIN,
-                        "a transaction of the container does not end",
-                    ));
+                let text = "a transaction of the container does not end";
+                match self.await_decided(pool, self.epoch_now()?, (QUIESCE_MAX, text)).await {
+                    Err(refusal) if refusal.status == Status::NOT_FOUND => {}
+                    ended => ended?,
                 }
             }
             Order::Readable { pool, container, epoch } => {
@@ -175,16 +191,39 @@ impl<E: Env> Target<E> {
                 self.flush(handle.pool).await?;
             }
             Order::Prepare(share) => {
-                self.prepare(&share, Role::Follows).await?;
+                let own = self.transactions(share.pool)?;
+                own.unpromised.borrow_mut().insert(share.transaction);
+                own.run(self.prepare(&own, &share, (Role::Follows, IfHeld::Wait))).await?;
                 return Ok(Answer::Epoch(self.epoch_now()?));
             }
-            Order::Promise { share, leader } => return Ok(Answer::Epoch(self.promise(share, leader).await?)),
-            Order::Keep { transaction, epoch } => self.keep_promise(transaction, epoch).await?,
-            Order::Break { transaction } => self.break_named(transaction).await?,
-            Order::Outcome { transaction, .. } => self.outcome(transaction)?,
-            Order::Carry { share, epoch } => self.carry(&share, epoch).await?,
-            Order::Release { transaction } => self.holds.release(transaction),
-            Order::Recover { pool } => self.recover(pool).await?,
+            Order::Promise { share, leader, if_held } => {
+                let own = self.transactions(share.pool)?;
+                return own.run(self.promise(&own, share, (leader, if_held))).await;
+            }
+            Order::Keep { pool, transaction, epoch } => {
+                let own = self.transactions(pool)?;
+                own.run(self.keep_promise(&own, transaction, epoch)).await?;
+            }
+            Order::Break { pool, transaction } => {
+                let own = self.transactions(pool)?;
+                own.run(self.break_named(&own, transaction)).await?;
+            }
+            Order::Outcome { pool, transaction } => {
+                return Ok(Answer::UnderWay(
+                    self.transactions(pool)?.leading.borrow().contains(&transaction),
+                ));
+            }
+            Order::Carry { share, epoch } => {
+                self.transactions(share.pool)?.run(self.carry(&share, epoch)).await?
+            }
+            Order::Release { pool, transaction } => self.transactions(pool)?.release(transaction),
+            Order::Recover { pool } => {
+                let own = self.transactions(pool)?;
+                // Later the keys may hold newer changes.
+                if own.phase() == Phase::Recovering {
+                    own.run(self.recover(&own, pool)).await?;
+                }
+            }
             Order::Discard { pool, container, cookie, range } => {
                 self.discard(pool, container, cookie, range).await?;
             }
@@ -232,13 +271,22 @@ impl<E: Env> Target<E> {
         while self.epoch_now()? <= epoch {
             self.env.clock().sleep_until(self.clock.end_of(epoch)).await;
         }
-        let (under_way, clock) = (self.under_way(pool), self.env.clock());
-        let late = clock.sleep_until(clock.now() + SETTLE_MAX);
-        if let Either::Second(()) = race(under_way.wait(epoch), late).await {
-            let text = "a transaction of that time waits for an engine that is not there";
-            return Err(Refusal::new(Status::TRY_AGAIN, text));
-        }
+        let text = "a transaction of that time waits for an engine that is not there";
+        self.await_decided(pool, epoch, (SETTLE_MAX, text)).await?;
         self.flush(pool).await
+    }
+
+    /// Returns once the transactions are done that a pool's vpool has decided up to `epoch`. Refuses with `text` after `patience`.
+    async fn await_decided(
+        &self,
+        pool: Uuid,
+        epoch: Epoch,
+        (patience, text): (Duration, &str),
+    ) -> Result<(), Refusal> {
+        let (own, clock) = (self.transactions(pool)?, self.env.clock());
+        own.check_serving()?;
+        let wait = timeout(clock, clock.now() + patience, own.under_way.wait(epoch));
+        own.run(async { wait.await.map_err(|_| Refusal::new(Status::TRY_AGAIN, text)) }).await
     }
 
     fn check_readable(&self, pool: Uuid, container: Uuid, epoch: Epoch) -> Result<(), Refusal> {

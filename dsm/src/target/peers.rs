@@ -65,6 +65,15 @@ impl<E: Env> Peers<E> {
         answer.await?
     }
 
+    /// The same for one vpool that speaks to another, as if that were on another engine.
+    pub async fn ask_as_peer(&self, index: u32, order: Order) -> Result<Answer, Refusal> {
+        let answer = submit_to(&self.env, CoreId(index), move |env: &E| {
+            let env = env.clone();
+            async move { Target::of(&env).await.obey_peer(order).await }
+        });
+        answer.await?
+    }
+
     /// The same for a leader of the services, who may have been followed by another one.
     pub async fn ask_led(&self, index: u32, number: OrderNumber, order: Order) -> Result<Answer, Refusal> {
         let answer = submit_to(&self.env, CoreId(index), move |env: &E| {

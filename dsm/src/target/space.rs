@@ -9,7 +9,7 @@ use daos_vos::{Pool, PoolOptions, Usage};
 use daos_xstream::Env;
 use uuid::Uuid;
 
-use super::{Target, Users, accounts};
+use super::{Target, Transactions, Users, accounts};
 use crate::{
     refusal::Refusal,
     rpc::target::{Share, Space},
@@ -48,7 +48,14 @@ pub(super) fn tiers(usage: &Usage) -> ((u64, u64), (u64, u64)) {
 impl<E: Env> Target<E> {
     /// Makes a share with two fixed tiers.
     pub(super) async fn pool_create(&self, uuid: Uuid, share: Share) -> Result<(), Refusal> {
-        let make = async { self.keep(uuid, self.new_vpool(uuid, share).await?, Users::new(&self.ledger)) };
+        let make = async {
+            self.keep(
+                uuid,
+                self.new_vpool(uuid, share).await?,
+                Users::new(&self.ledger),
+                Transactions::default(),
+            )
+        };
         self.one_at_a_time(uuid, make).await
     }
 
@@ -69,7 +76,7 @@ impl<E: Env> Target<E> {
                 let _ = vpool.close().await;
                 return Err(error.into());
             }
-            self.keep(uuid, vpool, Users::new(&self.ledger))
+            self.keep(uuid, vpool, Users::new(&self.ledger), Transactions::default())
         };
         self.one_at_a_time(uuid, make).await
     }

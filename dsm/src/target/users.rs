@@ -500,14 +500,14 @@ impl<E: Env> Target<E> {
     }
 
     async fn end_object(&self, pool: Uuid, key: Key) {
-        let Ok(users) = self.users_of(pool) else { return };
+        let (Ok(users), Ok(transactions)) = (self.users_of(pool), self.transactions(pool)) else { return };
         // The transaction that has left the note may not be done everywhere.
-        self.holds.wait(&[hold_key(key.0, key.1, Part::Object)]).await;
+        transactions.holds.wait(&[hold_key(key.0, key.1, Part::Object)]).await;
         if !users.set_ending(&key, true) {
             return;
         }
         let removed = match users.removal(&key) {
-            Some(removal) => self.remove_unused(pool, key, &removal).await,
+            Some(removal) => transactions.run(self.remove_unused(pool, key, &removal)).await,
             None => Ok(()),
         };
         users.set_ending(&key, false);
@@ -526,8 +526,7 @@ impl<E: Env> Target<E> {
     ) -> Result<(), Refusal> {
         if !removal.is_empty() {
             let epoch = self.epoch_now()?;
-            let under_way = self.under_way(pool);
-            let _turn = under_way.begin(epoch);
+            let _turn = self.transactions(pool)?.under_way.begin(epoch);
             let parts = parse_parts(removal)?;
             let is_there = |ordinal| self.has_target(pool, ordinal);
             let shares = Peers::new(&self.env).shares_of(&parts, Uuid::nil(), (pool, container), is_there)?;

@@ -10,6 +10,7 @@ mod resize;
 mod returns;
 mod schedules;
 mod space;
+mod vpools;
 
 use std::{
     cell::{Cell, RefCell},

@@ -10,7 +10,7 @@ use daos_xstream::{
 };
 
 use super::{
-    Handle, ObjectService, Part, Target, check, check_awaited, held_by,
+    Handle, ObjectService, Part, Target, check, check_awaited, check_unheld, held_by,
     reading::keys_of,
     update::{self, Pulled},
 };
@@ -234,7 +234,7 @@ impl<E: Env> ObjectService<E> {
         responder: &Responder<E>,
     ) -> Result<IoBuffer, Refusal> {
         check_awaited(&self.env, responder)?;
-        let (holds, is_early) = (&self.target.holds, self.env.planted(Bug::EarlyHold));
+        let (holds, is_early) = (&handle.transactions.holds, self.env.planted(Bug::EarlyHold));
         if is_early {
             holds.take(handle.uuid, held_by(handle, Procedure::Update, request).into_iter().collect()).await;
         }
@@ -284,7 +284,7 @@ async fn change_with_room<E: Env>(
         vpool.turn().await;
         if handle.is_timed() {
             // A transaction may have taken the keys since the request was looked at.
-            target.holds.wait_as(vpool.env(), responder, &keys).await;
+            handle.transactions.holds.wait_as(vpool.env(), responder, &keys).await;
         }
         // Time has passed since the handle was looked at, and since the caller asked.
         check_awaited(vpool.env(), responder)?;
@@ -297,7 +297,7 @@ async fn change_with_room<E: Env>(
             check_awaited(vpool.env(), responder)?;
             check(handle, responder, request, true)?;
             match handle.is_timed() {
-                true => target.check_unheld(&keys)?,
+                true => check_unheld(handle, &keys)?,
                 false if handle.is_flushed(request.epoch()) => return Err(Failed::Again),
                 false => {}
             }

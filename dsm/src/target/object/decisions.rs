@@ -2,16 +2,16 @@
 //!
 //! # Invariants
 //!
-//! * A decision says all that is to be done, with its one epoch. It is removed when everybody has done his part.
+//! * A decision says all that is to be done and was not promised, with its one epoch. It is removed when everybody has done his part.
 //! * One that a crash has left is carried out before anybody is served ([`Target::recover`]). It may be carried out again: nobody else
 //!   could change those keys meanwhile.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, rc::Rc};
 
 use daos_types::{Epoch, ObjectId, ObjectType};
-use daos_vos::{Container, Error};
+use daos_vos::{Container, Error, Pool};
 use daos_xstream::{
-    Class, Env, Spawn, join_all,
+    Bug, Class, Env, Spawn, join_all,
     rpc::{Responder, Status},
 };
 use serde::{Deserialize, Serialize};
@@ -22,14 +22,17 @@ use crate::{
     access::Capabilities,
     refusal::Refusal,
     rpc::{object::CallNumber, target::TransactShare},
-    target::once::{self, Turn, own_object, own_values, put_own},
+    target::{
+        once::{self, Turn, own_object, own_values, put_own},
+        transactions::{Phase, Transactions},
+    },
 };
 
 /// A transaction that was decided and may not be done everywhere.
 #[derive(Serialize, Deserialize)]
 struct Decision {
     epoch: Epoch,
-    /// By target.
+    /// By target. One without parts was promised, and so was each one of another engine.
     shares: Vec<(u32, TransactShare)>,
 }
 
@@ -58,10 +61,16 @@ fn decisions() -> ObjectId {
     own_object(ObjectType::KeyValue, 2)
 }
 
+/// A place for a decision that no other one has.
+fn free_place(own: &Transactions) -> u32 {
+    let taken = own.places.borrow();
+    (0..).find(|place| !taken.contains(place)).expect("there are few at a time")
+}
+
 impl<E: Env> Target<E> {
     /// Answers the repetition of a transaction that was decided: once it is done.
     pub(super) async fn done_before(&self, handle: &Handle<E>) -> Result<(), Refusal> {
-        self.under_way(handle.pool).wait(self.epoch_now()?).await;
+        handle.transactions.under_way.wait(self.epoch_now()?).await;
         let _ = handle.container.pool().flush().await?;
         Ok(())
     }
@@ -76,13 +85,13 @@ impl<E: Env> Target<E> {
     ) -> Result<(), Undone> {
         let (container, vpool) = (&handle.container, handle.container.pool());
         let mut decision = Decision { epoch: Epoch::ZERO, shares: shares.into_iter().collect() };
-        let under_way = self.under_way(handle.pool);
+        let own = &handle.transactions;
         let decide = || {
             // Time has passed since the client asked. It may have been evicted, and others were told that it does nothing more.
             check_awaited(&self.env, responder)?;
             check_permitted(handle, responder, Capabilities::WRITE)?;
             decision.epoch = self.epoch_of_change()?;
-            let (turn, place) = (under_way.begin(decision.epoch), self.free_place());
+            let (turn, place) = (own.under_way.begin(decision.epoch), free_place(own));
             let bytes = postcard::to_stdvec(&decision).expect("decisions are plain data");
             let oldest = container.oldest_readable()?;
             let (is_new, sealed) = container.transaction(|tx| {
@@ -97,7 +106,7 @@ impl<E: Env> Target<E> {
         let Some((place, sealed, turn)) = self.with_room(vpool, handle.pool, decide).await? else {
             return Ok(self.done_before(handle).await?);
         };
-        self.decisions.borrow_mut().insert(place);
+        own.places.borrow_mut().insert(place);
         let done = match vpool.persisted(sealed).await {
             Ok(_) => self.finish(handle.pool, container, &place.to_be_bytes(), decision).await,
             Err(error) => Err(error.into()),
@@ -110,16 +119,10 @@ impl<E: Env> Target<E> {
             }
             done => {
                 done?;
-                self.decisions.borrow_mut().remove(&place);
+                own.places.borrow_mut().remove(&place);
                 Ok(())
             }
         }
-    }
-
-    /// A place for a decision that no other one has.
-    fn free_place(&self) -> u32 {
-        let taken = self.decisions.borrow();
-        (0..).find(|place| !taken.contains(place)).expect("there are few at a time")
     }
 
     /// Has every target do its part of a decision, then forgets it.
@@ -143,18 +146,20 @@ impl<E: Env> Target<E> {
         Ok(container.pool().persisted(sealed).await.map(drop)?)
     }
 
-    /// Finishes a decision of an earlier start of the engine. What is to be done here is done on return, and nobody looks at it
-    /// again. Other engines may take longer, and hold their keys meanwhile.
+    /// Finishes a decision of an earlier opening of the vpool. What was not promised is done on return, and nobody looks at it
+    /// again. The other participants may take longer, and hold their keys meanwhile.
     async fn finish_again(
         &self,
+        own: &Rc<Transactions>,
         pool: Uuid,
         container: &Container<E>,
         place: Vec<u8>,
         decision: Decision,
     ) -> Result<(), Refusal> {
         let Decision { epoch, shares } = decision;
-        let (here, far): (Vec<_>, Vec<_>) =
-            shares.into_iter().partition(|(ordinal, _)| self.is_here(pool, *ordinal));
+        let (here, far): (Vec<_>, Vec<_>) = shares
+            .into_iter()
+            .partition(|(ordinal, share)| self.is_here(pool, *ordinal) && !share.parts.is_empty());
         let Some((_, TransactShare { transaction, .. })) = far.first() else {
             return self.finish(pool, container, &place, Decision { epoch, shares: here }).await;
         };
@@ -171,19 +176,23 @@ impl<E: Env> Target<E> {
         let ((), sealed) = self.with_room(container.pool(), pool, put).await?;
         let _ = container.pool().persisted(sealed).await?;
         let number = place[..].try_into().map(u32::from_be_bytes).unwrap_or_default();
-        self.decisions.borrow_mut().insert(number);
-        self.leading.borrow_mut().insert(transaction);
-        let (env, container) = (self.env.clone(), container.clone());
+        own.places.borrow_mut().insert(number);
+        // An earlier attempt to recover may have come this far.
+        if !own.leading.borrow_mut().insert(transaction) {
+            return Ok(());
+        }
+        let (env, container, own) = (self.env.clone(), container.clone(), own.clone());
         // From now on, and not from when the task has its turn: who wants a whole state waits for it.
-        let turn = self.under_way(pool).begin(epoch);
+        let turn = own.under_way.begin(epoch);
         self.env.scheduler().spawn(Class::Service, "finish a transaction", async move {
             let target = Self::of(&env).await;
-            match target.finish(pool, &container, &place, rest).await {
+            match own.run(target.finish(pool, &container, &place, rest)).await {
                 Ok(()) => {
-                    target.decisions.borrow_mut().remove(&number);
-                    target.leading.borrow_mut().remove(&transaction);
+                    own.places.borrow_mut().remove(&number);
+                    own.leading.borrow_mut().remove(&transaction);
                 }
-                // The pool or the engine goes.
+                // The next opening goes on.
+                Err(_) if own.phase() == Phase::Closed => {}
                 Err(refusal) => {
                     tracing::warn!(%transaction, error = refusal.message, "a transaction is not finished");
                     turn.keep();
@@ -193,19 +202,41 @@ impl<E: Env> Target<E> {
         Ok(())
     }
 
-    /// Finishes what this target had decided in a pool before the engine ended.
-    pub(in crate::target) async fn recover(&self, pool: Uuid) -> Result<(), Refusal> {
+    /// The transactions of a vpool that is being opened.
+    pub(in crate::target) async fn load_transactions(
+        &self,
+        vpool: &Pool<E>,
+    ) -> Result<Transactions, Refusal> {
+        let (own, mut has_decisions) = (Transactions::new(Phase::Recovering), false);
+        for uuid in vpool.containers()? {
+            let container = vpool.container_open(uuid)?;
+            self.renew_promises(&own, &container).await?;
+            has_decisions |= !own_values(&container, decisions()).await?.is_empty();
+            if self.env.scheduler().should_yield() {
+                self.env.scheduler().yield_now().await;
+            }
+        }
+        if !has_decisions || self.env.planted(Bug::ForgottenDecision) {
+            own.enter(Phase::Serving);
+        }
+        Ok(own)
+    }
+
+    /// Finishes what a vpool had decided before it stopped. Then it serves.
+    pub(in crate::target) async fn recover(&self, own: &Rc<Transactions>, pool: Uuid) -> Result<(), Refusal> {
+        self.check_mapped(pool)?;
         let vpool = self.vpool(pool)?;
         for uuid in vpool.containers()? {
             let container = vpool.container_open(uuid)?;
             for (place, decision) in decided(&container).await? {
                 tracing::info!(%pool, container = %uuid, "finishing a transaction");
-                self.finish_again(pool, &container, place, decision).await?;
+                self.finish_again(own, pool, &container, place, decision).await?;
             }
             if self.env.scheduler().should_yield() {
                 self.env.scheduler().yield_now().await;
             }
         }
+        own.enter(Phase::Serving);
         Ok(())
     }
 }

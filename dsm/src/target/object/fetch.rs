@@ -89,7 +89,7 @@ impl<E: Env> ObjectService<E> {
         (mut room, mut is_cold): (Option<BulkRoom>, bool),
         mut responder: Responder<E>,
     ) {
-        let (keys, holds) = (held_by(handle, Procedure::Fetch, request), &self.target.holds);
+        let (keys, holds) = (held_by(handle, Procedure::Fetch, request), &handle.transactions.holds);
         loop {
             let read = || find(&handle.container, request, responder.body_bytes_max());
             let found = if is_cold { Some(handle.container.pool().paged(read).await) } else { None };

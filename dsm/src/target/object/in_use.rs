@@ -6,8 +6,8 @@ use daos_xstream::{Class, Env, Spawn, rpc::Responder};
 use smallvec::SmallVec;
 
 use super::{
-    Failed, Handle, ObjectService, Part, Reading, Target, Waiting, check_awaited, check_permitted, hold_key,
-    transact::unless_transactional,
+    Failed, Handle, ObjectService, Part, Reading, Target, Waiting, check_awaited, check_permitted,
+    check_unheld, hold_key, transact::unless_transactional,
 };
 use crate::{
     access::Capabilities,
@@ -53,7 +53,9 @@ impl<E: Env> ObjectService<E> {
         let keys = move |uses: &[UseOf]| -> Vec<HoldKey> {
             uses.iter().map(|of| hold_key(container, of.object, Part::Object)).collect()
         };
-        if !self.target.holds.are_none() && keys(&uses).iter().any(|key| self.target.holds.is_held(key)) {
+        if !handle.transactions.holds.are_none()
+            && keys(&uses).iter().any(|key| handle.transactions.holds.is_held(key))
+        {
             let waiting = Waiting { procedure, body: body.to_vec(), responder };
             return self.wait_for(handle.clone(), keys(&uses), waiting);
         }
@@ -66,11 +68,11 @@ impl<E: Env> ObjectService<E> {
                     let (target, vpool, patience) =
                         (&service.target, handle.container.pool(), Patience::default());
                     let refusal = loop {
-                        target.holds.wait_as(&service.env, &responder, &keys(&uses)).await;
+                        handle.transactions.holds.wait_as(&service.env, &responder, &keys(&uses)).await;
                         let changed = vpool.paged(|| {
                             check_awaited(&service.env, &responder)?;
                             check_permitted(&handle, &responder, Capabilities::READ)?;
-                            target.check_unheld(&keys(&uses))?;
+                            check_unheld(&handle, &keys(&uses))?;
                             change(target, &handle, procedure, &uses)
                         });
                         let waited = match changed.await {

@@ -65,11 +65,11 @@ impl<E: Env> ObjectService<E> {
     /// Answers a request for a list: at once, but where very much below one entry has to be looked at.
     pub(super) fn enumerate(&self, handle: &Rc<Handle<E>>, body: &[u8], responder: Responder<E>) {
         if handle.is_timed()
-            && !self.target.holds.are_none()
+            && !handle.transactions.holds.are_none()
             && let Ok(Enumerate { object: Some(object), .. }) = Enumerate::parse(body)
         {
             let keys = vec![hold_key(handle.container_uuid(), object, Part::Object)];
-            if self.target.holds.is_held(&keys[0]) {
+            if handle.transactions.holds.is_held(&keys[0]) {
                 let (procedure, body) = (object_procedure::ENUMERATE, body.to_vec());
                 return self.wait_for(handle.clone(), keys, Waiting { procedure, body, responder });
             }

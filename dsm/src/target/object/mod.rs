@@ -36,6 +36,7 @@ use crate::{
 };
 
 mod change;
+mod coordinator;
 mod decisions;
 mod enumerate;
 mod fetch;
@@ -49,7 +50,7 @@ mod update;
 pub(crate) use change::Failed;
 use reading::Reading;
 pub(super) use staging::Staging;
-pub(super) use transact::Role;
+pub(super) use transact::{Prepared, Role};
 
 /// The module of object I/O of one xstream.
 pub(crate) struct ObjectService<E: Env> {
@@ -183,7 +184,7 @@ impl<E: Env> ObjectService<E> {
         let service = self.clone();
         self.env.scheduler().spawn(Class::Foreground, "wait for a transaction", async move {
             let Waiting { procedure, body, responder } = waiting;
-            service.target.holds.wait_as(&service.env, &responder, &keys).await;
+            handle.transactions.holds.wait_as(&service.env, &responder, &keys).await;
             match check_awaited(&service.env, &responder) {
                 Ok(()) => service.serve(&handle, procedure, &body, responder),
                 Err(refusal) => responder.fail(refusal.status, &refusal.message),
@@ -228,9 +229,9 @@ impl<E: Env> ObjectService<E> {
             let waiting = Waiting { procedure, body: body.to_vec(), responder };
             return self.announce(handle.clone(), request.epoch(), waiting);
         }
-        if handle.is_timed() && !self.target.holds.are_none() {
+        if handle.is_timed() && !handle.transactions.holds.are_none() {
             let keys = held_by(handle, kind, &request);
-            if keys.iter().any(|key| self.target.holds.is_held(key)) {
+            if keys.iter().any(|key| handle.transactions.holds.is_held(key)) {
                 let waiting = Waiting { procedure, body: body.to_vec(), responder };
                 return self.wait_for(handle.clone(), keys, waiting);
             }
@@ -295,15 +296,16 @@ impl<E: Env> ObjectService<E> {
     }
 }
 
-impl<E: Env> Target<E> {
-    /// Has a change begin again if a transaction has taken one of its keys while it waited for pages.
-    fn check_unheld(&self, keys: &[HoldKey]) -> Result<(), Failed> {
-        match !self.holds.are_none() && keys.iter().any(|key| self.holds.is_held(key)) {
-            true => Err(Failed::Again),
-            false => Ok(()),
-        }
+/// Has a change begin again if a transaction has taken one of its keys while it waited for pages.
+fn check_unheld<E: Env>(handle: &Handle<E>, keys: &[HoldKey]) -> Result<(), Failed> {
+    let holds = &handle.transactions.holds;
+    match !holds.are_none() && keys.iter().any(|key| holds.is_held(key)) {
+        true => Err(Failed::Again),
+        false => Ok(()),
     }
+}
 
+impl<E: Env> Target<E> {
     /// A handle that a request names and this target does not know: asked for, and kept. Refused once nobody waits for it.
     pub(crate) async fn handle_wanted(
         &self,

@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, rc::Rc, time::Duration};
 use daos_types::{Cookie, Epoch, ObjectType, Writer, WriterKind};
 use daos_vos::{Anchor, Batch, Container, Error, Pool, Sealed};
 use daos_xstream::{
-    Class, Clock, Env, IoBuffer, Rng, Spawn, join_all,
+    Class, Clock, Env, IoBuffer, Spawn,
     rpc::{Responder, Status},
 };
 use uuid::Uuid;
@@ -21,8 +21,7 @@ use uuid::Uuid;
 use super::{
     Failed, Handle, ObjectService, Part, Target,
     change::answer,
-    check_awaited, check_permitted,
-    decisions::Undone,
+    check_awaited, check_permitted, check_unheld,
     reading::keys_of,
     update::{self, Pulled},
 };
@@ -32,17 +31,17 @@ use crate::{
     rpc::{
         Malformed,
         object::{CallNumber, Procedure, RecordKind, RecordRef, Transact, TransactPart, flags, parse_parts},
-        target::TransactShare,
+        target::{IfHeld, TransactShare},
         transit,
     },
     target::{
-        Peers,
         aging::Patience,
         allowance::cost_of_all,
         holds::{HoldKey, hold_key},
         notes::put_note,
         once::{self, Turn},
         settling::Settling,
+        transactions::Transactions,
     },
 };
 
@@ -77,6 +76,15 @@ pub(in crate::target) enum Role {
     Leads,
     /// No other one changes anything.
     Alone,
+}
+
+/// How a vpool has taken the keys of a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::target) enum Prepared {
+    /// It holds them. No change of them is later than this epoch.
+    Since(Epoch),
+    /// Another transaction holds one, and this one has yielded.
+    Busy,
 }
 
 /// How a change went that is made to see whether it can be, and is always taken back.
@@ -183,8 +191,8 @@ impl<E: Env> ObjectService<E> {
         let here = self.target.ordinal(handle.pool);
         let container = handle.container_uuid();
         let free = |part: &TransactPart<'_>| {
-            self.target.holds.are_none()
-                || !keys_held(container, part).iter().any(|key| self.target.holds.is_held(key))
+            handle.transactions.holds.are_none()
+                || !keys_held(container, part).iter().any(|key| handle.transactions.holds.is_held(key))
         };
         parts.iter().all(|part| part.target == here && free(part))
     }
@@ -219,7 +227,7 @@ impl<E: Env> ObjectService<E> {
         self.target.charge(handle, Some(transact.call), cost_of_all(&parts), responder).await?;
         let here = self.target.ordinal(handle.pool);
         if parts.iter().any(|part| part.target != here) {
-            return Box::pin(self.target.transact_across(handle, transact.call, &parts, responder)).await;
+            return self.target.transact_across(handle, transact.call, &parts, responder).await;
         }
         let vpool = handle.container.pool();
         let keys: Vec<HoldKey> =
@@ -228,21 +236,20 @@ impl<E: Env> ObjectService<E> {
         let patience = Patience::default();
         loop {
             vpool.turn().await;
-            self.target.holds.wait_as(&self.env, responder, &keys).await;
+            handle.transactions.holds.wait_as(&self.env, responder, &keys).await;
             check_awaited(&self.env, responder)?;
             check_permitted(handle, responder, Capabilities::WRITE)?;
             let change = || {
                 check_awaited(&self.env, responder)?;
                 check_permitted(handle, responder, Capabilities::WRITE)?;
-                self.target.check_unheld(&keys)?;
+                check_unheld(handle, &keys)?;
                 self.target.transact_here(handle, transact.call, &parts, &stored, false)
             };
             match vpool.paged(change).await {
                 Ok(sealed) => return Ok(vpool.persisted(sealed).await.map(drop)?),
                 // While the keys are held there is time to look.
                 Err(Failed::Long) => {
-                    return Box::pin(self.target.transact_across(handle, transact.call, &parts, responder))
-                        .await;
+                    return self.target.transact_across(handle, transact.call, &parts, responder).await;
                 }
                 Err(failed) => self.target.room_after(vpool, (handle.pool, &patience), failed).await?,
             }
@@ -348,73 +355,8 @@ impl<E: Env> Target<E> {
         Ok(sealed)
     }
 
-    /// Leads a transaction over several targets.
-    async fn transact_across(
-        &self,
-        handle: &Handle<E>,
-        call: CallNumber,
-        parts: &[TransactPart<'_>],
-        responder: &Responder<E>,
-    ) -> Result<(), Refusal> {
-        if parts.iter().any(|part| part.uses().next().is_some()) {
-            return Err(Refusal::new(Status::INVALID, "a use begins with a transaction of one target only"));
-        }
-        if once::is_done(&handle.container, handle.uuid, call)? {
-            return self.done_before(handle).await;
-        }
-        let transaction = uuid::Builder::from_u128(
-            u128::from(self.env.rng().next_u64()) << 64 | u128::from(self.env.rng().next_u64()),
-        )
-        .into_uuid();
-        let (at, is_there) =
-            ((handle.pool, handle.container_uuid()), |ordinal| self.has_target(handle.pool, ordinal));
-        let shares = Peers::new(&self.env).shares_of(parts, transaction, at, is_there)?;
-        let here = self.ordinal(handle.pool);
-        // If nobody else changes anything the others only have their say, and hold still meanwhile.
-        let alone = parts.iter().all(|part| part.target == here || !part.changes());
-        let mut prepared = Vec::with_capacity(shares.len());
-        let (mut outcome, mut newest) = (Ok(()), Epoch::ZERO);
-        self.leading.borrow_mut().insert(transaction);
-        // One after the other, in this order, so that no two transactions wait for each other.
-        for (ordinal, share) in &shares {
-            // Whoever holds it does not need the parts any more.
-            prepared.push((*ordinal, TransactShare { parts: Vec::new(), ..share.clone() }));
-            outcome = match *ordinal == here {
-                true => self.prepare(share, if alone { Role::Alone } else { Role::Leads }).await,
-                false => self.prepare_at(*ordinal, share).await.map(|epoch| newest = newest.max(epoch)),
-            };
-            if outcome.is_err() {
-                break;
-            }
-        }
-        // Its epoch must not lie before a change of the same keys, whoever's clock that had.
-        if outcome.is_ok() {
-            outcome = self.reach(newest).await;
-        }
-        let outcome = match outcome {
-            Ok(()) if alone => self.transact_alone(handle, call, parts, responder).await,
-            Ok(()) => match self.decide_and_do(handle, call, shares, responder).await {
-                // The keys stay held, so that nobody sees it half done. The next start of the engine finishes it.
-                Err(Undone::Stuck(refusal)) => {
-                    tracing::error!(%transaction, error = refusal.message, "a transaction is decided and cannot be done");
-                    return Err(refusal);
-                }
-                Err(Undone::Refused(refusal)) => Err(refusal),
-                Ok(()) => Ok(()),
-            },
-            refused => refused,
-        };
-        join_all(prepared.iter().map(|(ordinal, share)| self.release_at(*ordinal, share))).await;
-        self.leading.borrow_mut().remove(&transaction);
-        // An earlier attempt may have held the keys until it was done.
-        match outcome {
-            Err(_) if once::is_done(&handle.container, handle.uuid, call)? => self.done_before(handle).await,
-            outcome => outcome,
-        }
-    }
-
     /// Makes the parts of a transaction that are about this target. The keys are held.
-    async fn transact_alone(
+    pub(super) async fn transact_alone(
         &self,
         handle: &Handle<E>,
         call: CallNumber,
@@ -436,17 +378,26 @@ impl<E: Env> Target<E> {
 
     /// Holds what a transaction is about here, and sees whether its conditions hold and its changes can be made. What conditions
     /// rest on is on media then, or comes there before the decision, if both are in the log of this target.
-    pub(in crate::target) async fn prepare(&self, share: &TransactShare, role: Role) -> Result<(), Refusal> {
+    pub(in crate::target) async fn prepare(
+        &self,
+        own: &Transactions,
+        share: &TransactShare,
+        (role, if_held): (Role, IfHeld),
+    ) -> Result<Prepared, Refusal> {
         let parts = parse_parts(&share.parts)?;
         let keys: BTreeSet<HoldKey> =
             parts.iter().flat_map(|part| keys_held(share.container, part)).collect();
-        self.holds.take_in_time(&self.env, share.transaction, keys).await?;
-        self.holds.begin(share.transaction, (share.container, self.epoch_now()?));
+        if if_held == IfHeld::Yield && keys.iter().any(|key| own.holds.is_held(key)) {
+            return Ok(Prepared::Busy);
+        }
+        own.holds.take_in_time(&self.env, share.transaction, keys).await?;
+        let since = self.epoch_now()?;
+        own.holds.begin(share.transaction, (share.container, since));
         let vpool = self.vpool(share.pool)?;
         let container = vpool.paged(|| self.open_or_make(&vpool, share.container)).await?;
         self.see_empty(&container, &parts).await?;
         if role == Role::Alone {
-            return Ok(());
+            return Ok(Prepared::Since(since));
         }
         // Once it is decided it must not fail.
         if parts.iter().any(|part| log_bytes_max(part) > vpool.log_usage().bytes / 8) {
@@ -477,13 +428,13 @@ impl<E: Env> Target<E> {
             }
         };
         self.with_room(&vpool, share.pool, rehearse).await?;
-        self.holds.reserve(share.transaction, self.reserve_notes((share.pool, share.container), &parts)?);
+        own.holds.reserve(share.transaction, self.reserve_notes((share.pool, share.container), &parts)?);
         let rests =
             |part: &TransactPart<'_>| part.request.records().any(|record| record.kind.is_about_data());
         if role == Role::Follows && parts.iter().any(rests) {
             let _ = vpool.flush().await?;
         }
-        Ok(())
+        Ok(Prepared::Since(since))
     }
 
     /// Writes long extents to the block tier, by part: a file that grows by appends must not fill the memory tier.
@@ -559,6 +510,16 @@ impl<E: Env> Target<E> {
 
     /// Makes this target's part of a decided transaction. Returns when it is on media.
     pub(in crate::target) async fn carry(&self, share: &TransactShare, epoch: Epoch) -> Result<(), Refusal> {
+        let sealed = self.make_part(share, epoch).await?;
+        Ok(self.vpool(share.pool)?.persisted(sealed).await.map(drop)?)
+    }
+
+    /// The same without the wait for media.
+    pub(in crate::target) async fn make_part(
+        &self,
+        share: &TransactShare,
+        epoch: Epoch,
+    ) -> Result<Sealed, Refusal> {
         let parts = parse_parts(&share.parts)?;
         let vpool = self.vpool(share.pool)?;
         let container = vpool.paged(|| self.open_or_make(&vpool, share.container)).await?;
@@ -588,15 +549,19 @@ impl<E: Env> Target<E> {
             settle(&pool.settling, share.container, &parts, sealed);
         }
         self.take_notes((share.pool, share.container), &parts);
-        Ok(vpool.persisted(sealed).await.map(drop)?)
+        Ok(sealed)
     }
 
     /// Holds again what a share is about, after a restart. Nobody else holds anything yet.
-    pub(in crate::target) async fn hold_again(&self, share: &TransactShare) -> Result<(), Refusal> {
+    pub(in crate::target) async fn hold_again(
+        &self,
+        own: &Transactions,
+        share: &TransactShare,
+    ) -> Result<(), Refusal> {
         let parts = parse_parts(&share.parts)?;
         let keys = parts.iter().flat_map(|part| keys_held(share.container, part)).collect();
-        self.holds.take(share.transaction, keys).await;
-        self.holds.begin(share.transaction, (share.container, Epoch(1)));
+        own.holds.take(share.transaction, keys).await;
+        own.holds.begin(share.transaction, (share.container, Epoch(1)));
         Ok(())
     }
 }

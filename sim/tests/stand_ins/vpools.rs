@@ -1,0 +1,353 @@
+//! One vpool stops and comes back, while the others of its engine serve on.
+
+use daos_dsm::{
+    pool_map::PoolMap,
+    rpc::target::{Answer, IfHeld, Order, TransactShare},
+    service::Target,
+};
+use daos_dsr::client::Condition;
+use daos_xstream::{CoreId, Rng, Spawn, submit_to};
+
+use super::*;
+
+const VPOOLS: u32 = ENGINES as u32 * CORES;
+const BALANCE: &[u8] = b"balance";
+/// Longer than a participant waits before it asks its coordinator.
+const AWAY: Duration = Duration::from_secs(5);
+
+/// An account in each vpool. Transfers between them are transactions whose conditions are the balances that were read.
+#[derive(Clone)]
+struct Bank {
+    env: SimEnv,
+    container: Container<SimEnv>,
+    uuid: Uuid,
+    map: Rc<PoolMap>,
+    /// The balances that the acknowledged transfers add up to.
+    expected: Rc<[Cell<i64>; VPOOLS as usize]>,
+    running: Rc<Cell<u32>>,
+}
+
+fn account(ordinal: u32) -> ObjectAddress {
+    let object = ObjectId::new(ObjectType::KeyValue, KeyOrder::Hashed, KeyOrder::Hashed, SX, (0, 0, 7));
+    ObjectAddress { ordinal, object, map_version: 0 }
+}
+
+impl Bank {
+    fn open(system: &System, pool: &'static str) -> Self {
+        system.do_task(async move |env, service| {
+            let pool = service.pool_connect(name(pool), Capabilities::ALL).await.expect("connected");
+            let handle = pool.container_open(name("box"), OpenOptions::WRITE).await.expect("opened");
+            let (container, uuid, map) = (Container::new(&handle), handle.container(), pool.map());
+            for ordinal in 0..map.targets().len() as u32 {
+                container
+                    .update(account(ordinal), EPOCH_NOW, None, &[(BALANCE, &[0; 8])])
+                    .await
+                    .expect("written");
+            }
+            Self { env, container, uuid, map, expected: Rc::default(), running: Rc::default() }
+        })
+    }
+
+    async fn balance(&self, ordinal: u32) -> Result<i64, DsrError> {
+        let mut found = self.container.fetch(account(ordinal), EPOCH_NOW, None, &[BALANCE]).await?;
+        let bytes = found.remove(0).value().expect("an account");
+        Ok(i64::from_le_bytes(bytes.try_into().expect("a balance")))
+    }
+
+    /// The first vpool coordinates, and gives 1 to each of the others. False: a balance has changed meanwhile.
+    async fn transfer(&self, ordinals: &[u32]) -> Result<bool, DsrError> {
+        let gain = |index: usize| if index == 0 { 1 - ordinals.len() as i64 } else { 1 };
+        let mut values = Vec::new();
+        for (index, ordinal) in ordinals.iter().enumerate() {
+            let before = self.balance(*ordinal).await?;
+            values.push((before.to_le_bytes(), (before + gain(index)).to_le_bytes()));
+        }
+        let records: Vec<_> = values.iter().map(|(_, after)| [(BALANCE, &after[..])]).collect();
+        let step = |index: usize| Step {
+            at: account(ordinals[index]),
+            dkey: b"",
+            conditions: vec![Condition::Holds(BALANCE, &values[index].0)],
+            change: Change::Set(&records[index]),
+        };
+        match self.container.transact(&(0..ordinals.len()).map(step).collect::<Vec<_>>()).await {
+            Err(DsrError::Target { status, .. }) if status == Status::CHANGED.0 => return Ok(false),
+            done => done?,
+        }
+        for (index, ordinal) in ordinals.iter().enumerate() {
+            self.expected[*ordinal as usize].update(|balance| balance + gain(index));
+        }
+        Ok(true)
+    }
+
+    /// Has the client do some work in the background.
+    fn begin<F: Future<Output = ()> + 'static>(&self, work: impl FnOnce(Self) -> F) {
+        let (running, work) = (self.running.clone(), work(self.clone()));
+        running.update(|count| count + 1);
+        self.env.scheduler().spawn(daos_xstream::Class::Foreground, "bank", async move {
+            work.await;
+            running.update(|count| count - 1);
+        });
+    }
+
+    fn begin_transfer(&self, ordinals: &[u32]) {
+        let ordinals = ordinals.to_vec();
+        self.begin(async move |bank| while !bank.transfer(&ordinals).await.expect("an outcome") {});
+    }
+
+    fn await_work(&self, system: &System) {
+        system.sim.run_until(Duration::from_secs(30), || self.running.get() == 0).expect("all calls end");
+    }
+
+    /// Every account has what was acknowledged, and nothing else.
+    fn audit(&self, system: &System) {
+        self.await_work(system);
+        self.begin(async |bank| {
+            for ordinal in 0..bank.map.targets().len() as u32 {
+                let balance = bank.balance(ordinal).await.expect("read");
+                assert_eq!(balance, bank.expected[ordinal as usize].get(), "the balance of vpool {ordinal}");
+            }
+        });
+        self.await_work(system);
+    }
+
+    /// Gives a vpool an order, as the services would.
+    fn order(&self, system: &System, ordinal: u32, order: Order) -> Result<Answer, Refusal> {
+        let obey = move |env: &SimEnv| {
+            let env = env.clone();
+            async move { Target::of(&env).await.obey(order).await }
+        };
+        let ask =
+            async move |env: SimEnv| submit_to(&env, CoreId(ordinal % CORES), obey).await.expect("it runs");
+        system.sim.block_on(&system.engines[(ordinal / CORES) as usize], ask).expect("it ends")
+    }
+
+    fn suspend(&self, system: &System, ordinal: u32) -> Result<(), Refusal> {
+        self.order(system, ordinal, Order::VpoolSuspend { pool: self.map.pool() }).map(drop)
+    }
+
+    fn resume(&self, system: &System, ordinal: u32) {
+        let (pool, version, first) = (self.map.pool(), self.map.version(), ordinal / CORES * CORES);
+        let map = Order::MapVersion {
+            pool,
+            version,
+            first,
+            map: Some(self.map.changes_since(0)),
+            lost: Vec::new(),
+        };
+        for order in [Order::PoolOpen { pool }, map, Order::Recover { pool }] {
+            self.order(system, ordinal, order).expect("it comes back");
+            // Others ask meanwhile.
+            system.run(Duration::from_millis(system.sim.choose(300)));
+        }
+    }
+}
+
+fn bank(seed: u64, bug: Option<Bug>) -> (System, Bank) {
+    let system = System::new(seed, ENGINES);
+    bug.into_iter().for_each(|bug| system.sim.plant(bug));
+    system.do_task(|_, service| make(service));
+    let bank = Bank::open(&system, "tank");
+    (system, bank)
+}
+
+/// Repeats `schedule` with a pause that grows, until the pause has outlasted a transfer three times. Gives the number of rounds.
+fn at_every_moment(mut schedule: impl FnMut(Duration) -> bool) -> u32 {
+    let (mut rounds, mut late) = (0, 0);
+    while late < 3 {
+        late += u32::from(!schedule(Duration::from_micros(400) * rounds));
+        rounds += 1;
+    }
+    rounds
+}
+
+/// One vpool stops at every moment of a transfer, and a rival transfer changes the other's account meanwhile.
+fn survives(transfer: [u32; 2], stopped: u32, bug: Option<Bug>) -> bool {
+    let sweep = || {
+        let (system, bank) = bank(0, bug);
+        let rounds = at_every_moment(|pause| {
+            bank.begin_transfer(&transfer);
+            system.run(pause);
+            let is_in_time = bank.running.get() > 0;
+            bank.suspend(&system, stopped).expect("it stops");
+            bank.begin_transfer(&[VPOOLS - 1, transfer[usize::from(transfer[0] == stopped)]]);
+            system.run(AWAY);
+            bank.resume(&system, stopped);
+            bank.audit(&system);
+            is_in_time
+        });
+        assert!(rounds > 10, "only {rounds} moments were tried");
+    };
+    catch_unwind(AssertUnwindSafe(sweep)).is_ok()
+}
+
+/// Without a promise, a vpool that stops forgets its locks, and takes a newer write before the transaction has reached it.
+#[test]
+fn vpools_of_one_engine_promise_each_other_their_parts() {
+    assert!(survives([0, 1], 0, None) && survives([0, 1], 1, None));
+    assert!(!survives([0, 1], 1, Some(Bug::UnpromisedSibling)), "nobody notices the canary");
+}
+
+/// A participant asks the target that had the coordinator. "No such transaction" would have it abort what was committed.
+#[test]
+fn only_the_coordinator_says_that_a_transaction_has_ended() {
+    assert!(survives([0, 2], 0, None));
+    assert!(!survives([0, 2], 0, Some(Bug::FormerCoordinator)), "nobody notices the canary");
+}
+
+/// The commit reaches the target that had a participant. "Done" would have the coordinator forget its decision.
+#[test]
+fn only_the_participant_says_that_its_part_was_applied() {
+    assert!(survives([0, 2], 2, None));
+    assert!(!survives([0, 2], 2, Some(Bug::FormerParticipant)), "nobody notices the canary");
+}
+
+#[test]
+fn transfers_stay_whole_while_vpools_stop_at_random() {
+    for seed in 0..6 {
+        let (system, bank) = bank(seed, None);
+        let (stops, made) = (Rc::new(Cell::new(false)), Rc::new(Cell::new(0)));
+        for _ in 0..4 {
+            let (stops, made) = (stops.clone(), made.clone());
+            bank.begin(async move |bank| {
+                while !stops.get() {
+                    let mut left: Vec<u32> = (0..VPOOLS).collect();
+                    let draw = |bound: usize| (bank.env.rng().next_u64() % bound as u64) as usize;
+                    let ordinals: Vec<u32> =
+                        (0..2 + draw(3)).map(|_| left.remove(draw(left.len()))).collect();
+                    let is_made = bank.transfer(&ordinals).await.expect("an outcome");
+                    made.update(|made| made + u32::from(is_made));
+                }
+            });
+        }
+        for _ in 0..8 {
+            system.run(Duration::from_micros(300_000 + system.sim.choose(100_000)));
+            let one = system.sim.choose(VPOOLS.into()) as u32;
+            let stopped = [one, (one + 1) % VPOOLS];
+            let stopped = &stopped[..1 + system.sim.choose(2) as usize];
+            stopped.iter().for_each(|ordinal| bank.suspend(&system, *ordinal).expect("it stops"));
+            system.run(Duration::from_millis(system.sim.choose(3000)));
+            stopped.iter().for_each(|ordinal| bank.resume(&system, *ordinal));
+        }
+        stops.set(true);
+        bank.audit(&system);
+        assert!(made.get() > 20, "seed {seed}: only {} transfers", made.get());
+    }
+}
+
+/// Uses are stored only after a while. A file that was opened just before its vpool stops must stay in use.
+#[test]
+fn a_young_use_outlives_the_stop_of_its_vpool() {
+    let (system, bank) = bank(0, None);
+    bank.begin(async |bank| drop(bank.container.begin_use(account(1), 7).await.expect("used")));
+    bank.await_work(&system);
+    bank.suspend(&system, 1).expect("it stops");
+    bank.resume(&system, 1);
+    bank.begin(async |bank| {
+        let conditions = vec![Condition::Unused(0)];
+        let step = Step { at: account(1), dkey: b"", conditions, change: Change::Set(&[(b"gone", b"yes")]) };
+        let refused = bank.container.transact(&[step]).await;
+        assert!(
+            matches!(refused, Err(DsrError::Target { status, .. }) if status == Status::IN_USE.0),
+            "{refused:?}"
+        );
+    });
+    bank.audit(&system);
+}
+
+/// A participant refused its part because the container was being destroyed. The coordinator repeated the commit for ever, and the
+/// destruction waited for that.
+#[test]
+fn a_container_is_destroyed_beside_a_transaction_that_is_half_done() {
+    at_every_moment(|pause| {
+        let (system, bank) = bank(0, None);
+        bank.begin(async |bank| drop(bank.transfer(&[0, 2]).await));
+        system.run(pause * 3);
+        let is_in_time = bank.running.get() > 0;
+        bank.suspend(&system, 2).expect("it stops");
+        let quiesce = Order::Quiesce { pool: bank.map.pool(), container: bank.uuid };
+        let refusal = bank.order(&system, 2, quiesce).expect_err("nobody answers for the vpool");
+        assert_eq!(refusal.status, Status::TRY_AGAIN);
+        bank.resume(&system, 2);
+        system.do_task(async |_, service| {
+            let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
+            pool.container_destroy(name("box"), true).await.expect("destroyed");
+        });
+        is_in_time
+    });
+}
+
+/// The part of a transaction that sets an account.
+fn share_of(bank: &Bank, ordinal: u32, transaction: u128) -> TransactShare {
+    use daos_dsm::rpc::object::{Procedure, UpdateRecord, encode_part, encode_update, flags};
+    let mut parts = Vec::new();
+    encode_part(&mut parts, ordinal, Procedure::Update, |body| {
+        let records = [UpdateRecord::Value { key: BALANCE, value: &[0; 8] }];
+        encode_update(body, account(ordinal).object, EPOCH_NOW, flags::LAST_WINS, b"", &records, None);
+    });
+    TransactShare {
+        transaction: Uuid::from_u128(transaction),
+        pool: bank.map.pool(),
+        container: bank.uuid,
+        parts,
+    }
+}
+
+/// Promises were kept by xstream and transaction. So a second vpool said yes to the same transaction, and locked and stored nothing.
+#[test]
+fn vpools_of_one_xstream_have_their_own_promises_and_locks() {
+    let (system, first) = bank(0, None);
+    system.do_task(async move |_, service| {
+        let spec = PoolSpec { label: "other".parse().ok(), bytes: 256 << 20, ..PoolSpec::default() };
+        service.pool_create(&spec).await.expect("a pool");
+        let pool = service.pool_connect(name("other"), Capabilities::ALL).await.expect("connected");
+        let made = pool.container_create("box".parse().ok(), ContainerProperties::default(), None).await;
+        made.expect("a container");
+    });
+    let second = Bank::open(&system, "other");
+    let promise = |bank: &Bank, transaction| {
+        let order =
+            Order::Promise { share: share_of(bank, 1, transaction), leader: 0, if_held: IfHeld::Yield };
+        matches!(bank.order(&system, 1, order).expect("an answer"), Answer::Epoch(_))
+    };
+    assert!(promise(&first, 1) && !promise(&first, 2));
+    assert!(promise(&second, 1) && !promise(&second, 3), "the second vpool has locked the key for itself");
+    // The coordinator knows neither transaction.
+    [first, second].iter().for_each(|bank| bank.audit(&system));
+}
+
+/// A pool with one engine needs no promises. What has begun that way keeps its vpools together, also after the pool has grown.
+#[test]
+fn a_vpool_does_not_leave_a_transaction_without_promises() {
+    let system = System::new(0, ENGINES);
+    system.do_task(|_, service| make_on(service, vec![0]));
+    let bank = Bank::open(&system, "tank");
+    let stop = || bank.suspend(&system, 1).map_err(|refusal| refusal.status);
+    assert_eq!(stop(), Err(Status::INVALID));
+    let share = share_of(&bank, 1, 1);
+    let release = Order::Release { pool: share.pool, transaction: share.transaction };
+    bank.order(&system, 1, Order::Prepare(share)).expect("locked");
+    system.do_task(async |_, service| {
+        drop(service.pool_extend(name("tank"), Vec::new()).await.expect("grown"))
+    });
+    assert_eq!(stop(), Err(Status::TRY_AGAIN));
+    bank.order(&system, 1, release).expect("unlocked");
+    assert_eq!(stop(), Ok(()));
+}
+
+/// In virtual time. One after the other, five promises would take five times as long as one.
+#[test]
+fn participants_are_prepared_at_once() {
+    let (system, bank) = bank(0, None);
+    let time_of = |ordinals: &[u32]| {
+        let begun = system.sim.elapsed();
+        for _ in 0..40 {
+            bank.begin_transfer(ordinals);
+            bank.await_work(&system);
+        }
+        (system.sim.elapsed() - begun).as_secs_f64()
+    };
+    let (two, six) = (time_of(&[0, 2]), time_of(&[0, 1, 2, 3, 4, 5]));
+    println!("two vpools: {two:.3} s; six: {six:.3} s");
+    assert!(six < 1.6 * two, "two vpools: {two:.3} s; six: {six:.3} s");
+    bank.audit(&system);
+}
