@@ -255,7 +255,7 @@ pub enum Order {
     /// Tell how the page cache is used. The answer is [`Answer::Cache`].
     Cache,
     /// Close this vpool alone, and keep the handles of its pool open. Its engine's other vpools serve on.
-    /// [`Order::PoolOpen`], [`Order::MapVersion`] and [`Order::Recover`] bring it back.
+    /// [`Order::PoolOpen`] and [`Order::MapVersion`] bring it back.
     VpoolSuspend {
         /// The pool.
         pool: Uuid,

@@ -395,8 +395,8 @@ async fn age<E: Env>(
     };
     let mut is_whole = true;
     for range in &ranges {
-        // A stored decision has to find its epoch, too.
-        if transactions.phase() != Phase::Serving {
+        // The next opening of the vpool has other holds.
+        if transactions.phase() == Phase::Closed {
             return Ok(());
         }
         // A transaction that holds keys gets an epoch of this time or later, and has to find it.

@@ -6,7 +6,8 @@
 //! # Invariants
 //!
 //! * A vpool promises its part: it has the part on media before it says yes. When it opens it holds the same keys again, before it serves anybody.
-//! * Only a vpool that serves answers about a transaction. A target that does not have it refuses, and is asked again.
+//! * Only a vpool that serves answers about a transaction. A target refuses for one that is suspended or recovers.
+//!   For one that is lost it says that nothing is left to change.
 //! * It lets go when whoever leads says so, or knows nothing of the transaction any more: then that was never decided.
 //! * A part that was promised is made once. If the promise is gone, the part was made before. A question for the promise that comes late
 //!   does not bring it back.
@@ -316,10 +317,12 @@ impl<E: Env> Target<E> {
     }
 
     /// Forgives the failure of a change whose container is being destroyed. The destruction waits for the transaction's end.
-    fn unless_destroyed(&self, share: &TransactShare, changed: Result<(), Refusal>) -> Result<(), Refusal> {
-        changed.or_else(|refusal| {
-            if self.destroyed.borrow().contains(&share.container) { Ok(()) } else { Err(refusal) }
-        })
+    pub(super) fn unless_destroyed(
+        &self,
+        share: &TransactShare,
+        changed: Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        if self.destroyed.borrow().contains(&(share.pool, share.container)) { Ok(()) } else { changed }
     }
 
     /// Lets go of a part, as whoever leads says it.
@@ -341,7 +344,7 @@ impl<E: Env> Target<E> {
 
     async fn put_promise(&self, share: &TransactShare, value: Option<&[u8]>) -> Result<(), Refusal> {
         let vpool = self.vpool(share.pool)?;
-        let container = self.open_or_make(&vpool, share.container)?;
+        let container = self.open_or_make(&vpool, share)?;
         let put = || {
             let oldest = container.oldest_readable()?;
             let key = share.transaction.as_bytes();

@@ -192,8 +192,8 @@ pub struct Target<E: Env> {
     allowances: Allowances,
     counting: Counting,
     ledger: Rc<Ledger>,
-    /// Containers that were destroyed in this life of the engine: what comes late must not bring them back.
-    destroyed: RefCell<BTreeSet<Uuid>>,
+    /// Containers that were destroyed in this life of the engine, after their pools: what comes late must not bring them back.
+    destroyed: RefCell<BTreeSet<(Uuid, Uuid)>>,
     disk: DiskWatch,
 }
 
@@ -610,7 +610,7 @@ impl<E: Env> Target<E> {
         let (vpool, transactions) = (self.vpool(info.pool)?, self.transactions(info.pool)?);
         transactions.check_serving()?;
         // One of the same UUID may have been made since.
-        self.destroyed.borrow_mut().remove(&info.container);
+        self.destroyed.borrow_mut().remove(&(info.pool, info.container));
         let container = match vpool.container_open(info.container) {
             Err(Error::NotFound(_)) => {
                 let _ = vpool.container_create(info.container)?;

@@ -7,7 +7,7 @@ use daos_vos::{CacheUsage, Error};
 use daos_xstream::{Bug, Clock, CoreId, Env, Media, Spawn, Time, rpc::Status, timeout};
 use uuid::Uuid;
 
-use super::{LOST, Target, object::Role, pool_directory, transactions::Phase};
+use super::{LOST, Target, object::Role, pool_directory};
 use crate::{
     pool_map::{PoolMap, PoolMapChanges},
     rdb::is_reserved,
@@ -126,6 +126,10 @@ impl<E: Env> Target<E> {
                     self.maps_changed.notify_all();
                 }
                 self.set_map_version(pool, version, first);
+                // An engine has its vpools recover before it serves. One that has opened later needed only the map.
+                if self.serves.get() && self.vpool(pool).is_ok() {
+                    self.recover(pool).await?;
+                }
             }
             Order::Clock { ahead, until } => {
                 // It is leaving. Pools that it closes are not gone.
@@ -147,7 +151,7 @@ impl<E: Env> Target<E> {
             Order::EpochNow => return Ok(Answer::Epoch(self.epoch_now()?)),
             Order::Settle { pool, epoch } => self.settle(pool, epoch).await?,
             Order::Quiesce { pool, container } => {
-                self.destroyed.borrow_mut().insert(container);
+                self.destroyed.borrow_mut().insert((pool, container));
                 self.forget_uses(pool, container);
                 let text = "a transaction of the container does not end";
                 match self.await_decided(pool, self.epoch_now()?, (QUIESCE_MAX, text)).await {
@@ -192,6 +196,7 @@ impl<E: Env> Target<E> {
             }
             Order::Prepare(share) => {
                 let own = self.transactions(share.pool)?;
+                own.check_serving()?;
                 own.unpromised.borrow_mut().insert(share.transaction);
                 own.run(self.prepare(&own, &share, (Role::Follows, IfHeld::Wait))).await?;
                 return Ok(Answer::Epoch(self.epoch_now()?));
@@ -217,13 +222,7 @@ impl<E: Env> Target<E> {
                 self.transactions(share.pool)?.run(self.carry(&share, epoch)).await?
             }
             Order::Release { pool, transaction } => self.transactions(pool)?.release(transaction),
-            Order::Recover { pool } => {
-                let own = self.transactions(pool)?;
-                // Later the keys may hold newer changes.
-                if own.phase() == Phase::Recovering {
-                    own.run(self.recover(&own, pool)).await?;
-                }
-            }
+            Order::Recover { pool } => self.recover(pool).await?,
             Order::Discard { pool, container, cookie, range } => {
                 self.discard(pool, container, cookie, range).await?;
             }

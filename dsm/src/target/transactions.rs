@@ -5,7 +5,7 @@
 //! * All of it belongs to one opening of one vpool. The next opening makes it again from the stored promises and decisions.
 //! * Work that [runs](Transactions::run) for a vpool ends when the vpool closes, as a crash would end it. So it never touches
 //!   the next opening, and tells other vpools nothing that the stored state contradicts.
-//! * A vpool that has stored decisions serves nobody, and answers no other vpool, until it has carried out its own parts again.
+//! * A vpool that has stored decisions serves no client, and prepares nothing, until it has carried out its own parts again.
 
 use std::{
     cell::{Cell, RefCell},

@@ -134,7 +134,7 @@ impl Bank {
             map: Some(self.map.changes_since(0)),
             lost: Vec::new(),
         };
-        for order in [Order::PoolOpen { pool }, map, Order::Recover { pool }] {
+        for order in [Order::PoolOpen { pool }, map] {
             self.order(system, ordinal, order).expect("it comes back");
             // Others ask meanwhile.
             system.run(Duration::from_millis(system.sim.choose(300)));
@@ -254,26 +254,61 @@ fn a_young_use_outlives_the_stop_of_its_vpool() {
     bank.audit(&system);
 }
 
-/// A participant refused its part because the container was being destroyed. The coordinator repeated the commit for ever, and the
-/// destruction waited for that.
+/// A vpool refused its part because the container was being destroyed. The commit was repeated for ever, and the destruction waited for that.
 #[test]
 fn a_container_is_destroyed_beside_a_transaction_that_is_half_done() {
-    at_every_moment(|pause| {
-        let (system, bank) = bank(0, None);
-        bank.begin(async |bank| drop(bank.transfer(&[0, 2]).await));
-        system.run(pause * 3);
-        let is_in_time = bank.running.get() > 0;
-        bank.suspend(&system, 2).expect("it stops");
-        let quiesce = Order::Quiesce { pool: bank.map.pool(), container: bank.uuid };
-        let refusal = bank.order(&system, 2, quiesce).expect_err("nobody answers for the vpool");
-        assert_eq!(refusal.status, Status::TRY_AGAIN);
-        bank.resume(&system, 2);
-        system.do_task(async |_, service| {
-            let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
-            pool.container_destroy(name("box"), true).await.expect("destroyed");
+    for stopped in [0, 2] {
+        at_every_moment(|pause| {
+            let (system, bank) = bank(0, None);
+            bank.begin(async |bank| drop(bank.transfer(&[0, 2]).await));
+            system.run(pause * 3);
+            let is_in_time = bank.running.get() > 0;
+            bank.suspend(&system, stopped).expect("it stops");
+            let quiesce = Order::Quiesce { pool: bank.map.pool(), container: bank.uuid };
+            let refusal = bank.order(&system, stopped, quiesce).expect_err("nobody answers for the vpool");
+            assert_eq!(refusal.status, Status::TRY_AGAIN);
+            bank.resume(&system, stopped);
+            system.do_task(async |_, service| {
+                let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
+                pool.container_destroy(name("box"), true).await.expect("destroyed");
+            });
+            // The same went for the removal of a file whose last user has gone.
+            let carry = Order::Carry { share: share_of(&bank, stopped, 0), epoch: EPOCH_NOW };
+            bank.order(&system, stopped, carry).expect("nothing is left to change");
+            is_in_time
         });
+    }
+}
+
+/// Clients choose the UUIDs of containers. The destruction of one made transactions fail in its namesakes of other pools.
+#[test]
+fn the_destruction_of_a_container_leaves_other_pools_alone() {
+    let (system, bank) = bank(0, None);
+    let quiesce = Order::Quiesce { pool: Uuid::from_u128(9), container: bank.uuid };
+    bank.order(&system, 2, quiesce).expect("nothing is under way");
+    bank.begin_transfer(&[0, 2]);
+    bank.audit(&system);
+}
+
+/// The keys of a stored decision are not locked, so nobody may look at them before it is carried out.
+#[test]
+fn a_vpool_prepares_nothing_before_it_has_recovered() {
+    let ((system, bank), mut refusals) = (bank(0, None), 0);
+    at_every_moment(|pause| {
+        bank.begin_transfer(&[0, 2]);
+        system.run(pause);
+        let is_in_time = bank.running.get() > 0;
+        bank.suspend(&system, 0).expect("it stops");
+        let share = share_of(&bank, 0, 1);
+        let (pool, transaction) = (share.pool, share.transaction);
+        bank.order(&system, 0, Order::PoolOpen { pool }).expect("it opens");
+        refusals += u32::from(bank.order(&system, 0, Order::Prepare(share)).is_err());
+        bank.order(&system, 0, Order::Release { pool, transaction }).expect("unlocked");
+        bank.resume(&system, 0);
+        bank.audit(&system);
         is_in_time
     });
+    assert!(refusals > 0, "no moment has left a decision");
 }
 
 /// The part of a transaction that sets an account.

@@ -211,7 +211,12 @@ impl<E: Env> Target<E> {
         for uuid in vpool.containers()? {
             let container = vpool.container_open(uuid)?;
             self.renew_promises(&own, &container).await?;
-            has_decisions |= !own_values(&container, decisions()).await?.is_empty();
+            if let Some(oldest) = decided(&container).await?.iter().map(|(_, decision)| decision.epoch).min()
+            {
+                // Recovery has to find that epoch. Older history may go, so that it finds room, too.
+                own.holds.begin(uuid, (uuid, oldest));
+                has_decisions = true;
+            }
             if self.env.scheduler().should_yield() {
                 self.env.scheduler().yield_now().await;
             }
@@ -222,9 +227,17 @@ impl<E: Env> Target<E> {
         Ok(own)
     }
 
-    /// Finishes what a vpool had decided before it stopped. Then it serves.
-    pub(in crate::target) async fn recover(&self, own: &Rc<Transactions>, pool: Uuid) -> Result<(), Refusal> {
+    /// Finishes what a pool's vpool had decided before it stopped, unless that was done: the keys may hold newer changes by now.
+    pub(in crate::target) async fn recover(&self, pool: Uuid) -> Result<(), Refusal> {
+        let own = self.transactions(pool)?;
+        if own.phase() != Phase::Recovering {
+            return Ok(());
+        }
         self.check_mapped(pool)?;
+        self.one_at_a_time(pool, own.run(self.finish_decided(&own, pool))).await
+    }
+
+    async fn finish_decided(&self, own: &Rc<Transactions>, pool: Uuid) -> Result<(), Refusal> {
         let vpool = self.vpool(pool)?;
         for uuid in vpool.containers()? {
             let container = vpool.container_open(uuid)?;
@@ -232,6 +245,7 @@ impl<E: Env> Target<E> {
                 tracing::info!(%pool, container = %uuid, "finishing a transaction");
                 self.finish_again(own, pool, &container, place, decision).await?;
             }
+            own.holds.release(uuid);
             if self.env.scheduler().should_yield() {
                 self.env.scheduler().yield_now().await;
             }

@@ -394,7 +394,7 @@ impl<E: Env> Target<E> {
         let since = self.epoch_now()?;
         own.holds.begin(share.transaction, (share.container, since));
         let vpool = self.vpool(share.pool)?;
-        let container = vpool.paged(|| self.open_or_make(&vpool, share.container)).await?;
+        let container = vpool.paged(|| self.open_or_make(&vpool, share)).await?;
         self.see_empty(&container, &parts).await?;
         if role == Role::Alone {
             return Ok(Prepared::Since(since));
@@ -466,9 +466,10 @@ impl<E: Env> Target<E> {
     pub(in crate::target) fn open_or_make(
         &self,
         vpool: &Pool<E>,
-        container: Uuid,
+        share: &TransactShare,
     ) -> Result<Container<E>, Refusal> {
-        if self.destroyed.borrow().contains(&container) {
+        let TransactShare { pool, container, .. } = *share;
+        if self.destroyed.borrow().contains(&(pool, container)) {
             return Err(Refusal::new(Status::NOT_FOUND, "the container was destroyed"));
         }
         match vpool.container_open(container) {
@@ -510,8 +511,11 @@ impl<E: Env> Target<E> {
 
     /// Makes this target's part of a decided transaction. Returns when it is on media.
     pub(in crate::target) async fn carry(&self, share: &TransactShare, epoch: Epoch) -> Result<(), Refusal> {
-        let sealed = self.make_part(share, epoch).await?;
-        Ok(self.vpool(share.pool)?.persisted(sealed).await.map(drop)?)
+        let carried = async {
+            let sealed = self.make_part(share, epoch).await?;
+            Ok(self.vpool(share.pool)?.persisted(sealed).await.map(drop)?)
+        };
+        self.unless_destroyed(share, carried.await)
     }
 
     /// The same without the wait for media.
@@ -522,7 +526,7 @@ impl<E: Env> Target<E> {
     ) -> Result<Sealed, Refusal> {
         let parts = parse_parts(&share.parts)?;
         let vpool = self.vpool(share.pool)?;
-        let container = vpool.paged(|| self.open_or_make(&vpool, share.container)).await?;
+        let container = vpool.paged(|| self.open_or_make(&vpool, share)).await?;
         let stored = match self.store_long(&vpool, share.pool, &parts).await {
             // It was rehearsed without the block tier.
             Err(refusal) if matches!(refusal.status, Status::NO_SPACE | Status::TRY_AGAIN) => Vec::new(),
