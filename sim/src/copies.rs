@@ -44,8 +44,8 @@ impl Cluster {
         if !self.is_mended()? {
             return Ok(());
         }
-        if ranks.is_empty() && self.sim.choose(3) == 0 {
-            return self.damage_logs();
+        if self.sim.choose(2) == 0 && !self.damage_logs()? {
+            return Ok(());
         }
         if ranks.len() < usize::from(self.shared.plan.copies) {
             self.damage_one_disk();

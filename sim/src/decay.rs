@@ -53,8 +53,8 @@ impl Cluster {
         Ok(was_damaged)
     }
 
-    /// Sectors of the logs of one engine become unreadable, and it starts again: only then is a log read.
-    pub(crate) fn damage_logs(&self) -> Result<(), Stopped> {
+    /// Sectors of the logs of one engine become unreadable, and it starts again: only then is a log read. Returns whether all is repaired.
+    pub(crate) fn damage_logs(&self) -> Result<bool, Stopped> {
         let engine = self.sim.choose(self.engines.len() as u64) as usize;
         let disk = self.engines[engine].disk();
         self.crash(engine, Loss::Process);
@@ -69,7 +69,7 @@ impl Cluster {
         }
         self.start_engine();
         self.run_for(MENDED_WITHIN)?;
-        self.is_mended().map(drop)
+        self.is_mended()
     }
 
     /// A byte of a file of a pool has decayed.
