@@ -52,6 +52,30 @@ fn a_damaged_page_costs_only_what_lies_on_it() {
     assert!(!is_local(Some(Bug::BlankRenewal)), "canary: zeros get a valid checksum");
 }
 
+/// The scrubber only marked a resident page as dirty. In an idle pool no checkpoint followed, so a crash lost the page (seed 712).
+#[test]
+fn a_resident_page_that_has_decayed_is_written_at_once() {
+    let world = World::with_values(200);
+    let open = world.simulation.block_on(&world.node, async |env| {
+        let open = Open::again(&env, 16 * MIB).await.expect("it opens");
+        assert_eq!(open.unreadable(0..200).await, []);
+        open
+    });
+    let open = open.expect("the run ends");
+    world.damage_value(150);
+    world.run(async move |env| {
+        use daos_xstream::{Clock, Env};
+        let counters = ScrubCounters::default();
+        open.pool.scrub(FAST, &counters, |_| {}).await.expect("scrubbed");
+        assert_eq!(counters.renewed.get(), 1);
+        env.clock().sleep_until(env.clock().now() + std::time::Duration::from_secs(1)).await;
+    });
+    assert_eq!(
+        world.run(async |env| Open::again(&env, MIB).await.expect("it opens").unreadable(0..200).await),
+        []
+    );
+}
+
 #[test]
 fn a_damaged_checksum_is_proven_from_its_page() {
     let world = World::with_values(3000);

@@ -104,8 +104,11 @@ pub(super) async fn verify<E: Env>(
         let is_resident = || wal.residency.is_resident(page) || wal.env.planted(Bug::BlankRenewal);
         let recovered = if is_resident() { Ok(()) } else { home.recover(page, &table).await.map(drop) };
         match recovered {
-            // The next checkpoint writes it, here and to copies.
-            _ if is_resident() => wal.with_log(|log| log.dirty.mark(page * PAGE_BYTES, PAGE_BYTES)),
+            // A checkpoint writes it, here and to copies. Until then a crash would lose it.
+            _ if is_resident() => {
+                wal.with_log(|log| log.dirty.mark(page * PAGE_BYTES, PAGE_BYTES));
+                wal.checkpoint.raise();
+            }
             Ok(()) => {}
             Err(_) if is_free(&wal.heap.borrow(), page) => {
                 // Otherwise a replay would fail to load it once it is in use again.
