@@ -74,7 +74,7 @@ impl Transactions {
             Phase::Recovering => {
                 Err(Refusal::new(Status::TRY_AGAIN, "the vpool is finishing its transactions"))
             }
-            Phase::Closed => Err(closed()),
+            Phase::Closed => Err(Refusal::new(Status::TRY_AGAIN, "the vpool is being closed")),
         }
     }
 
@@ -87,7 +87,8 @@ impl Transactions {
         };
         // The first one is polled first, so the work takes no further step once the vpool is closed.
         match race(until_closed, Box::pin(work)).await {
-            Either::First(()) => Err(closed()),
+            // Unlike "try again", this status leaves open whether anything has changed.
+            Either::First(()) => Err(Refusal::new(Status::SHUTTING_DOWN, "the vpool was closed meanwhile")),
             Either::Second(done) => done,
         }
     }
@@ -97,8 +98,4 @@ impl Transactions {
         self.holds.release(transaction);
         self.unpromised.borrow_mut().remove(&transaction);
     }
-}
-
-fn closed() -> Refusal {
-    Refusal::new(Status::TRY_AGAIN, "the vpool was closed meanwhile")
 }

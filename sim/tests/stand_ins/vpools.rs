@@ -5,7 +5,7 @@ use daos_dsm::{
     rpc::target::{Answer, IfHeld, Order, TransactShare},
     service::Target,
 };
-use daos_dsr::client::Condition;
+use daos_dsr::client::{Condition, ContainerEpochs};
 use daos_xstream::{CoreId, Rng, Spawn, submit_to};
 
 use super::*;
@@ -33,17 +33,26 @@ fn account(ordinal: u32) -> ObjectAddress {
 }
 
 impl Bank {
+    /// Opens the accounts.
     fn open(system: &System, pool: &'static str) -> Self {
-        system.do_task(async move |env, service| {
-            let pool = service.pool_connect(name(pool), Capabilities::ALL).await.expect("connected");
-            let handle = pool.container_open(name("box"), OpenOptions::WRITE).await.expect("opened");
-            let (container, uuid, map) = (Container::new(&handle), handle.container(), pool.map());
-            for ordinal in 0..map.targets().len() as u32 {
-                container
+        let bank = Self::connect(system, pool);
+        bank.begin(async |bank| {
+            for ordinal in 0..bank.map.targets().len() as u32 {
+                bank.container
                     .update(account(ordinal), EPOCH_NOW, None, &[(BALANCE, &[0; 8])])
                     .await
                     .expect("written");
             }
+        });
+        bank.await_work(system);
+        bank
+    }
+
+    fn connect(system: &System, pool: &'static str) -> Self {
+        system.do_task(async move |env, service| {
+            let pool = service.pool_connect(name(pool), Capabilities::ALL).await.expect("connected");
+            let handle = pool.container_open(name("box"), OpenOptions::WRITE).await.expect("opened");
+            let (container, uuid, map) = (Container::new(&handle), handle.container(), pool.map());
             Self { env, container, uuid, map, expected: Rc::default(), running: Rc::default() }
         })
     }
@@ -385,4 +394,31 @@ fn participants_are_prepared_at_once() {
     println!("two vpools: {two:.3} s; six: {six:.3} s");
     assert!(six < 1.6 * two, "two vpools: {two:.3} s; six: {six:.3} s");
     bank.audit(&system);
+}
+
+/// A coordinator that closed after its decision said "try again", which means that nothing has changed. A client that then met another
+/// refusal built its append again, and the line was there twice (seed 855).
+#[test]
+fn a_transaction_whose_vpool_closes_is_in_doubt() {
+    let mut made_in_doubt = 0;
+    at_every_moment(|pause| {
+        let ((system, bank), outcome) = (bank(0, None), Rc::new(RefCell::new(None)));
+        let told = outcome.clone();
+        bank.begin(async move |bank| *told.borrow_mut() = Some(bank.transfer(&[0, 2]).await));
+        system.run(pause * 3);
+        let is_in_time = bank.running.get() > 0;
+        bank.suspend(&system, 0).expect("it stops");
+        let handle = Uuid::from_u128(bank.container.handle_number());
+        bank.order(&system, 0, Order::HandleRevoke { handle }).expect("revoked");
+        bank.resume(&system, 0);
+        bank.await_work(&system);
+        let reader = Bank::connect(&system, "tank");
+        let is_made = system.do_task(async move |_, _| reader.balance(2).await.expect("read") == 1);
+        if let (true, Some(Err(error))) = (is_made, outcome.take()) {
+            assert!(!error.nothing_changed(), "it was made, and the client has heard {error:?}");
+            made_in_doubt += 1;
+        }
+        is_in_time
+    });
+    assert!(made_in_doubt > 0, "no moment has left a decision");
 }

@@ -55,6 +55,15 @@ impl Round {
     }
 }
 
+/// A refusal that follows a decision must not say that nothing has changed.
+fn in_doubt(refusal: Refusal) -> Refusal {
+    match refusal.status {
+        status if !status.nothing_changed() => refusal,
+        status if status.retry_helps() => Refusal::new(Status::TIMED_OUT, refusal.message),
+        _ => Refusal::new(Status::MEDIA_FAILED, refusal.message),
+    }
+}
+
 impl<E: Env> Target<E> {
     /// Coordinates a transaction over several vpools, until its end or until this vpool closes.
     pub(super) async fn transact_across(
@@ -106,11 +115,10 @@ impl<E: Env> Target<E> {
             Ok(()) if round.own.1 == Role::Alone => self.transact_alone(handle, call, parts, responder).await,
             Ok(()) => match self.decide_and_do(handle, call, round.take_shares(), responder).await {
                 // The keys stay held, so that nobody sees it half done. The next opening of the vpool finishes it.
-                Err(Undone::Stuck(refusal)) if refusal.status == Status::TRY_AGAIN => return Err(refusal),
                 Err(Undone::Stuck(refusal)) => {
                     let transaction = round.transaction;
                     tracing::error!(%transaction, error = refusal.message, "a transaction is decided and cannot be done");
-                    return Err(refusal);
+                    return Err(in_doubt(refusal));
                 }
                 Err(Undone::Refused(refusal)) => Err(refusal),
                 Ok(()) => Ok(()),
