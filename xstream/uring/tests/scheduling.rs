@@ -55,40 +55,49 @@ fn a_dropped_timer_does_not_wake_anybody() {
     });
 }
 
+/// The scheduler shares out wall time, so a class also pays for the time that another process takes during its turn. It is then
+/// passed over until the others have caught up. Hence the test adds up time and not turns, and runs until the shares have evened out.
 #[test]
 fn busy_classes_share_the_core_by_weight() {
-    // Somebody else may have the CPU while one class has its turn, which then counts as its own.
-    let is_fair = (0..5).any(|_| {
-        let counts = turns_by_class();
-        let all = counts.iter().sum::<u64>() as f64;
-        let differs = |(class, count): (Class, &u64)| {
-            let fair = class.shares() as f64 / 1700.0;
-            (*count as f64 / all / fair - 1.0).abs()
+    const SHORTEST: Duration = Duration::from_millis(400);
+    const LONGEST: Duration = Duration::from_secs(60);
+    fn is_fair(times: &[Duration; 4]) -> bool {
+        let all = times.iter().sum::<Duration>();
+        let weights = Class::ALL.iter().map(|class| class.shares()).sum::<usize>() as f64;
+        let is_near = |class: &Class| {
+            let fair = class.shares() as f64 / weights;
+            (times[*class as usize].div_duration_f64(all) / fair - 1.0).abs() < 0.2
         };
-        eprintln!("turns by class: {counts:?}");
-        Class::ALL.into_iter().zip(&counts).all(|class| differs(class) < 0.35)
-    });
-    assert!(is_fair, "no class got what its weight says");
-}
+        all >= SHORTEST && Class::ALL.iter().all(is_near)
+    }
 
-fn turns_by_class() -> Vec<u64> {
-    alone(|env| async move {
-        let counts: Rc<[Cell<u64>; 4]> = Rc::default();
-        let end = env.clock().now() + Duration::from_millis(400);
+    let times = alone(|env| async move {
+        let times: Rc<RefCell<[Duration; 4]>> = Rc::default();
+        let start = env.clock().now();
+        let turn_ended = Rc::new(Cell::new(start));
+        let is_over = {
+            let times = times.clone();
+            move || is_fair(&times.borrow()) || times.borrow().iter().sum::<Duration>() > LONGEST
+        };
         for class in Class::ALL {
-            let (env_of_task, counts) = (env.clone(), counts.clone());
+            let (env_of_task, times, turn_ended, is_over) =
+                (env.clone(), times.clone(), turn_ended.clone(), is_over.clone());
             env.scheduler().spawn(class, "burner", async move {
-                while env_of_task.clock().now() < end {
+                while !is_over() {
                     let slice = env_of_task.clock().now();
                     while env_of_task.clock().now().since(slice) < Duration::from_micros(50) {}
-                    counts[class as usize].set(counts[class as usize].get() + 1);
+                    let now = env_of_task.clock().now();
+                    times.borrow_mut()[class as usize] += now.since(turn_ended.replace(now));
                     env_of_task.scheduler().yield_now().await;
                 }
             });
         }
-        sleep(&env, Duration::from_millis(420)).await;
-        counts.iter().map(Cell::get).collect::<Vec<_>>()
-    })
+        while !is_over() {
+            sleep(&env, Duration::from_millis(100)).await;
+        }
+        *times.borrow()
+    });
+    assert!(is_fair(&times), "time by class: {times:?}");
 }
 
 #[test]
