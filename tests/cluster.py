@@ -137,6 +137,10 @@ class Cluster(System):
         script = REPOSITORY / "scripts/cluster.sh"
         self.run(script, *command, "--dir", self.folder, env={**self.environment, **settings})
 
+    def status(self) -> str:
+        """One line for each engine, with its process."""
+        return self.run(REPOSITORY / "scripts/cluster.sh", "status", "--dir", self.folder).stdout
+
     def wait_for_copies(self, pool: str, may_fail: int = 1) -> None:
         """Waits until `pool` would survive the loss of `may_fail` engines."""
         wait_until("all copies are in sync", lambda: self.json("dmg", "pool", "query", pool)["copies"]["may_fail"] >= may_fail)

@@ -13,8 +13,10 @@ use daos_dsm::{
             PropertiesSet, StorageReply,
         },
         members::{Event as SystemEvent, Members, Rebuild},
+        properties::{SystemProperties, SystemProperty},
         sizes::{PoolSize, TargetCache, Tiers},
         users::UserEntry,
+        vpools::VpoolEntry,
     },
 };
 use daos_dsp::{Attributes, FormatOptions, Fs};
@@ -197,6 +199,26 @@ impl<E: Env> Client<E> {
     /// Budget, resident bytes and misses of each target's page cache, for administrators. Targets that do not answer are left out.
     pub async fn cache_query(&self) -> Result<Vec<TargetCache>, DaosError> {
         Ok(self.service.cache_query().await?)
+    }
+
+    /// The vpools of a pool and their replicas, by ordinal, for administrators.
+    pub async fn pool_vpools(&self, pool: &str) -> Result<Vec<VpoolEntry>, DaosError> {
+        Ok(self.service.pool_vpools(name(pool)?).await?)
+    }
+
+    /// Orders engines to stop, and returns when they have the order. Refused if data would become unavailable, unless forced.
+    pub async fn members_stop(&self, ranks: &[u32], force: bool) -> Result<(), DaosError> {
+        Ok(self.service.members_stop(ranks.to_vec(), force).await?)
+    }
+
+    /// The properties of the system, for administrators.
+    pub async fn system_properties(&self) -> Result<SystemProperties, DaosError> {
+        Ok(self.service.system_properties().await?)
+    }
+
+    /// Changes a property of the system, and returns all.
+    pub async fn system_set_property(&self, change: SystemProperty) -> Result<SystemProperties, DaosError> {
+        Ok(self.service.system_set_property(change).await?)
     }
 
     /// The engine's pools.

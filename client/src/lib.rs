@@ -66,8 +66,10 @@ pub use daos_dsm::{
             CopyEntry, Drain, Event as SystemEvent, MemberEntry, MemberState, Members, Rebuild, ReplicaState,
             Room,
         },
+        properties::{SystemProperties, SystemProperty},
         sizes::{PoolSize, TargetCache, Tiers},
         users::UserEntry,
+        vpools::{VpoolEntry, VpoolState},
     },
 };
 /// Files: the name space of a mounted container.

@@ -278,6 +278,13 @@ impl Node {
             let storage = config.stands_in.is_none().then_some(superblock.uuid);
             daos_parity::start(&endpoint, daos_parity::SiteConfig { rank, storage, copies: config.copies });
         }
+        if env.core() == CoreId(0) {
+            let (node, own) = (self.clone(), env.clone());
+            env.scheduler().spawn(Class::Service, "await an order to stop", async move {
+                daos_dsm::service::stop_ordered(&own).await;
+                node.0.shutdown.request();
+            });
+        }
         let started = services::start(env, &endpoint, config, &superblock, revocations, rank);
         match self.0.config.membership {
             None => started.await?,

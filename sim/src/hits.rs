@@ -63,11 +63,13 @@ pub enum Hit {
     RepairedElsewhere,
     /// Small extents moved from the heap to the block tier.
     Gathered,
+    /// A vpool was closed for a while, and its engine served on.
+    VpoolSuspended,
 }
 
 impl Hit {
     /// All of them, with their names.
-    pub const ALL: [(Self, &str); 29] = [
+    pub const ALL: [(Self, &str); 30] = [
         (Self::EngineWithoutPower, "engine without power"),
         (Self::EngineKilled, "engine killed"),
         (Self::CrashBetweenSlices, "engine crashed between slices"),
@@ -97,6 +99,7 @@ impl Hit {
         (Self::QuotaReached, "quota reached"),
         (Self::RepairedElsewhere, "repaired elsewhere"),
         (Self::Gathered, "extents gathered"),
+        (Self::VpoolSuspended, "vpool suspended"),
     ];
 }
 
@@ -122,7 +125,7 @@ impl Hits {
             Hit::DiskHung | Hit::StorageTakenOver | Hit::DiskLost | Hit::DisksLost => several,
             Hit::PoolGrown | Hit::PoolResized | Hit::EngineDrained | Hit::RebuildStopped => several,
             Hit::CellDamaged | Hit::CellsLost | Hit::RepairedElsewhere => several,
-            Hit::LogDamaged => several,
+            Hit::LogDamaged | Hit::VpoolSuspended => several,
             Hit::CrashWhileDestroying => !several,
             _ => true,
         };

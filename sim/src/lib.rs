@@ -34,6 +34,7 @@ mod quota;
 mod registers;
 mod run;
 pub mod scale;
+mod suspension;
 mod tree;
 mod violation;
 mod workload;

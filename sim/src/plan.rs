@@ -33,6 +33,8 @@ pub struct Plan {
     pub engines_at_first: usize,
     /// An administrator has storages move.
     pub is_administered: bool,
+    /// Vpools close for a while, and their engines serve on.
+    pub suspends: bool,
     /// So many of them have the metadata.
     pub replicas: usize,
     /// Clients that work.
@@ -151,6 +153,7 @@ impl Plan {
             replicas,
             engines_at_first,
             is_administered,
+            suspends: dice.below(3) == 0,
             pool_bytes,
             storage,
             copies,
@@ -182,6 +185,7 @@ impl Plan {
             engines: 1,
             engines_at_first: 1,
             is_administered: false,
+            suspends: false,
             replicas: 1,
             clients: 2 + dice.below(2) as usize,
             containers: 1 + dice.below(2) as usize,

@@ -143,6 +143,9 @@ fn drive(cluster: &Cluster, options: Options) -> Result<(), Stopped> {
         if cluster.shared.plan.is_administered {
             cluster.administer();
         }
+        if cluster.shared.plan.suspends {
+            cluster.suspend_vpool();
+        }
         let pause = Duration::from_micros(cluster.sim.choose(600_000));
         cluster.run_for(pause)?;
         if cluster.is_broken() || cluster.is_done() {

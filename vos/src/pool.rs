@@ -87,23 +87,25 @@ impl<E: Env> Clone for Pool<E> {
 impl<E: Env> Pool<E> {
     /// Makes a pool in `directory` of the world's media, and opens it. Durable on return.
     pub async fn create(env: &E, directory: &str, options: PoolOptions) -> Result<Self, Error> {
-        Self::create_in(env, directory, options, None).await
+        Self::create_in(env, directory, (options.uuid, options), None).await
     }
 
-    /// As [`create`](Self::create), and then as [`open_cached`](Self::open_cached).
+    /// As [`create`](Self::create), and then as [`open_cached`](Self::open_cached). Heap and log get the UUID `heap`, which
+    /// tells the vpools of one pool apart.
     pub async fn create_cached(
         env: &E,
         directory: &str,
+        heap: Uuid,
         options: PoolOptions,
         cache: &PageCache,
     ) -> Result<Self, Error> {
-        Self::create_in(env, directory, options, Some(cache)).await
+        Self::create_in(env, directory, (heap, options), Some(cache)).await
     }
 
     async fn create_in(
         env: &E,
         directory: &str,
-        options: PoolOptions,
+        (heap, options): (Uuid, PoolOptions),
         cache: Option<&PageCache>,
     ) -> Result<Self, Error> {
         let PoolOptions { uuid, media, heap_bytes, log_bytes, block_bytes } = options;
@@ -117,10 +119,14 @@ impl<E: Env> Pool<E> {
             };
             env.media().open(&blocks_file(directory), open).await.map_err(from_media)?;
         }
-        let store =
-            Store::create_in(env, directory, StoreOptions { uuid, media, heap_bytes, log_bytes }, cache)
-                .await
-                .map_err(from_store)?;
+        let store = Store::create_in(
+            env,
+            directory,
+            StoreOptions { uuid: heap, media, heap_bytes, log_bytes },
+            cache,
+        )
+        .await
+        .map_err(from_store)?;
         {
             let mut heap = store.heap_mut();
             let mut tx = heap.begin();
@@ -159,6 +165,11 @@ impl<E: Env> Pool<E> {
     pub async fn open_cached(env: &E, directory: &str, cache: &PageCache) -> Result<Self, Error> {
         let store = Store::open_in(env, directory, Some(cache)).await.map_err(from_store)?;
         Self::from_store(env, directory, store).await
+    }
+
+    /// The UUID of the heap in `directory`. Opens no pool, and writes nothing.
+    pub async fn read_heap_uuid(env: &E, directory: &str) -> Result<Uuid, Error> {
+        Store::read_uuid(env, directory).await.map_err(from_store)
     }
 
     /// Reads the pool in `directory` as opening it would find it, and writes nothing to media; for tools. What a crash

@@ -144,6 +144,12 @@ pub enum Bug {
     FormerCoordinator,
     /// A target that does not have a vpool answers for it that a part was applied.
     FormerParticipant,
+    /// A target that does not have a vpool answers for it that an order of the services was carried out.
+    AbsentVpool,
+    /// The files of a vpool name only its pool.
+    UnnamedVpool,
+    /// An engine is stopped although another one was just told to stop, and the two share a vpool.
+    ForgottenStop,
 }
 
 /// The world in which a service runs: real, or simulated.

@@ -18,11 +18,13 @@ use crate::{
         management,
         members::{
             Event, Events, EventsRequest, Members, MembersExclude, MembersRebuild, MembersReplace,
-            MembersRequest, Rebuild,
+            MembersRequest, MembersStop, Rebuild,
         },
         module, pool,
+        properties::{PropertiesRequest, SystemProperties, SystemProperty},
         sizes::{CacheList, CacheQuery, PoolResize, PoolSize, TargetCache, Tiers},
         users::{UserAdd, UserEntry, UserList, UserRevoke, Users},
+        vpools::{VpoolEntry, VpoolList, VpoolQuery},
     },
 };
 
@@ -114,6 +116,39 @@ impl<E: Env> Service<E> {
             }
             from = list.next;
         }
+    }
+
+    /// The vpools of a pool, by ordinal.
+    pub async fn pool_vpools(&self, pool: Name) -> Result<Vec<VpoolEntry>, DsmError> {
+        let mut vpools = Vec::new();
+        loop {
+            let request =
+                VpoolQuery { pool: pool.clone(), identity: self.identity(), skip: vpools.len() as u32 };
+            let list: VpoolList = self.call(module::MANAGEMENT, management::POOL_VPOOLS, &request).await?;
+            let is_last = !list.more || list.vpools.is_empty();
+            vpools.extend(list.vpools);
+            if is_last {
+                return Ok(vpools);
+            }
+        }
+    }
+
+    /// Orders engines to stop. Refused with `IN_USE` if data would become unavailable, unless forced.
+    pub async fn members_stop(&self, ranks: Vec<u32>, force: bool) -> Result<(), DsmError> {
+        let request = MembersStop { identity: self.identity(), ranks, force };
+        self.change(module::MANAGEMENT, management::MEMBERS_STOP, &request).await
+    }
+
+    /// The properties of the system.
+    pub async fn system_properties(&self) -> Result<SystemProperties, DsmError> {
+        let request = PropertiesRequest { identity: self.identity(), change: None };
+        self.call(module::MANAGEMENT, management::SYSTEM_PROPERTIES, &request).await
+    }
+
+    /// Changes a property of the system, and returns all.
+    pub async fn system_set_property(&self, change: SystemProperty) -> Result<SystemProperties, DsmError> {
+        let request = PropertiesRequest { identity: self.identity(), change: Some(change) };
+        self.change(module::MANAGEMENT, management::SYSTEM_PROPERTIES, &request).await
     }
 
     /// Destroys a pool with all it holds; refused while somebody is connected, unless forced.

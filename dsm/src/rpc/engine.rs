@@ -36,6 +36,8 @@ pub mod procedure {
     pub const COPY: u8 = 10;
     /// An engine asks who holds cells. It sends a [`HoldersAsked`](crate::rpc::cells::HoldersAsked).
     pub const HOLDERS: u8 = 11;
+    /// The leader orders an engine to stop. The body is the incarnation that is meant.
+    pub const STOP: u8 = 12;
 }
 
 /// Names an order among all that a target gets.
@@ -134,6 +136,8 @@ pub struct TurnAsked {
     pub rank: u32,
     /// Identity of its storage.
     pub storage: Uuid,
+    /// Its incarnation.
+    pub life: Uuid,
     /// The turn in which it stands in with a copy; `None`: it is the engine itself.
     pub stands_in: Option<u64>,
     /// Addresses of each of its targets; none while it still has pools open.

@@ -213,6 +213,17 @@ pub struct MembersExclude {
     pub is_out: bool,
 }
 
+/// MANAGEMENT / MEMBERS_STOP. The reply is empty, and comes when the engines have their order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MembersStop {
+    /// The caller.
+    pub identity: Identity,
+    /// The engines.
+    pub ranks: Vec<u32>,
+    /// Also if data becomes unavailable.
+    pub force: bool,
+}
+
 /// MANAGEMENT / MEMBERS_REPLACE. The reply is the number of pools that have lost something, as a `u32`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembersReplace {

@@ -16,11 +16,13 @@ mod kind;
 pub mod long;
 pub mod members;
 pub mod object;
+pub mod properties;
 pub mod repeat;
 pub mod sizes;
 pub mod target;
 pub mod transit;
 pub mod users;
+pub mod vpools;
 
 pub use daos_xstream::rpc::module;
 
@@ -64,6 +66,12 @@ pub mod management {
     pub const POOL_TIERS: u8 = 18;
     /// The page caches of the targets.
     pub const CACHE_QUERY: u8 = 19;
+    /// The vpools of a pool, and their replicas.
+    pub const POOL_VPOOLS: u8 = 20;
+    /// Stop some engines.
+    pub const MEMBERS_STOP: u8 = 21;
+    /// Read or change the properties of the system.
+    pub const SYSTEM_PROPERTIES: u8 = 22;
 }
 
 /// Procedures of [`module::POOL`].

@@ -15,7 +15,7 @@ use std::{
 use daos_xstream::{Bug, Clock, Env, Time, rpc::Status};
 use uuid::Uuid;
 
-use super::{System, copies::ENGINE_AWAITED, several::Links};
+use super::{System, several::Links};
 use crate::{
     client::new_uuid,
     engines::over_network,
@@ -85,6 +85,7 @@ impl<E: Env> System<E> {
     pub(super) fn list_cell_holders(&self) -> Result<(), Refusal> {
         let (now, engines, mut seen) =
             (self.env.clock().now(), self.engines.borrow(), self.cells.seen.borrow_mut());
+        let delay = self.repair_delays()?.own;
         let holder = |(&rank, &storage): (&u32, &Uuid)| {
             let join = engines.get(&rank).filter(|member| !member.stands_in).map(|member| &member.join);
             let targets = join.map(|join| join.targets.clone()).or_else(|| self.waiting(rank));
@@ -98,7 +99,7 @@ impl<E: Env> System<E> {
             *last = if targets.is_some() { now } else { *last };
             *fault_domain = join.map(|join| join.fault_domain.clone()).or(fault_domain.take());
             let wish = self.wishes.of(rank);
-            let is_given_up = targets.is_none() && (wish.is_unawaited || now.since(*last) >= ENGINE_AWAITED);
+            let is_given_up = targets.is_none() && (wish.is_unawaited || now.since(*last) >= delay);
             let targets = targets.iter().flatten().map(|addresses| over_network(addresses)).collect();
             Ok(CellHolder {
                 rank,
@@ -122,8 +123,8 @@ impl<E: Env> System<E> {
         state.map(|state| if *edition == self.cells.list.borrow().0 { state } else { state.in_doubt() })
     }
 
-    /// The pools that lose data with the cells of an engine. Refuses while one that serves has not counted its own.
-    pub(super) fn pools_needing(&self, holder: u32) -> Result<BTreeSet<Uuid>, Refusal> {
+    /// Refuses while an engine that serves has not counted its cells since the engines last changed.
+    pub(super) fn check_cells_counted(&self) -> Result<(), Refusal> {
         self.list_cell_holders()?;
         let (said, edition) = (self.cells.said.borrow(), self.cells.list.borrow().0);
         let has_counted =
@@ -133,6 +134,13 @@ impl<E: Env> System<E> {
         if self.engines.borrow().iter().any(|(rank, member)| member.is_in && is_awaited(rank)) {
             return Err(Refusal::new(Status::TRY_AGAIN, "the engines are counting their cells"));
         }
+        Ok(())
+    }
+
+    /// The pools that lose data with the cells of an engine. Refuses while one that serves has not counted its own.
+    pub(super) fn pools_needing(&self, holder: u32) -> Result<BTreeSet<Uuid>, Refusal> {
+        self.check_cells_counted()?;
+        let said = self.cells.said.borrow();
         let needed = said.values().flat_map(|said| &said.needed);
         Ok(needed.filter(|(rank, _)| *rank == holder).map(|(_, pool)| *pool).collect())
     }

@@ -16,6 +16,7 @@ use std::{
 };
 
 use daos_xstream::{Address, Bug, Clock, Env, Time, rpc::Status};
+use uuid::Uuid;
 
 use super::{
     Member, System,
@@ -32,15 +33,8 @@ use crate::{
 
 /// How long a storage that has taken over may need until it serves, before the other one is asked.
 pub(super) const START_MAX: Duration = Duration::from_secs(10);
-/// How long the holder of a copy may be away until another one gets it: who only starts again lacks little.
-const HOLDER_AWAITED: Duration = Duration::from_secs(15);
-/// The same of one that is back, and catches up.
-const CATCHING_UP_AWAITED: Duration = Duration::from_secs(60);
-
 /// How long a stand-in still serves once the engine has everything again: nobody is to wait for both changes in one call.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(2);
-/// How long an engine may be away that is served from its copy, until another copy is made in its place.
-pub(super) const ENGINE_AWAITED: Duration = Duration::from_secs(600);
 /// How long a storage that is leaving serves again, after its heir could not. Each attempt makes calls wait.
 const FALLBACK_COUNTS: Duration = Duration::from_secs(60);
 
@@ -51,8 +45,8 @@ type Targets = Vec<Vec<Address>>;
 #[derive(Default)]
 pub struct Copies {
     pub(super) known: RefCell<BTreeMap<u32, Storages>>,
-    /// Engines that are there while another one stands in for them: since when, and their targets.
-    pub(super) waiting: RefCell<BTreeMap<u32, (Time, Targets)>>,
+    /// Engines that are there while another one stands in for them: since when, their incarnations, and their targets.
+    pub(super) waiting: RefCell<BTreeMap<u32, (Time, Uuid, Targets)>>,
     /// When engines have started last.
     pub(super) starting: RefCell<BTreeMap<u32, Time>>,
     /// When a storage has taken over last.
@@ -242,9 +236,14 @@ impl<E: Env> System<E> {
 
     /// The targets of an engine for which another one stands in, if it is there.
     pub fn waiting(&self, rank: u32) -> Option<Targets> {
+        Some(self.waiting_process(rank)?.1)
+    }
+
+    /// The same, after its incarnation.
+    pub(super) fn waiting_process(&self, rank: u32) -> Option<(Uuid, Targets)> {
         let waiting = self.copies.waiting.borrow();
-        let (heard, targets) = waiting.get(&rank)?;
-        (self.env.clock().now().since(*heard) < LEASE).then(|| targets.clone())
+        let (heard, life, targets) = waiting.get(&rank)?;
+        (self.env.clock().now().since(*heard) < LEASE).then(|| (*life, targets.clone()))
     }
 
     /// An engine that is gone, and about to be served from another storage.
@@ -308,7 +307,8 @@ impl<E: Env> System<E> {
         let (rank, mut storages) = (asked.rank, self.copies.of(asked.rank));
         let others = self.register.engines()?.len().saturating_sub(1);
         storages.wanted = asked.wanted.min(u8::try_from(others).unwrap_or(u8::MAX));
-        let is_lost = self.is_engine_lost(asked, &storages);
+        let delays = self.repair_delays()?;
+        let is_lost = self.is_engine_lost(asked, &storages, delays.own);
         for index in (0..storages.others.len()).rev() {
             let before = storages.others[index];
             let state = asked.state_of(before.session);
@@ -326,7 +326,8 @@ impl<E: Env> System<E> {
             if !is_forsaken && state != Some(CopyState::Lost) && (is_whole || !before.can_serve()) {
                 continue;
             }
-            let patience = if self.waiting(engine).is_some() { CATCHING_UP_AWAITED } else { HOLDER_AWAITED };
+            let patience =
+                if self.waiting(engine).is_some() { delays.held_while_resyncing } else { delays.held };
             let moves_on = match before.place {
                 Place::Own => None,
                 // Who has only started again has forgotten the session, and lacks little.
@@ -372,7 +373,7 @@ impl<E: Env> System<E> {
     }
 
     /// Whether an engine may never serve again: it stays away, or copying to it fails again and again. It gets everything if it can. Until then somebody else has it.
-    fn is_engine_lost(&self, asked: &CopyAsked, storages: &Storages) -> bool {
+    fn is_engine_lost(&self, asked: &CopyAsked, storages: &Storages, delay: Duration) -> bool {
         let (rank, Copies { missed_owners, failed_owners, unfit, .. }) = (asked.rank, &self.copies);
         let own = storages.others.iter().find(|other| other.place == Place::Own);
         match own.map(|own| asked.state_of(own.session)) {
@@ -380,7 +381,7 @@ impl<E: Env> System<E> {
                 failed_owners.borrow_mut().remove(&rank);
                 unfit.borrow_mut().remove(&rank);
             }
-            Some(Some(CopyState::Lost)) if !self.is_awaited(rank, failed_owners, ENGINE_AWAITED) => {
+            Some(Some(CopyState::Lost)) if !self.is_awaited(rank, failed_owners, delay) => {
                 unfit.borrow_mut().extend((!self.env.planted(Bug::EndlessWait)).then_some(rank));
             }
             Some(_) => {}
@@ -389,7 +390,7 @@ impl<E: Env> System<E> {
         if !is_away {
             missed_owners.borrow_mut().remove(&rank);
         }
-        (is_away && !self.is_awaited(rank, missed_owners, ENGINE_AWAITED)) || unfit.borrow().contains(&rank)
+        (is_away && !self.is_awaited(rank, missed_owners, delay)) || unfit.borrow().contains(&rank)
     }
 
     /// Of the copies that an engine has, those that nobody needs: there are as many elsewhere as there shall be.

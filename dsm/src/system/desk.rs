@@ -114,6 +114,9 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::POOL_RESIZE, "pool_resize"),
                 (procedures::POOL_TIERS, "pool_tiers"),
                 (procedures::CACHE_QUERY, "cache_query"),
+                (procedures::POOL_VPOOLS, "pool_vpools"),
+                (procedures::MEMBERS_STOP, "members_stop"),
+                (procedures::SYSTEM_PROPERTIES, "system_properties"),
             ],
             module::POOL => &[
                 (pool::CONNECT, "connect"),

@@ -39,7 +39,7 @@ impl<E: Env> System<E> {
         };
         let has_started = asked.stands_in.is_none() && !asked.targets.is_empty();
         if has_started && !is_its {
-            let waits = (self.env.clock().now(), asked.targets.clone());
+            let waits = (self.env.clock().now(), asked.life, asked.targets.clone());
             self.copies.waiting.borrow_mut().insert(rank, waits);
         }
         let has_heir = has_started && is_its && self.has_heir(rank, &storages);

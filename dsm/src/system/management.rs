@@ -29,10 +29,14 @@ use crate::{
             TargetSpace, page,
         },
         management,
-        members::{EventsRequest, MembersExclude, MembersRebuild, MembersReplace, MembersRequest},
+        members::{
+            EventsRequest, MembersExclude, MembersRebuild, MembersReplace, MembersRequest, MembersStop,
+        },
+        properties::PropertiesRequest,
         sizes::{CacheQuery, PoolResize, Tiers},
         target::Order,
         users::{UserAdd, UserList, UserRevoke},
+        vpools::VpoolQuery,
     },
 };
 
@@ -84,6 +88,21 @@ impl<E: Env> System<E> {
                 let request: CacheQuery = ask.body()?;
                 self.administrator(ask, request.identity)?;
                 answer(&self.caches(&request).await)
+            }
+            management::POOL_VPOOLS => {
+                let request: VpoolQuery = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.vpools(&request, ask.responder.body_bytes_max()).await?)
+            }
+            management::MEMBERS_STOP => {
+                let request: MembersStop = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.stop_engines(&request, ask.request()).await?)
+            }
+            management::SYSTEM_PROPERTIES => {
+                let request: PropertiesRequest = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.properties(request.change, ask.request())?)
             }
             management::CONTAINER_SET_OWNER => {
                 let request: ContainerSetOwner = ask.body()?;

@@ -185,7 +185,7 @@ impl<E: Env> System<E> {
     }
 
     /// What an engine has of the metadata. Those with a replica have the lowest ranks.
-    fn replica_of(&self, rank: u32) -> ReplicaState {
+    pub(super) fn replica_of(&self, rank: u32) -> ReplicaState {
         let Some(session) = &self.session else { return ReplicaState::Votes };
         let count = u64::from(self.replica_count());
         let is_there = |replica: &u64| (replica - 1) % count == u64::from(rank);

@@ -44,18 +44,22 @@ mod holders;
 mod joining;
 mod management;
 mod members;
+mod properties;
 mod register;
 mod resize;
 mod several;
 mod shares;
+mod stopping;
 mod storages;
 mod turns;
 mod users;
+mod vpools;
 mod wishes;
 
 pub use cells::ask_for_holders;
 pub use members::SystemUsage;
 pub use several::{enrol, take_over};
+pub use stopping::stop_ordered;
 
 use desk::Desk;
 use members::Chronicle;
@@ -78,6 +82,7 @@ struct System<E: Env> {
     copies: copies::Copies,
     wishes: wishes::Wishes,
     cells: cells::Cells,
+    stopping: stopping::Stopping,
     /// Which version of a pool's map an engine has taken last, and in which life.
     maps_told: RefCell<BTreeMap<(Uuid, u32), MapTold>>,
     /// Pools that grow, and the bytes that their new targets take, by rank.
@@ -124,7 +129,8 @@ impl<E: Env> Deref for System<E> {
 pub async fn start<E: Env>(env: &E, endpoint: &Endpoint<E>, config: ServiceConfig) -> Result<(), Refusal> {
     let several = config.system.as_ref().map(|system| several::Links::open(endpoint, &config, system));
     let ask = several.as_ref().map_or_else(|| to_services(env), several::Links::to_leader);
-    let target = Target::start(env, config.media.clone(), config.memory_bytes, config.open_files, ask);
+    let target =
+        Target::start(env, config.rank, config.media.clone(), config.memory_bytes, config.open_files, ask);
     if let Some(links) = &several {
         target.set_links(links.engines());
     }

@@ -73,6 +73,9 @@ struct Entry {
 /// Key of the number of replicas that the system was made with.
 const REPLICAS: &[u8] = b"replicas";
 
+/// Key of the repair delay in seconds, if one was set.
+const REPAIR_DELAY: &[u8] = b"property repair_delay";
+
 /// A replica of the metadata that has taken the place of a lost one.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Successor {
@@ -403,6 +406,23 @@ impl<E: Env> Register<E> {
             true => Ok(()),
             false => self.note_of_rank(OFFER, rank, &bytes),
         }
+    }
+
+    /// The repair delay in seconds, if one was set.
+    pub fn repair_delay(&self) -> Result<Option<u64>, Refusal> {
+        let Self::Records(session, _) = self else { return Ok(None) };
+        session.get(Uuid::nil(), Table::Main, REPAIR_DELAY)?.map(|bytes| decode(&bytes)).transpose()
+    }
+
+    /// Sets or removes it. The session settles it.
+    pub fn note_repair_delay(&self, seconds: Option<u64>) -> Result<(), Refusal> {
+        let Self::Records(session, _) = self else { return Ok(()) };
+        let mut batch = Batch::default();
+        match seconds {
+            Some(seconds) => batch.put(Table::Main, REPAIR_DELAY.to_vec(), encode(&seconds)),
+            None => batch.remove(Table::Main, REPAIR_DELAY.to_vec()),
+        }
+        session.submit(Uuid::nil(), batch)
     }
 
     fn by_rank<T: DeserializeOwned>(&self, kind: &[u8]) -> Result<BTreeMap<u32, T>, Refusal> {

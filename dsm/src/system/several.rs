@@ -28,7 +28,13 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::{
-    Register, System, alone::describe, cells::Cells, copies::Copies, desk::Desk, turns::DRAINED,
+    Register, System,
+    alone::describe,
+    cells::Cells,
+    copies::Copies,
+    desk::Desk,
+    stopping::{self, Stopping},
+    turns::DRAINED,
     wishes::Wishes,
 };
 use crate::{
@@ -455,6 +461,7 @@ impl<E: Env> System<E> {
             maps_told: RefCell::default(),
             growing: RefCell::default(),
             cells: Cells::default(),
+            stopping: Stopping::default(),
             unsettled_until: Cell::default(),
         });
         system.register.check_replicas(system.replica_count())?;
@@ -541,6 +548,7 @@ impl<E: Env> Service<E> for Incoming<E> {
             (procedure::TURN, "turn"),
             (procedure::COPY, "copy"),
             (procedure::HOLDERS, "holders"),
+            (procedure::STOP, "stop"),
         ]
     }
 
@@ -602,6 +610,13 @@ impl<E: Env> Links<E> {
             procedure::SUCCEED => {
                 let system = leader()?;
                 Ok(bytes(system.register.succeed(&decode(body)?, system.replica_count()).await?))
+            }
+            procedure::STOP => {
+                if decode::<Uuid>(body)? != Target::of(&self.env).await.life() {
+                    return Err(Refusal::new(Status::STALE_HANDLE, "the engine has started again since"));
+                }
+                stopping::take_order(&self.env);
+                Ok(bytes(()))
             }
             procedure::TIME => {
                 let epoch_us = Target::of(&self.env).await.time_us();

@@ -35,7 +35,7 @@ impl<E: Env> Links<E> {
         // Nobody else may write to its files yet.
         let is_ready = !self.had_turn.get();
         let targets = if is_ready { join.targets.clone() } else { Vec::new() };
-        let asked = TurnAsked { rank: join.rank, storage: join.storage, stands_in, targets };
+        let asked = TurnAsked { rank: join.rank, storage: join.storage, life: join.life, stands_in, targets };
         let turn = match self.system() {
             Some(system) => system.turn(&asked).await?,
             None => self.engines().ask_leader::<_, Turn>(procedure::TURN, &asked).await?,

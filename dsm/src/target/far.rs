@@ -126,9 +126,7 @@ impl<E: Env> Target<E> {
 
     /// A target as the map of a pool has it.
     fn mapped(&self, pool: Uuid, ordinal: u32) -> Result<PoolTarget, Refusal> {
-        let pools = self.pools.borrow();
-        let map = pools.get(&pool).and_then(|pool| pool.map.borrow().clone());
-        let target = map.as_ref().and_then(|map| map.targets().get(ordinal as usize)).cloned();
+        let target = self.map(pool).and_then(|map| map.targets().get(ordinal as usize).cloned());
         target.ok_or_else(|| Refusal::new(Status::BAD_TARGET, "a part is for a target that is not there"))
     }
 

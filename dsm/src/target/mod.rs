@@ -28,7 +28,7 @@ use uuid::Uuid;
 
 use crate::{
     engines::Engines,
-    pool_map::PoolMap,
+    pool_map::{PoolMap, TargetId},
     rdb::is_reserved,
     refusal::{Refusal, reserved},
     rpc::target::{Advice, HandleInfo, Question, Space},
@@ -42,6 +42,7 @@ mod epoch_clock;
 mod far;
 mod handle;
 mod holds;
+mod identity;
 mod ledger;
 mod mending;
 mod notes;
@@ -156,6 +157,7 @@ pub struct TargetUsage {
 /// The target of one xstream.
 pub struct Target<E: Env> {
     env: E,
+    id: TargetId,
     media: MediaKind,
     /// Holds the resident pages of all vpools.
     cache: PageCache,
@@ -206,6 +208,7 @@ impl<E: Env> Target<E> {
     /// Makes the target of `env`'s xstream and leaves it in its locals. Its vpools share `memory_bytes` of memory.
     pub fn start(
         env: &E,
+        rank: u32,
         media: MediaKind,
         memory_bytes: u64,
         open_files: OpenFileLimits,
@@ -213,6 +216,7 @@ impl<E: Env> Target<E> {
     ) -> Rc<Self> {
         let target = Rc::new(Self {
             env: env.clone(),
+            id: TargetId { rank, index: env.core().0 },
             media,
             cache: PageCache::new(memory_bytes.max(PageCache::BYTES_MIN)),
             ask,
@@ -387,7 +391,9 @@ impl<E: Env> Target<E> {
             return Ok(());
         }
         let open = async {
-            let vpool = Pool::open_cached(&self.env, &self.directory(uuid), &self.cache).await?;
+            let directory = self.directory(uuid);
+            identity::check(uuid, self.id, &directory, Pool::read_heap_uuid(&self.env, &directory).await?)?;
+            let vpool = Pool::open_cached(&self.env, &directory, &self.cache).await?;
             let users = Users::load(&vpool, &self.ledger).await?;
             let transactions = self.load_transactions(&vpool).await?;
             self.keep(uuid, vpool, users, transactions)
@@ -524,6 +530,11 @@ impl<E: Env> Target<E> {
     pub fn vpool(&self, pool: Uuid) -> Result<Pool<E>, Refusal> {
         let found = self.pools.borrow().get(&pool).map(|pool| pool.vpool.clone());
         found.ok_or_else(|| self.absence(pool))
+    }
+
+    /// The map of a pool, in a system of several engines, once the vpool is open and the services have sent it.
+    pub fn map(&self, pool: Uuid) -> Option<Rc<PoolMap>> {
+        self.pools.borrow().get(&pool)?.map.borrow().clone()
     }
 
     /// Why the target has no vpool of a pool.

@@ -33,6 +33,12 @@ impl<E: Env> Target<E> {
             }
             answer => answer,
         };
+        if self.env.planted(Bug::AbsentVpool)
+            && let Order::Discard { pool, .. } | Order::Settle { pool, .. } = &order
+            && self.suspended.borrow().contains(pool)
+        {
+            return Ok(Answer::Done);
+        }
         self.obeyed.once(number, order, work).await
     }
 
@@ -116,8 +122,7 @@ impl<E: Env> Target<E> {
             Order::MapVersion { pool, version, first, map, lost } => {
                 if let Some(changes) = map {
                     let pools = self.pools.borrow();
-                    let closed = || Refusal::new(Status::NOT_FOUND, "the pool is not open here");
-                    let pool = pools.get(&pool).ok_or_else(closed)?;
+                    let pool = pools.get(&pool).ok_or_else(|| self.absence(pool))?;
                     // What is lost stays so: the longer list is the newer one.
                     if lost.len() > pool.lost.borrow().len() {
                         *pool.lost.borrow_mut() = lost;

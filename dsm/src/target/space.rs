@@ -6,10 +6,10 @@
 //! * The reported sizes of the two tiers add up to the share without its log, and so do used and free bytes.
 
 use daos_vos::{Pool, PoolOptions, Usage};
-use daos_xstream::Env;
+use daos_xstream::{Bug, Env};
 use uuid::Uuid;
 
-use super::{Target, Transactions, Users, accounts};
+use super::{Target, Transactions, Users, accounts, identity::heap_uuid};
 use crate::{
     refusal::Refusal,
     rpc::target::{Share, Space},
@@ -84,7 +84,8 @@ impl<E: Env> Target<E> {
     async fn new_vpool(&self, uuid: Uuid, share: Share) -> Result<Pool<E>, Refusal> {
         let Share { heap_bytes, log_bytes, block_bytes } = share;
         let options = PoolOptions { uuid, media: self.media.clone(), heap_bytes, log_bytes, block_bytes };
-        Ok(Pool::create_cached(&self.env, &self.directory(uuid), options, &self.cache).await?)
+        let heap = if self.env.planted(Bug::UnnamedVpool) { uuid } else { heap_uuid(uuid, self.id) };
+        Ok(Pool::create_cached(&self.env, &self.directory(uuid), heap, options, &self.cache).await?)
     }
 
     /// Makes a share one space of at least `bytes`, its log included. Durable on return.

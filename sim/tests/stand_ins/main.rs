@@ -7,6 +7,7 @@ mod parity;
 mod racks;
 mod repairs;
 mod resize;
+mod restarts;
 mod returns;
 mod schedules;
 mod space;

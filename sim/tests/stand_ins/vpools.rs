@@ -1,11 +1,13 @@
 //! One vpool stops and comes back, while the others of its engine serve on.
 
 use daos_dsm::{
+    client::ContainerHandle,
     pool_map::PoolMap,
     rpc::target::{Answer, IfHeld, Order, TransactShare},
     service::Target,
 };
 use daos_dsr::client::{Condition, ContainerEpochs};
+use daos_types::Epoch;
 use daos_xstream::{CoreId, Rng, Spawn, submit_to};
 
 use super::*;
@@ -19,6 +21,7 @@ const AWAY: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 struct Bank {
     env: SimEnv,
+    handle: ContainerHandle<SimEnv>,
     container: Container<SimEnv>,
     uuid: Uuid,
     map: Rc<PoolMap>,
@@ -53,7 +56,7 @@ impl Bank {
             let pool = service.pool_connect(name(pool), Capabilities::ALL).await.expect("connected");
             let handle = pool.container_open(name("box"), OpenOptions::WRITE).await.expect("opened");
             let (container, uuid, map) = (Container::new(&handle), handle.container(), pool.map());
-            Self { env, container, uuid, map, expected: Rc::default(), running: Rc::default() }
+            Self { env, handle, container, uuid, map, expected: Rc::default(), running: Rc::default() }
         })
     }
 
@@ -421,4 +424,110 @@ fn a_transaction_whose_vpool_closes_is_in_doubt() {
         is_in_time
     });
     assert!(made_in_doubt > 0, "no moment has left a decision");
+}
+
+/// A handle closes while a vpool is away. What it has not committed must go there too, and it must write nothing more.
+#[test]
+fn a_closed_handle_leaves_nothing_in_a_vpool_that_was_away() {
+    let is_discarded = |bug| {
+        let (system, bank) = bank(0, bug);
+        let (env, pool, handle, epoch) = system.do_task(async |env, service| {
+            let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
+            let made =
+                pool.container_create("epochs".parse().ok(), ContainerProperties::transactional(), None);
+            made.await.expect("a container");
+            let handle = pool.container_open(name("epochs"), OpenOptions::WRITE).await.expect("opened");
+            let epoch = handle.hold(Epoch::ZERO).await.map(|_| handle.held()).expect("held");
+            Container::new(&handle)
+                .update(account(1), epoch, None, &[(BALANCE, b"1")])
+                .await
+                .expect("written");
+            (env, pool, handle, epoch)
+        });
+        bank.suspend(&system, 1).expect("it stops");
+        let outcome = Rc::new(Cell::new(None));
+        let told = outcome.clone();
+        env.scheduler().spawn(daos_xstream::Class::Foreground, "close", async move {
+            let closed = Container::new(&handle);
+            handle.close().await.expect("closed");
+            let late = closed.update(account(1), epoch, None, &[(b"late", b"1")]).await;
+            assert!(late.is_err_and(|error| error.nothing_changed()), "a closed handle has written");
+            let next = pool.container_open(name("epochs"), OpenOptions::WRITE).await.expect("opened");
+            next.hold(epoch).await.expect("held");
+            let epoch = next.held();
+            next.flush(epoch).await.expect("flushed");
+            next.commit(epoch).await.expect("committed");
+            let found = Container::new(&next).fetch(account(1), epoch, None, &[BALANCE]).await;
+            told.set(Some(found.expect("read").remove(0).value().is_none()));
+        });
+        system.run(AWAY);
+        bank.resume(&system, 1);
+        system.sim.run_until(Duration::from_secs(30), || outcome.get().is_some()).expect("the calls end");
+        outcome.get() == Some(true)
+    };
+    assert!(is_discarded(None));
+    assert!(!is_discarded(Some(Bug::AbsentVpool)), "nobody notices the canary");
+}
+
+/// Only the vpool itself knows whether it has decided a transaction that is not done everywhere.
+#[test]
+fn a_snapshot_waits_for_a_vpool_that_is_away() {
+    let waits = |bug| {
+        let (system, bank) = bank(0, bug);
+        bank.suspend(&system, 0).expect("it stops");
+        bank.begin(async |bank| bank.handle.snapshot_create(EPOCH_NOW).await.map(drop).expect("taken"));
+        system.run(AWAY);
+        let waits = bank.running.get() > 0;
+        bank.resume(&system, 0);
+        bank.audit(&system);
+        waits
+    };
+    assert!(waits(None));
+    assert!(!waits(Some(Bug::AbsentVpool)), "nobody notices the canary");
+}
+
+/// All engines lose their power. Before they start, the folders of engine 1's two vpools change places.
+fn swap_folders(system: &System, bank: &Bank) {
+    system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
+    system.engines.iter().for_each(Node::restart);
+    let folder = format!("pools/{}", bank.map.pool());
+    let swap = async move |env: SimEnv| {
+        for file in env.media().list(&format!("{folder}/0")).await.expect("listed") {
+            for (from, to) in [("0", "2"), ("1", "0"), ("2", "1")] {
+                let [from, to] = [from, to].map(|target| format!("{folder}/{target}/{file}"));
+                env.media().rename(&from, &to).await.expect("moved");
+            }
+        }
+    };
+    system.sim.block_on(&system.engines[1], swap).expect("it ends");
+    (0..ENGINES).for_each(|rank| system.machines.start(rank));
+    system.run(Duration::from_secs(20));
+}
+
+/// Both folders had the UUID of their pool. So each opened as the other, and its replica was resynced from it.
+#[test]
+fn a_vpool_in_the_folder_of_another_is_replaced_from_its_replica() {
+    let survives = |bug| {
+        let (system, bank) = bank(0, bug);
+        bank.begin_transfer(&[2, 3]);
+        bank.await_work(&system);
+        swap_folders(&system, &bank);
+        assert!(system.machines.stand_ins().is_empty(), "the engine serves again");
+        catch_unwind(AssertUnwindSafe(|| bank.audit(&system))).is_ok()
+    };
+    assert!(survives(None));
+    assert!(!survives(Some(Bug::UnnamedVpool)), "nobody notices the canary");
+}
+
+#[test]
+fn without_replicas_a_misplaced_vpool_waits_until_it_is_moved_back() {
+    let system = System::with_copies(0, ENGINES, 0);
+    system.do_task(|_, service| make(service));
+    let bank = Bank::open(&system, "tank");
+    bank.begin_transfer(&[2, 3]);
+    bank.await_work(&system);
+    swap_folders(&system, &bank);
+    assert_ne!(system.members()[1].state, MemberState::Joined);
+    swap_folders(&system, &bank);
+    bank.audit(&system);
 }

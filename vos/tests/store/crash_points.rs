@@ -192,9 +192,15 @@ fn one_run(seed: u64, steps: usize) -> u64 {
     let inner = world.clone();
     let run = Rc::new(RefCell::new(Run::default()));
     let pool = world.run(async move {
-        let pool = Pool::create_cached(&inner, "pool", options(3 << 20, 256 << 10), &least_budget())
-            .await
-            .expect("a pool");
+        let pool = Pool::create_cached(
+            &inner,
+            "pool",
+            uuid::Uuid::max(),
+            options(3 << 20, 256 << 10),
+            &least_budget(),
+        )
+        .await
+        .expect("a pool");
         let _ = pool.container_create(CONTAINER).expect("a container");
         let _ = pool.container_create(STORED).expect("a container");
         let _ = pool.flush().await.expect("a flush");

@@ -46,7 +46,9 @@ fn run(seed: u64, forces_misses: bool) -> (Vec<String>, u64) {
     let run = move |env: SimEnv| async move {
         let cache = PageCache::new(PageCache::BYTES_MIN);
         let pool =
-            Pool::create_cached(&env, "pool", wal(8 << 20, 1 << 20, 1 << 20), &cache).await.expect("a pool");
+            Pool::create_cached(&env, "pool", uuid::Uuid::max(), wal(8 << 20, 1 << 20, 1 << 20), &cache)
+                .await
+                .expect("a pool");
         let _ = pool.container_create(CONTAINER).expect("a container");
         let container = pool.container_open(CONTAINER).expect("the container");
         // A slice gets smaller with each miss, and how extents are merged may depend on where slices end.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 
-use daos::PoolSize;
+use daos::{PoolSize, SystemProperty};
 use daos_types::parse_size;
 
 use super::{init::Init, support::CollectLog};
@@ -91,8 +91,25 @@ pub enum SystemCommand {
     },
     /// Engines and their state.
     Query,
-    /// Stop the engines cleanly.
-    Stop,
+    /// Stop the engines cleanly: all of this machine, or those of --ranks.
+    ///
+    /// With --ranks it refuses if data would become unavailable, and returns when other engines serve that data.
+    #[command(after_help = "Example: dmg system stop --ranks 2")]
+    Stop(Stop),
+    /// Show the properties of the system.
+    GetProp,
+    /// Change a property of the system.
+    ///
+    /// repair_delay: how long an engine may be away before its replicas and cells are repaired on other engines. Raise it before planned work
+    /// on a machine. Data has less redundancy for that long. It holds at once, also for engines that are away already.
+    #[command(
+        after_help = "Examples:\n  dmg system set-prop repair_delay:2h\n  dmg system set-prop repair_delay:default"
+    )]
+    SetProp {
+        /// repair_delay, and a time from 10s to 30d or default.
+        #[arg(value_name = "NAME:VALUE", value_parser = super::properties::parse)]
+        property: SystemProperty,
+    },
     /// Which engine leads the services.
     LeaderQuery,
     /// Take engines out of service, until clear-exclude lets them in again.
@@ -120,6 +137,17 @@ pub enum SystemCommand {
     Events,
 }
 
+/// Engines that are to stop.
+#[derive(Debug, Args)]
+pub struct Stop {
+    /// Only the engines of these ranks, on any machine, as dmg system query lists them.
+    #[arg(long, short, value_name = "RANK,...", value_delimiter = ',')]
+    pub ranks: Vec<u32>,
+    /// Also if data becomes unavailable until they start again. Returns without waiting.
+    #[arg(long, requires = "ranks")]
+    pub force: bool,
+}
+
 /// Engines that are to have nothing.
 #[derive(Debug, Args)]
 pub struct Draining {
@@ -142,7 +170,7 @@ pub struct Moving {
 
 #[derive(Debug, Subcommand)]
 pub enum RebuildCommand {
-    /// Go on making copies. Engines that are away are copied elsewhere now, and not after ten minutes.
+    /// Go on making copies. Engines that are away are copied elsewhere now, and not after the repair delay.
     Start {
         /// Label or UUID of the pool.
         pool: String,
@@ -287,6 +315,9 @@ pub enum PoolCommand {
     Query {
         /// Label or UUID of the pool.
         pool: String,
+        /// Also each vpool (a target's share of the pool): its state, its size, and the engines that have its replicas.
+        #[arg(long)]
+        vpools: bool,
     },
     #[command(flatten)]
     Acl(AclCommand<PoolPath>),

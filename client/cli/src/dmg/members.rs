@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::{
     arguments::{Ranks, SystemCommand},
-    rebuild,
+    properties, rebuild, stop,
 };
 use crate::{
     moments::utc,
@@ -33,7 +33,9 @@ const SILENT: Duration = Duration::from_secs(2);
 pub async fn run(client: &Client, command: SystemCommand) -> Result<Answer, Failure> {
     match command {
         SystemCommand::Query => query(client).await,
-        SystemCommand::Stop => stop(client).await,
+        SystemCommand::Stop(engines) => stop::run(client, engines).await,
+        SystemCommand::GetProp => properties::run(client, None).await,
+        SystemCommand::SetProp { property } => properties::run(client, Some(property)).await,
         SystemCommand::LeaderQuery => {
             let Members { leader, replicas, .. } = client.members().await?;
             let text = match replicas {
@@ -179,24 +181,8 @@ fn listed(copies: &[CopyEntry]) -> String {
 }
 
 /// Asks every engine whose address the client has.
-async fn ask_all(client: &Client, what: Opcode, timeout: Duration) -> Vec<Result<Vec<u8>, DaosError>> {
+pub async fn ask_all(client: &Client, what: Opcode, timeout: Duration) -> Vec<Result<Vec<u8>, DaosError>> {
     join_all((0..client.engine_count()).map(|engine| client.system_call_to(engine, what, &[], timeout))).await
-}
-
-/// Stops every engine that answers.
-async fn stop(client: &Client) -> Result<Answer, Failure> {
-    let mut stopped = 0;
-    let mut last = None;
-    for answer in ask_all(client, system::STOP, TIMEOUT).await {
-        match answer {
-            Ok(_) => stopped += 1,
-            Err(error) => last = Some(error),
-        }
-    }
-    match last {
-        Some(error) if stopped == 0 => Err(error.into()),
-        _ => Ok(Answer::new(json!({ "engines": stopped }), "stopping")),
-    }
 }
 
 async fn exclude(client: &Client, ranks: &Ranks, is_out: bool) -> Result<Answer, Failure> {

@@ -4,11 +4,14 @@ mod arguments;
 mod check;
 mod init;
 mod members;
+mod properties;
 mod rebuild;
 mod reserve;
+mod stop;
 mod storage;
 mod support;
 mod users;
+mod vpools;
 
 use std::{process::ExitCode, time::Duration};
 
@@ -91,12 +94,17 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
             rebuild::reintegrate(client, &moving).await
         }
         Command::Pool(PoolCommand::List) => pools::list(client).await,
-        Command::Pool(PoolCommand::Query { pool }) => {
+        Command::Pool(PoolCommand::Query { pool, vpools }) => {
             let mut answer = pools::query(client, &pool).await?;
             let members = client.members().await.ok();
             if let Some((copies, text)) = members.and_then(|all| rebuild::safety(&all.members)) {
                 answer.response["copies"] = copies;
                 answer.text += &text;
+            }
+            if vpools {
+                let vpools = client.pool_vpools(&pool).await?;
+                answer.text += &vpools::rows(&vpools);
+                answer.response["vpools"] = json!(vpools);
             }
             Ok(answer)
         }

@@ -185,7 +185,7 @@ pub fn safety(members: &[MemberEntry]) -> Option<(Value, String)> {
     text.extend(members.iter().filter_map(work_of).map(|work| format!("  {work}\n")));
     let waits = |member: &MemberEntry| member.copies.iter().any(|copy| !copy.is_whole && !copy.is_there);
     if members.iter().any(waits) {
-        text += "start the engines that are away; others replace them after ten minutes, or after dmg pool rebuild start\n";
+        text += "start the engines that are away; others replace them after the repair delay (dmg system get-prop), or after dmg pool rebuild start\n";
     }
     let replicas = members.iter().filter(|member| member.replica == ReplicaState::Votes);
     // One that is drained may be switched off at any time.

@@ -44,7 +44,9 @@ impl Open {
     /// A new pool of one space.
     pub async fn create(env: &SimEnv, bytes: u64, budget: u64) -> Self {
         let cache = PageCache::new(budget);
-        let pool = Pool::create_cached(env, "pool", wal(MIB, 16 * MIB, MIB), &cache).await.expect("a pool");
+        let pool = Pool::create_cached(env, "pool", uuid::Uuid::max(), wal(MIB, 16 * MIB, MIB), &cache)
+            .await
+            .expect("a pool");
         pool.resize(bytes).await.expect("one space");
         let _ = pool.container_create(CONTAINER).expect("a container");
         Self { container: pool.container_open(CONTAINER).expect("the container"), cache, pool }

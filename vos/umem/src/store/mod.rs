@@ -143,6 +143,11 @@ impl<E: Env> Store<E> {
         Ok(Self(Rc::new(Handle { heap: wal.heap.clone(), uuid: Some(wal.uuid), wal: Some(wal) })))
     }
 
+    /// The UUID of the store in `directory`, without opening it.
+    pub async fn read_uuid(env: &E, directory: &str) -> Result<Uuid, StoreError> {
+        wal::read_uuid(env, directory).await
+    }
+
     /// The store in `directory` as opening it would find it, without writing to its files. Pages are read when they are used.
     /// Changes to it are changes in memory.
     pub async fn inspect(env: &E, directory: &str) -> Result<(Self, Inspection), StoreError> {

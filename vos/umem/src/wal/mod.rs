@@ -27,7 +27,7 @@ mod superblock;
 
 pub(crate) use buffer::LogBuffer;
 pub(crate) use pace::pause_for;
-pub(crate) use recovery::{create, inspect, open};
+pub(crate) use recovery::{create, inspect, open, read_uuid};
 pub use superblock::FORMAT_VERSION;
 pub(crate) use superblock::{KIND_PMEM, SuperBlock};
 

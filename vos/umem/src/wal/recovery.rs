@@ -345,6 +345,24 @@ pub(crate) async fn inspect<E: Env>(env: &E, directory: &str) -> Result<(Heap, I
     Ok((heap, Inspection::of(&image.super_block, media)))
 }
 
+/// The UUID of the heap in `directory`. Reads only its super-blocks, and writes nothing.
+pub(crate) async fn read_uuid<E: Env>(env: &E, directory: &str) -> Result<Uuid, StoreError> {
+    let path = heap_path(directory);
+    let file = env.media().open(&path, OpenOptions::default()).await?;
+    Ok(Uuid::from_bytes(read_super_block(&file, &path).await?.0.uuid))
+}
+
+/// The super-block that counts, and whether the other copy is damaged.
+async fn read_super_block(file: &impl MediaFile, path: &str) -> Result<(SuperBlock, bool), StoreError> {
+    if file.size() < 2 * BLOCK {
+        return Err(StoreError::NotFormatted(path.to_owned()));
+    }
+    let (copies, result) = file.read(0, IoBuffer::zeroed(2 * BLOCK as usize)).await;
+    result?;
+    let (first, second) = copies.as_slice().split_at(BLOCK as usize);
+    SuperBlock::choose(path, [first, second])
+}
+
 fn check_log_size<F: MediaFile>(log: &LogFile<F>, path: &str, wanted: u64) -> Result<(), StoreError> {
     if log.bytes() == wanted {
         return Ok(());
@@ -373,13 +391,7 @@ async fn open_image<E: Env>(
     let path = heap_path(directory);
     let series = Series::open(env, path.clone(), pending == Pending::GoesHome).await?;
     let (file, _) = series.locate(0);
-    if file.size() < 2 * BLOCK {
-        return Err(StoreError::NotFormatted(path));
-    }
-    let (copies, result) = file.read(0, IoBuffer::zeroed(2 * BLOCK as usize)).await;
-    result?;
-    let (first, second) = copies.as_slice().split_at(BLOCK as usize);
-    let (super_block, other_is_damaged) = SuperBlock::choose(&path, [first, second])?;
+    let (super_block, other_is_damaged) = read_super_block(&file, &path).await?;
     let geometry = Geometry::new(super_block.heap_bytes)?;
     let agrees = super_block.media_kind == KIND_WAL
         && super_block.heap_bytes == file.size()

@@ -1,0 +1,56 @@
+//! `dmg system get-prop` and `set-prop`.
+
+use daos::{Client, History, SystemProperty};
+
+use crate::output::{Answer, Failure, table};
+
+/// Parses `NAME:VALUE`, as people type it.
+pub fn parse(text: &str) -> Result<SystemProperty, String> {
+    let (name, value) = text.split_once([':', '=']).ok_or("write NAME:VALUE, such as repair_delay:30m")?;
+    if !name.trim().replace('-', "_").eq_ignore_ascii_case("repair_delay") {
+        return Err(format!("a system has no property {name:?}; there is repair_delay"));
+    }
+    let value = value.trim().to_ascii_lowercase();
+    match value.parse() {
+        _ if value == "default" => Ok(SystemProperty::RepairDelaySeconds(None)),
+        Ok(History::Seconds(seconds)) => Ok(SystemProperty::RepairDelaySeconds(Some(seconds))),
+        _ => Err("write a time from 10s to 30d, such as 30m or 2h, or default".to_owned()),
+    }
+}
+
+/// Makes a change, if there is one, and shows all properties.
+pub async fn run(client: &Client, change: Option<SystemProperty>) -> Result<Answer, Failure> {
+    let properties = match change {
+        Some(change) => client.system_set_property(change).await?,
+        None => client.system_properties().await?,
+    };
+    let delay = properties.repair_delay_seconds.map_or_else(
+        || {
+            "default (10m for an engine's own data and its cells, 15s for its replicas of other engines)"
+                .to_owned()
+        },
+        |seconds| History::Seconds(seconds).to_string(),
+    );
+    let rows = [vec!["Name".to_owned(), "Value".to_owned()], vec!["repair_delay".to_owned(), delay]];
+    Ok(Answer::new(properties, table(&rows)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_delay_is_read_as_people_type_it() {
+        for text in ["repair_delay:2h", "Repair-Delay=120M", " repair_delay : 7200s "] {
+            assert_eq!(parse(text), Ok(SystemProperty::RepairDelaySeconds(Some(7200))), "{text}");
+        }
+        assert_eq!(parse("repair_delay:Default"), Ok(SystemProperty::RepairDelaySeconds(None)));
+        for value in ["", "30", "0s", "none", "all", "-1h", "1.5h", "99999999999999999999d"] {
+            assert!(
+                parse(&format!("repair_delay:{value}")).is_err_and(|text| text.contains("30m")),
+                "{value}"
+            );
+        }
+        assert!(parse("delay:1h").is_err_and(|text| text.contains("repair_delay")));
+    }
+}

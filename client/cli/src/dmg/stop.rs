@@ -1,0 +1,108 @@
+//! `dmg system stop`: all engines, or some while the others serve on.
+
+use std::time::Duration;
+
+use daos::{Client, MemberEntry, MemberState};
+use daos_xstream::{
+    Clock, Env,
+    rpc::{Status, system},
+};
+use serde_json::json;
+
+use super::{arguments::Stop, members::ask_all};
+use crate::{
+    output::{Answer, Failure},
+    system::TIMEOUT,
+};
+
+/// Between two looks at the engines.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a stop and its failover may take.
+const FAILOVER_MAX: Duration = Duration::from_secs(60);
+
+pub async fn run(client: &Client, Stop { mut ranks, force }: Stop) -> Result<Answer, Failure> {
+    if ranks.is_empty() {
+        return stop_all(client).await;
+    }
+    ranks.sort_unstable();
+    ranks.dedup();
+    let before = client.members().await?.members;
+    client.members_stop(&ranks, force).await?;
+    // After a forced stop nobody may be left to ask.
+    if !force {
+        await_failover(client, &ranks, &before).await?;
+    }
+    let line = |rank: &u32| match before.iter().any(|member| member.rank == *rank && serves_itself(member)) {
+        true if force => format!("engine {rank} is stopping\n"),
+        true => format!("engine {rank} has stopped; start it on its machine\n"),
+        false => format!("engine {rank} served no data of its own; it stops if it is in the system\n"),
+    };
+    let text: String = ranks.iter().map(line).collect();
+    Ok(Answer::new(json!({ "engines": ranks.len(), "ranks": ranks }), text))
+}
+
+/// Stops every engine that answers.
+async fn stop_all(client: &Client) -> Result<Answer, Failure> {
+    let mut stopped = 0;
+    let mut last = None;
+    for answer in ask_all(client, system::STOP, TIMEOUT).await {
+        match answer {
+            Ok(_) => stopped += 1,
+            Err(error) => last = Some(error),
+        }
+    }
+    match last {
+        Some(error) if stopped == 0 => Err(error.into()),
+        _ => Ok(Answer::new(json!({ "engines": stopped }), "stopping")),
+    }
+}
+
+/// The engine whose process has the primaries of a rank.
+fn host(member: &MemberEntry) -> u32 {
+    match member.drain {
+        Some(daos::Drain::Done { to }) => to,
+        _ => member.copies.iter().find(|copy| copy.serves).map_or(member.rank, |copy| copy.holder),
+    }
+}
+
+fn serves_itself(member: &MemberEntry) -> bool {
+    member.state == MemberState::Joined && host(member) == member.rank
+}
+
+/// Waits until the stopped engines serve nothing, and others serve all that had a replica elsewhere.
+async fn await_failover(client: &Client, ranks: &[u32], before: &[MemberEntry]) -> Result<(), Failure> {
+    let has_heir = |member: &MemberEntry| {
+        let heirs = member.copies.iter().filter(|copy| copy.is_whole && copy.is_there);
+        heirs
+            .map(|copy| if copy.serves { member.rank } else { copy.holder })
+            .any(|heir| !ranks.contains(&heir))
+    };
+    let moved =
+        before.iter().filter(|member| member.state == MemberState::Joined && ranks.contains(&host(member)));
+    let clock = client.env().clock();
+    let end = clock.now() + FAILOVER_MAX;
+    for earlier in moved {
+        let is_done = |member: &MemberEntry| match member.state {
+            MemberState::Joined => !ranks.contains(&host(member)),
+            MemberState::Starting => false,
+            _ => !has_heir(earlier),
+        };
+        while !client
+            .members()
+            .await?
+            .members
+            .iter()
+            .any(|member| member.rank == earlier.rank && is_done(member))
+        {
+            if clock.now() > end {
+                let text = format!(
+                    "the data of engine {} has not failed over after a minute; see dmg system query",
+                    earlier.rank
+                );
+                return Err(Failure::new(Status::TIMED_OUT.0, text));
+            }
+            clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
+        }
+    }
+    Ok(())
+}

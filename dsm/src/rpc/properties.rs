@@ -1,0 +1,39 @@
+//! Bodies of the management procedure for the properties of a system.
+
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+use crate::access::Identity;
+
+/// MANAGEMENT / SYSTEM_PROPERTIES. The reply is the [`SystemProperties`] after the change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PropertiesRequest {
+    /// The caller.
+    pub identity: Identity,
+    /// What to change; `None` only reads.
+    pub change: Option<SystemProperty>,
+}
+
+/// A property of a system, with a new value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum SystemProperty {
+    /// See [`SystemProperties::repair_delay_seconds`].
+    RepairDelaySeconds(Option<u64>),
+}
+
+/// The properties of a system.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SystemProperties {
+    /// How long an engine may be away before its replicas and cells are repaired on other engines.
+    ///
+    /// `None` is the default: 15 seconds for its replicas of other engines' data, and 10 minutes for its own data and its cells.
+    pub repair_delay_seconds: Option<u64>,
+}
+
+impl SystemProperties {
+    /// The delays that can be set. A shorter one would start a repair at every restart of an engine.
+    pub const REPAIR_DELAY_SECONDS: RangeInclusive<u64> = 10..=30 * 86_400;
+}

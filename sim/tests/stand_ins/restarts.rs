@@ -1,0 +1,199 @@
+//! An administrator stops engines, sets the repair delay, and watches the vpools.
+
+use daos_dsm::{
+    client::DsmError,
+    rpc::{
+        properties::SystemProperty,
+        vpools::{VpoolEntry, VpoolState},
+    },
+    service::stop_ordered,
+};
+use daos_xstream::{CoreId, both, sync::Notify};
+
+use super::{parity::Coded, *};
+
+impl System {
+    /// Has this incarnation of an engine end when the leader orders it. Returns how many of its xstreams have ended.
+    fn obey_stop(&self, rank: usize) -> Rc<Cell<u32>> {
+        let (ordered, ended) = (Rc::new(Notify::new()), Rc::new(Cell::new(0)));
+        self.engines[rank].start(|env| {
+            let (ordered, ended) = (ordered.clone(), ended.clone());
+            async move {
+                match env.core() {
+                    CoreId(0) => stop_ordered(&env).await,
+                    _ => ordered.notified().await,
+                }
+                ordered.notify_all();
+                // Pools whose replicas have taken over cannot be written any more.
+                let _ = daos_sim_engine::stop(env).await;
+                ended.update(|count| count + 1);
+            }
+        });
+        ended
+    }
+
+    fn order_stop(&self, ranks: &[usize], force: bool) -> Result<(), DsmError> {
+        let ranks = ranks.iter().map(|rank| *rank as u32).collect();
+        self.do_task(async move |_, service| service.members_stop(ranks, force).await)
+    }
+
+    /// Stops an engine as soon as the leader accepts that. Returns how often it has refused.
+    fn stop(&self, rank: usize, force: bool) -> usize {
+        let ended = self.obey_stop(rank);
+        let refusals = (0..200).position(|_| self.order_stop(&[rank], force).is_ok()).expect("it may stop");
+        self.sim.run_until(Duration::from_secs(10), || ended.get() == CORES).expect("it ends");
+        self.engines[rank].kill(Loss::Process);
+        refusals
+    }
+
+    fn refusal(&self, ranks: &[usize]) -> String {
+        let refusal = self.order_stop(ranks, false).expect_err("data would be away");
+        assert_eq!(refusal.status(), Status::IN_USE, "{refusal}");
+        refusal.to_string()
+    }
+
+    fn start_again(&self, rank: usize) {
+        self.engines[rank].restart();
+        self.machines.start(rank);
+    }
+
+    fn vpools(&self) -> Vec<VpoolEntry> {
+        self.do_task(async |_, service| service.pool_vpools(name("tank")).await.expect("an answer"))
+    }
+
+    fn is_healthy(&self) -> bool {
+        self.vpools().iter().all(|vpool| vpool.state == VpoolState::Healthy)
+    }
+
+    /// The engine with the other replica of an engine's vpools.
+    fn partner(&self, rank: usize) -> usize {
+        self.members()[rank].copies[0].holder as usize
+    }
+
+    fn set_repair_delay(&self, seconds: Option<u64>) -> Result<Option<u64>, DsmError> {
+        let change = SystemProperty::RepairDelaySeconds(seconds);
+        self.do_task(async move |_, service| {
+            Ok(service.system_set_property(change).await?.repair_delay_seconds)
+        })
+    }
+}
+
+fn with_pool(engines: usize, copies: u8) -> System {
+    let system = System::with_copies(0, engines, copies);
+    system.do_task(|_, service| make(service));
+    system
+}
+
+/// The administrator tries the next engine as soon as the last one is started. Only the leader's refusals keep the data available.
+#[test]
+fn engines_restart_one_by_one_while_clients_write() {
+    for seed in 0..2 {
+        let system = System::new(seed, ENGINES);
+        let (told, mut refusals) = (begin_writing(&system), 0);
+        for rank in 0..ENGINES {
+            refusals += system.stop(rank, false);
+            system.run(Duration::from_secs(8));
+            assert!(
+                system.vpools().iter().all(|vpool| vpool.primary.is_some_and(|host| host as usize != rank))
+            );
+            system.start_again(rank);
+        }
+        system.run(Duration::from_secs(12));
+        assert!(refusals > 0 && system.is_healthy(), "{refusals} refusals; {:?}", system.vpools());
+        check_all(&system, &told);
+    }
+}
+
+#[test]
+fn a_stop_leaves_a_replica_of_every_vpool_and_a_majority_of_the_metadata() {
+    let system = with_pool(5, 1);
+    let partner = system.partner(4);
+    assert!(system.refusal(&[4, partner]).contains("can serve a part of pool tank"));
+    assert!(system.refusal(&[0, 1, 2]).contains("the metadata needs 3"));
+    // The leader has not missed it yet.
+    system.engines[4].kill(Loss::Power);
+    assert!(system.refusal(&[partner]).contains("can serve a part of pool tank"));
+    assert_eq!(system.order_stop(&[9], false).map_err(|error| error.status()), Err(Status::NOT_FOUND));
+    system.order_stop(&[4], false).expect("it is gone already");
+    assert_eq!(system.stop(partner, true), 0, "it is forced");
+    system.run(Duration::from_secs(5));
+    assert_eq!(system.vpools()[4 * CORES as usize].state, VpoolState::Unavailable);
+}
+
+#[test]
+fn without_replicas_only_an_engine_without_pools_stops() {
+    let system = System::with_copies(0, ENGINES, 0);
+    system.do_task(|_, service| make_on(service, vec![0, 1]));
+    assert!(system.refusal(&[1]).contains("`copies`"));
+    assert_eq!(system.stop(2, false), 0, "no pool needs it");
+}
+
+#[test]
+fn two_stops_at_once_do_not_take_both_replicas() {
+    let accepted = |bug: Option<Bug>| {
+        let system = with_pool(5, 1);
+        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        let partner = system.partner(4) as u32;
+        let (one, other) = system.do_task(async move |_, service| {
+            both(service.members_stop(vec![4], false), service.members_stop(vec![partner], false)).await
+        });
+        usize::from(one.is_ok()) + usize::from(other.is_ok())
+    };
+    assert_eq!(accepted(None), 1);
+    assert_eq!(accepted(Some(Bug::ForgottenStop)), 2, "nobody notices the canary");
+}
+
+/// Two copies would let any two engines go, but one cell of parity does not.
+#[test]
+fn a_stop_leaves_encoded_data_readable() {
+    let coded = Coded::filled(5, 2, "EC_4P1GX", None);
+    assert!(coded.system.refusal(&[3, 4]).contains("encoded files"));
+    assert_eq!(coded.system.stop(4, false), 0, "parity makes up for it");
+    assert!(coded.system.refusal(&[3]).contains("encoded files"));
+    coded.read().expect("read");
+}
+
+#[test]
+fn the_repair_delay_says_when_other_engines_get_the_replicas() {
+    let system = with_pool(5, 1);
+    let places = || system.vpools().into_iter().map(|vpool| vpool.replicas).collect::<Vec<_>>();
+    for wrong in [9, 30 * 86_400 + 1] {
+        assert_eq!(
+            system.set_repair_delay(Some(wrong)).map_err(|error| error.status()),
+            Err(Status::INVALID)
+        );
+    }
+    assert_eq!(system.set_repair_delay(Some(60)).expect("set"), Some(60));
+    // The next leader knows the delay.
+    let (before, leader) =
+        (places(), system.do_task(async |_, service| service.members().await).expect("an answer").leader);
+    system.engines[leader as usize].kill(Loss::Power);
+    system.run(Duration::from_secs(55));
+    assert_eq!(places(), before, "by default some move after 15 s");
+    for vpool in system.vpools() {
+        assert_eq!(vpool.state == VpoolState::Degraded, vpool.replicas.contains(&leader), "{vpool:?}");
+    }
+    system.run(Duration::from_secs(20));
+    assert!(system.is_healthy(), "by default some wait for ten minutes: {:?}", system.vpools());
+    assert_eq!(system.set_repair_delay(None).expect("reset"), None);
+}
+
+#[test]
+fn a_vpool_shows_its_size_and_that_it_is_lost() {
+    let system = with_pool(ENGINES, 0);
+    let used = || system.vpools().iter().map(|vpool| vpool.bytes.expect("a size")).sum::<u64>();
+    let before = used();
+    system.do_task(async |_, service| {
+        let bytes = IoBuffer::copy_of(&vec![1; 6 << 20]);
+        array(&service).await.write(EPOCH_NOW, 0, bytes).await.1.expect("written");
+    });
+    assert!((6 << 20..8 << 20).contains(&(used() - before)), "{} bytes more", used() - before);
+    system.engines[2].kill(Loss::Power);
+    system.run(Duration::from_secs(6));
+    let last =
+        || system.vpools().pop().map(|vpool| (vpool.ordinal, vpool.state, vpool.bytes, vpool.replicas));
+    assert_eq!(last(), Some((5, VpoolState::Unavailable, None, vec![2])));
+    system.give_up(2);
+    assert_eq!(last(), Some((5, VpoolState::Lost, None, Vec::new())));
+    assert_eq!(system.vpools()[0].state, VpoolState::Healthy);
+}
