@@ -24,7 +24,7 @@ def test_engines_restart_one_by_one(cluster, folder):
         # A loaded machine can end a lease at any time, so a refusal is no failure.
         stop = ("dmg", "system", "stop", "--ranks", rank)
         wait_until("the engine may stop", lambda stop=stop: cluster.run(*stop, check=False).returncode == 0)
-        assert all(vpool["primary"] != rank for vpool in vpools(cluster))
+        assert all(vpool["primary"] not in (rank, None) for vpool in vpools(cluster))
         assert "--force" in refusal(cluster, "dmg", "system", "stop", "--ranks", (rank + 1) % 3)
         (folder / "note").write_text(f"without engine {rank}")
         cluster.run("daos", "filesystem", "copy", folder / "note", f"daos://tank/home/{rank}")

@@ -206,7 +206,7 @@ impl<E: Env> Client<E> {
         Ok(self.service.pool_vpools(name(pool)?).await?)
     }
 
-    /// Orders engines to stop, and returns when they have the order. Refused if data would become unavailable, unless forced.
+    /// Orders engines to stop. They end within some seconds. Refused if data would become unavailable, unless forced.
     pub async fn members_stop(&self, ranks: &[u32], force: bool) -> Result<(), DaosError> {
         Ok(self.service.members_stop(ranks.to_vec(), force).await?)
     }

@@ -234,11 +234,6 @@ impl<E: Env> Engines<E> {
         self.patiently(&addresses, answer).await
     }
 
-    /// Orders one incarnation of an engine to stop. `addresses` are those of its first target.
-    pub async fn order_stop(&self, rank: u32, life: Uuid, addresses: Vec<Address>) -> Result<(), Refusal> {
-        self.call(&self.caller, Some(TargetId { rank, index: 0 }), &[addresses], procedure::STOP, &life).await
-    }
-
     /// Where the leader of the services is, as far as this engine knows.
     pub fn leader(&self) -> Option<&Address> {
         let place = self.hasty.leader().checked_rem(self.replicas.len())?;

@@ -23,7 +23,7 @@ pub use crate::{
         group::{Carrier, Founding, Group, MemberChange, Session, open as open_replica},
     },
     refusal::Refusal,
-    system::{SystemUsage, ask_for_holders, enrol, start, stop, stop_ordered, take_over},
+    system::{STOP_GRACE, SystemUsage, ask_for_holders, enrol, start, stop, stop_ordered, take_over},
     target::{
         AgingUsage, Caps, OpenFileLimits, ScrubConfig, ScrubUsage, TICK_MS, Target, TargetUsage, Tender,
         Tending, is_block_tier, is_heap,

@@ -100,6 +100,8 @@ struct Inner {
     failure: Mutex<Option<String>>,
     /// The process is to start again once it has stopped.
     starts_again: AtomicBool,
+    /// An administrator has stopped the engine, so it does not start again.
+    is_ordered_to_stop: AtomicBool,
 }
 
 /// Set in the environment of an engine that has started itself again: the system may not have freed its ports yet.
@@ -165,6 +167,7 @@ pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::
         addresses: Mutex::new(vec![None; config.targets as usize]),
         failure: Mutex::default(),
         starts_again: AtomicBool::default(),
+        is_ordered_to_stop: AtomicBool::default(),
         config,
         secret,
         revocations: Revocations::default(),
@@ -181,6 +184,9 @@ pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::
     node.0.storage.withdraw();
     if !node.0.starts_again.load(Ordering::Relaxed) {
         return outcome.map(|()| Next::End);
+    }
+    if node.0.is_ordered_to_stop.load(Ordering::Relaxed) {
+        return Ok(Next::End);
     }
     // Who has lost his turn cannot write any more, and need not: he gets everything from the storage that serves.
     if let Err(error) = outcome {
@@ -282,6 +288,9 @@ impl Node {
             let (node, own) = (self.clone(), env.clone());
             env.scheduler().spawn(Class::Service, "await an order to stop", async move {
                 daos_dsm::service::stop_ordered(&own).await;
+                tracing::info!("an administrator stops this engine");
+                node.0.is_ordered_to_stop.store(true, Ordering::Relaxed);
+                own.clock().sleep_until(own.clock().now() + daos_dsm::service::STOP_GRACE).await;
                 node.0.shutdown.request();
             });
         }

@@ -36,8 +36,6 @@ pub mod procedure {
     pub const COPY: u8 = 10;
     /// An engine asks who holds cells. It sends a [`HoldersAsked`](crate::rpc::cells::HoldersAsked).
     pub const HOLDERS: u8 = 11;
-    /// The leader orders an engine to stop. The body is the incarnation that is meant.
-    pub const STOP: u8 = 12;
 }
 
 /// Names an order among all that a target gets.
@@ -157,6 +155,8 @@ pub struct Turn {
     pub has_heir: bool,
     /// Storages that had everything when this turn began. Those that are equal to this one can stay whole.
     pub resumed: Vec<CopyTo>,
+    /// An administrator has stopped this incarnation.
+    pub has_to_stop: bool,
 }
 
 /// How far a copy of an engine's storage is.
@@ -273,6 +273,8 @@ pub struct Joined {
     pub held_us: u64,
     /// Revocations of keys that the engine did not know, oldest first. If there are [`REVOCATIONS_AT_ONCE`] it has to ask for more.
     pub revocations: Vec<Revocation>,
+    /// An administrator has stopped this incarnation.
+    pub has_to_stop: bool,
 }
 
 /// Revocations in an answer, at most.

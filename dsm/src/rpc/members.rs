@@ -213,7 +213,7 @@ pub struct MembersExclude {
     pub is_out: bool,
 }
 
-/// MANAGEMENT / MEMBERS_STOP. The reply is empty, and comes when the engines have their order.
+/// MANAGEMENT / MEMBERS_STOP. The reply is empty, and comes when the stop is agreed on. The engines end after that.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembersStop {
     /// The caller.

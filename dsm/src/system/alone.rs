@@ -35,7 +35,6 @@ pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Re
         maps_told: RefCell::default(),
         growing: RefCell::default(),
         cells: super::cells::Cells::default(),
-        stopping: super::stopping::Stopping::default(),
         unsettled_until: Cell::default(),
     });
     system.open_pools().await?;

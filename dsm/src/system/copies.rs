@@ -234,16 +234,16 @@ impl<E: Env> System<E> {
         Some(member.join.targets.clone())
     }
 
-    /// The targets of an engine for which another one stands in, if it is there.
+    /// The targets of an engine for which another one stands in, if it is there and has no order to stop.
     pub fn waiting(&self, rank: u32) -> Option<Targets> {
-        Some(self.waiting_process(rank)?.1)
+        let (_, life, targets) = self.waiting_process(rank)?;
+        (!self.has_to_stop(rank, life)).then_some(targets)
     }
 
-    /// The same, after its incarnation.
-    pub(super) fn waiting_process(&self, rank: u32) -> Option<(Uuid, Targets)> {
+    /// When such an engine has reported last, its incarnation and its targets, also if it is stopping.
+    pub(super) fn waiting_process(&self, rank: u32) -> Option<(Time, Uuid, Targets)> {
         let waiting = self.copies.waiting.borrow();
-        let (heard, life, targets) = waiting.get(&rank)?;
-        (self.env.clock().now().since(*heard) < LEASE).then(|| (*life, targets.clone()))
+        waiting.get(&rank).filter(|(heard, ..)| self.env.clock().now().since(*heard) < LEASE).cloned()
     }
 
     /// An engine that is gone, and about to be served from another storage.

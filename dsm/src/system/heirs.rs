@@ -52,10 +52,11 @@ impl<E: Env> System<E> {
         let resumed = storages.others.iter().filter_map(resume).collect();
         // Copies of others are on its machine, whatever its own storage is.
         let stand_ins = if asked.stands_in.is_none() { self.stand_ins(rank) } else { Vec::new() };
+        let has_to_stop = self.has_to_stop(rank, asked.life);
         if let Some(session) = &self.session {
             session.settled().await?;
         }
-        Ok(Turn { number: storages.turn, is_its, stand_ins, has_heir, resumed })
+        Ok(Turn { number: storages.turn, is_its, stand_ins, has_heir, resumed, has_to_stop })
     }
 
     /// Whether an engine that has started can leave its turn to a copy. Not if one has failed with it that shares a storage: that one needs it.

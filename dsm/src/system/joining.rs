@@ -59,6 +59,8 @@ impl<E: Env> System<E> {
             }
             self.begin_anew(join, present.copies.as_ref()).await?;
         }
+        // Before the session settles: a stop that is noted later may never be agreed on.
+        let has_to_stop = self.has_to_stop(join.rank, join.life);
         if let Some(session) = &self.session {
             // Only who still leads may give a lease: the next leader waits for those that were given before him. The other replicas are asked
             // once for all engines that ask within a moment.
@@ -74,7 +76,7 @@ impl<E: Env> System<E> {
         let now = self.env.clock().now();
         let held_us = now.since(arrived).as_micros() as u64;
         let revocations = self.revocations_after(*revoked_us);
-        Ok(Joined { epoch_us: time_us(now, self.ahead.get()), held_us, revocations })
+        Ok(Joined { epoch_us: time_us(now, self.ahead.get()), held_us, revocations, has_to_stop })
     }
 
     /// No clock goes back. So if that of an engine runs faster, all follow it, and what it writes is not in their future. What an engine

@@ -59,7 +59,7 @@ mod wishes;
 pub use cells::ask_for_holders;
 pub use members::SystemUsage;
 pub use several::{enrol, take_over};
-pub use stopping::stop_ordered;
+pub use stopping::{STOP_GRACE, stop_ordered};
 
 use desk::Desk;
 use members::Chronicle;
@@ -82,7 +82,6 @@ struct System<E: Env> {
     copies: copies::Copies,
     wishes: wishes::Wishes,
     cells: cells::Cells,
-    stopping: stopping::Stopping,
     /// Which version of a pool's map an engine has taken last, and in which life.
     maps_told: RefCell<BTreeMap<(Uuid, u32), MapTold>>,
     /// Pools that grow, and the bytes that their new targets take, by rank.

@@ -47,6 +47,8 @@ const WISH: &[u8] = b"w ";
 const FAULT_DOMAIN: &[u8] = b"d ";
 /// The same of the bytes that an engine has last offered to pools.
 const OFFER: &[u8] = b"o ";
+/// The same of the incarnation of an engine that an administrator has stopped last.
+const STOP: &[u8] = b"t ";
 /// The same of users with keys: their numbers follow, highest byte first.
 const USER: &[u8] = b"u ";
 /// What the keys of events begin with. Their numbers follow, highest byte first.
@@ -406,6 +408,18 @@ impl<E: Env> Register<E> {
             true => Ok(()),
             false => self.note_of_rank(OFFER, rank, &bytes),
         }
+    }
+
+    /// The incarnation of an engine that an administrator has stopped last.
+    pub fn stop(&self, rank: u32) -> Result<Option<Uuid>, Refusal> {
+        let Self::Records(session, _) = self else { return Ok(None) };
+        let bytes = session.get(Uuid::nil(), Table::Main, &[STOP, &rank.to_be_bytes()].concat())?;
+        bytes.map(|bytes| decode(&bytes)).transpose()
+    }
+
+    /// Notes that this incarnation has to stop. The session settles it.
+    pub fn note_stop(&self, rank: u32, life: Uuid) -> Result<(), Refusal> {
+        self.note_of_rank(STOP, rank, &life)
     }
 
     /// The repair delay in seconds, if one was set.

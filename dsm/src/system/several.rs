@@ -28,13 +28,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::{
-    Register, System,
-    alone::describe,
-    cells::Cells,
-    copies::Copies,
-    desk::Desk,
-    stopping::{self, Stopping},
-    turns::DRAINED,
+    Register, System, alone::describe, cells::Cells, copies::Copies, desk::Desk, stopping, turns::DRAINED,
     wishes::Wishes,
 };
 use crate::{
@@ -363,7 +357,10 @@ impl<E: Env> Links<E> {
                 continue;
             }
             let pause = match joined {
-                Ok(Joined { epoch_us, held_us, revocations }) => {
+                Ok(Joined { epoch_us, held_us, revocations, has_to_stop }) => {
+                    if has_to_stop {
+                        stopping::take_order(&self.env);
+                    }
                     // Before it has a lease, or has it for longer.
                     self.revocations.learn(&revocations);
                     if revocations.len() == REVOCATIONS_AT_ONCE {
@@ -461,7 +458,6 @@ impl<E: Env> System<E> {
             maps_told: RefCell::default(),
             growing: RefCell::default(),
             cells: Cells::default(),
-            stopping: Stopping::default(),
             unsettled_until: Cell::default(),
         });
         system.register.check_replicas(system.replica_count())?;
@@ -548,7 +544,6 @@ impl<E: Env> Service<E> for Incoming<E> {
             (procedure::TURN, "turn"),
             (procedure::COPY, "copy"),
             (procedure::HOLDERS, "holders"),
-            (procedure::STOP, "stop"),
         ]
     }
 
@@ -610,13 +605,6 @@ impl<E: Env> Links<E> {
             procedure::SUCCEED => {
                 let system = leader()?;
                 Ok(bytes(system.register.succeed(&decode(body)?, system.replica_count()).await?))
-            }
-            procedure::STOP => {
-                if decode::<Uuid>(body)? != Target::of(&self.env).await.life() {
-                    return Err(Refusal::new(Status::STALE_HANDLE, "the engine has started again since"));
-                }
-                stopping::take_order(&self.env);
-                Ok(bytes(()))
             }
             procedure::TIME => {
                 let epoch_us = Target::of(&self.env).await.time_us();

@@ -4,19 +4,14 @@
 //!
 //! * Unless it is forced, a stop leaves every available vpool an in-sync replica, all encoded data readable, and the metadata its majority.
 //! * An engine counts as stopped from the moment when its stop is accepted. So two requests at once cannot take both replicas.
-//! * An order to stop names one incarnation of its engine. A late one does not stop the next.
+//! * A stop is a record of the metadata, and names one incarnation. The engine finds it in the answer to its next report, from any leader.
 
-use std::{
-    cell::RefCell,
-    collections::{BTreeMap, BTreeSet},
-    rc::Rc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
-use daos_xstream::{Address, Bug, Clock, Env, join_all, rpc::Status, sync::Notify};
+use daos_xstream::{Bug, Clock, Env, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
-use super::{System, several::Links};
+use super::System;
 use crate::{
     refusal::Refusal,
     rpc::{
@@ -28,14 +23,10 @@ use crate::{
 
 /// How often the leader looks whether all engines have reported.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
-/// How long an engine runs on after its order. The reply to the administrator may need it, as the leader or as a voter.
-const GRACE: Duration = Duration::from_millis(250);
+/// How long an engine should run on after its order. Other engines may need it for theirs, as the leader or as a voter.
+pub const STOP_GRACE: Duration = Duration::from_secs(1);
 /// Ranks that one refusal names.
 const RANKS_NAMED: usize = 8;
-
-/// The engines whose stop was accepted, with their incarnations.
-#[derive(Default)]
-pub(super) struct Stopping(RefCell<BTreeMap<u32, Uuid>>);
 
 /// The order to stop, in the locals of an engine's first xstream.
 struct StopOrder(Notify);
@@ -50,59 +41,48 @@ impl StopOrder {
     }
 }
 
-/// Completes when an administrator has had the leader stop this engine. For the first xstream; the caller ends the engine.
+/// Completes when an administrator has had the leader stop this engine. For the first xstream; the caller ends the engine after [`STOP_GRACE`].
 pub async fn stop_ordered<E: Env>(env: &E) {
     StopOrder::of(env).0.notified().await;
-    env.clock().sleep_until(env.clock().now() + GRACE).await;
 }
 
 /// Takes the leader's order to stop.
 pub(super) fn take_order<E: Env>(env: &E) {
-    tracing::info!("an administrator stops this engine");
     StopOrder::of(env).0.notify_one();
 }
 
 impl<E: Env> System<E> {
-    /// Orders engines to stop, and returns when they have the order. Engines that are not in the system are passed over.
+    /// Notes that engines have to stop. Those that are not in the system are passed over. The caller settles it.
     pub(super) async fn stop_engines(&self, request: &MembersStop, number: u64) -> Result<(), Refusal> {
-        let (Some(session), Some(links)) = (&self.session, self.env.locals().get::<Links<E>>()) else {
+        if self.session.is_none() {
             return Err(Refusal::new(Status::INVALID, "this engine is alone; stop it without --ranks"));
-        };
+        }
         self.check_known(&request.ranks)?;
         self.await_reports().await;
-        let mut stopped = BTreeMap::new();
         self.change_system_once(number, || {
-            stopped.extend(request.ranks.iter().filter_map(|rank| Some((*rank, self.process_of(*rank)?))));
+            let running = request.ranks.iter().filter_map(|rank| Some((*rank, self.incarnation(*rank)?)));
             if !request.force {
-                self.check_dispensable_now(&stopped.keys().copied().collect())?;
+                self.check_dispensable_now(&running.clone().map(|(rank, _)| rank).collect())?;
             }
-            self.stopping.0.borrow_mut().extend(stopped.iter().map(|(rank, (life, _))| (*rank, *life)));
-            Ok(())
-        })?;
-        session.settled().await?;
-        let order = async |(rank, (life, addresses)): (u32, (Uuid, Vec<Address>))| {
-            if rank == self.config.rank {
-                take_order(&self.env);
-                return Ok(());
-            }
-            // After an error it still counts as stopped: only the answer may be lost.
-            links.engines().order_stop(rank, life, addresses).await.map_err(|refusal| {
-                let text = format!(
-                    "engine {rank} does not answer ({refusal}); see dmg system query, and repeat this"
-                );
-                Refusal::new(Status::CANCELED, text)
-            })
-        };
-        join_all(stopped.into_iter().map(order)).await.into_iter().collect()
+            running.into_iter().try_for_each(|(rank, life)| self.register.note_stop(rank, life))
+        })
+    }
+
+    /// Whether this incarnation of an engine has to stop. If the record cannot be read, it does not.
+    pub(super) fn has_to_stop(&self, rank: u32, life: Uuid) -> bool {
+        self.register.stop(rank).is_ok_and(|stopped| stopped == Some(life))
     }
 
     /// Waits until every engine has reported again, or is known to be gone. One that has just crashed still has its lease.
     async fn await_reports(&self) {
         let clock = self.env.clock();
         let begun = clock.now();
-        let is_known = |rank: &u32| match self.engines.borrow().get(rank) {
-            Some(member) => member.is_in && member.heard >= begun,
-            None => self.reach.is_settled(),
+        let is_known = |rank: &u32| {
+            let is_primary_known = match self.engines.borrow().get(rank) {
+                Some(member) => member.is_in && member.heard >= begun,
+                None => self.reach.is_settled(),
+            };
+            is_primary_known && self.waiting_process(*rank).is_none_or(|(heard, ..)| heard >= begun)
         };
         while !self.register.engines().unwrap_or_default().keys().all(is_known)
             && clock.now().since(begun) < 2 * LEASE_WAITED
@@ -111,14 +91,12 @@ impl<E: Env> System<E> {
         }
     }
 
-    /// The incarnation and the addresses of an engine that runs: the engine itself, and not its stand-in.
-    fn process_of(&self, rank: u32) -> Option<(Uuid, Vec<Address>)> {
-        let engines = self.engines.borrow();
-        let (life, targets) = match engines.get(&rank).filter(|member| !member.stands_in) {
-            Some(member) => (member.join.life, member.join.targets.clone()),
-            None => self.waiting_process(rank)?,
-        };
-        Some((life, targets.into_iter().next()?))
+    /// The incarnation of an engine that runs: of the engine itself, and not of its stand-in.
+    fn incarnation(&self, rank: u32) -> Option<Uuid> {
+        match self.engines.borrow().get(&rank).filter(|member| !member.stands_in) {
+            Some(member) => Some(member.join.life),
+            None => self.waiting_process(rank).map(|(_, life, _)| life),
+        }
     }
 
     /// Refuses if data would become unavailable without these engines.
@@ -126,11 +104,18 @@ impl<E: Env> System<E> {
         if ranks.is_empty() {
             return Ok(());
         }
+        if let Some(rank) = self.expected() {
+            // Its cells are not counted meanwhile.
+            return Err(Refusal::new(
+                Status::TRY_AGAIN,
+                format!("the data of engine {rank} is failing over"),
+            ));
+        }
         let mut going = ranks.clone();
         if !self.env.planted(Bug::ForgottenStop) {
-            let runs =
-                |(rank, life): &(&u32, &Uuid)| self.process_of(**rank).is_some_and(|(now, _)| now == **life);
-            going.extend(self.stopping.0.borrow().iter().filter(runs).map(|(rank, _)| *rank));
+            let is_stopping =
+                |rank: &u32| self.incarnation(*rank).is_some_and(|life| self.has_to_stop(*rank, life));
+            going.extend(self.register.engines()?.keys().copied().filter(is_stopping));
         }
         let reason =
             match self.loss_of_majority(ranks, &going).or_else(|| self.loss_of_replicas(ranks, &going)) {
@@ -153,7 +138,7 @@ impl<E: Env> System<E> {
         let voters: Vec<u32> =
             (0..self.replica_count()).filter(|rank| self.replica_of(*rank) == ReplicaState::Votes).collect();
         let left =
-            voters.iter().filter(|rank| !going.contains(rank) && self.process_of(**rank).is_some()).count();
+            voters.iter().filter(|rank| !going.contains(rank) && self.incarnation(**rank).is_some()).count();
         let needed = voters.len() / 2 + 1;
         (left < needed && voters.iter().any(|rank| ranks.contains(rank))).then(|| {
             format!(

@@ -9,7 +9,10 @@ use std::{future::pending, rc::Rc, time::Duration};
 
 use daos_xstream::{Bug, Clock, Env, rpc::Status};
 
-use super::several::{JOIN_INTERVAL, Links};
+use super::{
+    several::{JOIN_INTERVAL, Links},
+    stopping,
+};
 use crate::{
     copying::{CopyKeeper, Copying},
     refusal::Refusal,
@@ -40,6 +43,9 @@ impl<E: Env> Links<E> {
             Some(system) => system.turn(&asked).await?,
             None => self.engines().ask_leader::<_, Turn>(procedure::TURN, &asked).await?,
         };
+        if turn.has_to_stop {
+            stopping::take_order(self.env());
+        }
         let spares_copies = is_ready && !self.env().planted(Bug::ForgottenHeir);
         if turn.is_its && turn.has_heir && spares_copies {
             let now = self.env().clock().now();

@@ -6,7 +6,7 @@ use daos_dsm::{
         properties::SystemProperty,
         vpools::{VpoolEntry, VpoolState},
     },
-    service::stop_ordered,
+    service::{STOP_GRACE, stop_ordered},
 };
 use daos_xstream::{CoreId, both, sync::Notify};
 
@@ -24,6 +24,7 @@ impl System {
                     _ => ordered.notified().await,
                 }
                 ordered.notify_all();
+                env.clock().sleep_until(env.clock().now() + STOP_GRACE).await;
                 // Pools whose replicas have taken over cannot be written any more.
                 let _ = daos_sim_engine::stop(env).await;
                 ended.update(|count| count + 1);
@@ -68,6 +69,10 @@ impl System {
     /// The engine with the other replica of an engine's vpools.
     fn partner(&self, rank: usize) -> usize {
         self.members()[rank].copies[0].holder as usize
+    }
+
+    fn leader(&self) -> usize {
+        self.do_task(async |_, service| service.members().await).expect("an answer").leader as usize
     }
 
     fn set_repair_delay(&self, seconds: Option<u64>) -> Result<Option<u64>, DsmError> {
@@ -143,6 +148,64 @@ fn two_stops_at_once_do_not_take_both_replicas() {
     assert_eq!(accepted(Some(Bug::ForgottenStop)), 2, "nobody notices the canary");
 }
 
+/// The stop was known only to the leader that had accepted it. So the next one let the partner go, too.
+#[test]
+fn the_next_leader_knows_that_an_engine_is_stopping() {
+    let system = with_pool(7, 1);
+    let leader = system.leader();
+    let rank = (leader + 3) % 7;
+    let partner = system.partner(rank);
+    assert!(partner != leader && system.partner(leader) != rank);
+    system.order_stop(&[rank], false).expect("it may stop");
+    system.engines[leader].kill(Loss::Power);
+    assert!(system.refusal(&[partner]).contains(&format!("engine {rank} is stopping already")));
+}
+
+/// An engine that does not serve has no lease, and counted as running for two seconds after its crash.
+#[test]
+fn a_drained_engine_that_has_just_crashed_does_not_count_as_a_voter() {
+    let system = with_pool(4, 1);
+    system.drain(3);
+    system.run(Duration::from_secs(5));
+    system.engines[3].kill(Loss::Power);
+    assert!(system.refusal(&[1]).contains("the metadata needs 3"));
+}
+
+/// The stand-in ended for the sake of an engine that was stopping, and calls waited until it had started again.
+#[test]
+fn an_engine_that_is_stopped_before_its_failback_leaves_the_data_with_its_stand_in() {
+    let system = System::new(0, ENGINES);
+    let told = begin_writing(&system);
+    let rank = (system.leader() + 1) % ENGINES;
+    system.stop(rank, false);
+    system.run(Duration::from_secs(5));
+    system.start_again(rank);
+    while system.vpools()[rank * CORES as usize].state != VpoolState::Healthy {
+        system.run(Duration::from_millis(50));
+    }
+    assert_eq!(system.machines.stand_ins().len(), 1, "the failback is still to come");
+    told.longest.set(Duration::ZERO);
+    assert_eq!(system.stop(rank, false), 0);
+    system.run(Duration::from_secs(15));
+    assert!(told.longest.get() < Duration::from_secs(1), "{:?}", told.longest.get());
+    check_all(&system, &told);
+}
+
+/// Between two primaries nobody reports the cells of a vpool.
+#[test]
+fn a_stop_is_decided_when_no_failover_is_under_way() {
+    let system = with_pool(7, 1);
+    let lost = (system.leader() + 1) % 7;
+    system.engines[lost].kill(Loss::Power);
+    while system.members()[lost].state == MemberState::Joined {
+        system.run(Duration::from_millis(10));
+    }
+    // The stand-in starts later than the next reports come.
+    system.engines[system.partner(lost)].freeze(Duration::from_millis(100));
+    system.order_stop(&[(lost + 4) % 7], false).expect("it shares nothing with the lost one");
+    assert_eq!(system.members()[lost].state, MemberState::Joined);
+}
+
 /// Two copies would let any two engines go, but one cell of parity does not.
 #[test]
 fn a_stop_leaves_encoded_data_readable() {
@@ -165,8 +228,7 @@ fn the_repair_delay_says_when_other_engines_get_the_replicas() {
     }
     assert_eq!(system.set_repair_delay(Some(60)).expect("set"), Some(60));
     // The next leader knows the delay.
-    let (before, leader) =
-        (places(), system.do_task(async |_, service| service.members().await).expect("an answer").leader);
+    let (before, leader) = (places(), system.leader() as u32);
     system.engines[leader as usize].kill(Loss::Power);
     system.run(Duration::from_secs(55));
     assert_eq!(places(), before, "by default some move after 15 s");
