@@ -90,7 +90,7 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
         show_size(history),
         table(&rows)
     );
-    let warning = fullest(&reply.space);
+    let warning = fullest(&reply.space, tiers);
     text.extend(warning.iter().map(|warning| format!("{warning}\n")));
     if !lost.is_empty() {
         let ranks: Vec<_> = lost.iter().map(u32::to_string).collect();
@@ -110,7 +110,7 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
 }
 
 /// The tier of a target that is nearly full, if one is.
-pub fn fullest(space: &[TargetSpace]) -> Option<String> {
+pub fn fullest(space: &[TargetSpace], kind: Tiers) -> Option<String> {
     let tiers = space.iter().flat_map(|space| {
         let memory = (space.scm_bytes, space.scm_bytes_free, "memory tier (names and small values)");
         [memory, (space.block_bytes, space.block_bytes_free, "block tier")].map(|tier| (space, tier))
@@ -121,7 +121,9 @@ pub fn fullest(space: &[TargetSpace]) -> Option<String> {
     };
     let (percent, rank, index, tier) = tiers.filter_map(used).max()?;
     (percent >= FULL_PERCENT).then(|| {
-        format!("the {tier} of target {rank}.{index} is {percent} % full; remove something, run dmg pool resize, or add an engine and run dmg pool extend")
+        // In one space the fuller tier is as full as the target.
+        let part = if kind == Tiers::Fixed { format!("the {tier} of ") } else { String::new() };
+        format!("{part}target {rank}.{index} is {percent} % full; remove something, run dmg pool resize, or add an engine and run dmg pool extend")
     })
 }
 
@@ -133,8 +135,10 @@ mod tests {
     fn one_tier_of_one_target_is_enough_for_a_warning() {
         let empty = TargetSpace { scm_bytes: 100, scm_bytes_free: 100, ..TargetSpace::default() };
         let with = |block_bytes_free| TargetSpace { rank: 3, block_bytes: 100, block_bytes_free, ..empty };
-        assert_eq!(fullest(&[empty, with(11)]), None);
-        let warning = fullest(&[empty, with(10)]).expect("a warning");
+        assert_eq!(fullest(&[empty, with(11)], Tiers::Fixed), None);
+        let warning = fullest(&[empty, with(10)], Tiers::Fixed).expect("a warning");
         assert!(warning.starts_with("the block tier of target 3.0 is 90 % full"), "{warning}");
+        let warning = fullest(&[empty, with(10)], Tiers::Shared).expect("a warning");
+        assert!(warning.starts_with("target 3.0 is 90 % full"), "one space names no tier: {warning}");
     }
 }

@@ -90,8 +90,10 @@ async fn of_system(client: &Client, lines: &mut Vec<String>) {
     }
     for pool in client.pool_list().await.unwrap_or_default() {
         let name = pool.label.as_ref().map_or_else(|| pool.uuid.to_string(), ToString::to_string);
-        if let Ok(summary) = client.pool_summary(&name).await {
-            lines.extend(pools::fullest(&summary.space).map(|text| format!("careful pool {name}: {text}")));
+        if let (Ok(summary), Ok(tiers)) = (client.pool_summary(&name).await, client.pool_tiers(&name).await) {
+            lines.extend(
+                pools::fullest(&summary.space, tiers).map(|text| format!("careful pool {name}: {text}")),
+            );
         }
     }
     for cache in client.cache_query().await.unwrap_or_default().iter().filter(|cache| cache.damaged_pages > 0)
