@@ -39,7 +39,9 @@ def test_engines_restart_one_by_one(cluster, folder):
 def test_a_development_engine_lists_its_vpools_and_has_nobody_to_take_over(engine):
     listed = vpools(engine)
     assert all(vpool.pop("bytes") > 0 for vpool in listed)
-    assert listed == [{"ordinal": ordinal, "primary": 0, "replicas": [0], "in_sync": [0], "state": "healthy"} for ordinal in (0, 1)]
+    assert listed == [
+        {"ordinal": ordinal, "primary": 0, "replicas": [0], "in_sync": [0], "state": "healthy"} for ordinal in (0, 1)
+    ]
     assert "without --ranks" in refusal(engine, "dmg", "system", "stop", "--ranks", "0")
     assert "alone" in refusal(engine, "dmg", "system", "set-prop", "repair_delay:1h")
     assert engine.json("dmg", "system", "get-prop") == {"repair_delay_seconds": None}
