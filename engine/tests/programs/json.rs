@@ -28,7 +28,7 @@ fn commands(name: &str, of: &[&str]) -> Vec<String> {
 }
 
 /// The engine is formatted already, wants no keys, and has nobody who would go on without it.
-const REFUSED: [&str; 13] = [
+const REFUSED: [&str; 14] = [
     "dmg storage format",
     "dmg user add root",
     "dmg user list",
@@ -36,6 +36,7 @@ const REFUSED: [&str; 13] = [
     "dmg system exclude 0",
     "dmg system clear-exclude 0",
     "dmg system replace 0",
+    "dmg system set-prop repair_delay:1h",
     "dmg system drain 0",
     "dmg system reintegrate 0",
     "dmg pool drain tank 0",
@@ -68,6 +69,8 @@ pub fn every_command() {
         (&["system", "exclude", "0"], None),
         (&["system", "clear-exclude", "0"], None),
         (&["system", "replace", "0"], None),
+        (&["system", "get-prop"], None),
+        (&["system", "set-prop", "repair_delay:1h"], None),
         (&["pool", "create", "--size", "256MiB", "tank"], Some("tank")),
         (&["pool", "list"], None),
         (&["pool", "query", "tank"], Some("absent")),
