@@ -62,11 +62,13 @@ pub use daos_dsm::{
             ContainerEntry, ContainerKind, ContainerProperties, History, Label, PoolEntry, PoolQueryReply,
             PoolSummary, PropertiesSet, Schedule, SnapshotEntry, StorageReply, TargetSpace,
         },
+        engine::CopyProgress,
         members::{
             CopyEntry, Drain, Event as SystemEvent, MemberEntry, MemberState, Members, Rebuild, ReplicaState,
             Room,
         },
         properties::{SystemProperties, SystemProperty},
+        redundancy::{PoolProperties, PoolProperty, Redundancy},
         sizes::{PoolSize, TargetCache, Tiers},
         users::UserEntry,
         vpools::{VpoolEntry, VpoolState},

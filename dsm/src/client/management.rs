@@ -22,6 +22,7 @@ use crate::{
         },
         module, pool,
         properties::{PropertiesRequest, SystemProperties, SystemProperty},
+        redundancy::{PoolProperties, PoolPropertiesRequest, PoolProperty, Redundancy, RedundantPoolCreate},
         sizes::{CacheList, CacheQuery, PoolResize, PoolSize, TargetCache, Tiers},
         users::{UserAdd, UserEntry, UserList, UserRevoke, Users},
         vpools::{VpoolEntry, VpoolList, VpoolQuery},
@@ -65,7 +66,24 @@ impl<E: Env> Service<E> {
 
     /// Makes a pool.
     pub async fn pool_create(&self, spec: &PoolSpec) -> Result<PoolEntry, DsmError> {
-        let request = PoolCreate {
+        let request = self.new_pool(spec);
+        self.change_as(request.number(), module::MANAGEMENT, management::POOL_CREATE, &request).await
+    }
+
+    /// Makes a pool that has its own redundancy. It has `size`, whatever `spec.bytes` says.
+    pub async fn pool_create_redundant(
+        &self,
+        spec: &PoolSpec,
+        size: PoolSize,
+        redundancy: Redundancy,
+    ) -> Result<PoolEntry, DsmError> {
+        let request = RedundantPoolCreate { pool: self.new_pool(spec), size, redundancy };
+        let number = request.pool.number();
+        self.change_as(number, module::MANAGEMENT, management::POOL_CREATE_REDUNDANT, &request).await
+    }
+
+    fn new_pool(&self, spec: &PoolSpec) -> PoolCreate {
+        PoolCreate {
             uuid: new_uuid(self.caller.env()),
             label: spec.label.clone(),
             identity: self.identity(),
@@ -74,8 +92,24 @@ impl<E: Env> Service<E> {
             bytes: spec.bytes,
             scm_bytes: spec.scm_bytes,
             ranks: spec.ranks.clone(),
-        };
-        self.change_as(request.number(), module::MANAGEMENT, management::POOL_CREATE, &request).await
+        }
+    }
+
+    /// The properties of a pool.
+    pub async fn pool_properties(&self, pool: Name) -> Result<PoolProperties, DsmError> {
+        let request = PoolPropertiesRequest { pool, identity: self.identity(), change: None, force: false };
+        self.call(module::MANAGEMENT, management::POOL_PROPERTIES, &request).await
+    }
+
+    /// Changes a property of a pool, and returns all. Unless forced, a lower `rd_fac` is refused with `IN_USE` while the pool has containers.
+    pub async fn pool_set_property(
+        &self,
+        pool: Name,
+        change: PoolProperty,
+        force: bool,
+    ) -> Result<PoolProperties, DsmError> {
+        let request = PoolPropertiesRequest { pool, identity: self.identity(), change: Some(change), force };
+        self.change(module::MANAGEMENT, management::POOL_PROPERTIES, &request).await
     }
 
     /// Has more engines take part in a pool: those of these ranks, or all that are there.

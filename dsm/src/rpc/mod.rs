@@ -17,6 +17,7 @@ pub mod long;
 pub mod members;
 pub mod object;
 pub mod properties;
+pub mod redundancy;
 pub mod repeat;
 pub mod sizes;
 pub mod target;
@@ -72,6 +73,10 @@ pub mod management {
     pub const MEMBERS_STOP: u8 = 21;
     /// Read or change the properties of the system.
     pub const SYSTEM_PROPERTIES: u8 = 22;
+    /// Make a pool that has its own redundancy.
+    pub const POOL_CREATE_REDUNDANT: u8 = 23;
+    /// Read or change the properties of a pool.
+    pub const POOL_PROPERTIES: u8 = 24;
 }
 
 /// Procedures of [`module::POOL`].

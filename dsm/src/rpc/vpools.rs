@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::control::Name;
+use super::{control::Name, engine::CopyProgress};
 use crate::access::Identity;
 
 /// MANAGEMENT / POOL_VPOOLS. The reply is a [`VpoolList`].
@@ -43,6 +43,8 @@ pub struct VpoolEntry {
     pub in_sync: Vec<u32>,
     /// Its state.
     pub state: VpoolState,
+    /// How far its running resyncs are, together. Only pools with their own redundancy say so.
+    pub resync: Option<CopyProgress>,
 }
 
 /// The state of a vpool, from the best to the worst.

@@ -68,6 +68,7 @@ impl Replicas {
             replicas: self.all.iter().map(|replica| replica.engine).collect(),
             in_sync: in_sync.map(|replica| replica.engine).collect(),
             state: self.state(),
+            resync: None,
         }
     }
 }
@@ -111,7 +112,7 @@ impl<E: Env> System<E> {
         let entry = |(id, ordinal): (&TargetId, u32)| {
             if lost.contains(&id.rank) {
                 let (replicas, in_sync, state) = (Vec::new(), Vec::new(), VpoolState::Lost);
-                return VpoolEntry { ordinal, bytes: None, primary: None, replicas, in_sync, state };
+                return VpoolEntry { ordinal, bytes: None, primary: None, replicas, in_sync, state, resync: None };
             }
             let bytes = match spaces.next().flatten() {
                 Some(Answer::Space(Space { scm, block, .. })) => Some(scm.0 - scm.1 + block.0 - block.1),
