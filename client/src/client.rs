@@ -14,6 +14,7 @@ use daos_dsm::{
         },
         members::{Event as SystemEvent, Members, Rebuild},
         properties::{SystemProperties, SystemProperty},
+        redundancy::{PoolProperties, PoolProperty, Redundancy},
         sizes::{PoolSize, TargetCache, Tiers},
         users::UserEntry,
         vpools::VpoolEntry,
@@ -179,8 +180,43 @@ impl<E: Env> Client<E> {
         Ok(self.service.pool_create(spec).await?)
     }
 
-    /// Has more engines take part in a pool: those of these ranks, or all that are there. What is stored stays where it is, and new objects
-    /// go where there is room.
+    /// Makes a pool that has its own redundancy. It has `size` without its replicas, whatever `spec.bytes` says. A percentage is of the
+    /// largest pool that can still be repaired after the loss of an engine.
+    pub async fn pool_create_redundant(
+        &self,
+        spec: &PoolSpec,
+        size: PoolSize,
+        redundancy: Redundancy,
+    ) -> Result<PoolEntry, DaosError> {
+        Ok(self.service.pool_create_redundant(spec, size, redundancy).await?)
+    }
+
+    /// The properties of a pool.
+    pub async fn pool_properties(&self, pool: &str) -> Result<PoolProperties, DaosError> {
+        Ok(self.service.pool_properties(name(pool)?).await?)
+    }
+
+    /// The properties of a pool that has its own redundancy. `None` for any other, as are all pools of release 0.1.0.
+    pub async fn pool_redundancy(&self, pool: &str) -> Result<Option<PoolProperties>, DaosError> {
+        match self.pool_properties(pool).await {
+            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE.0 => Ok(None),
+            properties => Ok(Some(properties?).filter(|properties| properties.has_own_redundancy)),
+        }
+    }
+
+    /// Changes a property of a pool while it serves, and returns all. Replicas are added or removed in the background. Unless forced, a
+    /// lower `rd_fac` is refused while the pool has containers.
+    pub async fn pool_set_property(
+        &self,
+        pool: &str,
+        change: PoolProperty,
+        force: bool,
+    ) -> Result<PoolProperties, DaosError> {
+        Ok(self.service.pool_set_property(name(pool)?, change, force).await?)
+    }
+
+    /// Has more engines take part in a pool: those of these ranks, or all that are there. A pool with its own redundancy is rebalanced in
+    /// the background. In any other what is stored stays where it is, and new objects go where there is room.
     pub async fn pool_extend(&self, pool: &str, ranks: &[u32]) -> Result<PoolEntry, DaosError> {
         Ok(self.service.pool_extend(name(pool)?, ranks.to_vec()).await?)
     }

@@ -38,15 +38,18 @@ pub mod copy;
 mod env;
 mod error;
 mod event;
+mod health;
 mod key;
 mod objects;
 mod system;
+pub mod verify;
 
 pub use client::{Client, FabricChoice, Pool, random_uuid};
 pub use container::{At, Container};
 pub use env::{ClientClock, ClientEnv, ClientFabric, ClientRng, Tasks};
 pub use error::DaosError;
 pub use event::{Event, EventQueue};
+pub use health::{EngineLoad, PoolHealth};
 pub use objects::{Array, Document, Kv, VALUE_BYTES_MAX};
 pub use system::{PROTOCOL, Rank, RankTarget, System};
 

@@ -32,6 +32,7 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
     let pool = client.pool_connect_as(name, Capabilities::READ).await?;
     let reply = pool.query(true).await;
     let tiers = pool.tiers().await;
+    let is_redundant = client.pool_redundancy(name).await.is_ok_and(|properties| properties.is_some());
     let map = pool.handle().map();
     pool.disconnect().await?;
     let (reply, tiers) = (reply?, tiers?);
@@ -60,6 +61,20 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
         let place = [space.rank.to_string(), space.index.to_string(), state_of(space)];
         place.into_iter().chain(sizes.map(show_size)).collect()
     }));
+    if is_redundant {
+        // The rank in the name of a vpool says nothing of where it is.
+        let ordinal = |space: &TargetSpace| {
+            let id = TargetId { rank: space.rank, index: space.index };
+            map.targets()
+                .iter()
+                .position(|target| target.id == id)
+                .map_or_else(String::new, |at| at.to_string())
+        };
+        let names = std::iter::once("Vpool".to_owned()).chain(reply.space.iter().map(ordinal));
+        for (row, name) in rows.iter_mut().zip(names) {
+            row.splice(..3, [name]);
+        }
+    }
     let is_there = |rank: &u32| reply.space.iter().any(|space| space.rank == *rank);
     let mut lost: Vec<u32> = map.targets().iter().map(|target| target.id.rank).collect();
     lost.dedup();
@@ -92,7 +107,7 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
     );
     let warning = fullest(&reply.space, tiers);
     text.extend(warning.iter().map(|warning| format!("{warning}\n")));
-    if !lost.is_empty() {
+    if !lost.is_empty() && !is_redundant {
         let ranks: Vec<_> = lost.iter().map(u32::to_string).collect();
         text += &format!(
             "what engine {} had of this pool is lost: copy the rest into another pool, then destroy this one\n",

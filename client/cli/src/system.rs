@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
-use daos::{Client, FabricChoice, Label, System};
+use daos::{Client, ClientConfig, FabricChoice, Identity, Label, System};
 
 use crate::output::Failure;
 
@@ -26,6 +26,15 @@ impl SystemArguments {
     pub fn connect(&self) -> Result<Client, Failure> {
         let path = self.dir.as_deref().or(self.agent_file.as_deref());
         Ok(Client::connect_to(&System::find(path)?, FabricChoice::Nearest)?)
+    }
+
+    /// The same, for calls that are given up after `call_timeout`.
+    pub fn connect_within(&self, call_timeout: Duration) -> Result<Client, Failure> {
+        let path = self.dir.as_deref().or(self.agent_file.as_deref());
+        let identity =
+            Identity { uid: rustix::process::getuid().as_raw(), gid: rustix::process::getgid().as_raw() };
+        let config = ClientConfig { call_timeout, ..ClientConfig::new(identity) };
+        Ok(Client::connect_with(&System::find(path)?, FabricChoice::Nearest, config)?)
     }
 }
 

@@ -440,6 +440,32 @@ pub enum FilesystemCommand {
         /// The second one; now if it is left out.
         to: Option<String>,
     },
+    /// Read all files of a tree, and list the files and folders that cannot be read.
+    ///
+    /// Each has a cause. lost: its storage was given up, or has failed. damaged: its bytes fail their checksum. unavailable: an engine
+    /// does not answer, and the data may be intact. Nothing is changed. The exit code is 0 only if everything was read.
+    #[command(after_help = "Examples:\n  daos filesystem verify tank/home\n  \
+                            daos -j filesystem verify tank/home /results | jq -r '.response.unreadable[].path'")]
+    Verify(Verify),
+}
+
+/// A tree to verify.
+#[derive(Debug, Args)]
+pub struct Verify {
+    /// POOL/CONT, or daos://POOL/CONT/PATH.
+    #[arg(value_name = "POOL/CONT")]
+    pub place: String,
+    /// A folder or file in the container [default: all of it].
+    pub path: Option<String>,
+    /// How long a target may be silent. After that, all its files are listed as unavailable without a wait.
+    #[arg(long, default_value_t = 15, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
+    pub timeout: u64,
+    /// How many reads are under way at a time.
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=4096))]
+    pub depth: u32,
+    /// No progress bar.
+    #[arg(long, short)]
+    pub quiet: bool,
 }
 
 #[derive(Debug, Subcommand)]

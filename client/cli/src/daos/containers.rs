@@ -82,8 +82,7 @@ pub async fn run(client: &Client, command: ContainerCommand) -> Result<Answer, F
                     Property::Label(label) => set.label = Some(label),
                     Property::Quota(bytes) => set.quota = Some(bytes),
                     Property::RdFac(_) => {
-                        let message =
-                            "rd_fac is what the engines of the pool give (`copies` in their server files)";
+                        let message = "rd_fac is what the pool gives: see dmg pool set-prop, or `copies` in the server files of its engines";
                         return Err(Failure::new(Status::INVALID.0, message));
                     }
                 }

@@ -129,6 +129,7 @@ pub async fn run(client: &Client, command: FilesystemCommand, json_wanted: bool)
             )
             .await
         }
+        FilesystemCommand::Verify(_) => unreachable!("it connects by itself"),
         FilesystemCommand::Query { path } => options::query(&path),
         FilesystemCommand::Diff { path, from, to } => {
             diff::run(client, &path.parse()?, &from, to.as_deref()).await
@@ -204,7 +205,7 @@ async fn committed(opened: &Opened) -> Result<FileSystem, Failure> {
     Ok(opened.container.mount_newest().await?)
 }
 
-fn progress_bar(hidden: bool) -> ProgressBar {
+pub(super) fn progress_bar(hidden: bool) -> ProgressBar {
     if hidden {
         return ProgressBar::hidden();
     }

@@ -11,6 +11,7 @@ mod objects;
 mod options;
 mod streams;
 mod tree;
+mod verify;
 
 use std::process::ExitCode;
 
@@ -18,7 +19,7 @@ use clap::CommandFactory;
 use daos::{Capabilities, Client, Container, OpenOptions, Pool};
 
 use self::{
-    arguments::{Command, ContainerPath, Daos, PoolCommand},
+    arguments::{Command, ContainerPath, Daos, FilesystemCommand, PoolCommand},
     attributes::Work,
 };
 use crate::{
@@ -36,6 +37,12 @@ pub fn main() -> ExitCode {
         return finish("daos", false, Ok(completion(shell, &mut Daos::command(), "daos")));
     }
     let json = arguments.system.json;
+    if let Command::Filesystem(FilesystemCommand::Verify(tree)) = &arguments.command {
+        let outcome = verify::run(&arguments.system, tree);
+        let is_readable = matches!(outcome, Ok((_, true)));
+        let printed = finish("daos", json, outcome.map(|(answer, _)| answer));
+        return if is_readable { printed } else { ExitCode::FAILURE };
+    }
     let outcome =
         arguments.system.connect().and_then(|client| client.block_on(run(&client, arguments.command, json)));
     finish("daos", json, outcome)

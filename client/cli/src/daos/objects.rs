@@ -133,8 +133,8 @@ async fn query(client: &Client, object: &ObjectPath) -> Result<Answer, Failure> 
     let class = class::class_name(id.class());
     let copies = match rd_fac {
         0 => "in one copy",
-        1 => "copied with the storage of its engine (dmg system query says where)",
-        _ => "copied several times with the storage of its engine (dmg system query says where)",
+        1 => "in two replicas (dmg pool query --vpools says where)",
+        _ => "in several replicas (dmg pool query --vpools says where)",
     };
     let cells = match class::Schema::of(id.class()).map(|schema| schema.redundancy) {
         Ok(class::Redundancy::Erasure { data, parity }) => format!(

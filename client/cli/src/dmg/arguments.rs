@@ -5,10 +5,14 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 
-use daos::{PoolSize, SystemProperty};
+use daos::{PoolProperty, PoolSize, SystemProperty};
 use daos_types::parse_size;
 
-use super::{init::Init, support::CollectLog};
+use super::{
+    init::Init,
+    pool_properties::{self, Setting},
+    support::CollectLog,
+};
 use crate::{access::AclCommand, owner::NewOwner, system::SystemArguments};
 
 /// Administer a DAOS system.
@@ -120,7 +124,7 @@ pub enum SystemCommand {
     ClearExclude(Ranks),
     /// Give up an engine whose storage is lost, so that an empty one can take its rank.
     ///
-    /// Without a copy, what pools held there is lost for good. The storage is never taken again. Then start an empty engine in its place, and format it.
+    /// What has no in-sync replica elsewhere is lost for good; daos filesystem verify lists those files. The storage is never taken again. Then start an empty engine in its place, and format it.
     Replace {
         /// Rank of the engine, as dmg system query lists it.
         rank: u32,
@@ -177,7 +181,7 @@ pub enum RebuildCommand {
     },
     /// Stop making copies, until start. What is copied by now stays, and whole copies stay whole.
     ///
-    /// This holds for all pools on the same engines. A copy that lacks only the latest changes still gets them.
+    /// In a pool that was made with an rd_fac this pauses its repairs and moves. Otherwise it holds for all pools on the same engines. A copy that lacks only the latest changes still gets them.
     Stop {
         /// Label or UUID of the pool.
         pool: String,
@@ -260,15 +264,50 @@ pub enum UserCommand {
 #[derive(Debug, Subcommand)]
 pub enum PoolCommand {
     /// Make a pool over all targets.
+    ///
+    /// With --properties rd_fac:N it survives the loss of any N engines at once. Its data is divided into vpools, and each has N+1 replicas on
+    /// different engines. All engines share a failover and a repair, and new engines take over their part. That needs a system of more than N
+    /// engines with `copies: 0`. The size is without the replicas, and even 100% leaves room to repair one lost engine.
+    ///
+    /// Without rd_fac the pool has the `copies` of its engines.
+    #[command(
+        after_help = "Examples:\n  dmg pool create tank\n  dmg pool create --size 50% --properties rd_fac:1 tank"
+    )]
     Create {
         /// Space of the pool over all targets, for example 4GiB or 50% of what is free [default: all but the room for a repair].
         #[arg(long, short = 'z', value_parser = pool_size)]
         size: Option<PoolSize>,
-        /// Ranks of the engines that the pool shall lie on; this takes a --size in bytes [default: all].
+        /// Ranks of the engines that the pool shall lie on; without rd_fac this takes a --size in bytes [default: all].
         #[arg(long, value_delimiter = ',')]
         ranks: Vec<u32>,
+        /// rd_fac:N, how many engines may fail at once (0 to 5). With it vpools_per_target:K (1 to 16): more vpools spread repairs more evenly,
+        /// and take more memory [default: four for each engine, and at least one for each target].
+        #[arg(long, short = 'P', value_name = "NAME:VALUE,...", value_delimiter = ',', value_parser = pool_properties::parse)]
+        properties: Vec<Setting>,
         /// Label of the new pool.
         label: String,
+    },
+    /// Show the properties of a pool.
+    GetProp {
+        /// Label or UUID of the pool.
+        pool: String,
+    },
+    /// Change a property of a pool while it serves.
+    ///
+    /// rd_fac: how many engines may fail at once, from 0 to 5. Only a pool that was made with an rd_fac can change it. The command returns at
+    /// once, and replicas are added or removed in the background: dmg pool rebuild status says how many engines may fail by now.
+    #[command(
+        after_help = "Examples:\n  dmg pool set-prop tank rd_fac:2\n  dmg pool set-prop tank rd_fac:1 --force"
+    )]
+    SetProp {
+        /// Label or UUID of the pool.
+        pool: String,
+        /// rd_fac, and a number.
+        #[arg(value_name = "NAME:VALUE", value_parser = pool_properties::parse_change)]
+        property: PoolProperty,
+        /// Also lower the rd_fac of a pool that has containers. They then survive fewer failures than they were made for.
+        #[arg(long, short)]
+        force: bool,
     },
     /// Make a pool larger on the targets that it has, while it serves.
     ///
@@ -284,7 +323,8 @@ pub enum PoolCommand {
     },
     /// Have more engines take part in a pool: those that came later, for instance.
     ///
-    /// Each gives it as much space as the others do. What is stored stays where it is. New files and objects go where there is room.
+    /// Each gives it as much space as the others do. A pool that was made with an rd_fac moves replicas to them in the background. In any other
+    /// what is stored stays where it is, and new files and objects go where there is room.
     Extend {
         /// Ranks of the engines [default: all that take no part yet].
         #[arg(long, value_delimiter = ',')]
@@ -315,7 +355,7 @@ pub enum PoolCommand {
     Query {
         /// Label or UUID of the pool.
         pool: String,
-        /// Also each vpool (a target's share of the pool): its state, its size, and the engines that have its replicas.
+        /// Also each vpool (a target's share of the pool): its state, its size, the engines that have its replicas, and how far a resync is.
         #[arg(long)]
         vpools: bool,
     },

@@ -2,7 +2,7 @@
 
 use std::{path::Path, process::Command};
 
-use daos::{Client, Drain, MemberState, ReplicaState};
+use daos::{Client, Drain, MemberEntry, MemberState, PoolEntry, ReplicaState, VpoolState};
 use daos_xstream::{
     Clock, Env,
     rpc::{
@@ -12,7 +12,10 @@ use daos_xstream::{
 };
 use serde_json::json;
 
-use super::telemetry;
+use super::{
+    health::{self, RedundantPool},
+    telemetry,
+};
 use crate::{
     output::Answer,
     pools,
@@ -89,7 +92,10 @@ async fn of_system(client: &Client, lines: &mut Vec<String>) {
         lines.extend(clock_of(client, *engine, info.rank).await);
     }
     for pool in client.pool_list().await.unwrap_or_default() {
-        let name = pool.label.as_ref().map_or_else(|| pool.uuid.to_string(), ToString::to_string);
+        let name = health::name_of(&pool);
+        if let Ok(members) = &members {
+            lines.extend(of_vpools(client, &pool, &members.members).await);
+        }
         if let (Ok(summary), Ok(tiers)) = (client.pool_summary(&name).await, client.pool_tiers(&name).await) {
             lines.extend(
                 pools::fullest(&summary.space, tiers).map(|text| format!("careful pool {name}: {text}")),
@@ -128,6 +134,38 @@ async fn of_system(client: &Client, lines: &mut Vec<String>) {
             "wrong   the services do not answer; start most engines of mgmt_svc_replicas ({error})"
         )),
     }
+}
+
+/// Whether a pool has all its data and, if it has its own redundancy, all its replicas.
+async fn of_vpools(client: &Client, pool: &PoolEntry, members: &[MemberEntry]) -> Vec<String> {
+    let name = health::name_of(pool);
+    let wrong =
+        |alarms: Vec<String>| alarms.iter().map(|alarm| format!("wrong   {alarm}")).collect::<Vec<_>>();
+    let pool = match RedundantPool::of(client, pool, members).await {
+        Ok(Some(pool)) => pool,
+        Ok(None) => {
+            return wrong(health::alarms(&name, &client.pool_vpools(&name).await.unwrap_or_default()));
+        }
+        Err(failure) => {
+            return vec![format!("careful pool {name}: its replicas are not known: {}", failure.message)];
+        }
+    };
+    let mut lines = wrong(health::alarms(&name, &pool.vpools));
+    let (rd_fac, progress) = (pool.properties.rd_fac, pool.progress());
+    if pool.health.count(VpoolState::Degraded) + pool.health.count(VpoolState::Repairing) > 0 {
+        lines.push(format!(
+            "careful pool {name} lacks replicas, and {} instead of {rd_fac} engines may fail ({progress}); see dmg pool rebuild status {name}",
+            pool.health.may_fail
+        ));
+    } else if lines.is_empty() {
+        lines.push(format!("ok      pool {name} has the replicas for rd_fac {rd_fac} ({progress})"));
+    }
+    if pool.properties.is_rebuild_stopped {
+        lines.push(format!(
+            "careful pool {name} is not repaired after a failure; dmg pool rebuild start {name} ends that"
+        ));
+    }
+    lines
 }
 
 /// How far an engine's clock is from this machine's.

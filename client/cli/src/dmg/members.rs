@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use daos::{Client, CopyEntry, DaosError, MemberEntry, MemberState, Members};
+use daos::{Client, CopyEntry, DaosError, MemberEntry, MemberState, Members, VpoolState};
 use daos_xstream::{
     Clock, Env, join_all,
     rpc::{
@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use super::{
     arguments::{Ranks, SystemCommand},
+    health::{self, RedundantPool},
     properties, rebuild, stop,
 };
 use crate::{
@@ -154,12 +155,14 @@ async fn known(client: &Client) -> BTreeMap<u32, Known> {
     else {
         return BTreeMap::new();
     };
-    let known = |MemberEntry { rank, state, replica, copies, drain, .. }| {
+    let known = |member: MemberEntry| {
+        let drain = rebuild::drain_state(&member);
+        let MemberEntry { rank, state, replica, copies, .. } = member;
         let is_out = matches!(state, MemberState::AdminExcluded | MemberState::Apart | MemberState::Starting);
         let metadata = if rank == leader { LEADS.to_owned() } else { replica.to_string() };
         let drain = drain.filter(|_| state == MemberState::Joined);
-        let state = match (drain, state) {
-            (Some(drain), _) => drain.to_string(),
+        let state = match (&drain, state) {
+            (Some(drain), _) => drain.clone(),
             (None, MemberState::Joined) if copies.iter().any(|copy| copy.serves) => AWAY.to_owned(),
             (None, state) => state.to_string(),
         };
@@ -205,8 +208,29 @@ async fn replace(client: &Client, rank: u32) -> Result<Answer, Failure> {
             "{poorer} pools have lost what they had there; copy the rest into others, then destroy them"
         ),
     };
-    let text = format!("an empty engine may take rank {rank}: start it, and run dmg storage format\n{lost}");
-    Ok(Answer::new(json!({ "rank": rank, "pools_with_losses": poorer }), text))
+    let mut text =
+        format!("an empty engine may take rank {rank}: start it, and run dmg storage format\n{lost}\n");
+    // The engine is given up by now, so a failure here is not the command's.
+    let mut alarms = Vec::new();
+    for pool in client.pool_list().await.unwrap_or_default() {
+        let name = health::name_of(&pool);
+        match RedundantPool::of(client, &pool, &[]).await {
+            Ok(Some(pool)) => {
+                alarms.extend(health::alarms(&name, &pool.vpools));
+                if pool.health.count(VpoolState::Degraded) + pool.health.count(VpoolState::Repairing) > 0 {
+                    text += &format!(
+                        "pool {name} lacks replicas: dmg pool rebuild status {name} says how far its repair is\n"
+                    );
+                }
+            }
+            _ if poorer > 0 => {
+                alarms.extend(health::alarms(&name, &client.pool_vpools(&name).await.unwrap_or_default()))
+            }
+            _ => {}
+        }
+    }
+    text.extend(alarms.iter().map(|alarm| format!("{alarm}\n")));
+    Ok(Answer::new(json!({ "rank": rank, "pools_with_losses": poorer, "alarms": alarms }), text))
 }
 
 async fn events(client: &Client) -> Result<Answer, Failure> {

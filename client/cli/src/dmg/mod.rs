@@ -2,8 +2,10 @@
 
 mod arguments;
 mod check;
+mod health;
 mod init;
 mod members;
+mod pool_properties;
 mod properties;
 mod rebuild;
 mod reserve;
@@ -16,7 +18,7 @@ mod vpools;
 use std::{process::ExitCode, time::Duration};
 
 use clap::CommandFactory;
-use daos::{Client, PoolSize, PoolSpec};
+use daos::{Client, MemberState, PoolSize, PoolSpec, Redundancy};
 use daos_types::show_size;
 use daos_xstream::{
     Clock, Env,
@@ -24,9 +26,12 @@ use daos_xstream::{
 };
 use serde_json::json;
 
-use self::arguments::{
-    Command, ContainerCommand, Dmg, PoolCommand, StorageCommand, StorageQuery, SupportCommand, SystemCommand,
-    TelemetryCommand,
+use self::{
+    arguments::{
+        Command, ContainerCommand, Dmg, PoolCommand, StorageCommand, StorageQuery, SupportCommand,
+        SystemCommand, TelemetryCommand,
+    },
+    health::RedundantPool,
 };
 use crate::{
     access,
@@ -79,8 +84,15 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
             owner::set_as_administrator(client, (&pool, &container), &new).await
         }
         Command::User(command) => users::run(client, command).await,
-        Command::Pool(PoolCommand::Create { size, ranks, label }) => {
-            pool_create(client, size, ranks, label).await
+        Command::Pool(PoolCommand::Create { size, ranks, properties, label }) => {
+            match pool_properties::redundancy(&properties)? {
+                Some(redundancy) => pool_create_redundant(client, size, ranks, redundancy, label).await,
+                None => pool_create(client, size, ranks, label).await,
+            }
+        }
+        Command::Pool(PoolCommand::GetProp { pool }) => pool_properties::get(client, &pool).await,
+        Command::Pool(PoolCommand::SetProp { pool, property, force }) => {
+            pool_properties::set(client, &pool, property, force).await
         }
         Command::Pool(PoolCommand::Extend { ranks, pool }) => pool_extend(client, &pool, &ranks).await,
         Command::Pool(PoolCommand::Resize { size, pool }) => pool_resize(client, &pool, size).await,
@@ -94,20 +106,7 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
             rebuild::reintegrate(client, &moving).await
         }
         Command::Pool(PoolCommand::List) => pools::list(client).await,
-        Command::Pool(PoolCommand::Query { pool, vpools }) => {
-            let mut answer = pools::query(client, &pool).await?;
-            let members = client.members().await.ok();
-            if let Some((copies, text)) = members.and_then(|all| rebuild::safety(&all.members)) {
-                answer.response["copies"] = copies;
-                answer.text += &text;
-            }
-            if vpools {
-                let vpools = client.pool_vpools(&pool).await?;
-                answer.text += &vpools::rows(&vpools);
-                answer.response["vpools"] = json!(vpools);
-            }
-            Ok(answer)
-        }
+        Command::Pool(PoolCommand::Query { pool, vpools }) => pool_query(client, &pool, vpools).await,
         Command::Pool(PoolCommand::Acl(work)) => access::of_pool(client, &work.place().pool, &work).await,
         Command::Pool(PoolCommand::Evict { pool }) => {
             let evicted = client.pool_evict(&pool, None).await?;
@@ -188,20 +187,99 @@ async fn pool_create(
         show_size(pool.bytes),
         pool.targets
     );
-    let missing = members::missing(client).await;
-    if is_everywhere && !missing.is_empty() {
-        text += &format!(
-            "\nnothing of it is on engine {}, which is not there; once it is: dmg pool extend {label}",
-            missing.join(", ")
-        );
+    if is_everywhere {
+        text += &left_out(client, &label).await;
     }
     Ok(Answer::new(&pool, text))
+}
+
+async fn pool_create_redundant(
+    client: &Client,
+    size: Option<PoolSize>,
+    ranks: Vec<u32>,
+    redundancy: Redundancy,
+    label: String,
+) -> Result<Answer, Failure> {
+    let parsed = label.parse().map_err(|error| Failure::new(22, format!("label {label:?}: {error}")))?;
+    let spec = PoolSpec { label: Some(parsed), ranks, ..PoolSpec::default() };
+    let pool =
+        match client.pool_create_redundant(&spec, size.unwrap_or(PoolSize::Percent(100)), redundancy).await {
+            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE.0 => {
+                let text =
+                    format!("{error}; rd_fac needs formatted engines that are newer than release 0.1.0");
+                return Err(Failure::new(error.status(), text));
+            }
+            made => made?,
+        };
+    let mut text = format!(
+        "pool {label} ({}) of {} in {} vpools, with rd_fac {} ({})",
+        pool.uuid,
+        show_size(pool.bytes),
+        pool.targets,
+        redundancy.rd_fac,
+        pool_properties::meaning(redundancy.rd_fac)
+    );
+    if spec.ranks.is_empty() {
+        text += &left_out(client, &label).await;
+    }
+    Ok(Answer::new(&pool, text))
+}
+
+/// A line about the engines that a new pool over all of them lacks, if there are such.
+async fn left_out(client: &Client, label: &str) -> String {
+    match members::missing(client).await.join(", ") {
+        missing if missing.is_empty() => missing,
+        missing => format!(
+            "\nnothing of it is on engine {missing}, which is not there; once it is: dmg pool extend {label}"
+        ),
+    }
+}
+
+async fn pool_query(client: &Client, name: &str, lists_vpools: bool) -> Result<Answer, Failure> {
+    // Only administrators hear of engines and vpools.
+    let members = client.members().await.map(|all| all.members).unwrap_or_default();
+    let redundant =
+        if members.is_empty() { None } else { RedundantPool::named(client, name, &members).await? };
+    let safety = match &redundant {
+        Some(pool) => Some(pool.safety(&members)),
+        None => rebuild::safety(&members),
+    };
+    let queried = pools::query(client, name).await;
+    let has_losses = queried.as_ref().is_ok_and(|answer| answer.response["lost_ranks"] != json!([]));
+    let vpools = match redundant {
+        Some(pool) => pool.vpools,
+        None if lists_vpools => client.pool_vpools(name).await?,
+        None if has_losses || members.iter().any(|member| member.state != MemberState::Joined) => {
+            client.pool_vpools(name).await.unwrap_or_default()
+        }
+        None => Vec::new(),
+    };
+    let alarms = health::alarms(name, &vpools);
+    let mut answer = queried.map_err(|mut failure| {
+        failure.message.extend(alarms.iter().map(|alarm| format!("; {alarm}")));
+        failure
+    })?;
+    answer.text = alarms.iter().map(|alarm| format!("{alarm}\n")).chain([answer.text]).collect();
+    answer.response["alarms"] = json!(alarms);
+    if let Some((copies, text)) = safety {
+        answer.response["copies"] = copies;
+        answer.text += &text;
+    }
+    if lists_vpools {
+        answer.text += &vpools::rows(&vpools);
+        answer.response["vpools"] = json!(vpools);
+    }
+    Ok(answer)
 }
 
 async fn pool_resize(client: &Client, name: &str, size: PoolSize) -> Result<Answer, Failure> {
     let pool = client.pool_resize(name, size).await?;
     let mut text = format!("pool {name} has {} over {} targets", show_size(pool.bytes), pool.targets);
     // The pool has its size by now, so a failure here is not the command's.
+    if client.pool_redundancy(name).await.is_ok_and(|properties| properties.is_some()) {
+        let text = format!("pool {name} has {} in {} vpools", show_size(pool.bytes), pool.targets);
+        return Ok(Answer::new(&pool, text));
+    }
     let space = client.pool_summary(name).await.map(|summary| summary.space).unwrap_or_default();
     let away = space.iter().filter(|target| target.scm_bytes + target.block_bytes == 0);
     let mut ranks: Vec<_> = away.map(|target| target.rank.to_string()).collect();
@@ -214,9 +292,15 @@ async fn pool_resize(client: &Client, name: &str, size: PoolSize) -> Result<Answ
 
 async fn pool_extend(client: &Client, name: &str, ranks: &[u32]) -> Result<Answer, Failure> {
     let before = client.pool_summary(name).await?.space.len();
+    let is_redundant = client.pool_redundancy(name).await?.is_some();
     let pool = client.pool_extend(name, ranks).await?;
     let more = (pool.targets as usize).saturating_sub(before);
     let text = match more {
+        _ if is_redundant => format!(
+            "pool {name} has {} in {} vpools; new engines get their replicas in the background: dmg pool rebuild status {name} says how far that is",
+            show_size(pool.bytes),
+            pool.targets
+        ),
         0 => format!(
             "pool {name} has {} targets: nothing was added, because those engines take part already",
             pool.targets

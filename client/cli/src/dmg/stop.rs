@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use daos::{Client, MemberEntry, MemberState};
+use daos::{Client, MemberEntry, MemberState, VpoolEntry};
 use daos_xstream::{
     Clock, Env,
     rpc::{Status, system},
 };
 use serde_json::json;
 
-use super::{arguments::Stop, members::ask_all};
+use super::{arguments::Stop, health::RedundantPool, members::ask_all};
 use crate::{
     output::{Answer, Failure},
     system::TIMEOUT,
@@ -31,6 +31,7 @@ pub async fn run(client: &Client, Stop { mut ranks, force }: Stop) -> Result<Ans
     // After a forced stop nobody may be left to ask.
     if !force {
         await_failover(client, &ranks, &before).await?;
+        await_primaries(client, &ranks).await?;
     }
     let line = |rank: &u32| match before.iter().any(|member| member.rank == *rank && serves_itself(member)) {
         true if force => format!("engine {rank} is stopping\n"),
@@ -105,4 +106,30 @@ async fn await_failover(client: &Client, ranks: &[u32], before: &[MemberEntry]) 
         }
     }
     Ok(())
+}
+
+/// Waits until others serve the vpools of the stopped engines, in pools with their own redundancy.
+async fn await_primaries(client: &Client, ranks: &[u32]) -> Result<(), Failure> {
+    let clock = client.env().clock();
+    let end = clock.now() + FAILOVER_MAX;
+    loop {
+        let members = client.members().await?.members;
+        let is_heir = |rank: &u32| {
+            !ranks.contains(rank)
+                && members.iter().any(|member| member.rank == *rank && member.state == MemberState::Joined)
+        };
+        let waits = |vpool: &VpoolEntry| {
+            vpool.primary.is_none_or(|primary| ranks.contains(&primary)) && vpool.in_sync.iter().any(is_heir)
+        };
+        let pools = RedundantPool::all(client, &members).await?;
+        let Some(RedundantPool { name, .. }) = pools.iter().find(|pool| pool.vpools.iter().any(waits)) else {
+            return Ok(());
+        };
+        if clock.now() > end {
+            let text =
+                format!("pool {name} has not failed over after a minute; see dmg pool query --vpools {name}");
+            return Err(Failure::new(Status::TIMED_OUT.0, text));
+        }
+        clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
+    }
 }

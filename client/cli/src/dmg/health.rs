@@ -1,0 +1,241 @@
+//! What `dmg` says of a pool from its vpools: losses, what may fail, repairs and moves.
+
+use std::{cmp::Reverse, collections::BTreeSet};
+
+use daos::{
+    CellState, Client, MemberEntry, MemberState, PoolEntry, PoolHealth, PoolProperties, VpoolEntry,
+    VpoolState,
+};
+use daos_types::show_size;
+use daos_xstream::rpc::Status;
+use serde_json::{Value, json};
+
+use super::{rebuild, reserve::REPAIRS_MAX, vpools};
+use crate::output::{Failure, table};
+
+/// A pool that has its own redundancy.
+pub struct RedundantPool {
+    /// Its label, or else its UUID.
+    pub name: String,
+    pub properties: PoolProperties,
+    pub vpools: Vec<VpoolEntry>,
+    pub health: PoolHealth,
+    /// Bytes of one replica when the pool is full.
+    replica_bytes: u64,
+}
+
+/// The label of a pool, or else its UUID.
+pub fn name_of(pool: &PoolEntry) -> String {
+    pool.label.as_ref().map_or_else(|| pool.uuid.to_string(), ToString::to_string)
+}
+
+impl RedundantPool {
+    /// `None` for a pool that has the `copies` of its engines.
+    pub async fn named(
+        client: &Client,
+        name: &str,
+        members: &[MemberEntry],
+    ) -> Result<Option<Self>, Failure> {
+        let is_named = |pool: &PoolEntry| name_of(pool) == name || name.parse().ok() == Some(pool.uuid);
+        match client.pool_list().await?.into_iter().find(is_named) {
+            Some(pool) => Self::of(client, &pool, members).await,
+            None => Ok(None),
+        }
+    }
+
+    /// All of the system.
+    pub async fn all(client: &Client, members: &[MemberEntry]) -> Result<Vec<Self>, Failure> {
+        let mut all = Vec::new();
+        for pool in client.pool_list().await? {
+            match Self::of(client, &pool, members).await {
+                Err(failure) if failure.status == Status::NOT_FOUND.0 => {}
+                found => all.extend(found?),
+            }
+        }
+        Ok(all)
+    }
+
+    pub async fn of(
+        client: &Client,
+        pool: &PoolEntry,
+        members: &[MemberEntry],
+    ) -> Result<Option<Self>, Failure> {
+        let uuid = pool.uuid.to_string();
+        let Some(properties) = client.pool_redundancy(&uuid).await? else { return Ok(None) };
+        let vpools = client.pool_vpools(&uuid).await?;
+        let health = PoolHealth::of(&vpools, members);
+        let replica_bytes = pool.bytes / vpools.len().max(1) as u64;
+        Ok(Some(Self { name: name_of(pool), properties, vpools, health, replica_bytes }))
+    }
+
+    /// Replicas that each vpool should have.
+    pub fn replicas(&self) -> usize {
+        usize::from(self.properties.rd_fac) + 1
+    }
+
+    /// Whether a replica is being resynced.
+    pub fn is_busy(&self) -> bool {
+        self.health.count(VpoolState::Moving) + self.health.count(VpoolState::Repairing) > 0
+    }
+
+    /// The states of its vpools, and how far their resyncs are.
+    pub fn progress(&self) -> String {
+        let states = self.health.states.iter().map(|(state, count)| format!("{count} {state}"));
+        let mut text = format!("{} vpools: {}", self.vpools.len(), states.collect::<Vec<_>>().join(", "));
+        if self.health.resync.bytes > 0 {
+            text += &format!("; running resyncs: {}", vpools::resync(self.health.resync));
+        }
+        text
+    }
+
+    /// The same keys as [`rebuild::safety`], and the text.
+    pub fn safety(&self, members: &[MemberEntry]) -> (Value, String) {
+        let Self { name, properties, health, .. } = self;
+        let cells = CellState::of_all(members.iter().map(|member| member.cells).filter(Option::is_some));
+        let by_replicas = health.may_fail.min(properties.rd_fac.into());
+        let may_fail = cells.may_fail.map_or(by_replicas, |by_parity| by_replicas.min(by_parity.into()));
+        let rd_fac = properties.rd_fac;
+        let mut text = match may_fail {
+            _ if may_fail < by_replicas => {
+                format!(
+                    "{may_fail} of the engines may fail for encoded data, and {by_replicas} for all other"
+                )
+            }
+            0 => "no engine may fail now".to_owned(),
+            1 => "any one engine may fail".to_owned(),
+            _ => format!("any {may_fail} engines may fail"),
+        };
+        text += &format!(" (rd_fac {rd_fac}); {}\n", self.progress());
+        text += &self.engine_rows(members);
+        if properties.is_rebuild_stopped {
+            text += &format!("repairs and moves are stopped until dmg pool rebuild start {name}\n");
+        } else if health.count(VpoolState::Degraded) > 0 {
+            text += &self.remedy(members);
+        }
+        text += &rebuild::metadata_limit(members, may_fail);
+        text += &rebuild::encoded(&cells);
+        let may_repair = self.repairs(members);
+        if rd_fac > 0 {
+            text += &rebuild::room_for_repairs(members, may_repair);
+        }
+        let engine = |member: &MemberEntry| {
+            let mut engine = json!(health.load_of(member.rank));
+            engine["copies"] = json!(member.copies);
+            engine["drain"] = json!(member.drain);
+            engine["is_rebuild_stopped"] = properties.is_rebuild_stopped.into();
+            engine
+        };
+        let response = json!({
+            "may_fail": may_fail, "may_repair": may_repair, "engines": members.iter().map(engine).collect::<Vec<_>>(),
+            "encoded": cells, "rd_fac": rd_fac, "states": health.states, "resync": health.resync,
+            "is_rebuild_stopped": properties.is_rebuild_stopped,
+        });
+        (response, text)
+    }
+
+    fn engine_rows(&self, members: &[MemberEntry]) -> String {
+        let row = |member: &MemberEntry| {
+            let load = self.health.load_of(member.rank);
+            let state = match rebuild::drain_state(member) {
+                Some(drain) if member.state == MemberState::Joined => drain,
+                _ => member.state.to_string(),
+            };
+            let numbers = [load.vpools.to_string(), load.primaries.to_string(), show_size(load.bytes)];
+            (load.vpools > 0).then(|| [member.rank.to_string(), state].into_iter().chain(numbers).collect())
+        };
+        let head = ["Engine", "State", "Replicas", "Primaries", "Used"].map(str::to_owned).to_vec();
+        table(&std::iter::once(head).chain(members.iter().filter_map(row)).collect::<Vec<_>>())
+    }
+
+    /// What a degraded vpool waits for.
+    fn remedy(&self, members: &[MemberEntry]) -> String {
+        let name = &self.name;
+        let is_away = |member: &MemberEntry| {
+            member.state != MemberState::Joined && self.health.load_of(member.rank).vpools > 0
+        };
+        if self.engines_left(members, &[]) < self.replicas() {
+            format!(
+                "too few engines of the pool run for {} replicas: start those that are away, or add one with dmg pool extend {name}\n",
+                self.replicas()
+            )
+        } else if members.iter().any(is_away) {
+            format!(
+                "start the engines that are away; the others repair after the repair delay (dmg system get-prop), or after dmg pool rebuild start {name}\n"
+            )
+        } else {
+            "degraded vpools wait for their turn, or for an engine with room\n".to_owned()
+        }
+    }
+
+    /// The engines that have replicas, run, and stay.
+    fn engines<'a>(&self, members: &'a [MemberEntry]) -> impl Iterator<Item = &'a MemberEntry> {
+        members.iter().filter(|member| stays(member) && self.health.load_of(member.rank).vpools > 0)
+    }
+
+    /// How many of them are not among `without`.
+    pub fn engines_left(&self, members: &[MemberEntry], without: &[u32]) -> usize {
+        self.engines(members).filter(|member| !without.contains(&member.rank)).count()
+    }
+
+    /// Bytes that `engines` have to find room for, until each vpool has all its replicas among them.
+    pub fn bytes_to_place(&self, engines: &BTreeSet<u32>) -> u128 {
+        let missing = |vpool: &VpoolEntry| {
+            self.replicas()
+                .saturating_sub(vpool.replicas.iter().filter(|rank| engines.contains(rank)).count())
+        };
+        let kept = self.vpools.iter().filter(|vpool| vpool.state != VpoolState::Lost);
+        kept.map(missing).sum::<usize>() as u128 * u128::from(self.replica_bytes)
+    }
+
+    /// For how many more lost engines the others have room, one after the other. It counts sums, and loses the largest engine first.
+    fn repairs(&self, members: &[MemberEntry]) -> usize {
+        if self.properties.rd_fac == 0 {
+            return 0;
+        }
+        let mut engines: Vec<_> = self.engines(members).collect();
+        engines.sort_by_key(|member| Reverse(member.room.bytes));
+        let fits = |lost: &usize| {
+            let (gone, left) = engines.split_at((*lost).min(engines.len()));
+            let ranks = engines.iter().map(|member| member.rank).collect();
+            // All pools of a lost engine are repaired, not only this one.
+            let bytes: u128 = gone.iter().map(|member| u128::from(member.room.storage_bytes)).sum();
+            left.len() >= self.replicas() && has_room(left, bytes + self.bytes_to_place(&ranks))
+        };
+        (1..=REPAIRS_MAX).take_while(fits).count()
+    }
+}
+
+/// Whether an engine runs, and is not drained.
+pub fn stays(member: &MemberEntry) -> bool {
+    member.state == MemberState::Joined && member.drain.is_none()
+}
+
+/// Whether these engines together have `bytes` that no pool is promised. An engine without a limit has.
+pub fn has_room(engines: &[&MemberEntry], bytes: u128) -> bool {
+    let free =
+        engines.iter().map(|member| u128::from(member.room.bytes.saturating_sub(member.room.storage_bytes)));
+    engines.iter().any(|member| member.room.bytes == 0) || free.sum::<u128>() >= bytes
+}
+
+/// One line for the lost vpools of any pool, and one for the unavailable ones, where there are such.
+pub fn alarms(pool: &str, vpools: &[VpoolEntry]) -> Vec<String> {
+    let in_state = |state| vpools.iter().filter(move |vpool| vpool.state == state);
+    let (lost, unavailable) = (in_state(VpoolState::Lost).count(), in_state(VpoolState::Unavailable).count());
+    let (all, files) = (vpools.len(), format!("daos filesystem verify {pool}/CONTAINER lists the files"));
+    let mut lines = Vec::new();
+    if lost > 0 {
+        lines.push(format!(
+            "DATA LOST: {lost} of {all} vpools of pool {pool} have no replica left; {files}; copy the rest into another pool, then destroy this one"
+        ));
+    }
+    if unavailable > 0 {
+        let holders: BTreeSet<u32> =
+            in_state(VpoolState::Unavailable).flat_map(|vpool| vpool.in_sync.iter().copied()).collect();
+        let holders: Vec<_> = holders.iter().map(u32::to_string).collect();
+        lines.push(format!(
+            "DATA UNAVAILABLE: {unavailable} of {all} vpools of pool {pool} have no primary; their in-sync replicas are on engine {}: start those that are away; {files}",
+            holders.join(", ")
+        ));
+    }
+    lines
+}
