@@ -124,11 +124,49 @@ function engineRow(engine) {
   return make("div", "row", state, text);
 }
 
+function fractionBar(fraction) {
+  const fill = make("i");
+  fill.style.width = `${100 * Math.min(1, fraction)}%`;
+  return make("div", "bar", fill);
+}
+
+/** How many vpools are in each state, and how far their resyncs are. */
+function repair({ states, resync: { done, bytes, elapsed_ms: elapsed }, may_fail: mayFail, rd_fac: wanted }) {
+  const counts = Object.entries(states).map(([state, count]) => `${number.format(count)} ${state}`);
+  const isWell = Object.keys(states).every((state) => state === "healthy" || state === "moving");
+  const safety = wanted === undefined ? "" : `; rd_fac ${wanted}, ${mayFail || "no"} engine${mayFail > 1 ? "s" : ""} may fail now`;
+  const parts = [make("div", isWell ? "state" : "state away", `Vpools: ${counts.join(", ")}${safety}`)];
+  if (bytes) {
+    const rate = done && elapsed ? ` at ${size(1000 * done / elapsed).join(" ")}/s` : "";
+    parts.push(make("div", "", `Resync: ${size(done).join(" ")} of ${size(bytes).join(" ")}${rate}`), fractionBar(done / bytes));
+  }
+  return parts;
+}
+
+/** Pools whose table of engines the reader has opened or closed. */
+const isUnfolded = new Map();
+
+/** What each engine has of a pool. A long table starts folded. */
+function balance(name, { engines }) {
+  if (engines.length < 2) return [];
+  const most = Math.max(1, ...engines.map((engine) => engine.bytes));
+  const mean = engines.reduce((sum, engine) => sum + engine.bytes, 0) / engines.length;
+  const row = ({ rank, vpools, primaries, bytes }) => make("tr", "",
+    ...[rank, vpools, primaries, size(bytes).join(" "), fractionBar(bytes / most)].map((cell) => make("td", "", cell)));
+  const head = make("tr", "", ...["Engine", "Replicas", "Primaries", "Used", ""].map((title) => make("th", "", title)));
+  const summary = make("summary", "", `Balance of ${engines.length} engines${mean ? `: the fullest has ${(most / mean).toFixed(2)} × the mean` : ""}`);
+  const details = make("details", "", summary, make("table", "balance", head, ...engines.map(row)));
+  details.open = isUnfolded.get(name) ?? engines.length <= 16;
+  details.addEventListener("toggle", () => isUnfolded.set(name, details.open));
+  return [details];
+}
+
 function poolRow(pool) {
   const facts = make("div", "", make("strong", "", pool.name));
   const space = make("div");
+  const replicas = pool.vpools ? [...repair(pool.vpools), ...balance(pool.name, pool.vpools)] : [];
   if (!pool.memory) {
-    space.append(make("div", "quiet", `${size(pool.bytes).join(" ")}; its space is not known now`));
+    space.append(make("div", "quiet", `${size(pool.bytes).join(" ")}; its space is not known now`), ...replicas);
     return make("div", "row", facts, space);
   }
   const plural = (count, one) => `${number.format(count)} ${one}${count === 1 ? "" : "s"}`;
@@ -145,6 +183,7 @@ function poolRow(pool) {
     const more = pool.containers - pool.first_containers.length;
     space.append(make("div", "quiet", `Containers: ${pool.first_containers.join(", ")}${more ? ` and ${more} more` : ""}`));
   }
+  space.append(...replicas);
   return make("div", "row", facts, space);
 }
 

@@ -9,10 +9,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use daos::{Client, CopyEntry, DaosError, MemberState, Members, PoolEntry, PoolSummary, TargetSpace, Tiers};
+use daos::{
+    Client, CopyEntry, DaosError, Drain, MemberState, Members, PoolEntry, PoolHealth, PoolProperties,
+    PoolSummary, TargetSpace, Tiers, VpoolState,
+};
 use daos_dsm::rpc::cells::CellState;
 use daos_types::{show_size, text::escape};
-use daos_xstream::{Clock, Env, join_all, timeout};
+use daos_xstream::{Clock, Env, both, join_all, timeout};
 use serde_json::{Value, json};
 
 /// How old an answer may be.
@@ -132,19 +135,30 @@ async fn overview(client: &Client) -> Result<Value, DaosError> {
                 timeout(clock, end, ask).await.ok()?
             }
         });
-        let summaries = join_all(asked).await;
+        let healths = pools
+            .iter()
+            .take(POOLS_ASKED)
+            .map(async |pool| timeout(clock, end, replicas_of(client, pool, &members)).await.ok()?);
+        let (summaries, replicas) = both(join_all(asked), join_all(healths)).await;
+        let mut problems = problems(&members);
+        for (pool, replicas) in pools.iter().zip(&replicas) {
+            problems.extend(replicas.iter().flat_map(|replicas| replicas.problems(&name_of(pool))));
+        }
         let rest = std::iter::repeat(None);
-        let pools: Vec<_> = pools
+        let mut pools: Vec<_> = pools
             .iter()
             .zip(summaries.into_iter().chain(rest))
             .map(|(pool, summary)| shown(pool, summary))
             .collect();
+        for (pool, replicas) in pools.iter_mut().zip(&replicas) {
+            pool["vpools"] = replicas.as_ref().map_or(Value::Null, Replicas::shown);
+        }
         let events = events.iter().rev().map(
             |event| json!({ "at_ms": event.at_ms, "text": event.to_string(), "advice": event.advice() }),
         );
         Ok(json!({
             "engines": engines(&members), "pools": pools, "events": events.collect::<Vec<_>>(),
-            "problems": problems(&members),
+            "problems": problems,
         }))
     };
     match timeout(clock, end + PATIENCE, all).await {
@@ -163,6 +177,10 @@ fn engines(members: &Members) -> Vec<Value> {
         });
         let is_served = member.copies.iter().any(|copy| copy.serves);
         let state = match member.drain {
+            // Without `copies` its replicas have gone to many engines.
+            Some(Drain::Done { .. }) if member.room.copies == 0 && member.copies.is_empty() => {
+                "drained".to_owned()
+            }
             Some(drain) if member.state == MemberState::Joined => drain.to_string(),
             _ if is_served => "away, served from its copy".to_owned(),
             _ => member.state.to_string(),
@@ -175,9 +193,63 @@ fn engines(members: &Members) -> Vec<Value> {
     members.members.iter().map(engine).collect()
 }
 
+fn name_of(pool: &PoolEntry) -> String {
+    pool.label.as_ref().map_or_else(|| pool.uuid.to_string(), ToString::to_string)
+}
+
+/// Balance and repair of a pool.
+struct Replicas {
+    health: PoolHealth,
+    /// Only of a pool that has its own redundancy.
+    properties: Option<PoolProperties>,
+}
+
+async fn replicas_of(client: &Client, pool: &PoolEntry, members: &Members) -> Option<Replicas> {
+    let name = pool.uuid.to_string();
+    let (vpools, properties) = both(client.pool_vpools(&name), client.pool_redundancy(&name)).await;
+    Some(Replicas { health: PoolHealth::of(&vpools.ok()?, &members.members), properties: properties.ok()? })
+}
+
+impl Replicas {
+    fn shown(&self) -> Value {
+        let mut shown = json!(self.health);
+        if let Some(properties) = self.properties {
+            shown["rd_fac"] = properties.rd_fac.into();
+            shown["may_fail"] = self.health.may_fail.min(properties.rd_fac.into()).into();
+        }
+        shown
+    }
+
+    fn problems(&self, pool: &str) -> Vec<Value> {
+        let (health, all) = (&self.health, self.health.vpools());
+        let files = format!("daos filesystem verify {pool}/CONTAINER lists the files");
+        // In any other pool the copies of its engines tell of this.
+        let weak = self
+            .properties
+            .map_or(0, |_| health.count(VpoolState::Degraded) + health.count(VpoolState::Repairing));
+        let counted = [
+            (health.count(VpoolState::Lost), "are lost", files.clone()),
+            (
+                health.count(VpoolState::Unavailable),
+                "are unavailable",
+                format!("start the engines that are away; {files}"),
+            ),
+            (weak, "lack a replica", format!("stop no engine; dmg pool rebuild status {pool} says more")),
+        ];
+        let problem = |(count, state, advice)| {
+            (count > 0).then(|| json!({ "text": format!("{count} of {all} vpools of pool {pool} {state}"), "advice": advice }))
+        };
+        let stopped = self.properties.filter(|properties| properties.is_rebuild_stopped).map(|_| {
+            let advice = format!("dmg pool rebuild start {pool} ends that");
+            json!({ "text": format!("repairs and moves of pool {pool} are stopped"), "advice": advice })
+        });
+        counted.into_iter().filter_map(problem).chain(stopped).collect()
+    }
+}
+
 /// A pool as the page has it: space over all targets, and how full the fullest one is.
 fn shown(pool: &PoolEntry, summary: Option<(PoolSummary, Tiers)>) -> Value {
-    let name = pool.label.as_ref().map_or_else(|| pool.uuid.to_string(), ToString::to_string);
+    let name = name_of(pool);
     let Some((PoolSummary { handles, containers, first, space }, tiers)) = summary else {
         return json!({ "name": name, "bytes": pool.bytes });
     };
