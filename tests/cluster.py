@@ -145,6 +145,14 @@ class Cluster(System):
         """Waits until `pool` would survive the loss of `may_fail` engines."""
         wait_until("all copies are in sync", lambda: self.json("dmg", "pool", "query", pool)["copies"]["may_fail"] >= may_fail)
 
+    def vpools(self, pool: str) -> list[dict[str, Any]]:
+        """The vpools of `pool`, by ordinal."""
+        return list(self.json("dmg", "pool", "query", "--vpools", pool)["vpools"])
+
+    def wait_for_vpools(self, pool: str, what: str, holds: Callable[[dict[str, Any]], object]) -> list[dict[str, Any]]:
+        """Waits until `holds` is true of each vpool of `pool`, and returns them."""
+        return wait_until(what, lambda: vpools if all(map(holds, vpools := self.vpools(pool))) else [])
+
     def stop(self) -> None:
         """Stops all engines."""
         if self.folder.exists():

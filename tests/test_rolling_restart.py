@@ -40,7 +40,8 @@ def test_a_development_engine_lists_its_vpools_and_has_nobody_to_take_over(engin
     listed = vpools(engine)
     assert all(vpool.pop("bytes") > 0 for vpool in listed)
     assert listed == [
-        {"ordinal": ordinal, "primary": 0, "replicas": [0], "in_sync": [0], "state": "healthy"} for ordinal in (0, 1)
+        {"ordinal": ordinal, "primary": 0, "replicas": [0], "in_sync": [0], "state": "healthy", "resync": None}
+        for ordinal in (0, 1)
     ]
     assert "without --ranks" in refusal(engine, "dmg", "system", "stop", "--ranks", "0")
     assert "alone" in refusal(engine, "dmg", "system", "set-prop", "repair_delay:1h")
