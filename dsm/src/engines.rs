@@ -29,6 +29,7 @@ use crate::{
     refusal::Refusal,
     rpc::{
         engine::{LEASE_WAITED, OrderNumber, TimeTold, Told, procedure},
+        hosting::VpoolName,
         module,
         target::{Answer, Order},
     },
@@ -231,6 +232,18 @@ impl<E: Env> Engines<E> {
     ) -> Result<Answer, Refusal> {
         let place = std::slice::from_ref(&addresses);
         let answer = self.call(&self.caller, Some(target), place, procedure::PEER, &order);
+        self.patiently(&addresses, answer).await
+    }
+
+    /// The same to the primary of a vpool.
+    pub async fn ask_vpool(
+        self: &Rc<Self>,
+        vpool: VpoolName,
+        addresses: Vec<Address>,
+        order: Order,
+    ) -> Result<Answer, Refusal> {
+        let (place, request) = (std::slice::from_ref(&addresses), (vpool, order));
+        let answer = self.call(&self.caller, None, place, procedure::HOSTED_PEER, &request);
         self.patiently(&addresses, answer).await
     }
 

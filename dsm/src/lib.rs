@@ -28,11 +28,15 @@ pub mod pool_map;
 pub mod rpc;
 #[cfg(feature = "service")]
 pub mod service;
+#[cfg(feature = "service")]
+pub mod table;
 
 #[cfg(feature = "service")]
 mod copying;
 #[cfg(feature = "service")]
 mod engines;
+#[cfg(feature = "service")]
+mod mirroring;
 #[cfg(feature = "service")]
 mod pool_service;
 #[cfg(feature = "service")]

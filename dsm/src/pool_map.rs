@@ -179,6 +179,13 @@ pub struct Target {
     pub addresses: Vec<Address>,
 }
 
+impl Target {
+    /// Whether this is a vpool whose last replica was given up. It is down, and has no address.
+    pub fn is_lost(&self) -> bool {
+        self.state == TargetState::Down && self.addresses.is_empty()
+    }
+}
+
 /// A node of the tree of fault domains.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Domain {

@@ -17,6 +17,7 @@
 
 pub use crate::{
     copying::{CopyKeeper, Copying},
+    mirroring::{Mirror, MirrorNews, Replicas, Replication, Work},
     pool_service::{Limits, ServiceConfig, SystemConfig},
     rdb::{
         Batch, Rdb, Room, Table,

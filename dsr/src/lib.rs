@@ -12,4 +12,6 @@ pub mod copies;
 #[cfg(any(test, feature = "memory"))]
 pub mod memory;
 pub mod placement;
+#[cfg(feature = "service")]
+pub mod replicas;
 pub mod striping;

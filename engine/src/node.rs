@@ -274,15 +274,19 @@ impl Node {
             }
             return Ok(());
         }
+        let mut senders = None;
         if config.copies > 0 {
             let node = self.clone();
             let restart = move || {
                 node.0.starts_again.store(true, Ordering::Relaxed);
                 node.0.shutdown.request();
             };
-            stand_ins::copy(env, &endpoint, config, rank, restart);
+            senders = Some(stand_ins::copy(env, &endpoint, config, rank, restart));
             let storage = config.stands_in.is_none().then_some(superblock.uuid);
             daos_parity::start(&endpoint, daos_parity::SiteConfig { rank, storage, copies: config.copies });
+        }
+        if senders.is_some() || config.membership.is_some() {
+            env.media().copy_to(daos_dsr::replicas::start(&endpoint, rank, senders));
         }
         if env.core() == CoreId(0) {
             let (node, own) = (self.clone(), env.clone());

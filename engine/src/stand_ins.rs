@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::Context;
 use daos_dsm::rpc::engine::StandIn;
-use daos_dsr::copies::{self, Host, Keeper};
+use daos_dsr::copies::{self, Host, Keeper, Senders};
 use daos_xstream::{Class, Clock, CoreId, Env, Spawn, rpc::Endpoint};
 use rustix::process::{Pid, Signal};
 
@@ -21,15 +21,15 @@ use crate::{config::Config, fabric::NodeEnv};
 /// How often it is looked whether they run.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Has an xstream's media copied to other engines, and copies of theirs kept here.
+/// Has an xstream's media copied to other engines, and copies of theirs kept here. Returns who has to be given its changes.
 pub fn copy(
     env: &NodeEnv,
     endpoint: &Endpoint<NodeEnv>,
     config: &Config,
     rank: u32,
     restart: impl Fn() + 'static,
-) {
-    env.media().copy_to(Rc::new(copies::open(endpoint, rank, config.copies)));
+) -> Senders<NodeEnv> {
+    let senders = copies::open(endpoint, rank, config.copies);
     if env.core() == CoreId(0) {
         let processes = Rc::new(Processes { all: RefCell::default(), restart: Box::new(restart) });
         Keeper::start(env, config.targets, rank, config.copies, processes.clone());
@@ -41,6 +41,7 @@ pub fn copy(
             }
         });
     }
+    senders
 }
 
 /// Makes this process end with the one that has started it, and run where that one may.

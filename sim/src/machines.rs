@@ -18,7 +18,10 @@ use daos_dsm::{
     rpc::engine::StandIn,
     service::{Refusal, ServiceConfig},
 };
-use daos_dsr::copies::{self, Host, Keeper};
+use daos_dsr::{
+    copies::{self, Host, Keeper, Senders},
+    replicas,
+};
 use daos_parity::SiteConfig;
 use daos_xstream::{Clock, CoreId, Env, rpc::Endpoint, sync::Notify};
 use daos_xstream_sim::{Loss, Node, SimEnv};
@@ -142,14 +145,18 @@ impl Machines {
         let (owner, storage) = (Rc::downgrade(&owner), stands_in.is_none().then_some(config.storage));
         node.start(move |env| {
             let (all, owner, config) = (Rc::downgrade(&self.0), owner.clone(), config.clone());
-            let machines = all.clone();
+            let (machines, is_member) = (all.clone(), config.system.is_some());
             let prepare = move |endpoint: &Endpoint<SimEnv>| {
+                let mut senders = None;
                 if let Some(all) = all.upgrade().filter(|all| all.copies > 0) {
-                    all.copy(endpoint, place, rank as u32, stands_in);
+                    senders = Some(all.copy(endpoint, place, rank as u32, stands_in));
                     daos_parity::start(
                         endpoint,
                         SiteConfig { rank: rank as u32, storage, copies: all.copies },
                     );
+                }
+                if is_member {
+                    endpoint.env().media().copy_to(replicas::start(endpoint, rank as u32, senders));
                 }
             };
             async move {
@@ -252,14 +259,20 @@ impl Machines {
 
 impl Inner {
     /// Has an xstream's media copied, and copies kept.
-    fn copy(self: &Rc<Self>, endpoint: &Endpoint<SimEnv>, place: usize, rank: u32, turn: Option<u64>) {
-        let env = endpoint.env();
-        env.media().copy_to(Rc::new(copies::open(endpoint, rank, self.copies)));
+    fn copy(
+        self: &Rc<Self>,
+        endpoint: &Endpoint<SimEnv>,
+        place: usize,
+        rank: u32,
+        turn: Option<u64>,
+    ) -> Senders<SimEnv> {
+        let (env, senders) = (endpoint.env(), copies::open(endpoint, rank, self.copies));
         if env.core() == CoreId(0) {
             let all = Rc::downgrade(self);
             let stand_in = turn.map(|turn| StandIn { rank, turn });
             let machine = Rc::new_cyclic(|own| Machine { place, stand_in, own: own.clone(), all });
             Keeper::start(env, self.cores, rank, self.copies, machine);
         }
+        senders
     }
 }

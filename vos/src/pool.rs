@@ -344,6 +344,11 @@ impl<E: Env> Pool<E> {
         self.0.store.close().await.map_err(from_store)
     }
 
+    /// Writes all changes so far to the heap's files, so that a close has little left to do.
+    pub async fn checkpoint(&self) -> Result<(), Error> {
+        self.0.store.checkpoint().await.map_err(from_store)
+    }
+
     /// Identifies the pool.
     pub fn uuid(&self) -> Uuid {
         self.0.uuid

@@ -150,6 +150,18 @@ pub enum Bug {
     UnnamedVpool,
     /// An engine is stopped although another one was just told to stop, and the two share a vpool.
     ForgottenStop,
+    /// An xstream opens a vpool again in a term that has ended there.
+    ReopenedTerm,
+    /// A primary outlives the incarnation of its engine, and serves again with the next lease.
+    LingeringPrimary,
+    /// A primary that hands a vpool over does not flush it, and says that it has.
+    UnflushedMove,
+    /// A primary is told to go on without a secondary, and the table still has that one in sync.
+    UnrecordedDrop,
+    /// Each move of a vpool interrupts the transactional handles of its pool.
+    InterruptingMove,
+    /// A replica is placed on an engine that has no room for it.
+    UnreservedReplica,
 }
 
 /// The world in which a service runs: real, or simulated.

@@ -127,6 +127,10 @@ const SILENCE_OF_TARGETS: Duration = Duration::from_millis(250);
 /// Whoever refuses for so long may not be the one who serves any more.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The longest pause while a target moves, and for how long of a call that holds.
+const HURRIED_PAUSE: Duration = Duration::from_millis(10);
+const HURRY_FOR: Duration = Duration::from_millis(500);
+
 /// Growing pauses up to a deadline.
 pub(super) struct Patience<'a, E: Env> {
     caller: &'a Caller<E>,
@@ -157,6 +161,13 @@ impl<E: Env> Patience<'_, E> {
             self.looked = now;
         }
         is_time
+    }
+
+    /// Keeps the next pause short, at first: the target is moving, and will be there in a moment.
+    pub fn hurry(&mut self) {
+        if self.deadline.since(self.now) + HURRY_FOR > self.caller.config().call_timeout {
+            self.pause = self.pause.min(HURRIED_PAUSE);
+        }
     }
 
     /// Waits before another attempt. Returns `error` if the deadline will have passed by then.
@@ -258,6 +269,14 @@ impl<E: Env> Caller<E> {
             peers.remove(&address);
             drop(peers);
             self.endpoint().disconnect(peer);
+        }
+    }
+
+    /// Forgets a peer unless it answers within `time`. One that does may serve other calls, or lead the services.
+    pub(super) async fn forget_if_silent(&self, peer: PeerId, time: Duration) {
+        let call = Call { opcode: system::NULL, timeout: time, ..Call::default() };
+        if !matches!(self.endpoint().call(peer, &call, &[]).await, Ok(_) | Err(RpcError::Refused { .. })) {
+            self.forget(peer);
         }
     }
 

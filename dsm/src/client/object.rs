@@ -493,6 +493,7 @@ impl<E: Env> ObjectIo<E> {
                     ..
                 } => {
                     self.shared.lost.set(true);
+                    patience.hurry();
                     Verdict::Again
                 }
                 error => judge(error),
@@ -586,6 +587,13 @@ impl<E: Env> ObjectIo<E> {
                 message: format!("the pool has no target of ordinal {ordinal}"),
             });
         };
+        if target.is_lost() {
+            return Err(RpcError::Refused {
+                status: Status::MEDIA_FAILED,
+                map_version: map.version(),
+                message: format!("vpool {ordinal} of the pool is lost: its last replica was given up"),
+            });
+        }
         let peer = match self.shared.ways.peer(ordinal as usize) {
             Some(peer) => peer,
             None => {

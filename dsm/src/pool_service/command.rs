@@ -30,13 +30,14 @@ use crate::{
         Batch, Room, Table,
         records::{
             self, ContainerRecord, ContainerSettings, HandleFlags, Kind, PoolHandleRecord, PoolRecord,
-            SnapshotRecord,
+            SnapshotRecord, TableRecord,
         },
     },
     refusal::Refusal,
     rpc::control::{
         ATTRIBUTE_NAME_BYTES_MAX, ATTRIBUTE_VALUE_BYTES_MAX, ContainerKind, Label, Name, PropertiesSet,
     },
+    table::Row,
 };
 
 /// A change of a pool's metadata.
@@ -44,8 +45,12 @@ use crate::{
 pub enum Command {
     /// The pool has this map.
     Map(PoolMap),
-    /// The pool has grown: this is its map now, and it has so many bytes.
-    Grow { map: PoolMap, bytes: u64 },
+    /// The pool has grown: this is its map now, and it has so many bytes. If it has a table, that gets these rows.
+    Grow { map: PoolMap, bytes: u64, rows: Vec<Row> },
+    /// Vpools have these rows, and the pool this map if that changes with them.
+    Rows { rows: Vec<(u32, Row)>, map: Option<PoolMap> },
+    /// A pool that has its own redundancy has another one.
+    Redundancy(TableRecord),
     /// The pool has this many bytes on the same targets, as one space for both tiers.
     Resize { bytes: u64 },
     /// What the engine of this rank had of the pool is lost for good.
@@ -104,6 +109,11 @@ impl Command {
     }
 }
 
+/// Writes rows of a pool's table into a batch.
+pub fn put_rows<'a>(rows: impl Iterator<Item = (u32, &'a Row)>, batch: &mut Batch) {
+    rows.for_each(|(ordinal, row)| batch.put(Table::Main, records::row_key(ordinal), records::encode(row)));
+}
+
 /// How a container handle is opened.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Open {
@@ -134,14 +144,29 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 self.store(|batch| changed.into_iter().for_each(|part| batch.add(part)))?;
                 tables.map = map.clone();
             }
-            Command::Grow { map, bytes } => {
+            Command::Grow { map, bytes, rows } => {
                 let changed = self.changed_parts(tables, map)?;
                 let record = PoolRecord { bytes: *bytes, ..tables.record.clone() };
                 self.store(|batch| {
                     changed.into_iter().for_each(|part| batch.add(part));
                     batch.put(Table::Main, records::POOL.to_vec(), records::encode(&record));
+                    put_rows((tables.rows.len() as u32..).zip(rows), batch);
                 })?;
                 (tables.map, tables.record) = (map.clone(), record);
+                tables.rows.extend_from_slice(rows);
+            }
+            Command::Rows { rows, map } => {
+                let changed = map.as_ref().map(|map| self.changed_parts(tables, map)).transpose()?;
+                self.store(|batch| {
+                    changed.into_iter().flatten().for_each(|part| batch.add(part));
+                    put_rows(rows.iter().map(|(ordinal, row)| (*ordinal, row)), batch);
+                })?;
+                rows.iter().for_each(|(ordinal, row)| tables.rows[*ordinal as usize].clone_from(row));
+                map.iter().for_each(|map| tables.map.clone_from(map));
+            }
+            Command::Redundancy(record) => {
+                self.store(|batch| batch.put(Table::Main, records::TABLE.to_vec(), records::encode(record)))?;
+                tables.redundancy = Some(*record);
             }
             Command::Resize { bytes } => {
                 let record = PoolRecord { bytes: *bytes, is_one_space: true, ..tables.record.clone() };

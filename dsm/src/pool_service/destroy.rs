@@ -48,7 +48,7 @@ impl<E: Env> PoolService<E> {
         }
         match result {
             // The rest only waits for an engine that is not there.
-            Err(_) if self.reach.misses_one_of(&pool.targets().ids) => pool.rdb.settled().await,
+            Err(_) if pool.targets().miss_one() => pool.rdb.settled().await,
             result => result,
         }
     }

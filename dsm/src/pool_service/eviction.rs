@@ -90,7 +90,7 @@ impl<E: Env> PoolService<E> {
     /// The same, whatever was opened with it.
     fn end_of_own_grace(&self, pool: &PoolState<E>, tables: &Tables, handle: Uuid, owner: &Owner) -> Time {
         if tables.is_half_closed(handle) {
-            let waits = tables.is_left(handle) && self.reach.misses_one_of(&pool.targets().ids);
+            let waits = tables.is_left(handle) && pool.targets().miss_one();
             return if waits { Time::NEVER } else { Time(0) };
         }
         let Some(since) = owner.gone_since else { return Time::NEVER };

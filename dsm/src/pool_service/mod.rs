@@ -50,11 +50,13 @@ mod owner;
 mod permissions;
 mod pool;
 mod quota;
+mod routes;
 mod snapshots;
 pub(crate) mod state;
 mod targets;
 
 pub use limits::Limits;
+pub(crate) use routes::{Host, Route, Routes};
 pub(crate) use targets::{Reach, Targets};
 
 use calls::Calls;
@@ -272,6 +274,9 @@ impl<E: Env> PoolService<E> {
                 // One that was just closed may be open under the next leader.
                 pool.rdb.settled().await?;
                 sorted.map(|()| Advice::Closed(handles))
+            }
+            Question::Map { .. } | Question::Report(_) | Question::Stop => {
+                Err(Refusal::new(Status::INVALID, "only an engine of a system may ask this"))
             }
         }
     }

@@ -179,6 +179,7 @@ async fn count<E: Env>(pool: &PoolState<E>, container: Uuid) -> Result<u64, Refu
     let answers = targets.ask_those_there(Order::ContainerSpace { pool: pool.uuid, container }).await?;
     let bytes = |(answer, rank): (Option<Answer>, u32)| match answer {
         Some(Answer::Held(held)) => Ok(held.data_bytes),
+        _ if pool.has_table() => Ok(0),
         _ if pool.reach.copies(rank) == 0 || pool.reach.excluded.borrow().contains(&rank) => Ok(0),
         _ => Err(Refusal::new(Status::TRY_AGAIN, format!("engine {rank} is not served from its copy yet"))),
     };

@@ -15,16 +15,18 @@ use daos_types::{Cookie, Epoch, EpochRange};
 use daos_xstream::{Env, PeerId, Time, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
-use super::{Reach, Targets, caching::WAITED_FOR, calls::Calls, history::Ages, map_records, quota::Sharing};
+use super::{
+    Reach, Routes, Targets, caching::WAITED_FOR, calls::Calls, history::Ages, map_records, quota::Sharing,
+};
 use crate::{
     access::Capabilities,
     epochs::{ContainerEpochs, ContainerHce},
-    pool_map::PoolMap,
+    pool_map::{PoolMap, TargetId},
     rdb::{
         Batch, Rdb, Table, is_reserved,
         records::{
             self, ContainerRecord, ContainerSettings, HandleFlags, HandleRecord, Kind, PoolHandleRecord,
-            PoolRecord, SnapshotRecord, StoredProperties,
+            PoolRecord, SnapshotRecord, StoredProperties, TableRecord,
         },
     },
     refusal::Refusal,
@@ -32,6 +34,7 @@ use crate::{
         control::{ContainerKind, ContainerProperties, Label, Name, Schedule},
         target::HandleInfo,
     },
+    table::Row,
 };
 
 /// The tag of all that is written in timed containers.
@@ -48,6 +51,8 @@ pub struct PoolState<E: Env> {
     /// Its metadata store.
     pub rdb: Rdb<E>,
     pub(super) reach: Reach<E>,
+    /// Where orders go, if the pool has a table.
+    pub routes: Rc<Routes>,
     /// What changes.
     pub tables: RefCell<Tables>,
     /// Told whenever a container's HCE may have moved and that is settled.
@@ -70,6 +75,10 @@ pub struct Tables {
     pub map: PoolMap,
     /// Ranks of the engines whose shares are lost for good.
     pub lost: BTreeSet<u32>,
+    /// Its redundancy, if it has its own.
+    pub redundancy: Option<TableRecord>,
+    /// Then also the replicas of its vpools, by ordinal.
+    pub rows: Vec<Row>,
     /// Open pool handles.
     pub handles: BTreeMap<Uuid, PoolHandleRecord>,
     /// Pool handles that are being closed: nothing is opened with them any more.
@@ -181,14 +190,33 @@ impl<E: Env> PoolState<E> {
         let (tables, last_taken) = (RefCell::new(tables), Cell::new(Epoch::ZERO));
         let (calls, request) = (RefCell::new(calls), Cell::new(None));
         let (committed, attributes) = (Notify::new(), RefCell::default());
-        Rc::new(Self { uuid, rdb, reach, tables, committed, last_taken, attributes, calls, request })
+        let routes = Rc::default();
+        Rc::new(Self { uuid, rdb, reach, routes, tables, committed, last_taken, attributes, calls, request })
     }
 
     /// The targets of the pool.
     pub fn targets(&self) -> Targets<E> {
         let tables = self.tables.borrow();
-        let ids = tables.map.targets().iter().map(|target| target.id);
-        self.reach.to(ids.filter(|id| !tables.lost.contains(&id.rank)).collect())
+        let left = tables.map.targets().iter().filter(|target| !target.is_lost());
+        self.some_targets(left.map(|target| target.id).filter(|id| !tables.lost.contains(&id.rank)).collect())
+    }
+
+    /// These targets of the pool.
+    pub fn some_targets(&self, ids: Vec<TargetId>) -> Targets<E> {
+        match self.has_table() {
+            true => self.reach.along(self.routes.clone(), ids),
+            false => self.reach.to(ids),
+        }
+    }
+
+    /// Its label, or else its UUID.
+    pub fn name(&self) -> String {
+        self.tables.borrow().record.label.as_ref().map_or_else(|| self.uuid.to_string(), ToString::to_string)
+    }
+
+    /// Whether it has its own redundancy.
+    pub fn has_table(&self) -> bool {
+        self.tables.borrow().redundancy.is_some()
     }
 
     /// Does something on all targets, and again if the pool has grown meanwhile. The new ones may have learnt what was true before.
@@ -206,7 +234,8 @@ impl<E: Env> PoolState<E> {
     /// How many of its engines may fail at once without a loss, once all copies are whole.
     pub fn rd_fac(&self) -> u8 {
         let tables = self.tables.borrow();
-        tables.map.targets().iter().map(|target| self.reach.copies(target.id.rank)).min().unwrap_or_default()
+        let of_engines = || tables.map.targets().iter().map(|target| self.reach.copies(target.id.rank)).min();
+        tables.redundancy.map(|own| own.rd_fac).or_else(of_engines).unwrap_or_default()
     }
 
     /// Loads what the metadata store holds, in one pass over it. Every handle counts as unused since `now`.
@@ -216,6 +245,16 @@ impl<E: Env> PoolState<E> {
         let mut tables = Tables::new(record, map);
         let unused = Owner { peer: None, verified: false, gone_since: Some(now) };
         let of_kind = |kind| records::key(kind, &[]);
+        tables.redundancy =
+            rdb.get(Table::Main, records::TABLE)?.map(|bytes| records::decode(&bytes)).transpose()?;
+        rdb.for_each(Table::Main, &of_kind(Kind::Row), |_, value| {
+            tables.rows.push(records::decode(value)?);
+            Ok::<(), Refusal>(())
+        })
+        .await?;
+        if tables.redundancy.is_some() && tables.rows.len() != tables.map.targets().len() {
+            return Err(incomplete());
+        }
         rdb.for_each(Table::Main, &of_kind(Kind::PoolHandle), |key, value| {
             let handle = records::uuid_at(key, 0)?;
             tables.handles.insert(handle, records::decode_grown(value)?);
@@ -366,6 +405,8 @@ impl Tables {
             record,
             map,
             lost: BTreeSet::new(),
+            redundancy: None,
+            rows: Vec::new(),
             handles: BTreeMap::new(),
             leaving: BTreeSet::new(),
             containers: BTreeMap::new(),
@@ -593,6 +634,7 @@ impl Tables {
             flushed: epochs.flushed,
             has_quota: state.settings.quota > 0,
             uid: self.handles.get(&open.pool_handle).map(|record| record.identity.uid),
+            has_table: self.redundancy.is_some(),
         })
     }
 }

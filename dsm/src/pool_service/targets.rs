@@ -10,12 +10,14 @@ use daos_types::Epoch;
 use daos_xstream::{Address, Bug, Either, Env, join_all, race, rpc::Status};
 use uuid::Uuid;
 
+use super::{Host, Route, Routes};
 use crate::{
     engines::Engines,
     pool_map::TargetId,
     refusal::Refusal,
     rpc::{
         control::ContainerSpace,
+        hosting::HostOrder,
         target::{Answer, Held, Order, Space},
     },
     target::Peers,
@@ -104,7 +106,27 @@ impl<E: Env> Reach<E> {
 
     /// These targets.
     pub fn to(&self, ids: Vec<TargetId>) -> Targets<E> {
-        Targets { reach: self.clone(), ids }
+        Targets { reach: self.clone(), way: Way::Direct, ids }
+    }
+
+    /// These vpools of a pool that has a table, wherever their primaries are.
+    pub fn along(&self, routes: Rc<Routes>, ids: Vec<TargetId>) -> Targets<E> {
+        Targets { reach: self.clone(), way: Way::Routed(routes), ids }
+    }
+
+    /// One primary, which need not serve yet.
+    pub fn at(&self, host: Host, id: TargetId) -> Targets<E> {
+        Targets { reach: self.clone(), way: Way::At(host), ids: vec![id] }
+    }
+
+    /// Gives an order about one term of a vpool to the xstream that has it.
+    pub async fn ask_host(&self, host: Host, order: HostOrder) -> Result<Answer, Refusal> {
+        self.ask(host.xstream, Order::Hosted { vpool: host.vpool, term: host.term, order }).await
+    }
+
+    /// The world.
+    pub(super) fn env(&self) -> &E {
+        self.own.env()
     }
 
     /// The way that also leads to an engine that is being taken in.
@@ -133,11 +155,6 @@ impl<E: Env> Reach<E> {
         }
     }
 
-    /// Whether one of these targets serves nobody, because its engine is not there.
-    pub fn misses_one_of(&self, targets: &[TargetId]) -> bool {
-        targets.iter().any(|target| self.is_out(target.rank))
-    }
-
     /// Whether an engine surely serves nobody.
     pub fn is_out(&self, rank: u32) -> bool {
         !self.is_here(rank) && self.led().is_some_and(|others| others.is_out(rank))
@@ -154,13 +171,15 @@ impl<E: Env> Reach<E> {
     }
 
     async fn ask(&self, target: TargetId, order: Order) -> Result<Answer, Refusal> {
-        let without = answer_without(&order);
-        let missing = || Refusal::new(Status::TRY_AGAIN, format!("engine {} is not there", target.rank));
-        self.ask_if_there(target, order).await?.or(without).ok_or_else(missing)
+        self.ask_if_there(target, order).await?.ok_or_else(|| missing(target))
     }
 
     /// The answer of a target; `None` if its engine serves nobody.
-    async fn ask_if_there(&self, target: TargetId, order: Order) -> Result<Option<Answer>, Refusal> {
+    pub(super) async fn ask_if_there(
+        &self,
+        target: TargetId,
+        order: Order,
+    ) -> Result<Option<Answer>, Refusal> {
         if self.others.is_none() {
             return self.own.ask(target.index, order).await.map(Some);
         }
@@ -187,6 +206,10 @@ impl<E: Env> Reach<E> {
     }
 }
 
+fn missing(target: TargetId) -> Refusal {
+    Refusal::new(Status::TRY_AGAIN, format!("engine {} is not there", target.rank))
+}
+
 /// The answer of a target that serves nobody. It begins a new life before it serves again: it knows no handle then, and no change
 /// gets an epoch that has passed. `None`: only the target itself can do that, when it is back.
 fn answer_without(order: &Order) -> Option<Answer> {
@@ -208,9 +231,18 @@ fn answer_without(order: &Order) -> Option<Answer> {
     }
 }
 
+/// How orders get to targets.
+enum Way {
+    /// Each is an xstream of the engine of its rank.
+    Direct,
+    Routed(Rc<Routes>),
+    At(Host),
+}
+
 /// Some targets.
 pub struct Targets<E: Env> {
     reach: Reach<E>,
+    way: Way,
     /// Which.
     pub ids: Vec<TargetId>,
 }
@@ -225,8 +257,24 @@ impl<E: Env> Targets<E> {
     /// Gives every target the same order. Answers come in the order of the targets, after all have ended: when this returns nothing is
     /// under way any more. One error is enough for an error.
     pub async fn ask(&self, order: Order) -> Result<Vec<Answer>, Refusal> {
-        let calls = self.ids.iter().map(|id| self.reach.ask(*id, order.clone()));
-        join_all(calls).await.into_iter().collect()
+        let without = answer_without(&order);
+        let missing = |id: &TargetId| match self.way {
+            Way::Direct => missing(*id),
+            _ => Refusal::new(
+                Status::TRY_AGAIN,
+                "a vpool of the pool has no primary; see dmg pool query --vpools",
+            ),
+        };
+        let answers = self.ask_those_there(order).await?.into_iter().zip(&self.ids);
+        answers.map(|(answer, id)| answer.or_else(|| without.clone()).ok_or_else(|| missing(id))).collect()
+    }
+
+    /// Whether one of them serves nobody.
+    pub fn miss_one(&self) -> bool {
+        match &self.way {
+            Way::Routed(routes) => self.ids.iter().any(|id| routes.of(*id) == Route::Unserved),
+            _ => self.ids.iter().any(|id| self.reach.is_out(id.rank)),
+        }
     }
 
     /// The same, for orders whose answer says no more than that it is done.
@@ -241,8 +289,16 @@ impl<E: Env> Targets<E> {
 
     /// The answers; `None` for those of an engine that serves nobody.
     pub async fn ask_those_there(&self, order: Order) -> Result<Vec<Option<Answer>>, Refusal> {
-        let calls = self.ids.iter().map(|id| self.reach.ask_if_there(*id, order.clone()));
-        join_all(calls).await.into_iter().collect()
+        match &self.way {
+            Way::Direct => {
+                let calls = self.ids.iter().map(|id| self.reach.ask_if_there(*id, order.clone()));
+                join_all(calls).await.into_iter().collect()
+            }
+            Way::Routed(routes) => routes.ask_all(&self.reach, &self.ids, &order).await,
+            Way::At(host) => {
+                Ok(vec![Some(self.reach.ask_host(*host, HostOrder::Pass(Box::new(order))).await?)])
+            }
+        }
     }
 
     /// Addresses of targets that one of these does not reach. An error if a disk stands still.

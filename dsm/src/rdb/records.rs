@@ -3,6 +3,8 @@
 //! ```text
 //! Main        pool                       PoolRecord
 //!             map                        PoolMapChanges since version 0
+//!             table                      TableRecord, in pools with their own redundancy
+//!             v ORDINAL                  Row of a vpool, in the same
 //!             m PART                     a part of the map, in pools with many targets
 //!             p HANDLE                   PoolHandleRecord; without groups in older pools
 //!             c CONTAINER                ContainerRecord
@@ -34,6 +36,18 @@ use daos_xstream::{Groups, TooManyGroups, rpc::Status};
 pub const POOL: &[u8] = b"pool";
 /// Key of the pool map.
 pub const MAP: &[u8] = b"map";
+
+/// Key of the [`TableRecord`].
+pub const TABLE: &[u8] = b"table";
+
+/// The redundancy of a pool that has its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableRecord {
+    /// Each vpool has one replica more than this.
+    pub rd_fac: u8,
+    /// Vpools for each target.
+    pub vpools_per_target: u8,
+}
 
 /// What a pool is.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -218,6 +232,8 @@ pub enum Kind {
     Request,
     /// A part of the pool map.
     MapPart,
+    /// The [`Row`](crate::table::Row) of a vpool.
+    Row,
 }
 
 /// Key of a record of a kind, below one or two names.
@@ -234,8 +250,14 @@ pub fn key(kind: Kind, parts: &[&[u8]]) -> Vec<u8> {
         Kind::Lost => b'l',
         Kind::Request => b'r',
         Kind::MapPart => b'm',
+        Kind::Row => b'v',
     };
     [&[letter, b' '], parts.concat().as_slice()].concat()
+}
+
+/// Key of the row of a vpool.
+pub fn row_key(ordinal: u32) -> Vec<u8> {
+    key(Kind::Row, &[&ordinal.to_be_bytes()])
 }
 
 /// Key of a snapshot.

@@ -36,6 +36,8 @@ pub mod procedure {
     pub const COPY: u8 = 10;
     /// An engine asks who holds cells. It sends a [`HoldersAsked`](crate::rpc::cells::HoldersAsked).
     pub const HOLDERS: u8 = 11;
+    /// The same as [`PEER`] between two primaries. The order follows a [`VpoolName`](crate::rpc::hosting::VpoolName).
+    pub const HOSTED_PEER: u8 = 12;
 }
 
 /// Names an order among all that a target gets.

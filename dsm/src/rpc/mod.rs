@@ -12,6 +12,7 @@
 pub mod cells;
 pub mod control;
 pub mod engine;
+pub mod hosting;
 mod kind;
 pub mod long;
 pub mod members;

@@ -13,7 +13,11 @@ use daos_xstream::Address;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{control::ContainerKind, sizes::TargetCache};
+use super::{
+    control::ContainerKind,
+    hosting::{HostOrder, PrimaryReport, VpoolName},
+    sizes::TargetCache,
+};
 use crate::{access::Capabilities, pool_map::PoolMapChanges};
 
 /// What the services tell a target to do, or ask it.
@@ -260,6 +264,15 @@ pub enum Order {
         /// The pool.
         pool: Uuid,
     },
+    /// Do something about a vpool of a pool that has its own redundancy.
+    Hosted {
+        /// The vpool.
+        vpool: VpoolName,
+        /// The term of its primary; of a removal, its number.
+        term: u64,
+        /// What to do.
+        order: HostOrder,
+    },
 }
 
 /// What a transaction does that finds one of its keys held.
@@ -307,6 +320,13 @@ pub enum Answer {
     UnderWay(bool),
     /// Another transaction holds one of the keys. Nothing was promised.
     Busy,
+    /// Ranks of the engines whose replicas a new primary keeps in sync.
+    Resumed(Vec<u32>),
+    /// A term has ended.
+    Closed {
+        /// All that was acknowledged in it is on media.
+        is_clean: bool,
+    },
 }
 
 /// What a target asks the services.
@@ -350,6 +370,17 @@ pub enum Question {
         /// The place of the target in the pool map.
         asker: u32,
     },
+    /// Is there a newer map? If so, [`Order::MapVersion`] comes before the answer.
+    Map {
+        /// The primary that asks.
+        vpool: VpoolName,
+        /// The version that it has.
+        version: u32,
+    },
+    /// A primary has news.
+    Report(PrimaryReport),
+    /// The engine is about to stop. Granted when it serves no vpool, and no primary waits for its replicas.
+    Stop,
 }
 
 /// What the services answer to a [`Question`].
@@ -390,6 +421,8 @@ pub struct HandleInfo {
     pub has_quota: bool,
     /// The user who has opened it, if its pool handle is still there.
     pub uid: Option<u32>,
+    /// The pool has its own redundancy, so its vpools are served by primaries.
+    pub has_table: bool,
 }
 
 /// How a target's share of a pool is used.

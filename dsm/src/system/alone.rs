@@ -35,6 +35,7 @@ pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Re
         maps_told: RefCell::default(),
         growing: RefCell::default(),
         cells: super::cells::Cells::default(),
+        steering: super::table::Steering::default(),
         unsettled_until: Cell::default(),
     });
     system.open_pools().await?;

@@ -117,6 +117,8 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::POOL_VPOOLS, "pool_vpools"),
                 (procedures::MEMBERS_STOP, "members_stop"),
                 (procedures::SYSTEM_PROPERTIES, "system_properties"),
+                (procedures::POOL_CREATE_REDUNDANT, "pool_create_redundant"),
+                (procedures::POOL_PROPERTIES, "pool_properties"),
             ],
             module::POOL => &[
                 (pool::CONNECT, "connect"),

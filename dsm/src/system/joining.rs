@@ -145,6 +145,7 @@ impl<E: Env> System<E> {
                 }
             }
         }
+        self.steer_soon();
         taken
     }
 
@@ -195,7 +196,9 @@ impl<E: Env> System<E> {
         let Join { rank, life, targets, .. } = join;
         self.reach.learn(*rank, *life, targets.clone());
         let reach = self.reach.taking_in(*rank);
-        let is_there = |pool: &Rc<PoolState<E>>| pool.targets().ids.iter().any(|id| id.rank == *rank);
+        let is_there = |pool: &Rc<PoolState<E>>| {
+            !pool.has_table() && pool.targets().ids.iter().any(|id| id.rank == *rank)
+        };
         // By pool, what the engine has given up of handles that were closed while it was away.
         let mut given_up: BTreeMap<Uuid, Vec<Missed>> = BTreeMap::new();
         // By pool, the size of its shares that the engine was told.
@@ -218,7 +221,7 @@ impl<E: Env> System<E> {
                 }
                 self.discard_missed(pool, &there, &missed).await?;
                 if known.is_none() {
-                    self.take_up(pool, &there).await?;
+                    self.take_up(pool, &there, false).await?;
                 }
                 given_up.insert(pool.uuid, missed);
                 if let Some(member) = self.engines.borrow_mut().get_mut(rank) {
@@ -249,11 +252,16 @@ impl<E: Env> System<E> {
         Ok(())
     }
 
-    /// Takes up a pool on an engine that has just opened it.
-    async fn take_up(&self, pool: &Rc<PoolState<E>>, there: &Targets<E>) -> Result<(), Refusal> {
+    /// Takes up a pool on targets that have just opened it. `is_clean`: they are known to have all that was acknowledged from memory.
+    pub(super) async fn take_up(
+        &self,
+        pool: &Rc<PoolState<E>>,
+        there: &Targets<E>,
+        is_clean: bool,
+    ) -> Result<(), Refusal> {
         self.take_up_closes(pool, there).await?;
         // What was acknowledged from memory may be gone there.
-        if !self.env.planted(Bug::ForgottenRestart) {
+        if !is_clean && !self.env.planted(Bug::ForgottenRestart) {
             let containers = &mut pool.tables.borrow_mut().containers;
             containers.values_mut().for_each(|container| container.epochs.interrupt());
         }

@@ -9,7 +9,7 @@ use std::{
 use daos_xstream::{Bug, Clock, Env, join_all, rpc::Status};
 use uuid::Uuid;
 
-use super::{System, shares::bytes_by_engine};
+use super::{System, shares::bytes_by_engine, table::reserved_by};
 use crate::{
     access::{Acl, Capabilities, Identity, Ownership, User},
     pool_map::{PoolMap, TargetId},
@@ -33,7 +33,8 @@ use crate::{
             EventsRequest, MembersExclude, MembersRebuild, MembersReplace, MembersRequest, MembersStop,
         },
         properties::PropertiesRequest,
-        sizes::{CacheQuery, PoolResize, Tiers},
+        redundancy::{PoolPropertiesRequest, Redundancy, RedundantPoolCreate},
+        sizes::{CacheQuery, PoolResize, PoolSize, Tiers},
         target::Order,
         users::{UserAdd, UserList, UserRevoke},
         vpools::VpoolQuery,
@@ -56,7 +57,17 @@ impl<E: Env> System<E> {
             management::POOL_CREATE => {
                 let request: PoolCreate = ask.body()?;
                 let identity = self.administrator(ask, request.identity)?;
-                answer(&self.pool_create(request, identity).await?)
+                answer(&self.pool_create(request, identity, None).await?)
+            }
+            management::POOL_CREATE_REDUNDANT => {
+                let RedundantPoolCreate { pool, size, redundancy } = ask.body()?;
+                let identity = self.administrator(ask, pool.identity)?;
+                answer(&self.pool_create(pool, identity, Some((size, redundancy))).await?)
+            }
+            management::POOL_PROPERTIES => {
+                let request: PoolPropertiesRequest = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.pool_properties(&request, ask.request())?)
             }
             management::POOL_DESTROY => {
                 let request: PoolDestroy = ask.body()?;
@@ -197,7 +208,12 @@ impl<E: Env> System<E> {
         }
     }
 
-    async fn pool_create(&self, request: PoolCreate, asking: Identity) -> Result<PoolEntry, Refusal> {
+    async fn pool_create(
+        self: &Rc<Self>,
+        request: PoolCreate,
+        asking: Identity,
+        redundant: Option<(PoolSize, Redundancy)>,
+    ) -> Result<PoolEntry, Refusal> {
         let uuid = request.uuid;
         self.unless_busy(uuid)?;
         if let Some(pool) = self.pools.borrow().get(&uuid) {
@@ -224,6 +240,9 @@ impl<E: Env> System<E> {
             session.check_room(Room::ToAdd)?;
         }
         let targets = self.targets_on(&request.ranks)?;
+        if let Some(redundant) = redundant {
+            return self.create_redundant((request, asking), redundant, &targets).await;
+        }
         let create = self.share_of_new(&request, &targets)?;
         let map = PoolMap::new(uuid, &targets)?;
         let bytes = bytes_by_engine(&map, request.bytes);
@@ -260,6 +279,32 @@ impl<E: Env> System<E> {
         targets.tell(Order::PoolClose { pool: uuid }).await?;
         targets.tell(Order::PoolRemove { pool: uuid }).await?;
         targets.tell(create).await?;
+        let pool = self.store_pool(request, asking, map).await?;
+        let told = self.tell_map_version(&pool).await;
+        self.register.complete(map).await?;
+        let entry = entry(&pool);
+        self.pools.borrow_mut().insert(uuid, pool.clone());
+        // An engine that has started again meanwhile did not know of the pool. One that is not there opens it when it is back.
+        if let Err(refusal) = pool.targets().tell(Order::PoolOpen { pool: uuid }).await {
+            tracing::info!(pool = %uuid, error = refusal.message, "a new pool is not open everywhere yet");
+        }
+        // It may not have been open there before. Who starts again from now on is told when it is taken in.
+        if told.is_err()
+            && let Err(refusal) = self.tell_map_version(&pool).await
+        {
+            tracing::info!(pool = %uuid, error = refusal.message, "not everybody has the map of a new pool yet");
+        }
+        Ok(entry)
+    }
+
+    /// Stores the metadata of a new pool.
+    pub(super) async fn store_pool(
+        &self,
+        request: &PoolCreate,
+        asking: Identity,
+        map: &PoolMap,
+    ) -> Result<Rc<PoolState<E>>, Refusal> {
+        let uuid = request.uuid;
         let owner = request.owner.unwrap_or(asking);
         let acl = request.acl.clone().unwrap_or_else(Acl::initial);
         let record = PoolRecord {
@@ -276,23 +321,7 @@ impl<E: Env> System<E> {
         }
         rdb.submit(batch)?;
         rdb.settled().await?;
-        let pool =
-            PoolState::new(uuid, (rdb, self.reach.clone()), record, map.clone(), self.env.clock().now());
-        let told = self.tell_map_version(&pool).await;
-        self.register.complete(map).await?;
-        let entry = entry(&pool);
-        self.pools.borrow_mut().insert(uuid, pool.clone());
-        // An engine that has started again meanwhile did not know of the pool. One that is not there opens it when it is back.
-        if let Err(refusal) = pool.targets().tell(Order::PoolOpen { pool: uuid }).await {
-            tracing::info!(pool = %uuid, error = refusal.message, "a new pool is not open everywhere yet");
-        }
-        // It may not have been open there before. Who starts again from now on is told when it is taken in.
-        if told.is_err()
-            && let Err(refusal) = self.tell_map_version(&pool).await
-        {
-            tracing::info!(pool = %uuid, error = refusal.message, "not everybody has the map of a new pool yet");
-        }
-        Ok(entry)
+        Ok(PoolState::new(uuid, (rdb, self.reach.clone()), record, map.clone(), self.env.clock().now()))
     }
 
     fn targets_of(&self, map: &PoolMap) -> Targets<E> {
@@ -359,7 +388,7 @@ impl<E: Env> System<E> {
         let (handles, containers, label, bytes) = {
             let tables = pool.tables.borrow();
             let containers = tables.containers.len() - tables.destroying.len();
-            let bytes = bytes_by_engine(&tables.map, tables.record.bytes);
+            let bytes = reserved_by(&tables);
             (tables.handles.len(), containers, tables.record.label.clone(), bytes)
         };
         if !request.force && containers > 0 {
@@ -411,6 +440,7 @@ impl<E: Env> System<E> {
     /// pool is not complete.
     pub(super) async fn pool_remove(&self, uuid: Uuid, targets: &Targets<E>) {
         self.maps_told.borrow_mut().retain(|(pool, _), _| *pool != uuid);
+        self.steering.forget(uuid);
         let removed = async {
             let mut ids = self.register.with_earlier(uuid, targets.ids.clone())?;
             if self.env.planted(Bug::HastyRemoval) {
@@ -431,7 +461,11 @@ impl<E: Env> System<E> {
 
     /// Takes a pool off one engine. Only one that has itself closed it removes it: one that is being taken in may have it open (seed 7381).
     async fn remove_from(&self, pool: Uuid, targets: &[TargetId]) -> Result<(), Refusal> {
-        let (there, rank) = (self.reach.to(targets.to_vec()), targets[0].rank);
+        let rank = targets[0].rank;
+        // A pool that has a table may name more vpools than the engine has xstreams.
+        let xstreams =
+            self.engines.borrow().get(&rank).map_or(usize::MAX, |member| member.join.targets.len());
+        let there = self.reach.to(targets.iter().take(xstreams).copied().collect());
         let close =
             async |id: &TargetId| self.reach.to(vec![*id]).tell_those_there(Order::PoolClose { pool }).await;
         for closed in join_all(there.ids.iter().map(close)).await {
@@ -460,10 +494,19 @@ impl<E: Env> System<E> {
         });
         let mut targets: BTreeMap<TargetId, TargetSpace> = all.collect();
         for pool in pools {
-            for space in self.space(&pool).await? {
-                let Some(sum) = targets.get_mut(&TargetId { rank: space.rank, index: space.index }) else {
-                    continue;
-                };
+            let spaces = self.space(&pool).await?;
+            let tables = pool.tables.borrow();
+            let places = |space: TargetSpace| {
+                let id = TargetId { rank: space.rank, index: space.index };
+                match tables.map.ordinal(id).and_then(|ordinal| tables.rows.get(ordinal as usize)) {
+                    Some(row) => {
+                        row.kept().map(|at| (TargetId { rank: at.engine, index: at.core }, space)).collect()
+                    }
+                    None => vec![(id, space)],
+                }
+            };
+            for (id, space) in spaces.into_iter().flat_map(places) {
+                let Some(sum) = targets.get_mut(&id) else { continue };
                 sum.scm_bytes += space.scm_bytes;
                 sum.scm_bytes_free += space.scm_bytes_free;
                 sum.block_bytes += space.block_bytes;

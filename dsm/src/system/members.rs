@@ -30,7 +30,7 @@ use crate::{
             Event, EventKind, Events, EventsRequest, MemberEntry, MemberState, Members, MembersExclude,
             MembersRequest, ReplicaState,
         },
-        target::Advice,
+        target::{Advice, Question},
     },
 };
 
@@ -302,6 +302,10 @@ impl<E: Env> System<E> {
         let mut poorer = Vec::new();
         let pools: Vec<_> = self.pools.borrow().values().cloned().collect();
         for pool in pools {
+            if pool.has_table() {
+                poorer.extend(self.give_up_replicas(&pool, rank)?.then_some(pool));
+                continue;
+            }
             let lies_on = |rank: &&u32| {
                 pool.tables.borrow().map.targets().iter().any(|target| target.id.rank == **rank)
             };
@@ -329,6 +333,7 @@ impl<E: Env> System<E> {
         // What waited for it waits for nobody now.
         self.take_up_what_waits();
         let count = poorer.len() as u32;
+        poorer.retain(|pool| !pool.has_table());
         self.tell_soon(poorer);
         Ok(count)
     }
@@ -422,7 +427,8 @@ impl<E: Env> System<E> {
 
     /// Writes into the maps of the pools where the targets of an engine are, or that they are not there. Tells everybody.
     pub(super) fn mark(self: &Rc<Self>, rank: u32, join: Option<&Join>) -> Result<(), Refusal> {
-        let pools: Vec<_> = self.pools.borrow().values().cloned().collect();
+        self.steer_soon();
+        let pools: Vec<_> = self.pools.borrow().values().filter(|pool| !pool.has_table()).cloned().collect();
         let mut changed = Vec::new();
         for pool in pools {
             // An engine says itself that what it had is lost, so clients have to know where it is.
@@ -484,13 +490,19 @@ impl<E: Env> System<E> {
     }
 
     /// Answers a target of an engine that is in.
-    pub async fn advise_engine(&self, asked: Asked) -> Result<Advice, Refusal> {
+    pub async fn advise_engine(self: &Rc<Self>, asked: Asked) -> Result<Advice, Refusal> {
         let is_in = |member: &Member| member.is_in && member.join.life == asked.life;
         match self.engines.borrow().get(&asked.rank).is_some_and(is_in) {
             true => {}
             false => return Err(Refusal::new(Status::TRY_AGAIN, "the engine has not joined")),
         }
-        match self.service.advise(asked.question).await {
+        let advice = match asked.question {
+            Question::Report(report) => self.hear_primary(report).map(|()| Advice::Granted),
+            Question::Map { vpool, version } => self.send_map(vpool, version).await.map(|()| Advice::Granted),
+            Question::Stop => self.let_stop(asked.rank, asked.life).await.map(|()| Advice::Granted),
+            question => self.service.advise(question).await,
+        };
+        match advice {
             Err(refusal) => Err(self.confirmed(refusal).await),
             advice => advice,
         }

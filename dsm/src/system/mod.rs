@@ -51,6 +51,7 @@ mod several;
 mod shares;
 mod stopping;
 mod storages;
+mod table;
 mod turns;
 mod users;
 mod vpools;
@@ -82,6 +83,7 @@ struct System<E: Env> {
     copies: copies::Copies,
     wishes: wishes::Wishes,
     cells: cells::Cells,
+    steering: table::Steering,
     /// Which version of a pool's map an engine has taken last, and in which life.
     maps_told: RefCell<BTreeMap<(Uuid, u32), MapTold>>,
     /// Pools that grow, and the bytes that their new targets take, by rank.
@@ -134,7 +136,7 @@ pub async fn start<E: Env>(env: &E, endpoint: &Endpoint<E>, config: ServiceConfi
         target.set_links(links.engines());
     }
     endpoint.register(ObjectService::new(env, target.clone()));
-    target::start_background(env, &target, config.scrub);
+    target::start_background(env, &target, config.scrub, std::future::pending);
     if let Some(links) = several {
         return links.start(config).await;
     }
@@ -147,6 +149,9 @@ pub async fn start<E: Env>(env: &E, endpoint: &Endpoint<E>, config: ServiceConfi
 
 /// Ends what [`start`] began on one xstream: nothing is served any more, and nothing is left for the next start to replay.
 pub async fn stop<E: Env>(env: &E) -> Result<(), Refusal> {
+    if let Some(links) = env.locals().get::<several::Links<E>>() {
+        links.hand_vpools_over().await;
+    }
     if let Some(endpoint) = Endpoint::of(env) {
         endpoint.stop();
     }

@@ -101,7 +101,7 @@ impl<E: Env> System<E> {
         let invalid = |text: String| Err(Refusal::new(Status::INVALID, text));
         let bytes = match size {
             PoolSize::Bytes(bytes) => bytes,
-            PoolSize::Percent(percent @ 1..=100) => match self.headroom(pool)? {
+            PoolSize::Percent(percent @ 1..=100) => match self.headroom(pool, true)? {
                 Some(room) => (u128::from(largest(room)) * u128::from(percent) / 100) as u64,
                 None => {
                     return invalid(
@@ -122,7 +122,7 @@ impl<E: Env> System<E> {
             ));
         }
         if bytes > present
-            && let Some(room) = self.headroom(pool)?.filter(|room| bytes > largest(*room))
+            && let Some(room) = self.headroom(pool, false)?.filter(|room| bytes > largest(*room))
         {
             let text = format!(
                 "engine {} has room for a pool of {} at most, not {}; use --size 100%, raise its bdev_size (--size of a \
@@ -140,7 +140,12 @@ impl<E: Env> System<E> {
     /// How far a pool can grow. `None`: no engine has a limit.
     ///
     /// An engine's own shares must fit into what it offers to pools. With the replicas that it holds, they must fit into its capacity.
-    fn headroom(&self, pool: &PoolState<E>) -> Result<Option<Headroom>, Refusal> {
+    /// `with_reserve`: a pool that has a table keeps room for its repair.
+    fn headroom(&self, pool: &PoolState<E>, with_reserve: bool) -> Result<Option<Headroom>, Refusal> {
+        if pool.has_table() {
+            let room = self.vpool_headroom(pool, with_reserve)?;
+            return Ok(room.map(|(bytes_per_target, engine)| Headroom { bytes_per_target, engine }));
+        }
         let mut shares = BTreeMap::<u32, u64>::new();
         pool.targets().ids.iter().for_each(|id| *shares.entry(id.rank).or_default() += 1);
         // Engine, load, and how many times its offer it has for that load.
@@ -173,7 +178,7 @@ impl<E: Env> System<E> {
     }
 
     /// Bytes that an engine offers to pools, or offered when it was last there; 0 for no limit.
-    fn bytes_offered(&self, rank: u32) -> Result<u64, Refusal> {
+    pub(super) fn bytes_offered(&self, rank: u32) -> Result<u64, Refusal> {
         // The register has no entry for an engine that has been away since an older release. Its stand-in is the best guess then.
         let present = || self.engines.borrow().get(&rank).map(|member| member.join.bytes);
         self.register.offer(rank)?.or_else(present).ok_or_else(|| {

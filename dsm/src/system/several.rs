@@ -154,7 +154,7 @@ impl<E: Env> Links<E> {
         })
     }
 
-    async fn ask(&self, question: Question) -> Result<Advice, Refusal> {
+    pub(super) async fn ask(&self, question: Question) -> Result<Advice, Refusal> {
         let target = Target::of(&self.env).await;
         let life = target.life();
         let asked = Asked { rank: self.rank, life, question };
@@ -247,6 +247,7 @@ impl<E: Env> Links<E> {
                 Ok(system) => {
                     desk.set(Some(system.clone()));
                     system.work_in_background();
+                    system.steer_soon();
                     let watching = system.clone();
                     self.env.scheduler().spawn(Class::Service, "watch engines", async move {
                         let _ = race(watching.over(), watching.watch_engines()).await;
@@ -458,6 +459,7 @@ impl<E: Env> System<E> {
             maps_told: RefCell::default(),
             growing: RefCell::default(),
             cells: Cells::default(),
+            steering: super::table::Steering::default(),
             unsettled_until: Cell::default(),
         });
         system.register.check_replicas(system.replica_count())?;
@@ -544,6 +546,7 @@ impl<E: Env> Service<E> for Incoming<E> {
             (procedure::TURN, "turn"),
             (procedure::COPY, "copy"),
             (procedure::HOLDERS, "holders"),
+            (procedure::HOSTED_PEER, "hosted_peer"),
         ]
     }
 
@@ -611,6 +614,10 @@ impl<E: Env> Links<E> {
                 Ok(bytes(TimeTold { rank: self.rank, epoch_us }))
             }
             procedure::PEER => Ok(bytes(Target::of(&self.env).await.obey_peer(decode(body)?).await?)),
+            procedure::HOSTED_PEER => {
+                let (vpool, order) = decode(body)?;
+                Ok(bytes(Target::of(&self.env).await.obey_hosted_peer(vpool, order).await?))
+            }
             _ => Err(Status::NO_SUCH_PROCEDURE.into()),
         }
     }

@@ -5,7 +5,7 @@
 //! * A pool has equal shares on all of its targets.
 //! * A target is in the map of a pool when it has its share, and not before. What a failed attempt has left there is removed by the next one, or
 //!   with the pool.
-//! * Nothing that is stored moves when a pool grows: [`PoolMap::spans`].
+//! * No object changes its ordinal when a pool grows: [`PoolMap::spans`].
 
 use std::{collections::BTreeMap, rc::Rc};
 
@@ -14,7 +14,7 @@ use daos_vos::POOL_BYTES_MAX;
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
-use super::{System, management::entry, resize::shared_bytes};
+use super::{System, management::entry, resize::shared_bytes, table::reserved_by};
 use crate::{
     pool_map::{NewTarget, PoolMap},
     pool_service::{command::Command, state::PoolState},
@@ -82,6 +82,44 @@ pub(super) fn check_share(bytes: u64) -> Result<(), Refusal> {
     Err(Refusal::new(Status::INVALID, text))
 }
 
+/// The order that makes one of so many equal shares of a new pool.
+pub(super) fn share_order(request: &PoolCreate, targets: u64) -> Result<Order, Refusal> {
+    let bytes = request.bytes / targets;
+    if bytes < TARGET_BYTES_MIN {
+        let least = TARGET_BYTES_MIN * targets;
+        let message = format!("{} bytes are too few for {targets} targets: {least} would do", request.bytes);
+        return Err(Refusal::new(Status::INVALID, message));
+    }
+    check_share(bytes)?;
+    match request.scm_bytes {
+        None => Ok(create_shared(request.uuid, bytes)),
+        Some(_) if bytes > FIXED_BYTES_MAX => {
+            let text = format!(
+                "with a fixed memory tier a target can have {} of a pool, not {}; leave out scm_bytes, so that both tiers \
+                 share one space",
+                show_size(FIXED_BYTES_MAX),
+                show_size(bytes)
+            );
+            Err(Refusal::new(Status::INVALID, text))
+        }
+        Some(scm_bytes) => Ok(create_fixed(request.uuid, bytes, Some(scm_bytes / targets))),
+    }
+}
+
+/// The order that makes one more share of a pool, of `bytes`.
+async fn further_share<E: Env>(pool: &PoolState<E>, bytes: u64) -> Result<Order, Refusal> {
+    if let Some(bytes) = shared_bytes(pool) {
+        return Ok(create_shared(pool.uuid, bytes));
+    }
+    // Others may have had another part for small data than is usual. Those that are away say 0.
+    let heap = pool.targets().space(pool.uuid).await?.iter().map(|(_, space)| space.scm.0).max();
+    Ok(create_fixed(
+        pool.uuid,
+        bytes,
+        heap.filter(|bytes| *bytes > 0).map(|bytes| bytes.next_multiple_of(BLOCK)),
+    ))
+}
+
 impl<E: Env> System<E> {
     /// The targets that can take a share.
     pub(super) fn undrained_targets(&self) -> Vec<NewTarget> {
@@ -108,29 +146,10 @@ impl<E: Env> System<E> {
 
     /// The order that makes a target's share of a new pool.
     pub(super) fn share_of_new(&self, request: &PoolCreate, on: &[NewTarget]) -> Result<Order, Refusal> {
-        let targets = (on.len() as u64).max(1);
-        let bytes = request.bytes / targets;
-        if bytes < TARGET_BYTES_MIN {
-            let least = TARGET_BYTES_MIN * targets;
-            let message =
-                format!("{} bytes are too few for {targets} targets: {least} would do", request.bytes);
-            return Err(Refusal::new(Status::INVALID, message));
+        if request.bytes / (on.len() as u64).max(1) >= TARGET_BYTES_MIN {
+            self.check_space(request.bytes, on)?;
         }
-        self.check_space(request.bytes, on)?;
-        check_share(bytes)?;
-        match request.scm_bytes {
-            None => Ok(create_shared(request.uuid, bytes)),
-            Some(_) if bytes > FIXED_BYTES_MAX => {
-                let text = format!(
-                    "with a fixed memory tier a target can have {} of a pool, not {}; leave out scm_bytes, so that both tiers \
-                     share one space",
-                    show_size(FIXED_BYTES_MAX),
-                    show_size(bytes)
-                );
-                Err(Refusal::new(Status::INVALID, text))
-            }
-            Some(scm_bytes) => Ok(create_fixed(request.uuid, bytes, Some(scm_bytes / targets))),
-        }
+        share_order(request, (on.len() as u64).max(1))
     }
 
     fn check_space(&self, bytes: u64, on: &[NewTarget]) -> Result<(), Refusal> {
@@ -160,10 +179,7 @@ impl<E: Env> System<E> {
     /// Bytes that pools have of each engine, also those that are being made, and those that are being destroyed until that is done.
     pub(super) fn bytes_taken(&self) -> BTreeMap<u32, u64> {
         let (pools, busy, growing) = (self.pools.borrow(), self.busy.borrow(), self.growing.borrow());
-        let made = pools.values().map(|pool| {
-            let tables = pool.tables.borrow();
-            bytes_by_engine(&tables.map, tables.record.bytes)
-        });
+        let made = pools.values().map(|pool| reserved_by(&pool.tables.borrow()));
         let others = busy.iter().filter(|(uuid, _)| !pools.contains_key(*uuid)).map(|(_, busy)| &busy.bytes);
         let mut taken = BTreeMap::<u32, u64>::new();
         for (rank, bytes) in made.chain(others.chain(growing.values()).cloned()).flatten() {
@@ -211,8 +227,11 @@ impl<E: Env> System<E> {
         if new.is_empty() {
             return pool.rdb.settled().await;
         }
-        self.check_copies_of(&new, pool.rd_fac())?;
         let each = bytes / before.targets().len() as u64;
+        if pool.has_table() {
+            return self.grow_table(pool, &new, further_share(pool, each).await?).await;
+        }
+        self.check_copies_of(&new, pool.rd_fac())?;
         let more = each * new.len() as u64;
         self.check_space(more, &new)?;
         let reserved = bytes_by_engine(&PoolMap::new(pool.uuid, &new)?, more);
@@ -224,18 +243,7 @@ impl<E: Env> System<E> {
         };
         let begun = joins();
         self.growing.borrow_mut().insert(pool.uuid, reserved.clone());
-        let create = match shared_bytes(pool) {
-            Some(bytes) => create_shared(pool.uuid, bytes),
-            None => {
-                // Others may have had another part for small data than is usual. Those that are away say 0.
-                let heap = pool.targets().space(pool.uuid).await?.iter().map(|(_, space)| space.scm.0).max();
-                create_fixed(
-                    pool.uuid,
-                    each,
-                    heap.filter(|bytes| *bytes > 0).map(|bytes| bytes.next_multiple_of(BLOCK)),
-                )
-            }
-        };
+        let create = further_share(pool, each).await?;
         let mut map = before;
         map.extend(&new)?;
         self.register.note_targets(&map).await?;
@@ -249,7 +257,7 @@ impl<E: Env> System<E> {
         // Others may have come and gone meanwhile.
         let mut map = pool.tables.borrow().map.clone();
         map.extend(&new)?;
-        pool.apply(&Command::Grow { map, bytes: bytes + more }, &self.config.limits)?;
+        pool.apply(&Command::Grow { map, bytes: bytes + more, rows: Vec::new() }, &self.config.limits)?;
         pool.rdb.settled().await?;
         if let Err(refusal) = self.tell_map_version(pool).await {
             tracing::info!(pool = %pool.uuid, error = refusal.message, "not everybody knows yet that a pool has grown");

@@ -8,23 +8,29 @@
 
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
-use daos_xstream::{Bug, Clock, Env, rpc::Status, sync::Notify};
+use daos_xstream::{Bug, Clock, Env, Media, race, rpc::Status, sync::Notify, timeout};
 use uuid::Uuid;
 
-use super::System;
+use super::{System, several::Links};
 use crate::{
     refusal::Refusal,
     rpc::{
         cells::CellState,
         engine::LEASE_WAITED,
+        hosting,
         members::{MembersStop, ReplicaState},
+        target::Question,
     },
+    target::Target,
 };
 
 /// How often the leader looks whether all engines have reported.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long an engine should run on after its order. Other engines may need it for theirs, as the leader or as a voter.
 pub const STOP_GRACE: Duration = Duration::from_secs(1);
+/// How long an engine that stops waits until others have its vpools, and until another one leads.
+const HAND_OVER_MAX: Duration = Duration::from_secs(10);
+const RESIGN_MAX: Duration = Duration::from_millis(300);
 /// Ranks that one refusal names.
 const RANKS_NAMED: usize = 8;
 
@@ -44,6 +50,32 @@ impl StopOrder {
 /// Completes when an administrator has had the leader stop this engine. For the first xstream; the caller ends the engine after [`STOP_GRACE`].
 pub async fn stop_ordered<E: Env>(env: &E) {
     StopOrder::of(env).0.notified().await;
+}
+
+impl<E: Env> Links<E> {
+    /// Before a stop: has other engines take the primaries of this one, and go on without its secondaries. Each xstream waits for that.
+    pub(super) async fn hand_vpools_over(&self) {
+        let (env, clock, target) = (self.env(), self.env().clock(), Target::of(self.env()).await);
+        let hand_over = async {
+            if env.media().list(hosting::FOLDER).await.unwrap_or_default().is_empty() {
+                return;
+            }
+            while self.ask(Question::Stop).await.is_err() {
+                clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
+            }
+            if let Some(session) = self.system().and_then(|system| system.session.clone()) {
+                // Clients need a leader to find the new primaries.
+                session.resign();
+                let _ = timeout(clock, clock.now() + RESIGN_MAX, session.over()).await;
+            }
+        };
+        let out_of_service = async {
+            while target.is_in_service() {
+                clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
+            }
+        };
+        let _ = timeout(clock, clock.now() + HAND_OVER_MAX, race(out_of_service, hand_over)).await;
+    }
 }
 
 /// Takes the leader's order to stop.
@@ -155,14 +187,21 @@ impl<E: Env> System<E> {
                 engines.iter().all(|engine| going.contains(engine))
                     && engines.iter().any(|engine| ranks.contains(engine))
             };
+            let name = pool.name();
+            if pool.has_table() {
+                let last = pool.tables.borrow().rows.iter().map(|row| self.available(row)).find(are_last)?;
+                let advice = match pool.rd_fac() {
+                    0 => format!(
+                        "drain it first, or give the pool replicas with dmg pool set-prop {name} rd_fac:1"
+                    ),
+                    _ => format!("stop one at a time when dmg pool query --vpools {name} shows all healthy"),
+                };
+                return Some(format!(
+                    "only engine {} can serve a part of pool {name}; {advice}",
+                    listed(&last)
+                ));
+            }
             let owner = pool.targets().ranks().into_iter().find(|rank| are_last(&available(*rank)))?;
-            let name = pool
-                .tables
-                .borrow()
-                .record
-                .label
-                .as_ref()
-                .map_or_else(|| pool.uuid.to_string(), ToString::to_string);
             let advice = match self.copies.of(owner).wanted {
                 0 => "set `copies` in the server files".to_owned(),
                 _ => format!("stop one at a time when dmg pool query --vpools {name} shows all healthy"),

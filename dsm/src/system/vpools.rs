@@ -1,4 +1,6 @@
-//! Where the replicas of vpools are. All vpools of a rank have the same places.
+//! Where the replicas of vpools are. Unless a pool has a table, all vpools of a rank have the same places.
+
+use std::rc::Rc;
 
 use daos_xstream::Env;
 
@@ -99,7 +101,11 @@ impl<E: Env> System<E> {
     }
 
     /// One page of the vpools of a pool.
-    pub(super) async fn vpools(&self, request: &VpoolQuery, bytes_max: usize) -> Result<VpoolList, Refusal> {
+    pub(super) async fn vpools(
+        self: &Rc<Self>,
+        request: &VpoolQuery,
+        bytes_max: usize,
+    ) -> Result<VpoolList, Refusal> {
         let pool = self.pool_named(&request.pool)?;
         let (ids, lost, count) = {
             let tables = pool.tables.borrow();
@@ -107,18 +113,33 @@ impl<E: Env> System<E> {
             let ids: Vec<TargetId> = rest.take(VPOOLS_AT_ONCE).map(|target| target.id).collect();
             (ids, tables.lost.clone(), tables.map.targets().len())
         };
-        let kept = self.reach.to(ids.iter().copied().filter(|id| !lost.contains(&id.rank)).collect());
+        let kept = pool.some_targets(ids.iter().copied().filter(|id| !lost.contains(&id.rank)).collect());
         let mut spaces = kept.ask_those_there(Order::PoolSpace { pool: pool.uuid }).await?.into_iter();
+        if pool.has_table() {
+            self.steer_now(&pool)?;
+        }
+        let is_paused = self.is_paused(&pool.tables.borrow().map);
         let entry = |(id, ordinal): (&TargetId, u32)| {
             if lost.contains(&id.rank) {
                 let (replicas, in_sync, state) = (Vec::new(), Vec::new(), VpoolState::Lost);
-                return VpoolEntry { ordinal, bytes: None, primary: None, replicas, in_sync, state, resync: None };
+                return VpoolEntry {
+                    ordinal,
+                    bytes: None,
+                    primary: None,
+                    replicas,
+                    in_sync,
+                    state,
+                    resync: None,
+                };
             }
             let bytes = match spaces.next().flatten() {
                 Some(Answer::Space(Space { scm, block, .. })) => Some(scm.0 - scm.1 + block.0 - block.1),
                 _ => None,
             };
-            self.replicas(id.rank).entry(ordinal, bytes)
+            match pool.has_table() {
+                true => self.vpool_entry(&pool, ordinal, bytes, is_paused),
+                false => self.replicas(id.rank).entry(ordinal, bytes),
+            }
         };
         let (vpools, _) = page(ids.iter().zip(request.skip..).map(entry), bytes_max);
         Ok(VpoolList { more: request.skip as usize + vpools.len() < count, vpools })

@@ -115,7 +115,9 @@ impl<E: Env> System<E> {
     /// Refuses to drain engines without which there would be too few copies.
     fn check_dispensable(&self, ranks: &[u32]) -> Result<(), Refusal> {
         let refuse = |text: String| Err(Refusal::new(Status::INVALID, text));
-        if let Some(rank) = ranks.iter().find(|rank| self.copies.of(**rank).wanted == 0) {
+        if let Some(rank) =
+            ranks.iter().find(|rank| self.copies.of(**rank).wanted == 0 && !self.has_only_replicas(**rank))
+        {
             return refuse(format!(
                 "the storage of engine {rank} is not copied; put `copies: 1` into all server files first"
             ));
@@ -132,6 +134,7 @@ impl<E: Env> System<E> {
         {
             return refuse(format!("engine {rank} is away; start it first, or drain it too"));
         }
+        self.check_enough_left(ranks)?;
         let left = staying.count();
         let places =
             1 + engines.keys().map(|rank| usize::from(self.copies.of(*rank).wanted)).max().unwrap_or(0);
@@ -148,6 +151,7 @@ impl<E: Env> System<E> {
         self.wishes.of(rank).is_drained.then(|| {
             let storages = self.copies.of(rank);
             match storages.serves {
+                _ if self.has_only_replicas(rank) => self.drain_of_replicas(rank),
                 Place::At(to)
                     if !storages.is_at(Place::Own) && self.held_by(rank) == 0 && self.is_released(rank) =>
                 {

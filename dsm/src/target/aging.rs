@@ -173,6 +173,16 @@ pub struct AgingUsage {
     pub gathered_bytes: u64,
 }
 
+impl AgingUsage {
+    pub(super) fn and(self, other: Self) -> Self {
+        Self {
+            aggregations: self.aggregations + other.aggregations,
+            failures: self.failures + other.failures,
+            gathered_bytes: self.gathered_bytes + other.gathered_bytes,
+        }
+    }
+}
+
 /// The aging of one target.
 #[derive(Default)]
 pub(super) struct Aging {

@@ -74,7 +74,7 @@ fn promises() -> ObjectId {
 impl<E: Env> Target<E> {
     /// The place of this target in the map of a pool.
     pub(super) fn ordinal(&self, pool: Uuid) -> u32 {
-        self.first(pool) + self.env.core().0
+        self.guest.as_ref().map_or_else(|| self.first(pool) + self.env.core().0, |guest| guest.vpool.ordinal)
     }
 
     /// Refuses while this target does not know its place. In a pool that grows, a client may hear of it first.
@@ -92,17 +92,18 @@ impl<E: Env> Target<E> {
 
     /// The index in this engine of the target at an ordinal, if it is here.
     fn index_here(&self, pool: Uuid, ordinal: u32) -> Option<u32> {
-        ordinal.checked_sub(self.first(pool)).filter(|index| *index < self.env.mailbox().cores())
+        let index = ordinal.checked_sub(self.first(pool)).filter(|_| self.guest.is_none());
+        index.filter(|index| *index < self.env.mailbox().cores())
     }
 
-    /// Whether the target at an ordinal is one of this engine.
+    /// Whether the target at an ordinal stops only together with this one.
     pub(super) fn is_here(&self, pool: Uuid, ordinal: u32) -> bool {
-        self.index_here(pool, ordinal).is_some()
+        ordinal == self.ordinal(pool) || self.index_here(pool, ordinal).is_some()
     }
 
     /// Whether a pool has targets on other engines, as far as this target knows.
     pub(super) fn has_other_engines(&self, pool: Uuid) -> bool {
-        self.mapped(pool, self.env.mailbox().cores()).is_ok()
+        self.guest.is_some() || self.mapped(pool, self.env.mailbox().cores()).is_ok()
     }
 
     /// Whether the transactions that begin now need promises, also within this engine.
@@ -121,11 +122,11 @@ impl<E: Env> Target<E> {
         let Some(pool) = pools.get(&pool) else { return false };
         let map = pool.map.borrow();
         let target = map.as_ref().and_then(|map| map.targets().get(ordinal as usize));
-        target.is_some_and(|target| pool.lost.borrow().contains(&target.id.rank))
+        target.is_some_and(|target| target.is_lost() || pool.lost.borrow().contains(&target.id.rank))
     }
 
     /// A target as the map of a pool has it.
-    fn mapped(&self, pool: Uuid, ordinal: u32) -> Result<PoolTarget, Refusal> {
+    pub(super) fn mapped(&self, pool: Uuid, ordinal: u32) -> Result<PoolTarget, Refusal> {
         let target = self.map(pool).and_then(|map| map.targets().get(ordinal as usize).cloned());
         target.ok_or_else(|| Refusal::new(Status::BAD_TARGET, "a part is for a target that is not there"))
     }
@@ -134,6 +135,9 @@ impl<E: Env> Target<E> {
     async fn ask_far(&self, pool: Uuid, ordinal: u32, order: Order) -> Result<Answer, Refusal> {
         if self.is_lost(pool, ordinal) {
             return Err(Refusal::new(Status::MEDIA_FAILED, LOST));
+        }
+        if let Some(guest) = &self.guest {
+            return self.ask_sibling(guest, ordinal, order).await;
         }
         // Without the map this target does not know its own ordinal either.
         let target = self.mapped(pool, ordinal)?;
@@ -157,7 +161,7 @@ impl<E: Env> Target<E> {
     }
 
     /// Returns when the map of a pool has something else at an ordinal: whoever was asked there may never answer.
-    async fn until_moved(&self, pool: Uuid, ordinal: u32, asked: &PoolTarget) {
+    pub(super) async fn until_moved(&self, pool: Uuid, ordinal: u32, asked: &PoolTarget) {
         let is_there =
             |target: PoolTarget| (target.state, &target.addresses) == (asked.state, &asked.addresses);
         while self.mapped(pool, ordinal).is_ok_and(is_there) {
@@ -198,6 +202,10 @@ impl<E: Env> Target<E> {
         if let Some(index) = self.index_here(pool, ordinal).filter(|_| !share.parts.is_empty()) {
             return Peers::new(&self.env).ask(index, Order::Carry { share, epoch }).await.map(drop);
         }
+        if self.is_here(pool, ordinal) && !share.parts.is_empty() {
+            return self.transactions(pool)?.run(self.carry(&share, epoch)).await;
+        }
+        let mut pause = if self.guest.is_some() { AGAIN / 16 } else { AGAIN };
         // What is lost cannot be changed any more.
         while !self.is_lost(pool, ordinal) {
             let order = match transaction.is_nil() {
@@ -207,7 +215,8 @@ impl<E: Env> Target<E> {
             };
             let Err(refusal) = self.ask_far(pool, ordinal, order).await else { break };
             tracing::debug!(%pool, ordinal, error = refusal.message, "a target has not made its part yet");
-            self.env.clock().sleep_until(self.env.clock().now() + AGAIN).await;
+            self.env.clock().sleep_until(self.env.clock().now() + pause).await;
+            pause = AGAIN.min(pause * 5 / 4);
         }
         Ok(())
     }
@@ -233,7 +242,7 @@ impl<E: Env> Target<E> {
     pub(super) async fn reach(&self, epoch: Epoch) -> Result<(), Refusal> {
         while self.epoch_now()? < epoch {
             let before = Epoch(epoch.0.saturating_sub(1));
-            self.env.clock().sleep_until(self.clock.end_of(before)).await;
+            self.env.clock().sleep_until(self.shared.clock.end_of(before)).await;
         }
         Ok(())
     }
@@ -257,7 +266,7 @@ impl<E: Env> Target<E> {
             return Err(Refusal::new(Status::CANCELED, "the transaction has ended"));
         }
         let promise = Promise { leader, share };
-        let promised = Promised::new(promise.clone(), false, self.env.clock().now() + DOUBT);
+        let promised = Promised::new(promise.clone(), false, self.env.clock().now() + self.patience());
         own.promised.borrow_mut().insert(transaction, promised.clone());
         match self.prepare(own, &promise.share, (Role::Follows, if_held)).await {
             Ok(Prepared::Since(_)) => {}
@@ -370,6 +379,11 @@ impl<E: Env> Target<E> {
         Ok(())
     }
 
+    /// How long a promise may last before its coordinator is asked. One that has moved may have left it behind.
+    fn patience(&self) -> Duration {
+        if self.guest.is_some() { DOUBT / 8 } else { DOUBT }
+    }
+
     /// The promises of all vpools, each with the transactions of its vpool.
     fn all_promised(&self) -> Vec<(Rc<Transactions>, Rc<Promised>)> {
         let mut all = Vec::new();
@@ -389,7 +403,7 @@ impl<E: Env> Target<E> {
                 if !promised.is_given.get() || promised.doubtful.get() > now {
                     continue;
                 }
-                promised.doubtful.set(now + DOUBT);
+                promised.doubtful.set(now + self.patience());
                 if let Err(refusal) = own.run(self.doubt(&own, &promised)).await {
                     let transaction = promised.promise.share.transaction;
                     tracing::warn!(%transaction, error = refusal.message, "a promise could not be ended");
@@ -397,7 +411,7 @@ impl<E: Env> Target<E> {
             }
             let next = self.all_promised().iter().map(|(_, promised)| promised.doubtful.get()).min();
             // New ones come meanwhile.
-            let next = next.unwrap_or(Time::NEVER).clamp(clock.now() + AGAIN, clock.now() + DOUBT);
+            let next = next.unwrap_or(Time::NEVER).clamp(clock.now() + AGAIN, clock.now() + self.patience());
             let _ = race(self.maps_changed.notified(), clock.sleep_until(next)).await;
         }
     }

@@ -12,14 +12,14 @@ use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
     pin::Pin,
-    rc::Rc,
+    rc::{Rc, Weak},
     time::Duration,
 };
 
 use daos_types::Epoch;
-use daos_vos::{CacheUsage, Error, LogUsage, MediaKind, PageCache, Pool};
+use daos_vos::{Error, LogUsage, MediaKind, PageCache, Pool};
 use daos_xstream::{
-    Bug, Class, Clock, Env, Spawn, Time,
+    Bug, Class, Clock, Env, Spawn, Time, race,
     rpc::Status,
     sync::{Notify, Semaphore},
     telemetry::{Counter, Metrics},
@@ -28,10 +28,11 @@ use uuid::Uuid;
 
 use crate::{
     engines::Engines,
+    mirroring::Work,
     pool_map::{PoolMap, TargetId},
     rdb::is_reserved,
     refusal::{Refusal, reserved},
-    rpc::target::{Advice, HandleInfo, Question, Space},
+    rpc::target::{Advice, HandleInfo, Question},
 };
 
 mod accounts;
@@ -42,6 +43,7 @@ mod epoch_clock;
 mod far;
 mod handle;
 mod holds;
+mod hosting;
 mod identity;
 mod ledger;
 mod mending;
@@ -58,6 +60,7 @@ mod space;
 mod tending;
 mod transactions;
 mod under_way;
+mod usage;
 mod users;
 mod visit;
 
@@ -68,12 +71,14 @@ pub use ledger::{Caps, OpenFileLimits};
 pub use mending::{is_block_tier, is_heap};
 pub use scrub::{ScrubConfig, ScrubUsage};
 pub use tending::{Tender, Tending};
+pub use usage::TargetUsage;
 
 use accounts::{Accounts, Counting};
 use aging::{Aging, History};
 use allowance::Allowances;
 use disk_watch::DiskWatch;
 use epoch_clock::EpochClock;
+use hosting::{Guest, Hosting};
 use ledger::Ledger;
 use obeyed::Obeyed;
 pub(crate) use object::{Failed, ObjectService, check_awaited};
@@ -83,6 +88,7 @@ use scrub::{Health, Scrubber};
 use settling::Settling;
 use tending::Tended;
 use transactions::{Phase, Transactions};
+use usage::with_counts;
 use users::Users;
 
 /// What a client is told that wants something of a pool whose share was lost with an engine.
@@ -133,43 +139,34 @@ impl Traffic {
     }
 }
 
-/// How the target's shares of all pools are used.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct TargetUsage {
-    /// Pools.
-    pub pools: u64,
-    /// Open container handles.
-    pub handles: u64,
-    /// Space.
-    pub space: Space,
-    /// The logs. Counts include those of pools that are gone.
-    pub log: LogUsage,
-    /// What the scrubber has done.
-    pub scrub: ScrubUsage,
-    /// What aggregation has done.
-    pub aging: AgingUsage,
-    /// Walks over a container that have counted its history.
-    pub censuses: u64,
-    /// The page cache.
-    pub cache: CacheUsage,
-}
-
-/// The target of one xstream.
-pub struct Target<E: Env> {
-    env: E,
-    id: TargetId,
+/// What the target of an xstream shares with those of the primaries that it hosts.
+struct Shared {
     media: MediaKind,
     /// Holds the resident pages of all vpools.
     cache: PageCache,
     ask: Ask,
     clock: EpochClock,
+    traffic: Traffic,
+    ledger: Rc<Ledger>,
+    /// One vpool is scrubbed at a time.
+    scrubbing: Rc<Semaphore>,
+}
+
+/// The target of one xstream, or of a primary that it [hosts](hosting).
+pub struct Target<E: Env> {
+    this: Weak<Self>,
+    env: E,
+    id: TargetId,
+    shared: Rc<Shared>,
+    /// `None` for the target of the xstream.
+    guest: Option<Guest>,
+    hosting: Hosting<E>,
     pools: RefCell<BTreeMap<Uuid, TargetPool<E>>>,
     handles: RefCell<BTreeMap<Uuid, Rc<Handle<E>>>>,
     /// Handles that were closed.
     revoked: Recent,
     /// Pools are closed one after the other: whoever asks for it twice returns when it is done.
     closing: Rc<Semaphore>,
-    traffic: Traffic,
     stopping: Cell<bool>,
     /// Its pools are open, and it has finished what it had decided: clients are served.
     serves: Cell<bool>,
@@ -193,7 +190,6 @@ pub struct Target<E: Env> {
     aging: Aging,
     allowances: Allowances,
     counting: Counting,
-    ledger: Rc<Ledger>,
     /// Containers that were destroyed in this life of the engine, after their pools: what comes late must not bring them back.
     destroyed: RefCell<BTreeSet<(Uuid, Uuid)>>,
     disk: DiskWatch,
@@ -214,21 +210,37 @@ impl<E: Env> Target<E> {
         open_files: OpenFileLimits,
         ask: Ask,
     ) -> Rc<Self> {
-        let target = Rc::new(Self {
-            env: env.clone(),
-            id: TargetId { rank, index: env.core().0 },
+        let shared = Shared {
             media,
             cache: PageCache::new(memory_bytes.max(PageCache::BYTES_MIN)),
             ask,
             clock: EpochClock::default(),
-            pools: RefCell::default(),
-            handles: RefCell::default(),
-            revoked: Recent::default(),
-            closing: Semaphore::new(1),
             // A world without metrics counts into the void.
             traffic: Traffic::new(
                 &env.locals().get::<Metrics>().map(|metrics| (*metrics).clone()).unwrap_or_default(),
             ),
+            ledger: Ledger::new(open_files),
+            scrubbing: Semaphore::new(1),
+        };
+        let target = Self::new(env, TargetId { rank, index: env.core().0 }, Rc::new(shared), None);
+        env.locals().insert(target.clone());
+        let ending = target.clone();
+        env.locals().at_end(move || ending.clear());
+        target
+    }
+
+    fn new(env: &E, id: TargetId, shared: Rc<Shared>, guest: Option<Guest>) -> Rc<Self> {
+        Rc::new_cyclic(|this| Self {
+            this: this.clone(),
+            env: env.clone(),
+            id,
+            shared,
+            guest,
+            hosting: Hosting::default(),
+            pools: RefCell::default(),
+            handles: RefCell::default(),
+            revoked: Recent::default(),
+            closing: Semaphore::new(1),
             stopping: Cell::new(false),
             serves: Cell::new(false),
             lease: Cell::new(Time::NEVER),
@@ -243,17 +255,20 @@ impl<E: Env> Target<E> {
             aging: Aging::default(),
             allowances: Allowances::default(),
             counting: Counting::default(),
-            ledger: Ledger::new(open_files),
             destroyed: RefCell::default(),
             disk: DiskWatch::default(),
-        });
-        env.locals().insert(target.clone());
-        // The endpoint has this target's service, and the target has the endpoint.
-        let ending = target.clone();
-        env.locals().at_end(move || {
-            drop((ending.pools.take(), ending.handles.take(), ending.links.take()));
-        });
-        target
+        })
+    }
+
+    /// The endpoint has this target's service, and the target has the endpoint.
+    fn clear(&self) {
+        drop((self.pools.take(), self.handles.take(), self.links.take()));
+        self.hosting.clear();
+    }
+
+    /// This target, for a task.
+    fn this(&self) -> Rc<Self> {
+        self.this.upgrade().expect("it is borrowed")
     }
 
     /// The target of `env`'s xstream, once it has started.
@@ -268,7 +283,7 @@ impl<E: Env> Target<E> {
 
     /// Belongs to a system of several engines.
     pub fn set_links(&self, links: Rc<Engines<E>>) {
-        self.clock.set_one_of_many();
+        self.shared.clock.set_one_of_many();
         self.lease.set(Time(0));
         *self.links.borrow_mut() = Some(links);
     }
@@ -309,12 +324,16 @@ impl<E: Env> Target<E> {
     /// Serves nobody any more.
     pub(crate) fn end_lease(&self) {
         self.lease.set(Time(0));
+        self.hosting.guests().iter().for_each(|guest| guest.end_lease());
     }
 
     /// Begins a new life: the services may have closed handles without a word to this target. It asks for each of them again.
     fn live(&self, life: Uuid) {
         if self.life.replace(life) != life {
             self.forget_what_was_said();
+            if !self.env.planted(Bug::LingeringPrimary) {
+                self.hosting.abort_all();
+            }
         }
     }
 
@@ -324,6 +343,11 @@ impl<E: Env> Target<E> {
         if before <= now && until > now {
             self.forget_what_was_said();
         }
+        self.hosting
+            .guests()
+            .iter()
+            .filter(|guest| guest.serves.get())
+            .for_each(|guest| guest.renew_lease(until));
     }
 
     /// Forgets handles, allowances, and which containers have no history that may go.
@@ -335,7 +359,7 @@ impl<E: Env> Target<E> {
 
     /// Asks the services.
     async fn ask(&self, question: Question) -> Result<Advice, Refusal> {
-        (self.ask)(question).await
+        (self.shared.ask)(question).await
     }
 
     /// Asks what is known of a handle that a client uses, and keeps it.
@@ -354,13 +378,13 @@ impl<E: Env> Target<E> {
 
     /// The epoch of a change that is made now in a timed container.
     pub fn epoch_now(&self) -> Result<Epoch, Refusal> {
-        let epoch = self.clock.epoch(self.env.clock().now());
+        let epoch = self.shared.clock.epoch(self.env.clock().now());
         epoch.ok_or_else(|| Refusal::new(Status::TRY_AGAIN, "the engine is starting"))
     }
 
     /// The epoch of a change that is made now, unless other engines may not have come to it.
     fn epoch_of_change(&self) -> Result<Epoch, Failed> {
-        match self.clock.early_until(self.env.clock().now()) {
+        match self.shared.clock.early_until(self.env.clock().now()) {
             Some(_) => Err(Failed::Early),
             None => Ok(self.epoch_now()?),
         }
@@ -368,7 +392,7 @@ impl<E: Env> Target<E> {
 
     /// How far epochs are ahead of the engine's clock, in milliseconds; 0 if nobody has said it yet.
     pub(crate) fn ahead(&self) -> u64 {
-        self.clock.ahead()
+        self.shared.clock.ahead()
     }
 
     /// The time of timed containers, in microseconds; 0 if nobody has said it yet.
@@ -383,7 +407,10 @@ impl<E: Env> Target<E> {
     }
 
     fn directory(&self, pool: Uuid) -> String {
-        format!("{}/{}", pool_directory(pool), self.env.core().0)
+        match &self.guest {
+            Some(guest) => guest.vpool.folder(),
+            None => format!("{}/{}", pool_directory(pool), self.env.core().0),
+        }
     }
 
     async fn pool_open(&self, uuid: Uuid) -> Result<(), Refusal> {
@@ -393,8 +420,8 @@ impl<E: Env> Target<E> {
         let open = async {
             let directory = self.directory(uuid);
             identity::check(uuid, self.id, &directory, Pool::read_heap_uuid(&self.env, &directory).await?)?;
-            let vpool = Pool::open_cached(&self.env, &directory, &self.cache).await?;
-            let users = Users::load(&vpool, &self.ledger).await?;
+            let vpool = Pool::open_cached(&self.env, &directory, &self.shared.cache).await?;
+            let users = Users::load(&vpool, &self.shared.ledger).await?;
             let transactions = self.load_transactions(&vpool).await?;
             self.keep(uuid, vpool, users, transactions)
         };
@@ -479,6 +506,7 @@ impl<E: Env> Target<E> {
     /// Lets go of all pools: nothing is left for the next start to replay.
     pub async fn close(&self) -> Result<(), Refusal> {
         self.stopping.set(true);
+        self.hosting.close_all().await;
         let pools: Vec<Uuid> = self.pools.borrow().keys().copied().collect();
         let mut outcome = Ok(());
         for pool in pools {
@@ -495,7 +523,7 @@ impl<E: Env> Target<E> {
         transactions: Transactions,
     ) -> Result<(), Refusal> {
         let pool = TargetPool {
-            tended: Tended::begin(&self.env, &vpool)?,
+            tended: Tended::begin(self, &vpool)?,
             vpool,
             map_version: Rc::default(),
             first: Cell::new(0),
@@ -562,34 +590,6 @@ impl<E: Env> Target<E> {
         }
     }
 
-    /// How the target's shares of all pools are used.
-    pub fn usage(&self) -> TargetUsage {
-        let pools = self.pools.borrow();
-        let handles = self.handles.borrow().len() as u64;
-        let mut usage = TargetUsage { pools: pools.len() as u64, handles, ..TargetUsage::default() };
-        usage.log = self.past_logs.get();
-        usage.scrub = self.scrubber.usage();
-        usage.aging = self.aging.usage();
-        usage.censuses = self.counting.censuses.get();
-        usage.cache = self.cache.usage();
-        for pool in pools.values() {
-            let log = pool.vpool.log_usage();
-            usage.log = with_counts(usage.log, &log);
-            usage.log.bytes += log.bytes;
-            usage.log.bytes_used += log.bytes_used;
-            usage.scrub.damaged_pools +=
-                u64::from(pool.health.is_damaged() || !pool.vpool.damaged_pages().is_empty());
-            // A pool whose memory cannot be read is reported by whoever works with it.
-            if let Ok((heap, blocks)) = pool.vpool.usage().map(|usage| space::tiers(&usage)) {
-                let Space { scm, block, history } = &mut usage.space;
-                *scm = (scm.0 + heap.0, scm.1 + heap.1);
-                *block = (block.0 + blocks.0, block.1 + blocks.1);
-                *history += accounts::history_bytes(&pool.accounts.borrow());
-            }
-        }
-        usage
-    }
-
     /// The handle, if the target knows it.
     pub fn handle(&self, handle: Uuid) -> Option<Rc<Handle<E>>> {
         self.handles.borrow().get(&handle).cloned()
@@ -637,7 +637,7 @@ impl<E: Env> Target<E> {
         let handle = Rc::new(Handle::new(
             info,
             container,
-            self.traffic.clone(),
+            self.shared.traffic.clone(),
             (settling, transactions),
             map_version,
             allowance,
@@ -669,33 +669,33 @@ impl<E: Env> Target<E> {
     }
 }
 
-/// Starts what a target does in the background.
-pub fn start_background<E: Env>(env: &E, target: &Rc<Target<E>>, scrub: Option<ScrubConfig>) {
+/// Starts what a target does in the background. Each task ends with a future of `ended`.
+pub fn start_background<E: Env, F: Future<Output = ()> + 'static>(
+    env: &E,
+    target: &Rc<Target<E>>,
+    scrub: Option<ScrubConfig>,
+    ended: impl Fn() -> F,
+) {
+    let spawn = |class, name, work: Work<()>| {
+        let ended = ended();
+        env.scheduler().spawn(class, name, async move {
+            let _ = race(ended, work).await;
+        });
+    };
+    target.hosting.scrub.set(scrub);
     if let Some(scrub) = scrub {
-        env.scheduler().spawn(Class::Background, "scrub", scrub::run(env.clone(), target.clone(), scrub));
+        spawn(Class::Background, "scrub", Box::pin(scrub::run(env.clone(), target.clone(), scrub)));
     }
     if target.links.borrow().is_some() {
         let doubting = target.clone();
-        env.scheduler().spawn(Class::Service, "doubt promises", async move {
-            doubting.doubt_promises().await;
-        });
+        spawn(Class::Service, "doubt promises", Box::pin(async move { doubting.doubt_promises().await }));
     }
-    env.scheduler().spawn(Class::Background, "write uses", users::run(env.clone(), target.clone()));
-    env.scheduler().spawn(Class::Background, "age history", aging::run(env.clone(), target.clone()));
-    env.scheduler().spawn(Class::Background, "gather extents", aging::gather(env.clone(), target.clone()));
-    env.scheduler().spawn(Class::Background, "count history", accounts::run(env.clone(), target.clone()));
+    spawn(Class::Background, "write uses", Box::pin(users::run(env.clone(), target.clone())));
+    spawn(Class::Background, "age history", Box::pin(aging::run(env.clone(), target.clone())));
+    spawn(Class::Background, "gather extents", Box::pin(aging::gather(env.clone(), target.clone())));
+    spawn(Class::Background, "count history", Box::pin(accounts::run(env.clone(), target.clone())));
 }
 
 fn misunderstood(advice: &Advice) -> Refusal {
     Refusal::new(Status::INTERNAL, format!("the service answered another question: {advice:?}"))
-}
-
-/// `sum` with what another log has done, but not with its size.
-fn with_counts(sum: LogUsage, log: &LogUsage) -> LogUsage {
-    LogUsage {
-        commits: sum.commits + log.commits,
-        bytes_written: sum.bytes_written + log.bytes_written,
-        checkpoints: sum.checkpoints + log.checkpoints,
-        ..sum
-    }
 }

@@ -104,11 +104,13 @@ impl<E: Env> Target<E> {
             let Some(note) = part.note().filter(|_| !self.env.planted(Bug::ForgottenRoom)) else { continue };
             let (payer, replaced) = self.users_of(pool)?.payer_of(&(container, part.request.object()));
             let growth = weight(note.told().len() + note.removal().len()).saturating_sub(replaced);
-            self.ledger.check((payer, None), Resource::NoteBytes, growth).map_err(|refusal| match payer {
-                NOBODY => Refusal::new(Status::TRY_AGAIN, refusal.message),
-                _ => refusal,
+            self.shared.ledger.check((payer, None), Resource::NoteBytes, growth).map_err(|refusal| {
+                match payer {
+                    NOBODY => Refusal::new(Status::TRY_AGAIN, refusal.message),
+                    _ => refusal,
+                }
             })?;
-            charges.push(self.ledger.charge(payer, Resource::NoteBytes, growth));
+            charges.push(self.shared.ledger.charge(payer, Resource::NoteBytes, growth));
         }
         Ok(charges)
     }

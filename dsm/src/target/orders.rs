@@ -14,6 +14,7 @@ use crate::{
     refusal::{Refusal, reserved},
     rpc::{
         engine::OrderNumber,
+        hosting,
         sizes::TargetCache,
         target::{Answer, IfHeld, Order, TransactShare},
     },
@@ -94,7 +95,7 @@ impl<E: Env> Target<E> {
             Order::PoolResize { pool, bytes } => self.pool_resize(pool, bytes).await?,
             Order::Cache => {
                 let CacheUsage { budget_bytes, resident_bytes, lookups, misses, damaged_pages, .. } =
-                    self.cache.usage();
+                    self.shared.cache.usage();
                 let cache = TargetCache {
                     budget_bytes,
                     resident_bytes,
@@ -106,11 +107,16 @@ impl<E: Env> Target<E> {
                 return Ok(Answer::Cache(cache));
             }
             Order::PoolOpen { pool } => self.pool_open(pool).await?,
-            Order::PoolClose { pool } => self.pool_close(pool).await?,
+            Order::PoolClose { pool } => {
+                self.close_replicas(pool).await;
+                self.pool_close(pool).await?;
+            }
+            Order::Hosted { vpool, term, order } => return self.obey_as_host(vpool, term, order).await,
             Order::VpoolSuspend { pool } => self.vpool_suspend(pool).await?,
             Order::PoolRemove { pool } => {
                 if self.env.core() == CoreId(0) {
                     self.env.media().remove(&pool_directory(pool)).await?;
+                    self.env.media().remove(&format!("{}/{pool}", hosting::FOLDER)).await?;
                 }
             }
             Order::Live { life } => self.live(life),
@@ -139,7 +145,7 @@ impl<E: Env> Target<E> {
             Order::Clock { ahead, until } => {
                 // It is leaving. Pools that it closes are not gone.
                 self.stopping.set(self.stopping.get() || until == 0);
-                self.clock.set(ahead);
+                self.shared.clock.set(ahead);
                 self.renew_lease(Time(until));
             }
             Order::Report => {
@@ -273,7 +279,7 @@ impl<E: Env> Target<E> {
         self.check_serves()?;
         // The clock of this engine may be behind that of the one who asks.
         while self.epoch_now()? <= epoch {
-            self.env.clock().sleep_until(self.clock.end_of(epoch)).await;
+            self.env.clock().sleep_until(self.shared.clock.end_of(epoch)).await;
         }
         let text = "a transaction of that time waits for an engine that is not there";
         self.await_decided(pool, epoch, (SETTLE_MAX, text)).await?;

@@ -32,6 +32,11 @@ impl<E: Env> Peers<E> {
         self.env.planted(bug)
     }
 
+    /// The world of this xstream.
+    pub fn env(&self) -> &E {
+        &self.env
+    }
+
     /// How many there are.
     pub fn count(&self) -> u32 {
         self.env.mailbox().cores()

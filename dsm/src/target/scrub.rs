@@ -169,7 +169,10 @@ pub(super) async fn run<E: Env>(env: E, target: Rc<Target<E>>, config: ScrubConf
     loop {
         let now = env.clock().now();
         match target.next_to_scrub() {
-            Some((pool, due)) if due <= now => pass(&env, &target, pool, config).await,
+            Some((pool, due)) if due <= now => {
+                let _turn = target.shared.scrubbing.acquire().await;
+                pass(&env, &target, pool, config).await;
+            }
             next => {
                 let due = next.map_or(Time::NEVER, |(_, due)| due);
                 let _ = race(changed.notified(), env.clock().sleep_until(due)).await;

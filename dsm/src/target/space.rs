@@ -52,7 +52,7 @@ impl<E: Env> Target<E> {
             self.keep(
                 uuid,
                 self.new_vpool(uuid, share).await?,
-                Users::new(&self.ledger),
+                Users::new(&self.shared.ledger),
                 Transactions::default(),
             )
         };
@@ -76,16 +76,17 @@ impl<E: Env> Target<E> {
                 let _ = vpool.close().await;
                 return Err(error.into());
             }
-            self.keep(uuid, vpool, Users::new(&self.ledger), Transactions::default())
+            self.keep(uuid, vpool, Users::new(&self.shared.ledger), Transactions::default())
         };
         self.one_at_a_time(uuid, make).await
     }
 
     async fn new_vpool(&self, uuid: Uuid, share: Share) -> Result<Pool<E>, Refusal> {
         let Share { heap_bytes, log_bytes, block_bytes } = share;
-        let options = PoolOptions { uuid, media: self.media.clone(), heap_bytes, log_bytes, block_bytes };
+        let options =
+            PoolOptions { uuid, media: self.shared.media.clone(), heap_bytes, log_bytes, block_bytes };
         let heap = if self.env.planted(Bug::UnnamedVpool) { uuid } else { heap_uuid(uuid, self.id) };
-        Ok(Pool::create_cached(&self.env, &self.directory(uuid), heap, options, &self.cache).await?)
+        Ok(Pool::create_cached(&self.env, &self.directory(uuid), heap, options, &self.shared.cache).await?)
     }
 
     /// Makes a share one space of at least `bytes`, its log included. Durable on return.

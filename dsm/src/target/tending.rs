@@ -12,6 +12,8 @@ use daos_xstream::{
     sync::{Receiver, Sender, oneshot},
 };
 
+use super::Target;
+
 /// Looks after pools.
 pub trait Tender<E: Env> {
     /// A pool is open, and serves nobody yet. What is returned runs until it is closed.
@@ -28,8 +30,10 @@ pub(super) struct Tended {
 }
 
 impl Tended {
-    pub fn begin<E: Env>(env: &E, vpool: &Pool<E>) -> Result<Option<Self>, Error> {
-        let Some(tending) = env.locals().get::<Tending<E>>() else { return Ok(None) };
+    pub fn begin<E: Env>(target: &Target<E>, vpool: &Pool<E>) -> Result<Option<Self>, Error> {
+        let env = &target.env;
+        let tending = env.locals().get::<Tending<E>>().filter(|_| target.guest.is_none());
+        let Some(tending) = tending else { return Ok(None) };
         let (work, (stop, stopped), (end, ended)) = (tending.0.clone().tend(vpool)?, oneshot(), oneshot());
         env.scheduler().spawn(Class::Rebuild, "tend a pool", async move {
             let _ = race(stopped, work).await;

@@ -337,14 +337,14 @@ impl<E: Env> Target<E> {
         if users.slot_of(&key, handle.uuid, of.user).is_some() || self.env.planted(Bug::ForgottenRoom) {
             return Ok(());
         }
-        self.ledger.check((handle.uuid, handle.uid), Resource::Files, 1)?;
-        self.ledger.check((handle.uuid, handle.uid), Resource::NoteBytes, users.unpaid(&key))
+        self.shared.ledger.check((handle.uuid, handle.uid), Resource::Files, 1)?;
+        self.shared.ledger.check((handle.uuid, handle.uid), Resource::NoteBytes, users.unpaid(&key))
     }
 
     /// Counts what a handle holds against its user.
     pub(super) fn identify(&self, handle: &Handle<E>) {
         if let Some(uid) = handle.uid {
-            self.ledger.identify(handle.uuid, uid);
+            self.shared.ledger.identify(handle.uuid, uid);
         }
     }
 
@@ -445,13 +445,12 @@ impl<E: Env> Target<E> {
 
     /// Ends all uses of a handle that was closed, in the background.
     pub(super) fn end_uses_soon(&self, handle: Uuid) {
-        let env = self.env.clone();
         let is_user = |pool: &super::TargetPool<E>| pool.users.0.borrow().handles.contains_key(&handle);
         if !self.pools.borrow().values().any(is_user) {
             return;
         }
+        let target = self.this();
         self.env.scheduler().spawn(Class::Background, "end uses", async move {
-            let target = Self::of(&env).await;
             let pools: Vec<Uuid> = target.pools.borrow().keys().copied().collect();
             for pool in pools {
                 if let Err(refusal) = target.end_uses(pool, handle).await {
@@ -493,9 +492,9 @@ impl<E: Env> Target<E> {
 
     /// Nobody uses an object any more that has a note.
     fn end_soon(&self, pool: Uuid, key: Key) {
-        let env = self.env.clone();
+        let target = self.this();
         self.env.scheduler().spawn(Class::Background, "remove what was in use", async move {
-            Self::of(&env).await.end_object(pool, key).await;
+            target.end_object(pool, key).await;
         });
     }
 

@@ -2,17 +2,16 @@
 
 use std::{ops::Range, time::Duration};
 
-use daos_dsm::service::{Target, is_block_tier, is_heap};
+use daos_dsm::service::{is_block_tier, is_heap};
 use daos_xstream::{
     BLOCK_BYTES, Bug, Clock, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, Spawn, is_zero,
     join_all,
 };
 
 use super::{
-    ROOT, Step,
+    Step, Unit, Vpools,
     doubts::{Doubts, PIECE_BYTES},
-    folders_of, hash_of,
-    keeper::copy_count,
+    hash_of, keeper,
     line::Part,
     pace::PIECES_AT_ONCE,
     sender::Inner,
@@ -45,7 +44,7 @@ impl<E: Env> Inner<E> {
         let mut last = String::new();
         loop {
             // A file that is being made is there before anybody looks, or after all have been copied.
-            let closed = self.line.close(Part::all(ROOT)).await;
+            let closed = self.line.close(Part::all(&self.unit.root())).await;
             let next = self.file_after(&last).await?;
             let follows = Step::Follows { next: next.clone() };
             session.copy(last.clone(), follows, None).await?;
@@ -90,8 +89,8 @@ impl<E: Env> Inner<E> {
 
     /// The first file of this target whose path is greater.
     async fn file_after(&self, last: &str) -> Result<Option<String>, MediaError> {
-        let (media, own) = (self.endpoint.env().media(), self.endpoint.env().core().0);
-        for folder in folders_of(media, ROOT, own).await? {
+        let media = self.endpoint.env().media();
+        for folder in self.unit.folders(media, "").await? {
             let paths = media.list(&folder).await?.into_iter().map(|name| format!("{folder}/{name}"));
             if let Some(next) = paths.into_iter().find(|path| path.as_str() > last) {
                 return Ok(Some(next));
@@ -162,14 +161,23 @@ impl<E: Env> Inner<E> {
             file.flush().await?;
         }
         drop(file);
-        if (is_new || doubts.count().is_none())
-            && haste == Haste::GivesWay
-            && copy_count(self.endpoint.env()) > 1
-        {
+        if (is_new || doubts.count().is_none()) && haste == Haste::GivesWay && self.copy_count() > 1 {
             // Something may have decayed just before it was copied, and the copy that has it may go once this one is whole (seed 14250).
             self.mend_blocks(path, size, is_in_doubt, is_stopped).await;
         }
         session.copy(path.to_owned(), Step::Flush, None).await.map(drop)
+    }
+
+    /// How many copies get the changes of these files.
+    fn copy_count(&self) -> usize {
+        let env = self.endpoint.env();
+        let senders = match self.unit {
+            Unit::Target(..) => keeper::senders(env),
+            Unit::Vpool(vpool) => {
+                env.locals().get::<Vpools<E>>().and_then(|all| all.senders(&vpool.folder()))
+            }
+        };
+        senders.map_or(0, |senders| senders.iter().filter(|sender| sender.has_copy()).count())
     }
 
     /// Has the store read the blocks that are in doubt, if this is a file of a block tier or a heap. What has decayed here is taken from a copy, and brought to all.
@@ -191,7 +199,7 @@ impl<E: Env> Inner<E> {
             }
             self.pace.next(&self.endpoint, worked).await;
         };
-        if let Some(target) = env.locals().get::<Target<E>>()
+        if let Some(target) = self.unit.target(env)
             && (is_block_tier(path) && !env.planted(Bug::SpreadDecay)
                 || is_heap(path) && !env.planted(Bug::SpreadPage))
             && wanted(0..size)
@@ -240,7 +248,7 @@ impl<E: Env> Inner<E> {
     /// Settles again and again what has come to both storages.
     pub async fn keep_settling(&self) {
         let clock = self.endpoint.env().clock();
-        loop {
+        while !self.rests.get() {
             clock.sleep_until(clock.now() + SETTLE_INTERVAL).await;
             if let Err(error) = self.settle().await {
                 tracing::warn!(%error, "it stays in doubt what has come to the copy");

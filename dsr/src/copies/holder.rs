@@ -3,10 +3,14 @@
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
     rc::Rc,
 };
 
-use daos_dsm::rpc::{control, transit};
+use daos_dsm::{
+    rpc::{control, hosting::VpoolName, transit},
+    service::Target,
+};
 use daos_xstream::{
     Bug, Class, Clock, Durability, Env, IoBuffer, Mailbox, Media, MediaError, MediaFile, OpenOptions,
     RemoteBuffer, Spawn, open_alone,
@@ -17,9 +21,9 @@ use uuid::Uuid;
 use zerocopy::FromBytes;
 
 use super::{
-    Asked, FLAG_REMOTE, ROOT, Step, Told,
+    Asked, FLAG_REMOTE, FLAG_VPOOL, ROOT, Step, Told, Unit,
     doubts::Doubts,
-    folders_of, hash_of,
+    hash_of,
     line::Part,
     once::Once,
     procedure,
@@ -35,8 +39,6 @@ const WRITE_BYTES_MAX: u64 = 64 << 20;
 
 type File<E> = <<E as Env>::Media as Media>::File;
 type Refused = (Status, String);
-/// An engine's rank, and the number of a target there.
-type Target = (u32, u32);
 
 /// The folder with all copies.
 pub(super) const FOLDER: &str = "copies";
@@ -57,9 +59,12 @@ impl<E: Env> Clone for Holder<E> {
 
 struct Inner<E: Env> {
     env: E,
-    sessions: RefCell<BTreeMap<Target, Rc<Session<E>>>>,
+    sessions: RefCell<BTreeMap<Unit, Rc<Session<E>>>>,
     /// Earlier sessions of these ranks have ended.
     turns: RefCell<BTreeMap<u32, u64>>,
+    /// The same of vpools, and of all vpools of a pool.
+    terms: RefCell<BTreeMap<VpoolName, u64>>,
+    closed: RefCell<BTreeMap<Uuid, u64>>,
     /// Rank of this engine: a copy of its own lies where it looks for it.
     own: u32,
     answer_bytes_max: usize,
@@ -68,6 +73,7 @@ struct Inner<E: Env> {
 struct Session<E: Env> {
     env: E,
     number: u64,
+    unit: Unit,
     /// What the paths of its files begin with.
     folder: String,
     /// Open files, by their names in the folder.
@@ -101,8 +107,9 @@ impl<E: Env> Holder<E> {
     /// Has an xstream keep copies of whatever other engines bring. What they bring of this engine's rank becomes its storage.
     pub fn start(endpoint: &Endpoint<E>, own: u32) -> Self {
         let env = endpoint.env().clone();
-        let (sessions, turns) = Default::default();
-        let inner = Inner { env, sessions, turns, own, answer_bytes_max: endpoint.body_bytes_max() };
+        let (sessions, turns, terms, closed) = Default::default();
+        let inner =
+            Inner { env, sessions, turns, terms, closed, own, answer_bytes_max: endpoint.body_bytes_max() };
         let holder = Self(Rc::new(inner));
         endpoint.register(Rc::new(holder.clone()));
         holder
@@ -118,13 +125,13 @@ impl<E: Env> Holder<E> {
             targets.extend(names.iter().filter_map(|name| name.parse::<u32>().ok()));
         }
         for target in targets.into_iter().filter(|target| target % cores == own) {
-            let Ok(_) = self.0.begin((rank, target), session, None).await else { continue };
-            let nothing = self.0.session((rank, target), session)?;
+            let Ok(_) = self.0.begin(Unit::Target(rank, target), session, None).await else { continue };
+            let nothing = self.0.session(Unit::Target(rank, target), session)?;
             // An attempt that has failed must not speak for the next one.
             let attempt = env.clock().now().0;
-            let removed = nothing.once.carry_out(attempt, 0, async || {
-                nothing.remove_between(target, "", None).await.map(|()| false)
-            });
+            let removed = nothing
+                .once
+                .carry_out(attempt, 0, async || nothing.remove_between("", None).await.map(|()| false));
             removed.await.map_err(failed)?;
         }
         Ok(())
@@ -134,43 +141,131 @@ impl<E: Env> Holder<E> {
     pub async fn end(&self, rank: u32, turn: u64) {
         let known = self.0.turns.borrow().get(&rank).copied().unwrap_or_default();
         self.0.turns.borrow_mut().insert(rank, turn.max(known));
-        let old: Vec<_> = {
-            let all = self.0.sessions.borrow();
-            let of_rank = all.range((rank, 0)..=(rank, u32::MAX));
-            let old = of_rank.filter(|(_, session)| session.number < turn);
-            old.map(|(target, session)| (*target, session.clone())).collect()
-        };
-        for (target, session) in old {
-            session.end().await;
-            if let Some(stamp) = session.stamp(&session.doubts)
-                && let Err(error) = stamp.write(self.0.env.media(), &session.folder, target.1).await
-            {
-                tracing::warn!(%error, "it is forgotten where a copy may differ");
-            }
-            self.0.sessions.borrow_mut().remove(&target);
+        self.0.end_sessions(Unit::Target(rank, 0)..=Unit::Target(rank, u32::MAX), turn, true).await;
+    }
+
+    /// The same for a vpool. False: it has seen a later term or session.
+    pub(super) async fn end_vpool(&self, vpool: VpoolName, term: u64) -> bool {
+        let unit = Unit::Vpool(vpool);
+        if term < self.0.turn(unit)
+            || self.0.sessions.borrow().get(&unit).is_some_and(|known| known.number > term)
+        {
+            return false;
         }
+        self.0.terms.borrow_mut().insert(vpool, term);
+        self.0.end_sessions(unit..=unit, term, true).await;
+        true
+    }
+
+    /// Removes the replica of a vpool, unless it has seen a term or session after `number`.
+    pub(super) async fn remove_vpool(&self, vpool: VpoolName, number: u64) -> Result<(), Refused> {
+        let (unit, media) = (Unit::Vpool(vpool), self.0.env.media());
+        // Each attempt is a session of its own: one that has failed must not speak for the next.
+        let repeated = self.0.sessions.borrow().get(&unit).filter(|known| known.number == number).cloned();
+        if let Some(earlier) = repeated {
+            earlier.end().await;
+            self.0.forget(&earlier);
+        }
+        match self.0.begin(unit, number, None).await {
+            Err((Status::STALE_HANDLE, _)) => return Ok(()),
+            begun => begun?,
+        };
+        let Ok(nothing) = self.0.session(unit, number) else { return Ok(()) };
+        let removed =
+            nothing.once.carry_out(1, 0, async || media.remove(&vpool.folder()).await.map(|()| false));
+        removed.await.map(drop).map_err(failed)
+    }
+
+    /// Takes nothing more for the vpools of a pool from sessions before `number`. Returns when their files are closed.
+    pub(super) async fn close_pool(&self, pool: Uuid, number: u64) {
+        let vpool = |ordinal| Unit::Vpool(VpoolName { pool, ordinal });
+        let all = vpool(0)..=vpool(u32::MAX);
+        let newest = self.0.sessions.borrow().range(all.clone()).map(|(_, session)| session.number).max();
+        let number = number.max(newest.map_or(0, |newest| newest + 1)).max(self.0.turn(vpool(0)));
+        self.0.closed.borrow_mut().insert(pool, number);
+        self.0.terms.borrow_mut().retain(|vpool, term| vpool.pool != pool || *term > number);
+        self.0.end_sessions(all, number, false).await;
     }
 }
 
 impl<E: Env> Inner<E> {
+    /// Sessions before this one have ended.
+    fn turn(&self, unit: Unit) -> u64 {
+        match unit {
+            Unit::Target(rank, _) => self.turns.borrow().get(&rank).copied(),
+            Unit::Vpool(vpool) => {
+                self.terms.borrow().get(&vpool).copied().max(self.closed.borrow().get(&vpool.pool).copied())
+            }
+        }
+        .unwrap_or_default()
+    }
+
+    /// Returns when the sessions of these units before `turn` have closed their files.
+    async fn end_sessions(&self, units: RangeInclusive<Unit>, turn: u64, is_stamped: bool) {
+        let all: Vec<_> = self.sessions.borrow().range(units).map(|(_, session)| session.clone()).collect();
+        for session in all.into_iter().filter(|session| session.number < turn) {
+            session.end().await;
+            if let Some(stamp) = session.stamp(&session.doubts).filter(|_| is_stamped)
+                && let Err(error) = stamp.write(self.env.media(), &session.stamp_path()).await
+            {
+                tracing::warn!(%error, "it is forgotten where a copy may differ");
+            }
+            self.forget(&session);
+        }
+    }
+
+    fn forget(&self, session: &Rc<Session<E>>) {
+        let mut sessions = self.sessions.borrow_mut();
+        if sessions.get(&session.unit).is_some_and(|known| Rc::ptr_eq(known, session)) {
+            sessions.remove(&session.unit);
+        }
+    }
+
+    /// Answers a call that begins or resumes a session.
+    async fn greet(&self, unit: Unit, procedure: u8, mut body: &[u8]) -> Result<Vec<u8>, Refused> {
+        let malformed = || (Status::INVALID, "this begins no session".to_owned());
+        let mut life = None;
+        if let Unit::Vpool(_) = unit {
+            let (rest, last) = body.split_last_chunk().ok_or_else(malformed)?;
+            (body, life) = (rest, Some(Uuid::from_bytes(*last)));
+        }
+        let (number, resumer) = match procedure {
+            procedure::BEGIN => control::decode(body).map(|number| (number, None)),
+            _ => control::decode(body).map(|(number, resumer)| (number, Some(resumer))),
+        }
+        .map_err(|_| malformed())?;
+        if let Unit::Vpool(vpool) = unit {
+            let host = Target::of(&self.env).await;
+            if Some(host.life()) != life {
+                return Err((Status::STALE_HANDLE, "the engine has started again since".to_owned()));
+            }
+            host.vacate(vpool, number).await.map_err(|refusal| (refusal.status, refusal.message))?;
+        }
+        self.begin(unit, number, resumer).await.map(|stamp| answer(stamp, self.answer_bytes_max))
+    }
+
     /// Takes changes from this session on. Returns when nothing of an earlier one is written any more, and what the copy was until then.
     ///
     /// `resumer`: see [`procedure::RESUME`].
     async fn begin(
         &self,
-        target: Target,
+        target: Unit,
         number: u64,
         resumer: Option<Uuid>,
     ) -> Result<Option<Stamp>, Refused> {
         let known = self.sessions.borrow().get(&target).map_or(0, |known| known.number);
-        let turn = self.turns.borrow().get(&target.0).copied().unwrap_or_default();
+        let turn = self.turn(target);
         if number > known && number >= turn {
             let mut sessions = self.sessions.borrow_mut();
             let earlier = sessions.remove(&target);
             let session = Session {
                 env: self.env.clone(),
                 number,
-                folder: if target.0 == self.own { String::new() } else { folder(target.0) + "/" },
+                unit: target,
+                folder: match target {
+                    Unit::Target(rank, _) if rank != self.own => folder(rank) + "/",
+                    _ => String::new(),
+                },
                 files: RefCell::default(),
                 opening: Semaphore::new(1),
                 once: Once::default(),
@@ -191,7 +286,7 @@ impl<E: Env> Inner<E> {
         }
         let begun = session.once.carry_out(0, 0, async || {
             let (earlier, media) = (session.earlier.take(), self.env.media());
-            let mut stamp = Stamp::read(media, &session.folder, target.1).await;
+            let mut stamp = Stamp::read(media, &session.stamp_path()).await;
             if let Some(earlier) = earlier {
                 earlier.end().await;
                 // It has not forgotten where the copy may differ.
@@ -202,13 +297,13 @@ impl<E: Env> Inner<E> {
                 session.whole.set(resumer);
                 return Ok(false);
             }
-            Stamp::remove(media, &session.folder, target.1).await.map(|()| false)
+            Stamp::remove(media, &session.stamp_path()).await.map(|()| false)
         });
         begun.await.map_err(failed)?;
         Ok(session.found.borrow().clone())
     }
 
-    async fn read(&self, target: Target, body: &[u8]) -> Result<Vec<u8>, Refused> {
+    async fn read(&self, target: Unit, body: &[u8]) -> Result<Vec<u8>, Refused> {
         let asked: Asked = control::decode(body).map_err(|error| (Status::INVALID, error.to_string()))?;
         let Asked { session, path, offset, length } = asked;
         if path.split('/').any(|part| part == "..") || length > WRITE_BYTES_MAX {
@@ -219,8 +314,8 @@ impl<E: Env> Inner<E> {
         read.map(|()| buffer.as_slice().to_vec()).map_err(failed)
     }
 
-    fn session(&self, target: Target, session: u64) -> Result<Rc<Session<E>>, Refused> {
-        let turn = self.turns.borrow().get(&target.0).copied().unwrap_or_default();
+    fn session(&self, target: Unit, session: u64) -> Result<Rc<Session<E>>, Refused> {
+        let turn = self.turn(target);
         let is_it = |known: &&Rc<Session<E>>| known.number == session && session >= turn;
         let known = self.sessions.borrow().get(&target).filter(is_it).cloned();
         known.ok_or_else(|| (Status::STALE_HANDLE, "this copy is not up to date any more".to_owned()))
@@ -228,7 +323,7 @@ impl<E: Env> Inner<E> {
 
     async fn change(
         &self,
-        target: Target,
+        target: Unit,
         flags: u16,
         body: &[u8],
         responder: &Responder<E>,
@@ -269,12 +364,12 @@ impl<E: Env> Inner<E> {
         let outcome = session.once.carry_out(number, oldest, async || {
             let touched = step.touches(&path);
             session.doubts.borrow_mut().touch(&touched, number);
-            session.keep(target.1, &touched).await?;
+            session.keep(&touched).await?;
             let may_be_gone = matches!(
                 step,
                 Step::Compare { may_be_gone: true, .. } | Step::Write { is_change: false, .. } | Step::Flush
             );
-            match session.apply(target.1, &path, step, bytes).await {
+            match session.apply(&path, step, bytes).await {
                 Err(MediaError::NotFound(_)) if may_be_gone => Ok(true),
                 outcome => outcome,
             }
@@ -288,6 +383,10 @@ impl<E: Env> Session<E> {
         format!("{}{path}", self.folder)
     }
 
+    fn stamp_path(&self) -> String {
+        self.unit.stamp(&self.folder)
+    }
+
     /// What the copy is, if it has had everything.
     fn stamp(&self, doubts: &RefCell<Doubts>) -> Option<Stamp> {
         if self.whole.get().is_some() && !self.once.has_begun() {
@@ -298,7 +397,7 @@ impl<E: Env> Session<E> {
     }
 
     /// Notes on media that the original may differ there, unless they say so.
-    async fn keep(&self, target: u32, part: &Part) -> Result<(), MediaError> {
+    async fn keep(&self, part: &Part) -> Result<(), MediaError> {
         let is_noted = |kept: &Doubts| kept.count().is_none() || kept.names(part);
         let is_kept = || self.whole.get().is_none() || is_noted(&self.kept.borrow());
         if is_kept() {
@@ -310,13 +409,13 @@ impl<E: Env> Session<E> {
         }
         let mut kept = self.kept.borrow().clone();
         kept.touch(&part.around(REGION_BYTES), 0);
-        self.write_stamp(target, kept).await
+        self.write_stamp(kept).await
     }
 
-    async fn write_stamp(&self, target: u32, kept: Doubts) -> Result<(), MediaError> {
+    async fn write_stamp(&self, kept: Doubts) -> Result<(), MediaError> {
         let kept = RefCell::new(kept);
         if let Some(stamp) = self.stamp(&kept) {
-            stamp.write(self.env.media(), &self.folder, target).await?;
+            stamp.write(self.env.media(), &self.stamp_path()).await?;
         }
         // Not before: whoever changes something relies on it.
         self.kept.swap(&kept);
@@ -330,10 +429,10 @@ impl<E: Env> Session<E> {
     }
 
     /// Removes files of a target that lie behind `last`, up to `next`: their original is gone.
-    async fn remove_between(&self, target: u32, last: &str, next: Option<&str>) -> Result<(), MediaError> {
+    async fn remove_between(&self, last: &str, next: Option<&str>) -> Result<(), MediaError> {
         let media = self.env.media();
         let is_left = |path: &str| path > last && next.is_none_or(|next| path < next);
-        for folder in folders_of(media, &self.path(ROOT), target).await? {
+        for folder in self.unit.folders(media, &self.folder).await? {
             let names = media.list(&folder).await?;
             let paths: Vec<_> = names.iter().map(|name| format!("{folder}/{name}")).collect();
             let left = paths.iter().filter(|path| path.strip_prefix(&self.folder).is_some_and(is_left));
@@ -391,10 +490,10 @@ impl<E: Env> Session<E> {
         self.files.borrow_mut().retain(|name, _| !is_below(name));
     }
 
-    async fn apply(&self, target: u32, path: &str, step: Step, buffer: IoBuffer) -> Result<bool, MediaError> {
+    async fn apply(&self, path: &str, step: Step, buffer: IoBuffer) -> Result<bool, MediaError> {
         let media = self.env.media();
         match step {
-            Step::Follows { next } => self.remove_between(target, path, next.as_deref()).await?,
+            Step::Follows { next } => self.remove_between(path, next.as_deref()).await?,
             Step::Fill { bytes } => return self.fill(path, bytes).await,
             Step::Compare { offset, length, hash, .. } => {
                 let piece = IoBuffer::for_overwrite(length.min(WRITE_BYTES_MAX) as usize);
@@ -430,7 +529,7 @@ impl<E: Env> Session<E> {
                 let _alone = self.keeping.acquire().await;
                 self.whole.set(Some(life));
                 let kept = self.doubts.borrow().around(REGION_BYTES);
-                self.write_stamp(target, kept).await?;
+                self.write_stamp(kept).await?;
             }
             Step::Settled { before } => {
                 self.doubts.borrow_mut().settle(before);
@@ -439,7 +538,7 @@ impl<E: Env> Session<E> {
                     // Changes wait until it is known again what is noted.
                     self.kept.take();
                     let kept = self.doubts.borrow().around(REGION_BYTES);
-                    self.write_stamp(target, kept).await?;
+                    self.write_stamp(kept).await?;
                 }
             }
         }
@@ -466,20 +565,13 @@ impl<E: Env> Service<E> for Holder<E> {
         }
         let (holder, body) = (self.0.clone(), request.body.to_vec());
         let (procedure, flags) = (request.procedure(), request.flags());
-        let target = (request.handle().as_u128() as u32, request.target());
-        let most = self.0.answer_bytes_max;
+        let target = match flags & FLAG_VPOOL {
+            0 => Unit::Target(request.handle().as_u128() as u32, request.target()),
+            _ => Unit::Vpool(VpoolName { pool: request.handle(), ordinal: request.target() }),
+        };
         self.0.env.scheduler().spawn(Class::Foreground, "copy", async move {
             let done = match procedure {
-                procedure::BEGIN => match control::decode(&body) {
-                    Ok(session) => holder.begin(target, session, None).await.map(|stamp| answer(stamp, most)),
-                    Err(error) => Err((Status::INVALID, error.to_string())),
-                },
-                procedure::RESUME => match control::decode(&body) {
-                    Ok((session, life)) => {
-                        holder.begin(target, session, Some(life)).await.map(|stamp| answer(stamp, most))
-                    }
-                    Err(error) => Err((Status::INVALID, error.to_string())),
-                },
+                procedure::BEGIN | procedure::RESUME => holder.greet(target, procedure, &body).await,
                 procedure::CHANGE => {
                     holder.change(target, flags, &body, &responder).await.map(|said| vec![said.into()])
                 }

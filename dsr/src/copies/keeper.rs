@@ -61,11 +61,14 @@ pub fn open<E: Env>(endpoint: &Endpoint<E>, rank: u32, copies: u8) -> Senders<E>
     senders
 }
 
-/// How many copies this xstream brings its changes to.
-pub(super) fn copy_count<E: Env>(env: &E) -> usize {
-    env.locals()
-        .get::<Part<E>>()
-        .map_or(0, |part| part.senders.iter().filter(|sender| sender.has_copy()).count())
+/// The holder of this xstream, if its engine has `copies`.
+pub(super) fn holder<E: Env>(env: &E) -> Option<Holder<E>> {
+    Some(env.locals().get::<Part<E>>()?.holder.clone())
+}
+
+/// The same of its senders.
+pub(super) fn senders<E: Env>(env: &E) -> Option<Senders<E>> {
+    Some(env.locals().get::<Part<E>>()?.senders.clone())
 }
 
 async fn part<E: Env>(env: &E) -> Rc<Part<E>> {

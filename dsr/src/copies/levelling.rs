@@ -12,7 +12,7 @@
 
 use std::{cell::RefCell, collections::BTreeSet, ops::Range, rc::Rc};
 
-use daos_dsm::service::{Target, is_block_tier};
+use daos_dsm::service::is_block_tier;
 use daos_xstream::{
     Bug, Either, Env, MediaError, race,
     sync::{Permit, Semaphore},
@@ -97,7 +97,7 @@ impl<E: Env> Inner<E> {
     /// Makes all else equal. False: not yet.
     pub async fn level_the_rest(&self, session: &Session<E>) -> Result<bool, MediaError> {
         let Some(lag) = self.lag.borrow().clone() else { return Ok(true) };
-        let target = self.endpoint.env().locals().get::<Target<E>>();
+        let target = self.unit.target(self.endpoint.env());
         if target.is_some_and(|target| target.check_lease().is_err()) {
             return Ok(false);
         }

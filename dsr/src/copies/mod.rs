@@ -5,6 +5,8 @@
 //!                                            └─► the next `Sender`, if there are several copies
 //! ```
 //!
+//! A [`Unit`] is what one sender copies: all pools of a target, or one vpool of a pool that has its own redundancy.
+//!
 //! # Invariants
 //!
 //! * A copy is always something that a crash could have left at the original. So a store opens there as after a crash, with all that was
@@ -25,14 +27,17 @@ mod holder;
 mod keeper;
 mod levelling;
 mod line;
+mod mirror;
 mod once;
 mod pace;
 mod sender;
 mod senders;
 mod session;
 mod stamp;
+mod unit;
+mod vpools;
 
-use daos_xstream::{Env, Media, MediaError, Spawn, is_zero};
+use daos_xstream::{Env, MediaError, Spawn, is_zero};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -42,7 +47,10 @@ pub use keeper::{Host, Keeper, open};
 pub use pace::Pace;
 pub use sender::{CopyError, Sender};
 pub use senders::Senders;
+pub use session::Destination;
 pub use stamp::Stamp;
+pub use unit::Unit;
+pub(crate) use vpools::Vpools;
 
 use line::Part;
 
@@ -64,12 +72,6 @@ mod procedure {
 /// What is copied, of a storage: the pools.
 const ROOT: &str = "pools";
 
-/// Where the files of a target lie, in order; `root` is the folder of all pools.
-async fn folders_of(media: &impl Media, root: &str, target: u32) -> Result<Vec<String>, MediaError> {
-    let pools = media.list(root).await?;
-    Ok(pools.into_iter().map(|pool| format!("{root}/{pool}/{target}")).collect())
-}
-
 /// What tells pieces of files apart. A piece that is damaged has another one, too. Zeros, of which new files consist, are told by a glance.
 async fn hash_of<E: Env>(env: &E, piece: &[u8]) -> [u8; 32] {
     if is_zero(piece) {
@@ -87,6 +89,9 @@ async fn hash_of<E: Env>(env: &E, piece: &[u8]) -> [u8; 32] {
 
 /// Set where the sender's memory and the checksum of its content are named in place of the bytes to write.
 const FLAG_REMOTE: u16 = 1;
+/// Set in calls about a vpool. Their handle is its pool, and their target its ordinal. The bodies of `BEGIN` and `RESUME` end with the
+/// incarnation of the holder's engine.
+const FLAG_VPOOL: u16 = 2;
 
 /// A change, as it travels.
 #[derive(Debug, Serialize, Deserialize)]

@@ -9,21 +9,21 @@ use std::{
 
 use daos_dsm::rpc::control;
 use daos_xstream::{
-    Address, Bug, Bytes, Change, Choose, Class, Copier, Doing, Durability, Either, Env, IoBuffer, MediaError,
-    Mending, Spawn, both, race,
+    Bug, Bytes, Change, Choose, Class, Copier, Doing, Durability, Either, Env, IoBuffer, MediaError, Mending,
+    Spawn, both, race,
     rpc::{Endpoint, RpcError},
     sync::{Semaphore, oneshot},
 };
 use uuid::Uuid;
 
 use super::{
-    ROOT, Step, at_rest,
+    ROOT, Step, Unit, at_rest,
     doubts::Doubts,
     hash_of,
     levelling::Lag,
     line::{Line, Part},
     pace::Pace,
-    session::{Session, State},
+    session::{Destination, Session, State},
     stamp::Stamp,
 };
 
@@ -32,7 +32,7 @@ pub struct Sender<E: Env>(Rc<Inner<E>>);
 
 pub struct Inner<E: Env> {
     pub endpoint: Endpoint<E>,
-    rank: u32,
+    pub unit: Unit,
     pub line: Line,
     pub pace: Pace,
     pub session: RefCell<Option<Rc<Session<E>>>>,
@@ -41,7 +41,7 @@ pub struct Inner<E: Env> {
     /// Bytes that were copied, and those of all files.
     pub copied: Cell<(u64, u64)>,
     /// Nothing is written: nobody may hear that it was.
-    rests: Cell<bool>,
+    pub rests: Cell<bool>,
     /// Names this start of the engine.
     pub life: Cell<Uuid>,
     /// What the storage was before.
@@ -85,9 +85,14 @@ impl<E: Env> Clone for Sender<E> {
 impl<E: Env> Sender<E> {
     /// Stands between this xstream's store and its media from now on. To be called before a pool is opened. Nothing is copied yet.
     pub fn new(endpoint: &Endpoint<E>, rank: u32) -> Self {
+        Self::of(endpoint, Unit::Target(rank, endpoint.env().core().0))
+    }
+
+    /// The same for any unit.
+    pub fn of(endpoint: &Endpoint<E>, unit: Unit) -> Self {
         let inner = Rc::new(Inner {
             endpoint: endpoint.clone(),
-            rank,
+            unit,
             line: Line::default(),
             pace: Pace::default(),
             session: RefCell::default(),
@@ -116,6 +121,11 @@ impl<E: Env> Sender<E> {
         self.0.endpoint.env()
     }
 
+    /// What it copies.
+    pub fn unit(&self) -> Unit {
+        self.0.unit
+    }
+
     /// Whether a life of the engine has begun to change the storage.
     pub fn has_begun(&self) -> bool {
         !self.0.life.get().is_nil()
@@ -132,12 +142,12 @@ impl<E: Env> Sender<E> {
     /// Copies what there is to the xstream at one of these addresses, while it changes. On return the copy is whole: it has all that is
     /// acknowledged from now on. Each session has a higher number than the one before. What is there `is_behind` if it had everything until this life
     /// of the engine began.
-    pub fn copy_to(
+    pub fn copy_to<H: Into<Destination>>(
         &self,
-        holder: Vec<Address>,
+        holder: H,
         number: u64,
         is_behind: bool,
-    ) -> impl Future<Output = Result<(), CopyError>> + use<E> {
+    ) -> impl Future<Output = Result<(), CopyError>> + use<E, H> {
         // At once: a task that starts late must not end a newer session.
         self.strike_off();
         let (sender, wish) = (self.clone(), self.0.wish.get());
@@ -147,11 +157,11 @@ impl<E: Env> Sender<E> {
     async fn copy_as_wished(
         &self,
         wish: u64,
-        holder: Vec<Address>,
+        holder: impl Into<Destination>,
         number: u64,
         is_behind: bool,
     ) -> Result<(), CopyError> {
-        let session = Rc::new(Session::new(&self.0.endpoint, self.0.rank, holder, number));
+        let session = Rc::new(Session::new(&self.0.endpoint, self.0.unit, holder.into(), number));
         let there = session.begin().await?;
         if self.0.wish.get() != wish {
             // Another copy is wanted by now.
@@ -177,8 +187,8 @@ impl<E: Env> Sender<E> {
     }
 
     /// Where the storage at a holder may differ from this one, which has not changed in this life. `None`: that is not known. Nothing changes there.
-    pub async fn differences(&self, holder: Vec<Address>, number: u64) -> Option<Doubts> {
-        let session = Session::new(&self.0.endpoint, self.0.rank, holder, number);
+    pub async fn differences(&self, holder: impl Into<Destination>, number: u64) -> Option<Doubts> {
+        let session = Session::new(&self.0.endpoint, self.0.unit, holder.into(), number);
         let there = session.resume(self.0.life.get()).await.ok()?;
         let doubts = self.0.doubts_about(there.as_ref(), true).anew();
         // They have to travel in one message.
@@ -188,8 +198,8 @@ impl<E: Env> Sender<E> {
     }
 
     /// Brings all changes to a copy that has these [differences](Self::differences). It is whole at once.
-    pub fn resume(&self, holder: Vec<Address>, number: u64, doubts: Doubts) {
-        let session = Rc::new(Session::new(&self.0.endpoint, self.0.rank, holder, number));
+    pub fn resume(&self, holder: impl Into<Destination>, number: u64, doubts: Doubts) {
+        let session = Rc::new(Session::new(&self.0.endpoint, self.0.unit, holder.into(), number));
         self.0.session.replace(Some(session.clone()));
         self.0.line.end();
         self.0.whole_in.set(Some(number));
@@ -246,6 +256,11 @@ impl<E: Env> Sender<E> {
     pub fn rest(&self) {
         // Whoever waits for such a change is to ask whoever serves now.
         self.0.endpoint.stop();
+        self.fence();
+    }
+
+    /// The same of this unit alone.
+    pub fn fence(&self) {
         self.0.rests.set(true);
         self.0.leave(State::GivenUp);
     }
@@ -341,7 +356,7 @@ impl<E: Env> Copier for Sender<E> {
             // Also a copy that is not whole may have it: checksums tell.
             let Ok(copy) = session.read(&path, bytes).await else { return (mended, false) };
             let is_right = choose(mended.as_mut_slice(), copy.as_slice());
-            if is_right {
+            if is_right && !inner.rests.get() {
                 let written = own(IoBuffer::copy_of(mended.as_slice())).await;
                 tracing::warn!(
                     path,

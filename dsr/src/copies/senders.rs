@@ -41,17 +41,16 @@ impl<E: Env> Deref for Senders<E> {
 impl<E: Env> Senders<E> {
     /// The engine is about to serve with this storage, and changes it from now on.
     pub async fn begin(&self) {
-        let Some(env) = self.0.first().filter(|sender| !sender.has_begun()).map(Sender::env) else { return };
-        let (life, media, target) = (new_uuid(env), env.media(), env.core().0);
-        let before = Stamp::read(media, "", target).await;
-        if let Err(error) = (Stamp { life, copied: None }).write(media, "", target).await {
-            // There may be no room. Without a stamp everything is compared.
-            tracing::warn!(%error, "the storage gets no stamp");
-            while let Err(error) = Stamp::remove(media, "", target).await {
-                tracing::warn!(%error, "this engine cannot serve yet");
-                env.clock().sleep_until(env.clock().now() + PAUSE).await;
+        let Some(first) = self.0.first().filter(|sender| !sender.has_begun()) else { return };
+        let (env, place) = (first.env(), first.unit().stamp(""));
+        let life = new_uuid(env);
+        let before = loop {
+            match Stamp::replace(env.media(), &place, life).await {
+                Ok(before) => break before,
+                Err(error) => tracing::warn!(%error, "this engine cannot serve yet"),
             }
-        }
+            env.clock().sleep_until(env.clock().now() + PAUSE).await;
+        };
         self.0.iter().for_each(|sender| sender.begin(life, before.clone()));
     }
 

@@ -21,7 +21,10 @@ use daos_xstream::{
 use uuid::Uuid;
 use zerocopy::IntoBytes;
 
-use super::{Asked, FLAG_REMOTE, Step, Told, at_rest, doubts::Doubts, line::Part, procedure, stamp::Stamp};
+use super::{
+    Asked, FLAG_REMOTE, FLAG_VPOOL, Step, Told, Unit, at_rest, doubts::Doubts, line::Part, procedure,
+    stamp::Stamp,
+};
 
 /// How long one attempt waits for an answer.
 const ATTEMPT: Duration = Duration::from_secs(5);
@@ -32,11 +35,26 @@ const RESUME_ATTEMPTS: u32 = 3;
 /// A change that arrives damaged so often ends the session: clients wait for it.
 const DAMAGED_MAX: u32 = 8;
 
+/// The xstream that holds a copy.
+#[derive(Clone, Debug)]
+pub struct Destination {
+    /// Its addresses.
+    pub addresses: Vec<Address>,
+    /// The incarnation of its engine for which a session about a vpool is meant.
+    pub life: Option<Uuid>,
+}
+
+impl From<Vec<Address>> for Destination {
+    fn from(addresses: Vec<Address>) -> Self {
+        Self { addresses, life: None }
+    }
+}
+
 /// What is brought to one holder, since it has begun.
 pub struct Session<E: Env> {
     endpoint: Endpoint<E>,
-    holder: Vec<Address>,
-    rank: u32,
+    holder: Destination,
+    unit: Unit,
     pub number: u64,
     last: Cell<u64>,
     /// Changes whose answer has not come yet.
@@ -87,11 +105,11 @@ impl Drop for UnderWay<'_> {
 
 impl<E: Env> Session<E> {
     /// A session that has not begun yet.
-    pub fn new(endpoint: &Endpoint<E>, rank: u32, holder: Vec<Address>, number: u64) -> Self {
+    pub fn new(endpoint: &Endpoint<E>, unit: Unit, holder: Destination, number: u64) -> Self {
         Self {
             endpoint: endpoint.clone(),
             holder,
-            rank,
+            unit,
             number,
             last: Cell::new(0),
             under_way: RefCell::default(),
@@ -121,15 +139,16 @@ impl<E: Env> Session<E> {
     }
 
     async fn greet(&self, procedure: u8, body: &[u8]) -> Result<Option<Stamp>, RpcError> {
-        let peer = self.connect().await?;
-        let answer = self.call(peer, procedure, 0, &[body]).await?;
+        let (peer, life) =
+            (self.connect().await?, self.holder.life.as_ref().map_or(&[][..], |life| life.as_bytes()));
+        let answer = self.call(peer, procedure, 0, &[body, life]).await?;
         // An answer that cannot be read says nothing of it.
         Ok(control::decode(answer.body()).ok().flatten())
     }
 
     /// Where the copy is.
     pub fn place(&self) -> Option<&Address> {
-        self.holder.first()
+        self.holder.addresses.first()
     }
 
     /// How it goes on.
@@ -222,7 +241,7 @@ impl<E: Env> Session<E> {
         let told = control::encode(&Told { session: self.number, number, oldest, path, step });
         let length = u16::try_from(told.len()).expect("paths are short").to_le_bytes();
         let clock = self.endpoint.env().clock();
-        let mut damaged = 0;
+        let (mut damaged, begun) = (0, clock.now());
         loop {
             let error = match self.attempt(&[&length, &told], &mut bytes).await {
                 Ok(said) => return said,
@@ -233,7 +252,11 @@ impl<E: Env> Session<E> {
                     damaged += 1;
                     damaged >= DAMAGED_MAX
                 }
-                _ => is_final(&error),
+                // The leader may reach an engine that this one does not.
+                _ => {
+                    is_final(&error)
+                        || (matches!(self.unit, Unit::Vpool(_)) && clock.now().since(begun) > ATTEMPT)
+                }
             };
             if gives_up {
                 tracing::warn!(%error, "the copy of this storage is not whole any more");
@@ -271,7 +294,7 @@ impl<E: Env> Session<E> {
 
     async fn connect(&self) -> Result<PeerId, RpcError> {
         let mut last = RpcError::TimedOut;
-        for address in &self.holder {
+        for address in &self.holder.addresses {
             match self.endpoint.connect(address).await {
                 Ok(peer) => return Ok(peer),
                 Err(error) => last = error,
@@ -281,10 +304,13 @@ impl<E: Env> Session<E> {
     }
 
     async fn call(&self, peer: PeerId, procedure: u8, flags: u16, body: &[&[u8]]) -> Result<Reply, RpcError> {
-        let (opcode, target) = (Opcode::new(module::COPY, procedure), self.endpoint.env().core().0);
+        let (handle, target, flags) = match self.unit {
+            Unit::Target(rank, target) => (Uuid::from_u128(u128::from(rank)), target, flags),
+            Unit::Vpool(vpool) => (vpool.pool, vpool.ordinal, flags | FLAG_VPOOL),
+        };
         let call = Call {
-            opcode,
-            handle: Uuid::from_u128(u128::from(self.rank)),
+            opcode: Opcode::new(module::COPY, procedure),
+            handle,
             target,
             flags,
             timeout: ATTEMPT,

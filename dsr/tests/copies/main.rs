@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use daos_dsr::copies::{self, Holder, PIECE_BYTES, Sender, Senders, Stamp};
+use daos_dsr::copies::{self, Holder, PIECE_BYTES, Sender, Senders, Stamp, Unit};
 use daos_types::{Checksum, Cookie, Epoch, KeyOrder, ObjectClass, ObjectId, ObjectType, Writer, WriterKind};
 use daos_vos::{
     Conflict, Data, Error, FetchRequest, Fetched, KeyUpdate, MediaKind, Pool, PoolOptions, Update, Value,
@@ -232,7 +232,7 @@ fn differences(seed: u64, bug: Option<Bug>) -> (usize, usize) {
         if !is_lost {
             holder.end(RANK, 9).await;
         }
-        Stamp::read(env.media(), &format!("{}/", copies::folder(RANK)), 0).await
+        Stamp::read(env.media(), &Unit::Target(RANK, 0).stamp(&format!("{}/", copies::folder(RANK)))).await
     });
     let doubts = ended.expect("it ends").expect("a stamp").doubts();
     for offset in (0..PIECES).map(|piece| piece * PIECE_BYTES) {

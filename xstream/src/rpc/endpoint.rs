@@ -373,11 +373,15 @@ impl<E: Env> Inner<E> {
         if header.opcode() == GREET {
             return self.welcome(peer, header, body);
         }
-        if header.rank() != RANK_ANY && self.rank.get() != RANK_ANY && header.rank() != self.rank.get() {
+        let service = self.services.borrow()[usize::from(header.opcode().module())].clone();
+        if header.rank() != RANK_ANY
+            && self.rank.get() != RANK_ANY
+            && header.rank() != self.rank.get()
+            && !service.as_ref().is_some_and(|service| service.serves_other_ranks())
+        {
             count(&self.counters.requests_wrong_rank);
             return refuse(Status::WRONG_RANK, "the engine here has another rank");
         }
-        let service = self.services.borrow()[usize::from(header.opcode().module())].clone();
         if service.is_none() && self.starts.get() {
             let obstacle = self.start_obstacle.borrow()();
             return refuse(Status::TRY_AGAIN, obstacle.as_deref().unwrap_or("the engine is starting"));

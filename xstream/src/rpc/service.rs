@@ -22,6 +22,11 @@ pub trait Service<E: Env>: 'static {
         &[]
     }
 
+    /// Whether it gets the requests for other ranks, too. Otherwise the endpoint refuses them.
+    fn serves_other_ranks(&self) -> bool {
+        false
+    }
+
     /// Answers a request. Runs within the progress poll, so it must not take long. A procedure that waits, or computes
     /// for more than some 100 µs, copies what it needs and goes on in a task. That task owns the responder.
     fn call(&self, request: Request<'_>, responder: Responder<E>);
@@ -84,6 +89,8 @@ pub struct Responder<E: Env> {
     map_version: Cell<u32>,
     opcode: Opcode,
     answered: bool,
+    /// See [`doubt_failures_once`](Self::doubt_failures_once).
+    is_withdrawn: Option<Rc<Cell<bool>>>,
 }
 
 impl<E: Env> Responder<E> {
@@ -108,7 +115,14 @@ impl<E: Env> Responder<E> {
             map_version: Cell::new(0),
             opcode: header.opcode(),
             answered: false,
+            is_withdrawn: None,
         }
+    }
+
+    /// Once the flag is set, a failure is answered as [`Status::TIMED_OUT`]: the caller repeats the request, and another server knows
+    /// what has become of it.
+    pub fn doubt_failures_once(&mut self, is_withdrawn: Rc<Cell<bool>>) {
+        self.is_withdrawn = Some(is_withdrawn);
     }
 
     /// Answers with success; the body is the concatenation of `parts`, copied before this returns.
@@ -118,7 +132,8 @@ impl<E: Env> Responder<E> {
 
     /// Answers with an error and a text for people.
     pub fn fail(self, status: Status, message: &str) {
-        self.answer(status, &[message.as_bytes()]);
+        let is_withdrawn = self.is_withdrawn.as_ref().is_some_and(|flag| flag.get());
+        self.answer(if is_withdrawn { Status::TIMED_OUT } else { status }, &[message.as_bytes()]);
     }
 
     /// Answers with any status and body. A body too long for a message becomes [`Status::TOO_LONG`].

@@ -8,6 +8,7 @@
 
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeSet,
     rc::Rc,
     time::Duration,
 };
@@ -19,6 +20,20 @@ use crate::pool_map::{PoolMap, Target};
 
 /// Who answers nobody between two looks is silent.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the map is looked at while a failover is due: for so long after a target has fallen silent.
+const FAILOVER_INTERVAL: Duration = Duration::from_millis(200);
+const FAILOVER_MAX: Duration = Duration::from_secs(4);
+/// How long the xstream that a target has left may take to show that it runs.
+const PROBE: Duration = Duration::from_millis(200);
+
+/// The time until the next look at the map, for a target that is silent since then.
+fn look_interval(now: Time, silent_since: Option<Time>) -> Duration {
+    if silent_since.is_some_and(|since| now.since(since) < FAILOVER_MAX) {
+        FAILOVER_INTERVAL
+    } else {
+        LOOK_INTERVAL
+    }
+}
 
 /// A connection takes longer only if something is wrong. Then it is looked whether the target is elsewhere, less and less often.
 const CONNECT: Duration = Duration::from_millis(100);
@@ -92,14 +107,21 @@ impl Ways {
 }
 
 impl<E: Env> ObjectIo<E> {
-    /// Forgets the ways to targets that are elsewhere by the newest map; calls there end. Returns that map.
+    /// Forgets the ways to targets that are elsewhere by the newest map; calls there end if nobody answers. Returns that map.
     pub(super) fn follow_map(&self) -> Rc<PoolMap> {
         let (map, known) = (self.container.pool().map(), &self.shared.ways.map);
         if known.borrow().as_ref().is_none_or(|known| !Rc::ptr_eq(known, &map)) {
             let before = known.replace(Some(map.clone()));
             let pairs = before.iter().flat_map(|before| before.targets().iter().zip(map.targets()));
             let moved = pairs.enumerate().filter(|(_, (old, new))| old.addresses != new.addresses);
-            moved.for_each(|(ordinal, _)| self.forget(ordinal as u32));
+            let left: BTreeSet<PeerId> =
+                moved.filter_map(|(ordinal, _)| self.shared.ways.disconnected(ordinal)).collect();
+            for peer in left {
+                let caller = self.container.caller().clone();
+                self.env().scheduler().spawn(Class::Service, "probe a former target", async move {
+                    caller.forget_if_silent(peer, PROBE).await;
+                });
+            }
         }
         map
     }
@@ -109,7 +131,7 @@ impl<E: Env> ObjectIo<E> {
         let (caller, clock) = (self.container.caller(), self.env().clock());
         let addresses = caller.usable(target.id.rank, &target.addresses);
         let until_moved = async {
-            let mut pause = CONNECT;
+            let (mut pause, begun) = (CONNECT, clock.now());
             loop {
                 clock.sleep_until(clock.now() + pause).await;
                 // One of all who wait asks.
@@ -122,7 +144,7 @@ impl<E: Env> ObjectIo<E> {
                 if self.addresses(ordinal).as_ref() != Some(&target.addresses) {
                     return;
                 }
-                pause = (pause * 2).min(LOOK_INTERVAL);
+                pause = (pause * 2).min(look_interval(clock.now(), Some(begun)));
             }
         };
         let is_there =
@@ -150,14 +172,15 @@ impl<E: Env> ObjectIo<E> {
     /// Ends calls to targets that say nothing and are served elsewhere by now. Returns once nobody waits.
     async fn watch(&self) {
         let (ways, clock) = (&self.shared.ways, self.env().clock());
-        let mut before: Vec<(usize, u32)> = Vec::new();
+        let (mut before, mut silent_since): (Vec<(usize, u32)>, _) = Default::default();
         loop {
-            clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
+            clock.sleep_until(clock.now() + look_interval(clock.now(), silent_since)).await;
             let now = ways.waited_for();
             if now.is_empty() {
                 return ways.is_watched.set(false);
             }
             let is_silent = now.iter().any(|way| before.contains(way));
+            silent_since = silent_since.or(Some(clock.now())).filter(|_| is_silent);
             if is_silent && self.container.pool().refresh_map().await.is_ok() {
                 self.follow_map();
             }

@@ -235,6 +235,13 @@ impl<E: Env> Member<E> {
             // One that is refused, because another is under way, is asked for again.
             let _ = self.node.propose_conf_change(Vec::new(), change_of(change));
         }
+        if self.group.resigns.take() {
+            let (raft, voters) = (&self.node.raft, self.group.voters.borrow().clone());
+            let others = voters.into_iter().filter(|voter| *voter != self.group.replica);
+            if let Some(heir) = others.max_by_key(|voter| raft.prs().get(*voter).map(|known| known.matched)) {
+                self.node.transfer_leader(heir);
+            }
+        }
         if self.group.asked.get() > self.asked && (ticks || self.writing.is_empty()) {
             self.asked = self.group.asked.get();
             self.node.read_index(self.asked.to_le_bytes().to_vec());

@@ -107,6 +107,8 @@ pub struct Group<E: Env> {
     voters: RefCell<Vec<u64>>,
     /// Who gets everything, and does not vote.
     learners: RefCell<Vec<u64>>,
+    /// The leader wants another voter to lead.
+    resigns: Cell<bool>,
     /// Why the replica has stopped.
     failure: RefCell<Option<Refusal>>,
     /// There is something to do.
@@ -169,6 +171,7 @@ impl<E: Env> Group<E> {
             vote: Cell::default(),
             voters: RefCell::default(),
             learners: RefCell::default(),
+            resigns: Cell::new(false),
             failure: RefCell::default(),
             wake: Notify::new(),
             changed: Notify::new(),
@@ -440,6 +443,12 @@ impl<E: Env> Session<E> {
             }
             group.changed.notified().await;
         }
+    }
+
+    /// Has the voter that is furthest take over, without the pause of an election. The session ends if it does.
+    pub fn resign(&self) {
+        self.group.resigns.set(!self.is_over());
+        self.group.wake.notify_one();
     }
 
     /// Who votes.

@@ -181,11 +181,10 @@ impl<E: Env> Target<E> {
         if !own.leading.borrow_mut().insert(transaction) {
             return Ok(());
         }
-        let (env, container, own) = (self.env.clone(), container.clone(), own.clone());
+        let (target, container, own) = (self.this(), container.clone(), own.clone());
         // From now on, and not from when the task has its turn: who wants a whole state waits for it.
         let turn = own.under_way.begin(epoch);
         self.env.scheduler().spawn(Class::Service, "finish a transaction", async move {
-            let target = Self::of(&env).await;
             match own.run(target.finish(pool, &container, &place, rest)).await {
                 Ok(()) => {
                     own.places.borrow_mut().remove(&number);

@@ -43,6 +43,7 @@ mod fetch;
 mod in_use;
 mod lists;
 mod reading;
+mod routing;
 mod staging;
 mod transact;
 mod update;
@@ -103,56 +104,26 @@ impl<E: Env> Service<E> for ObjectService<E> {
         ]
     }
 
+    fn serves_other_ranks(&self) -> bool {
+        self.target.links.borrow().is_some()
+    }
+
     fn call(&self, request: Request<'_>, responder: Responder<E>) {
-        if request.target() != self.env.core().0 {
-            return responder.fail(Status::BAD_TARGET, "this xstream serves another target");
-        }
-        if let Err(refusal) = self.target.check_lease() {
-            return responder.fail(refusal.status, &refusal.message);
-        }
-        // It may have waited in the network, or in this engine's queue.
-        if object_procedure::changes(request.procedure())
-            && let Err(refusal) = check_awaited(&self.env, &responder)
-        {
-            return responder.fail(refusal.status, &refusal.message);
-        }
-        match self.target.handle(request.handle()) {
-            Some(handle) => {
-                handle.user.set(Some(request.peer));
-                self.serve(&handle, request.procedure(), request.body, responder);
-            }
-            None => {
-                let (procedure, body) = (request.procedure(), request.body.to_vec());
-                self.ask_for(request.handle(), Waiting { procedure, body, responder });
-            }
-        }
+        self.route(request, responder);
     }
 
     fn closed(&self, peer: PeerId) {
-        for handle in self.target.handles.borrow().values() {
-            if handle.user.get() == Some(peer) {
-                handle.user.set(None);
+        for target in self.target.hosting.guests().iter().chain([&self.target]) {
+            for handle in target.handles.borrow().values() {
+                if handle.user.get() == Some(peer) {
+                    handle.user.set(None);
+                }
             }
         }
     }
 }
 
 impl<E: Env> ObjectService<E> {
-    /// A handle that this target does not know: after a restart the service may know it.
-    fn ask_for(&self, handle: Uuid, waiting: Waiting<E>) {
-        let service = self.clone();
-        self.env.scheduler().spawn(Class::Service, "ask for a handle", async move {
-            let Waiting { procedure, body, responder } = waiting;
-            match service.target.handle_wanted(handle, &responder).await {
-                Ok(known) => {
-                    known.user.set(responder.is_wanted().then(|| responder.peer()));
-                    service.serve(&known, procedure, &body, responder);
-                }
-                Err(refusal) => responder.fail(refusal.status, &refusal.message),
-            }
-        });
-    }
-
     /// A write to an epoch that its handle has flushed: the service must know before it is made.
     fn announce(&self, handle: Rc<Handle<E>>, epoch: Epoch, waiting: Waiting<E>) {
         let service = self.clone();

@@ -292,7 +292,7 @@ impl<E: Env> Target<E> {
             Failed::Again => Ok(()),
             Failed::Early => {
                 let clock = self.env.clock();
-                clock.sleep_until(self.clock.early_until(clock.now()).unwrap_or_default()).await;
+                clock.sleep_until(self.shared.clock.early_until(clock.now()).unwrap_or_default()).await;
                 Ok(())
             }
             Failed::Refused(refusal) => {

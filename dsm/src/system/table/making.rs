@@ -1,0 +1,337 @@
+//! New vpools, of a new pool or of one that grows.
+//!
+//! # Invariants
+//!
+//! * A vpool has a row when all its replicas are made and closed, and not before. It opens like any other from there.
+//! * Revisions begin with the time. So those of a repeated attempt are higher, and engines refuse what is left of the one before.
+
+use std::{collections::BTreeMap, rc::Rc, time::Duration};
+
+use daos_types::show_size;
+use daos_xstream::{Clock, Env, join_all, rpc::Status};
+use uuid::Uuid;
+
+use super::{
+    System, host_of,
+    space::{largest_vpool, replica_counts},
+};
+use crate::{
+    access::Identity,
+    pool_map::{NewTarget, PoolMap, TargetId},
+    pool_service::{
+        Reserved, Route,
+        command::{Command, put_rows},
+        state::PoolState,
+    },
+    rdb::{
+        Batch, Table,
+        records::{self, TableRecord},
+    },
+    refusal::Refusal,
+    rpc::{
+        control::{PoolCreate, PoolEntry},
+        hosting::{ENDED, HostOrder, Opening, VpoolName},
+        redundancy::Redundancy,
+        sizes::PoolSize,
+        target::{Answer, Order},
+    },
+    system::{ENGINES_AT_ONCE, management::entry, shares::share_order},
+    table::{Replica, Row, State, View},
+    target::time_us,
+};
+
+/// An engine gets at least so many vpools, so that several others share its load and its repair.
+const VPOOLS_PER_ENGINE: usize = 4;
+/// A pool gets fewer of them rather than smaller ones.
+const VPOOL_BYTES_USUAL: u64 = 64 << 20;
+/// More than the clocks of engines differ, in microseconds.
+const CLOCK_MARGIN_US: u64 = 10_000;
+/// Rows in one batch.
+const ROWS_AT_ONCE: usize = 1024;
+/// How long the answer waits until new vpools serve, and how often it looks.
+const SERVED_MAX: Duration = Duration::from_secs(5);
+const SERVED_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A pool that is to be made.
+struct Layout {
+    map: PoolMap,
+    record: TableRecord,
+    rows: Vec<Row>,
+    bytes: u64,
+}
+
+fn invalid<T>(text: String) -> Result<T, Refusal> {
+    Err(Refusal::new(Status::INVALID, text))
+}
+
+/// So many vpools for each of these targets. Those of one engine have the indexes from 0 on, and go round its targets.
+fn vpools_of(targets: &[NewTarget], per_target: u8) -> Vec<NewTarget> {
+    let engines = targets.chunk_by(|one, other| one.id.rank == other.id.rank);
+    let of_engine = |own: &'_ [NewTarget]| -> Vec<NewTarget> {
+        let repeated = own.iter().cycle().take(own.len() * usize::from(per_target));
+        (0..)
+            .zip(repeated)
+            .map(|(index, target)| NewTarget { id: TargetId { index, ..target.id }, ..target.clone() })
+            .collect()
+    };
+    engines.flat_map(of_engine).collect()
+}
+
+/// Refuses an `rd_fac` that so many engines cannot give.
+pub(super) fn check_rd_fac(rd_fac: u8, engines: usize) -> Result<(), Refusal> {
+    match rd_fac {
+        _ if rd_fac > Redundancy::RD_FAC_MAX => {
+            invalid(format!("rd_fac:{rd_fac} is out of range; choose from 0 to {}", Redundancy::RD_FAC_MAX))
+        }
+        _ if usize::from(rd_fac) >= engines => invalid(format!(
+            "rd_fac:{rd_fac} needs {} engines, and the pool has {engines}; add engines, or choose a lower one",
+            rd_fac + 1
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn reserved(rows: &[Row], each: u64) -> BTreeMap<u32, u64> {
+    replica_counts(rows).into_iter().map(|(rank, count)| (rank, count.saturating_mul(each))).collect()
+}
+
+impl<E: Env> System<E> {
+    /// Makes a pool that has its own redundancy on these targets.
+    pub(in crate::system) async fn create_redundant(
+        self: &Rc<Self>,
+        (request, asking): (PoolCreate, Identity),
+        (size, redundancy): (PoolSize, Redundancy),
+        targets: &[NewTarget],
+    ) -> Result<PoolEntry, Refusal> {
+        let layout = self.layout(request.uuid, size, redundancy, targets)?;
+        let (request, count) = (PoolCreate { bytes: layout.bytes, ..request }, layout.rows.len() as u64);
+        let make = share_order(&request, count)?;
+        let bytes = reserved(&layout.rows, layout.bytes / count);
+        self.busy.borrow_mut().insert(request.uuid, Reserved { label: request.label.clone(), bytes });
+        let xstreams = self.reach.to(targets.iter().map(|target| target.id).collect());
+        let made = async {
+            self.register.begin(&layout.map).await?;
+            // What an attempt of another leader may have left.
+            xstreams.tell(Order::PoolClose { pool: request.uuid }).await?;
+            xstreams.tell(Order::PoolRemove { pool: request.uuid }).await?;
+            let rows = self.make_vpools(&layout.map, &layout.rows, layout.record.rd_fac, make).await?;
+            let pool = self.store_pool(&request, asking, &layout.map).await?;
+            for (first, some) in (0..).step_by(ROWS_AT_ONCE).zip(rows.chunks(ROWS_AT_ONCE)) {
+                let mut batch = Batch::default();
+                batch.put(Table::Main, records::TABLE.to_vec(), records::encode(&layout.record));
+                put_rows((first..).zip(some), &mut batch);
+                pool.rdb.submit(batch)?;
+            }
+            let mut tables = pool.tables.borrow_mut();
+            (tables.redundancy, tables.rows) = (Some(layout.record), rows);
+            drop(tables);
+            Ok::<_, Refusal>(pool)
+        };
+        let made = match made.await {
+            Ok(pool) => self.register.complete(&layout.map).await.map(|()| pool),
+            refused => refused,
+        };
+        match &made {
+            Ok(pool) => drop(self.pools.borrow_mut().insert(pool.uuid, pool.clone())),
+            Err(_) => self.pool_remove(request.uuid, &xstreams).await,
+        }
+        self.busy.borrow_mut().remove(&request.uuid);
+        let pool = made?;
+        self.until_served(&pool).await;
+        Ok(entry(&pool))
+    }
+
+    fn layout(
+        &self,
+        pool: Uuid,
+        size: PoolSize,
+        redundancy: Redundancy,
+        targets: &[NewTarget],
+    ) -> Result<Layout, Refusal> {
+        self.policy()?;
+        self.check_without_copies(targets)?;
+        let engines = targets.chunk_by(|one, other| one.id.rank == other.id.rank);
+        check_rd_fac(redundancy.rd_fac, engines.clone().count())?;
+        let usual = VPOOLS_PER_ENGINE.div_ceil(engines.map(<[_]>::len).min().unwrap_or(1)) as u8;
+        let mut per_target = redundancy.vpools_per_target.unwrap_or(usual);
+        if !(1..=Redundancy::VPOOLS_PER_TARGET_MAX).contains(&per_target) {
+            return invalid(format!(
+                "a target can have 1 to {} vpools, not {per_target}",
+                Redundancy::VPOOLS_PER_TARGET_MAX
+            ));
+        }
+        loop {
+            let record = TableRecord { rd_fac: redundancy.rd_fac, vpools_per_target: per_target };
+            let layout =
+                self.layout_with(PoolMap::new(pool, &vpools_of(targets, per_target))?, record, size)?;
+            let is_small = layout.bytes / (layout.rows.len() as u64) < VPOOL_BYTES_USUAL;
+            if !is_small || per_target == 1 || redundancy.vpools_per_target.is_some() {
+                return Ok(layout);
+            }
+            per_target -= 1;
+        }
+    }
+
+    fn layout_with(&self, map: PoolMap, record: TableRecord, size: PoolSize) -> Result<Layout, Refusal> {
+        let view = View {
+            rd_fac: record.rd_fac,
+            ..self.view_without_rows(&map, record.vpools_per_target, &self.totals())?
+        };
+        let count = view.homes.len() as u64;
+        let even = self.place(view.clone())?.ok_or(Status::TRY_AGAIN)?;
+        let largest = |with_reserve| {
+            largest_vpool(&view, &even, with_reserve).map(|(bytes, _)| bytes.saturating_mul(count))
+        };
+        let bytes = match (size, largest(true)) {
+            (PoolSize::Bytes(bytes), _) => bytes,
+            (PoolSize::Percent(percent @ 1..=100), Some(most)) => {
+                (u128::from(most) * u128::from(percent) / 100) as u64
+            }
+            (PoolSize::Percent(1..=100), None) => {
+                return invalid("the engines have no limit on their space; name the size in bytes".into());
+            }
+            (PoolSize::Percent(percent), _) => {
+                return invalid(format!("{percent} % is no size; name 1 % to 100 %"));
+            }
+        };
+        if let Some(most) = largest(false).filter(|most| bytes > *most) {
+            let text = format!(
+                "with rd_fac:{} the engines have room for a pool of {} at most, not {}; see dmg storage query usage",
+                record.rd_fac,
+                show_size(most),
+                show_size(bytes)
+            );
+            return Err(Refusal::new(Status::NO_SPACE, text));
+        }
+        Ok(Layout { map, record, rows: even, bytes })
+    }
+
+    /// Refuses engines whose whole storage is copied: one that is stood in for would not serve its replicas.
+    fn check_without_copies(&self, targets: &[NewTarget]) -> Result<(), Refusal> {
+        match targets.iter().find(|target| self.copies.of(target.id.rank).wanted > 0) {
+            Some(target) => invalid(format!(
+                "engine {} has `copies` in its server file, which then apply to all its pools; a pool with its own rd_fac needs `copies: 0`",
+                target.id.rank
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// The rows of the vpools that have none yet, without numbers. The first replica of each is the one that makes it.
+    fn place(&self, view: View) -> Result<Option<Vec<Row>>, Refusal> {
+        let replica = |(engine, core)| Replica {
+            engine,
+            core,
+            state: State::Former,
+            number: 0,
+            life: Uuid::nil(),
+            is_retiring: false,
+        };
+        let row = |places: Vec<(u32, u32)>| Row {
+            revision: 0,
+            replicas: places.into_iter().map(replica).collect(),
+        };
+        Ok(self.policy()?.place(view).map(|all| all.into_iter().map(row).collect()))
+    }
+
+    /// Makes the last vpools of a map, where these rows say. Returns the rows to store.
+    async fn make_vpools(
+        &self,
+        map: &PoolMap,
+        rows: &[Row],
+        rd_fac: u8,
+        make: Order,
+    ) -> Result<Vec<Row>, Refusal> {
+        let term = time_us(self.env.clock().now(), self.ahead.get()) + CLOCK_MARGIN_US;
+        let mut rows = rows.to_vec();
+        for row in &mut rows {
+            (term..).zip(&mut row.replicas).for_each(|(number, replica)| replica.number = number);
+            row.revision = term + row.replicas.len() as u64;
+        }
+        let make_one = async |(ordinal, row): (usize, &Row)| {
+            let host = host_of(VpoolName { pool: map.pool(), ordinal: ordinal as u32 }, &row.replicas[0]);
+            let opening = self.opening(map.targets()[ordinal].id, row, &row.replicas[0], rd_fac);
+            let has_all = opening.sessions.len() + 1 == row.replicas.len();
+            let opening = Opening { make: Some(Box::new(make.clone())), ..opening };
+            let failed = || Refusal::new(Status::TRY_AGAIN, "an engine has failed while a vpool was made");
+            let made = if has_all {
+                self.reach.ask_host(host, HostOrder::Open(opening)).await
+            } else {
+                Err(failed())
+            };
+            let closed = self.reach.ask_host(host, HostOrder::Close { in_order: made.is_ok() }).await;
+            made.map_err(|refusal| if refusal.status == ENDED { failed() } else { refusal })?;
+            matches!(closed?, Answer::Closed { is_clean: true }).then_some(()).ok_or_else(failed)
+        };
+        let numbered: Vec<_> = (map.targets().len() - rows.len()..).zip(&rows).collect();
+        for some in numbered.chunks(ENGINES_AT_ONCE) {
+            join_all(some.iter().copied().map(&make_one))
+                .await
+                .into_iter()
+                .collect::<Result<(), Refusal>>()?;
+        }
+        Ok(rows)
+    }
+
+    /// Gives new vpools a moment to open. Calls would wait for them anyway.
+    async fn until_served(self: &Rc<Self>, pool: &PoolState<E>) {
+        self.steer_soon();
+        let (clock, ids) = (self.env.clock(), pool.targets().ids);
+        let deadline = clock.now() + SERVED_MAX;
+        let is_opening = |id: &TargetId| matches!(pool.routes.of(*id), Route::Changing | Route::Starting);
+        while ids.iter().any(is_opening) && clock.now() < deadline {
+            clock.sleep_until(clock.now() + SERVED_INTERVAL).await;
+        }
+    }
+
+    /// Adds vpools for the targets of further engines. The planner then moves old vpools there.
+    pub(in crate::system) async fn grow_table(
+        self: &Rc<Self>,
+        pool: &Rc<PoolState<E>>,
+        targets: &[NewTarget],
+        make: Order,
+    ) -> Result<(), Refusal> {
+        self.check_without_copies(targets)?;
+        let record = pool.tables.borrow().redundancy.expect("the pool has a table");
+        let new = vpools_of(targets, record.vpools_per_target);
+        let extended = || {
+            let mut map = pool.tables.borrow().map.clone();
+            map.extend(&new).map(|()| map)
+        };
+        let (map, totals) = (extended()?, self.totals());
+        let View { rows, hints, rd_fac, replica_bytes, .. } = self.view(pool, &totals)?;
+        let view = View {
+            rows,
+            hints,
+            rd_fac,
+            replica_bytes,
+            ..self.view_without_rows(&map, record.vpools_per_target, &totals)?
+        };
+        let Some(rows) = self.place(view)? else {
+            let text = format!(
+                "{} more vpools of {} with rd_fac:{rd_fac} do not fit on the engines that run; see dmg storage query usage",
+                new.len(),
+                show_size(replica_bytes)
+            );
+            return Err(Refusal::new(Status::NO_SPACE, text));
+        };
+        self.growing.borrow_mut().insert(pool.uuid, reserved(&rows, replica_bytes));
+        self.register.note_targets(&map).await?;
+        let storages = self.register.engines()?;
+        let rows = self.make_vpools(&map, &rows, rd_fac, make).await?;
+        if replica_counts(&rows)
+            .keys()
+            .any(|rank| self.register.engines().is_ok_and(|now| now.get(rank) != storages.get(rank)))
+        {
+            return Err(Refusal::new(Status::TRY_AGAIN, "the storage of an engine was given up meanwhile"));
+        }
+        let bytes = pool.tables.borrow().record.bytes + replica_bytes * new.len() as u64;
+        pool.apply(&Command::Grow { map: extended()?, bytes, rows }, &self.config.limits)?;
+        self.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
+        self.until_served(pool).await;
+        if let Err(refusal) = self.tell_map_to_primaries(pool).await {
+            tracing::info!(pool = %pool.uuid, error = refusal.message, "not every vpool knows yet that its pool has grown");
+        }
+        pool.rdb.settled().await
+    }
+}

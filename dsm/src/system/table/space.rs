@@ -1,0 +1,76 @@
+//! The space that the replicas of a pool reserve on engines.
+//!
+//! # Invariant
+//!
+//! * A replica reserves the full size of its vpool, from before its first byte is sent until its files are removed.
+
+use std::collections::BTreeMap;
+
+use daos_xstream::Env;
+
+use super::System;
+use crate::{
+    pool_service::state::{PoolState, Tables},
+    refusal::Refusal,
+    system::shares::bytes_by_engine,
+    table::{Row, View},
+};
+
+/// How many replicas each engine has, by rank.
+pub(super) fn replica_counts(rows: &[Row]) -> BTreeMap<u32, u64> {
+    let mut counts = BTreeMap::new();
+    rows.iter()
+        .flat_map(|row| &row.replicas)
+        .for_each(|replica| *counts.entry(replica.engine).or_default() += 1);
+    counts
+}
+
+/// Bytes that a pool reserves on each engine, by rank.
+pub(in crate::system) fn reserved_by(tables: &Tables) -> BTreeMap<u32, u64> {
+    if tables.rows.is_empty() {
+        return bytes_by_engine(&tables.map, tables.record.bytes);
+    }
+    let each = tables.record.bytes / tables.rows.len() as u64;
+    replica_counts(&tables.rows).into_iter().map(|(rank, count)| (rank, count.saturating_mul(each))).collect()
+}
+
+/// The largest size of a vpool that fits, and the engine that sets this limit; `None` if no engine has one.
+///
+/// `with_reserve`: the pool's other engines have room for the replicas of any one of them.
+pub(super) fn largest_vpool(view: &View, rows: &[Row], with_reserve: bool) -> Option<(u64, u32)> {
+    let staying = view.engines.iter().filter(|(_, engine)| !engine.is_drained);
+    let weights = staying.clone().map(|(_, engine)| u64::from(engine.targets));
+    let (vpools, counts) = (rows.len() as u64, replica_counts(rows));
+    let can_repair = view.rd_fac > 0 && staying.clone().count() > 1 + usize::from(view.rd_fac);
+    let survivors = weights.clone().sum::<u64>() - weights.max().unwrap_or(0);
+    let limits = staying.filter_map(|(rank, engine)| {
+        let count = counts.get(rank).copied().unwrap_or_default();
+        let after_a_loss = match with_reserve && can_repair {
+            true => (vpools * (1 + u64::from(view.rd_fac)) * u64::from(engine.targets))
+                .div_ceil(survivors)
+                .min(vpools),
+            false => 0,
+        };
+        let room = engine.free_bytes?.saturating_add(count.saturating_mul(view.replica_bytes));
+        Some((room.checked_div(count.max(after_a_loss))?, *rank))
+    });
+    limits.min()
+}
+
+impl<E: Env> System<E> {
+    /// The bytes that each vpool of a pool can gain, and the engine that sets this limit.
+    pub(in crate::system) fn vpool_headroom(
+        &self,
+        pool: &PoolState<E>,
+        with_reserve: bool,
+    ) -> Result<Option<(u64, u32)>, Refusal> {
+        let totals = self.totals();
+        let mut view = self.view(pool, &totals)?;
+        for (rank, engine) in view.engines.iter_mut().filter(|(_, engine)| engine.life().is_none()) {
+            let offer = Some(self.bytes_offered(*rank)?).filter(|bytes| *bytes > 0);
+            engine.free_bytes = offer.map(|offer| offer.saturating_sub(totals.bytes_of(*rank)));
+        }
+        let largest = largest_vpool(&view, &view.rows, with_reserve);
+        Ok(largest.map(|(bytes, engine)| (bytes.saturating_sub(view.replica_bytes), engine)))
+    }
+}
