@@ -4,7 +4,7 @@
 //!
 //! * An order says who leads, by its term, and for which start of the engine it is meant. So what comes late does nothing.
 //! * An order has a number, so that its target does it once, and not when it comes late.
-//! * Who is being taken in gets orders about that, and no others: what he does before his copy is struck off must not count.
+//! * Who is being taken in gets orders about that, and no others.
 //! * Whoever does not answer is asked again for a while. Then the caller hears so, and knows nothing about what was done.
 
 use std::{
@@ -260,8 +260,8 @@ impl<E: Env> Engines<E> {
         request: &Request,
     ) -> Result<Reply, Refusal> {
         let is_hasty = {
-            use procedure::{COPY, HOLDERS, JOIN, LEAVE, TURN};
-            matches!(procedure, COPY | HOLDERS | JOIN | LEAVE | TURN)
+            use procedure::{HOLDERS, JOIN, LEAVE};
+            matches!(procedure, HOLDERS | JOIN | LEAVE)
         };
         let caller = if is_hasty { &self.hasty } else { &self.caller };
         self.call(caller, None, &self.replicas, procedure, request).await

@@ -32,8 +32,6 @@ pub mod service;
 pub mod table;
 
 #[cfg(feature = "service")]
-mod copying;
-#[cfg(feature = "service")]
 mod engines;
 #[cfg(feature = "service")]
 mod mirroring;

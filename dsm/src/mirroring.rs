@@ -5,6 +5,7 @@ use std::{pin::Pin, rc::Rc};
 use uuid::Uuid;
 
 use crate::{
+    pool_map::TargetId,
     refusal::Refusal,
     rpc::hosting::{SessionReport, SessionTo, VpoolName},
     table::Policy,
@@ -37,6 +38,12 @@ pub trait Replicas {
 
     /// Removes a replica, unless it has seen a term or session after `number`.
     fn remove(&self, vpool: VpoolName, number: u64) -> Work<Result<(), Refusal>>;
+
+    /// Moves the files of a target to the folder of its vpool, from where they lay before their pool had a table.
+    fn adopt(&self, id: TargetId, vpool: VpoolName) -> Work<Result<(), Refusal>>;
+
+    /// Removes all such files of a pool that were not moved.
+    fn remove_shares(&self, pool: Uuid) -> Work<Result<(), Refusal>>;
 
     /// Ends all terms and sessions of a pool's replicas that are numbered below `number`, also those that are still to arrive.
     fn close_pool(&self, pool: Uuid, number: u64) -> Work<()>;

@@ -16,7 +16,6 @@
 //! * Everything here is bounded by what pools hold; requests in progress are bounded by the endpoint.
 
 pub use crate::{
-    copying::{CopyKeeper, Copying},
     mirroring::{Mirror, MirrorNews, Replicas, Replication, Work},
     pool_service::{Limits, ServiceConfig, SystemConfig},
     rdb::{

@@ -69,7 +69,7 @@ pub struct Arguments {
     /// Remove all data of the storage that the server file names, and end. No engine may run there.
     #[arg(long, requires = "config", conflicts_with_all = ["dev", "take_over", "check"])]
     pub clear: bool,
-    /// Serve with the copy of the storage of a rank, whose engine is gone, in a turn. Engines start such processes themselves.
+    /// Refused. Engines of release 0.1.0 start processes with it.
     #[arg(long, num_args = 2, value_names = ["RANK", "TURN"], requires = "config", conflicts_with_all = ["dev", "take_over"], hide = true)]
     pub stand_in: Option<Vec<u64>>,
     /// What to log, such as `INFO`, `ERR,rdb=DEBUG` or `daos_dsm=debug,warn`, in any letter case [default: the server file's log_mask, or info].
@@ -96,9 +96,6 @@ impl Arguments {
             }
         };
         config.takes_over = self.take_over;
-        if let Some([rank, turn]) = self.stand_in.as_deref() {
-            config = config.for_stand_in(*rank as u32, *turn);
-        }
         if let Some(log) = self.log {
             config.log_mask = log_filter(&log, "--log or DAOS_LOG")?;
         }

@@ -107,14 +107,9 @@ fn memory(config: &Config, usable: u64) -> Finding {
         daos_types::show_size(budget),
         gibibytes(usable)
     );
-    let with_stand_ins = budget.saturating_mul(1 + u64::from(config.copies));
     match budget {
         _ if budget > usable / 10 * 9 => Wrong(format!("{text}: lower `scm_size`")),
         _ if budget > usable / 4 * 3 => Careful(format!("{text}: little is left for anything else")),
-        _ if with_stand_ins > usable / 4 * 3 => Careful(format!(
-            "{text}: with stand-ins for failed engines the caches take up to {}; lower `scm_size`",
-            gibibytes(with_stand_ins)
-        )),
         _ => Good(text),
     }
 }
@@ -323,12 +318,12 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_the_budget_of_the_engine_and_of_its_stand_ins() {
+    fn memory_is_the_budget_of_the_engine_whatever_its_copies() {
         let found = |copies| memory(&Config { memory_budget: 4 << 30, copies, ..engine(1 << 50) }, 8 << 30);
         assert!(
             matches!(found(0), Good(text) if text.starts_with("the memory budget is 4.00 GiB of this machine's 8.0 GiB"))
         );
-        assert!(matches!(found(1), Careful(text) if text.contains("up to 8.0 GiB")));
+        assert!(matches!(found(1), Good(_)));
     }
 
     #[test]

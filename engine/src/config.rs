@@ -20,7 +20,6 @@ use crate::{
     server_file::{
         EngineSection, ServerFile, StorageSection, default_host, default_log_mask, default_system,
     },
-    storage::superblock_in,
 };
 
 /// Bytes in a GiB: the unit of sizes in the server file.
@@ -75,10 +74,8 @@ pub struct Config {
     pub secret_file: Option<PathBuf>,
     /// The system of several engines that this one belongs to; `None`: it is alone.
     pub membership: Option<Membership>,
-    /// To how many other engines the storage is copied. One of them serves it if this one is gone.
+    /// The `rd_fac` of new pools for which none is named.
     pub copies: u8,
-    /// The rank that this process stands in for, and in which turn.
-    pub stands_in: Option<(u32, u64)>,
     /// The engine only prepares to go on alone with its copy of the metadata.
     pub takes_over: bool,
 }
@@ -240,7 +237,6 @@ impl Config {
             secret_file: file.secret_file,
             membership,
             copies: file.copies,
-            stands_in: None,
             takes_over: false,
         };
         config.checked(place)
@@ -274,7 +270,6 @@ impl Config {
             secret_file: None,
             membership: None,
             copies: 0,
-            stands_in: None,
             takes_over: false,
         }
         .checked("--dev")
@@ -288,30 +283,6 @@ impl Config {
             return Err(wrong("--memory", what, format!("give at least {}", show_size(least))));
         }
         Ok(Self { memory_budget: bytes, ..self })
-    }
-
-    /// What a process is to be that stands in for the engine of this rank, beside the engine of `self`. It has the same capacity,
-    /// and a memory budget of the same size.
-    pub fn for_stand_in(self, rank: u32, turn: u64) -> Self {
-        let formatted = superblock_in(&self.directory).ok();
-        let (size, memory_size) = formatted.map_or((self.size, self.memory_size), |host| {
-            (host.capacity(), host.memory_bytes_per_target * u64::from(host.targets))
-        });
-        let directory = self.directory.join(daos_dsr::copies::folder(rank));
-        let network = self.fabrics.network.map(|network| Network { port: 0, ..network });
-        Self {
-            targets: targets_in(&directory).unwrap_or(self.targets),
-            directory,
-            size,
-            memory_size,
-            fabrics: Fabrics { network, ..self.fabrics },
-            telemetry_port: self.telemetry_port.map(|_| 0),
-            // What it says goes where the engine has it.
-            log_file: None,
-            membership: self.membership.map(|membership| Membership { own: None, ..membership }),
-            stands_in: Some((rank, turn)),
-            ..self
-        }
     }
 
     /// Where the metrics and the page are served: to other machines only with a password.
@@ -354,14 +325,6 @@ impl Config {
         }
         Ok(self)
     }
-}
-
-/// How many targets have something in a copied storage.
-fn targets_in(directory: &Path) -> Option<u32> {
-    let pools = std::fs::read_dir(directory.join("pools")).ok()?;
-    let targets = pools.filter_map(|pool| std::fs::read_dir(pool.ok()?.path()).ok()).flatten();
-    let last = targets.filter_map(|target| target.ok()?.file_name().to_str()?.parse::<u32>().ok()).max()?;
-    Some(last + 1)
 }
 
 impl Membership {
@@ -479,10 +442,9 @@ engines:
     }
 
     #[test]
-    fn scm_size_is_the_memory_budget_also_of_a_stand_in() {
+    fn scm_size_is_the_memory_budget() {
         let config = parse(&FILE.replace("scm_size: 1", "scm_size: 5")).unwrap();
         assert_eq!(config.memory_budget, 5 * GIB);
-        assert_eq!(config.for_stand_in(1, 1).memory_budget, 5 * GIB);
         let none = parse(&FILE.replace("scm_size: 1", "scm_size: 0")).unwrap();
         assert_eq!(none.memory_budget, 2 * TARGET_MEMORY_BYTES_MIN);
     }

@@ -30,5 +30,4 @@ mod server_file;
 #[cfg(not(test))]
 mod services;
 #[cfg(not(test))]
-pub mod stand_ins;
 pub mod storage;

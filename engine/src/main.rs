@@ -11,15 +11,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Parser;
-use daos_engine::{
-    arguments::Arguments,
-    check,
-    config::Config,
-    log::Log,
-    node::{self, Next},
-    stand_ins,
-    storage::Storage,
-};
+use daos_engine::{arguments::Arguments, check, config::Config, log::Log, node, storage::Storage};
 use daos_types::text::{escape, escape_lines};
 use daos_xstream::telemetry::{Counter, Registry};
 use daos_xstream_uring::Shutdown;
@@ -41,6 +33,10 @@ fn main() -> ExitCode {
 
 fn start() -> anyhow::Result<()> {
     let arguments = parse_arguments();
+    anyhow::ensure!(
+        arguments.stand_in.is_none(),
+        "this release has no stand-ins; stop all engines of the former release, then start the new ones"
+    );
     let (is_check, clears) = (arguments.check, arguments.clear);
     let config = arguments.into_config()?;
     if is_check {
@@ -49,24 +45,14 @@ fn start() -> anyhow::Result<()> {
     if clears {
         return clear(&config);
     }
-    if config.stands_in.is_some() {
-        stand_ins::follow_parent()?;
-    }
     let shutdown = Shutdown::new();
     // Before any other thread starts: a signal must not find one that knows nothing of it.
-    let signals = shutdown.on_signals().context("watching for signals")?;
+    let _signals = shutdown.on_signals().context("watching for signals")?;
     let registry = Registry::default();
     let log = start_log(&config, &registry)?;
     let outcome = node::serve(config, shutdown, registry);
     log.finish();
-    // A signal that comes while the engine ends for a new start ends it for good.
-    if matches!(outcome?, Next::End) || signals.end() {
-        return Ok(());
-    }
-    daos_xstream_uring::close_on_exec();
-    let mut engine = Command::new(stand_ins::own_program());
-    let error = engine.args(std::env::args_os().skip(1)).env(node::STARTED_AGAIN, "1").exec();
-    Err(error).context("starting again")
+    outcome
 }
 
 /// Ends the process if the command line is wrong. The message quotes arguments, so it is escaped.

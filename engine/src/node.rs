@@ -16,10 +16,7 @@ use std::{
         },
     },
     rc::Rc,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -46,7 +43,7 @@ use crate::{
     page::{self, Access, History, Page},
     predecessor::{self, TakenOver},
     secrets::{read_password, read_secret},
-    services, stand_ins,
+    services,
     storage::{Storage, StorageError, Superblock},
 };
 
@@ -98,46 +95,26 @@ struct Inner {
     addresses: Mutex<Vec<Option<Vec<Address>>>>,
     /// Why the engine cannot go on, as the first xstream said that noticed.
     failure: Mutex<Option<String>>,
-    /// The process is to start again once it has stopped.
-    starts_again: AtomicBool,
-    /// An administrator has stopped the engine, so it does not start again.
-    is_ordered_to_stop: AtomicBool,
 }
-
-/// Set in the environment of an engine that has started itself again: the system may not have freed its ports yet.
-pub const STARTED_AGAIN: &str = "DAOS_ENGINE_STARTED_AGAIN";
 
 /// An engine that takes longer to start goes on doing so, but counts as started.
 const START_SHOWN_MAX: Duration = Duration::from_secs(60);
 
-/// What is to be done once an engine has stopped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next {
-    /// Nothing.
-    End,
-    /// To start it again, with all that it was told.
-    StartAgain,
-}
-
 /// Runs an engine until `shutdown` is asked for, be it by a signal or by `dmg system stop`.
-pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::Result<Next> {
+pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::Result<()> {
     let shares = client_shares(config.targets)?;
     // A machine that cannot run xstreams is refused before anything is stored.
     daos_xstream_uring::ensure_locked_memory(config.targets)?;
     daos_xstream_uring::ensure_io_uring()?;
     let stopped = || shutdown.requested();
     let Some(TakenOver { storage, is_sudden }) = predecessor::take_folder(&config.directory, stopped)? else {
-        return Ok(Next::End);
+        return Ok(());
     };
-    if is_sudden || std::env::var_os(STARTED_AGAIN).is_some() {
+    if is_sudden {
         predecessor::wait_for_ports(&config, stopped)?;
     }
     let secret = config.secret_file.as_deref().map(read_secret).transpose()?;
-    let opened = match config.stands_in {
-        Some((rank, _)) => storage.adopt(&config, random_uuid()?, rank),
-        None => storage.open_or_format(&config, random_uuid()?),
-    };
-    let superblock = match opened {
+    let superblock = match storage.open_or_format(&config, random_uuid()?) {
         Ok(superblock) => Some(superblock),
         Err(error @ StorageError::NotFormatted(_)) => {
             tracing::warn!("{error}");
@@ -166,8 +143,6 @@ pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::
         format_failure: Mutex::default(),
         addresses: Mutex::new(vec![None; config.targets as usize]),
         failure: Mutex::default(),
-        starts_again: AtomicBool::default(),
-        is_ordered_to_stop: AtomicBool::default(),
         config,
         secret,
         revocations: Revocations::default(),
@@ -182,17 +157,7 @@ pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::
     }
     let outcome = node.run();
     node.0.storage.withdraw();
-    if !node.0.starts_again.load(Ordering::Relaxed) {
-        return outcome.map(|()| Next::End);
-    }
-    if node.0.is_ordered_to_stop.load(Ordering::Relaxed) {
-        return Ok(Next::End);
-    }
-    // Who has lost his turn cannot write any more, and need not: he gets everything from the storage that serves.
-    if let Err(error) = outcome {
-        tracing::info!(%error, "pools were not closed cleanly");
-    }
-    Ok(Next::StartAgain)
+    outcome
 }
 
 /// A UUID from the operating system's randomness, for what is named before any xstream runs.
@@ -274,26 +239,18 @@ impl Node {
             }
             return Ok(());
         }
-        let mut senders = None;
-        if config.copies > 0 {
-            let node = self.clone();
-            let restart = move || {
-                node.0.starts_again.store(true, Ordering::Relaxed);
-                node.0.shutdown.request();
-            };
-            senders = Some(stand_ins::copy(env, &endpoint, config, rank, restart));
-            let storage = config.stands_in.is_none().then_some(superblock.uuid);
-            daos_parity::start(&endpoint, daos_parity::SiteConfig { rank, storage, copies: config.copies });
-        }
-        if senders.is_some() || config.membership.is_some() {
-            env.media().copy_to(daos_dsr::replicas::start(&endpoint, rank, senders));
+        if config.membership.is_some() {
+            env.media().copy_to(daos_dsr::replicas::start(&endpoint, rank));
+            daos_parity::start(
+                &endpoint,
+                daos_parity::SiteConfig { rank, storage: Some(superblock.uuid), copies: config.copies },
+            );
         }
         if env.core() == CoreId(0) {
             let (node, own) = (self.clone(), env.clone());
             env.scheduler().spawn(Class::Service, "await an order to stop", async move {
                 daos_dsm::service::stop_ordered(&own).await;
                 tracing::info!("an administrator stops this engine");
-                node.0.is_ordered_to_stop.store(true, Ordering::Relaxed);
                 own.clock().sleep_until(own.clock().now() + daos_dsm::service::STOP_GRACE).await;
                 node.0.shutdown.request();
             });
@@ -320,7 +277,7 @@ impl Node {
         services::stop(env).await
     }
 
-    /// Returns when the engine is to stop. One that is drained, or gets its storage back, does not serve for long. Clients on its machine find
+    /// Returns when the engine is to stop. One that waits for its system does not serve for long. Clients on its machine find
     /// the system all the same.
     async fn wait_in_public(&self, env: &NodeEnv) -> anyhow::Result<()> {
         const USUAL_START: Duration = Duration::from_secs(3);

@@ -34,7 +34,7 @@ fn system(config: &Config, revocations: &Revocations) -> anyhow::Result<Option<S
         log_bytes: None,
         replicas,
         own,
-        stands_in: config.stands_in.map(|(_, turn)| turn),
+        copies: config.copies,
         revocations: revocations.clone(),
     }))
 }
@@ -88,13 +88,11 @@ pub async fn start(
             "the memory budget of {budget} exceeds the {usable} that the engine can have; lower scm_size (or --memory)"
         );
     }
-    // The rest is for the copies of other engines' storage.
-    let share = 1 + u64::from(config.copies);
     let config = ServiceConfig {
         rank,
         storage: superblock.uuid,
         fault_domain: config.fault_path.clone().unwrap_or_else(|| format!("node{rank}")),
-        bytes: superblock.capacity() / share,
+        bytes: superblock.capacity(),
         memory_bytes: config.memory_budget / u64::from(config.targets),
         trust_stated_identity: config.format_when_empty,
         administrators: Some(administrators(config)),

@@ -6,7 +6,8 @@
 //! DIR/daos.json          where clients reach the running engine; removed when it stops
 //! DIR/daos.sock          socket of the `local` fabric; removed when it stops
 //! DIR/pools/UUID/N/      target N's share of a pool: heap, log, blocks
-//! DIR/copies/RANK/       what other engines store: as their folders, without their metadata
+//! DIR/vpools/POOL/N/     replicas of the vpools of pools that have a table
+//! DIR/copies/RANK/       what release 0.1.0 has kept of other engines, until it has moved there
 //! DIR/system/            the metadata of a system of several engines, where this one keeps a copy of it
 //! ```
 //!
@@ -40,7 +41,7 @@ mod superblock;
 pub use superblock::{Superblock, superblock_in};
 
 /// Version of the superblock and of the folder's layout.
-const FORMAT_VERSION: u32 = 1;
+const FORMAT_VERSION: u32 = 2;
 const LOCK_FILE: Limit = Limit { what: "a lock file", bytes_max: 4096 };
 
 /// A folder that this process, and no other, uses.
@@ -100,7 +101,7 @@ pub enum StorageError {
     },
     /// A newer or unknown format.
     #[error(
-        "{path}: format version {found} is unknown to this engine (it knows {FORMAT_VERSION}); use the engine that wrote it"
+        "{path}: format version {found} is unknown to this engine (it knows up to {FORMAT_VERSION}); use the engine that wrote it"
     )]
     UnknownFormat {
         /// The file.
@@ -229,13 +230,17 @@ impl Storage {
 
     /// Checks that the storage is what `config` asks for, formats it if it is empty and may be, lets it grow, and returns what it is.
     pub fn open_or_format(&self, config: &Config, uuid: Uuid) -> Result<Superblock, StorageError> {
-        let superblock = match self.superblock() {
+        let mut superblock = match self.superblock() {
             Err(StorageError::NotFormatted(_)) if config.format_when_empty => {
                 self.format(config, uuid, false)?
             }
             other => other?,
         };
         superblock.check(config)?;
+        if let Some(upgraded) = superblock.upgraded() {
+            self.write_superblock(&upgraded)?;
+            superblock = upgraded;
+        }
         let Some(grown) = superblock.grown(config) else { return Ok(superblock) };
         match check_room(&self.directory, &grown) {
             Ok(()) => self.write_superblock(&grown)?,
@@ -254,13 +259,6 @@ impl Storage {
         Ok(grown)
     }
 
-    /// What a copied storage is. Its pools lie here already.
-    pub fn adopt(&self, config: &Config, uuid: Uuid, rank: u32) -> Result<Superblock, StorageError> {
-        let superblock = Superblock::new(config, uuid, Some(rank));
-        self.write_superblock(&superblock)?;
-        Ok(superblock)
-    }
-
     /// Formats the storage; with `force` also over data, which is lost.
     pub fn format(&self, config: &Config, uuid: Uuid, force: bool) -> Result<Superblock, StorageError> {
         match self.superblock() {
@@ -271,7 +269,10 @@ impl Storage {
         }
         let failed = |error| StorageError::Io { path: self.directory.clone(), error };
         let pools = self.directory.join("pools");
-        if !force && fs::read_dir(&pools).is_ok_and(|mut entries| entries.next().is_some()) {
+        let has_data = |folder: &str| {
+            fs::read_dir(self.directory.join(folder)).is_ok_and(|mut entries| entries.next().is_some())
+        };
+        if !force && (has_data("pools") || has_data("vpools")) {
             return Err(StorageError::SuperblockMissing(self.directory.clone()));
         }
         let space = rustix::fs::statvfs(&self.directory).map_err(|error| failed(error.into()))?;
@@ -300,7 +301,7 @@ impl Storage {
         // The superblock goes first: storage that is being cleared must not look whole.
         remove_if_there(&self.directory.join("superblock.json")).map_err(failed)?;
         sync_folder(&self.directory).map_err(failed)?;
-        for folder in ["pools", "system", "copies", daos_parity::FOLDER] {
+        for folder in ["pools", "vpools", "system", "copies", daos_parity::FOLDER] {
             match fs::remove_dir_all(self.directory.join(folder)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
                 _ => {}
@@ -413,7 +414,7 @@ fn make_folder(path: &Path) -> io::Result<()> {
 
 /// Checks that an engine that runs as user `us` may take the folder. Nothing is changed.
 pub fn check_folder(directory: &Path, us: u32) -> Result<(), StorageError> {
-    const OURS: [&str; 12] = [
+    const OURS: [&str; 13] = [
         "engine.lock",
         "superblock.json",
         "superblock.json.new",
@@ -422,6 +423,7 @@ pub fn check_folder(directory: &Path, us: u32) -> Result<(), StorageError> {
         "daos.sock",
         "daos.sock.lock",
         "pools",
+        "vpools",
         "system",
         "copies",
         daos_parity::FOLDER,

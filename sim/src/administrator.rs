@@ -93,7 +93,7 @@ async fn act(env: &SimEnv, shared: &Rc<Shared>) -> Result<(), DsmError> {
     if below(5) == 0 {
         return resize(env, shared, (1 + below(RESIZE_MIB_MAX)) << 20).await;
     }
-    match below(if plan.copies > 0 { 7 } else { 2 }) {
+    match below(if plan.has_table() { 7 } else { 2 }) {
         0 | 1 => {
             let rank = (plan.engines_at_first as u64 + below(2)).min(plan.engines as u64 - 1) as u32;
             shared.log(|| format!("-- the pool grows by engine {rank}"));

@@ -38,11 +38,14 @@ pub struct State {
 
 /// Aggregates on one target as long as the engine lives.
 pub async fn live(env: SimEnv, shared: Weak<Shared>) {
-    let target = Target::of(&env).await;
+    let host = Target::of(&env).await;
     loop {
         let pause = Duration::from_micros(env.rng().next_u64() % PAUSE_US_MAX);
         env.clock().sleep_until(env.clock().now() + pause).await;
         let Some(shared) = shared.upgrade() else { return };
+        let mut targets = host.all_hosted();
+        targets.retain(|target| shared.aggregation.pool.get().is_some_and(|pool| target.vpool(pool).is_ok()));
+        let target = targets.get(env.rng().next_u64() as usize % targets.len().max(1)).unwrap_or(&host);
         // Who is away may hold what a handle has not committed that is closed meanwhile.
         if !target.is_in_service() {
             continue;
@@ -67,6 +70,8 @@ pub async fn live(env: SimEnv, shared: Weak<Shared>) {
             // Nothing that does not match its checksum is merged.
             Err(Error::BadChecksum { .. }) if model.damaged => {}
             Err(_) if model.may_be_sick() => {}
+            // Its term has ended meanwhile.
+            Err(_) if target.rd_fac().is_some() && !target.is_in_service() => {}
             Err(error) => {
                 let story = format!("container {uuid} cannot be aggregated in {range:?}: {error}");
                 model.violate(Rule::Refusal, story);

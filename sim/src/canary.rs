@@ -18,7 +18,7 @@ pub struct Canary {
 }
 
 /// All of them. Where each is planted: look for `planted(Bug::` in `dsm`, `dsr`, `vos` and here. Those of copies are in
-/// `sim/tests/stand_ins/`: it takes two faults within a moment to see them.
+/// `sim/tests/replicas/`: it takes two faults within a moment to see them.
 pub const CANARIES: [Canary; 14] = [
     Canary { name: "early-flush", bug: Bug::EarlyFlush, rule: Rule::Durability, cluster: false },
     Canary { name: "skipped-discard", bug: Bug::SkippedDiscard, rule: Rule::Discard, cluster: false },

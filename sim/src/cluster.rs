@@ -10,7 +10,12 @@ use std::{
 use daos_dsm::{
     access::{Capabilities, Identity},
     client::{Caller, ClientConfig, PoolSpec, Service},
-    rpc::control::{ContainerProperties, Label, Name},
+    rpc::{
+        control::{ContainerProperties, Label, Name},
+        hosting::VpoolName,
+        redundancy::Redundancy,
+        sizes::PoolSize,
+    },
     service::{Limits, OpenFileLimits, Refusal, ScrubConfig, ServiceConfig, SystemConfig, Target},
 };
 use daos_vos::{MediaKind, ScrubRate};
@@ -37,6 +42,8 @@ pub const POOL: &str = "tank";
 /// Several passes in a run, each over many of its changes.
 const SCRUB: ScrubConfig =
     ScrubConfig { period: Duration::from_millis(700), rate: ScrubRate { bytes_per_second: 2 << 20 } };
+/// An engine that takes longer to stop is killed.
+const STOP_MAX: Duration = Duration::from_secs(20);
 /// No call of a client ends before it is answered: a run is shorter than this.
 const FOREVER: Duration = Duration::from_secs(24 * 3600);
 
@@ -178,17 +185,18 @@ impl Owner for Shared {
             return config;
         }
         let config = daos_sim_engine::member(&self.engines[..self.plan.replicas], rank, &config);
-        let system =
-            config.system.map(|system| SystemConfig { log_bytes: self.plan.metadata_log_bytes, ..system });
+        let system = config.system.map(|system| SystemConfig {
+            log_bytes: self.plan.metadata_log_bytes,
+            copies: self.plan.copies,
+            ..system
+        });
         ServiceConfig { storage: self.storages[rank].get(), system, ..config }
     }
 
-    fn started(&self, env: SimEnv, rank: usize, stands_in: bool, result: Result<(), Refusal>) -> Then {
+    fn started(&self, env: SimEnv, rank: usize, result: Result<(), Refusal>) -> Then {
         match result {
             Ok(()) => {
-                if !stands_in {
-                    self.started[rank].set(self.started[rank].get() + 1);
-                }
+                self.started[rank].set(self.started[rank].get() + 1);
                 if self.plan.aggregates {
                     return Box::pin(aggregation::live(env, self.own.clone()));
                 }
@@ -202,10 +210,13 @@ impl Owner for Shared {
         Box::pin(async {})
     }
 
-    fn takes_over(&self, place: usize, rank: usize) {
-        self.log(|| format!("-- engine {place} starts what engine {rank} has stored"));
-        self.hit(Hit::StorageTakenOver);
-        // What was acknowledged from memory is gone.
+    fn takes_over(&self, rank: usize, vpool: VpoolName) {
+        if self.aggregation.pool.get() != Some(vpool.pool) {
+            return;
+        }
+        self.log(|| format!("-- engine {rank} takes vpool {} over", vpool.ordinal));
+        self.hit(Hit::VpoolTakenOver);
+        // What was acknowledged from memory may be gone.
         self.model.borrow_mut().crashed();
     }
 }
@@ -268,7 +279,6 @@ impl Cluster {
             (0..=plan.clients).map(|_| Slot { rounds: Cell::new(plan.rounds), ..Slot::default() }).collect();
         let mut model = Model::default();
         model.is_of_several = plan.engines > 1;
-        let operator = (plan.copies > 0).then(|| (sim.add_node(1), plan.copies));
         let shared = Rc::new_cyclic(|own| Shared {
             own: own.clone(),
             model: RefCell::new(model),
@@ -297,8 +307,7 @@ impl Cluster {
             storages: (1..=engines.len() as u128).map(|name| Cell::new(Uuid::from_u128(name))).collect(),
         });
         let owner: Rc<dyn Owner> = shared.clone();
-        let cores = shared.plan.targets_of_each();
-        let machines = Machines::new(&engines, cores, operator.as_ref(), Rc::downgrade(&owner));
+        let machines = Machines::new(&engines, Rc::downgrade(&owner));
         Self { sim, engines, admin, helper, clients, shared, machines }
     }
 
@@ -315,6 +324,30 @@ impl Cluster {
             self.engines[rank].restart();
         }
         self.machines.start(rank);
+    }
+
+    /// Stops an engine in order, so that it hands its vpools over.
+    pub fn stop(&self, rank: usize) -> Result<(), Stopped> {
+        if !self.engines[rank].is_alive() {
+            return Ok(());
+        }
+        self.shared.log(|| format!("{:?} -- engine {rank} stops in order", self.sim.elapsed()));
+        self.shared.hit(Hit::EngineStopped);
+        self.shared.model.borrow_mut().crashed();
+        let has_stopped = Rc::new(Cell::new(false));
+        self.engines[rank].start(|env| {
+            let has_stopped = has_stopped.clone();
+            async move {
+                // Trouble keeps nobody from ending.
+                let _ = daos_sim_engine::stop(env).await;
+                has_stopped.set(true);
+            }
+        });
+        match self.sim.run_until(STOP_MAX, || has_stopped.get()) {
+            Ok(()) | Err(Stopped::TimeLimit(_)) => self.crash(rank, Loss::Process),
+            stopped => stopped?,
+        }
+        Ok(())
     }
 
     /// Crashes an engine of the seed's choice.
@@ -342,14 +375,18 @@ impl Cluster {
         self.shared.model.borrow_mut().crashed();
     }
 
-    /// The targets of the engines that live, and of stand-ins, by the place of their machine.
+    /// The targets of the engines that live, and of their primaries, by rank and xstream.
     fn targets(&self) -> impl Iterator<Item = (usize, u32, Rc<Target<SimEnv>>)> {
-        let engines = self.engines.iter().cloned().enumerate().filter(|(_, engine)| engine.is_alive());
-        let stand_ins = self.machines.stand_ins().into_iter().map(|(place, _, node)| (place, node));
-        let all = engines.chain(stand_ins).flat_map(|(place, engine)| {
-            (0..self.shared.plan.targets_of_each()).map(move |core| (place, core, engine.clone()))
+        let engines = self.engines.iter().enumerate().filter(|(_, engine)| engine.is_alive());
+        let all = engines.flat_map(|(rank, engine)| {
+            (0..self.shared.plan.targets_of_each()).map(move |core| (rank, core, engine))
         });
-        all.filter_map(|(place, core, engine)| Some((place, core, engine.env(core).locals().get()?)))
+        let hosts = all.filter_map(|(rank, core, engine)| {
+            Some((rank, core, engine.env(core).locals().get::<Target<SimEnv>>()?))
+        });
+        hosts.flat_map(|(rank, core, host)| {
+            host.all_hosted().into_iter().chain([host]).map(move |target| (rank, core, target))
+        })
     }
 
     /// Long work of the targets that waits between two slices, and how often any has in this life of their engines.
@@ -375,7 +412,8 @@ impl Cluster {
     pub fn check_scrubbers(&self) {
         let mut model = self.shared.model.borrow_mut();
         let has_decayed = model.damaged || !self.shared.decay.bytes.borrow().is_empty();
-        for (rank, core, target) in self.targets() {
+        // A host counts what its primaries have found.
+        for (rank, core, target) in self.targets().filter(|(.., target)| target.rd_fac().is_none()) {
             let found = target.usage().scrub;
             model.scrub_passes += found.passes;
             if found.faults + found.passes_failed > 0 && !has_decayed && !model.may_be_sick() {
@@ -404,7 +442,15 @@ impl Cluster {
                 ranks: (0..shared.plan.engines_at_first as u32).collect(),
                 ..PoolSpec::default()
             };
-            shared.aggregation.pool.set(Some(service.pool_create(&spec).await?.uuid));
+            let made = match shared.plan.vpools_per_target {
+                None => service.pool_create(&spec).await?,
+                count => {
+                    let mut redundancy = Redundancy::new(shared.plan.copies);
+                    redundancy.vpools_per_target = count;
+                    service.pool_create_redundant(&spec, PoolSize::Bytes(spec.bytes), redundancy).await?
+                }
+            };
+            shared.aggregation.pool.set(Some(made.uuid));
             let pool = service.pool_connect(pool_name(), Capabilities::ALL).await?;
             for number in 0..shared.plan.containers {
                 let label = format!("box{number}").parse().ok();

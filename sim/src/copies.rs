@@ -5,10 +5,11 @@ use std::{collections::BTreeMap, time::Duration};
 use daos_dsm::rpc::{
     cells::CellState,
     engine::LEASE_WAITED,
-    members::{CopyEntry, Drain, MemberEntry, MemberState, Rebuild, ReplicaState},
+    members::{Drain, MemberEntry, MemberState, Rebuild, ReplicaState},
+    vpools::{VpoolEntry, VpoolState},
 };
 use daos_xstream::{Clock, Env, Media, MediaError};
-use daos_xstream_sim::{Loss, SimEnv, Stopped};
+use daos_xstream_sim::{Loss, Node, SimEnv, Stopped};
 use uuid::Uuid;
 
 use crate::{
@@ -22,12 +23,6 @@ use crate::{
 /// How long engines may need until each has a copy again.
 const WHOLE_MAX: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(100);
-
-/// The engine whose file this is a copy of, and the name of the file there.
-pub fn original_of(path: &str) -> Option<(usize, &str)> {
-    let (rank, path) = path.strip_prefix("copies/")?.split_once('/')?;
-    path.starts_with("pools/").then_some((rank.parse().ok()?, path))
-}
 
 impl Cluster {
     /// The disks of so many engines are lost as there are copies: at once, or the second while the first is being repaired. The others go on with
@@ -137,34 +132,31 @@ impl Cluster {
                     // It counts for those that are known to be away.
                     let _ = service.members_rebuild(Rebuild::Start(pool_name())).await;
                 }
-                if let Ok(all) = service.members().await {
-                    let is_whole =
-                        |copy: &CopyEntry| copy.is_whole && !copy.serves && !lost.contains(&copy.holder);
+                if let (Ok(all), Ok(vpools)) =
+                    (service.members().await, service.pool_vpools(pool_name()).await)
+                {
                     let is_draining = all.members.iter().any(|member| member.drain == Some(Drain::UnderWay));
-                    let has_all = |member: &MemberEntry| {
-                        let whole = member.copies.iter().filter(|copy| is_whole(copy)).count();
-                        let is_served = |copy: &CopyEntry| copy.serves && !lost.contains(&copy.holder);
-                        // A disk may be lost while copies move.
-                        if is_draining {
-                            whole >= wanted
-                        } else if lost.is_empty() {
-                            whole == wanted && member.copies.len() == wanted
-                        } else {
-                            // One that has just got an empty disk has its replica of the metadata when it serves (seed 46331).
-                            whole >= wanted
-                                && member.copies.iter().any(is_served) == lost.contains(&member.rank)
-                        }
+                    let is_whole = |vpool: &VpoolEntry| {
+                        let whole = vpool.in_sync.iter().filter(|engine| !lost.contains(engine)).count();
+                        // A disk may be lost while replicas move.
+                        let is_settled = is_draining || !lost.is_empty() || vpool.replicas.len() == whole;
+                        whole > wanted && is_settled && (vpool.state == VpoolState::Healthy || is_draining)
                     };
+                    // One that has just got an empty disk has its replica of the metadata when it serves (seed 46331).
                     let is_there = |member: &MemberEntry| {
                         let has_metadata = member.replica == ReplicaState::Votes;
                         member.state == MemberState::Joined && (has_metadata || member.rank >= replicas)
                     };
                     let has_parity =
                         |cells: CellState| cells.may_fail.is_none_or(|count| usize::from(count) == wanted);
-                    if all.members.iter().all(|member| {
-                        is_there(member) && has_all(member) && member.cells.is_some_and(has_parity)
-                    }) {
+                    let mut left = all.members.iter().filter(|member| !lost.contains(&member.rank));
+                    if vpools.iter().all(is_whole)
+                        && left.all(|member| is_there(member) && member.cells.is_some_and(has_parity))
+                    {
                         return true;
+                    }
+                    if clock.now() + PAUSE * 2 >= end {
+                        shared.log(|| format!("{vpools:?}\n{all:?}"));
                     }
                 }
                 clock.sleep_until(clock.now() + PAUSE).await;
@@ -194,7 +186,7 @@ impl Cluster {
 
     /// When all is over each engine has a copy, and that is equal.
     pub(crate) fn audit_copies(&self) -> Result<(), Stopped> {
-        if self.is_broken() || self.shared.plan.copies == 0 {
+        if self.is_broken() || !self.shared.plan.has_table() {
             return Ok(());
         }
         self.end_administration()?;
@@ -217,40 +209,28 @@ impl Cluster {
         Ok(())
     }
 
-    /// A copied file that is not what its original is, or that there are too many of.
+    /// A file of a vpool whose replicas are not equal, or are too many.
     fn difference(&self) -> Option<String> {
-        let (mut copies, decayed) = (BTreeMap::<_, Vec<_>>::new(), self.shared.decay.bytes.borrow());
-        // Free space is not mended. Audits read the rest.
-        for engine in &self.engines {
-            let disk = engine.disk();
-            for (path, _) in disk.files() {
-                if let Some((rank, original)) = original_of(&path) {
-                    copies
-                        .entry((rank, original.to_owned()))
-                        .or_default()
-                        .push(disk.digest_without(&path, &decayed));
-                }
+        let (mut replicas, decayed) = (BTreeMap::<_, Vec<_>>::new(), self.shared.decay.bytes.borrow());
+        for disk in self.engines.iter().map(Node::disk) {
+            // Stamps lie beside the folders of vpools, and differ.
+            let is_replicated = |path: &String| path.starts_with("vpools/") && path.matches('/').count() == 3;
+            for path in disk.files().into_iter().map(|(path, _)| path).filter(is_replicated) {
+                // Free space is not mended. Audits read the rest.
+                let digest = disk.digest_without(&path, &decayed);
+                replicas.entry(path).or_default().push(digest);
             }
         }
-        for (rank, engine) in self.engines.iter().enumerate() {
-            let disk = engine.disk();
-            for (path, _) in disk.files().into_iter().filter(|(path, _)| path.starts_with("pools/")) {
-                let wanted = vec![disk.digest_without(&path, &decayed); usize::from(self.shared.plan.copies)];
-                if copies.remove(&(rank, path.clone())) != Some(wanted) {
-                    return Some(format!("the copies of {path} of engine {rank} are not equal, or too many"));
-                }
-            }
-        }
-        copies
-            .into_keys()
-            .next()
-            .map(|(rank, path)| format!("there is a copy of {path}, which engine {rank} does not have"))
+        let wanted = 1 + usize::from(self.shared.plan.copies);
+        let (path, digests) =
+            replicas.into_iter().find(|(_, digests)| *digests != vec![digests[0]; wanted])?;
+        Some(format!("the replicas of {path} are not {wanted} equal ones: {digests:?}"))
     }
 }
 
 /// Removes everything from a disk.
 async fn empty(env: SimEnv) {
-    for folder in ["system", "pools", "copies", "cells"] {
+    for folder in ["system", "pools", "vpools", "cells"] {
         match env.media().remove(folder).await {
             Ok(()) | Err(MediaError::NotFound(_)) => {}
             Err(error) => panic!("{folder} cannot be removed: {error}"),

@@ -59,7 +59,7 @@ impl Cluster {
         let disk = self.engines[engine].disk();
         self.crash(engine, Loss::Process);
         for (path, _) in
-            disk.files().into_iter().filter(|(path, _)| path.starts_with("pools/") && path.ends_with("/log"))
+            disk.files().into_iter().filter(|(path, _)| path.starts_with("vpools/") && path.ends_with("/log"))
         {
             let Some(byte) = disk.written_byte(&path, 1) else { continue };
             self.shared.hit(Hit::LogDamaged);

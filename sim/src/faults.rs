@@ -118,6 +118,7 @@ impl Cluster {
                 self.run_for(self.some(Duration::from_millis(600)))?;
                 self.crash((one + 1 + self.sim.choose(engines as u64 - 1) as usize) % engines, loss);
             }
+            2 if self.shared.plan.has_table() => self.stop(one)?,
             0..3 => self.crash(one, loss),
             3 => {
                 self.shared.hit(Hit::SeveralEnginesCrashed);

@@ -35,10 +35,12 @@ pub enum Hit {
     EngineCutOff,
     /// An engine stood still.
     EngineFrozen,
+    /// An engine stopped in order, and handed its vpools over.
+    EngineStopped,
     /// The disk of an engine stood still.
     DiskHung,
-    /// An engine served what another one had stored, or a former one took over again.
-    StorageTakenOver,
+    /// A replica became the primary of its vpool.
+    VpoolTakenOver,
     /// The disk of an engine was lost, and an empty one took its place.
     DiskLost,
     /// A second disk was lost with the first, or while that was being repaired.
@@ -69,7 +71,7 @@ pub enum Hit {
 
 impl Hit {
     /// All of them, with their names.
-    pub const ALL: [(Self, &str); 30] = [
+    pub const ALL: [(Self, &str); 31] = [
         (Self::EngineWithoutPower, "engine without power"),
         (Self::EngineKilled, "engine killed"),
         (Self::CrashBetweenSlices, "engine crashed between slices"),
@@ -85,8 +87,9 @@ impl Hit {
         (Self::SeveralEnginesCrashed, "several engines crashed"),
         (Self::EngineCutOff, "engine cut off"),
         (Self::EngineFrozen, "engine frozen"),
+        (Self::EngineStopped, "engine stopped"),
         (Self::DiskHung, "disk hung"),
-        (Self::StorageTakenOver, "storage taken over"),
+        (Self::VpoolTakenOver, "vpool taken over"),
         (Self::DiskLost, "disk lost"),
         (Self::DisksLost, "second disk lost"),
         (Self::PoolGrown, "pool grown"),
@@ -121,8 +124,10 @@ impl Hits {
     /// Each with its name, of those that happen to one engine, or to several.
     pub fn named(&self, several: bool) -> impl Iterator<Item = (&'static str, u64)> {
         let happens = move |hit| match hit {
-            Hit::SeveralEnginesCrashed | Hit::EngineCutOff | Hit::EngineFrozen => several,
-            Hit::DiskHung | Hit::StorageTakenOver | Hit::DiskLost | Hit::DisksLost => several,
+            Hit::SeveralEnginesCrashed | Hit::EngineCutOff | Hit::EngineFrozen | Hit::EngineStopped => {
+                several
+            }
+            Hit::DiskHung | Hit::VpoolTakenOver | Hit::DiskLost | Hit::DisksLost => several,
             Hit::PoolGrown | Hit::PoolResized | Hit::EngineDrained | Hit::RebuildStopped => several,
             Hit::CellDamaged | Hit::CellsLost | Hit::RepairedElsewhere => several,
             Hit::LogDamaged | Hit::VpoolSuspended => several,

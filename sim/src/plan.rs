@@ -57,8 +57,10 @@ pub struct Plan {
     pub helper: Option<Helper>,
     /// Targets aggregate meanwhile.
     pub aggregates: bool,
-    /// So many copies there are of each engine's storage, at others.
+    /// Each vpool has one replica more than this.
     pub copies: u8,
+    /// The pool is made with a table, also without copies, and has so many vpools for each target.
+    pub vpools_per_target: Option<u8>,
     /// One more client works on an array of this class. It has as many cells of parity as there are copies.
     pub encoded: Option<ObjectClass>,
     /// Clients share objects of a dynamic class besides.
@@ -143,7 +145,9 @@ impl Plan {
         let data = if engines >= 4 + usize::from(copies) && dice.below(2) == 0 { 4 } else { 2 };
         let encoded = class_by_name(&format!("EC_{data}P{copies}G2")).ok();
         let engines_at_first = if is_administered { (engines - 2).max(2) } else { engines };
-        let pool_bytes = TARGET_BYTES * engines_at_first as u64;
+        let vpools_per_target =
+            (dice.below(3) == 0 && engines_at_first > usize::from(copies)).then(|| 1 + dice.below(2) as u8);
+        let pool_bytes = TARGET_BYTES * engines_at_first as u64 * u64::from(vpools_per_target.unwrap_or(1));
         // A short log goes round within a run, and each start reads all of it.
         let metadata_log_bytes = (dice.below(16) > 0).then_some(2 << 20);
         Self {
@@ -157,9 +161,15 @@ impl Plan {
             pool_bytes,
             storage,
             copies,
+            vpools_per_target,
             encoded,
             ..self
         }
+    }
+
+    /// Whether the pool is made with a table.
+    pub fn has_table(&self) -> bool {
+        self.copies > 0 || self.vpools_per_target.is_some()
     }
 
     /// Targets of each engine. With several engines one does: what clients share then lies on two of these.
@@ -210,6 +220,7 @@ impl Plan {
             },
             aggregates: dice.below(2) == 0,
             copies: 0,
+            vpools_per_target: None,
             encoded: None,
             has_dynamic: dice.below(3) == 0,
             has_quota: dice.below(5) == 0,

@@ -13,7 +13,6 @@ use crate::{
     audit::audit,
     brief_containers, brief_pools,
     cluster::Cluster,
-    copies::original_of,
     crowd, dynamic,
     hits::Hits,
     plan::{Helper, Plan},
@@ -230,8 +229,8 @@ impl Cluster {
     fn left_behind(&self) -> Option<String> {
         let pools = self.shared.pools.borrow();
         let is_of_none = |path: &String| {
-            let path = original_of(path).map_or(path.as_str(), |(_, path)| path);
-            let pool = path.strip_prefix("pools/").and_then(|rest| rest.split('/').next());
+            let rest = path.strip_prefix("pools/").or(path.strip_prefix("vpools/"));
+            let pool = rest.and_then(|rest| rest.split('/').next());
             match pool {
                 Some(pool) => !pools.iter().any(|listed| listed.to_string() == pool),
                 None => self.engines.len() == 1,

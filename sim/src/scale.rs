@@ -137,8 +137,9 @@ async fn live(env: SimEnv, rank: u32, own: Address, leaders: Vec<Address>, map_v
         fault_domain: format!("rack{}/node{rank}", rank / 32),
         bytes: 0,
         targets: vec![vec![own]],
+        copies: 0,
     };
-    let body = encode(&Present { join, epoch_us: 0, revoked_us: 0, unreached: Vec::new(), copies: None });
+    let body = encode(&Present { join, epoch_us: 0, revoked_us: 0, unreached: Vec::new() });
     let opcode = Opcode::new(module::ENGINE, procedure::JOIN);
     let call = Call { opcode, timeout: Duration::from_secs(5), ..Call::default() };
     let clock = env.clock();

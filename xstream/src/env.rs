@@ -160,8 +160,6 @@ pub enum Bug {
     UnrecordedDrop,
     /// Each move of a vpool interrupts the transactional handles of its pool.
     InterruptingMove,
-    /// A replica is placed on an engine that has no room for it.
-    UnreservedReplica,
 }
 
 /// The world in which a service runs: real, or simulated.

@@ -121,7 +121,7 @@ fn leader_named_by(error: &RpcError, engines: &[Vec<Address>]) -> Option<usize> 
 
 /// How long the leader may say nothing before others are asked whether one of them leads.
 const SILENCE: Duration = Duration::from_secs(2);
-/// The same at first, for a target that asks. A client waits with it, and a stand-in begins with engines that may be dead.
+/// The same at first, for a target that asks. A client waits with it, and the engine that was asked last may be dead.
 const SILENCE_OF_TARGETS: Duration = Duration::from_millis(250);
 
 /// Whoever refuses for so long may not be the one who serves any more.

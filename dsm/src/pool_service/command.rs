@@ -307,7 +307,7 @@ impl<E: daos_xstream::Env> PoolState<E> {
     }
 
     /// What to write so that the pool has this map.
-    fn changed_parts(&self, tables: &Tables, map: &PoolMap) -> Result<Vec<Batch>, Refusal> {
+    pub(super) fn changed_parts(&self, tables: &Tables, map: &PoolMap) -> Result<Vec<Batch>, Refusal> {
         Ok(map_records::put(map, map_records::is_in_parts(&self.rdb)?.then_some(&tables.map)))
     }
 

@@ -183,15 +183,9 @@ impl<E: Env> PoolService<E> {
         }
         let pool = self.pool_of(ask.handle, &ask.responder)?;
         let (wanted, there) = (request.properties.rd_fac, pool.rd_fac());
-        if wanted > there && pool.has_table() {
-            let text = format!(
-                "rd_fac:{wanted} is more than the {there} of this pool; an administrator raises it with dmg pool set-prop POOL rd_fac:{wanted}"
-            );
-            return Err(Refusal::new(Status::INVALID, text));
-        }
         if wanted > there {
             let text = format!(
-                "rd_fac:{wanted} is more than the {there} of this pool; with `copies: {wanted}` in the server files of all its engines, and as many other engines, it is {wanted}"
+                "rd_fac:{wanted} is more than the {there} of this pool; an administrator gives it more copies with dmg pool set-prop POOL rd_fac:{wanted}"
             );
             return Err(Refusal::new(Status::INVALID, text));
         }

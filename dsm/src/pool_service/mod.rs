@@ -109,8 +109,8 @@ pub struct SystemConfig {
     pub replicas: Vec<Vec<Address>>,
     /// The place of this engine in the list, if it is there.
     pub own: Option<usize>,
-    /// The storage is a copy of that of the engine of this rank, which is gone; it serves in this turn.
-    pub stands_in: Option<u64>,
+    /// The `rd_fac` of new pools for which none is named.
+    pub copies: u8,
     /// Where the engine learns whose keys are not good any more.
     pub revocations: Revocations,
     /// Bytes of the log of a new replica of the metadata; `None`: the usual 16 MiB.

@@ -177,13 +177,12 @@ impl<E: Env> PoolService<E> {
 async fn count<E: Env>(pool: &PoolState<E>, container: Uuid) -> Result<u64, Refusal> {
     let targets = pool.targets();
     let answers = targets.ask_those_there(Order::ContainerSpace { pool: pool.uuid, container }).await?;
-    let bytes = |(answer, rank): (Option<Answer>, u32)| match answer {
+    let bytes = |answer| match answer {
         Some(Answer::Held(held)) => Ok(held.data_bytes),
-        _ if pool.has_table() => Ok(0),
-        _ if pool.reach.copies(rank) == 0 || pool.reach.excluded.borrow().contains(&rank) => Ok(0),
-        _ => Err(Refusal::new(Status::TRY_AGAIN, format!("engine {rank} is not served from its copy yet"))),
+        _ if pool.rd_fac() == 0 => Ok(0),
+        _ => Err(Refusal::new(Status::TRY_AGAIN, "a vpool of the pool has no primary yet")),
     };
-    answers.into_iter().zip(targets.ids.iter().map(|id| id.rank)).map(bytes).sum()
+    answers.into_iter().map(bytes).sum()
 }
 
 fn reached(quota: u64) -> Refusal {

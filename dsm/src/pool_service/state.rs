@@ -16,7 +16,8 @@ use daos_xstream::{Env, PeerId, Time, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
 use super::{
-    Reach, Routes, Targets, caching::WAITED_FOR, calls::Calls, history::Ages, map_records, quota::Sharing,
+    Reach, Routes, Targets, caching::WAITED_FOR, calls::Calls, command::put_rows, history::Ages, map_records,
+    quota::Sharing,
 };
 use crate::{
     access::Capabilities,
@@ -233,9 +234,33 @@ impl<E: Env> PoolState<E> {
 
     /// How many of its engines may fail at once without a loss, once all copies are whole.
     pub fn rd_fac(&self) -> u8 {
-        let tables = self.tables.borrow();
-        let of_engines = || tables.map.targets().iter().map(|target| self.reach.copies(target.id.rank)).min();
-        tables.redundancy.map(|own| own.rd_fac).or_else(of_engines).unwrap_or_default()
+        let others = u8::try_from(self.reach.engine_count.get().saturating_sub(1)).unwrap_or(u8::MAX);
+        self.tables.borrow().redundancy.map_or(0, |own| own.rd_fac.min(others))
+    }
+
+    /// Gives a pool that has no table this one, and this map.
+    pub fn store_table(&self, record: TableRecord, rows: Vec<Row>, map: PoolMap) -> Result<(), Refusal> {
+        /// Rows in one batch. They count only with the record.
+        const AT_ONCE: usize = 1024;
+        let tables = &mut *self.tables.borrow_mut();
+        for (first, some) in (0..).step_by(AT_ONCE).zip(rows.chunks(AT_ONCE)) {
+            let mut batch = Batch::default();
+            put_rows((first..).zip(some), &mut batch);
+            self.rdb.submit(batch)?;
+        }
+        let mut batch = Batch::default();
+        batch.put(Table::Main, records::TABLE.to_vec(), records::encode(&record));
+        if map != tables.map {
+            self.changed_parts(tables, &map)?.into_iter().for_each(|part| batch.add(part));
+        }
+        tables
+            .lost
+            .iter()
+            .for_each(|rank| batch.remove(Table::Main, records::key(Kind::Lost, &[&rank.to_be_bytes()])));
+        self.rdb.submit(batch)?;
+        (tables.redundancy, tables.rows, tables.map, tables.lost) =
+            (Some(record), rows, map, BTreeSet::new());
+        Ok(())
     }
 
     /// Loads what the metadata store holds, in one pass over it. Every handle counts as unused since `now`.
@@ -248,7 +273,7 @@ impl<E: Env> PoolState<E> {
         tables.redundancy =
             rdb.get(Table::Main, records::TABLE)?.map(|bytes| records::decode(&bytes)).transpose()?;
         rdb.for_each(Table::Main, &of_kind(Kind::Row), |_, value| {
-            tables.rows.push(records::decode(value)?);
+            tables.rows.extend(tables.redundancy.map(|_| records::decode(value)).transpose()?);
             Ok::<(), Refusal>(())
         })
         .await?;

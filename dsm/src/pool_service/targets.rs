@@ -2,7 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     rc::Rc,
 };
 
@@ -32,11 +32,9 @@ pub struct Reach<E: Env> {
     others: Option<Rc<Engines<E>>>,
     /// The term in which this engine led when this was made. What is left of it when the engine leads again must not speak for the new term.
     term: u64,
-    /// Somebody stands in for this engine: its targets are elsewhere.
-    is_away: Rc<Cell<bool>>,
-    /// How many copies there are of an engine's storage.
-    copies: Rc<RefCell<BTreeMap<u32, u8>>>,
-    /// Engines that an administrator has excluded. Nobody stands in for them.
+    /// How many engines the system has.
+    pub engine_count: Rc<Cell<usize>>,
+    /// Engines that an administrator has excluded.
     pub excluded: Rc<RefCell<BTreeSet<u32>>>,
     /// The engine that this way takes in: no other one leads there yet.
     taking_in: Option<u32>,
@@ -45,8 +43,8 @@ pub struct Reach<E: Env> {
 impl<E: Env> Clone for Reach<E> {
     fn clone(&self) -> Self {
         let (own, others) = (self.own.clone(), self.others.clone());
-        let (is_away, copies, excluded) = (self.is_away.clone(), self.copies.clone(), self.excluded.clone());
-        Self { own, others, is_away, copies, excluded, ..*self }
+        let (engine_count, excluded) = (self.engine_count.clone(), self.excluded.clone());
+        Self { own, others, engine_count, excluded, ..*self }
     }
 }
 
@@ -54,8 +52,8 @@ impl<E: Env> Reach<E> {
     /// The way from the engine of this rank.
     pub fn new(env: &E, rank: u32, others: Option<Rc<Engines<E>>>) -> Self {
         let term = others.as_ref().map_or(0, |others| others.term());
-        let (is_away, copies, excluded) = Default::default();
-        Self { rank, own: Peers::new(env), others, term, is_away, copies, excluded, taking_in: None }
+        let (engine_count, excluded) = Default::default();
+        Self { rank, own: Peers::new(env), others, term, engine_count, excluded, taking_in: None }
     }
 
     /// Whether this bug was planted.
@@ -63,24 +61,9 @@ impl<E: Env> Reach<E> {
         self.own.planted(bug)
     }
 
-    /// Notes whether somebody stands in for this engine.
-    pub fn set_away(&self, is_away: bool) {
-        self.is_away.set(is_away);
-    }
-
-    /// Notes how many copies there shall be of an engine's storage.
-    pub fn set_copies(&self, rank: u32, copies: u8) {
-        self.copies.borrow_mut().insert(rank, copies);
-    }
-
-    /// How many copies there shall be of an engine's storage.
-    pub fn copies(&self, rank: u32) -> u8 {
-        self.copies.borrow().get(&rank).copied().unwrap_or_default()
-    }
-
     /// Whether the targets of a rank are this process's.
     fn is_here(&self, rank: u32) -> bool {
-        rank == self.rank && !self.is_away.get()
+        rank == self.rank
     }
 
     /// Whether there are other engines.

@@ -47,6 +47,8 @@ pub struct TableRecord {
     pub rd_fac: u8,
     /// Vpools for each target.
     pub vpools_per_target: u8,
+    /// The pool was made without a table. Engines may still have its files where such pools lie.
+    pub is_upgraded: bool,
 }
 
 /// What a pool is.

@@ -28,12 +28,7 @@ pub mod procedure {
     /// An engine whose storage is new asks for the number of a replica that takes the place of a lost one. It sends a
     /// [`Successor`](super::Successor).
     pub const SUCCEED: u8 = 8;
-    /// An engine whose storage is copied asks whether it may serve with it. It sends a [`TurnAsked`](super::TurnAsked), and hears a
-    /// [`Turn`](super::Turn).
-    pub const TURN: u8 = 9;
-    /// The same engine says how far its storage is copied. It sends a [`DutiesAsked`](super::DutiesAsked), and hears its
-    /// [`Duties`](super::Duties). Repeated for as long as it serves: without an answer its writes may wait for a copy that is gone.
-    pub const COPY: u8 = 10;
+    // 9 and 10 were those of stand-ins.
     /// An engine asks who holds cells. It sends a [`HoldersAsked`](crate::rpc::cells::HoldersAsked).
     pub const HOLDERS: u8 = 11;
     /// The same as [`PEER`] between two primaries. The order follows a [`VpoolName`](crate::rpc::hosting::VpoolName).
@@ -88,6 +83,8 @@ pub struct Join {
     pub bytes: u64,
     /// Addresses of each of its targets.
     pub targets: Vec<Vec<Address>>,
+    /// The `rd_fac` of new pools for which none is named.
+    pub copies: u8,
 }
 
 /// An engine is there.
@@ -101,75 +98,6 @@ pub struct Present {
     pub revoked_us: u64,
     /// Addresses of targets that do not answer it.
     pub unreached: Vec<Address>,
-    /// With which storage it serves, and how far that is copied; `None` if it has no copies.
-    pub copies: Option<CopyAsked>,
-}
-
-/// With which storage an engine serves, and how far that is copied.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyAsked {
-    /// Its rank.
-    pub rank: u32,
-    /// It serves with a copy of the storage of its rank.
-    pub stands_in: bool,
-    /// The number of the [`Turn`] that it was given.
-    pub turn: u64,
-    /// So many copies there shall be of its storage.
-    pub wanted: u8,
-    /// How far those are that it is told to make.
-    pub reports: Vec<CopyReport>,
-    /// A number that grows while none of its devices stands still.
-    pub moves: u64,
-}
-
-impl CopyAsked {
-    /// How far a session of copying is; `None`: the engine does not know it.
-    pub fn state_of(&self, session: u64) -> Option<CopyState> {
-        Some(self.reports.iter().find(|report| report.session == session)?.state)
-    }
-}
-
-/// An engine wants to serve.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct TurnAsked {
-    /// Its rank.
-    pub rank: u32,
-    /// Identity of its storage.
-    pub storage: Uuid,
-    /// Its incarnation.
-    pub life: Uuid,
-    /// The turn in which it stands in with a copy; `None`: it is the engine itself.
-    pub stands_in: Option<u64>,
-    /// Addresses of each of its targets; none while it still has pools open.
-    pub targets: Vec<Vec<Address>>,
-}
-
-/// Whether a storage may serve.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Turn {
-    /// Sessions of copying before this one must not write to the storage that serves.
-    pub number: u64,
-    /// It is this one. Otherwise it is a copy now, and asks again.
-    pub is_its: bool,
-    /// For whom the engine has to stand in, also while its own storage is a copy.
-    pub stand_ins: Vec<StandIn>,
-    /// A whole copy is about to take over. An engine that has just started does well to wait for that.
-    pub has_heir: bool,
-    /// Storages that had everything when this turn began. Those that are equal to this one can stay whole.
-    pub resumed: Vec<CopyTo>,
-    /// An administrator has stopped this incarnation.
-    pub has_to_stop: bool,
-}
-
-/// How far a copy of an engine's storage is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyReport {
-    /// The session of copying.
-    pub session: u64,
-    /// How far it is.
-    pub state: CopyState,
-    /// The same in bytes.
-    pub progress: CopyProgress,
 }
 
 /// How much of a storage has been copied.
@@ -183,6 +111,17 @@ pub struct CopyProgress {
     pub elapsed_ms: u64,
 }
 
+impl CopyProgress {
+    /// With that of a resync that runs beside it.
+    pub fn and(self, other: Self) -> Self {
+        Self {
+            done: self.done + other.done,
+            bytes: self.bytes + other.bytes,
+            elapsed_ms: self.elapsed_ms.max(other.elapsed_ms),
+        }
+    }
+}
+
 /// How far a session of copying is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyState {
@@ -193,57 +132,6 @@ pub enum CopyState {
     Whole,
     /// The holder does not take changes any more. They wait until the system has agreed to go on without that copy.
     Lost,
-}
-
-/// What an engine has to do for copies.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Duties {
-    /// Where it has to copy its storage to. Any other copy does not matter any more.
-    pub copies: Vec<CopyTo>,
-    /// For whom it has to stand in.
-    pub stand_ins: Vec<StandIn>,
-    /// Copies that it has for nothing: others have newer ones.
-    pub former: Vec<FormerCopy>,
-    /// An administrator has stopped the making of its copies.
-    pub is_stopped: bool,
-}
-
-/// An engine whose storage is copied asks what it has to do.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DutiesAsked {
-    /// How far its own storage is copied.
-    pub own: CopyAsked,
-    /// Ranks of engines of whose storage it may have a copy.
-    pub holds: Vec<u32>,
-}
-
-/// A copy that nobody needs any more.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct FormerCopy {
-    /// Rank of the engine whose storage it is.
-    pub rank: u32,
-    /// The session of copying that has made the one that counts.
-    pub session: u64,
-}
-
-/// Where a storage is copied to.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyTo {
-    /// The session of copying.
-    pub session: u64,
-    /// Addresses of the targets there. None: if this session has begun it goes on.
-    pub targets: Vec<Vec<Address>>,
-    /// The storage there had everything until this engine began to serve.
-    pub is_behind: bool,
-}
-
-/// An engine whose storage is served from its copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StandIn {
-    /// Its rank.
-    pub rank: u32,
-    /// Sessions of copying before this one must not write to the copy any more.
-    pub turn: u64,
 }
 
 /// Who wants to take the place of a lost replica of the metadata.

@@ -58,6 +58,8 @@ pub enum HostOrder {
     },
     /// Remove the replica here, unless it was written in a later term or session.
     Remove,
+    /// Move the files of this target from where they lay before the pool had a table, if they are still there.
+    Adopt(TargetId),
 }
 
 /// What a primary has to know to begin.

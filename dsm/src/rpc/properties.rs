@@ -29,7 +29,7 @@ pub enum SystemProperty {
 pub struct SystemProperties {
     /// How long an engine may be away before its replicas and cells are repaired on other engines.
     ///
-    /// `None` is the default: 15 seconds for its replicas of other engines' data, and 10 minutes for its own data and its cells.
+    /// `None` is the default: 10 minutes.
     pub repair_delay_seconds: Option<u64>,
 }
 

@@ -264,6 +264,16 @@ pub enum Order {
         /// The pool.
         pool: Uuid,
     },
+    /// Close the share of a pool that is about to get a table, and keep its handles open. [`Order::PoolOpen`] brings it back.
+    PoolVacate {
+        /// The pool.
+        pool: Uuid,
+    },
+    /// Remove what is left of a pool from before it had a table. For the first target of an engine.
+    SharesRemove {
+        /// The pool.
+        pool: Uuid,
+    },
     /// Do something about a vpool of a pool that has its own redundancy.
     Hosted {
         /// The vpool.

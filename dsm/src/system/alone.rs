@@ -9,7 +9,7 @@ use daos_types::Epoch;
 use daos_xstream::{Clock, CoreId, Env, Fabric, Time, submit_to};
 use uuid::Uuid;
 
-use super::{Member, Register, System, copies::Copies, desk::Desk, wishes::Wishes};
+use super::{Member, Register, System, desk::Desk, wishes::Wishes};
 use crate::{
     pool_map::PoolMap,
     pool_service::{PoolService, Reach, ServiceConfig, command::Command, state::PoolState},
@@ -21,8 +21,7 @@ use crate::{
 /// Opens the pools and serves them. Returns once they can be used.
 pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Result<(), Refusal> {
     let join = describe(env, &config).await?;
-    let member =
-        Member { join, is_in: true, stands_in: false, begun: Time(0), heard: Time::NEVER, revoked_us: 0 };
+    let member = Member { join, is_in: true, heard: Time::NEVER, revoked_us: 0 };
     let reach = Reach::new(env, config.rank, None);
     let system = Rc::new(System {
         engines: RefCell::new([(config.rank, member)].into()),
@@ -30,7 +29,6 @@ pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Re
         register: Register::Folders(env.clone()),
         chronicle: RefCell::default(),
         said: RefCell::default(),
-        copies: Copies::default(),
         wishes: Wishes::default(),
         maps_told: RefCell::default(),
         growing: RefCell::default(),
@@ -59,7 +57,8 @@ pub async fn describe<E: Env>(env: &E, config: &ServiceConfig) -> Result<Join, R
         targets.push(there.await?);
     }
     let (rank, fault_domain, bytes) = (config.rank, config.fault_domain.clone(), config.bytes);
-    Ok(Join { rank, storage: config.storage, life: Uuid::nil(), fault_domain, bytes, targets })
+    let copies = config.system.as_ref().map_or(0, |system| system.copies);
+    Ok(Join { rank, storage: config.storage, life: Uuid::nil(), fault_domain, bytes, targets, copies })
 }
 
 impl<E: Env> System<E> {

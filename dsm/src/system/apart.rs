@@ -83,16 +83,6 @@ impl Said {
 }
 
 impl<E: Env> System<E> {
-    /// Whether an engine that is in does not reach one of these targets.
-    pub(super) fn is_unreached(&self, targets: &[Vec<Address>]) -> bool {
-        let (said, engines) = (self.said.borrow(), self.engines.borrow());
-        let of_members =
-            said.by_rank.iter().filter(|(rank, _)| engines.get(rank).is_some_and(|member| member.is_in));
-        of_members
-            .flat_map(|(_, said)| &said.unreached)
-            .any(|place| targets.iter().flatten().any(|own| own == place))
-    }
-
     /// Refuses an engine that has to stay out because it does not reach others, or they it.
     pub(super) fn check_reach(&self, present: &Present) -> Result<(), Refusal> {
         let (rank, now) = (present.join.rank, self.env.clock().now());

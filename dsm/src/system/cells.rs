@@ -25,6 +25,7 @@ use crate::{
         control::page,
         engine::procedure,
     },
+    table::Row,
 };
 
 /// Bytes of holders in one answer.
@@ -85,10 +86,10 @@ impl<E: Env> System<E> {
     pub(super) fn list_cell_holders(&self) -> Result<(), Refusal> {
         let (now, engines, mut seen) =
             (self.env.clock().now(), self.engines.borrow(), self.cells.seen.borrow_mut());
-        let delay = self.repair_delays()?.own;
+        let delay = self.repair_delay()?;
         let holder = |(&rank, &storage): (&u32, &Uuid)| {
-            let join = engines.get(&rank).filter(|member| !member.stands_in).map(|member| &member.join);
-            let targets = join.map(|join| join.targets.clone()).or_else(|| self.waiting(rank));
+            let join = engines.get(&rank).map(|member| &member.join);
+            let targets = join.map(|join| join.targets.clone());
             let (last, fault_domain) = match seen.entry(rank) {
                 Entry::Occupied(seen) => seen.into_mut(),
                 Entry::Vacant(unseen) => {
@@ -106,7 +107,7 @@ impl<E: Env> System<E> {
                 storage,
                 fault_domain: fault_domain.clone().filter(|_| !wish.is_drained),
                 targets,
-                is_leaving: wish.is_drained || is_given_up || self.copies.unfit.borrow().contains(&rank),
+                is_leaving: wish.is_drained || is_given_up,
             })
         };
         let list = self.register.engines()?.iter().map(holder).collect::<Result<Vec<_>, Refusal>>()?;
@@ -129,8 +130,7 @@ impl<E: Env> System<E> {
         let (said, edition) = (self.cells.said.borrow(), self.cells.list.borrow().0);
         let has_counted =
             |said: &HoldersAsked| said.edition == edition || said.state.is_some_and(|state| state.bytes == 0);
-        let is_awaited =
-            |rank: &u32| self.copies.of(*rank).wanted > 0 && !said.get(rank).is_some_and(has_counted);
+        let is_awaited = |rank: &u32| self.serves_vpools(*rank) && !said.get(rank).is_some_and(has_counted);
         if self.engines.borrow().iter().any(|(rank, member)| member.is_in && is_awaited(rank)) {
             return Err(Refusal::new(Status::TRY_AGAIN, "the engines are counting their cells"));
         }
@@ -147,11 +147,14 @@ impl<E: Env> System<E> {
 
     /// Whether nobody needs a cell that an engine has.
     pub(super) fn is_released(&self, holder: u32) -> bool {
-        let (said, storages) = (self.cells.said.borrow(), self.copies.known.borrow());
-        let engines = self.register.engines().unwrap_or_default();
-        // Nobody speaks for a rank whose storages are all lost, and it needs nothing.
-        let is_lost = |rank: u32| engines.get(&rank).is_some_and(Uuid::is_nil) && !self.is_stood_in(rank);
-        let mut owners = storages.iter().filter(|(rank, storages)| storages.wanted > 0 && !is_lost(**rank));
-        owners.all(|(rank, _)| said.get(rank).is_some_and(|said| said.released.contains(&holder)))
+        let (said, engines) = (self.cells.said.borrow(), self.register.engines().unwrap_or_default());
+        let mut owners = engines.keys().filter(|rank| self.serves_vpools(**rank));
+        owners.all(|rank| said.get(rank).is_some_and(|said| said.released.contains(&holder)))
+    }
+
+    /// Whether an engine has the primary of a vpool.
+    fn serves_vpools(&self, rank: u32) -> bool {
+        let is_there = |row: &Row| row.primary().is_some_and(|primary| primary.engine == rank);
+        self.table_pools().iter().any(|pool| pool.tables.borrow().rows.iter().any(is_there))
     }
 }

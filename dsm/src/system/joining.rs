@@ -20,7 +20,7 @@ use crate::{
     },
     refusal::Refusal,
     rpc::{
-        engine::{CopyAsked, Join, Joined, LEASE, LEASE_WAITED, Present},
+        engine::{Join, Joined, LEASE, LEASE_WAITED, Present},
         members::EventKind,
         target::Order,
     },
@@ -46,8 +46,6 @@ impl<E: Env> System<E> {
         let arrived = self.env.clock().now();
         self.check_wanted(join.rank)?;
         self.check_reach(present)?;
-        self.check_copies(join.rank, present.copies.as_ref())?;
-        self.check_staying(join.rank)?;
         self.hear(join)?;
         self.follow(*epoch_us);
         let is_known = |member: &Member| member.is_in && member.join == *join;
@@ -57,7 +55,7 @@ impl<E: Env> System<E> {
             if self.engines.borrow().get(&join.rank).is_some_and(is_busy) {
                 return Err(Refusal::new(Status::TRY_AGAIN, "the engine is being taken in"));
             }
-            self.begin_anew(join, present.copies.as_ref()).await?;
+            self.begin_anew(join).await?;
         }
         // Before the session settles: a stop that is noted later may never be agreed on.
         let has_to_stop = self.has_to_stop(join.rank, join.life);
@@ -94,30 +92,25 @@ impl<E: Env> System<E> {
     }
 
     /// Takes in an engine that has started.
-    async fn begin_anew(self: &Rc<Self>, join: &Join, copies: Option<&CopyAsked>) -> Result<(), Refusal> {
+    async fn begin_anew(self: &Rc<Self>, join: &Join) -> Result<(), Refusal> {
         if self.env.clock().now() < self.unsettled_until.get() {
             return Err(Refusal::new(Status::TRY_AGAIN, "the system's time has just changed"));
         }
         let rank = join.rank;
         let is_first = !self.register.engines()?.contains_key(&rank);
-        // The rank belongs to the storage that is copied, and not to the copy.
-        let stands_in = copies.is_some_and(|copies| copies.stands_in);
-        if !stands_in {
-            self.register.claim(rank, join.storage).await?;
-            self.register.note_fault_domain(rank, &join.fault_domain)?;
-            self.register.note_offer(rank, join.bytes)?;
-        }
+        self.register.claim(rank, join.storage).await?;
+        self.register.note_fault_domain(rank, &join.fault_domain)?;
+        self.register.note_offer(rank, join.bytes)?;
+        self.reach.engine_count.set(self.register.engines()?.len());
         self.check_wanted(rank)?;
-        if self.session.is_some() && !stands_in && self.register.engines()?.get(&rank) != Some(&join.storage)
-        {
+        if self.session.is_some() && self.register.engines()?.get(&rank) != Some(&join.storage) {
             return Err(Refusal::new(Status::TRY_AGAIN, "the storage was given up just now"));
         }
         let heard = self.env.clock().now();
-        let member =
-            Member { join: join.clone(), is_in: false, stands_in, begun: heard, heard, revoked_us: 0 };
+        let member = Member { join: join.clone(), is_in: false, heard, revoked_us: 0 };
         let earlier = self.engines.borrow_mut().insert(rank, member);
         let taken = match self.take_in(join).await {
-            Ok(()) => self.admit(rank, copies),
+            Ok(()) => self.admit(rank),
             refused => refused,
         };
         let mut engines = self.engines.borrow_mut();
@@ -128,37 +121,25 @@ impl<E: Env> System<E> {
                 member.heard = self.env.clock().now();
                 let was_gone = self.chronicle.borrow_mut().gone.remove(&rank).is_some();
                 // Or an earlier leader knew that it was gone, and the next one has to know that it is back.
-                let was_gone = was_gone || self.chronicle.borrow().is_last_heard_gone(rank, stands_in);
+                let was_gone = was_gone || self.chronicle.borrow().is_last_heard_gone(rank);
                 if is_first || was_gone || earlier.is_some_and(|earlier| earlier.join.life != join.life) {
-                    self.note(if stands_in { EventKind::StoodIn } else { EventKind::Joined }, rank);
+                    self.note(EventKind::Joined, rank);
                 }
             } else {
                 engines.remove(&rank);
                 drop(engines);
                 self.reach.lose(rank);
                 self.mark(rank, None)?;
-                if taken
-                    .as_ref()
-                    .is_err_and(|refusal| matches!(refusal.status, Status::CORRUPT | Status::MEDIA_FAILED))
-                {
-                    self.replace_damaged(rank)?;
-                }
             }
         }
         self.steer_soon();
         taken
     }
 
-    /// An engine that was taken in gets orders from now on, and its copy lacks what comes of them.
-    fn admit(&self, rank: u32, copies: Option<&CopyAsked>) -> Result<(), Refusal> {
-        // That may have taken long, and another storage have taken over.
-        self.check_copies(rank, copies)?;
-        self.begin_uncopied(rank, copies)?;
-        if !self.is_stood_in(rank) {
-            self.wish(rank, |wish| Wish { is_unawaited: false, ..wish })?;
-        }
+    /// An engine that was taken in gets orders from now on.
+    fn admit(&self, rank: u32) -> Result<(), Refusal> {
+        self.wish(rank, |wish| Wish { is_unawaited: false, ..wish })?;
         self.reach.admit(rank);
-        self.has_room_again(rank);
         Ok(())
     }
 
@@ -196,6 +177,7 @@ impl<E: Env> System<E> {
         let Join { rank, life, targets, .. } = join;
         self.reach.learn(*rank, *life, targets.clone());
         let reach = self.reach.taking_in(*rank);
+        self.adopt_all(&reach, *rank).await?;
         let is_there = |pool: &Rc<PoolState<E>>| {
             !pool.has_table() && pool.targets().ids.iter().any(|id| id.rank == *rank)
         };
@@ -224,9 +206,6 @@ impl<E: Env> System<E> {
                     self.take_up(pool, &there, false).await?;
                 }
                 given_up.insert(pool.uuid, missed);
-                if let Some(member) = self.engines.borrow_mut().get_mut(rank) {
-                    member.begun = self.env.clock().now();
-                }
             }
             for pool in &pools {
                 if shared_bytes(pool).is_some_and(|bytes| sizes.insert(pool.uuid, bytes) != Some(bytes)) {

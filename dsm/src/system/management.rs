@@ -67,7 +67,7 @@ impl<E: Env> System<E> {
             management::POOL_PROPERTIES => {
                 let request: PoolPropertiesRequest = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&self.pool_properties(&request, ask.request())?)
+                answer(&self.pool_properties(&request, ask.request()).await?)
             }
             management::POOL_DESTROY => {
                 let request: PoolDestroy = ask.body()?;
@@ -240,7 +240,13 @@ impl<E: Env> System<E> {
             session.check_room(Room::ToAdd)?;
         }
         let targets = self.targets_on(&request.ranks)?;
-        if let Some(redundant) = redundant {
+        if let Some((_, named)) = redundant {
+            self.check_named(named, &targets)?;
+        }
+        let usual = Some(self.usual_rd_fac(&targets)).filter(|rd_fac| *rd_fac > 0);
+        if let Some(redundant) =
+            redundant.or(usual.map(|rd_fac| (PoolSize::Bytes(request.bytes), Redundancy::new(rd_fac))))
+        {
             return self.create_redundant((request, asking), redundant, &targets).await;
         }
         let create = self.share_of_new(&request, &targets)?;
@@ -331,7 +337,7 @@ impl<E: Env> System<E> {
     /// Bytes that pools may take of all engines; 0 for no limit.
     fn bytes(&self) -> u64 {
         let engines = self.engines.borrow();
-        let each = || engines.values().map(|member| member.join.bytes);
+        let each = || engines.values().map(|member| member.join.bytes / (1 + u64::from(member.join.copies)));
         if each().any(|bytes| bytes == 0) { 0 } else { each().sum() }
     }
 
@@ -406,7 +412,8 @@ impl<E: Env> System<E> {
         self.busy.borrow_mut().insert(pool.uuid, Reserved { label, bytes });
         // From then on it is gone for the next start; only then nobody is told of it any more.
         let map = pool.tables.borrow().map.clone();
-        let result = self.register.revoke(&map).await;
+        let result = self.note_holders(uuid, &pool.tables.borrow().rows);
+        let result = if result.is_ok() { self.register.revoke(&map).await } else { result };
         self.pools.borrow_mut().remove(&pool.uuid);
         pool.committed.notify_all();
         match &result {
@@ -465,7 +472,8 @@ impl<E: Env> System<E> {
         // A pool that has a table may name more vpools than the engine has xstreams.
         let xstreams =
             self.engines.borrow().get(&rank).map_or(usize::MAX, |member| member.join.targets.len());
-        let there = self.reach.to(targets.iter().take(xstreams).copied().collect());
+        let there =
+            self.reach.to(targets.iter().copied().filter(|id| (id.index as usize) < xstreams).collect());
         let close =
             async |id: &TargetId| self.reach.to(vec![*id]).tell_those_there(Order::PoolClose { pool }).await;
         for closed in join_all(there.ids.iter().map(close)).await {
@@ -487,7 +495,11 @@ impl<E: Env> System<E> {
         let pools: Vec<_> = self.pools.borrow().values().cloned().collect();
         let bytes_in_pools = pools.iter().map(|pool| pool.tables.borrow().record.bytes).sum();
 
-        let bytes_free = self.bytes_free(&self.undrained_targets()).unwrap_or_default();
+        let on = self.undrained_targets();
+        let bytes_free = match self.usual_rd_fac(&on) {
+            0 => self.bytes_free(&on).unwrap_or_default(),
+            rd_fac => self.largest_pool(rd_fac, &on),
+        };
         let all = self.new_targets().into_iter().map(|target| {
             let TargetId { rank, index } = target.id;
             (target.id, TargetSpace { rank, index, ..TargetSpace::default() })
@@ -525,6 +537,7 @@ pub(super) fn entry<E: Env>(pool: &PoolState<E>) -> PoolEntry {
         uuid: pool.uuid,
         label: tables.record.label.clone(),
         bytes: tables.record.bytes,
-        targets: tables.map.targets().len() as u32,
+        targets: tables.map.targets().len() as u32
+            / tables.redundancy.map_or(1, |table| table.vpools_per_target.into()),
     }
 }

@@ -55,12 +55,14 @@ pub struct Chronicle {
 
 impl Chronicle {
     /// Whether the last that was heard of an engine is that it has gone.
-    pub fn is_last_heard_gone(&self, rank: u32, stands_in: bool) -> bool {
+    pub fn is_last_heard_gone(&self, rank: u32) -> bool {
         let of_it = |event: &&Event| event.rank == rank && event.kind != EventKind::Leads;
         let last = self.events.iter().rev().find(of_it);
         last.is_some_and(|event| {
-            matches!(event.kind, EventKind::Apart | EventKind::Silent | EventKind::Stopped)
-                || (event.kind == EventKind::StoodIn && !stands_in)
+            matches!(
+                event.kind,
+                EventKind::Apart | EventKind::Silent | EventKind::Stopped | EventKind::StoodIn
+            )
         })
     }
 }
@@ -161,7 +163,7 @@ impl<E: Env> System<E> {
                 None => MemberState::Starting,
             },
         };
-        let taken = self.bytes_taken();
+        let (taken, copies) = (self.bytes_taken(), self.copies_by_home());
         let mut storages = (*self.register.engines()?).clone();
         storages.extend(engines.iter().map(|(rank, member)| (*rank, member.join.storage)));
         let after = request.after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -173,7 +175,7 @@ impl<E: Env> System<E> {
                 storage,
                 state,
                 replica: self.replica_of(rank),
-                copies: self.copies_of(rank),
+                copies: copies.get(&rank).cloned().unwrap_or_default(),
                 drain: self.drain_of(rank),
                 cells: self.cells_of(rank),
                 is_rebuild_stopped: self.wishes.of(rank).is_stopped,
@@ -226,12 +228,6 @@ impl<E: Env> System<E> {
 
     fn set_excluded(&self, request: &MembersExclude) -> Result<(), Refusal> {
         self.check_known(&request.ranks)?;
-        if let Some(rank) =
-            request.ranks.iter().find(|rank| request.is_out && self.wishes.of(**rank).is_drained)
-        {
-            let text = format!("engine {rank} is drained, and others serve under its rank; stop it instead");
-            return Err(Refusal::new(Status::INVALID, text));
-        }
         for rank in &request.ranks {
             let changed = {
                 let excluded = &mut self.reach.excluded.borrow_mut();
@@ -268,56 +264,27 @@ impl<E: Env> System<E> {
             return Ok(count as u32);
         }
         self.check_known(&[rank])?;
-        let holder = self.whole_copy_of(rank);
-        let is_there = |holder| self.engines.borrow().contains_key(&holder);
-        let is_served = self.is_stood_in(rank) && holder.is_some_and(is_there);
-        if !is_served && (is_there(rank) || !self.reach.is_out(rank)) {
+        if self.engines.borrow().contains_key(&rank) || !self.reach.is_out(rank) {
             let text = format!(
                 "engine {rank} is there, or was until a moment ago; stop it first if its storage is to be given up"
             );
             return Err(Refusal::new(Status::IN_USE, text));
         }
-        if let Some(holder) = holder.filter(|_| !is_served) {
-            let text = format!(
-                "engine {holder} has a copy of what engine {rank} has stored, and serves it as soon as it can; start it if it is gone, or give it up first"
-            );
-            return Err(Refusal::new(Status::IN_USE, text));
-        }
-        let mut lost = self.served_at(rank);
-        if let Some(served) = lost.iter().find(|served| is_there(**served) || !self.reach.is_out(**served)) {
-            let text = format!(
-                "what engine {served} has stored is served beside engine {rank}; stop that one first"
-            );
-            return Err(Refusal::new(Status::IN_USE, text));
-        }
         let without_cells = self.pools_needing(rank)?;
-        // With it goes what it alone has of others.
-        lost.retain(|served| !self.copies.of(*served).has_another());
-        self.lose_copies_at(rank)?;
-        match is_served {
-            // An empty engine gets everything from the copy.
-            true => self.forget_storage(rank)?,
-            false => lost.push(rank),
-        }
         let mut poorer = Vec::new();
         let pools: Vec<_> = self.pools.borrow().values().cloned().collect();
         for pool in pools {
-            if pool.has_table() {
-                poorer.extend(self.give_up_replicas(&pool, rank)?.then_some(pool));
-                continue;
-            }
-            let lies_on = |rank: &&u32| {
-                pool.tables.borrow().map.targets().iter().any(|target| target.id.rank == **rank)
+            let has_lost = match pool.has_table() {
+                true => self.give_up_replicas(&pool, rank)?,
+                false => pool.tables.borrow().map.targets_of(rank).next().is_some(),
             };
-            let here: Vec<u32> = lost.iter().filter(lies_on).copied().collect();
-            for rank in &here {
-                pool.apply(&Command::Lose { rank: *rank }, &self.config.limits)?;
+            if has_lost && !pool.has_table() {
+                pool.apply(&Command::Lose { rank }, &self.config.limits)?;
             }
-            if !here.is_empty() || without_cells.contains(&pool.uuid) {
+            if has_lost || without_cells.contains(&pool.uuid) {
                 poorer.push(pool);
             }
         }
-        lost.iter().try_for_each(|rank| self.lose_storages(*rank))?;
         self.register.give_up(rank)?;
         // Whoever takes its place is wanted.
         self.wish(rank, |wish| Wish { is_drained: false, ..wish })?;
@@ -325,7 +292,11 @@ impl<E: Env> System<E> {
             self.register.exclude(rank, false)?;
         }
         self.note(
-            if lost.is_empty() && poorer.is_empty() { EventKind::Replaced } else { EventKind::GivenUp },
+            if poorer.is_empty() && !self.table_pools().is_empty() {
+                EventKind::Replaced
+            } else {
+                EventKind::GivenUp
+            },
             rank,
         );
         self.log_system_request(number, poorer.len() as u64)?;
@@ -365,10 +336,8 @@ impl<E: Env> System<E> {
 
     /// An engine has stopped, and serves nobody.
     pub fn engine_left(self: &Rc<Self>, rank: u32, life: Uuid) {
-        let is_it = |member: &&Member| member.join.life == life;
-        let stands_in = self.engines.borrow().get(&rank).filter(is_it).map(|member| member.stands_in);
-        if let Some(stands_in) = stands_in {
-            tracing::info!(rank, stands_in, "an engine has stopped");
+        if self.engines.borrow().get(&rank).is_some_and(|member| member.join.life == life) {
+            tracing::info!(rank, "an engine has stopped");
             self.go_on_without(rank, true);
         }
     }
@@ -398,7 +367,6 @@ impl<E: Env> System<E> {
                 silent.extend(expected.drain(..).filter(|rank| !engines.contains_key(rank)));
             }
             drop(engines);
-            self.fill_gaps();
             for rank in silent {
                 tracing::warn!(rank, "an engine is silent: the system goes on without it until it is back");
                 self.go_on_without(rank, false);
@@ -408,19 +376,17 @@ impl<E: Env> System<E> {
 
     /// Goes on without an engine that serves nobody.
     fn go_on_without(self: &Rc<Self>, rank: u32, has_stopped: bool) {
-        let stood_in = self.engines.borrow_mut().remove(&rank).is_some_and(|member| member.stands_in);
+        self.engines.borrow_mut().remove(&rank);
         self.reach.lose(rank);
         self.chronicle.borrow_mut().gone.insert(rank, has_stopped);
         let (is_excluded, is_apart) = (self.is_excluded(rank), self.chronicle.borrow().apart.contains(&rank));
         match (has_stopped, is_apart) {
-            _ if is_excluded || self.wishes.is_leaving(rank, self.copies.of(rank).serves) => {}
-            // The engine itself is back.
-            (true, _) if stood_in && self.waiting(rank).is_some() => {}
+            _ if is_excluded => {}
             (true, _) => self.note(EventKind::Stopped, rank),
             (false, true) => self.note(EventKind::Apart, rank),
             (false, false) => self.note(EventKind::Silent, rank),
         }
-        if let Err(refusal) = self.change_storage(rank).and_then(|()| self.mark(rank, None)) {
+        if let Err(refusal) = self.mark(rank, None) {
             tracing::warn!(rank, error = refusal.message, "the pools do not know yet that an engine is gone");
         }
     }

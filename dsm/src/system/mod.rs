@@ -37,10 +37,7 @@ mod alone;
 mod apart;
 mod caches;
 mod cells;
-mod copies;
 mod desk;
-mod heirs;
-mod holders;
 mod joining;
 mod management;
 mod members;
@@ -50,9 +47,7 @@ mod resize;
 mod several;
 mod shares;
 mod stopping;
-mod storages;
 mod table;
-mod turns;
 mod users;
 mod vpools;
 mod wishes;
@@ -80,7 +75,6 @@ struct System<E: Env> {
     chronicle: RefCell<Chronicle>,
     /// What engines have said last.
     said: RefCell<apart::Said>,
-    copies: copies::Copies,
     wishes: wishes::Wishes,
     cells: cells::Cells,
     steering: table::Steering,
@@ -107,10 +101,6 @@ struct Member {
     join: Join,
     /// Its pools are open.
     is_in: bool,
-    /// It is no engine, but serves with a copy of its storage.
-    stands_in: bool,
-    /// When it has begun to be taken in.
-    begun: Time,
     /// When it has said last that it is there.
     heard: Time,
     /// The newest revocation that it knows.

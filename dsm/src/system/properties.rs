@@ -10,24 +10,8 @@ use crate::{
     rpc::properties::{SystemProperties, SystemProperty},
 };
 
-/// How long the leader waits for an absent engine, before other engines take its part.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RepairDelays {
-    /// For its own storage and its cells.
-    pub own: Duration,
-    /// For its replicas of other storages. One that only restarts lacks little.
-    pub held: Duration,
-    /// The same, once it is back and its own storage is being resynced.
-    pub held_while_resyncing: Duration,
-}
-
-impl RepairDelays {
-    const DEFAULT: Self = Self {
-        own: Duration::from_secs(600),
-        held: Duration::from_secs(15),
-        held_while_resyncing: Duration::from_secs(60),
-    };
-}
+/// How long the leader waits for an absent engine, before other engines get its replicas and cells. That is longer than a reboot.
+const REPAIR_DELAY: Duration = Duration::from_secs(600);
 
 impl<E: Env> System<E> {
     /// Makes a change, if there is one, and returns all properties. The caller settles it.
@@ -54,12 +38,7 @@ impl<E: Env> System<E> {
         Ok(SystemProperties { repair_delay_seconds: self.register.repair_delay()? })
     }
 
-    pub(super) fn repair_delays(&self) -> Result<RepairDelays, Refusal> {
-        let set = |delay: Duration| RepairDelays {
-            own: delay,
-            held: delay,
-            held_while_resyncing: delay.max(RepairDelays::DEFAULT.held_while_resyncing),
-        };
-        Ok(self.register.repair_delay()?.map(Duration::from_secs).map_or(RepairDelays::DEFAULT, set))
+    pub(super) fn repair_delay(&self) -> Result<Duration, Refusal> {
+        Ok(self.register.repair_delay()?.map_or(REPAIR_DELAY, Duration::from_secs))
     }
 }

@@ -14,7 +14,7 @@ use daos_xstream::{BLOCK_BYTES, Env, Media, OpenOptions, rpc::Status};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
-use super::{storages::Storages, wishes::Wish};
+use super::{table::Storages, wishes::Wish};
 use crate::{
     pool_map::{PoolMap, TargetId},
     rdb::{
@@ -39,7 +39,7 @@ const GIVEN_UP: &[u8] = b"g ";
 const REPLICA: &[u8] = b"r ";
 /// The same of engines that an administrator has excluded.
 const EXCLUDED: &[u8] = b"x ";
-/// The same of what there is to know of the storages of an engine.
+/// The same of the [`Storages`] of release 0.1.0.
 const STORAGES: &[u8] = b"s ";
 /// The same of what an administrator wants of an engine.
 const WISH: &[u8] = b"w ";
@@ -159,6 +159,16 @@ impl<E: Env> Register<E> {
     /// Notes on which targets something of a pool may be that is complete.
     pub async fn note_targets(&self, map: &PoolMap) -> Result<(), Refusal> {
         self.put(map, true).await
+    }
+
+    /// Notes further xstreams on which something of a pool may be. The session settles it.
+    pub fn note_also_on(&self, pool: Uuid, xstreams: Vec<TargetId>) -> Result<(), Refusal> {
+        let Self::Records(session, _) = self else { return Ok(()) };
+        let entry =
+            Entry { is_complete: !self.is_left_over(pool), targets: self.with_earlier(pool, xstreams)? };
+        let mut batch = Batch::default();
+        batch.put(Table::Main, key(pool), encode(&entry));
+        session.submit(Uuid::nil(), batch)
     }
 
     /// Notes that a pool is complete.
@@ -360,14 +370,17 @@ impl<E: Env> Register<E> {
         session.submit(Uuid::nil(), batch)
     }
 
-    /// What there is to know of the storages of engines.
+    /// Where release 0.1.0 has kept the storages of engines.
     pub fn storages(&self) -> Result<BTreeMap<u32, Storages>, Refusal> {
         self.by_rank(STORAGES)
     }
 
-    /// Notes what there is to know of the storages of an engine. The session settles it.
-    pub fn note_storages(&self, rank: u32, storages: &Storages) -> Result<(), Refusal> {
-        self.note_of_rank(STORAGES, rank, storages)
+    /// Removes these records, once the pools have tables. The session settles it.
+    pub fn forget_storages(&self, ranks: impl ExactSizeIterator<Item = u32>) -> Result<(), Refusal> {
+        let (Self::Records(session, _), 1..) = (self, ranks.len()) else { return Ok(()) };
+        let mut batch = Batch::default();
+        ranks.for_each(|rank| batch.remove(Table::Main, [STORAGES, &rank.to_be_bytes()].concat()));
+        session.submit(Uuid::nil(), batch)
     }
 
     /// What administrators want of engines.

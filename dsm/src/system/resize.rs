@@ -32,15 +32,6 @@ struct Headroom {
     engine: u32,
 }
 
-/// What lies on one engine.
-#[derive(Clone, Copy, Default)]
-struct Load {
-    /// Bytes of all pools.
-    bytes: u64,
-    /// Shares of the pool that is to grow.
-    shares: u64,
-}
-
 /// Bytes of each target's share of a one-space pool. `None`: the pool has fixed tiers.
 pub(super) fn shared_bytes<E: Env>(pool: &PoolState<E>) -> Option<u64> {
     let tables = pool.tables.borrow();
@@ -58,7 +49,10 @@ impl<E: Env> System<E> {
         pool.apply(&Command::Resize { bytes }, &self.config.limits)?;
         let resized = entry(&pool);
         tracing::info!(pool = %pool.uuid, size = show_size(bytes), "a pool is resized");
-        let order = Order::PoolResize { pool: pool.uuid, bytes: bytes / u64::from(resized.targets) };
+        let order = Order::PoolResize {
+            pool: pool.uuid,
+            bytes: bytes / pool.tables.borrow().map.targets().len() as u64,
+        };
         self.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
         let told = async {
             pool.rdb.settled().await?;
@@ -93,8 +87,7 @@ impl<E: Env> System<E> {
 
     /// The bytes that `size` means for a pool, if it can have them.
     fn new_size(&self, pool: &PoolState<E>, size: PoolSize) -> Result<u64, Refusal> {
-        let PoolEntry { bytes: present, targets, .. } = entry(pool);
-        let targets = u64::from(targets);
+        let (present, targets) = (entry(pool).bytes, pool.tables.borrow().map.targets().len() as u64);
         let largest = |room: Headroom| {
             (present / targets).saturating_add(room.bytes_per_target).saturating_mul(targets).max(present)
         };
@@ -139,7 +132,6 @@ impl<E: Env> System<E> {
 
     /// How far a pool can grow. `None`: no engine has a limit.
     ///
-    /// An engine's own shares must fit into what it offers to pools. With the replicas that it holds, they must fit into its capacity.
     /// `with_reserve`: a pool that has a table keeps room for its repair.
     fn headroom(&self, pool: &PoolState<E>, with_reserve: bool) -> Result<Option<Headroom>, Refusal> {
         if pool.has_table() {
@@ -148,30 +140,12 @@ impl<E: Env> System<E> {
         }
         let mut shares = BTreeMap::<u32, u64>::new();
         pool.targets().ids.iter().for_each(|id| *shares.entry(id.rank).or_default() += 1);
-        // Engine, load, and how many times its offer it has for that load.
-        let (mut limits, mut loads) = (Vec::new(), BTreeMap::<u32, Load>::new());
-        for (rank, bytes) in self.bytes_taken() {
-            let own = Load { bytes, shares: shares.get(&rank).copied().unwrap_or_default() };
-            if !self.wishes.of(rank).is_drained {
-                limits.push((rank, own, 1));
-            }
-            let storages = self.copies.of(rank);
-            for place in storages.others.iter().map(|other| other.place).chain([storages.serves]) {
-                let load = loads.entry(place.engine(rank)).or_default();
-                *load =
-                    Load { bytes: load.bytes.saturating_add(own.bytes), shares: load.shares + own.shares };
-            }
-        }
-        let staying = loads.into_iter().filter(|(engine, _)| !self.wishes.of(*engine).is_drained);
-        limits.extend(
-            staying.map(|(engine, load)| (engine, load, 1 + u64::from(self.copies.of(engine).wanted))),
-        );
-        let mut rooms = Vec::new();
-        for (engine, load, times) in limits.into_iter().filter(|(_, load, _)| load.shares > 0) {
+        let (taken, mut rooms) = (self.bytes_taken(), Vec::new());
+        for (engine, count) in shares {
             let offered = self.bytes_offered(engine)?;
             if offered > 0 {
-                let free = offered.saturating_mul(times).saturating_sub(load.bytes);
-                rooms.push(Headroom { bytes_per_target: free / load.shares, engine });
+                let free = offered.saturating_sub(taken.get(&engine).copied().unwrap_or_default());
+                rooms.push(Headroom { bytes_per_target: free / count, engine });
             }
         }
         Ok(rooms.into_iter().min())
@@ -179,14 +153,16 @@ impl<E: Env> System<E> {
 
     /// Bytes that an engine offers to pools, or offered when it was last there; 0 for no limit.
     pub(super) fn bytes_offered(&self, rank: u32) -> Result<u64, Refusal> {
-        // The register has no entry for an engine that has been away since an older release. Its stand-in is the best guess then.
-        let present = || self.engines.borrow().get(&rank).map(|member| member.join.bytes);
-        self.register.offer(rank)?.or_else(present).ok_or_else(|| {
-            let text = format!(
-                "engine {rank} is not there, and its capacity is unknown; start it, then resize the pool"
-            );
-            let is_coming = self.is_stood_in(rank) || !self.reach.is_out(rank);
-            Refusal::new(if is_coming { Status::TRY_AGAIN } else { Status::NOT_FOUND }, text)
-        })
+        // The register has no entry for an engine that has been away since an older release.
+        self.register
+            .offer(rank)?
+            .or_else(|| self.engines.borrow().get(&rank).map(|member| member.join.bytes))
+            .ok_or_else(|| {
+                let text = format!(
+                    "engine {rank} is not there, and its capacity is unknown; start it, then resize the pool"
+                );
+                let is_coming = !self.reach.is_out(rank);
+                Refusal::new(if is_coming { Status::TRY_AGAIN } else { Status::NOT_FOUND }, text)
+            })
     }
 }

@@ -27,10 +27,7 @@ use daos_xstream::{
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::{
-    Register, System, alone::describe, cells::Cells, copies::Copies, desk::Desk, stopping, turns::DRAINED,
-    wishes::Wishes,
-};
+use super::{Register, System, alone::describe, cells::Cells, desk::Desk, stopping, wishes::Wishes};
 use crate::{
     access::Revocations,
     client::new_uuid,
@@ -52,8 +49,6 @@ use crate::{
 
 /// How often an engine says that it is there.
 pub const JOIN_INTERVAL: Duration = Duration::from_millis(250);
-/// How long an engine that stops waits until its pools are closed here and at its copy.
-const CLOSE_MAX: Duration = Duration::from_secs(5);
 /// How soon it tries again if nobody has heard it.
 const JOIN_AGAIN: Duration = Duration::from_millis(20);
 /// The longest way to the leader and back by which an engine sets its clock.
@@ -104,12 +99,6 @@ pub struct Links<E: Env> {
     revocations: Revocations,
     /// The engine is stopping: it does not join any more.
     pub is_leaving: Cell<bool>,
-    /// Since which session of copying it is this engine's turn to serve with its storage.
-    pub turn: Cell<Option<u64>>,
-    /// It had its turn, so pools may be open here.
-    pub had_turn: Cell<bool>,
-    /// Since when it waits for its copy to take over.
-    pub yields_since: Cell<Option<Time>>,
 }
 
 impl<E: Env> Links<E> {
@@ -123,18 +112,7 @@ impl<E: Env> Links<E> {
         let is_leaving = Cell::new(false);
         let (endpoint, revocations) = (endpoint.clone(), system.revocations.clone());
         let rank = config.rank;
-        let (turn, had_turn, yields_since) = Default::default();
-        let links = Rc::new(Self {
-            env,
-            endpoint,
-            engines,
-            rank,
-            revocations,
-            is_leaving,
-            turn,
-            had_turn,
-            yields_since,
-        });
+        let links = Rc::new(Self { env, endpoint, engines, rank, revocations, is_leaving });
         links.env.locals().insert(links.clone());
         links.endpoint.register(Rc::new(Incoming(links.clone())));
         links
@@ -172,11 +150,6 @@ impl<E: Env> Links<E> {
     /// The world of this xstream.
     pub fn env(&self) -> &E {
         &self.env
-    }
-
-    /// Rank of this engine.
-    pub fn rank(&self) -> u32 {
-        self.rank
     }
 
     /// The services, if they are on this xstream.
@@ -219,15 +192,8 @@ impl<E: Env> Links<E> {
         }
         let (decided, outcome) = (Rc::new(Notify::new()), Rc::new(RefCell::new(Ok(()))));
         let (links, told, result) = (self.clone(), decided.clone(), outcome.clone());
-        let stands_in = system.stands_in;
-        if let Some(copying) = self.copying() {
-            let links = self.clone();
-            self.env.scheduler().spawn(Class::Service, "duties", async move {
-                links.do_duties(&*copying, stands_in.is_some()).await;
-            });
-        }
         self.env.scheduler().spawn(Class::Service, "join", async move {
-            let Err(refusal) = links.stay(join, stands_in, &told).await;
+            let Err(refusal) = links.stay(join, &told).await;
             *result.borrow_mut() = Err(refusal);
             told.notify_one();
         });
@@ -275,18 +241,6 @@ impl<E: Env> Links<E> {
         }
         let own = Reach::new(&self.env, self.rank, None).own();
         let told = own.tell(Order::Clock { ahead: 0, until: 0 }).await;
-        if let Some(copying) = self.copying() {
-            // While the copy still gets what they write. If its holder is gone, that is not waited for.
-            let clock = self.env.clock();
-            let close = async {
-                for pool in target.pools() {
-                    let _ = own.tell(Order::PoolClose { pool }).await;
-                }
-                copying.settle().await;
-            };
-            let _ = race(close, clock.sleep_until(clock.now() + CLOSE_MAX)).await;
-            copying.rest().await;
-        }
         // Who leads himself is missed by the next leader.
         if told.is_ok() && self.system().is_none() {
             let left = self.engines.ask_leader::<_, ()>(procedure::LEAVE, &(self.rank, target.life())).await;
@@ -300,12 +254,7 @@ impl<E: Env> Links<E> {
     }
 
     /// Says for ever that this engine is there. Ends if it is not the one that it takes itself for.
-    async fn stay(
-        &self,
-        mut join: Join,
-        stands_in: Option<u64>,
-        is_in: &Notify,
-    ) -> Result<Infallible, Refusal> {
+    async fn stay(&self, mut join: Join, is_in: &Notify) -> Result<Infallible, Refusal> {
         let (own, clock) = (Reach::new(&self.env, self.rank, None).own(), self.env.clock());
         let target = Target::of(&self.env).await;
         let (mut serves, mut next_complaint) = (false, clock.now() + COMPLAINT_INTERVAL);
@@ -313,36 +262,14 @@ impl<E: Env> Links<E> {
         let mut lease: Option<Time> = None;
         loop {
             let mut asked = clock.now();
-            if self.turn.get().is_none() {
-                match self.take_turn(&join, stands_in).await {
-                    Ok(Some(session)) => self.turn.set(Some(session)),
-                    // Another storage of this rank serves.
-                    Ok(None) => {
-                        clock.sleep_until(clock.now() + JOIN_INTERVAL).await;
-                        continue;
-                    }
-                    Err(refusal) if refusal.status == Status::EXISTS => {
-                        tracing::error!(error = refusal.message, "the system does not take this engine");
-                        return Err(refusal);
-                    }
-                    Err(_) => {}
-                }
-            }
-            let joined = match (self.turn.get(), own.unreached().await) {
-                (Some(_), Ok(unreached)) => {
+            let joined = match own.unreached().await {
+                Ok(unreached) => {
                     asked = clock.now();
-                    let present = Present {
-                        join: join.clone(),
-                        epoch_us: target.time_us(),
-                        revoked_us: self.revocations.newest_us(),
-                        unreached,
-                        copies: self.copies(stands_in.is_some()),
-                    };
-                    self.join(&present).await
+                    let (epoch_us, revoked_us) = (target.time_us(), self.revocations.newest_us());
+                    self.join(&Present { join: join.clone(), epoch_us, revoked_us, unreached }).await
                 }
-                (None, Ok(_)) => Err(Refusal::new(Status::TRY_AGAIN, "nobody leads the services")),
                 // It says nothing, and is missed.
-                (_, Err(refusal)) => Err(refusal),
+                Err(refusal) => Err(refusal),
             };
             let now = clock.now();
             if self.is_leaving.get() {
@@ -354,7 +281,6 @@ impl<E: Env> Links<E> {
                 join.life = new_uuid(&self.env);
                 own.tell(Order::Live { life: join.life }).await?;
                 lease = None;
-                self.turn.set(None);
                 continue;
             }
             let pause = match joined {
@@ -396,14 +322,7 @@ impl<E: Env> Links<E> {
                     tracing::error!(error = refusal.message, "the system does not take this engine");
                     return Err(refusal);
                 }
-                Err(refusal) if refusal.status == DRAINED && stands_in.is_none() && lease.is_some() => {
-                    return self.hand_over().await;
-                }
                 Err(refusal) => {
-                    // It may be another one's.
-                    if lease.is_none() {
-                        self.turn.set(None);
-                    }
                     let is_unwanted = matches!(refusal.status, Status::NOT_PERMITTED | Status::MEDIA_FAILED);
                     if now >= next_complaint {
                         let error = refusal.message;
@@ -450,7 +369,6 @@ impl<E: Env> System<E> {
         let register = Register::Records(session.clone(), RefCell::default());
         let system = Rc::new(Self {
             service: PoolService::new(env, config.clone(), reach.clone(), Some(session.clone())),
-            copies: Copies::new(register.storages()?),
             wishes: Wishes::new(register.wishes()?),
             register,
             engines: RefCell::default(),
@@ -464,7 +382,7 @@ impl<E: Env> System<E> {
         });
         system.register.check_replicas(system.replica_count())?;
         system.load_chronicle()?;
-        system.take_up_copies();
+        reach.engine_count.set(system.register.engines()?.len());
         system.ahead.set(system.time_of_the_last_leader(engines, session).await?);
         let now = env.clock().now();
         for uuid in system.register.pools().await?.0 {
@@ -472,6 +390,7 @@ impl<E: Env> System<E> {
             let pool = PoolState::load(uuid, rdb, reach.clone(), now).await?;
             system.pools.borrow_mut().insert(uuid, pool);
         }
+        system.upgrade_pools()?;
         Ok(system)
     }
 
@@ -543,8 +462,6 @@ impl<E: Env> Service<E> for Incoming<E> {
             (procedure::LEAVE, "leave"),
             (procedure::TIME, "time"),
             (procedure::SUCCEED, "succeed"),
-            (procedure::TURN, "turn"),
-            (procedure::COPY, "copy"),
             (procedure::HOLDERS, "holders"),
             (procedure::HOSTED_PEER, "hosted_peer"),
         ]
@@ -602,9 +519,7 @@ impl<E: Env> Links<E> {
                 let system = leader()?;
                 Ok(bytes(system.register.enrol(decode(body)?, system.replica_count()).await?))
             }
-            procedure::COPY => Ok(bytes(leader()?.duties(&decode(body)?).await?)),
             procedure::HOLDERS => Ok(bytes(leader()?.cell_holders(&decode(body)?).await?)),
-            procedure::TURN => Ok(bytes(leader()?.turn(&decode(body)?).await?)),
             procedure::SUCCEED => {
                 let system = leader()?;
                 Ok(bytes(system.register.succeed(&decode(body)?, system.replica_count()).await?))

@@ -128,11 +128,6 @@ impl<E: Env> System<E> {
 
     /// The targets of these engines; of all that are there if none is named.
     pub(super) fn targets_on(&self, ranks: &[u32]) -> Result<Vec<NewTarget>, Refusal> {
-        if let Some(rank) = self.expected() {
-            let text =
-                format!("engine {rank} will be served from its copy in a moment, and be part of the pool");
-            return Err(Refusal::new(Status::TRY_AGAIN, text));
-        }
         let mut targets = self.undrained_targets();
         if let Some(missing) =
             ranks.iter().find(|rank| !targets.iter().any(|target| target.id.rank == **rank))
@@ -189,13 +184,17 @@ impl<E: Env> System<E> {
         taken
     }
 
-    /// The room of an engine. It has kept as much for each copy as it offers to pools.
+    /// The room of an engine.
     pub(super) fn room_of(&self, rank: u32, taken: &BTreeMap<u32, u64>) -> Room {
-        let (storages, engines) = (self.copies.of(rank), self.engines.borrow());
-        let offered =
-            engines.get(&rank).filter(|_| !storages.stands_in()).map_or(0, |member| member.join.bytes);
-        let bytes = offered.saturating_mul(1 + u64::from(storages.wanted));
-        Room { bytes, storage_bytes: taken.get(&rank).copied().unwrap_or_default(), copies: storages.wanted }
+        let (bytes, copies) =
+            self.engines.borrow().get(&rank).map_or((0, 0), |member| (member.join.bytes, member.join.copies));
+        Room { bytes, storage_bytes: taken.get(&rank).copied().unwrap_or_default(), copies }
+    }
+
+    /// The `rd_fac` of a new pool on these targets, if none is named.
+    pub(super) fn usual_rd_fac(&self, on: &[NewTarget]) -> u8 {
+        let engines = self.engines.borrow();
+        on.iter().filter_map(|target| Some(engines.get(&target.id.rank)?.join.copies)).max().unwrap_or(0)
     }
 
     /// Has more engines take part in a pool.
@@ -231,7 +230,6 @@ impl<E: Env> System<E> {
         if pool.has_table() {
             return self.grow_table(pool, &new, further_share(pool, each).await?).await;
         }
-        self.check_copies_of(&new, pool.rd_fac())?;
         let more = each * new.len() as u64;
         self.check_space(more, &new)?;
         let reserved = bytes_by_engine(&PoolMap::new(pool.uuid, &new)?, more);
@@ -264,16 +262,5 @@ impl<E: Env> System<E> {
             self.tell_soon(vec![pool.clone()]);
         }
         Ok(())
-    }
-
-    /// Refuses engines whose storage is copied less often than that of the others.
-    fn check_copies_of(&self, new: &[NewTarget], wanted: u8) -> Result<(), Refusal> {
-        let rank = new.iter().map(|target| target.id.rank).find(|rank| self.reach.copies(*rank) < wanted);
-        let Some(rank) = rank else { return Ok(()) };
-        let text = format!(
-            "the pool survives {wanted} failures, and with engine {rank} it would survive {}: put `copies: {wanted}` into its server file",
-            self.reach.copies(rank)
-        );
-        Err(Refusal::new(Status::INVALID, text))
     }
 }

@@ -109,12 +109,9 @@ impl<E: Env> System<E> {
     async fn await_reports(&self) {
         let clock = self.env.clock();
         let begun = clock.now();
-        let is_known = |rank: &u32| {
-            let is_primary_known = match self.engines.borrow().get(rank) {
-                Some(member) => member.is_in && member.heard >= begun,
-                None => self.reach.is_settled(),
-            };
-            is_primary_known && self.waiting_process(*rank).is_none_or(|(heard, ..)| heard >= begun)
+        let is_known = |rank: &u32| match self.engines.borrow().get(rank) {
+            Some(member) => member.is_in && member.heard >= begun,
+            None => self.reach.is_settled(),
         };
         while !self.register.engines().unwrap_or_default().keys().all(is_known)
             && clock.now().since(begun) < 2 * LEASE_WAITED
@@ -123,12 +120,9 @@ impl<E: Env> System<E> {
         }
     }
 
-    /// The incarnation of an engine that runs: of the engine itself, and not of its stand-in.
+    /// The incarnation of an engine that runs.
     fn incarnation(&self, rank: u32) -> Option<Uuid> {
-        match self.engines.borrow().get(&rank).filter(|member| !member.stands_in) {
-            Some(member) => Some(member.join.life),
-            None => self.waiting_process(rank).map(|(_, life, _)| life),
-        }
+        self.engines.borrow().get(&rank).map(|member| member.join.life)
     }
 
     /// Refuses if data would become unavailable without these engines.
@@ -136,17 +130,12 @@ impl<E: Env> System<E> {
         if ranks.is_empty() {
             return Ok(());
         }
-        if let Some(rank) = self.expected() {
-            // Its cells are not counted meanwhile.
-            return Err(Refusal::new(
-                Status::TRY_AGAIN,
-                format!("the data of engine {rank} is failing over"),
-            ));
-        }
         let mut going = ranks.clone();
         if !self.env.planted(Bug::ForgottenStop) {
-            let is_stopping =
-                |rank: &u32| self.incarnation(*rank).is_some_and(|life| self.has_to_stop(*rank, life));
+            let is_stopping = |rank: &u32| {
+                self.stopping_for(*rank).is_some()
+                    || self.incarnation(*rank).is_some_and(|life| self.has_to_stop(*rank, life))
+            };
             going.extend(self.register.engines()?.keys().copied().filter(is_stopping));
         }
         let reason =
@@ -181,35 +170,21 @@ impl<E: Env> System<E> {
     }
 
     fn loss_of_replicas(&self, ranks: &BTreeSet<u32>, going: &BTreeSet<u32>) -> Option<String> {
+        let are_last = |engines: &Vec<u32>| {
+            engines.iter().all(|engine| going.contains(engine))
+                && engines.iter().any(|engine| ranks.contains(engine))
+        };
         self.pools.borrow().values().find_map(|pool| {
-            let available = |rank: u32| self.replicas(rank).available().collect::<Vec<u32>>();
-            let are_last = |engines: &Vec<u32>| {
-                engines.iter().all(|engine| going.contains(engine))
-                    && engines.iter().any(|engine| ranks.contains(engine))
-            };
+            let last = match pool.has_table() {
+                true => pool.tables.borrow().rows.iter().map(|row| self.available(row)).find(are_last),
+                false => pool.targets().ranks().into_iter().map(|rank| vec![rank]).find(are_last),
+            }?;
             let name = pool.name();
-            if pool.has_table() {
-                let last = pool.tables.borrow().rows.iter().map(|row| self.available(row)).find(are_last)?;
-                let advice = match pool.rd_fac() {
-                    0 => format!(
-                        "drain it first, or give the pool replicas with dmg pool set-prop {name} rd_fac:1"
-                    ),
-                    _ => format!("stop one at a time when dmg pool query --vpools {name} shows all healthy"),
-                };
-                return Some(format!(
-                    "only engine {} can serve a part of pool {name}; {advice}",
-                    listed(&last)
-                ));
-            }
-            let owner = pool.targets().ranks().into_iter().find(|rank| are_last(&available(*rank)))?;
-            let advice = match self.copies.of(owner).wanted {
-                0 => "set `copies` in the server files".to_owned(),
+            let advice = match pool.rd_fac() {
+                0 => format!("give it copies with dmg pool set-prop {name} rd_fac:1"),
                 _ => format!("stop one at a time when dmg pool query --vpools {name} shows all healthy"),
             };
-            Some(format!(
-                "only engine {} can serve a part of pool {name}; {advice}",
-                listed(&available(owner))
-            ))
+            Some(format!("only engine {} can serve a part of pool {name}; {advice}", listed(&last)))
         })
     }
 

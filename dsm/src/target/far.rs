@@ -205,15 +205,21 @@ impl<E: Env> Target<E> {
         if self.is_here(pool, ordinal) && !share.parts.is_empty() {
             return self.transactions(pool)?.run(self.carry(&share, epoch)).await;
         }
+        let mut is_gone = false;
         let mut pause = if self.guest.is_some() { AGAIN / 16 } else { AGAIN };
         // What is lost cannot be changed any more.
         while !self.is_lost(pool, ordinal) {
-            let order = match transaction.is_nil() {
+            let order = match transaction.is_nil() || is_gone {
                 // Nobody had to promise anything, and history may be gone there before the target is told.
                 true => Order::Carry { share: share.clone(), epoch: epoch.max(self.epoch_now()?) },
+                // It was decided among the targets of one engine, before their pool had a table.
+                false if !share.parts.is_empty() && self.guest.is_some() => {
+                    Order::Carry { share: share.clone(), epoch }
+                }
                 false => Order::Keep { pool, transaction, epoch },
             };
             let Err(refusal) = self.ask_far(pool, ordinal, order).await else { break };
+            is_gone |= refusal.status == Status::EPOCH_GONE && !share.parts.is_empty();
             tracing::debug!(%pool, ordinal, error = refusal.message, "a target has not made its part yet");
             self.env.clock().sleep_until(self.env.clock().now() + pause).await;
             pause = AGAIN.min(pause * 5 / 4);

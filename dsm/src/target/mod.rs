@@ -474,6 +474,11 @@ impl<E: Env> Target<E> {
                 "a transaction from before the pool grew is under way",
             ));
         }
+        self.pool_vacate(uuid).await
+    }
+
+    /// The same, whatever its transactions are at: all vpools of the pool close.
+    async fn pool_vacate(&self, uuid: Uuid) -> Result<(), Refusal> {
         self.suspended.borrow_mut().insert(uuid);
         self.handles_where(|handle| handle.pool == uuid).iter().for_each(|handle| self.set_aside(handle));
         self.one_at_a_time(uuid, self.close_vpool(uuid)).await

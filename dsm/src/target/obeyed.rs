@@ -47,6 +47,7 @@ fn pool_of(order: &Order) -> Option<Uuid> {
         | Order::PoolOpen { pool }
         | Order::PoolClose { pool }
         | Order::VpoolSuspend { pool }
+        | Order::PoolVacate { pool }
         | Order::PoolRemove { pool } => Some(*pool),
         _ => None,
     }

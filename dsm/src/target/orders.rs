@@ -111,12 +111,17 @@ impl<E: Env> Target<E> {
                 self.close_replicas(pool).await;
                 self.pool_close(pool).await?;
             }
+            Order::PoolVacate { pool } => self.pool_vacate(pool).await?,
+            Order::SharesRemove { pool } => self.replicas()?.remove_shares(pool).await?,
             Order::Hosted { vpool, term, order } => return self.obey_as_host(vpool, term, order).await,
             Order::VpoolSuspend { pool } => self.vpool_suspend(pool).await?,
             Order::PoolRemove { pool } => {
                 if self.env.core() == CoreId(0) {
                     self.env.media().remove(&pool_directory(pool)).await?;
-                    self.env.media().remove(&format!("{}/{pool}", hosting::FOLDER)).await?;
+                    if let Ok(replicas) = self.replicas() {
+                        self.env.media().remove(&format!("{}/{pool}", hosting::FOLDER)).await?;
+                        replicas.remove_shares(pool).await?;
+                    }
                 }
             }
             Order::Live { life } => self.live(life),

@@ -143,6 +143,21 @@ impl Doubts {
         self
     }
 
+    /// What is in doubt of a folder, under its next name.
+    pub fn moved(&self, from: &str, to: &str) -> Self {
+        let mut moved = Self { before: self.before, ..Self::default() };
+        for (path, pieces) in &self.files {
+            if let Some(rest) = path.strip_prefix(from).filter(|rest| rest.starts_with('/')) {
+                moved.pieces += pieces.len();
+                moved.files.insert(format!("{to}{rest}"), pieces.clone());
+            }
+        }
+        if self.before == 0 && self.has(&format!("{from}/"), 0) {
+            moved.touch(&Part::all(to), 0);
+        }
+        moved
+    }
+
     /// With what is in doubt there, too.
     pub fn and(mut self, other: Self) -> Self {
         for (path, pieces) in other.files {

@@ -9,9 +9,9 @@ use daos_xstream::{
 };
 
 use super::{
-    Step, Unit, Vpools,
+    Step, Vpools,
     doubts::{Doubts, PIECE_BYTES},
-    hash_of, keeper,
+    hash_of,
     line::Part,
     pace::PIECES_AT_ONCE,
     sender::Inner,
@@ -44,7 +44,7 @@ impl<E: Env> Inner<E> {
         let mut last = String::new();
         loop {
             // A file that is being made is there before anybody looks, or after all have been copied.
-            let closed = self.line.close(Part::all(&self.unit.root())).await;
+            let closed = self.line.close(Part::all(&self.vpool.folder())).await;
             let next = self.file_after(&last).await?;
             let follows = Step::Follows { next: next.clone() };
             session.copy(last.clone(), follows, None).await?;
@@ -65,7 +65,7 @@ impl<E: Env> Inner<E> {
         }
     }
 
-    /// All files of this target.
+    /// All files of the vpool.
     pub async fn files(&self) -> Result<Vec<String>, MediaError> {
         let mut files: Vec<String> = Vec::new();
         while let Some(next) = self.file_after(files.last().map_or("", |last| last)).await? {
@@ -74,7 +74,7 @@ impl<E: Env> Inner<E> {
         Ok(files)
     }
 
-    /// Bytes of all files of this target.
+    /// Bytes of all files of the vpool.
     async fn bytes(&self) -> Result<u64, MediaError> {
         let mut bytes = 0;
         for path in self.files().await? {
@@ -87,16 +87,11 @@ impl<E: Env> Inner<E> {
         Ok(bytes)
     }
 
-    /// The first file of this target whose path is greater.
+    /// The first file of the vpool whose path is greater.
     async fn file_after(&self, last: &str) -> Result<Option<String>, MediaError> {
-        let media = self.endpoint.env().media();
-        for folder in self.unit.folders(media, "").await? {
-            let paths = media.list(&folder).await?.into_iter().map(|name| format!("{folder}/{name}"));
-            if let Some(next) = paths.into_iter().find(|path| path.as_str() > last) {
-                return Ok(Some(next));
-            }
-        }
-        Ok(None)
+        let folder = self.vpool.folder();
+        let names = self.endpoint.env().media().list(&folder).await?;
+        Ok(names.into_iter().map(|name| format!("{folder}/{name}")).find(|path| path.as_str() > last))
     }
 
     /// Makes a file of the copy equal, where it is in `doubts` or has changed without the copy.
@@ -171,12 +166,7 @@ impl<E: Env> Inner<E> {
     /// How many copies get the changes of these files.
     fn copy_count(&self) -> usize {
         let env = self.endpoint.env();
-        let senders = match self.unit {
-            Unit::Target(..) => keeper::senders(env),
-            Unit::Vpool(vpool) => {
-                env.locals().get::<Vpools<E>>().and_then(|all| all.senders(&vpool.folder()))
-            }
-        };
+        let senders = env.locals().get::<Vpools<E>>().and_then(|all| all.senders(&self.vpool.folder()));
         senders.map_or(0, |senders| senders.iter().filter(|sender| sender.has_copy()).count())
     }
 
@@ -199,12 +189,12 @@ impl<E: Env> Inner<E> {
             }
             self.pace.next(&self.endpoint, worked).await;
         };
-        if let Some(target) = self.unit.target(env)
+        if let Some(target) = self.target()
             && (is_block_tier(path) && !env.planted(Bug::SpreadDecay)
                 || is_heap(path) && !env.planted(Bug::SpreadPage))
             && wanted(0..size)
         {
-            // All pools of an engine are open when it is in. One that stops closes them, and must not go on unmended.
+            // The store is open while the primary serves. One that closes must not go on unmended.
             while target.check_lease().is_err() || !target.mend_file((path, size), &wanted, &rest).await {
                 env.clock().sleep_until(env.clock().now() + LEASE_LOOK).await;
             }

@@ -1,8 +1,8 @@
-//! The engine that has copies of others' storage on its media.
+//! The secondaries of vpools on one xstream.
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     ops::RangeInclusive,
     rc::Rc,
 };
@@ -12,8 +12,8 @@ use daos_dsm::{
     service::Target,
 };
 use daos_xstream::{
-    Bug, Class, Clock, Durability, Env, IoBuffer, Mailbox, Media, MediaError, MediaFile, OpenOptions,
-    RemoteBuffer, Spawn, open_alone,
+    Bug, Class, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, RemoteBuffer, Spawn,
+    open_alone,
     rpc::{Endpoint, Request, Responder, Service, Status, module},
     sync::Semaphore,
 };
@@ -21,7 +21,7 @@ use uuid::Uuid;
 use zerocopy::FromBytes;
 
 use super::{
-    Asked, FLAG_REMOTE, FLAG_VPOOL, ROOT, Step, Told, Unit,
+    Asked, FLAG_REMOTE, Step, Told,
     doubts::Doubts,
     hash_of,
     line::Part,
@@ -40,14 +40,6 @@ const WRITE_BYTES_MAX: u64 = 64 << 20;
 type File<E> = <<E as Env>::Media as Media>::File;
 type Refused = (Status, String);
 
-/// The folder with all copies.
-pub(super) const FOLDER: &str = "copies";
-
-/// The folder with the copy of what an engine stores.
-pub fn folder(rank: u32) -> String {
-    format!("{FOLDER}/{rank}")
-}
-
 /// Keeps copies at one xstream. A cheap handle.
 pub struct Holder<E: Env>(Rc<Inner<E>>);
 
@@ -59,24 +51,18 @@ impl<E: Env> Clone for Holder<E> {
 
 struct Inner<E: Env> {
     env: E,
-    sessions: RefCell<BTreeMap<Unit, Rc<Session<E>>>>,
-    /// Earlier sessions of these ranks have ended.
-    turns: RefCell<BTreeMap<u32, u64>>,
-    /// The same of vpools, and of all vpools of a pool.
+    sessions: RefCell<BTreeMap<VpoolName, Rc<Session<E>>>>,
+    /// Earlier terms and sessions of these vpools have ended, and of all vpools of these pools.
     terms: RefCell<BTreeMap<VpoolName, u64>>,
     closed: RefCell<BTreeMap<Uuid, u64>>,
-    /// Rank of this engine: a copy of its own lies where it looks for it.
-    own: u32,
     answer_bytes_max: usize,
 }
 
 struct Session<E: Env> {
     env: E,
     number: u64,
-    unit: Unit,
-    /// What the paths of its files begin with.
-    folder: String,
-    /// Open files, by their names in the folder.
+    vpool: VpoolName,
+    /// Open files, by their paths.
     files: RefCell<BTreeMap<String, File<E>>>,
     opening: Rc<Semaphore>,
     once: Once,
@@ -104,73 +90,42 @@ fn failed(error: MediaError) -> Refused {
 }
 
 impl<E: Env> Holder<E> {
-    /// Has an xstream keep copies of whatever other engines bring. What they bring of this engine's rank becomes its storage.
-    pub fn start(endpoint: &Endpoint<E>, own: u32) -> Self {
+    /// Has an xstream keep whatever primaries bring.
+    pub fn start(endpoint: &Endpoint<E>) -> Self {
         let env = endpoint.env().clone();
-        let (sessions, turns, terms, closed) = Default::default();
-        let inner =
-            Inner { env, sessions, turns, terms, closed, own, answer_bytes_max: endpoint.body_bytes_max() };
+        let (sessions, terms, closed) = Default::default();
+        let inner = Inner { env, sessions, terms, closed, answer_bytes_max: endpoint.body_bytes_max() };
         let holder = Self(Rc::new(inner));
         endpoint.register(Rc::new(holder.clone()));
         holder
     }
 
-    /// Removes this xstream's part of a copy that another engine has by this session, unless a later one has begun to bring it here again.
-    pub async fn remove(&self, rank: u32, session: u64) -> Result<(), Refused> {
-        let (env, root) = (&self.0.env, folder(rank) + "/" + ROOT);
-        let (own, cores) = (env.core().0, env.mailbox().cores());
-        let mut targets = BTreeSet::new();
-        for pool in env.media().list(&root).await.map_err(failed)? {
-            let names = env.media().list(&format!("{root}/{pool}")).await.map_err(failed)?;
-            targets.extend(names.iter().filter_map(|name| name.parse::<u32>().ok()));
-        }
-        for target in targets.into_iter().filter(|target| target % cores == own) {
-            let Ok(_) = self.0.begin(Unit::Target(rank, target), session, None).await else { continue };
-            let nothing = self.0.session(Unit::Target(rank, target), session)?;
-            // An attempt that has failed must not speak for the next one.
-            let attempt = env.clock().now().0;
-            let removed = nothing
-                .once
-                .carry_out(attempt, 0, async || nothing.remove_between("", None).await.map(|()| false));
-            removed.await.map_err(failed)?;
-        }
-        Ok(())
-    }
-
-    /// Takes nothing more of this rank from sessions before `turn`. Returns when its copy is closed: somebody else may open it.
-    pub async fn end(&self, rank: u32, turn: u64) {
-        let known = self.0.turns.borrow().get(&rank).copied().unwrap_or_default();
-        self.0.turns.borrow_mut().insert(rank, turn.max(known));
-        self.0.end_sessions(Unit::Target(rank, 0)..=Unit::Target(rank, u32::MAX), turn, true).await;
-    }
-
-    /// The same for a vpool. False: it has seen a later term or session.
-    pub(super) async fn end_vpool(&self, vpool: VpoolName, term: u64) -> bool {
-        let unit = Unit::Vpool(vpool);
-        if term < self.0.turn(unit)
-            || self.0.sessions.borrow().get(&unit).is_some_and(|known| known.number > term)
+    /// Takes nothing more of a vpool from sessions before `term`, and returns when its files are closed. False: it has seen a later number.
+    pub async fn end(&self, vpool: VpoolName, term: u64) -> bool {
+        if term < self.0.turn(vpool)
+            || self.0.sessions.borrow().get(&vpool).is_some_and(|known| known.number > term)
         {
             return false;
         }
         self.0.terms.borrow_mut().insert(vpool, term);
-        self.0.end_sessions(unit..=unit, term, true).await;
+        self.0.end_sessions(vpool..=vpool, term, true).await;
         true
     }
 
     /// Removes the replica of a vpool, unless it has seen a term or session after `number`.
-    pub(super) async fn remove_vpool(&self, vpool: VpoolName, number: u64) -> Result<(), Refused> {
-        let (unit, media) = (Unit::Vpool(vpool), self.0.env.media());
+    pub(super) async fn remove(&self, vpool: VpoolName, number: u64) -> Result<(), Refused> {
+        let media = self.0.env.media();
         // Each attempt is a session of its own: one that has failed must not speak for the next.
-        let repeated = self.0.sessions.borrow().get(&unit).filter(|known| known.number == number).cloned();
+        let repeated = self.0.sessions.borrow().get(&vpool).filter(|known| known.number == number).cloned();
         if let Some(earlier) = repeated {
             earlier.end().await;
             self.0.forget(&earlier);
         }
-        match self.0.begin(unit, number, None).await {
+        match self.0.begin(vpool, number, None).await {
             Err((Status::STALE_HANDLE, _)) => return Ok(()),
             begun => begun?,
         };
-        let Ok(nothing) = self.0.session(unit, number) else { return Ok(()) };
+        let Ok(nothing) = self.0.session(vpool, number) else { return Ok(()) };
         let removed =
             nothing.once.carry_out(1, 0, async || media.remove(&vpool.folder()).await.map(|()| false));
         removed.await.map(drop).map_err(failed)
@@ -178,7 +133,7 @@ impl<E: Env> Holder<E> {
 
     /// Takes nothing more for the vpools of a pool from sessions before `number`. Returns when their files are closed.
     pub(super) async fn close_pool(&self, pool: Uuid, number: u64) {
-        let vpool = |ordinal| Unit::Vpool(VpoolName { pool, ordinal });
+        let vpool = |ordinal| VpoolName { pool, ordinal };
         let all = vpool(0)..=vpool(u32::MAX);
         let newest = self.0.sessions.borrow().range(all.clone()).map(|(_, session)| session.number).max();
         let number = number.max(newest.map_or(0, |newest| newest + 1)).max(self.0.turn(vpool(0)));
@@ -190,23 +145,22 @@ impl<E: Env> Holder<E> {
 
 impl<E: Env> Inner<E> {
     /// Sessions before this one have ended.
-    fn turn(&self, unit: Unit) -> u64 {
-        match unit {
-            Unit::Target(rank, _) => self.turns.borrow().get(&rank).copied(),
-            Unit::Vpool(vpool) => {
-                self.terms.borrow().get(&vpool).copied().max(self.closed.borrow().get(&vpool.pool).copied())
-            }
-        }
-        .unwrap_or_default()
+    fn turn(&self, vpool: VpoolName) -> u64 {
+        self.terms
+            .borrow()
+            .get(&vpool)
+            .copied()
+            .max(self.closed.borrow().get(&vpool.pool).copied())
+            .unwrap_or_default()
     }
 
-    /// Returns when the sessions of these units before `turn` have closed their files.
-    async fn end_sessions(&self, units: RangeInclusive<Unit>, turn: u64, is_stamped: bool) {
-        let all: Vec<_> = self.sessions.borrow().range(units).map(|(_, session)| session.clone()).collect();
+    /// Returns when the sessions of these vpools before `turn` have closed their files.
+    async fn end_sessions(&self, vpools: RangeInclusive<VpoolName>, turn: u64, is_stamped: bool) {
+        let all: Vec<_> = self.sessions.borrow().range(vpools).map(|(_, session)| session.clone()).collect();
         for session in all.into_iter().filter(|session| session.number < turn) {
             session.end().await;
             if let Some(stamp) = session.stamp(&session.doubts).filter(|_| is_stamped)
-                && let Err(error) = stamp.write(self.env.media(), &session.stamp_path()).await
+                && let Err(error) = stamp.write(self.env.media(), session.vpool).await
             {
                 tracing::warn!(%error, "it is forgotten where a copy may differ");
             }
@@ -216,32 +170,26 @@ impl<E: Env> Inner<E> {
 
     fn forget(&self, session: &Rc<Session<E>>) {
         let mut sessions = self.sessions.borrow_mut();
-        if sessions.get(&session.unit).is_some_and(|known| Rc::ptr_eq(known, session)) {
-            sessions.remove(&session.unit);
+        if sessions.get(&session.vpool).is_some_and(|known| Rc::ptr_eq(known, session)) {
+            sessions.remove(&session.vpool);
         }
     }
 
     /// Answers a call that begins or resumes a session.
-    async fn greet(&self, unit: Unit, procedure: u8, mut body: &[u8]) -> Result<Vec<u8>, Refused> {
+    async fn greet(&self, vpool: VpoolName, procedure: u8, body: &[u8]) -> Result<Vec<u8>, Refused> {
         let malformed = || (Status::INVALID, "this begins no session".to_owned());
-        let mut life = None;
-        if let Unit::Vpool(_) = unit {
-            let (rest, last) = body.split_last_chunk().ok_or_else(malformed)?;
-            (body, life) = (rest, Some(Uuid::from_bytes(*last)));
-        }
-        let (number, resumer) = match procedure {
-            procedure::BEGIN => control::decode(body).map(|number| (number, None)),
-            _ => control::decode(body).map(|(number, resumer)| (number, Some(resumer))),
+        let (number, life, resumer): (u64, Uuid, _) = match procedure {
+            procedure::BEGIN => control::decode(body).map(|(number, life)| (number, life, None)),
+            _ => control::decode(body).map(|(number, life, resumer)| (number, life, Some(resumer))),
         }
         .map_err(|_| malformed())?;
-        if let Unit::Vpool(vpool) = unit {
-            let host = Target::of(&self.env).await;
-            if Some(host.life()) != life {
+        if let Some(host) = self.env.locals().get::<Target<E>>() {
+            if host.life() != life {
                 return Err((Status::STALE_HANDLE, "the engine has started again since".to_owned()));
             }
             host.vacate(vpool, number).await.map_err(|refusal| (refusal.status, refusal.message))?;
         }
-        self.begin(unit, number, resumer).await.map(|stamp| answer(stamp, self.answer_bytes_max))
+        self.begin(vpool, number, resumer).await.map(|stamp| answer(stamp, self.answer_bytes_max))
     }
 
     /// Takes changes from this session on. Returns when nothing of an earlier one is written any more, and what the copy was until then.
@@ -249,23 +197,19 @@ impl<E: Env> Inner<E> {
     /// `resumer`: see [`procedure::RESUME`].
     async fn begin(
         &self,
-        target: Unit,
+        vpool: VpoolName,
         number: u64,
         resumer: Option<Uuid>,
     ) -> Result<Option<Stamp>, Refused> {
-        let known = self.sessions.borrow().get(&target).map_or(0, |known| known.number);
-        let turn = self.turn(target);
+        let known = self.sessions.borrow().get(&vpool).map_or(0, |known| known.number);
+        let turn = self.turn(vpool);
         if number > known && number >= turn {
             let mut sessions = self.sessions.borrow_mut();
-            let earlier = sessions.remove(&target);
+            let earlier = sessions.remove(&vpool);
             let session = Session {
                 env: self.env.clone(),
                 number,
-                unit: target,
-                folder: match target {
-                    Unit::Target(rank, _) if rank != self.own => folder(rank) + "/",
-                    _ => String::new(),
-                },
+                vpool,
                 files: RefCell::default(),
                 opening: Semaphore::new(1),
                 once: Once::default(),
@@ -276,17 +220,17 @@ impl<E: Env> Inner<E> {
                 kept: RefCell::default(),
                 keeping: Semaphore::new(1),
             };
-            sessions.insert(target, Rc::new(session));
+            sessions.insert(vpool, Rc::new(session));
         }
         // The request may come again, or late.
-        let session = self.session(target, number)?;
+        let session = self.session(vpool, number)?;
         if session.once.has_begun() {
             // It is another one's: this one's changes would be taken for those.
             return Err((Status::STALE_HANDLE, "this session has begun before".to_owned()));
         }
         let begun = session.once.carry_out(0, 0, async || {
             let (earlier, media) = (session.earlier.take(), self.env.media());
-            let mut stamp = Stamp::read(media, &session.stamp_path()).await;
+            let mut stamp = Stamp::of(media, vpool).await;
             if let Some(earlier) = earlier {
                 earlier.end().await;
                 // It has not forgotten where the copy may differ.
@@ -297,33 +241,33 @@ impl<E: Env> Inner<E> {
                 session.whole.set(resumer);
                 return Ok(false);
             }
-            Stamp::remove(media, &session.stamp_path()).await.map(|()| false)
+            Stamp::remove(media, session.vpool).await.map(|()| false)
         });
         begun.await.map_err(failed)?;
         Ok(session.found.borrow().clone())
     }
 
-    async fn read(&self, target: Unit, body: &[u8]) -> Result<Vec<u8>, Refused> {
+    async fn read(&self, vpool: VpoolName, body: &[u8]) -> Result<Vec<u8>, Refused> {
         let asked: Asked = control::decode(body).map_err(|error| (Status::INVALID, error.to_string()))?;
         let Asked { session, path, offset, length } = asked;
         if path.split('/').any(|part| part == "..") || length > WRITE_BYTES_MAX {
             return Err((Status::INVALID, "this is no part of a copy".to_owned()));
         }
-        let file = self.session(target, session)?.file(&path).await.map_err(failed)?;
+        let file = self.session(vpool, session)?.file(&path).await.map_err(failed)?;
         let (buffer, read) = file.read(offset, IoBuffer::for_overwrite(length as usize)).await;
         read.map(|()| buffer.as_slice().to_vec()).map_err(failed)
     }
 
-    fn session(&self, target: Unit, session: u64) -> Result<Rc<Session<E>>, Refused> {
-        let turn = self.turn(target);
+    fn session(&self, vpool: VpoolName, session: u64) -> Result<Rc<Session<E>>, Refused> {
+        let turn = self.turn(vpool);
         let is_it = |known: &&Rc<Session<E>>| known.number == session && session >= turn;
-        let known = self.sessions.borrow().get(&target).filter(is_it).cloned();
+        let known = self.sessions.borrow().get(&vpool).filter(is_it).cloned();
         known.ok_or_else(|| (Status::STALE_HANDLE, "this copy is not up to date any more".to_owned()))
     }
 
     async fn change(
         &self,
-        target: Unit,
+        vpool: VpoolName,
         flags: u16,
         body: &[u8],
         responder: &Responder<E>,
@@ -335,7 +279,7 @@ impl<E: Env> Inner<E> {
         if told.path.split('/').any(|part| part == "..") {
             return Err(malformed());
         }
-        let session = self.session(target, told.session)?;
+        let session = self.session(vpool, told.session)?;
         let bytes = match (&told.step, flags & FLAG_REMOTE != 0) {
             (Step::Write { length, .. }, true) => {
                 let (remote, checksum) = RemoteBuffer::read_from_prefix(bytes).map_err(|_| malformed())?;
@@ -359,7 +303,7 @@ impl<E: Env> Inner<E> {
             _ => IoBuffer::copy_of(bytes),
         };
         // A new session may have begun while the bytes came.
-        let _ = self.session(target, told.session)?;
+        let _ = self.session(vpool, told.session)?;
         let Told { number, oldest, path, step, .. } = told;
         let outcome = session.once.carry_out(number, oldest, async || {
             let touched = step.touches(&path);
@@ -379,14 +323,6 @@ impl<E: Env> Inner<E> {
 }
 
 impl<E: Env> Session<E> {
-    fn path(&self, path: &str) -> String {
-        format!("{}{path}", self.folder)
-    }
-
-    fn stamp_path(&self) -> String {
-        self.unit.stamp(&self.folder)
-    }
-
     /// What the copy is, if it has had everything.
     fn stamp(&self, doubts: &RefCell<Doubts>) -> Option<Stamp> {
         if self.whole.get().is_some() && !self.once.has_begun() {
@@ -415,7 +351,7 @@ impl<E: Env> Session<E> {
     async fn write_stamp(&self, kept: Doubts) -> Result<(), MediaError> {
         let kept = RefCell::new(kept);
         if let Some(stamp) = self.stamp(&kept) {
-            stamp.write(self.env.media(), &self.stamp_path()).await?;
+            stamp.write(self.env.media(), self.vpool).await?;
         }
         // Not before: whoever changes something relies on it.
         self.kept.swap(&kept);
@@ -428,22 +364,13 @@ impl<E: Env> Session<E> {
         self.files.take();
     }
 
-    /// Removes files of a target that lie behind `last`, up to `next`: their original is gone.
+    /// Removes the files that lie behind `last`, up to `next`: their original is gone.
     async fn remove_between(&self, last: &str, next: Option<&str>) -> Result<(), MediaError> {
-        let media = self.env.media();
-        let is_left = |path: &str| path > last && next.is_none_or(|next| path < next);
-        for folder in self.unit.folders(media, &self.folder).await? {
-            let names = media.list(&folder).await?;
-            let paths: Vec<_> = names.iter().map(|name| format!("{folder}/{name}")).collect();
-            let left = paths.iter().filter(|path| path.strip_prefix(&self.folder).is_some_and(is_left));
-            let left: Vec<_> = left.collect();
-            if left.len() == paths.len() {
-                // Nothing lies here any more, or the file comes that is next.
-                media.remove(&folder).await?;
-                continue;
-            }
-            for path in left {
-                media.remove(path).await?;
+        let (media, folder) = (self.env.media(), self.vpool.folder());
+        for path in media.list(&folder).await?.iter().map(|name| format!("{folder}/{name}")) {
+            if path.as_str() > last && next.is_none_or(|next| path.as_str() < next) {
+                self.close(&path);
+                media.remove(&path).await?;
             }
         }
         Ok(())
@@ -455,7 +382,7 @@ impl<E: Env> Session<E> {
             Ok(file) if file.size() == bytes => return Ok(false),
             Ok(_) => {
                 self.close(path);
-                self.env.media().remove(&self.path(path)).await?;
+                self.env.media().remove(path).await?;
             }
             Err(MediaError::NotFound(_)) => {}
             Err(error) => return Err(error),
@@ -466,7 +393,7 @@ impl<E: Env> Session<E> {
 
     async fn make(&self, path: &str, bytes: u64) -> Result<(), MediaError> {
         let options = OpenOptions { create_new: true, size: bytes, ..OpenOptions::default() };
-        self.env.media().open(&self.path(path), options).await.map(drop)
+        self.env.media().open(path, options).await.map(drop)
     }
 
     async fn file(&self, path: &str) -> Result<File<E>, MediaError> {
@@ -479,7 +406,7 @@ impl<E: Env> Session<E> {
         if let Some(file) = known() {
             return Ok(file);
         }
-        let file = open_alone(&self.env, &self.path(path)).await?;
+        let file = open_alone(&self.env, path).await?;
         Ok(self.files.borrow_mut().entry(path.to_owned()).or_insert(file).clone())
     }
 
@@ -513,7 +440,7 @@ impl<E: Env> Session<E> {
             Step::Discard { offset, length } => self.file(path).await?.discard(offset, length).await?,
             Step::Remove => {
                 self.close(path);
-                match media.remove(&self.path(path)).await {
+                match media.remove(path).await {
                     // It was refused here, too.
                     Err(MediaError::NotFound(_)) => {}
                     removed => removed?,
@@ -521,7 +448,7 @@ impl<E: Env> Session<E> {
             }
             Step::Rename { to } => {
                 self.close(path);
-                media.rename(&self.path(path), &self.path(&to)).await?;
+                media.rename(path, &to).await?;
             }
             Step::Close => self.close(path),
             Step::Whole { life, doubts } => {
@@ -565,17 +492,14 @@ impl<E: Env> Service<E> for Holder<E> {
         }
         let (holder, body) = (self.0.clone(), request.body.to_vec());
         let (procedure, flags) = (request.procedure(), request.flags());
-        let target = match flags & FLAG_VPOOL {
-            0 => Unit::Target(request.handle().as_u128() as u32, request.target()),
-            _ => Unit::Vpool(VpoolName { pool: request.handle(), ordinal: request.target() }),
-        };
+        let vpool = VpoolName { pool: request.handle(), ordinal: request.target() };
         self.0.env.scheduler().spawn(Class::Foreground, "copy", async move {
             let done = match procedure {
-                procedure::BEGIN | procedure::RESUME => holder.greet(target, procedure, &body).await,
+                procedure::BEGIN | procedure::RESUME => holder.greet(vpool, procedure, &body).await,
                 procedure::CHANGE => {
-                    holder.change(target, flags, &body, &responder).await.map(|said| vec![said.into()])
+                    holder.change(vpool, flags, &body, &responder).await.map(|said| vec![said.into()])
                 }
-                procedure::READ => holder.read(target, &body).await,
+                procedure::READ => holder.read(vpool, &body).await,
                 _ => Err((Status::NO_SUCH_PROCEDURE, String::new())),
             };
             match done {

@@ -97,7 +97,7 @@ impl<E: Env> Inner<E> {
     /// Makes all else equal. False: not yet.
     pub async fn level_the_rest(&self, session: &Session<E>) -> Result<bool, MediaError> {
         let Some(lag) = self.lag.borrow().clone() else { return Ok(true) };
-        let target = self.unit.target(self.endpoint.env());
+        let target = self.target();
         if target.is_some_and(|target| target.check_lease().is_err()) {
             return Ok(false);
         }

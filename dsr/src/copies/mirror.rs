@@ -28,7 +28,7 @@ use daos_xstream::{
 };
 use uuid::Uuid;
 
-use super::{Sender, Senders, Stamp, Unit, at_rest, session::Destination, vpools::Vpools};
+use super::{Sender, Senders, Stamp, at_rest, session::Destination, vpools::Vpools};
 
 /// How long clients wait for a secondary that is asked where it may differ.
 const RESUME_MAX: Duration = Duration::from_secs(1);
@@ -62,7 +62,7 @@ struct Slot {
 }
 
 fn destination(to: &SessionTo) -> Destination {
-    Destination { addresses: to.addresses.clone(), life: Some(to.life) }
+    Destination { addresses: to.addresses.clone(), life: to.life }
 }
 
 fn no_changes() -> (Rc<sync::Sender<()>>, sync::Receiver<()>) {
@@ -78,10 +78,10 @@ impl<E: Env> Mirror<E> {
         secondaries: usize,
         listener: Box<dyn Fn(MirrorNews)>,
     ) -> Result<Rc<Self>, MediaError> {
-        let (endpoint, unit) = (all.endpoint.clone(), Unit::Vpool(vpool));
+        let endpoint = all.endpoint.clone();
         let life = new_uuid(endpoint.env());
-        let before = Stamp::replace(endpoint.env().media(), &unit.stamp(""), life).await?;
-        let senders: Senders<E> = (0..secondaries.max(1)).map(|_| Sender::of(&endpoint, unit)).collect();
+        let before = Stamp::replace(endpoint.env().media(), vpool, life).await?;
+        let senders: Senders<E> = (0..secondaries.max(1)).map(|_| Sender::new(&endpoint, vpool)).collect();
         senders.iter().for_each(|sender| sender.begin(life, before.clone()));
         Ok(Rc::new_cyclic(|this| Self {
             this: this.clone(),
@@ -129,7 +129,7 @@ impl<E: Env> Mirror<E> {
 
     /// Adds a sender, and returns the index of its slot.
     fn add_sender(&self) -> usize {
-        let sender = Sender::of(&self.endpoint, Unit::Vpool(self.vpool));
+        let sender = Sender::new(&self.endpoint, self.vpool);
         sender.begin(self.life, None);
         self.senders.replace_with(|senders| senders.iter().cloned().chain([sender]).collect());
         let ((_, ended), gate) = (self.changes.replace(no_changes()), sync::Semaphore::new(1));

@@ -1,11 +1,9 @@
-//! Copies of storage: what an engine writes to its media also goes to the media of another one, byte for byte.
+//! The mirror: what the primary of a vpool writes to its media also goes to those of its secondaries, byte for byte.
 //!
 //! ```text
-//! an engine: store → media (`Copied`) → `Sender` ───► `Holder` → media: another one, in copies/<rank>/
-//!                                            └─► the next `Sender`, if there are several copies
+//! the primary: store → media (`Copied`) → `Sender` ───► `Holder` → media: a secondary, at the same paths
+//!                                              └─► the next `Sender`, if there are several
 //! ```
-//!
-//! A [`Unit`] is what one sender copies: all pools of a target, or one vpool of a pool that has its own redundancy.
 //!
 //! # Invariants
 //!
@@ -21,10 +19,10 @@
 //!
 //! The reasons are in `docs/decisions/copies.md`.
 
+mod adoption;
 mod doubts;
 mod filling;
 mod holder;
-mod keeper;
 mod levelling;
 mod line;
 mod mirror;
@@ -34,7 +32,6 @@ mod sender;
 mod senders;
 mod session;
 mod stamp;
-mod unit;
 mod vpools;
 
 use daos_xstream::{Env, MediaError, Spawn, is_zero};
@@ -42,21 +39,19 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 pub use doubts::{Doubts, PIECE_BYTES};
-pub use holder::{Holder, folder};
-pub use keeper::{Host, Keeper, open};
+pub use holder::Holder;
 pub use pace::Pace;
 pub use sender::{CopyError, Sender};
 pub use senders::Senders;
 pub use session::Destination;
 pub use stamp::Stamp;
-pub use unit::Unit;
 pub(crate) use vpools::Vpools;
 
 use line::Part;
 
-/// Procedures of [`module::COPY`](daos_xstream::rpc::module::COPY). The handle of a call is the rank whose storage is copied, and its target the one there.
+/// Procedures of [`module::COPY`](daos_xstream::rpc::module::COPY). The handle of a call is the pool, and its target the vpool's ordinal.
 mod procedure {
-    /// Take changes of this session of a target from now on, and of no earlier one. The body is its number. The answer is the
+    /// Take changes of this session from now on, and of no earlier one. The body is its number, and the incarnation of the holder's engine. The answer is the
     /// [`Stamp`](super::Stamp) that the copy has had, if it had one.
     pub const BEGIN: u8 = 1;
     /// Carry out a change. The body is the length of a [`Told`](super::Told) as 16 bits, the [`Told`](super::Told), and the bytes to write.
@@ -65,12 +60,9 @@ mod procedure {
     /// Say what the copy has of a part of a file. The body is an [`Asked`](super::Asked).
     pub const READ: u8 = 3;
     /// The same as [`BEGIN`], for a copy that has all that was acknowledged. It keeps its stamp until a change comes. Then it is whole, and of the sender's
-    /// life. The body is the session's number and that life.
+    /// life. That life follows in the body.
     pub const RESUME: u8 = 4;
 }
-
-/// What is copied, of a storage: the pools.
-const ROOT: &str = "pools";
 
 /// What tells pieces of files apart. A piece that is damaged has another one, too. Zeros, of which new files consist, are told by a glance.
 async fn hash_of<E: Env>(env: &E, piece: &[u8]) -> [u8; 32] {
@@ -89,9 +81,6 @@ async fn hash_of<E: Env>(env: &E, piece: &[u8]) -> [u8; 32] {
 
 /// Set where the sender's memory and the checksum of its content are named in place of the bytes to write.
 const FLAG_REMOTE: u16 = 1;
-/// Set in calls about a vpool. Their handle is its pool, and their target its ordinal. The bodies of `BEGIN` and `RESUME` end with the
-/// incarnation of the holder's engine.
-const FLAG_VPOOL: u16 = 2;
 
 /// A change, as it travels.
 #[derive(Debug, Serialize, Deserialize)]
@@ -115,7 +104,7 @@ struct Asked {
 }
 
 fn at_rest() -> MediaError {
-    MediaError::Failed("this engine serves nobody any more".to_owned())
+    MediaError::Failed("this replica is the primary no more".to_owned())
 }
 
 #[derive(Debug, Serialize, Deserialize)]

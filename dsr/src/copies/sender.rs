@@ -1,4 +1,4 @@
-//! The engine whose storage is copied.
+//! The primary of a vpool, towards one secondary.
 
 use std::{
     cell::{Cell, RefCell},
@@ -7,7 +7,10 @@ use std::{
     rc::Rc,
 };
 
-use daos_dsm::rpc::control;
+use daos_dsm::{
+    rpc::{control, hosting::VpoolName},
+    service::Target,
+};
 use daos_xstream::{
     Bug, Bytes, Change, Choose, Class, Copier, Doing, Durability, Either, Env, IoBuffer, MediaError, Mending,
     Spawn, both, race,
@@ -17,7 +20,7 @@ use daos_xstream::{
 use uuid::Uuid;
 
 use super::{
-    ROOT, Step, Unit, at_rest,
+    Step, at_rest,
     doubts::Doubts,
     hash_of,
     levelling::Lag,
@@ -27,12 +30,12 @@ use super::{
     stamp::Stamp,
 };
 
-/// Brings what one target has, and what changes there, to the holder of a copy, if there is one. A cheap handle.
+/// Brings what one vpool has, and what changes there, to the holder of a copy, if there is one. A cheap handle.
 pub struct Sender<E: Env>(Rc<Inner<E>>);
 
 pub struct Inner<E: Env> {
     pub endpoint: Endpoint<E>,
-    pub unit: Unit,
+    pub vpool: VpoolName,
     pub line: Line,
     pub pace: Pace,
     pub session: RefCell<Option<Rc<Session<E>>>>,
@@ -83,16 +86,11 @@ impl<E: Env> Clone for Sender<E> {
 }
 
 impl<E: Env> Sender<E> {
-    /// Stands between this xstream's store and its media from now on. To be called before a pool is opened. Nothing is copied yet.
-    pub fn new(endpoint: &Endpoint<E>, rank: u32) -> Self {
-        Self::of(endpoint, Unit::Target(rank, endpoint.env().core().0))
-    }
-
-    /// The same for any unit.
-    pub fn of(endpoint: &Endpoint<E>, unit: Unit) -> Self {
+    /// Stands between the store of a vpool and its media from now on. To be called before that is opened. Nothing is copied yet.
+    pub fn new(endpoint: &Endpoint<E>, vpool: VpoolName) -> Self {
         let inner = Rc::new(Inner {
             endpoint: endpoint.clone(),
-            unit,
+            vpool,
             line: Line::default(),
             pace: Pace::default(),
             session: RefCell::default(),
@@ -116,21 +114,6 @@ impl<E: Env> Sender<E> {
         Self(inner)
     }
 
-    /// The world of this xstream.
-    pub fn env(&self) -> &E {
-        self.0.endpoint.env()
-    }
-
-    /// What it copies.
-    pub fn unit(&self) -> Unit {
-        self.0.unit
-    }
-
-    /// Whether a life of the engine has begun to change the storage.
-    pub fn has_begun(&self) -> bool {
-        !self.0.life.get().is_nil()
-    }
-
     /// This life of the engine begins to change the storage, which has had this stamp.
     pub fn begin(&self, life: Uuid, before: Option<Stamp>) {
         self.0.life.set(life);
@@ -142,12 +125,12 @@ impl<E: Env> Sender<E> {
     /// Copies what there is to the xstream at one of these addresses, while it changes. On return the copy is whole: it has all that is
     /// acknowledged from now on. Each session has a higher number than the one before. What is there `is_behind` if it had everything until this life
     /// of the engine began.
-    pub fn copy_to<H: Into<Destination>>(
+    pub fn copy_to(
         &self,
-        holder: H,
+        holder: Destination,
         number: u64,
         is_behind: bool,
-    ) -> impl Future<Output = Result<(), CopyError>> + use<E, H> {
+    ) -> impl Future<Output = Result<(), CopyError>> + use<E> {
         // At once: a task that starts late must not end a newer session.
         self.strike_off();
         let (sender, wish) = (self.clone(), self.0.wish.get());
@@ -157,11 +140,11 @@ impl<E: Env> Sender<E> {
     async fn copy_as_wished(
         &self,
         wish: u64,
-        holder: impl Into<Destination>,
+        holder: Destination,
         number: u64,
         is_behind: bool,
     ) -> Result<(), CopyError> {
-        let session = Rc::new(Session::new(&self.0.endpoint, self.0.unit, holder.into(), number));
+        let session = Rc::new(Session::new(&self.0.endpoint, self.0.vpool, holder, number));
         let there = session.begin().await?;
         if self.0.wish.get() != wish {
             // Another copy is wanted by now.
@@ -187,8 +170,8 @@ impl<E: Env> Sender<E> {
     }
 
     /// Where the storage at a holder may differ from this one, which has not changed in this life. `None`: that is not known. Nothing changes there.
-    pub async fn differences(&self, holder: impl Into<Destination>, number: u64) -> Option<Doubts> {
-        let session = Session::new(&self.0.endpoint, self.0.unit, holder.into(), number);
+    pub async fn differences(&self, holder: Destination, number: u64) -> Option<Doubts> {
+        let session = Session::new(&self.0.endpoint, self.0.vpool, holder, number);
         let there = session.resume(self.0.life.get()).await.ok()?;
         let doubts = self.0.doubts_about(there.as_ref(), true).anew();
         // They have to travel in one message.
@@ -198,8 +181,8 @@ impl<E: Env> Sender<E> {
     }
 
     /// Brings all changes to a copy that has these [differences](Self::differences). It is whole at once.
-    pub fn resume(&self, holder: impl Into<Destination>, number: u64, doubts: Doubts) {
-        let session = Rc::new(Session::new(&self.0.endpoint, self.0.unit, holder.into(), number));
+    pub fn resume(&self, holder: Destination, number: u64, doubts: Doubts) {
+        let session = Rc::new(Session::new(&self.0.endpoint, self.0.vpool, holder, number));
         self.0.session.replace(Some(session.clone()));
         self.0.line.end();
         self.0.whole_in.set(Some(number));
@@ -208,7 +191,7 @@ impl<E: Env> Sender<E> {
         let (lag, told) = (!doubts.is_none()).then(|| Lag::new(doubts.clone())).unzip();
         self.0.lag.replace(lag);
         let whole = Step::Whole { life: self.0.life.get(), doubts };
-        self.env().scheduler().spawn(Class::Foreground, "stamp a copy", async move {
+        self.0.endpoint.env().scheduler().spawn(Class::Foreground, "stamp a copy", async move {
             let _ = session.copy(String::new(), whole, None).await;
             drop(told);
         });
@@ -252,14 +235,7 @@ impl<E: Env> Sender<E> {
         self.0.leave(State::StruckOff);
     }
 
-    /// The engine serves nobody any more. What is written fails from now on: the copy may serve already, without that.
-    pub fn rest(&self) {
-        // Whoever waits for such a change is to ask whoever serves now.
-        self.0.endpoint.stop();
-        self.fence();
-    }
-
-    /// The same of this unit alone.
+    /// The term is over. What is written fails from now on: the copy may serve already, without that.
     pub fn fence(&self) {
         self.0.rests.set(true);
         self.0.leave(State::GivenUp);
@@ -268,7 +244,7 @@ impl<E: Env> Sender<E> {
 
 impl<E: Env> Copier for Sender<E> {
     fn is_copied(&self, path: &str) -> bool {
-        path.strip_prefix(ROOT).is_some_and(|rest| rest.starts_with('/'))
+        path.strip_prefix(&self.0.vpool.folder()).is_some_and(|rest| rest.starts_with('/'))
     }
 
     fn carry_out(&self, path: &str, change: Change, own: Box<dyn FnOnce() -> Doing>) -> Doing {
@@ -296,7 +272,7 @@ impl<E: Env> Copier for Sender<E> {
                 return done.send(Err(at_rest()));
             }
             inner.doubts.borrow_mut().touch(&touched, passage.number);
-            // A pool's folder has parts of other xstreams, which may be copied already.
+            // A folder has files that may be copied already.
             let is_copied = passage.is_copied || matches!(step, Step::Remove);
             let session = inner.session.borrow().clone().filter(|_| is_copied);
             let bytes = bytes.filter(|_| session.is_some()).map(|bytes| bytes.copy());
@@ -433,6 +409,11 @@ fn step(change: Change) -> (Step, Option<Bytes>) {
 }
 
 impl<E: Env> Inner<E> {
+    /// The target that has the store open.
+    pub fn target(&self) -> Option<Rc<Target<E>>> {
+        self.endpoint.env().locals().get::<Target<E>>()?.hosted(self.vpool)
+    }
+
     /// Where a storage with this stamp may differ from this one, but for what has changed here in this life.
     fn doubts_about(&self, there: Option<&Stamp>, is_behind: bool) -> Doubts {
         let Some(there) = there else { return Doubts::everything() };

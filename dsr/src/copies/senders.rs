@@ -3,16 +3,11 @@
 use std::{
     ops::{Deref, Range},
     rc::Rc,
-    time::Duration,
 };
 
-use daos_dsm::client::new_uuid;
-use daos_xstream::{Change, Choose, Clock, Copier, Doing, Env, IoBuffer, Mending};
+use daos_xstream::{Change, Choose, Copier, Doing, Env, IoBuffer, Mending};
 
-use super::{Sender, stamp::Stamp};
-
-/// Between two attempts to stamp a storage.
-const PAUSE: Duration = Duration::from_secs(1);
+use super::Sender;
 
 /// One [`Sender`] after the other: what the first does here is what the next one is told. So each brings everything to its copy, and all copies are
 /// written at the same time. A cheap handle.
@@ -39,21 +34,6 @@ impl<E: Env> Deref for Senders<E> {
 }
 
 impl<E: Env> Senders<E> {
-    /// The engine is about to serve with this storage, and changes it from now on.
-    pub async fn begin(&self) {
-        let Some(first) = self.0.first().filter(|sender| !sender.has_begun()) else { return };
-        let (env, place) = (first.env(), first.unit().stamp(""));
-        let life = new_uuid(env);
-        let before = loop {
-            match Stamp::replace(env.media(), &place, life).await {
-                Ok(before) => break before,
-                Err(error) => tracing::warn!(%error, "this engine cannot serve yet"),
-            }
-            env.clock().sleep_until(env.clock().now() + PAUSE).await;
-        };
-        self.0.iter().for_each(|sender| sender.begin(life, before.clone()));
-    }
-
     fn pass(&self, index: usize, path: &str, change: Change, own: Box<dyn FnOnce() -> Doing>) -> Doing {
         let Some(sender) = self.0.get(index) else { return own() };
         if index + 1 == self.0.len() {

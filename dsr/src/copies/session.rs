@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm::rpc::{control, transit};
+use daos_dsm::rpc::{control, hosting::VpoolName, transit};
 use daos_xstream::{
     Access, Address, BLOCK_BYTES, Clock, Either, Env, IoBuffer, MediaError, PeerId, race,
     rpc::{Call, Endpoint, Opcode, Reply, RpcError, Status, module},
@@ -21,10 +21,7 @@ use daos_xstream::{
 use uuid::Uuid;
 use zerocopy::IntoBytes;
 
-use super::{
-    Asked, FLAG_REMOTE, FLAG_VPOOL, Step, Told, Unit, at_rest, doubts::Doubts, line::Part, procedure,
-    stamp::Stamp,
-};
+use super::{Asked, FLAG_REMOTE, Step, Told, at_rest, doubts::Doubts, line::Part, procedure, stamp::Stamp};
 
 /// How long one attempt waits for an answer.
 const ATTEMPT: Duration = Duration::from_secs(5);
@@ -40,21 +37,15 @@ const DAMAGED_MAX: u32 = 8;
 pub struct Destination {
     /// Its addresses.
     pub addresses: Vec<Address>,
-    /// The incarnation of its engine for which a session about a vpool is meant.
-    pub life: Option<Uuid>,
-}
-
-impl From<Vec<Address>> for Destination {
-    fn from(addresses: Vec<Address>) -> Self {
-        Self { addresses, life: None }
-    }
+    /// The incarnation of its engine for which the session is meant.
+    pub life: Uuid,
 }
 
 /// What is brought to one holder, since it has begun.
 pub struct Session<E: Env> {
     endpoint: Endpoint<E>,
     holder: Destination,
-    unit: Unit,
+    vpool: VpoolName,
     pub number: u64,
     last: Cell<u64>,
     /// Changes whose answer has not come yet.
@@ -105,11 +96,11 @@ impl Drop for UnderWay<'_> {
 
 impl<E: Env> Session<E> {
     /// A session that has not begun yet.
-    pub fn new(endpoint: &Endpoint<E>, unit: Unit, holder: Destination, number: u64) -> Self {
+    pub fn new(endpoint: &Endpoint<E>, vpool: VpoolName, holder: Destination, number: u64) -> Self {
         Self {
             endpoint: endpoint.clone(),
             holder,
-            unit,
+            vpool,
             number,
             last: Cell::new(0),
             under_way: RefCell::default(),
@@ -122,12 +113,13 @@ impl<E: Env> Session<E> {
 
     /// Begins. Returns what the holder has of this storage already.
     pub async fn begin(&self) -> Result<Option<Stamp>, RpcError> {
-        self.greet(procedure::BEGIN, &control::encode(&self.number)).await
+        self.greet(procedure::BEGIN, &control::encode(&(self.number, self.holder.life))).await
     }
 
     /// The same without touching the copy. If it has all that was acknowledged, changes of this life of the engine may follow.
     pub async fn resume(&self, life: Uuid) -> Result<Option<Stamp>, RpcError> {
-        let (body, clock) = (control::encode(&(self.number, life)), self.endpoint.env().clock());
+        let (body, clock) =
+            (control::encode(&(self.number, self.holder.life, life)), self.endpoint.env().clock());
         // There is no later chance.
         for _ in 1..RESUME_ATTEMPTS {
             match self.greet(procedure::RESUME, &body).await {
@@ -139,9 +131,8 @@ impl<E: Env> Session<E> {
     }
 
     async fn greet(&self, procedure: u8, body: &[u8]) -> Result<Option<Stamp>, RpcError> {
-        let (peer, life) =
-            (self.connect().await?, self.holder.life.as_ref().map_or(&[][..], |life| life.as_bytes()));
-        let answer = self.call(peer, procedure, 0, &[body, life]).await?;
+        let peer = self.connect().await?;
+        let answer = self.call(peer, procedure, 0, &[body]).await?;
         // An answer that cannot be read says nothing of it.
         Ok(control::decode(answer.body()).ok().flatten())
     }
@@ -253,10 +244,7 @@ impl<E: Env> Session<E> {
                     damaged >= DAMAGED_MAX
                 }
                 // The leader may reach an engine that this one does not.
-                _ => {
-                    is_final(&error)
-                        || (matches!(self.unit, Unit::Vpool(_)) && clock.now().since(begun) > ATTEMPT)
-                }
+                _ => is_final(&error) || clock.now().since(begun) > ATTEMPT,
             };
             if gives_up {
                 tracing::warn!(%error, "the copy of this storage is not whole any more");
@@ -304,14 +292,10 @@ impl<E: Env> Session<E> {
     }
 
     async fn call(&self, peer: PeerId, procedure: u8, flags: u16, body: &[&[u8]]) -> Result<Reply, RpcError> {
-        let (handle, target, flags) = match self.unit {
-            Unit::Target(rank, target) => (Uuid::from_u128(u128::from(rank)), target, flags),
-            Unit::Vpool(vpool) => (vpool.pool, vpool.ordinal, flags | FLAG_VPOOL),
-        };
         let call = Call {
             opcode: Opcode::new(module::COPY, procedure),
-            handle,
-            target,
+            handle: self.vpool.pool,
+            target: self.vpool.ordinal,
             flags,
             timeout: ATTEMPT,
             ..Call::default()

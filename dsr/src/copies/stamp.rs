@@ -6,7 +6,7 @@
 //!   what is in doubt.
 //! * While a storage is made equal it has no stamp.
 
-use daos_dsm::rpc::control;
+use daos_dsm::rpc::{control, hosting::VpoolName};
 use daos_xstream::{BLOCK_BYTES, Durability, IoBuffer, Media, MediaError, MediaFile, OpenOptions};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -16,7 +16,7 @@ use super::doubts::Doubts;
 /// What lies before the text: its hash and its length.
 const HEAD_BYTES: usize = 32 + 8;
 
-/// The stamp of one target's storage.
+/// The stamp of one replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
     /// The start of an engine whose changes these are.
@@ -34,14 +34,22 @@ pub struct Copied {
     pub doubts: Doubts,
 }
 
+fn path(vpool: VpoolName) -> String {
+    format!("{}.stamp", vpool.folder())
+}
+
 impl Stamp {
     /// Where a storage may differ from the one that served in the same life.
     pub fn doubts(&self) -> Doubts {
         self.copied.as_ref().map(|copied| copied.doubts.clone()).unwrap_or_default()
     }
 
-    /// The stamp of a storage, if it has one that can be read. See [`Unit::stamp`](super::Unit::stamp) for `place`.
-    pub async fn read(media: &impl Media, place: &str) -> Option<Self> {
+    /// The stamp of a storage, if it has one that can be read.
+    pub async fn of(media: &impl Media, vpool: VpoolName) -> Option<Self> {
+        Self::read(media, &path(vpool)).await
+    }
+
+    pub(super) async fn read(media: &impl Media, place: &str) -> Option<Self> {
         let file = media.open(place, OpenOptions::default()).await.ok()?;
         let (buffer, read) = file.read(0, IoBuffer::for_overwrite(file.size() as usize)).await;
         read.ok()?;
@@ -52,7 +60,7 @@ impl Stamp {
     }
 
     /// Stamps a storage. It is durable on return.
-    pub async fn write(&self, media: &impl Media, place: &str) -> Result<(), MediaError> {
+    pub async fn write(&self, media: &impl Media, vpool: VpoolName) -> Result<(), MediaError> {
         let text = control::encode(self);
         let size = (HEAD_BYTES + text.len()).next_multiple_of(BLOCK_BYTES);
         let mut buffer = IoBuffer::zeroed(size);
@@ -60,26 +68,31 @@ impl Stamp {
         hash.copy_from_slice(blake3::hash(&text).as_bytes());
         rest[..8].copy_from_slice(&(text.len() as u64).to_le_bytes());
         rest[8..][..text.len()].copy_from_slice(&text);
+        let place = path(vpool);
         let new = format!("{place}.new");
         media.remove(&new).await?;
         let options = OpenOptions { create_new: true, size: size as u64, ..OpenOptions::default() };
         media.open(&new, options).await?.write(0, buffer, Durability::Durable).await.1?;
-        media.rename(&new, place).await
+        media.rename(&new, &place).await
     }
 
     /// Stamps a storage that is about to serve in this life, and returns the stamp that it had. After an error it must not be changed.
-    pub async fn replace(media: &impl Media, place: &str, life: Uuid) -> Result<Option<Self>, MediaError> {
-        let before = Self::read(media, place).await;
-        if let Err(error) = (Self { life, copied: None }).write(media, place).await {
+    pub async fn replace(
+        media: &impl Media,
+        vpool: VpoolName,
+        life: Uuid,
+    ) -> Result<Option<Self>, MediaError> {
+        let before = Self::of(media, vpool).await;
+        if let Err(error) = (Self { life, copied: None }).write(media, vpool).await {
             // There may be no room. Without a stamp everything is compared.
             tracing::warn!(%error, "the storage gets no stamp");
-            Self::remove(media, place).await?;
+            Self::remove(media, vpool).await?;
         }
         Ok(before)
     }
 
     /// Takes the stamp off a storage. That is durable on return.
-    pub async fn remove(media: &impl Media, place: &str) -> Result<(), MediaError> {
-        media.remove(place).await
+    pub async fn remove(media: &impl Media, vpool: VpoolName) -> Result<(), MediaError> {
+        media.remove(&path(vpool)).await
     }
 }

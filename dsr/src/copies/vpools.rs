@@ -13,13 +13,14 @@ use std::{
 };
 
 use daos_dsm::{
+    pool_map::TargetId,
     rpc::hosting::{ENDED, FOLDER, VpoolName},
     service::{self, MirrorNews, Refusal, Replicas, Work},
 };
 use daos_xstream::{Change, Choose, Copier, Doing, Env, IoBuffer, Mending, rpc::Endpoint};
 use uuid::Uuid;
 
-use super::{Holder, Senders, at_rest, mirror::Mirror};
+use super::{Holder, Senders, adoption, at_rest, mirror::Mirror};
 
 /// All of them. It stands between the xstream's stores and its media.
 pub struct Vpools<E: Env> {
@@ -28,8 +29,8 @@ pub struct Vpools<E: Env> {
     holder: Holder<E>,
     /// By the folders of their vpools.
     mirrors: RefCell<BTreeMap<String, Rc<Mirror<E>>>>,
-    /// Who copies the other pools, on an engine with `copies`.
-    others: Option<Senders<E>>,
+    /// Rank of this engine.
+    rank: u32,
 }
 
 /// The folder of the vpool that a path belongs to.
@@ -39,16 +40,15 @@ fn folder_of(path: &str) -> Option<&str> {
 }
 
 impl<E: Env> Vpools<E> {
-    /// Those of the xstream of `endpoint`. `others`: what [`open`](super::open) has returned, if the engine has `copies`.
-    pub fn start(endpoint: &Endpoint<E>, rank: u32, others: Option<Senders<E>>) -> Rc<Self> {
-        let holder = super::keeper::holder(endpoint.env()).unwrap_or_else(|| Holder::start(endpoint, rank));
-        let endpoint = endpoint.clone();
+    /// Those of the xstream of `endpoint`.
+    pub fn start(endpoint: &Endpoint<E>, rank: u32) -> Rc<Self> {
+        let (holder, endpoint) = (Holder::start(endpoint), endpoint.clone());
         let vpools = Rc::new_cyclic(|this| Self {
             this: this.clone(),
             endpoint,
             holder,
             mirrors: RefCell::default(),
-            others,
+            rank,
         });
         vpools.endpoint.env().locals().insert(vpools.clone());
         vpools
@@ -58,8 +58,8 @@ impl<E: Env> Vpools<E> {
         self.this.upgrade().expect("it is borrowed")
     }
 
-    fn mirror(&self, folder: &str) -> Option<Rc<Mirror<E>>> {
-        self.mirrors.borrow().get(folder).cloned()
+    fn mirror(&self, path: &str) -> Option<Rc<Mirror<E>>> {
+        self.mirrors.borrow().get(folder_of(path)?).cloned()
     }
 
     pub(super) fn forget(&self, vpool: VpoolName) {
@@ -68,10 +68,7 @@ impl<E: Env> Vpools<E> {
 
     /// Who copies a path.
     pub(super) fn senders(&self, path: &str) -> Option<Senders<E>> {
-        match folder_of(path) {
-            Some(folder) => Some(self.mirror(folder)?.senders()),
-            None => self.others.clone(),
-        }
+        Some(self.mirror(path)?.senders())
     }
 }
 
@@ -85,7 +82,7 @@ impl<E: Env> Replicas for Vpools<E> {
     ) -> Work<Result<Rc<dyn service::Mirror>, Refusal>> {
         let vpools = self.this();
         Box::pin(async move {
-            if !vpools.holder.end_vpool(vpool, term).await {
+            if !vpools.holder.end(vpool, term).await {
                 return Err(Refusal::new(ENDED, "the replica has been written in a later term"));
             }
             let mirror = Mirror::begin(&vpools, vpool, secondaries, listener).await?;
@@ -97,8 +94,18 @@ impl<E: Env> Replicas for Vpools<E> {
     fn remove(&self, vpool: VpoolName, number: u64) -> Work<Result<(), Refusal>> {
         let holder = self.holder.clone();
         Box::pin(async move {
-            holder.remove_vpool(vpool, number).await.map_err(|(status, text)| Refusal::new(status, text))
+            holder.remove(vpool, number).await.map_err(|(status, text)| Refusal::new(status, text))
         })
+    }
+
+    fn adopt(&self, id: TargetId, vpool: VpoolName) -> Work<Result<(), Refusal>> {
+        let (env, own) = (self.endpoint.env().clone(), self.rank);
+        Box::pin(async move { Ok(adoption::adopt(env.media(), own, id, vpool).await?) })
+    }
+
+    fn remove_shares(&self, pool: Uuid) -> Work<Result<(), Refusal>> {
+        let env = self.endpoint.env().clone();
+        Box::pin(async move { Ok(adoption::remove_shares(env.media(), pool).await?) })
     }
 
     fn close_pool(&self, pool: Uuid, number: u64) -> Work<()> {
@@ -109,17 +116,13 @@ impl<E: Env> Replicas for Vpools<E> {
 
 impl<E: Env> Copier for Vpools<E> {
     fn is_copied(&self, path: &str) -> bool {
-        match folder_of(path) {
-            Some(folder) => self.mirrors.borrow().contains_key(folder),
-            None => self.others.as_ref().is_some_and(|others| others.is_copied(path)),
-        }
+        self.mirror(path).is_some()
     }
 
     fn carry_out(&self, path: &str, change: Change, own: Box<dyn FnOnce() -> Doing>) -> Doing {
-        match (folder_of(path).map(|folder| self.mirror(folder)), &self.others) {
-            (Some(Some(mirror)), _) => mirror.carry_out(path, change, own),
-            (None, Some(others)) => others.carry_out(path, change, own),
-            _ => Box::pin(ready(Err(at_rest()))),
+        match self.mirror(path) {
+            Some(mirror) => mirror.carry_out(path, change, own),
+            None => Box::pin(ready(Err(at_rest()))),
         }
     }
 

@@ -11,7 +11,7 @@ use daos_dsm::{
 };
 use daos_xstream::{Copier, Env, rpc::Endpoint};
 
-use crate::copies::{Senders, Vpools};
+use crate::copies::Vpools;
 
 mod balance;
 mod placer;
@@ -25,9 +25,9 @@ mod tests;
 use placer::Placer;
 
 /// Has an xstream keep replicas of vpools. To be called before the services start, and what is returned is to be given all changes
-/// of the xstream's media. `others` copies the pools that have the `copies` of their engines.
-pub fn start<E: Env>(endpoint: &Endpoint<E>, rank: u32, others: Option<Senders<E>>) -> Rc<dyn Copier> {
-    let vpools = Vpools::start(endpoint, rank, others);
+/// of the xstream's media.
+pub fn start<E: Env>(endpoint: &Endpoint<E>, rank: u32) -> Rc<dyn Copier> {
+    let vpools = Vpools::start(endpoint, rank);
     endpoint
         .env()
         .locals()

@@ -37,12 +37,23 @@ pub struct Superblock {
     pub block_bytes_per_target: u64,
 }
 
+/// Version 2 may have vpools with a table, which an engine of version 1 would not see. A lone engine has none.
+fn version_for(is_member: bool) -> u32 {
+    if is_member { FORMAT_VERSION } else { 1 }
+}
+
 impl Superblock {
+    /// The same in the version that this engine needs, if that is a later one.
+    pub(super) fn upgraded(&self) -> Option<Self> {
+        let format_version = version_for(self.is_member);
+        (self.format_version < format_version).then(|| Self { format_version, ..self.clone() })
+    }
+
     pub(super) fn new(config: &Config, uuid: Uuid, rank: Option<u32>) -> Self {
         let (memory_bytes_per_target, block_bytes_per_target) = tiers(config);
         Self {
             magic: MAGIC.into(),
-            format_version: FORMAT_VERSION,
+            format_version: version_for(config.membership.is_some()),
             uuid,
             system: config.system.clone(),
             rank,
@@ -80,7 +91,7 @@ pub fn superblock_in(directory: &Path) -> Result<Superblock, StorageError> {
         .map_err(|error| StorageError::Damaged { path: path.clone(), why: error.to_string() })?;
     let found =
         value["superblock"]["format_version"].as_u64().and_then(|version| u32::try_from(version).ok());
-    if let Some(found) = found.filter(|found| *found != FORMAT_VERSION) {
+    if let Some(found) = found.filter(|found| !(1..=FORMAT_VERSION).contains(found)) {
         return Err(StorageError::UnknownFormat { path, found });
     }
     let sealed: Sealed = serde_json::from_value(value)

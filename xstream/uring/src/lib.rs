@@ -40,4 +40,4 @@ pub use probe::ensure_io_uring;
 pub use random::UringRng;
 pub use ring::RingCounters;
 pub use run::run;
-pub use shutdown::{Shutdown, SignalWatch, close_on_exec};
+pub use shutdown::{Shutdown, SignalWatch};

@@ -15,13 +15,6 @@ use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 
 use crate::mesh::Shared;
 
-/// Has every descriptor but the first three closed when this process becomes another program. Some libraries leave theirs open.
-pub fn close_on_exec() {
-    let flags = libc::CLOSE_RANGE_CLOEXEC.cast_signed();
-    // SAFETY: this sets a flag of descriptors, and touches no memory.
-    let _ = unsafe { libc::close_range(3, libc::c_uint::MAX, flags) };
-}
-
 /// Asks the xstreams of a world to stop. Clones are the same handle; it may be used from any thread, before the world
 /// starts too.
 #[derive(Clone, Default)]

@@ -5,28 +5,25 @@
 //! * A vpool has a row when all its replicas are made and closed, and not before. It opens like any other from there.
 //! * Revisions begin with the time. So those of a repeated attempt are higher, and engines refuse what is left of the one before.
 
-use std::{collections::BTreeMap, rc::Rc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    time::Duration,
+};
 
 use daos_types::show_size;
 use daos_xstream::{Clock, Env, join_all, rpc::Status};
 use uuid::Uuid;
 
 use super::{
-    System, host_of,
+    System,
     space::{largest_vpool, replica_counts},
 };
 use crate::{
     access::Identity,
     pool_map::{NewTarget, PoolMap, TargetId},
-    pool_service::{
-        Reserved, Route,
-        command::{Command, put_rows},
-        state::PoolState,
-    },
-    rdb::{
-        Batch, Table,
-        records::{self, TableRecord},
-    },
+    pool_service::{Reserved, Route, command::Command, state::PoolState},
+    rdb::records::TableRecord,
     refusal::Refusal,
     rpc::{
         control::{PoolCreate, PoolEntry},
@@ -46,8 +43,6 @@ const VPOOLS_PER_ENGINE: usize = 4;
 const VPOOL_BYTES_USUAL: u64 = 64 << 20;
 /// More than the clocks of engines differ, in microseconds.
 const CLOCK_MARGIN_US: u64 = 10_000;
-/// Rows in one batch.
-const ROWS_AT_ONCE: usize = 1024;
 /// How long the answer waits until new vpools serve, and how often it looks.
 const SERVED_MAX: Duration = Duration::from_secs(5);
 const SERVED_INTERVAL: Duration = Duration::from_millis(5);
@@ -111,20 +106,14 @@ impl<E: Env> System<E> {
         let xstreams = self.reach.to(targets.iter().map(|target| target.id).collect());
         let made = async {
             self.register.begin(&layout.map).await?;
+            self.note_holders(request.uuid, &layout.rows)?;
+            self.leads_still().await?;
             // What an attempt of another leader may have left.
             xstreams.tell(Order::PoolClose { pool: request.uuid }).await?;
             xstreams.tell(Order::PoolRemove { pool: request.uuid }).await?;
             let rows = self.make_vpools(&layout.map, &layout.rows, layout.record.rd_fac, make).await?;
             let pool = self.store_pool(&request, asking, &layout.map).await?;
-            for (first, some) in (0..).step_by(ROWS_AT_ONCE).zip(rows.chunks(ROWS_AT_ONCE)) {
-                let mut batch = Batch::default();
-                batch.put(Table::Main, records::TABLE.to_vec(), records::encode(&layout.record));
-                put_rows((first..).zip(some), &mut batch);
-                pool.rdb.submit(batch)?;
-            }
-            let mut tables = pool.tables.borrow_mut();
-            (tables.redundancy, tables.rows) = (Some(layout.record), rows);
-            drop(tables);
+            pool.store_table(layout.record, rows, layout.map.clone())?;
             Ok::<_, Refusal>(pool)
         };
         let made = match made.await {
@@ -149,9 +138,7 @@ impl<E: Env> System<E> {
         targets: &[NewTarget],
     ) -> Result<Layout, Refusal> {
         self.policy()?;
-        self.check_without_copies(targets)?;
         let engines = targets.chunk_by(|one, other| one.id.rank == other.id.rank);
-        check_rd_fac(redundancy.rd_fac, engines.clone().count())?;
         let usual = VPOOLS_PER_ENGINE.div_ceil(engines.map(<[_]>::len).min().unwrap_or(1)) as u8;
         let mut per_target = redundancy.vpools_per_target.unwrap_or(usual);
         if !(1..=Redundancy::VPOOLS_PER_TARGET_MAX).contains(&per_target) {
@@ -161,7 +148,8 @@ impl<E: Env> System<E> {
             ));
         }
         loop {
-            let record = TableRecord { rd_fac: redundancy.rd_fac, vpools_per_target: per_target };
+            let record =
+                TableRecord { rd_fac: redundancy.rd_fac, vpools_per_target: per_target, is_upgraded: false };
             let layout =
                 self.layout_with(PoolMap::new(pool, &vpools_of(targets, per_target))?, record, size)?;
             let is_small = layout.bytes / (layout.rows.len() as u64) < VPOOL_BYTES_USUAL;
@@ -173,10 +161,11 @@ impl<E: Env> System<E> {
     }
 
     fn layout_with(&self, map: PoolMap, record: TableRecord, size: PoolSize) -> Result<Layout, Refusal> {
-        let view = View {
-            rd_fac: record.rd_fac,
-            ..self.view_without_rows(&map, record.vpools_per_target, &self.totals())?
-        };
+        let mut view = self.view_of(&map, record, Vec::new(), &self.totals())?;
+        // The planner adds the replicas for which there are no engines yet.
+        let running =
+            view.engines.values().filter(|engine| engine.life().is_some() && !engine.is_drained).count();
+        view.rd_fac = view.rd_fac.min(running.saturating_sub(1).min(usize::from(u8::MAX)) as u8);
         let count = view.homes.len() as u64;
         let even = self.place(view.clone())?.ok_or(Status::TRY_AGAIN)?;
         let largest = |with_reserve| {
@@ -206,14 +195,50 @@ impl<E: Env> System<E> {
         Ok(Layout { map, record, rows: even, bytes })
     }
 
-    /// Refuses engines whose whole storage is copied: one that is stood in for would not serve its replicas.
-    fn check_without_copies(&self, targets: &[NewTarget]) -> Result<(), Refusal> {
-        match targets.iter().find(|target| self.copies.of(target.id.rank).wanted > 0) {
-            Some(target) => invalid(format!(
-                "engine {} has `copies` in its server file, which then apply to all its pools; a pool with its own rd_fac needs `copies: 0`",
-                target.id.rank
-            )),
-            None => Ok(()),
+    /// Refuses a redundancy that was asked for by name, and that these targets cannot give.
+    pub(in crate::system) fn check_named(
+        &self,
+        named: Redundancy,
+        targets: &[NewTarget],
+    ) -> Result<(), Refusal> {
+        self.policy()?;
+        match named.rd_fac <= self.usual_rd_fac(targets) {
+            true => Ok(()),
+            false => check_rd_fac(named.rd_fac, targets.iter().filter(|target| target.id.index == 0).count()),
+        }
+    }
+
+    /// Bytes of the largest pool with this `rd_fac` that these targets can still get; 0 if they have no limit.
+    pub(in crate::system) fn largest_pool(&self, rd_fac: u8, targets: &[NewTarget]) -> u64 {
+        let record = TableRecord { rd_fac, vpools_per_target: 1, is_upgraded: false };
+        let largest = || {
+            let Layout { map, rows, .. } = self
+                .layout_with(PoolMap::new(Uuid::nil(), targets).ok()?, record, PoolSize::Bytes(0))
+                .ok()?;
+            let view = self.view_of(&map, record, Vec::new(), &self.totals()).ok()?;
+            Some(largest_vpool(&view, &rows, false)?.0.saturating_mul(rows.len() as u64))
+        };
+        largest().unwrap_or(0)
+    }
+
+    /// Notes the xstreams of replicas beside the pool's own targets, so that its files are removed there, too. The caller settles it.
+    pub(in crate::system) fn note_holders(&self, pool: Uuid, rows: &[Row]) -> Result<(), Refusal> {
+        let replicas = rows.iter().flat_map(|row| &row.replicas);
+        let xstreams: BTreeSet<TargetId> =
+            replicas.flat_map(|at| (0..=at.core).map(|index| TargetId { rank: at.engine, index })).collect();
+        if xstreams.is_empty() {
+            Ok(())
+        } else {
+            self.register.note_also_on(pool, xstreams.into_iter().collect())
+        }
+    }
+
+    /// Gives new rows their first numbers.
+    pub(super) fn number(&self, rows: &mut [Row]) {
+        let first = time_us(self.env.clock().now(), self.ahead.get()) + CLOCK_MARGIN_US;
+        for row in rows {
+            (first..).zip(&mut row.replicas).for_each(|(number, replica)| replica.number = number);
+            row.revision = first + row.replicas.len() as u64;
         }
     }
 
@@ -242,14 +267,11 @@ impl<E: Env> System<E> {
         rd_fac: u8,
         make: Order,
     ) -> Result<Vec<Row>, Refusal> {
-        let term = time_us(self.env.clock().now(), self.ahead.get()) + CLOCK_MARGIN_US;
         let mut rows = rows.to_vec();
-        for row in &mut rows {
-            (term..).zip(&mut row.replicas).for_each(|(number, replica)| replica.number = number);
-            row.revision = term + row.replicas.len() as u64;
-        }
+        self.number(&mut rows);
         let make_one = async |(ordinal, row): (usize, &Row)| {
-            let host = host_of(VpoolName { pool: map.pool(), ordinal: ordinal as u32 }, &row.replicas[0]);
+            let host =
+                self.host_of(VpoolName { pool: map.pool(), ordinal: ordinal as u32 }, &row.replicas[0]);
             let opening = self.opening(map.targets()[ordinal].id, row, &row.replicas[0], rd_fac);
             let has_all = opening.sessions.len() + 1 == row.replicas.len();
             let opening = Opening { make: Some(Box::new(make.clone())), ..opening };
@@ -291,7 +313,6 @@ impl<E: Env> System<E> {
         targets: &[NewTarget],
         make: Order,
     ) -> Result<(), Refusal> {
-        self.check_without_copies(targets)?;
         let record = pool.tables.borrow().redundancy.expect("the pool has a table");
         let new = vpools_of(targets, record.vpools_per_target);
         let extended = || {
@@ -301,11 +322,9 @@ impl<E: Env> System<E> {
         let (map, totals) = (extended()?, self.totals());
         let View { rows, hints, rd_fac, replica_bytes, .. } = self.view(pool, &totals)?;
         let view = View {
-            rows,
             hints,
-            rd_fac,
             replica_bytes,
-            ..self.view_without_rows(&map, record.vpools_per_target, &totals)?
+            ..self.view_of(&map, TableRecord { rd_fac, ..record }, rows, &totals)?
         };
         let Some(rows) = self.place(view)? else {
             let text = format!(

@@ -32,14 +32,17 @@ use crate::{
     table::{Event, Policy, Presence, Replica, Row, State},
 };
 
+mod engines;
 mod making;
 mod planner;
 mod questions;
 mod requests;
 mod space;
 mod terms;
+mod upgrade;
 
 pub(super) use space::reserved_by;
+pub(super) use upgrade::Storages;
 
 /// How long the failures of a replica count.
 const SETBACKS_COUNT: Duration = Duration::from_secs(600);
@@ -84,10 +87,6 @@ struct Setback {
     last: Time,
 }
 
-fn host_of(vpool: VpoolName, replica: &Replica) -> Host {
-    Host { xstream: TargetId { rank: replica.engine, index: replica.core }, vpool, term: replica.number }
-}
-
 impl Steering {
     fn of(&self, vpool: VpoolName) -> RefMut<'_, Progress> {
         RefMut::map(self.vpools.borrow_mut(), |vpools| vpools.entry(vpool).or_default())
@@ -111,13 +110,9 @@ impl<E: Env> System<E> {
         self.pools.borrow().values().filter(|pool| pool.has_table()).cloned().collect()
     }
 
-    /// The incarnation of an engine that has joined. A stand-in hosts no replicas.
-    fn life_of(&self, rank: u32) -> Option<Uuid> {
-        self.engines
-            .borrow()
-            .get(&rank)
-            .filter(|member| member.is_in && !member.stands_in)
-            .map(|member| member.join.life)
+    /// The incarnation of an engine that has joined.
+    pub(super) fn life_of(&self, rank: u32) -> Option<Uuid> {
+        self.engines.borrow().get(&rank).filter(|member| member.is_in).map(|member| member.join.life)
     }
 
     /// Whether an engine that has not joined may have a lease of the last leader.
@@ -142,11 +137,28 @@ impl<E: Env> System<E> {
         Ok(if is_gone { Presence::Gone } else { Presence::Away })
     }
 
+    /// The xstream of a replica. One of an upgraded pool has the number of its target, which its engine may not have.
+    fn host_of(&self, vpool: VpoolName, replica: &Replica) -> Host {
+        let xstreams = self
+            .engines
+            .borrow()
+            .get(&replica.engine)
+            .map_or(u32::MAX, |member| member.join.targets.len() as u32);
+        Host {
+            xstream: TargetId { rank: replica.engine, index: replica.core % xstreams },
+            vpool,
+            term: replica.number,
+        }
+    }
+
     /// Addresses of the xstream of a replica, if its engine is there.
     fn addresses_of(&self, replica: &Replica) -> Vec<Address> {
         let engines = self.engines.borrow();
-        let member = engines.get(&replica.engine).filter(|member| member.is_in && !member.stands_in);
-        member.and_then(|member| member.join.targets.get(replica.core as usize)).cloned().unwrap_or_default()
+        let member = engines.get(&replica.engine).filter(|member| member.is_in);
+        member
+            .and_then(|member| member.join.targets.get(replica.core as usize % member.join.targets.len()))
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// Those of them that the map may name. A client takes a vpool for near if its home is, and a local address can lead to another
@@ -251,7 +263,7 @@ impl<E: Env> System<E> {
         let row = &tables.rows[ordinal as usize];
         let route = match row.serving() {
             Some(primary) if self.steering.of(vpool).served_term == primary.number => {
-                Route::Served(host_of(vpool, primary))
+                Route::Served(self.host_of(vpool, primary))
             }
             Some(_) => Route::Starting,
             None if row.primary().is_some() || !is_planned => Route::Changing,

@@ -1,6 +1,10 @@
 //! Shows each pool to the policy, takes the steps that it proposes, and starts the work that follows from the rows.
 
-use std::{collections::BTreeMap, rc::Rc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    rc::Rc,
+    time::Duration,
+};
 
 use daos_xstream::{Bug, Class, Clock, Env, Spawn, race};
 
@@ -8,9 +12,10 @@ use super::{Progress, SETBACKS_COUNT, System};
 use crate::{
     pool_map::PoolMap,
     pool_service::state::PoolState,
+    rdb::records::TableRecord,
     refusal::Refusal,
     rpc::hosting::VpoolName,
-    table::{Engine, Hints, Row, Step, View},
+    table::{Engine, Hints, Presence, Row, Step, View},
 };
 
 /// How often the planner looks by itself.
@@ -108,7 +113,7 @@ impl<E: Env> System<E> {
     }
 
     /// For how long an engine has wanted to stop.
-    pub(super) fn stopping_for(&self, rank: u32) -> Option<Duration> {
+    pub(in crate::system) fn stopping_for(&self, rank: u32) -> Option<Duration> {
         let (life, since) = self.steering.stopping.borrow().get(&rank).copied()?;
         let time = self.env.clock().now().since(since);
         (self.life_of(rank) == Some(life) && time < STOP_MAX).then_some(time)
@@ -120,61 +125,98 @@ impl<E: Env> System<E> {
     }
 
     pub(super) fn view(&self, pool: &PoolState<E>, totals: &Totals) -> Result<View, Refusal> {
+        self.view_with(pool, pool.rd_fac(), totals)
+    }
+
+    /// The same if the pool had this `rd_fac`.
+    pub(super) fn view_with(
+        &self,
+        pool: &PoolState<E>,
+        rd_fac: u8,
+        totals: &Totals,
+    ) -> Result<View, Refusal> {
         let tables = pool.tables.borrow();
-        let redundancy = tables.redundancy.expect("the pool has a table");
         let hints = |(ordinal, row): (u32, &Row)| {
             self.hints(&self.steering.of(VpoolName { pool: pool.uuid, ordinal }), row)
         };
+        let record = TableRecord { rd_fac, ..tables.redundancy.expect("the pool has a table") };
         Ok(View {
-            rows: tables.rows.clone(),
             hints: (0..).zip(&tables.rows).map(hints).collect(),
-            rd_fac: redundancy.rd_fac,
             replica_bytes: tables.record.bytes / tables.rows.len() as u64,
-            ..self.view_without_rows(&tables.map, redundancy.vpools_per_target, totals)?
+            ..self.view_of(&tables.map, record, tables.rows.clone(), totals)?
         })
     }
 
-    /// What follows from a map alone.
-    pub(super) fn view_without_rows(
+    /// The same without hints and sizes, of a pool that need not exist.
+    pub(super) fn view_of(
         &self,
         map: &PoolMap,
-        per_target: u8,
+        record: TableRecord,
+        rows: Vec<Row>,
         totals: &Totals,
     ) -> Result<View, Refusal> {
-        let (now, delay, mut engines) = (self.env.clock().now(), self.repair_delays()?.own, BTreeMap::new());
+        let (delay, mut engines) = (self.repair_delay()?, BTreeMap::new());
         for first in map.targets().iter().filter(|target| target.id.index == 0) {
-            let (rank, presence) = (first.id.rank, self.presence(first.id.rank, delay)?);
-            let members = self.engines.borrow();
-            let member = members.get(&rank);
-            let offer = member
-                .map(|member| member.join.bytes)
-                .filter(|bytes| *bytes > 0 && !self.env.planted(Bug::UnreservedReplica));
-            let engine = Engine {
-                presence,
-                is_lively: member.is_some_and(|member| now.since(member.heard) < HEARD_WITHIN),
-                fault_domain: member
-                    .map_or_else(|| map.domain_path(first.domain), |member| member.join.fault_domain.clone()),
-                targets: member.map_or(map.targets_of(rank).count() / usize::from(per_target), |member| {
-                    member.join.targets.len()
-                }) as u32,
-                free_bytes: offer.map(|offer| offer.saturating_sub(totals.bytes_of(rank))),
-                is_drained: self.wishes.of(rank).is_drained,
-                is_stopping: self.stopping_for(rank).is_some_and(|time| time >= STOP_TOGETHER),
-                resyncs: totals.resyncs.get(&rank).copied().unwrap_or_default(),
-            };
-            engines.insert(rank, engine);
+            let mut engine = self.engine_view(first.id.rank, delay, totals)?;
+            if engine.life().is_none() {
+                engine.fault_domain = map.domain_path(first.domain);
+                engine.targets =
+                    map.targets_of(first.id.rank).count() as u32 / u32::from(record.vpools_per_target);
+            }
+            engines.insert(first.id.rank, engine);
+        }
+        // Other engines hold replicas only while the pool has too few of its own.
+        let counts = |engine: &Engine| !engine.is_drained && engine.presence != Presence::Gone;
+        let mut missing = (usize::from(record.rd_fac) + 1)
+            .saturating_sub(engines.values().filter(|engine| counts(engine)).count());
+        let holders: BTreeSet<u32> =
+            rows.iter().flat_map(|row| &row.replicas).map(|replica| replica.engine).collect();
+        let mut spares: Vec<u32> =
+            if missing > 0 { self.engines.borrow().keys().copied().collect() } else { Vec::new() };
+        spares.retain(|rank| self.life_of(*rank).is_some() && !holders.contains(rank));
+        spares.sort_by_key(|rank| totals.bytes_of(*rank));
+        for rank in holders.iter().copied().chain(spares) {
+            if let Entry::Vacant(place) = engines.entry(rank) {
+                let engine = self.engine_view(rank, delay, totals)?;
+                let is_borrowed = missing > 0 && counts(&engine);
+                missing -= usize::from(is_borrowed);
+                if is_borrowed || holders.contains(&rank) {
+                    place.insert(Engine { is_drained: !is_borrowed, ..engine });
+                }
+            }
         }
         let mut generations: Vec<u32> = map.spans().into_iter().map(|span| span.end).collect();
         generations.dedup();
+        let (homes, is_paused) =
+            (map.targets().iter().map(|target| target.id).collect(), self.is_paused(map));
         Ok(View {
-            rows: Vec::new(),
+            rows,
             hints: Vec::new(),
-            homes: map.targets().iter().map(|target| target.id).collect(),
+            homes,
             generations,
             engines,
-            rd_fac: 0,
+            rd_fac: record.rd_fac,
             replica_bytes: 0,
-            is_paused: self.is_paused(map),
+            is_paused,
+        })
+    }
+
+    pub(super) fn engine_view(&self, rank: u32, delay: Duration, totals: &Totals) -> Result<Engine, Refusal> {
+        let (presence, members, now) =
+            (self.presence(rank, delay)?, self.engines.borrow(), self.env.clock().now());
+        let member = members.get(&rank);
+        let offer = member
+            .map(|member| member.join.bytes)
+            .filter(|bytes| *bytes > 0 && !self.env.planted(Bug::ForgottenReserve));
+        Ok(Engine {
+            presence,
+            is_lively: member.is_some_and(|member| now.since(member.heard) < HEARD_WITHIN),
+            fault_domain: member.map(|member| member.join.fault_domain.clone()).unwrap_or_default(),
+            targets: member.map_or(1, |member| member.join.targets.len() as u32),
+            free_bytes: offer.map(|offer| offer.saturating_sub(totals.bytes_of(rank))),
+            is_drained: self.wishes.of(rank).is_drained,
+            is_stopping: self.stopping_for(rank).is_some_and(|time| time >= STOP_TOGETHER),
+            resyncs: totals.resyncs.get(&rank).copied().unwrap_or_default(),
         })
     }
 

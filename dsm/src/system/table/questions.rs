@@ -5,7 +5,7 @@ use std::{rc::Rc, time::Duration};
 use daos_xstream::{Clock, Env, rpc::Status};
 use uuid::Uuid;
 
-use super::{System, host_of, planner::STOP_TOGETHER, terms::map_order};
+use super::{System, planner::STOP_TOGETHER, terms::map_order};
 use crate::{
     pool_service::state::PoolState,
     refusal::Refusal,
@@ -68,7 +68,7 @@ impl<E: Env> System<E> {
         let Some(primary) = row.serving().filter(|_| newest > version) else { return Ok(()) };
         let order = map_order(&pool, version);
         pool.rdb.settled().await?;
-        self.reach.at(host_of(vpool, primary), id).tell(order).await
+        self.reach.at(self.host_of(vpool, primary), id).tell(order).await
     }
 
     /// Returns when no vpool needs the engines any more that are stopping. They wait for each other, because the leader needs their votes.

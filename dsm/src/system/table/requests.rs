@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, rc::Rc};
 
 use daos_xstream::{Env, rpc::Status};
+use uuid::Uuid;
 
 use super::{System, making::check_rd_fac};
 use crate::{
@@ -16,7 +17,7 @@ use crate::{
         redundancy::{PoolProperties, PoolPropertiesRequest, PoolProperty},
         vpools::{VpoolEntry, VpoolState},
     },
-    table::{Event, Replica, Row, State},
+    table::{Engine, Event, Replica, Row, State},
 };
 
 fn ranks<'a>(replicas: impl Iterator<Item = &'a Replica>) -> Vec<u32> {
@@ -25,13 +26,19 @@ fn ranks<'a>(replicas: impl Iterator<Item = &'a Replica>) -> Vec<u32> {
 
 impl<E: Env> System<E> {
     /// Makes a change, if there is one, and returns all properties. The caller settles it.
-    pub(in crate::system) fn pool_properties(
+    pub(in crate::system) async fn pool_properties(
         self: &Rc<Self>,
         request: &PoolPropertiesRequest,
         number: u64,
     ) -> Result<PoolProperties, Refusal> {
         let pool = self.pool_named(&request.pool)?;
         if let Some(PoolProperty::RdFac(rd_fac)) = request.change {
+            if !pool.has_table() {
+                self.policy()?;
+                check_rd_fac(rd_fac, self.reach.engine_count.get())?;
+                self.upgrade_pool(&pool, 0).await?;
+                self.steer_soon();
+            }
             self.change_system_once(number, || self.set_rd_fac(&pool, rd_fac, request.force))?;
             self.steer_soon();
         }
@@ -45,12 +52,9 @@ impl<E: Env> System<E> {
     }
 
     fn set_rd_fac(&self, pool: &PoolState<E>, rd_fac: u8, force: bool) -> Result<(), Refusal> {
-        let Some(before) = pool.tables.borrow().redundancy else {
-            let text = "this pool has the `copies` of its engines; only one that was made with --properties rd_fac:N can change it";
-            return Err(Refusal::new(Status::INVALID, text));
-        };
+        let before = pool.tables.borrow().redundancy.expect("the pool has a table");
         self.unless_growing(pool.uuid)?;
-        let view = self.view(pool, &self.totals())?;
+        let view = self.view_with(pool, rd_fac.max(before.rd_fac), &self.totals())?;
         let staying = view.engines.values().filter(|engine| !engine.is_drained);
         if rd_fac > before.rd_fac {
             check_rd_fac(rd_fac, staying.clone().count())?;
@@ -116,16 +120,12 @@ impl<E: Env> System<E> {
             (_, false) if is_filling && !is_paused => VpoolState::Repairing,
             (_, false) => VpoolState::Degraded,
         };
-        let runs = |session: u64| {
-            row.replicas.iter().any(|replica| replica.number == session && replica.state.is_resyncing())
-        };
-        let running =
-            progress.sessions.iter().filter(|report| report.state == CopyState::None && runs(report.session));
-        let resync = running.map(|report| report.progress).reduce(|sum, one| CopyProgress {
-            done: sum.done + one.done,
-            bytes: sum.bytes + one.bytes,
-            elapsed_ms: sum.elapsed_ms.max(one.elapsed_ms),
-        });
+        drop(progress);
+        let resync = row
+            .replicas
+            .iter()
+            .filter_map(|replica| self.progress_of(pool.uuid, ordinal, replica))
+            .reduce(CopyProgress::and);
         let in_sync = ranks(row.replicas.iter().filter(|replica| replica.state.is_complete()));
         VpoolEntry {
             ordinal,
@@ -150,22 +150,31 @@ impl<E: Env> System<E> {
         Ok(lost() > before)
     }
 
-    /// Whether all data of an engine is in pools that have a table, and can move by itself.
-    pub(in crate::system) fn has_only_replicas(&self, rank: u32) -> bool {
-        let has_share = |pool: &Rc<PoolState<E>>| {
-            !pool.has_table() && pool.tables.borrow().map.targets_of(rank).next().is_some()
-        };
-        self.copies.of(rank).wanted == 0
-            && !self.table_pools().is_empty()
-            && !self.pools.borrow().values().any(has_share)
+    /// How far the resync of a replica is, if one runs.
+    pub(super) fn progress_of(&self, pool: Uuid, ordinal: u32, replica: &Replica) -> Option<CopyProgress> {
+        let progress = replica.state.is_resyncing().then(|| self.steering.of(VpoolName { pool, ordinal }))?;
+        let report = progress
+            .sessions
+            .iter()
+            .find(|report| (report.session, report.state) == (replica.number, CopyState::None));
+        report.map(|report| report.progress)
     }
 
     /// Refuses to drain engines without which a pool would have too few.
     pub(in crate::system) fn check_enough_left(&self, going: &[u32]) -> Result<(), Refusal> {
         for pool in self.table_pools() {
-            let view = self.view(&pool, &self.totals())?;
-            let staying =
-                view.engines.iter().filter(|(rank, engine)| !engine.is_drained && !going.contains(rank));
+            let (totals, delay) = (self.totals(), self.repair_delay()?);
+            let mut view = self.view(&pool, &totals)?;
+            let is_staying = |rank: &u32, engine: &Engine| !engine.is_drained && !going.contains(rank);
+            if view.engines.iter().filter(|(rank, engine)| is_staying(rank, engine)).count()
+                <= usize::from(view.rd_fac)
+            {
+                // It borrows other engines then.
+                for rank in self.register.engines()?.keys() {
+                    view.engines.insert(*rank, self.engine_view(*rank, delay, &totals)?);
+                }
+            }
+            let staying = view.engines.iter().filter(|(rank, engine)| is_staying(rank, engine));
             let (name, wanted) = (pool.name(), usize::from(view.rd_fac) + 1);
             if staying.clone().count() < wanted {
                 let text = format!(

@@ -6,7 +6,7 @@ use std::{rc::Rc, time::Duration};
 
 use daos_xstream::{Bug, Class, Clock, Env, Spawn, race, rpc::Status};
 
-use super::{System, host_of};
+use super::System;
 use crate::{
     engines::over_network,
     pool_map::TargetId,
@@ -92,7 +92,7 @@ impl<E: Env> System<E> {
             row.replicas.iter().filter(is_removable).map(|replica| (Task::Remove(replica.number), *replica)),
         );
         for (task, replica) in due.into_iter().filter(|(task, _)| progress.tasks.insert(*task)) {
-            let (system, pool, host) = (self.clone(), pool.clone(), host_of(vpool, &replica));
+            let (system, pool, host) = (self.clone(), pool.clone(), self.host_of(vpool, &replica));
             self.env.scheduler().spawn(Class::Service, "vpool", async move {
                 let _ = race(system.over(), system.run(&pool, host, task, is_paused)).await;
             });
@@ -170,6 +170,7 @@ impl<E: Env> System<E> {
         let opening = self.opening(id, &row, primary, pool.rd_fac());
         let lives: Vec<_> = opening.sessions.iter().map(|session| (session.engine, session.life)).collect();
         pool.rdb.settled().await?;
+        self.adopt(&self.reach, pool, vpool.ordinal, primary).await?;
         // The term belongs to one incarnation, and the order goes to whichever has joined by now.
         if self.life_of(primary.engine) != Some(primary.life) {
             return Err(Status::TRY_AGAIN.into());

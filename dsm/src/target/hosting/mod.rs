@@ -145,7 +145,7 @@ impl<E: Env> Target<E> {
         Ok(())
     }
 
-    fn replicas(&self) -> Result<Rc<dyn Replicas>, Refusal> {
+    pub(super) fn replicas(&self) -> Result<Rc<dyn Replicas>, Refusal> {
         let missing = || Refusal::new(Status::NO_SUCH_PROCEDURE, "this engine keeps no replicas of vpools");
         Ok(self.env.locals().get::<Replication>().ok_or_else(missing)?.replicas.clone())
     }
@@ -173,6 +173,13 @@ impl<E: Env> Target<E> {
             HostOrder::Serve => self.hosting.in_term(vpool, term)?.serve().await?,
             HostOrder::Mirror(mirroring) => self.hosting.in_term(vpool, term)?.mirror(&mirroring),
             HostOrder::Close { in_order } => return Ok(self.close_primary(vpool, term, in_order).await),
+            HostOrder::Adopt(id) => {
+                if id == self.id && self.vpool(vpool.pool).is_ok() {
+                    self.pool_vacate(vpool.pool).await?;
+                }
+                let _alone = self.closing.acquire().await;
+                self.replicas()?.adopt(id, vpool).await?;
+            }
             HostOrder::Remove => {
                 if self.vacate(vpool, term).await.is_ok() {
                     self.replicas()?.remove(vpool, term).await?;

@@ -1,0 +1,242 @@
+//! Gives a table to pools that have none: to those whose engines were copied as a whole, and to those that get an `rd_fac`.
+//!
+//! # Invariants
+//!
+//! * A pool has its table, or none, from one change of the metadata on. Files move only after that, and each move can be repeated.
+//! * A replica is complete in the table only if its storage had all that was acknowledged.
+
+use std::{collections::BTreeMap, rc::Rc};
+
+use daos_xstream::{Bug, Env, rpc::Status};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::System;
+use crate::{
+    pool_map::TargetId,
+    pool_service::{Reach, state::PoolState},
+    rdb::records::TableRecord,
+    refusal::Refusal,
+    rpc::{
+        hosting::{HostOrder, VpoolName},
+        target::Order,
+    },
+    table::{Replica, Row, State},
+};
+
+/// The record that release 0.1.0 keeps of the storage of an engine and its copies.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Storages {
+    serves: Place,
+    others: Vec<Other>,
+    /// So many others there shall be.
+    wanted: u8,
+    last_session: u64,
+    turn: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+enum Place {
+    /// With the engine of its rank.
+    #[default]
+    Own,
+    /// With the engine of this rank, as a copy.
+    At(u32),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Other {
+    place: Place,
+    content: Content,
+    session: u64,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+enum Content {
+    Unknown,
+    /// Maybe all that was acknowledged, but its engine could not open it.
+    Damaged,
+    /// All that was acknowledged until another one took over, which has acknowledged nothing.
+    Former,
+    Behind,
+    Whole,
+}
+
+impl Storages {
+    fn is_copied(&self) -> bool {
+        self.wanted > 0 || self.serves != Place::Own
+    }
+
+    /// The replicas of the vpool of a target, without numbers.
+    fn row(&self, id: TargetId) -> Row {
+        let replica = |place: Place, state: State| {
+            let engine = if let Place::At(holder) = place { holder } else { id.rank };
+            Replica { engine, core: id.index, state, number: 0, life: Uuid::nil(), is_retiring: false }
+        };
+        let others = self.others.iter().map(|other| match other.content {
+            Content::Whole | Content::Former => replica(other.place, State::Former),
+            Content::Damaged => replica(other.place, State::Damaged),
+            Content::Behind | Content::Unknown => replica(other.place, State::Stale),
+        });
+        Row {
+            revision: 0,
+            replicas: [replica(self.serves, State::Former)].into_iter().chain(others).collect(),
+        }
+    }
+}
+
+impl<E: Env> System<E> {
+    /// Gives a table to each pool whose engines had copies. For a new leader, before it serves.
+    pub(in crate::system) fn upgrade_pools(&self) -> Result<(), Refusal> {
+        let mut storages = self.register.storages()?;
+        if self.env.planted(Bug::ForgottenTurn) {
+            storages
+                .values_mut()
+                .flat_map(|storages| &mut storages.others)
+                .for_each(|other| other.content = Content::Whole);
+        }
+        for pool in self.pools.borrow().values().filter(|pool| !pool.has_table()) {
+            let copied = pool
+                .targets()
+                .ranks()
+                .into_iter()
+                .filter_map(|rank| storages.get(&rank).filter(|own| own.is_copied()));
+            if let Some(rd_fac) = copied.map(|storages| storages.wanted).max() {
+                tracing::info!(pool = %pool.uuid, rd_fac, "a pool gets a table of its vpools");
+                self.give_table(pool, &storages, rd_fac)?;
+            }
+        }
+        self.register.forget_storages(storages.into_keys())
+    }
+
+    fn give_table(
+        &self,
+        pool: &PoolState<E>,
+        storages: &BTreeMap<u32, Storages>,
+        rd_fac: u8,
+    ) -> Result<(), Refusal> {
+        let (mut map, lost) = (pool.tables.borrow().map.clone(), pool.tables.borrow().lost.clone());
+        let (mut rows, alone) = (Vec::new(), Storages::default());
+        for id in map.targets().iter().map(|target| target.id).collect::<Vec<_>>() {
+            if lost.contains(&id.rank) {
+                map.change(id, crate::pool_map::StateChange::Exclude)?;
+                map.set_addresses(id, &[])?;
+            }
+            rows.push(if lost.contains(&id.rank) {
+                Row::default()
+            } else {
+                storages.get(&id.rank).unwrap_or(&alone).row(id)
+            });
+        }
+        self.number(&mut rows);
+        pool.store_table(TableRecord { rd_fac, vpools_per_target: 1, is_upgraded: true }, rows, map)
+    }
+
+    /// The same for a pool without copies, while it serves.
+    pub(super) async fn upgrade_pool(
+        self: &Rc<Self>,
+        pool: &Rc<PoolState<E>>,
+        rd_fac: u8,
+    ) -> Result<(), Refusal> {
+        self.unless_growing(pool.uuid)?;
+        self.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
+        let (targets, lives) = (pool.targets(), || {
+            pool.targets().ranks().into_iter().map(|rank| self.life_of(rank)).collect::<Vec<_>>()
+        });
+        let before = lives();
+        let upgraded = async {
+            if before.contains(&None) {
+                let text = "an engine of the pool is not there; a pool without copies gets its first rd_fac only while all of them run";
+                return Err(Refusal::new(Status::NOT_FOUND, text));
+            }
+            // From here on no target answers for its share, and none takes it for lost.
+            targets.tell(Order::PoolVacate { pool: pool.uuid }).await?;
+            match lives() == before {
+                true => self.give_table(pool, &BTreeMap::new(), rd_fac),
+                false => Err(Refusal::new(Status::TRY_AGAIN, "an engine has started again meanwhile")),
+            }
+        };
+        let upgraded = upgraded.await;
+        if upgraded.is_err() && !before.contains(&None) {
+            self.reopen(pool).await;
+        }
+        self.growing.borrow_mut().remove(&pool.uuid);
+        upgraded
+    }
+
+    /// Has the engines open a pool again, until they have or this leader's time is over.
+    async fn reopen(&self, pool: &PoolState<E>) {
+        use daos_xstream::Clock;
+        while self.leads_still().await.is_ok() {
+            self.maps_told.borrow_mut().retain(|(of, _), _| *of != pool.uuid);
+            let opened = pool.targets().tell_those_there(Order::PoolOpen { pool: pool.uuid }).await;
+            pool.tables
+                .borrow_mut()
+                .containers
+                .values_mut()
+                .for_each(|container| container.epochs.interrupt());
+            if !opened
+                .and(self.tell_map_version(pool).await)
+                .is_err_and(|refusal| refusal.status.retry_helps())
+            {
+                return;
+            }
+            self.env
+                .clock()
+                .sleep_until(self.env.clock().now() + crate::system::several::JOIN_INTERVAL)
+                .await;
+        }
+    }
+
+    /// Has the xstream of a replica move its files to where vpools with a table lie, unless that was done.
+    pub(super) async fn adopt(
+        &self,
+        reach: &Reach<E>,
+        pool: &PoolState<E>,
+        ordinal: u32,
+        replica: &Replica,
+    ) -> Result<(), Refusal> {
+        if pool.tables.borrow().redundancy.is_some_and(|table| table.is_upgraded) {
+            let id = pool.tables.borrow().map.targets()[ordinal as usize].id;
+            reach
+                .ask_host(self.host_of(VpoolName { pool: pool.uuid, ordinal }, replica), HostOrder::Adopt(id))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// The same for all replicas of an engine that is being taken in. What it has besides is removed.
+    pub(in crate::system) async fn adopt_all(&self, reach: &Reach<E>, rank: u32) -> Result<(), Refusal> {
+        for pool in self.table_pools() {
+            if pool.tables.borrow().redundancy.is_none_or(|table| !table.is_upgraded) {
+                continue;
+            }
+            let rows = pool.tables.borrow().rows.clone();
+            pool.rdb.settled().await?;
+            for (ordinal, replica) in
+                (0..).zip(&rows).filter_map(|(ordinal, row)| Some((ordinal, row.on(rank)?)))
+            {
+                self.adopt(reach, &pool, ordinal, replica).await?;
+            }
+            reach.to(vec![TargetId { rank, index: 0 }]).tell(Order::SharesRemove { pool: pool.uuid }).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rdb::records::decode;
+
+    /// Engine 4 stands in for engine 2, whose own storage is being resynced. Engine 5 has a whole copy.
+    #[test]
+    fn only_storages_that_had_everything_become_complete_replicas() {
+        let stored = [1, 4, 2, 0, 0, 8, 1, 5, 4, 9, 2, 9, 7];
+        let row =
+            decode::<Storages>(&stored).expect("a record of the release").row(TargetId { rank: 2, index: 1 });
+        let replicas: Vec<_> =
+            row.replicas.iter().map(|replica| (replica.engine, replica.core, replica.state)).collect();
+        assert_eq!(replicas, [(4, 1, State::Former), (2, 1, State::Stale), (5, 1, State::Former)]);
+    }
+}
