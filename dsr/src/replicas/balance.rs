@@ -1,15 +1,15 @@
-//! Moves of replicas: to engines that have too few, and out of fault domains that they share.
+//! Moves of replicas: to engines that have too few, out of fault domains that they share, and out of the way of a repair.
 //!
 //! Vpools that were made together fill alike. So each generation is spread evenly by its count, and no bytes are measured.
 //!
 //! # Invariants
 //!
-//! * Each move makes the loads more even, or a vpool safer. So moves come to an end, and nothing moves twice for one cause.
+//! * Each move makes the loads more even, or a vpool safer, or room for a repair. So moves come to an end.
 //! * Nothing moves while an engine is expected back, or a vpool lacks a replica that could be made.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use daos_dsm::table::{Event, Presence};
+use daos_dsm::table::{Event, Presence, Replica, State};
 
 use super::{
     placer::{Placer, per_target},
@@ -28,6 +28,9 @@ impl Placer {
         if self.view.is_paused || !self.view.engines.keys().all(is_settled) || !self.ordinals().all(is_calm) {
             return;
         }
+        if let Some((ordinal, from, to)) = self.move_that_makes_room() {
+            return self.move_replica(ordinal, from, to);
+        }
         self.spread_over_domains();
         (0..self.view.generations.len()).for_each(|generation| self.even_out(generation));
     }
@@ -42,15 +45,56 @@ impl Placer {
         self.add(ordinal, to);
     }
 
+    /// A repair is stuck if only engines that have the vpool already have room. Another vpool then moves there from a full engine.
+    /// Returns that vpool, and the engines from and to which it moves.
+    fn move_that_makes_room(&self) -> Option<(usize, u32, u32)> {
+        let lacks = |ordinal: &usize| {
+            self.steady_primary(*ordinal).is_some() && self.staying(*ordinal).count() < self.wanted()
+        };
+        let lacking: Vec<usize> = self.ordinals().filter(lacks).collect();
+        let is_needed = |rank: u32| {
+            lacking
+                .iter()
+                .any(|ordinal| self.row(*ordinal).on(rank).is_none() && !self.is_barred(*ordinal, rank))
+        };
+        let frees_room = |replica: &Replica| {
+            (replica.is_retiring || replica.state == State::Leaving) && is_needed(replica.engine)
+        };
+        if lacking.is_empty() || self.view.rows.iter().flat_map(|row| &row.replicas).any(frees_room) {
+            return None;
+        }
+        self.takers().find_map(|to| {
+            let mut movable = self.ordinals().filter(|ordinal| self.can_move(*ordinal));
+            movable.find_map(|ordinal| {
+                let mut engines = self.staying(ordinal).map(|replica| replica.engine);
+                Some((ordinal, engines.find(|from| self.fits(ordinal, *from, to) && is_needed(*from))?, to))
+            })
+        })
+    }
+
+    /// Whether the replica on one engine can move to another, and leave its vpool as safe as it is.
+    fn fits(&self, ordinal: usize, from: u32, to: u32) -> bool {
+        self.row(ordinal).on(from).is_some_and(|replica| replica.state.is_complete() && !replica.is_retiring)
+            && self.can_take(ordinal, to)
+            && self.shared(ordinal, to, Some(from)) <= self.shared(ordinal, from, None)
+    }
+
     fn spread_over_domains(&mut self) {
-        let mut paths = self.view.engines.values().map(|engine| engine.fault_domain.as_str());
-        let first = paths.next().unwrap_or_default();
-        let by_all = paths.map(|path| domains_shared(first, path)).min().unwrap_or(0);
+        // For each depth, one engine with room from each fault domain.
+        let mut domains = BTreeMap::<usize, Vec<u32>>::new();
         for ordinal in self.ordinals().filter(|ordinal| self.can_move(*ordinal)).collect::<Vec<_>>() {
             let crowded = self.staying(ordinal).map(|replica| {
                 (self.shared(ordinal, replica.engine, None), !replica.state.is_primary(), replica.engine)
             });
-            if let Some((shared, _, from)) = crowded.max().filter(|(shared, ..)| *shared > by_all)
+            let Some((shared @ 1.., _, from)) = crowded.max() else { continue };
+            // Most vpools that share a domain have no other, and that is seen without a look at each engine.
+            let domains = domains.entry(shared).or_insert_with(|| self.one_taker_of_each_domain(shared));
+            let path = |rank: u32| self.engine(rank).fault_domain.as_str();
+            let is_unused = |rank: &u32| {
+                self.staying(ordinal)
+                    .all(|replica| domains_shared(path(*rank), path(replica.engine)) < shared)
+            };
+            if domains.iter().any(is_unused)
                 && let Some(to) = self
                     .best_place(ordinal, Some(from))
                     .filter(|to| self.shared(ordinal, *to, Some(from)) < shared)
@@ -60,14 +104,13 @@ impl Placer {
         }
     }
 
+    fn one_taker_of_each_domain(&self, depth: usize) -> Vec<u32> {
+        let domain = |rank: u32| Vec::from_iter(self.engine(rank).fault_domain.split('/').take(depth));
+        BTreeMap::from_iter(self.takers().map(|rank| (domain(rank), rank))).into_values().collect()
+    }
+
     fn even_out(&mut self, generation: usize) {
-        let mut open: BTreeSet<u32> = self
-            .view
-            .engines
-            .iter()
-            .filter(|(rank, engine)| self.is_up(**rank) && !engine.is_drained)
-            .map(|(rank, _)| *rank)
-            .collect();
+        let mut open: BTreeSet<u32> = self.takers().collect();
         let mut movable: Option<BTreeMap<u32, Vec<usize>>> = None;
         loop {
             // The load of an engine with so many replicas more.
@@ -87,18 +130,18 @@ impl Placer {
             fuller.sort_by_key(|rank| std::cmp::Reverse(load(*rank, 0)));
             let movable = movable.get_or_insert_with(|| self.movable(generation));
             let best_of = |from: &u32| {
-                let fits = |ordinal: &&usize| {
-                    self.row(**ordinal)
-                        .on(*from)
-                        .is_some_and(|replica| replica.state.is_complete() && !replica.is_retiring)
-                        && self.can_take(**ordinal, to)
-                        && self.shared(**ordinal, to, Some(*from)) <= self.shared(**ordinal, *from, None)
-                };
+                let fits = |ordinal: &&usize| self.fits(**ordinal, *from, to);
                 let cost = |ordinal: &&usize| {
                     let (home, row) = (self.view.homes[**ordinal].rank, self.row(**ordinal));
                     let source = row.primary().map_or(home, |primary| primary.engine);
-                    let shares = self.loads[&source].partners.get(&to).copied().unwrap_or_default();
-                    (home != to, home == *from, source == *from, shares)
+                    let shares = self.loads[&source].secondaries.get(&to).copied().unwrap_or_default();
+                    (
+                        home != to,
+                        home == *from,
+                        self.excess_partners(**ordinal, to, Some(*from)),
+                        source == *from,
+                        shares,
+                    )
                 };
                 Some((*movable.get(from)?.iter().filter(fits).min_by_key(cost)?, *from))
             };

@@ -20,6 +20,8 @@ pub struct Load {
     /// Replicas on each xstream.
     pub cores: BTreeMap<u32, u32>,
     /// The secondaries of its primaries, by their engines.
+    pub secondaries: BTreeMap<u32, u32>,
+    /// The vpools that it shares with each other engine, in any role.
     pub partners: BTreeMap<u32, u32>,
     /// Resyncs that it takes part in, or will.
     pub transfers: u32,
@@ -64,10 +66,14 @@ impl Placer {
     }
 
     pub fn row(&self, ordinal: usize) -> &Row {
+        #[cfg(test)]
+        super::tests::count_look();
         &self.view.rows[ordinal]
     }
 
     pub fn engine(&self, rank: u32) -> &Engine {
+        #[cfg(test)]
+        super::tests::count_look();
         &self.view.engines[&rank]
     }
 
@@ -117,11 +123,21 @@ impl Placer {
         let primary = self.heirs.get(&ordinal).copied().or(row.primary().map(|primary| primary.engine));
         let staying: Vec<Replica> = self.staying(ordinal).copied().collect();
         let add = |count: &mut u32| *count = count.strict_add_signed(sign);
+        let tally = |counts: &mut BTreeMap<u32, u32>, rank: u32| {
+            let count = counts.entry(rank).or_default();
+            add(count);
+            if *count == 0 {
+                counts.remove(&rank);
+            }
+        };
         let loads = &mut self.loads;
-        for replica in staying {
+        for replica in &staying {
             let load = loads.get_mut(&replica.engine).expect("replicas lie on the pool's engines");
             add(&mut load.replicas[generation]);
             add(load.cores.entry(replica.core).or_default());
+            for other in staying.iter().filter(|other| other.engine != replica.engine) {
+                tally(&mut load.partners, other.engine);
+            }
             let is_filling = !replica.state.is_complete();
             if is_filling {
                 add(&mut load.transfers);
@@ -129,8 +145,7 @@ impl Placer {
             if let Some(source) =
                 first.filter(|first| *first != replica.engine).and_then(|first| loads.get_mut(&first))
             {
-                add(source.partners.entry(replica.engine).or_default());
-                source.partners.retain(|_, count| *count > 0);
+                tally(&mut source.secondaries, replica.engine);
                 if is_filling {
                     add(&mut source.transfers);
                 }

@@ -27,12 +27,34 @@ impl Placer {
         others.map(|other| domains_shared(own, &self.engine(other.engine).fault_domain)).max().unwrap_or(0)
     }
 
+    /// How many partnerships beyond the limit a replica on an engine would begin. That on `without` does not count.
+    pub fn excess_partners(&self, ordinal: usize, rank: u32, without: Option<u32>) -> usize {
+        let own = &self.loads[&rank].partners;
+        let is_excess = |other: &&Replica| {
+            Some(other.engine) != without
+                && !own.contains_key(&other.engine)
+                && own.len().max(self.loads[&other.engine].partners.len()) >= PARTNERS_MAX
+        };
+        self.staying(ordinal).filter(is_excess).count()
+    }
+
+    fn has_room(&self, rank: u32) -> bool {
+        self.engine(rank).free_bytes.is_none_or(|free| free >= self.view.replica_bytes)
+    }
+
+    /// The engines that can take a further replica of some vpool.
+    pub fn takers(&self) -> impl Iterator<Item = u32> {
+        let can_take =
+            |rank: &u32| self.is_up(*rank) && !self.engine(*rank).is_drained && self.has_room(*rank);
+        self.view.engines.keys().copied().filter(can_take)
+    }
+
     /// Whether an engine can take a replica of a vpool.
     pub fn can_take(&self, ordinal: usize, rank: u32) -> bool {
-        let has_room = || self.engine(rank).free_bytes.is_none_or(|free| free >= self.view.replica_bytes);
+        let own = self.row(ordinal).on(rank);
         self.is_up(rank)
             && !self.is_barred(ordinal, rank)
-            && self.row(ordinal).on(rank).map_or_else(has_room, |replica| replica.state == State::Leaving)
+            && own.map_or_else(|| self.has_room(rank), |replica| replica.state == State::Leaving)
     }
 
     /// The best engine for one more replica of a vpool, or for one in place of that on `without`.
@@ -42,18 +64,23 @@ impl Placer {
             .primary()
             .or(row.replicas.first())
             .map_or(self.view.homes[ordinal].rank, |first| first.engine);
-        let partners = &self.loads[&source].partners;
-        // As many others have this engine among theirs.
-        let is_sated = count > PARTNERS_MAX + 1 && partners.len() >= PARTNERS_MAX / 2;
+        let secondaries = &self.loads[&source].secondaries;
+        // New vpools: each engine chooses half of its partners, and is chosen by as many. A limit on the sum would leave the last
+        // engines without a choice, and the loads uneven.
+        let is_sated = count > PARTNERS_MAX + 1 && secondaries.len() >= PARTNERS_MAX / 2;
+        let excess = |rank: u32| match row.primary() {
+            None => usize::from(is_sated && !secondaries.contains_key(&rank)),
+            Some(_) => self.excess_partners(ordinal, rank, without),
+        };
         let cost = |rank: &u32| {
             let (load, engine) = (&self.loads[rank], self.engine(*rank));
             (
                 self.shared(ordinal, *rank, without),
-                is_sated && !partners.contains_key(rank),
+                excess(*rank),
                 per_target(load.replicas[generation], engine),
                 per_target(load.replicas.iter().sum(), engine),
                 load.transfers,
-                partners.get(rank).copied().unwrap_or_default(),
+                secondaries.get(rank).copied().unwrap_or_default(),
                 (self.places[rank] + count - self.places[&source]) % count,
             )
         };
@@ -78,7 +105,8 @@ impl Placer {
         self.change(ordinal, Event::Add { engine, core });
     }
 
-    /// The replicas of the vpools that have no row yet, as engine and xstream. The first of each is at home if it can be.
+    /// The replicas of the vpools that have no row yet, as engine and xstream. In a new pool the first of each is at home if it
+    /// can be. The homes of a later generation are only on the new engines, and it has to lie on all.
     pub fn place_new(mut self) -> Option<Vec<Vec<(u32, u32)>>> {
         let (first, count) = (self.view.rows.len(), self.view.homes.len());
         self.view.rows.resize(count, Row::default());
@@ -89,7 +117,7 @@ impl Placer {
         for round in 0..self.wanted() {
             for &ordinal in &new {
                 let home = Some(self.view.homes[ordinal].rank)
-                    .filter(|home| round == 0 && self.can_take(ordinal, *home));
+                    .filter(|home| first == 0 && round == 0 && self.can_take(ordinal, *home));
                 let engine = home.or_else(|| self.best_place(ordinal, None))?;
                 let core = self.reserve(ordinal, engine);
                 self.count(ordinal, -1);

@@ -29,6 +29,7 @@ impl Placer {
 
     /// Gives vpools the replicas that they lack.
     pub fn repair(&mut self) {
+        let has_takers = !self.view.is_paused && self.takers().next().is_some();
         let mut lacking = self.by_urgency();
         lacking.retain(|ordinal| self.staying(*ordinal).count() < self.wanted());
         let sources: Vec<u32> =
@@ -43,7 +44,7 @@ impl Placer {
                 let retiring = self.row(ordinal).kept().find(can_stay).map(|replica| replica.engine);
                 if let Some(engine) = retiring {
                     self.change(ordinal, Event::Keep(engine));
-                } else if let Some(engine) = self.best_place(ordinal, None).filter(|_| !self.view.is_paused) {
+                } else if has_takers && let Some(engine) = self.best_place(ordinal, None) {
                     self.add(ordinal, engine);
                 } else {
                     break;
@@ -109,9 +110,9 @@ impl Placer {
                 let is_free = |rank: u32| {
                     self.is_up(rank) && self.engine(rank).resyncs < resyncs_max(self.engine(rank))
                 };
-                let is_due = (self.stays(ordinal, replica) || !has_enough)
-                    && !(self.view.is_paused && replica.state == State::Empty)
-                    && !self.view.hints[ordinal].resting.contains(&replica.engine);
+                let has_to_wait = (self.view.is_paused && replica.state == State::Empty)
+                    || self.view.hints[ordinal].resting.contains(&replica.engine);
+                let is_due = (self.stays(ordinal, replica) || !has_enough) && !has_to_wait;
                 // Paused resyncs keep their places, and must not keep a returning engine from catching up.
                 let has_room = self.is_up(replica.engine)
                     && (self.view.is_paused || (is_free(source) && is_free(replica.engine)));
