@@ -448,9 +448,27 @@ impl<E: Env> Pool<E> {
         &self.handle
     }
 
-    /// State, access and, if asked for, the space of every target.
+    /// State, access and, if asked for, the space of every vpool. A [`Folding`](crate::Folding) sums that up by target.
     pub async fn query(&self, space: bool) -> Result<PoolQueryReply, DaosError> {
         Ok(self.handle.query(space).await?)
+    }
+
+    /// How many vpools the pool has for each target. 1 for a caller who may no longer read the pool.
+    pub async fn vpools_per_target(&self) -> Result<u32, DaosError> {
+        let mut map = self.handle.map();
+        while map.targets().iter().any(|target| target.id.index > 0) {
+            let listed = self.client.pool_list().await?.into_iter().find(|pool| pool.uuid == map.pool());
+            let vpools = map.targets().len();
+            map = self.handle.refresh_map().await?;
+            // Otherwise the pool has grown, before or after it was listed.
+            if map.targets().len() == vpools {
+                return Ok(listed
+                    .and_then(|pool| (vpools as u32).checked_div(pool.targets))
+                    .unwrap_or(1)
+                    .max(1));
+            }
+        }
+        Ok(1)
     }
 
     /// How the pool divides its space between the tiers.

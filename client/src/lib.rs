@@ -38,6 +38,7 @@ pub mod copy;
 mod env;
 mod error;
 mod event;
+mod folding;
 mod health;
 mod key;
 mod objects;
@@ -49,6 +50,7 @@ pub use container::{At, Container};
 pub use env::{ClientClock, ClientEnv, ClientFabric, ClientRng, Tasks};
 pub use error::DaosError;
 pub use event::{Event, EventQueue};
+pub use folding::Folding;
 pub use health::{EngineLoad, PoolHealth};
 pub use objects::{Array, Document, Kv, VALUE_BYTES_MAX};
 pub use system::{PROTOCOL, Rank, RankTarget, System};
@@ -58,7 +60,7 @@ pub use daos_dsm::{
     access::{AccessError, Acl, Capabilities, Entry, Identity, Ownership},
     client::{ClientConfig, OpenOptions, PoolSpec},
     epochs::EpochState,
-    pool_map::TargetId,
+    pool_map::{TargetId, TargetState},
     rpc::{
         cells::CellState,
         control::{

@@ -99,7 +99,7 @@ fn cores(config: &Config) -> Finding {
     }
 }
 
-/// The budget beside the `usable` bytes of the machine. Each stand-in is a process with the same budget.
+/// The budget beside the `usable` bytes of the machine.
 fn memory(config: &Config, usable: u64) -> Finding {
     let budget = config.memory_budget;
     let text = format!(
@@ -137,9 +137,12 @@ fn locked_memory(config: &Config) -> Finding {
 }
 
 fn open_files(config: &Config, limit: u64) -> Finding {
-    let (targets, storages) = (u64::from(config.targets), 1 + u64::from(config.copies));
+    let targets = u64::from(config.targets);
+    // With copies an engine is the home of at least four vpools.
+    let vpools = if config.copies > 0 { 4u64.next_multiple_of(targets) } else { targets };
+    let replicas = vpools * (1 + u64::from(config.copies));
     // Files get a quarter of the descriptors.
-    let for_files = 4 * targets * storages * files_of_share(config.size / targets / storages);
+    let for_files = 4 * replicas * files_of_share(config.size / replicas);
     let (least, good) = (64 * u64::from(config.targets), 1024 * u64::from(config.targets));
     let text = format!("{limit} files and connections may be open");
     match limit {

@@ -6,7 +6,7 @@ use std::{
     rc::Rc,
 };
 
-use daos::{Capabilities, Pool as Open, System, TargetSpace};
+use daos::{Capabilities, Folding, Pool as Open, System, TargetId, TargetSpace};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -121,16 +121,18 @@ impl Answer {
             return Ok(());
         }
         let reply = pool.query(true).await?;
+        let ids = reply.space.iter().map(|space| TargetId { rank: space.rank, index: space.index });
+        let targets = Folding::of(ids, pool.vpools_per_target().await?).space(&reply.space);
         let engines: BTreeSet<u32> = reply.space.iter().map(|target| target.rank).collect();
         self.info.set(Info {
             uuid: reply.uuid.into_bytes(),
-            targets: reply.space.len() as u32,
+            targets: targets.len() as u32,
             nodes: engines.len() as u32,
             disabled: 0,
             map_version: pool.handle().map().version(),
             leader: 0,
             bits: self.bits,
-            space: if self.bits & SPACE != 0 { Space::of(&reply.space) } else { Space::default() },
+            space: if self.bits & SPACE != 0 { Space::of(&targets) } else { Space::default() },
         });
         if self.ranks.is_wanted() {
             let ranks = Ranks::given(engines.into_iter().collect());

@@ -1,6 +1,8 @@
 //! What both programs can say about a pool.
 
-use daos::{Capabilities, Client, TargetId, TargetSpace, Tiers};
+use std::collections::{BTreeMap, BTreeSet};
+
+use daos::{Capabilities, Client, Folding, TargetId, TargetSpace, TargetState, Tiers};
 use daos_types::show_size;
 use serde_json::json;
 
@@ -32,25 +34,34 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
     let pool = client.pool_connect_as(name, Capabilities::READ).await?;
     let reply = pool.query(true).await;
     let tiers = pool.tiers().await;
-    let is_redundant = client.pool_redundancy(name).await.is_ok_and(|properties| properties.is_some());
+    let per_target = pool.vpools_per_target().await;
     let map = pool.handle().map();
     pool.disconnect().await?;
     let (reply, tiers) = (reply?, tiers?);
+    let folding = Folding::of(map.targets().iter().map(|target| target.id), per_target?);
+    let targets = folding.space(&reply.space);
     let sum = |of: fn(&TargetSpace) -> u64| reply.space.iter().map(of).sum::<u64>();
     let (scm, scm_free) = (sum(|space| space.scm_bytes), sum(|space| space.scm_bytes_free));
     let (block, block_free) = (sum(|space| space.block_bytes), sum(|space| space.block_bytes_free));
     let history = sum(|space| space.history_bytes);
-    let states: Vec<_> = map.targets().iter().map(|target| target.state.to_string()).collect();
+    // A target is as well as its worst vpool.
+    let mut states = BTreeMap::new();
+    for vpool in map.targets() {
+        let id = folding.target_of(vpool.id);
+        let state = states.entry((id.rank, id.index)).or_insert(vpool.state);
+        if *state == TargetState::UpIn {
+            *state = vpool.state;
+        }
+    }
     let state_of = |space: &TargetSpace| {
-        let target = map.target(TargetId { rank: space.rank, index: space.index });
-        target.map_or_else(String::new, |target| target.state.to_string())
+        states.get(&(space.rank, space.index)).map_or_else(String::new, ToString::to_string)
     };
     let mut rows = vec![
         ["Rank", "Target", "State", "Memory tier", "free", "Block tier", "free", "History"]
             .map(str::to_owned)
             .to_vec(),
     ];
-    rows.extend(reply.space.iter().map(|space| {
+    rows.extend(targets.iter().map(|space| {
         let sizes = [
             space.scm_bytes,
             space.scm_bytes_free,
@@ -61,24 +72,14 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
         let place = [space.rank.to_string(), space.index.to_string(), state_of(space)];
         place.into_iter().chain(sizes.map(show_size)).collect()
     }));
-    if is_redundant {
-        // The rank in the name of a vpool says nothing of where it is.
-        let ordinal = |space: &TargetSpace| {
-            let id = TargetId { rank: space.rank, index: space.index };
-            map.targets()
-                .iter()
-                .position(|target| target.id == id)
-                .map_or_else(String::new, |at| at.to_string())
-        };
-        let names = std::iter::once("Vpool".to_owned()).chain(reply.space.iter().map(ordinal));
-        for (row, name) in rows.iter_mut().zip(names) {
-            row.splice(..3, [name]);
-        }
-    }
-    let is_there = |rank: &u32| reply.space.iter().any(|space| space.rank == *rank);
-    let mut lost: Vec<u32> = map.targets().iter().map(|target| target.id.rank).collect();
+    let served: BTreeSet<_> = reply.space.iter().map(|space| (space.rank, space.index)).collect();
+    let ids = map.targets().iter().map(|target| target.id);
+    let mut lost: Vec<u32> =
+        ids.clone().filter(|id| !served.contains(&(id.rank, id.index))).map(|id| id.rank).collect();
     lost.dedup();
-    lost.retain(|rank| !is_there(rank));
+    let in_order =
+        ids.filter(|id| folding.target_of(*id) == *id).map(|id| states[&(id.rank, id.index)].to_string());
+    let states: Vec<_> = in_order.collect();
     let totals = match tiers {
         Tiers::Fixed => format!(
             "memory tier {}, {} free; block tier {}, {} free",
@@ -105,9 +106,9 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
         show_size(history),
         table(&rows)
     );
-    let warning = fullest(&reply.space, tiers);
+    let warning = fullest(&reply.space, tiers, |id| folding.target_of(id));
     text.extend(warning.iter().map(|warning| format!("{warning}\n")));
-    if !lost.is_empty() && !is_redundant {
+    if !lost.is_empty() {
         let ranks: Vec<_> = lost.iter().map(u32::to_string).collect();
         text += &format!(
             "what engine {} had of this pool is lost: copy the rest into another pool, then destroy this one\n",
@@ -119,13 +120,17 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
         "containers": reply.containers, "handles": reply.handles, "target_states": states,
         "memory_bytes": scm, "memory_bytes_free": scm_free, "block_bytes": block, "block_bytes_free": block_free,
         "history_bytes": history, "is_nearly_full": warning.is_some(), "is_one_space": tiers == Tiers::Shared,
-        "targets": reply.space, "lost_ranks": lost,
+        "targets": targets, "lost_ranks": lost,
     });
     Ok(Answer::new(response, text))
 }
 
-/// The tier of a target that is nearly full, if one is.
-pub fn fullest(space: &[TargetSpace], kind: Tiers) -> Option<String> {
+/// The tier of a vpool that is nearly full, if one is. `target_of` names its target.
+pub fn fullest(
+    space: &[TargetSpace],
+    kind: Tiers,
+    target_of: impl Fn(TargetId) -> TargetId,
+) -> Option<String> {
     let tiers = space.iter().flat_map(|space| {
         let memory = (space.scm_bytes, space.scm_bytes_free, "memory tier (names and small values)");
         [memory, (space.block_bytes, space.block_bytes_free, "block tier")].map(|tier| (space, tier))
@@ -135,6 +140,7 @@ pub fn fullest(space: &[TargetSpace], kind: Tiers) -> Option<String> {
         Some((percent, space.rank, space.index, tier))
     };
     let (percent, rank, index, tier) = tiers.filter_map(used).max()?;
+    let TargetId { rank, index } = target_of(TargetId { rank, index });
     (percent >= FULL_PERCENT).then(|| {
         // In one space the fuller tier is as full as the target.
         let part = if kind == Tiers::Fixed { format!("the {tier} of ") } else { String::new() };
@@ -150,10 +156,10 @@ mod tests {
     fn one_tier_of_one_target_is_enough_for_a_warning() {
         let empty = TargetSpace { scm_bytes: 100, scm_bytes_free: 100, ..TargetSpace::default() };
         let with = |block_bytes_free| TargetSpace { rank: 3, block_bytes: 100, block_bytes_free, ..empty };
-        assert_eq!(fullest(&[empty, with(11)], Tiers::Fixed), None);
-        let warning = fullest(&[empty, with(10)], Tiers::Fixed).expect("a warning");
+        assert_eq!(fullest(&[empty, with(11)], Tiers::Fixed, |id| id), None);
+        let warning = fullest(&[empty, with(10)], Tiers::Fixed, |id| id).expect("a warning");
         assert!(warning.starts_with("the block tier of target 3.0 is 90 % full"), "{warning}");
-        let warning = fullest(&[empty, with(10)], Tiers::Shared).expect("a warning");
+        let warning = fullest(&[empty, with(10)], Tiers::Shared, |id| id).expect("a warning");
         assert!(warning.starts_with("target 3.0 is 90 % full"), "one space names no tier: {warning}");
     }
 }

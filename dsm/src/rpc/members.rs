@@ -42,26 +42,26 @@ pub struct MemberEntry {
     pub state: MemberState,
     /// What it has of the metadata.
     pub replica: ReplicaState,
-    /// The copies of its storage.
+    /// The other engines that have replicas of the vpools whose home it is.
     pub copies: Vec<CopyEntry>,
     /// How far it is drained, if an administrator wants that.
     pub drain: Option<Drain>,
-    /// An administrator has stopped the making of its copies.
+    /// An administrator has stopped repairs and moves in its pools.
     pub is_rebuild_stopped: bool,
     /// How the data of its targets is that lies in cells; `None`: it has not said so yet.
     pub cells: Option<super::cells::CellState>,
-    /// Its room, and what its storage takes.
+    /// Its room, and what its replicas take.
     pub room: Room,
 }
 
-/// What counts when storages have to find other engines.
+/// What counts when replicas have to find other engines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Room {
-    /// Bytes that the engine has for storages, its own and copies. 0 if it is away, or if nobody has set a limit.
+    /// Bytes that the engine has for all its replicas. 0 if it is away, or if nobody has set a limit.
     pub bytes: u64,
-    /// Bytes of its storage, once its pools are full.
+    /// Bytes of all its replicas, once their pools are full.
     pub storage_bytes: u64,
-    /// Copies that its storage shall have.
+    /// Its default for the `rd_fac` of new pools.
     pub copies: u8,
 }
 
@@ -72,7 +72,7 @@ pub enum Drain {
     UnderWay,
     /// No pool needs it. It keeps its replica of the metadata, if it has one.
     Done {
-        /// Rank of the engine that serves what it had.
+        /// Rank of one of the engines that serve what it had.
         to: u32,
     },
 }
@@ -81,7 +81,7 @@ impl fmt::Display for Drain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::UnderWay => f.write_str("being drained"),
-            Self::Done { to } => write!(f, "drained to engine {to}"),
+            Self::Done { .. } => f.write_str("drained"),
         }
     }
 }
@@ -95,31 +95,31 @@ pub struct MembersRebuild {
     pub wish: Rebuild,
 }
 
-/// What an administrator can want of the places where storages lie.
+/// What an administrator can want of the places where replicas lie.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rebuild {
     /// Others take over all that these engines have.
     Drain(Vec<u32>),
-    /// These engines get their storages back.
+    /// These engines take part in their pools again.
     Reintegrate(Vec<u32>),
-    /// Copies that are being made for the engines of this pool stay as far as they are.
+    /// Repairs and moves on the engines of this pool stay as far as they are.
     Stop(Name),
-    /// They go on. Engines of the pool that are away are copied elsewhere at once.
+    /// They go on. Engines of the pool that are away are replaced by others at once.
     Start(Name),
 }
 
-/// A copy of an engine's storage.
+/// The replicas that one engine has of the vpools whose home is another, summed up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyEntry {
-    /// Rank of the engine that has it.
+    /// Rank of the engine that has them.
     pub holder: u32,
-    /// The copy serves, because the engine is gone, or has not got everything again.
+    /// One of them is primary instead of the replica at home.
     pub serves: bool,
-    /// Storage and copy have all that is acknowledged: either may fail.
+    /// All are in sync. For one that is primary, the replica at home counts.
     pub is_whole: bool,
-    /// How far one has been copied to the other.
+    /// How far their resyncs are.
     pub progress: CopyProgress,
-    /// The engine that has it runs.
+    /// The engine that has them runs.
     pub is_there: bool,
 }
 
@@ -127,11 +127,9 @@ impl fmt::Display for CopyEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let holder = self.holder;
         match (self.serves, self.is_whole) {
-            (true, _) if !self.is_there => return write!(f, "serves once engine {holder} is back"),
-            (_, false) if !self.is_there => return write!(f, "waits for engine {holder}"),
-            (false, true) => return write!(f, "on engine {holder}"),
+            _ if !self.is_there => return write!(f, "waits for engine {holder}"),
+            (_, true) => return write!(f, "on engine {holder}"),
             (false, false) => write!(f, "being made on engine {holder}")?,
-            (true, true) => return write!(f, "serves on engine {holder}; the engine takes over"),
             (true, false) => write!(f, "serves on engine {holder}")?,
         }
         let CopyProgress { done, bytes, elapsed_ms } = self.progress;
@@ -283,13 +281,13 @@ pub enum EventKind {
     GivenUp,
     /// It and another engine do not reach each other.
     Apart,
-    /// What it has stored is served from a copy.
+    /// What it has stored is served from a copy. Only engines of release 0.1.0 report this.
     StoodIn,
     /// An administrator has given up its storage, of which there is a copy.
     Replaced,
     /// An administrator has others take over all that it has.
     Drained,
-    /// An administrator gives it its storage back.
+    /// An administrator takes it back into its pools.
     Reintegrated,
 }
 
@@ -304,7 +302,7 @@ impl Event {
             EventKind::Apart => {
                 Some("look at the network between the engines; it joins again by itself once they reach each other".into())
             }
-            EventKind::Stopped => Some("what it holds can be reached again once it is started".into()),
+            EventKind::Stopped => Some("start it again; until then, what has no replica elsewhere cannot be reached".into()),
             EventKind::Excluded => Some(format!("dmg system clear-exclude {rank} lets it in again")),
             EventKind::GivenUp => Some(
                 "an empty engine may take its rank; copy what is left of its pools into others, then destroy them"
@@ -314,7 +312,7 @@ impl Event {
                 Some("nothing is lost; look at its node: once it runs it gets everything again".into())
             }
             EventKind::Replaced => {
-                Some("nothing is lost: an empty engine may take its rank, and gets everything".into())
+                Some("nothing is lost: the others repair its replicas, and an empty engine may take its rank".into())
             }
             EventKind::Drained => Some("once dmg system query calls it drained it may be switched off, unless it has a replica of the metadata".into()),
 EventKind::Leads | EventKind::Joined | EventKind::Readmitted | EventKind::Reintegrated => None,
@@ -340,7 +338,7 @@ impl fmt::Display for Event {
             EventKind::Readmitted => write!(f, "an administrator lets engine {rank} in again"),
             EventKind::StoodIn => write!(f, "what engine {rank} has stored is served from its copy"),
             EventKind::Drained => write!(f, "an administrator drains engine {rank}"),
-            EventKind::Reintegrated => write!(f, "an administrator gives engine {rank} its storage back"),
+            EventKind::Reintegrated => write!(f, "an administrator takes engine {rank} back into its pools"),
             EventKind::GivenUp | EventKind::Replaced => {
                 write!(f, "an administrator has given up the storage of engine {rank}")
             }

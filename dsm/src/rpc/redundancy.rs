@@ -70,7 +70,7 @@ pub struct PoolProperties {
     pub rd_fac: u8,
     /// Vpools for each target.
     pub vpools_per_target: u8,
-    /// The pool has its own redundancy. Otherwise it has the `copies` of its engines, and `rd_fac` cannot be set.
+    /// The pool has a table of its vpools, as each pool with replicas does. Any other gets one when its `rd_fac` is set.
     pub has_own_redundancy: bool,
     /// An administrator has stopped repairs and moves.
     pub is_rebuild_stopped: bool,

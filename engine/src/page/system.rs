@@ -10,8 +10,8 @@ use std::{
 };
 
 use daos::{
-    Client, CopyEntry, DaosError, Drain, MemberState, Members, PoolEntry, PoolHealth, PoolProperties,
-    PoolSummary, TargetSpace, Tiers, VpoolState,
+    Client, DaosError, Drain, MemberState, Members, PoolEntry, PoolHealth, PoolProperties, PoolSummary,
+    TargetSpace, Tiers, VpoolState,
 };
 use daos_dsm::rpc::cells::CellState;
 use daos_types::{show_size, text::escape};
@@ -175,18 +175,14 @@ fn engines(members: &Members) -> Vec<Value> {
             let progress = copy.progress;
             json!({ "text": copy.to_string(), "is_whole": copy.is_whole, "done": progress.done, "bytes": progress.bytes })
         });
-        let is_served = member.copies.iter().any(|copy| copy.serves);
         let state = match member.drain {
-            // Without `copies` its replicas have gone to many engines.
-            Some(Drain::Done { .. }) if member.room.copies == 0 && member.copies.is_empty() => {
-                "drained".to_owned()
+            Some(drain) if member.state == MemberState::Joined || drain != Drain::UnderWay => {
+                drain.to_string()
             }
-            Some(drain) if member.state == MemberState::Joined => drain.to_string(),
-            _ if is_served => "away, served from its copy".to_owned(),
             _ => member.state.to_string(),
         };
         json!({
-            "rank": member.rank, "state": state, "serves": member.state == MemberState::Joined && !is_served,
+            "rank": member.rank, "state": state, "serves": member.state == MemberState::Joined,
             "leads": member.rank == members.leader, "copies": copies.collect::<Vec<_>>(),
         })
     };
@@ -200,7 +196,7 @@ fn name_of(pool: &PoolEntry) -> String {
 /// Balance and repair of a pool.
 struct Replicas {
     health: PoolHealth,
-    /// Only of a pool that has its own redundancy.
+    /// Only of a pool that has a table.
     properties: Option<PoolProperties>,
 }
 
@@ -223,7 +219,6 @@ impl Replicas {
     fn problems(&self, pool: &str) -> Vec<Value> {
         let (health, all) = (&self.health, self.health.vpools());
         let files = format!("daos filesystem verify {pool}/CONTAINER lists the files");
-        // In any other pool the copies of its engines tell of this.
         let weak = self
             .properties
             .map_or(0, |_| health.count(VpoolState::Degraded) + health.count(VpoolState::Repairing));
@@ -284,13 +279,8 @@ fn shown(pool: &PoolEntry, summary: Option<(PoolSummary, Tiers)>) -> Value {
 fn problems(members: &Members) -> Vec<Value> {
     let mut problems = Vec::new();
     for member in &members.members {
-        let (rank, copies) = (member.rank, &member.copies);
-        let is_served = copies.iter().any(|copy| copy.serves);
+        let rank = member.rank;
         let (state, advice) = match member.state {
-            MemberState::Joined if is_served && member.drain.is_none() => (
-                "is away; another engine serves its copy",
-                "look at its node and its log, and start it again",
-            ),
             MemberState::Joined | MemberState::Starting => continue,
             MemberState::Stopped => ("was stopped", "start it"),
             MemberState::Excluded => ("does not answer", "look at its node and its log, and start it again"),
@@ -303,17 +293,6 @@ fn problems(members: &Members) -> Vec<Value> {
             }
         };
         problems.push(json!({ "text": format!("engine {rank} {state}"), "advice": advice }));
-    }
-    if members.members.iter().any(|member| member.is_rebuild_stopped) {
-        problems.push(json!({ "text": "no copies are made after a failure", "advice": "dmg pool rebuild start ends that" }));
-    }
-    let is_poorer = |copy: &CopyEntry| !copy.is_whole;
-    let poorer = members.members.iter().filter(|member| member.copies.iter().any(is_poorer)).count();
-    if poorer > 0 {
-        let text = format!("copies of {poorer} engines are not whole yet");
-        problems.push(
-            json!({ "text": text, "advice": "stop no engine until they are: see below how long that takes" }),
-        );
     }
     let cells = CellState::of_all(members.members.iter().map(|member| member.cells));
     for (bytes, state, advice) in [

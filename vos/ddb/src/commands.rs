@@ -380,9 +380,9 @@ fn upgrade(target: &Target) -> Result<Value, Failure> {
     }
     drop(pool);
     let (parent, name) = target.place()?;
-    // An engine with copies compares everything then: they do not have what is changed here.
-    if let Some(storage) = parent.ancestors().nth(2) {
-        let stamp = storage.join("copies/stamps").join(name);
+    // Without its stamp a replica is compared in full: the others do not have what is changed here.
+    let of_release = parent.ancestors().nth(2).map(|storage| storage.join("copies/stamps").join(name));
+    for stamp in of_release.into_iter().chain([parent.join(format!("{name}.stamp"))]) {
         match std::fs::remove_file(&stamp) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 return Err(Failure(format!("{}: {error}", stamp.display())));

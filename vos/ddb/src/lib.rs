@@ -28,7 +28,8 @@ pub use world::{Files, ToolWorld, block_on};
     about = "Look into a stopped target: what its super-block, space, containers, objects, keys and log say",
     long_about = "Look into a stopped target: what its super-block, space, containers, objects, keys and log say.\n\n\
         A target is the folder with the files `heap`, `log` and (with a block tier) `blocks`; an engine keeps its\n\
-        targets in DIR/pools/POOL/NUMBER. On persistent memory a target is one file.\n\
+        targets in DIR/pools/POOL/NUMBER, and replicas in DIR/vpools/POOL/NUMBER.\n\
+        On persistent memory a target is one file.\n\
         Nothing but `upgrade` writes, and a target in use\n\
         is refused. What a crash left half done is shown as opening the target would find it.",
     after_help = "Examples:\n  \

@@ -132,10 +132,12 @@ fn a_target_of_the_first_format_is_upgraded() {
     let stamp = folder.path().join("copies/stamps/0");
     fs::create_dir_all(stamp.parent().expect("a folder")).expect("a folder");
     fs::write(&stamp, "equal to its copies").expect("written");
+    let of_vpool = target.with_extension("stamp");
+    fs::write(&of_vpool, "equal to its other replicas").expect("written");
     assert_eq!(ask(&target, &["superblock"])["pool_version"], 1);
     let upgraded = ask(&target, &["upgrade"]);
     assert_eq!((&upgraded["found"], &upgraded["now"]), (&1.into(), &2.into()));
-    assert!(!stamp.exists(), "the copies do not have what was changed");
+    assert!(!stamp.exists() && !of_vpool.exists(), "the copies do not have what was changed");
     assert_eq!(ask(&target, &["superblock"])["pool_version"], 2);
     assert!(ddb(&target, &["verify"]).expect("a verification").sound);
     assert!(ask(&target, &["dump"]) == before, "it holds what it held");

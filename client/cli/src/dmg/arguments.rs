@@ -131,9 +131,9 @@ pub enum SystemCommand {
     },
     /// Have the others take over all that engines have, so that these can be switched off.
     ///
-    /// Programs go on meanwhile, and wait for some seconds once. Pools keep their size: the disks of the others need room for what comes.
+    /// Programs go on meanwhile. Pools keep their size: the disks of the others need room for what comes.
     Drain(Draining),
-    /// Give engines their storage back that were drained. Start them first.
+    /// Take drained engines back into their pools. Start them first.
     ///
     /// Their cells of encoded files follow in the background: dmg pool rebuild status says how many are left.
     Reintegrate(Moving),
@@ -174,19 +174,19 @@ pub struct Moving {
 
 #[derive(Debug, Subcommand)]
 pub enum RebuildCommand {
-    /// Go on making copies. Engines that are away are copied elsewhere now, and not after the repair delay.
+    /// Go on with repairs and moves. Replicas of engines that are away are repaired elsewhere now, and not after the repair delay.
     Start {
         /// Label or UUID of the pool.
         pool: String,
     },
-    /// Stop making copies, until start. What is copied by now stays, and whole copies stay whole.
+    /// Pause repairs and moves, until start. Replicas that are in sync stay in sync.
     ///
-    /// In a pool that was made with an rd_fac this pauses its repairs and moves. Otherwise it holds for all pools on the same engines. A copy that lacks only the latest changes still gets them.
+    /// This holds for all pools on the same engines. A replica that lacks only the latest changes still gets them.
     Stop {
         /// Label or UUID of the pool.
         pool: String,
     },
-    /// What may fail now, and how far copies are.
+    /// What may fail now, and how far repairs and moves are.
     Status {
         /// Label or UUID of the pool.
         pool: String,
@@ -267,9 +267,9 @@ pub enum PoolCommand {
     ///
     /// With --properties rd_fac:N it survives the loss of any N engines at once. Its data is divided into vpools, and each has N+1 replicas on
     /// different engines. All engines share a failover and a repair, and new engines take over their part. That needs a system of more than N
-    /// engines with `copies: 0`. The size is without the replicas, and even 100% leaves room to repair one lost engine.
+    /// engines. The size is without the replicas, and even 100% leaves room to repair one lost engine.
     ///
-    /// Without rd_fac the pool has the `copies` of its engines.
+    /// The default rd_fac is the highest `copies` of the pool's engines.
     #[command(
         after_help = "Examples:\n  dmg pool create tank\n  dmg pool create --size 50% --properties rd_fac:1 tank"
     )]
@@ -277,7 +277,7 @@ pub enum PoolCommand {
         /// Space of the pool over all targets, for example 4GiB or 50% of what is free [default: all but the room for a repair].
         #[arg(long, short = 'z', value_parser = pool_size)]
         size: Option<PoolSize>,
-        /// Ranks of the engines that the pool shall lie on; without rd_fac this takes a --size in bytes [default: all].
+        /// Ranks of the engines that the pool shall lie on; for a pool without replicas this takes a --size in bytes [default: all].
         #[arg(long, value_delimiter = ',')]
         ranks: Vec<u32>,
         /// rd_fac:N, how many engines may fail at once (0 to 5). With it vpools_per_target:K (1 to 16): more vpools spread repairs more evenly,
@@ -339,14 +339,14 @@ pub enum PoolCommand {
         #[command(flatten)]
         moving: Draining,
     },
-    /// Give engines their storage back that were drained. See dmg system reintegrate.
+    /// Take drained engines back into their pools. See dmg system reintegrate.
     Reintegrate {
         /// Label or UUID of the pool.
         pool: String,
         #[command(flatten)]
         moving: Moving,
     },
-    /// The making of copies after a failure.
+    /// Repairs after a failure, and moves of replicas.
     #[command(subcommand)]
     Rebuild(RebuildCommand),
     /// Pools of the system.

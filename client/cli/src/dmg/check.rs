@@ -2,7 +2,7 @@
 
 use std::{path::Path, process::Command};
 
-use daos::{Client, Drain, MemberEntry, MemberState, PoolEntry, ReplicaState, VpoolState};
+use daos::{Client, Drain, Folding, MemberEntry, MemberState, PoolEntry, ReplicaState, TargetId, VpoolState};
 use daos_xstream::{
     Clock, Env,
     rpc::{
@@ -97,9 +97,12 @@ async fn of_system(client: &Client, lines: &mut Vec<String>) {
             lines.extend(of_vpools(client, &pool, &members.members).await);
         }
         if let (Ok(summary), Ok(tiers)) = (client.pool_summary(&name).await, client.pool_tiers(&name).await) {
-            lines.extend(
-                pools::fullest(&summary.space, tiers).map(|text| format!("careful pool {name}: {text}")),
-            );
+            let per_target =
+                client.pool_redundancy(&name).await.ok().flatten().map_or(1, |own| own.vpools_per_target);
+            let ids = summary.space.iter().map(|space| TargetId { rank: space.rank, index: space.index });
+            let folding = Folding::of(ids, per_target.into());
+            let warning = pools::fullest(&summary.space, tiers, |id| folding.target_of(id));
+            lines.extend(warning.map(|text| format!("careful pool {name}: {text}")));
         }
     }
     for cache in client.cache_query().await.unwrap_or_default().iter().filter(|cache| cache.damaged_pages > 0)
@@ -108,15 +111,6 @@ async fn of_system(client: &Client, lines: &mut Vec<String>) {
             "wrong   engine {}, target {}: damaged pages: {}; check the device, and see \"A damaged page\" in docs/recovery.md",
             cache.rank, cache.index, cache.damaged_pages
         ));
-    }
-    if all().any(|member| member.is_rebuild_stopped) {
-        lines.push("careful no copies are made after a failure; dmg pool rebuild start ends that".to_owned());
-    }
-    if all().flat_map(|member| &member.copies).any(|copy| !copy.is_whole) {
-        lines.push(
-            "careful not all copies are whole; stop no engine until dmg pool query says that they are"
-                .to_owned(),
-        );
     }
     match members {
         Ok(members) => {
@@ -136,7 +130,7 @@ async fn of_system(client: &Client, lines: &mut Vec<String>) {
     }
 }
 
-/// Whether a pool has all its data and, if it has its own redundancy, all its replicas.
+/// Whether a pool has all its data and, if it has a table, all its replicas.
 async fn of_vpools(client: &Client, pool: &PoolEntry, members: &[MemberEntry]) -> Vec<String> {
     let name = health::name_of(pool);
     let wrong =

@@ -10,10 +10,13 @@ use daos_types::show_size;
 use daos_xstream::rpc::Status;
 use serde_json::{Value, json};
 
-use super::{rebuild, reserve::REPAIRS_MAX, vpools};
+use super::{rebuild, vpools};
 use crate::output::{Failure, table};
 
-/// A pool that has its own redundancy.
+/// Nobody plans for more failures.
+pub const REPAIRS_MAX: usize = 5;
+
+/// A pool that has a table of vpools, as each pool with replicas does.
 pub struct RedundantPool {
     /// Its label, or else its UUID.
     pub name: String,
@@ -30,7 +33,7 @@ pub fn name_of(pool: &PoolEntry) -> String {
 }
 
 impl RedundantPool {
-    /// `None` for a pool that has the `copies` of its engines.
+    /// `None` for a pool without a table.
     pub async fn named(
         client: &Client,
         name: &str,
@@ -88,10 +91,14 @@ impl RedundantPool {
         text
     }
 
-    /// The same keys as [`rebuild::safety`], and the text.
+    /// What may fail now and what can be repaired, as JSON and as text.
     pub fn safety(&self, members: &[MemberEntry]) -> (Value, String) {
         let Self { name, properties, health, .. } = self;
-        let cells = CellState::of_all(members.iter().map(|member| member.cells).filter(Option::is_some));
+        // Who serves vpools counts their cells. Until it has, no engine may fail.
+        let counting = members
+            .iter()
+            .filter(|member| member.cells.is_some() || health.load_of(member.rank).primaries > 0);
+        let cells = CellState::of_all(counting.map(|member| member.cells));
         let by_replicas = health.may_fail.min(properties.rd_fac.into());
         let may_fail = cells.may_fail.map_or(by_replicas, |by_parity| by_replicas.min(by_parity.into()));
         let rd_fac = properties.rd_fac;
@@ -114,6 +121,7 @@ impl RedundantPool {
         }
         text += &rebuild::metadata_limit(members, may_fail);
         text += &rebuild::encoded(&cells);
+        text.extend(rebuild::cell_repair(members).map(|line| line + "\n"));
         let may_repair = self.repairs(members);
         if rd_fac > 0 {
             text += &rebuild::room_for_repairs(members, may_repair);
@@ -136,8 +144,8 @@ impl RedundantPool {
     fn engine_rows(&self, members: &[MemberEntry]) -> String {
         let row = |member: &MemberEntry| {
             let load = self.health.load_of(member.rank);
-            let state = match rebuild::drain_state(member) {
-                Some(drain) if member.state == MemberState::Joined => drain,
+            let state = match member.drain {
+                Some(drain) if member.state == MemberState::Joined => drain.to_string(),
                 _ => member.state.to_string(),
             };
             let numbers = [load.vpools.to_string(), load.primaries.to_string(), show_size(load.bytes)];

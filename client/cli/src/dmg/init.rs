@@ -56,7 +56,7 @@ pub struct Init {
     /// Engines that keep the metadata of a system of several, the same on each machine: 1, 3 or 5 addresses with commas between.
     #[arg(long, value_delimiter = ',', value_name = "ADDRESS")]
     replicas: Vec<IpAddr>,
-    /// To how many other engines the storage is copied.
+    /// How many engines may fail at once: the rd_fac of new pools.
     #[arg(long, default_value_t = 0, requires = "replicas")]
     copies: u8,
     /// Take the place of a server file that is there.
@@ -335,7 +335,7 @@ impl Plan {
             line("# The same on all machines: the engines that keep the metadata, and a secret".into(), "");
             line(format!("mgmt_svc_replicas: [{}]", replicas.join(", ")), "");
             line(format!("secret_file: {}", path(&self.secret)), "");
-            line(format!("copies: {copies}"), "to how many other engines the storage is copied");
+            line(format!("copies: {copies}"), "rd_fac of new pools: how many engines may fail at once");
         }
         line("engines:".into(), "");
         line(format!("- targets: {targets}"), "one core each");

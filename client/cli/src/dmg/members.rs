@@ -26,8 +26,6 @@ use crate::{
 
 /// What the engine has of the metadata that has the services.
 const LEADS: &str = "leads";
-/// The rank is joined, and its engine is not.
-const AWAY: &str = "away (a copy serves)";
 /// How long one engine of several may be silent before it is listed so, and the services before they are not waited for.
 const SILENT: Duration = Duration::from_secs(2);
 
@@ -156,16 +154,11 @@ async fn known(client: &Client) -> BTreeMap<u32, Known> {
         return BTreeMap::new();
     };
     let known = |member: MemberEntry| {
-        let drain = rebuild::drain_state(&member);
-        let MemberEntry { rank, state, replica, copies, .. } = member;
+        let MemberEntry { rank, state, replica, copies, drain, .. } = member;
         let is_out = matches!(state, MemberState::AdminExcluded | MemberState::Apart | MemberState::Starting);
         let metadata = if rank == leader { LEADS.to_owned() } else { replica.to_string() };
         let drain = drain.filter(|_| state == MemberState::Joined);
-        let state = match (&drain, state) {
-            (Some(drain), _) => drain.clone(),
-            (None, MemberState::Joined) if copies.iter().any(|copy| copy.serves) => AWAY.to_owned(),
-            (None, state) => state.to_string(),
-        };
+        let state = drain.map_or_else(|| state.to_string(), |drain| drain.to_string());
         (rank, Known { state, is_out: is_out || drain.is_some(), metadata, copies })
     };
     members.into_iter().map(known).collect()
@@ -178,9 +171,18 @@ pub async fn missing(client: &Client) -> Vec<String> {
     missing.map(|member| member.rank.to_string()).collect()
 }
 
+/// The engines that have replicas of an engine's vpools. Those in sync are named together.
 fn listed(copies: &[CopyEntry]) -> String {
-    let copies: Vec<_> = copies.iter().map(ToString::to_string).collect();
-    if copies.is_empty() { "none".to_owned() } else { copies.join("; ") }
+    let (whole, others): (Vec<&CopyEntry>, Vec<_>) =
+        copies.iter().partition(|copy| copy.is_whole && copy.is_there);
+    let holders: Vec<_> = whole.iter().map(|copy| copy.holder.to_string()).collect();
+    let whole = match holders.len() {
+        0 => None,
+        1 => Some(format!("on engine {}", holders[0])),
+        _ => Some(format!("on engines {}", holders.join(", "))),
+    };
+    let parts: Vec<_> = whole.into_iter().chain(others.iter().map(ToString::to_string)).collect();
+    if parts.is_empty() { "none".to_owned() } else { parts.join("; ") }
 }
 
 /// Asks every engine whose address the client has.

@@ -8,7 +8,6 @@ mod members;
 mod pool_properties;
 mod properties;
 mod rebuild;
-mod reserve;
 mod stop;
 mod storage;
 mod support;
@@ -85,10 +84,7 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
         }
         Command::User(command) => users::run(client, command).await,
         Command::Pool(PoolCommand::Create { size, ranks, properties, label }) => {
-            match pool_properties::redundancy(&properties)? {
-                Some(redundancy) => pool_create_redundant(client, size, ranks, redundancy, label).await,
-                None => pool_create(client, size, ranks, label).await,
-            }
+            pool_create(client, size, ranks, pool_properties::redundancy(&properties)?, label).await
         }
         Command::Pool(PoolCommand::GetProp { pool }) => pool_properties::get(client, &pool).await,
         Command::Pool(PoolCommand::SetProp { pool, property, force }) => {
@@ -145,84 +141,75 @@ async fn pool_create(
     client: &Client,
     size: Option<PoolSize>,
     ranks: Vec<u32>,
+    named: Option<Redundancy>,
     label: String,
 ) -> Result<Answer, Failure> {
     let parsed = label.parse().map_err(|error| Failure::new(22, format!("label {label:?}: {error}")))?;
-    let mut kept = 0;
-    let bytes = match size {
-        Some(PoolSize::Bytes(bytes)) => bytes,
-        _ if !ranks.is_empty() => {
-            return Err(Failure::new(22, "with --ranks, name the size in bytes, such as --size 100GiB"));
+    let redundancy = match named {
+        Some(named) => Some(named),
+        None => usual_redundancy(client, &ranks).await?,
+    };
+    let mut spec = PoolSpec { label: Some(parsed), ranks, ..PoolSpec::default() };
+    let made = match (redundancy, size) {
+        (Some(redundancy), _) => {
+            client.pool_create_redundant(&spec, size.unwrap_or(PoolSize::Percent(100)), redundancy).await
         }
-        Some(PoolSize::Percent(percent)) => free(client).await? / 100 * u64::from(percent),
-        _ => {
-            let free = free(client).await?;
-            let most = reserve::pool_bytes_max(&client.members().await?.members);
-            kept = free.saturating_sub(most.unwrap_or(free));
-            free - kept
+        (None, _) => {
+            spec.bytes = match size {
+                Some(PoolSize::Bytes(bytes)) => bytes,
+                _ if !spec.ranks.is_empty() => {
+                    return Err(Failure::new(
+                        22,
+                        "with --ranks, name the size in bytes, such as --size 100GiB",
+                    ));
+                }
+                Some(PoolSize::Percent(percent)) => free(client).await? / 100 * u64::from(percent),
+                _ => free(client).await?,
+            };
+            client.pool_create(&spec).await
         }
     };
-    let reserve = match kept {
-        0 => String::new(),
-        _ => format!(" besides {} for repairs (--size 100% takes that too)", show_size(kept)),
-    };
-    let is_everywhere = ranks.is_empty();
-    let spec = PoolSpec { label: Some(parsed), bytes, ranks, ..PoolSpec::default() };
-    let pool = match client.pool_create(&spec).await {
+    let pool = match made {
+        Err(error) if error.status() == Status::NO_SUCH_PROCEDURE.0 => {
+            let text = format!("{error}; replicas need formatted engines that are newer than release 0.1.0");
+            return Err(Failure::new(error.status(), text));
+        }
         // Nobody has asked for that size, so it is not the size that is wrong.
-        Err(error) if size.is_none() && error.status() == Status::INVALID.0 => {
-            let what =
-                format!("there is no room for another pool: only {} are free{reserve}", show_size(bytes));
-            return Err(Failure::new(
-                Status::NO_SPACE.0,
-                format!("{what}; remove a pool with dmg pool destroy"),
-            ));
+        Err(error) if size.is_none() && named.is_none() && error.status() == Status::INVALID.0 => {
+            let why = match redundancy {
+                Some(_) => error.to_string(),
+                None => format!("only {} are free", show_size(spec.bytes)),
+            };
+            let text =
+                format!("there is no room for another pool: {why}; remove a pool with dmg pool destroy");
+            return Err(Failure::new(Status::NO_SPACE.0, text));
         }
         made => made?,
     };
-    let whole = if size.is_none() { ", all that was free" } else { "" };
-    let mut text = format!(
-        "pool {label} ({}) of {} over {} targets{whole}{reserve}",
-        pool.uuid,
-        show_size(pool.bytes),
-        pool.targets
-    );
-    if is_everywhere {
+    let mut text =
+        format!("pool {label} ({}) of {} over {} targets", pool.uuid, show_size(pool.bytes), pool.targets);
+    if size.is_none() {
+        text += ", all that was free";
+    }
+    if let Some(Redundancy { rd_fac, .. }) = redundancy {
+        if size.is_none() && rd_fac > 0 {
+            text += " besides room for a repair";
+        }
+        text += &format!(", with rd_fac {rd_fac} ({})", pool_properties::meaning(rd_fac));
+    }
+    if spec.ranks.is_empty() {
         text += &left_out(client, &label).await;
     }
     Ok(Answer::new(&pool, text))
 }
 
-async fn pool_create_redundant(
-    client: &Client,
-    size: Option<PoolSize>,
-    ranks: Vec<u32>,
-    redundancy: Redundancy,
-    label: String,
-) -> Result<Answer, Failure> {
-    let parsed = label.parse().map_err(|error| Failure::new(22, format!("label {label:?}: {error}")))?;
-    let spec = PoolSpec { label: Some(parsed), ranks, ..PoolSpec::default() };
-    let pool =
-        match client.pool_create_redundant(&spec, size.unwrap_or(PoolSize::Percent(100)), redundancy).await {
-            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE.0 => {
-                let text =
-                    format!("{error}; rd_fac needs formatted engines that are newer than release 0.1.0");
-                return Err(Failure::new(error.status(), text));
-            }
-            made => made?,
-        };
-    let mut text = format!(
-        "pool {label} ({}) of {} in {} vpools, with rd_fac {} ({})",
-        pool.uuid,
-        show_size(pool.bytes),
-        pool.targets,
-        redundancy.rd_fac,
-        pool_properties::meaning(redundancy.rd_fac)
-    );
-    if spec.ranks.is_empty() {
-        text += &left_out(client, &label).await;
-    }
-    Ok(Answer::new(&pool, text))
+/// The highest `copies` of these engines, or of all that a new pool would have. `None` if that is 0.
+async fn usual_redundancy(client: &Client, ranks: &[u32]) -> Result<Option<Redundancy>, Failure> {
+    let members = client.members().await?.members;
+    let engines = members
+        .iter()
+        .filter(|member| health::stays(member) && (ranks.is_empty() || ranks.contains(&member.rank)));
+    Ok(engines.map(|member| member.room.copies).max().filter(|copies| *copies > 0).map(Redundancy::new))
 }
 
 /// A line about the engines that a new pool over all of them lacks, if there are such.
@@ -240,10 +227,7 @@ async fn pool_query(client: &Client, name: &str, lists_vpools: bool) -> Result<A
     let members = client.members().await.map(|all| all.members).unwrap_or_default();
     let redundant =
         if members.is_empty() { None } else { RedundantPool::named(client, name, &members).await? };
-    let safety = match &redundant {
-        Some(pool) => Some(pool.safety(&members)),
-        None => rebuild::safety(&members),
-    };
+    let safety = redundant.as_ref().map(|pool| pool.safety(&members));
     let queried = pools::query(client, name).await;
     let has_losses = queried.as_ref().is_ok_and(|answer| answer.response["lost_ranks"] != json!([]));
     let vpools = match redundant {
@@ -277,7 +261,6 @@ async fn pool_resize(client: &Client, name: &str, size: PoolSize) -> Result<Answ
     let mut text = format!("pool {name} has {} over {} targets", show_size(pool.bytes), pool.targets);
     // The pool has its size by now, so a failure here is not the command's.
     if client.pool_redundancy(name).await.is_ok_and(|properties| properties.is_some()) {
-        let text = format!("pool {name} has {} in {} vpools", show_size(pool.bytes), pool.targets);
         return Ok(Answer::new(&pool, text));
     }
     let space = client.pool_summary(name).await.map(|summary| summary.space).unwrap_or_default();
@@ -291,13 +274,13 @@ async fn pool_resize(client: &Client, name: &str, size: PoolSize) -> Result<Answ
 }
 
 async fn pool_extend(client: &Client, name: &str, ranks: &[u32]) -> Result<Answer, Failure> {
-    let before = client.pool_summary(name).await?.space.len();
     let is_redundant = client.pool_redundancy(name).await?.is_some();
+    let before = client.pool_summary(name).await?.space.len();
     let pool = client.pool_extend(name, ranks).await?;
     let more = (pool.targets as usize).saturating_sub(before);
     let text = match more {
         _ if is_redundant => format!(
-            "pool {name} has {} in {} vpools; new engines get their replicas in the background: dmg pool rebuild status {name} says how far that is",
+            "pool {name} has {} over {} targets; new engines get their replicas in the background: dmg pool rebuild status {name} says how far that is",
             show_size(pool.bytes),
             pool.targets
         ),

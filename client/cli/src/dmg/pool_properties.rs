@@ -99,11 +99,10 @@ pub async fn set(client: &Client, pool: &str, change: PoolProperty, force: bool)
 }
 
 fn rows(properties: PoolProperties) -> String {
-    let PoolProperties { rd_fac, vpools_per_target, has_own_redundancy, is_rebuild_stopped, .. } = properties;
-    let source = if has_own_redundancy { meaning(rd_fac) } else { "the `copies` of its engines".to_owned() };
+    let PoolProperties { rd_fac, vpools_per_target, is_rebuild_stopped, .. } = properties;
     let rows = [
         ["Name", "Value"].map(str::to_owned),
-        ["rd_fac".to_owned(), format!("{rd_fac} ({source})")],
+        ["rd_fac".to_owned(), format!("{rd_fac} ({})", meaning(rd_fac))],
         ["vpools_per_target".to_owned(), vpools_per_target.to_string()],
     ];
     let stopped =

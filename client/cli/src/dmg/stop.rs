@@ -30,13 +30,12 @@ pub async fn run(client: &Client, Stop { mut ranks, force }: Stop) -> Result<Ans
     client.members_stop(&ranks, force).await?;
     // After a forced stop nobody may be left to ask.
     if !force {
-        await_failover(client, &ranks, &before).await?;
-        await_primaries(client, &ranks).await?;
+        await_failover(client, &ranks).await?;
     }
-    let line = |rank: &u32| match before.iter().any(|member| member.rank == *rank && serves_itself(member)) {
+    let line = |rank: &u32| match is_joined(&before, *rank) {
         true if force => format!("engine {rank} is stopping\n"),
         true => format!("engine {rank} has stopped; start it on its machine\n"),
-        false => format!("engine {rank} served no data of its own; it stops if it is in the system\n"),
+        false => format!("engine {rank} was not serving; it stops if it is in the system\n"),
     };
     let text: String = ranks.iter().map(line).collect();
     Ok(Answer::new(json!({ "engines": ranks.len(), "ranks": ranks }), text))
@@ -58,76 +57,30 @@ async fn stop_all(client: &Client) -> Result<Answer, Failure> {
     }
 }
 
-/// The engine whose process has the primaries of a rank.
-fn host(member: &MemberEntry) -> u32 {
-    match member.drain {
-        Some(daos::Drain::Done { to }) => to,
-        _ => member.copies.iter().find(|copy| copy.serves).map_or(member.rank, |copy| copy.holder),
-    }
+fn is_joined(members: &[MemberEntry], rank: u32) -> bool {
+    members.iter().any(|member| member.rank == rank && member.state == MemberState::Joined)
 }
 
-fn serves_itself(member: &MemberEntry) -> bool {
-    member.state == MemberState::Joined && host(member) == member.rank
-}
-
-/// Waits until the stopped engines serve nothing, and others serve all that had a replica elsewhere.
-async fn await_failover(client: &Client, ranks: &[u32], before: &[MemberEntry]) -> Result<(), Failure> {
-    let has_heir = |member: &MemberEntry| {
-        let heirs = member.copies.iter().filter(|copy| copy.is_whole && copy.is_there);
-        heirs
-            .map(|copy| if copy.serves { member.rank } else { copy.holder })
-            .any(|heir| !ranks.contains(&heir))
-    };
-    let moved =
-        before.iter().filter(|member| member.state == MemberState::Joined && ranks.contains(&host(member)));
-    let clock = client.env().clock();
-    let end = clock.now() + FAILOVER_MAX;
-    for earlier in moved {
-        let is_done = |member: &MemberEntry| match member.state {
-            MemberState::Joined => !ranks.contains(&host(member)),
-            MemberState::Starting => false,
-            _ => !has_heir(earlier),
-        };
-        while !client
-            .members()
-            .await?
-            .members
-            .iter()
-            .any(|member| member.rank == earlier.rank && is_done(member))
-        {
-            if clock.now() > end {
-                let text = format!(
-                    "the data of engine {} has not failed over after a minute; see dmg system query",
-                    earlier.rank
-                );
-                return Err(Failure::new(Status::TIMED_OUT.0, text));
-            }
-            clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
-        }
-    }
-    Ok(())
-}
-
-/// Waits until others serve the vpools of the stopped engines, in pools with their own redundancy.
-async fn await_primaries(client: &Client, ranks: &[u32]) -> Result<(), Failure> {
+/// Waits until the engines have stopped, and others serve all their vpools that have a replica elsewhere.
+async fn await_failover(client: &Client, ranks: &[u32]) -> Result<(), Failure> {
     let clock = client.env().clock();
     let end = clock.now() + FAILOVER_MAX;
     loop {
         let members = client.members().await?.members;
-        let is_heir = |rank: &u32| {
-            !ranks.contains(rank)
-                && members.iter().any(|member| member.rank == *rank && member.state == MemberState::Joined)
-        };
+        let is_heir = |rank: &u32| !ranks.contains(rank) && is_joined(&members, *rank);
         let waits = |vpool: &VpoolEntry| {
             vpool.primary.is_none_or(|primary| ranks.contains(&primary)) && vpool.in_sync.iter().any(is_heir)
         };
         let pools = RedundantPool::all(client, &members).await?;
-        let Some(RedundantPool { name, .. }) = pools.iter().find(|pool| pool.vpools.iter().any(waits)) else {
-            return Ok(());
+        let behind = pools.iter().find(|pool| pool.vpools.iter().any(waits));
+        let text = match (behind, ranks.iter().find(|rank| is_joined(&members, **rank))) {
+            (Some(RedundantPool { name, .. }), _) => {
+                format!("pool {name} has not failed over after a minute; see dmg pool query --vpools {name}")
+            }
+            (None, Some(rank)) => format!("engine {rank} has not stopped after a minute; see its log"),
+            (None, None) => return Ok(()),
         };
         if clock.now() > end {
-            let text =
-                format!("pool {name} has not failed over after a minute; see dmg pool query --vpools {name}");
             return Err(Failure::new(Status::TIMED_OUT.0, text));
         }
         clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
