@@ -21,7 +21,7 @@ use daos_dsm::{
     service::{self, MirrorNews, Work},
 };
 use daos_xstream::{
-    Change, Class, Clock, Copier, Doing, Env, MediaError, Spawn, Time, join_all,
+    Bug, Change, Class, Clock, Copier, Doing, Env, MediaError, Spawn, Time, join_all,
     rpc::Endpoint,
     sync::{self, oneshot},
     timeout,
@@ -195,6 +195,9 @@ impl<E: Env> Mirror<E> {
 
     async fn watch(&self, index: usize, session: u64) {
         if self.senders()[index].lost().await {
+            if self.endpoint.env().planted(Bug::ForgottenStrike) {
+                return self.senders()[index].strike_off();
+            }
             self.note(index, session, CopyState::Lost, MirrorNews::SecondaryLost);
         }
     }

@@ -1,5 +1,6 @@
-//! Engines are lost. What they had is served from its copy, and goes back to them when they return.
+//! Engines are lost. Their vpools are served by other replicas, and go back to them when they return.
 
+mod admin;
 mod growth;
 mod moves;
 mod paging;
@@ -16,6 +17,7 @@ mod vpools;
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
+    ops::Range,
     panic::{AssertUnwindSafe, catch_unwind},
     rc::Rc,
     time::Duration,
@@ -26,10 +28,12 @@ use daos_dsm::{
     client::{Caller, ClientConfig, OpenOptions, PoolSpec, Service},
     rpc::{
         control::{ContainerProperties, Name},
+        hosting::VpoolName,
         members::MemberState,
         object::EPOCH_NOW,
+        vpools::{VpoolEntry, VpoolState},
     },
-    service::{Refusal, ScrubConfig, ServiceConfig},
+    service::{Refusal, ScrubConfig, ServiceConfig, SystemConfig},
 };
 use daos_dsr::{
     class::SX,
@@ -44,6 +48,8 @@ use daos_xstream::{
 use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
 use uuid::Uuid;
 
+use admin::ordinal_of;
+
 const ENGINES: usize = 3;
 const CORES: u32 = 2;
 const WRITERS: u64 = 3;
@@ -53,6 +59,8 @@ const KEYS: u64 = 4096;
 struct System {
     sim: Simulation,
     engines: Vec<Node>,
+    /// Of each engine.
+    cores: Vec<u32>,
     machines: Machines,
     owner: Rc<Engines>,
 }
@@ -64,12 +72,16 @@ struct Engines {
     /// In which each is at its next start.
     racks: Vec<Cell<char>>,
     scrub: ScrubConfig,
+    /// The `rd_fac` of new pools, from the next start of each on.
+    copies: Cell<u8>,
     /// What each offers to pools at its next start; 0: no limit.
     bytes: Cell<u64>,
     /// The memory budget of each target at its next start.
     memory_bytes: Cell<u64>,
-    /// How often an engine has begun to serve for itself.
+    /// How often an engine has started.
     starts: Cell<u64>,
+    /// The replicas that were made primaries, with their engines, in order.
+    takeovers: RefCell<Vec<(usize, VpoolName)>>,
 }
 
 impl Owner for Engines {
@@ -80,6 +92,7 @@ impl Owner for Engines {
         let fault_domain = format!("{}/{}", self.racks[rank].get(), config.fault_domain);
         ServiceConfig {
             storage,
+            system: config.system.clone().map(|system| SystemConfig { copies: self.copies.get(), ..system }),
             fault_domain,
             bytes: self.bytes.get(),
             memory_bytes: self.memory_bytes.get(),
@@ -87,14 +100,14 @@ impl Owner for Engines {
         }
     }
 
-    fn started(&self, env: SimEnv, _: usize, stands_in: bool, result: Result<(), Refusal>) -> Then {
+    fn started(&self, env: SimEnv, _: usize, result: Result<(), Refusal>) -> Then {
         result.expect("the services start");
-        self.starts.update(|starts| starts + u64::from(!stands_in && env.core().0 == 0));
+        self.starts.update(|starts| starts + u64::from(env.core().0 == 0));
         Box::pin(async {})
     }
 
-    fn takes_over(&self, place: usize, rank: usize) {
-        println!("at engine {place}, {rank} is started");
+    fn takes_over(&self, rank: usize, vpool: VpoolName) {
+        self.takeovers.borrow_mut().push((rank, vpool));
     }
 }
 
@@ -108,21 +121,33 @@ impl System {
     }
 
     fn scrubbed(seed: u64, engines: usize, copies: u8, scrub: ScrubConfig) -> Self {
-        let sim = Simulation::new(seed, Config::default());
-        let nodes: Vec<Node> = (0..engines).map(|_| sim.add_node(CORES)).collect();
+        Self::build(seed, &vec![CORES; engines], copies, scrub)
+    }
+
+    /// An engine for each of these numbers of cores.
+    #[allow(dead_code)]
+    fn with_cores(seed: u64, cores: &[u32], copies: u8) -> Self {
+        Self::build(seed, cores, copies, ScrubConfig::default())
+    }
+
+    fn build(seed: u64, cores: &[u32], copies: u8, scrub: ScrubConfig) -> Self {
+        let (sim, engines) = (Simulation::new(seed, Config::default()), cores.len());
+        let nodes: Vec<Node> = cores.iter().map(|cores| sim.add_node(*cores)).collect();
         nodes.iter().for_each(Node::trust);
         let owner = Rc::new(Engines {
             nodes: nodes.clone(),
             replaced: vec![Cell::new(0); engines],
             racks: vec![Cell::new('a'); engines],
             scrub,
+            copies: Cell::new(copies),
             bytes: Cell::new(0),
             memory_bytes: Cell::new(u64::MAX),
             starts: Cell::new(0),
+            takeovers: RefCell::default(),
         });
         let seen: Rc<dyn Owner> = owner.clone();
-        let machines = Machines::new(&nodes, CORES, Some(&(sim.add_node(1), copies)), Rc::downgrade(&seen));
-        let system = Self { sim, engines: nodes, machines, owner };
+        let machines = Machines::new(&nodes, Rc::downgrade(&seen));
+        let system = Self { sim, engines: nodes, cores: cores.to_vec(), machines, owner };
         (0..engines).for_each(|rank| system.machines.start(rank));
         system.run(Duration::from_secs(5));
         system
@@ -163,7 +188,7 @@ impl System {
             self.owner.replaced[*rank].update(|replaced| replaced + 1);
             self.engines[*rank].restart();
             let emptied = self.sim.block_on(&self.engines[*rank], async |env| {
-                for folder in ["system", "pools", "copies", "cells"] {
+                for folder in ["system", "pools", "vpools", "cells"] {
                     env.media().remove(folder).await.expect("removed");
                 }
             });
@@ -316,9 +341,9 @@ fn lose_one(seed: u64, engines: usize) -> (System, Rc<Told>, usize) {
 #[test]
 fn a_lost_engine_is_served_from_its_copy() {
     for seed in 0..6 {
-        let (system, told, _) = lose_one(seed, ENGINES);
+        let (system, told, lost) = lose_one(seed, ENGINES);
         system.run(Duration::from_secs(12));
-        assert_eq!(system.machines.stand_ins().len(), 1);
+        assert!(system.primaries().iter().all(|primary| primary.is_some_and(|rank| rank != lost)));
         check_all(&system, &told);
     }
 }
@@ -342,12 +367,11 @@ fn an_engine_that_returns_gets_what_it_has_missed() {
                 println!("engine {lost} is lost for {time:?}");
                 system.engines[lost].kill(Loss::Power);
                 system.run(time);
-                system.engines[lost].restart();
-                system.machines.start(lost);
+                system.start_again(lost);
             }
             println!("engine {lost} is back");
             system.run(Duration::from_secs(10));
-            assert!(system.machines.stand_ins().is_empty(), "nobody stands in any more");
+            assert!(system.is_at_home(), "{:?}", system.vpools());
         }
         check_all(&system, &told);
     }
@@ -379,23 +403,21 @@ fn two_copies_survive_two_losses() {
         let system = System::with_copies(seed, 5, 2);
         let told = begin_writing(&system);
         system.run(Duration::from_secs(5));
-        let members = system.do_task(async |_, service| service.members().await.expect("an answer").members);
-        assert!(members.iter().all(|member| member.copies.iter().filter(|copy| copy.is_whole).count() == 2));
+        assert!(system.vpools().iter().all(|vpool| vpool.in_sync.len() == 3));
         let one = system.sim.choose(5) as usize;
-        let holder = members[one].copies[system.sim.choose(2) as usize].holder as usize;
+        let holder = system.partners(one)[system.sim.choose(2) as usize];
         let pause = Duration::from_secs([0, 12][seed as usize % 2]);
         println!("engine {one} is lost, and engine {holder} after {pause:?}");
         system.engines[one].kill(Loss::Power);
         system.run(pause);
         system.engines[holder].kill(Loss::Power);
         system.run(Duration::from_secs(15));
-        assert_eq!(system.machines.stand_ins().len(), 2);
+        assert!(system.primaries().iter().all(Option::is_some));
         for back in [one, holder] {
-            system.engines[back].restart();
-            system.machines.start(back);
+            system.start_again(back);
         }
         system.run(Duration::from_secs(15));
-        assert!(system.machines.stand_ins().is_empty(), "nobody stands in any more");
+        assert!(system.is_at_home(), "{:?}", system.vpools());
         check_all(&system, &told);
     }
 }
@@ -420,9 +442,8 @@ fn an_empty_disk_is_no_copy() {
         let system = System::new(seed, 5);
         let told = begin_writing(&system);
         system.run(Duration::from_secs(5));
-        let members = system.do_task(async |_, service| service.members().await.expect("an answer").members);
         let still = system.sim.choose(5) as usize;
-        let holder = members[still].copies[0].holder as usize;
+        let holder = system.partner(still);
         println!("engine {still} stands still, and the disk of engine {holder} is lost");
         system.engines[still].freeze(Duration::from_secs(15));
         system.engines[holder].kill(Loss::Power);
@@ -435,57 +456,51 @@ fn an_empty_disk_is_no_copy() {
     }
 }
 
-/// An engine is lost, and the one that stands in for it starts again. Somebody else serves for that one meanwhile, so that it comes back as a
-/// copy. But nobody else has what the lost one had.
+/// An engine is lost, and one that has taken over from it starts again. It has the only complete replica of some vpools.
 #[test]
-fn who_comes_back_as_a_copy_stands_in_again() {
+fn the_last_complete_replica_serves_again_after_a_restart() {
     for seed in 0..4 {
         let (system, told, first) = lose_one(seed, 5);
         system.run(Duration::from_secs(12));
-        let (second, rank, _) = system.machines.stand_ins().pop().expect("somebody stands in");
-        assert_eq!(rank, first);
+        let second = system.primaries()[first * CORES as usize].expect("another replica serves");
         println!("engine {second} is away for a while, too");
         system.engines[second].kill(Loss::Power);
         system.run(Duration::from_secs(7));
-        system.engines[second].restart();
-        system.machines.start(second);
+        system.start_again(second);
         system.run(Duration::from_secs(10));
         told.longest.set(Duration::ZERO);
         check_all(&system, &told);
     }
 }
 
-/// An engine is lost, another one stands in for it, and nobody writes any more. Returns both.
-fn stood_in(seed: u64) -> (System, Rc<Told>, usize, usize) {
+/// An engine is lost, another one serves its first vpool, and nobody writes any more. Returns both.
+fn failed_over(seed: u64) -> (System, Rc<Told>, usize, usize) {
     let (system, told, first) = lose_one(seed, 5);
     system.run(Duration::from_secs(12));
-    let (second, rank, _) = system.machines.stand_ins().pop().expect("somebody stands in");
-    assert_eq!(rank, first);
+    let second = system.primaries()[first * CORES as usize].expect("another replica serves");
     told.stops.set(true);
     (system, told, first, second)
 }
 
-/// An engine is lost, and then the one that stood in for it. What only that one had is gone, and an administrator hears it. Both begin anew.
+/// An engine is lost, and then one that has taken over from it. What only that one had is gone, and an administrator hears it. Both begin anew.
 #[test]
-fn who_is_lost_with_his_stand_in_begins_anew() {
+fn engines_that_are_lost_with_all_replicas_of_a_vpool_begin_anew() {
     for seed in 0..4 {
-        let (system, told, first, second) = stood_in(seed);
+        let (system, told, first, second) = failed_over(seed);
         system.run(Duration::from_secs(1));
         println!("engine {second} is lost, too");
         system.engines[second].kill(Loss::Power);
-        for lost in [second, first] {
-            assert_eq!(system.give_up(lost), 1, "pools with losses");
-        }
+        assert_eq!(system.give_up(second), 1, "pools with losses");
+        assert_eq!(system.give_up(first), 0, "it had no complete replica");
         system.replace_disks(&[second, first]);
         system.run(Duration::from_secs(10));
-        assert!(system.machines.stand_ins().is_empty(), "each serves for itself");
         system.do_task(async |_, service| {
             let members = service.members().await.expect("an answer").members;
             assert!(members.iter().all(|member| member.state == MemberState::Joined), "{members:?}");
             let spec = PoolSpec { label: "new".parse().ok(), bytes: 256 << 20, ..PoolSpec::default() };
             assert_eq!(service.pool_create(&spec).await.expect("a pool").targets, 5 * CORES);
         });
-        // Who wants what is lost hears that, and does not wait for a stand-in that is gone.
+        // Who wants what is lost hears that, and does not wait for a primary that is gone.
         let values: Vec<_> = told.values.take().into_iter().collect();
         let (found, lost) = system.do_task(async move |env, service| {
             let (kv, begun, mut found, mut lost) = (open(&service).await, env.clock().now(), 0, 0);
@@ -511,21 +526,47 @@ fn who_is_lost_with_his_stand_in_begins_anew() {
 
 /// Damages what lies on the media of engines in files with such names. Returns how often.
 fn damage(system: &System, engines: &[Node], folder: &str, end: &str) -> usize {
+    let files = engines
+        .iter()
+        .flat_map(|engine| engine.disk().files().into_iter().map(|(path, _)| (engine.clone(), path)));
+    damage_files(
+        system,
+        &Vec::from_iter(files.filter(|(_, path)| path.starts_with(folder) && path.ends_with(end))),
+    )
+}
+
+fn damage_files(system: &System, files: &[(Node, String)]) -> usize {
     let mut damaged = 0;
-    for disk in engines.iter().map(Node::disk) {
-        for (path, _) in
-            disk.files().iter().filter(|(path, _)| path.starts_with(folder) && path.ends_with(end))
-        {
-            for _ in 0..8 {
-                let Some(byte) = disk.written_byte(path, 1) else { continue };
-                damaged += usize::from(match system.sim.choose(4) {
-                    0 => disk.break_sector(path, byte),
-                    _ => disk.flip_bit(path, byte * 8),
-                });
-            }
+    for (engine, path) in files {
+        let disk = engine.disk();
+        for _ in 0..8 {
+            let Some(byte) = disk.written_byte(path, 1) else { continue };
+            damaged += usize::from(match system.sim.choose(4) {
+                0 => disk.break_sector(path, byte),
+                _ => disk.flip_bit(path, byte * 8),
+            });
         }
     }
     damaged
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Role {
+    Primary,
+    Secondary,
+}
+
+/// The files with such names of the replicas that have a role now, on these engines.
+fn files_of(system: &System, ranks: Range<usize>, role: Role, end: &str) -> Vec<(Node, String)> {
+    let mut files = Vec::new();
+    for (ordinal, primary) in (0..).zip(system.primaries()) {
+        for rank in ranks.clone().filter(|rank| (primary == Some(*rank)) == (role == Role::Primary)) {
+            let paths =
+                system.replica_files(rank, ordinal).into_iter().filter(|(path, _)| path.ends_with(end));
+            files.extend(paths.map(|(path, _)| (system.engines[rank].clone(), path)));
+        }
+    }
+    files
 }
 
 /// What has decayed in a storage is taken from its copy, and is whole again: then the copy may decay.
@@ -542,8 +583,8 @@ fn what_decays_is_mended_from_the_copy() {
             array(&service).await.write(EPOCH_NOW, 0, data).await.1.expect("written");
         });
         system.run(Duration::from_secs(5));
-        for folder in ["pools/", "copies/"] {
-            assert!(damage(&system, &system.engines, folder, "/blocks") > 20);
+        for role in [Role::Primary, Role::Secondary] {
+            assert!(damage_files(&system, &files_of(&system, 0..ENGINES, role, "/blocks")) > 20);
             let read = system.do_task(async |_, service| {
                 let (read, outcome) = array(&service).await.read(EPOCH_NOW, 0, IoBuffer::zeroed(BYTES)).await;
                 outcome.expect("read");
@@ -573,12 +614,9 @@ fn survives_decay_of_all_blocks(bug: Option<Bug>) -> bool {
         array(&service).await.write(EPOCH_NOW, 100, written).await.1.expect("written")
     });
     system.run(Duration::from_secs(5));
-    for disk in system.engines.iter().map(Node::disk) {
-        let is_own = |path: &str| path.starts_with("pools/") && path.ends_with("/blocks");
-        for (path, _) in disk.files().iter().filter(|(path, _)| is_own(path)) {
-            for end in (1..=BYTES as u64 / 4096).map(|block| block * 4096) {
-                disk.flip_bit(path, end * 8 - 1);
-            }
+    for (engine, path) in files_of(&system, 0..ENGINES, Role::Primary, "/blocks") {
+        for end in (1..=BYTES as u64 / 4096).map(|block| block * 4096) {
+            engine.disk().flip_bit(&path, end * 8 - 1);
         }
     }
     system.run(Duration::from_secs(15));
@@ -603,7 +641,7 @@ fn survives_decay(seed: u64, files: &[&str], bug: Option<Bug>) -> bool {
     });
     system.run(Duration::from_secs(12));
     for file in files {
-        assert!(damage(&system, &system.engines, "copies/", file) > 20);
+        assert!(damage_files(&system, &files_of(&system, 0..ENGINES, Role::Secondary, file)) > 20);
     }
     system.run(Duration::from_secs(15));
     let lost = system.sim.choose(ENGINES as u64) as usize;
@@ -622,11 +660,11 @@ fn what_decays_in_a_copy_is_found_before_it_serves() {
     assert!(noticed.is_some(), "nobody notices copies that have decayed");
 }
 
-/// An engine is lost, and does not return. After a while another one has a copy, too. Then the one that stands in may be lost.
+/// An engine is lost, and does not return. After a while another one has a copy, too. Then the one that has taken over may be lost.
 #[test]
 fn who_does_not_return_is_copied_elsewhere() {
     for seed in 0..2 {
-        let (system, told, _, second) = stood_in(seed);
+        let (system, told, _, second) = failed_over(seed);
         system.run(Duration::from_secs(630));
         println!("engine {second} is lost, too");
         system.engines[second].kill(Loss::Power);
@@ -644,12 +682,12 @@ fn a_damaged_storage_is_served_from_its_copy() {
         let told = begin_writing(&system);
         system.run(Duration::from_secs(5));
         let one = system.sim.choose(ENGINES as u64) as usize;
+        let heaps = files_of(&system, one..one + 1, Role::Primary, "/heap");
         system.engines[one].kill(Loss::Power);
-        assert!(damage(&system, &system.engines[one..=one], "pools/", "/heap") > 8);
-        system.engines[one].restart();
-        system.machines.start(one);
+        assert!(damage_files(&system, &heaps) > 8);
+        system.start_again(one);
         system.run(Duration::from_secs(20));
-        assert!(system.machines.stand_ins().is_empty(), "nobody stands in any more");
+        assert!(system.is_at_home(), "{:?}", system.vpools());
         check_all(&system, &told);
     }
 }
@@ -659,9 +697,8 @@ fn lost_within_a_moment(seed: u64, bug: Option<Bug>, faults: impl Fn(&System, us
     let system = System::new(seed, ENGINES);
     let told = begin_writing(&system);
     system.run(Duration::from_secs(4));
-    let members = system.do_task(async |_, service| service.members().await.expect("an answer").members);
     let one = system.sim.choose(ENGINES as u64) as usize;
-    let holder = members[one].copies[0].holder as usize;
+    let holder = system.partner(one);
     if let Some(bug) = bug {
         system.sim.plant(bug);
     }
@@ -694,9 +731,7 @@ fn what_is_acknowledged_is_on_media_at_the_copy() {
     check_rule(Bug::ForgottenCopy, |system, one, holder| {
         system.run_a_moment();
         system.engines[one].kill(Loss::Power);
-        system.engines[holder].kill(Loss::Power);
-        system.engines[holder].restart();
-        system.machines.start(holder);
+        system.restart(holder);
     });
 }
 
@@ -705,14 +740,12 @@ fn what_is_acknowledged_is_on_media_at_the_copy() {
 fn nobody_goes_on_without_a_copy_before_that_is_agreed_on() {
     check_rule(Bug::ForgottenStrike, |system, one, holder| {
         system.engines[holder].kill(Loss::Process);
-        system.engines[holder].restart();
-        system.machines.start(holder);
+        system.start_again(holder);
         system.run_a_moment();
         system.engines[one].kill(Loss::Power);
         system.run(Duration::from_secs(8));
         // Unless the copy was struck off, it has taken over by now.
-        system.engines[one].restart();
-        system.machines.start(one);
+        system.start_again(one);
     });
 }
 
@@ -721,18 +754,12 @@ fn what_an_engine_has_missed_is_found_by_comparing() {
     check_rule(Bug::ForgottenDifference, |system, one, _| {
         system.engines[one].kill(Loss::Power);
         system.run(Duration::from_secs(6));
-        system.engines[one].restart();
-        system.machines.start(one);
-        let starts = system.owner.starts.get();
-        system
-            .sim
-            .run_until(Duration::from_secs(8), || system.owner.starts.get() > starts)
-            .expect("it can open what it has got");
+        system.start_again(one);
+        let is_back = || system.hosted(one).len() == CORES as usize;
+        system.sim.run_until(Duration::from_secs(8), is_back).expect("it can open what it has got");
         // Pages that it lacks would be taken from the copy, and no client would notice.
         system.run(Duration::from_secs(1));
-        for core in 0..CORES {
-            let target = system.engines[one].env(core).locals().get::<daos_dsm::service::Target<SimEnv>>();
-            assert_eq!(target.expect("it serves").usage().cache.mended_pages, 0);
-        }
+        assert!(system.is_at_home(), "{:?}", system.vpools());
+        assert!(system.hosted(one).iter().all(|target| target.usage().cache.mended_pages == 0));
     });
 }

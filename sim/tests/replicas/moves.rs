@@ -1,40 +1,8 @@
-//! An administrator has storages move: engines are drained and taken back, rebuilds are stopped and started.
+//! An administrator has replicas move: engines are drained and taken back, rebuilds are stopped and started.
 
-use daos_dsm::{
-    client::DsmError,
-    rpc::members::{Drain, MemberEntry, Rebuild},
-};
+use daos_dsm::rpc::members::Rebuild;
 
 use super::*;
-
-impl System {
-    pub fn wish(&self, wish: Rebuild) -> Result<(), DsmError> {
-        self.do_task(async |_, service| service.members_rebuild(wish).await)
-    }
-
-    pub fn members(&self) -> Vec<MemberEntry> {
-        self.do_task(async |_, service| service.members().await.expect("an answer").members)
-    }
-
-    /// How many engines may fail now.
-    fn may_fail(&self) -> usize {
-        let whole = |member: &MemberEntry| member.copies.iter().filter(|copy| copy.is_whole).count();
-        self.members().iter().map(whole).min().expect("engines")
-    }
-
-    /// Drains an engine. Returns who serves its storage then.
-    pub fn drain(&self, rank: usize) -> usize {
-        self.wish(Rebuild::Drain(vec![rank as u32])).expect("it may go");
-        let done = (0..60).find_map(|_| {
-            self.run(Duration::from_millis(500));
-            match self.members()[rank].drain {
-                Some(Drain::Done { to }) => Some(to as usize),
-                _ => None,
-            }
-        });
-        done.unwrap_or_else(|| panic!("it is not drained: {:?}", self.members()))
-    }
-}
 
 /// An engine is drained and switched off. Then the one is lost that has taken over. Both return.
 #[test]
@@ -49,12 +17,11 @@ fn a_drained_engine_is_needed_for_nothing_and_gets_everything_back() {
         [drained, heir].into_iter().for_each(|rank| system.engines[rank].kill(Loss::Power));
         system.run(Duration::from_secs(11));
         for rank in [drained, heir] {
-            system.engines[rank].restart();
-            system.machines.start(rank);
+            system.start_again(rank);
         }
         system.wish(Rebuild::Reintegrate(vec![drained as u32])).expect("it may return");
-        let is_home = || system.machines.stand_ins().is_empty();
-        system.sim.run_until(Duration::from_secs(30), is_home).expect("each serves for itself");
+        system.await_vpools(|vpools| vpools.iter().any(|vpool| vpool.primary == Some(drained as u32)));
+        system.await_healthy();
         system.run(Duration::from_secs(2));
         check_all(&system, &told);
     }
@@ -68,7 +35,7 @@ fn a_system_shrinks_until_there_would_be_too_few_copies() {
     let last = system.drain(heir);
     let refused = system.wish(Rebuild::Drain(vec![last as u32])).expect_err("one would be left");
     assert_eq!(refused.status(), Status::INVALID, "{refused}");
-    assert_eq!(system.may_fail(), 1);
+    assert!(system.is_healthy());
     let spec = PoolSpec { label: "new".parse().ok(), bytes: 256 << 20, ..PoolSpec::default() };
     let pool = system.do_task(async move |_, service| service.pool_create(&spec).await.expect("a pool"));
     assert_eq!(pool.targets, 2 * CORES, "drained engines take no part");
@@ -84,11 +51,11 @@ fn the_old_place_stays_until_the_new_one_is_whole() {
         system.do_task(|_, service| make(service));
         system.wish(Rebuild::Stop(name("tank"))).expect("stopped");
         system.run(Duration::from_secs(1));
-        system.wish(Rebuild::Drain(vec![system.members()[0].copies[0].holder])).expect("it may go");
+        system.wish(Rebuild::Drain(vec![system.partner(0) as u32])).expect("it may go");
         system.run(Duration::from_secs(5));
         system.engines[0].kill(Loss::Power);
         system.run(Duration::from_secs(10));
-        system.members()[0].state == MemberState::Joined
+        system.primaries().iter().all(Option::is_some)
     };
     assert!(is_served(None));
     assert!(!is_served(Some(Bug::ForgottenRelief)), "nobody notices that the only copy has gone");
@@ -102,7 +69,7 @@ fn a_restart_begins_no_rebuild() {
         system.do_task(|_, service| make(service));
         let copies = || -> Vec<_> {
             let is_copy =
-                |(path, _): &&(String, u64)| path.starts_with("copies/") && path.ends_with("/blocks");
+                |(path, _): &&(String, u64)| path.starts_with("vpools/") && path.ends_with("/blocks");
             system.engines.iter().map(|engine| engine.disk().files().iter().filter(is_copy).count()).collect()
         };
         let before = copies();
@@ -112,8 +79,7 @@ fn a_restart_begins_no_rebuild() {
             system.wish(Rebuild::Start(name("tank"))).expect("started");
         }
         system.run(Duration::from_secs(1));
-        system.engines[4].restart();
-        system.machines.start(4);
+        system.start_again(4);
         (0..200).any(|_| {
             system.run(Duration::from_millis(100));
             copies() != before
@@ -126,47 +92,48 @@ fn a_restart_begins_no_rebuild() {
 /// The engine that has heard of the stop is lost. The next leader knows of it.
 #[test]
 fn a_rebuild_waits_while_it_is_stopped_and_begins_by_command() {
-    let system = System::new(0, 5);
-    system.do_task(|_, service| make(service));
-    system.wish(Rebuild::Stop(name("tank"))).expect("stopped");
-    let leader = system.do_task(async |_, service| service.members().await.expect("an answer").leader);
-    let held =
-        system.members().iter().position(|member| member.copies[0].holder == leader).expect("it has a copy");
-    system.engines[leader as usize].kill(Loss::Power);
-    system.run(Duration::from_secs(40));
-    let copy = system.members()[held].copies[0];
-    assert!(copy.holder != leader && !copy.is_whole, "{copy:?}");
-    system.wish(Rebuild::Start(name("tank"))).expect("started");
-    system.run(Duration::from_secs(3));
-    assert_eq!(system.may_fail(), 1, "nobody has waited for ten minutes");
+    for delay_seconds in [Some(10), None] {
+        let system = System::new(0, 5);
+        system.do_task(|_, service| make(service));
+        system.set_repair_delay(delay_seconds).expect("set");
+        system.wish(Rebuild::Stop(name("tank"))).expect("stopped");
+        let (before, leader) = (system.vpools(), system.leader());
+        system.engines[leader].kill(Loss::Power);
+        system.run(Duration::from_secs(25));
+        for (before, vpool) in before.iter().zip(system.vpools()) {
+            assert_eq!(vpool.replicas, before.replicas);
+            assert_eq!(
+                vpool.state == VpoolState::Degraded,
+                vpool.replicas.contains(&(leader as u32)),
+                "{vpool:?}"
+            );
+        }
+        system.wish(Rebuild::Start(name("tank"))).expect("started");
+        system.run(Duration::from_secs(3));
+        assert!(system.is_healthy(), "nobody waits for ten minutes: {:?}", system.vpools());
+    }
 }
 
-/// An engine returns, and who stands in for it does not reach it. Both its storage and the one of which it held the copy stayed in one place for ever.
+/// An engine returns, and one that has taken over from it does not reach it. The vpools that they share stayed with one replica for ever.
 #[test]
 fn an_engine_that_cannot_be_filled_is_repaired_elsewhere() {
-    let are_copied = |bug: Option<Bug>| {
+    let is_repaired = |bug: Option<Bug>| {
         let system = System::new(0, 5);
         bug.into_iter().for_each(|bug| system.sim.plant(bug));
         system.do_task(|_, service| make(service));
-        let members = system.do_task(async |_, service| service.members().await.expect("an answer"));
-        let holder_of = |rank: usize| members.members[rank].copies[0].holder as usize;
-        let avoids_leader = |rank: &usize| ![*rank, holder_of(*rank)].contains(&(members.leader as usize));
-        let neighbour = (0..5).find(|rank| avoids_leader(&holder_of(*rank))).expect("there is one");
-        let (unfit, heir) = (holder_of(neighbour), holder_of(holder_of(neighbour)));
+        let leader = system.leader();
+        let unfit =
+            (0..5).find(|rank| ![*rank, system.partner(*rank)].contains(&leader)).expect("there is one");
+        let heir = system.partner(unfit);
         system.engines[unfit].kill(Loss::Power);
         system.run(Duration::from_secs(5));
         system.sim.partition(&system.engines[unfit], &system.engines[heir]);
-        system.engines[unfit].restart();
-        system.machines.start(unfit);
-        let is_copied = |rank: usize, seconds| {
-            system.run(Duration::from_secs(seconds));
-            system.members()[rank].copies.iter().any(|copy| copy.is_whole && !copy.serves)
-        };
-        let by_itself = is_copied(neighbour, 65);
-        system.wish(Rebuild::Start(name("tank"))).expect("started");
-        [by_itself, is_copied(unfit, 20)]
+        system.start_again(unfit);
+        system.run(Duration::from_secs(65));
+        println!("{:?}\n{:?}", system.vpools(), system.members());
+        system.vpools().iter().all(|vpool| vpool.in_sync.len() >= 2)
     };
-    assert_eq!([None, Some(Bug::EndlessWait)].map(are_copied), [[true; 2], [false; 2]]);
+    assert_eq!([None, Some(Bug::EndlessWait)].map(is_repaired), [true, false]);
 }
 
 /// Files that appear anywhere during a drain and its undoing are no more than those that the engine had.
@@ -177,7 +144,7 @@ fn little_more_moves_than_an_engine_has() {
     system.run(Duration::from_secs(2));
     let files_of = |rank: usize| {
         let files = system.engines[rank].disk().files().into_iter();
-        files.filter(|(path, _)| path.contains("pools/")).map(move |(path, bytes)| ((rank, path), bytes))
+        files.filter(|(path, _)| ordinal_of(path).is_some()).map(move |(path, bytes)| ((rank, path), bytes))
     };
     let had: u64 = files_of(4).map(|(_, bytes)| bytes).sum();
     for wish in [Rebuild::Drain(vec![4]), Rebuild::Reintegrate(vec![4])] {
@@ -189,7 +156,7 @@ fn little_more_moves_than_an_engine_has() {
             made.extend((0..5).flat_map(files_of).filter(|(file, _)| !before.contains_key(file)));
         }
         let moved: u64 = made.values().sum();
-        assert_eq!(system.machines.stand_ins().len(), usize::from(is_drain));
+        assert_eq!(system.primaries().contains(&Some(4)), !is_drain);
         assert!(moved * 10 <= had * 12 && (moved >= had || !is_drain), "{moved} of {had}");
     }
 }

@@ -17,12 +17,6 @@ fn value(key: u64) -> Vec<u8> {
 }
 
 impl System {
-    fn restart(&self, engine: usize) {
-        self.engines[engine].kill(Loss::Power);
-        self.engines[engine].restart();
-        self.machines.start(engine);
-    }
-
     /// A system with small budgets, whose first engine holds many more values than that.
     fn paged(bug: Option<Bug>) -> Self {
         let system = Self::new(0, ENGINES);
@@ -48,7 +42,7 @@ impl System {
     fn damage_values(&self) {
         let (disk, mut damaged) = (self.engines[0].disk(), 0);
         for (path, size) in
-            disk.files().into_iter().filter(|(path, _)| path.starts_with("pools/") && is_heap(path))
+            disk.files().into_iter().filter(|(path, _)| path.starts_with("vpools/") && is_heap(path))
         {
             let bytes = disk.bytes(&path, 0..size);
             for (index, start) in (0u64..).zip(bytes.chunks(1024)) {
@@ -83,7 +77,7 @@ fn a_damaged_page_is_taken_from_the_copy() {
     let system = System::paged(None);
     system.damage_values();
     assert!(system.has_all_values());
-    assert!(system.machines.stand_ins().is_empty(), "the engine has served by itself");
+    assert!(system.is_at_home(), "the engine has served by itself");
 }
 
 /// The holder of the copy starts again, and the parts of the heap that were written lately are compared. Nobody has read the damaged pages.
@@ -92,7 +86,7 @@ fn a_damaged_page_does_not_cover_a_copy_that_catches_up() {
     let survives = |bug| {
         let system = System::paged(bug);
         system.damage_values();
-        system.restart(system.members()[0].copies[0].holder as usize);
+        system.restart(system.partner(0));
         system.run(Duration::from_secs(30));
         system.has_all_values()
     };
@@ -128,7 +122,7 @@ fn a_pool_with_100_tib_on_each_target_is_made_and_opened_at_once_in_a_small_budg
     assert!(system.has_all_values(), "its copy serves");
     system.restart(1);
     system.run(Duration::from_secs(30));
-    assert!(system.has_all_values() && system.machines.stand_ins().is_empty());
+    assert!(system.has_all_values() && system.is_at_home());
     let caches = system.do_task(async |_, service| service.cache_query().await.expect("the caches"));
     assert!(caches.len() == 6 && caches.iter().all(|cache| cache.resident_bytes <= BUDGET), "{caches:?}");
     let occupied = |node: &Node| node.disk().used();

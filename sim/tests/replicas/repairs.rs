@@ -9,25 +9,29 @@ use daos_dsm::rpc::members::Rebuild;
 
 use super::*;
 
-/// An engine is lost while clients write. The one that stands in for it is lost as soon as it has served for a moment. Returns how much is lost.
-fn lost_with_stand_in(seed: u64, bug: Option<Bug>) -> usize {
+/// An engine is lost while clients write. The one that takes over is lost as soon as it has served for a moment. Returns how much is lost.
+fn lost_with_heir(seed: u64, bug: Option<Bug>) -> usize {
     let system = System::with_copies(seed, 5, 2);
     let told = begin_writing(&system);
     system.run(Duration::from_secs(4));
     bug.into_iter().for_each(|bug| system.sim.plant(bug));
     let lost = seed as usize % 5;
     // Its last writes reach one copy only.
-    let second = system.members()[lost].copies[1].holder as usize;
+    let (ordinal, second) = (lost as u32 * CORES, system.partners(lost)[1]);
     system.sim.partition(&system.engines[lost], &system.engines[second]);
     system.run(Duration::from_millis(50));
     system.engines[lost].kill(Loss::Power);
     system.sim.heal_all();
-    let stands_in = || system.machines.stand_ins().into_iter().next();
-    system.sim.run_until(Duration::from_secs(10), || stands_in().is_some()).expect("a copy takes over");
-    let before = told.values.borrow().clone();
-    system.sim.run_until(Duration::from_secs(10), || *told.values.borrow() != before).expect("it serves");
+    let before = system.owner.takeovers.borrow().len();
+    let heir = || {
+        let takeovers = system.owner.takeovers.borrow();
+        takeovers[before..].iter().find(|(_, vpool)| vpool.ordinal == ordinal).map(|(rank, _)| *rank)
+    };
+    system.sim.run_until(Duration::from_secs(10), || heir().is_some()).expect("a secondary takes over");
+    let values = told.values.borrow().clone();
+    system.sim.run_until(Duration::from_secs(10), || *told.values.borrow() != values).expect("it serves");
     system.run(Duration::from_millis(system.sim.choose(20)));
-    system.engines[stands_in().expect("it runs").0].kill(Loss::Power);
+    system.engines[heir().expect("it runs")].kill(Loss::Power);
     system.run(Duration::from_secs(12));
     // A call may have met both faults.
     told.longest.take();
@@ -37,9 +41,9 @@ fn lost_with_stand_in(seed: u64, bug: Option<Bug>) -> usize {
 /// With two copies the second was struck off when the first took over, until it had caught up. One more loss in that time lost everything.
 #[test]
 fn the_second_copy_can_serve_throughout_a_takeover() {
-    assert!((0..5).all(|seed| lost_with_stand_in(seed, None) == 0));
+    assert!((0..5).all(|seed| lost_with_heir(seed, None) == 0));
     let is_survived = |seed: &u64| {
-        let lost = AssertUnwindSafe(|| lost_with_stand_in(*seed, Some(Bug::ForgottenLevelling)));
+        let lost = AssertUnwindSafe(|| lost_with_heir(*seed, Some(Bug::ForgottenLevelling)));
         catch_unwind(lost).is_ok_and(|lost| lost == 0)
     };
     assert!(!(0..5).all(|seed| is_survived(&seed)), "nobody notices the canary");
@@ -59,11 +63,9 @@ fn what_has_decayed_does_not_cover_a_copy_that_catches_up() {
         system
             .do_task(async move |_, service| array(&service).await.write(EPOCH_NOW, 0, data).await.1)
             .expect("written");
-        assert!(damage(&system, &system.engines[..1], "pools/", "/blocks") > 8);
-        let holder = system.members()[0].copies[0].holder as usize;
-        system.engines[holder].kill(Loss::Power);
-        system.engines[holder].restart();
-        system.machines.start(holder);
+        let holder = system.partner(0);
+        assert!(damage_files(&system, &files_of(&system, 0..1, Role::Primary, "/blocks")) > 8);
+        system.restart(holder);
         system.run(Duration::from_secs(15));
         system.do_task(async move |_, service| {
             let (read, outcome) =
@@ -87,13 +89,13 @@ fn what_decays_while_its_copy_moves_is_not_lost() {
         system
             .do_task(async move |_, service| array(&service).await.write(EPOCH_NOW, 0, data).await.1)
             .expect("written");
-        let old = system.members()[0].copies[0].holder as usize;
+        let old = system.partner(0);
         system.wish(Rebuild::Drain(vec![old as u32])).expect("it may go");
         let new = system.engines[ENGINES - old].disk();
-        let has_begun = || new.files().iter().any(|(path, _)| path.starts_with("copies/0/pools/"));
+        let has_begun = || new.files().iter().any(|(path, _)| path.starts_with("vpools/"));
         system.sim.run_until(Duration::from_secs(10), has_begun).expect("the copy moves");
         system.run(Duration::from_millis(after_ms));
-        assert!(damage(&system, &system.engines[..1], "pools/", "/blocks") > 8);
+        assert!(damage(&system, &system.engines[..1], "vpools/", "/blocks") > 8);
         system.drain(old);
         // The new copy has to have it.
         system.run(Duration::from_secs(3));
@@ -108,9 +110,9 @@ fn what_decays_while_its_copy_moves_is_not_lost() {
     assert!(!survives(0, Some(Bug::SpreadDecay)), "nobody notices decay that spreads");
 }
 
-/// Each target of a stand-in looked for the leader at its first call, and waited two seconds for each dead engine before him in the list.
+/// Each new primary looked for the leader at its first call, and waited two seconds for each dead engine before it in the list.
 #[test]
-fn the_first_call_to_a_stand_in_waits_for_no_dead_engine() {
+fn the_first_call_to_a_new_primary_waits_for_no_dead_engine() {
     let system = System::with_copies(0, 5, 2);
     system.do_task(|_, service| make(service));
     let client = system.sim.add_node(1);

@@ -1,85 +1,14 @@
 //! An administrator stops engines, sets the repair delay, and watches the vpools.
 
-use daos_dsm::{
-    client::DsmError,
-    rpc::{
-        properties::SystemProperty,
-        vpools::{VpoolEntry, VpoolState},
-    },
-    service::{STOP_GRACE, stop_ordered},
-};
-use daos_xstream::{CoreId, both, sync::Notify};
+use daos_xstream::both;
 
 use super::{parity::Coded, *};
 
 impl System {
-    /// Has this incarnation of an engine end when the leader orders it. Returns how many of its xstreams have ended.
-    fn obey_stop(&self, rank: usize) -> Rc<Cell<u32>> {
-        let (ordered, ended) = (Rc::new(Notify::new()), Rc::new(Cell::new(0)));
-        self.engines[rank].start(|env| {
-            let (ordered, ended) = (ordered.clone(), ended.clone());
-            async move {
-                match env.core() {
-                    CoreId(0) => stop_ordered(&env).await,
-                    _ => ordered.notified().await,
-                }
-                ordered.notify_all();
-                env.clock().sleep_until(env.clock().now() + STOP_GRACE).await;
-                // Pools whose replicas have taken over cannot be written any more.
-                let _ = daos_sim_engine::stop(env).await;
-                ended.update(|count| count + 1);
-            }
-        });
-        ended
-    }
-
-    fn order_stop(&self, ranks: &[usize], force: bool) -> Result<(), DsmError> {
-        let ranks = ranks.iter().map(|rank| *rank as u32).collect();
-        self.do_task(async move |_, service| service.members_stop(ranks, force).await)
-    }
-
-    /// Stops an engine as soon as the leader accepts that. Returns how often it has refused.
-    fn stop(&self, rank: usize, force: bool) -> usize {
-        let ended = self.obey_stop(rank);
-        let refusals = (0..200).position(|_| self.order_stop(&[rank], force).is_ok()).expect("it may stop");
-        self.sim.run_until(Duration::from_secs(10), || ended.get() == CORES).expect("it ends");
-        self.engines[rank].kill(Loss::Process);
-        refusals
-    }
-
     fn refusal(&self, ranks: &[usize]) -> String {
         let refusal = self.order_stop(ranks, false).expect_err("data would be away");
         assert_eq!(refusal.status(), Status::IN_USE, "{refusal}");
         refusal.to_string()
-    }
-
-    fn start_again(&self, rank: usize) {
-        self.engines[rank].restart();
-        self.machines.start(rank);
-    }
-
-    fn vpools(&self) -> Vec<VpoolEntry> {
-        self.do_task(async |_, service| service.pool_vpools(name("tank")).await.expect("an answer"))
-    }
-
-    fn is_healthy(&self) -> bool {
-        self.vpools().iter().all(|vpool| vpool.state == VpoolState::Healthy)
-    }
-
-    /// The engine with the other replica of an engine's vpools.
-    fn partner(&self, rank: usize) -> usize {
-        self.members()[rank].copies[0].holder as usize
-    }
-
-    fn leader(&self) -> usize {
-        self.do_task(async |_, service| service.members().await).expect("an answer").leader as usize
-    }
-
-    fn set_repair_delay(&self, seconds: Option<u64>) -> Result<Option<u64>, DsmError> {
-        let change = SystemProperty::RepairDelaySeconds(seconds);
-        self.do_task(async move |_, service| {
-            Ok(service.system_set_property(change).await?.repair_delay_seconds)
-        })
     }
 }
 
@@ -153,9 +82,10 @@ fn two_stops_at_once_do_not_take_both_replicas() {
 fn the_next_leader_knows_that_an_engine_is_stopping() {
     let system = with_pool(7, 1);
     let leader = system.leader();
-    let rank = (leader + 3) % 7;
+    let rank =
+        (0..7).find(|rank| !system.shares(*rank, leader) && !system.shares(system.partner(*rank), leader));
+    let rank = rank.expect("a pair that shares nothing with the leader");
     let partner = system.partner(rank);
-    assert!(partner != leader && system.partner(leader) != rank);
     system.order_stop(&[rank], false).expect("it may stop");
     system.engines[leader].kill(Loss::Power);
     assert!(system.refusal(&[partner]).contains(&format!("engine {rank} is stopping already")));
@@ -171,19 +101,18 @@ fn a_drained_engine_that_has_just_crashed_does_not_count_as_a_voter() {
     assert!(system.refusal(&[1]).contains("the metadata needs 3"));
 }
 
-/// The stand-in ended for the sake of an engine that was stopping, and calls waited until it had started again.
+/// Primaries closed for the sake of an engine that was stopping, and calls waited until it had started again.
 #[test]
-fn an_engine_that_is_stopped_before_its_failback_leaves_the_data_with_its_stand_in() {
+fn an_engine_that_is_stopped_before_its_failback_holds_up_no_call() {
     let system = System::new(0, ENGINES);
     let told = begin_writing(&system);
     let rank = (system.leader() + 1) % ENGINES;
     system.stop(rank, false);
     system.run(Duration::from_secs(5));
     system.start_again(rank);
-    while system.vpools()[rank * CORES as usize].state != VpoolState::Healthy {
-        system.run(Duration::from_millis(50));
+    while system.vpools()[rank * CORES as usize].in_sync.len() < 2 {
+        system.run(Duration::from_millis(1));
     }
-    assert_eq!(system.machines.stand_ins().len(), 1, "the failback is still to come");
     told.longest.set(Duration::ZERO);
     assert_eq!(system.stop(rank, false), 0);
     system.run(Duration::from_secs(15));
@@ -196,14 +125,15 @@ fn an_engine_that_is_stopped_before_its_failback_leaves_the_data_with_its_stand_
 fn a_stop_is_decided_when_no_failover_is_under_way() {
     let system = with_pool(7, 1);
     let lost = (system.leader() + 1) % 7;
+    let (partner, other) = (system.partner(lost), (0..7).rfind(|rank| !system.shares(*rank, lost)));
     system.engines[lost].kill(Loss::Power);
     while system.members()[lost].state == MemberState::Joined {
         system.run(Duration::from_millis(10));
     }
-    // The stand-in starts later than the next reports come.
-    system.engines[system.partner(lost)].freeze(Duration::from_millis(100));
-    system.order_stop(&[(lost + 4) % 7], false).expect("it shares nothing with the lost one");
-    assert_eq!(system.members()[lost].state, MemberState::Joined);
+    // The next primary opens later than the next reports come.
+    system.engines[partner].freeze(Duration::from_millis(100));
+    system.order_stop(&[other.expect("one shares nothing with the lost one")], false).expect("it may stop");
+    assert!(system.primaries().iter().all(Option::is_some));
 }
 
 /// Two copies would let any two engines go, but one cell of parity does not.
@@ -231,12 +161,12 @@ fn the_repair_delay_says_when_other_engines_get_the_replicas() {
     let (before, leader) = (places(), system.leader() as u32);
     system.engines[leader as usize].kill(Loss::Power);
     system.run(Duration::from_secs(55));
-    assert_eq!(places(), before, "by default some move after 15 s");
+    assert_eq!(places(), before, "nothing moves before that");
     for vpool in system.vpools() {
         assert_eq!(vpool.state == VpoolState::Degraded, vpool.replicas.contains(&leader), "{vpool:?}");
     }
     system.run(Duration::from_secs(20));
-    assert!(system.is_healthy(), "by default some wait for ten minutes: {:?}", system.vpools());
+    assert!(system.is_healthy(), "by default they wait for ten minutes: {:?}", system.vpools());
     assert_eq!(system.set_repair_delay(None).expect("reset"), None);
 }
 

@@ -4,7 +4,7 @@ use daos_xstream::both;
 
 use super::*;
 
-/// Schedule 1. The last engine of the map is away, and nobody stands in. Who reads a striped array meanwhile waits for it, and finds no holes.
+/// Schedule 1. The last engine of the map is away, and there are no copies. Who reads a striped array meanwhile waits for it, and finds no holes.
 #[test]
 fn an_engine_that_is_away_keeps_its_place() {
     const BYTES: usize = 6 << 20;
@@ -31,21 +31,16 @@ fn an_engine_that_is_away_keeps_its_place() {
 /// Schedule 9. One engine is lost, and later all others lose power. The first one returns with them, and lacks what came meanwhile.
 #[test]
 fn after_a_loss_of_all_power_who_left_last_has_everything() {
-    let lost = |seed, bug: Option<Bug>| {
-        let (system, told, ..) = stood_in(seed);
+    for seed in 0..3 {
+        let (system, told, first, _) = failed_over(seed);
         system.run(Duration::from_secs(1));
+        assert!(system.vpools().iter().all(|vpool| !vpool.in_sync.contains(&(first as u32))));
         system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
-        bug.into_iter().for_each(|bug| system.sim.plant(bug));
-        for (rank, engine) in system.engines.iter().enumerate() {
-            engine.restart();
-            system.machines.start(rank);
-        }
+        (0..system.engines.len()).for_each(|rank| system.start_again(rank));
         system.run(Duration::from_secs(20));
-        assert!(system.machines.stand_ins().is_empty(), "each serves for itself");
-        lost_by(&system, &told)
-    };
-    assert_eq!([0, 1, 2].map(|seed| lost(seed, None)), [0; 3]);
-    assert!(lost(0, Some(Bug::ForgottenTurn)) > 0, "nobody notices the canary");
+        assert!(system.is_at_home(), "{:?}", system.vpools());
+        check_all(&system, &told);
+    }
 }
 
 /// Schedule 17. Each value is written when the one before has been acknowledged, on whichever engine. No snapshot has an effect without its cause.

@@ -19,7 +19,7 @@ fn make_limited(system: &System) {
     });
 }
 
-/// Nobody stands in for an excluded engine. The others waited for one all the same, whenever they had used up what they were allowed.
+/// The others waited for an excluded engine whenever they had used up what they were allowed.
 #[test]
 fn a_quota_does_not_wait_for_an_excluded_engine() {
     let system = System::new(0, ENGINES);
@@ -69,25 +69,22 @@ fn a_quota_holds_while_an_engine_is_lost() {
     }
 }
 
-/// The holder of a copy comes back with a small disk. Then a pool is made that does not fit there.
+/// A pool on one engine borrows another one for its secondaries. It chose the first, and was refused if that one was too small.
 #[test]
-fn a_copy_moves_to_an_engine_that_has_room() {
-    for bug in [None, Some(Bug::ForgottenReserve)] {
+fn a_copy_goes_to_an_engine_that_has_room() {
+    for (bug, expected) in [(None, 2), (Some(Bug::ForgottenReserve), 1)] {
         let system = System::new(0, ENGINES);
         bug.into_iter().for_each(|bug| system.sim.plant(bug));
-        let holders =
-            || system.members()[0].copies.iter().map(|copy| (copy.holder, copy.is_whole)).collect::<Vec<_>>();
-        let small = holders()[0].0;
         system.owner.bytes.set(100 << 20);
-        system.engines[small as usize].kill(Loss::Process);
-        system.engines[small as usize].restart();
-        system.machines.start(small as usize);
+        system.restart(1);
         system.run(Duration::from_secs(10));
         system.do_task(|_, service| make_on(service, vec![0]));
-        system.run(Duration::from_secs(10));
-        let expected = if bug.is_some() { small } else { 3 - small };
         for _ in 0..20 {
-            assert_eq!(holders(), [(expected, true)], "there it stays");
+            assert!(
+                system.vpools().iter().all(|vpool| vpool.in_sync == [0, expected]),
+                "{:?}",
+                system.vpools()
+            );
             system.run(Duration::from_millis(200));
         }
     }

@@ -1,4 +1,4 @@
-//! One vpool stops and comes back, while the others of its engine serve on.
+//! One vpool stops and comes back, while the others of its engine serve on. Its pool has no table, so nothing takes over.
 
 use daos_dsm::{
     client::ContainerHandle,
@@ -155,7 +155,11 @@ impl Bank {
 }
 
 fn bank(seed: u64, bug: Option<Bug>) -> (System, Bank) {
-    let system = System::new(seed, ENGINES);
+    bank_with_copies(seed, 0, bug)
+}
+
+fn bank_with_copies(seed: u64, copies: u8, bug: Option<Bug>) -> (System, Bank) {
+    let system = System::with_copies(seed, ENGINES, copies);
     bug.into_iter().for_each(|bug| system.sim.plant(bug));
     system.do_task(|_, service| make(service));
     let bank = Bank::open(&system, "tank");
@@ -365,7 +369,7 @@ fn vpools_of_one_xstream_have_their_own_promises_and_locks() {
 /// A pool with one engine needs no promises. What has begun that way keeps its vpools together, also after the pool has grown.
 #[test]
 fn a_vpool_does_not_leave_a_transaction_without_promises() {
-    let system = System::new(0, ENGINES);
+    let system = System::with_copies(0, ENGINES, 0);
     system.do_task(|_, service| make_on(service, vec![0]));
     let bank = Bank::open(&system, "tank");
     let stop = || bank.suspend(&system, 1).map_err(|refusal| refusal.status);
@@ -486,14 +490,14 @@ fn a_snapshot_waits_for_a_vpool_that_is_away() {
     assert!(!waits(Some(Bug::AbsentVpool)), "nobody notices the canary");
 }
 
-/// All engines lose their power. Before they start, the folders of engine 1's two vpools change places.
-fn swap_folders(system: &System, bank: &Bank) {
+/// All engines lose their power. Before they start, the folders of engine 1's two vpools change places. They have these names in `top`.
+fn swap_folders(system: &System, bank: &Bank, top: &str, [one, other]: [&'static str; 2]) {
     system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
     system.engines.iter().for_each(Node::restart);
-    let folder = format!("pools/{}", bank.map.pool());
+    let folder = format!("{top}/{}", bank.map.pool());
     let swap = async move |env: SimEnv| {
-        for file in env.media().list(&format!("{folder}/0")).await.expect("listed") {
-            for (from, to) in [("0", "2"), ("1", "0"), ("2", "1")] {
+        for file in env.media().list(&format!("{folder}/{one}")).await.expect("listed") {
+            for (from, to) in [(one, "aside"), (other, one), ("aside", other)] {
                 let [from, to] = [from, to].map(|target| format!("{folder}/{target}/{file}"));
                 env.media().rename(&from, &to).await.expect("moved");
             }
@@ -508,11 +512,11 @@ fn swap_folders(system: &System, bank: &Bank) {
 #[test]
 fn a_vpool_in_the_folder_of_another_is_replaced_from_its_replica() {
     let survives = |bug| {
-        let (system, bank) = bank(0, bug);
+        let (system, bank) = bank_with_copies(0, 1, bug);
         bank.begin_transfer(&[2, 3]);
         bank.await_work(&system);
-        swap_folders(&system, &bank);
-        assert!(system.machines.stand_ins().is_empty(), "the engine serves again");
+        swap_folders(&system, &bank, "vpools", ["2", "3"]);
+        assert!(system.is_at_home(), "the engine serves again");
         catch_unwind(AssertUnwindSafe(|| bank.audit(&system))).is_ok()
     };
     assert!(survives(None));
@@ -526,8 +530,8 @@ fn without_replicas_a_misplaced_vpool_waits_until_it_is_moved_back() {
     let bank = Bank::open(&system, "tank");
     bank.begin_transfer(&[2, 3]);
     bank.await_work(&system);
-    swap_folders(&system, &bank);
+    swap_folders(&system, &bank, "pools", ["0", "1"]);
     assert_ne!(system.members()[1].state, MemberState::Joined);
-    swap_folders(&system, &bank);
+    swap_folders(&system, &bank, "pools", ["0", "1"]);
     bank.audit(&system);
 }

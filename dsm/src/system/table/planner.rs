@@ -81,7 +81,10 @@ impl<E: Env> System<E> {
 
     /// One round for one pool. Returns whether a row has changed.
     pub(super) fn steer(self: &Rc<Self>, pool: &Rc<PoolState<E>>, totals: &Totals) -> Result<bool, Refusal> {
-        let (view, mut events) = (self.view(pool, totals)?, Vec::new());
+        let (mut view, mut events) = (self.view(pool, totals)?, Vec::new());
+        if self.env.planted(Bug::ForgottenRelief) && view.engines.values().any(|engine| engine.is_drained) {
+            view.rd_fac = 0;
+        }
         let (count, is_paused) = (view.rows.len() as u32, view.is_paused);
         for (ordinal, step) in self.policy()?.plan(view) {
             match step {
@@ -230,7 +233,8 @@ impl<E: Env> System<E> {
             if self.life_of(*engine) == Some(setback.life) && age < SETBACKS_COUNT {
                 let rest = REST.0.saturating_mul(1 << (setback.count - 1).min(16)).min(REST.1);
                 hints.resting.extend((age < rest).then_some(*engine));
-                hints.unfit.extend((setback.count >= UNFIT_AFTER).then_some(*engine));
+                let is_unfit = setback.count >= UNFIT_AFTER && !self.env.planted(Bug::EndlessWait);
+                hints.unfit.extend(is_unfit.then_some(*engine));
             }
         }
         hints

@@ -135,7 +135,8 @@ impl<E: Env> System<E> {
         let complete = row
             .replicas
             .iter()
-            .filter(|replica| replica.state == State::Former && replica.engine != primary.engine);
+            .filter(|replica| replica.state == State::Former && replica.engine != primary.engine)
+            .filter(|_| !self.env.planted(Bug::ForgottenHeir));
         let running =
             complete.filter_map(|replica| Some(Replica { life: self.life_of(replica.engine)?, ..*replica }));
         let siblings = self.engines.borrow().get(&primary.engine).map(|member| member.join.targets.clone());
