@@ -241,10 +241,7 @@ impl Node {
         }
         if config.membership.is_some() {
             env.media().copy_to(daos_dsr::replicas::start(&endpoint, rank));
-            daos_parity::start(
-                &endpoint,
-                daos_parity::SiteConfig { rank, storage: Some(superblock.uuid), copies: config.copies },
-            );
+            daos_parity::start(&endpoint, daos_parity::SiteConfig { rank, storage: superblock.uuid });
         }
         if env.core() == CoreId(0) {
             let (node, own) = (self.clone(), env.clone());

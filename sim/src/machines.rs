@@ -49,14 +49,13 @@ impl Machines {
         let Some(config) = self.owner.upgrade().map(|owner| owner.config(rank)) else { return };
         self.engines[rank].start(move |env| {
             let (owner, config) = (self.owner.clone(), config.clone());
-            let (storage, copies) =
-                (Some(config.storage), config.system.as_ref().map(|system| system.copies));
+            let (storage, is_member) = (config.storage, config.system.is_some());
             let watcher = owner.clone();
             let prepare = move |endpoint: &Endpoint<SimEnv>| {
-                if let Some(copies) = copies {
+                if is_member {
                     endpoint.env().media().copy_to(replicas::start(endpoint, rank as u32));
                     Watched::start(endpoint.env(), rank, watcher);
-                    daos_parity::start(endpoint, SiteConfig { rank: rank as u32, storage, copies });
+                    daos_parity::start(endpoint, SiteConfig { rank: rank as u32, storage });
                 }
             };
             async move {

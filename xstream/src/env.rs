@@ -112,6 +112,8 @@ pub enum Bug {
     NewRack,
     /// Cells that have left an engine stay away when it is back.
     ForgottenHome,
+    /// The leader trusts counts of cells that miss a vpool.
+    UncountedVpool,
     /// Data that was loaded is not compared with its checksum.
     SkippedChecksum,
     /// A repeated request that the service has forgotten is taken for a new one.

@@ -86,6 +86,7 @@ fn holders(engines: u32) -> Holders {
         fault_domain: Some(format!("node{rank}")),
         targets: vec![Vec::new()],
         is_leaving: false,
+        is_stopped: false,
     };
     Holders::new(Uuid::max(), &(0..engines).map(holder).collect::<Vec<_>>(), CODE.parity as u8)
 }

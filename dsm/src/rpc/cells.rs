@@ -4,6 +4,8 @@ use daos_xstream::Address;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::hosting::VpoolName;
+
 /// An engine that may hold cells.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CellHolder {
@@ -13,10 +15,54 @@ pub struct CellHolder {
     pub storage: Uuid,
     /// Path of its fault domains; `None`: it has never served, or is drained.
     pub fault_domain: Option<String>,
-    /// Addresses of each of its targets; none while it is away. A stand-in has no cells.
+    /// Addresses of each of its targets; none while it is away.
     pub targets: Vec<Vec<Address>>,
-    /// Its cells have to be made elsewhere: it is drained, or nobody waits for it any more.
+    /// Its cells have to be made elsewhere: it is drained, it cannot store anything, or nobody waits for it any more.
     pub is_leaving: bool,
+    /// An administrator has stopped the repairs of its pools.
+    pub is_stopped: bool,
+}
+
+/// Names a set of primaries, each by vpool and term, in 16 bytes: the sum of their hashes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Primaries {
+    count: u64,
+    sum: u64,
+}
+
+impl Primaries {
+    /// The set of this one.
+    pub fn one(vpool: VpoolName, term: u64) -> Self {
+        // The finalizer of SplitMix64.
+        let mix = |hash: u64, word: u64| {
+            let hash = (hash ^ word).wrapping_add(0x9e37_79b9_7f4a_7c15);
+            let hash = (hash ^ hash >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+            let hash = (hash ^ hash >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+            hash ^ hash >> 31
+        };
+        let (high, low) = vpool.pool.as_u64_pair();
+        Self { count: 1, sum: [high, low, vpool.ordinal.into(), term].into_iter().fold(0, mix) }
+    }
+
+    /// The union with a set that has none of these.
+    pub fn and(self, other: Self) -> Self {
+        Self { count: self.count + other.count, sum: self.sum.wrapping_add(other.sum) }
+    }
+}
+
+/// What an engine has found by one edition of the list. A list that is `None` was too long for a message, and may name anything.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CellCount {
+    /// The primaries whose cells were counted.
+    pub primaries: Primaries,
+    /// How those cells are.
+    pub state: CellState,
+    /// Holders that are leaving, and still have some of them.
+    pub used: Option<Vec<u32>>,
+    /// Holders that are away, and without whose storage a pool would lose data.
+    pub needed: Option<Vec<(u32, Uuid)>>,
+    /// Pools of which the engine itself holds cells, or has held some.
+    pub held: Option<Vec<Uuid>>,
 }
 
 /// An engine that serves says how its cells are, and asks who holds some.
@@ -31,11 +77,7 @@ pub struct HoldersAsked {
     /// So many holders of a newer one it has got.
     pub skip: u32,
     /// How its cells are by the edition that it knows.
-    pub state: Option<CellState>,
-    /// Holders that are leaving, and have none of its cells any more.
-    pub released: Vec<u32>,
-    /// Holders without whose storage a pool would lose data.
-    pub needed: Vec<(u32, Uuid)>,
+    pub count: Option<CellCount>,
     /// Pools of which it holds cells.
     pub pools: Vec<Uuid>,
 }
@@ -49,8 +91,8 @@ pub struct Holders {
     pub holders: Vec<CellHolder>,
     /// Others follow.
     pub more: bool,
-    /// An administrator has stopped repairs.
-    pub is_stopped: bool,
+    /// Some pool has a table. Otherwise nothing is encoded, and engines ask seldom.
+    pub has_tables: bool,
     /// Those of the pools that are destroyed.
     pub destroyed: Vec<Uuid>,
 }

@@ -96,7 +96,7 @@ impl SystemUsage {
 
 impl<E: Env> System<E> {
     fn usage(&self) -> SystemUsage {
-        let chronicle = self.chronicle.borrow();
+        let (chronicle, cells) = (self.chronicle.borrow(), self.cell_states());
         SystemUsage {
             leads: true,
             term: self.session.as_ref().map_or(0, Session::term),
@@ -104,7 +104,7 @@ impl<E: Env> System<E> {
             missing: chronicle.gone.len() as u64,
             excluded: self.reach.excluded.borrow().len() as u64,
             events: chronicle.events.back().map_or(0, |event| event.number),
-            cells: CellState::of_all(self.engines.borrow().keys().map(|rank| self.cells_of(*rank))),
+            cells: CellState::of_all(self.engines.borrow().keys().map(|rank| cells.get(rank).copied())),
         }
     }
 
@@ -163,7 +163,7 @@ impl<E: Env> System<E> {
                 None => MemberState::Starting,
             },
         };
-        let (taken, copies) = (self.bytes_taken(), self.copies_by_home());
+        let (taken, copies, cells) = (self.bytes_taken(), self.copies_by_home(), self.cell_states());
         let mut storages = (*self.register.engines()?).clone();
         storages.extend(engines.iter().map(|(rank, member)| (*rank, member.join.storage)));
         let after = request.after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -177,7 +177,7 @@ impl<E: Env> System<E> {
                 replica: self.replica_of(rank),
                 copies: copies.get(&rank).cloned().unwrap_or_default(),
                 drain: self.drain_of(rank),
-                cells: self.cells_of(rank),
+                cells: cells.get(&rank).copied(),
                 is_rebuild_stopped: self.wishes.of(rank).is_stopped,
                 room: self.room_of(rank, &taken),
             }

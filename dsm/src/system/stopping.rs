@@ -15,7 +15,6 @@ use super::{System, several::Links};
 use crate::{
     refusal::Refusal,
     rpc::{
-        cells::CellState,
         engine::LEASE_WAITED,
         hosting,
         members::{MembersStop, ReplicaState},
@@ -189,13 +188,11 @@ impl<E: Env> System<E> {
     }
 
     fn loss_of_cells(&self, ranks: &BTreeSet<u32>, going: &BTreeSet<u32>) -> Result<Option<String>, Refusal> {
-        self.check_cells_counted()?;
-        let serving: Vec<u32> = self.engines.borrow().keys().copied().collect();
-        let cells = CellState::of_all(serving.into_iter().filter_map(|rank| self.cells_of(rank)).map(Some));
+        let may_fail = self.cells_may_lose()?;
         let holders =
             |engines: &BTreeSet<u32>| engines.iter().filter(|rank| !self.is_released(**rank)).count();
         let too_few =
-            cells.may_fail.filter(|may_fail| holders(ranks) > 0 && usize::from(*may_fail) < holders(going));
+            may_fail.filter(|may_fail| holders(ranks) > 0 && usize::from(*may_fail) < holders(going));
         Ok(too_few.map(|may_fail| {
             format!("encoded files can do without {may_fail} more engines now; stop fewer, wait for the repair (dmg pool rebuild status)")
         }))

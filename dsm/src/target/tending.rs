@@ -16,8 +16,12 @@ use super::Target;
 
 /// Looks after pools.
 pub trait Tender<E: Env> {
-    /// A pool is open, and serves nobody yet. What is returned runs until it is closed.
-    fn tend(self: Rc<Self>, vpool: &Pool<E>) -> Result<Pin<Box<dyn Future<Output = ()>>>, Error>;
+    /// A pool is open at the target of an xstream or of a primary, and serves nobody yet. What is returned runs until it is closed.
+    fn tend(
+        self: Rc<Self>,
+        target: Rc<Target<E>>,
+        vpool: &Pool<E>,
+    ) -> Result<Pin<Box<dyn Future<Output = ()>>>, Error>;
 }
 
 /// That one, in the locals of an xstream.
@@ -32,9 +36,9 @@ pub(super) struct Tended {
 impl Tended {
     pub fn begin<E: Env>(target: &Target<E>, vpool: &Pool<E>) -> Result<Option<Self>, Error> {
         let env = &target.env;
-        let tending = env.locals().get::<Tending<E>>().filter(|_| target.guest.is_none());
-        let Some(tending) = tending else { return Ok(None) };
-        let (work, (stop, stopped), (end, ended)) = (tending.0.clone().tend(vpool)?, oneshot(), oneshot());
+        let Some(tending) = env.locals().get::<Tending<E>>() else { return Ok(None) };
+        let (work, (stop, stopped), (end, ended)) =
+            (tending.0.clone().tend(target.this(), vpool)?, oneshot(), oneshot());
         env.scheduler().spawn(Class::Rebuild, "tend a pool", async move {
             let _ = race(stopped, work).await;
             end.send(());

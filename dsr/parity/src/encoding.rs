@@ -72,14 +72,13 @@ fn lengths(batch: &[Movable]) -> Vec<u64> {
 impl<E: Env> Tier<E> {
     /// Moves extents for ever.
     pub async fn keep_encoding(&self) {
-        let (pace, backlog, mut edition, mut rests_until) =
-            (Pace::default(), &self.backlog, Uuid::nil(), self.site.now());
+        let (pace, backlog, mut known, mut rests_until) =
+            (Pace::default(), &self.backlog, self.scope().version(), self.site.now());
         loop {
             self.site.sleep(INTERVAL).await;
-            self.site.in_service().await;
-            if std::mem::replace(&mut edition, self.site.holders().edition) != edition
-                && backlog.lacks_engines.take()
-            {
+            self.in_service().await;
+            let before = std::mem::replace(&mut known, self.scope().version());
+            if before != known && (backlog.lacks_engines.take() || before.2 != known.2) {
                 backlog.look_at_all();
             }
             let begun = self.site.now();
@@ -98,7 +97,7 @@ impl<E: Env> Tier<E> {
     pub async fn keep_trimming(&self) {
         loop {
             self.site.sleep(INTERVAL).await;
-            self.site.in_service().await;
+            self.in_service().await;
             if let Err(error) = self.vpool.trim().await {
                 tracing::warn!(%error, "free blocks still take room on the device");
             }
@@ -157,14 +156,14 @@ impl<E: Env> Tier<E> {
         let code = Code::of(array.class()).expect("no others are noted");
         let (is_large, is_possible) = (
             self.vpool.paged_cold(|| container.recorded_end(array)).await? >= array.threshold().bytes(),
-            self.site.holders().suffice_for(code),
+            self.scope().encodes(code),
         );
-        self.backlog.lacks_engines.update(|lacks| lacks || (is_large && !is_possible));
+        self.backlog.lacks_engines.update(|lacks| lacks || (is_large && !is_possible && self.copies() > 0));
         let is_misplaced = |region: Option<u64>| match region {
             None => is_possible && is_large,
             Some(number) => {
                 !is_possible
-                    && !self.site.is_stopped.get()
+                    && !self.scope().is_stopped
                     && self.region(number).is_some_and(|region| self.is_stranded(&region))
             }
         };
@@ -212,7 +211,7 @@ impl<E: Env> Tier<E> {
         code: Code,
         batch: &'a [Movable],
     ) -> Result<Option<(FarBlocks, Vec<(&'a Movable, u64)>)>, Refusal> {
-        if self.new_columns(&self.site.holders(), code, Vec::new()).len() < code.width() {
+        if self.new_columns(&self.scope().own, code, Vec::new()).len() < code.width() {
             return Err(Refusal::new(Status::TRY_AGAIN, "too few engines are there"));
         }
         let (mut packed, mut places) = (Vec::new(), Vec::new());
@@ -226,7 +225,7 @@ impl<E: Env> Tier<E> {
             packed.resize(packed.len().next_multiple_of(BLOCK_BYTES), 0);
         }
         let cell_bytes = packed.len().next_multiple_of(code.row_bytes()) / code.data * code.width();
-        if cell_bytes >= packed.len() * (1 + usize::from(self.site.config.copies)) {
+        if cell_bytes >= packed.len() * (1 + usize::from(self.copies())) {
             return Ok(None);
         }
         Ok(Some((self.write(code, &packed).await?, places)))

@@ -31,8 +31,8 @@ pub enum Standing {
 pub struct Holders {
     /// Nil: the leader has said nothing yet.
     pub(crate) edition: Uuid,
-    pub(crate) all: BTreeMap<u32, CellHolder>,
-    /// The keys of `all`.
+    pub(crate) all: Rc<BTreeMap<u32, CellHolder>>,
+    /// Those of `all` that may get new columns, in order.
     ranks: Vec<u32>,
     /// For each engine, the lowest rank in its fault domain.
     domains: BTreeMap<u32, u32>,
@@ -44,19 +44,32 @@ pub struct Holders {
 impl Holders {
     /// The list of this edition, in a system with so many copies.
     pub fn new(edition: Uuid, list: &[CellHolder], copies: u8) -> Self {
-        let paths: Vec<(u32, Vec<&str>)> = list
-            .iter()
-            .filter_map(|holder| Some((holder.rank, holder.fault_domain.as_ref()?.split('/').collect())))
-            .collect();
-        let depth = paths.iter().map(|(_, path)| path.len()).max().unwrap_or(0);
-        let level =
-            (0..depth).find(|level| paths.iter().any(|(_, path)| path.get(*level) != paths[0].1.get(*level)));
-        let mut first = BTreeMap::new();
-        let domains = paths
-            .iter()
-            .filter_map(|(rank, path)| Some((*rank, *first.entry(path.get(level?)).or_insert(*rank))));
         let all: BTreeMap<_, _> = list.iter().map(|holder| (holder.rank, holder.clone())).collect();
         let ranks = all.keys().copied().collect();
+        Self { edition, all: Rc::new(all), ..Self::default() }.among(ranks, copies)
+    }
+
+    /// The same list, of which only these engines get new columns. The level of the fault domains is that at which these differ.
+    fn among(&self, mut ranks: Vec<u32>, copies: u8) -> Self {
+        ranks.retain(|rank| self.all.contains_key(rank));
+        ranks.sort_unstable();
+        let paths: Vec<(u32, Vec<&str>)> = self
+            .all
+            .values()
+            .filter_map(|holder| Some((holder.rank, holder.fault_domain.as_ref()?.split('/').collect())))
+            .collect();
+        let own: Vec<_> = paths
+            .iter()
+            .filter(|(rank, _)| ranks.binary_search(rank).is_ok())
+            .map(|(_, path)| path)
+            .collect();
+        let depth = own.iter().map(|path| path.len()).max().unwrap_or(0);
+        let level = (0..depth).find(|level| own.iter().any(|path| path.get(*level) != own[0].get(*level)));
+        let mut first = BTreeMap::new();
+        let domains = paths.iter().filter_map(|(rank, path)| {
+            Some((*rank, *first.entry(&path[..path.len().min(level? + 1)]).or_insert(*rank)))
+        });
+        let (edition, all) = (self.edition, self.all.clone());
         let by_engine = Self { edition, ranks, all, copies: copies.into(), ..Self::default() };
         Self { domains: domains.collect(), by_engine: Some(Rc::new(by_engine.clone())), ..by_engine }
     }
@@ -74,6 +87,11 @@ impl Holders {
             Some(holder) if !holder.targets.is_empty() => Standing::There,
             _ => Standing::Away,
         }
+    }
+
+    /// Whether an engine is one of those that may get new columns.
+    pub(crate) fn has(&self, rank: u32) -> bool {
+        self.ranks.binary_search(&rank).is_ok()
     }
 
     pub(crate) fn is_leaving(&self, rank: u32) -> bool {
@@ -132,6 +150,7 @@ impl Holders {
             let others = [&ranks[..index], &ranks[index + 1..]].concat();
             let may_have = |home: &&u32| {
                 is_fit(**home)
+                    && self.has(**home)
                     && self.all.get(home).is_some_and(takes_columns)
                     && self.admits(code, **home, &others)
             };
@@ -139,9 +158,79 @@ impl Holders {
         })
     }
 
+    /// Of a region on these engines: the number of a column that lies elsewhere, and one of the list's engines that may have it.
+    pub(crate) fn way_in(
+        &self,
+        code: Code,
+        ranks: &[u32],
+        turn: u64,
+        is_fit: impl Fn(u32) -> bool,
+    ) -> Option<(usize, u32)> {
+        (0..ranks.len()).filter(|index| !self.has(ranks[*index]) && self.suffice_for(code)).find_map(
+            |index| {
+                let others = [&ranks[..index], &ranks[index + 1..]].concat();
+                Some((index, self.choose(code, others, turn, &is_fit).first()?.rank))
+            },
+        )
+    }
+
     /// Whether there are enough engines for a code, once those are back that are awaited.
     pub fn suffice_for(&self, code: Code) -> bool {
         self.fill(code, Vec::new(), 0, |_| true).len() == code.width()
+    }
+}
+
+/// An edition of the list, as one pool sees it.
+pub struct Scope {
+    /// Only the pool's engines get new columns.
+    pub own: Rc<Holders>,
+    /// All engines do.
+    pub system: Rc<Holders>,
+    /// Ranks of the pool's engines, in the order in which it has got them.
+    pub engines: Vec<u32>,
+    pub vpools: usize,
+    /// The pool's `rd_fac`.
+    pub copies: u8,
+    /// An administrator has stopped its repairs.
+    pub is_stopped: bool,
+}
+
+impl Scope {
+    pub fn new(list: &Holders, engines: Vec<u32>, vpools: usize, copies: u8) -> Self {
+        let is_stopped =
+            engines.iter().any(|rank| list.all.get(rank).is_some_and(|holder| holder.is_stopped));
+        let [own, system] = [&engines, &list.ranks].map(|ranks| Rc::new(list.among(ranks.clone(), copies)));
+        Self { own, system, engines, vpools, copies, is_stopped }
+    }
+
+    /// Differs whenever a region may belong elsewhere.
+    pub fn version(&self) -> (Uuid, usize, u8) {
+        (self.own.edition, self.vpools, self.copies)
+    }
+
+    /// Whether the pool makes new regions of a code.
+    pub fn encodes(&self, code: Code) -> bool {
+        self.copies > 0 && self.own.suffice_for(code)
+    }
+
+    /// The list for regions that exist: other engines are borrowed while the pool has too few.
+    pub fn for_repairs(&self, code: Code) -> Rc<Holders> {
+        if self.own.suffice_for(code) { self.own.clone() } else { self.system.clone() }
+    }
+
+    /// Gives each engine after the first `known` ones its fair chance to replace one of a region's homes: reservoir sampling.
+    pub fn spread(&self, code: Code, homes: &mut [u32], known: usize, turn: u64) {
+        for (place, rank) in (1..).zip(&self.engines).skip(known) {
+            let (dice, width) = ((hash::mix(hash::mix(turn) ^ place) % place) as usize, homes.len());
+            let fits = |index: &usize| {
+                self.own.admits(code, *rank, &[&homes[..*index], &homes[*index + 1..]].concat())
+            };
+            if let Some(index) =
+                (dice..dice + width).map(|index| index % width).find(fits).filter(|_| dice < width)
+            {
+                homes[index] = *rank;
+            }
+        }
     }
 }
 
@@ -160,6 +249,7 @@ mod tests {
             fault_domain: Some(domain.to_owned()),
             targets: vec![Vec::new()],
             is_leaving: false,
+            is_stopped: false,
         };
         Holders::new(Uuid::max(), &(0..).zip(domains.split(' ')).map(holder).collect::<Vec<_>>(), copies)
     }
@@ -179,6 +269,32 @@ mod tests {
         assert_eq!(all.way_home(code, &[0, 4, 3], &[0, 2, 3], |_| true), Some((1, 2)));
         assert_eq!(all.way_home(code, &[2, 0, 3], &[0, 2, 3], |_| true), None);
         assert_eq!(all.way_home(code, &[0, 4, 3], &[0, 1, 3], |_| true), None);
+    }
+
+    #[test]
+    fn a_pool_uses_its_own_engines_and_borrows_only_for_repairs() {
+        let (all, code) = (holders("/a/0 /b/1 /c/2 /a/3 /b/4 /c/5", 1), Code { data: 2, parity: 1 });
+        let (small, large) = (Scope::new(&all, vec![0, 1], 2, 1), Scope::new(&all, vec![0, 1, 2], 3, 1));
+        assert!(!small.encodes(code) && small.for_repairs(code).suffice_for(code));
+        assert!(large.encodes(code) && !Scope::new(&all, vec![0, 1, 2], 3, 0).encodes(code));
+        for turn in 0..20 {
+            assert!(large.own.choose(code, Vec::new(), turn, |_| true).iter().all(|holder| holder.rank < 3));
+            assert_eq!(small.own.way_in(code, &[0, 4, 5], turn, |_| true), None);
+            assert_eq!(large.own.way_in(code, &[0, 4, 5], turn, |_| true), Some((1, 1)), "not into rack c");
+        }
+    }
+
+    #[test]
+    fn new_engines_become_the_homes_of_their_share() {
+        let code = Code { data: 2, parity: 1 };
+        let (scope, mut counts) =
+            (Scope::new(&holders(&["/a"; 6].join(" "), 1), (0..6).collect(), 6, 1), [0; 6]);
+        for turn in 0..2000 {
+            let mut homes = [0, 1, 2];
+            scope.spread(code, &mut homes, 3, turn);
+            homes.iter().for_each(|home| counts[*home as usize] += 1);
+        }
+        assert!(counts.iter().all(|count| (900..1100).contains(count)), "{counts:?}");
     }
 
     #[test]

@@ -7,13 +7,14 @@
 //! ```
 //!
 //! The store of a target names rows as its *far tier*. Its heap has their checksums, and says where the columns are. That heap is copied as ever.
-//! So a stand-in knows every cell, and history, snapshots and transactions need nothing new.
+//! So each new primary knows every cell, and history, snapshots and transactions need nothing new.
 //!
 //! # Invariants
 //!
 //! * A row is written once, and all its cells are on media before a record names it. So parity always fits its data.
 //! * A cell is used only if it has its checksum.
-//! * Whatever a holder is told stays right for ever. So it may come late, twice, or from an engine that has lost its turn.
+//! * Whatever a holder is told stays right for ever. So it may come late, twice, or from an engine whose term has ended.
+//! * New regions lie on the engines of their pool. Other engines are borrowed only for repairs, while the pool has too few.
 //!
 //! The reasons are in `docs/decisions/parity.md`.
 

@@ -202,7 +202,7 @@ impl<E: Env> Tier<E> {
             let cells =
                 &rows.cells[index].as_slice()[cell(run.start as usize).start..][..run.len() * CELL_BYTES];
             let step = Step::Write(first + run.start..first + run.end);
-            if self.site.send(pool, column, step, IoBuffer::copy_of(cells)).await.is_err() {
+            if self.site.send(self.owner(), column, step, IoBuffer::copy_of(cells)).await.is_err() {
                 return self.condemn(region, column);
             }
         }

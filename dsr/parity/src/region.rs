@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! * The note names a file durably before the file is made, and until it is removed. So a crash leaves none that nobody knows.
-//! * Only the life of an engine that has made a region writes new rows into it.
+//! * Only the term of a primary that has made a region writes new rows into it.
 
 use std::{
     cell::{Cell, RefCell},
@@ -37,14 +37,16 @@ pub struct Note {
     pub columns: Vec<Column>,
     /// Files that are to be removed: former columns, and those that are not whole yet.
     pub waste: Vec<Column>,
-    /// The engines that had the first columns. None until one is replaced.
+    /// The engines on which the columns belong. None while these are those of the first columns.
     pub homes: Vec<u32>,
+    /// How many engines of the pool have had their chance to become a home; 0 if that is not known yet.
+    pub engines: u32,
 }
 
 impl Note {
-    /// Reads what the store has kept. Older notes end before `homes`, and a zero is an empty list.
+    /// Reads what the store has kept. Older notes end before `homes` or `engines`, and a zero is an empty list.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        control::decode(bytes).or_else(|_| control::decode(&[bytes, &[0]].concat())).ok()
+        (0..=2).find_map(|missing| control::decode(&[bytes, &[0; 2][..missing]].concat()).ok())
     }
 }
 
@@ -154,6 +156,9 @@ mod tests {
         let columns = vec![Column { rank: 7, storage: Uuid::max(), file: Uuid::max() }];
         let old = control::encode(&(Code { data: 2, parity: 1 }, &columns, &columns));
         let note = Note::decode(&old).expect("a note");
-        assert_eq!((note.waste, note.homes), (columns, Vec::new()));
+        assert_eq!((note.waste, note.homes), (columns.clone(), Vec::new()));
+        let old = control::encode(&(Code { data: 2, parity: 1 }, &columns, &columns, vec![7u32]));
+        let note = Note::decode(&old).expect("a note");
+        assert_eq!((note.homes, note.engines), (vec![7], 0));
     }
 }

@@ -35,12 +35,12 @@ impl<E: Env> Tier<E> {
     /// Looks after regions for ever.
     pub async fn keep_repairing(&self) {
         let (pace, mut known, mut failed, mut retry) =
-            (Pace::default(), (Uuid::nil(), false), BTreeSet::new(), self.site.now());
+            (Pace::default(), ((Uuid::nil(), 0, 0), false), BTreeSet::new(), self.site.now());
         let mut returning = BTreeSet::new();
         loop {
             let mut due = self.due.take();
             due.append(&mut self.vpool.take_thinned_regions());
-            let news = (self.site.holders().edition, self.site.is_stopped.get());
+            let news = (self.scope().version(), self.scope().is_stopped);
             if std::mem::replace(&mut known, news) != news {
                 due.extend(self.regions.borrow().keys());
                 self.setbacks.forget();
@@ -50,12 +50,16 @@ impl<E: Env> Tier<E> {
                 retry = self.site.now() + RETRY;
             }
             for region in due.into_iter().filter_map(|number| self.region(number)) {
-                self.site.in_service().await;
+                self.in_service().await;
                 let released = self.release(&region).await;
                 // Even after a stop that ends within this round, all regions are due again.
-                known.1 |= self.site.is_stopped.get();
-                let outcomes =
-                    [released, self.repair(&region, &pace).await, self.remove_waste(&region).await];
+                known.1 |= self.scope().is_stopped;
+                let outcomes = [
+                    released,
+                    self.repair(&region, &pace).await,
+                    self.remove_waste(&region).await,
+                    self.spread(&region).await,
+                ];
                 if let Some(refusal) = outcomes.into_iter().find_map(Result::err) {
                     tracing::debug!(region = region.number, error = refusal.message, "a region has to wait");
                     failed.insert(region.number);
@@ -65,7 +69,7 @@ impl<E: Env> Tier<E> {
             }
             // Only for a short time in each round, because a repair must not wait for this.
             let until = self.site.now() + INTERVAL;
-            let gives_way = || self.site.holders().edition != known.0 || self.site.is_stopped.get();
+            let gives_way = || self.scope().version() != known.0 || self.scope().is_stopped;
             while self.site.now() < until && !gives_way() {
                 let Some(number) = returning.pop_first() else { break };
                 if let Err(refusal) = self.bring_home(number, &pace, &gives_way).await {
@@ -130,7 +134,7 @@ impl<E: Env> Tier<E> {
     /// Makes anew the columns that are lost, or have to leave.
     async fn repair(&self, region: &Region, pace: &Pace) -> Result<(), Refusal> {
         let ((staying, going), old) = (self.judge(&self.holders_for(region), region), region.columns());
-        if going.is_empty() || self.site.is_stopped.get() {
+        if going.is_empty() || self.scope().is_stopped {
             return Ok(());
         }
         region.close();
@@ -215,7 +219,10 @@ impl<E: Env> Tier<E> {
         going.retain(|&index| {
             let rank = old[index].rank;
             let is_lost = holders.standing(&old[index]) == Standing::Lost;
-            let stays = is_lost && holders.admits(region.code, rank, &taken) && !region.is_unfinished.get();
+            let stays = is_lost
+                && holders.has(rank)
+                && holders.admits(region.code, rank, &taken)
+                && !region.is_unfinished.get();
             if stays {
                 let column =
                     Column { rank, storage: holders.all[&rank].storage, file: new_uuid(self.site.env()) };
@@ -237,13 +244,13 @@ impl<E: Env> Tier<E> {
         range: &Range<u32>,
         new: &[(usize, Column)],
     ) -> Result<(), Refusal> {
-        let (pool, wanted) = (self.vpool.uuid(), set_of(new.iter().map(|(index, _)| *index)));
+        let (owner, wanted) = (self.owner(), set_of(new.iter().map(|(index, _)| *index)));
         let rows = self.gather(region, range.clone(), wanted).await?;
         // A region with a row beyond repair stays degraded, and says so: a device may fail for a while only.
         rows.check(region, wanted)?;
         let write = |(index, cells)| {
             let (_, column) = new.iter().find(|(other, _)| *other == index)?;
-            Some(self.site.send(pool, *column, Step::Write(range.clone()), cells))
+            Some(self.site.send(owner, *column, Step::Write(range.clone()), cells))
         };
         join_all(rows.cells.into_iter().enumerate().filter_map(write))
             .await

@@ -1,10 +1,10 @@
-//! An engine that was drained, or repaired elsewhere, gets its columns back.
+//! An engine that was drained, or repaired elsewhere, gets its columns back. A new engine of a pool gets its share, and one outside of it is relieved.
 //!
 //! # Invariants
 //!
 //! * Only a region that lacks nothing moves a column home. The old one serves until the new one is whole.
 //! * A move gives up as soon as the list of holders changes. So the repair of a lost disk begins at once.
-//! * A column leaves only an engine that is no home of its region. So no more goes back than has left.
+//! * A column leaves only an engine that is no home of its region, or no engine of its pool. So no more moves than has to.
 
 use std::{cell::RefCell, collections::BTreeMap};
 
@@ -14,7 +14,7 @@ use daos_xstream::{Bug, Env, rpc::Status};
 
 use crate::{
     holders::Standing,
-    region::{Column, Region},
+    region::{Column, Note, Region},
     tier::Tier,
 };
 
@@ -49,11 +49,17 @@ impl Setbacks {
     }
 }
 
+/// Dice for a region, which fall the same way until this column of it is replaced.
+fn turn_of(column: &Column) -> u64 {
+    column.file.as_u64_pair().1
+}
+
 impl<E: Env> Tier<E> {
     /// The number of a column that can go home now, and the rank of that engine.
     pub fn way_home(&self, region: &Region) -> Option<(usize, u32)> {
-        let (holders, note) = (self.site.holders(), region.note.borrow());
-        if note.homes.is_empty()
+        let (scope, note) = (self.scope(), region.note.borrow());
+        let holders = scope.for_repairs(region.code);
+        if (note.homes.is_empty() && note.columns.iter().all(|column| scope.own.has(column.rank)))
             || self.setbacks.are_too_many(Cause::Region(region.number))
             || note.columns.iter().any(|column| self.standing(region, column) != Standing::There)
             || !self.judge(&holders, region).1.is_empty()
@@ -62,9 +68,29 @@ impl<E: Env> Tier<E> {
             return None;
         }
         let ranks: Vec<_> = note.columns.iter().map(|column| column.rank).collect();
-        holders.way_home(region.code, &ranks, &note.homes, |rank| {
-            !self.setbacks.are_too_many(Cause::Engine(rank))
-        })
+        let is_fit = |rank| scope.own.has(rank) && !self.setbacks.are_too_many(Cause::Engine(rank));
+        let way_in = || scope.own.way_in(region.code, &ranks, turn_of(note.columns.first()?), is_fit);
+        holders.way_home(region.code, &ranks, &note.homes, is_fit).or_else(way_in)
+    }
+
+    /// Chooses the homes of a region again if its pool has grown. Its columns follow in the background.
+    pub async fn spread(&self, region: &Region) -> Result<(), Refusal> {
+        let (scope, columns) = (self.scope(), region.columns());
+        let (count, known) = (scope.engines.len() as u32, region.note.borrow().engines);
+        // The list may be older than the map, and lack the rack of a new engine.
+        if columns.is_empty() || count <= known || !scope.engines.iter().all(|rank| scope.own.has(*rank)) {
+            return Ok(());
+        }
+        let change = |note: &mut Note| {
+            if known > 0 {
+                if note.homes.is_empty() {
+                    note.homes = columns.iter().map(|column| column.rank).collect();
+                }
+                scope.spread(region.code, &mut note.homes, known as usize, turn_of(&columns[0]));
+            }
+            note.engines = count;
+        };
+        Ok(self.note(region, change).await?)
     }
 
     /// Moves one column of a region home, if one can go. The region is due again then.
@@ -74,7 +100,7 @@ impl<E: Env> Tier<E> {
         pace: &Pace,
         gives_way: &impl Fn() -> bool,
     ) -> Result<(), Refusal> {
-        self.site.in_service().await;
+        self.in_service().await;
         let Some(region) = self.region(number) else { return Ok(()) };
         let Some((index, rank)) = self.way_home(&region) else { return Ok(()) };
         region.close();

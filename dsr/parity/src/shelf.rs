@@ -45,7 +45,7 @@ type File<E> = <<E as Env>::Media as Media>::File;
 #[derive(Serialize, Deserialize)]
 pub struct Errand {
     pub pool: Uuid,
-    /// The target's rank, and its number there.
+    /// The vpool's name in pool maps, whichever engine serves it.
     pub owner: (u32, u32),
     pub column: Column,
     pub step: Step,
@@ -82,7 +82,7 @@ fn offset_of(row: u32) -> u64 {
 #[derive(Clone)]
 pub struct Shelf<E: Env> {
     env: E,
-    storage: Option<Uuid>,
+    storage: Uuid,
     open: Rc<RefCell<BTreeMap<Uuid, File<E>>>>,
     naming: Rc<Semaphore>,
     /// The files that were removed last.
@@ -90,7 +90,7 @@ pub struct Shelf<E: Env> {
 }
 
 impl<E: Env> Shelf<E> {
-    pub fn new(env: &E, storage: Option<Uuid>) -> Self {
+    pub fn new(env: &E, storage: Uuid) -> Self {
         Self {
             env: env.clone(),
             storage,
@@ -102,7 +102,7 @@ impl<E: Env> Shelf<E> {
 
     /// Whether a column lies here.
     pub fn has(&self, column: &Column) -> bool {
-        self.storage == Some(column.storage)
+        self.storage == column.storage
     }
 
     /// Closes all files: those of a destroyed pool take room until then.

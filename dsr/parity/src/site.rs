@@ -5,14 +5,15 @@
 //! * An errand is tried once, unless its cells are damaged in transit. Its caller has another way: parity, the block tier, or the next round.
 
 use std::{
-    cell::{Cell, RefCell},
-    collections::BTreeMap,
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
     pin::Pin,
     rc::{Rc, Weak},
     time::Duration,
 };
 
 use daos_dsm::{
+    pool_map::{PoolMap, TargetId},
     rpc::{control, transit},
     service::{Refusal, Target, Tender, Tending},
 };
@@ -20,6 +21,7 @@ use daos_vos::{Error, Pool};
 use daos_xstream::{
     Access, Class, Clock, CoreId, Either, Env, IoBuffer, PeerId, RemoteBuffer, Spawn, Time, race,
     rpc::{Call, Endpoint, Opcode, RpcError, Status, module},
+    submit_to,
     sync::Notify,
     timeout,
 };
@@ -27,7 +29,7 @@ use uuid::Uuid;
 use zerocopy::{FromZeros, IntoBytes};
 
 use crate::{
-    holders::{Holders, Standing},
+    holders::{Holders, Scope, Standing},
     region::Column,
     shelf::{ERRAND, Errand, Shelf, Step},
     tier::Tier,
@@ -48,19 +50,17 @@ const SERVICE_INTERVAL: Duration = Duration::from_millis(50);
 pub struct SiteConfig {
     /// Its rank.
     pub rank: u32,
-    /// Identity of its storage; `None` for a stand-in, which holds no cells.
-    pub storage: Option<Uuid>,
-    /// Copies of each storage.
-    pub copies: u8,
+    /// Identity of its storage.
+    pub storage: Uuid,
 }
 
-/// Has an xstream hold cells, and encode for its target. To be called before the services start.
+/// Has an xstream hold cells, and encode for its primaries. To be called before the services start.
 pub fn start<E: Env>(endpoint: &Endpoint<E>, config: SiteConfig) {
     let (env, endpoint) = (endpoint.env(), endpoint.clone());
     let shelf = Shelf::new(env, config.storage);
     endpoint.register(Rc::new(shelf.clone()));
-    let (holders, changed, is_stopped, shunned, tiers) = Default::default();
-    let site = Rc::new(Site { endpoint, config, shelf, holders, changed, is_stopped, shunned, tiers });
+    let (holders, changed, has_news, scopes, shunned, tiers) = Default::default();
+    let site = Rc::new(Site { endpoint, config, shelf, holders, changed, has_news, scopes, shunned, tiers });
     env.locals().insert(site.clone());
     env.locals().insert(Rc::new(Tending::<E>(site.clone())));
     if env.core() == CoreId(0) {
@@ -74,19 +74,29 @@ pub struct Site<E: Env> {
     pub shelf: Shelf<E>,
     holders: RefCell<Rc<Holders>>,
     changed: Notify,
-    /// An administrator has stopped repairs.
-    pub is_stopped: Cell<bool>,
+    /// On the first xstream: the leader is to be asked now.
+    pub has_news: Notify,
+    /// The list as each pool sees it. Its vpools share that.
+    scopes: RefCell<BTreeMap<Uuid, Rc<Scope>>>,
     /// Until when, by rank.
     shunned: RefCell<BTreeMap<u32, Time>>,
     tiers: RefCell<Vec<Weak<Tier<E>>>>,
 }
 
 impl<E: Env> Tender<E> for Site<E> {
-    fn tend(self: Rc<Self>, vpool: &Pool<E>) -> Result<Pin<Box<dyn Future<Output = ()>>>, Error> {
-        let tier = Tier::open(&self, vpool)?;
+    fn tend(
+        self: Rc<Self>,
+        target: Rc<Target<E>>,
+        vpool: &Pool<E>,
+    ) -> Result<Pin<Box<dyn Future<Output = ()>>>, Error> {
+        let Some(tier) = Tier::open(&self, target, vpool)? else { return Ok(Box::pin(async {})) };
         self.tiers.borrow_mut().push(Rc::downgrade(&tier));
         Ok(Box::pin(async move {
-            tier.site.until(|holders| !holders.edition.is_nil()).await;
+            // The list is wanted for the first write, and the count of its cells as soon as it serves.
+            self.wake_watch().await;
+            self.until(|holders| !holders.edition.is_nil()).await;
+            tier.in_service().await;
+            self.wake_watch().await;
             let _ = race(tier.keep_repairing(), race(tier.keep_encoding(), tier.keep_trimming())).await;
         }))
     }
@@ -112,19 +122,50 @@ impl<E: Env> Site<E> {
         }
     }
 
-    /// Returns when the target serves. Before that, a copy may take over that lacks the last changes of its store.
-    pub async fn in_service(&self) -> Rc<Target<E>> {
-        let target = Target::of(self.env()).await;
+    /// Returns when a target serves.
+    pub async fn until_serving(&self, target: &Target<E>) {
         while !target.is_in_service() {
             self.sleep(SERVICE_INTERVAL).await;
         }
+    }
+
+    /// Returns the target of the xstream when the engine serves.
+    pub async fn in_service(&self) -> Rc<Target<E>> {
+        let target = Target::of(self.env()).await;
+        self.until_serving(&target).await;
         target
+    }
+
+    async fn wake_watch(&self) {
+        let wake = |env: &E| {
+            env.locals().get::<Self>().inspect(|site| site.has_news.notify_one());
+            std::future::ready(())
+        };
+        let _ = submit_to(self.env(), CoreId(0), wake).await;
+    }
+
+    /// The list as a pool sees it that has this map, and so many copies.
+    pub fn scope(&self, pool: Uuid, map: Option<&PoolMap>, copies: u8) -> Rc<Scope> {
+        let (targets, mut scopes) = (map.map_or(&[][..], PoolMap::targets), self.scopes.borrow_mut());
+        // A map only grows.
+        let is_it = |scope: &&Rc<Scope>| (scope.vpools, scope.copies) == (targets.len(), copies);
+        if let Some(scope) = scopes.get(&pool).filter(is_it) {
+            return scope.clone();
+        }
+        let firsts = targets.iter().filter(|target| target.id.index == 0);
+        let engines = firsts.map(|target| target.id.rank).collect();
+        let scope = Rc::new(Scope::new(&self.holders(), engines, targets.len(), copies));
+        scopes.insert(pool, scope.clone());
+        scope
     }
 
     /// Those of the pools that are open.
     pub fn tiers(&self) -> Vec<Rc<Tier<E>>> {
         self.tiers.borrow_mut().retain(|tier| tier.strong_count() > 0);
-        self.tiers.borrow().iter().filter_map(Weak::upgrade).collect()
+        let tiers: Vec<_> = self.tiers.borrow().iter().filter_map(Weak::upgrade).collect();
+        let pools: BTreeSet<Uuid> = tiers.iter().map(|tier| tier.vpool.uuid()).collect();
+        self.scopes.borrow_mut().retain(|pool, _| pools.contains(pool));
+        tiers
     }
 
     pub fn holders(&self) -> Rc<Holders> {
@@ -133,6 +174,7 @@ impl<E: Env> Site<E> {
 
     pub fn set_holders(&self, holders: Holders) {
         self.holders.replace(Rc::new(holders));
+        self.scopes.take();
         self.changed.notify_all();
     }
 
@@ -151,12 +193,12 @@ impl<E: Env> Site<E> {
     /// Has the holder of a column do something, with a buffer of the step's bytes.
     pub async fn send(
         &self,
-        pool: Uuid,
+        (pool, owner): (Uuid, TargetId),
         column: Column,
         step: Step,
         cells: IoBuffer,
     ) -> Result<IoBuffer, Refusal> {
-        let errand = Errand { pool, owner: (self.config.rank, self.env().core().0), column, step };
+        let errand = Errand { pool, owner: (owner.rank, owner.index), column, step };
         let done = async {
             if self.shelf.has(&column) {
                 return self.shelf.run(&errand, cells).await;
@@ -186,7 +228,7 @@ impl<E: Env> Site<E> {
 
     /// Sends an errand, and again while its cells are damaged in transit.
     async fn call(&self, errand: &Errand, mut cells: IoBuffer) -> Result<IoBuffer, RpcError> {
-        let (peer, body) = (self.connect(errand.column.rank).await?, control::encode(errand));
+        let (peer, body) = (self.connect(errand.column.rank, errand.owner.1).await?, control::encode(errand));
         // It ends before the attempt does, so that a dead connection is given up.
         let call =
             Call { opcode: Opcode::new(module::CELL, ERRAND), timeout: ATTEMPT * 9 / 10, ..Call::default() };
@@ -228,12 +270,11 @@ impl<E: Env> Site<E> {
         })
     }
 
-    /// Reaches the xstream of an engine that has this one's number, or what is left of that.
-    async fn connect(&self, rank: u32) -> Result<PeerId, RpcError> {
+    /// Reaches the xstream of an engine that has a vpool's number, or what is left of that. So all its primaries reach the same shelf.
+    async fn connect(&self, rank: u32, index: u32) -> Result<PeerId, RpcError> {
         let (holders, mut last) = (self.holders(), RpcError::TimedOut);
         let targets = holders.all.get(&rank).map_or(&[][..], |holder| &holder.targets);
-        for address in targets.get(self.env().core().0 as usize % targets.len().max(1)).into_iter().flatten()
-        {
+        for address in targets.get(index as usize % targets.len().max(1)).into_iter().flatten() {
             match self.endpoint.connect(address).await {
                 Ok(peer) => return Ok(peer),
                 Err(error) => last = error,

@@ -1,4 +1,4 @@
-//! The far tier of one target's share of a pool.
+//! The far tier of one vpool, for one term of its primary.
 //!
 //! # Invariant
 //!
@@ -13,8 +13,12 @@ use std::{
 
 use daos_dsm::{
     client::new_uuid,
-    rpc::{cells::CellState, control},
-    service::Refusal,
+    pool_map::TargetId,
+    rpc::{
+        cells::{CellState, Primaries},
+        control,
+    },
+    service::{Refusal, Target},
 };
 use daos_types::{ObjectId, ObjectType};
 use daos_vos::{Error, FarBlocks, FarPlace, FarTier, FarWork, Pool, Purpose};
@@ -24,7 +28,7 @@ use uuid::Uuid;
 use crate::{
     CELL_BYTES, Code,
     encoding::Backlog,
-    holders::{Holders, Standing},
+    holders::{Holders, Scope, Standing},
     region::{Column, Due, Note, Region},
     returning::Setbacks,
     shelf::Step,
@@ -39,6 +43,7 @@ const STRIPE_BYTES: u64 = 512 << 20;
 
 pub struct Tier<E: Env> {
     pub site: Rc<Site<E>>,
+    pub target: Rc<Target<E>>,
     pub vpool: Pool<E>,
     pub regions: RefCell<BTreeMap<u64, Rc<Region>>>,
     /// Where the next rows go.
@@ -57,9 +62,10 @@ pub struct Tier<E: Env> {
 /// How cells are, and which engines have some.
 #[derive(Clone, Default)]
 pub struct Survey {
+    pub primaries: Primaries,
     pub state: CellState,
     pub ranks: BTreeSet<u32>,
-    /// Engines without whose storage a pool would lose data.
+    /// Engines that are away, and without whose storage a pool would lose data.
     pub needed: BTreeSet<(u32, Uuid)>,
 }
 
@@ -69,12 +75,17 @@ impl std::ops::Add for Survey {
     fn add(mut self, other: Self) -> Self {
         self.ranks.extend(other.ranks);
         self.needed.extend(other.needed);
-        Self { state: self.state + other.state, ..self }
+        Self { state: self.state + other.state, primaries: self.primaries.and(other.primaries), ..self }
     }
 }
 
 impl<E: Env> Tier<E> {
-    pub fn open(site: &Rc<Site<E>>, vpool: &Pool<E>) -> Result<Rc<Self>, Error> {
+    /// `None` for a pool without a table that has no cells: it never gets any.
+    pub fn open(
+        site: &Rc<Site<E>>,
+        target: Rc<Target<E>>,
+        vpool: &Pool<E>,
+    ) -> Result<Option<Rc<Self>>, Error> {
         let mut regions = BTreeMap::new();
         vpool.regions(|number, shape, note| {
             let fits = |Note { code, columns, .. }: &Note| {
@@ -87,10 +98,14 @@ impl<E: Env> Tier<E> {
             regions.entry(number).or_insert(Region::new(number, shape.rows, note)).close();
             Ok(())
         })?;
+        if regions.is_empty() && target.term().is_none() {
+            return Ok(None);
+        }
         let (newest, due, backlog, setbacks, repaired_bytes, surveyed) = Default::default();
         let (site, regions, making) = (site.clone(), RefCell::new(regions), Semaphore::new(1));
         let tier = Rc::new(Self {
             site,
+            target,
             vpool: vpool.clone(),
             regions,
             newest,
@@ -103,7 +118,28 @@ impl<E: Env> Tier<E> {
             surveyed,
         });
         vpool.set_far_tier(Rc::<Self>::downgrade(&tier));
-        Ok(tier)
+        Ok(Some(tier))
+    }
+
+    /// The name under which holders keep its cells.
+    pub fn owner(&self) -> (Uuid, TargetId) {
+        (self.vpool.uuid(), self.target.id())
+    }
+
+    /// The `rd_fac` of its pool.
+    pub fn copies(&self) -> u8 {
+        self.target.rd_fac().unwrap_or(0)
+    }
+
+    /// The list of holders, as its pool sees it now.
+    pub fn scope(&self) -> Rc<Scope> {
+        let pool = self.vpool.uuid();
+        self.site.scope(pool, self.target.map(pool).as_deref(), self.copies())
+    }
+
+    /// Returns when its primary serves. Before that, a replica may take over that lacks the last changes of its store.
+    pub async fn in_service(&self) {
+        self.site.until_serving(&self.target).await;
     }
 
     pub fn region(&self, number: u64) -> Option<Rc<Region>> {
@@ -135,13 +171,16 @@ impl<E: Env> Tier<E> {
     /// Has the holder of a column do something that brings no cells to it. Returns what it has read.
     pub async fn ask(&self, column: Column, step: Step) -> Result<IoBuffer, Refusal> {
         let cells = IoBuffer::for_overwrite(step.bytes());
-        self.site.send(self.vpool.uuid(), column, step, cells).await
+        self.site.send(self.owner(), column, step, cells).await
     }
 
-    /// Columns that fill a region up beside those on the engines `taken`, as far as there are engines.
-    pub fn new_columns(&self, holders: &Holders, code: Code, taken: Vec<u32>) -> Vec<Column> {
-        let env = self.site.env();
-        let chosen = holders.choose(code, taken, env.rng().next_u64(), |rank| !self.site.is_shunned(rank));
+    /// Columns that fill a region up beside those on the engines `taken`, as far as there are engines. Those of the pool come first.
+    pub fn new_columns(&self, holders: &Holders, code: Code, mut taken: Vec<u32>) -> Vec<Column> {
+        let (env, own) = (self.site.env(), self.scope().own.clone());
+        let (turn, is_fit) = (env.rng().next_u64(), |rank| !self.site.is_shunned(rank));
+        let mut chosen = holders.choose(code, taken.clone(), turn, |rank| is_fit(rank) && own.has(rank));
+        taken.extend(chosen.iter().map(|holder| holder.rank));
+        chosen.extend(holders.choose(code, taken, turn, is_fit));
         chosen
             .iter()
             .map(|holder| Column { rank: holder.rank, storage: holder.storage, file: new_uuid(env) })
@@ -171,8 +210,10 @@ impl<E: Env> Tier<E> {
 
     /// The list by which a region is repaired.
     pub fn holders_for(&self, region: &Region) -> Rc<Holders> {
-        let (holders, ranks) =
-            (self.site.holders(), region.columns().iter().map(|column| column.rank).collect());
+        let (holders, ranks) = (
+            self.scope().for_repairs(region.code),
+            region.columns().iter().map(|column| column.rank).collect(),
+        );
         if self.site.env().planted(Bug::NewRack) { holders } else { holders.for_region(region.code, ranks) }
     }
 
@@ -187,7 +228,11 @@ impl<E: Env> Tier<E> {
         self.standing(region, column) == Standing::Lost || region.broken.borrow().contains(column)
     }
 
+    /// Counts its cells. Unless it has served throughout, the survey is empty, and does not name this primary.
     pub async fn survey(&self) -> Survey {
+        if !self.target.is_in_service() {
+            return Survey::default();
+        }
         let (edition, until, last) = self.surveyed.borrow().clone();
         let holders = self.site.holders();
         if edition == holders.edition && self.site.now() < until {
@@ -196,11 +241,16 @@ impl<E: Env> Tier<E> {
         let lacks_engines = self.backlog.lacks_engines.get();
         let state =
             CellState { repaired_bytes: self.repaired_bytes.get(), lacks_engines, ..CellState::default() };
-        let mut all = Survey { state, ..Survey::default() };
+        let primaries =
+            self.target.term().map(|(vpool, term)| Primaries::one(vpool, term)).unwrap_or_default();
+        let mut all = Survey { state, primaries, ..Survey::default() };
         let regions: Vec<_> = self.regions.borrow().values().cloned().collect();
         for region in &regions {
             all = all + self.survey_one(region);
             self.site.give_way().await;
+        }
+        if !self.target.is_in_service() {
+            return Survey::default();
         }
         self.surveyed.replace((
             holders.edition,
@@ -216,8 +266,8 @@ impl<E: Env> Tier<E> {
         let rows = self.vpool.region_rows_used(region.number).unwrap_or(0);
         let missing =
             columns.iter().filter(|column| self.standing(region, column) != Standing::There).count();
-        let is_misplaced =
-            !self.judge(&self.site.holders(), region).1.is_empty() || self.way_home(region).is_some();
+        let is_misplaced = !self.judge(&self.scope().for_repairs(code), region).1.is_empty()
+            || self.way_home(region).is_some();
         let bytes = rows * code.row_bytes() as u64;
         let state = CellState {
             bytes,
@@ -229,11 +279,13 @@ impl<E: Env> Tier<E> {
         };
         let left = columns.iter().filter(|column| self.standing(region, column) != Standing::Lost);
         let are_needed = rows > 0 && left.clone().count() == code.data;
-        let needed = left.filter(|_| are_needed).map(|column| (column.rank, self.vpool.uuid())).collect();
+        let away = left.filter(|column| self.site.holders().standing(column) == Standing::Away);
+        let needed = away.filter(|_| are_needed).map(|column| (column.rank, self.vpool.uuid())).collect();
         Survey {
             state,
             needed,
             ranks: columns.iter().chain(&region.columns()).map(|column| column.rank).collect(),
+            ..Survey::default()
         }
     }
 }
@@ -248,7 +300,7 @@ impl<E: Env> FarTier for Tier<E> {
             let padding = bytes.len().next_multiple_of(code.row_bytes()) - bytes.len();
             let threshold = object.threshold().bytes();
             let is_full = offset + bytes.len() as u64 >= threshold && padding <= bytes.len() / 16;
-            let far = if is_full { self.write(code, bytes).await.ok() } else { None };
+            let far = if is_full && self.copies() > 0 { self.write(code, bytes).await.ok() } else { None };
             // With this write the array may have become a large one.
             if far.is_none() || offset < threshold.saturating_add(STRIPE_BYTES) {
                 self.backlog.note(object, self.site.now());

@@ -1,22 +1,29 @@
-//! The first xstream of an engine asks the leader who holds cells, and tells him how those of all targets are.
+//! The first xstream of an engine asks the leader who holds cells, and tells him how those of all its primaries are.
 //!
 //! # Invariant
 //!
-//! * What it says of cells was found with the edition of the list that it names, on all xstreams, and with all pools open.
+//! * What it says of cells was found with the edition of the list that it names, and in just the primaries that it names.
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
 use daos_dsm::{
-    rpc::cells::{self, HoldersAsked},
+    rpc::cells::{self, CellCount, HoldersAsked},
     service::{Refusal, ask_for_holders},
 };
-use daos_xstream::{Class, CoreId, Env, Mailbox, Media, Spawn, join_all, rpc::Status, submit_to};
+use daos_xstream::{Class, CoreId, Env, Mailbox, Media, Spawn, join_all, race, rpc::Status, submit_to};
+use uuid::Uuid;
 
 use crate::{FOLDER, holders::Holders, site::Site, tier::Survey};
 
 /// How often the leader is asked; and how soon again, after news or without an answer.
 const INTERVAL: Duration = Duration::from_millis(500);
 const AGAIN: Duration = Duration::from_millis(50);
+/// How often it is asked while no pool has a table or cells.
+const IDLE_INTERVAL: Duration = Duration::from_secs(3);
+/// Entries of each list in a count, at most.
+const USED_MAX: usize = 128;
+const NEEDED_MAX: usize = 64;
+const HELD_MAX: usize = 64;
 /// How often cells of destroyed pools are looked for, and about how many pools the leader is asked at once.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 const POOLS_AT_ONCE: usize = 32;
@@ -26,14 +33,19 @@ pub async fn run<E: Env>(site: Rc<Site<E>>) {
     site.env().scheduler().spawn(Class::Background, "sweep cells", sweep(site.clone()));
     let mut asked = HoldersAsked { rank: site.config.rank, ..HoldersAsked::default() };
     loop {
-        let known = asked.edition;
-        let is_calm = exchange(&site, &mut asked).await.is_ok() && asked.edition == known;
-        site.sleep(if is_calm { INTERVAL } else { AGAIN }).await;
+        let subject =
+            |asked: &HoldersAsked| (asked.edition, asked.count.as_ref().map(|count| count.primaries));
+        let known = subject(&asked);
+        let pause = exchange(&site, &mut asked).await.ok().filter(|_| subject(&asked) == known);
+        site.sleep(AGAIN).await;
+        if let Some(pause) = pause {
+            let _ = race(site.has_news.notified(), site.sleep(pause - AGAIN)).await;
+        }
     }
 }
 
-/// Asks the leader, tells all xstreams, and notes what is to be said next.
-async fn exchange<E: Env>(site: &Site<E>, asked: &mut HoldersAsked) -> Result<(), Refusal> {
+/// Asks the leader, tells all xstreams, and notes what is to be said next. Returns how long that may wait.
+async fn exchange<E: Env>(site: &Site<E>, asked: &mut HoldersAsked) -> Result<Duration, Refusal> {
     let (env, target) = (site.env(), site.in_service().await);
     asked.life = target.life();
     let mut list = ask_for_holders(env, asked).await?;
@@ -59,18 +71,30 @@ async fn exchange<E: Env>(site: &Site<E>, asked: &mut HoldersAsked) -> Result<()
         join_all(told).await.into_iter().try_fold(Survey::default(), |all, one| one.map(|one| all + one))?;
     let holders = site.holders();
     let leaving = holders.all.values().filter(|holder| holder.is_leaving).map(|holder| holder.rank);
-    asked.released = leaving.filter(|rank| !all.ranks.contains(rank)).collect();
-    asked.needed = all.needed.into_iter().collect();
+    let used = at_most(USED_MAX, leaving.filter(|rank| all.ranks.contains(rank)));
+    let is_idle = !list.has_tables && all.ranks.is_empty();
+    let held = if is_idle { None } else { held_pools(site).await };
+    let needed = at_most(NEEDED_MAX, all.needed.into_iter());
+    let count = CellCount { primaries: all.primaries, state: all.state, used, needed, held };
     // An engine that stops has closed some pools by now.
-    (asked.edition, asked.state) = (list.edition, target.is_in_service().then_some(all.state));
-    Ok(())
+    (asked.edition, asked.count) = (list.edition, target.is_in_service().then_some(count));
+    Ok(if is_idle { IDLE_INTERVAL } else { INTERVAL })
+}
+
+fn at_most<T>(most: usize, items: impl Iterator<Item = T>) -> Option<Vec<T>> {
+    Some(items.collect::<Vec<_>>()).filter(|items| items.len() <= most)
+}
+
+/// The pools that have a folder of cells here, if they are few and the disk answers.
+async fn held_pools<E: Env>(site: &Site<E>) -> Option<Vec<Uuid>> {
+    let names = site.env().media().list(FOLDER).await.ok()?;
+    at_most(HELD_MAX, names.iter().filter_map(|name| name.parse().ok()))
 }
 
 async fn learn<E: Env>(site: &Site<E>, list: &cells::Holders) -> Survey {
     if list.edition != site.holders().edition {
-        site.set_holders(Holders::new(list.edition, &list.holders, site.config.copies));
+        site.set_holders(Holders::new(list.edition, &list.holders, 0));
     }
-    site.is_stopped.set(list.is_stopped);
     site.shelf.close_files();
     let mut all = Survey::default();
     for tier in site.tiers() {

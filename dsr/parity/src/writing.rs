@@ -45,15 +45,15 @@ impl<E: Env> Tier<E> {
     /// Brings bytes and their parity to media.
     pub async fn write(&self, code: Code, bytes: &[u8]) -> Result<FarBlocks, Refusal> {
         let count = bytes.len().div_ceil(code.row_bytes()) as u32;
-        let price = u64::from(count * code.shape(count, self.site.config.copies).price) * BLOCK_BYTES as u64;
+        let price = u64::from(count * code.shape(count, self.copies()).price) * BLOCK_BYTES as u64;
         if count > ROWS_MAX || price + self.promised.get() > self.vpool.usage()?.block_bytes_free {
             return Err(Status::NO_SPACE.into());
         }
         let promise = Promise::new(&self.promised, price);
         let claim = self.claim(code, count).await?;
-        let (Claim { region, rows, .. }, pool) = (&claim, self.vpool.uuid());
+        let (Claim { region, rows, .. }, owner) = (&claim, self.owner());
         let (cells, checksums) = self.encode(code, bytes).await;
-        let write = |(column, cells)| self.site.send(pool, column, Step::Write(rows.clone()), cells);
+        let write = |(column, cells)| self.site.send(owner, column, Step::Write(rows.clone()), cells);
         let written = join_all(region.columns().into_iter().zip(cells).map(write)).await;
         assert_eq!(written.len(), code.width(), "a region that is claimed has its columns");
         if let Some(refusal) = written.into_iter().find_map(Result::err) {
@@ -96,7 +96,7 @@ impl<E: Env> Tier<E> {
                 self.standing(&region, column) == Standing::There && !self.site.is_shunned(column.rank)
             };
             if region.columns().iter().all(is_fit)
-                && self.judge(&self.site.holders(), &region).0.len() == code.width()
+                && self.judge(&self.scope().own, &region).0.len() == code.width()
             {
                 if let Some(claim) = region.claim(count, &self.due) {
                     return Ok(claim);
@@ -111,17 +111,18 @@ impl<E: Env> Tier<E> {
     async fn make_region(&self, code: Code, rows: u32, claimed: u32) -> Result<Claim, Refusal> {
         self.vpool.log_space().await?;
         // From here to its entry nothing waits: no survey may miss a column on an engine that is leaving.
+        let scope = self.scope();
         let note = Note {
             code,
-            columns: self.new_columns(&self.site.holders(), code, Vec::new()),
+            columns: self.new_columns(&scope.own, code, Vec::new()),
             waste: Vec::new(),
             homes: Vec::new(),
+            engines: scope.engines.len() as u32,
         };
         if note.columns.len() < code.width() {
             return Err(Refusal::new(Status::TRY_AGAIN, "too few engines are there"));
         }
-        let number =
-            self.vpool.region_create(code.shape(rows, self.site.config.copies), &control::encode(&note))?;
+        let number = self.vpool.region_create(code.shape(rows, self.copies()), &control::encode(&note))?;
         let region = Region::new(number, rows, note);
         self.regions.borrow_mut().insert(number, region.clone());
         let claim = region.claim(claimed, &self.due).expect("it was made for them");

@@ -186,6 +186,9 @@ impl<E: Env> System<E> {
             .filter(|last| last.life == life && now.since(last.last) < SETBACKS_COUNT);
         let count = 1 + before.map_or(0, |before| before.count);
         progress.setbacks.insert(engine, Setback { life, count, last: now });
+        if count >= planner::UNFIT_AFTER {
+            self.cells.note_failing(engine, life, now);
+        }
     }
 
     /// Applies events to the rows of a pool; those that come late change nothing. The caller settles it.

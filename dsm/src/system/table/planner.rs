@@ -31,7 +31,7 @@ const STOP_MAX: Duration = Duration::from_secs(30);
 /// How long a replica rests after its first failure, and at most. The time doubles with each.
 const REST: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 /// A replica that has failed so often is replaced.
-const UNFIT_AFTER: u32 = 3;
+pub(super) const UNFIT_AFTER: u32 = 3;
 
 /// What all pools take of each engine, by rank.
 pub(super) struct Totals {

@@ -28,6 +28,7 @@ const MAP_INTERVAL: Duration = Duration::from_millis(10);
 /// What makes a target that of a primary.
 pub(in crate::target) struct Guest {
     pub vpool: VpoolName,
+    term: u64,
     /// Addresses of the xstreams of this engine.
     siblings: Vec<Vec<Address>>,
     rd_fac: Cell<u8>,
@@ -49,9 +50,10 @@ impl Guest {
 
 impl<E: Env> Target<E> {
     /// The target of a new primary. It has no lease yet.
-    pub(super) fn new_guest(&self, vpool: VpoolName, opening: &Opening) -> Rc<Self> {
+    pub(super) fn new_guest(&self, vpool: VpoolName, term: u64, opening: &Opening) -> Rc<Self> {
         let guest = Guest {
             vpool,
+            term,
             siblings: opening.siblings.clone(),
             rd_fac: Cell::new(opening.rd_fac),
             takes_requests: Cell::new(false),
@@ -68,6 +70,11 @@ impl<E: Env> Target<E> {
     /// Its name in pool maps. That of a primary stays the same on every engine.
     pub fn id(&self) -> TargetId {
         self.id
+    }
+
+    /// Its vpool and term, if this is the target of a primary.
+    pub fn term(&self) -> Option<(VpoolName, u64)> {
+        self.guest.as_ref().map(|guest| (guest.vpool, guest.term))
     }
 
     /// The `rd_fac` of its pool, if this is the target of a primary.

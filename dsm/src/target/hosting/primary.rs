@@ -95,7 +95,7 @@ impl<E: Env> Primary<E> {
         let primary = Rc::new(Self {
             vpool,
             term,
-            target: host.new_guest(vpool, &opening),
+            target: host.new_guest(vpool, term, &opening),
             host: Rc::downgrade(host),
             phase: Cell::new(Phase::Opening),
             closing: Cell::new(None),
