@@ -35,8 +35,10 @@ use crate::{
     },
 };
 
+mod relay;
 mod unreached;
 
+use relay::Gathered;
 use unreached::Unreached;
 
 /// How long an engine may be silent before who waits for it hears so.
@@ -68,6 +70,7 @@ pub struct Engines<E: Env> {
     /// Told when an engine is taken for gone, and when one has started again.
     changed: Notify,
     unreached: Unreached,
+    gathered: Gathered,
     /// Orders of this term, by target.
     orders: RefCell<BTreeMap<TargetId, Orders>>,
 }
@@ -122,6 +125,7 @@ impl<E: Env> Engines<E> {
             since: Cell::new(Time::NEVER),
             changed: Notify::new(),
             unreached: Unreached::default(),
+            gathered: Gathered::default(),
             orders: RefCell::default(),
         })
     }
@@ -213,9 +217,14 @@ impl<E: Env> Engines<E> {
         let numbered = self.number(target);
         let told = Told { number: numbered.number(), life: known.life, order };
         let place = std::slice::from_ref(&addresses);
-        let answer = self.call(&self.caller, Some(target), place, procedure::ORDER, &told);
-        match race(self.until_another_life(target.rank, known.life), self.patiently(&addresses, answer)).await
-        {
+        let answer = async {
+            if let Some(answer) = self.ask_through_relay(target, &addresses, &told).await {
+                return Ok(answer);
+            }
+            let answer = self.call(&self.caller, Some(target), place, procedure::ORDER, &told);
+            self.patiently(&addresses, answer).await
+        };
+        match race(self.until_another_life(target.rank, known.life), answer).await {
             Either::First(()) => {
                 Err(Refusal::new(Status::TRY_AGAIN, format!("engine {} has started again", target.rank)))
             }

@@ -46,5 +46,8 @@ mod system;
 #[cfg(feature = "service")]
 mod target;
 
+#[cfg(feature = "service")]
+pub use engines::Engines;
+
 #[cfg(test)]
 mod golden;

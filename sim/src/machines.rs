@@ -1,6 +1,8 @@
 //! Machines on which engines run.
 
 use std::{
+    cell::RefCell,
+    collections::BTreeSet,
     pin::Pin,
     rc::{Rc, Weak},
 };
@@ -36,12 +38,16 @@ pub trait Owner {
 pub struct Machines {
     engines: Vec<Node>,
     owner: Weak<dyn Owner>,
+    terms: Terms,
 }
+
+/// The terms of vpools that have begun, on any engine.
+type Terms = Rc<RefCell<BTreeSet<(VpoolName, u64)>>>;
 
 impl Machines {
     /// Machines on which nothing runs yet.
     pub fn new(engines: &[Node], owner: Weak<dyn Owner>) -> Self {
-        Self { engines: engines.to_vec(), owner }
+        Self { engines: engines.to_vec(), owner, terms: Terms::default() }
     }
 
     /// Starts the engine of this rank, with all that a real one has.
@@ -50,11 +56,11 @@ impl Machines {
         self.engines[rank].start(move |env| {
             let (owner, config) = (self.owner.clone(), config.clone());
             let (storage, is_member) = (config.storage, config.system.is_some());
-            let watcher = owner.clone();
+            let (watcher, terms) = (owner.clone(), self.terms.clone());
             let prepare = move |endpoint: &Endpoint<SimEnv>| {
                 if is_member {
                     endpoint.env().media().copy_to(replicas::start(endpoint, rank as u32));
-                    Watched::start(endpoint.env(), rank, watcher);
+                    Watched::start(endpoint.env(), rank, watcher, terms);
                     daos_parity::start(endpoint, SiteConfig { rank: rank as u32, storage });
                 }
             };
@@ -73,12 +79,13 @@ struct Watched {
     replicas: Rc<dyn Replicas>,
     rank: usize,
     owner: Weak<dyn Owner>,
+    terms: Terms,
 }
 
 impl Watched {
-    fn start(env: &SimEnv, rank: usize, owner: Weak<dyn Owner>) {
+    fn start(env: &SimEnv, rank: usize, owner: Weak<dyn Owner>, terms: Terms) {
         let real = env.locals().get::<Replication>().expect("it has started");
-        let replicas = Rc::new(Self { replicas: real.replicas.clone(), rank, owner });
+        let replicas = Rc::new(Self { replicas: real.replicas.clone(), rank, owner, terms });
         env.locals().insert(Rc::new(Replication { replicas, policy: real.policy.clone() }));
     }
 }
@@ -91,6 +98,7 @@ impl Replicas for Watched {
         secondaries: usize,
         listener: Box<dyn Fn(MirrorNews)>,
     ) -> Work<Result<Rc<dyn Mirror>, Refusal>> {
+        assert!(self.terms.borrow_mut().insert((vpool, term)), "term {term} of {vpool} begins twice");
         self.owner.upgrade().inspect(|owner| owner.takes_over(self.rank, vpool));
         self.replicas.begin(vpool, term, secondaries, listener)
     }

@@ -56,6 +56,9 @@ struct Arguments {
     /// Measures messages and time of a leader with so many engines, for instance 100,1000,10000.
     #[arg(long, value_delimiter = ',', value_name = "ENGINES", conflicts_with_all = ["seed", "canary"])]
     scale: Vec<usize>,
+    /// With --scale: the pool has so many copies.
+    #[arg(long, value_name = "N", default_value_t = 0, requires = "scale", value_parser = 0..=5)]
+    rd_fac: i64,
     /// Prints every operation, and what the services log.
     #[arg(long)]
     log: bool,
@@ -111,10 +114,18 @@ fn main() -> ExitCode {
 /// Prints what systems of some sizes cost.
 fn tell_costs(arguments: &Arguments) -> ExitCode {
     if !arguments.json {
-        say!("{:>7}  {:<22} {:>10} {:>10} {:>9}", "Engines", "What", "Messages", "KiB", "ms");
+        say!(
+            "{:>7}  {:<22} {:>10} {:>10} {:>10} {:>9}",
+            "Engines",
+            "What",
+            "Messages",
+            "Leader's",
+            "KiB",
+            "ms"
+        );
     }
     for engines in &arguments.scale {
-        let costs = match scale::measure(*engines) {
+        let costs = match scale::measure_with_copies(*engines, arguments.rd_fac as u8) {
             Ok(costs) => costs,
             Err(stopped) => {
                 say!("{engines} engines: {stopped}");
@@ -125,8 +136,11 @@ fn tell_costs(arguments: &Arguments) -> ExitCode {
             say!("{}", serde_json::to_string(&costs).expect("plain data"));
             continue;
         }
-        for (name, Cost { messages, bytes, ms }) in costs.named() {
-            say!("{engines:>7}  {name:<22} {messages:>10} {:>10} {ms:>9.1}", bytes / 1024);
+        for (name, Cost { messages, leader_messages, bytes, ms }) in costs.named() {
+            say!(
+                "{engines:>7}  {name:<22} {messages:>10} {leader_messages:>10} {:>10} {ms:>9.1}",
+                bytes / 1024
+            );
         }
     }
     ExitCode::SUCCESS

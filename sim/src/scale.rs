@@ -6,13 +6,17 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsm::{
+    Engines,
     access::{Capabilities, Identity},
     client::{Caller, ClientConfig, OpenOptions, PoolSpec, Service as Services},
     pool_map::{TargetId, TargetState},
     rpc::{
         control::{ContainerProperties, Name, decode, encode},
         engine::{Join, Present, Told, procedure},
+        hosting::HostOrder,
         long, module,
+        redundancy::Redundancy,
+        sizes::PoolSize,
         target::{Answer, Held, Order, Space},
     },
     service::ServiceConfig,
@@ -32,6 +36,8 @@ const REPLICAS: usize = 3;
 const JOIN_INTERVAL: Duration = Duration::from_millis(250);
 /// Bytes of each engine's share of the pool.
 const SHARE_BYTES: u64 = 32 << 20;
+/// Vpools of each engine in a pool with copies: the default for one target.
+const VPOOLS: u8 = 4;
 /// For how long heartbeats are counted.
 const WATCHED: Duration = Duration::from_secs(4);
 
@@ -40,7 +46,9 @@ const WATCHED: Duration = Duration::from_secs(4);
 pub struct Cost {
     /// Messages.
     pub messages: u64,
-    /// Their bytes.
+    /// Those of them to and from the leader.
+    pub leader_messages: u64,
+    /// Bytes of all.
     pub bytes: u64,
     /// How long it took.
     pub ms: f64,
@@ -61,7 +69,7 @@ pub struct Costs {
     pub open: Cost,
     /// To close it.
     pub close: Cost,
-    /// From the death of an engine until all others know of it.
+    /// From the death of an engine until all others know of it; with copies, until others serve its vpools.
     pub loss: Cost,
 }
 
@@ -82,8 +90,17 @@ impl Costs {
 /// An engine without a store.
 struct Hollow {
     env: SimEnv,
-    /// The newest version of the map that it was told of.
-    map_version: Rc<Cell<u32>>,
+    others: Rc<Engines<SimEnv>>,
+    heard: Rc<Heard>,
+}
+
+/// What a hollow engine was told.
+#[derive(Default)]
+struct Heard {
+    /// The newest version of the map.
+    map_version: Cell<u32>,
+    /// How many primaries it has begun to serve.
+    primaries: Cell<u32>,
 }
 
 impl Service<SimEnv> for Hollow {
@@ -96,26 +113,42 @@ impl Service<SimEnv> for Hollow {
     }
 
     fn procedures(&self) -> &'static [(u8, &'static str)] {
-        &[(procedure::ORDER, "order")]
+        &[(procedure::ORDER, "order"), (procedure::RELAY, "relay")]
     }
 
     fn call(&self, request: Request<'_>, responder: Responder<SimEnv>) {
-        let (flags, body, map_version) = (request.flags(), request.body.to_vec(), self.map_version.clone());
-        let env = self.env.clone();
+        let (flags, body, procedure) = (request.flags(), request.body.to_vec(), request.procedure());
+        let (env, others, heard) = (self.env.clone(), self.others.clone(), self.heard.clone());
         self.env.scheduler().spawn(Class::Service, "order", async move {
-            let told = long::body(&env, flags, body, &responder).await.map(|body| decode::<Told>(&body));
-            let Ok(Ok(Told { order, .. })) = told else {
-                return responder.fail(Status::INVALID, "not an order");
+            let body = long::body(&env, flags, body, &responder).await.unwrap_or_default();
+            let reply = match procedure {
+                procedure::RELAY => match decode::<Vec<_>>(&body) {
+                    Ok(orders) => Some(encode(&others.relay(&orders).await)),
+                    Err(_) => None,
+                },
+                _ => decode::<Told>(&body).ok().map(|told| encode(&answer(&told.order, &heard))),
             };
-            responder.reply(&[&encode(&answer(&order, &map_version))]);
+            match reply {
+                Some(reply) => responder.reply(&[&reply]),
+                None => responder.fail(Status::INVALID, "not an order"),
+            }
         });
     }
 }
 
-fn answer(order: &Order, map_version: &Cell<u32>) -> Answer {
+fn answer(order: &Order, heard: &Heard) -> Answer {
     match order {
         Order::MapVersion { version, .. } => {
-            map_version.set(map_version.get().max(*version));
+            heard.map_version.update(|known| known.max(*version));
+            Answer::Done
+        }
+        Order::Hosted { order: HostOrder::Pass(order), .. } => answer(order, heard),
+        Order::Hosted { order: HostOrder::Open(opening), .. } => {
+            Answer::Resumed(opening.sessions.iter().map(|session| session.engine).collect())
+        }
+        Order::Hosted { order: HostOrder::Close { .. }, .. } => Answer::Closed { is_clean: true },
+        Order::Hosted { order: HostOrder::Serve, .. } => {
+            heard.primaries.update(|count| count + 1);
             Answer::Done
         }
         Order::EpochNow | Order::Newest { .. } => Answer::Epoch(Epoch::ZERO),
@@ -127,9 +160,10 @@ fn answer(order: &Order, map_version: &Cell<u32>) -> Answer {
 }
 
 /// Lives as a hollow engine.
-async fn live(env: SimEnv, rank: u32, own: Address, leaders: Vec<Address>, map_version: Rc<Cell<u32>>) {
+async fn live(env: SimEnv, rank: u32, own: Address, leaders: Vec<Address>, heard: Rc<Heard>) {
     let endpoint = Endpoint::new(&env, EndpointConfig { rank, ..EndpointConfig::default() });
-    endpoint.register(Rc::new(Hollow { env: env.clone(), map_version }));
+    let others = Engines::new(&endpoint, Vec::new());
+    endpoint.register(Rc::new(Hollow { env: env.clone(), others, heard }));
     let join = Join {
         rank,
         storage: Uuid::from_u128(u128::from(rank) + 1),
@@ -165,8 +199,8 @@ struct System {
     sim: Simulation,
     client: Node,
     nodes: Vec<Node>,
-    /// Of each hollow engine the newest version of the map that it knows.
-    known: Vec<Rc<Cell<u32>>>,
+    /// What each hollow engine was told.
+    known: Vec<Rc<Heard>>,
     /// Heartbeats of a second.
     idle: Cost,
 }
@@ -183,7 +217,7 @@ impl System {
             let _ = daos_sim_engine::begin(&nodes[rank], &config);
         }
         let leaders: Vec<Address> = nodes[..REPLICAS].iter().map(|node| node.address(0)).collect();
-        let known: Vec<Rc<Cell<u32>>> = (REPLICAS..engines).map(|_| Rc::default()).collect();
+        let known: Vec<Rc<Heard>> = (REPLICAS..engines).map(|_| Rc::default()).collect();
         for (rank, known) in (REPLICAS..engines).zip(&known) {
             let (own, leaders, known) = (nodes[rank].address(0), leaders.clone(), known.clone());
             nodes[rank].start(move |env| {
@@ -202,7 +236,12 @@ impl System {
         system.sim.run_for(Duration::from_secs(1))?;
         let idle = system.measure(|| system.sim.run_for(WATCHED))?;
         let seconds = WATCHED.as_secs();
-        let idle = Cost { messages: idle.messages / seconds, bytes: idle.bytes / seconds, ms: 1000.0 };
+        let idle = Cost {
+            messages: idle.messages / seconds,
+            leader_messages: idle.leader_messages / seconds,
+            bytes: idle.bytes / seconds,
+            ms: 1000.0,
+        };
         Ok(Self { idle, ..system })
     }
 
@@ -221,11 +260,15 @@ impl System {
     /// What something costs, without the heartbeats of that time.
     fn measure(&self, work: impl FnOnce() -> Result<(), Stopped>) -> Result<Cost, Stopped> {
         let (before, begun) = (self.sim.messages(), self.sim.elapsed());
+        let leader = self.nodes[..REPLICAS].iter().max_by_key(|node| node.messages()).expect("one leads");
+        let leader_before = leader.messages();
         work()?;
         let (after, took) = (self.sim.messages(), self.sim.elapsed() - begun);
         let beside = |idle: u64| (idle as f64 * took.as_secs_f64()) as u64;
         Ok(Cost {
             messages: (after.0 - before.0).saturating_sub(beside(self.idle.messages)),
+            leader_messages: (leader.messages() - leader_before)
+                .saturating_sub(beside(self.idle.leader_messages)),
             bytes: (after.1 - before.1).saturating_sub(beside(self.idle.bytes)),
             ms: took.as_secs_f64() * 1000.0,
         })
@@ -247,12 +290,28 @@ impl System {
 
 /// Measures a system of so many engines.
 pub fn measure(engines: usize) -> Result<Costs, Stopped> {
-    let system = System::new(engines.max(REPLICAS + 1))?;
+    measure_with_copies(engines, 0)
+}
+
+/// The same with a pool of this `rd_fac`. One with copies lies on the hollow engines alone: they hold no replicas of real ones.
+pub fn measure_with_copies(engines: usize, rd_fac: u8) -> Result<Costs, Stopped> {
+    let engines = engines.max(REPLICAS + 1 + 2 * usize::from(rd_fac));
+    let system = System::new(engines)?;
     let services = Rc::new(system.services());
-    let spec =
+    let mut spec =
         PoolSpec { label: "tank".parse().ok(), bytes: SHARE_BYTES * engines as u64, ..PoolSpec::default() };
     let used = services.clone();
-    let (create, made) = system.measure_call(async move { used.pool_create(&spec).await })?;
+    let (create, made) = system.measure_call(async move {
+        if rd_fac == 0 {
+            return used.pool_create(&spec).await;
+        }
+        spec.ranks = (REPLICAS as u32..engines as u32).collect();
+        let mut redundancy = Redundancy::new(rd_fac);
+        redundancy.vpools_per_target = Some(VPOOLS);
+        used.pool_create_redundant(&spec, PoolSize::Bytes(spec.bytes * u64::from(VPOOLS)), redundancy).await
+    })?;
+    // The placer may still even out the new pool.
+    system.sim.run_for(Duration::from_secs(rd_fac.into()))?;
     let pool = Name::Uuid(made.expect("a pool").uuid);
     let (connect, pool) =
         system.measure_call(async move { services.pool_connect(pool, Capabilities::ALL).await })?;
@@ -272,11 +331,17 @@ pub fn measure(engines: usize) -> Result<Costs, Stopped> {
     let loss = system.measure(|| {
         let before = pool.map().version();
         let others = &system.known[..system.known.len() - 1];
-        system.sim.run_until(Duration::from_secs(60), || others.iter().all(|known| known.get() > before))
+        let served = || others.iter().map(|heard| heard.primaries.get()).sum::<u32>();
+        let all_served = served() + u32::from(VPOOLS);
+        system.sim.run_until(Duration::from_secs(60), || match rd_fac {
+            0 => others.iter().all(|heard| heard.map_version.get() > before),
+            _ => served() >= all_served,
+        })
     })?;
     let used = pool.clone();
     let map = system.sim.block_on(&system.client, |_| async move { used.refresh_map().await })?;
     let state = map.expect("a map").target(TargetId { rank: lost, index: 0 }).map(|target| target.state);
-    assert_eq!(state, Some(TargetState::Down), "the map says who is gone");
+    let expected = if rd_fac == 0 { TargetState::Down } else { TargetState::UpIn };
+    assert_eq!(state, Some(expected), "the map says who is gone, and what others serve");
     Ok(Costs { engines, heartbeats: system.idle, create, connect, open, close, loss })
 }

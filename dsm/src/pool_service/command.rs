@@ -37,7 +37,7 @@ use crate::{
     rpc::control::{
         ATTRIBUTE_NAME_BYTES_MAX, ATTRIBUTE_VALUE_BYTES_MAX, ContainerKind, Label, Name, PropertiesSet,
     },
-    table::Row,
+    table::{Replica, Row},
 };
 
 /// A change of a pool's metadata.
@@ -49,6 +49,8 @@ pub enum Command {
     Grow { map: PoolMap, bytes: u64, rows: Vec<Row> },
     /// Vpools have these rows, and the pool this map if that changes with them.
     Rows { rows: Vec<(u32, Row)>, map: Option<PoolMap> },
+    /// Vpools without a row get these replicas, each with its ordinal, and lose those of these ordinals and ranks.
+    Strays { added: Vec<(u32, Replica)>, removed: Vec<(u32, u32)> },
     /// A pool that has its own redundancy has another one.
     Redundancy(TableRecord),
     /// The pool has this many bytes on the same targets, as one space for both tiers.
@@ -147,13 +149,29 @@ impl<E: daos_xstream::Env> PoolState<E> {
             Command::Grow { map, bytes, rows } => {
                 let changed = self.changed_parts(tables, map)?;
                 let record = PoolRecord { bytes: *bytes, ..tables.record.clone() };
+                let end = (map.targets().len() as u32, 0);
                 self.store(|batch| {
+                    for (place, _) in tables.strays.range(..end) {
+                        batch.remove(Table::Main, records::stray_key(*place));
+                    }
                     changed.into_iter().for_each(|part| batch.add(part));
                     batch.put(Table::Main, records::POOL.to_vec(), records::encode(&record));
                     put_rows((tables.rows.len() as u32..).zip(rows), batch);
                 })?;
                 (tables.map, tables.record) = (map.clone(), record);
                 tables.rows.extend_from_slice(rows);
+                tables.strays = tables.strays.split_off(&end);
+            }
+            Command::Strays { added, removed } => {
+                let place = |(ordinal, stray): &(u32, Replica)| (*ordinal, stray.engine);
+                self.store(|batch| {
+                    for stray in added {
+                        batch.put(Table::Main, records::stray_key(place(stray)), records::encode(stray));
+                    }
+                    removed.iter().for_each(|place| batch.remove(Table::Main, records::stray_key(*place)));
+                })?;
+                tables.strays.extend(added.iter().map(|stray| (place(stray), stray.1)));
+                tables.strays.retain(|place, _| !removed.contains(place));
             }
             Command::Rows { rows, map } => {
                 let changed = map.as_ref().map(|map| self.changed_parts(tables, map)).transpose()?;

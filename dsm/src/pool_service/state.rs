@@ -35,7 +35,7 @@ use crate::{
         control::{ContainerKind, ContainerProperties, Label, Name, Schedule},
         target::HandleInfo,
     },
-    table::Row,
+    table::{Replica, Row},
 };
 
 /// The tag of all that is written in timed containers.
@@ -80,6 +80,8 @@ pub struct Tables {
     pub redundancy: Option<TableRecord>,
     /// Then also the replicas of its vpools, by ordinal.
     pub rows: Vec<Row>,
+    /// Replicas of vpools that have no row, by ordinal and rank: a growth is making them, or was cut short.
+    pub strays: BTreeMap<(u32, u32), Replica>,
     /// Open pool handles.
     pub handles: BTreeMap<Uuid, PoolHandleRecord>,
     /// Pool handles that are being closed: nothing is opened with them any more.
@@ -280,6 +282,12 @@ impl<E: Env> PoolState<E> {
         if tables.redundancy.is_some() && tables.rows.len() != tables.map.targets().len() {
             return Err(incomplete());
         }
+        rdb.for_each(Table::Main, &of_kind(Kind::Stray), |_, value| {
+            let (ordinal, stray): (u32, Replica) = records::decode(value)?;
+            tables.strays.insert((ordinal, stray.engine), stray);
+            Ok::<(), Refusal>(())
+        })
+        .await?;
         rdb.for_each(Table::Main, &of_kind(Kind::PoolHandle), |key, value| {
             let handle = records::uuid_at(key, 0)?;
             tables.handles.insert(handle, records::decode_grown(value)?);
@@ -432,6 +440,7 @@ impl Tables {
             lost: BTreeSet::new(),
             redundancy: None,
             rows: Vec::new(),
+            strays: BTreeMap::new(),
             handles: BTreeMap::new(),
             leaving: BTreeSet::new(),
             containers: BTreeMap::new(),

@@ -5,6 +5,7 @@
 //!             map                        PoolMapChanges since version 0
 //!             table                      TableRecord, in pools with their own redundancy
 //!             v ORDINAL                  Row of a vpool, in the same
+//!             x ORDINAL RANK             ordinal and Replica of a vpool that has no row yet, in the same
 //!             m PART                     a part of the map, in pools with many targets
 //!             p HANDLE                   PoolHandleRecord; without groups in older pools
 //!             c CONTAINER                ContainerRecord
@@ -236,6 +237,8 @@ pub enum Kind {
     MapPart,
     /// The [`Row`](crate::table::Row) of a vpool.
     Row,
+    /// A [`Replica`](crate::table::Replica) of a vpool that has no row.
+    Stray,
 }
 
 /// Key of a record of a kind, below one or two names.
@@ -253,6 +256,7 @@ pub fn key(kind: Kind, parts: &[&[u8]]) -> Vec<u8> {
         Kind::Request => b'r',
         Kind::MapPart => b'm',
         Kind::Row => b'v',
+        Kind::Stray => b'x',
     };
     [&[letter, b' '], parts.concat().as_slice()].concat()
 }
@@ -260,6 +264,11 @@ pub fn key(kind: Kind, parts: &[&[u8]]) -> Vec<u8> {
 /// Key of the row of a vpool.
 pub fn row_key(ordinal: u32) -> Vec<u8> {
     key(Kind::Row, &[&ordinal.to_be_bytes()])
+}
+
+/// Key of a replica, on this engine, of a vpool that has no row.
+pub fn stray_key((ordinal, rank): (u32, u32)) -> Vec<u8> {
+    key(Kind::Stray, &[&ordinal.to_be_bytes(), &rank.to_be_bytes()])
 }
 
 /// Key of a snapshot.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::target::{Order, Question};
-use crate::access::Revocation;
+use crate::{access::Revocation, pool_map::TargetId};
 
 /// Procedures of [`module::ENGINE`](super::module::ENGINE).
 pub mod procedure {
@@ -33,6 +33,8 @@ pub mod procedure {
     pub const HOLDERS: u8 = 11;
     /// The same as [`PEER`] between two primaries. The order follows a [`VpoolName`](crate::rpc::hosting::VpoolName).
     pub const HOSTED_PEER: u8 = 12;
+    /// The leader has an engine pass orders on. It sends some [`Relayed`](super::Relayed), and gets an answer or none for each.
+    pub const RELAY: u8 = 13;
 }
 
 /// Names an order among all that a target gets.
@@ -55,6 +57,17 @@ pub struct Told {
     pub life: Uuid,
     /// The order.
     pub order: Order,
+}
+
+/// An order on its way through a relay.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Relayed {
+    /// The xstream that it is for.
+    pub target: TargetId,
+    /// Where that is.
+    pub addresses: Vec<Address>,
+    /// The order.
+    pub told: Told,
 }
 
 /// A question on its way to the leader.

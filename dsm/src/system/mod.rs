@@ -243,7 +243,10 @@ impl<E: Env> System<E> {
     /// The same, to these engines, some at a time. Returns those that have not taken it, and why one of them has not.
     async fn tell_map_to(&self, pool: &PoolState<E>, ranks: Vec<u32>) -> Option<(Vec<u32>, Refusal)> {
         let (mut left, mut why) = (Vec::new(), None);
-        for some in ranks.chunks(ENGINES_AT_ONCE) {
+        // Those that have a map get only its changes, which are small.
+        let (updated, new): (Vec<u32>, Vec<u32>) =
+            ranks.iter().partition(|rank| self.maps_told.borrow().contains_key(&(pool.uuid, **rank)));
+        for some in [&updated[..]].into_iter().chain(new.chunks(ENGINES_AT_ONCE)) {
             let told =
                 join_all(some.iter().map(|rank| self.tell_map_version_to(pool, *rank, &self.reach))).await;
             for (rank, told) in some.iter().zip(told) {

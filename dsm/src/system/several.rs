@@ -464,6 +464,7 @@ impl<E: Env> Service<E> for Incoming<E> {
             (procedure::SUCCEED, "succeed"),
             (procedure::HOLDERS, "holders"),
             (procedure::HOSTED_PEER, "hosted_peer"),
+            (procedure::RELAY, "relay"),
         ]
     }
 
@@ -529,6 +530,7 @@ impl<E: Env> Links<E> {
                 Ok(bytes(TimeTold { rank: self.rank, epoch_us }))
             }
             procedure::PEER => Ok(bytes(Target::of(&self.env).await.obey_peer(decode(body)?).await?)),
+            procedure::RELAY => Ok(bytes(self.engines.relay(&decode::<Vec<_>>(body)?).await)),
             procedure::HOSTED_PEER => {
                 let (vpool, order) = decode(body)?;
                 Ok(bytes(Target::of(&self.env).await.obey_hosted_peer(vpool, order).await?))

@@ -9,6 +9,7 @@ use std::{
 use crate::{
     image::FileImage,
     node::Loss,
+    speed::Speed,
     world::{Happening, World},
 };
 
@@ -32,6 +33,8 @@ pub(crate) struct DiskState {
     pub hangs_until: Cell<u64>,
     /// How much was begun in this life of the node, and has ended.
     pub operations: Cell<(u64, u64)>,
+    /// Of reads and writes together.
+    pub speed: Speed,
 }
 
 impl Default for DiskState {
@@ -48,6 +51,7 @@ impl Default for DiskState {
             order: Cell::new(0),
             hangs_until: Cell::new(0),
             operations: Cell::default(),
+            speed: Speed::default(),
         }
     }
 }

@@ -106,7 +106,12 @@ impl FileImage {
         (self.live.values().filter(is_stored).count() * BLOCK_BYTES) as u64
     }
 
-    /// Bytes that a write would add to that.
+    /// Bytes of a range that were ever written. The rest is a hole, which costs a drive nothing to read.
+    pub fn written_within(&self, offset: u64, length: usize) -> u64 {
+        (self.live.range(units(offset, length, BLOCK_BYTES)).count() * BLOCK_BYTES) as u64
+    }
+
+    /// Bytes that a write would add to those that are stored.
     pub fn growth(&self, offset: u64, length: usize) -> u64 {
         let there = self.live.range(units(offset, length, BLOCK_BYTES)).count();
         if self.preallocated { 0 } else { (length - there * BLOCK_BYTES) as u64 }

@@ -49,6 +49,7 @@ mod node;
 mod random;
 mod rma;
 mod simulation;
+mod speed;
 mod world;
 
 pub use env::{SimClock, SimEnv, SimMailbox, SimRng, SimSpawn};

@@ -249,7 +249,10 @@ impl MediaFile for SimFile {
     ) -> impl Future<Output = (IoBuffer, Result<(), MediaError>)> + 'static {
         let (world, path, number) = (&self.media.world, self.path.clone(), self.number);
         let checked = self.check(offset, buffer.len() as u64);
-        let delay = world.decay.latency(world.config.read_latency_ns);
+        let mut delay = world.decay.latency(world.config.read_latency_ns);
+        if let (Ok(()), Some(file)) = (&checked, self.media.disk.files.borrow().get(&number)) {
+            delay += self.media.disk.speed.delay(world.now.get(), file.written_within(offset, buffer.len()));
+        }
         let read = self.media.later(delay, move |media| {
             let result = checked.and_then(|()| media.read_now((&path, number), offset, &mut buffer));
             (buffer, result)
@@ -276,6 +279,7 @@ impl MediaFile for SimFile {
         if durable {
             delay += world.decay.latency(world.config.flush_latency_ns);
         }
+        delay += disk.speed.delay(world.now.get(), buffer.len() as u64);
         let write = world.number();
         let data = blocks_of(buffer.as_slice());
         let begun = self

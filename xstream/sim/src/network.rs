@@ -198,6 +198,9 @@ fn arrive(world: &Rc<World>, connection: &Rc<Connection>, side: usize) {
     }
     let Some(message) = connection.under_way[side].borrow_mut().pop_front() else { return };
     world.messages.set((world.messages.get().0 + 1, world.messages.get().1 + message.len() as u64));
+    for end in &connection.ends {
+        world.nodes.borrow()[end.node as usize].messages.update(|count| count + 1);
+    }
     world.record(Happening::Message, connection.id << 1 | side as u64, u64::from(crc32c::crc32c(&message)));
     let receiver = &connection.ends[1 - side];
     receiver.inbox.borrow_mut().push_back(Incoming::Message(connection.clone(), side, message));

@@ -14,6 +14,7 @@ use crate::{
     disk::DiskState,
     env::{Life, SimEnv},
     media::SimMedia,
+    speed::Speed,
     world::{Happening, World},
 };
 
@@ -40,6 +41,10 @@ pub(crate) struct NodeState {
     pub account: RefCell<(u32, u32, Vec<u32>)>,
     /// How many of the next bulk transfers to it are damaged.
     pub transfers_to_damage: Cell<u32>,
+    /// Of the bulk transfers that it sends, and of those that it receives.
+    pub link: [Speed; 2],
+    /// Messages to and from it that have arrived.
+    pub messages: Cell<u64>,
     /// The folder of the disk that it sees, if the disk is another node's.
     folder: Option<Rc<str>>,
     /// Nodes on this one's disk.
@@ -58,6 +63,8 @@ impl NodeState {
             is_engine: Cell::new(false),
             account: RefCell::new((1000, 1000, Vec::new())),
             transfers_to_damage: Cell::new(0),
+            link: Default::default(),
+            messages: Cell::new(0),
             folder: None,
             guests: RefCell::default(),
         }
@@ -179,6 +186,16 @@ impl Node {
         self.state.transfers_to_damage.replace(count)
     }
 
+    /// Its link carries so many bytes of bulk transfers in a second, in each direction; 0: any number.
+    pub fn set_link_speed(&self, bytes_per_second: u64) {
+        self.state.link.iter().for_each(|direction| direction.bytes_per_second.set(bytes_per_second));
+    }
+
+    /// Messages to and from this node that have arrived so far.
+    pub fn messages(&self) -> u64 {
+        self.state.messages.get()
+    }
+
     /// Switches the node on again, with what its disk holds and nothing running yet.
     pub fn restart(&self) {
         self.state.kill(&self.world, Loss::Power);
@@ -220,6 +237,11 @@ impl Disk {
     pub fn set_capacity(&self, bytes: u64) {
         self.record(1);
         self.state.capacity.set(bytes);
+    }
+
+    /// It reads and writes so many bytes in a second, together; 0: any number. Holes are read at no cost.
+    pub fn set_speed(&self, bytes_per_second: u64) {
+        self.state.speed.bytes_per_second.set(bytes_per_second);
     }
 
     /// From now on every access fails, until `failed` is false again.

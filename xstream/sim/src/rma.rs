@@ -89,11 +89,16 @@ pub(crate) fn transfer(
     match link {
         Err(error) => sender.send((buffer, Err(error))),
         Ok(link) => {
-            let moved = Cell::new(0);
+            let from = if access == Access::Read { 1 - link.side } else { link.side };
+            let queued = [from, 1 - from].into_iter().enumerate().map(|(direction, side)| {
+                let node = &world.nodes.borrow()[link.connection.ends[side].node as usize];
+                node.link[direction].delay(world.now.get(), buffer.len() as u64)
+            });
+            let (queued, moved) = (queued.max().unwrap_or(0), Cell::new(0));
             let transfer =
                 Transfer { world: world.clone(), link, remote, skip, access, buffer, moved, sender };
             let delay = world.weather.latency(world.config.network_latency_ns);
-            world.after(delay, move || transfer.go_on());
+            world.after(queued + delay, move || transfer.go_on());
         }
     }
     async move { receiver.await.unwrap_or_else(|_| (IoBuffer::zeroed(0), Err(FabricError::PeerGone))) }

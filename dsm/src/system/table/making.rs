@@ -111,7 +111,9 @@ impl<E: Env> System<E> {
             // What an attempt of another leader may have left.
             xstreams.tell(Order::PoolClose { pool: request.uuid }).await?;
             xstreams.tell(Order::PoolRemove { pool: request.uuid }).await?;
-            let rows = self.make_vpools(&layout.map, &layout.rows, layout.record.rd_fac, make).await?;
+            let mut rows = layout.rows.clone();
+            self.number(&mut rows);
+            self.make_vpools(&layout.map, &rows, layout.record.rd_fac, make).await?;
             let pool = self.store_pool(&request, asking, &layout.map).await?;
             pool.store_table(layout.record, rows, layout.map.clone())?;
             Ok::<_, Refusal>(pool)
@@ -259,16 +261,8 @@ impl<E: Env> System<E> {
         Ok(self.policy()?.place(view).map(|all| all.into_iter().map(row).collect()))
     }
 
-    /// Makes the last vpools of a map, where these rows say. Returns the rows to store.
-    async fn make_vpools(
-        &self,
-        map: &PoolMap,
-        rows: &[Row],
-        rd_fac: u8,
-        make: Order,
-    ) -> Result<Vec<Row>, Refusal> {
-        let mut rows = rows.to_vec();
-        self.number(&mut rows);
+    /// Makes the last vpools of a map, where these rows say.
+    async fn make_vpools(&self, map: &PoolMap, rows: &[Row], rd_fac: u8, make: Order) -> Result<(), Refusal> {
         let make_one = async |(ordinal, row): (usize, &Row)| {
             let host =
                 self.host_of(VpoolName { pool: map.pool(), ordinal: ordinal as u32 }, &row.replicas[0]);
@@ -285,14 +279,14 @@ impl<E: Env> System<E> {
             made.map_err(|refusal| if refusal.status == ENDED { failed() } else { refusal })?;
             matches!(closed?, Answer::Closed { is_clean: true }).then_some(()).ok_or_else(failed)
         };
-        let numbered: Vec<_> = (map.targets().len() - rows.len()..).zip(&rows).collect();
+        let numbered: Vec<_> = (map.targets().len() - rows.len()..).zip(rows).collect();
         for some in numbered.chunks(ENGINES_AT_ONCE) {
             join_all(some.iter().copied().map(&make_one))
                 .await
                 .into_iter()
                 .collect::<Result<(), Refusal>>()?;
         }
-        Ok(rows)
+        Ok(())
     }
 
     /// Gives new vpools a moment to open. Calls would wait for them anyway.
@@ -313,6 +307,7 @@ impl<E: Env> System<E> {
         targets: &[NewTarget],
         make: Order,
     ) -> Result<(), Refusal> {
+        self.remove_strays(pool).await?;
         let record = pool.tables.borrow().redundancy.expect("the pool has a table");
         let new = vpools_of(targets, record.vpools_per_target);
         let extended = || {
@@ -326,7 +321,7 @@ impl<E: Env> System<E> {
             replica_bytes,
             ..self.view_of(&map, TableRecord { rd_fac, ..record }, rows, &totals)?
         };
-        let Some(rows) = self.place(view)? else {
+        let Some(mut rows) = self.place(view)? else {
             let text = format!(
                 "{} more vpools of {} with rd_fac:{rd_fac} do not fit on the engines that run; see dmg storage query usage",
                 new.len(),
@@ -334,10 +329,11 @@ impl<E: Env> System<E> {
             );
             return Err(Refusal::new(Status::NO_SPACE, text));
         };
-        self.growing.borrow_mut().insert(pool.uuid, reserved(&rows, replica_bytes));
-        self.register.note_targets(&map).await?;
         let storages = self.register.engines()?;
-        let rows = self.make_vpools(&map, &rows, rd_fac, make).await?;
+        self.number(&mut rows);
+        self.note_strays(pool, &rows).await?;
+        self.register.note_targets(&map).await?;
+        self.make_vpools(&map, &rows, rd_fac, make).await?;
         if replica_counts(&rows)
             .keys()
             .any(|rank| self.register.engines().is_ok_and(|now| now.get(rank) != storages.get(rank)))
@@ -345,8 +341,8 @@ impl<E: Env> System<E> {
             return Err(Refusal::new(Status::TRY_AGAIN, "the storage of an engine was given up meanwhile"));
         }
         let bytes = pool.tables.borrow().record.bytes + replica_bytes * new.len() as u64;
+        self.take_strays_in(pool, &mut rows);
         pool.apply(&Command::Grow { map: extended()?, bytes, rows }, &self.config.limits)?;
-        self.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
         self.until_served(pool).await;
         if let Err(refusal) = self.tell_map_to_primaries(pool).await {
             tracing::info!(pool = %pool.uuid, error = refusal.message, "not every vpool knows yet that its pool has grown");

@@ -38,6 +38,7 @@ mod planner;
 mod questions;
 mod requests;
 mod space;
+mod strays;
 mod terms;
 mod upgrade;
 

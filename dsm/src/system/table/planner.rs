@@ -98,6 +98,7 @@ impl<E: Env> System<E> {
             self.set_route(pool, ordinal, true);
             self.begin_tasks(pool, ordinal, is_paused);
         }
+        self.begin_removing_strays(pool);
         Ok(has_changed)
     }
 
@@ -214,7 +215,10 @@ impl<E: Env> System<E> {
         Ok(Engine {
             presence,
             is_lively: member.is_some_and(|member| now.since(member.heard) < HEARD_WITHIN),
-            fault_domain: member.map(|member| member.join.fault_domain.clone()).unwrap_or_default(),
+            fault_domain: member
+                .filter(|_| !self.env.planted(Bug::NewRack))
+                .map(|member| member.join.fault_domain.clone())
+                .unwrap_or_default(),
             targets: member.map_or(1, |member| member.join.targets.len() as u32),
             free_bytes: offer.map(|offer| offer.saturating_sub(totals.bytes_of(rank))),
             is_drained: self.wishes.of(rank).is_drained,

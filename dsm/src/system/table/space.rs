@@ -31,7 +31,9 @@ pub(in crate::system) fn reserved_by(tables: &Tables) -> BTreeMap<u32, u64> {
         return bytes_by_engine(&tables.map, tables.record.bytes);
     }
     let each = tables.record.bytes / tables.rows.len() as u64;
-    replica_counts(&tables.rows).into_iter().map(|(rank, count)| (rank, count.saturating_mul(each))).collect()
+    let mut counts = replica_counts(&tables.rows);
+    tables.strays.values().for_each(|stray| *counts.entry(stray.engine).or_default() += 1);
+    counts.into_iter().map(|(rank, count)| (rank, count.saturating_mul(each))).collect()
 }
 
 /// The largest size of a vpool that fits, and the engine that sets this limit; `None` if no engine has one.

@@ -35,12 +35,14 @@ mod primary;
 pub(super) use guest::Guest;
 use primary::{Closing, Primary};
 
+type Guests<E> = BTreeMap<(TargetId, Uuid), Rc<Target<E>>>;
+
 /// What a host knows of its primaries.
 pub(super) struct Hosting<E: Env> {
     /// Until they have ended.
     primaries: RefCell<BTreeMap<VpoolName, Rc<Primary<E>>>>,
     /// Their targets, by the name that clients use and by pool.
-    guests: RefCell<BTreeMap<(TargetId, Uuid), Rc<Target<E>>>>,
+    guests: RefCell<Guests<E>>,
     /// The last term of each vpool here, and whether it has ended in order.
     terms: RefCell<BTreeMap<VpoolName, (u64, bool)>>,
     /// The counts of the primaries that have ended.
