@@ -11,7 +11,6 @@ use std::{
     fmt,
     future::{Future, poll_fn},
     io,
-    pin::pin,
     rc::Rc,
     sync::{
         Arc, Barrier,
@@ -245,10 +244,10 @@ where
     let result = Rc::new(RefCell::new(None));
     let ended = Rc::new(Notify::default());
     let main = {
-        let (result, ended, main) = (result.clone(), ended.clone(), main(env.clone()));
+        // Each wrapper of a task doubles its size, and a large one would overflow the stack.
+        let (result, ended, mut main) = (result.clone(), ended.clone(), Box::pin(main(env.clone())));
         let progress = progress.clone();
         async move {
-            let mut main = pin!(main);
             // What the main future sets up before it waits first is there for the first work of other cores.
             let first = poll_fn(|context| Poll::Ready(main.as_mut().poll(context))).await;
             progress.main_has_begun();

@@ -203,3 +203,14 @@ fn randomness_differs_between_xstreams_and_calls() {
     all.dedup();
     assert_eq!(all.len(), 200);
 }
+
+/// The engine's main future grew, and its copies in the wrappers of a task overflowed the stack of the xstream.
+#[test]
+fn a_large_main_future_fits_on_the_stack() {
+    let sum = alone(|env| async move {
+        let bytes = std::hint::black_box([1u8; 128 << 10]);
+        sleep(&env, Duration::from_millis(1)).await;
+        bytes.iter().map(|byte| usize::from(*byte)).sum::<usize>()
+    });
+    assert_eq!(sum, 128 << 10);
+}
