@@ -37,10 +37,10 @@ start_and_read() {
 # A kill in the middle of a resync would add a failover to the next start.
 await_resync() {
     for _ in {1..300}; do
-        dmg -j pool rebuild status tank | jq -e '[.response.engines[].copies[]] | all(.is_whole)' >/dev/null && return
+        dmg -j pool rebuild status tank | jq -e '.response.states | keys == ["healthy"]' >/dev/null && return
         sleep 0.1
     done
-    echo "large_pool.sh: the copies are not in sync after 30 s" >&2 && exit 1
+    echo "large_pool.sh: the replicas are not in sync after 30 s" >&2 && exit 1
 }
 round() { # SIZE
     timed "$1: making the pool:" dmg pool create --size "$1" tank

@@ -36,8 +36,7 @@ lose_disk() {
     await ".may_fail == $parity"
     dmg pool rebuild stop tank >/dev/null
     cluster wipe 1
-    cluster start 1 &
-    until [ -d "$DAOS_DIR/1/pools" ]; do kill -0 $! && sleep 0.2 || exit; done
+    cluster start 1
 }
 is_repaired() { dmg -j pool rebuild status tank | jq -e '.response.encoded.degraded_bytes == 0' >/dev/null; }
 . bench/repairs.sh
@@ -53,10 +52,8 @@ for _ in $(seq "$rounds"); do
     degraded=$(get)
     dmg pool rebuild start tank >/dev/null
     repaired=$(rate await '.encoded.degraded_bytes == 0')
-    wait $!
     lose_disk
     alone=$(writers | p99) && beside=$(writers | beside_repair | p99) || exit
-    wait $!
     await '.encoded.degraded_bytes == 0'
     plainly=$(copy_plainly) && plainly=$((gib * 1024000000 / plainly)) || exit
     echo "in: unprotected $plain_in, copied $copied_in, encoded $encoded_in; out: unprotected $plain_out, encoded $encoded_out, degraded $degraded; repaired $repaired, plain copying $plainly; $room MiB on devices;" \

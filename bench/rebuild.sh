@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# How fast a lost storage is copied anew, and what applications feel of it: bench/rebuild.sh [ROUNDS] [GIB]
+# How fast the replicas of a lost engine are made again, and what applications feel of it: bench/rebuild.sh [ROUNDS] [GIB]
 #
 # The limit is measured in each round: dd brings as many bytes from disk to disk over TCP. An engine loses its disk, and a file is read without it.
-# The other two repair its storage elsewhere. It returns, loses its disk again, and is filled. Then it is emptied once more. Sixteen writers
+# The other two repair its replicas elsewhere. It returns, loses its disk again, and is filled. Then it is emptied once more. Sixteen writers
 # work on the same target while the rebuild is stopped, and while it runs. Prints one line for each round.
 set -euo pipefail
 rounds=${1:-3} gib=${2:-4}
@@ -21,7 +21,7 @@ head -c "${gib}G" /dev/urandom >"$folder/file" && sync "$folder/file"
 daos filesystem copy --src "$folder/file" --dst daos://tank/home/file >/dev/null
 
 now() { echo "${EPOCHREALTIME/./}"; }
-is_repaired() { dmg -j pool rebuild status tank | jq -e '.response.engines[1].copies | all(.is_whole)' >/dev/null; }
+is_repaired() { dmg -j pool rebuild status tank | jq -e '.response | .states == { healthy: .engines[1].vpools }' >/dev/null; }
 heal() { until [ "$(dmg -j pool rebuild status tank | jq .response.may_fail)" = 1 ]; do sleep 0.2; done; }
 took() { # COMMAND. Prints the microseconds.
     local begun=$(now)
@@ -34,8 +34,7 @@ empty() { # Engine 1 loses its disk, and waits for the rebuild.
     heal
     dmg pool rebuild stop tank >/dev/null
     cluster wipe 1
-    cluster start 1 &
-    until [ -d "$folder/1/pools" ]; do kill -0 $! && sleep 0.2 || exit; done
+    cluster start 1
 }
 . bench/repairs.sh
 for _ in $(seq "$rounds"); do
@@ -44,7 +43,7 @@ for _ in $(seq "$rounds"); do
     heal
     healthy=$(get)
     cluster wipe 1
-    # This waits until another engine stands in.
+    # This waits until another engine has taken over.
     daos filesystem get-attr daos://tank/home/file >/dev/null
     degraded=$(get)
     elsewhere=$(took repair_elsewhere)
@@ -56,12 +55,10 @@ for _ in $(seq "$rounds"); do
     dmg pool rebuild start tank >/dev/null
     until is_repaired; do sleep 0.2; done
     ours=$(($(now) - begun))
-    wait $!
 
     empty
     alone=$(writers | p99)
     beside=$(writers | beside_repair | p99)
-    wait $!
     awk "BEGIN { printf \"rebuild %.0f MiB/s = %.2f x plain copying, elsewhere %.2f x; p99 of writes beside it %.1f ms = %.2f x without; a degraded read takes %.2f x\\n\",
         $gib * 1024e6 / $ours, $plain / $ours, $plain / $elsewhere, $beside / 1000, $beside / $alone, $degraded / $healthy }"
 done

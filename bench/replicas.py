@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures pools that have their own redundancy, with engines as processes of this machine.
+"""Measures pools with replicas, with engines as processes of this machine.
 
   bench/replicas.py                                all cases, three times each
   bench/replicas.py --only failure --rounds 5      some of them

@@ -1,15 +1,14 @@
 #!/usr/bin/env bash
-# Several engines under work, of which one after the other is killed, frozen, cut off, stopped, or loses its disk: scripts/chaos.sh SECONDS [--engines N]
+# Several engines under work, of which one after the other is killed, frozen, cut off, stopped, drained, or loses its disk: scripts/chaos.sh SECONDS [--engines N]
 #
 # Four workers write files on two mounts of one container, each to a new name that then takes the place of the old one. One mount uses
 # shared memory, the other comes over the network with a key. In the end every file is read through the other mount: it has to be as
 # new as its worker was told. Exit code 0: nothing was lost, no call has failed, and none took more than ten seconds (LONGEST=10) for each
-# fault that it met. A call may meet several: the next one comes as soon as all copies are whole.
+# fault that it met. A call may meet several: the next one comes as soon as all replicas are in sync.
 # A fifth worker writes large files with an erasure code (CLASS=EC_2P1GX), and compares them. They may take 1.6 times their size in the end.
 # The small files have the class with as many copies as there are. All files are compared once more without one engine.
-# COPIES=0: storage is not copied, no disk is lost, and calls take as long as an engine is away. CLUSTER_PROFILE=dev uses a build without optimisation.
-# RD_FAC=1: the pool has its own redundancy, and engines have no copies. It is made on all engines but one, and grows to that one under the
-# faults. Engines are also drained and taken back. Large files have replicas, unless CLASS names an erasure code.
+# The pool is made on all engines but one, and grows to that one under the faults. COPIES=2 gives it that rd_fac; the default is 1.
+# COPIES=0: no disk is lost, no engine is drained, and calls take as long as an engine is away. CLUSTER_PROFILE=dev uses a build without optimisation.
 #
 # Each engine is on a host of its own, as far as the network knows. All of that is in a network namespace that leads nowhere, and takes root.
 set -euo pipefail
@@ -22,17 +21,12 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
-if [ -z "$seconds" ]; then sed -n '2,14s/^# \{0,1\}//p' "$0" && exit 2; fi
-if [ -n "${RD_FAC:-}" ]; then
-    # Engines that the pool has at first: its replicas, and one for a drain or a repair.
-    if ! [[ $RD_FAC =~ ^[1-5]$ ]] || [ "$engines" -lt $((RD_FAC + 3)) ] || [ "${COPIES:-0}" != 0 ]; then
-        echo "chaos.sh: RD_FAC=N takes a number from 1 to 5, at least N + 3 engines, and no COPIES" >&2 && exit 2
-    fi
-    COPIES=0
-fi
+if [ -z "$seconds" ]; then sed -n '2,13s/^# \{0,1\}//p' "$0" && exit 2; fi
 export COPIES=${COPIES:-1}
-# Engines that may fail at once.
-spare=${RD_FAC:-$COPIES}
+# At first the pool needs engines for its replicas, and one for a drain or a repair.
+if ! [[ $COPIES =~ ^[0-5]$ ]] || [ "$engines" -lt $((COPIES + 3)) ]; then
+    echo "chaos.sh: COPIES=N takes a number from 0 to 5, and at least N + 3 engines" >&2 && exit 2
+fi
 here=$(cd "$(dirname "$0")" && pwd)
 if [ -z "${CHAOS_INSIDE:-}" ]; then
     "$here/install.sh" jq iproute2 fuse3
@@ -60,19 +54,13 @@ cd / && unset OLDPWD
 cluster up "$engines" --hosts >/dev/null
 PATH="$(cat "$folder/engines/programs"):$PATH"
 export DAOS_DIR=$folder/engines
-if [ -n "${RD_FAC:-}" ]; then
-    dmg pool create --size 80% --ranks "$(seq -s, 0 $((engines - 2)))" --properties "rd_fac:$RD_FAC" tank >/dev/null
-else
-    dmg pool create --size 80% tank >/dev/null
-fi
+size=80%
+if [ "$COPIES" = 0 ]; then size=$((engines - 1))GiB; fi
+dmg pool create --size $size --ranks "$(seq -s, 0 $((engines - 2)))" tank >/dev/null
 small=SX large=SX
 if [ "$COPIES" -gt 0 ]; then small=RP_$((COPIES + 1))GX large=${CLASS:-EC_2P1GX}; fi
-if [ -n "${RD_FAC:-}" ]; then small=RP_$((RD_FAC + 1))GX large=${CLASS:-RP_$((RD_FAC + 1))GX}; fi
-# Five engines with one copy choose that by themselves.
-chosen=(--file-oclass "$large")
-if [ "$engines $COPIES $large" = "5 1 EC_2P1GX" ]; then chosen=(); fi
 daos container create tank home --type POSIX --file-oclass "$small" >/dev/null
-daos container create tank large --type POSIX "${chosen[@]}" --properties history:none >/dev/null
+daos container create tank large --type POSIX --file-oclass "$large" --properties history:none >/dev/null
 jq 'del(.ranks[].targets[].addresses[] | select(startswith("local")))' "$DAOS_DIR/daos.json" >"$folder/client.json"
 (umask 077 && dmg user add "$(id -u)" >"$folder/key")
 mkdir "$folder/near" "$folder/far" "$folder/large" "$folder/told"
@@ -107,7 +95,7 @@ work() { # WORKER MOUNT
         for step in 1 2; do
             took=$(((times[step] - times[step - 1]) / 1000))
             if [ $took -gt $longest ]; then longest=$took until=$(date +%T); fi
-            if [ "$spare" = 1 ] && [ $took -gt $((${LONGEST:-10} * 1000 * met)) ]; then
+            if [ "$COPIES" = 1 ] && [ $took -gt $((${LONGEST:-10} * 1000 * met)) ]; then
                 echo "worker $1: file $number took $took ms until $(date +%T), and met $met faults" >>"$folder/failed"
             fi
         done
@@ -137,22 +125,20 @@ for worker in 1 2 3 4; do
     workers+=($!)
 done
 
-# One engine is away at a time: until all copies are whole again, the next one has to wait.
+# One engine is away at a time: until all replicas are in sync again, the next one has to wait.
 heal() {
-    [ "$spare" -gt 0 ] || return 0
+    [ "$COPIES" -gt 0 ] || return 0
     local end=$((SECONDS + 120))
-    local is_whole=".response.copies | .encoded.degraded_bytes == 0 and .may_fail > 0 and all(.engines[]; [.copies[] | select(.is_whole and .is_there and (.serves | not))] | length >= $COPIES)"
     # Moves may go on: the next fault shall meet them.
-    if [ -n "${RD_FAC:-}" ]; then is_whole=".response.copies | .encoded.degraded_bytes == 0 and .may_fail >= $RD_FAC"; fi
+    local is_whole=".response.copies | .encoded.degraded_bytes == 0 and .may_fail > 0 and (.states | keys) - [\"healthy\", \"moving\"] == []"
     until [ "$(dmg -j pool query tank 2>/dev/null | jq "$is_whole")" = true ]; do
-        [ $SECONDS -lt $end ] || { dmg pool query tank >&2 || true; echo "storages are not copied again after two minutes" >&2 && exit 1; }
+        [ $SECONDS -lt $end ] || { dmg pool query tank >&2 || true; echo "the replicas are not in sync after two minutes" >&2 && exit 1; }
         sleep 0.2
     done
 }
 
 killed=0 frozen=0 cut=0 stopped=0 lost=0 drained=0 grown='' end=$((SECONDS + seconds))
-kind_count=$((4 + (spare > 0)))
-if [ -n "${RD_FAC:-}" ]; then kind_count=6; fi
+kind_count=$((COPIES > 0 ? 6 : 4))
 grow() {
     echo "$(date +%T) the pool grows to engine $((engines - 1))" >>"$folder/faults"
     dmg pool extend --ranks $((engines - 1)) tank >/dev/null
@@ -163,7 +149,7 @@ while heal && [ $SECONDS -lt $end ]; do
     number=$((killed + frozen + cut + stopped + lost + drained))
     kind=$((number % kind_count))
     kinds=(killed frozen 'cut off' stopped 'without its disk' drained)
-    if [ -n "${RD_FAC:-}" ] && [ -z "$grown" ] && [ $((end - SECONDS)) -le $((seconds * 2 / 3)) ]; then grow; fi
+    if [ -z "$grown" ] && [ $((end - SECONDS)) -le $((seconds * 2 / 3)) ]; then grow; fi
     echo "$(date +%T) engine $rank is ${kinds[kind]}" >>"$folder/faults"
     # Calls that begin from now on meet the next fault only.
     count $number $number
@@ -222,18 +208,15 @@ compare() {
     for name in "$folder"/large/*; do is_stored "${name##*/}"; done
 }
 compare
-if [ -n "${RD_FAC:-}" ]; then
-    [ -n "$grown" ] || grow
+[ -n "$grown" ] || grow
+if [ "$COPIES" -gt 0 ]; then
     end=$((SECONDS + 120))
     is_spread='.response.copies | (.states | keys) == ["healthy"] and all(.engines[]; .vpools > 0)'
     until [ "$(dmg -j pool query tank | jq "$is_spread")" = true ]; do
         [ $SECONDS -lt $end ] || { dmg pool query tank >&2; echo "the pool is not on all engines after two minutes" >&2 && false; }
         sleep 0.5
     done
-    echo "the pool has grown to $engines engines; $drained were drained and taken back"
-    cluster wipe $((RANDOM % engines))
-    compare
-elif [ "$COPIES" -gt 0 ]; then
+    echo "the pool has grown to $engines engines"
     # What was written while an engine was away is encoded later.
     bytes=$(cat "$folder"/large/* | wc -c) end=$((SECONDS + 60))
     until taken=$(dmg -j pool query tank | jq ".response | (.block_bytes - .block_bytes_free) * ($COPIES + 1) * 100 / $bytes | floor") && [ "$taken" -le 160 ]; do
@@ -245,4 +228,4 @@ elif [ "$COPIES" -gt 0 ]; then
     compare
 fi
 umount "$folder/near" "$folder/far"
-echo "$engines engines: $killed killed, $frozen frozen, $cut cut off, $stopped stopped, $lost without their disks; $files files are as their workers were told"
+echo "$engines engines: $killed killed, $frozen frozen, $cut cut off, $stopped stopped, $drained drained, $lost without their disks; $files files are as their workers were told"

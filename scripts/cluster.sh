@@ -15,7 +15,7 @@
 #   demo [TREE]          Copies a tree into a system of its own while engines die, and compares it. It needs no DIR.
 #
 # Every engine has a folder of its own in DIR, a server file and a log. SIZE=4 gives each so many GiB (3 if left out), TARGETS=2 so many
-# targets (1). COPIES=1 has each engine's storage copied to another one. CLUSTER_PROFILE=dev uses a build without optimisation.
+# targets (1). COPIES=1 gives new pools two replicas of their data. CLUSTER_PROFILE=dev uses a build without optimisation.
 # FIRST_PORT=20000 has a new system use the 256 ports from there on, instead of any that are free.
 set -euo pipefail
 usage() { sed -n '2,19s/^# \{0,1\}//p' "$0"; }

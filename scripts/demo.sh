@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # A tree is copied into a system of three engines while one after the other is killed: scripts/cluster.sh demo [TREE]
 #
-# TREE is /usr/share/doc if left out. Each engine's storage is copied to another one. Then the tree is copied back and compared, one
-# engine loses its disk for good, the tree is compared again, and an empty engine gets everything. It leaves nothing behind.
+# TREE is /usr/share/doc if left out. All data has replicas on two engines. Then the tree is copied back and compared, one
+# engine loses its disk for good, the tree is compared again, and an empty engine takes its place. It leaves nothing behind.
 set -euo pipefail
 tree=$(realpath -e "${1:-/usr/share/doc}")
 here=$(cd "$(dirname "$0")" && pwd)
@@ -12,19 +12,18 @@ cluster() { "$here/cluster.sh" "$@" --dir "$folder/engines"; }
 trap 'kill $(jobs -p) 2>/dev/null || true; cluster down >/dev/null 2>&1 || true; rm -rf "$folder"' EXIT
 say() { printf '\033[1m%s\033[0m\n' "$*" >&2; }
 
-say "three engines, each of which keeps a copy of what another one stores"
+say "three engines, with all data on two of them"
 cluster up 3 >/dev/null
 PATH="$(cat "$folder/engines/programs"):$PATH"
 export DAOS_DIR=$folder/engines
 dmg pool create --size 90% tank
 daos container create tank home --type POSIX --properties rd_fac:1
 
-# Until every storage is in two places: how far that is, in one line.
+# Until every vpool is in two places: how far that is, in one line.
 heal() {
     local text done bar='##############################..............................'
     until [ "$(dmg -j pool query tank | jq .response.copies.may_fail)" = 1 ]; do
-        text=$(dmg pool query tank | sed -n 's/ its copy\( being made\)\?//; s/^  engine/engine/p' | paste -sd ';')
-        done=$(dmg -j pool query tank | jq '[.response.copies.engines[].copies[] | if .is_whole then 1 else .progress.done / (.progress.bytes + 1) end] | 30 * add / length | floor')
+        read -r done text < <(dmg -j pool query tank | jq -r '.response.copies.states | "\(30 * ((.healthy // 0) + (.moving // 0)) / add | floor) \(.healthy // 0) of \(add) vpools are healthy"')
         [ -t 2 ] && printf '\r\033[K[%s] %.45s' "${bar:30-done:30}" "$text" >&2
         sleep 0.3
     done

@@ -28,5 +28,9 @@ def test_a_pool_of_the_release_grows(name: str) -> None:
     check(FOLDER / f"{name}.tar.xz", "resize", programs())
 
 
+def test_replicas_of_the_release_move_between_engines():
+    check(FOLDER / "4756812-five-engines.tar.xz", "moves", programs())
+
+
 def test_the_comparison_notices_differences_and_damage():
     check(FOLDER / "4756812-one-engine.tar.xz", "canary", programs())

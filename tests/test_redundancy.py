@@ -1,4 +1,4 @@
-"""Pools with their own redundancy: failover, repair, growth, drains and restarts."""
+"""Pools with replicas: failover, repair, growth, drains and restarts."""
 
 import json
 import shutil
@@ -12,10 +12,11 @@ from cluster import wait_until
 from trees import contents, make_tree
 
 
-def fill(cluster, folder, *options, rd_fac=1):
+def fill(cluster, folder, *options, rd_fac=1, file_class=()):
     """Makes the pool `tank` with a tree in the container `home`. Returns a check that the tree reads back."""
-    cluster.run("dmg", "pool", "create", "--size", "1GiB", "--properties", f"rd_fac:{rd_fac}", *options, "tank")
-    cluster.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
+    properties = [] if rd_fac is None else ["--properties", f"rd_fac:{rd_fac}"]
+    cluster.run("dmg", "pool", "create", "--size", "1600MiB", *properties, *options, "tank")
+    cluster.run("daos", "container", "create", "tank", "home", "--type", "POSIX", *file_class)
     files = make_tree(folder / "tree")
     cluster.run("daos", "filesystem", "copy", folder / "tree", "daos://tank/home/tree")
 
@@ -40,6 +41,11 @@ def safety(cluster):
     return cluster.json("dmg", "pool", "rebuild", "status", "tank")
 
 
+def await_may_fail(cluster, count):
+    """Engines count their cells a moment after a change, and until then none may fail."""
+    wait_until(f"{count} engines may fail", lambda: safety(cluster)["may_fail"] == count)
+
+
 def refusal(system, *command):
     done = system.run(*command, check=False)
     assert done.returncode != 0, done.stdout
@@ -47,7 +53,7 @@ def refusal(system, *command):
 
 
 def engine_processes(cluster):
-    """Processes of the engine's program that name the cluster's folder. A stand-in is one."""
+    """Processes of the engine's program that name the cluster's folder."""
 
     def is_ours(process):
         try:
@@ -73,7 +79,7 @@ def test_many_engines_share_a_failover_and_a_repair(cluster, folder):
     cluster.run("dmg", "system", "set-prop", "repair_delay:1h")
     read_back = fill(cluster, folder)
     before = healthy(cluster)
-    assert safety(cluster)["may_fail"] == 1
+    await_may_fail(cluster, 1)
     assert len(engine_processes(cluster)) == 6
 
     cluster.control("kill", 2)
@@ -82,7 +88,7 @@ def test_many_engines_share_a_failover_and_a_repair(cluster, folder):
     after = cluster.wait_for_vpools("tank", "all vpools have failed over", lambda vpool: vpool["primary"] not in (2, None))
     heirs = Counter(new["primary"] for old, new in zip(before, after, strict=True) if old["primary"] == 2)
     assert heirs and 2 * max(heirs.values()) <= heirs.total(), heirs
-    wait_until("no engine may fail", lambda: safety(cluster)["may_fail"] == 0)
+    await_may_fail(cluster, 0)
     assert "dmg pool rebuild start tank" in cluster.run("dmg", "pool", "query", "tank").stdout
     assert "pool tank lacks replicas" in cluster.run("dmg", "system", "check", check=False).stdout
     wait_until("the page tells", lambda: "lack a replica" in str(page_of(cluster, 0).get("problems")))
@@ -91,7 +97,7 @@ def test_many_engines_share_a_failover_and_a_repair(cluster, folder):
     after = healthy(cluster, without=2)
     receivers = {rank for old, new in zip(before, after, strict=True) for rank in new["replicas"] if rank not in old["replicas"]}
     assert len(receivers) >= 4, receivers
-    assert safety(cluster)["may_fail"] == 1
+    await_may_fail(cluster, 1)
 
     # The new replicas have the data: they serve it when the next engine goes.
     cluster.control("kill", 5)
@@ -128,22 +134,23 @@ def test_four_engines_grow_to_six(cluster, folder):
 
 def test_rd_fac_goes_up_and_down_and_an_engine_is_drained(cluster, folder):
     cluster.start(4)
-    read_back = fill(cluster, folder)
+    # An erasure code keeps its parity when the pool gets more replicas.
+    read_back = fill(cluster, folder, file_class=("--file-oclass", "SX"))
     assert cluster.json("dmg", "pool", "set-prop", "tank", "rd_fac:2")["rd_fac"] == 2
     healthy(cluster, replicas=3)
-    assert safety(cluster)["may_fail"] == 2
+    await_may_fail(cluster, 2)
 
     assert "--force" in refusal(cluster, "dmg", "pool", "set-prop", "tank", "rd_fac:1")
     assert cluster.json("dmg", "pool", "get-prop", "tank")["rd_fac"] == 2
     cluster.run("dmg", "pool", "set-prop", "tank", "rd_fac:1", "--force")
     healthy(cluster)
-    assert safety(cluster)["may_fail"] == 1
+    await_may_fail(cluster, 1)
 
     cluster.run("dmg", "system", "drain", 3)
     assert all(3 not in vpool["replicas"] for vpool in cluster.vpools("tank"))
     cluster.control("kill", 3)
     read_back()
-    assert safety(cluster)["may_fail"] == 1
+    await_may_fail(cluster, 1)
 
     cluster.control("start", 3)
     cluster.run("dmg", "system", "reintegrate", 3)
@@ -194,19 +201,45 @@ def test_what_the_engines_cannot_give_is_refused(cluster):
     refusal(cluster, "dmg", "pool", "create", "--size", "3GiB", "--properties", "rd_fac:1", "tank")
     assert cluster.json("dmg", "pool", "list")["pools"] == []
 
-    assert cluster.json(*create, "--properties", "rd_fac:1,vpools_per_target:2", "tank")["targets"] == 4
+    assert cluster.json(*create, "--properties", "rd_fac:1,vpools_per_target:2", "tank")["targets"] == 2
+    assert len(cluster.vpools("tank")) == 4
     assert "engines" in refusal(cluster, "dmg", "pool", "set-prop", "tank", "rd_fac:2")
     properties = {"rd_fac": 1, "vpools_per_target": 2, "has_own_redundancy": True, "is_rebuild_stopped": False}
     assert cluster.json("dmg", "pool", "get-prop", "tank") == properties
 
     cluster.run(*create, "plain")
     assert not cluster.json("dmg", "pool", "get-prop", "plain")["has_own_redundancy"]
-    assert "rd_fac" in refusal(cluster, "dmg", "pool", "set-prop", "plain", "rd_fac:1")
 
 
-def test_engines_with_copies_make_no_such_pool(cluster):
-    cluster.start(2, copies=1)
-    assert "copies" in refusal(cluster, "dmg", "pool", "create", "--size", "512MiB", "--properties", "rd_fac:1", "tank")
+def test_a_pool_without_replicas_gets_them_while_it_serves(cluster, folder):
+    cluster.start(3)
+    read_back = fill(cluster, folder, rd_fac=None)
+    assert "set-prop tank rd_fac:1" in cluster.run("dmg", "pool", "rebuild", "status", "tank").stdout
+    assert cluster.json("dmg", "pool", "set-prop", "tank", "rd_fac:1")["has_own_redundancy"]
+    healthy(cluster)
+    cluster.control("wipe", 1)
+    read_back()
+
+
+def test_copies_is_the_default_and_ten_engines_give_43_percent(cluster):
+    cluster.start(10, copies=1)
+    assert cluster.json("dmg", "pool", "create", "tank")["bytes"] >= 0.43 * (10 * 2 << 30)
+    assert cluster.json("dmg", "pool", "get-prop", "tank")["rd_fac"] == 1
+    assert safety(cluster)["may_repair"] >= 1
+    cluster.run("dmg", "pool", "destroy", "tank")
+    cluster.run("dmg", "pool", "create", "--size", "50%", "--ranks", "0,1,2", "--properties", "rd_fac:2", "tank")
+    assert {rank for vpool in healthy(cluster, replicas=3) for rank in vpool["replicas"]} == {0, 1, 2}
+
+
+def test_vpools_are_summed_up_by_target(cluster):
+    cluster.start(2, copies=1, targets=2)
+    made = cluster.json("dmg", "pool", "create", "--size", "1GiB", "tank")
+    assert (made["targets"], len(cluster.vpools("tank"))) == (4, 8)
+    for program in "dmg", "daos":
+        pool = cluster.json(program, "pool", "query", "tank")
+        assert [(target["rank"], target["index"]) for target in pool["targets"]] == [(0, 0), (0, 1), (1, 0), (1, 1)]
+        assert pool["target_states"] == ["UP_IN"] * 4 and pool["lost_ranks"] == []
+        assert sum(target["block_bytes"] for target in pool["targets"]) == pool["block_bytes"]
 
 
 def test_wrong_properties_are_explained(engine):

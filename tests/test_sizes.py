@@ -149,11 +149,14 @@ def test_a_cluster_grows_while_an_engine_is_away(cluster: Cluster) -> None:
     cluster.wait_for_copies("tank")
     cluster.control("kill", 1)
     assert "has room for a pool of 3" in refusal(cluster, "pool", "resize", "tank", "--size", "4GiB")
-    assert cluster.json("dmg", "pool", "resize", "tank", "--size", "100%")["bytes"] == 3 * GIB
-    wait_until("the stand-in has grown", lambda: pool_bytes(cluster) > 3 * GIB - 30 * MIB)
+    # Two engines have room for all replicas, should the third not return.
+    assert cluster.json("dmg", "pool", "resize", "tank", "--size", "100%")["bytes"] // MIB in range(2047, 2049)
+    wait_until("its vpools have grown on the others", lambda: pool_bytes(cluster) > 2 * GIB - 100 * MIB)
 
     server_file = cluster.folder / "1.yml"
     server_file.write_text(server_file.read_text().replace("bdev_size: 1", "bdev_size: 3"))
     cluster.control("start", 1)
     wait_until("the system sees the larger engine", lambda: usage(cluster)["bytes"] == 4 * GIB)
-    wait_until("the engine has grown its share", lambda: pool_bytes(cluster) > 3 * GIB - 30 * MIB)
+    cluster.wait_for_copies("tank")
+    cluster.control("kill", 2)
+    wait_until("its replicas serve with the new size", lambda: pool_bytes(cluster) > 2 * GIB - 100 * MIB)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Three engines whose storage is copied: the pool grows, one is killed, one loses its disk and is repaired elsewhere, one is drained: ci/steps/34-copies.sh
+# Three engines with one copy: the pool grows, one is killed, one loses its disk and is repaired elsewhere, one is drained: ci/steps/34-copies.sh
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 export CLUSTER_PROFILE=dev SIZE=2 COPIES=1
@@ -14,7 +14,7 @@ export DAOS_DIR=$engines
 dmg pool create --size 700MiB --ranks 0,1 tank
 daos container create tank home --type POSIX --properties rd_fac:1 --dir-oclass RP_2GX --file-oclass RP_2G2
 [ "$(daos -j filesystem get-attr daos://tank/home/ | jq -r .response.oclass)" = RP_2G2 ]
-[ "$(daos -j object query tank home 1 | jq -c '.response | [.rd_fac, .parts[].engine]')" = '[1,0,1]' ]
+[ "$(daos -j object query tank home 1 | jq -c '.response | [.rd_fac] + ([.parts[].engine] | unique)')" = '[1,0,1]' ]
 for more in --properties=rd_fac:2 --oclass=RP_3G1; do
     if daos container create tank safer "$more"; then echo "$more was promised with one copy" >&2 && false; fi
 done
@@ -25,7 +25,7 @@ compare() {
     diff -r "$folder/tree" "$folder/back"
     rm -r "$folder/back"
 }
-# Until every storage is in two places.
+# Until every vpool is in two places.
 heal() { until [ "$(dmg -j pool query tank | jq .response.copies.may_fail)" = 1 ]; do sleep 0.2; done; }
 
 dmg pool extend tank
@@ -36,7 +36,7 @@ daos filesystem copy --src "$folder/tree/later" --dst daos://tank/home/tree/late
 heal
 cluster kill 1
 compare
-until [ "$(dmg -j system query | jq -r '.response.members[1].state')" = "away (a copy serves)" ]; do sleep 0.2; done
+until [ "$(dmg -j system query | jq -r '.response.members[1].state')" = "excluded (no answer)" ]; do sleep 0.2; done
 echo "written while engine 1 is gone" >"$folder/tree/new"
 daos filesystem copy --src "$folder/tree/new" --dst daos://tank/home/tree/new
 cluster start 1

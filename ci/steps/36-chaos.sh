@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Five engines on hosts of their own, under work, with faults and lost disks for a minute: ci/steps/36-chaos.sh
+# Five engines on hosts of their own, under work, with faults, lost disks, growth and drains for a minute: ci/steps/36-chaos.sh
 set -euo pipefail
 if ! unshare --net ip link add bridge0 type bridge 2>/dev/null; then
     echo "this check needs root, and network namespaces with bridges (unshare --net ip link add bridge0 type bridge)" >&2

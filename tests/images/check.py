@@ -23,8 +23,8 @@ from images.manifest import POOL, PRESENT, SECTOR_BYTES, Manifest, content
 from images.writer import Writer, create_container, writing, writing_files
 
 MIB = 1 << 20
-# The files that a start writes to, in its order: the system's metadata, the engines' own targets, and those of stand-ins.
-METADATA, TARGETS, COPIES = "*/system/*", "*/pools/*/*/*", "*/copies/*/pools/*/*/*"
+# The files that a start writes to: the system's metadata, a single engine's targets, and replicas once they have moved to their vpools.
+METADATA, TARGETS, REPLICAS = "*/system/*", "*/pools/*/*/*", "*/vpools/*/*/*"
 
 
 def upgrade(engines: Engines, manifest: Manifest) -> None:
@@ -53,10 +53,37 @@ def upgrade(engines: Engines, manifest: Manifest) -> None:
             assert engines.ddb(target, "verify")["sound"]
 
 
+def moves(engines: Engines, manifest: Manifest) -> None:
+    """The pool of five engines has a table after the upgrade. It takes its drained engine back, and another one is drained."""
+    start(engines)
+    properties = engines.json("dmg", "pool", "get-prop", POOL)
+    assert properties["has_own_redundancy"] and properties["rd_fac"] == 1, properties
+    engines.start(ABSENT_RANK)
+    engines.wait_for_redundancy()
+    engines.run("dmg", "system", "reintegrate", DRAINED_RANK)
+    wait_until("it has replicas again", lambda: any(DRAINED_RANK in vpool["in_sync"] for vpool in engines.vpools()))
+    engines.run("dmg", "system", "drain", 0)
+    engines.wait_for_vpools("none is on engine 0", lambda vpool: vpool["state"] == "healthy" and 0 not in vpool["replicas"])
+    write_on(engines, manifest)
+    engines.wait_for_redundancy()
+    engines.kill()
+    assert [path for kind in ("pools/*", "copies") for path in engines.folder.glob(f"*/{kind}")] == []
+    assert [store for store in engines.stores() if store.is_relative_to(engines.folder / "0")] == []
+    for rank in engines.ranks:
+        superblock = json.loads((engines.folder / f"{rank}/superblock.json").read_text())["superblock"]
+        assert superblock["format_version"] == 2, "the engine of release 0.1.0 refuses this folder"
+    for store in engines.stores():
+        assert engines.ddb(store, "verify")["sound"]
+    # Neither the drained engine is needed, nor one more.
+    engines.start(1, DRAINED_RANK, 4)
+    engines.wait_for_failover(2)
+    assert_holds(engines, manifest)
+
+
 def crashes(engines: Engines, manifest: Manifest) -> None:
     """The first start is killed at several seeded writes. Nothing is lost."""
     numbers = random.Random(manifest["seeds_used"])
-    patterns = [TARGETS] * 4 if manifest["engines"] == 1 else [METADATA, TARGETS, TARGETS, COPIES]
+    patterns = [TARGETS] * 4 if manifest["engines"] == 1 else [METADATA, REPLICAS, REPLICAS, REPLICAS]
     seen = [kill_at_write(engines, pattern, numbers.randint(1, 1 + 2 * crash)) for crash, pattern in enumerate(patterns)]
     print("killed after so many writes:", *zip(patterns, seen, strict=True))
     assert all(seen), "a start was killed before it had written"
@@ -138,7 +165,7 @@ def start(engines: Engines, absent: int = ABSENT_RANK) -> None:
         engines.wait_for_pool()
     else:
         engines.start(*(rank for rank in engines.ranks if rank != absent))
-        engines.wait_for_stand_in(absent)
+        engines.wait_for_failover(absent)
 
 
 def write_on(engines: Engines, manifest: Manifest) -> None:
@@ -251,8 +278,14 @@ def kill_at_write(engines: Engines, pattern: str, count: int) -> int:
     Writes mark the progress of a start on any machine, which delays do not. Returns how many were observed: fewer if the
     client has finished first.
     """
-    files = list(engines.folder.glob(pattern))
-    times, seen = [file.stat().st_mtime_ns for file in files], 0
+
+    def times_now() -> dict[Path, int]:
+        """Files come and go while replicas move."""
+        while True:
+            with suppress(FileNotFoundError):
+                return {file: file.stat().st_mtime_ns for file in engines.folder.glob(pattern)}
+
+    times, seen = times_now(), 0
     engines.start(*(rank for rank in engines.ranks if rank != ABSENT_RANK))
     # The client's first write is part of the upgrade: a new region of encoded data raises the store's format.
     oclass = "SX" if len(engines.ranks) == 1 else "EC_2P1GX"
@@ -265,7 +298,7 @@ def kill_at_write(engines: Engines, pattern: str, count: int) -> int:
             deadline = time.monotonic() + TIMEOUT_SECONDS
             while seen < count and client.poll() is None:
                 assert time.monotonic() < deadline, "the engines neither write nor serve"
-                before, times = times, [file.stat().st_mtime_ns if file.exists() else 0 for file in files]
+                before, times = times, times_now()
                 seen += times != before
                 time.sleep(0.002)
             engines.kill()
@@ -288,6 +321,7 @@ def flip_bits(file: Path, data: bytes) -> int:
 
 SCENARIOS: dict[str, Callable[[Engines, Manifest], None]] = {
     "upgrade": upgrade,
+    "moves": moves,
     "crashes": crashes,
     "resize": resize,
     "canary": canary,

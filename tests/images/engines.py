@@ -5,6 +5,7 @@ import os
 import re
 import signal
 import subprocess
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,7 @@ from images.manifest import POOL
 # `run.py` mounts a scratch folder here.
 ROOT = Path("/run/image")
 MANIFEST = ROOT / "manifest.json"
-# In a system of five engines: the drained one, and the one that a stand-in serves for.
+# In a system of five engines: the drained one, and the one that was away when the image was taken.
 DRAINED_RANK = 3
 ABSENT_RANK = 1
 
@@ -56,11 +57,11 @@ class Engines(System):
             (self.folder / f"{rank}.pid").write_text(str(process.pid))
 
     def pids(self) -> dict[int, int]:
-        """The process of each started engine. Its stand-ins are in its process group."""
+        """The process of each started engine."""
         return {int(file.stem): int(file.read_text()) for file in self.folder.glob("*.pid")}
 
     def kill(self, *ranks: int) -> None:
-        """Crashes these engines, or all, with their stand-ins. All stop first, so that none reacts to another's end."""
+        """Crashes these engines, or all. All stop first, so that none reacts to another's end."""
         pids = {rank: pid for rank, pid in self.pids().items() if rank in ranks or not ranks}
         self.assert_running()
         for how in (signal.SIGSTOP, signal.SIGKILL):
@@ -88,19 +89,28 @@ class Engines(System):
         """Waits until any one engine may fail."""
         wait_until("all copies and cells are in sync", lambda: (pool := self.pool()) and pool["copies"]["may_fail"] >= 1)
 
-    def wait_for_stand_in(self, rank: int) -> None:
-        """Waits until another engine serves the storage of `rank`."""
+    def vpools(self) -> list[dict[str, Any]]:
+        """The vpools of the pool; none if the command fails."""
+        self.assert_running()
+        done = self.run("dmg", "-j", "pool", "query", "--vpools", POOL, check=False)
+        return list(json.loads(done.stdout)["response"]["vpools"]) if done.returncode == 0 else []
 
-        def serves() -> bool:
-            pool = self.pool()
-            return bool(pool) and any(copy["serves"] for copy in pool["copies"]["engines"][rank]["copies"])
+    def wait_for_vpools(self, what: str, holds: Callable[[dict[str, Any]], object]) -> None:
+        """Waits until `holds` is true of each vpool."""
+        wait_until(what, lambda: (vpools := self.vpools()) and all(map(holds, vpools)))
 
-        wait_until(f"a stand-in serves for engine {rank}", serves)
+    def wait_for_failover(self, rank: int) -> None:
+        """Waits until other engines serve the vpools of `rank`."""
+        self.wait_for_vpools(f"others serve for engine {rank}", lambda vpool: vpool["primary"] not in (rank, None))
         self.wait_for_pool()
 
+    def stores(self) -> list[Path]:
+        """The folders of the stopped engines' own targets, and of the replicas in pools with a table."""
+        return [path for kind in ("pools", "vpools") for path in self.folder.glob(f"*/{kind}/*/[0-9]*") if path.is_dir()]
+
     def store_formats(self) -> set[int]:
-        """The versions of the store's format in the stopped engines' own targets."""
-        return {self.ddb(target, "superblock")["pool_version"] for target in self.folder.glob("*/pools/*/[0-9]*")}
+        """The versions of the store's format in those folders."""
+        return {self.ddb(target, "superblock")["pool_version"] for target in self.stores()}
 
     def ddb(self, target: Path, command: str) -> Any:
         return json.loads(self.run("ddb", "-j", target, command).stdout)

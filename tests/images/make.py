@@ -169,13 +169,13 @@ def make_five_engines(engines: Engines, manifest: Manifest) -> None:
     engines.run("dmg", "system", "drain", DRAINED_RANK)
     engines.wait_for_redundancy()
     engines.kill(ABSENT_RANK)
-    engines.wait_for_stand_in(ABSENT_RANK)
+    engines.wait_for_failover(ABSENT_RANK)
     # The absent engine's own storage lacks these changes.
     with writing_files(engines, manifest, "grown") as files:
-        files.write("on a stand-in", 0, 6 * MIB)
+        files.write("after a failover", 0, 6 * MIB)
         files.write("after growth", 512 * KIB, 2 * MIB)
     with writing(engines, manifest, "timed") as writer:
-        writer.put(writer.container.kv(1), {f"on a stand-in {number}": 50 for number in range(30)})
+        writer.put(writer.container.kv(1), {f"after a failover {number}": 50 for number in range(30)})
 
 
 def kill_within_transaction(engines: Engines, manifest: Manifest) -> None:

@@ -65,7 +65,7 @@ def main() -> None:
     making.add_argument("image", type=Path)
     making.add_argument("--engines", type=int, choices=[1, 5], required=True)
     checking.add_argument("image", type=Path)
-    checking.add_argument("scenario", choices=["upgrade", "crashes", "resize", "canary"])
+    checking.add_argument("scenario", choices=["upgrade", "moves", "crashes", "resize", "canary"])
     arguments = parser.parse_args()
     if arguments.command == "make":
         make(arguments.image, arguments.engines, arguments.programs)
