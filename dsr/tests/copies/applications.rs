@@ -12,7 +12,7 @@ const WRITE_BYTES: u64 = 64 << 10;
 const ROOM: u64 = 4;
 
 /// Writes as a target does: a request has its room until the write has ended.
-struct Writes(SimEnv);
+struct Writes(SimEnv, VpoolName);
 
 impl Service<SimEnv> for Writes {
     fn module(&self) -> u8 {
@@ -25,9 +25,10 @@ impl Service<SimEnv> for Writes {
 
     fn call(&self, request: Request<'_>, responder: Responder<SimEnv>) {
         let (env, offset) = (self.0.clone(), u64::from(request.flags()) * WRITE_BYTES);
+        let path = data(self.1);
         self.0.scheduler().spawn(Class::Foreground, "write", async move {
             let _room = responder.bulk_room(WRITE_BYTES).await;
-            let file = env.media().open(DATA, OpenOptions::default()).await.expect("a file");
+            let file = env.media().open(&path, OpenOptions::default()).await.expect("a file");
             file.write(offset, IoBuffer::zeroed(WRITE_BYTES as usize), Durability::Durable)
                 .await
                 .1
@@ -47,23 +48,24 @@ impl Pair {
     fn new(bug: Option<Bug>) -> Self {
         let sim = Simulation::new(1, Config::default());
         bug.into_iter().for_each(|bug| sim.plant(bug));
-        let engines = [0, 1].map(|rank| {
+        let engines = [0, 1].map(|ordinal| {
+            let vpool = VpoolName { ordinal, ..VPOOL };
             let node = sim.add_node(1);
             node.trust();
             let sender = sim.block_on(&node, async move |env| {
                 let config =
                     EndpointConfig { bulk_bytes_max: ROOM * WRITE_BYTES, ..EndpointConfig::default() };
                 let endpoint = Endpoint::new(&env, config);
-                endpoint.register(Rc::new(Writes(env.clone())));
-                Holder::start(&endpoint, rank);
-                let sender = Sender::new(&endpoint, rank);
+                endpoint.register(Rc::new(Writes(env.clone(), vpool)));
+                Holder::start(&endpoint);
+                let sender = Sender::new(&endpoint, vpool);
                 env.media().copy_to(Rc::new(sender.clone()));
                 let options = OpenOptions {
                     create_new: true,
                     size: 20 * PIECES * PIECE_BYTES,
                     ..OpenOptions::default()
                 };
-                env.media().open(DATA, options).await.expect("a file");
+                env.media().open(&data(vpool), options).await.expect("a file");
                 sender
             });
             (node, sender.expect("it starts"))
@@ -76,7 +78,7 @@ impl Pair {
         let ((node, sender), is_whole) = (&self.engines[rank], Rc::new(Cell::new(false)));
         node.start(|_| {
             let (copied, is_whole) =
-                (sender.copy_to(vec![self.engines[1 - rank].0.address(0)], 1, false), is_whole.clone());
+                (sender.copy_to(destination(&self.engines[1 - rank].0), 1, false), is_whole.clone());
             async move { is_whole.set(copied.await.is_ok()) }
         });
         is_whole

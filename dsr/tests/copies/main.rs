@@ -10,7 +10,8 @@ use std::{
     time::Duration,
 };
 
-use daos_dsr::copies::{self, Holder, PIECE_BYTES, Sender, Senders, Stamp, Unit};
+use daos_dsm::rpc::hosting::VpoolName;
+use daos_dsr::copies::{Destination, Holder, PIECE_BYTES, Sender, Senders, Stamp};
 use daos_types::{Checksum, Cookie, Epoch, KeyOrder, ObjectClass, ObjectId, ObjectType, Writer, WriterKind};
 use daos_vos::{
     Conflict, Data, Error, FetchRequest, Fetched, KeyUpdate, MediaKind, Pool, PoolOptions, Update, Value,
@@ -23,9 +24,8 @@ use daos_xstream::{
 use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
 use uuid::Uuid;
 
-const RANK: u32 = 5;
+const VPOOL: VpoolName = VpoolName { pool: Uuid::from_u128(1), ordinal: 0 };
 const CONTAINER: Uuid = Uuid::from_u128(7);
-const POOL: &str = "pools/1/0";
 const KEYS: u64 = 50;
 
 /// What was acknowledged last, by key.
@@ -51,7 +51,7 @@ async fn work(env: SimEnv, told: Told, is_whole: Rc<Cell<bool>>) {
         log_bytes: 256 << 10,
         block_bytes: 0,
     };
-    let pool = Pool::create(&env, POOL, options).await.expect("a pool");
+    let pool = Pool::create(&env, &VPOOL.folder(), options).await.expect("a pool");
     let _ = pool.container_create(CONTAINER).expect("a container");
     let container = pool.container_open(CONTAINER).expect("the container");
     let writer = Writer { cookie: Cookie(2), map_version: 1, kind: WriterKind::Application };
@@ -78,6 +78,10 @@ async fn work(env: SimEnv, told: Told, is_whole: Rc<Cell<bool>>) {
     }
 }
 
+fn destination(holder: &Node) -> Destination {
+    Destination { addresses: vec![holder.address(0)], life: Uuid::nil() }
+}
+
 /// An engine, another one that keeps its copy, and the holder there.
 fn pair(sim: &Simulation) -> (Node, Node, Rc<Cell<Option<Holder<SimEnv>>>>) {
     let [engine, other] = [(); 2].map(|()| sim.add_node(1));
@@ -85,7 +89,7 @@ fn pair(sim: &Simulation) -> (Node, Node, Rc<Cell<Option<Holder<SimEnv>>>>) {
     let holder: Rc<Cell<Option<Holder<SimEnv>>>> = Rc::default();
     let started = holder.clone();
     other.start(move |env| {
-        started.set(Some(Holder::start(&Endpoint::new(&env, EndpointConfig::default()), 0)));
+        started.set(Some(Holder::start(&Endpoint::new(&env, EndpointConfig::default()))));
         std::future::pending()
     });
     sim.run_for(Duration::from_millis(1)).expect("it goes on");
@@ -99,14 +103,14 @@ fn a_copy_opens_with_all_that_was_acknowledged() {
         let sim = Simulation::new(seed, Config::default());
         let (engine, other, holder) = pair(&sim);
         let told = Told::default();
-        let (place, writes) = (other.address(0), told.clone());
+        let (place, writes) = (destination(&other), told.clone());
         // There is a pool already, or not.
         let begins = Duration::from_micros(sim.choose(30_000));
         engine.start(move |env| {
             let (place, told) = (place.clone(), writes.clone());
             async move {
                 let endpoint = Endpoint::new(&env, EndpointConfig::default());
-                let sender = Sender::new(&endpoint, RANK);
+                let sender = Sender::new(&endpoint, VPOOL);
                 env.media().copy_to(Rc::new(sender.clone()));
                 let is_whole = Rc::new(Cell::new(false));
                 let (clock, done, before) = (env.clone(), is_whole.clone(), told.clone());
@@ -116,7 +120,7 @@ fn a_copy_opens_with_all_that_was_acknowledged() {
                         clock.clock().sleep_until(clock.clock().now() + begins).await;
                         done.set(false);
                         before.borrow_mut().clear();
-                        sender.copy_to(vec![place.clone()], session, false).await.expect("copied");
+                        sender.copy_to(place.clone(), session, false).await.expect("copied");
                         done.set(true);
                     }
                 });
@@ -137,8 +141,8 @@ fn a_copy_opens_with_all_that_was_acknowledged() {
         values += told.len();
         let holder = holder.take().expect("it has started");
         let opened = sim.block_on(&other, async move |env| {
-            holder.end(RANK, 9).await;
-            let pool = match Pool::open(&env, &format!("{}/{POOL}", copies::folder(RANK))).await {
+            holder.end(VPOOL, 9).await;
+            let pool = match Pool::open(&env, &VPOOL.folder()).await {
                 Err(error) if told.is_empty() => return println!("seed {seed}: no pool yet: {error}"),
                 pool => pool.expect("it opens"),
             };
@@ -162,12 +166,16 @@ fn a_copy_opens_with_all_that_was_acknowledged() {
     assert!(values > 1000, "{values}");
 }
 
-const DATA: &str = "pools/1/0/data";
 const PIECES: u64 = 40;
+
+/// The path of a vpool's only file.
+fn data(vpool: VpoolName) -> String {
+    format!("{}/data", vpool.folder())
+}
 
 /// Writes here and there for ever, and waits for each write.
 async fn scribble(env: SimEnv) {
-    let file = env.media().open(DATA, OpenOptions::default()).await.expect("a file");
+    let file = env.media().open(&data(VPOOL), OpenOptions::default()).await.expect("a file");
     loop {
         let (place, kind) = (env.rng().next_u64() % (PIECES * 256) * 4096, env.rng().next_u64() % 8);
         let durability = if kind < 4 { Durability::Durable } else { Durability::Volatile };
@@ -191,22 +199,22 @@ async fn piece(env: &SimEnv, path: &str, offset: u64) -> Vec<u8> {
 fn differences(seed: u64, bug: Option<Bug>) -> (usize, usize) {
     let sim = Simulation::new(seed, Config::default());
     let (engine, other, holder) = pair(&sim);
-    let (place, copied) = (other.address(0), Rc::new(Cell::new(false)));
+    let (place, copied) = (destination(&other), Rc::new(Cell::new(false)));
     let done = copied.clone();
     engine.start(move |env| {
         let (place, done) = (place.clone(), done.clone());
         async move {
             let endpoint = Endpoint::new(&env, EndpointConfig::default());
-            let senders: Senders<SimEnv> = [Sender::new(&endpoint, RANK)].into_iter().collect();
+            let senders: Senders<SimEnv> = [Sender::new(&endpoint, VPOOL)].into_iter().collect();
             env.media().copy_to(Rc::new(senders.clone()));
-            senders.begin().await;
+            senders[0].begin(Uuid::from_u128(2), None);
             let options =
                 OpenOptions { create_new: true, size: PIECES * PIECE_BYTES, ..OpenOptions::default() };
-            drop(env.media().open(DATA, options).await.expect("a file"));
+            drop(env.media().open(&data(VPOOL), options).await.expect("a file"));
             for _ in 0..3 {
                 env.scheduler().spawn(Class::Service, "scribble", scribble(env.clone()));
             }
-            senders[0].copy_to(vec![place], 1, false).await.expect("copied");
+            senders[0].copy_to(place, 1, false).await.expect("copied");
             done.set(true);
             std::future::pending().await
         }
@@ -230,18 +238,17 @@ fn differences(seed: u64, bug: Option<Bug>) -> (usize, usize) {
     }
     let ended = sim.block_on(&other, async move |env| {
         if !is_lost {
-            holder.end(RANK, 9).await;
+            holder.end(VPOOL, 9).await;
         }
-        Stamp::read(env.media(), &Unit::Target(RANK, 0).stamp(&format!("{}/", copies::folder(RANK)))).await
+        Stamp::of(env.media(), VPOOL).await
     });
     let doubts = ended.expect("it ends").expect("a stamp").doubts();
     for offset in (0..PIECES).map(|piece| piece * PIECE_BYTES) {
-        let own = sim.block_on(&engine, async move |env| piece(&env, DATA, offset).await);
-        let path = format!("{}/{DATA}", copies::folder(RANK));
-        let copy = sim.block_on(&other, async move |env| piece(&env, &path, offset).await);
+        let own = sim.block_on(&engine, async move |env| piece(&env, &data(VPOOL), offset).await);
+        let copy = sim.block_on(&other, async move |env| piece(&env, &data(VPOOL), offset).await);
         if own.expect("read") != copy.expect("read") {
             different += 1;
-            undoubted += usize::from(!doubts.has(DATA, offset));
+            undoubted += usize::from(!doubts.has(&data(VPOOL), offset));
         }
     }
     (different, undoubted)

@@ -9,13 +9,13 @@ fn is_equal_after(damaged: u32, bug: Option<Bug>) -> Option<bool> {
     let sim = Simulation::new(1, Config::default());
     bug.into_iter().for_each(|bug| sim.plant(bug));
     let (engine, other, _holder) = pair(&sim);
-    let (place, holder) = (other.address(0), other.clone());
+    let (place, holder) = (destination(&other), other.clone());
     let written = sim.block_on(&engine, async move |env| {
-        let sender = Sender::new(&Endpoint::new(&env, EndpointConfig::default()), RANK);
+        let sender = Sender::new(&Endpoint::new(&env, EndpointConfig::default()), VPOOL);
         env.media().copy_to(Rc::new(sender.clone()));
         let options = OpenOptions { create_new: true, size: PIECE_BYTES, ..OpenOptions::default() };
-        let file = env.media().open(DATA, options).await.expect("a file");
-        sender.copy_to(vec![place], 1, false).await.expect("copied");
+        let file = env.media().open(&data(VPOOL), options).await.expect("a file");
+        sender.copy_to(place, 1, false).await.expect("copied");
         holder.damage_transfers(damaged);
         let write = file.write(0, IoBuffer::copy_of(&[7; 64 << 10]), Durability::Durable);
         match timeout(env.clock(), env.clock().now() + Duration::from_secs(2), write).await {
@@ -23,8 +23,8 @@ fn is_equal_after(damaged: u32, bug: Option<Bug>) -> Option<bool> {
             Err(_) => !sender.is_lost(),
         }
     });
-    let digest = |node: &Node, path: &str| node.disk().digest(path).expect("a file");
-    let is_equal = || digest(&engine, DATA) == digest(&other, &format!("{}/{DATA}", copies::folder(RANK)));
+    let digest = |node: &Node| node.disk().digest(&data(VPOOL)).expect("a file");
+    let is_equal = || digest(&engine) == digest(&other);
     written.expect("it ends").then(is_equal)
 }
 

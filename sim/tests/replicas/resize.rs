@@ -1,4 +1,4 @@
-//! A pool is resized while its storage has copies.
+//! A pool is resized while its vpools have secondaries.
 
 use daos_dsm::{
     client::DsmError,
@@ -8,8 +8,8 @@ use daos_dsm::{
 use super::*;
 
 const MIB: u64 = 1 << 20;
-/// What each engine offers to pools. It has as much again for a copy.
-const OFFERED: u64 = 256 * MIB;
+/// What each engine has for replicas. It has four of them.
+const OFFERED: u64 = 512 * MIB;
 
 fn limited() -> System {
     let system = System::new(0, ENGINES);
@@ -23,9 +23,7 @@ fn limited() -> System {
 }
 
 fn restart(system: &System, rank: usize) {
-    system.engines[rank].kill(Loss::Power);
-    system.engines[rank].restart();
-    system.machines.start(rank);
+    system.restart(rank);
     system.run(Duration::from_secs(30));
 }
 
@@ -43,9 +41,9 @@ fn assert_shares(system: &System, bytes: u64) {
 }
 
 #[test]
-fn a_stand_in_grows_within_the_room_of_the_engine_that_is_away() {
+fn a_pool_grows_within_the_room_of_the_engine_that_is_away() {
     let system = limited();
-    // The stand-in offers more than the engine has.
+    // The others offer more than it has.
     system.owner.bytes.set(4 * OFFERED);
     restart(&system, 0);
     restart(&system, 2);
@@ -53,27 +51,26 @@ fn a_stand_in_grows_within_the_room_of_the_engine_that_is_away() {
     system.run(Duration::from_secs(10));
     let refused = resize(&system, PoolSize::Bytes(4 * OFFERED)).expect_err("too large");
     assert!(refused.to_string().contains("engine 1 has room for a pool of 768"), "{refused}");
-    assert_eq!(resize(&system, PoolSize::Percent(100)), Ok(3 * OFFERED));
-    assert_shares(&system, OFFERED / 2);
+    assert_eq!(resize(&system, PoolSize::Bytes(768 * MIB)), Ok(768 * MIB));
+    assert_shares(&system, OFFERED / 4);
 
     // It returns with a larger disk.
-    system.engines[1].restart();
-    system.machines.start(1);
+    system.start_again(1);
     system.run(Duration::from_secs(60));
-    assert_shares(&system, OFFERED / 2);
-    assert_eq!(resize(&system, PoolSize::Bytes(6 * OFFERED)), Ok(6 * OFFERED));
+    assert_shares(&system, OFFERED / 4);
+    assert_eq!(resize(&system, PoolSize::Bytes(3 * OFFERED)), Ok(3 * OFFERED));
     system.engines[2].kill(Loss::Power);
     system.run(Duration::from_secs(10));
-    assert_shares(&system, OFFERED);
+    assert_shares(&system, OFFERED / 2);
 }
 
-/// Two engines hold three storages each, and have room for twice their offer.
+/// The other two hold a replica of each vpool then.
 #[test]
-fn the_storage_of_a_drained_engine_takes_room_on_the_others() {
+fn the_replicas_of_a_drained_engine_take_room_on_the_others() {
     let system = limited();
     system
         .do_task(async |_, service| service.members_rebuild(Rebuild::Drain(vec![2])).await.expect("drained"));
     system.run(Duration::from_secs(120));
     let bytes = resize(&system, PoolSize::Percent(100)).expect("resized");
-    assert!(bytes.abs_diff(2 * OFFERED) < MIB, "{bytes}");
+    assert!(bytes.abs_diff(OFFERED) < MIB, "{bytes}");
 }

@@ -58,7 +58,7 @@ fn a_stop_leaves_a_replica_of_every_vpool_and_a_majority_of_the_metadata() {
 fn without_replicas_only_an_engine_without_pools_stops() {
     let system = System::with_copies(0, ENGINES, 0);
     system.do_task(|_, service| make_on(service, vec![0, 1]));
-    assert!(system.refusal(&[1]).contains("`copies`"));
+    assert!(system.refusal(&[1]).contains("dmg pool set-prop tank rd_fac:1"));
     assert_eq!(system.stop(2, false), 0, "no pool needs it");
 }
 
