@@ -1,10 +1,14 @@
 //! Large arrays lie in cells. Engines, disks and cells are lost.
 
-use std::ops::Range;
-
 use daos_dsm::{
-    rpc::{cells::CellState, control::History, members::Rebuild},
-    service::Target,
+    pool_map::TargetId,
+    rpc::{
+        cells::{CellState, HoldersAsked},
+        control::History,
+        members::{Drain, MemberEntry, Rebuild},
+        redundancy::PoolProperty,
+    },
+    service::{Target, ask_for_holders},
 };
 use daos_dsr::class::class_by_name;
 use daos_sim::columns_on;
@@ -23,13 +27,18 @@ pub struct Coded {
 
 impl Coded {
     pub fn new(seed: u64, engines: usize, copies: u8, class: &str) -> Self {
+        Self::on(seed, engines, 0..engines as u32, copies, class)
+    }
+
+    /// The same with a pool on some of the engines.
+    fn on(seed: u64, engines: usize, ranks: Range<u32>, copies: u8, class: &str) -> Self {
         let scrub = ScrubConfig { period: Duration::from_secs(10), ..ScrubConfig::default() };
         let system = System::scrubbed(seed, engines, copies, scrub);
-        system.do_task(async |_, service| {
+        system.do_task(async move |_, service| {
             let spec = PoolSpec {
                 label: "tank".parse().ok(),
-                bytes: 80 << 20,
-                ranks: vec![0, 1],
+                bytes: ranks.len() as u64 * (40 << 20),
+                ranks: ranks.collect(),
                 ..PoolSpec::default()
             };
             service.pool_create(&spec).await.expect("a pool");
@@ -44,11 +53,14 @@ impl Coded {
 
     /// The same with 4 MiB in it.
     pub fn filled(engines: usize, copies: u8, class: &str, bug: Option<Bug>) -> Self {
-        let mut coded = Self::new(0, engines, copies, class);
-        bug.into_iter().for_each(|bug| coded.system.sim.plant(bug));
-        coded.write(0..4 * MIB, MIB).expect("written");
-        assert_eq!(coded.after(2).bytes, 4 << 20, "full rows are encoded at once");
-        coded
+        Self::new(0, engines, copies, class).fill(bug)
+    }
+
+    fn fill(mut self, bug: Option<Bug>) -> Self {
+        bug.into_iter().for_each(|bug| self.system.sim.plant(bug));
+        self.write(0..4 * MIB, MIB).expect("written");
+        assert_eq!(self.after(2).bytes, 4 << 20, "full rows are encoded at once");
+        self
     }
 
     fn with_array<T: 'static>(&self, work: impl AsyncFnOnce(Array<Container<SimEnv>>) -> T + 'static) -> T {
@@ -126,18 +138,61 @@ impl Coded {
         self.counts().iter().sum()
     }
 
-    /// Holds the stores of two targets against their format. Returns their bytes on the far tier.
+    /// Holds the stores of all primaries against their format. Returns their bytes on the far tier.
     fn verify(&self) -> u64 {
-        let verify = async |env: SimEnv| {
-            let target = Target::of(&env).await;
-            let report = target.vpool(target.pools()[0]).expect("the pool").verify().await.expect("a report");
-            assert!(report.is_sound(), "{:?}", report.faults);
-            report.far_bytes
+        let verify = |rank: usize| {
+            let targets = self.system.hosted(rank);
+            let verified = self.system.sim.block_on(&self.system.engines[rank], async |_| {
+                let mut bytes = 0;
+                for target in { targets } {
+                    let vpool = target.vpool(target.pools()[0]).expect("the pool");
+                    let report = vpool.verify().await.expect("a report");
+                    assert!(report.is_sound(), "{:?}", report.faults);
+                    bytes += report.far_bytes;
+                }
+                bytes
+            });
+            verified.expect("it ends")
         };
-        self.system.engines[..2]
-            .iter()
-            .map(|engine| self.system.sim.block_on(engine, verify).expect("it ends"))
-            .sum()
+        (0..self.system.engines.len()).map(verify).sum()
+    }
+
+    /// The engines that have replicas of an array with one shard. The primary comes first.
+    fn replicas(&self) -> Vec<usize> {
+        let has_cells = |member: &MemberEntry| member.cells.is_some_and(|cells| cells.bytes > 0);
+        let primary = self.system.members().iter().position(has_cells).expect("an engine has counted them");
+        let path = self.paths().pop().expect("a column");
+        let is_owner = |id: TargetId| path.contains(&format!("/{}.{}/", id.rank, id.index));
+        let owner = self.system.hosted(primary).into_iter().find(|target| is_owner(target.id()));
+        let (vpool, _) = owner.and_then(|target| target.term()).expect("its primary");
+        let replicas = self.system.vpools().swap_remove(vpool.ordinal as usize).replicas;
+        let others = replicas.into_iter().map(|rank| rank as usize).filter(|rank| *rank != primary);
+        [primary].into_iter().chain(others).collect()
+    }
+
+    /// An engine that has columns of an array with one shard, and no replica of it.
+    fn mere_holder(&self) -> usize {
+        let (replicas, counts) = (self.replicas(), self.counts());
+        (0..counts.len()).find(|rank| counts[*rank] > 0 && !replicas.contains(rank)).expect("there is one")
+    }
+
+    /// Those of all columns.
+    fn paths(&self) -> Vec<String> {
+        self.system.engines.iter().flat_map(columns_on).collect()
+    }
+
+    fn extend(&self, ranks: Vec<u32>) {
+        self.system
+            .do_task(async |_, service| service.pool_extend(name("tank"), ranks).await)
+            .expect("grown");
+    }
+
+    fn set_rd_fac(&self, rd_fac: u8) {
+        let change = PoolProperty::RdFac(rd_fac);
+        let set = async move |_, service: Service<SimEnv>| {
+            service.pool_set_property(name("tank"), change, true).await
+        };
+        self.system.do_task(set).expect("changed");
     }
 }
 
@@ -287,19 +342,18 @@ fn a_drained_engine_has_no_cells_that_anybody_needs() {
 fn cells_stay_for_who_is_about_to_read_them() {
     let survives = |bug| {
         let coded = Coded::filled(3, 1, "EC_2P1GX", bug);
-        let (sim, engine, object) = (&coded.system.sim, &coded.system.engines[0], coded.object);
-        let target: Rc<Target<SimEnv>> = engine.env(0).locals().get().expect("a target");
-        let vpool = target.vpool(target.pools()[0]).expect("the pool");
-        let extents_in =
-            |uuid| vpool.container_open(uuid)?.movable(object, &mut Default::default(), 1, |_| true);
-        let found = vpool
-            .containers()
-            .expect("a list")
-            .into_iter()
-            .flat_map(extents_in)
-            .flatten()
-            .next()
-            .expect("an extent");
+        let (system, object) = (&coded.system, coded.object);
+        let extent_on = |rank: usize| {
+            system.hosted(rank).into_iter().find_map(|target| {
+                let vpool = target.vpool(target.pools()[0]).expect("the pool");
+                let extents_in =
+                    |uuid| vpool.container_open(uuid)?.movable(object, &mut Default::default(), 1, |_| true);
+                let found =
+                    vpool.containers().expect("a list").into_iter().flat_map(extents_in).flatten().next()?;
+                Some((&system.engines[rank], vpool, found))
+            })
+        };
+        let (sim, (engine, vpool, found)) = (&system.sim, (0..3).find_map(extent_on).expect("an extent"));
         coded.with_array(async |array| array.punch(EPOCH_NOW).await).expect("removed");
         assert_eq!(coded.after(15).bytes, 0);
         sim.block_on(engine, async move |_| vpool.load(&found.bytes).await.is_ok()).expect("it ends")
@@ -355,7 +409,7 @@ fn an_engine_that_is_reintegrated_gets_its_cells_back() {
     assert!(are_back(None) && !are_back(Some(Bug::ForgottenHome)));
 }
 
-/// Targets know the way home after a loss of all power, too.
+/// Primaries know the way home after a loss of all power, too.
 #[test]
 fn cells_that_were_made_elsewhere_go_home() {
     let coded = Coded::filled(5, 1, "EC_2P1GX", None);
@@ -395,29 +449,140 @@ fn sixteen_cells_of_data_survive_three_losses() {
     assert_eq!(coded.after(3).may_fail, Some(0));
 }
 
-/// An engine returns, and who stands in for it does not reach it. Its cells counted as healthy for ever.
+/// The disk of an engine fails, and the engine runs on. Its cells counted as healthy for ever.
 #[test]
-fn cells_leave_an_engine_that_cannot_be_filled() {
+fn cells_leave_an_engine_whose_disk_keeps_failing() {
     let may_fail = |bug| {
-        let coded = Coded::filled(5, 1, "EC_2P1GX", bug);
-        let system = &coded.system;
-        let members = system.do_task(async |_, service| service.members().await.expect("an answer"));
-        let pairs = members.members.iter().map(|member| [member.rank, member.copies[0].holder]);
-        let columns = |[rank, _]: &[u32; 2]| columns_on(&system.engines[*rank as usize]).count();
-        let pair = pairs.filter(|pair| !pair.contains(&members.leader)).max_by_key(columns);
-        let [unfit, heir] = pair.expect("two do not lead").map(|rank| rank as usize);
-        system.engines[unfit].kill(Loss::Power);
-        coded.after(6);
-        system.sim.partition(&system.engines[unfit], &system.engines[heir]);
-        system.engines[unfit].restart();
-        system.machines.start(unfit);
-        coded.after(3);
+        // These engines have no metadata.
+        let coded = Coded::on(0, 11, 7..11, 1, "EC_2P1GX").fill(bug);
+        let (system, failing) = (&coded.system, coded.holder());
+        system.engines[failing].disk().set_failed(true);
+        coded.after(8);
         system.wish(Rebuild::Start(name("tank"))).expect("started");
-        coded.after(25);
-        system.engines[unfit].kill(Loss::Power);
-        coded.after(3).may_fail
+        coded.after(40);
+        let is_leaving = |env: SimEnv| async move {
+            let asked =
+                HoldersAsked { rank: 0, life: Target::of(&env).await.life(), ..HoldersAsked::default() };
+            ask_for_holders(&env, &asked).await.expect("a list").holders[failing].is_leaving
+        };
+        let is_leaving = system.sim.block_on(&system.engines[0], is_leaving).expect("it ends");
+        println!("{:?}\n{:?}", system.members()[failing], system.vpools());
+        system.engines[failing].kill(Loss::Power);
+        coded.read().expect("read");
+        (is_leaving, coded.after(5).may_fail)
     };
-    assert_eq!([None, Some(Bug::EndlessWait)].map(may_fail), [Some(1), Some(0)]);
+    assert_eq!(may_fail(None), (true, Some(1)));
+    assert!(!may_fail(Some(Bug::EndlessWait)).0, "nobody notices the canary");
+}
+
+/// Schedule 17: a vpool moves, and its cells stay where they are, under its name.
+#[test]
+fn a_vpool_that_has_moved_finds_its_cells() {
+    let mut coded = Coded::filled(5, 1, "EC_2P1G1", None);
+    let (paths, primary) = (coded.paths(), coded.replicas()[0]);
+    coded.system.stop_in_order(primary);
+    coded.read().expect("read");
+    coded.write(4 * MIB..5 * MIB, MIB).expect("written");
+    coded.system.start_again(primary);
+    let cells = coded.after(15);
+    assert_eq!((cells.bytes, cells.may_fail, cells.repaired_bytes), (5 << 20, Some(1), 0));
+    assert!(paths.iter().all(|path| coded.paths().contains(path)));
+    coded.read().expect("read");
+}
+
+/// Both engines of a vpool fail as the drain of one of its holders begins. Returns those two, and the holder.
+fn drain_without_a_vpool(bug: Option<Bug>) -> (Coded, Vec<usize>, usize) {
+    let coded = Coded::filled(7, 1, "EC_2P1G1", bug);
+    let (replicas, holder) = (coded.replicas(), coded.mere_holder());
+    coded.system.wish(Rebuild::Drain(vec![holder as u32])).expect("it may go");
+    replicas.iter().for_each(|rank| coded.system.engines[*rank].kill(Loss::Power));
+    coded.after(8);
+    coded.system.wish(Rebuild::Start(name("tank"))).expect("started");
+    coded.after(20);
+    assert!(coded.counts()[holder] > 0, "nobody has moved its cells");
+    (coded, replicas, holder)
+}
+
+/// Schedule 17: the engines that are there all say that they need nothing of the holder.
+#[test]
+fn no_engine_is_spared_by_counts_that_miss_a_vpool() {
+    let is_spared = |bug| {
+        let (coded, _, holder) = drain_without_a_vpool(bug);
+        let is_drained = matches!(coded.system.members()[holder].drain, Some(Drain::Done { .. }));
+        let may_stop = coded.system.order_stop(&[holder], false).is_ok();
+        coded.system.engines[holder].kill(Loss::Power);
+        [is_drained, may_stop, coded.system.give_up(holder) == 0]
+    };
+    assert_eq!([None, Some(Bug::UncountedVpool)].map(is_spared), [[false; 3], [true; 3]]);
+}
+
+#[test]
+fn a_drain_ends_when_the_missing_vpool_has_moved_its_cells() {
+    let (coded, replicas, holder) = drain_without_a_vpool(None);
+    replicas.iter().for_each(|rank| coded.system.start_again(*rank));
+    coded.after(5);
+    coded.system.drain(holder);
+    coded.system.engines[holder].kill(Loss::Power);
+    assert_eq!(coded.after(8).may_fail, Some(1));
+    coded.read().expect("read");
+}
+
+#[test]
+fn a_pool_with_too_few_engines_copies_until_it_grows() {
+    let mut coded = Coded::on(0, 5, 0..2, 1, "EC_2P1GX");
+    coded.write(0..4 * MIB, MIB).expect("written");
+    assert_eq!((coded.after(8).lacks_engines, coded.columns()), (true, 0));
+    coded.extend(vec![2]);
+    let cells = coded.after(20);
+    assert_eq!((cells.bytes, cells.lacks_engines, &coded.counts()[3..]), (4 << 20, false, &[0, 0][..]));
+    coded.read().expect("read");
+}
+
+/// The cells of an upgraded pool may lie on other engines from the start.
+#[test]
+fn cells_lie_outside_of_their_pool_only_while_it_has_too_few_engines() {
+    let coded = Coded::on(0, 6, 0..3, 1, "EC_2P1G1").fill(None);
+    let each = coded.counts()[0];
+    assert_eq!(coded.counts(), [each, each, each, 0, 0, 0]);
+    coded.system.drain(2);
+    assert_eq!((coded.after(3).may_fail, coded.counts()[3..].iter().sum()), (Some(1), each));
+    let new = (3..6).find(|rank| coded.counts()[*rank] == 0).expect("one has nothing");
+    coded.extend(vec![new as u32]);
+    let cells = coded.after(15);
+    assert_eq!((cells.degraded_bytes, coded.counts()[new], coded.columns()), (0, each, 3 * each));
+    coded.lose_disk(0);
+    coded.read().expect("read");
+}
+
+#[test]
+fn columns_spread_to_new_engines_unless_that_is_stopped() {
+    let mut coded = Coded::on(0, 6, 0..3, 1, "EC_2P1GX");
+    coded.write(0..32 * MIB, MIB).expect("written");
+    let all = coded.columns();
+    coded.system.wish(Rebuild::Stop(name("tank"))).expect("stopped");
+    coded.after(1);
+    coded.extend(vec![3, 4, 5]);
+    coded.after(10);
+    assert_eq!(coded.counts()[3..], [0; 3]);
+    coded.system.wish(Rebuild::Start(name("tank"))).expect("started");
+    let (cells, counts) = (coded.after(40), coded.counts());
+    assert_eq!((cells.degraded_bytes, cells.may_fail, coded.columns()), (0, Some(1), all));
+    assert!((all / 4..all * 3 / 4).contains(&counts[3..].iter().sum()), "{counts:?}");
+    coded.read().expect("read");
+}
+
+#[test]
+fn a_pool_without_copies_keeps_its_cells_and_makes_no_new_ones() {
+    let mut coded = Coded::filled(4, 1, "EC_2P1G1", None);
+    coded.set_rd_fac(0);
+    coded.after(8);
+    coded.write(4 * MIB..6 * MIB, MIB).expect("written");
+    coded.system.drain(coded.mere_holder());
+    let cells = coded.after(8);
+    assert_eq!((cells.bytes, cells.degraded_bytes, cells.lacks_engines), (4 << 20, 0, false));
+    coded.set_rd_fac(1);
+    assert_eq!(coded.after(15).bytes, 6 << 20);
+    coded.read().expect("read");
 }
 
 /// Two epochs are committed, and a third is discarded. Each has rows of its own.
@@ -457,7 +622,7 @@ fn old_epochs_of_a_transactional_container_survive_a_lost_disk() {
     });
 }
 
-/// All power fails when an empty disk has two thirds of its columns. Each target makes one of those again at most.
+/// All power fails when an empty disk has two thirds of its columns. Each vpool makes one of those again at most.
 #[test]
 fn a_repair_goes_on_where_it_was() {
     let mut coded = Coded::filled(3, 1, "EC_2P1GX", None);
@@ -471,7 +636,7 @@ fn a_repair_goes_on_where_it_was() {
     coded.lose_power(3);
     assert_eq!((coded.after(15).may_fail, columns().len()), (Some(1), all));
     let again = made.iter().filter(|path| !columns().contains(path)).count();
-    let targets = 2 * CORES as usize;
+    let targets = 3 * CORES as usize;
     assert!(
         again <= targets && made.len() > targets && made.len() < all,
         "{again} of {} of {all}",
@@ -484,16 +649,15 @@ fn a_repair_goes_on_where_it_was() {
 #[test]
 fn cells_that_are_damaged_in_transit_are_sent_again() {
     let is_stored_intact = |bug| {
-        let mut coded = Coded::filled(3, 1, "EC_2P1GX", bug);
-        // The pool has no target there.
-        let holder = coded.system.engines[2].clone();
+        let mut coded = Coded::filled(3, 1, "EC_2P1G1", bug);
+        let (replicas, holder) = (coded.replicas(), coded.system.engines[coded.mere_holder()].clone());
         holder.damage_transfers(3);
         coded.write(4 * MIB..8 * MIB, MIB).expect("written");
         assert_eq!(holder.damage_transfers(0), 0);
-        coded.system.engines[1].kill(Loss::Power);
+        coded.system.engines[replicas[1]].kill(Loss::Power);
         coded.after(5);
         // No parity is left to make up for cells that arrive damaged at a reader.
-        coded.system.engines[0].damage_transfers(2);
+        coded.system.engines[replicas[0]].damage_transfers(2);
         coded.read().is_ok()
     };
     assert!(is_stored_intact(None));

@@ -1,6 +1,5 @@
 //! Engines stand in racks. Racks are lost, are away, or come later.
 
-use daos_dsm::rpc::members::MemberEntry;
 use daos_sim::columns_on;
 
 use super::{
@@ -55,12 +54,13 @@ fn a_region_that_is_older_than_the_racks_is_repaired() {
     assert!(is_repaired(None) && !is_repaired(Some(Bug::NewRack)));
 }
 
-/// Two engines move to a second rack. Each had one copy, so none moved, and most storages lay in one rack only.
+/// Two engines move to a second rack. Each vpool had its copy, so none moved, and most vpools lay in one rack only.
 #[test]
 fn copies_move_to_a_rack_that_has_come_later() {
     let are_apart = |bug: Option<Bug>| {
         let system = System::new(0, 5);
         bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        system.do_task(|_, service| make(service));
         for rank in 3..5 {
             system.owner.racks[rank].set('b');
             system.engines[rank].kill(Loss::Process);
@@ -68,8 +68,10 @@ fn copies_move_to_a_rack_that_has_come_later() {
             system.machines.start(rank);
             system.run(Duration::from_secs(10));
         }
-        let is_apart = |member: &MemberEntry| matches!(member.copies[..], [copy] if copy.is_whole && (copy.holder < 3) != (member.rank < 3));
-        system.members().iter().all(is_apart)
+        system.run(Duration::from_secs(20));
+        let is_apart =
+            |vpool: &VpoolEntry| matches!(vpool.in_sync[..], [one, other] if (one < 3) != (other < 3));
+        system.vpools().iter().all(is_apart)
     };
     assert!(are_apart(None) && !are_apart(Some(Bug::NewRack)));
 }

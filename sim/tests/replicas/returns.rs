@@ -1,4 +1,4 @@
-//! An engine came back, and its copy was struck off until it had caught up. If the engine failed again in that moment, no storage could serve.
+//! An engine came back, and its secondaries were out of sync until they had caught up. If it failed again in that moment, no replica could serve.
 
 use daos_dsm::{
     pool_map::PoolMap,
@@ -7,13 +7,13 @@ use daos_dsm::{
 
 use super::*;
 
-/// Whether a storage has a whole copy for all of the next seconds.
-fn is_always_safe(system: &System, rank: usize, seconds: u64) -> bool {
+/// Whether each vpool has two replicas in sync for all of the next seconds.
+fn is_always_safe(system: &System, seconds: u64) -> bool {
     system.do_task(async move |env, service| {
         let (clock, end) = (env.clock(), env.clock().now() + Duration::from_secs(seconds));
         while clock.now() < end {
-            let copies = service.members().await.expect("an answer").members.swap_remove(rank).copies;
-            if !copies.iter().any(|copy| copy.is_whole) {
+            let vpools = service.pool_vpools(name("tank")).await.expect("an answer");
+            if vpools.iter().any(|vpool| vpool.in_sync.len() < 2) {
                 return false;
             }
             clock.sleep_until(clock.now() + Duration::from_millis(10)).await;
@@ -30,14 +30,13 @@ fn survives_relapse(rank: usize, away: Duration, bug: Option<Bug>) -> bool {
     bug.into_iter().for_each(|bug| system.sim.plant(bug));
     system.engines[rank].kill(Loss::Power);
     system.run(away);
-    let starts = system.owner.starts.get();
     system.engines[rank].restart();
     system.machines.start(rank);
-    system.sim.run_until(Duration::from_secs(20), || system.owner.starts.get() > starts).expect("it serves");
-    system.run(Duration::from_millis(30));
+    let serves = || system.hosted(rank).iter().any(|target| target.is_in_service());
+    system.sim.run_until(Duration::from_secs(20), serves).expect("it serves");
     system.engines[rank].kill(Loss::Power);
     system.run(Duration::from_secs(8));
-    !system.machines.stand_ins().is_empty() && lost_by(&system, &told) == 0
+    system.primaries().iter().all(Option::is_some) && lost_by(&system, &told) == 0
 }
 
 #[test]
@@ -55,18 +54,18 @@ fn an_engine_may_fail_again_when_it_has_just_returned() {
 }
 
 #[test]
-fn a_storage_has_a_whole_copy_throughout_a_drain_and_its_return() {
+fn a_vpool_has_a_secondary_in_sync_throughout_a_drain_and_its_return() {
     let stays_safe = |rank: usize, bug: Option<Bug>| {
         let system = System::new(0, ENGINES);
         let told = begin_writing(&system);
         bug.into_iter().for_each(|bug| system.sim.plant(bug));
         let ranks = vec![rank as u32];
-        let is_safe = [(Rebuild::Drain(ranks.clone()), 1), (Rebuild::Reintegrate(ranks), 0)].into_iter().all(
-            |(wish, stand_ins)| {
+        let is_safe = [(Rebuild::Drain(ranks.clone()), false), (Rebuild::Reintegrate(ranks), true)]
+            .into_iter()
+            .all(|(wish, serves)| {
                 system.wish(wish).expect("agreed");
-                is_always_safe(&system, rank, 10) && system.machines.stand_ins().len() == stand_ins
-            },
-        );
+                is_always_safe(&system, 10) && system.primaries().contains(&Some(rank)) == serves
+            });
         is_safe && lost_by(&system, &told) == 0
     };
     assert_eq!([0, 1, 2].map(|rank| stays_safe(rank, None)), [true; ENGINES]);
