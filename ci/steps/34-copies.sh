@@ -63,6 +63,6 @@ until grep -s "start it" "$folder/told"; do kill -0 $! && sleep 0.2 || exit; don
 cluster start 1
 wait $!
 compare
-grep -q "a copy stays whole" "$engines"/*.log
+grep -q "a replica stays in sync" "$engines"/*.log
 cluster down
 echo "the pool has grown, one engine was killed, one has lost its disk, one was drained, and every byte is there"

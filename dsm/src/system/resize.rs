@@ -152,7 +152,7 @@ impl<E: Env> System<E> {
     }
 
     /// Bytes that an engine offers to pools, or offered when it was last there; 0 for no limit.
-    pub(super) fn bytes_offered(&self, rank: u32) -> Result<u64, Refusal> {
+    fn bytes_offered(&self, rank: u32) -> Result<u64, Refusal> {
         // The register has no entry for an engine that has been away since an older release.
         self.register
             .offer(rank)?

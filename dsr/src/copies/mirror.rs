@@ -211,6 +211,7 @@ impl<E: Env> Mirror<E> {
             return None;
         }
         sender.resume(destination(&to), to.session, doubts);
+        tracing::info!(engine = to.engine, session = to.session, "a replica stays in sync");
         self.assign(index, &to, CopyState::Whole);
         let mirror = self.clone();
         env.scheduler()
