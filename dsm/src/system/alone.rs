@@ -21,7 +21,7 @@ use crate::{
 /// Opens the pools and serves them. Returns once they can be used.
 pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Result<(), Refusal> {
     let join = describe(env, &config).await?;
-    let member = Member { join, is_in: true, heard: Time::NEVER, revoked_us: 0 };
+    let member = Member { join, is_in: true, heard: Time::NEVER, joined: Time::NEVER, revoked_us: 0 };
     let reach = Reach::new(env, config.rank, None);
     let system = Rc::new(System {
         engines: RefCell::new([(config.rank, member)].into()),
@@ -29,6 +29,7 @@ pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Re
         register: Register::Folders(env.clone()),
         chronicle: RefCell::default(),
         said: RefCell::default(),
+        lives: RefCell::default(),
         wishes: Wishes::default(),
         maps_told: RefCell::default(),
         growing: RefCell::default(),

@@ -38,6 +38,8 @@ const AHEAD_MAX_MS: u64 = 2000;
 /// More than a clock gains between two joins. After such a jump all engines hear of the new time, or lose their leases, before another one
 /// comes in.
 const JUMP_MS: u64 = 5;
+/// So many incarnations of an engine are remembered.
+const LIVES_KEPT: usize = 8;
 
 impl<E: Env> System<E> {
     /// An engine is there: opens its pools, if it is new.
@@ -96,6 +98,7 @@ impl<E: Env> System<E> {
         if self.env.clock().now() < self.unsettled_until.get() {
             return Err(Refusal::new(Status::TRY_AGAIN, "the system's time has just changed"));
         }
+        self.note_life(join)?;
         let rank = join.rank;
         let is_first = !self.register.engines()?.contains_key(&rank);
         self.register.claim(rank, join.storage).await?;
@@ -107,7 +110,7 @@ impl<E: Env> System<E> {
             return Err(Refusal::new(Status::TRY_AGAIN, "the storage was given up just now"));
         }
         let heard = self.env.clock().now();
-        let member = Member { join: join.clone(), is_in: false, heard, revoked_us: 0 };
+        let member = Member { join: join.clone(), is_in: false, heard, joined: heard, revoked_us: 0 };
         let earlier = self.engines.borrow_mut().insert(rank, member);
         let taken = match self.take_in(join).await {
             Ok(()) => self.admit(rank),
@@ -134,6 +137,19 @@ impl<E: Env> System<E> {
         }
         self.steer_soon();
         taken
+    }
+
+    /// Refuses an incarnation that another one has followed. Its request is late, and would end the terms of primaries that serve.
+    fn note_life(&self, join: &Join) -> Result<(), Refusal> {
+        let mut lives = self.lives.borrow_mut();
+        let lives = lives.entry(join.rank).or_default();
+        match lives.iter().position(|life| *life == join.life) {
+            None => lives.insert(0, join.life),
+            Some(0) => {}
+            Some(_) => return Err(Refusal::new(Status::STALE_HANDLE, "the engine has joined again since")),
+        }
+        lives.truncate(LIVES_KEPT);
+        Ok(())
     }
 
     /// An engine that was taken in gets orders from now on.

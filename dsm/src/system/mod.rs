@@ -75,6 +75,8 @@ struct System<E: Env> {
     chronicle: RefCell<Chronicle>,
     /// What engines have said last.
     said: RefCell<apart::Said>,
+    /// The last incarnations of each engine that began to join, the newest first.
+    lives: RefCell<BTreeMap<u32, Vec<Uuid>>>,
     wishes: wishes::Wishes,
     cells: cells::Cells,
     steering: table::Steering,
@@ -103,6 +105,8 @@ struct Member {
     is_in: bool,
     /// When it has said last that it is there.
     heard: Time,
+    /// When this incarnation began to join.
+    joined: Time,
     /// The newest revocation that it knows.
     revoked_us: u64,
 }

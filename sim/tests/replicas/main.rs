@@ -12,6 +12,7 @@ mod restarts;
 mod returns;
 mod schedules;
 mod space;
+mod table;
 mod vpools;
 
 use std::{
@@ -726,6 +727,8 @@ impl System {
 }
 
 /// An engine and the one that has its copy lose power together, and only that other one comes back.
+///
+/// It was back so soon that the leader took the dead primary for alive, and dropped the only replica that could serve.
 #[test]
 fn what_is_acknowledged_is_on_media_at_the_copy() {
     check_rule(Bug::ForgottenCopy, |system, one, holder| {
@@ -739,11 +742,15 @@ fn what_is_acknowledged_is_on_media_at_the_copy() {
 #[test]
 fn nobody_goes_on_without_a_copy_before_that_is_agreed_on() {
     check_rule(Bug::ForgottenStrike, |system, one, holder| {
+        // The leader does not hear of the restart, unless it is one of the two.
+        let third = ENGINES - one - holder;
+        system.sim.partition(&system.engines[holder], &system.engines[third]);
         system.engines[holder].kill(Loss::Process);
         system.start_again(holder);
         system.run_a_moment();
         system.engines[one].kill(Loss::Power);
-        system.run(Duration::from_secs(8));
+        system.sim.heal_all();
+        system.run(Duration::from_secs(7));
         // Unless the copy was struck off, it has taken over by now.
         system.start_again(one);
     });

@@ -1,6 +1,7 @@
 //! Shows each pool to the policy, takes the steps that it proposes, and starts the work that follows from the rows.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     rc::Rc,
     time::Duration,
@@ -178,7 +179,10 @@ impl<E: Env> System<E> {
         let mut spares: Vec<u32> =
             if missing > 0 { self.engines.borrow().keys().copied().collect() } else { Vec::new() };
         spares.retain(|rank| self.life_of(*rank).is_some() && !holders.contains(rank));
-        spares.sort_by_key(|rank| totals.bytes_of(*rank));
+        spares.sort_by_cached_key(|rank| {
+            let free = self.engine_view(*rank, delay, totals).map_or(Some(0), |engine| engine.free_bytes);
+            (Reverse(free.unwrap_or(u64::MAX)), totals.bytes_of(*rank))
+        });
         for rank in holders.iter().copied().chain(spares) {
             if let Entry::Vacant(place) = engines.entry(rank) {
                 let engine = self.engine_view(rank, delay, totals)?;
@@ -188,6 +192,12 @@ impl<E: Env> System<E> {
                     place.insert(Engine { is_drained: !is_borrowed, ..engine });
                 }
             }
+        }
+        // An engine that has just started again may have failed together with one that is still silent.
+        let members = self.engines.borrow();
+        let last_join = engines.keys().filter_map(|rank| Some(members.get(rank)?.joined)).max();
+        for (rank, engine) in &mut engines {
+            engine.is_lively &= members.get(rank).map(|member| member.heard) >= last_join;
         }
         let mut generations: Vec<u32> = map.spans().into_iter().map(|span| span.end).collect();
         generations.dedup();
