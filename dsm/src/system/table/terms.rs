@@ -260,7 +260,12 @@ impl<E: Env> System<E> {
         // The order is for the engine's present incarnation, which refuses it if the replica comes back meanwhile.
         let is_leaving = |replica: &Replica| (replica.state, replica.number) == (State::Leaving, host.term);
         if row_of(pool, host.vpool).replicas.iter().any(is_leaving) {
-            self.reach.ask_host(host, HostOrder::Remove).await?;
+            let removed = self.reach.ask_host(host, HostOrder::Remove).await;
+            // A disk that has failed takes no new replica until this one is gone, so nothing else would show it.
+            if removed.as_ref().is_err_and(|refusal| refusal.status == Status::MEDIA_FAILED) {
+                self.note_setback(host.vpool, host.xstream.rank);
+            }
+            removed?;
         }
         self.change_rows(pool, vec![(host.vpool.ordinal, Event::Removed(host.term))])
     }
