@@ -208,9 +208,9 @@ fn randomness_differs_between_xstreams_and_calls() {
 #[test]
 fn a_large_main_future_fits_on_the_stack() {
     let sum = alone(|env| async move {
-        let bytes = std::hint::black_box([1u8; 128 << 10]);
+        let bytes = std::hint::black_box([1u8; 256 << 10]);
         sleep(&env, Duration::from_millis(1)).await;
         bytes.iter().map(|byte| usize::from(*byte)).sum::<usize>()
     });
-    assert_eq!(sum, 128 << 10);
+    assert_eq!(sum, 256 << 10);
 }
