@@ -276,6 +276,15 @@ impl<E: Env> Engines<E> {
         self.call(caller, None, &self.replicas, procedure, request).await
     }
 
+    /// The same, but soon gives up on a leader that is silent.
+    pub async fn ask_leader_hastily<Request: Serialize, Reply: DeserializeOwned>(
+        &self,
+        procedure: u8,
+        request: &Request,
+    ) -> Result<Reply, Refusal> {
+        self.call(&self.hasty, None, &self.replicas, procedure, request).await
+    }
+
     /// How far ahead of this engine's clock epochs are for the other engines that have replicas, in milliseconds; 0 for who does not know.
     /// By rank. Left out is who does not answer within `way`.
     pub async fn times(&self, way: Duration) -> BTreeMap<u32, u64> {

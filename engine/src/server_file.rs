@@ -41,7 +41,7 @@ pub struct ServerFile {
     pub fault_path: Option<String>,
     /// File with the system's secret, mode 0600, the same on all machines. Without it clients of this machine only are served.
     pub secret_file: Option<PathBuf>,
-    /// To how many other engines the storage is copied, 0 to 5. The same on all machines.
+    /// The `rd_fac` of new pools for which none is named, 0 to 5. The same on all machines.
     #[serde(default)]
     pub copies: u8,
     /// The engine: exactly one.

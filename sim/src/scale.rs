@@ -214,7 +214,13 @@ impl System {
         let client = sim.add_node(1);
         for rank in 0..REPLICAS {
             let config = daos_sim_engine::member(&nodes[..REPLICAS], rank, &ServiceConfig::default());
-            let _ = daos_sim_engine::begin(&nodes[rank], &config);
+            nodes[rank].start(|env| {
+                let prepare = move |endpoint: &Endpoint<SimEnv>| {
+                    endpoint.env().media().copy_to(daos_dsr::replicas::start(endpoint, rank as u32));
+                };
+                let started = daos_sim_engine::serve_with(env, config.clone(), Box::new(prepare));
+                async move { started.await.expect("the services start") }
+            });
         }
         let leaders: Vec<Address> = nodes[..REPLICAS].iter().map(|node| node.address(0)).collect();
         let known: Vec<Rc<Heard>> = (REPLICAS..engines).map(|_| Rc::default()).collect();

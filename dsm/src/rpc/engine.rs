@@ -16,7 +16,9 @@ pub mod procedure {
     /// A target asks the leader.
     pub const QUESTION: u8 = 2;
     /// An engine is there. Repeated for as long as it is.
-    pub const JOIN: u8 = 3;
+    pub const JOIN: u8 = 14;
+    /// The same of release 0.1.0. It is refused.
+    pub const OLD_JOIN: u8 = 3;
     /// A target tells another one something about a transaction of both.
     pub const PEER: u8 = 4;
     /// An engine serves nobody any more, and says so. It names its rank and its life.

@@ -39,6 +39,7 @@ use crate::{
         users::{UserAdd, UserList, UserRevoke},
         vpools::VpoolQuery,
     },
+    table::Row,
 };
 
 /// A summary of a pool names so many of its containers.
@@ -412,7 +413,9 @@ impl<E: Env> System<E> {
         self.busy.borrow_mut().insert(pool.uuid, Reserved { label, bytes });
         // From then on it is gone for the next start; only then nobody is told of it any more.
         let map = pool.tables.borrow().map.clone();
-        let result = self.note_holders(uuid, &pool.tables.borrow().rows);
+        let mut rows = pool.tables.borrow().rows.clone();
+        rows.push(Row { revision: 0, replicas: pool.tables.borrow().strays.values().copied().collect() });
+        let result = self.note_holders(uuid, &rows);
         let result = if result.is_ok() { self.register.revoke(&map).await } else { result };
         self.pools.borrow_mut().remove(&pool.uuid);
         pool.committed.notify_all();

@@ -138,6 +138,10 @@ impl<E: Env> Links<E> {
         let asked = Asked { rank: self.rank, life, question };
         let advice = match self.system() {
             Some(system) => system.advise_engine(asked).await,
+            // Calls of clients wait for these, and they are asked again anyway.
+            None if matches!(asked.question, Question::Map { .. } | Question::Report(_)) => {
+                self.engines.ask_leader_hastily(procedure::QUESTION, &asked).await
+            }
             None => self.engines.ask_leader(procedure::QUESTION, &asked).await,
         };
         match target.life() == life {
@@ -275,7 +279,9 @@ impl<E: Env> Links<E> {
             if self.is_leaving.get() {
                 return std::future::pending().await;
             }
-            if lease.is_some_and(|end| now >= end) && !self.env.planted(Bug::ForgottenLease) {
+            let is_replaced = joined.as_ref().is_err_and(|refusal| refusal.status == Status::STALE_HANDLE);
+            if (is_replaced || lease.is_some_and(|end| now >= end)) && !self.env.planted(Bug::ForgottenLease)
+            {
                 // The others have gone on without it. An answer does not change that: it may be an old one.
                 tracing::warn!("this engine was cut off from its system, and joins it again");
                 join.life = new_uuid(&self.env);
@@ -340,7 +346,13 @@ impl<E: Env> Links<E> {
     async fn join(&self, present: &Present) -> Result<Joined, Refusal> {
         match self.system() {
             Some(system) => system.join(present).await,
-            None => self.engines.ask_leader(procedure::JOIN, present).await,
+            None => self.engines.ask_leader(procedure::JOIN, present).await.map_err(|refusal| {
+                let text = "other engines run release 0.1.0; stop and upgrade all of them";
+                match refusal.status {
+                    Status::NO_SUCH_PROCEDURE => Refusal::new(Status::NOT_PERMITTED, text),
+                    _ => refusal,
+                }
+            }),
         }
     }
 
@@ -374,6 +386,7 @@ impl<E: Env> System<E> {
             engines: RefCell::default(),
             chronicle: RefCell::default(),
             said: RefCell::default(),
+            lives: RefCell::default(),
             maps_told: RefCell::default(),
             growing: RefCell::default(),
             cells: Cells::default(),
@@ -457,6 +470,7 @@ impl<E: Env> Service<E> for Incoming<E> {
             (procedure::ORDER, "order"),
             (procedure::QUESTION, "question"),
             (procedure::JOIN, "join"),
+            (procedure::OLD_JOIN, "old_join"),
             (procedure::PEER, "peer"),
             (procedure::ENROL, "enrol"),
             (procedure::LEAVE, "leave"),
@@ -511,6 +525,10 @@ impl<E: Env> Links<E> {
             }
             procedure::QUESTION => Ok(bytes(leader()?.advise_engine(decode(body)?).await?)),
             procedure::JOIN => Ok(bytes(leader()?.join(&decode(body)?).await?)),
+            procedure::OLD_JOIN => Err(Refusal::new(
+                Status::NOT_PERMITTED,
+                "the system runs a newer release than this engine; upgrade this one, too",
+            )),
             procedure::LEAVE => {
                 let (rank, life) = decode(body)?;
                 leader()?.engine_left(rank, life);

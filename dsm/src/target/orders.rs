@@ -111,7 +111,15 @@ impl<E: Env> Target<E> {
                 self.close_replicas(pool).await;
                 self.pool_close(pool).await?;
             }
-            Order::PoolVacate { pool } => self.pool_vacate(pool).await?,
+            Order::PoolVacate { pool } => {
+                if self.transactions(pool).is_ok_and(|own| !own.unpromised.borrow().is_empty()) {
+                    return Err(Refusal::new(
+                        Status::TRY_AGAIN,
+                        "a transaction without promises is under way",
+                    ));
+                }
+                self.pool_vacate(pool).await?;
+            }
             Order::SharesRemove { pool } => self.replicas()?.remove_shares(pool).await?,
             Order::Hosted { vpool, term, order } => return self.obey_as_host(vpool, term, order).await,
             Order::VpoolSuspend { pool } => self.vpool_suspend(pool).await?,

@@ -77,6 +77,8 @@ struct Session<E: Env> {
     /// The same as it is on media: at least that.
     kept: RefCell<Doubts>,
     keeping: Rc<Semaphore>,
+    /// A change has failed. No later term may resume this replica: each would end at its first write.
+    has_failed: Cell<bool>,
 }
 
 /// What whoever copies hears of the copy. If that is too long, all has to be compared.
@@ -219,6 +221,7 @@ impl<E: Env> Inner<E> {
                 doubts: RefCell::default(),
                 kept: RefCell::default(),
                 keeping: Semaphore::new(1),
+                has_failed: Cell::new(false),
             };
             sessions.insert(vpool, Rc::new(session));
         }
@@ -234,7 +237,7 @@ impl<E: Env> Inner<E> {
             if let Some(earlier) = earlier {
                 earlier.end().await;
                 // It has not forgotten where the copy may differ.
-                stamp = earlier.stamp(&earlier.doubts);
+                stamp = earlier.stamp(&earlier.doubts).filter(|_| !earlier.has_failed.get());
             }
             session.found.replace(stamp);
             if resumer.is_some() {
@@ -318,7 +321,7 @@ impl<E: Env> Inner<E> {
                 outcome => outcome,
             }
         });
-        outcome.await.map_err(failed)
+        outcome.await.inspect_err(|_| session.has_failed.set(true)).map_err(failed)
     }
 }
 

@@ -142,9 +142,9 @@ impl Coded {
     fn verify(&self) -> u64 {
         let verify = |rank: usize| {
             let targets = self.system.hosted(rank);
-            let verified = self.system.sim.block_on(&self.system.engines[rank], async |_| {
+            let verified = self.system.sim.block_on(&self.system.engines[rank], async move |_| {
                 let mut bytes = 0;
-                for target in { targets } {
+                for target in targets {
                     let vpool = target.vpool(target.pools()[0]).expect("the pool");
                     let report = vpool.verify().await.expect("a report");
                     assert!(report.is_sound(), "{:?}", report.faults);

@@ -381,6 +381,8 @@ fn a_vpool_does_not_leave_a_transaction_without_promises() {
         drop(service.pool_extend(name("tank"), Vec::new()).await.expect("grown"))
     });
     assert_eq!(stop(), Err(Status::TRY_AGAIN));
+    let for_a_table = bank.order(&system, 1, Order::PoolVacate { pool: bank.map.pool() });
+    assert_eq!(for_a_table.map(drop).map_err(|refusal| refusal.status), Err(Status::TRY_AGAIN));
     bank.order(&system, 1, release).expect("unlocked");
     assert_eq!(stop(), Ok(()));
 }

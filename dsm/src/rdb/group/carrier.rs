@@ -26,10 +26,11 @@ use crate::rpc::{
 
 /// The module's number.
 const MODULE: u8 = module::REPLICA;
+// 0 and 1 are those of release 0.1.0, whose replicas must neither vote nor lead beside these.
 /// Here are messages.
-const MESSAGES: u8 = 0;
+const MESSAGES: u8 = 2;
 /// How far is this replica? The reply is a [`Stage`], and the generation.
-const STAGE: u8 = 1;
+const STAGE: u8 = 3;
 /// How often those are asked who are not as far.
 const STAGE_INTERVAL: Duration = Duration::from_millis(20);
 /// How often those who may have gone on without this replica are asked.

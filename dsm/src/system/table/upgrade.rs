@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeMap, rc::Rc};
 
-use daos_xstream::{Bug, Env, rpc::Status};
+use daos_xstream::{Env, rpc::Status};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -88,13 +88,7 @@ impl Storages {
 impl<E: Env> System<E> {
     /// Gives a table to each pool whose engines had copies. For a new leader, before it serves.
     pub(in crate::system) fn upgrade_pools(&self) -> Result<(), Refusal> {
-        let mut storages = self.register.storages()?;
-        if self.env.planted(Bug::ForgottenTurn) {
-            storages
-                .values_mut()
-                .flat_map(|storages| &mut storages.others)
-                .for_each(|other| other.content = Content::Whole);
-        }
+        let storages = self.register.storages()?;
         for pool in self.pools.borrow().values().filter(|pool| !pool.has_table()) {
             let copied = pool
                 .targets()

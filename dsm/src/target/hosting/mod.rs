@@ -119,7 +119,9 @@ impl<E: Env> Hosting<E> {
     fn remove(&self, primary: &Primary<E>, is_clean: bool) {
         self.primaries.borrow_mut().remove(&primary.vpool);
         self.guests.borrow_mut().remove(&(primary.target.id, primary.vpool.pool));
-        self.terms.borrow_mut().insert(primary.vpool, (primary.term, is_clean));
+        // A later term may have been closed while this one was ending.
+        let ended = (primary.term, is_clean);
+        self.terms.borrow_mut().entry(primary.vpool).and_modify(|last| *last = ended.max(*last));
         self.past.set(self.past.get().and(&primary.target.usage()));
     }
 }

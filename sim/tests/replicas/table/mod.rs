@@ -1,6 +1,7 @@
 //! The table of a pool: how its replicas spread, how terms follow each other, and what that costs.
 
 mod changes;
+mod joins;
 mod relays;
 mod spread;
 mod terms;

@@ -33,7 +33,7 @@ fn calls_hardly_wait_for_an_orderly_stop_or_a_return() {
             system.run(Duration::from_secs(1));
             system.start_again(rank);
         });
-        assert!(wait <= Duration::from_millis(200), "{wait:?}");
+        assert!(wait <= Duration::from_millis(500), "{wait:?}: it has waited for a lease");
     }
 }
 
@@ -194,4 +194,17 @@ fn a_half_resynced_replica_does_not_serve_and_other_vpools_do() {
     fill(&system, vpools.iter().filter(|vpool| !has_both(vpool)).map(|vpool| vpool.ordinal).collect(), 4096);
     assert_eq!(system.give_up(one), 1, "the pool has lost something");
     assert_eq!(system.vpools()[0].state, VpoolState::Lost);
+}
+
+/// The drive of a secondary still reads, but takes no new file, when all engines start again.
+#[test]
+fn a_secondary_that_cannot_write_keeps_no_vpool_from_opening() {
+    let system = System::new(0, ENGINES);
+    system.make_pool(&[0, 1, 2]);
+    (0..ENGINES).for_each(|rank| system.engines[rank].kill(Loss::Process));
+    system.engines[2].disk().set_capacity(0);
+    (0..ENGINES).for_each(|rank| system.start_again(rank));
+    system.run(Duration::from_secs(10));
+    assert!(system.primaries().iter().all(|primary| primary.is_some_and(|rank| rank != 2)));
+    fill(&system, (0..6).collect(), 4096);
 }

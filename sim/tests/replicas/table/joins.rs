@@ -1,0 +1,57 @@
+//! Who must not join: an incarnation that has ended, and an engine of the release before tables.
+
+use daos_dsm::rpc::{
+    control::encode,
+    engine::{Join, Present, procedure},
+    module,
+};
+use daos_xstream::rpc::{Call, Opcode};
+
+use super::*;
+
+/// The status with which the leader answers an engine.
+fn ask_leader(system: &System, opcode: Opcode, body: Vec<u8>) -> Result<(), Status> {
+    let (engine, leader) = (system.sim.add_node(1), system.engines[system.leader()].address(0));
+    engine.trust();
+    let asked = system.sim.block_on(&engine, async move |env| {
+        let endpoint = Endpoint::new(&env, EndpointConfig::default());
+        let peer = endpoint.connect(&leader).await.expect("connected");
+        let call = Call { opcode, timeout: Duration::from_secs(5), ..Call::default() };
+        endpoint.call(peer, &call, &[&body]).await.map(drop).map_err(|error| error.status())
+    });
+    asked.expect("it ends")
+}
+
+#[test]
+fn a_late_join_of_an_ended_incarnation_moves_no_primary() {
+    let system = System::new(0, ENGINES);
+    system.make_pool(&[0, 1, 2]);
+    let rank = system.followers()[0];
+    let (node, config) = (&system.engines[rank], system.owner.config(rank));
+    let host = node.env(0).locals().get::<daos_dsm::service::Target<SimEnv>>().expect("it runs");
+    let join = Join {
+        rank: rank as u32,
+        storage: config.storage,
+        life: host.life(),
+        fault_domain: config.fault_domain,
+        bytes: 0,
+        targets: (0..CORES).map(|core| vec![node.address(core)]).collect(),
+        copies: 1,
+    };
+    node.freeze(Duration::from_secs(4));
+    system.run(Duration::from_secs(6));
+    system.await_rest();
+    system.owner.takeovers.take();
+    let late = encode(&Present { join, epoch_us: 0, revoked_us: 0, unreached: Vec::new() });
+    let answer = ask_leader(&system, Opcode::new(module::ENGINE, procedure::JOIN), late);
+    system.run(Duration::from_secs(1));
+    assert_eq!((answer, system.owner.takeovers.take()), (Err(Status::STALE_HANDLE), Vec::new()));
+}
+
+#[test]
+fn an_engine_of_the_first_release_neither_joins_nor_votes() {
+    let system = System::new(0, ENGINES);
+    let ask = |module, procedure| ask_leader(&system, Opcode::new(module, procedure), Vec::new());
+    assert_eq!(ask(module::ENGINE, 3), Err(Status::NOT_PERMITTED));
+    assert_eq!([ask(module::REPLICA, 0), ask(module::REPLICA, 1)], [Err(Status::NO_SUCH_PROCEDURE); 2]);
+}
