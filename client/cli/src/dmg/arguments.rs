@@ -157,7 +157,7 @@ pub struct Stop {
 pub struct Draining {
     #[command(flatten)]
     pub moving: Moving,
-    /// Also if the others have too little room for full pools. Then watch their disks.
+    /// Skip the estimate of the room that the others need. The system still refuses if a replica would find none.
     #[arg(long)]
     pub force: bool,
 }

@@ -45,7 +45,7 @@ pub async fn drain(client: &Client, Draining { moving, force }: &Draining) -> Re
     let (ranks, members) = (moving.ranks.all(), client.members().await?.members);
     let is_news = members.iter().any(|member| ranks.contains(&member.rank) && member.drain.is_none());
     if is_news && !force && !has_room_for_replicas(client, &members, &ranks).await? {
-        let text = "the other engines would run out of space before the pools are full; add an engine first, or say --force";
+        let text = "the other engines would run out of space before the pools are full; add an engine with dmg pool extend first";
         return Err(Failure::new(Status::NO_SPACE.0, text));
     }
     client.members_rebuild(Rebuild::Drain(ranks.clone())).await?;
