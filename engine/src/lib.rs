@@ -29,5 +29,4 @@ mod secrets;
 mod server_file;
 #[cfg(not(test))]
 mod services;
-#[cfg(not(test))]
 pub mod storage;
