@@ -457,16 +457,14 @@ fn cells_leave_an_engine_whose_disk_keeps_failing() {
         let coded = Coded::on(0, 11, 7..11, 1, "EC_2P1GX").fill(bug);
         let (system, failing) = (&coded.system, coded.holder());
         system.engines[failing].disk().set_failed(true);
-        coded.after(8);
-        system.wish(Rebuild::Start(name("tank"))).expect("started");
-        coded.after(40);
+        system.set_repair_delay(Some(10)).expect("it is set");
+        coded.after(48);
         let is_leaving = |env: SimEnv| async move {
             let asked =
                 HoldersAsked { rank: 0, life: Target::of(&env).await.life(), ..HoldersAsked::default() };
             ask_for_holders(&env, &asked).await.expect("a list").holders[failing].is_leaving
         };
         let is_leaving = system.sim.block_on(&system.engines[0], is_leaving).expect("it ends");
-        println!("{:?}\n{:?}", system.members()[failing], system.vpools());
         system.engines[failing].kill(Loss::Power);
         coded.read().expect("read");
         (is_leaving, coded.after(5).may_fail)
