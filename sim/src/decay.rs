@@ -10,9 +10,9 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm::service::{is_block_tier, is_heap};
-use daos_xstream::BLOCK_BYTES;
-use daos_xstream_sim::{Loss, Stopped};
+use daos_dsm::service::{Target, is_block_tier, is_heap};
+use daos_xstream::{BLOCK_BYTES, Env};
+use daos_xstream_sim::{Loss, SimEnv, Stopped};
 
 use crate::{cluster::Cluster, hits::Hit};
 
@@ -54,13 +54,20 @@ impl Cluster {
     }
 
     /// Sectors of the logs of one engine become unreadable, and it starts again: only then is a log read. Returns whether all is repaired.
+    ///
+    /// A secondary reads none (seed 188). So these are logs of primaries, and of pools whose primaries return to their engine.
     pub(crate) fn damage_logs(&self) -> Result<bool, Stopped> {
         let engine = self.sim.choose(self.engines.len() as u64) as usize;
         let disk = self.engines[engine].disk();
+        if self.shared.plan.is_administered || !self.engines[engine].is_alive() {
+            return Ok(true);
+        }
+        let xstreams = (0..self.shared.plan.targets_of_each()).map(|core| self.engines[engine].env(core));
+        let hosts = xstreams.filter_map(|env| env.locals().get::<Target<SimEnv>>());
+        let terms = hosts.flat_map(|host| host.all_hosted()).filter_map(|primary| primary.term());
+        let logs: Vec<String> = terms.map(|(vpool, _)| format!("{}/log", vpool.folder())).collect();
         self.crash(engine, Loss::Process);
-        for (path, _) in
-            disk.files().into_iter().filter(|(path, _)| path.starts_with("vpools/") && path.ends_with("/log"))
-        {
+        for path in logs {
             let Some(byte) = disk.written_byte(&path, 1) else { continue };
             self.shared.hit(Hit::LogDamaged);
             self.shared.log(|| format!("{:?} -- byte {byte} of {path} cannot be read", self.sim.elapsed()));

@@ -66,6 +66,8 @@ pub(crate) struct Session {
     pub key: HandleKey,
     /// When the last control operation that succeeded was begun.
     contact: std::cell::Cell<Time>,
+    /// When it was taken over from another pool handle. Its calls do not keep the new one from eviction (seed 123).
+    adopted: Option<Time>,
 }
 
 /// Lives until all rounds of the slot are done.
@@ -316,7 +318,7 @@ impl Client {
         let targets = Container::new(&handle);
         let durable = targets.durable();
         let contact = std::cell::Cell::new(self.env.clock().now());
-        Session { client: self.clone(), container, handle, targets, durable, key, contact }
+        Session { client: self.clone(), container, handle, targets, durable, key, contact, adopted: None }
     }
 }
 
@@ -336,7 +338,7 @@ impl Session {
             Status::BAD_HANDLE | Status::STALE_HANDLE => {
                 let (now, grace) = (client.env.clock().now(), client.shared.plan.grace);
                 // A shared one stays, and whoever adopts it sees that. But the pool handle of its user does not (seed 101).
-                if !known.threatened && now < self.contact.get() + grace {
+                if !known.threatened && now < self.adopted.unwrap_or(self.contact.get()) + grace {
                     let silent = now.since(self.contact.get());
                     let story = format!("{} (last heard of {silent:?} ago, grace {grace:?})", story());
                     model.violate(Rule::Eviction, story);

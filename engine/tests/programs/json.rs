@@ -28,7 +28,7 @@ fn commands(name: &str, of: &[&str]) -> Vec<String> {
 }
 
 /// The engine is formatted already, wants no keys, and has nobody who would go on without it.
-const REFUSED: [&str; 14] = [
+const REFUSED: [&str; 15] = [
     "dmg storage format",
     "dmg user add root",
     "dmg user list",
@@ -37,6 +37,7 @@ const REFUSED: [&str; 14] = [
     "dmg system clear-exclude 0",
     "dmg system replace 0",
     "dmg system set-prop repair_delay:1h",
+    "dmg pool set-prop tank rd_fac:1",
     "dmg system drain 0",
     "dmg system reintegrate 0",
     "dmg pool drain tank 0",
@@ -74,6 +75,8 @@ pub fn every_command() {
         (&["pool", "create", "--size", "256MiB", "tank"], Some("tank")),
         (&["pool", "list"], None),
         (&["pool", "query", "tank"], Some("absent")),
+        (&["pool", "get-prop", "tank"], Some("absent")),
+        (&["pool", "set-prop", "tank", "rd_fac:1"], None),
         (&["system", "drain", "0"], None),
         (&["system", "reintegrate", "0"], None),
         (&["pool", "drain", "tank", "0"], None),
@@ -139,6 +142,7 @@ pub fn every_command() {
         ),
         (&["filesystem", "list", "daos://tank/tree/"], Some("daos://tank/tree/absent")),
         (&["filesystem", "stat", "daos://tank/tree/file"], Some("daos://tank/tree/absent")),
+        (&["filesystem", "verify", "daos://tank/tree/"], Some("daos://tank/tree/absent")),
         (&["filesystem", "mkdir", "daos://tank/tree/folder"], Some("daos://tank/tree/folder")),
         (&["filesystem", "put", "daos://tank/tree/put"], Some("daos://tank/tree/folder")),
         (&["filesystem", "cat", "daos://tank/tree/file"], Some("daos://tank/tree/absent")),
