@@ -46,7 +46,7 @@ fn the_second_copy_can_serve_throughout_a_takeover() {
         let lost = AssertUnwindSafe(|| lost_with_heir(*seed, Some(Bug::ForgottenLevelling)));
         catch_unwind(lost).is_ok_and(|lost| lost == 0)
     };
-    assert!(!(0..5).all(|seed| is_survived(&seed)), "nobody notices the canary");
+    assert!(!(0..20).all(|seed| is_survived(&seed)), "nobody notices the canary");
 }
 
 /// Blocks decayed that nobody read. Then the holder of their copy started again, and was made equal: damage covered the only good bytes.

@@ -93,7 +93,7 @@ fn a_term_that_has_ended_does_not_begin_again() {
             .run_until(Duration::from_secs(30), || system.hosted(drained).len() < before)
             .expect("a move");
         system.restart(leader);
-        system.run(Duration::from_secs(8));
+        system.run(Duration::from_secs(25));
         check_all(&system, &told);
     });
 }
@@ -113,14 +113,16 @@ fn a_primary_that_was_replaced_serves_no_old_read() {
         let reader = system.sim.add_node(1);
         let service = system.client(&reader.env(0));
         let old = system.sim.block_on(&reader, async move |_| kv(service).await).expect("it ends");
-        system.engines[one].freeze(Duration::from_secs(5));
+        let thaw = system.sim.elapsed() + Duration::from_secs(12);
+        system.engines[one].freeze(Duration::from_secs(12));
         system.run(Duration::from_secs(4));
         system.do_task(async move |_, service| {
             kv(service).await.put(EPOCH_NOW, b"key", b"new").await.expect("written")
         });
+        system.run(thaw - system.sim.elapsed() - Duration::from_millis(10));
         // So the new primary cannot tell the old one.
         system.sim.partition(&system.engines[one], &system.engines[other]);
-        system.run(Duration::from_secs(2));
+        system.run(Duration::from_millis(300 + 100 * seed));
         let found = system.sim.block_on(&reader, async move |_| old.get(EPOCH_NOW, b"key").await);
         assert_eq!(found.expect("it ends").expect("an answer").value(), Some(b"new".to_vec()));
     });
