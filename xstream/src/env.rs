@@ -112,8 +112,6 @@ pub enum Bug {
     NewRack,
     /// Cells that have left an engine stay away when it is back.
     ForgottenHome,
-    /// The leader trusts counts of cells that miss a vpool.
-    UncountedVpool,
     /// Data that was loaded is not compared with its checksum.
     SkippedChecksum,
     /// A repeated request that the service has forgotten is taken for a new one.
@@ -162,6 +160,8 @@ pub enum Bug {
     UnrecordedDrop,
     /// Each move of a vpool interrupts the transactional handles of its pool.
     InterruptingMove,
+    /// The leader trusts counts of cells that miss a vpool.
+    UncountedVpool,
 }
 
 /// The world in which a service runs: real, or simulated.
