@@ -295,7 +295,7 @@ impl<E: Env> System<E> {
         if let Err(refusal) = pool.targets().tell(Order::PoolOpen { pool: uuid }).await {
             tracing::info!(pool = %uuid, error = refusal.message, "a new pool is not open everywhere yet");
         }
-        // It may not have been open there before. Who starts again from now on is told when it is taken in.
+        // The pool may not have been open there before. An engine that starts again from now on is told when it is taken in.
         if told.is_err()
             && let Err(refusal) = self.tell_map_version(&pool).await
         {

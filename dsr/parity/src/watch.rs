@@ -1,4 +1,4 @@
-//! The first xstream of an engine asks the leader who holds cells, and tells him how those of all its primaries are.
+//! The first xstream of an engine asks the leader which engines hold cells, and reports the cells of its primaries.
 //!
 //! # Invariant
 //!

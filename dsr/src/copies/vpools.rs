@@ -66,7 +66,7 @@ impl<E: Env> Vpools<E> {
         self.mirrors.borrow_mut().remove(&vpool.folder());
     }
 
-    /// Who copies a path.
+    /// The copier of a path.
     pub(super) fn senders(&self, path: &str) -> Option<Senders<E>> {
         Some(self.mirror(path)?.senders())
     }

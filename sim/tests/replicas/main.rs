@@ -501,7 +501,7 @@ fn engines_that_are_lost_with_all_replicas_of_a_vpool_begin_anew() {
             let spec = PoolSpec { label: "new".parse().ok(), bytes: 256 << 20, ..PoolSpec::default() };
             assert_eq!(service.pool_create(&spec).await.expect("a pool").targets, 5 * CORES);
         });
-        // Who wants what is lost hears that, and does not wait for a primary that is gone.
+        // A client that asks for a lost vpool hears that, and does not wait for a primary that is gone.
         let values: Vec<_> = told.values.take().into_iter().collect();
         let (found, lost) = system.do_task(async move |env, service| {
             let (kv, begun, mut found, mut lost) = (open(&service).await, env.clock().now(), 0, 0);

@@ -4,7 +4,7 @@ use daos_xstream::both;
 
 use super::*;
 
-/// Schedule 1. The last engine of the map is away, and there are no copies. Who reads a striped array meanwhile waits for it, and finds no holes.
+/// Schedule 1. The last engine of the map is away, and there are no copies. A reader of a striped array waits for it, and finds no holes.
 #[test]
 fn an_engine_that_is_away_keeps_its_place() {
     const BYTES: usize = 6 << 20;

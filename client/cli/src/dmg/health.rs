@@ -94,7 +94,7 @@ impl RedundantPool {
     /// What may fail now and what can be repaired, as JSON and as text.
     pub fn safety(&self, members: &[MemberEntry]) -> (Value, String) {
         let Self { name, properties, health, .. } = self;
-        // Who serves vpools counts their cells. Until it has, no engine may fail.
+        // An engine counts the cells of its primaries. Until it has, no engine may fail.
         let counting = members
             .iter()
             .filter(|member| member.cells.is_some() || health.load_of(member.rank).primaries > 0);
