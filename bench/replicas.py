@@ -10,6 +10,7 @@ growth    four engines grow to six: balance, bytes moved, and p99 and the longes
 stop      the longest wait of a writer while an engine of three stops in order
 capacity  the default pool with rd_fac 1 on ten engines
 writes    4 KiB writes with 64 under way on three engines, with one more replica and without
+names     creates, unlinks and mkdirs on one engine and on three
 
 Each round has a new system. The table has the median, the least and the most. Nothing else should run meanwhile.
 """
@@ -35,7 +36,7 @@ from typing import Any
 from against import PACKAGES, REPOSITORY, programs_of, run, spread
 
 sys.path.insert(0, str(REPOSITORY / "tests"))
-from cluster import Cluster, lay_out_python_package
+from cluster import Cluster, Engine, lay_out_python_package
 
 Vpools = list[dict[str, Any]]
 # Name, goal and value.
@@ -46,6 +47,8 @@ CALM_SECONDS = 2.0
 QUIET_SECONDS = 3.0
 # Between two looks at work that is measured. Each look starts a process.
 LOOK_SECONDS = 0.25
+# Empty folders that are copied to measure mkdir.
+FOLDERS = 3000
 
 
 @dataclass(frozen=True)
@@ -117,7 +120,10 @@ class Writer:
         theirs.close()
         try:
             ours.recv()
-            time.sleep(CALM_SECONDS)
+            # The looks at the work that follows cost the writer time, so its time alone has them too.
+            for _ in range(round(CALM_SECONDS / LOOK_SECONDS)):
+                time.sleep(LOOK_SECONDS)
+                cluster.vpools("tank")
             yield
             time.sleep(CALM_SECONDS)
             ours.send("end")
@@ -254,7 +260,44 @@ def writes(bench: Bench, turn: int) -> Iterator[Figure]:
             yield f"the same, × the other build with copies: {copies}", goal, rates[None] / rates[bench.other]
 
 
-CASES = {case.__name__: case for case in (failure, growth, stop, capacity, writes)}
+def name_rates(bench: Bench, engines: int, copies: int, programs: Path | None) -> dict[str, float]:
+    """Creates, unlinks and mkdirs in a second, in a default pool of engines that have these `copies`."""
+    with tempfile.TemporaryDirectory(dir=bench.scratch) as folder:
+        tree, programs = Path(folder) / "tree", programs or bench.programs
+        for number in range(FOLDERS):
+            (tree / str(number % 64) / str(number)).mkdir(parents=True)
+        system = Cluster(Path(folder) / "engines", programs) if engines > 1 else Engine(Path(folder) / "engine", programs_folder=programs)
+        try:
+            if isinstance(system, Cluster):
+                system.start(engines, copies=copies, size_gib=5)
+            else:
+                system.start()
+            system.run("dmg", "pool", "create", "--size", "1500MiB", "tank")
+            if isinstance(system, Cluster) and copies:
+                system.wait_for_copies("tank")
+            options = ["--json", "--seconds=1", "--fabric=local", "--case=file-create", "--case=file-remove", f"--scratch={folder}"]
+            lines = system.run("daos_perf", *options, "--dir", system.folder, "--pool", "tank").stdout.splitlines()
+            rows = sorted(map(json.loads, lines), key=lambda row: row["depth"])
+            rates = {row["case"]: float(row["ops_per_s"]) for row in rows}
+            system.run("daos", "container", "create", "tank", "folders", "--type", "POSIX")
+            begun = time.monotonic()
+            system.run("daos", "filesystem", "copy", tree, "daos://tank/folders/")
+            return {"create": rates["file-create"], "unlink": rates["file-remove"], "mkdir": FOLDERS / (time.monotonic() - begun)}
+        finally:
+            system.stop()
+
+
+def names(bench: Bench, turn: int) -> Iterator[Figure]:
+    for engines, copies, where in (1, 0, "one engine"), (3, 0, "three engines"), (3, 1, "three engines with a copy"):
+        builds = [None, bench.other] if bench.other else [None]
+        rates = {build: name_rates(bench, engines, copies, build) for build in builds[:: -1 if turn % 2 else 1]}
+        for call, rate in rates[None].items():
+            yield f"{call}, {where}, /s", "", rate
+            if bench.other:
+                yield f"{call}, {where}, × the other build", "≥ 0.9", rate / rates[bench.other][call]
+
+
+CASES = {case.__name__: case for case in (failure, growth, stop, capacity, writes, names)}
 
 
 def main() -> None:
@@ -263,7 +306,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
     parser.add_argument("--data", type=int, default=512, metavar="MIB", help="stored before a repair or a move; default: 512")
     parser.add_argument("--programs", metavar="DIR", help="programs and lib_daos.so; default: the release build of this checkout")
-    parser.add_argument("--against", metavar="BUILD", help="a commit or a folder of programs, for the case `writes`")
+    parser.add_argument("--against", metavar="BUILD", help="a commit or a folder of programs, for the cases `writes` and `names`")
     parser.add_argument("--scratch", type=Path, default=Path("/var/tmp"), help="a folder on the disk that is measured")
     parser.add_argument("-j", "--json", action="store_true", help="one object for each figure, with all its values")
     options = parser.parse_args()

@@ -211,6 +211,31 @@ def test_what_the_engines_cannot_give_is_refused(cluster):
     assert not cluster.json("dmg", "pool", "get-prop", "plain")["has_own_redundancy"]
 
 
+def test_a_container_and_a_class_get_more_copies_than_their_pool(cluster, folder):
+    cluster.start(3, size_gib=4)
+    cluster.run("dmg", "pool", "create", "--size", "900MiB", "tank")
+    cluster.run("daos", "container", "create", "tank", "scratch")
+    assert "4 engines" in refusal(cluster, "daos", "container", "create", "tank", "home", "--properties", "rd_fac:3")
+    cluster.run("daos", "container", "create", "tank", "home", "--type", "POSIX", "--properties", "rd_fac:1")
+    assert [cluster.json("daos", "container", "get-prop", "tank", name)["properties"]["rd_fac"] for name in ("scratch", "home")] == [0, 1]
+    files = make_tree(folder / "tree")
+    cluster.run("daos", "filesystem", "copy", folder / "tree", "daos://tank/home/tree")
+    oid = cluster.json("daos", "object", "new", "tank", "scratch", "--type", "kv", "--oclass", "RP_3G1")["oid"]
+    assert "nothing" in refusal(cluster, "daos", "object", "query", "tank", "scratch", oid)
+    cluster.run("daos", "kv", "put", "tank", "scratch", oid, "key", "value")
+    assert cluster.json("daos", "object", "query", "tank", "scratch", oid)["rd_fac"] == 2
+    vpools = cluster.wait_for_vpools("tank", "all are healthy", lambda vpool: vpool["state"] == "healthy")
+    assert Counter((vpool["rd_fac"], len(vpool["in_sync"])) for vpool in vpools) == {(0, 1): 3, (1, 2): 3, (2, 3): 3}
+    assert [(level["rd_fac"], level["may_fail"]) for level in safety(cluster)["levels"]] == [(1, 1), (2, 2)]
+    with cluster.mounted("tank/home") as mount:
+        assert 800 << 20 < shutil.disk_usage(mount).total <= 900 << 20
+
+    cluster.control("kill", 1)
+    cluster.run("daos", "filesystem", "copy", "daos://tank/home/tree", folder / "back")
+    assert contents(folder / "back") == files
+    assert cluster.run("daos", "kv", "get", "tank", "scratch", oid, "key").stdout.strip() == "value"
+
+
 def test_a_pool_without_replicas_gets_them_while_it_serves(cluster, folder):
     cluster.start(3)
     read_back = fill(cluster, folder, rd_fac=None)

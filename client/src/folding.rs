@@ -1,6 +1,7 @@
 //! The vpools of a pool, summed up by target.
 //!
 //! The pool map and the answers about space name vpools. Those of one engine have the indexes from 0 on, and go round its targets.
+//! So do those of each level, from their first index on.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ impl Folding {
     /// For a pool with these vpools, and [so many](crate::Pool::vpools_per_target) for each target.
     pub fn of(vpools: impl IntoIterator<Item = TargetId>, per_target: u32) -> Self {
         let mut targets = BTreeMap::<u32, u32>::new();
-        for id in vpools {
+        for id in vpools.into_iter().filter(|id| id.level() == 0) {
             let count = targets.entry(id.rank).or_default();
             *count = (*count).max(id.index / per_target.max(1) + 1);
         }
@@ -26,7 +27,8 @@ impl Folding {
 
     /// The target of a vpool. A vpool of an unknown engine counts as a target.
     pub fn target_of(&self, vpool: TargetId) -> TargetId {
-        self.targets.get(&vpool.rank).map_or(vpool, |count| TargetId { index: vpool.index % count, ..vpool })
+        let index = vpool.index % TargetId::LEVEL_STRIDE;
+        self.targets.get(&vpool.rank).map_or(vpool, |count| TargetId { index: index % count, ..vpool })
     }
 
     /// The space of each target, in the order of its first vpool.
@@ -68,6 +70,7 @@ mod tests {
             targets.iter().map(|target| (target.rank, target.index, target.block_bytes)).collect::<Vec<_>>()
         };
         assert_eq!(folded(2), [(5, 0, 5), (5, 1, 10), (2, 0, 3)]);
+        assert_eq!(Folding::of(ids, 2).target_of(TargetId { rank: 5, index: 20_003 }), ids[1]);
         assert_eq!(folded(1), [(5, 0, 1), (5, 1, 2), (5, 2, 4), (5, 3, 8), (2, 0, 1), (2, 1, 2)]);
     }
 }

@@ -91,7 +91,7 @@ mod tests {
         let resync = (state == "repairing").then_some(CopyProgress { done: 1, bytes: 10, elapsed_ms: 5 });
         let entry = json!({
             "ordinal": 0, "bytes": primary.map(|_| 10), "primary": primary, "replicas": replicas, "in_sync": in_sync,
-            "state": state, "resync": resync,
+            "state": state, "resync": resync, "rd_fac": 1,
         });
         from_value(entry).unwrap()
     }

@@ -203,10 +203,17 @@ impl<E: Env> Engines<E> {
 
     /// Notes where an engine is that is to be taken in.
     pub fn learn(&self, rank: u32, life: Uuid, targets: Vec<Vec<Address>>) {
-        let before = self.known.borrow_mut().insert(rank, Known { life, targets, is_in: false });
+        let before =
+            self.known.borrow_mut().insert(rank, Known { life, targets: targets.clone(), is_in: false });
         if before.is_none_or(|before| before.life != life) {
+            targets.iter().for_each(|addresses| self.check_connection(addresses));
             self.changed.notify_all();
         }
+    }
+
+    /// Ends the connection to an xstream unless it answers soon. An engine that has started again is silent on it.
+    pub fn check_connection(&self, addresses: &[Address]) {
+        self.caller.hang_up_if_silent(addresses, HASTE);
     }
 
     /// Gives an order to a target of another engine, and returns its answer.

@@ -24,6 +24,7 @@
 pub mod access;
 pub mod client;
 pub mod epochs;
+pub mod levels;
 pub mod pool_map;
 pub mod rpc;
 #[cfg(feature = "service")]

@@ -8,6 +8,7 @@
 //!   taken from the newer map alone ([`PoolMap::changes_since`]).
 //! * To exclude a target and to make its data anew elsewhere are two decisions. Until the second one its place waits for it.
 //! * A change that asks for what is already so changes nothing, not even the version: it may be repeated.
+//! * The vpools of a [level](crate::levels) are appended like a growth, all at once, and hold nothing else by choice.
 //! * A pool that grows gets new **spans** of targets, and keeps those that it has. An object lies within one for ever.
 
 use std::{collections::BTreeMap, fmt, ops::Range, str::FromStr};
@@ -33,6 +34,16 @@ pub struct TargetId {
     pub rank: u32,
     /// Index of the target within the engine.
     pub index: u32,
+}
+
+impl TargetId {
+    /// The vpools of level N have the indexes from N times this on.
+    pub const LEVEL_STRIDE: u32 = 10_000;
+
+    /// The [level](crate::levels) of this vpool; 0 for those that have the redundancy of their pool.
+    pub fn level(self) -> u8 {
+        u8::try_from(self.index / Self::LEVEL_STRIDE).unwrap_or(u8::MAX)
+    }
 }
 
 impl fmt::Display for TargetId {
@@ -369,9 +380,24 @@ impl PoolMap {
         std::iter::once(0..first).chain(grown).collect()
     }
 
-    /// The number of the span that has all targets.
+    /// The number of the widest span that has no vpool of a level.
     pub fn widest_span(&self) -> u8 {
-        (2 * self.sizes.len().saturating_sub(1)).saturating_sub(1) as u8
+        let levels = self.levels();
+        let is_plain = |span: &Range<u32>| levels.iter().all(|(_, set)| !span.contains(&set.start));
+        let plain = (0..).zip(self.spans()).filter(|(_, span)| is_plain(span));
+        plain.max_by_key(|(_, span)| span.len()).map_or(0, |(number, _)| number)
+    }
+
+    /// The levels that the pool has, each with the ordinals of its vpools.
+    pub fn levels(&self) -> Vec<(u8, Range<u32>)> {
+        let growths = self.sizes.windows(2).map(|sizes| sizes[0]..sizes[1]);
+        let sets = growths.map(|set| (self.targets[set.start as usize].id.level(), set));
+        sets.filter(|(level, _)| *level > 0).collect()
+    }
+
+    /// Whether the objects of a level have their vpools.
+    pub fn has_level(&self, level: u8) -> bool {
+        level == 0 || self.levels().iter().any(|(other, _)| *other == level)
     }
 
     /// Appends targets, and puts them into service: the pool has grown. A target that is there already changes nothing.
@@ -428,6 +454,12 @@ impl PoolMap {
         target.addresses = addresses.to_vec();
         target.changed = self.version;
         Ok(true)
+    }
+
+    /// Marks a target as changed: another process is at its addresses, and does not know the connections of the last one.
+    pub fn renew(&mut self, ordinal: u32) {
+        self.version += 1;
+        self.targets[ordinal as usize].changed = self.version;
     }
 
     /// What is different from the map of version `from`.

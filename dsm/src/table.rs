@@ -240,12 +240,19 @@ pub struct View {
     pub generations: Vec<u32>,
     /// The pool's engines, by rank.
     pub engines: BTreeMap<u32, Engine>,
-    /// Each vpool shall have one replica more than this.
+    /// Each vpool shall have one replica more than this, or than its level.
     pub rd_fac: u8,
     /// Bytes that a replica reserves.
     pub replica_bytes: u64,
     /// An administrator has stopped repairs and moves.
     pub is_paused: bool,
+}
+
+impl View {
+    /// How many replicas a vpool shall have.
+    pub fn wanted(&self, ordinal: usize) -> usize {
+        usize::from(self.rd_fac.max(self.homes[ordinal].level())) + 1
+    }
 }
 
 /// What is to be done about one vpool.

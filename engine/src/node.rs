@@ -261,6 +261,10 @@ impl Node {
                 Either::Second(started) => started?,
             },
         }
+        if env.core() == CoreId(0) {
+            // Whoever has an answer of the services finds the address file.
+            race(env.stop_requested(), self.until_others_announced(env)).await;
+        }
         endpoint.set_starting(false);
         info.borrow_mut().serves = true;
         self.announce(env)?;
@@ -404,6 +408,12 @@ impl Node {
             Ok(RankAddresses { rank, targets: vec![TargetAddresses { target: 0, addresses }] })
         };
         others.map(other).collect()
+    }
+
+    async fn until_others_announced(&self, env: &NodeEnv) {
+        while locked(&self.0.addresses)[1..].iter().any(Option::is_none) {
+            env.clock().sleep_until(env.clock().now() + Duration::from_millis(1)).await;
+        }
     }
 
     /// Says that this xstream is ready; the last one to say so writes the address file.

@@ -32,6 +32,7 @@ fn system(config: &Config, revocations: &Revocations) -> anyhow::Result<Option<S
     let own = membership.own.map(|own| own as usize);
     Ok(Some(SystemConfig {
         log_bytes: None,
+        feature_level: None,
         replicas,
         own,
         copies: config.copies,

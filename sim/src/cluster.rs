@@ -454,7 +454,9 @@ impl Cluster {
             let pool = service.pool_connect(pool_name(), Capabilities::ALL).await?;
             for number in 0..shared.plan.containers {
                 let label = format!("box{number}").parse().ok();
-                let uuid = pool.container_create(label, ContainerProperties::transactional(), None).await?;
+                let rd_fac = if number == 0 && shared.plan.has_level { shared.plan.most_copies() } else { 0 };
+                let properties = ContainerProperties { rd_fac, ..ContainerProperties::transactional() };
+                let uuid = pool.container_create(label, properties, None).await?;
                 shared.model.borrow_mut().container_made(uuid);
             }
             if shared.plan.helper == Some(Helper::Tree) {

@@ -82,7 +82,8 @@ impl Cluster {
     /// Nobody waits for the `lost` engines, if enough are left. Others get what they had. Then one more disk may be lost, and is.
     fn repair_elsewhere(&self, lost: &mut Vec<usize>) -> Result<(), Stopped> {
         let plan = &self.shared.plan;
-        let is_possible = plan.engines > lost.len() + usize::from(plan.copies) && !plan.is_administered;
+        let is_possible =
+            plan.engines > lost.len() + usize::from(plan.most_copies()) && !plan.is_administered;
         if !is_possible || self.sim.choose(3) == 0 {
             return Ok(());
         }
@@ -140,7 +141,9 @@ impl Cluster {
                         let whole = vpool.in_sync.iter().filter(|engine| !lost.contains(engine)).count();
                         // A disk may be lost while replicas move.
                         let is_settled = is_draining || !lost.is_empty() || vpool.replicas.len() == whole;
-                        whole > wanted && is_settled && (vpool.state == VpoolState::Healthy || is_draining)
+                        whole > usize::from(shared.plan.copies_of(vpool.ordinal.into()))
+                            && is_settled
+                            && (vpool.state == VpoolState::Healthy || is_draining)
                     };
                     // One that has just got an empty disk has its replica of the metadata when it serves (seed 46331).
                     let is_there = |member: &MemberEntry| {
@@ -221,10 +224,13 @@ impl Cluster {
                 replicas.entry(path).or_default().push(digest);
             }
         }
-        let wanted = 1 + usize::from(self.shared.plan.copies);
-        let (path, digests) =
-            replicas.into_iter().find(|(_, digests)| *digests != vec![digests[0]; wanted])?;
-        Some(format!("the replicas of {path} are not {wanted} equal ones: {digests:?}"))
+        replicas.into_iter().find_map(|(path, digests)| {
+            let ordinal =
+                path.split('/').nth(2).and_then(|ordinal| ordinal.parse().ok()).expect("an ordinal");
+            let wanted = 1 + usize::from(self.shared.plan.copies_of(ordinal));
+            let story = || format!("the replicas of {path} are not {wanted} equal ones: {digests:?}");
+            (digests != vec![digests[0]; wanted]).then(story)
+        })
     }
 }
 

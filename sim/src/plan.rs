@@ -61,6 +61,8 @@ pub struct Plan {
     pub copies: u8,
     /// The pool is made with a table, also without copies, and has so many vpools for each target.
     pub vpools_per_target: Option<u8>,
+    /// The first container asks for one copy more than the pool has.
+    pub has_level: bool,
     /// One more client works on an array of this class. It has as many cells of parity as there are copies.
     pub encoded: Option<ObjectClass>,
     /// Clients share objects of a dynamic class besides.
@@ -150,6 +152,9 @@ impl Plan {
         let pool_bytes = TARGET_BYTES * engines_at_first as u64 * u64::from(vpools_per_target.unwrap_or(1));
         // A short log goes round within a run, and each start reads all of it.
         let metadata_log_bytes = (dice.below(16) > 0).then_some(2 << 20);
+        let suspends = dice.below(3) == 0;
+        let can_have_level =
+            (copies > 0 || vpools_per_target.is_some()) && engines_at_first > usize::from(copies) + 1;
         Self {
             world,
             metadata_log_bytes,
@@ -157,7 +162,8 @@ impl Plan {
             replicas,
             engines_at_first,
             is_administered,
-            suspends: dice.below(3) == 0,
+            suspends,
+            has_level: can_have_level && dice.below(3) == 0,
             pool_bytes,
             storage,
             copies,
@@ -170,6 +176,21 @@ impl Plan {
     /// Whether the pool is made with a table.
     pub fn has_table(&self) -> bool {
         self.copies > 0 || self.vpools_per_target.is_some()
+    }
+
+    /// The highest `rd_fac` of a vpool.
+    pub fn most_copies(&self) -> u8 {
+        self.copies + u8::from(self.has_level)
+    }
+
+    /// The `rd_fac` of a vpool. The level follows the vpools with which the pool is made, one for each engine.
+    pub fn copies_of(&self, ordinal: u64) -> u8 {
+        let first = self.pool_bytes / TARGET_BYTES;
+        if (first..first + self.engines_at_first as u64).contains(&ordinal) {
+            self.most_copies()
+        } else {
+            self.copies
+        }
     }
 
     /// Targets of each engine. With several engines one does: what clients share then lies on two of these.
@@ -221,6 +242,7 @@ impl Plan {
             aggregates: dice.below(2) == 0,
             copies: 0,
             vpools_per_target: None,
+            has_level: false,
             encoded: None,
             has_dynamic: dice.below(3) == 0,
             has_quota: dice.below(5) == 0,

@@ -101,6 +101,8 @@ struct Heard {
     map_version: Cell<u32>,
     /// How many primaries it has begun to serve.
     primaries: Cell<u32>,
+    /// How many heartbeats it has sent, and answers to them it has got.
+    heartbeats: Cell<u64>,
 }
 
 impl Service<SimEnv> for Hollow {
@@ -163,8 +165,9 @@ fn answer(order: &Order, heard: &Heard) -> Answer {
 async fn live(env: SimEnv, rank: u32, own: Address, leaders: Vec<Address>, heard: Rc<Heard>) {
     let endpoint = Endpoint::new(&env, EndpointConfig { rank, ..EndpointConfig::default() });
     let others = Engines::new(&endpoint, Vec::new());
-    endpoint.register(Rc::new(Hollow { env: env.clone(), others, heard }));
+    endpoint.register(Rc::new(Hollow { env: env.clone(), others, heard: heard.clone() }));
     let join = Join {
+        feature_level: daos_dsm::rpc::engine::FEATURE_LEVEL,
         rank,
         storage: Uuid::from_u128(u128::from(rank) + 1),
         life: Uuid::from_u128(u128::from(env.rng().next_u64())),
@@ -183,7 +186,9 @@ async fn live(env: SimEnv, rank: u32, own: Address, leaders: Vec<Address>, heard
     for leader in 0.. {
         let Ok(peer) = endpoint.connect(&leaders[leader % leaders.len()]).await else { continue };
         loop {
+            heard.heartbeats.update(|count| count + 1);
             let joined = endpoint.call(peer, &call, &[&body]).await;
+            heard.heartbeats.update(|count| count + 1);
             clock.sleep_until(clock.now() + JOIN_INTERVAL).await;
             match joined {
                 Ok(_) => {}
@@ -203,6 +208,8 @@ struct System {
     known: Vec<Rc<Heard>>,
     /// Heartbeats of a second.
     idle: Cost,
+    /// Of those to and from the leader, the ones of Raft and of the real engines.
+    idle_of_real: u64,
 }
 
 impl System {
@@ -231,7 +238,7 @@ impl System {
                 live(env, rank as u32, own.clone(), leaders.clone(), known.clone())
             });
         }
-        let system = Self { sim, client, nodes, known, idle: Cost::default() };
+        let system = Self { sim, client, nodes, known, idle: Cost::default(), idle_of_real: 0 };
         let services = system.services();
         let env = system.client.env(0);
         system.sim.block_on(&system.client, move |_| async move {
@@ -240,15 +247,22 @@ impl System {
             }
         })?;
         system.sim.run_for(Duration::from_secs(1))?;
+        let before = system.heartbeats();
         let idle = system.measure(|| system.sim.run_for(WATCHED))?;
-        let seconds = WATCHED.as_secs();
+        let (seconds, hollow) = (WATCHED.as_secs(), system.heartbeats() - before);
+        let idle_of_real = idle.leader_messages / seconds;
         let idle = Cost {
             messages: idle.messages / seconds,
-            leader_messages: idle.leader_messages / seconds,
+            leader_messages: (idle.leader_messages + hollow) / seconds,
             bytes: idle.bytes / seconds,
             ms: 1000.0,
         };
-        Ok(Self { idle, ..system })
+        Ok(Self { idle, idle_of_real, ..system })
+    }
+
+    /// Those of the hollow engines so far. They are counted: an estimate would err by more than an operation costs.
+    fn heartbeats(&self) -> u64 {
+        self.known.iter().map(|heard| heard.heartbeats.get()).sum()
     }
 
     fn services(&self) -> Services<SimEnv> {
@@ -267,14 +281,14 @@ impl System {
     fn measure(&self, work: impl FnOnce() -> Result<(), Stopped>) -> Result<Cost, Stopped> {
         let (before, begun) = (self.sim.messages(), self.sim.elapsed());
         let leader = self.nodes[..REPLICAS].iter().max_by_key(|node| node.messages()).expect("one leads");
-        let leader_before = leader.messages();
+        let (leader_before, heartbeats) = (leader.messages(), self.heartbeats());
         work()?;
         let (after, took) = (self.sim.messages(), self.sim.elapsed() - begun);
         let beside = |idle: u64| (idle as f64 * took.as_secs_f64()) as u64;
         Ok(Cost {
             messages: (after.0 - before.0).saturating_sub(beside(self.idle.messages)),
             leader_messages: (leader.messages() - leader_before)
-                .saturating_sub(beside(self.idle.leader_messages)),
+                .saturating_sub(self.heartbeats() - heartbeats + beside(self.idle_of_real)),
             bytes: (after.1 - before.1).saturating_sub(beside(self.idle.bytes)),
             ms: took.as_secs_f64() * 1000.0,
         })

@@ -66,8 +66,6 @@ pub(crate) struct Session {
     pub key: HandleKey,
     /// When the last control operation that succeeded was begun.
     contact: std::cell::Cell<Time>,
-    /// When it was taken over from another pool handle. Its calls do not keep the new one from eviction (seed 123).
-    adopted: Option<Time>,
 }
 
 /// Lives until all rounds of the slot are done.
@@ -318,7 +316,7 @@ impl Client {
         let targets = Container::new(&handle);
         let durable = targets.durable();
         let contact = std::cell::Cell::new(self.env.clock().now());
-        Session { client: self.clone(), container, handle, targets, durable, key, contact, adopted: None }
+        Session { client: self.clone(), container, handle, targets, durable, key, contact }
     }
 }
 
@@ -338,7 +336,7 @@ impl Session {
             Status::BAD_HANDLE | Status::STALE_HANDLE => {
                 let (now, grace) = (client.env.clock().now(), client.shared.plan.grace);
                 // A shared one stays, and whoever adopts it sees that. But the pool handle of its user does not (seed 101).
-                if !known.threatened && now < self.adopted.unwrap_or(self.contact.get()) + grace {
+                if !known.threatened && now < self.contact.get() + grace {
                     let silent = now.since(self.contact.get());
                     let story = format!("{} (last heard of {silent:?} ago, grace {grace:?})", story());
                     model.violate(Rule::Eviction, story);

@@ -316,7 +316,7 @@ def copies(cluster: Cluster) -> Facts:
     (here / "large").write_bytes(b"x" * (4 << 20))
     said.ask_all("""
         daos -j container create tank tree --type POSIX --file-oclass EC_2P1GX --ec-threshold 1MiB --properties rd_fac:1
-        daos -j container create tank more --properties rd_fac:2
+        daos -j container create tank more --properties rd_fac:3
         daos -j filesystem put --input {here}/large daos://tank/tree/large
         daos -j filesystem get-attr daos://tank/tree/large
     """)

@@ -162,6 +162,16 @@ pub enum Bug {
     InterruptingMove,
     /// The leader trusts counts of cells that miss a vpool.
     UncountedVpool,
+    /// A leader whose proposal is refused during a hand-over begins another session in the same term.
+    RenewedSession,
+    /// A client places all objects in the pool's usual vpools, whatever redundancy they ask for.
+    ForgottenLevel,
+    /// The system switches the next feature level on as soon as its leader has it.
+    EarlyFeatures,
+    /// Each primary that an xstream hosts has a page cache of its own.
+    UnsharedCache,
+    /// A new leader tells a primary of a resync once, also if it does not know yet where the secondary is.
+    UnaddressedResync,
 }
 
 /// The world in which a service runs: real, or simulated.

@@ -471,7 +471,9 @@ impl Tree {
     }
 
     async fn space_of_pool(&self) -> Result<Space, Refused> {
-        let reply = self.pool.query(true).await.map_err(|error| Refused(error.status()))?;
+        let mut reply = self.pool.query(true).await.map_err(|error| Refused(error.status()))?;
+        let level = self.container.handle().level_of(0);
+        reply.space.retain(|space| daos::TargetId { rank: space.rank, index: space.index }.level() == level);
         let sum = |bytes: fn(&daos::TargetSpace) -> u64| reply.space.iter().map(bytes).sum();
         // A user who has lost the right to read the pool keeps the mount, and sees the block tier alone.
         if matches!(self.pool.tiers().await, Ok(daos::Tiers::Shared)) {

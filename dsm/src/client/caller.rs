@@ -68,6 +68,8 @@ struct Inner<E: Env> {
     peers: RefCell<BTreeMap<Address, PeerId>>,
     /// Which of several engines is asked first: who has answered last.
     leader: Cell<usize>,
+    /// How many connections it has given up.
+    losses: Cell<u64>,
 }
 
 impl<E: Env> Clone for Caller<E> {
@@ -190,7 +192,13 @@ impl<E: Env> Patience<'_, E> {
 impl<E: Env> Caller<E> {
     /// Calls through `endpoint`.
     pub fn new(endpoint: Endpoint<E>, config: ClientConfig) -> Self {
-        Self(Rc::new(Inner { endpoint, config, peers: RefCell::default(), leader: Cell::new(0) }))
+        Self(Rc::new(Inner {
+            endpoint,
+            config,
+            peers: RefCell::default(),
+            leader: Cell::new(0),
+            losses: Cell::new(0),
+        }))
     }
 
     /// The endpoint.
@@ -261,6 +269,18 @@ impl<E: Env> Caller<E> {
         }
     }
 
+    /// The same in the background, unless it answers within `time`.
+    #[cfg(feature = "service")]
+    pub(crate) fn hang_up_if_silent(&self, addresses: &[Address], time: Duration) {
+        use daos_xstream::{Class, Spawn};
+        let known = |address: &Address| self.0.peers.borrow().get(address).copied();
+        if let Some(peer) = addresses.iter().find_map(known) {
+            let caller = self.clone();
+            let probe = async move { caller.forget_if_silent(peer, time).await };
+            self.env().scheduler().spawn(Class::Service, "probe a connection", probe);
+        }
+    }
+
     /// Forgets a peer that is of no use any more.
     pub(super) fn forget(&self, peer: PeerId) {
         let mut peers = self.0.peers.borrow_mut();
@@ -268,8 +288,14 @@ impl<E: Env> Caller<E> {
         if let Some(address) = place {
             peers.remove(&address);
             drop(peers);
+            self.0.losses.update(|losses| losses + 1);
             self.endpoint().disconnect(peer);
         }
+    }
+
+    /// How many connections it has given up.
+    pub(super) fn losses(&self) -> u64 {
+        self.0.losses.get()
     }
 
     /// Forgets a peer unless it answers within `time`. One that does may serve other calls, or lead the services.
@@ -351,6 +377,13 @@ impl<E: Env> Caller<E> {
                     let message = engines[other].first().map(Address::to_string).unwrap_or_default();
                     return RpcError::Refused { status: Status::NOT_LEADER, map_version: 0, message };
                 }
+            }
+            // It may have started again and lead again. Then it is silent on this connection; over shared memory that would end.
+            let mut far =
+                engines.get(asked).into_iter().flatten().filter(|address| address.fabric() != "local");
+            let peer = far.find_map(|address| self.0.peers.borrow().get(address).copied());
+            if let Some(peer) = peer.filter(|_| engines.len() > 1) {
+                self.forget_if_silent(peer, SILENCE / 2).await;
             }
         }
     }

@@ -11,6 +11,7 @@ use super::{Caller, DsmError, ObjectIo, PoolHandle, new_uuid};
 use crate::{
     access::{Acl, Capabilities, Identity, Ownership},
     epochs::EpochState,
+    levels::Levels,
     rpc::{
         container,
         control::{
@@ -59,8 +60,11 @@ struct Inner<E: Env> {
     handle: Uuid,
     container: Uuid,
     properties: ContainerProperties,
+    levels: Option<Levels>,
     capabilities: Capabilities,
     held: Cell<Epoch>,
+    /// Of a handle that another process has opened: the caller's lost connections when its pool handle was used last.
+    losses: Option<Cell<u64>>,
 }
 
 impl<E: Env> Clone for ContainerHandle<E> {
@@ -75,6 +79,7 @@ struct Global {
     handle: Uuid,
     container: Uuid,
     properties: ContainerProperties,
+    levels: Option<Levels>,
     capabilities: Capabilities,
     held: Epoch,
 }
@@ -88,9 +93,21 @@ impl<E: Env> ContainerHandle<E> {
         let handle = new_uuid(pool.caller().env());
         let OpenOptions { capabilities, hold, shared } = options;
         let request = ContainerOpen { pool_handle: pool.handle(), container, capabilities, hold, shared };
-        let opened: Result<ContainerOpened, DsmError> =
-            pool.call_with(handle, module::CONTAINER, container::OPEN, &request).await;
-        let opened = match opened {
+        let opened = async {
+            let opened = pool.call_with(handle, module::CONTAINER, container::OPEN_LEVELLED, &request).await;
+            let (opened, levels): (ContainerOpened, Option<Levels>) = match opened {
+                // Engines of release 0.1.0.
+                Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => {
+                    (pool.call_with(handle, module::CONTAINER, container::OPEN, &request).await?, None)
+                }
+                opened => opened?,
+            };
+            if levels.is_some_and(|levels| !pool.map().has_level(levels.of(0))) {
+                pool.refresh_map().await?;
+            }
+            Ok((opened, levels))
+        };
+        let (opened, levels) = match opened.await {
             Ok(opened) => opened,
             Err(error) => {
                 // It may be open all the same, and nobody else would close it while this process lives.
@@ -106,8 +123,10 @@ impl<E: Env> ContainerHandle<E> {
             handle,
             container: opened.uuid,
             properties: opened.properties,
+            levels,
             capabilities: opened.capabilities,
             held: Cell::new(opened.epochs.lhe),
+            losses: None,
         })))
     }
 
@@ -118,6 +137,7 @@ impl<E: Env> ContainerHandle<E> {
             handle: self.0.handle,
             container: self.0.container,
             properties: self.0.properties.clone(),
+            levels: self.0.levels,
             capabilities: self.0.capabilities,
             held: self.held(),
         })
@@ -125,8 +145,9 @@ impl<E: Env> ContainerHandle<E> {
 
     /// Rebuilds a handle that another process has packed.
     pub fn global_to_local(pool: PoolHandle<E>, bytes: &[u8]) -> Result<Self, DsmError> {
-        let Global { handle, container, properties, capabilities, held } = control::decode(bytes)?;
-        Ok(Self(Rc::new(Inner { pool, handle, container, properties, capabilities, held: Cell::new(held) })))
+        let Global { handle, container, properties, levels, capabilities, held } = control::decode(bytes)?;
+        let (held, losses) = (Cell::new(held), Some(Cell::new(pool.caller().losses())));
+        Ok(Self(Rc::new(Inner { pool, handle, container, properties, levels, capabilities, held, losses })))
     }
 
     /// Closes the handle. What it did not commit is discarded.
@@ -152,6 +173,21 @@ impl<E: Env> ContainerHandle<E> {
     /// What the container is for.
     pub fn properties(&self) -> &ContainerProperties {
         &self.0.properties
+    }
+
+    /// What decides about the [level](crate::levels) of its objects. `None`: all lie in the pool's usual vpools.
+    pub fn levels(&self) -> Option<Levels> {
+        self.0.levels
+    }
+
+    /// The level of its objects whose class survives so many failures.
+    pub fn level_of(&self, failures: u8) -> u8 {
+        self.0.levels.map_or(0, |levels| levels.of(failures))
+    }
+
+    /// Returns when the pool has the vpools of a level.
+    pub(super) async fn make_level(&self, level: u8) -> Result<(), DsmError> {
+        self.call(container::LEVEL_MAKE, &level).await
     }
 
     /// What the handle permits.
@@ -372,7 +408,9 @@ impl<E: Env> ContainerHandle<E> {
         number: u64,
         request: &Request,
     ) -> Result<Answer, DsmError> {
-        self.0.pool.change(self.0.handle, (module::CONTAINER, procedure), number, request).await
+        let answer = self.0.pool.change(self.0.handle, (module::CONTAINER, procedure), number, request).await;
+        self.keep_pool_handle().await;
+        answer
     }
 
     async fn call<Request: Serialize, Answer: DeserializeOwned>(
@@ -380,7 +418,18 @@ impl<E: Env> ContainerHandle<E> {
         procedure: u8,
         request: &Request,
     ) -> Result<Answer, DsmError> {
-        self.0.pool.call_with(self.0.handle, module::CONTAINER, procedure, request).await
+        let answer = self.0.pool.call_with(self.0.handle, module::CONTAINER, procedure, request).await;
+        self.keep_pool_handle().await;
+        answer
+    }
+
+    /// Uses the pool handle after a lost connection. The service would evict it, unless this handle was opened with it.
+    async fn keep_pool_handle(&self) {
+        let losses = self.caller().losses();
+        if self.0.losses.as_ref().is_some_and(|known| known.replace(losses) != losses) {
+            // Who needs the pool next hears of any trouble.
+            drop(Box::pin(self.0.pool.refresh_map()).await);
+        }
     }
 }
 

@@ -28,6 +28,7 @@ use crate::rpc::{
 
 mod calls;
 mod fetched;
+mod growth;
 mod limits;
 mod staging;
 mod ways;
@@ -91,6 +92,8 @@ impl Parts {
 pub struct ObjectIo<E: Env> {
     container: ContainerHandle<E>,
     shared: Rc<Shared>,
+    /// How many failures the class of an object survives.
+    failures: fn(ObjectId) -> u8,
 }
 
 #[derive(Default)]
@@ -106,14 +109,15 @@ struct Shared {
 
 impl<E: Env> Clone for ObjectIo<E> {
     fn clone(&self) -> Self {
-        Self { container: self.container.clone(), shared: self.shared.clone() }
+        Self { container: self.container.clone(), shared: self.shared.clone(), failures: self.failures }
     }
 }
 
 impl<E: Env> ObjectIo<E> {
     pub(super) fn new(container: ContainerHandle<E>) -> Self {
         let client = container.caller().env().rng().next_u64().max(1);
-        Self { container, shared: Rc::new(Shared { calls: Calls::new(client), ..Shared::default() }) }
+        let shared = Rc::new(Shared { calls: Calls::new(client), ..Shared::default() });
+        Self { container, shared, failures: |_| 0 }
     }
 
     /// The container handle.
@@ -458,7 +462,10 @@ impl<E: Env> ObjectIo<E> {
         encode: impl Fn(&mut Vec<u8>, Option<RemoteBuffer>),
     ) -> (Option<IoBuffer>, Result<Reply, DsmError>) {
         if self.container.pool().map().targets().len() <= at.ordinal as usize {
-            return (bulk.map(|(buffer, _)| buffer), Err(self.learn_growth(at).await));
+            match Box::pin(self.learn_growth(at)).await {
+                Ok(ordinal) => at.ordinal = ordinal,
+                Err(error) => return (bulk.map(|(buffer, _)| buffer), Err(error)),
+            }
         }
         let changes = procedure::changes(procedure);
         let ordered =
@@ -603,17 +610,6 @@ impl<E: Env> ObjectIo<E> {
             }
         };
         Ok((peer, target.id.rank, target.id.index))
-    }
-
-    /// Asks for the map of a pool that has grown, as the object says.
-    async fn learn_growth(&self, at: ObjectAddress) -> DsmError {
-        match self.container.pool().refresh_map().await {
-            Ok(map) if map.version() > at.map_version && at.map_version != 0 => {
-                DsmError::StaleMap { version: map.version() }
-            }
-            Ok(_) => DsmError::Invalid(format!("the pool has no targets for object {}", at.object)),
-            Err(error) => error,
-        }
     }
 
     /// Whether a target is elsewhere by now, whose media have failed: another engine may serve what it had.

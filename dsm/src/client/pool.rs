@@ -4,7 +4,7 @@ use std::{cell::RefCell, rc::Rc};
 
 use daos_xstream::{
     Address, Env,
-    rpc::{Call, Opcode},
+    rpc::{Call, Opcode, Status},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
@@ -172,10 +172,15 @@ impl<E: Env> PoolHandle<E> {
     ) -> Result<Uuid, DsmError> {
         let uuid = new_uuid(self.0.caller.env());
         let request = ContainerCreate { uuid, label, properties, acl, request: self.new_request() };
-        let () = self
-            .change(self.0.handle, (module::CONTAINER, container::CREATE), request.request, &request)
-            .await?;
-        Ok(uuid)
+        let create = async |procedure| {
+            self.change(self.0.handle, (module::CONTAINER, procedure), request.request, &request).await
+        };
+        match create(container::CREATE_LEVELLED).await {
+            // Engines of release 0.1.0.
+            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => create(container::CREATE).await,
+            created => created,
+        }
+        .map(|()| uuid)
     }
 
     /// Destroys a container with all it holds; refused while somebody has it open, unless forced.

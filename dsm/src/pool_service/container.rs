@@ -14,6 +14,7 @@ use super::{
 use crate::{
     access::{Acl, Capabilities, Ownership},
     epochs::EpochState,
+    levels::Levels,
     rdb::{
         is_reserved,
         records::{self, ContainerRecord, HandleFlags},
@@ -33,10 +34,11 @@ use crate::{
 impl<E: Env> PoolService<E> {
     pub async fn container(self: &Rc<Self>, ask: &Ask<E>) -> Result<Vec<u8>, Refusal> {
         match ask.procedure {
-            container::CREATE => answer(&self.container_create(ask).await?),
+            container::CREATE | container::CREATE_LEVELLED => answer(&self.container_create(ask).await?),
             container::DESTROY => answer(&self.container_destroy(ask).await?),
             container::LOOKUP => answer(&self.container_lookup(ask).await?),
-            container::OPEN => answer(&self.open(ask).await?),
+            container::OPEN => answer(&self.open(ask).await?.0),
+            container::OPEN_LEVELLED => answer(&self.open(ask).await?),
             container::CLOSE => match self.pool_of(ask.handle, &ask.responder) {
                 Ok(pool) => answer(&self.close(&pool, ask.handle).await?),
                 // It was closed, and the reply was lost.
@@ -182,17 +184,12 @@ impl<E: Env> PoolService<E> {
             return Err(Refusal::new(Status::INVALID, "a container needs a UUID and a short layout"));
         }
         let pool = self.pool_of(ask.handle, &ask.responder)?;
-        let (wanted, there) = (request.properties.rd_fac, pool.rd_fac());
-        if wanted > there {
-            let text = format!(
-                "rd_fac:{wanted} is more than the {there} of this pool; an administrator gives it more copies with dmg pool set-prop POOL rd_fac:{wanted}"
-            );
-            return Err(Refusal::new(Status::INVALID, text));
-        }
+        let levels = self.levels_of_new(ask, &pool, request.properties.rd_fac)?;
         let owner = pool.tables.borrow().pool_handle(ask.handle, Capabilities::CREATE_CONTAINER)?.identity;
         let acl = request.acl.unwrap_or_else(Acl::initial);
         let span = pool.tables.borrow().map.widest_span();
-        let (properties, settings) = records::split(ContainerProperties { span, ..request.properties });
+        let (properties, settings) =
+            records::split(ContainerProperties { span, ..request.properties }, levels);
         let record =
             ContainerRecord { label: request.label, ownership: Ownership { owner, acl }, properties };
         let create = Command::Create { container: request.uuid, record, settings };
@@ -209,7 +206,7 @@ impl<E: Env> PoolService<E> {
         named.ok_or_else(|| no_container(&request.container))
     }
 
-    async fn open(&self, ask: &Ask<E>) -> Result<ContainerOpened, Refusal> {
+    async fn open(&self, ask: &Ask<E>) -> Result<(ContainerOpened, Option<Levels>), Refusal> {
         let request: ContainerOpen = ask.body()?;
         let pool = self.pool_of(request.pool_handle, &ask.responder)?;
         if ask.handle.is_nil() {
@@ -223,6 +220,12 @@ impl<E: Env> PoolService<E> {
             pool.rdb.settled().await?;
             return Err(no_container(&request.container));
         };
+        let levels = pool.tables.borrow_mut().container(container)?.settings.levels;
+        if levels.is_some() && ask.procedure == container::OPEN {
+            let text =
+                "the container was made with a newer release; update this client's library and programs";
+            return Err(Refusal::new(Status::BAD_PROTOCOL, text));
+        }
         self.unless_taken(ask.handle, pool.uuid, Some(container))?;
         let open = Open {
             handle: ask.handle,
@@ -247,7 +250,7 @@ impl<E: Env> PoolService<E> {
         let properties = pool.tables.borrow_mut().container(container)?.properties(rd_fac);
         let epochs = self.settled_state(&pool, container, ask.handle).await?;
         let (_, open) = pool.tables.borrow().open_handle(ask.handle)?;
-        Ok(ContainerOpened { uuid: container, properties, epochs, capabilities: open.capabilities })
+        Ok((ContainerOpened { uuid: container, properties, epochs, capabilities: open.capabilities }, levels))
     }
 
     /// Tells every target what it has to know of a handle.

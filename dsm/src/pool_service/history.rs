@@ -126,7 +126,7 @@ mod tests {
         let record = ContainerRecord { label: None, ownership, properties: Default::default() };
         ContainerState::new(
             record,
-            ContainerSettings { kind, history, span: 0, quota: 0 },
+            ContainerSettings { kind, history, span: 0, quota: 0, levels: None },
             ContainerEpochs::default(),
         )
     }

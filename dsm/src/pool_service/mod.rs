@@ -29,6 +29,7 @@ use crate::{
     refusal::Refusal,
     rpc::{
         control::{self, Label},
+        engine::FEATURE_LEVEL,
         repeat::Repeat,
         target::{Advice, HandleInfo, Question},
     },
@@ -43,6 +44,7 @@ mod destroy;
 mod epochs;
 mod eviction;
 mod history;
+mod levels;
 mod limits;
 pub(crate) mod map_records;
 mod once;
@@ -115,6 +117,15 @@ pub struct SystemConfig {
     pub revocations: Revocations,
     /// Bytes of the log of a new replica of the metadata; `None`: the usual 16 MiB.
     pub log_bytes: Option<u64>,
+    /// The feature level of another release, for which the simulator has this engine pass.
+    pub feature_level: Option<u32>,
+}
+
+impl ServiceConfig {
+    /// The [`FEATURE_LEVEL`] of this engine.
+    pub fn feature_level(&self) -> u32 {
+        self.system.as_ref().and_then(|system| system.feature_level).unwrap_or(FEATURE_LEVEL)
+    }
 }
 
 impl Default for ServiceConfig {

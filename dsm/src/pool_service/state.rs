@@ -317,7 +317,7 @@ impl<E: Env> PoolState<E> {
         .await?;
         rdb.for_each(Table::Main, &of_kind(Kind::Settings), |key, value| {
             if let Some(container) = found.get_mut(&records::uuid_at(key, 0)?) {
-                container.settings = Some(records::decode_grown(value)?);
+                container.settings = Some(ContainerSettings::decode(value)?);
             }
             Ok::<(), Refusal>(())
         })
@@ -412,7 +412,8 @@ impl ContainerState {
     /// What clients are told of it, in a pool of this `rd_fac`.
     pub fn properties(&self, rd_fac: u8) -> ContainerProperties {
         let StoredProperties { layout, object_class } = self.record.properties.clone();
-        let ContainerSettings { kind, history, span, quota } = self.settings;
+        let ContainerSettings { kind, history, span, quota, levels: _ } = self.settings;
+        let rd_fac = rd_fac.max(self.settings.level());
         ContainerProperties { layout, object_class, kind, history, rd_fac, span, quota }
     }
 
@@ -453,6 +454,11 @@ impl Tables {
             removed: BTreeMap::new(),
             removals: 0,
         }
+    }
+
+    /// The size of each vpool.
+    pub fn vpool_bytes(&self) -> u64 {
+        self.record.bytes / (self.map.targets().len() as u64).max(1)
     }
 
     /// Adds a container.

@@ -29,6 +29,7 @@ use crate::refusal::Refusal;
 use crate::{
     access::{Capabilities, Identity, Ownership, User},
     epochs::HandleEpochs,
+    levels::Levels,
     rpc::control::{ContainerKind, ContainerProperties, History, Label},
 };
 use daos_xstream::{Groups, TooManyGroups, rpc::Status};
@@ -129,12 +130,24 @@ pub struct ContainerSettings {
     pub span: u8,
     /// Bytes of data that it may hold; 0: no limit.
     pub quota: u64,
+    /// `None`: all its objects lie in the pool's usual vpools. It is of a lone engine, or a client of release 0.1.0 has made it.
+    pub levels: Option<Levels>,
 }
 
 impl ContainerSettings {
     /// What a container has of which no settings are stored: it was made when there was one kind, and nothing aged.
     pub const BEFORE: Self =
-        Self { kind: ContainerKind::Transactional, history: History::All, span: 0, quota: 0 };
+        Self { kind: ContainerKind::Transactional, history: History::All, span: 0, quota: 0, levels: None };
+
+    /// What the bytes of its record say. The last three fields came later.
+    pub fn decode(bytes: &[u8]) -> Result<Self, Refusal> {
+        decode(bytes).or_else(|_| decode(&[bytes, &[0, 0, 0]].concat()))
+    }
+
+    /// The level of its objects whose class asks for nothing.
+    pub fn level(&self) -> u8 {
+        self.levels.map_or(0, |levels| levels.of(0))
+    }
 }
 
 /// A snapshot, beside its epoch.
@@ -156,9 +169,12 @@ impl SnapshotRecord {
 }
 
 /// The two records that hold the properties of a container.
-pub fn split(properties: ContainerProperties) -> (StoredProperties, ContainerSettings) {
+pub fn split(
+    properties: ContainerProperties,
+    levels: Option<Levels>,
+) -> (StoredProperties, ContainerSettings) {
     let ContainerProperties { layout, object_class, kind, history, rd_fac: _, span, quota } = properties;
-    (StoredProperties { layout, object_class }, ContainerSettings { kind, history, span, quota })
+    (StoredProperties { layout, object_class }, ContainerSettings { kind, history, span, quota, levels })
 }
 
 /// An open container handle.
@@ -331,14 +347,21 @@ mod tests {
     #[test]
     fn records_of_before_pools_grew_are_understood() {
         let before = encode(&(ContainerKind::Timed, History::All));
-        let settings =
-            ContainerSettings { kind: ContainerKind::Timed, history: History::All, span: 0, quota: 0 };
-        assert_eq!(decode_grown::<ContainerSettings>(&before).ok(), Some(settings));
+        let settings = ContainerSettings {
+            kind: ContainerKind::Timed,
+            history: History::All,
+            span: 0,
+            quota: 0,
+            levels: None,
+        };
+        assert_eq!(ContainerSettings::decode(&before).ok(), Some(settings));
         let settings = ContainerSettings { span: 3, ..settings };
         let grown = encode(&(ContainerKind::Timed, History::All, 3u8));
-        assert_eq!(decode_grown::<ContainerSettings>(&grown).ok(), Some(settings));
+        assert_eq!(ContainerSettings::decode(&grown).ok(), Some(settings));
         let settings = ContainerSettings { quota: 1 << 40, ..settings };
-        assert_eq!(decode_grown::<ContainerSettings>(&encode(&settings)).ok(), Some(settings));
-        assert!(decode_grown::<ContainerSettings>(&before[..before.len() - 1]).is_err());
+        assert_eq!(ContainerSettings::decode(&encode(&settings)).ok(), Some(settings));
+        let released = encode(&(ContainerKind::Timed, History::All, 3u8, 1u64 << 40));
+        assert_eq!(ContainerSettings::decode(&released).ok(), Some(settings));
+        assert!(ContainerSettings::decode(&before[..before.len() - 1]).is_err());
     }
 }

@@ -100,6 +100,8 @@ pub struct Join {
     pub targets: Vec<Vec<Address>>,
     /// The `rd_fac` of new pools for which none is named.
     pub copies: u8,
+    /// The [`FEATURE_LEVEL`] of its release.
+    pub feature_level: u32,
 }
 
 /// An engine is there.
@@ -181,6 +183,11 @@ pub struct Joined {
     /// An administrator has stopped this incarnation.
     pub has_to_stop: bool,
 }
+
+/// Counts the releases that add messages between engines, or stored formats. An engine also works at the feature level before its own.
+///
+/// `docs/protocol.md` has the rules for a release that raises it.
+pub const FEATURE_LEVEL: u32 = 1;
 
 /// Revocations in an answer, at most.
 pub const REVOCATIONS_AT_ONCE: usize = 100;

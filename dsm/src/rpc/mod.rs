@@ -154,6 +154,12 @@ pub mod container {
     pub const CLOSE_OTHERS: u8 = 24;
     /// Change the owning user or group.
     pub const SET_OWNER: u8 = 25;
+    /// [`CREATE`] of a client that knows [levels](crate::levels).
+    pub const CREATE_LEVELLED: u8 = 26;
+    /// The same of [`OPEN`]. The container's levels follow the reply.
+    pub const OPEN_LEVELLED: u8 = 27;
+    /// Give the pool the vpools of a level, unless it has them. The body is the level.
+    pub const LEVEL_MAKE: u8 = 28;
 }
 
 /// Procedures of [`module::OBJECT`].

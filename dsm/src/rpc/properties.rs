@@ -31,6 +31,10 @@ pub struct SystemProperties {
     ///
     /// `None` is the default: 10 minutes.
     pub repair_delay_seconds: Option<u64>,
+    /// The feature level at which the system works. It cannot be set: it rises when all engines have a release with the next one.
+    pub feature_level: u32,
+    /// How many engines have such a release already.
+    pub engines_upgraded: u32,
 }
 
 impl SystemProperties {

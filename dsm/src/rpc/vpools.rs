@@ -45,6 +45,8 @@ pub struct VpoolEntry {
     pub state: VpoolState,
     /// How far its running resyncs are, together. Only pools with their own redundancy say so.
     pub resync: Option<CopyProgress>,
+    /// It should have one replica more than this: the `rd_fac` of its pool, or its [level](crate::levels).
+    pub rd_fac: u8,
 }
 
 /// The state of a vpool, from the best to the worst.

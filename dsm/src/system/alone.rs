@@ -59,7 +59,8 @@ pub async fn describe<E: Env>(env: &E, config: &ServiceConfig) -> Result<Join, R
     }
     let (rank, fault_domain, bytes) = (config.rank, config.fault_domain.clone(), config.bytes);
     let copies = config.system.as_ref().map_or(0, |system| system.copies);
-    Ok(Join { rank, storage: config.storage, life: Uuid::nil(), fault_domain, bytes, targets, copies })
+    let (storage, feature_level) = (config.storage, config.feature_level());
+    Ok(Join { rank, storage, life: Uuid::nil(), fault_domain, bytes, targets, copies, feature_level })
 }
 
 impl<E: Env> System<E> {

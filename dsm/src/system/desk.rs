@@ -157,6 +157,9 @@ impl<E: Env> Service<E> for Requests<E> {
                 (container::GET_ACL, "get_acl"),
                 (container::SET_ACL, "set_acl"),
                 (container::SET_OWNER, "set_owner"),
+                (container::CREATE_LEVELLED, "create_levelled"),
+                (container::OPEN_LEVELLED, "open_levelled"),
+                (container::LEVEL_MAKE, "level_make"),
             ],
         }
     }
@@ -190,7 +193,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (Err(refusal), _) => Err(refusal),
                 (Ok(()), module::MANAGEMENT) => system.management(&ask).await,
                 (Ok(()), module::POOL) => system.service.pool(&ask).await,
-                (Ok(()), _) => system.service.container(&ask).await,
+                (Ok(()), _) => system.container_request(&ask).await,
             };
             match result {
                 Ok(body) => long::fill(ask.responder, room, &body).await,

@@ -98,11 +98,13 @@ impl<E: Env> System<E> {
         if self.env.clock().now() < self.unsettled_until.get() {
             return Err(Refusal::new(Status::TRY_AGAIN, "the system's time has just changed"));
         }
+        self.check_features(join.feature_level)?;
         self.note_life(join)?;
         let rank = join.rank;
         let is_first = !self.register.engines()?.contains_key(&rank);
         self.register.claim(rank, join.storage).await?;
         self.register.note_fault_domain(rank, &join.fault_domain)?;
+        self.note_features(join)?;
         self.register.note_offer(rank, join.bytes)?;
         self.reach.engine_count.set(self.register.engines()?.len());
         self.check_wanted(rank)?;

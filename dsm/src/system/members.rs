@@ -286,6 +286,7 @@ impl<E: Env> System<E> {
             }
         }
         self.register.give_up(rank)?;
+        self.raise_features()?;
         // Whoever takes its place is wanted.
         self.wish(rank, |wish| Wish { is_drained: false, ..wish })?;
         if self.reach.excluded.borrow_mut().remove(&rank) {

@@ -38,6 +38,7 @@ mod apart;
 mod caches;
 mod cells;
 mod desk;
+mod features;
 mod joining;
 mod management;
 mod members;

@@ -35,7 +35,12 @@ impl<E: Env> System<E> {
             }
             self.change_system_once(request, || self.register.note_repair_delay(seconds))?;
         }
-        Ok(SystemProperties { repair_delay_seconds: self.register.repair_delay()? })
+        let engines = self.register.engines()?.values().filter(|storage| !storage.is_nil()).count();
+        Ok(SystemProperties {
+            repair_delay_seconds: self.register.repair_delay()?,
+            feature_level: self.feature_level()?,
+            engines_upgraded: (engines - self.engines_behind()?.len()) as u32,
+        })
     }
 
     pub(super) fn repair_delay(&self) -> Result<Duration, Refusal> {

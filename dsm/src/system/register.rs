@@ -49,6 +49,8 @@ const FAULT_DOMAIN: &[u8] = b"d ";
 const OFFER: &[u8] = b"o ";
 /// The same of the incarnation of an engine that an administrator has stopped last.
 const STOP: &[u8] = b"t ";
+/// The same of the feature level with which an engine has joined last.
+const ENGINE_FEATURES: &[u8] = b"f ";
 /// The same of users with keys: their numbers follow, highest byte first.
 const USER: &[u8] = b"u ";
 /// What the keys of events begin with. Their numbers follow, highest byte first.
@@ -78,6 +80,9 @@ const REPLICAS: &[u8] = b"replicas";
 /// Key of the repair delay in seconds, if one was set.
 const REPAIR_DELAY: &[u8] = b"property repair_delay";
 
+/// Key of the feature level at which the system works.
+const FEATURE_LEVEL: &[u8] = b"level";
+
 /// A replica of the metadata that has taken the place of a lost one.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Successor {
@@ -100,6 +105,10 @@ fn marker(pool: Uuid) -> String {
 
 fn key(pool: Uuid) -> Vec<u8> {
     [POOL, pool.as_bytes()].concat()
+}
+
+fn feature_key(rank: Option<u32>) -> Vec<u8> {
+    rank.map_or(FEATURE_LEVEL.to_vec(), |rank| [ENGINE_FEATURES, &rank.to_be_bytes()].concat())
 }
 
 impl<E: Env> Register<E> {
@@ -421,6 +430,20 @@ impl<E: Env> Register<E> {
             true => Ok(()),
             false => self.note_of_rank(OFFER, rank, &bytes),
         }
+    }
+
+    /// The feature level with which an engine has joined last; or, without a rank, that of the system.
+    pub fn feature_level(&self, rank: Option<u32>) -> Result<Option<u32>, Refusal> {
+        let Self::Records(session, _) = self else { return Ok(None) };
+        session.get(Uuid::nil(), Table::Main, &feature_key(rank))?.map(|bytes| decode(&bytes)).transpose()
+    }
+
+    /// Notes it. The session settles it.
+    pub fn note_feature_level(&self, rank: Option<u32>, level: u32) -> Result<(), Refusal> {
+        let Self::Records(session, _) = self else { return Ok(()) };
+        let mut batch = Batch::default();
+        batch.put(Table::Main, feature_key(rank), encode(&level));
+        session.submit(Uuid::nil(), batch)
     }
 
     /// The incarnation of an engine that an administrator has stopped last.

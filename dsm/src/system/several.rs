@@ -27,7 +27,9 @@ use daos_xstream::{
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::{Register, System, alone::describe, cells::Cells, desk::Desk, stopping, wishes::Wishes};
+use super::{
+    Register, System, alone::describe, cells::Cells, desk::Desk, features::MISFIT, stopping, wishes::Wishes,
+};
 use crate::{
     access::Revocations,
     client::new_uuid,
@@ -99,6 +101,8 @@ pub struct Links<E: Env> {
     revocations: Revocations,
     /// The engine is stopping: it does not join any more.
     pub is_leaving: Cell<bool>,
+    /// It was elected, and has found that its release does not fit the system.
+    misfit: RefCell<Option<Refusal>>,
 }
 
 impl<E: Env> Links<E> {
@@ -112,7 +116,8 @@ impl<E: Env> Links<E> {
         let is_leaving = Cell::new(false);
         let (endpoint, revocations) = (endpoint.clone(), system.revocations.clone());
         let rank = config.rank;
-        let links = Rc::new(Self { env, endpoint, engines, rank, revocations, is_leaving });
+        let misfit = RefCell::default();
+        let links = Rc::new(Self { env, endpoint, engines, rank, revocations, is_leaving, misfit });
         links.env.locals().insert(links.clone());
         links.endpoint.register(Rc::new(Incoming(links.clone())));
         links
@@ -226,6 +231,7 @@ impl<E: Env> Links<E> {
                     desk.set(None);
                     system.pools.borrow().values().for_each(|pool| pool.committed.notify_all());
                 }
+                Err(refusal) if refusal.status == MISFIT => return drop(self.misfit.replace(Some(refusal))),
                 Err(_) if session.is_over() => {}
                 Err(refusal) => {
                     tracing::error!(error = refusal.message, "the services cannot start; they try again");
@@ -324,7 +330,7 @@ impl<E: Env> Links<E> {
                     // It had to open pools, for instance, or somebody was slow.
                     if lease.is_some() { JOIN_INTERVAL } else { Duration::ZERO }
                 }
-                Err(refusal) if refusal.status == Status::EXISTS => {
+                Err(refusal) if matches!(refusal.status, Status::EXISTS | MISFIT) => {
                     tracing::error!(error = refusal.message, "the system does not take this engine");
                     return Err(refusal);
                 }
@@ -344,6 +350,7 @@ impl<E: Env> Links<E> {
 
     /// Tells the leader that this engine is there.
     async fn join(&self, present: &Present) -> Result<Joined, Refusal> {
+        self.misfit.borrow().clone().map_or(Ok(()), Err)?;
         match self.system() {
             Some(system) => system.join(present).await,
             None => self.engines.ask_leader(procedure::JOIN, present).await.map_err(|refusal| {
@@ -393,6 +400,7 @@ impl<E: Env> System<E> {
             steering: super::table::Steering::default(),
             unsettled_until: Cell::default(),
         });
+        system.begin_features()?;
         system.register.check_replicas(system.replica_count())?;
         system.load_chronicle()?;
         reach.engine_count.set(system.register.engines()?.len());

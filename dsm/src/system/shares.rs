@@ -107,7 +107,7 @@ pub(super) fn share_order(request: &PoolCreate, targets: u64) -> Result<Order, R
 }
 
 /// The order that makes one more share of a pool, of `bytes`.
-async fn further_share<E: Env>(pool: &PoolState<E>, bytes: u64) -> Result<Order, Refusal> {
+pub(super) async fn further_share<E: Env>(pool: &PoolState<E>, bytes: u64) -> Result<Order, Refusal> {
     if let Some(bytes) = shared_bytes(pool) {
         return Ok(create_shared(pool.uuid, bytes));
     }

@@ -49,6 +49,7 @@ impl<E: Env> System<E> {
                     in_sync,
                     state,
                     resync: None,
+                    rd_fac: 0,
                 };
             }
             let bytes = match spaces.next().flatten() {
@@ -68,6 +69,7 @@ impl<E: Env> System<E> {
                 in_sync: vec![id.rank],
                 state,
                 resync: None,
+                rd_fac: 0,
             }
         };
         let (vpools, _) = page(ids.iter().zip(request.skip..).map(entry), bytes_max);

@@ -162,8 +162,7 @@ impl<E: Env> Target<E> {
 
     /// Returns when the map of a pool has something else at an ordinal: whoever was asked there may never answer.
     pub(super) async fn until_moved(&self, pool: Uuid, ordinal: u32, asked: &PoolTarget) {
-        let is_there =
-            |target: PoolTarget| (target.state, &target.addresses) == (asked.state, &asked.addresses);
+        let is_there = |target: PoolTarget| target.changed == asked.changed;
         while self.mapped(pool, ordinal).is_ok_and(is_there) {
             self.maps_changed.notified().await;
         }

@@ -420,7 +420,11 @@ impl<E: Env> Target<E> {
         let open = async {
             let directory = self.directory(uuid);
             identity::check(uuid, self.id, &directory, Pool::read_heap_uuid(&self.env, &directory).await?)?;
-            let vpool = Pool::open_cached(&self.env, &directory, &self.shared.cache).await?;
+            let cache = match self.env.planted(Bug::UnsharedCache) {
+                true => &PageCache::new(self.shared.cache.usage().budget_bytes),
+                false => &self.shared.cache,
+            };
+            let vpool = Pool::open_cached(&self.env, &directory, cache).await?;
             let users = Users::load(&vpool, &self.shared.ledger).await?;
             let transactions = self.load_transactions(&vpool).await?;
             self.keep(uuid, vpool, users, transactions)

@@ -77,7 +77,7 @@ pub struct Site<E: Env> {
     /// On the first xstream: the leader is to be asked now.
     pub has_news: Notify,
     /// The list as each pool sees it. Its vpools share that.
-    scopes: RefCell<BTreeMap<Uuid, Rc<Scope>>>,
+    scopes: RefCell<BTreeMap<(Uuid, u8), Rc<Scope>>>,
     /// Until when, by rank.
     shunned: RefCell<BTreeMap<u32, Time>>,
     tiers: RefCell<Vec<Weak<Tier<E>>>>,
@@ -148,14 +148,14 @@ impl<E: Env> Site<E> {
     pub fn scope(&self, pool: Uuid, map: Option<&PoolMap>, copies: u8) -> Rc<Scope> {
         let (targets, mut scopes) = (map.map_or(&[][..], PoolMap::targets), self.scopes.borrow_mut());
         // A map only grows.
-        let is_it = |scope: &&Rc<Scope>| (scope.vpools, scope.copies) == (targets.len(), copies);
-        if let Some(scope) = scopes.get(&pool).filter(is_it) {
+        let is_it = |scope: &&Rc<Scope>| scope.vpools == targets.len();
+        if let Some(scope) = scopes.get(&(pool, copies)).filter(is_it) {
             return scope.clone();
         }
         let firsts = targets.iter().filter(|target| target.id.index == 0);
         let engines = firsts.map(|target| target.id.rank).collect();
         let scope = Rc::new(Scope::new(&self.holders(), engines, targets.len(), copies));
-        scopes.insert(pool, scope.clone());
+        scopes.insert((pool, copies), scope.clone());
         scope
     }
 
@@ -164,7 +164,7 @@ impl<E: Env> Site<E> {
         self.tiers.borrow_mut().retain(|tier| tier.strong_count() > 0);
         let tiers: Vec<_> = self.tiers.borrow().iter().filter_map(Weak::upgrade).collect();
         let pools: BTreeSet<Uuid> = tiers.iter().map(|tier| tier.vpool.uuid()).collect();
-        self.scopes.borrow_mut().retain(|pool, _| pools.contains(pool));
+        self.scopes.borrow_mut().retain(|(pool, _), _| pools.contains(pool));
         tiers
     }
 

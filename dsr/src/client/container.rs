@@ -40,8 +40,8 @@ impl<E: Env> Clone for Container<E> {
 impl<E: Env> Container<E> {
     /// Spreads objects over the targets of an open container.
     pub fn new(handle: &ContainerHandle<E>) -> Self {
-        let (objects, map) = (handle.objects(), handle.pool().map());
-        let mut placement = placement_of(&map, handle.properties().span);
+        let (objects, map) = (handle.objects().with_classes(failures_of), handle.pool().map());
+        let mut placement = placement_for(objects.env(), &map, handle);
         if objects.env().planted(Bug::ForgottenPlace) {
             let there = map.targets().iter().take_while(|target| target.state == TargetState::UpIn).count();
             placement = Placement::new(map.version(), placement.targets()[..there].to_vec());
@@ -64,9 +64,11 @@ impl<E: Env> Container<E> {
                 "only an object of a class AFF_… can choose its engine".to_owned(),
             ));
         }
-        let chosen = self.room.on_ranks(self.objects.env(), &self.handle().pool().map(), &[rank]);
-        let ordinal =
-            chosen.ok_or_else(|| DsrError::Invalid(format!("the pool has no target on engine {rank}")))?;
+        let level = self.handle().level_of(failures_of(id));
+        let chosen = self.room.on_ranks(self.objects.env(), &self.handle().pool().map(), &[rank], level);
+        let ordinal = chosen.ok_or_else(|| {
+            DsrError::Invalid(format!("the pool has no target for this class on engine {rank}"))
+        })?;
         Ok(self.placement().anchored(id, ordinal))
     }
 
@@ -110,6 +112,16 @@ impl<E: Env> Container<E> {
     pub fn handle(&self) -> &ContainerHandle<E> {
         self.objects.container()
     }
+}
+
+/// How many failures the class of an object survives.
+fn failures_of(object: ObjectId) -> u8 {
+    Schema::of(object.class()).map_or(0, |schema| schema.redundancy.failures())
+}
+
+fn placement_for<E: Env>(env: &E, map: &PoolMap, handle: &ContainerHandle<E>) -> Placement {
+    let levels = handle.levels().filter(|_| !env.planted(Bug::ForgottenLevel));
+    placement_of(map, handle.properties().span).with_levels(map.levels(), levels)
 }
 
 /// A pool map, as placement needs it, for a container of this span.
@@ -256,7 +268,7 @@ impl<E: Env> TargetObjects for Container<E> {
         if known.map_version() == map.version() {
             return known;
         }
-        let newer = Rc::new(placement_of(&map, self.handle().properties().span));
+        let newer = Rc::new(placement_for(self.objects.env(), &map, self.handle()));
         *self.placement.borrow_mut() = newer.clone();
         newer
     }
@@ -393,12 +405,17 @@ impl<E: Env> TargetObjects for Container<E> {
     }
 
     async fn transact(&self, steps: &[Step<'_>]) -> Result<(), DsrError> {
-        // Who changes something should lead: if he is the only one he needs nobody's leave.
-        let changes = |step: &&Step<'_>| step.change != Change::Nothing;
-        // What no known target has says first that the pool has grown.
-        let is_unknown = |step: &&Step<'_>| step.at.ordinal == UNKNOWN_TARGET;
-        let leader = steps.iter().find(is_unknown).or_else(|| steps.iter().find(changes));
-        let Some(leader) = leader.or(steps.first()) else { return Ok(()) };
+        let claim = |step: &&Step<'_>| {
+            (
+                // What no known target has says first that the pool has grown.
+                step.at.ordinal == UNKNOWN_TARGET,
+                // Who changes something should lead: if he is the only one he needs nobody's leave.
+                step.change != Change::Nothing,
+                // The decision has to survive what any participant survives.
+                self.handle().level_of(failures_of(step.at.object)),
+            )
+        };
+        let Some(leader) = steps.iter().rev().max_by_key(claim) else { return Ok(()) };
         Ok(self.objects.transact(leader.at, parts_of(steps)).await?)
     }
 

@@ -113,7 +113,9 @@ impl<T: TargetObjects> Object<T> {
     pub(crate) async fn learn_layout(&self) -> Result<(), DsrError> {
         while let Ok(at @ ObjectAddress { ordinal: UNKNOWN_TARGET, .. }) = self.shard(0) {
             match self.targets.query(at, Epoch::MAX).await {
-                Ok(_) | Err(DsrError::StaleMap { .. }) => {}
+                // Nobody has written to its level yet.
+                Ok(_) => break,
+                Err(DsrError::StaleMap { .. }) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -45,9 +45,10 @@ impl Room {
         self.free.replace(free);
     }
 
-    /// The ordinal of a target of these engines, if the pool has one there.
-    pub(super) fn on_ranks<E: Env>(&self, env: &E, map: &PoolMap, ranks: &[u32]) -> Option<u32> {
-        let of = |&rank: &u32| (0..).map_while(move |index| map.ordinal(TargetId { rank, index }));
+    /// The ordinal of a target of these engines and this level, if the pool has one there.
+    pub(super) fn on_ranks<E: Env>(&self, env: &E, map: &PoolMap, ranks: &[u32], level: u8) -> Option<u32> {
+        let first = u32::from(level) * TargetId::LEVEL_STRIDE;
+        let of = |&rank: &u32| (first..).map_while(move |index| map.ordinal(TargetId { rank, index }));
         let has_place = |ordinal: &u32| map.targets()[*ordinal as usize].state.has_place();
         let ordinals: Vec<u32> = ranks.iter().flat_map(of).filter(has_place).collect();
         room::one_of(&ordinals, &self.free.borrow(), env.rng().next_u64())
@@ -72,8 +73,9 @@ impl Room {
             env.scheduler()
                 .spawn(Class::Foreground, "ask for room", async move { room.learn(&there, &pool).await });
         }
+        let level = Schema::of(id.class()).map_or(0, |schema| placement.level_of(&schema));
         let id = match wants_near {
-            true => match self.on_ranks(env, &pool.map(), pool.near_ranks().unwrap_or_default()) {
+            true => match self.on_ranks(env, &pool.map(), pool.near_ranks().unwrap_or_default(), level) {
                 Some(ordinal) => return placement.anchored(id, ordinal),
                 // All targets are equally near.
                 None => id.with_top(env.rng().next_u64() as u32),
@@ -82,9 +84,11 @@ impl Room {
         };
         let dice = env.rng().next_u64() as f64 / u64::MAX as f64;
         let free = self.free.borrow();
-        let id = match placement.spans().len() {
-            1 => id,
-            _ => id.in_span(room::choose(placement.spans(), &free, dice) + 1),
+        let id = match placement.spans().len() == 1 || level > 0 {
+            true => id,
+            false => {
+                id.in_span(room::choose(placement.spans(), |span| placement.is_plain(span), &free, dice) + 1)
+            }
         };
         room::avoid_full(placement, &free, id)
     }

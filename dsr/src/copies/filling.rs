@@ -13,7 +13,7 @@ use super::{
     doubts::{Doubts, PIECE_BYTES},
     hash_of,
     line::Part,
-    pace::PIECES_AT_ONCE,
+    pace::{PIECES_AT_ONCE, SLICE_BYTES},
     sender::Inner,
     session::{Session, State},
 };
@@ -111,7 +111,7 @@ impl<E: Env> Inner<E> {
         self.line.advance(path, true);
         drop(closed);
         let (clock, scheduler) = (self.endpoint.env().clock(), self.endpoint.env().scheduler());
-        let piece_at = |start: u64| start..size.min(start + PIECE_BYTES);
+        let piece_at = |start: u64| start..size.min((start + 1).next_multiple_of(PIECE_BYTES));
         let is_in_doubt = |start: &u64| is_new || doubts.has(path, *start) || missed.has(path, *start);
         // A copy that only catches up goes on: otherwise each restart would leave data in one place.
         let is_stopped = || self.pace.is_stopped() && doubts.count().is_none();
@@ -137,9 +137,14 @@ impl<E: Env> Inner<E> {
                 };
                 let further = (end..size).step_by(PIECE_BYTES as usize).take(count - 1);
                 end = further.take_while(is_in_doubt).last().map_or(end, |last| piece_at(last).end);
+                if count == 1 {
+                    end = end.min(offset + SLICE_BYTES);
+                }
                 let _closed = self.line.close(Part { path: path.to_owned(), bytes: offset..end }).await;
-                let (begun, pieces) =
-                    (clock.now(), (offset..end).step_by(PIECE_BYTES as usize).map(piece_at));
+                let (begun, first) = (clock.now(), offset..end.min(piece_at(offset).end));
+                let pieces = [first.clone()]
+                    .into_iter()
+                    .chain((first.end..end).step_by(PIECE_BYTES as usize).map(piece_at));
                 let filled =
                     join_all(pieces.map(|piece| self.fill_piece(session, path, &file, piece, is_new)));
                 filled.await.into_iter().collect::<Result<(), _>>()?;

@@ -16,7 +16,8 @@
 //! * No two shards of an object are on one target.
 //! * Ordinals are for ever: targets are appended to a map and never removed, a failed one keeps its ordinal.
 //! * An object lies within its **span**, a range of ordinals that its ID names. So nothing moves when a pool grows.
-//! * What a target holds does not decide about layouts. Its storage is copied, and others stand in for it.
+//! * An object of a [level](daos_dsm::levels) lies in the vpools of that level, whatever span its ID names.
+//! * What a target holds does not decide about layouts. Its vpool has replicas, and keeps its ordinal wherever these are.
 //! * A layout takes time and memory for the shards that it draws, and none for the targets of the pool.
 
 pub mod hash;
@@ -27,6 +28,7 @@ mod tests;
 
 use std::ops::Range;
 
+use daos_dsm::levels::Levels;
 use daos_types::ObjectId;
 
 use crate::class::{Family, Groups, Schema};
@@ -86,6 +88,10 @@ pub struct Placement {
     spans: Vec<Range<u32>>,
     /// The place in `spans` of that of objects whose ID names none.
     own: usize,
+    /// The levels that the pool has, each with its ordinals.
+    sets: Vec<(u8, Range<u32>)>,
+    /// Those of the container.
+    levels: Option<Levels>,
 }
 
 impl Placement {
@@ -93,7 +99,7 @@ impl Placement {
     pub fn new(map_version: u32, targets: Vec<PlacedTarget>) -> Self {
         let had_place = |target: &PlacedTarget| target.standing != Standing::Joining;
         let all = 0..targets.iter().rposition(had_place).map_or(0, |last| last as u32 + 1);
-        Self { map_version, spans: vec![all], own: 0, targets }
+        Self { map_version, spans: vec![all], own: 0, targets, sets: Vec::new(), levels: None }
     }
 
     /// The same for a pool that has grown: with these spans of it. Objects whose ID names none are in that of number `own`.
@@ -101,6 +107,21 @@ impl Placement {
         // The container may be newer than this map.
         let own = usize::from(own);
         if spans.len() == 1 { Self { own, ..self } } else { Self { spans, own, ..self } }
+    }
+
+    /// The same for a container with these `levels`, in a pool that has these `sets` of vpools for levels.
+    pub fn with_levels(self, sets: Vec<(u8, Range<u32>)>, levels: Option<Levels>) -> Self {
+        Self { sets, levels, ..self }
+    }
+
+    /// The level of objects of a schema; 0: they lie in the pool's usual vpools.
+    pub fn level_of(&self, schema: &Schema) -> u8 {
+        self.levels.map_or(0, |levels| levels.of(schema.redundancy.failures()))
+    }
+
+    /// Whether a span has no vpool of a level.
+    pub fn is_plain(&self, span: &Range<u32>) -> bool {
+        self.sets.iter().all(|(_, set)| !span.contains(&set.start))
     }
 
     /// Version of the map.
@@ -118,13 +139,17 @@ impl Placement {
         &self.targets
     }
 
-    /// The layout of `object`. One that was made with a newer map has one shard, on [`UNKNOWN_TARGET`].
+    /// The layout of `object`. One that was made with a newer map, or whose level is missing, has one shard, on [`UNKNOWN_TARGET`].
     pub fn layout(&self, object: ObjectId, schema: &Schema) -> Layout {
         let number = match object.span() {
             0 => self.own,
             named => usize::from(named) - 1,
         };
-        let Some(span) = self.spans.get(number).filter(|span| !span.is_empty()).cloned() else {
+        let span = match self.level_of(schema) {
+            0 => self.spans.get(number),
+            level => self.sets.iter().find(|(other, _)| *other == level).map(|(_, set)| set),
+        };
+        let Some(span) = span.filter(|span| !span.is_empty()).cloned() else {
             let places = Places::Walked { first: 0, step: 0 };
             return Layout { span: UNKNOWN_TARGET..UNKNOWN_TARGET, shard_count: 1, places };
         };
@@ -145,8 +170,14 @@ impl Placement {
 
     /// An ID like `object`, of an affinity class, whose first shard is on the target at `ordinal`.
     pub fn anchored(&self, object: ObjectId, ordinal: u32) -> ObjectId {
-        // The last span but one has all targets.
-        object.in_span(self.spans.len().saturating_sub(1).max(1) as u8).with_top(ordinal)
+        if let Some((_, set)) = self.sets.iter().find(|(_, set)| set.contains(&ordinal)) {
+            return object.with_top(ordinal - set.start);
+        }
+        let around =
+            (1..).zip(&self.spans).filter(|(_, span)| span.contains(&ordinal) && self.is_plain(span));
+        let (number, first) =
+            around.max_by_key(|(_, span)| span.len()).map_or((1, 0), |(at, span)| (at, span.start));
+        object.in_span(number).with_top(ordinal - first)
     }
 }
 

@@ -58,16 +58,20 @@ pub fn one_of(ordinals: &[u32], room: &[f64], dice: u64) -> Option<u32> {
 
 /// The number of a span for a new object. `room` is what each target has free, as a part of its size; `dice` lies between 0 and 1.
 ///
-/// `spans` are those of a pool: the first one, then for each growth all targets and the new ones.
+/// `spans` are those of a pool: the first one, then for each growth all targets and the new ones. Only one that `is_plain` is chosen.
 pub fn choose<'s>(
     spans: impl ExactSizeIterator<Item = &'s Range<u32>> + Clone,
+    is_plain: impl Fn(&Range<u32>) -> bool,
     room: &[f64],
     dice: f64,
 ) -> u8 {
-    let last = spans.len() - 1;
+    let plain = spans.enumerate().filter(|(_, span)| is_plain(span));
+    let Some((widest, wide)) = plain.clone().max_by_key(|(_, span)| span.len()) else { return 0 };
+    // These share no target, and have them all.
+    let parts = plain.filter(|(number, _)| number % 2 == 0);
     if room.is_empty() {
         // Nothing is known yet. The newest targets have most, as a rule.
-        return last as u8;
+        return parts.last().map_or(0, |(number, _)| number as u8);
     }
     let size = |span: &Range<u32>| f64::from(span.end - span.start);
     // An object may need any target of its span, so the fullest one counts.
@@ -75,12 +79,11 @@ pub fn choose<'s>(
         let there = room.get(span.start as usize..span.end as usize).unwrap_or_default();
         there.iter().copied().reduce(f64::min).unwrap_or_default()
     };
-    // These share no target, and have them all.
-    let parts = spans.clone().enumerate().step_by(2);
-    let least = parts.clone().map(|(_, part)| free(part)).fold(f64::INFINITY, f64::min);
+    let least = free(wide);
     // What all have goes over all: so large objects get the speed of all. The others get what is left of their room.
-    let all = (last.saturating_sub(1), spans.clone().map(size).fold(0.0, f64::max) * least);
-    let rest = parts.map(|(number, part)| (number, (free(part) - least) * size(part)));
+    let all = (widest, size(wide) * least);
+    let left_of = |part: &Range<u32>| free(part) - if wide.contains(&part.start) { least } else { 0.0 };
+    let rest = parts.map(|(number, part)| (number, left_of(part) * size(part)));
     let shares = std::iter::once(all).chain(rest);
     let mut left = dice * shares.clone().map(|(_, share)| share).sum::<f64>();
     let chosen = shares.into_iter().find(|(_, share)| {
@@ -111,7 +114,7 @@ mod tests {
         let dice = SplitMix64::new(7);
         let next = || dice.below(1 << 20) as f64 / f64::from(1 << 20);
         while room.iter().all(|free| *free > 0.002) {
-            let span = spans[usize::from(choose(spans.iter(), &room, next()))].clone();
+            let span = spans[usize::from(choose(spans.iter(), |_| true, &room, next()))].clone();
             let target = span.start + (next() * f64::from(span.end - span.start)) as u32;
             room[target as usize] -= 0.001;
         }
@@ -164,9 +167,22 @@ mod tests {
     }
 
     #[test]
+    fn new_objects_keep_out_of_levels_and_use_all_other_vpools() {
+        let spans = [0..4, 0..6, 4..6, 0..8, 6..8];
+        let is_plain = |span: &Range<u32>| !span.contains(&4);
+        let chosen = (0..100).map(|dice| choose(spans.iter(), is_plain, &[1.0; 8], f64::from(dice) / 100.0));
+        let counts = chosen.fold([0; 5], |mut counts, number| {
+            counts[usize::from(number)] += 1;
+            counts
+        });
+        assert_eq!(counts, [67, 0, 0, 0, 33]);
+        assert_eq!(choose(spans[..3].iter(), is_plain, &[], 0.5), 0);
+    }
+
+    #[test]
     fn without_any_room_all_targets_are_as_good() {
         let spans = [0..4, 0..6, 4..6];
-        assert_eq!(choose(spans.iter(), &[0.0; 6], 0.5), 1);
-        assert_eq!(choose(spans.iter(), &[], 0.5), 2, "nothing is known of them");
+        assert_eq!(choose(spans.iter(), |_| true, &[0.0; 6], 0.5), 1);
+        assert_eq!(choose(spans.iter(), |_| true, &[], 0.5), 2, "nothing is known of them");
     }
 }

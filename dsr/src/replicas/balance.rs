@@ -37,7 +37,7 @@ impl Placer {
 
     /// Whether a vpool has its replicas, and nothing else.
     fn can_move(&self, ordinal: usize) -> bool {
-        self.steady_primary(ordinal).is_some() && self.staying(ordinal).count() == self.wanted()
+        self.steady_primary(ordinal).is_some() && self.staying(ordinal).count() == self.wanted(ordinal)
     }
 
     fn move_replica(&mut self, ordinal: usize, from: u32, to: u32) {
@@ -49,7 +49,7 @@ impl Placer {
     /// Returns that vpool, and the engines from and to which it moves.
     fn move_that_makes_room(&self) -> Option<(usize, u32, u32)> {
         let lacks = |ordinal: &usize| {
-            self.steady_primary(*ordinal).is_some() && self.staying(*ordinal).count() < self.wanted()
+            self.steady_primary(*ordinal).is_some() && self.staying(*ordinal).count() < self.wanted(*ordinal)
         };
         let lacking: Vec<usize> = self.ordinals().filter(lacks).collect();
         let is_needed = |rank: u32| {

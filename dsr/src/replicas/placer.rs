@@ -81,9 +81,15 @@ impl Placer {
         self.view.generations.partition_point(|end| *end as usize <= ordinal)
     }
 
-    /// How many replicas each vpool shall have.
-    pub fn wanted(&self) -> usize {
-        usize::from(self.view.rd_fac) + 1
+    /// How many replicas a vpool shall have.
+    pub fn wanted(&self, ordinal: usize) -> usize {
+        self.view.wanted(ordinal)
+    }
+
+    /// Whether the pool has got further engines. A level is a generation, too, but of the same engines.
+    pub fn has_grown(&self) -> bool {
+        let ends = &self.view.generations;
+        ends[..ends.len().saturating_sub(1)].iter().any(|first| self.view.homes[*first as usize].level() == 0)
     }
 
     /// Whether an engine runs, and will for a while.

@@ -105,8 +105,8 @@ impl Placer {
         self.change(ordinal, Event::Add { engine, core });
     }
 
-    /// The replicas of the vpools that have no row yet, as engine and xstream. In a new pool the first of each is at home if it
-    /// can be. The homes of a later generation are only on the new engines, and it has to lie on all.
+    /// The replicas of the vpools that have no row yet, as engine and xstream. Until the pool grows the first of each is at home if it
+    /// can be. The homes of a growth are only on the new engines, and it has to lie on all.
     pub fn place_new(mut self) -> Option<Vec<Vec<(u32, u32)>>> {
         let (first, count) = (self.view.rows.len(), self.view.homes.len());
         self.view.rows.resize(count, Row::default());
@@ -114,10 +114,11 @@ impl Placer {
         // Each engine has its turn before any has its next one. Then the last one finds a place that is as good.
         let mut new: Vec<usize> = (first..count).collect();
         new.sort_by_key(|ordinal| self.view.homes[*ordinal].index);
-        for round in 0..self.wanted() {
+        let (wanted, has_grown) = (new.first().map_or(0, |ordinal| self.wanted(*ordinal)), self.has_grown());
+        for round in 0..wanted {
             for &ordinal in &new {
                 let home = Some(self.view.homes[ordinal].rank)
-                    .filter(|home| first == 0 && round == 0 && self.can_take(ordinal, *home));
+                    .filter(|home| !has_grown && round == 0 && self.can_take(ordinal, *home));
                 let engine = home.or_else(|| self.best_place(ordinal, None))?;
                 let core = self.reserve(ordinal, engine);
                 self.count(ordinal, -1);

@@ -24,7 +24,7 @@ impl Placer {
 
     /// Until a pool grows, primaries are even if each is at home. There, clients on its machine reach it over shared memory.
     fn is_home(&self, ordinal: usize, rank: u32) -> bool {
-        self.view.generations.len() == 1 && self.view.homes[ordinal].rank == rank
+        self.view.homes[ordinal].rank == rank && !self.has_grown()
     }
 
     /// How much an engine would have to serve with this vpool, too. The least is best.

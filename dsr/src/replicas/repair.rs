@@ -31,14 +31,14 @@ impl Placer {
     pub fn repair(&mut self) {
         let has_takers = !self.view.is_paused && self.takers().next().is_some();
         let mut lacking = self.by_urgency();
-        lacking.retain(|ordinal| self.staying(*ordinal).count() < self.wanted());
+        lacking.retain(|ordinal| self.staying(*ordinal).count() < self.wanted(*ordinal));
         let sources: Vec<u32> =
             lacking.iter().filter_map(|ordinal| Some(self.row(*ordinal).primary()?.engine)).collect();
         // An engine that will be read much should be written little, whichever vpool comes first.
         sources.iter().for_each(|source| self.loads.entry(*source).or_default().transfers += 1);
         for (ordinal, source) in lacking.into_iter().zip(sources) {
             self.loads.entry(source).or_default().transfers -= 1;
-            while self.staying(ordinal).count() < self.wanted() {
+            while self.staying(ordinal).count() < self.wanted(ordinal) {
                 let can_stay =
                     |replica: &&Replica| replica.is_retiring && !self.is_barred(ordinal, replica.engine);
                 let retiring = self.row(ordinal).kept().find(can_stay).map(|replica| replica.engine);
@@ -57,14 +57,14 @@ impl Placer {
     pub fn shed(&mut self) {
         for ordinal in self
             .ordinals()
-            .filter(|ordinal| self.row(*ordinal).kept().count() > self.wanted())
+            .filter(|ordinal| self.row(*ordinal).kept().count() > self.wanted(*ordinal))
             .collect::<Vec<_>>()
         {
             let is_sound = |replica: &&Replica| {
                 replica.state.is_complete() && self.engine(replica.engine).life() == Some(replica.life)
             };
             if self.steady_primary(ordinal).is_none()
-                || self.staying(ordinal).filter(is_sound).count() < self.wanted()
+                || self.staying(ordinal).filter(is_sound).count() < self.wanted(ordinal)
             {
                 continue;
             }
@@ -105,7 +105,7 @@ impl Placer {
         for ordinal in waiting {
             let row = self.row(ordinal).clone();
             let source = row.primary().map_or(0, |primary| primary.engine);
-            let has_enough = self.staying(ordinal).count() >= self.wanted();
+            let has_enough = self.staying(ordinal).count() >= self.wanted(ordinal);
             for replica in row.replicas.iter().filter(|replica| replica.state.awaits_resync()) {
                 let is_free = |rank: u32| {
                     self.is_up(rank) && self.engine(rank).resyncs < resyncs_max(self.engine(rank))

@@ -49,11 +49,7 @@ impl Client {
         let Some(parked) = parked else { return Ok(Next::Go) };
         self.log(|| format!("goes on with handle {}", parked.key));
         match ContainerHandle::global_to_local(pool.clone(), &parked.bytes) {
-            Ok(handle) => {
-                let session = self.session(parked.container, handle, parked.key);
-                let adopted = (pool.handle() != parked.pool_handle).then(|| session.contact.get());
-                self.use_shared(Session { adopted, ..session }).await
-            }
+            Ok(handle) => self.use_shared(self.session(parked.container, handle, parked.key)).await,
             Err(error) => {
                 let story = format!("handle {} cannot be rebuilt: {error}", parked.key);
                 self.shared.model.borrow_mut().violate(Rule::Refusal, story);

@@ -75,6 +75,10 @@ struct Engines {
     scrub: ScrubConfig,
     /// The `rd_fac` of new pools, from the next start of each on.
     copies: Cell<u8>,
+    /// The feature level of each from its next start on, if it passes for another release.
+    feature_levels: Vec<Cell<Option<u32>>>,
+    /// The engines that their system has refused for their release.
+    misfits: RefCell<Vec<(usize, String)>>,
     /// What each offers to pools at its next start; 0: no limit.
     bytes: Cell<u64>,
     /// The memory budget of each target at its next start.
@@ -91,9 +95,10 @@ impl Owner for Engines {
         let config = daos_sim_engine::member(&self.nodes[..self.nodes.len().min(7)], rank, &config);
         let storage = Uuid::from_u128(config.storage.as_u128() + 100 * self.replaced[rank].get());
         let fault_domain = format!("{}/{}", self.racks[rank].get(), config.fault_domain);
+        let (copies, feature_level) = (self.copies.get(), self.feature_levels[rank].get());
         ServiceConfig {
             storage,
-            system: config.system.clone().map(|system| SystemConfig { copies: self.copies.get(), ..system }),
+            system: config.system.clone().map(|system| SystemConfig { copies, feature_level, ..system }),
             fault_domain,
             bytes: self.bytes.get(),
             memory_bytes: self.memory_bytes.get(),
@@ -101,8 +106,13 @@ impl Owner for Engines {
         }
     }
 
-    fn started(&self, env: SimEnv, _: usize, result: Result<(), Refusal>) -> Then {
-        result.expect("the services start");
+    fn started(&self, env: SimEnv, rank: usize, result: Result<(), Refusal>) -> Then {
+        match result {
+            Err(refusal) if refusal.status == Status::BAD_PROTOCOL => {
+                self.misfits.borrow_mut().push((rank, refusal.message))
+            }
+            result => result.expect("the services start"),
+        }
         self.starts.update(|starts| starts + u64::from(env.core().0 == 0));
         Box::pin(async {})
     }
@@ -141,6 +151,8 @@ impl System {
             racks: vec![Cell::new('a'); engines],
             scrub,
             copies: Cell::new(copies),
+            feature_levels: vec![Cell::new(None); engines],
+            misfits: RefCell::default(),
             bytes: Cell::new(0),
             memory_bytes: Cell::new(u64::MAX),
             starts: Cell::new(0),

@@ -94,6 +94,23 @@ fn a_damaged_page_does_not_cover_a_copy_that_catches_up() {
     assert!(!survives(Some(Bug::SpreadPage)), "nobody notices damage that spreads");
 }
 
+/// Otherwise the engine that takes over could run out of memory, and the next one after it.
+#[test]
+fn vpools_that_are_taken_over_share_the_memory_of_their_xstream() {
+    let shares = |bug: Option<Bug>| {
+        let system = System::paged(None);
+        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        system.engines[0].kill(Loss::Power);
+        assert!(system.has_all_values());
+        let caches = system.do_task(async |_, service| service.cache_query().await.expect("the caches"));
+        assert!(caches.iter().all(|cache| cache.resident_bytes <= cache.budget_bytes), "{caches:?}");
+        // The values are many times the budget, so most of them come from the disk.
+        caches.iter().map(|cache| cache.misses).sum::<u64>() > KEYS / 4
+    };
+    assert!(shares(None));
+    assert!(!shares(Some(Bug::UnsharedCache)), "nobody notices memory beside the budget");
+}
+
 /// Time is virtual here, so it counts the accesses to disks. `bench/large_pool.sh` measures real engines.
 #[test]
 fn a_pool_with_100_tib_on_each_target_is_made_and_opened_at_once_in_a_small_budget() {

@@ -193,8 +193,8 @@ pub enum ContainerCommand {
         ///
         /// quota: how much data it may hold, with its snapshots (a size such as 10GiB, or none).
         ///
-        /// rd_fac: how many engines must be able to fail at once without a loss (0 to 5). A container gets what its pool has. This
-        /// refuses to make one with less.
+        /// rd_fac: how many engines must be able to fail at once without a loss (0 to 5). A container gets at least what its pool has.
+        /// For more, the pool gets further vpools with more replicas; their room comes from the engines' free space.
         #[arg(long, value_name = "NAME:VALUE,...", value_delimiter = ',')]
         properties: Vec<Property>,
         /// Let users choose epochs: they hold one, write in it, flush it and commit it. All of it counts, or nothing.

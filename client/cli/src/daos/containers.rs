@@ -82,7 +82,7 @@ pub async fn run(client: &Client, command: ContainerCommand) -> Result<Answer, F
                     Property::Label(label) => set.label = Some(label),
                     Property::Quota(bytes) => set.quota = Some(bytes),
                     Property::RdFac(_) => {
-                        let message = "rd_fac is what the pool gives: see dmg pool set-prop, or `copies` in the server files of its engines";
+                        let message = "the rd_fac of a container is fixed when it is made; dmg pool set-prop raises that of its whole pool";
                         return Err(Failure::new(Status::INVALID.0, message));
                     }
                 }

@@ -115,11 +115,17 @@ pub async fn object(client: &Client, command: ObjectCommand, json_wanted: bool) 
 async fn query(client: &Client, object: &ObjectPath) -> Result<Answer, Failure> {
     // The N-th array lies where the N-th key-value store does.
     let id = object.object.parse().or_else(|_| object_id(&object.object, ObjectType::KeyValue))?;
+    let failures = class::Schema::of(id.class()).map_or(0, |schema| schema.redundancy.failures());
     let found = epochs::read(client, &object.container, None, async |container: &Container, at: At| {
+        let handle = container.handle();
+        if !handle.pool().map().has_level(handle.level_of(failures)) {
+            let text = format!("object {id} has no place yet: nothing of its class was written");
+            return Err(Failure::new(daos_xstream::rpc::Status::NOT_FOUND.0, text));
+        }
         Ok((
             container.places_of(id)?,
             container.parts_in_use(at, id).await?,
-            container.handle().properties().rd_fac,
+            container.handle().properties().rd_fac.max(container.handle().level_of(failures)),
         ))
     });
     let (places, used, rd_fac) = found.await?;

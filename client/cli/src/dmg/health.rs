@@ -113,6 +113,13 @@ impl RedundantPool {
             _ => format!("any {may_fail} engines may fail"),
         };
         text += &format!(" (rd_fac {rd_fac}); {}\n", self.progress());
+        let levels = self.levels(members);
+        for (rd_fac, level) in &levels {
+            let (count, may_fail) = (level.vpools(), level.may_fail.min(usize::from(*rd_fac)));
+            text += &format!(
+                "{count} of them hold the containers and classes with rd_fac {rd_fac}; for these {may_fail} of the engines may fail\n"
+            );
+        }
         text += &self.engine_rows(members);
         if properties.is_rebuild_stopped {
             text += &format!("repairs and moves are stopped until dmg pool rebuild start {name}\n");
@@ -133,12 +140,24 @@ impl RedundantPool {
             engine["is_rebuild_stopped"] = properties.is_rebuild_stopped.into();
             engine
         };
+        let level = |(rd_fac, level): &(u8, PoolHealth)| json!({ "rd_fac": rd_fac, "vpools": level.vpools(), "may_fail": level.may_fail.min(usize::from(*rd_fac)) });
         let response = json!({
             "may_fail": may_fail, "may_repair": may_repair, "engines": members.iter().map(engine).collect::<Vec<_>>(),
             "encoded": cells, "rd_fac": rd_fac, "states": health.states, "resync": health.resync,
-            "is_rebuild_stopped": properties.is_rebuild_stopped,
+            "is_rebuild_stopped": properties.is_rebuild_stopped, "levels": levels.iter().map(level).collect::<Vec<_>>(),
         });
         (response, text)
+    }
+
+    /// The health of the vpools that have more replicas than their pool, by their `rd_fac`.
+    fn levels(&self, members: &[MemberEntry]) -> Vec<(u8, PoolHealth)> {
+        let above =
+            self.vpools.iter().map(|vpool| vpool.rd_fac).filter(|rd_fac| *rd_fac > self.properties.rd_fac);
+        let health = |rd_fac: u8| {
+            let vpools: Vec<_> = self.vpools.iter().filter(|vpool| vpool.rd_fac == rd_fac).cloned().collect();
+            (rd_fac, PoolHealth::of(&vpools, members))
+        };
+        above.collect::<BTreeSet<u8>>().into_iter().map(health).collect()
     }
 
     fn engine_rows(&self, members: &[MemberEntry]) -> String {
@@ -188,7 +207,7 @@ impl RedundantPool {
     /// Bytes that `engines` have to find room for, until each vpool has all its replicas among them.
     pub fn bytes_to_place(&self, engines: &BTreeSet<u32>) -> u128 {
         let missing = |vpool: &VpoolEntry| {
-            self.replicas()
+            (usize::from(vpool.rd_fac) + 1)
                 .saturating_sub(vpool.replicas.iter().filter(|rank| engines.contains(rank)).count())
         };
         let kept = self.vpools.iter().filter(|vpool| vpool.state != VpoolState::Lost);

@@ -201,17 +201,25 @@ async fn exclude(client: &Client, ranks: &Ranks, is_out: bool) -> Result<Answer,
     Ok(Answer::new(json!({ "ranks": ranks }), text))
 }
 
+/// What to do about so many pools that have lost something. Without a lost vpool that can only be cells, and the count errs on the safe side.
+fn losses(pools: u32, has_lost_vpool: bool) -> String {
+    match (pools, has_lost_vpool) {
+        (0, _) => "no pool has lost anything".to_owned(),
+        (1, true) => {
+            "1 pool has lost what it had there; copy the rest into another one, then destroy it".to_owned()
+        }
+        (_, true) => format!(
+            "{pools} pools have lost what they had there; copy the rest into others, then destroy them"
+        ),
+        (_, false) => format!(
+            "encoded files of {pools} of the pools may be lost; start all other engines, then run daos filesystem verify"
+        ),
+    }
+}
+
 async fn replace(client: &Client, rank: u32) -> Result<Answer, Failure> {
     let poorer = client.members_replace(rank).await?;
-    let lost = match poorer {
-        0 => "no pool has lost anything".to_owned(),
-        1 => "1 pool has lost what it had there; copy the rest into another one, then destroy it".to_owned(),
-        _ => format!(
-            "{poorer} pools have lost what they had there; copy the rest into others, then destroy them"
-        ),
-    };
-    let mut text =
-        format!("an empty engine may take rank {rank}: start it, and run dmg storage format\n{lost}\n");
+    let (mut text, mut has_lost_vpool) = (String::new(), false);
     // The engine is given up by now, so a failure here is not the command's.
     let mut alarms = Vec::new();
     for pool in client.pool_list().await.unwrap_or_default() {
@@ -219,6 +227,7 @@ async fn replace(client: &Client, rank: u32) -> Result<Answer, Failure> {
         match RedundantPool::of(client, &pool, &[]).await {
             Ok(Some(pool)) => {
                 alarms.extend(health::alarms(&name, &pool.vpools));
+                has_lost_vpool |= pool.health.count(VpoolState::Lost) > 0;
                 if pool.health.count(VpoolState::Degraded) + pool.health.count(VpoolState::Repairing) > 0 {
                     text += &format!(
                         "pool {name} lacks replicas: dmg pool rebuild status {name} says how far its repair is\n"
@@ -226,11 +235,18 @@ async fn replace(client: &Client, rank: u32) -> Result<Answer, Failure> {
                 }
             }
             _ if poorer > 0 => {
-                alarms.extend(health::alarms(&name, &client.pool_vpools(&name).await.unwrap_or_default()))
+                let vpools = client.pool_vpools(&name).await.unwrap_or_default();
+                has_lost_vpool |= vpools.iter().any(|vpool| vpool.state == VpoolState::Lost);
+                alarms.extend(health::alarms(&name, &vpools));
             }
             _ => {}
         }
     }
+    let lost = losses(poorer, has_lost_vpool);
+    text.insert_str(
+        0,
+        &format!("an empty engine may take rank {rank}: start it, and run dmg storage format\n{lost}\n"),
+    );
     text.extend(alarms.iter().map(|alarm| format!("{alarm}\n")));
     Ok(Answer::new(json!({ "rank": rank, "pools_with_losses": poorer, "alarms": alarms }), text))
 }
@@ -252,4 +268,17 @@ async fn events(client: &Client) -> Result<Answer, Failure> {
     let text =
         if lines.is_empty() { "nothing has happened to the engines".to_owned() } else { lines.join("\n") };
     Ok(Answer::new(json!({ "events": all }), text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::losses;
+
+    #[test]
+    fn only_a_lost_vpool_is_a_reason_to_destroy_a_pool() {
+        assert!(losses(1, true).contains("destroy") && losses(2, true).contains("destroy"));
+        assert!(
+            losses(1, false).contains("start all other engines") && !losses(1, false).contains("destroy")
+        );
+    }
 }

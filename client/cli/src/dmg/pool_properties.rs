@@ -95,6 +95,9 @@ pub async fn set(client: &Client, pool: &str, change: PoolProperty, force: bool)
             "replicas are {work} in the background: dmg pool rebuild status {pool} says how far that is\n"
         );
     }
+    if after.rd_fac > before.rd_fac && before.rd_fac > 0 {
+        text += "encoded files keep their parity, and survive no more failures than before\n";
+    }
     Ok(Answer::new(after, text))
 }
 

@@ -24,14 +24,15 @@ pub async fn run(client: &Client, change: Option<SystemProperty>) -> Result<Answ
         Some(change) => client.system_set_property(change).await?,
         None => client.system_properties().await?,
     };
-    let delay = properties.repair_delay_seconds.map_or_else(
-        || {
-            "default (10m for an engine's own data and its cells, 15s for its replicas of other engines)"
-                .to_owned()
-        },
-        |seconds| History::Seconds(seconds).to_string(),
-    );
-    let rows = [vec!["Name".to_owned(), "Value".to_owned()], vec!["repair_delay".to_owned(), delay]];
+    let delay = properties
+        .repair_delay_seconds
+        .map_or_else(|| "default (10m)".to_owned(), |seconds| History::Seconds(seconds).to_string());
+    let level = match properties.engines_upgraded {
+        0 => properties.feature_level.to_string(),
+        count => format!("{} (rises when all engines are upgraded; {count} are)", properties.feature_level),
+    };
+    let rows = [["Name", "Value"], ["repair_delay", &delay], ["feature_level", &level]];
+    let rows = rows.map(|row| row.map(str::to_owned).to_vec());
     Ok(Answer::new(properties, table(&rows)))
 }
 

@@ -11,6 +11,7 @@ pub fn rows(vpools: &[VpoolEntry]) -> String {
         |text: Option<String>| text.filter(|text| !text.is_empty()).unwrap_or_else(|| "-".to_owned());
     let ranks = |ranks: &[u32]| or_none(Some(ranks.iter().map(u32::to_string).collect::<Vec<_>>().join(",")));
     let has_resyncs = vpools.iter().any(|vpool| vpool.resync.is_some());
+    let has_levels = vpools.iter().any(|vpool| vpool.rd_fac != vpools[0].rd_fac);
     let row = |vpool: &VpoolEntry| {
         let mut row = vec![
             vpool.ordinal.to_string(),
@@ -20,10 +21,12 @@ pub fn rows(vpools: &[VpoolEntry]) -> String {
             ranks(&vpool.replicas),
             ranks(&vpool.in_sync),
         ];
+        row.extend(has_levels.then(|| vpool.rd_fac.to_string()));
         row.extend(has_resyncs.then(|| or_none(vpool.resync.map(resync))));
         row
     };
     let mut head = ["Vpool", "State", "Used", "Primary", "Replicas", "In sync"].map(str::to_owned).to_vec();
+    head.extend(has_levels.then(|| "rd_fac".to_owned()));
     head.extend(has_resyncs.then(|| "Resync".to_owned()));
     table(&std::iter::once(head).chain(vpools.iter().map(row)).collect::<Vec<_>>())
 }

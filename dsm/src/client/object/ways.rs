@@ -107,13 +107,13 @@ impl Ways {
 }
 
 impl<E: Env> ObjectIo<E> {
-    /// Forgets the ways to targets that are elsewhere by the newest map; calls there end if nobody answers. Returns that map.
+    /// Forgets the ways to targets that have moved or restarted by the newest map; calls there end if nobody answers. Returns that map.
     pub(super) fn follow_map(&self) -> Rc<PoolMap> {
         let (map, known) = (self.container.pool().map(), &self.shared.ways.map);
         if known.borrow().as_ref().is_none_or(|known| !Rc::ptr_eq(known, &map)) {
             let before = known.replace(Some(map.clone()));
             let pairs = before.iter().flat_map(|before| before.targets().iter().zip(map.targets()));
-            let moved = pairs.enumerate().filter(|(_, (old, new))| old.addresses != new.addresses);
+            let moved = pairs.enumerate().filter(|(_, (old, new))| old.changed != new.changed);
             let left: BTreeSet<PeerId> =
                 moved.filter_map(|(ordinal, _)| self.shared.ways.disconnected(ordinal)).collect();
             for peer in left {

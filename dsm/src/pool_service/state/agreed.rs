@@ -89,7 +89,13 @@ fn commands(number: u128) -> Vec<Command> {
         ownership: Ownership { owner: identity(), acl: Acl::initial() },
         properties: StoredProperties::default(),
     };
-    let settings = ContainerSettings { kind: ContainerKind::Timed, history: History::All, span: 0, quota: 0 };
+    let settings = ContainerSettings {
+        kind: ContainerKind::Timed,
+        history: History::All,
+        span: 0,
+        quota: 0,
+        levels: None,
+    };
     let open = Open {
         handle,
         container,

@@ -75,6 +75,8 @@ pub struct Member<E: Env> {
     together_max: usize,
     /// Up to which question of [`Session::settled`](super::Session::settled) the others have been asked.
     asked: u64,
+    /// The term of its last session.
+    led: u64,
     /// In the order of the steps.
     writing: VecDeque<Writing>,
 }
@@ -102,7 +104,16 @@ impl<E: Env> Member<E> {
         group.vote.set((log.head().term, log.head().vote));
         let together_max = (group.state.borrow().store().pool().log_usage().bytes / TOGETHER_PART)
             .max(TOGETHER_LEAST) as usize;
-        Ok(Self { group: group.clone(), log, node, seed, together_max, asked: 0, writing: VecDeque::new() })
+        Ok(Self {
+            group: group.clone(),
+            log,
+            node,
+            seed,
+            together_max,
+            asked: 0,
+            led: 0,
+            writing: VecDeque::new(),
+        })
     }
 
     /// Drives the replica until it fails.
@@ -211,7 +222,10 @@ impl<E: Env> Member<E> {
             return self.end_session();
         }
         let (mut open, mut bytes) = self.log.waiting(self.group.state.borrow().applied());
-        while self.writing.is_empty()
+        let is_renewed = self.group.env.planted(Bug::RenewedSession);
+        // During a hand-over Raft refuses entries. They wait: it may come to nothing.
+        while (self.node.raft.lead_transferee.is_none() || is_renewed)
+            && self.writing.is_empty()
             && open < ENTRIES_OPEN_MAX
             && bytes < OPEN_BYTES_MAX
             && !self.group.proposals.borrow().is_empty()
@@ -224,8 +238,11 @@ impl<E: Env> Member<E> {
             };
             let proposal = encode(&Proposal { term, number: self.group.submitted.get() - left, batches });
             bytes += proposal.len();
-            // If it is refused the session is about to end, and who waits hears of that.
             if self.node.propose(Vec::new(), proposal).is_err() {
+                // The term names the session. So it has to end, too, or who waits would take the entry for agreed on.
+                if !is_renewed {
+                    self.node.raft.become_follower(term, raft::INVALID_ID);
+                }
                 return self.end_session();
             }
         }
@@ -441,6 +458,11 @@ impl<E: Env> Member<E> {
         }
         // Then everything of former leaders is applied, too.
         if leads && self.group.session.get() == 0 && raft.apply_to_current_term() {
+            let before = std::mem::replace(&mut self.led, term);
+            assert!(
+                before < term || self.group.env.planted(Bug::RenewedSession),
+                "a second session in term {term}"
+            );
             tracing::info!(replica = self.group.replica, term, "this replica leads the metadata");
             self.log.set_snapshot(None);
             // What an earlier session has submitted and did not see agreed on is no concern of this one: nobody has to wait for it.

@@ -13,6 +13,7 @@
 //!
 //! * A session is the time in which one replica leads. Who has begun something in a session hears when it ends, and then does not
 //!   know whether it was done.
+//! * A term has one session at most.
 //! * A session begins when the replica has applied all that was agreed on before it.
 //! * [`Session::settled`] says that everything submitted so far is agreed on, *and* that the replica still led when it was asked. So
 //!   no answer rests on what another leader has changed meanwhile.

@@ -86,6 +86,13 @@ pub(super) fn check_rd_fac(rd_fac: u8, engines: usize) -> Result<(), Refusal> {
     }
 }
 
+/// The map of a pool with further vpools.
+fn extended<E: Env>(pool: &PoolState<E>, new: &[NewTarget]) -> Result<PoolMap, Refusal> {
+    let mut map = pool.tables.borrow().map.clone();
+    map.extend(new)?;
+    Ok(map)
+}
+
 fn reserved(rows: &[Row], each: u64) -> BTreeMap<u32, u64> {
     replica_counts(rows).into_iter().map(|(rank, count)| (rank, count.saturating_mul(each))).collect()
 }
@@ -309,19 +316,36 @@ impl<E: Env> System<E> {
     ) -> Result<(), Refusal> {
         self.remove_strays(pool).await?;
         let record = pool.tables.borrow().redundancy.expect("the pool has a table");
-        let new = vpools_of(targets, record.vpools_per_target);
-        let extended = || {
-            let mut map = pool.tables.borrow().map.clone();
-            map.extend(&new).map(|()| map)
-        };
-        let (map, totals) = (extended()?, self.totals());
+        self.add_vpools(pool, &vpools_of(targets, record.vpools_per_target), make).await
+    }
+
+    /// The pool as it would be with further vpools, and the rows of these without numbers. No rows: they do not fit.
+    pub(super) fn place_further(
+        &self,
+        pool: &PoolState<E>,
+        new: &[NewTarget],
+    ) -> Result<(View, Option<Vec<Row>>), Refusal> {
+        let record = pool.tables.borrow().redundancy.expect("the pool has a table");
+        let (map, totals) = (extended(pool, new)?, self.totals());
         let View { rows, hints, rd_fac, replica_bytes, .. } = self.view(pool, &totals)?;
         let view = View {
             hints,
             replica_bytes,
             ..self.view_of(&map, TableRecord { rd_fac, ..record }, rows, &totals)?
         };
-        let Some(mut rows) = self.place(view)? else {
+        Ok((view.clone(), self.place(view)?))
+    }
+
+    /// Makes further vpools, and gives them their rows. The caller has marked the pool as growing, and removed its strays.
+    pub(super) async fn add_vpools(
+        self: &Rc<Self>,
+        pool: &Rc<PoolState<E>>,
+        new: &[NewTarget],
+        make: Order,
+    ) -> Result<(), Refusal> {
+        let (map, (View { rd_fac, replica_bytes, .. }, rows)) =
+            (extended(pool, new)?, self.place_further(pool, new)?);
+        let Some(mut rows) = rows else {
             let text = format!(
                 "{} more vpools of {} with rd_fac:{rd_fac} do not fit on the engines that run; see dmg storage query usage",
                 new.len(),
@@ -342,7 +366,7 @@ impl<E: Env> System<E> {
         }
         let bytes = pool.tables.borrow().record.bytes + replica_bytes * new.len() as u64;
         self.take_strays_in(pool, &mut rows);
-        pool.apply(&Command::Grow { map: extended()?, bytes, rows }, &self.config.limits)?;
+        pool.apply(&Command::Grow { map: extended(pool, new)?, bytes, rows }, &self.config.limits)?;
         self.until_served(pool).await;
         if let Err(refusal) = self.tell_map_to_primaries(pool).await {
             tracing::info!(pool = %pool.uuid, error = refusal.message, "not every vpool knows yet that its pool has grown");

@@ -33,6 +33,7 @@ use crate::{
 };
 
 mod engines;
+mod levels;
 mod making;
 mod planner;
 mod questions;
@@ -242,6 +243,13 @@ impl<E: Env> System<E> {
                 Some(primary) => Some(self.published(target.id, primary)).filter(|there| !there.is_empty()),
                 None => row.is_lost().then(Vec::new),
             };
+            let is_restarted = |primary: &Replica| {
+                let before = tables.rows[*ordinal as usize].on(primary.engine);
+                before.is_some_and(|before| !before.life.is_nil() && before.life != primary.life)
+            };
+            if row.primary().is_some_and(is_restarted) {
+                after.get_or_insert_with(|| tables.map.clone()).renew(*ordinal);
+            }
             let changes = match target.state {
                 TargetState::Down if row.serving().is_some() => {
                     &[StateChange::Reintegrate, StateChange::Filled][..]

@@ -165,8 +165,8 @@ impl<E: Env> System<E> {
             let mut engine = self.engine_view(first.id.rank, delay, totals)?;
             if engine.life().is_none() {
                 engine.fault_domain = map.domain_path(first.domain);
-                engine.targets =
-                    map.targets_of(first.id.rank).count() as u32 / u32::from(record.vpools_per_target);
+                let usual = map.targets_of(first.id.rank).filter(|(id, _)| id.level() == 0);
+                engine.targets = usual.count() as u32 / u32::from(record.vpools_per_target);
             }
             engines.insert(first.id.rank, engine);
         }

@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use super::{System, making::check_rd_fac};
 use crate::{
+    pool_map::TargetId,
     pool_service::{command::Command, state::PoolState},
     rdb::records::TableRecord,
     refusal::Refusal,
@@ -60,7 +61,8 @@ impl<E: Env> System<E> {
             check_rd_fac(rd_fac, staying.clone().count())?;
             let fitting = |bytes: Option<u64>| bytes.map_or(u64::MAX, |bytes| bytes / view.replica_bytes);
             let room = staying.fold(0u64, |sum, engine| sum.saturating_add(fitting(engine.free_bytes)));
-            let needed = u64::from(rd_fac - before.rd_fac) * view.rows.len() as u64;
+            let more = |home: &TargetId| u64::from(rd_fac.saturating_sub(before.rd_fac.max(home.level())));
+            let needed: u64 = view.homes.iter().map(more).sum();
             if needed > room {
                 let text = format!(
                     "rd_fac:{rd_fac} takes {needed} more replicas, and the engines have room for {room}; add engines with dmg pool extend, or raise their bdev_size"
@@ -112,7 +114,8 @@ impl<E: Env> System<E> {
             .iter()
             .filter(is_there)
             .any(|replica| replica.is_retiring || replica.state == State::Leaving);
-        let state = match (primary, self.available(row).len() > usize::from(pool.rd_fac())) {
+        let rd_fac = pool.rd_fac().max(tables.map.targets()[ordinal as usize].id.level());
+        let state = match (primary, self.available(row).len() > usize::from(rd_fac)) {
             _ if row.is_lost() => VpoolState::Lost,
             (None, _) => VpoolState::Unavailable,
             (_, true) if is_changing || ((is_filling || is_shedding) && !is_paused) => VpoolState::Moving,
@@ -135,6 +138,7 @@ impl<E: Env> System<E> {
             in_sync,
             state,
             resync,
+            rd_fac,
         }
     }
 
@@ -163,6 +167,7 @@ impl<E: Env> System<E> {
     /// Refuses to drain engines without which a pool would have too few.
     pub(in crate::system) fn check_enough_left(&self, going: &[u32]) -> Result<(), Refusal> {
         for pool in self.table_pools() {
+            self.check_levels_stay(&pool, going)?;
             let (totals, delay) = (self.totals(), self.repair_delay()?);
             let mut view = self.view(&pool, &totals)?;
             let is_staying = |rank: &u32, engine: &Engine| !engine.is_drained && !going.contains(rank);

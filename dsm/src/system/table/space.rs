@@ -43,20 +43,32 @@ pub(super) fn largest_vpool(view: &View, rows: &[Row], with_reserve: bool) -> Op
     let staying = view.engines.iter().filter(|(_, engine)| !engine.is_drained);
     let weights = staying.clone().map(|(_, engine)| u64::from(engine.targets));
     let (vpools, counts) = (rows.len() as u64, replica_counts(rows));
+    let replicas = (0..rows.len()).map(|ordinal| view.wanted(ordinal) as u64).sum::<u64>();
     let can_repair = view.rd_fac > 0 && staying.clone().count() > 1 + usize::from(view.rd_fac);
     let survivors = weights.clone().sum::<u64>() - weights.max().unwrap_or(0);
     let limits = staying.filter_map(|(rank, engine)| {
         let count = counts.get(rank).copied().unwrap_or_default();
         let after_a_loss = match with_reserve && can_repair {
-            true => (vpools * (1 + u64::from(view.rd_fac)) * u64::from(engine.targets))
-                .div_ceil(survivors)
-                .min(vpools),
+            true => (replicas * u64::from(engine.targets)).div_ceil(survivors).min(vpools),
             false => 0,
         };
         let room = engine.free_bytes?.saturating_add(count.saturating_mul(view.replica_bytes));
         Some((room.checked_div(count.max(after_a_loss))?, *rank))
     });
     limits.min()
+}
+
+/// Whether a pool has room for the repair of one engine when it gets these further rows.
+pub(super) fn keeps_reserve(view: &View, further: &[Row]) -> bool {
+    let mut view = view.clone();
+    for (rank, count) in replica_counts(further) {
+        let taken = count.saturating_mul(view.replica_bytes);
+        view.engines.entry(rank).and_modify(|engine| {
+            engine.free_bytes = engine.free_bytes.map(|free| free.saturating_sub(taken));
+        });
+    }
+    view.rows.extend_from_slice(further);
+    largest_vpool(&view, &view.rows, true).is_none_or(|(bytes, _)| bytes >= view.replica_bytes)
 }
 
 impl<E: Env> System<E> {

@@ -37,6 +37,8 @@ pub(super) struct Told {
     pub revision: u64,
     rd_fac: u8,
     is_paused: bool,
+    /// Secondaries whose addresses it has got. A new leader learns them one by one.
+    addressed: usize,
 }
 
 fn row_of<E: Env>(pool: &PoolState<E>, vpool: VpoolName) -> Row {
@@ -70,7 +72,7 @@ impl<E: Env> System<E> {
         let vpool = VpoolName { pool: pool.uuid, ordinal };
         let (tables, mut progress) = (pool.tables.borrow(), self.steering.of(vpool));
         let (row, mut due) = (&tables.rows[ordinal as usize], Vec::new());
-        let told = Told { revision: row.revision, rd_fac: pool.rd_fac(), is_paused };
+        let told = self.to_tell(row, pool.rd_fac(), is_paused);
         if let Some(primary) =
             row.primary().filter(|primary| self.life_of(primary.engine) == Some(primary.life))
         {
@@ -116,6 +118,15 @@ impl<E: Env> System<E> {
             self.steering.forget(pool.uuid);
         }
         self.steering.wake.notify_one();
+    }
+
+    fn to_tell(&self, row: &Row, rd_fac: u8, is_paused: bool) -> Told {
+        let is_addressed = |replica: &&Replica| {
+            replica.state.is_mirrored() && self.life_of(replica.engine) == Some(replica.life)
+        };
+        let counts = !self.env.planted(Bug::UnaddressedResync);
+        let addressed = row.replicas.iter().filter(is_addressed).filter(|_| counts).count();
+        Told { revision: row.revision, rd_fac, is_paused, addressed }
     }
 
     /// The way to a secondary, if its engine is there.
@@ -223,6 +234,7 @@ impl<E: Env> System<E> {
         let mirrored = row.replicas.iter().filter(|replica| replica.state.is_mirrored());
         let mut sessions: Vec<SessionTo> = mirrored.map(|replica| self.session_to(replica)).collect();
         sessions.retain(|session| !session.addresses.is_empty() || !self.env.planted(Bug::UnrecordedDrop));
+        let told = self.to_tell(&row, rd_fac, is_paused);
         pool.rdb.settled().await?;
         let order = HostOrder::Mirror(Mirroring { revision: row.revision, rd_fac, sessions, is_paused });
         match self.reach.ask_host(host, order).await {
@@ -232,7 +244,7 @@ impl<E: Env> System<E> {
             answer => answer?,
         };
         if row_of(pool, host.vpool).serving().is_some_and(|primary| primary.number == host.term) {
-            self.steering.of(host.vpool).told = Some(Told { revision: row.revision, rd_fac, is_paused });
+            self.steering.of(host.vpool).told = Some(told);
         }
         Ok(())
     }

@@ -77,9 +77,9 @@ impl<E: Env> Target<E> {
         self.guest.as_ref().map(|guest| (guest.vpool, guest.term))
     }
 
-    /// The `rd_fac` of its pool, if this is the target of a primary.
+    /// The `rd_fac` of its pool or its level, if this is the target of a primary.
     pub fn rd_fac(&self) -> Option<u8> {
-        self.guest.as_ref().map(|guest| guest.rd_fac.get())
+        self.guest.as_ref().map(|guest| guest.rd_fac.get().max(self.id.level()))
     }
 
     pub(super) fn set_rd_fac(&self, rd_fac: u8) {
@@ -128,7 +128,10 @@ impl<E: Env> Target<E> {
         };
         if asked.state != TargetState::Down {
             match race(until_moved, self.send(guest, VpoolName { pool, ordinal }, &asked, order)).await {
-                Either::First(()) => return Err(moved()),
+                Either::First(()) => {
+                    self.links.borrow().iter().for_each(|links| links.check_connection(&asked.addresses));
+                    return Err(moved());
+                }
                 Either::Second(Err(refusal)) if refusal.status == ENDED => {}
                 Either::Second(answer) => return answer,
             }

@@ -37,6 +37,7 @@ fn a_late_join_of_an_ended_incarnation_moves_no_primary() {
         bytes: 0,
         targets: (0..CORES).map(|core| vec![node.address(core)]).collect(),
         copies: 1,
+        feature_level: 1,
     };
     node.freeze(Duration::from_secs(4));
     system.run(Duration::from_secs(6));

@@ -2,7 +2,10 @@
 
 mod changes;
 mod joins;
+mod leaders;
+mod levels;
 mod relays;
+mod releases;
 mod spread;
 mod terms;
 

@@ -93,7 +93,8 @@ fn a_term_that_has_ended_does_not_begin_again() {
             .run_until(Duration::from_secs(30), || system.hosted(drained).len() < before)
             .expect("a move");
         system.restart(leader);
-        system.run(Duration::from_secs(25));
+        system.run(Duration::from_secs(8));
+        assert!(told.longest.get() < Duration::from_secs(5), "a call has waited on a dead connection");
         check_all(&system, &told);
     });
 }
