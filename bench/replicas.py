@@ -266,7 +266,11 @@ def name_rates(bench: Bench, engines: int, copies: int, programs: Path | None) -
         tree, programs = Path(folder) / "tree", programs or bench.programs
         for number in range(FOLDERS):
             (tree / str(number % 64) / str(number)).mkdir(parents=True)
-        system = Cluster(Path(folder) / "engines", programs) if engines > 1 else Engine(Path(folder) / "engine", programs_folder=programs)
+        system = (
+            Cluster(Path(folder) / "engines", programs)
+            if engines > 1
+            else Engine(Path(folder) / "engine", programs_folder=programs)
+        )
         try:
             if isinstance(system, Cluster):
                 system.start(engines, copies=copies, size_gib=5)
@@ -275,7 +279,14 @@ def name_rates(bench: Bench, engines: int, copies: int, programs: Path | None) -
             system.run("dmg", "pool", "create", "--size", "1500MiB", "tank")
             if isinstance(system, Cluster) and copies:
                 system.wait_for_copies("tank")
-            options = ["--json", "--seconds=1", "--fabric=local", "--case=file-create", "--case=file-remove", f"--scratch={folder}"]
+            options = [
+                "--json",
+                "--seconds=1",
+                "--fabric=local",
+                "--case=file-create",
+                "--case=file-remove",
+                f"--scratch={folder}",
+            ]
             lines = system.run("daos_perf", *options, "--dir", system.folder, "--pool", "tank").stdout.splitlines()
             rows = sorted(map(json.loads, lines), key=lambda row: row["depth"])
             rates = {row["case"]: float(row["ops_per_s"]) for row in rows}

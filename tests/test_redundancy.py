@@ -217,7 +217,9 @@ def test_a_container_and_a_class_get_more_copies_than_their_pool(cluster, folder
     cluster.run("daos", "container", "create", "tank", "scratch")
     assert "4 engines" in refusal(cluster, "daos", "container", "create", "tank", "home", "--properties", "rd_fac:3")
     cluster.run("daos", "container", "create", "tank", "home", "--type", "POSIX", "--properties", "rd_fac:1")
-    assert [cluster.json("daos", "container", "get-prop", "tank", name)["properties"]["rd_fac"] for name in ("scratch", "home")] == [0, 1]
+    assert [
+        cluster.json("daos", "container", "get-prop", "tank", name)["properties"]["rd_fac"] for name in ("scratch", "home")
+    ] == [0, 1]
     files = make_tree(folder / "tree")
     cluster.run("daos", "filesystem", "copy", folder / "tree", "daos://tank/home/tree")
     oid = cluster.json("daos", "object", "new", "tank", "scratch", "--type", "kv", "--oclass", "RP_3G1")["oid"]

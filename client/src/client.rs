@@ -462,8 +462,9 @@ impl<E: Env> Pool<E> {
             map = self.handle.refresh_map().await?;
             // Otherwise the pool has grown, before or after it was listed.
             if map.targets().len() == vpools {
+                let usual = map.targets().iter().filter(|target| target.id.level() == 0).count();
                 return Ok(listed
-                    .and_then(|pool| (vpools as u32).checked_div(pool.targets))
+                    .and_then(|pool| (usual as u32).checked_div(pool.targets))
                     .unwrap_or(1)
                     .max(1));
             }

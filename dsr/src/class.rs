@@ -135,7 +135,7 @@ pub enum ClassError {
     NotDynamic(String),
     /// Objects of the class want to survive more failures than this container does.
     #[error(
-        "object class {0} wants to survive {1} failures, and this container survives {2} (make one with --properties rd_fac:{1}, or run dmg pool set-prop POOL rd_fac:{1})"
+        "object class {0} wants to survive {1} failures, and this container survives {2} (make one with --properties rd_fac:{1})"
     )]
     NoCopies(String, u8, u8),
 }

@@ -254,6 +254,10 @@ impl<F: MediaFile> MediaFile for CopiedFile<F> {
         self.own.read_blocking(offset, buffer)
     }
 
+    fn is_hole(&self, bytes: Range<u64>) -> bool {
+        self.own.is_hole(bytes)
+    }
+
     fn is_replicated(&self) -> bool {
         self.copy.is_some()
     }

@@ -114,6 +114,11 @@ pub trait MediaFile: Clone + 'static {
     /// Gives the blocks back to the device; they may read as anything until they are written again.
     fn discard(&self, offset: u64, length: u64) -> impl Future<Output = Result<(), MediaError>> + 'static;
 
+    /// Whether these bytes are known to be a hole: nothing was written there, or it was discarded.
+    fn is_hole(&self, _bytes: std::ops::Range<u64>) -> bool {
+        false
+    }
+
     /// Mends what was read from `offset` and cannot be right, if there is a copy of this file elsewhere, and writes it here anew. Returns whether all is
     /// right now. Nobody may change these bytes before.
     fn mend(

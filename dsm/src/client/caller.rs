@@ -300,6 +300,10 @@ impl<E: Env> Caller<E> {
 
     /// Forgets a peer unless it answers within `time`. One that does may serve other calls, or lead the services.
     pub(super) async fn forget_if_silent(&self, peer: PeerId, time: Duration) {
+        // The question would wait behind calls that may take long for good reasons.
+        if !self.endpoint().has_credit(peer) {
+            return;
+        }
         let call = Call { opcode: system::NULL, timeout: time, ..Call::default() };
         if !matches!(self.endpoint().call(peer, &call, &[]).await, Ok(_) | Err(RpcError::Refused { .. })) {
             self.forget(peer);

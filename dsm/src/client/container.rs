@@ -73,13 +73,12 @@ impl<E: Env> Clone for ContainerHandle<E> {
     }
 }
 
-/// What another process needs to use the handle.
+/// What another process needs to use the handle. The container's [`Levels`] follow, if it has some.
 #[derive(Serialize, Deserialize)]
 struct Global {
     handle: Uuid,
     container: Uuid,
     properties: ContainerProperties,
-    levels: Option<Levels>,
     capabilities: Capabilities,
     held: Epoch,
 }
@@ -133,19 +132,24 @@ impl<E: Env> ContainerHandle<E> {
     /// Packs the handle, so that another process of the group can use it. It should have been opened as
     /// [shared](OpenOptions::shared), or it ends with the process that opened it.
     pub fn local_to_global(&self) -> Vec<u8> {
-        control::encode(&Global {
+        let mut bytes = control::encode(&Global {
             handle: self.0.handle,
             container: self.0.container,
             properties: self.0.properties.clone(),
-            levels: self.0.levels,
             capabilities: self.0.capabilities,
             held: self.held(),
-        })
+        });
+        bytes.extend(self.0.levels.iter().flat_map(control::encode));
+        bytes
     }
 
     /// Rebuilds a handle that another process has packed.
     pub fn global_to_local(pool: PoolHandle<E>, bytes: &[u8]) -> Result<Self, DsmError> {
-        let Global { handle, container, properties, levels, capabilities, held } = control::decode(bytes)?;
+        let (Global { handle, container, properties, capabilities, held }, levels) =
+            match control::decode(bytes) {
+                Ok((global, levels)) => (global, Some(levels)),
+                Err(_) => (control::decode(bytes)?, None),
+            };
         let (held, losses) = (Cell::new(held), Some(Cell::new(pool.caller().losses())));
         Ok(Self(Rc::new(Inner { pool, handle, container, properties, levels, capabilities, held, losses })))
     }

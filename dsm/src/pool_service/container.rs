@@ -324,7 +324,7 @@ impl<E: Env> PoolService<E> {
         let HandleInfo { container, cookie, .. } = info;
         if !(range.is_empty() || is_timed || self.env.planted(Bug::SkippedDiscard)) {
             let discard = Order::Discard { pool: pool.uuid, container, cookie, range };
-            let all_know = pool.targets().tell_those_there(discard).await?;
+            let all_know = pool.targets_for(container).tell_those_there(discard).await?;
             if !all_know && !self.env.planted(Bug::ForgottenAbsence) {
                 self.apply(pool, &Command::Leave { container, handle })?;
                 pool.committed.notify_all();
@@ -353,7 +353,7 @@ impl<E: Env> PoolService<E> {
             return Ok(());
         }
         let HandleInfo { pool, container, cookie, .. } = *info;
-        state.targets().tell(Order::Discard { pool, container, cookie, range }).await
+        state.targets_for(container).tell(Order::Discard { pool, container, cookie, range }).await
     }
 
     /// Has targets that were away give up what handles had written, and not committed, that were closed meanwhile.
@@ -373,7 +373,7 @@ impl<E: Env> PoolService<E> {
         let request: ContainerQuery = ask.body()?;
         let (pool, container) = self.open_container(ask, Capabilities::GET_PROPERTIES)?;
         let space = match request.space {
-            true => Some(pool.targets().held(pool.uuid, container).await?),
+            true => Some(pool.targets_for(container).held(pool.uuid, container).await?),
             false => None,
         };
         let epochs = self.epochs_of(&pool, container, ask.handle)?;

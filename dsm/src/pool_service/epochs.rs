@@ -206,7 +206,8 @@ impl<E: Env> PoolService<E> {
     ) -> Result<(), Refusal> {
         let begun = pool.tables.borrow_mut().container(container)?.epochs.begin_flush(handle, epoch)?;
         let info = pool.tables.borrow().info(pool.uuid, handle)?;
-        pool.on_all(async || pool.targets().tell(Order::Flush { handle: info, epoch }).await).await?;
+        pool.on_all(async || pool.targets_for(container).tell(Order::Flush { handle: info, epoch }).await)
+            .await?;
         Ok(pool.tables.borrow_mut().container(container)?.epochs.flushed(handle, begun)?)
     }
 

@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use super::{PoolService, state::PoolState};
 use crate::{
+    pool_map::TargetId,
     refusal::Refusal,
     rpc::target::{Answer, Order},
     target::TICK_MS,
@@ -69,7 +70,7 @@ impl<E: Env> PoolService<E> {
         container: Uuid,
         quota: u64,
     ) -> Result<(), Refusal> {
-        let space = pool.targets().held(pool.uuid, container).await?;
+        let space = pool.targets_for(container).held(pool.uuid, container).await?;
         let (used, before) = (
             space.data_bytes - space.history_bytes,
             pool.tables.borrow_mut().container(container)?.settings.quota,
@@ -93,7 +94,9 @@ impl<E: Env> PoolService<E> {
     ) -> Result<(), Refusal> {
         let sharing = pool.tables.borrow_mut().container(container)?.sharing.clone();
         let _alone = sharing.one_at_a_time.acquire().await;
-        pool.targets().tell(Order::Allow { pool: pool.uuid, container, bytes: 0, favoured: (0, 0) }).await
+        pool.targets_for(container)
+            .tell(Order::Allow { pool: pool.uuid, container, bytes: 0, favoured: (0, 0) })
+            .await
     }
 
     /// Gives all targets of a container new allowances. Refuses if it is full.
@@ -122,10 +125,10 @@ impl<E: Env> PoolService<E> {
                 let left = self.make_room(pool, container, quota, &sharing).await;
                 sharing.keep_ms_max.set(u64::MAX);
                 let left = left?;
-                (left.div_ceil(2 * pool.targets().ids.len() as u64), left / 2)
+                (left.div_ceil(2 * pool.targets_for(container).ids.len() as u64), left / 2)
             }
         };
-        pool.targets()
+        pool.targets_for(container)
             .tell(Order::Allow { pool: pool.uuid, container, bytes, favoured: (asker, more) })
             .await?;
         if bytes == 0 {
@@ -148,7 +151,9 @@ impl<E: Env> PoolService<E> {
         let kept = pool.tables.borrow_mut().container(container)?.settings.history.kept();
         let (0, Some(kept)) = (left, kept) else { return Ok(left) };
         // Nobody uses up an old allowance meanwhile.
-        pool.targets().tell(Order::Allow { pool: pool.uuid, container, bytes: 0, favoured: (0, 0) }).await?;
+        pool.targets_for(container)
+            .tell(Order::Allow { pool: pool.uuid, container, bytes: 0, favoured: (0, 0) })
+            .await?;
         let (clock, mut keep_ms) = (self.env.clock(), u64::try_from(kept.as_millis()).unwrap_or(u64::MAX));
         if let Some(exhausted) = sharing.exhausted.get() {
             keep_ms = keep_ms.min(clock.now().since(exhausted).as_millis() as u64);
@@ -160,7 +165,7 @@ impl<E: Env> PoolService<E> {
                 clock.sleep_until(is_old_from).await;
             }
             sharing.keep_ms_max.set(keep_ms);
-            pool.targets().tell(Order::Age { pool: pool.uuid, container }).await?;
+            pool.targets_for(container).tell(Order::Age { pool: pool.uuid, container }).await?;
             let left = quota.saturating_sub(count(pool, container).await?);
             if keep_ms == 0 {
                 sharing.exhausted.set(Some(clock.now()));
@@ -175,14 +180,14 @@ impl<E: Env> PoolService<E> {
 
 /// Bytes that a container holds. What lies on an engine that is away does not count: a guess could cost history.
 async fn count<E: Env>(pool: &PoolState<E>, container: Uuid) -> Result<u64, Refusal> {
-    let targets = pool.targets();
+    let targets = pool.targets_for(container);
     let answers = targets.ask_those_there(Order::ContainerSpace { pool: pool.uuid, container }).await?;
-    let bytes = |answer| match answer {
+    let bytes = |(answer, id): (_, &TargetId)| match answer {
         Some(Answer::Held(held)) => Ok(held.data_bytes),
-        _ if pool.rd_fac() == 0 => Ok(0),
+        _ if pool.rd_fac().max(id.level()) == 0 => Ok(0),
         _ => Err(Refusal::new(Status::TRY_AGAIN, "a vpool of the pool has no primary yet")),
     };
-    answers.into_iter().map(bytes).sum()
+    answers.into_iter().zip(&targets.ids).map(bytes).sum()
 }
 
 fn reached(quota: u64) -> Refusal {

@@ -118,7 +118,7 @@ impl<E: Env> PoolService<E> {
         }
         if is_past {
             // An aggregation that was permitted before may have gone beyond it.
-            pool.targets().tell(Order::Readable { pool: pool.uuid, container, epoch }).await?;
+            pool.targets_for(container).tell(Order::Readable { pool: pool.uuid, container, epoch }).await?;
         }
         ask.map_or(Ok(()), |ask| self.admit(ask))?;
         self.apply_once(pool, record.request, &Command::Snapshot { container, epoch, record })?;

@@ -540,7 +540,7 @@ pub(super) fn entry<E: Env>(pool: &PoolState<E>) -> PoolEntry {
         uuid: pool.uuid,
         label: tables.record.label.clone(),
         bytes: tables.record.bytes,
-        targets: tables.map.targets().len() as u32
+        targets: tables.map.targets().iter().filter(|target| target.id.level() == 0).count() as u32
             / tables.redundancy.map_or(1, |table| table.vpools_per_target.into()),
     }
 }

@@ -247,7 +247,9 @@ impl<E: Env> ContainerEpochs for Container<E> {
 
 impl<E: Env> TargetObjects for Container<E> {
     fn rd_fac(&self) -> u8 {
-        self.handle().properties().rd_fac
+        // A class beyond this would put a file into another level than its folder.
+        let own = self.handle().levels().map_or(u8::MAX, |levels| levels.asked.max(levels.given));
+        self.handle().properties().rd_fac.min(own)
     }
 
     fn failure_units(&self) -> u32 {
@@ -483,6 +485,10 @@ impl<E: Env> TargetObjects for Container<E> {
         anchor: &[u8],
         objects_max: u32,
     ) -> Result<(Vec<ObjectId>, Option<Vec<u8>>), DsrError> {
+        let (map, own) = (self.handle().pool().map(), self.handle().level_of(0));
+        if map.targets().get(ordinal as usize).is_some_and(|target| target.id.level() < own) {
+            return Ok((Vec::new(), None));
+        }
         // The object of such a request means nothing; an address needs one.
         let any = ObjectId::new(
             ObjectType::KeyValue,

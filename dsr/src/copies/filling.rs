@@ -130,7 +130,8 @@ impl<E: Env> Inner<E> {
                 file = open().await?;
             }
             let mut end = piece_at(offset).end;
-            if is_in_doubt(&offset) {
+            // What is written into a hole from now on goes to the copy, too.
+            if is_in_doubt(&offset) && !(is_new && file.is_hole(offset..end)) {
                 let count = match haste {
                     Haste::GivesWay => self.pace.next(&self.endpoint, worked).await,
                     Haste::Urgent => PIECES_AT_ONCE,
@@ -215,6 +216,9 @@ impl<E: Env> Inner<E> {
         is_new: bool,
     ) -> Result<(), MediaError> {
         let (offset, length) = (bytes.start, bytes.end - bytes.start);
+        if is_new && file.is_hole(bytes.clone()) {
+            return Ok(());
+        }
         let (piece, read) = file.read(offset, IoBuffer::for_overwrite(length as usize)).await;
         if let Err(error) = read {
             tracing::error!(path, offset, %error, "what can be read of this is copied; check the device");

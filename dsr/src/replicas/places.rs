@@ -81,6 +81,8 @@ impl Placer {
                 per_target(load.replicas.iter().sum(), engine),
                 load.transfers,
                 secondaries.get(rank).copied().unwrap_or_default(),
+                // Each vpool that two engines share is one that the survivor has to send alone.
+                self.loads[&source].partners.get(rank).copied().unwrap_or_default(),
                 (self.places[rank] + count - self.places[&source]) % count,
             )
         };

@@ -261,6 +261,11 @@ impl MediaFile for SimFile {
         async move { read.await.unwrap_or_else(|_| (IoBuffer::zeroed(0), gone(&path))) }
     }
 
+    fn is_hole(&self, bytes: std::ops::Range<u64>) -> bool {
+        let (files, length) = (self.media.disk.files.borrow(), (bytes.end - bytes.start) as usize);
+        files.get(&self.number).is_some_and(|file| file.written_within(bytes.start, length) == 0)
+    }
+
     fn read_blocking(&self, offset: u64, buffer: &mut IoBuffer) -> Result<(), MediaError> {
         self.check(offset, buffer.len() as u64)?;
         self.media.read_now((&self.path, self.number), offset, buffer)

@@ -215,6 +215,11 @@ impl<E: Env> Endpoint<E> {
         Ok(self.0.env.fabric().connect(address).await?)
     }
 
+    /// Whether a further call to a peer would be sent at once, and not wait for others to end.
+    pub fn has_credit(&self, peer: PeerId) -> bool {
+        self.0.peers.find(peer).is_none_or(|peer| peer.calls_open.get() < self.0.config.calls_per_peer_max)
+    }
+
     /// Forgets a peer. Calls to it end with [`RpcError::PeerGone`].
     pub fn disconnect(&self, peer: PeerId) {
         self.0.forget(peer);

@@ -127,6 +127,14 @@ impl MediaFile for UringFile {
         self.transfer(false, false, offset, buffer)
     }
 
+    fn is_hole(&self, bytes: std::ops::Range<u64>) -> bool {
+        // All reads and writes name their offset, so the file's own position is free for this.
+        match rustix::fs::seek(self.descriptor(), rustix::fs::SeekFrom::Data(bytes.start)) {
+            Ok(data) => data >= bytes.end,
+            Err(errno) => errno == rustix::io::Errno::NXIO,
+        }
+    }
+
     fn read_blocking(&self, offset: u64, buffer: &mut IoBuffer) -> Result<(), MediaError> {
         self.check(offset, buffer.len() as u64)?;
         let failed = |errno| Err(media_error(&self.inner.path, "read", errno));

@@ -238,3 +238,14 @@ fn tmpfs_works_with_what_it_has() {
         assert_eq!(buffer.as_slice(), pattern(2, 9).as_slice());
     });
 }
+
+#[test]
+fn a_range_with_a_written_block_is_no_hole() {
+    let root = folder();
+    world(1, root.path(), async |env: TestEnv| {
+        let file = env.media().open("sparse", new_file(1024, false)).await.unwrap();
+        file.write(511 * BLOCK, pattern(1, 1), Durability::Volatile).await.1.unwrap();
+        let is_hole = |part: u64| file.is_hole(part * 256 * BLOCK..(part + 1) * 256 * BLOCK);
+        assert_eq!([0, 1, 2, 3].map(is_hole), [true, false, true, true]);
+    });
+}

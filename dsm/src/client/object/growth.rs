@@ -20,7 +20,10 @@ impl<E: Env> ObjectIo<E> {
         let mut map = pool.refresh_map().await?;
         if !map.has_level(level) && map.version() == at.map_version {
             if !self.container.capabilities().permits(Capabilities::WRITE) {
-                return Ok(map.targets().iter().position(|target| !target.is_lost()).unwrap_or(0) as u32);
+                let own = self.container.level_of(0);
+                let place =
+                    map.targets().iter().position(|target| target.id.level() == own && !target.is_lost());
+                return Ok(place.unwrap_or(0) as u32);
             }
             self.container.make_level(level).await?;
             map = pool.refresh_map().await?;

@@ -17,9 +17,9 @@ use crate::{
 };
 
 /// How many replicas each engine has, by rank.
-pub(super) fn replica_counts(rows: &[Row]) -> BTreeMap<u32, u64> {
+pub(super) fn replica_counts<'a>(rows: impl IntoIterator<Item = &'a Row>) -> BTreeMap<u32, u64> {
     let mut counts = BTreeMap::new();
-    rows.iter()
+    rows.into_iter()
         .flat_map(|row| &row.replicas)
         .for_each(|replica| *counts.entry(replica.engine).or_default() += 1);
     counts
@@ -42,14 +42,20 @@ pub(in crate::system) fn reserved_by(tables: &Tables) -> BTreeMap<u32, u64> {
 pub(super) fn largest_vpool(view: &View, rows: &[Row], with_reserve: bool) -> Option<(u64, u32)> {
     let staying = view.engines.iter().filter(|(_, engine)| !engine.is_drained);
     let weights = staying.clone().map(|(_, engine)| u64::from(engine.targets));
-    let (vpools, counts) = (rows.len() as u64, replica_counts(rows));
-    let replicas = (0..rows.len()).map(|ordinal| view.wanted(ordinal) as u64).sum::<u64>();
-    let can_repair = view.rd_fac > 0 && staying.clone().count() > 1 + usize::from(view.rd_fac);
+    let (engines, counts) = (staying.clone().count(), replica_counts(rows));
+    // A vpool without copies, or with a replica on each engine, is repaired nowhere.
+    let (repaired, others): (Vec<usize>, Vec<usize>) =
+        (0..rows.len()).partition(|ordinal| (2..engines).contains(&view.wanted(*ordinal)));
+    let replicas: u64 = repaired.iter().map(|ordinal| view.wanted(*ordinal) as u64).sum();
+    let unmoved = replica_counts(others.iter().map(|ordinal| &rows[*ordinal]));
     let survivors = weights.clone().sum::<u64>() - weights.max().unwrap_or(0);
     let limits = staying.filter_map(|(rank, engine)| {
         let count = counts.get(rank).copied().unwrap_or_default();
-        let after_a_loss = match with_reserve && can_repair {
-            true => (replicas * u64::from(engine.targets)).div_ceil(survivors).min(vpools),
+        let after_a_loss = match with_reserve && !repaired.is_empty() {
+            true => {
+                let share = (replicas * u64::from(engine.targets)).div_ceil(survivors);
+                share.min(repaired.len() as u64) + unmoved.get(rank).copied().unwrap_or_default()
+            }
             false => 0,
         };
         let room = engine.free_bytes?.saturating_add(count.saturating_mul(view.replica_bytes));

@@ -94,6 +94,60 @@ fn a_container_and_a_class_survive_more_losses_than_their_pool() {
     });
 }
 
+/// The engine has the only replica of some vpools of the pool. It is away at first, and then given up.
+#[test]
+fn a_container_in_a_level_commits_and_lists_without_the_other_vpools() {
+    let system = System::with_copies(0, 4, 0);
+    system.do_task(async |_, service| {
+        let spec = PoolSpec { label: "tank".parse().ok(), ..PoolSpec::default() };
+        let made = service.pool_create_redundant(&spec, PoolSize::Bytes(256 * MIB), Redundancy::new(0)).await;
+        let properties =
+            ContainerProperties { rd_fac: 1, quota: 10 * MIB, ..ContainerProperties::transactional() };
+        connect(&service)
+            .await
+            .container_create("safe".parse().ok(), properties, None)
+            .await
+            .expect("a container");
+        assert_eq!(service.pool_list().await.expect("a list")[0].targets, made.expect("a pool").targets);
+    });
+    let commit = || {
+        system.do_task(async |_, service| {
+            let container = opened(&service, "safe", OpenOptions::NO_TRANSACTION).await;
+            let (handle, kv) =
+                (container.handle().clone(), Kv::open(&container, object("SX")).expect("a KV"));
+            let epoch = handle.held();
+            kv.put(epoch, b"key", b"value").await.expect("written");
+            handle.flush(epoch).await.expect("flushed");
+            handle.commit(epoch).await.expect("committed");
+            assert_eq!(
+                ObjectList::new(&container, epoch, None).rest().await.expect("a list"),
+                [object("SX")]
+            );
+            handle.close().await.expect("closed");
+        })
+    };
+    let lost = system.followers()[0];
+    system.engines[lost].kill(Loss::Power);
+    system.run(Duration::from_secs(4));
+    commit();
+    assert_eq!(system.give_up(lost), 1);
+    commit();
+}
+
+#[test]
+fn a_level_leaves_room_for_its_repair_in_a_pool_without_copies() {
+    let system = System::with_copies(0, 4, 0);
+    // The pool takes 64 MiB of each. Four vpools with two replicas would take all the rest.
+    system.owner.bytes.set(128 * MIB);
+    for rank in 0..4 {
+        system.restart(rank);
+        system.run(Duration::from_secs(8));
+    }
+    system.do_task(|_, service| make(service));
+    system.make_container("safe", 1).expect("a container");
+    assert_eq!(system.replica_counts(), [(1, 8), (2, 3)]);
+}
+
 #[test]
 fn a_pool_without_copies_gets_a_level_from_its_first_writer() {
     let system = System::with_copies(0, ENGINES, 0);

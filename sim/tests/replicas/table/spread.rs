@@ -62,11 +62,13 @@ fn repair_time(seed: u64, engines: usize) -> Duration {
 fn a_larger_system_repairs_faster() {
     let seeds = std::env::var("REPAIR_SEEDS").map_or(1, |seeds| seeds.parse().expect("a number"));
     for seed in 0..seeds {
-        let (few, many) = (repair_time(seed, 4), repair_time(seed, 16));
-        println!(
-            "4 engines: {few:.2?}; 16 engines: {many:.2?}; {:.2} times as fast",
-            few.div_duration_f64(many)
-        );
+        let times = [4, 8, 16].map(|engines| {
+            let time = repair_time(seed, engines);
+            println!("{engines} engines repair in {:.2} s", time.as_secs_f64());
+            time
+        });
+        let [few, some, many] = times;
+        assert!(few > some && some > many);
         assert!(few > 2 * many);
     }
 }
