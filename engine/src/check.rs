@@ -138,7 +138,7 @@ fn locked_memory(config: &Config) -> Finding {
 
 fn open_files(config: &Config, limit: u64) -> Finding {
     let targets = u64::from(config.targets);
-    // With copies an engine is the home of at least four vpools.
+    // With copies an engine is the home of four vpools, or of one for each target.
     let vpools = if config.copies > 0 { 4u64.next_multiple_of(targets) } else { targets };
     let replicas = vpools * (1 + u64::from(config.copies));
     // Files get a quarter of the descriptors.

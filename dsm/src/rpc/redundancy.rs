@@ -14,7 +14,7 @@ use crate::access::Identity;
 pub struct Redundancy {
     /// How many engines may fail at once without a loss. Each vpool has one replica more.
     pub rd_fac: u8,
-    /// Vpools for each target. `None`: as many as give each engine four, if the pool is large enough.
+    /// Vpools for each target. `None`: as many as give each engine four, or two in a pool of up to three engines, if the pool is large enough.
     pub vpools_per_target: Option<u8>,
 }
 

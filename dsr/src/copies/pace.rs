@@ -12,9 +12,9 @@ use daos_xstream::{Bug, Clock, Env, Time, rpc::Endpoint, sync::Notify};
 /// Pieces that are under way at once while no application works. Both disks and the network have something to do then.
 pub(super) const PIECES_AT_ONCE: usize = 8;
 /// Beside applications one step copies no more than this, so that a request that meets it waits little.
-pub(super) const SLICE_BYTES: u64 = 256 << 10;
-/// Applications count as working for so long after their last request.
-const WORKING_FOR: Duration = Duration::from_millis(50);
+pub(super) const SLICE_BYTES: u64 = 64 << 10;
+/// Applications count as working for so long after their last request. They send none while they wait for a vpool that moves.
+const WORKING_FOR: Duration = Duration::from_millis(200);
 /// Beside applications a copy rests so many times as long as it has worked.
 const REST_FACTOR: u32 = 2;
 /// A disk that has stood still is no reason for a long rest.

@@ -281,7 +281,7 @@ pub enum PoolCommand {
         #[arg(long, value_delimiter = ',')]
         ranks: Vec<u32>,
         /// rd_fac:N, how many engines may fail at once (0 to 5). With it vpools_per_target:K (1 to 16): more vpools spread repairs more evenly,
-        /// and take more memory [default: four for each engine, and at least one for each target].
+        /// and take more memory [default: four for each engine, two in a pool of up to three engines, and at least one for each target].
         #[arg(long, short = 'P', value_name = "NAME:VALUE,...", value_delimiter = ',', value_parser = pool_properties::parse)]
         properties: Vec<Setting>,
         /// Label of the new pool.

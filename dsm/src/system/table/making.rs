@@ -37,8 +37,6 @@ use crate::{
     target::time_us,
 };
 
-/// An engine gets at least so many vpools, so that several others share its load and its repair.
-const VPOOLS_PER_ENGINE: usize = 4;
 /// A pool gets fewer of them rather than smaller ones.
 const VPOOL_BYTES_USUAL: u64 = 64 << 20;
 /// More than the clocks of engines differ, in microseconds.
@@ -53,6 +51,12 @@ struct Layout {
     record: TableRecord,
     rows: Vec<Row>,
     bytes: u64,
+}
+
+/// The least that each of so many engines gets, so that several others share its load and its repair.
+/// Each vpool has its own log and flushes, so an engine with only two others gets no more than two.
+fn vpools_per_engine(engines: usize) -> usize {
+    if engines <= 3 { 2 } else { 4 }
 }
 
 fn invalid<T>(text: String) -> Result<T, Refusal> {
@@ -148,7 +152,8 @@ impl<E: Env> System<E> {
     ) -> Result<Layout, Refusal> {
         self.policy()?;
         let engines = targets.chunk_by(|one, other| one.id.rank == other.id.rank);
-        let usual = VPOOLS_PER_ENGINE.div_ceil(engines.map(<[_]>::len).min().unwrap_or(1)) as u8;
+        let fewest_targets = engines.clone().map(<[_]>::len).min().unwrap_or(1);
+        let usual = vpools_per_engine(engines.count()).div_ceil(fewest_targets) as u8;
         let mut per_target = redundancy.vpools_per_target.unwrap_or(usual);
         if !(1..=Redundancy::VPOOLS_PER_TARGET_MAX).contains(&per_target) {
             return invalid(format!(
