@@ -281,7 +281,7 @@ def name_rates(bench: Bench, engines: int, copies: int, programs: Path | None) -
                 system.wait_for_copies("tank")
             options = [
                 "--json",
-                "--seconds=1",
+                "--seconds=3",
                 "--fabric=local",
                 "--case=file-create",
                 "--case=file-remove",

@@ -260,7 +260,7 @@ def test_copies_is_the_default_and_ten_engines_give_43_percent(cluster):
 
 def test_vpools_are_summed_up_by_target(cluster):
     cluster.start(2, copies=1, targets=2)
-    made = cluster.json("dmg", "pool", "create", "--size", "1GiB", "tank")
+    made = cluster.json("dmg", "pool", "create", "--size", "1GiB", "--properties", "rd_fac:1,vpools_per_target:2", "tank")
     assert (made["targets"], len(cluster.vpools("tank"))) == (4, 8)
     for program in "dmg", "daos":
         pool = cluster.json(program, "pool", "query", "tank")

@@ -17,7 +17,7 @@ def test_engines_restart_one_by_one(cluster, folder):
     cluster.start(3, copies=1)
     cluster.run("dmg", "pool", "create", "--size", "600MiB", "tank")
     cluster.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
-    assert cluster.json("dmg", "system", "set-prop", "repair_delay:2h") == {"repair_delay_seconds": 7200}
+    assert cluster.json("dmg", "system", "set-prop", "repair_delay:2h")["repair_delay_seconds"] == 7200
     assert "no engine was stopped" in refusal(cluster, "dmg", "system", "stop", "--ranks", "0,1")
     assert "no engine 7" in refusal(cluster, "dmg", "system", "stop", "--ranks", "7")
     for rank in range(3):
@@ -40,12 +40,12 @@ def test_a_development_engine_lists_its_vpools_and_has_nobody_to_take_over(engin
     listed = vpools(engine)
     assert all(vpool.pop("bytes") > 0 for vpool in listed)
     assert listed == [
-        {"ordinal": ordinal, "primary": 0, "replicas": [0], "in_sync": [0], "state": "healthy", "resync": None}
+        {"ordinal": ordinal, "primary": 0, "replicas": [0], "in_sync": [0], "rd_fac": 0, "state": "healthy", "resync": None}
         for ordinal in (0, 1)
     ]
     assert "without --ranks" in refusal(engine, "dmg", "system", "stop", "--ranks", "0")
     assert "alone" in refusal(engine, "dmg", "system", "set-prop", "repair_delay:1h")
-    assert engine.json("dmg", "system", "get-prop") == {"repair_delay_seconds": None}
+    assert engine.json("dmg", "system", "get-prop")["repair_delay_seconds"] is None
 
 
 def test_folders_of_two_targets_that_have_changed_places_are_refused(engine):

@@ -101,6 +101,7 @@ impl<T: 'static> EventQueue<T> {
 #[cfg(test)]
 mod tests {
     use std::{
+        cell::Cell,
         future::poll_fn,
         sync::{Arc, Mutex},
         task::{Poll, Waker},
@@ -128,21 +129,27 @@ mod tests {
         let env = env();
         let queue = EventQueue::new(&env);
         let start = env.clock().now();
-        let sleep = |milliseconds: u64| {
-            let env = env.clone();
+        let turn = Rc::new(Cell::new(0));
+        let call = |number: u64| {
+            let (env, turn) = (env.clone(), turn.clone());
             queue.launch(async move {
-                env.clock().sleep_until(start + Duration::from_millis(milliseconds)).await;
-                milliseconds
+                while turn.get() != number {
+                    env.clock().sleep_until(env.clock().now() + Duration::from_millis(1)).await;
+                }
+                env.clock().sleep_until(env.clock().now() + Duration::from_millis(20)).await;
+                turn.set(number + 1);
+                number
             })
         };
-        let (late, early, middle) = (sleep(60), sleep(10), sleep(30));
+        let (late, early, middle) = (call(3), call(1), call(2));
         assert!(queue.poll(10, Duration::ZERO).is_empty());
         assert_eq!(queue.test(late), None);
+        turn.set(1);
         let mut order = Vec::new();
         while order.len() < 3 {
             order.extend(queue.poll(1, Duration::MAX));
         }
-        assert_eq!(order, [(early, 10), (middle, 30), (late, 60)]);
+        assert_eq!(order, [(early, 1), (middle, 2), (late, 3)]);
         assert!(env.clock().now().since(start) >= Duration::from_millis(60));
         assert!(
             queue.poll(1, Duration::MAX).is_empty(),

@@ -5,6 +5,7 @@ use std::{cell::RefCell, rc::Rc};
 use daos_xstream::{
     Class, Env, PeerId, Spawn,
     rpc::{Endpoint, Request, Responder, Service, Status},
+    sync::Notify,
 };
 
 use zerocopy::FromBytes;
@@ -25,6 +26,7 @@ use crate::{
 pub struct Desk<E: Env> {
     env: E,
     system: RefCell<Option<Rc<System<E>>>>,
+    changed: Notify,
     /// The other engines, if there are some: one of them leads otherwise.
     engines: Option<Rc<Engines<E>>>,
 }
@@ -33,7 +35,12 @@ impl<E: Env> Desk<E> {
     /// Makes the desk of an endpoint and leaves it in the xstream's locals.
     pub fn open(endpoint: &Endpoint<E>, engines: Option<Rc<Engines<E>>>) -> Rc<Self> {
         let env = endpoint.env().clone();
-        let desk = Rc::new(Self { env: env.clone(), system: RefCell::default(), engines });
+        let desk = Rc::new(Self {
+            env: env.clone(),
+            system: RefCell::default(),
+            changed: Notify::default(),
+            engines,
+        });
         env.locals().insert(desk.clone());
         let ending = desk.clone();
         env.locals().at_end(move || ending.set(None));
@@ -51,6 +58,17 @@ impl<E: Env> Desk<E> {
     /// Serves with these services from now on, or no more.
     pub fn set(&self, system: Option<Rc<System<E>>>) {
         *self.system.borrow_mut() = system;
+        self.changed.notify_all();
+    }
+
+    /// The services, as soon as this engine has them.
+    pub async fn await_system(&self) -> Rc<System<E>> {
+        loop {
+            match self.system() {
+                Some(system) => return system,
+                None => self.changed.notified().await,
+            }
+        }
     }
 
     /// Why nobody is served. The last word says where the leader is: clients ask there next.

@@ -20,7 +20,7 @@ use std::{
 
 use daos_types::Epoch;
 use daos_xstream::{
-    Bug, Class, Clock, CoreId, Env, Spawn, Time, race,
+    Bug, Class, Clock, CoreId, Either, Env, Spawn, Time, race,
     rpc::{Endpoint, Request, Responder, Service, Status},
     sync::Notify,
 };
@@ -147,7 +147,12 @@ impl<E: Env> Links<E> {
             None if matches!(asked.question, Question::Map { .. } | Question::Report(_)) => {
                 self.engines.ask_leader_hastily(procedure::QUESTION, &asked).await
             }
-            None => self.engines.ask_leader(procedure::QUESTION, &asked).await,
+            None => match race(self.engines.ask_leader(procedure::QUESTION, &asked), self.await_lead()).await
+            {
+                Either::First(advice) => advice,
+                // The first xstream does not call itself: it would ask the others until its time is over.
+                Either::Second(system) => system.advise_engine(asked).await,
+            },
         };
         match target.life() == life {
             true => advice,
@@ -164,6 +169,14 @@ impl<E: Env> Links<E> {
     /// The services, if they are on this xstream.
     pub fn system(&self) -> Option<Rc<System<E>>> {
         self.env.locals().get::<Desk<E>>()?.system()
+    }
+
+    /// The services, as soon as they are on this xstream.
+    async fn await_lead(&self) -> Rc<System<E>> {
+        match self.env.locals().get::<Desk<E>>() {
+            Some(desk) => desk.await_system().await,
+            None => std::future::pending().await,
+        }
     }
 
     /// Takes part in the system: with a replica of the metadata if this engine shall have one. On the first xstream returns once the

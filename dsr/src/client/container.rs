@@ -67,7 +67,7 @@ impl<E: Env> Container<E> {
         let level = self.handle().level_of(failures_of(id));
         let chosen = self.room.on_ranks(self.objects.env(), &self.handle().pool().map(), &[rank], level);
         let ordinal = chosen.ok_or_else(|| {
-            DsrError::Invalid(format!("the pool has no target for this class on engine {rank}"))
+            DsrError::Invalid(format!("the pool has no target on engine {rank} for this class"))
         })?;
         Ok(self.placement().anchored(id, ordinal))
     }

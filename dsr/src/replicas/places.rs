@@ -72,6 +72,10 @@ impl Placer {
             None => usize::from(is_sated && !secondaries.contains_key(&rank)),
             Some(_) => self.excess_partners(ordinal, rank, without),
         };
+        // Each vpool that two engines share is one that the survivor has to send alone. In a large pool the fewest would mean new partners.
+        let in_common = |rank: &u32| {
+            self.loads[&source].partners.get(rank).copied().filter(|_| count <= PARTNERS_MAX + 1)
+        };
         let cost = |rank: &u32| {
             let (load, engine) = (&self.loads[rank], self.engine(*rank));
             (
@@ -81,8 +85,7 @@ impl Placer {
                 per_target(load.replicas.iter().sum(), engine),
                 load.transfers,
                 secondaries.get(rank).copied().unwrap_or_default(),
-                // Each vpool that two engines share is one that the survivor has to send alone.
-                self.loads[&source].partners.get(rank).copied().unwrap_or_default(),
+                in_common(rank),
                 (self.places[rank] + count - self.places[&source]) % count,
             )
         };

@@ -65,7 +65,13 @@ impl Pair {
                     size: 20 * PIECES * PIECE_BYTES,
                     ..OpenOptions::default()
                 };
-                env.media().open(&data(vpool), options).await.expect("a file");
+                let file = env.media().open(&data(vpool), options).await.expect("a file");
+                // A copy passes over holes at once.
+                for offset in (0..20 * PIECES).map(|piece| piece * PIECE_BYTES) {
+                    let mut block = IoBuffer::zeroed(WRITE_BYTES as usize);
+                    block.as_mut_slice().fill(1);
+                    file.write(offset, block, Durability::Durable).await.1.expect("written");
+                }
                 sender
             });
             (node, sender.expect("it starts"))

@@ -142,6 +142,16 @@ impl System {
     }
 
     fn build(seed: u64, cores: &[u32], copies: u8, scrub: ScrubConfig) -> Self {
+        // With RUST_LOG a test tells what its engines and clients do.
+        if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env() {
+            drop(
+                tracing_subscriber::fmt()
+                    .with_env_filter(filter)
+                    .with_test_writer()
+                    .without_time()
+                    .try_init(),
+            );
+        }
         let (sim, engines) = (Simulation::new(seed, Config::default()), cores.len());
         let nodes: Vec<Node> = cores.iter().map(|cores| sim.add_node(*cores)).collect();
         nodes.iter().for_each(Node::trust);

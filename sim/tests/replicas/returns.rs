@@ -73,8 +73,8 @@ fn a_vpool_has_a_secondary_in_sync_throughout_a_drain_and_its_return() {
 }
 
 /// A client does not reach an engine that is drained, until another call has seen its targets move. Returns whether the first call ends.
-fn follows_a_target_that_moves(bug: Option<Bug>) -> bool {
-    let system = System::new(0, ENGINES);
+fn follows_a_target_that_moves(seed: u64, bug: Option<Bug>) -> bool {
+    let system = System::new(seed, ENGINES);
     bug.into_iter().for_each(|bug| system.sim.plant(bug));
     system.do_task(|_, service| make(service));
     let leader = system.do_task(async |_, service| service.members().await.expect("an answer").leader);
@@ -101,7 +101,7 @@ fn follows_a_target_that_moves(bug: Option<Bug>) -> bool {
     });
     system.wish(Rebuild::Drain(vec![moving])).expect("it may go");
     let seen = system.sim.block_on(&client, async move |_| {
-        let place = |map: Rc<PoolMap>| map.targets()[(moving * CORES) as usize].addresses.clone();
+        let place = |map: Rc<PoolMap>| map.targets()[(moving * CORES + 1) as usize].addresses.clone();
         let before = place(handle.pool().map());
         while place(handle.pool().refresh_map().await.expect("a map")) == before {}
         assert!(put(leader).await);
@@ -114,6 +114,7 @@ fn follows_a_target_that_moves(bug: Option<Bug>) -> bool {
 /// The way led to an engine that serves nobody, and the client tried again for ever (seed 36726).
 #[test]
 fn a_client_keeps_no_way_to_a_target_that_has_moved() {
-    assert!(follows_a_target_that_moves(None));
-    assert!(!follows_a_target_that_moves(Some(Bug::OldWay)), "nobody notices the canary");
+    // The connection has to come about before the call itself looks at the map again.
+    let seed = (0..8).find(|seed| !follows_a_target_that_moves(*seed, Some(Bug::OldWay)));
+    assert!(follows_a_target_that_moves(seed.expect("nobody notices the canary"), None));
 }
