@@ -52,10 +52,21 @@ fn repair_time(seed: u64, engines: usize) -> Duration {
         engine.disk().set_speed(32 * MIB);
         engine.set_link_speed(128 * MIB);
     }
-    let begun = system.sim.elapsed();
-    system.wish(Rebuild::Start(name("tank"))).expect("it begins");
-    system.await_vpools(|vpools| vpools.iter().all(|vpool| vpool.state <= VpoolState::Moving));
-    system.sim.elapsed() - begun
+    system.do_task(async |env, service| {
+        let is_repaired = async || {
+            let vpools = service.pool_vpools(name("tank")).await.expect("an answer");
+            vpools.iter().all(|vpool| vpool.state <= VpoolState::Moving)
+        };
+        // Before the clock runs: a new client may ask the lost engine first, and wait for it.
+        assert!(!is_repaired().await);
+        let (clock, begun) = (env.clock(), env.clock().now());
+        service.members_rebuild(Rebuild::Start(name("tank"))).await.expect("it begins");
+        while !is_repaired().await {
+            assert!(clock.now().since(begun) < Duration::from_secs(60), "the repair has not ended");
+            clock.sleep_until(clock.now() + Duration::from_millis(20)).await;
+        }
+        clock.now().since(begun)
+    })
 }
 
 #[test]
@@ -69,7 +80,7 @@ fn a_larger_system_repairs_faster() {
         });
         let [few, some, many] = times;
         assert!(few > some && some > many);
-        assert!(few > 2 * many);
+        assert!(few > 3 * many);
     }
 }
 
