@@ -8,6 +8,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
 from cluster import wait_until
 from trees import contents, make_tree
 
@@ -209,6 +210,26 @@ def test_what_the_engines_cannot_give_is_refused(cluster):
 
     cluster.run(*create, "plain")
     assert not cluster.json("dmg", "pool", "get-prop", "plain")["has_own_redundancy"]
+
+
+@pytest.mark.parametrize("how", ["kill", "stop"])
+def test_an_engine_that_is_away_has_no_more_room_than_before(cluster, how):
+    cluster.start(3)
+    cluster.run("dmg", "pool", "create", "--size", "70%", "--properties", "rd_fac:0", "tank")
+    away = (cluster.json("dmg", "system", "leader-query")["leader"] + 1) % 3
+    cluster.control(how, away)
+    wait_until("it is missed", lambda: any(vpool["primary"] is None for vpool in cluster.vpools("tank")))
+    assert "have room for" in refusal(cluster, "dmg", "pool", "set-prop", "tank", "rd_fac:1")
+
+
+def test_an_extension_says_when_it_has_added_nothing(cluster):
+    cluster.start(3)
+    cluster.run("dmg", "pool", "create", "--size", "512MiB", "--ranks", "0,1", "--properties", "rd_fac:1", "tank")
+    assert "nothing was added" in cluster.run("dmg", "pool", "extend", "--ranks", "0", "tank").stdout
+    cluster.control("stop", 2)
+    wait_until("it is missed", lambda: "away: 2" in cluster.run("dmg", "pool", "extend", "tank", check=False).stdout)
+    cluster.control("start", 2)
+    wait_until("it is added", lambda: "new engines" in cluster.run("dmg", "pool", "extend", "tank", check=False).stdout)
 
 
 def test_a_container_and_a_class_get_more_copies_than_their_pool(cluster, folder):

@@ -148,10 +148,17 @@ impl<E: Env> System<E> {
         match lives.iter().position(|life| *life == join.life) {
             None => lives.insert(0, join.life),
             Some(0) => {}
-            Some(_) => return Err(Refusal::new(Status::STALE_HANDLE, "the engine has joined again since")),
+            Some(_) => {
+                return Err(Refusal::new(Status::STALE_HANDLE, "this incarnation of the engine has ended"));
+            }
         }
         lives.truncate(LIVES_KEPT);
         Ok(())
+    }
+
+    /// Has the newest incarnation of an engine refused from now on. A report of it may still be on its way.
+    pub(super) fn end_life(&self, rank: u32) {
+        self.lives.borrow_mut().entry(rank).or_default().insert(0, Uuid::nil());
     }
 
     /// An engine that was taken in gets orders from now on.

@@ -339,6 +339,7 @@ impl<E: Env> System<E> {
     pub fn engine_left(self: &Rc<Self>, rank: u32, life: Uuid) {
         if self.engines.borrow().get(&rank).is_some_and(|member| member.join.life == life) {
             tracing::info!(rank, "an engine has stopped");
+            self.end_life(rank);
             self.go_on_without(rank, true);
         }
     }

@@ -148,7 +148,7 @@ async fn of_vpools(client: &Client, pool: &PoolEntry, members: &[MemberEntry]) -
     let (rd_fac, progress) = (pool.properties.rd_fac, pool.progress());
     if pool.health.count(VpoolState::Degraded) + pool.health.count(VpoolState::Repairing) > 0 {
         lines.push(format!(
-            "careful pool {name} lacks replicas, and {} instead of {rd_fac} engines may fail ({progress}); see dmg pool rebuild status {name}",
+            "careful pool {name} lacks replicas: {} of its engines may fail (rd_fac {rd_fac}; {progress}); see dmg pool rebuild status {name}",
             pool.health.may_fail
         ));
     } else if lines.is_empty() {

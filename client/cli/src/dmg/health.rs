@@ -24,7 +24,7 @@ pub struct RedundantPool {
     pub vpools: Vec<VpoolEntry>,
     pub health: PoolHealth,
     /// Bytes of one replica when the pool is full.
-    replica_bytes: u64,
+    pub replica_bytes: u64,
 }
 
 /// The label of a pool, or else its UUID.

@@ -277,15 +277,24 @@ async fn pool_extend(client: &Client, name: &str, ranks: &[u32]) -> Result<Answe
     let is_redundant = client.pool_redundancy(name).await?.is_some();
     let before = client.pool_summary(name).await?.space.len();
     let pool = client.pool_extend(name, ranks).await?;
-    let more = (pool.targets as usize).saturating_sub(before);
+    // With an rd_fac the summary has an entry for each vpool.
+    let after =
+        if is_redundant { client.pool_summary(name).await?.space.len() } else { pool.targets as usize };
+    let more = after.saturating_sub(before);
+    let away = if more == 0 && ranks.is_empty() { members::missing(client).await } else { Vec::new() };
     let text = match more {
-        _ if is_redundant => format!(
-            "pool {name} has {} over {} targets; new engines get their replicas in the background: dmg pool rebuild status {name} says how far that is",
-            show_size(pool.bytes),
-            pool.targets
+        0 if !away.is_empty() => format!(
+            "pool {name} has {} targets: nothing was added, because all engines that run take part already; away: {}",
+            pool.targets,
+            away.join(", ")
         ),
         0 => format!(
             "pool {name} has {} targets: nothing was added, because those engines take part already",
+            pool.targets
+        ),
+        _ if is_redundant => format!(
+            "pool {name} has {} over {} targets; new engines get their replicas in the background: dmg pool rebuild status {name} says how far that is",
+            show_size(pool.bytes),
             pool.targets
         ),
         _ => format!(

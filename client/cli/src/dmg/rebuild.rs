@@ -156,7 +156,15 @@ fn obstacle(pool: &RedundantPool, member: &MemberEntry, members: &[MemberEntry])
             pool.replicas()
         ))
     } else {
-        None
+        let has_replicas = |other: &MemberEntry| pool.health.load_of(other.rank).vpools > 0;
+        let mut away =
+            members.iter().filter(|other| other.state != MemberState::Joined && other.drain.is_none());
+        away.find(|other| has_replicas(other)).filter(|_| !pool.is_busy()).map(|other| {
+            format!(
+                "engine {} is away: this waits until it returns, or for dmg pool rebuild start {name}",
+                other.rank
+            )
+        })
     }
 }
 
@@ -190,7 +198,7 @@ pub fn metadata_limit(members: &[MemberEntry], may_fail: usize) -> String {
     let (all, running) = (replicas.clone().count(), replicas.filter(|member| health::stays(member)).count());
     if may_fail > running.saturating_sub(all / 2 + 1) {
         return format!(
-            "that holds for data only: the system stands still with fewer than {} engines that keep its metadata, and it can count on {running}\n",
+            "that holds for data only: the system needs {} of the engines that keep its metadata, and has {running}\n",
             all / 2 + 1
         );
     }
@@ -211,5 +219,38 @@ pub fn room_for_repairs(members: &[MemberEntry], may_repair: usize) -> String {
             format!("the engines have room to repair {REPAIRS_MAX} failures or more, one after the other\n")
         }
         _ => format!("the engines have room to repair {may_repair} failures, one after the other\n"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use daos::{PoolHealth, VpoolEntry};
+
+    use super::*;
+
+    #[test]
+    fn a_drain_names_the_engine_that_it_waits_for() {
+        let member = |rank| MemberEntry {
+            rank,
+            storage: Default::default(),
+            state: if rank == 1 { MemberState::Excluded } else { MemberState::Joined },
+            replica: ReplicaState::None,
+            copies: Vec::new(),
+            drain: (rank == 0).then_some(Drain::UnderWay),
+            is_rebuild_stopped: false,
+            cells: None,
+            room: Default::default(),
+        };
+        let members = [0, 1, 2, 3].map(member);
+        let vpool = json!({
+            "ordinal": 0, "primary": 0, "replicas": [0, 1], "in_sync": [0], "state": "degraded", "rd_fac": 1
+        });
+        let vpools: Vec<VpoolEntry> = vec![serde_json::from_value(vpool).expect("a vpool")];
+        let properties = json!({ "rd_fac": 1, "vpools_per_target": 1, "has_own_redundancy": true, "is_rebuild_stopped": false });
+        let properties = serde_json::from_value(properties).expect("properties");
+        let health = PoolHealth::of(&vpools, &members);
+        let pool = RedundantPool { name: "tank".to_owned(), properties, vpools, health, replica_bytes: 0 };
+        let text = obstacle(&pool, &members[0], &members).expect("a reason");
+        assert!(text.starts_with("engine 1 is away"), "{text}");
     }
 }

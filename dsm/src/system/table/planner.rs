@@ -219,9 +219,13 @@ impl<E: Env> System<E> {
         let (presence, members, now) =
             (self.presence(rank, delay)?, self.engines.borrow(), self.env.clock().now());
         let member = members.get(&rank);
-        let offer = member
-            .map(|member| member.join.bytes)
-            .filter(|bytes| *bytes > 0 && !self.env.planted(Bug::ForgottenReserve));
+        // Of an engine that has been away since release 0.1.0 nothing is recorded. It counts as the smallest one that runs.
+        let smallest = || members.values().map(|member| member.join.bytes).min();
+        let offer = match member {
+            Some(member) => Some(member.join.bytes),
+            None => self.register.offer(rank)?.or_else(smallest),
+        };
+        let offer = offer.filter(|bytes| *bytes > 0 && !self.env.planted(Bug::ForgottenReserve));
         Ok(Engine {
             presence,
             is_lively: member.is_some_and(|member| now.since(member.heard) < HEARD_WITHIN),

@@ -84,14 +84,7 @@ impl<E: Env> System<E> {
         pool: &PoolState<E>,
         with_reserve: bool,
     ) -> Result<Option<(u64, u32)>, Refusal> {
-        let totals = self.totals();
-        let mut view = self.view(pool, &totals)?;
-        for (rank, engine) in view.engines.iter_mut().filter(|(_, engine)| engine.life().is_none()) {
-            // Of an engine that has been away since release 0.1.0 nothing is recorded. It counts as the smallest one that runs.
-            let smallest = || self.engines.borrow().values().map(|member| member.join.bytes).min();
-            let offer = self.register.offer(*rank)?.or_else(smallest).filter(|bytes| *bytes > 0);
-            engine.free_bytes = offer.map(|offer| offer.saturating_sub(totals.bytes_of(*rank)));
-        }
+        let view = self.view(pool, &self.totals())?;
         let largest = largest_vpool(&view, &view.rows, with_reserve);
         Ok(largest.map(|(bytes, engine)| (bytes.saturating_sub(view.replica_bytes), engine)))
     }

@@ -22,11 +22,8 @@ fn ask_leader(system: &System, opcode: Opcode, body: Vec<u8>) -> Result<(), Stat
     asked.expect("it ends")
 }
 
-#[test]
-fn a_late_join_of_an_ended_incarnation_moves_no_primary() {
-    let system = System::new(0, ENGINES);
-    system.make_pool(&[0, 1, 2]);
-    let rank = system.followers()[0];
+/// The report that an engine sends now.
+fn report_of(system: &System, rank: usize) -> Vec<u8> {
     let (node, config) = (&system.engines[rank], system.owner.config(rank));
     let host = node.env(0).locals().get::<daos_dsm::service::Target<SimEnv>>().expect("it runs");
     let join = Join {
@@ -39,11 +36,29 @@ fn a_late_join_of_an_ended_incarnation_moves_no_primary() {
         copies: 1,
         feature_level: 1,
     };
-    node.freeze(Duration::from_secs(4));
+    encode(&Present { join, epoch_us: 0, revoked_us: 0, unreached: Vec::new() })
+}
+
+#[test]
+fn a_late_report_does_not_bring_back_an_engine_that_has_stopped() {
+    let system = System::new(0, ENGINES);
+    let rank = system.followers()[0];
+    let late = report_of(&system, rank);
+    system.stop_in_order(rank);
+    let answer = ask_leader(&system, Opcode::new(module::ENGINE, procedure::JOIN), late);
+    assert_eq!(answer, Err(Status::STALE_HANDLE));
+}
+
+#[test]
+fn a_late_join_of_an_ended_incarnation_moves_no_primary() {
+    let system = System::new(0, ENGINES);
+    system.make_pool(&[0, 1, 2]);
+    let rank = system.followers()[0];
+    let late = report_of(&system, rank);
+    system.engines[rank].freeze(Duration::from_secs(4));
     system.run(Duration::from_secs(6));
     system.await_rest();
     system.owner.takeovers.take();
-    let late = encode(&Present { join, epoch_us: 0, revoked_us: 0, unreached: Vec::new() });
     let answer = ask_leader(&system, Opcode::new(module::ENGINE, procedure::JOIN), late);
     system.run(Duration::from_secs(1));
     assert_eq!((answer, system.owner.takeovers.take()), (Err(Status::STALE_HANDLE), Vec::new()));
