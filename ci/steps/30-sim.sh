@@ -18,6 +18,8 @@ for part in ${1:-engine cluster more canaries}; do
         # In parts: some 20 MB of a run with several engines are given back only when the program ends.
         for first in 0 100; do sim --cluster --first "$first" --seeds 100; done
         sim --cluster --first 0 --seeds 5 --twice
+        # A primary thaws, and scrubs rows that the next one has released.
+        for seed in 1968 2529; do sim --cluster --seed "$seed"; done
         ;;
     more) for first in 200 300 400; do sim --cluster --first "$first" --seeds 100; done ;;
     # A canary that stays silent means that the checkers see nothing.

@@ -54,6 +54,9 @@ pub trait Mirror {
     /// Goes on with secondaries that have all acknowledged writes, before the first change. Returns the engines with which it does.
     fn resume(&self, sessions: Vec<SessionTo>) -> Work<Vec<u32>>;
 
+    /// From now on also asks these replicas, which have no session, for damaged pages of the heap.
+    fn consult(&self, replicas: &[SessionTo]);
+
     /// Has these sessions from now on, and no others. New ones begin with a resync.
     fn set(&self, sessions: &[SessionTo], is_paused: bool);
 

@@ -172,6 +172,8 @@ pub enum Bug {
     UnsharedCache,
     /// A new leader tells a primary of a resync once, also if it does not know yet where the secondary is.
     UnaddressedResync,
+    /// A primary that opens takes damaged pages only from replicas that are in sync.
+    UnaskedReplica,
 }
 
 /// The world in which a service runs: real, or simulated.

@@ -75,6 +75,8 @@ pub struct Opening {
     pub secondaries: u8,
     /// Those of them that have all acknowledged writes, and run.
     pub sessions: Vec<SessionTo>,
+    /// Those that lack writes, and run. They may still have a page that is damaged at the primary.
+    pub behind: Vec<SessionTo>,
     /// The order that makes the vpool, if it is new. Its secondaries are made with it.
     pub make: Option<Box<Order>>,
 }

@@ -100,7 +100,11 @@ impl<E: Env> Tier<E> {
         let wanted = set_of(cells.clone().take(code.data).map(|number| number % code.data));
         let asked = if purpose == Purpose::Scrub { set_of(0..code.width()) } else { wanted };
         let rows = self.gather(&region, first as u32..end as u32, asked).await?;
-        rows.check(&region, wanted)?;
+        // The next primary may have released these rows (seed 1968).
+        rows.check(&region, wanted).map_err(|error| match self.target.check_lease() {
+            Ok(()) => error,
+            Err(_) => Error::Unavailable("the engine does not reach its system"),
+        })?;
         let mut data = IoBuffer::for_overwrite(bytes);
         for number in cells {
             let (from, to) = (start.max(cell(number).start), (start + bytes).min(cell(number).end));

@@ -250,14 +250,21 @@ impl<E: Env> Inner<E> {
         Ok(session.found.borrow().clone())
     }
 
-    async fn read(&self, vpool: VpoolName, body: &[u8]) -> Result<Vec<u8>, Refused> {
+    async fn read(&self, vpool: VpoolName, procedure: u8, body: &[u8]) -> Result<Vec<u8>, Refused> {
         let asked: Asked = control::decode(body).map_err(|error| (Status::INVALID, error.to_string()))?;
         let Asked { session, path, offset, length } = asked;
-        if path.split('/').any(|part| part == "..") || length > WRITE_BYTES_MAX {
+        let is_inside =
+            path.starts_with(&format!("{}/", vpool.folder())) && !path.split('/').any(|part| part == "..");
+        if !is_inside || length > WRITE_BYTES_MAX {
             return Err((Status::INVALID, "this is no part of a copy".to_owned()));
         }
-        let file = self.session(vpool, session)?.file(&path).await.map_err(failed)?;
-        let (buffer, read) = file.read(offset, IoBuffer::for_overwrite(length as usize)).await;
+        let buffer = IoBuffer::for_overwrite(length as usize);
+        let (buffer, read) = if procedure == procedure::PEEK {
+            let file = self.env.media().open(&path, OpenOptions::default()).await.map_err(failed)?;
+            file.read(offset, buffer).await
+        } else {
+            self.session(vpool, session)?.file(&path).await.map_err(failed)?.read(offset, buffer).await
+        };
         read.map(|()| buffer.as_slice().to_vec()).map_err(failed)
     }
 
@@ -502,7 +509,7 @@ impl<E: Env> Service<E> for Holder<E> {
                 procedure::CHANGE => {
                     holder.change(vpool, flags, &body, &responder).await.map(|said| vec![said.into()])
                 }
-                procedure::READ => holder.read(vpool, &body).await,
+                procedure::READ | procedure::PEEK => holder.read(vpool, procedure, &body).await,
                 _ => Err((Status::NO_SUCH_PROCEDURE, String::new())),
             };
             match done {

@@ -229,6 +229,10 @@ impl<E: Env> service::Mirror for Mirror<E> {
         })
     }
 
+    fn consult(&self, replicas: &[SessionTo]) {
+        self.senders()[0].consult(replicas.iter().map(destination));
+    }
+
     fn set(&self, sessions: &[SessionTo], is_paused: bool) {
         if self.is_fenced.get() {
             return;

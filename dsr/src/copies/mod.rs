@@ -62,6 +62,8 @@ mod procedure {
     /// The same as [`BEGIN`], for a copy that has all that was acknowledged. It keeps its stamp until a change comes. Then it is whole, and of the sender's
     /// life. That life follows in the body.
     pub const RESUME: u8 = 4;
+    /// The same as [`READ`], without a session: the copy may be of any age.
+    pub const PEEK: u8 = 5;
 }
 
 /// What tells pieces of files apart. A piece that is damaged has another one, too. Zeros, of which new files consist, are told by a glance.

@@ -9,7 +9,7 @@ use std::{
 
 use daos_dsm::{
     rpc::{control, hosting::VpoolName},
-    service::Target,
+    service::{Target, is_heap},
 };
 use daos_xstream::{
     Bug, Bytes, Change, Choose, Class, Copier, Doing, Durability, Either, Env, IoBuffer, MediaError, Mending,
@@ -39,6 +39,8 @@ pub struct Inner<E: Env> {
     pub line: Line,
     pub pace: Pace,
     pub session: RefCell<Option<Rc<Session<E>>>>,
+    /// Replicas that lack writes, and are asked for damaged pages while the store opens.
+    consulted: RefCell<Vec<Rc<Session<E>>>>,
     /// Rises whenever another copy is wanted, or none.
     wish: Cell<u64>,
     /// Bytes that were copied, and those of all files.
@@ -94,6 +96,7 @@ impl<E: Env> Sender<E> {
             line: Line::default(),
             pace: Pace::default(),
             session: RefCell::default(),
+            consulted: RefCell::default(),
             wish: Cell::new(0),
             copied: Cell::default(),
             rests: Cell::new(false),
@@ -112,6 +115,12 @@ impl<E: Env> Sender<E> {
         let settle = async move { settling.keep_settling().await };
         endpoint.env().scheduler().spawn(Class::Background, "settle copies", settle);
         Self(inner)
+    }
+
+    /// From now on also asks these replicas for damaged pages of the heap. They get no session, and are not changed.
+    pub fn consult(&self, replicas: impl Iterator<Item = Destination>) {
+        let unbegun = |holder| Rc::new(Session::new(&self.0.endpoint, self.0.vpool, holder, 0));
+        self.0.consulted.replace(replicas.map(unbegun).collect());
     }
 
     /// This life of the engine begins to change the storage, which has had this stamp.
@@ -326,12 +335,24 @@ impl<E: Env> Copier for Sender<E> {
         Box::pin(async move {
             let bytes = offset..offset + damaged.len() as u64;
             let mut mended = damaged;
-            let Some(session) = inner.session.borrow().clone() else { return (mended, false) };
+            let (session, consulted) = (inner.session.borrow().clone(), inner.consulted.borrow().clone());
+            if session.is_none() && consulted.is_empty() {
+                return (mended, false);
+            }
             // Nobody changes it meanwhile, here or there.
             let _closed = inner.line.close(Part { path: path.clone(), bytes: bytes.clone() }).await;
             // Also a copy that is not whole may have it: checksums tell.
-            let Ok(copy) = session.read(&path, bytes).await else { return (mended, false) };
-            let is_right = choose(mended.as_mut_slice(), copy.as_slice());
+            let mut is_right = false;
+            if let Some(session) = session
+                && let Ok(copy) = session.read(&path, bytes.clone()).await
+            {
+                is_right = choose(mended.as_mut_slice(), copy.as_slice());
+            }
+            for replica in consulted.iter().filter(|_| is_heap(&path)) {
+                if !is_right && let Ok(copy) = replica.peek(&path, bytes.clone()).await {
+                    is_right = choose(mended.as_mut_slice(), copy.as_slice());
+                }
+            }
             if is_right && !inner.rests.get() {
                 let written = own(IoBuffer::copy_of(mended.as_slice())).await;
                 tracing::warn!(

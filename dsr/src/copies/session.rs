@@ -170,7 +170,11 @@ impl<E: Env> Session<E> {
     pub async fn read(&self, path: &str, bytes: Range<u64>) -> Result<IoBuffer, RpcError> {
         let clock = self.endpoint.env().clock();
         while self.state() == State::Copying {
-            match race(self.until(|state| state != State::Copying), self.try_read(path, bytes.clone())).await
+            match race(
+                self.until(|state| state != State::Copying),
+                self.try_read(procedure::READ, path, bytes.clone()),
+            )
+            .await
             {
                 Either::First(()) => {}
                 Either::Second(Err(RpcError::TimedOut)) => self.set(State::Lost),
@@ -183,14 +187,19 @@ impl<E: Env> Session<E> {
         Err(RpcError::TimedOut)
     }
 
-    async fn try_read(&self, path: &str, bytes: Range<u64>) -> Result<IoBuffer, RpcError> {
+    /// The same of a copy with which no session has begun, in one attempt.
+    pub async fn peek(&self, path: &str, bytes: Range<u64>) -> Result<IoBuffer, RpcError> {
+        self.try_read(procedure::PEEK, path, bytes).await
+    }
+
+    async fn try_read(&self, procedure: u8, path: &str, bytes: Range<u64>) -> Result<IoBuffer, RpcError> {
         let mut copy = IoBuffer::for_overwrite((bytes.end - bytes.start) as usize);
         let peer = self.connect().await?;
         let step = self.endpoint.body_bytes_max() / BLOCK_BYTES * BLOCK_BYTES;
         for (piece, offset) in copy.as_mut_slice().chunks_mut(step).zip((bytes.start..).step_by(step)) {
             let asked =
                 Asked { session: self.number, path: path.to_owned(), offset, length: piece.len() as u64 };
-            let answer = self.call(peer, procedure::READ, 0, &[&control::encode(&asked)]).await?;
+            let answer = self.call(peer, procedure, 0, &[&control::encode(&asked)]).await?;
             match answer.body() {
                 found if found.len() == piece.len() => piece.copy_from_slice(found),
                 _ => return Err(RpcError::TimedOut),

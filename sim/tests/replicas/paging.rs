@@ -1,5 +1,7 @@
 //! Heaps that are larger than their memory: damaged pages come from a replica, and never cover one.
 
+use std::collections::BTreeSet;
+
 use daos_dsm::service::is_heap;
 use daos_dsr::client::Fetched;
 use daos_xstream::rpc::Status;
@@ -40,14 +42,19 @@ impl System {
 
     /// Damages the pages of the first engine on which some values begin. They are at home, and no longer in memory.
     fn damage_values(&self) {
+        self.damage_values_of((KEYS / 3..KEYS / 6 * 5).step_by(20), 100);
+    }
+
+    fn damage_values_of(&self, keys: impl Iterator<Item = u64>, byte: u64) {
+        let starts: BTreeSet<Vec<u8>> = keys.map(|key| value(key)[..21].to_vec()).collect();
         let (disk, mut damaged) = (self.engines[0].disk(), 0);
         for (path, size) in
             disk.files().into_iter().filter(|(path, _)| path.starts_with("vpools/") && is_heap(path))
         {
             let bytes = disk.bytes(&path, 0..size);
             for (index, start) in (0u64..).zip(bytes.chunks(1024)) {
-                if (KEYS / 3..KEYS / 6 * 5).step_by(20).any(|key| start[..21] == value(key)[..21]) {
-                    damaged += usize::from(disk.flip_bit(&path, (index * 1024 + 100) * 8));
+                if starts.contains(&start[..21]) {
+                    damaged += usize::from(disk.flip_bit(&path, (index * 1024 + byte) * 8));
                 }
             }
         }
@@ -92,6 +99,36 @@ fn a_damaged_page_does_not_cover_a_copy_that_catches_up() {
     };
     assert!(survives(None));
     assert!(!survives(Some(Bug::SpreadPage)), "nobody notices damage that spreads");
+}
+
+/// The secondary has missed a write when the primary starts again. Its replay needs a page that has decayed (seed 2211).
+#[test]
+fn a_replay_takes_a_damaged_page_from_a_replica_that_is_behind() {
+    let opens = |bug| {
+        let system = System::paged(bug);
+        // That writes all pages home. The next value shares one with the last.
+        system.stop_in_order(0);
+        system.start_again(0);
+        system.run(Duration::from_secs(15));
+        assert!(system.is_at_home());
+        let partner = system.partner(0);
+        system.engines[partner].kill(Loss::Power);
+        system.do_task(async |_, service| {
+            let kv = open(&service).await;
+            for key in KEYS..KEYS + 8 {
+                kv.put(EPOCH_NOW, &key.to_le_bytes(), &value(key)).await.expect("written");
+            }
+        });
+        system.engines[0].kill(Loss::Power);
+        system.damage_values_of(0..KEYS, VALUE_BYTES as u64 - 1);
+        for engine in [partner, 0] {
+            system.start_again(engine);
+        }
+        system.run(Duration::from_secs(30));
+        system.is_healthy() && system.has_all_values()
+    };
+    assert!(opens(None));
+    assert!(!opens(Some(Bug::UnaskedReplica)), "nobody notices the canary");
 }
 
 /// Otherwise the engine that takes over could run out of memory, and the next one after it.

@@ -148,15 +148,21 @@ impl<E: Env> System<E> {
             .iter()
             .filter(|replica| replica.state == State::Former && replica.engine != primary.engine)
             .filter(|_| !self.env.planted(Bug::ForgottenHeir));
-        let running =
-            complete.filter_map(|replica| Some(Replica { life: self.life_of(replica.engine)?, ..*replica }));
+        let behind = row
+            .kept()
+            .filter(|replica| !replica.state.is_complete() && replica.state != State::Empty)
+            .filter(|_| !self.env.planted(Bug::UnaskedReplica));
+        let if_running = |replica: &Replica| {
+            Some(self.session_to(&Replica { life: self.life_of(replica.engine)?, ..*replica }))
+        };
         let siblings = self.engines.borrow().get(&primary.engine).map(|member| member.join.targets.clone());
         Opening {
             id,
             rd_fac,
             siblings: siblings.unwrap_or_default().iter().map(|addresses| over_network(addresses)).collect(),
             secondaries: row.kept().count().saturating_sub(1) as u8,
-            sessions: running.map(|replica| self.session_to(&replica)).collect(),
+            sessions: complete.filter_map(if_running).collect(),
+            behind: behind.filter_map(if_running).collect(),
             make: None,
         }
     }

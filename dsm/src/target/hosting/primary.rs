@@ -267,8 +267,10 @@ impl<E: Env> Primary<E> {
         }
         let Some(make) = opening.make else {
             let resumed = mirror.resume(opening.sessions).await;
-            self.target.pool_open(self.vpool.pool).await?;
-            return Ok(resumed);
+            mirror.consult(&opening.behind);
+            let opened = self.target.pool_open(self.vpool.pool).await;
+            mirror.consult(&[]);
+            return opened.map(|_| resumed);
         };
         // An earlier attempt may have left files. The resyncs remove those of the secondaries.
         self.target.env.media().remove(&self.vpool.folder()).await?;
