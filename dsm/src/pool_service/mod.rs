@@ -48,6 +48,7 @@ mod levels;
 mod limits;
 pub(crate) mod map_records;
 mod once;
+pub(crate) mod opening;
 mod owner;
 mod permissions;
 mod pool;
@@ -235,6 +236,29 @@ impl<E: Env> PoolService<E> {
     /// The present epoch of timed containers.
     pub fn epoch_now(&self) -> Epoch {
         epoch_at(self.env.clock().now(), self.ahead.get())
+    }
+
+    /// Completes when this engine has the services no more.
+    pub async fn over(&self) {
+        match &self.session {
+            Some(session) => session.over().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// What to answer instead of a refusal. Who was frozen may lead no more: then it rests on what is out of date.
+    pub async fn confirmed(&self, refusal: Refusal) -> Refusal {
+        match &self.session {
+            Some(session) if !refusal.status.retry_helps() => {
+                session.settled().await.err().unwrap_or(refusal)
+            }
+            _ => refusal,
+        }
+    }
+
+    /// The pools that have a table.
+    pub fn table_pools(&self) -> Vec<Rc<PoolState<E>>> {
+        self.pools.borrow().values().filter(|pool| pool.has_table()).cloned().collect()
     }
 
     /// Applies a command to a pool.

@@ -1,15 +1,10 @@
 //! A development engine: it is its whole system.
 
-use std::{
-    cell::{Cell, RefCell},
-    rc::Rc,
-};
-
 use daos_types::Epoch;
 use daos_xstream::{Clock, CoreId, Env, Fabric, Time, submit_to};
 use uuid::Uuid;
 
-use super::{Member, Register, System, desk::Desk, wishes::Wishes};
+use super::{System, desk::Desk, register::Register, roster::Member};
 use crate::{
     pool_map::PoolMap,
     pool_service::{PoolService, Reach, ServiceConfig, command::Command, state::PoolState},
@@ -23,20 +18,8 @@ pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Re
     let join = describe(env, &config).await?;
     let member = Member { join, is_in: true, heard: Time::NEVER, joined: Time::NEVER, revoked_us: 0 };
     let reach = Reach::new(env, config.rank, None);
-    let system = Rc::new(System {
-        engines: RefCell::new([(config.rank, member)].into()),
-        service: PoolService::new(env, config, reach, None),
-        register: Register::Folders(env.clone()),
-        chronicle: RefCell::default(),
-        said: RefCell::default(),
-        lives: RefCell::default(),
-        wishes: Wishes::default(),
-        maps_told: RefCell::default(),
-        growing: RefCell::default(),
-        cells: super::cells::Cells::default(),
-        steering: super::table::Steering::default(),
-        unsettled_until: Cell::default(),
-    });
+    let system = System::new(PoolService::new(env, config, reach, None), Register::Folders(env.clone()))?;
+    system.roster.engines.borrow_mut().insert(member.join.rank, member);
     system.open_pools().await?;
     system.recover().await;
     // What was finished may have later epochs than all that was there.
@@ -75,8 +58,8 @@ impl<E: Env> System<E> {
             // A pool that cannot be opened stays on media: somebody may be able to repair it.
             if let Err(refusal) = self.open_pool(uuid).await {
                 tracing::error!(pool = %uuid, error = refusal.message, "the pool cannot be opened");
-                self.broken.borrow_mut().insert(uuid, refusal);
-                self.close_everywhere(uuid, &self.service.reach.own()).await;
+                self.service.broken.borrow_mut().insert(uuid, refusal);
+                self.service.abandon_pool(uuid, &self.service.reach.own()).await;
             }
         }
         self.set_clock().await
@@ -86,23 +69,23 @@ impl<E: Env> System<E> {
         let reach = &self.service.reach;
         reach.own().tell(Order::PoolOpen { pool: uuid }).await?;
         let rdb = self.register.open(uuid).await?;
-        let pool = PoolState::load(uuid, rdb, reach.clone(), self.env.clock().now()).await?;
+        let pool = PoolState::load(uuid, rdb, reach.clone(), self.service.env.clock().now()).await?;
         self.store_addresses(&pool)?;
         pool.rdb.settled().await?;
-        self.tell_size(&pool, &reach.own()).await?;
-        self.tell_map_version(&pool).await?;
-        self.pools.borrow_mut().insert(uuid, pool);
+        self.service.tell_size(&pool, &reach.own()).await?;
+        self.maps.tell_map_version(&pool).await?;
+        self.service.pools.borrow_mut().insert(uuid, pool);
         Ok(())
     }
 
     /// Says to every target which epoch it is: the time of day, or later if a container has had later ones.
     async fn set_clock(&self) -> Result<(), Refusal> {
-        let pools: Vec<_> = self.pools.borrow().values().cloned().collect();
+        let pools: Vec<_> = self.service.pools.borrow().values().cloned().collect();
         let mut newest = Epoch::ZERO;
         for pool in pools {
-            newest = newest.max(self.newest(&pool, &pool.targets()).await?);
+            newest = newest.max(self.service.newest(&pool, &pool.targets()).await?);
         }
-        let (now, wall_ms) = (self.env.clock().now(), self.env.clock().wall().0 / 1_000_000);
+        let (now, wall_ms) = (self.service.env.clock().now(), self.service.env.clock().wall().0 / 1_000_000);
         if newest.0 > wall_ms + 60_000 {
             tracing::warn!(
                 ahead_ms = newest.0 - wall_ms,
@@ -111,21 +94,21 @@ impl<E: Env> System<E> {
         }
         // Like the targets: what was said before is only ever raised. A service that is behind them takes snapshots that lack
         // what was acknowledged.
-        let ahead = ahead_for(now, wall_ms, newest).max(self.ahead.get());
-        self.ahead.set(ahead);
+        let ahead = ahead_for(now, wall_ms, newest).max(self.service.ahead.get());
+        self.service.ahead.set(ahead);
         self.service.reach.own().tell(Order::Clock { ahead, until: Time::NEVER.0 }).await
     }
 
     /// Has targets finish what they had decided before the engine ended. A pool of which one cannot is not served.
     async fn recover(&self) {
-        let pools: Vec<Uuid> = self.pools.borrow().keys().copied().collect();
+        let pools: Vec<Uuid> = self.service.pools.borrow().keys().copied().collect();
         for pool in pools {
             let own = self.service.reach.own();
             if let Err(refusal) = own.tell(Order::Recover { pool }).await {
                 tracing::error!(%pool, error = refusal.message, "a transaction cannot be finished: the pool stays closed");
-                self.pools.borrow_mut().remove(&pool);
-                self.broken.borrow_mut().insert(pool, refusal);
-                self.close_everywhere(pool, &own).await;
+                self.service.pools.borrow_mut().remove(&pool);
+                self.service.broken.borrow_mut().insert(pool, refusal);
+                self.service.abandon_pool(pool, &own).await;
             }
         }
     }
@@ -134,13 +117,13 @@ impl<E: Env> System<E> {
     fn store_addresses(&self, pool: &PoolState<E>) -> Result<(), Refusal> {
         let before: PoolMap = pool.tables.borrow().map.clone();
         let mut map = before.clone();
-        for new in self.new_targets() {
+        for new in self.roster.new_targets() {
             if map.ordinal(new.id).is_some() {
                 map.set_addresses(new.id, &new.addresses)?;
             }
         }
         if map != before {
-            pool.apply(&Command::Map(map), &self.config.limits)?;
+            pool.apply(&Command::Map(map), &self.service.config.limits)?;
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use std::{
 use daos_xstream::{Address, Bug, Clock, Env, Time, rpc::Status};
 use uuid::Uuid;
 
-use super::System;
+use super::joining::Membership;
 use crate::{
     refusal::Refusal,
     rpc::engine::{LEASE_WAITED, Present},
@@ -82,13 +82,13 @@ impl Said {
     }
 }
 
-impl<E: Env> System<E> {
+impl<E: Env> Membership<E> {
     /// Refuses an engine that has to stay out because it does not reach others, or they it.
     pub(super) fn check_reach(&self, present: &Present) -> Result<(), Refusal> {
-        let (rank, now) = (present.join.rank, self.env.clock().now());
+        let (rank, now) = (present.join.rank, self.service.env.clock().now());
         let mut said = self.said.borrow_mut();
         said.note(present, now);
-        let (engines, mut chronicle) = (self.engines.borrow(), self.chronicle.borrow_mut());
+        let (engines, mut chronicle) = (self.roster.engines.borrow(), self.roster.chronicle.borrow_mut());
         let is_in = |rank: u32| engines.get(&rank).is_some_and(|member| member.is_in);
         let counts = |(one, other): &&Pair| {
             let is_there = |rank: u32| is_in(rank) || said.is_settled(rank, now);
@@ -105,13 +105,13 @@ impl<E: Env> System<E> {
         let has_to_wait = !is_in(rank) && others.iter().any(|other| is_in(*other));
         let is_left_out = || {
             let pairs = said.pairs.iter().filter(counts).copied().collect();
-            left_out(&pairs, |rank| (!is_in(rank), rank != self.config.rank)).contains(&rank)
+            left_out(&pairs, |rank| (!is_in(rank), rank != self.service.config.rank)).contains(&rank)
         };
         let stays_out = match is_new {
             true => !is_in(rank) && chronicle.apart.contains(&rank),
             false => !others.is_empty() && (has_to_wait || is_left_out()),
         };
-        if !stays_out || self.env.planted(Bug::ForgottenPair) {
+        if !stays_out || self.service.env.planted(Bug::ForgottenPair) {
             chronicle.apart.remove(&rank);
             return Ok(());
         }

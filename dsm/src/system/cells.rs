@@ -12,15 +12,17 @@
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    rc::Rc,
 };
 
 use daos_xstream::{Bug, Clock, Env, Time, rpc::Status};
 use uuid::Uuid;
 
-use super::{System, several::Links};
+use super::{register::Register, roster::Roster, several::Links};
 use crate::{
     client::new_uuid,
     engines::over_network,
+    pool_service::PoolService,
     refusal::Refusal,
     rpc::{
         cells::{CellCount, CellHolder, CellState, Holders, HoldersAsked, Primaries},
@@ -35,28 +37,6 @@ use crate::{
 const PAGE_BYTES: usize = 3 << 10;
 /// The narrowest code has so many columns, each on another engine.
 const WIDTH_MIN: usize = 3;
-
-/// What the leader has heard of cells.
-#[derive(Default)]
-pub struct Cells {
-    /// The newest edition of the list, and that.
-    list: RefCell<(Uuid, Vec<CellHolder>)>,
-    /// What each engine has counted last, and by which edition.
-    said: RefCell<BTreeMap<u32, (Uuid, CellCount)>>,
-    /// Engines that are leaving, and were found to have no cell that anybody needs. Moves of vpools do not change that.
-    released: RefCell<BTreeSet<u32>>,
-    /// Engines whose replicas fail again and again: in which incarnation, and since when.
-    failing: RefCell<BTreeMap<u32, (Uuid, Time)>>,
-    /// When each was there last, and in which fault domain.
-    seen: RefCell<BTreeMap<u32, (Time, Option<String>)>>,
-}
-
-impl Cells {
-    /// Notes that a replica of this incarnation of an engine has failed too often.
-    pub(super) fn note_failing(&self, rank: u32, life: Uuid, now: Time) {
-        self.failing.borrow_mut().entry(rank).or_insert((life, now));
-    }
-}
 
 /// What the counts have to cover, by the tables as they are now.
 #[derive(Default)]
@@ -73,15 +53,51 @@ struct Census {
 pub async fn ask_for_holders<E: Env>(env: &E, asked: &HoldersAsked) -> Result<Holders, Refusal> {
     let links = env.locals().get::<Links<E>>().ok_or(Status::TRY_AGAIN)?;
     match links.system() {
-        Some(system) => system.cell_holders(asked).await,
+        Some(system) => system.cells.cell_holders(asked).await,
         None => links.engines().ask_leader(procedure::HOLDERS, asked).await,
     }
 }
 
-impl<E: Env> System<E> {
+/// What the leader has heard of cells.
+pub(super) struct Cells<E: Env> {
+    service: Rc<PoolService<E>>,
+    register: Rc<Register<E>>,
+    roster: Rc<Roster<E>>,
+    /// The newest edition of the list, and that.
+    list: RefCell<(Uuid, Vec<CellHolder>)>,
+    /// What each engine has counted last, and by which edition.
+    said: RefCell<BTreeMap<u32, (Uuid, CellCount)>>,
+    /// Engines that are leaving, and were found to have no cell that anybody needs. Moves of vpools do not change that.
+    released: RefCell<BTreeSet<u32>>,
+    /// Engines whose replicas fail again and again: in which incarnation, and since when.
+    failing: RefCell<BTreeMap<u32, (Uuid, Time)>>,
+    /// When each was there last, and in which fault domain.
+    seen: RefCell<BTreeMap<u32, (Time, Option<String>)>>,
+}
+
+impl<E: Env> Cells<E> {
+    pub fn new(service: &Rc<PoolService<E>>, register: &Rc<Register<E>>, roster: &Rc<Roster<E>>) -> Rc<Self> {
+        Rc::new(Self {
+            service: service.clone(),
+            register: register.clone(),
+            roster: roster.clone(),
+            list: RefCell::default(),
+            said: RefCell::default(),
+            released: RefCell::default(),
+            failing: RefCell::default(),
+            seen: RefCell::default(),
+        })
+    }
+
+    /// Notes that a replica of this incarnation of an engine has failed too often.
+    pub(super) fn note_failing(&self, rank: u32, life: Uuid, now: Time) {
+        self.failing.borrow_mut().entry(rank).or_insert((life, now));
+    }
+
     /// Answers an engine that is in.
     pub(super) async fn cell_holders(&self, asked: &HoldersAsked) -> Result<Holders, Refusal> {
         if !self
+            .roster
             .engines
             .borrow()
             .get(&asked.rank)
@@ -89,36 +105,35 @@ impl<E: Env> System<E> {
         {
             return Err(Refusal::new(Status::TRY_AGAIN, "the engine has not joined"));
         }
-        let is_destroyed =
-            |pool: &Uuid| !self.pools.borrow().contains_key(pool) && !self.busy.borrow().contains_key(pool);
+        let is_destroyed = |pool: &Uuid| {
+            !self.service.pools.borrow().contains_key(pool) && !self.service.busy.borrow().contains_key(pool)
+        };
         let destroyed: Vec<Uuid> = asked.pools.iter().copied().filter(is_destroyed).collect();
         self.list_cell_holders()?;
         if let Some(count) = &asked.count {
-            self.cells.said.borrow_mut().insert(asked.rank, (asked.edition, count.clone()));
-            self.cells
-                .released
-                .borrow_mut()
-                .retain(|rank| !count.used.iter().flatten().any(|used| used == rank));
+            self.said.borrow_mut().insert(asked.rank, (asked.edition, count.clone()));
+            self.released.borrow_mut().retain(|rank| !count.used.iter().flatten().any(|used| used == rank));
         }
         let (edition, (holders, more)) = {
-            let (edition, list) = &*self.cells.list.borrow();
+            let (edition, list) = &*self.list.borrow();
             let news = list.iter().filter(|_| *edition != asked.edition).skip(asked.skip as usize);
             (*edition, page(news.cloned(), PAGE_BYTES))
         };
-        if let Some(session) = self.session.as_ref().filter(|_| !destroyed.is_empty() || !holders.is_empty())
+        if let Some(session) =
+            self.service.session.as_ref().filter(|_| !destroyed.is_empty() || !holders.is_empty())
         {
             // A former leader does not know all pools. A storage that was given up may be back under the next one.
             session.settled().await?;
         }
-        let has_tables = self.pools.borrow().values().any(|pool| pool.has_table());
+        let has_tables = self.service.pools.borrow().values().any(|pool| pool.has_table());
         Ok(Holders { edition, holders, more, has_tables, destroyed })
     }
 
     /// Brings the list up to date.
     pub(super) fn list_cell_holders(&self) -> Result<(), Refusal> {
         let (now, engines, mut seen) =
-            (self.env.clock().now(), self.engines.borrow(), self.cells.seen.borrow_mut());
-        let (delay, failing) = (self.repair_delay()?, self.failing_engines());
+            (self.service.env.clock().now(), self.roster.engines.borrow(), self.seen.borrow_mut());
+        let (delay, failing) = (self.roster.repair_delay()?, self.failing_engines());
         let holder = |(&rank, &storage): (&u32, &Uuid)| {
             let join = engines.get(&rank).map(|member| &member.join);
             let targets = join.map(|join| join.targets.clone());
@@ -126,12 +141,12 @@ impl<E: Env> System<E> {
                 Entry::Occupied(seen) => seen.into_mut(),
                 Entry::Vacant(unseen) => {
                     let stored = self.register.fault_domain(rank)?;
-                    unseen.insert((now, stored.filter(|_| !self.env.planted(Bug::ForgottenRack))))
+                    unseen.insert((now, stored.filter(|_| !self.service.env.planted(Bug::ForgottenRack))))
                 }
             };
             *last = if targets.is_some() { now } else { *last };
             *fault_domain = join.map(|join| join.fault_domain.clone()).or(fault_domain.take());
-            let wish = self.wishes.of(rank);
+            let wish = self.roster.wishes.of(rank);
             let useless_since = if targets.is_none() { Some(*last) } else { failing.get(&rank).copied() };
             let is_given_up =
                 useless_since.is_some_and(|since| wish.is_unawaited || now.since(since) >= delay);
@@ -146,41 +161,45 @@ impl<E: Env> System<E> {
             })
         };
         let list = self.register.engines()?.iter().map(holder).collect::<Result<Vec<_>, Refusal>>()?;
-        if list != self.cells.list.borrow().1 {
+        if list != self.list.borrow().1 {
             let is_leaving = |rank: &u32| list.iter().any(|holder| holder.rank == *rank && holder.is_leaving);
-            self.cells.released.borrow_mut().retain(is_leaving);
-            self.cells.list.replace((new_uuid(&self.env), list));
+            self.released.borrow_mut().retain(is_leaving);
+            self.list.replace((new_uuid(&self.service.env), list));
         }
         Ok(())
     }
 
     /// Engines that run, but whose replicas keep failing and none is in sync; and since when. Their cells are no better off.
     fn failing_engines(&self) -> BTreeMap<u32, Time> {
-        let mut failing = self.cells.failing.borrow_mut();
+        let mut failing = self.failing.borrow_mut();
         failing.retain(|rank, (life, _)| {
             let is_sound = |row: &Row| {
                 row.on(*rank).is_some_and(|replica| matches!(replica.state, State::Serving | State::InSync))
             };
-            self.life_of(*rank) == Some(*life)
-                && !self.table_pools().iter().any(|pool| pool.tables.borrow().rows.iter().any(is_sound))
-                && !self.env.planted(Bug::EndlessWait)
+            self.roster.life_of(*rank) == Some(*life)
+                && !self
+                    .service
+                    .table_pools()
+                    .iter()
+                    .any(|pool| pool.tables.borrow().rows.iter().any(is_sound))
+                && !self.service.env.planted(Bug::EndlessWait)
         });
         failing.iter().map(|(rank, (_, since))| (*rank, *since)).collect()
     }
 
     fn census(&self) -> Census {
         let mut census = Census::default();
-        for pool in self.table_pools() {
+        for pool in self.service.table_pools() {
             let mut is_unavailable = false;
             for (ordinal, row) in (0..).zip(&pool.tables.borrow().rows).filter(|(_, row)| !row.is_lost()) {
                 let vpool = VpoolName { pool: pool.uuid, ordinal };
-                let primary = row.primary().filter(|primary| self.life_of(primary.engine).is_some());
+                let primary = row.primary().filter(|primary| self.roster.life_of(primary.engine).is_some());
                 match primary {
                     Some(primary) => {
                         let there = census.primaries.entry(primary.engine).or_default();
                         *there = there.and(Primaries::one(vpool, primary.number));
                     }
-                    None if self.available(row).is_empty() => is_unavailable = true,
+                    None if self.roster.available(row).is_empty() => is_unavailable = true,
                     None => census.is_changing = true,
                 }
             }
@@ -188,8 +207,8 @@ impl<E: Env> System<E> {
                 .unavailable
                 .extend((is_unavailable && self.may_have_cells(pool.uuid)).then_some(pool.uuid));
         }
-        if self.env.planted(Bug::UncountedVpool) {
-            let said = self.cells.said.borrow();
+        if self.service.env.planted(Bug::UncountedVpool) {
+            let said = self.said.borrow();
             let primaries = said.iter().map(|(rank, (_, count))| (*rank, count.primaries)).collect();
             return Census { primaries, ..Census::default() };
         }
@@ -198,11 +217,11 @@ impl<E: Env> System<E> {
 
     /// Whether a pool may have cells, by what the holders have said.
     fn may_have_cells(&self, pool: Uuid) -> bool {
-        let (said, edition) = (self.cells.said.borrow(), self.cells.list.borrow().0);
+        let (said, edition) = (self.said.borrow(), self.list.borrow().0);
         let holds = |rank: &u32| {
             let (known, count) = said.get(rank)?;
             let holds = count.held.as_ref()?.contains(&pool);
-            (holds || *known == edition || self.life_of(*rank).is_none()).then_some(holds)
+            (holds || *known == edition || self.roster.life_of(*rank).is_none()).then_some(holds)
         };
         let answers: Vec<_> = self.register.engines().unwrap_or_default().keys().map(holds).collect();
         answers.contains(&Some(true)) || answers.iter().filter(|answer| answer.is_none()).count() >= WIDTH_MIN
@@ -210,17 +229,17 @@ impl<E: Env> System<E> {
 
     /// The last counts of the engines that are in, and whether each covers just the primaries that are there now.
     fn counts(&self, census: &Census) -> BTreeMap<u32, (Uuid, CellCount, bool)> {
-        let said = self.cells.said.borrow();
+        let said = self.said.borrow();
         let count_of = |(rank, (edition, count)): (&u32, &(Uuid, CellCount))| {
             let is_complete = count.primaries == census.primaries.get(rank).copied().unwrap_or_default();
-            self.life_of(*rank).map(|_| (*rank, (*edition, count.clone(), is_complete)))
+            self.roster.life_of(*rank).map(|_| (*rank, (*edition, count.clone(), is_complete)))
         };
         said.iter().filter_map(count_of).collect()
     }
 
     /// How the cells of each engine's primaries are. One that is away has none; one that has not said it yet is missing.
     pub(super) fn cell_states(&self) -> BTreeMap<u32, CellState> {
-        let (census, edition) = (self.census(), self.cells.list.borrow().0);
+        let (census, edition) = (self.census(), self.list.borrow().0);
         let counts = self.counts(&census);
         let is_uncounted = |rank: &u32| !counts.get(rank).is_some_and(|(.., is_complete)| *is_complete);
         let misses_some =
@@ -238,22 +257,23 @@ impl<E: Env> System<E> {
     /// Returns the counts, and the pools that they do not cover.
     fn counted(&self) -> Result<(Vec<CellCount>, BTreeSet<Uuid>), Refusal> {
         self.list_cell_holders()?;
-        let (census, edition) = (self.census(), self.cells.list.borrow().0);
+        let (census, edition) = (self.census(), self.list.borrow().0);
         let counts = self.counts(&census);
         let is_current = |(known, count, is_complete): &(Uuid, CellCount, bool)| {
             *is_complete && (*known == edition || count.state.bytes == 0)
         };
         let is_awaited =
-            |rank: &u32| self.life_of(*rank).is_some() && !counts.get(rank).is_some_and(is_current);
+            |rank: &u32| self.roster.life_of(*rank).is_some() && !counts.get(rank).is_some_and(is_current);
         let with_cells =
             counts.iter().filter(|(_, (_, count, _))| count.state.bytes > 0).map(|(rank, _)| rank);
         // Holders that have not spoken yet may show that a pool has no cells.
         let is_silent = |rank: &u32| {
-            self.life_of(*rank).is_some() && counts.get(rank).is_none_or(|(known, ..)| *known != edition)
+            self.roster.life_of(*rank).is_some()
+                && counts.get(rank).is_none_or(|(known, ..)| *known != edition)
         };
         if census.is_changing
             || census.primaries.keys().chain(with_cells).any(is_awaited)
-            || (!census.unavailable.is_empty() && self.engines.borrow().keys().any(is_silent))
+            || (!census.unavailable.is_empty() && self.roster.engines.borrow().keys().any(is_silent))
         {
             return Err(Refusal::new(Status::TRY_AGAIN, "the engines are counting their cells"));
         }
@@ -271,7 +291,7 @@ impl<E: Env> System<E> {
     pub(super) fn pools_needing(&self, holder: u32) -> Result<BTreeSet<Uuid>, Refusal> {
         let (counts, mut pools) = self.counted()?;
         if counts.iter().any(|count| count.needed.is_none()) {
-            pools.extend(self.pools.borrow().keys().filter(|pool| self.may_have_cells(**pool)));
+            pools.extend(self.service.pools.borrow().keys().filter(|pool| self.may_have_cells(**pool)));
         }
         let needed = counts.iter().flat_map(|count| count.needed.iter().flatten());
         pools.extend(needed.filter(|(rank, _)| *rank == holder).map(|(_, pool)| *pool));
@@ -281,14 +301,14 @@ impl<E: Env> System<E> {
     /// Whether an engine is leaving, and nobody needs a cell that it has.
     pub(super) fn is_released(&self, holder: u32) -> bool {
         let is_leaving = |listed: &CellHolder| listed.rank == holder && listed.is_leaving;
-        if self.list_cell_holders().is_err() || !self.cells.list.borrow().1.iter().any(is_leaving) {
+        if self.list_cell_holders().is_err() || !self.list.borrow().1.iter().any(is_leaving) {
             return false;
         }
-        if self.cells.released.borrow().contains(&holder) {
+        if self.released.borrow().contains(&holder) {
             return true;
         }
-        let (census, edition) = (self.census(), self.cells.list.borrow().0);
-        let (counts, has_tables) = (self.counts(&census), !self.table_pools().is_empty());
+        let (census, edition) = (self.census(), self.list.borrow().0);
+        let (counts, has_tables) = (self.counts(&census), !self.service.table_pools().is_empty());
         // An engine without primaries may get one. By then it has to know that this holder takes no cells.
         let lets_go = |rank: &u32| match counts.get(rank) {
             Some((known, count, is_complete)) if has_tables || count.state.bytes > 0 => {
@@ -296,11 +316,12 @@ impl<E: Env> System<E> {
                     && *known == edition
                     && count.used.as_ref().is_some_and(|used| !used.contains(&holder))
             }
-            _ => !has_tables || self.life_of(*rank).is_none(),
+            _ => !has_tables || self.roster.life_of(*rank).is_none(),
         };
-        let is_released =
-            !census.is_changing && census.unavailable.is_empty() && self.engines.borrow().keys().all(lets_go);
-        self.cells.released.borrow_mut().extend(is_released.then_some(holder));
+        let is_released = !census.is_changing
+            && census.unavailable.is_empty()
+            && self.roster.engines.borrow().keys().all(lets_go);
+        self.released.borrow_mut().extend(is_released.then_some(holder));
         is_released
     }
 }

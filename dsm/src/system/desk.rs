@@ -7,7 +7,6 @@ use daos_xstream::{
     rpc::{Endpoint, Request, Responder, Service, Status},
     sync::Notify,
 };
-
 use zerocopy::FromBytes;
 
 use super::System;
@@ -207,16 +206,16 @@ impl<E: Env> Service<E> for Requests<E> {
                 Some(room) => Some(ask.responder.bulk_room(room.remote.length).await),
                 None => None,
             };
-            let result = match (system.admit(&ask), module) {
+            let result = match (system.service.admit(&ask), module) {
                 (Err(refusal), _) => Err(refusal),
                 (Ok(()), module::MANAGEMENT) => system.management(&ask).await,
                 (Ok(()), module::POOL) => system.service.pool(&ask).await,
-                (Ok(()), _) => system.container_request(&ask).await,
+                (Ok(()), _) => system.provisioner.container_request(&ask).await,
             };
             match result {
                 Ok(body) => long::fill(ask.responder, room, &body).await,
                 Err(refusal) => {
-                    let refusal = system.confirmed(refusal).await;
+                    let refusal = system.service.confirmed(refusal).await;
                     ask.responder.fail(refusal.status, &refusal.message);
                 }
             }

@@ -7,7 +7,7 @@
 
 use daos_xstream::{Bug, Env, rpc::Status};
 
-use super::System;
+use super::roster::Roster;
 use crate::{refusal::Refusal, rpc::engine::Join};
 
 /// The refusal of an engine whose release does not fit its system. That engine ends.
@@ -16,7 +16,7 @@ pub(super) const MISFIT: Status = Status::BAD_PROTOCOL;
 /// The feature level of a system that has not stored one.
 const FIRST: u32 = 1;
 
-impl<E: Env> System<E> {
+impl<E: Env> Roster<E> {
     /// The feature level at which the system works.
     pub(super) fn feature_level(&self) -> Result<u32, Refusal> {
         Ok(self.register.feature_level(None)?.unwrap_or(FIRST))
@@ -25,9 +25,9 @@ impl<E: Env> System<E> {
     /// For a new leader, before it reads anything else. A new system begins at the level of its first leader.
     pub(super) fn begin_features(&self) -> Result<(), Refusal> {
         if self.register.feature_level(None)?.is_none() && self.register.engines()?.is_empty() {
-            self.register.note_feature_level(None, self.config.feature_level())?;
+            self.register.note_feature_level(None, self.service.config.feature_level())?;
         }
-        self.check_features(self.config.feature_level())
+        self.check_features(self.service.config.feature_level())
     }
 
     /// Refuses an engine that has this feature level, unless it can work in the system.
@@ -56,8 +56,8 @@ impl<E: Env> System<E> {
     /// Switches the next feature level on, if all engines have it. The session settles it.
     pub(super) fn raise_features(&self) -> Result<(), Refusal> {
         let level = self.feature_level()?;
-        let is_due = self.config.feature_level() > level
-            && (self.engines_behind()?.is_empty() || self.env.planted(Bug::EarlyFeatures));
+        let is_due = self.service.config.feature_level() > level
+            && (self.engines_behind()?.is_empty() || self.service.env.planted(Bug::EarlyFeatures));
         if is_due {
             tracing::info!(
                 level = level + 1,

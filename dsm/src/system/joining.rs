@@ -6,16 +6,28 @@
 //! * Only who still leads gives a lease. An engine that an administrator has excluded gets none.
 //! * The time of the system lies beyond every epoch on the media of an engine that is in.
 
-use std::{collections::BTreeMap, rc::Rc, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    rc::Rc,
+    time::Duration,
+};
 
-use daos_types::Epoch;
 use daos_xstream::{Bug, Clock, Env, Time, rpc::Status};
 use uuid::Uuid;
 
-use super::{Member, System, resize::shared_bytes, wishes::Wish};
+use super::{
+    apart::Said,
+    maps::Maps,
+    register::Register,
+    roster::{Member, Roster, Wish},
+    table::Steering,
+    users::Keys,
+};
 use crate::{
     pool_service::{
-        Targets,
+        PoolService,
+        opening::{CLOCK_ERROR, shared_bytes},
         state::{Missed, PoolState},
     },
     refusal::Refusal,
@@ -24,120 +36,153 @@ use crate::{
         members::EventKind,
         target::Order,
     },
-    target::{ahead_for, time_us},
+    target::time_us,
 };
 
 /// Leases that are asked for within such a time are given together.
 const LEASES_TOGETHER: Duration = Duration::from_millis(10);
 /// How often an engine that is taken in gives up what handles have left that were closed just then.
 const ROUNDS_MAX: u32 = 10;
-/// How closely clocks agree.
-const CLOCK_ERROR: Duration = Duration::from_millis(2);
-/// Time jumps only for an engine whose media are further ahead. For others it waits: while it jumps, clocks differ.
-const AHEAD_MAX_MS: u64 = 2000;
 /// More than a clock gains between two joins. After such a jump all engines hear of the new time, or lose their leases, before another one
 /// comes in.
 const JUMP_MS: u64 = 5;
 /// So many incarnations of an engine are remembered.
 const LIVES_KEPT: usize = 8;
 
-impl<E: Env> System<E> {
+/// Takes engines in, renews their leases, and goes on without the silent ones.
+pub(super) struct Membership<E: Env> {
+    pub(super) service: Rc<PoolService<E>>,
+    pub(super) register: Rc<Register<E>>,
+    pub(super) roster: Rc<Roster<E>>,
+    pub(super) keys: Rc<Keys<E>>,
+    pub(super) maps: Rc<Maps<E>>,
+    pub(super) steering: Rc<Steering<E>>,
+    /// What engines have said last.
+    pub(super) said: RefCell<Said>,
+    /// The last incarnations of each engine that began to join, the newest first.
+    lives: RefCell<BTreeMap<u32, Vec<Uuid>>>,
+    /// Until then no engine is taken in: time has jumped, and others may not have heard of it.
+    unsettled_until: Cell<Time>,
+}
+
+impl<E: Env> Membership<E> {
+    pub fn new(
+        service: &Rc<PoolService<E>>,
+        register: &Rc<Register<E>>,
+        roster: &Rc<Roster<E>>,
+        keys: &Rc<Keys<E>>,
+        maps: &Rc<Maps<E>>,
+        steering: &Rc<Steering<E>>,
+    ) -> Self {
+        Self {
+            service: service.clone(),
+            register: register.clone(),
+            roster: roster.clone(),
+            keys: keys.clone(),
+            maps: maps.clone(),
+            steering: steering.clone(),
+            said: RefCell::default(),
+            lives: RefCell::default(),
+            unsettled_until: Cell::default(),
+        }
+    }
+
     /// An engine is there: opens its pools, if it is new.
-    pub async fn join(self: &Rc<Self>, present: &Present) -> Result<Joined, Refusal> {
+    pub async fn join(&self, present: &Present) -> Result<Joined, Refusal> {
         let Present { join, epoch_us, revoked_us, .. } = present;
-        let arrived = self.env.clock().now();
+        let arrived = self.service.env.clock().now();
         self.check_wanted(join.rank)?;
         self.check_reach(present)?;
         self.hear(join)?;
         self.follow(*epoch_us);
         let is_known = |member: &Member| member.is_in && member.join == *join;
-        let known = self.engines.borrow().get(&join.rank).is_some_and(is_known);
+        let known = self.roster.engines.borrow().get(&join.rank).is_some_and(is_known);
         if !known {
             let is_busy = |member: &Member| !member.is_in && member.join == *join;
-            if self.engines.borrow().get(&join.rank).is_some_and(is_busy) {
+            if self.roster.engines.borrow().get(&join.rank).is_some_and(is_busy) {
                 return Err(Refusal::new(Status::TRY_AGAIN, "the engine is being taken in"));
             }
             self.begin_anew(join).await?;
         }
         // Before the session settles: a stop that is noted later may never be agreed on.
-        let has_to_stop = self.has_to_stop(join.rank, join.life);
-        if let Some(session) = &self.session {
+        let has_to_stop = self.roster.has_to_stop(join.rank, join.life);
+        if let Some(session) = &self.service.session {
             // Only who still leads may give a lease: the next leader waits for those that were given before him. The other replicas are asked
             // once for all engines that ask within a moment.
-            let clock = self.env.clock();
+            let clock = self.service.env.clock();
             let moment = LEASES_TOGETHER.as_nanos() as u64;
             clock.sleep_until(Time(clock.now().0.next_multiple_of(moment))).await;
             session.settled().await?;
         }
         self.check_wanted(join.rank)?;
-        if let Some(member) = self.engines.borrow_mut().get_mut(&join.rank) {
+        if let Some(member) = self.roster.engines.borrow_mut().get_mut(&join.rank) {
             member.revoked_us = *revoked_us;
         }
-        let now = self.env.clock().now();
+        let now = self.service.env.clock().now();
         let held_us = now.since(arrived).as_micros() as u64;
-        let revocations = self.revocations_after(*revoked_us);
-        Ok(Joined { epoch_us: time_us(now, self.ahead.get()), held_us, revocations, has_to_stop })
+        let revocations = self.keys.revocations_after(*revoked_us);
+        Ok(Joined { epoch_us: time_us(now, self.service.ahead.get()), held_us, revocations, has_to_stop })
     }
 
     /// No clock goes back. So if that of an engine runs faster, all follow it, and what it writes is not in their future. What an engine
     /// errs when it sets its clock is no reason: time would run away.
     fn follow(&self, epoch_us: u64) {
-        let ahead = epoch_us.saturating_sub(self.env.clock().now().0 / 1000) / 1000;
-        let known = self.ahead.get();
-        if ahead <= known + CLOCK_ERROR.as_millis() as u64 || self.env.planted(Bug::ForgottenTime) {
+        let ahead = epoch_us.saturating_sub(self.service.env.clock().now().0 / 1000) / 1000;
+        let known = self.service.ahead.get();
+        if ahead <= known + CLOCK_ERROR.as_millis() as u64 || self.service.env.planted(Bug::ForgottenTime) {
             return;
         }
         if ahead > known + JUMP_MS {
-            self.unsettled_until.set(self.env.clock().now() + LEASE_WAITED);
+            self.unsettled_until.set(self.service.env.clock().now() + LEASE_WAITED);
         }
-        self.ahead.set(ahead);
+        self.service.ahead.set(ahead);
     }
 
     /// Takes in an engine that has started.
-    async fn begin_anew(self: &Rc<Self>, join: &Join) -> Result<(), Refusal> {
-        if self.env.clock().now() < self.unsettled_until.get() {
+    async fn begin_anew(&self, join: &Join) -> Result<(), Refusal> {
+        if self.service.env.clock().now() < self.unsettled_until.get() {
             return Err(Refusal::new(Status::TRY_AGAIN, "the system's time has just changed"));
         }
-        self.check_features(join.feature_level)?;
+        self.roster.check_features(join.feature_level)?;
         self.note_life(join)?;
         let rank = join.rank;
         let is_first = !self.register.engines()?.contains_key(&rank);
         self.register.claim(rank, join.storage).await?;
         self.register.note_fault_domain(rank, &join.fault_domain)?;
-        self.note_features(join)?;
+        self.roster.note_features(join)?;
         self.register.note_offer(rank, join.bytes)?;
-        self.reach.engine_count.set(self.register.engines()?.len());
+        self.service.reach.engine_count.set(self.register.engines()?.len());
         self.check_wanted(rank)?;
-        if self.session.is_some() && self.register.engines()?.get(&rank) != Some(&join.storage) {
+        if self.service.session.is_some() && self.register.engines()?.get(&rank) != Some(&join.storage) {
             return Err(Refusal::new(Status::TRY_AGAIN, "the storage was given up just now"));
         }
-        let heard = self.env.clock().now();
+        let heard = self.service.env.clock().now();
         let member = Member { join: join.clone(), is_in: false, heard, joined: heard, revoked_us: 0 };
-        let earlier = self.engines.borrow_mut().insert(rank, member);
+        let earlier = self.roster.engines.borrow_mut().insert(rank, member);
         let taken = match self.take_in(join).await {
             Ok(()) => self.admit(rank),
             refused => refused,
         };
-        let mut engines = self.engines.borrow_mut();
+        let mut engines = self.roster.engines.borrow_mut();
         // Otherwise it has started again meanwhile.
         if let Some(member) = engines.get_mut(&rank).filter(|member| member.join == *join) {
             if taken.is_ok() {
                 member.is_in = true;
-                member.heard = self.env.clock().now();
-                let was_gone = self.chronicle.borrow_mut().gone.remove(&rank).is_some();
+                member.heard = self.service.env.clock().now();
+                let was_gone = self.roster.chronicle.borrow_mut().gone.remove(&rank).is_some();
                 // Or an earlier leader knew that it was gone, and the next one has to know that it is back.
-                let was_gone = was_gone || self.chronicle.borrow().is_last_heard_gone(rank);
+                let was_gone = was_gone || self.roster.chronicle.borrow().is_last_heard_gone(rank);
                 if is_first || was_gone || earlier.is_some_and(|earlier| earlier.join.life != join.life) {
-                    self.note(EventKind::Joined, rank);
+                    self.roster.note(EventKind::Joined, rank);
                 }
             } else {
                 engines.remove(&rank);
                 drop(engines);
-                self.reach.lose(rank);
+                self.service.reach.lose(rank);
                 self.mark(rank, None)?;
             }
         }
-        self.steer_soon();
+        self.steering.steer_soon();
         taken
     }
 
@@ -163,14 +208,14 @@ impl<E: Env> System<E> {
 
     /// An engine that was taken in gets orders from now on.
     fn admit(&self, rank: u32) -> Result<(), Refusal> {
-        self.wish(rank, |wish| Wish { is_unawaited: false, ..wish })?;
-        self.reach.admit(rank);
+        self.roster.wish(rank, |wish| Wish { is_unawaited: false, ..wish })?;
+        self.service.reach.admit(rank);
         Ok(())
     }
 
     /// Refuses an engine that an administrator has excluded.
     fn check_wanted(&self, rank: u32) -> Result<(), Refusal> {
-        if !self.is_excluded(rank) {
+        if !self.roster.is_excluded(rank) {
             return Ok(());
         }
         let text = format!(
@@ -181,9 +226,9 @@ impl<E: Env> System<E> {
 
     /// Notes that an engine is there. Refuses who is not wanted, and another one that says the same of itself: a copy of its storage.
     fn hear(&self, join: &Join) -> Result<(), Refusal> {
-        let (now, rank) = (self.env.clock().now(), join.rank);
+        let (now, rank) = (self.service.env.clock().now(), join.rank);
         self.check_wanted(rank)?;
-        let mut engines = self.engines.borrow_mut();
+        let mut engines = self.roster.engines.borrow_mut();
         match engines.get_mut(&rank) {
             Some(member) if member.join.life == join.life => member.heard = now,
             Some(member) if member.join.targets != join.targets && now.since(member.heard) < LEASE => {
@@ -198,11 +243,11 @@ impl<E: Env> System<E> {
     }
 
     /// Has an engine open its pools, and tells it all that it has to know. On return nothing has changed since it was told.
-    async fn take_in(self: &Rc<Self>, join: &Join) -> Result<(), Refusal> {
+    async fn take_in(&self, join: &Join) -> Result<(), Refusal> {
         let Join { rank, life, targets, .. } = join;
-        self.reach.learn(*rank, *life, targets.clone());
-        let reach = self.reach.taking_in(*rank);
-        self.adopt_all(&reach, *rank).await?;
+        self.service.reach.learn(*rank, *life, targets.clone());
+        let reach = self.service.reach.taking_in(*rank);
+        self.steering.adopt_all(&reach, *rank).await?;
         let is_there = |pool: &Rc<PoolState<E>>| {
             !pool.has_table() && pool.targets().ids.iter().any(|id| id.rank == *rank)
         };
@@ -211,7 +256,8 @@ impl<E: Env> System<E> {
         // By pool, the size of its shares that the engine was told.
         let mut sizes: BTreeMap<Uuid, u64> = BTreeMap::new();
         for round in 0.. {
-            let pools: Vec<_> = self.pools.borrow().values().filter(|pool| is_there(pool)).cloned().collect();
+            let pools: Vec<_> =
+                self.service.pools.borrow().values().filter(|pool| is_there(pool)).cloned().collect();
             let mut is_news = false;
             for pool in &pools {
                 let missed = pool.tables.borrow_mut().missed_discards()?;
@@ -226,9 +272,9 @@ impl<E: Env> System<E> {
                 if known.is_none() {
                     there.tell(Order::PoolOpen { pool: pool.uuid }).await?;
                 }
-                self.discard_missed(pool, &there, &missed).await?;
+                self.service.discard_missed(pool, &there, &missed).await?;
                 if known.is_none() {
-                    self.take_up(pool, &there, false).await?;
+                    self.service.take_up(pool, &there, false).await?;
                 }
                 given_up.insert(pool.uuid, missed);
             }
@@ -236,53 +282,23 @@ impl<E: Env> System<E> {
                 if shared_bytes(pool).is_some_and(|bytes| sizes.insert(pool.uuid, bytes) != Some(bytes)) {
                     is_news = true;
                     let here = pool.targets().ids.into_iter().filter(|id| id.rank == *rank);
-                    self.tell_size(pool, &reach.to(here.collect())).await?;
+                    self.service.tell_size(pool, &reach.to(here.collect())).await?;
                 }
             }
-            if self.engines.borrow().get(rank).is_none_or(|member| member.join != *join) {
+            if self.roster.engines.borrow().get(rank).is_none_or(|member| member.join != *join) {
                 return Err(Refusal::new(Status::TRY_AGAIN, "the engine has stopped, or started again"));
             }
             self.mark(*rank, Some(join))?;
-            for pool in pools.iter().filter(|pool| !self.knows_map(pool, *rank, *life)) {
+            for pool in pools.iter().filter(|pool| !self.maps.knows_map(pool, *rank, *life)) {
                 is_news = true;
-                self.tell_map_version_to(pool, *rank, &reach).await?;
+                self.maps.tell_map_version_to(pool, *rank, &reach).await?;
             }
             if !is_news {
                 break;
             }
         }
         tracing::info!(rank, "an engine has joined");
-        self.take_up_what_waits();
+        self.service.take_up_what_waits();
         Ok(())
-    }
-
-    /// Takes up a pool on targets that have just opened it. `is_clean`: they are known to have all that was acknowledged from memory.
-    pub(super) async fn take_up(
-        &self,
-        pool: &Rc<PoolState<E>>,
-        there: &Targets<E>,
-        is_clean: bool,
-    ) -> Result<(), Refusal> {
-        self.take_up_closes(pool, there).await?;
-        // What was acknowledged from memory may be gone there.
-        if !is_clean && !self.env.planted(Bug::ForgottenRestart) {
-            let containers = &mut pool.tables.borrow_mut().containers;
-            containers.values_mut().for_each(|container| container.epochs.interrupt());
-        }
-        self.go_beyond(self.newest(pool, there).await?).await;
-        Ok(())
-    }
-
-    /// Returns when it is later than an epoch that an engine has on its media.
-    async fn go_beyond(&self, newest: Epoch) {
-        let clock = self.env.clock();
-        if newest.0 > self.epoch_now().0 + AHEAD_MAX_MS {
-            tracing::warn!(%newest, "an engine holds epochs of the future; time goes on from there");
-            let (now, wall_ms) = (clock.now(), clock.wall().0 / 1_000_000);
-            self.ahead.set(ahead_for(now, wall_ms, newest).max(self.ahead.get()));
-        }
-        while self.epoch_now() <= newest {
-            clock.sleep_until(clock.now() + CLOCK_ERROR).await;
-        }
     }
 }

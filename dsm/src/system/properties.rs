@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use daos_xstream::{Env, rpc::Status};
 
-use super::System;
+use super::roster::Roster;
 use crate::{
     refusal::Refusal,
     rpc::properties::{SystemProperties, SystemProperty},
@@ -13,7 +13,7 @@ use crate::{
 /// How long the leader waits for an absent engine, before other engines get its replicas and cells. That is longer than a reboot.
 const REPAIR_DELAY: Duration = Duration::from_secs(600);
 
-impl<E: Env> System<E> {
+impl<E: Env> Roster<E> {
     /// Makes a change, if there is one, and returns all properties. The caller settles it.
     pub(super) fn properties(
         &self,
@@ -21,7 +21,7 @@ impl<E: Env> System<E> {
         request: u64,
     ) -> Result<SystemProperties, Refusal> {
         if let Some(SystemProperty::RepairDelaySeconds(seconds)) = change {
-            if self.session.is_none() {
+            if self.service.session.is_none() {
                 return Err(Refusal::new(
                     Status::INVALID,
                     "this engine is alone, so nothing is repaired elsewhere",
@@ -33,7 +33,7 @@ impl<E: Env> System<E> {
                     "repair_delay is out of range; choose from 10s to 30d",
                 ));
             }
-            self.change_system_once(request, || self.register.note_repair_delay(seconds))?;
+            self.service.change_system_once(request, || self.register.note_repair_delay(seconds))?;
         }
         let engines = self.register.engines()?.values().filter(|storage| !storage.is_nil()).count();
         Ok(SystemProperties {

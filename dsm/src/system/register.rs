@@ -14,7 +14,7 @@ use daos_xstream::{BLOCK_BYTES, Env, Media, OpenOptions, rpc::Status};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
-use super::{table::Storages, wishes::Wish};
+use super::{roster::Wish, table::Storages};
 use crate::{
     pool_map::{PoolMap, TargetId},
     rdb::{

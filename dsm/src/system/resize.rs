@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use daos_types::show_size;
 use daos_xstream::{Env, rpc::Status};
 
-use super::{System, management::entry, shares::check_share};
+use super::{management::entry, pools::Provisioner, shares::check_share};
 use crate::{
-    pool_service::{Targets, command::Command, state::PoolState},
+    pool_service::{command::Command, state::PoolState},
     refusal::Refusal,
     rpc::{
         control::PoolEntry,
@@ -32,28 +32,22 @@ struct Headroom {
     engine: u32,
 }
 
-/// Bytes of each target's share of a one-space pool. `None`: the pool has fixed tiers.
-pub(super) fn shared_bytes<E: Env>(pool: &PoolState<E>) -> Option<u64> {
-    let tables = pool.tables.borrow();
-    tables.record.is_one_space.then(|| tables.record.bytes / (tables.map.targets().len() as u64).max(1))
-}
-
-impl<E: Env> System<E> {
+impl<E: Env> Provisioner<E> {
     /// Makes a pool larger, and one space if it had fixed tiers.
     pub(super) async fn pool_resize(&self, request: &PoolResize) -> Result<PoolEntry, Refusal> {
-        let pool = self.pool_named(&request.pool)?;
-        self.unless_busy(pool.uuid)?;
-        self.unless_growing(pool.uuid)?;
+        let pool = self.service.pool_named(&request.pool)?;
+        self.service.unless_busy(pool.uuid)?;
+        self.accounts.unless_growing(pool.uuid)?;
         let bytes = self.new_size(&pool, request.size)?;
         // The record reserves the room from here on.
-        pool.apply(&Command::Resize { bytes }, &self.config.limits)?;
+        pool.apply(&Command::Resize { bytes }, &self.service.config.limits)?;
         let resized = entry(&pool);
         tracing::info!(pool = %pool.uuid, size = show_size(bytes), "a pool is resized");
         let order = Order::PoolResize {
             pool: pool.uuid,
             bytes: bytes / pool.tables.borrow().map.targets().len() as u64,
         };
-        self.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
+        self.accounts.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
         let told = async {
             pool.rdb.settled().await?;
             pool.targets().tell_those_there(order).await.map_err(|Refusal { status, message }| {
@@ -64,25 +58,8 @@ impl<E: Env> System<E> {
             })
         };
         let told = told.await;
-        self.growing.borrow_mut().remove(&pool.uuid);
+        self.accounts.growing.borrow_mut().remove(&pool.uuid);
         told.map(|_| resized)
-    }
-
-    /// Tells targets that have just opened a pool the size of their shares. A target that cannot grow serves with the size that it has.
-    pub(super) async fn tell_size(&self, pool: &PoolState<E>, targets: &Targets<E>) -> Result<(), Refusal> {
-        let Some(bytes) = shared_bytes(pool) else { return Ok(()) };
-        pool.rdb.settled().await?;
-        match targets.tell(Order::PoolResize { pool: pool.uuid, bytes }).await {
-            Err(refusal) if !refusal.status.retry_helps() && refusal.status != Status::NOT_LEADER => {
-                tracing::warn!(
-                    pool = %pool.uuid,
-                    error = refusal.message,
-                    "a target has not grown to the size of its pool; run dmg pool resize again"
-                );
-                Ok(())
-            }
-            told => told,
-        }
     }
 
     /// The bytes that `size` means for a pool, if it can have them.
@@ -135,34 +112,19 @@ impl<E: Env> System<E> {
     /// `with_reserve`: a pool that has a table keeps room for its repair.
     fn headroom(&self, pool: &PoolState<E>, with_reserve: bool) -> Result<Option<Headroom>, Refusal> {
         if pool.has_table() {
-            let room = self.vpool_headroom(pool, with_reserve)?;
+            let room = self.steering.vpool_headroom(pool, with_reserve)?;
             return Ok(room.map(|(bytes_per_target, engine)| Headroom { bytes_per_target, engine }));
         }
         let mut shares = BTreeMap::<u32, u64>::new();
         pool.targets().ids.iter().for_each(|id| *shares.entry(id.rank).or_default() += 1);
-        let (taken, mut rooms) = (self.bytes_taken(), Vec::new());
+        let (taken, mut rooms) = (self.accounts.bytes_taken(), Vec::new());
         for (engine, count) in shares {
-            let offered = self.bytes_offered(engine)?;
+            let offered = self.accounts.bytes_offered(engine)?;
             if offered > 0 {
                 let free = offered.saturating_sub(taken.get(&engine).copied().unwrap_or_default());
                 rooms.push(Headroom { bytes_per_target: free / count, engine });
             }
         }
         Ok(rooms.into_iter().min())
-    }
-
-    /// Bytes that an engine offers to pools, or offered when it was last there; 0 for no limit.
-    fn bytes_offered(&self, rank: u32) -> Result<u64, Refusal> {
-        // The register has no entry for an engine that has been away since an older release.
-        self.register
-            .offer(rank)?
-            .or_else(|| self.engines.borrow().get(&rank).map(|member| member.join.bytes))
-            .ok_or_else(|| {
-                let text = format!(
-                    "engine {rank} is not there, and its capacity is unknown; start it, then resize the pool"
-                );
-                let is_coming = !self.reach.is_out(rank);
-                Refusal::new(if is_coming { Status::TRY_AGAIN } else { Status::NOT_FOUND }, text)
-            })
     }
 }

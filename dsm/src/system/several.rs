@@ -27,14 +27,12 @@ use daos_xstream::{
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::{
-    Register, System, alone::describe, cells::Cells, desk::Desk, features::MISFIT, stopping, wishes::Wishes,
-};
+use super::{System, alone::describe, desk::Desk, features::MISFIT, register::Register, stopping};
 use crate::{
     access::Revocations,
     client::new_uuid,
     engines::Engines,
-    pool_service::{PoolService, Reach, Reserved, ServiceConfig, SystemConfig, state::PoolState},
+    pool_service::{PoolService, Reach, ServiceConfig, SystemConfig, state::PoolState},
     rdb::group::{self, Carrier, Founding, Group, Session, open_or_succeed},
     refusal::Refusal,
     rpc::{
@@ -56,7 +54,7 @@ const JOIN_AGAIN: Duration = Duration::from_millis(20);
 /// The longest way to the leader and back by which an engine sets its clock.
 const CLOCK_ERROR: Duration = Duration::from_millis(2);
 /// How soon the services are started again if the metadata could not be loaded, and how often what is left of pools is looked for.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often an engine that is not taken in says why.
 const COMPLAINT_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -235,14 +233,14 @@ impl<E: Env> Links<E> {
                 Ok(system) => {
                     desk.set(Some(system.clone()));
                     system.work_in_background();
-                    system.steer_soon();
+                    system.steering.steer_soon();
                     let watching = system.clone();
                     self.env.scheduler().spawn(Class::Service, "watch engines", async move {
-                        let _ = race(watching.over(), watching.watch_engines()).await;
+                        let _ = race(watching.service.over(), watching.membership.watch_engines()).await;
                     });
-                    let _ = race(system.over(), system.remove_what_is_left()).await;
+                    let _ = race(system.service.over(), system.provisioner.remove_what_is_left()).await;
                     desk.set(None);
-                    system.pools.borrow().values().for_each(|pool| pool.committed.notify_all());
+                    system.service.pools.borrow().values().for_each(|pool| pool.committed.notify_all());
                 }
                 Err(refusal) if refusal.status == MISFIT => return drop(self.misfit.replace(Some(refusal))),
                 Err(_) if session.is_over() => {}
@@ -365,7 +363,7 @@ impl<E: Env> Links<E> {
     async fn join(&self, present: &Present) -> Result<Joined, Refusal> {
         self.misfit.borrow().clone().map_or(Ok(()), Err)?;
         match self.system() {
-            Some(system) => system.join(present).await,
+            Some(system) => system.membership.join(present).await,
             None => self.engines.ask_leader(procedure::JOIN, present).await.map_err(|refusal| {
                 let text = "other engines run release 0.1.0; stop and upgrade all of them";
                 match refusal.status {
@@ -399,32 +397,21 @@ impl<E: Env> System<E> {
     ) -> Result<Rc<Self>, Refusal> {
         let reach = Reach::new(env, config.rank, Some(engines.clone()));
         let register = Register::Records(session.clone(), RefCell::default());
-        let system = Rc::new(Self {
-            service: PoolService::new(env, config.clone(), reach.clone(), Some(session.clone())),
-            wishes: Wishes::new(register.wishes()?),
-            register,
-            engines: RefCell::default(),
-            chronicle: RefCell::default(),
-            said: RefCell::default(),
-            lives: RefCell::default(),
-            maps_told: RefCell::default(),
-            growing: RefCell::default(),
-            cells: Cells::default(),
-            steering: super::table::Steering::default(),
-            unsettled_until: Cell::default(),
-        });
-        system.begin_features()?;
-        system.register.check_replicas(system.replica_count())?;
-        system.load_chronicle()?;
+        let system =
+            Self::new(PoolService::new(env, config.clone(), reach.clone(), Some(session.clone())), register)?;
+        system.roster.begin_features()?;
+        system.register.check_replicas(system.roster.replica_count())?;
+        system.roster.load_chronicle()?;
+        system.keys.load_revocations()?;
         reach.engine_count.set(system.register.engines()?.len());
-        system.ahead.set(system.time_of_the_last_leader(engines, session).await?);
+        system.service.ahead.set(system.time_of_the_last_leader(engines, session).await?);
         let now = env.clock().now();
         for uuid in system.register.pools().await?.0 {
             let rdb = system.register.open(uuid).await?;
             let pool = PoolState::load(uuid, rdb, reach.clone(), now).await?;
-            system.pools.borrow_mut().insert(uuid, pool);
+            system.service.pools.borrow_mut().insert(uuid, pool);
         }
-        system.upgrade_pools()?;
+        system.provisioner.upgrade_pools()?;
         Ok(system)
     }
 
@@ -434,9 +421,9 @@ impl<E: Env> System<E> {
         engines: &Engines<E>,
         session: &Session<E>,
     ) -> Result<u64, Refusal> {
-        let (clock, target) = (self.env.clock(), Target::of(&self.env).await);
+        let (clock, target) = (self.service.env.clock(), Target::of(&self.service.env).await);
         let begun = clock.now();
-        if self.env.planted(Bug::ForgottenTime) {
+        if self.service.env.planted(Bug::ForgottenTime) {
             return Ok(ahead_for(begun, clock.wall().0 / 1_000_000, Epoch::ZERO));
         }
         while target.ahead() == 0 {
@@ -446,7 +433,8 @@ impl<E: Env> System<E> {
             }
             let (all, now) = (self.register.engines()?, clock.now());
             // Then nobody serves: all have started since.
-            let is_forgotten = all.keys().all(|rank| *rank == self.config.rank || told.contains_key(rank));
+            let is_forgotten =
+                all.keys().all(|rank| *rank == self.service.config.rank || told.contains_key(rank));
             if is_forgotten || now.since(begun) > LEASE_WAITED {
                 return Ok(ahead_for(now, clock.wall().0 / 1_000_000, Epoch::ZERO));
             }
@@ -454,23 +442,6 @@ impl<E: Env> System<E> {
             session.settled().await?;
         }
         Ok(target.ahead())
-    }
-
-    /// Removes pools that are not complete, until this engine has the services no more.
-    async fn remove_what_is_left(&self) {
-        while let Some(session) = self.session.as_ref().filter(|session| !session.is_over()) {
-            for (pool, targets) in self.register.pools().await.unwrap_or_default().1 {
-                // It may have been made since the list was.
-                if self.busy.borrow().contains_key(&pool) || !self.register.is_left_over(pool) {
-                    continue;
-                }
-                self.busy.borrow_mut().insert(pool, Reserved::default());
-                self.pool_remove(pool, &self.reach.to(targets)).await;
-                self.busy.borrow_mut().remove(&pool);
-            }
-            let clock = self.env.clock();
-            let _ = race(session.over(), clock.sleep_until(clock.now() + RETRY_INTERVAL)).await;
-        }
     }
 }
 
@@ -545,24 +516,24 @@ impl<E: Env> Links<E> {
                 Ok(bytes(target.obey_leader(number, order).await?))
             }
             procedure::QUESTION => Ok(bytes(leader()?.advise_engine(decode(body)?).await?)),
-            procedure::JOIN => Ok(bytes(leader()?.join(&decode(body)?).await?)),
+            procedure::JOIN => Ok(bytes(leader()?.membership.join(&decode(body)?).await?)),
             procedure::OLD_JOIN => Err(Refusal::new(
                 Status::NOT_PERMITTED,
                 "the system runs a newer release than this engine; upgrade this one, too",
             )),
             procedure::LEAVE => {
                 let (rank, life) = decode(body)?;
-                leader()?.engine_left(rank, life);
+                leader()?.membership.engine_left(rank, life);
                 Ok(bytes(()))
             }
             procedure::ENROL => {
                 let system = leader()?;
-                Ok(bytes(system.register.enrol(decode(body)?, system.replica_count()).await?))
+                Ok(bytes(system.register.enrol(decode(body)?, system.roster.replica_count()).await?))
             }
-            procedure::HOLDERS => Ok(bytes(leader()?.cell_holders(&decode(body)?).await?)),
+            procedure::HOLDERS => Ok(bytes(leader()?.cells.cell_holders(&decode(body)?).await?)),
             procedure::SUCCEED => {
                 let system = leader()?;
-                Ok(bytes(system.register.succeed(&decode(body)?, system.replica_count()).await?))
+                Ok(bytes(system.register.succeed(&decode(body)?, system.roster.replica_count()).await?))
             }
             procedure::TIME => {
                 let epoch_us = Target::of(&self.env).await.time_us();

@@ -14,14 +14,13 @@ use daos_vos::POOL_BYTES_MAX;
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
-use super::{System, management::entry, resize::shared_bytes, table::reserved_by};
+use super::{management::entry, pools::Provisioner};
 use crate::{
     pool_map::{NewTarget, PoolMap},
-    pool_service::{command::Command, state::PoolState},
+    pool_service::{command::Command, opening::shared_bytes, state::PoolState},
     refusal::Refusal,
     rpc::{
         control::{PoolCreate, PoolEntry, PoolExtend},
-        members::Room,
         target::{Order, Share},
     },
 };
@@ -120,104 +119,28 @@ pub(super) async fn further_share<E: Env>(pool: &PoolState<E>, bytes: u64) -> Re
     ))
 }
 
-impl<E: Env> System<E> {
-    /// The targets that can take a share.
-    pub(super) fn undrained_targets(&self) -> Vec<NewTarget> {
-        self.new_targets().into_iter().filter(|target| !self.wishes.of(target.id.rank).is_drained).collect()
-    }
-
-    /// The targets of these engines; of all that are there if none is named.
-    pub(super) fn targets_on(&self, ranks: &[u32]) -> Result<Vec<NewTarget>, Refusal> {
-        let mut targets = self.undrained_targets();
-        if let Some(missing) =
-            ranks.iter().find(|rank| !targets.iter().any(|target| target.id.rank == **rank))
-        {
-            let text = format!("engine {missing} is not there, or is drained; see dmg system query");
-            return Err(Refusal::new(Status::NOT_FOUND, text));
-        }
-        targets.retain(|target| ranks.is_empty() || ranks.contains(&target.id.rank));
-        Ok(targets)
-    }
-
+impl<E: Env> Provisioner<E> {
     /// The order that makes a target's share of a new pool.
     pub(super) fn share_of_new(&self, request: &PoolCreate, on: &[NewTarget]) -> Result<Order, Refusal> {
         if request.bytes / (on.len() as u64).max(1) >= TARGET_BYTES_MIN {
-            self.check_space(request.bytes, on)?;
+            self.accounts.check_space(request.bytes, on)?;
         }
         share_order(request, (on.len() as u64).max(1))
     }
 
-    fn check_space(&self, bytes: u64, on: &[NewTarget]) -> Result<(), Refusal> {
-        match self.bytes_free(on) {
-            Some(free) if bytes > free => {
-                let message = format!(
-                    "{bytes} bytes are more than the {free} that are left; see dmg storage query usage"
-                );
-                Err(Refusal::new(Status::NO_SPACE, message))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Bytes that one more pool could have on these targets. `None`: nobody has set a limit.
-    pub(super) fn bytes_free(&self, on: &[NewTarget]) -> Option<u64> {
-        let (engines, mut counts) = (self.engines.borrow(), BTreeMap::<u32, u64>::new());
-        on.iter().for_each(|target| *counts.entry(target.id.rank).or_default() += 1);
-        let taken = self.bytes_taken();
-        let each = counts.into_iter().map(|(rank, count)| {
-            let all = engines.get(&rank)?.join.bytes;
-            (all > 0).then(|| all.saturating_sub(taken.get(&rank).copied().unwrap_or_default()) / count)
-        });
-        Some(each.collect::<Option<Vec<u64>>>()?.into_iter().min()? * on.len() as u64)
-    }
-
-    /// Bytes that pools have of each engine, also those that are being made, and those that are being destroyed until that is done.
-    pub(super) fn bytes_taken(&self) -> BTreeMap<u32, u64> {
-        let (pools, busy, growing) = (self.pools.borrow(), self.busy.borrow(), self.growing.borrow());
-        let made = pools.values().map(|pool| reserved_by(&pool.tables.borrow()));
-        let others = busy.iter().filter(|(uuid, _)| !pools.contains_key(*uuid)).map(|(_, busy)| &busy.bytes);
-        let mut taken = BTreeMap::<u32, u64>::new();
-        for (rank, bytes) in made.chain(others.chain(growing.values()).cloned()).flatten() {
-            let sum = taken.entry(rank).or_default();
-            *sum = sum.saturating_add(bytes);
-        }
-        taken
-    }
-
-    /// The room of an engine.
-    pub(super) fn room_of(&self, rank: u32, taken: &BTreeMap<u32, u64>) -> Room {
-        let (bytes, copies) =
-            self.engines.borrow().get(&rank).map_or((0, 0), |member| (member.join.bytes, member.join.copies));
-        Room { bytes, storage_bytes: taken.get(&rank).copied().unwrap_or_default(), copies }
-    }
-
-    /// The `rd_fac` of a new pool on these targets, if none is named.
-    pub(super) fn usual_rd_fac(&self, on: &[NewTarget]) -> u8 {
-        let engines = self.engines.borrow();
-        on.iter().filter_map(|target| Some(engines.get(&target.id.rank)?.join.copies)).max().unwrap_or(0)
-    }
-
     /// Has more engines take part in a pool.
-    pub(super) async fn pool_extend(self: &Rc<Self>, request: &PoolExtend) -> Result<PoolEntry, Refusal> {
-        let pool = self.pool_named(&request.pool)?;
-        self.unless_busy(pool.uuid)?;
-        self.unless_growing(pool.uuid)?;
-        self.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
+    pub(super) async fn pool_extend(&self, request: &PoolExtend) -> Result<PoolEntry, Refusal> {
+        let pool = self.service.pool_named(&request.pool)?;
+        self.service.unless_busy(pool.uuid)?;
+        self.accounts.unless_growing(pool.uuid)?;
+        self.accounts.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
         let grown = self.grow(&pool, &request.ranks).await;
-        self.growing.borrow_mut().remove(&pool.uuid);
+        self.accounts.growing.borrow_mut().remove(&pool.uuid);
         grown.map(|()| entry(&pool))
     }
 
-    /// Refuses, for now, to change a pool that is growing.
-    pub(super) fn unless_growing(&self, pool: Uuid) -> Result<(), Refusal> {
-        match self.growing.borrow().contains_key(&pool) {
-            true => Err(Refusal::new(Status::TRY_AGAIN, "the pool is growing")),
-            false => Ok(()),
-        }
-    }
-
-    async fn grow(self: &Rc<Self>, pool: &Rc<PoolState<E>>, ranks: &[u32]) -> Result<(), Refusal> {
-        let mut new = self.targets_on(ranks)?;
+    async fn grow(&self, pool: &Rc<PoolState<E>>, ranks: &[u32]) -> Result<(), Refusal> {
+        let mut new = self.roster.targets_on(ranks)?;
         let (before, bytes) = {
             let tables = pool.tables.borrow();
             new.retain(|target| tables.map.targets_of(target.id.rank).next().is_none());
@@ -231,21 +154,21 @@ impl<E: Env> System<E> {
             return self.grow_table(pool, &new, further_share(pool, each).await?).await;
         }
         let more = each * new.len() as u64;
-        self.check_space(more, &new)?;
+        self.accounts.check_space(more, &new)?;
         let reserved = bytes_by_engine(&PoolMap::new(pool.uuid, &new)?, more);
         let joins = || -> Vec<_> {
-            let engines = self.engines.borrow();
+            let engines = self.roster.engines.borrow();
             let join =
                 |rank| engines.get(rank).filter(|member| member.is_in).map(|member| member.join.clone());
             reserved.keys().map(join).collect()
         };
         let begun = joins();
-        self.growing.borrow_mut().insert(pool.uuid, reserved.clone());
+        self.accounts.growing.borrow_mut().insert(pool.uuid, reserved.clone());
         let create = further_share(pool, each).await?;
         let mut map = before;
         map.extend(&new)?;
         self.register.note_targets(&map).await?;
-        let targets = self.reach.to(new.iter().map(|target| target.id).collect());
+        let targets = self.service.reach.to(new.iter().map(|target| target.id).collect());
         targets.tell(Order::PoolClose { pool: pool.uuid }).await?;
         targets.tell(Order::PoolRemove { pool: pool.uuid }).await?;
         targets.tell(create).await?;
@@ -255,11 +178,14 @@ impl<E: Env> System<E> {
         // Others may have come and gone meanwhile.
         let mut map = pool.tables.borrow().map.clone();
         map.extend(&new)?;
-        pool.apply(&Command::Grow { map, bytes: bytes + more, rows: Vec::new() }, &self.config.limits)?;
+        pool.apply(
+            &Command::Grow { map, bytes: bytes + more, rows: Vec::new() },
+            &self.service.config.limits,
+        )?;
         pool.rdb.settled().await?;
-        if let Err(refusal) = self.tell_map_version(pool).await {
+        if let Err(refusal) = self.maps.tell_map_version(pool).await {
             tracing::info!(pool = %pool.uuid, error = refusal.message, "not everybody knows yet that a pool has grown");
-            self.tell_soon(vec![pool.clone()]);
+            self.maps.tell_soon(vec![pool.clone()]);
         }
         Ok(())
     }

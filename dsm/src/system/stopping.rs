@@ -9,9 +9,8 @@
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
 use daos_xstream::{Bug, Clock, Env, Media, race, rpc::Status, sync::Notify, timeout};
-use uuid::Uuid;
 
-use super::{System, several::Links};
+use super::{maintenance::Maintenance, several::Links};
 use crate::{
     refusal::Refusal,
     rpc::{
@@ -62,7 +61,7 @@ impl<E: Env> Links<E> {
             while self.ask(Question::Stop).await.is_err() {
                 clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
             }
-            if let Some(session) = self.system().and_then(|system| system.session.clone()) {
+            if let Some(session) = self.system().and_then(|system| system.service.session.clone()) {
                 // Clients need a leader to find the new primaries.
                 session.resign();
                 let _ = timeout(clock, clock.now() + RESIGN_MAX, session.over()).await;
@@ -82,16 +81,17 @@ pub(super) fn take_order<E: Env>(env: &E) {
     StopOrder::of(env).0.notify_one();
 }
 
-impl<E: Env> System<E> {
+impl<E: Env> Maintenance<E> {
     /// Notes that engines have to stop. Those that are not in the system are passed over. The caller settles it.
     pub(super) async fn stop_engines(&self, request: &MembersStop, number: u64) -> Result<(), Refusal> {
-        if self.session.is_none() {
+        if self.service.session.is_none() {
             return Err(Refusal::new(Status::INVALID, "this engine is alone; stop it without --ranks"));
         }
-        self.check_known(&request.ranks)?;
+        self.roster.check_known(&request.ranks)?;
         self.await_reports().await;
-        self.change_system_once(number, || {
-            let running = request.ranks.iter().filter_map(|rank| Some((*rank, self.incarnation(*rank)?)));
+        self.service.change_system_once(number, || {
+            let running =
+                request.ranks.iter().filter_map(|rank| Some((*rank, self.roster.incarnation(*rank)?)));
             if !request.force {
                 self.check_dispensable_now(&running.clone().map(|(rank, _)| rank).collect())?;
             }
@@ -99,18 +99,13 @@ impl<E: Env> System<E> {
         })
     }
 
-    /// Whether this incarnation of an engine has to stop. If the record cannot be read, it does not.
-    pub(super) fn has_to_stop(&self, rank: u32, life: Uuid) -> bool {
-        self.register.stop(rank).is_ok_and(|stopped| stopped == Some(life))
-    }
-
     /// Waits until every engine has reported again, or is known to be gone. One that has just crashed still has its lease.
     async fn await_reports(&self) {
-        let clock = self.env.clock();
+        let clock = self.service.env.clock();
         let begun = clock.now();
-        let is_known = |rank: &u32| match self.engines.borrow().get(rank) {
+        let is_known = |rank: &u32| match self.roster.engines.borrow().get(rank) {
             Some(member) => member.is_in && member.heard >= begun,
-            None => self.reach.is_settled(),
+            None => self.service.reach.is_settled(),
         };
         while !self.register.engines().unwrap_or_default().keys().all(is_known)
             && clock.now().since(begun) < 2 * LEASE_WAITED
@@ -119,21 +114,16 @@ impl<E: Env> System<E> {
         }
     }
 
-    /// The incarnation of an engine that runs.
-    fn incarnation(&self, rank: u32) -> Option<Uuid> {
-        self.engines.borrow().get(&rank).map(|member| member.join.life)
-    }
-
     /// Refuses if data would become unavailable without these engines.
     fn check_dispensable_now(&self, ranks: &BTreeSet<u32>) -> Result<(), Refusal> {
         if ranks.is_empty() {
             return Ok(());
         }
         let mut going = ranks.clone();
-        if !self.env.planted(Bug::ForgottenStop) {
+        if !self.service.env.planted(Bug::ForgottenStop) {
             let is_stopping = |rank: &u32| {
-                self.stopping_for(*rank).is_some()
-                    || self.incarnation(*rank).is_some_and(|life| self.has_to_stop(*rank, life))
+                self.steering.stopping_for(*rank).is_some()
+                    || self.roster.incarnation(*rank).is_some_and(|life| self.roster.has_to_stop(*rank, life))
             };
             going.extend(self.register.engines()?.keys().copied().filter(is_stopping));
         }
@@ -155,10 +145,13 @@ impl<E: Env> System<E> {
     }
 
     fn loss_of_majority(&self, ranks: &BTreeSet<u32>, going: &BTreeSet<u32>) -> Option<String> {
-        let voters: Vec<u32> =
-            (0..self.replica_count()).filter(|rank| self.replica_of(*rank) == ReplicaState::Votes).collect();
-        let left =
-            voters.iter().filter(|rank| !going.contains(rank) && self.incarnation(**rank).is_some()).count();
+        let voters: Vec<u32> = (0..self.roster.replica_count())
+            .filter(|rank| self.roster.replica_of(*rank) == ReplicaState::Votes)
+            .collect();
+        let left = voters
+            .iter()
+            .filter(|rank| !going.contains(rank) && self.roster.incarnation(**rank).is_some())
+            .count();
         let needed = voters.len() / 2 + 1;
         (left < needed && voters.iter().any(|rank| ranks.contains(rank))).then(|| {
             format!(
@@ -173,9 +166,9 @@ impl<E: Env> System<E> {
             engines.iter().all(|engine| going.contains(engine))
                 && engines.iter().any(|engine| ranks.contains(engine))
         };
-        self.pools.borrow().values().find_map(|pool| {
+        self.service.pools.borrow().values().find_map(|pool| {
             let last = match pool.has_table() {
-                true => pool.tables.borrow().rows.iter().map(|row| self.available(row)).find(are_last),
+                true => pool.tables.borrow().rows.iter().map(|row| self.roster.available(row)).find(are_last),
                 false => pool.targets().ranks().into_iter().map(|rank| vec![rank]).find(are_last),
             }?;
             let name = pool.name();
@@ -188,9 +181,9 @@ impl<E: Env> System<E> {
     }
 
     fn loss_of_cells(&self, ranks: &BTreeSet<u32>, going: &BTreeSet<u32>) -> Result<Option<String>, Refusal> {
-        let may_fail = self.cells_may_lose()?;
+        let may_fail = self.cells.cells_may_lose()?;
         let holders =
-            |engines: &BTreeSet<u32>| engines.iter().filter(|rank| !self.is_released(**rank)).count();
+            |engines: &BTreeSet<u32>| engines.iter().filter(|rank| !self.cells.is_released(**rank)).count();
         let too_few =
             may_fail.filter(|may_fail| holders(ranks) > 0 && usize::from(*may_fail) < holders(going));
         Ok(too_few.map(|may_fail| {

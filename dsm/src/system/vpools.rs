@@ -1,7 +1,5 @@
 //! Where the replicas of vpools are.
 
-use std::rc::Rc;
-
 use daos_xstream::Env;
 
 use super::System;
@@ -20,12 +18,8 @@ const VPOOLS_AT_ONCE: usize = 64;
 
 impl<E: Env> System<E> {
     /// One page of the vpools of a pool.
-    pub(super) async fn vpools(
-        self: &Rc<Self>,
-        request: &VpoolQuery,
-        bytes_max: usize,
-    ) -> Result<VpoolList, Refusal> {
-        let pool = self.pool_named(&request.pool)?;
+    pub(super) async fn vpools(&self, request: &VpoolQuery, bytes_max: usize) -> Result<VpoolList, Refusal> {
+        let pool = self.service.pool_named(&request.pool)?;
         let (ids, lost, count) = {
             let tables = pool.tables.borrow();
             let rest = tables.map.targets().iter().skip(request.skip as usize);
@@ -35,9 +29,9 @@ impl<E: Env> System<E> {
         let kept = pool.some_targets(ids.iter().copied().filter(|id| !lost.contains(&id.rank)).collect());
         let mut spaces = kept.ask_those_there(Order::PoolSpace { pool: pool.uuid }).await?.into_iter();
         if pool.has_table() {
-            self.steer_now(&pool)?;
+            self.steering.steer_now(&pool)?;
         }
-        let is_paused = self.is_paused(&pool.tables.borrow().map);
+        let is_paused = self.roster.is_paused(&pool.tables.borrow().map);
         let entry = |(id, ordinal): (&TargetId, u32)| {
             if lost.contains(&id.rank) {
                 let (replicas, in_sync, state) = (Vec::new(), Vec::new(), VpoolState::Lost);
@@ -57,9 +51,9 @@ impl<E: Env> System<E> {
                 _ => None,
             };
             if pool.has_table() {
-                return self.vpool_entry(&pool, ordinal, bytes, is_paused);
+                return self.steering.vpool_entry(&pool, ordinal, bytes, is_paused);
             }
-            let primary = self.life_of(id.rank).map(|_| id.rank);
+            let primary = self.roster.life_of(id.rank).map(|_| id.rank);
             let state = if primary.is_some() { VpoolState::Healthy } else { VpoolState::Unavailable };
             VpoolEntry {
                 ordinal,

@@ -2,15 +2,11 @@
 //!
 //! A wish is a record of the metadata, and no task. The planner of whoever leads takes the next step. So the work goes on after any crash.
 
-use std::{
-    cell::RefCell,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::collections::BTreeSet;
 
 use daos_xstream::{Env, rpc::Status};
-use serde::{Deserialize, Serialize};
 
-use super::System;
+use super::{maintenance::Maintenance, roster::Wish};
 use crate::{
     pool_service::state::PoolState,
     refusal::Refusal,
@@ -20,39 +16,14 @@ use crate::{
     },
 };
 
-/// What an administrator wants of one engine.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wish {
-    /// It shall have nothing.
-    pub is_drained: bool,
-    /// The pools that it has a share of are neither repaired nor rebalanced.
-    pub is_stopped: bool,
-    /// It is away, and nobody waits for its return.
-    pub is_unawaited: bool,
-}
-
-/// The wishes that replicas have agreed on, by rank.
-#[derive(Default)]
-pub struct Wishes(RefCell<BTreeMap<u32, Wish>>);
-
-impl Wishes {
-    pub fn new(known: BTreeMap<u32, Wish>) -> Self {
-        Self(RefCell::new(known))
-    }
-
-    pub fn of(&self, rank: u32) -> Wish {
-        self.0.borrow().get(&rank).copied().unwrap_or_default()
-    }
-}
-
-impl<E: Env> System<E> {
+impl<E: Env> Maintenance<E> {
     /// Takes a wish of an administrator. Returns when replicas have agreed on it.
     pub async fn rebuild(&self, wish: &Rebuild, number: u64) -> Result<(), Refusal> {
-        let Some(session) = &self.session else {
+        let Some(session) = &self.service.session else {
             let text = "this engine is alone, and nobody can take over its storage; that takes a system of several engines";
             return Err(Refusal::new(Status::INVALID, text));
         };
-        self.change_system_once(number, || match wish {
+        self.service.change_system_once(number, || match wish {
             Rebuild::Drain(ranks) => self.set_drained(ranks, true),
             Rebuild::Reintegrate(ranks) => self.set_drained(ranks, false),
             Rebuild::Stop(pool) => self.set_stopped(pool, true),
@@ -62,40 +33,34 @@ impl<E: Env> System<E> {
     }
 
     fn set_drained(&self, ranks: &[u32], is_drained: bool) -> Result<(), Refusal> {
-        self.check_known(ranks)?;
-        if is_drained && ranks.iter().any(|rank| !self.wishes.of(*rank).is_drained) {
+        self.roster.check_known(ranks)?;
+        if is_drained && ranks.iter().any(|rank| !self.roster.wishes.of(*rank).is_drained) {
             self.check_dispensable(ranks)?;
         }
-        for &rank in ranks.iter().filter(|rank| self.wishes.of(**rank).is_drained != is_drained) {
-            self.wish(rank, |wish| Wish { is_drained, ..wish })?;
-            self.note(if is_drained { EventKind::Drained } else { EventKind::Reintegrated }, rank);
+        for &rank in ranks.iter().filter(|rank| self.roster.wishes.of(**rank).is_drained != is_drained) {
+            self.roster.wish(rank, |wish| Wish { is_drained, ..wish })?;
+            self.roster.note(if is_drained { EventKind::Drained } else { EventKind::Reintegrated }, rank);
         }
         Ok(())
     }
 
     fn set_stopped(&self, pool: &Name, is_stopped: bool) -> Result<(), Refusal> {
-        let ranks: BTreeSet<u32> = self.pool_named(pool)?.targets().ids.iter().map(|id| id.rank).collect();
+        let ranks: BTreeSet<u32> =
+            self.service.pool_named(pool)?.targets().ids.iter().map(|id| id.rank).collect();
         if is_stopped {
             return ranks
                 .into_iter()
-                .try_for_each(|rank| self.wish(rank, |wish| Wish { is_stopped, ..wish }));
+                .try_for_each(|rank| self.roster.wish(rank, |wish| Wish { is_stopped, ..wish }));
         }
         // All go on: the pool for which one was stopped may be gone. And any engine may hold cells of this one.
         self.register.engines()?.keys().try_for_each(|&rank| {
-            let is_away = self.reach.is_out(rank);
-            self.wish(rank, |wish| Wish { is_stopped, is_unawaited: wish.is_unawaited || is_away, ..wish })
+            let is_away = self.service.reach.is_out(rank);
+            self.roster.wish(rank, |wish| Wish {
+                is_stopped,
+                is_unawaited: wish.is_unawaited || is_away,
+                ..wish
+            })
         })
-    }
-
-    /// Changes what is wanted of an engine. The session settles it.
-    pub(super) fn wish(&self, rank: u32, change: impl FnOnce(Wish) -> Wish) -> Result<(), Refusal> {
-        let before = self.wishes.of(rank);
-        let wish = change(before);
-        if wish != before {
-            self.register.note_wish(rank, wish)?;
-            self.wishes.0.borrow_mut().insert(rank, wish);
-        }
-        Ok(())
     }
 
     /// Refuses to drain engines without which there would be too few replicas.
@@ -103,7 +68,7 @@ impl<E: Env> System<E> {
         let has_share = |pool: &PoolState<E>, rank: u32| {
             !pool.has_table() && pool.tables.borrow().map.targets_of(rank).next().is_some()
         };
-        for pool in self.pools.borrow().values() {
+        for pool in self.service.pools.borrow().values() {
             if let Some(rank) = ranks.iter().find(|rank| has_share(pool, **rank)) {
                 let name = pool.name();
                 let text = format!(
@@ -114,19 +79,19 @@ impl<E: Env> System<E> {
         }
         let engines = self.register.engines()?;
         let mut staying =
-            engines.keys().filter(|rank| !ranks.contains(rank) && !self.wishes.of(**rank).is_drained);
-        if let Some(rank) = staying.find(|rank| self.reach.is_out(**rank)) {
+            engines.keys().filter(|rank| !ranks.contains(rank) && !self.roster.wishes.of(**rank).is_drained);
+        if let Some(rank) = staying.find(|rank| self.service.reach.is_out(**rank)) {
             return Err(Refusal::new(
                 Status::INVALID,
                 format!("engine {rank} is away; start it first, or drain it too"),
             ));
         }
-        self.check_enough_left(ranks)
+        self.steering.check_enough_left(ranks)
     }
 
     /// How far an engine is drained.
     pub fn drain_of(&self, rank: u32) -> Option<Drain> {
-        let drain = self.wishes.of(rank).is_drained.then(|| self.drain_of_replicas(rank))?;
-        Some(if self.is_released(rank) { drain } else { Drain::UnderWay })
+        let drain = self.roster.wishes.of(rank).is_drained.then(|| self.steering.drain_of_replicas(rank))?;
+        Some(if self.cells.is_released(rank) { drain } else { Drain::UnderWay })
     }
 }

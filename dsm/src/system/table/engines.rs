@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 
 use daos_xstream::Env;
 
-use super::System;
+use super::Steering;
 use crate::rpc::{engine::CopyProgress, members::CopyEntry};
 
-impl<E: Env> System<E> {
+impl<E: Env> Steering<E> {
     /// For each engine, by rank: the other engines that have replicas of its vpools.
-    pub(in crate::system) fn copies_by_home(&self) -> BTreeMap<u32, Vec<CopyEntry>> {
+    pub fn copies_by_home(&self) -> BTreeMap<u32, Vec<CopyEntry>> {
         let mut all = BTreeMap::<(u32, u32), CopyEntry>::new();
-        for pool in self.table_pools() {
+        for pool in self.service.table_pools() {
             let tables = pool.tables.borrow();
             for ((ordinal, row), target) in (0..).zip(&tables.rows).zip(tables.map.targets()) {
                 let home = target.id.rank;
                 for replica in row.kept().filter(|replica| replica.engine != home) {
-                    let (holder, is_there) = (replica.engine, self.life_of(replica.engine).is_some());
+                    let (holder, is_there) = (replica.engine, self.roster.life_of(replica.engine).is_some());
                     let blank = CopyEntry {
                         holder,
                         serves: false,

@@ -9,25 +9,22 @@ use std::{cmp::Reverse, collections::BTreeMap, rc::Rc};
 use daos_types::show_size;
 use daos_xstream::{Env, rpc::Status};
 
-use super::{System, making::check_rd_fac, space::keeps_reserve};
+use super::{making::check_rd_fac, space::keeps_reserve};
 use crate::{
     pool_map::{NewTarget, TargetId},
     pool_service::{Ask, answer, state::PoolState},
     refusal::Refusal,
     rpc::container,
-    system::shares::further_share,
+    system::{pools::Provisioner, shares::further_share},
 };
 
 /// A level gets one vpool for so many of the pool's usual ones, if there is room.
 const SHARE: usize = 4;
 
-impl<E: Env> System<E> {
+impl<E: Env> Provisioner<E> {
     /// Answers a request about a container, after making the level that it needs.
-    pub(in crate::system) async fn container_request(
-        self: &Rc<Self>,
-        ask: &Ask<E>,
-    ) -> Result<Vec<u8>, Refusal> {
-        if let Some((pool, level)) = self.level_needed(ask)? {
+    pub async fn container_request(&self, ask: &Ask<E>) -> Result<Vec<u8>, Refusal> {
+        if let Some((pool, level)) = self.service.level_needed(ask)? {
             Box::pin(self.make_level(&pool, level)).await?;
         }
         match ask.procedure {
@@ -36,45 +33,40 @@ impl<E: Env> System<E> {
         }
     }
 
-    async fn make_level(self: &Rc<Self>, pool: &Rc<PoolState<E>>, level: u8) -> Result<(), Refusal> {
+    async fn make_level(&self, pool: &Rc<PoolState<E>>, level: u8) -> Result<(), Refusal> {
         if pool.tables.borrow().map.has_level(level) {
             return pool.rdb.settled().await;
         }
-        self.unless_busy(pool.uuid)?;
+        self.service.unless_busy(pool.uuid)?;
         self.check_engines_for(pool, level)?;
         if !pool.has_table() {
-            self.policy()?;
+            self.steering.policy()?;
             self.upgrade_pool(pool, 0).await?;
-            self.steer_soon();
+            self.steering.steer_soon();
         }
-        self.unless_growing(pool.uuid)?;
-        self.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
+        self.accounts.unless_growing(pool.uuid)?;
+        self.accounts.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
         let made = async {
-            self.remove_strays(pool).await?;
+            self.steering.remove_strays(pool).await?;
             let each = pool.tables.borrow().vpool_bytes();
             let make = further_share(pool, each).await?;
             self.add_vpools(pool, &self.vpools_of_level(pool, level)?, make).await
         };
         let made = made.await;
-        self.growing.borrow_mut().remove(&pool.uuid);
+        self.accounts.growing.borrow_mut().remove(&pool.uuid);
         made.inspect(
             |()| tracing::info!(pool = %pool.uuid, level, "a pool has got vpools with more replicas"),
         )
     }
 
-    /// The engines of a pool that are not drained.
-    fn own_engines(&self, pool: &PoolState<E>) -> Vec<u32> {
-        let tables = pool.tables.borrow();
-        let firsts = tables.map.targets().iter().filter(|target| target.id.index == 0);
-        firsts.map(|target| target.id.rank).filter(|rank| !self.wishes.of(*rank).is_drained).collect()
-    }
-
     fn check_engines_for(&self, pool: &PoolState<E>, level: u8) -> Result<(), Refusal> {
-        let engines = self.own_engines(pool);
+        let engines = self.roster.own_engines(pool);
         check_rd_fac(level, engines.len())?;
-        let (running, wanted) =
-            (engines.iter().filter(|rank| self.life_of(**rank).is_some()).count(), level.max(pool.rd_fac()));
-        if engines.iter().any(|rank| self.is_unknown(*rank)) {
+        let (running, wanted) = (
+            engines.iter().filter(|rank| self.roster.life_of(**rank).is_some()).count(),
+            level.max(pool.rd_fac()),
+        );
+        if engines.iter().any(|rank| self.roster.is_unknown(*rank)) {
             return Err(Refusal::new(Status::TRY_AGAIN, "not all engines have joined the new leader"));
         }
         if running <= usize::from(wanted) {
@@ -89,14 +81,14 @@ impl<E: Env> System<E> {
 
     /// As many vpools as a level should have, or as leave the pool its room for a repair. A single one may take of that room.
     fn vpools_of_level(&self, pool: &PoolState<E>, level: u8) -> Result<Vec<NewTarget>, Refusal> {
-        let view = self.view(pool, &self.totals())?;
-        let (mut homes, map) = (self.own_engines(pool), pool.tables.borrow().map.clone());
-        homes.retain(|rank| self.life_of(*rank).is_some());
+        let view = self.steering.view(pool, &self.steering.totals())?;
+        let (mut homes, map) = (self.roster.own_engines(pool), pool.tables.borrow().map.clone());
+        homes.retain(|rank| self.roster.life_of(*rank).is_some());
         homes.sort_by_key(|rank| Reverse(view.engines[rank].free_bytes.unwrap_or(u64::MAX)));
         let new_target = |(turn, rank): (usize, &u32)| {
             let first = map.target(TargetId { rank: *rank, index: 0 }).expect("the engine is of the pool");
             let index = u32::from(level) * TargetId::LEVEL_STRIDE + (turn / homes.len()) as u32;
-            let addresses = self.engines.borrow()[rank].join.targets[0].clone();
+            let addresses = self.roster.engines.borrow()[rank].join.targets[0].clone();
             NewTarget {
                 id: TargetId { rank: *rank, index },
                 fault_domain: map.domain_path(first.domain),
@@ -123,22 +115,6 @@ impl<E: Env> System<E> {
                     return Err(Refusal::new(Status::NO_SPACE, text));
                 }
             }
-        }
-    }
-
-    /// Refuses to drain engines without which a level of the pool would have too few.
-    pub(super) fn check_levels_stay(&self, pool: &PoolState<E>, going: &[u32]) -> Result<(), Refusal> {
-        let engines = self.own_engines(pool);
-        let left = engines.iter().filter(|rank| !going.contains(rank)).count();
-        match pool.tables.borrow().map.levels().iter().map(|(level, _)| usize::from(*level)).max() {
-            Some(level) if left <= level && left < engines.len() => {
-                let text = format!(
-                    "pool {} has data with rd_fac:{level}, and {left} engines would be left; add an engine with dmg pool extend first",
-                    pool.name()
-                );
-                Err(Refusal::new(Status::INVALID, text))
-            }
-            _ => Ok(()),
         }
     }
 }

@@ -15,10 +15,7 @@ use daos_types::show_size;
 use daos_xstream::{Clock, Env, join_all, rpc::Status};
 use uuid::Uuid;
 
-use super::{
-    System,
-    space::{largest_vpool, replica_counts},
-};
+use super::space::{largest_vpool, replica_counts};
 use crate::{
     access::Identity,
     pool_map::{NewTarget, PoolMap, TargetId},
@@ -32,7 +29,7 @@ use crate::{
         sizes::PoolSize,
         target::{Answer, Order},
     },
-    system::{ENGINES_AT_ONCE, management::entry, shares::share_order},
+    system::{ENGINES_AT_ONCE, management::entry, pools::Provisioner, shares::share_order},
     table::{Replica, Row, State, View},
     target::time_us,
 };
@@ -101,10 +98,10 @@ fn reserved(rows: &[Row], each: u64) -> BTreeMap<u32, u64> {
     replica_counts(rows).into_iter().map(|(rank, count)| (rank, count.saturating_mul(each))).collect()
 }
 
-impl<E: Env> System<E> {
+impl<E: Env> Provisioner<E> {
     /// Makes a pool that has its own redundancy on these targets.
-    pub(in crate::system) async fn create_redundant(
-        self: &Rc<Self>,
+    pub async fn create_redundant(
+        &self,
         (request, asking): (PoolCreate, Identity),
         (size, redundancy): (PoolSize, Redundancy),
         targets: &[NewTarget],
@@ -113,12 +110,12 @@ impl<E: Env> System<E> {
         let (request, count) = (PoolCreate { bytes: layout.bytes, ..request }, layout.rows.len() as u64);
         let make = share_order(&request, count)?;
         let bytes = reserved(&layout.rows, layout.bytes / count);
-        self.busy.borrow_mut().insert(request.uuid, Reserved { label: request.label.clone(), bytes });
-        let xstreams = self.reach.to(targets.iter().map(|target| target.id).collect());
+        self.service.busy.borrow_mut().insert(request.uuid, Reserved { label: request.label.clone(), bytes });
+        let xstreams = self.service.reach.to(targets.iter().map(|target| target.id).collect());
         let made = async {
             self.register.begin(&layout.map).await?;
             self.note_holders(request.uuid, &layout.rows)?;
-            self.leads_still().await?;
+            self.service.leads_still().await?;
             // What an attempt of another leader may have left.
             xstreams.tell(Order::PoolClose { pool: request.uuid }).await?;
             xstreams.tell(Order::PoolRemove { pool: request.uuid }).await?;
@@ -134,10 +131,10 @@ impl<E: Env> System<E> {
             refused => refused,
         };
         match &made {
-            Ok(pool) => drop(self.pools.borrow_mut().insert(pool.uuid, pool.clone())),
+            Ok(pool) => drop(self.service.pools.borrow_mut().insert(pool.uuid, pool.clone())),
             Err(_) => self.pool_remove(request.uuid, &xstreams).await,
         }
-        self.busy.borrow_mut().remove(&request.uuid);
+        self.service.busy.borrow_mut().remove(&request.uuid);
         let pool = made?;
         self.until_served(&pool).await;
         Ok(entry(&pool))
@@ -150,7 +147,7 @@ impl<E: Env> System<E> {
         redundancy: Redundancy,
         targets: &[NewTarget],
     ) -> Result<Layout, Refusal> {
-        self.policy()?;
+        self.steering.policy()?;
         let engines = targets.chunk_by(|one, other| one.id.rank == other.id.rank);
         let fewest_targets = engines.clone().map(<[_]>::len).min().unwrap_or(1);
         let usual = vpools_per_engine(engines.count()).div_ceil(fewest_targets) as u8;
@@ -175,7 +172,7 @@ impl<E: Env> System<E> {
     }
 
     fn layout_with(&self, map: PoolMap, record: TableRecord, size: PoolSize) -> Result<Layout, Refusal> {
-        let mut view = self.view_of(&map, record, Vec::new(), &self.totals())?;
+        let mut view = self.steering.view_of(&map, record, Vec::new(), &self.steering.totals())?;
         // The planner adds the replicas for which there are no engines yet.
         let running =
             view.engines.values().filter(|engine| engine.life().is_some() && !engine.is_drained).count();
@@ -210,33 +207,29 @@ impl<E: Env> System<E> {
     }
 
     /// Refuses a redundancy that was asked for by name, and that these targets cannot give.
-    pub(in crate::system) fn check_named(
-        &self,
-        named: Redundancy,
-        targets: &[NewTarget],
-    ) -> Result<(), Refusal> {
-        self.policy()?;
-        match named.rd_fac <= self.usual_rd_fac(targets) {
+    pub fn check_named(&self, named: Redundancy, targets: &[NewTarget]) -> Result<(), Refusal> {
+        self.steering.policy()?;
+        match named.rd_fac <= self.roster.usual_rd_fac(targets) {
             true => Ok(()),
             false => check_rd_fac(named.rd_fac, targets.iter().filter(|target| target.id.index == 0).count()),
         }
     }
 
     /// Bytes of the largest pool with this `rd_fac` that these targets can still get; 0 if they have no limit.
-    pub(in crate::system) fn largest_pool(&self, rd_fac: u8, targets: &[NewTarget]) -> u64 {
+    pub fn largest_pool(&self, rd_fac: u8, targets: &[NewTarget]) -> u64 {
         let record = TableRecord { rd_fac, vpools_per_target: 1, is_upgraded: false };
         let largest = || {
             let Layout { map, rows, .. } = self
                 .layout_with(PoolMap::new(Uuid::nil(), targets).ok()?, record, PoolSize::Bytes(0))
                 .ok()?;
-            let view = self.view_of(&map, record, Vec::new(), &self.totals()).ok()?;
+            let view = self.steering.view_of(&map, record, Vec::new(), &self.steering.totals()).ok()?;
             Some(largest_vpool(&view, &rows, false)?.0.saturating_mul(rows.len() as u64))
         };
         largest().unwrap_or(0)
     }
 
     /// Notes the xstreams of replicas beside the pool's own targets, so that its files are removed there, too. The caller settles it.
-    pub(in crate::system) fn note_holders(&self, pool: Uuid, rows: &[Row]) -> Result<(), Refusal> {
+    pub fn note_holders(&self, pool: Uuid, rows: &[Row]) -> Result<(), Refusal> {
         let replicas = rows.iter().flat_map(|row| &row.replicas);
         let xstreams: BTreeSet<TargetId> =
             replicas.flat_map(|at| (0..=at.core).map(|index| TargetId { rank: at.engine, index })).collect();
@@ -249,7 +242,7 @@ impl<E: Env> System<E> {
 
     /// Gives new rows their first numbers.
     pub(super) fn number(&self, rows: &mut [Row]) {
-        let first = time_us(self.env.clock().now(), self.ahead.get()) + CLOCK_MARGIN_US;
+        let first = time_us(self.service.env.clock().now(), self.service.ahead.get()) + CLOCK_MARGIN_US;
         for row in rows {
             (first..).zip(&mut row.replicas).for_each(|(number, replica)| replica.number = number);
             row.revision = first + row.replicas.len() as u64;
@@ -270,24 +263,25 @@ impl<E: Env> System<E> {
             revision: 0,
             replicas: places.into_iter().map(replica).collect(),
         };
-        Ok(self.policy()?.place(view).map(|all| all.into_iter().map(row).collect()))
+        Ok(self.steering.policy()?.place(view).map(|all| all.into_iter().map(row).collect()))
     }
 
     /// Makes the last vpools of a map, where these rows say.
     async fn make_vpools(&self, map: &PoolMap, rows: &[Row], rd_fac: u8, make: Order) -> Result<(), Refusal> {
         let make_one = async |(ordinal, row): (usize, &Row)| {
-            let host =
-                self.host_of(VpoolName { pool: map.pool(), ordinal: ordinal as u32 }, &row.replicas[0]);
-            let opening = self.opening(map.targets()[ordinal].id, row, &row.replicas[0], rd_fac);
+            let host = self
+                .steering
+                .host_of(VpoolName { pool: map.pool(), ordinal: ordinal as u32 }, &row.replicas[0]);
+            let opening = self.steering.opening(map.targets()[ordinal].id, row, &row.replicas[0], rd_fac);
             let has_all = opening.sessions.len() + 1 == row.replicas.len();
             let opening = Opening { make: Some(Box::new(make.clone())), ..opening };
             let failed = || Refusal::new(Status::TRY_AGAIN, "an engine has failed while a vpool was made");
             let made = if has_all {
-                self.reach.ask_host(host, HostOrder::Open(opening)).await
+                self.service.reach.ask_host(host, HostOrder::Open(opening)).await
             } else {
                 Err(failed())
             };
-            let closed = self.reach.ask_host(host, HostOrder::Close { in_order: made.is_ok() }).await;
+            let closed = self.service.reach.ask_host(host, HostOrder::Close { in_order: made.is_ok() }).await;
             made.map_err(|refusal| if refusal.status == ENDED { failed() } else { refusal })?;
             matches!(closed?, Answer::Closed { is_clean: true }).then_some(()).ok_or_else(failed)
         };
@@ -302,9 +296,9 @@ impl<E: Env> System<E> {
     }
 
     /// Gives new vpools a moment to open. Calls would wait for them anyway.
-    async fn until_served(self: &Rc<Self>, pool: &PoolState<E>) {
-        self.steer_soon();
-        let (clock, ids) = (self.env.clock(), pool.targets().ids);
+    async fn until_served(&self, pool: &PoolState<E>) {
+        self.steering.steer_soon();
+        let (clock, ids) = (self.service.env.clock(), pool.targets().ids);
         let deadline = clock.now() + SERVED_MAX;
         let is_opening = |id: &TargetId| matches!(pool.routes.of(*id), Route::Changing | Route::Starting);
         while ids.iter().any(is_opening) && clock.now() < deadline {
@@ -313,13 +307,13 @@ impl<E: Env> System<E> {
     }
 
     /// Adds vpools for the targets of further engines. The planner then moves old vpools there.
-    pub(in crate::system) async fn grow_table(
-        self: &Rc<Self>,
+    pub async fn grow_table(
+        &self,
         pool: &Rc<PoolState<E>>,
         targets: &[NewTarget],
         make: Order,
     ) -> Result<(), Refusal> {
-        self.remove_strays(pool).await?;
+        self.steering.remove_strays(pool).await?;
         let record = pool.tables.borrow().redundancy.expect("the pool has a table");
         self.add_vpools(pool, &vpools_of(targets, record.vpools_per_target), make).await
     }
@@ -331,19 +325,19 @@ impl<E: Env> System<E> {
         new: &[NewTarget],
     ) -> Result<(View, Option<Vec<Row>>), Refusal> {
         let record = pool.tables.borrow().redundancy.expect("the pool has a table");
-        let (map, totals) = (extended(pool, new)?, self.totals());
-        let View { rows, hints, rd_fac, replica_bytes, .. } = self.view(pool, &totals)?;
+        let (map, totals) = (extended(pool, new)?, self.steering.totals());
+        let View { rows, hints, rd_fac, replica_bytes, .. } = self.steering.view(pool, &totals)?;
         let view = View {
             hints,
             replica_bytes,
-            ..self.view_of(&map, TableRecord { rd_fac, ..record }, rows, &totals)?
+            ..self.steering.view_of(&map, TableRecord { rd_fac, ..record }, rows, &totals)?
         };
         Ok((view.clone(), self.place(view)?))
     }
 
     /// Makes further vpools, and gives them their rows. The caller has marked the pool as growing, and removed its strays.
     pub(super) async fn add_vpools(
-        self: &Rc<Self>,
+        &self,
         pool: &Rc<PoolState<E>>,
         new: &[NewTarget],
         make: Order,
@@ -360,7 +354,7 @@ impl<E: Env> System<E> {
         };
         let storages = self.register.engines()?;
         self.number(&mut rows);
-        self.note_strays(pool, &rows).await?;
+        self.steering.note_strays(pool, &rows).await?;
         self.register.note_targets(&map).await?;
         self.make_vpools(&map, &rows, rd_fac, make).await?;
         if replica_counts(&rows)
@@ -370,10 +364,10 @@ impl<E: Env> System<E> {
             return Err(Refusal::new(Status::TRY_AGAIN, "the storage of an engine was given up meanwhile"));
         }
         let bytes = pool.tables.borrow().record.bytes + replica_bytes * new.len() as u64;
-        self.take_strays_in(pool, &mut rows);
-        pool.apply(&Command::Grow { map: extended(pool, new)?, bytes, rows }, &self.config.limits)?;
+        self.steering.take_strays_in(pool, &mut rows);
+        pool.apply(&Command::Grow { map: extended(pool, new)?, bytes, rows }, &self.service.config.limits)?;
         self.until_served(pool).await;
-        if let Err(refusal) = self.tell_map_to_primaries(pool).await {
+        if let Err(refusal) = self.steering.tell_map_to_primaries(pool).await {
             tracing::info!(pool = %pool.uuid, error = refusal.message, "not every vpool knows yet that its pool has grown");
         }
         pool.rdb.settled().await

@@ -22,11 +22,11 @@ use std::{
 use daos_xstream::{Address, Bug, Clock, Env, Time, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
-use super::System;
+use super::{accounts::Accounts, cells::Cells, register::Register, roster::Roster};
 use crate::{
     mirroring::Replication,
     pool_map::{PoolMap, StateChange, TargetId, TargetState},
-    pool_service::{Host, Route, command::Command, state::PoolState},
+    pool_service::{Host, PoolService, Route, command::Command, state::PoolState},
     refusal::Refusal,
     rpc::hosting::{SessionReport, VpoolName},
     table::{Event, Policy, Presence, Replica, Row, State},
@@ -36,6 +36,7 @@ mod engines;
 mod levels;
 mod making;
 mod planner;
+mod properties;
 mod questions;
 mod requests;
 mod space;
@@ -48,18 +49,6 @@ pub(super) use upgrade::Storages;
 
 /// How long the failures of a replica count.
 const SETBACKS_COUNT: Duration = Duration::from_secs(600);
-
-/// What the leader knows beside the rows. A new leader finds all of it out again.
-#[derive(Default)]
-pub(super) struct Steering {
-    vpools: RefCell<BTreeMap<VpoolName, Progress>>,
-    /// Engines that have asked to stop: their incarnation, and since when.
-    stopping: RefCell<BTreeMap<u32, (Uuid, Time)>>,
-    away_since: RefCell<BTreeMap<u32, Time>>,
-    /// The planner has begun.
-    is_running: Cell<bool>,
-    wake: Notify,
-}
 
 /// How far the engines have done what a row says.
 #[derive(Default)]
@@ -89,8 +78,45 @@ struct Setback {
     last: Time,
 }
 
-impl Steering {
-    fn of(&self, vpool: VpoolName) -> RefMut<'_, Progress> {
+/// Carries the tables out. A new leader finds out again all that this knows beside the rows.
+pub(super) struct Steering<E: Env> {
+    service: Rc<PoolService<E>>,
+    register: Rc<Register<E>>,
+    roster: Rc<Roster<E>>,
+    accounts: Rc<Accounts<E>>,
+    cells: Rc<Cells<E>>,
+    vpools: RefCell<BTreeMap<VpoolName, Progress>>,
+    /// Engines that have asked to stop: their incarnation, and since when.
+    stopping: RefCell<BTreeMap<u32, (Uuid, Time)>>,
+    away_since: RefCell<BTreeMap<u32, Time>>,
+    /// The planner has begun.
+    is_running: Cell<bool>,
+    wake: Notify,
+}
+
+impl<E: Env> Steering<E> {
+    pub fn new(
+        service: &Rc<PoolService<E>>,
+        register: &Rc<Register<E>>,
+        roster: &Rc<Roster<E>>,
+        accounts: &Rc<Accounts<E>>,
+        cells: &Rc<Cells<E>>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            service: service.clone(),
+            register: register.clone(),
+            roster: roster.clone(),
+            accounts: accounts.clone(),
+            cells: cells.clone(),
+            vpools: RefCell::default(),
+            stopping: RefCell::default(),
+            away_since: RefCell::default(),
+            is_running: Cell::default(),
+            wake: Notify::default(),
+        })
+    }
+
+    fn progress(&self, vpool: VpoolName) -> RefMut<'_, Progress> {
         RefMut::map(self.vpools.borrow_mut(), |vpools| vpools.entry(vpool).or_default())
     }
 
@@ -98,43 +124,25 @@ impl Steering {
     pub fn forget(&self, pool: Uuid) {
         self.vpools.borrow_mut().retain(|vpool, _| vpool.pool != pool);
     }
-}
 
-impl<E: Env> System<E> {
     fn policy(&self) -> Result<Rc<dyn Policy>, Refusal> {
         let text = "this engine is alone; rd_fac takes a system of several engines (mgmt_svc_replicas in the server files)";
-        let replication = self.env.locals().get::<Replication>().filter(|_| self.session.is_some());
+        let replication =
+            self.service.env.locals().get::<Replication>().filter(|_| self.service.session.is_some());
         Ok(replication.ok_or_else(|| Refusal::new(Status::INVALID, text))?.policy.clone())
     }
 
-    /// The pools that have a table.
-    pub(super) fn table_pools(&self) -> Vec<Rc<PoolState<E>>> {
-        self.pools.borrow().values().filter(|pool| pool.has_table()).cloned().collect()
-    }
-
-    /// The incarnation of an engine that has joined.
-    pub(super) fn life_of(&self, rank: u32) -> Option<Uuid> {
-        self.engines.borrow().get(&rank).filter(|member| member.is_in).map(|member| member.join.life)
-    }
-
-    /// Whether an engine that has not joined may have a lease of the last leader.
-    fn is_unknown(&self, rank: u32) -> bool {
-        self.life_of(rank).is_none()
-            && !self.reach.is_settled()
-            && !self.chronicle.borrow().gone.contains_key(&rank)
-    }
-
     fn presence(&self, rank: u32, delay: Duration) -> Result<Presence, Refusal> {
-        let (now, mut away_since) = (self.env.clock().now(), self.steering.away_since.borrow_mut());
-        if let Some(life) = self.life_of(rank) {
+        let (now, mut away_since) = (self.service.env.clock().now(), self.away_since.borrow_mut());
+        if let Some(life) = self.roster.life_of(rank) {
             away_since.remove(&rank);
             return Ok(Presence::In(life));
         }
-        if self.is_unknown(rank) {
+        if self.roster.is_unknown(rank) {
             return Ok(Presence::Unknown);
         }
         let is_gone = now.since(*away_since.entry(rank).or_insert(now)) >= delay
-            || self.wishes.of(rank).is_unawaited
+            || self.roster.wishes.of(rank).is_unawaited
             || self.register.engines()?.get(&rank).is_some_and(Uuid::is_nil);
         Ok(if is_gone { Presence::Gone } else { Presence::Away })
     }
@@ -142,6 +150,7 @@ impl<E: Env> System<E> {
     /// The xstream of a replica. One of an upgraded pool has the number of its target, which its engine may not have.
     fn host_of(&self, vpool: VpoolName, replica: &Replica) -> Host {
         let xstreams = self
+            .roster
             .engines
             .borrow()
             .get(&replica.engine)
@@ -155,7 +164,7 @@ impl<E: Env> System<E> {
 
     /// Addresses of the xstream of a replica, if its engine is there.
     fn addresses_of(&self, replica: &Replica) -> Vec<Address> {
-        let engines = self.engines.borrow();
+        let engines = self.roster.engines.borrow();
         let member = engines.get(&replica.engine).filter(|member| member.is_in);
         member
             .and_then(|member| member.join.targets.get(replica.core as usize % member.join.targets.len()))
@@ -166,7 +175,7 @@ impl<E: Env> System<E> {
     /// Those of them that the map may name. A client takes a vpool for near if its home is, and a local address can lead to another
     /// engine there.
     fn published(&self, id: TargetId, primary: &Replica) -> Vec<Address> {
-        let (engines, mut addresses) = (self.engines.borrow(), self.addresses_of(primary));
+        let (engines, mut addresses) = (self.roster.engines.borrow(), self.addresses_of(primary));
         if id.rank != primary.engine {
             let others = engines.iter().filter(|(rank, _)| **rank != primary.engine);
             let is_shared = |address: &Address| {
@@ -180,8 +189,8 @@ impl<E: Env> System<E> {
     }
 
     fn note_setback(&self, vpool: VpoolName, engine: u32) {
-        let (Some(life), now) = (self.life_of(engine), self.env.clock().now()) else { return };
-        let mut progress = self.steering.of(vpool);
+        let (Some(life), now) = (self.roster.life_of(engine), self.service.env.clock().now()) else { return };
+        let mut progress = self.progress(vpool);
         let before = progress
             .setbacks
             .get(&engine)
@@ -195,7 +204,7 @@ impl<E: Env> System<E> {
 
     /// Applies events to the rows of a pool; those that come late change nothing. The caller settles it.
     fn change_rows(&self, pool: &PoolState<E>, events: Vec<(u32, Event)>) -> Result<(), Refusal> {
-        if !self.pools.borrow().contains_key(&pool.uuid) {
+        if !self.service.pools.borrow().contains_key(&pool.uuid) {
             return Err(Refusal::new(Status::NOT_FOUND, "the pool was destroyed"));
         }
         let (policy, mut changed) = (self.policy()?, BTreeMap::<u32, Row>::new());
@@ -207,14 +216,14 @@ impl<E: Env> System<E> {
                     .replicas
                     .iter()
                     .any(|replica| (replica.number, replica.state) == (session, State::InSync))
-                && self.env.planted(Bug::UnrecordedDrop)
+                && self.service.env.planted(Bug::UnrecordedDrop)
             {
                 continue;
             }
             let Some(row) = policy.apply(before, &event) else { continue };
             tracing::debug!(%vpool, ?event, ?row, "a vpool changes");
             if let (Event::Appoint { .. }, Some(primary)) = (&event, row.primary()) {
-                let mut progress = self.steering.of(vpool);
+                let mut progress = self.progress(vpool);
                 if std::mem::take(&mut progress.has_closed_cleanly) {
                     progress.clean_term = primary.number;
                 }
@@ -226,9 +235,9 @@ impl<E: Env> System<E> {
             return Ok(());
         }
         let (map, ordinals) = (self.map_after(pool, &changed)?, changed.keys().copied().collect::<Vec<_>>());
-        pool.apply(&Command::Rows { rows: changed.into_iter().collect(), map }, &self.config.limits)?;
+        pool.apply(&Command::Rows { rows: changed.into_iter().collect(), map }, &self.service.config.limits)?;
         ordinals.into_iter().for_each(|ordinal| self.set_route(pool, ordinal, false));
-        self.steering.wake.notify_one();
+        self.wake.notify_one();
         Ok(())
     }
 
@@ -237,8 +246,9 @@ impl<E: Env> System<E> {
         let (tables, mut after) = (pool.tables.borrow(), None::<PoolMap>);
         for (ordinal, row) in rows {
             let target = &tables.map.targets()[*ordinal as usize];
-            let can_serve =
-                |replica: &Replica| replica.state.is_complete() && self.life_of(replica.engine).is_some();
+            let can_serve = |replica: &Replica| {
+                replica.state.is_complete() && self.roster.life_of(replica.engine).is_some()
+            };
             let addresses = match row.serving() {
                 Some(primary) => Some(self.published(target.id, primary)).filter(|there| !there.is_empty()),
                 None => row.is_lost().then(Vec::new),
@@ -274,12 +284,12 @@ impl<E: Env> System<E> {
         let (tables, vpool) = (pool.tables.borrow(), VpoolName { pool: pool.uuid, ordinal });
         let row = &tables.rows[ordinal as usize];
         let route = match row.serving() {
-            Some(primary) if self.steering.of(vpool).served_term == primary.number => {
+            Some(primary) if self.progress(vpool).served_term == primary.number => {
                 Route::Served(self.host_of(vpool, primary))
             }
             Some(_) => Route::Starting,
             None if row.primary().is_some() || !is_planned => Route::Changing,
-            None if row.kept().any(|replica| self.is_unknown(replica.engine)) => Route::Changing,
+            None if row.kept().any(|replica| self.roster.is_unknown(replica.engine)) => Route::Changing,
             None => Route::Unserved,
         };
         pool.routes.set(tables.map.targets()[ordinal as usize].id, route);

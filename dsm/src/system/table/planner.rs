@@ -9,7 +9,7 @@ use std::{
 
 use daos_xstream::{Bug, Class, Clock, Env, Spawn, race};
 
-use super::{Progress, SETBACKS_COUNT, System};
+use super::{Progress, SETBACKS_COUNT, Steering};
 use crate::{
     pool_map::PoolMap,
     pool_service::state::PoolState,
@@ -46,23 +46,23 @@ impl Totals {
     }
 }
 
-impl<E: Env> System<E> {
+impl<E: Env> Steering<E> {
     /// Has the planner look at all pools. It begins with the first pool that has a table.
-    pub(in crate::system) fn steer_soon(self: &Rc<Self>) {
-        self.steering.wake.notify_one();
-        if !self.table_pools().is_empty() && !self.steering.is_running.replace(true) {
-            let system = self.clone();
-            self.env.scheduler().spawn(Class::Service, "plan vpools", async move {
-                let _ = race(system.over(), system.keep_steering()).await;
+    pub fn steer_soon(self: &Rc<Self>) {
+        self.wake.notify_one();
+        if !self.service.table_pools().is_empty() && !self.is_running.replace(true) {
+            let steering = self.clone();
+            self.service.env.scheduler().spawn(Class::Service, "plan vpools", async move {
+                let _ = race(steering.service.over(), steering.keep_steering()).await;
             });
         }
     }
 
     async fn keep_steering(self: &Rc<Self>) {
-        let (clock, scheduler) = (self.env.clock(), self.env.scheduler());
+        let (clock, scheduler) = (self.service.env.clock(), self.service.env.scheduler());
         loop {
             let mut totals = self.totals();
-            for pool in self.table_pools() {
+            for pool in self.service.table_pools() {
                 let steered = self.steer(&pool, &totals);
                 if let Err(refusal) = &steered {
                     tracing::debug!(pool = %pool.uuid, error = refusal.message, "the table of a pool stays as it is");
@@ -75,7 +75,7 @@ impl<E: Env> System<E> {
                     totals = self.totals();
                 }
             }
-            let _ = race(self.steering.wake.notified(), clock.sleep_until(clock.now() + INTERVAL)).await;
+            let _ = race(self.wake.notified(), clock.sleep_until(clock.now() + INTERVAL)).await;
             clock.sleep_until(clock.now() + TOGETHER).await;
         }
     }
@@ -83,7 +83,9 @@ impl<E: Env> System<E> {
     /// One round for one pool. Returns whether a row has changed.
     pub(super) fn steer(self: &Rc<Self>, pool: &Rc<PoolState<E>>, totals: &Totals) -> Result<bool, Refusal> {
         let (mut view, mut events) = (self.view(pool, totals)?, Vec::new());
-        if self.env.planted(Bug::ForgottenRelief) && view.engines.values().any(|engine| engine.is_drained) {
+        if self.service.env.planted(Bug::ForgottenRelief)
+            && view.engines.values().any(|engine| engine.is_drained)
+        {
             view.rd_fac = 0;
         }
         let (count, is_paused) = (view.rows.len() as u32, view.is_paused);
@@ -105,7 +107,7 @@ impl<E: Env> System<E> {
 
     pub(super) fn totals(&self) -> Totals {
         let mut resyncs = BTreeMap::<u32, u32>::new();
-        for pool in self.table_pools() {
+        for pool in self.service.table_pools() {
             for row in &pool.tables.borrow().rows {
                 for replica in row.replicas.iter().filter(|replica| replica.state.is_resyncing()) {
                     for end in row.primary().into_iter().chain([replica]) {
@@ -114,19 +116,14 @@ impl<E: Env> System<E> {
                 }
             }
         }
-        Totals { bytes: self.bytes_taken(), resyncs }
+        Totals { bytes: self.accounts.bytes_taken(), resyncs }
     }
 
     /// For how long an engine has wanted to stop.
-    pub(in crate::system) fn stopping_for(&self, rank: u32) -> Option<Duration> {
-        let (life, since) = self.steering.stopping.borrow().get(&rank).copied()?;
-        let time = self.env.clock().now().since(since);
-        (self.life_of(rank) == Some(life) && time < STOP_MAX).then_some(time)
-    }
-
-    /// Whether an administrator has stopped the repairs of a pool.
-    pub(in crate::system) fn is_paused(&self, map: &PoolMap) -> bool {
-        map.targets().iter().any(|target| target.id.index == 0 && self.wishes.of(target.id.rank).is_stopped)
+    pub fn stopping_for(&self, rank: u32) -> Option<Duration> {
+        let (life, since) = self.stopping.borrow().get(&rank).copied()?;
+        let time = self.service.env.clock().now().since(since);
+        (self.roster.life_of(rank) == Some(life) && time < STOP_MAX).then_some(time)
     }
 
     pub(super) fn view(&self, pool: &PoolState<E>, totals: &Totals) -> Result<View, Refusal> {
@@ -142,7 +139,7 @@ impl<E: Env> System<E> {
     ) -> Result<View, Refusal> {
         let tables = pool.tables.borrow();
         let hints = |(ordinal, row): (u32, &Row)| {
-            self.hints(&self.steering.of(VpoolName { pool: pool.uuid, ordinal }), row)
+            self.hints(&self.progress(VpoolName { pool: pool.uuid, ordinal }), row)
         };
         let record = TableRecord { rd_fac, ..tables.redundancy.expect("the pool has a table") };
         Ok(View {
@@ -160,7 +157,7 @@ impl<E: Env> System<E> {
         rows: Vec<Row>,
         totals: &Totals,
     ) -> Result<View, Refusal> {
-        let (delay, mut engines) = (self.repair_delay()?, BTreeMap::new());
+        let (delay, mut engines) = (self.roster.repair_delay()?, BTreeMap::new());
         for first in map.targets().iter().filter(|target| target.id.index == 0) {
             let mut engine = self.engine_view(first.id.rank, delay, totals)?;
             if engine.life().is_none() {
@@ -177,8 +174,8 @@ impl<E: Env> System<E> {
         let holders: BTreeSet<u32> =
             rows.iter().flat_map(|row| &row.replicas).map(|replica| replica.engine).collect();
         let mut spares: Vec<u32> =
-            if missing > 0 { self.engines.borrow().keys().copied().collect() } else { Vec::new() };
-        spares.retain(|rank| self.life_of(*rank).is_some() && !holders.contains(rank));
+            if missing > 0 { self.roster.engines.borrow().keys().copied().collect() } else { Vec::new() };
+        spares.retain(|rank| self.roster.life_of(*rank).is_some() && !holders.contains(rank));
         spares.sort_by_cached_key(|rank| {
             let free = self.engine_view(*rank, delay, totals).map_or(Some(0), |engine| engine.free_bytes);
             (Reverse(free.unwrap_or(u64::MAX)), totals.bytes_of(*rank))
@@ -194,7 +191,7 @@ impl<E: Env> System<E> {
             }
         }
         // An engine that has just started again may have failed together with one that is still silent.
-        let members = self.engines.borrow();
+        let members = self.roster.engines.borrow();
         let last_join = engines.keys().filter_map(|rank| Some(members.get(rank)?.joined)).max();
         for (rank, engine) in &mut engines {
             engine.is_lively &= members.get(rank).map(|member| member.heard) >= last_join;
@@ -202,7 +199,7 @@ impl<E: Env> System<E> {
         let mut generations: Vec<u32> = map.spans().into_iter().map(|span| span.end).collect();
         generations.dedup();
         let (homes, is_paused) =
-            (map.targets().iter().map(|target| target.id).collect(), self.is_paused(map));
+            (map.targets().iter().map(|target| target.id).collect(), self.roster.is_paused(map));
         Ok(View {
             rows,
             hints: Vec::new(),
@@ -217,7 +214,7 @@ impl<E: Env> System<E> {
 
     pub(super) fn engine_view(&self, rank: u32, delay: Duration, totals: &Totals) -> Result<Engine, Refusal> {
         let (presence, members, now) =
-            (self.presence(rank, delay)?, self.engines.borrow(), self.env.clock().now());
+            (self.presence(rank, delay)?, self.roster.engines.borrow(), self.service.env.clock().now());
         let member = members.get(&rank);
         // Of an engine that has been away since release 0.1.0 nothing is recorded. It counts as the smallest one that runs.
         let smallest = || members.values().map(|member| member.join.bytes).min();
@@ -225,17 +222,17 @@ impl<E: Env> System<E> {
             Some(member) => Some(member.join.bytes),
             None => self.register.offer(rank)?.or_else(smallest),
         };
-        let offer = offer.filter(|bytes| *bytes > 0 && !self.env.planted(Bug::ForgottenReserve));
+        let offer = offer.filter(|bytes| *bytes > 0 && !self.service.env.planted(Bug::ForgottenReserve));
         Ok(Engine {
             presence,
             is_lively: member.is_some_and(|member| now.since(member.heard) < HEARD_WITHIN),
             fault_domain: member
-                .filter(|_| !self.env.planted(Bug::NewRack))
+                .filter(|_| !self.service.env.planted(Bug::NewRack))
                 .map(|member| member.join.fault_domain.clone())
                 .unwrap_or_default(),
             targets: member.map_or(1, |member| member.join.targets.len() as u32),
             free_bytes: offer.map(|offer| offer.saturating_sub(totals.bytes_of(rank))),
-            is_drained: self.wishes.of(rank).is_drained,
+            is_drained: self.roster.wishes.of(rank).is_drained,
             is_stopping: self.stopping_for(rank).is_some_and(|time| time >= STOP_TOGETHER),
             resyncs: totals.resyncs.get(&rank).copied().unwrap_or_default(),
         })
@@ -247,11 +244,11 @@ impl<E: Env> System<E> {
         let mut hints = Hints { is_closing, ..Hints::default() };
         hints.heir = progress.closing.and_then(|(term, heir)| heir.filter(|_| term == progress.served_term));
         for (engine, setback) in &progress.setbacks {
-            let age = self.env.clock().now().since(setback.last);
-            if self.life_of(*engine) == Some(setback.life) && age < SETBACKS_COUNT {
+            let age = self.service.env.clock().now().since(setback.last);
+            if self.roster.life_of(*engine) == Some(setback.life) && age < SETBACKS_COUNT {
                 let rest = REST.0.saturating_mul(1 << (setback.count - 1).min(16)).min(REST.1);
                 hints.resting.extend((age < rest).then_some(*engine));
-                let is_unfit = setback.count >= UNFIT_AFTER && !self.env.planted(Bug::EndlessWait);
+                let is_unfit = setback.count >= UNFIT_AFTER && !self.service.env.planted(Bug::EndlessWait);
                 hints.unfit.extend(is_unfit.then_some(*engine));
             }
         }

@@ -5,7 +5,7 @@ use std::{rc::Rc, time::Duration};
 use daos_xstream::{Clock, Env, rpc::Status};
 use uuid::Uuid;
 
-use super::{System, planner::STOP_TOGETHER, terms::map_order};
+use super::{Steering, planner::STOP_TOGETHER, terms::map_order};
 use crate::{
     pool_service::state::PoolState,
     refusal::Refusal,
@@ -20,15 +20,15 @@ use crate::{
 const STOP_HELD: Duration = Duration::from_secs(2);
 const STOP_INTERVAL: Duration = Duration::from_millis(20);
 
-impl<E: Env> System<E> {
+impl<E: Env> Steering<E> {
     fn row_named(&self, vpool: VpoolName) -> Option<(Rc<PoolState<E>>, Row)> {
-        let pool = self.pools.borrow().get(&vpool.pool).cloned()?;
+        let pool = self.service.pools.borrow().get(&vpool.pool).cloned()?;
         let row = pool.tables.borrow().rows.get(vpool.ordinal as usize).cloned()?;
         Some((pool, row))
     }
 
     /// Takes the news of a primary. It need not be settled: a new leader has each primary report again.
-    pub(in crate::system) fn hear_primary(&self, report: PrimaryReport) -> Result<(), Refusal> {
+    pub fn hear_primary(&self, report: PrimaryReport) -> Result<(), Refusal> {
         let PrimaryReport { vpool, term, sessions, has_failed } = report;
         let Some((pool, row)) = self.row_named(vpool) else { return Ok(()) };
         let Some(primary) = row.primary().filter(|primary| primary.number == term) else { return Ok(()) };
@@ -37,7 +37,7 @@ impl<E: Env> System<E> {
             self.note_setback(vpool, primary.engine);
             return self.change_rows(&pool, vec![(vpool.ordinal, Event::Ended { term, is_damaged: true })]);
         }
-        let is_closing = self.steering.of(vpool).closing.is_some_and(|(closing, _)| closing == term);
+        let is_closing = self.progress(vpool).closing.is_some_and(|(closing, _)| closing == term);
         let mut events = Vec::new();
         for session in &sessions {
             let is_its =
@@ -47,19 +47,19 @@ impl<E: Env> System<E> {
                 CopyState::None => {}
                 CopyState::Whole => events.push((vpool.ordinal, Event::Synced(session.session))),
                 CopyState::Lost => {
-                    if !is_closing && self.life_of(replica.engine) == Some(replica.life) {
+                    if !is_closing && self.roster.life_of(replica.engine) == Some(replica.life) {
                         self.note_setback(vpool, replica.engine);
                     }
                     events.push((vpool.ordinal, Event::Dropped(session.session)));
                 }
             }
         }
-        self.steering.of(vpool).sessions = sessions;
+        self.progress(vpool).sessions = sessions;
         self.change_rows(&pool, events)
     }
 
     /// Sends a primary what is new in the map of its pool.
-    pub(in crate::system) async fn send_map(&self, vpool: VpoolName, version: u32) -> Result<(), Refusal> {
+    pub async fn send_map(&self, vpool: VpoolName, version: u32) -> Result<(), Refusal> {
         let (pool, row) = self.row_named(vpool).ok_or(Status::NOT_FOUND)?;
         let (id, newest) = {
             let map = &pool.tables.borrow().map;
@@ -68,15 +68,15 @@ impl<E: Env> System<E> {
         let Some(primary) = row.serving().filter(|_| newest > version) else { return Ok(()) };
         let order = map_order(&pool, version);
         pool.rdb.settled().await?;
-        self.reach.at(self.host_of(vpool, primary), id).tell(order).await
+        self.service.reach.at(self.host_of(vpool, primary), id).tell(order).await
     }
 
     /// Returns when no vpool needs the engines any more that are stopping. They wait for each other, because the leader needs their votes.
-    pub(in crate::system) async fn let_stop(self: &Rc<Self>, rank: u32, life: Uuid) -> Result<(), Refusal> {
-        let clock = self.env.clock();
+    pub async fn let_stop(self: &Rc<Self>, rank: u32, life: Uuid) -> Result<(), Refusal> {
+        let clock = self.service.env.clock();
         let deadline = clock.now() + STOP_HELD;
         if self.stopping_for(rank).is_none() {
-            self.steering.stopping.borrow_mut().insert(rank, (life, clock.now()));
+            self.stopping.borrow_mut().insert(rank, (life, clock.now()));
         }
         while self.need_stopping_engines() {
             if clock.now() >= deadline {
@@ -88,14 +88,14 @@ impl<E: Env> System<E> {
                 self.steer_soon();
             }
         }
-        self.leads_still().await
+        self.service.leads_still().await
     }
 
     fn need_stopping_engines(&self) -> bool {
-        self.table_pools().iter().any(|pool| {
+        self.service.table_pools().iter().any(|pool| {
             (0..).zip(&pool.tables.borrow().rows).any(|(ordinal, row)| {
                 let Some(primary) = row.primary() else { return false };
-                let progress = self.steering.of(VpoolName { pool: pool.uuid, ordinal });
+                let progress = self.progress(VpoolName { pool: pool.uuid, ordinal });
                 let is_needed = |replica: &Replica| {
                     let is_told = progress.told.is_some_and(|told| told.revision >= replica.number);
                     replica.state.is_complete()

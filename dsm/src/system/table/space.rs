@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use daos_xstream::Env;
 
-use super::System;
+use super::Steering;
 use crate::{
     pool_service::state::{PoolState, Tables},
     refusal::Refusal,
@@ -77,9 +77,9 @@ pub(super) fn keeps_reserve(view: &View, further: &[Row]) -> bool {
     largest_vpool(&view, &view.rows, true).is_none_or(|(bytes, _)| bytes >= view.replica_bytes)
 }
 
-impl<E: Env> System<E> {
+impl<E: Env> Steering<E> {
     /// The bytes that each vpool of a pool can gain, and the engine that sets this limit.
-    pub(in crate::system) fn vpool_headroom(
+    pub fn vpool_headroom(
         &self,
         pool: &PoolState<E>,
         with_reserve: bool,

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, rc::Rc};
 
 use daos_xstream::{Class, Env, Spawn, join_all, race};
 
-use super::System;
+use super::Steering;
 use crate::{
     pool_service::{command::Command, state::PoolState},
     refusal::Refusal,
@@ -17,7 +17,7 @@ use crate::{
     table::{Replica, Row, State},
 };
 
-impl<E: Env> System<E> {
+impl<E: Env> Steering<E> {
     /// Records the replicas of these rows, which are to follow the pool's last one.
     pub(super) async fn note_strays(&self, pool: &PoolState<E>, rows: &[Row]) -> Result<(), Refusal> {
         let (first, mut added) = (pool.tables.borrow().rows.len() as u32, Vec::new());
@@ -26,7 +26,7 @@ impl<E: Env> System<E> {
                 added.push((ordinal, Replica { state: State::Leaving, number, ..*replica }));
             }
         }
-        pool.apply(&Command::Strays { added, removed: Vec::new() }, &self.config.limits)?;
+        pool.apply(&Command::Strays { added, removed: Vec::new() }, &self.service.config.limits)?;
         pool.rdb.settled().await
     }
 
@@ -45,7 +45,7 @@ impl<E: Env> System<E> {
     /// The strays on engines that run, each with its ordinal.
     fn reachable_strays(&self, pool: &PoolState<E>) -> Vec<(u32, Replica)> {
         let tables = pool.tables.borrow();
-        let strays = tables.strays.iter().filter(|((_, engine), _)| self.life_of(*engine).is_some());
+        let strays = tables.strays.iter().filter(|((_, engine), _)| self.roster.life_of(*engine).is_some());
         strays.map(|((ordinal, _), stray)| (*ordinal, *stray)).collect()
     }
 
@@ -53,24 +53,24 @@ impl<E: Env> System<E> {
     pub(super) async fn remove_strays(&self, pool: &PoolState<E>) -> Result<(), Refusal> {
         let remove = async |(ordinal, stray): (u32, Replica)| {
             let host = self.host_of(VpoolName { pool: pool.uuid, ordinal }, &stray);
-            self.reach.ask_host(host, HostOrder::Remove).await?;
+            self.service.reach.ask_host(host, HostOrder::Remove).await?;
             let removed = vec![(ordinal, stray.engine)];
-            pool.apply(&Command::Strays { added: Vec::new(), removed }, &self.config.limits).map(drop)
+            pool.apply(&Command::Strays { added: Vec::new(), removed }, &self.service.config.limits).map(drop)
         };
         join_all(self.reachable_strays(pool).into_iter().map(remove)).await.into_iter().collect()
     }
 
     /// The same in the background, unless the pool is growing.
     pub(super) fn begin_removing_strays(self: &Rc<Self>, pool: &Rc<PoolState<E>>) {
-        if self.reachable_strays(pool).is_empty() || self.unless_growing(pool.uuid).is_err() {
+        if self.reachable_strays(pool).is_empty() || self.accounts.unless_growing(pool.uuid).is_err() {
             return;
         }
-        self.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
-        let (system, pool) = (self.clone(), pool.clone());
-        self.env.scheduler().spawn(Class::Service, "remove strays", async move {
+        self.accounts.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
+        let (steering, pool) = (self.clone(), pool.clone());
+        self.service.env.scheduler().spawn(Class::Service, "remove strays", async move {
             // The planner begins again for what is left.
-            let _ = race(system.over(), system.remove_strays(&pool)).await;
-            system.growing.borrow_mut().remove(&pool.uuid);
+            let _ = race(steering.service.over(), steering.remove_strays(&pool)).await;
+            steering.accounts.growing.borrow_mut().remove(&pool.uuid);
         });
     }
 }

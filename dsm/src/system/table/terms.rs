@@ -6,11 +6,11 @@ use std::{rc::Rc, time::Duration};
 
 use daos_xstream::{Bug, Class, Clock, Env, Spawn, race, rpc::Status};
 
-use super::System;
+use super::Steering;
 use crate::{
     engines::over_network,
     pool_map::TargetId,
-    pool_service::{Host, Targets, state::PoolState},
+    pool_service::{Host, Reach, Targets, state::PoolState},
     refusal::Refusal,
     rpc::{
         hosting::{ENDED, HostOrder, Mirroring, Opening, SessionTo, VpoolName},
@@ -57,11 +57,11 @@ pub(super) fn map_order<E: Env>(pool: &PoolState<E>, since: u32) -> Order {
     }
 }
 
-impl<E: Env> System<E> {
+impl<E: Env> Steering<E> {
     /// Has a primary close in order, if it serves.
     pub(super) fn begin_hand_over(&self, pool: &PoolState<E>, ordinal: u32, heir: Option<u32>) {
         let vpool = VpoolName { pool: pool.uuid, ordinal };
-        let (row, mut progress) = (row_of(pool, vpool), self.steering.of(vpool));
+        let (row, mut progress) = (row_of(pool, vpool), self.progress(vpool));
         if row.serving().is_some_and(|primary| primary.number == progress.served_term) {
             progress.closing = Some((progress.served_term, heir));
         }
@@ -70,11 +70,11 @@ impl<E: Env> System<E> {
     /// Starts the tasks that a row calls for, unless they are under way.
     pub(super) fn begin_tasks(self: &Rc<Self>, pool: &Rc<PoolState<E>>, ordinal: u32, is_paused: bool) {
         let vpool = VpoolName { pool: pool.uuid, ordinal };
-        let (tables, mut progress) = (pool.tables.borrow(), self.steering.of(vpool));
+        let (tables, mut progress) = (pool.tables.borrow(), self.progress(vpool));
         let (row, mut due) = (&tables.rows[ordinal as usize], Vec::new());
         let told = self.to_tell(row, pool.rd_fac(), is_paused);
         if let Some(primary) =
-            row.primary().filter(|primary| self.life_of(primary.engine) == Some(primary.life))
+            row.primary().filter(|primary| self.roster.life_of(primary.engine) == Some(primary.life))
         {
             let term = primary.number;
             let tasks = [
@@ -88,15 +88,15 @@ impl<E: Env> System<E> {
         let is_removable = |replica: &&Replica| {
             let is_let_go =
                 row.primary().is_none() || progress.told.is_some_and(|told| told.revision >= replica.number);
-            replica.state == State::Leaving && is_let_go && self.life_of(replica.engine).is_some()
+            replica.state == State::Leaving && is_let_go && self.roster.life_of(replica.engine).is_some()
         };
         due.extend(
             row.replicas.iter().filter(is_removable).map(|replica| (Task::Remove(replica.number), *replica)),
         );
         for (task, replica) in due.into_iter().filter(|(task, _)| progress.tasks.insert(*task)) {
-            let (system, pool, host) = (self.clone(), pool.clone(), self.host_of(vpool, &replica));
-            self.env.scheduler().spawn(Class::Service, "vpool", async move {
-                let _ = race(system.over(), system.run(&pool, host, task, is_paused)).await;
+            let (steering, pool, host) = (self.clone(), pool.clone(), self.host_of(vpool, &replica));
+            self.service.env.scheduler().spawn(Class::Service, "vpool", async move {
+                let _ = race(steering.service.over(), steering.run(&pool, host, task, is_paused)).await;
             });
         }
     }
@@ -111,27 +111,27 @@ impl<E: Env> System<E> {
         if let Err(refusal) = done {
             tracing::debug!(vpool = %host.vpool, ?task, error = refusal.message, "work on a vpool has to be repeated");
             let pause = if refusal.status.retry_helps() { AGAIN.0 } else { AGAIN.1 };
-            self.env.clock().sleep_until(self.env.clock().now() + pause).await;
+            self.service.env.clock().sleep_until(self.service.env.clock().now() + pause).await;
         }
-        self.steering.of(host.vpool).tasks.remove(&task);
-        if !self.pools.borrow().contains_key(&pool.uuid) {
-            self.steering.forget(pool.uuid);
+        self.progress(host.vpool).tasks.remove(&task);
+        if !self.service.pools.borrow().contains_key(&pool.uuid) {
+            self.forget(pool.uuid);
         }
-        self.steering.wake.notify_one();
+        self.wake.notify_one();
     }
 
     fn to_tell(&self, row: &Row, rd_fac: u8, is_paused: bool) -> Told {
         let is_addressed = |replica: &&Replica| {
-            replica.state.is_mirrored() && self.life_of(replica.engine) == Some(replica.life)
+            replica.state.is_mirrored() && self.roster.life_of(replica.engine) == Some(replica.life)
         };
-        let counts = !self.env.planted(Bug::UnaddressedResync);
+        let counts = !self.service.env.planted(Bug::UnaddressedResync);
         let addressed = row.replicas.iter().filter(is_addressed).filter(|_| counts).count();
         Told { revision: row.revision, rd_fac, is_paused, addressed }
     }
 
     /// The way to a secondary, if its engine is there.
     pub(super) fn session_to(&self, replica: &Replica) -> SessionTo {
-        let is_there = self.life_of(replica.engine) == Some(replica.life);
+        let is_there = self.roster.life_of(replica.engine) == Some(replica.life);
         SessionTo {
             session: replica.number,
             engine: replica.engine,
@@ -147,15 +147,16 @@ impl<E: Env> System<E> {
             .replicas
             .iter()
             .filter(|replica| replica.state == State::Former && replica.engine != primary.engine)
-            .filter(|_| !self.env.planted(Bug::ForgottenHeir));
+            .filter(|_| !self.service.env.planted(Bug::ForgottenHeir));
         let behind = row
             .kept()
             .filter(|replica| !replica.state.is_complete() && replica.state != State::Empty)
-            .filter(|_| !self.env.planted(Bug::UnaskedReplica));
+            .filter(|_| !self.service.env.planted(Bug::UnaskedReplica));
         let if_running = |replica: &Replica| {
-            Some(self.session_to(&Replica { life: self.life_of(replica.engine)?, ..*replica }))
+            Some(self.session_to(&Replica { life: self.roster.life_of(replica.engine)?, ..*replica }))
         };
-        let siblings = self.engines.borrow().get(&primary.engine).map(|member| member.join.targets.clone());
+        let siblings =
+            self.roster.engines.borrow().get(&primary.engine).map(|member| member.join.targets.clone());
         Opening {
             id,
             rd_fac,
@@ -188,15 +189,16 @@ impl<E: Env> System<E> {
         let opening = self.opening(id, &row, primary, pool.rd_fac());
         let lives: Vec<_> = opening.sessions.iter().map(|session| (session.engine, session.life)).collect();
         pool.rdb.settled().await?;
-        self.adopt(&self.reach, pool, vpool.ordinal, primary).await?;
+        self.adopt(&self.service.reach, pool, vpool.ordinal, primary).await?;
         // The term belongs to one incarnation, and the order goes to whichever has joined by now.
-        if self.life_of(primary.engine) != Some(primary.life) {
+        if self.roster.life_of(primary.engine) != Some(primary.life) {
             return Err(Status::TRY_AGAIN.into());
         }
-        let Answer::Resumed(engines) = self.reach.ask_host(host, HostOrder::Open(opening)).await? else {
+        let Answer::Resumed(engines) = self.service.reach.ask_host(host, HostOrder::Open(opening)).await?
+        else {
             return Err(Status::INTERNAL.into());
         };
-        let there = self.reach.at(host, id);
+        let there = self.service.reach.at(host, id);
         self.catch_up(pool, &there, host).await?;
         // An earlier attempt may have resumed them, with an incarnation that has ended since. They are dropped as such.
         let life = |engine: u32| {
@@ -208,23 +210,23 @@ impl<E: Env> System<E> {
         let map = map_order(pool, 0);
         pool.rdb.settled().await?;
         there.tell(map).await?;
-        self.reach.ask_host(host, HostOrder::Serve).await?;
-        let mut progress = self.steering.of(vpool);
+        self.service.reach.ask_host(host, HostOrder::Serve).await?;
+        let mut progress = self.progress(vpool);
         progress.served_term = progress.served_term.max(term);
         drop(progress);
         self.set_route(pool, vpool.ordinal, false);
-        self.take_up_what_waits();
+        self.service.take_up_what_waits();
         Ok(())
     }
 
     /// Tells a primary what its vpool has missed while it had none.
     async fn catch_up(&self, pool: &Rc<PoolState<E>>, there: &Targets<E>, host: Host) -> Result<(), Refusal> {
         let missed = pool.tables.borrow_mut().missed_discards()?;
-        self.discard_missed(pool, there, &missed).await?;
-        let is_clean =
-            self.steering.of(host.vpool).clean_term == host.term && !self.env.planted(Bug::InterruptingMove);
-        self.take_up(pool, there, is_clean).await?;
-        self.tell_size(pool, there).await
+        self.service.discard_missed(pool, there, &missed).await?;
+        let is_clean = self.progress(host.vpool).clean_term == host.term
+            && !self.service.env.planted(Bug::InterruptingMove);
+        self.service.take_up(pool, there, is_clean).await?;
+        self.service.tell_size(pool, there).await
     }
 
     async fn tell_secondaries(
@@ -239,18 +241,20 @@ impl<E: Env> System<E> {
         }
         let mirrored = row.replicas.iter().filter(|replica| replica.state.is_mirrored());
         let mut sessions: Vec<SessionTo> = mirrored.map(|replica| self.session_to(replica)).collect();
-        sessions.retain(|session| !session.addresses.is_empty() || !self.env.planted(Bug::UnrecordedDrop));
+        sessions.retain(|session| {
+            !session.addresses.is_empty() || !self.service.env.planted(Bug::UnrecordedDrop)
+        });
         let told = self.to_tell(&row, rd_fac, is_paused);
         pool.rdb.settled().await?;
         let order = HostOrder::Mirror(Mirroring { revision: row.revision, rd_fac, sessions, is_paused });
-        match self.reach.ask_host(host, order).await {
+        match self.service.reach.ask_host(host, order).await {
             Err(refusal) if refusal.status == ENDED => {
                 return self.close_term(pool, host, false, false).await;
             }
             answer => answer?,
         };
         if row_of(pool, host.vpool).serving().is_some_and(|primary| primary.number == host.term) {
-            self.steering.of(host.vpool).told = Some(told);
+            self.progress(host.vpool).told = Some(told);
         }
         Ok(())
     }
@@ -264,10 +268,10 @@ impl<E: Env> System<E> {
     ) -> Result<(), Refusal> {
         // A close in order goes on, whoever else has noticed it.
         let in_order =
-            in_order || self.steering.of(host.vpool).closing.is_some_and(|(term, _)| term == host.term);
-        let answer = self.reach.ask_host(host, HostOrder::Close { in_order }).await?;
+            in_order || self.progress(host.vpool).closing.is_some_and(|(term, _)| term == host.term);
+        let answer = self.service.reach.ask_host(host, HostOrder::Close { in_order }).await?;
         if row_of(pool, host.vpool).primary().is_some_and(|primary| primary.number == host.term) {
-            self.steering.of(host.vpool).has_closed_cleanly =
+            self.progress(host.vpool).has_closed_cleanly =
                 in_order && matches!(answer, Answer::Closed { is_clean: true });
         }
         self.change_rows(pool, vec![(host.vpool.ordinal, Event::Ended { term: host.term, is_damaged })])
@@ -278,7 +282,7 @@ impl<E: Env> System<E> {
         // The order is for the engine's present incarnation, which refuses it if the replica comes back meanwhile.
         let is_leaving = |replica: &Replica| (replica.state, replica.number) == (State::Leaving, host.term);
         if row_of(pool, host.vpool).replicas.iter().any(is_leaving) {
-            let removed = self.reach.ask_host(host, HostOrder::Remove).await;
+            let removed = self.service.reach.ask_host(host, HostOrder::Remove).await;
             // A disk that has failed takes no new replica until this one is gone, so nothing else would show it.
             if removed.as_ref().is_err_and(|refusal| refusal.status == Status::MEDIA_FAILED) {
                 self.note_setback(host.vpool, host.xstream.rank);
@@ -289,9 +293,44 @@ impl<E: Env> System<E> {
     }
 
     /// Tells all primaries of a pool its map.
-    pub(in crate::system) async fn tell_map_to_primaries(&self, pool: &PoolState<E>) -> Result<(), Refusal> {
+    pub async fn tell_map_to_primaries(&self, pool: &PoolState<E>) -> Result<(), Refusal> {
         let order = map_order(pool, 0);
         pool.rdb.settled().await?;
         pool.targets().tell_those_there(order).await.map(drop)
+    }
+
+    /// Has the xstream of a replica move its files to where vpools with a table lie, unless that was done.
+    async fn adopt(
+        &self,
+        reach: &Reach<E>,
+        pool: &PoolState<E>,
+        ordinal: u32,
+        replica: &Replica,
+    ) -> Result<(), Refusal> {
+        if pool.tables.borrow().redundancy.is_some_and(|table| table.is_upgraded) {
+            let id = pool.tables.borrow().map.targets()[ordinal as usize].id;
+            reach
+                .ask_host(self.host_of(VpoolName { pool: pool.uuid, ordinal }, replica), HostOrder::Adopt(id))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// The same for all replicas of an engine that is being taken in. What it has besides is removed.
+    pub async fn adopt_all(&self, reach: &Reach<E>, rank: u32) -> Result<(), Refusal> {
+        for pool in self.service.table_pools() {
+            if pool.tables.borrow().redundancy.is_none_or(|table| !table.is_upgraded) {
+                continue;
+            }
+            let rows = pool.tables.borrow().rows.clone();
+            pool.rdb.settled().await?;
+            for (ordinal, replica) in
+                (0..).zip(&rows).filter_map(|(ordinal, row)| Some((ordinal, row.on(rank)?)))
+            {
+                self.adopt(reach, &pool, ordinal, replica).await?;
+            }
+            reach.to(vec![TargetId { rank, index: 0 }]).tell(Order::SharesRemove { pool: pool.uuid }).await?;
+        }
+        Ok(())
     }
 }

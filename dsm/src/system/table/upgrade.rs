@@ -7,20 +7,17 @@
 
 use std::{collections::BTreeMap, rc::Rc};
 
-use daos_xstream::{Env, rpc::Status};
+use daos_xstream::{Clock, Env, rpc::Status};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::System;
 use crate::{
     pool_map::TargetId,
-    pool_service::{Reach, state::PoolState},
+    pool_service::state::PoolState,
     rdb::records::TableRecord,
     refusal::Refusal,
-    rpc::{
-        hosting::{HostOrder, VpoolName},
-        target::Order,
-    },
+    rpc::target::Order,
+    system::pools::Provisioner,
     table::{Replica, Row, State},
 };
 
@@ -85,11 +82,11 @@ impl Storages {
     }
 }
 
-impl<E: Env> System<E> {
+impl<E: Env> Provisioner<E> {
     /// Gives a table to each pool whose engines had copies. For a new leader, before it serves.
-    pub(in crate::system) fn upgrade_pools(&self) -> Result<(), Refusal> {
+    pub fn upgrade_pools(&self) -> Result<(), Refusal> {
         let storages = self.register.storages()?;
-        for pool in self.pools.borrow().values().filter(|pool| !pool.has_table()) {
+        for pool in self.service.pools.borrow().values().filter(|pool| !pool.has_table()) {
             let copied = pool
                 .targets()
                 .ranks()
@@ -127,15 +124,11 @@ impl<E: Env> System<E> {
     }
 
     /// The same for a pool without copies, while it serves.
-    pub(super) async fn upgrade_pool(
-        self: &Rc<Self>,
-        pool: &Rc<PoolState<E>>,
-        rd_fac: u8,
-    ) -> Result<(), Refusal> {
-        self.unless_growing(pool.uuid)?;
-        self.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
+    pub(super) async fn upgrade_pool(&self, pool: &Rc<PoolState<E>>, rd_fac: u8) -> Result<(), Refusal> {
+        self.accounts.unless_growing(pool.uuid)?;
+        self.accounts.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
         let (targets, lives) = (pool.targets(), || {
-            pool.targets().ranks().into_iter().map(|rank| self.life_of(rank)).collect::<Vec<_>>()
+            pool.targets().ranks().into_iter().map(|rank| self.roster.life_of(rank)).collect::<Vec<_>>()
         });
         let before = lives();
         let upgraded = async {
@@ -154,15 +147,14 @@ impl<E: Env> System<E> {
         if upgraded.is_err() && !before.contains(&None) {
             self.reopen(pool).await;
         }
-        self.growing.borrow_mut().remove(&pool.uuid);
+        self.accounts.growing.borrow_mut().remove(&pool.uuid);
         upgraded
     }
 
     /// Has the engines open a pool again, until they have or this leader's time is over.
     async fn reopen(&self, pool: &PoolState<E>) {
-        use daos_xstream::Clock;
-        while self.leads_still().await.is_ok() {
-            self.maps_told.borrow_mut().retain(|(of, _), _| *of != pool.uuid);
+        while self.service.leads_still().await.is_ok() {
+            self.maps.forget(pool.uuid);
             let opened = pool.targets().tell_those_there(Order::PoolOpen { pool: pool.uuid }).await;
             pool.tables
                 .borrow_mut()
@@ -170,51 +162,17 @@ impl<E: Env> System<E> {
                 .values_mut()
                 .for_each(|container| container.epochs.interrupt());
             if !opened
-                .and(self.tell_map_version(pool).await)
+                .and(self.maps.tell_map_version(pool).await)
                 .is_err_and(|refusal| refusal.status.retry_helps())
             {
                 return;
             }
-            self.env
+            self.service
+                .env
                 .clock()
-                .sleep_until(self.env.clock().now() + crate::system::several::JOIN_INTERVAL)
+                .sleep_until(self.service.env.clock().now() + crate::system::several::JOIN_INTERVAL)
                 .await;
         }
-    }
-
-    /// Has the xstream of a replica move its files to where vpools with a table lie, unless that was done.
-    pub(super) async fn adopt(
-        &self,
-        reach: &Reach<E>,
-        pool: &PoolState<E>,
-        ordinal: u32,
-        replica: &Replica,
-    ) -> Result<(), Refusal> {
-        if pool.tables.borrow().redundancy.is_some_and(|table| table.is_upgraded) {
-            let id = pool.tables.borrow().map.targets()[ordinal as usize].id;
-            reach
-                .ask_host(self.host_of(VpoolName { pool: pool.uuid, ordinal }, replica), HostOrder::Adopt(id))
-                .await?;
-        }
-        Ok(())
-    }
-
-    /// The same for all replicas of an engine that is being taken in. What it has besides is removed.
-    pub(in crate::system) async fn adopt_all(&self, reach: &Reach<E>, rank: u32) -> Result<(), Refusal> {
-        for pool in self.table_pools() {
-            if pool.tables.borrow().redundancy.is_none_or(|table| !table.is_upgraded) {
-                continue;
-            }
-            let rows = pool.tables.borrow().rows.clone();
-            pool.rdb.settled().await?;
-            for (ordinal, replica) in
-                (0..).zip(&rows).filter_map(|(ordinal, row)| Some((ordinal, row.on(rank)?)))
-            {
-                self.adopt(reach, &pool, ordinal, replica).await?;
-            }
-            reach.to(vec![TargetId { rank, index: 0 }]).tell(Order::SharesRemove { pool: pool.uuid }).await?;
-        }
-        Ok(())
     }
 }
 
