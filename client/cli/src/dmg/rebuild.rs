@@ -242,10 +242,11 @@ mod tests {
             room: Default::default(),
         };
         let members = [0, 1, 2, 3].map(member);
-        let vpool = json!({
-            "ordinal": 0, "primary": 0, "replicas": [0, 1], "in_sync": [0], "state": "degraded", "rd_fac": 1
-        });
-        let vpools: Vec<VpoolEntry> = vec![serde_json::from_value(vpool).expect("a vpool")];
+        let vpools = json!([
+            { "ordinal": 0, "primary": 0, "replicas": [0, 1], "in_sync": [0], "state": "degraded", "rd_fac": 1 },
+            { "ordinal": 1, "primary": 2, "replicas": [2, 3], "in_sync": [2, 3], "state": "healthy", "rd_fac": 1 },
+        ]);
+        let vpools: Vec<VpoolEntry> = serde_json::from_value(vpools).expect("vpools");
         let properties = json!({ "rd_fac": 1, "vpools_per_target": 1, "has_own_redundancy": true, "is_rebuild_stopped": false });
         let properties = serde_json::from_value(properties).expect("properties");
         let health = PoolHealth::of(&vpools, &members);
