@@ -114,6 +114,25 @@ fn a_flipped_bit_is_found_or_harmless() {
     assert!(found > 500 && harmless > 500, "{found} found, {harmless} harmless: the test does not test");
 }
 
+/// A part of the page table turned to zeros. A replica that was behind had zeros there, too, so those pages passed for blank.
+#[test]
+fn a_replica_that_is_behind_does_not_confirm_a_zeroed_page_table() {
+    const TABLE: usize = 2 * 4096;
+    let (media, behind) = (image(0, 40), image(0, 1));
+    let end = |media: &TestMedia| {
+        let last =
+            media.with_file("pool/heap", |bytes| bytes[TABLE..][..4096].iter().rposition(|byte| *byte != 0));
+        TABLE + (last.expect("checksums") + 1).next_multiple_of(4)
+    };
+    let newer = end(&behind)..end(&media);
+    assert!(!newer.is_empty());
+    media.with_file("pool/heap", |bytes| bytes[newer].fill(0));
+    media.consult(behind);
+    let (world, store) = open(&media).expect("opens");
+    check(0, &store.heap(), 40, 40);
+    world.kill();
+}
+
 /// Pages lay in the heap file for months, and nobody read them before the engine started again.
 #[test]
 fn what_has_decayed_in_the_heap_file_is_written_anew() {

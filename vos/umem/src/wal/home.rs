@@ -245,11 +245,11 @@ impl<E: Env> Home<E> {
             checksums.iter().for_each(|checksum| checksum.set(LOST));
             return (checksums, false);
         }
-        // A copy that is still being filled has zeros, too.
-        let is_wiped = is_zero(own.as_slice());
         for (index, page) in table.pages.clone().enumerate() {
             let (home, own) = (self.geometry.home_of(page), &checksums[index]);
-            let is_agreed = !is_wiped && !copies.is_empty() && copies.iter().all(|copy| copy[index] == *own);
+            // A copy that lacks writes has zeros, too.
+            let is_agreed =
+                own.get() != 0 && !copies.is_empty() && copies.iter().all(|copy| copy[index] == *own);
             if is_agreed || home * BLOCK >= self.series.bytes() {
                 continue;
             }

@@ -11,7 +11,7 @@ use std::{
     task::{Poll, Waker},
 };
 
-use daos_xstream::{Durability, IoBuffer, Media, MediaError, MediaFile, OpenOptions};
+use daos_xstream::{Choose, Durability, IoBuffer, Media, MediaError, MediaFile, OpenOptions};
 
 use super::Random;
 
@@ -51,6 +51,7 @@ struct Disk {
     pub bytes_read: u64,
     /// Called at each write and flush, once it has begun.
     watcher: Option<Watcher>,
+    replica: Option<TestMedia>,
 }
 
 type Watcher = Rc<dyn Fn(&TestMedia)>;
@@ -93,6 +94,11 @@ impl TestMedia {
     /// [`after_crash`]: Self::after_crash
     pub fn watch(&self, watcher: impl Fn(&TestMedia) + 'static) {
         self.0.borrow_mut().watcher = Some(Rc::new(watcher));
+    }
+
+    /// From now on damaged blocks are looked for on `replica`.
+    pub fn consult(&self, replica: TestMedia) {
+        self.0.borrow_mut().replica = Some(replica);
     }
 
     pub fn in_flight(&self) -> usize {
@@ -290,6 +296,20 @@ impl MediaFile for TestFile {
         let covered = self.media.0.borrow().files[&self.path].cached.len();
         let id = self.media.begin(&self.path, Kind::Flush { covered });
         self.media.clone().wait(id)
+    }
+
+    fn mend(
+        &self,
+        offset: u64,
+        mut damaged: IoBuffer,
+        choose: Choose,
+    ) -> impl Future<Output = (IoBuffer, bool)> + 'static {
+        let (replica, range) =
+            (self.media.0.borrow().replica.clone(), offset as usize..offset as usize + damaged.len());
+        let is_mended = replica.is_some_and(|replica| {
+            replica.with_file(&self.path, |bytes| choose(damaged.as_mut_slice(), &bytes[range]))
+        });
+        std::future::ready((damaged, is_mended))
     }
 
     fn discard(&self, _: u64, _: u64) -> impl Future<Output = Result<(), MediaError>> + 'static {
