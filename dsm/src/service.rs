@@ -26,6 +26,6 @@ pub use crate::{
     system::{STOP_GRACE, SystemUsage, ask_for_holders, enrol, start, stop, stop_ordered, take_over},
     target::{
         AgingUsage, Caps, OpenFileLimits, ScrubConfig, ScrubUsage, TICK_MS, Target, TargetUsage, Tender,
-        Tending, is_block_tier, is_heap,
+        Tending, is_block_tier, is_heap, is_log,
     },
 };

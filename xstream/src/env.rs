@@ -174,6 +174,18 @@ pub enum Bug {
     UnaddressedResync,
     /// A primary that opens takes damaged pages only from replicas that are in sync.
     UnaskedReplica,
+    /// A resync copies the frames of the primary's log, and the replica has to rely on them.
+    SpreadLog,
+    /// The vpools of an xstream share one table of promises.
+    SharedPromises,
+    /// A vpool closes without storing its young uses.
+    UnstoredUse,
+    /// An order to remove a replica is carried out although a later term or session has that replica.
+    LateRemoval,
+    /// A replica that lacks writes counts as complete while its vpool has no primary.
+    StaleHeir,
+    /// A vpool whose writes wait for a drive goes on taking room for transfers.
+    UnboundedBacklog,
 }
 
 /// The world in which a service runs: real, or simulated.

@@ -149,9 +149,9 @@ fn to_services<E: Env>(env: &E) -> AskServices {
 }
 
 impl<E: Env> System<E> {
-    fn new(service: Rc<PoolService<E>>, register: Register<E>) -> Result<Rc<Self>, Refusal> {
+    fn new(service: Rc<PoolService<E>>, register: Register<E>) -> Rc<Self> {
         let register = Rc::new(register);
-        let roster = Roster::new(&service, &register)?;
+        let roster = Roster::new(&service, &register);
         let keys = Keys::new(&service, &register, &roster);
         let maps = Maps::new(&service, &roster);
         let accounts = Accounts::new(&service, &register, &roster);
@@ -174,7 +174,7 @@ impl<E: Env> System<E> {
             cells: cells.clone(),
             steering: steering.clone(),
         };
-        Ok(Rc::new(Self {
+        Rc::new(Self {
             service,
             register,
             roster,
@@ -186,7 +186,7 @@ impl<E: Env> System<E> {
             provisioner,
             membership,
             maintenance,
-        }))
+        })
     }
 
     /// What the services do by themselves, for as long as this engine has them.

@@ -79,10 +79,6 @@ pub struct Wish {
 pub struct Wishes(RefCell<BTreeMap<u32, Wish>>);
 
 impl Wishes {
-    pub fn new(known: BTreeMap<u32, Wish>) -> Self {
-        Self(RefCell::new(known))
-    }
-
     pub fn of(&self, rank: u32) -> Wish {
         self.0.borrow().get(&rank).copied().unwrap_or_default()
     }
@@ -104,18 +100,19 @@ pub(super) struct Roster<E: Env> {
 }
 
 impl<E: Env> Roster<E> {
-    pub fn new(service: &Rc<PoolService<E>>, register: &Rc<Register<E>>) -> Result<Rc<Self>, Refusal> {
-        Ok(Rc::new(Self {
+    pub fn new(service: &Rc<PoolService<E>>, register: &Rc<Register<E>>) -> Rc<Self> {
+        Rc::new(Self {
             service: service.clone(),
             register: register.clone(),
             engines: RefCell::default(),
             chronicle: RefCell::default(),
-            wishes: Wishes::new(register.wishes()?),
-        }))
+            wishes: Wishes::default(),
+        })
     }
 
     /// Loads what is known of the engines, for a new leader.
     pub fn load_chronicle(&self) -> Result<(), Refusal> {
+        self.wishes.0.replace(self.register.wishes()?);
         self.service.reach.excluded.replace(self.register.excluded()?);
         let events = self.register.events()?;
         let leads = |event: &&Event| event.kind == EventKind::Leads;

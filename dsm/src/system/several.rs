@@ -398,7 +398,7 @@ impl<E: Env> System<E> {
         let reach = Reach::new(env, config.rank, Some(engines.clone()));
         let register = Register::Records(session.clone(), RefCell::default());
         let system =
-            Self::new(PoolService::new(env, config.clone(), reach.clone(), Some(session.clone())), register)?;
+            Self::new(PoolService::new(env, config.clone(), reach.clone(), Some(session.clone())), register);
         system.roster.begin_features()?;
         system.register.check_replicas(system.roster.replica_count())?;
         system.roster.load_chronicle()?;

@@ -29,6 +29,11 @@ pub fn is_heap(path: &str) -> bool {
     index_in(path, "heap").is_some()
 }
 
+/// Whether a file of a pool is its log.
+pub fn is_log(path: &str) -> bool {
+    index_in(path, "log").is_some()
+}
+
 impl<E: Env> Target<E> {
     /// Repairs what has decayed in the `wanted` ranges of the file with this path and size, if it belongs to an open pool: see
     /// [`Pool::mend_blocks`] and [`Pool::mend_heap`]. False: the pool was closed before that was done.
@@ -50,6 +55,11 @@ impl<E: Env> Target<E> {
                         &rest,
                     )
                     .await;
+            } else if is_log(path) {
+                // No frame written so far is needed afterwards.
+                if let Err(error) = vpool.checkpoint().await {
+                    tracing::warn!(path, %error, "a log is resynced without a checkpoint");
+                }
             } else if let Some(file) = index_in(path, "heap") {
                 let pieces =
                     (0..size).step_by(PIECE_BYTES as usize).map(|start| start..size.min(start + PIECE_BYTES));

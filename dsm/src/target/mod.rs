@@ -68,7 +68,7 @@ pub use aging::AgingUsage;
 pub use epoch_clock::{SPREAD_MS, TICK_MS, ahead_for, epoch_at, time_us};
 pub use handle::Handle;
 pub use ledger::{Caps, OpenFileLimits};
-pub use mending::{is_block_tier, is_heap};
+pub use mending::{is_block_tier, is_heap, is_log};
 pub use scrub::{ScrubConfig, ScrubUsage};
 pub use tending::{Tender, Tending};
 pub use usage::TargetUsage;
@@ -402,6 +402,7 @@ impl<E: Env> Target<E> {
 
     /// The transactions of a pool's vpool.
     fn transactions(&self, pool: Uuid) -> Result<Rc<Transactions>, Refusal> {
+        let pool = if self.env.planted(Bug::SharedPromises) { self.pools()[0] } else { pool };
         let found = self.pools.borrow().get(&pool).map(|pool| pool.transactions.clone());
         found.ok_or_else(|| self.absence(pool))
     }

@@ -430,6 +430,9 @@ impl<E: Env> Target<E> {
 
     /// Writes down all uses of a pool that is being closed: the next start knows them. Media that fail, or are full, do not keep it open.
     pub(super) async fn write_last_uses(&self, pool: Uuid) {
+        if self.env.planted(Bug::UnstoredUse) {
+            return;
+        }
         let clock = self.env.clock();
         let write = async {
             // Those of the last round, and then the newest.

@@ -2,7 +2,7 @@
 
 use std::{ops::Range, time::Duration};
 
-use daos_dsm::service::{is_block_tier, is_heap};
+use daos_dsm::service::{is_block_tier, is_heap, is_log};
 use daos_xstream::{
     BLOCK_BYTES, Bug, Clock, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, Spawn, is_zero,
     join_all,
@@ -162,7 +162,8 @@ impl<E: Env> Inner<E> {
             file.flush().await?;
         }
         drop(file);
-        if (is_new || doubts.count().is_none()) && haste == Haste::GivesWay && self.copy_count() > 1 {
+        let may_replace = (is_new || doubts.count().is_none()) && self.copy_count() > 1;
+        if haste == Haste::GivesWay && (may_replace || is_log(path)) {
             // Something may have decayed just before it was copied, and the copy that has it may go once this one is whole (seed 14250).
             self.mend_blocks(path, size, is_in_doubt, is_stopped).await;
         }
@@ -177,6 +178,7 @@ impl<E: Env> Inner<E> {
     }
 
     /// Has the store read the blocks that are in doubt, if this is a file of a block tier or a heap. What has decayed here is taken from a copy, and brought to all.
+    /// A log gets a checkpoint instead.
     async fn mend_blocks(
         &self,
         path: &str,
@@ -197,7 +199,8 @@ impl<E: Env> Inner<E> {
         };
         if let Some(target) = self.target()
             && (is_block_tier(path) && !env.planted(Bug::SpreadDecay)
-                || is_heap(path) && !env.planted(Bug::SpreadPage))
+                || is_heap(path) && !env.planted(Bug::SpreadPage)
+                || is_log(path) && !env.planted(Bug::SpreadLog))
             && wanted(0..size)
         {
             // The store is open while the primary serves. One that closes must not go on unmended.

@@ -349,8 +349,16 @@ impl<E: Env> Copier for Sender<E> {
                 is_right = choose(mended.as_mut_slice(), copy.as_slice());
             }
             for replica in consulted.iter().filter(|_| is_heap(&path)) {
-                if !is_right && let Ok(copy) = replica.peek(&path, bytes.clone()).await {
-                    is_right = choose(mended.as_mut_slice(), copy.as_slice());
+                if is_right {
+                    break;
+                }
+                match replica.peek(&path, bytes.clone()).await {
+                    Ok(copy) => is_right = choose(mended.as_mut_slice(), copy.as_slice()),
+                    // Each further page would wait as long.
+                    Err(RpcError::TimedOut) => {
+                        inner.consulted.borrow_mut().retain(|other| !Rc::ptr_eq(other, replica))
+                    }
+                    Err(_) => {}
                 }
             }
             if is_right && !inner.rests.get() {

@@ -10,7 +10,7 @@ use daos_dsr::client::{Condition, ContainerEpochs};
 use daos_types::Epoch;
 use daos_xstream::{CoreId, Rng, Spawn, submit_to};
 
-use super::*;
+use super::{table::check_with_canary, *};
 
 const VPOOLS: u32 = ENGINES as u32 * CORES;
 const BALANCE: &[u8] = b"balance";
@@ -253,21 +253,24 @@ fn transfers_stay_whole_while_vpools_stop_at_random() {
 /// Uses are stored only after a while. A file that was opened just before its vpool stops must stay in use.
 #[test]
 fn a_young_use_outlives_the_stop_of_its_vpool() {
-    let (system, bank) = bank(0, None);
-    bank.begin(async |bank| drop(bank.container.begin_use(account(1), 7).await.expect("used")));
-    bank.await_work(&system);
-    bank.suspend(&system, 1).expect("it stops");
-    bank.resume(&system, 1);
-    bank.begin(async |bank| {
-        let conditions = vec![Condition::Unused(0)];
-        let step = Step { at: account(1), dkey: b"", conditions, change: Change::Set(&[(b"gone", b"yes")]) };
-        let refused = bank.container.transact(&[step]).await;
-        assert!(
-            matches!(refused, Err(DsrError::Target { status, .. }) if status == Status::IN_USE.0),
-            "{refused:?}"
-        );
+    check_with_canary(Bug::UnstoredUse, |seed, bug| {
+        let (system, bank) = bank(seed, bug);
+        bank.begin(async |bank| drop(bank.container.begin_use(account(1), 7).await.expect("used")));
+        bank.await_work(&system);
+        bank.suspend(&system, 1).expect("it stops");
+        bank.resume(&system, 1);
+        bank.begin(async |bank| {
+            let conditions = vec![Condition::Unused(0)];
+            let step =
+                Step { at: account(1), dkey: b"", conditions, change: Change::Set(&[(b"gone", b"yes")]) };
+            let refused = bank.container.transact(&[step]).await;
+            assert!(
+                matches!(refused, Err(DsrError::Target { status, .. }) if status == Status::IN_USE.0),
+                "{refused:?}"
+            );
+        });
+        bank.audit(&system);
     });
-    bank.audit(&system);
 }
 
 /// A vpool refused its part because the container was being destroyed. The commit was repeated for ever, and the destruction waited for that.
@@ -346,24 +349,30 @@ fn share_of(bank: &Bank, ordinal: u32, transaction: u128) -> TransactShare {
 /// Promises were kept by xstream and transaction. So a second vpool said yes to the same transaction, and locked and stored nothing.
 #[test]
 fn vpools_of_one_xstream_have_their_own_promises_and_locks() {
-    let (system, first) = bank(0, None);
-    system.do_task(async move |_, service| {
-        let spec = PoolSpec { label: "other".parse().ok(), bytes: 256 << 20, ..PoolSpec::default() };
-        service.pool_create(&spec).await.expect("a pool");
-        let pool = service.pool_connect(name("other"), Capabilities::ALL).await.expect("connected");
-        let made = pool.container_create("box".parse().ok(), ContainerProperties::default(), None).await;
-        made.expect("a container");
+    check_with_canary(Bug::SharedPromises, |seed, bug| {
+        let (system, first) = bank(seed, None);
+        system.do_task(async move |_, service| {
+            let spec = PoolSpec { label: "other".parse().ok(), bytes: 256 << 20, ..PoolSpec::default() };
+            service.pool_create(&spec).await.expect("a pool");
+            let pool = service.pool_connect(name("other"), Capabilities::ALL).await.expect("connected");
+            let made = pool.container_create("box".parse().ok(), ContainerProperties::default(), None).await;
+            made.expect("a container");
+        });
+        let second = Bank::open(&system, "other");
+        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        let promise = |bank: &Bank, transaction| {
+            let order =
+                Order::Promise { share: share_of(bank, 1, transaction), leader: 0, if_held: IfHeld::Yield };
+            matches!(bank.order(&system, 1, order).expect("an answer"), Answer::Epoch(_))
+        };
+        assert!(promise(&first, 1) && !promise(&first, 2));
+        assert!(
+            promise(&second, 1) && !promise(&second, 3),
+            "the second vpool has locked the key for itself"
+        );
+        // The coordinator knows neither transaction.
+        [first, second].iter().for_each(|bank| bank.audit(&system));
     });
-    let second = Bank::open(&system, "other");
-    let promise = |bank: &Bank, transaction| {
-        let order =
-            Order::Promise { share: share_of(bank, 1, transaction), leader: 0, if_held: IfHeld::Yield };
-        matches!(bank.order(&system, 1, order).expect("an answer"), Answer::Epoch(_))
-    };
-    assert!(promise(&first, 1) && !promise(&first, 2));
-    assert!(promise(&second, 1) && !promise(&second, 3), "the second vpool has locked the key for itself");
-    // The coordinator knows neither transaction.
-    [first, second].iter().for_each(|bank| bank.audit(&system));
 }
 
 /// A pool with one engine needs no promises. What has begun that way keeps its vpools together, also after the pool has grown.

@@ -220,7 +220,11 @@ impl<E: Env> Steering<E> {
             {
                 continue;
             }
-            let Some(row) = policy.apply(before, &event) else { continue };
+            let Some(mut row) = policy.apply(before, &event) else { continue };
+            if row.primary().is_none() && self.service.env.planted(Bug::StaleHeir) {
+                let stale = row.replicas.iter_mut().filter(|replica| replica.state == State::Stale);
+                stale.for_each(|replica| replica.state = State::Former);
+            }
             tracing::debug!(%vpool, ?event, ?row, "a vpool changes");
             if let (Event::Appoint { .. }, Some(primary)) = (&event, row.primary()) {
                 let mut progress = self.progress(vpool);

@@ -10,6 +10,7 @@ use daos_xstream::{
 };
 use uuid::Uuid;
 
+use super::backlog::Backlog;
 use crate::{
     pool_map::{Target as PoolTarget, TargetId, TargetState},
     refusal::Refusal,
@@ -35,6 +36,7 @@ pub(in crate::target) struct Guest {
     takes_requests: Cell<bool>,
     /// It is closing. Its responders know this flag.
     pub is_withdrawn: Rc<Cell<bool>>,
+    pub(super) backlog: Backlog,
     asking_for_map: Rc<Semaphore>,
     /// When it has begun to ask for the map last.
     asked_for_map: Cell<Time>,
@@ -58,6 +60,7 @@ impl<E: Env> Target<E> {
             rd_fac: Cell::new(opening.rd_fac),
             takes_requests: Cell::new(false),
             is_withdrawn: Rc::default(),
+            backlog: Backlog::default(),
             asking_for_map: Semaphore::new(1),
             asked_for_map: Cell::default(),
         };

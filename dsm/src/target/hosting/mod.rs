@@ -29,6 +29,7 @@ use crate::{
     },
 };
 
+mod backlog;
 mod guest;
 mod primary;
 
@@ -185,6 +186,7 @@ impl<E: Env> Target<E> {
                 self.replicas()?.adopt(id, vpool).await?;
             }
             HostOrder::Remove => {
+                let term = if self.env.planted(Bug::LateRemoval) { u64::MAX } else { term };
                 if self.vacate(vpool, term).await.is_ok() {
                     self.replicas()?.remove(vpool, term).await?;
                 }

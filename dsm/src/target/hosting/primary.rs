@@ -267,7 +267,10 @@ impl<E: Env> Primary<E> {
         }
         let Some(make) = opening.make else {
             let resumed = mirror.resume(opening.sessions).await;
-            mirror.consult(&opening.behind);
+            // An old page must not pass for the answer of a replica in sync, whose own page the resync would then cover.
+            if resumed.is_empty() {
+                mirror.consult(&opening.behind);
+            }
             let opened = self.target.pool_open(self.vpool.pool).await;
             mirror.consult(&[]);
             return opened.map(|_| resumed);

@@ -213,9 +213,10 @@ impl<E: Env> ObjectService<E> {
                 let (stored, _room) = match staged {
                     Some(stored) => (stored, None),
                     None => {
-                        let room = responder.bulk_room(request.data_length()).await;
+                        let room = service.target.room_to_write(&responder, request.data_length()).await;
                         let buffer = service.pull(&handle, &request, &responder).await?;
-                        (service.target.store(&handle, &request, buffer).await?, Some(room))
+                        let queued = service.target.queue_write(request.data_length());
+                        (service.target.store(&handle, &request, buffer).await?, Some((room, queued)))
                     }
                 };
                 let call = (Procedure::Update, &request);

@@ -103,8 +103,9 @@ impl<E: Env> ObjectService<E> {
         let unfit = || Refusal::new(Status::INVALID, "only one extent for the block tier can be staged");
         let place = place_of(&request).filter(|_| request.is_bulk()).ok_or_else(unfit)?;
         handle.staging.check_room(responder.peer())?;
-        let _room = responder.bulk_room(request.data_length()).await;
+        let _room = self.target.room_to_write(responder, request.data_length()).await;
         let buffer = self.pull(handle, &request, responder).await?;
+        let _queued = self.target.queue_write(request.data_length());
         // It does not wait for space: its update will.
         let data = update::store_large(handle.container.pool(), &request, buffer, async || false).await?;
         if data.bytes.is_some() {

@@ -4,6 +4,7 @@ mod changes;
 mod joins;
 mod leaders;
 mod levels;
+mod moves;
 mod relays;
 mod releases;
 mod spread;
@@ -17,7 +18,7 @@ use super::*;
 const MIB: u64 = 1 << 20;
 
 /// A scenario passes with some seeds. With the bug planted it fails with one.
-fn check_with_canary(bug: Bug, scenario: impl Fn(u64, Option<Bug>)) {
+pub fn check_with_canary(bug: Bug, scenario: impl Fn(u64, Option<Bug>)) {
     (0..2).for_each(|seed| scenario(seed, None));
     let fails = |seed: &u64| catch_unwind(AssertUnwindSafe(|| scenario(*seed, Some(bug)))).is_err();
     assert!((0..8).any(|seed| fails(&seed)), "nobody notices {bug:?}");

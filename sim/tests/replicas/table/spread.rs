@@ -84,47 +84,55 @@ fn a_larger_system_repairs_faster() {
     }
 }
 
-/// The writes that wait for one secondary take no room from vpools whose replicas are well.
+/// The writes that waited for one secondary took all of a client's room for transfers, also that for vpools whose replicas were well.
 #[test]
 fn a_hung_secondary_holds_up_no_other_vpool() {
-    let system = System::with_cores(0, &[1; 5], 1);
-    let ranks: Vec<u32> = system.followers().into_iter().map(|rank| rank as u32).collect();
-    system.do_task(async |_, service| {
-        let spec = PoolSpec { label: "tank".parse().ok(), bytes: 1024 * MIB, ranks, ..PoolSpec::default() };
-        service.pool_create(&spec).await.expect("a pool");
-        let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
-        pool.container_create("box".parse().ok(), ContainerProperties::default(), None).await.expect("made");
+    check_with_canary(Bug::UnboundedBacklog, |seed, bug| {
+        let system = System::with_cores(seed, &[1; 5], 1);
+        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        let ranks: Vec<u32> = system.followers().into_iter().map(|rank| rank as u32).collect();
+        system.do_task(async |_, service| {
+            let spec =
+                PoolSpec { label: "tank".parse().ok(), bytes: 2048 * MIB, ranks, ..PoolSpec::default() };
+            service.pool_create(&spec).await.expect("a pool");
+            let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
+            pool.container_create("box".parse().ok(), ContainerProperties::default(), None)
+                .await
+                .expect("made");
+        });
+        let vpools = system.vpools();
+        let secondary =
+            |vpool: &VpoolEntry| vpool.replicas.iter().copied().find(|rank| Some(*rank) != vpool.primary);
+        let is_well = |vpool: &&VpoolEntry| {
+            vpool.primary == vpools[0].primary && secondary(vpool) != secondary(&vpools[0])
+        };
+        let well = vpools.iter().find(is_well).expect("replicas are scattered").ordinal;
+        let hung = system.engines[secondary(&vpools[0]).expect("a secondary") as usize].disk();
+        let longest = system.do_task(async move |env, service| {
+            let (container, mut longest) = (container(&service).await, Duration::ZERO);
+            let array_in = |ordinal| {
+                Array::open(&container, object_in(&container, ObjectType::Array, ordinal)).expect("an array")
+            };
+            hung.hang(Duration::from_secs(2));
+            // More than the room of one client.
+            for part in 0..72 {
+                let stalled = array_in(0);
+                env.scheduler().spawn(daos_xstream::Class::Foreground, "write", async move {
+                    stalled
+                        .write(EPOCH_NOW, part * MIB, IoBuffer::zeroed(MIB as usize))
+                        .await
+                        .1
+                        .expect("written");
+                });
+            }
+            for _ in 0..8 {
+                env.clock().sleep_until(env.clock().now() + Duration::from_millis(100)).await;
+                let begun = env.clock().now();
+                array_in(well).write(EPOCH_NOW, 0, IoBuffer::zeroed(128 << 10)).await.1.expect("written");
+                longest = longest.max(env.clock().now().since(begun));
+            }
+            longest
+        });
+        assert!(longest < Duration::from_millis(200), "{longest:?}");
     });
-    let vpools = system.vpools();
-    let secondary =
-        |vpool: &VpoolEntry| vpool.replicas.iter().copied().find(|rank| Some(*rank) != vpool.primary);
-    let is_well =
-        |vpool: &&VpoolEntry| vpool.primary == vpools[0].primary && secondary(vpool) != secondary(&vpools[0]);
-    let well = vpools.iter().find(is_well).expect("replicas are scattered").ordinal;
-    let hung = system.engines[secondary(&vpools[0]).expect("a secondary") as usize].disk();
-    let (stalled, other) = (system.do_task(async |env, service| (env, container(&service).await)), well);
-    let longest = system.do_task(async move |env, service| {
-        let container = container(&service).await;
-        let array =
-            Array::open(&container, object_in(&container, ObjectType::Array, other)).expect("an array");
-        hung.hang(Duration::from_secs(2));
-        for part in 0..48 {
-            let container = stalled.1.clone();
-            stalled.0.scheduler().spawn(daos_xstream::Class::Foreground, "write", async move {
-                let array =
-                    Array::open(&container, object_in(&container, ObjectType::Array, 0)).expect("an array");
-                let data = IoBuffer::zeroed(MIB as usize / 2);
-                array.write(EPOCH_NOW, part * MIB, data).await.1.expect("written");
-            });
-        }
-        let mut longest = Duration::ZERO;
-        for _ in 0..8 {
-            env.clock().sleep_until(env.clock().now() + Duration::from_millis(100)).await;
-            let begun = env.clock().now();
-            array.write(EPOCH_NOW, 0, IoBuffer::zeroed(MIB as usize / 2)).await.1.expect("written");
-            longest = longest.max(env.clock().now().since(begun));
-        }
-        longest
-    });
-    assert!(longest < Duration::from_millis(200), "{longest:?}");
 }

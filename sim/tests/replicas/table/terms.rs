@@ -176,27 +176,34 @@ fn moves_that_are_undone_or_cut_short_leave_the_right_replicas() {
 /// The only secondary of a vpool is half resynced when the primary is lost.
 #[test]
 fn a_half_resynced_replica_does_not_serve_and_other_vpools_do() {
-    let system = System::new(0, 5);
-    system.make_pool(&system.followers());
-    let vpool = system.vpools().remove(0);
-    let one = vpool.primary.expect("it is served") as usize;
-    let other = system.partner(one);
-    system.engines[other].kill(Loss::Power);
-    system.run(Duration::from_secs(4));
-    fill(&system, vec![0], 16 * MIB);
-    system.engines[other].disk().set_speed(16 * MIB);
-    system.start_again(other);
-    system.await_vpools(|vpools| vpools[0].state == VpoolState::Repairing);
-    system.run(Duration::from_millis(300));
-    system.engines[one].kill(Loss::Power);
-    system.run(Duration::from_secs(6));
-    let vpools = system.vpools();
-    assert_eq!((vpools[0].state, &vpools[0].in_sync), (VpoolState::Unavailable, &vec![one as u32]));
-    let has_both =
-        |vpool: &&VpoolEntry| [one, other].iter().all(|rank| vpool.replicas.contains(&(*rank as u32)));
-    fill(&system, vpools.iter().filter(|vpool| !has_both(vpool)).map(|vpool| vpool.ordinal).collect(), 4096);
-    assert_eq!(system.give_up(one), 1, "the pool has lost something");
-    assert_eq!(system.vpools()[0].state, VpoolState::Lost);
+    check_with_canary(Bug::StaleHeir, |seed, bug| {
+        let system = System::new(seed, 5);
+        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        system.make_pool(&system.followers());
+        let vpool = system.vpools().remove(0);
+        let one = vpool.primary.expect("it is served") as usize;
+        let other = system.partner(one);
+        system.engines[other].kill(Loss::Power);
+        system.run(Duration::from_secs(4));
+        fill(&system, vec![0], 16 * MIB);
+        system.engines[other].disk().set_speed(16 * MIB);
+        system.start_again(other);
+        system.await_vpools(|vpools| vpools[0].state == VpoolState::Repairing);
+        system.run(Duration::from_millis(300));
+        system.engines[one].kill(Loss::Power);
+        system.run(Duration::from_secs(6));
+        let vpools = system.vpools();
+        assert_eq!((vpools[0].state, &vpools[0].in_sync), (VpoolState::Unavailable, &vec![one as u32]));
+        let has_both =
+            |vpool: &&VpoolEntry| [one, other].iter().all(|rank| vpool.replicas.contains(&(*rank as u32)));
+        fill(
+            &system,
+            vpools.iter().filter(|vpool| !has_both(vpool)).map(|vpool| vpool.ordinal).collect(),
+            4096,
+        );
+        assert_eq!(system.give_up(one), 1, "the pool has lost something");
+        assert_eq!(system.vpools()[0].state, VpoolState::Lost);
+    });
 }
 
 /// The drive of a secondary still reads, but takes no new file, when all engines start again.
