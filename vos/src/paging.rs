@@ -86,6 +86,11 @@ impl<E: Env> Pool<E> {
         }
     }
 
+    /// Reads the frames of the log that a replay would need. If one is damaged, a checkpoint makes it unnecessary.
+    pub async fn mend_log(&self) -> Result<(), Error> {
+        self.0.store.mend_log().await.map_err(from_store)
+    }
+
     /// Where the block tier's file with this index begins among all its bytes.
     pub fn block_file_start(&self, file: usize) -> Option<u64> {
         Some(self.0.blocks.as_ref()?.series.files().get(file)?.0)

@@ -109,6 +109,13 @@ impl<E: Env> Pool<E> {
         Ok(size.saturating_sub(taken) >= count * BLOCK)
     }
 
+    /// Whether the far tier may take what counts as `count` more blocks. Like the block tier, it leaves the reserve alone.
+    pub fn has_room_for_far(&self, count: u64) -> Result<bool, Error> {
+        let Some(blocks) = &self.0.blocks else { return Ok(false) };
+        blocks.reclaim(&self.0.store, &self.0.pins);
+        self.has_room_for(blocks, count)
+    }
+
     /// Takes `count` blocks in a row. The block tier grows if it may, and frees that are not durable yet are waited for.
     pub(crate) async fn reserve_blocks(
         &self,

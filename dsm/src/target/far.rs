@@ -282,15 +282,22 @@ impl<E: Env> Target<E> {
             }
         }
         let bytes = postcard::to_stdvec(&promise).expect("promises are plain data");
-        let given = self.put_promise(&promise.share, Some(&bytes)).await;
-        // It may have been broken meanwhile.
-        let stands = own.promised.borrow().get(&transaction).is_some_and(|now| Rc::ptr_eq(now, &promised));
-        if given.is_ok() && stands {
-            promised.is_given.set(true);
+        if let Err(refusal) = self.put_promise(&promise.share, Some(&bytes)).await {
+            // Nothing was stored, or the store takes no more changes. A removal would fail in the same way.
+            own.promised.borrow_mut().remove(&transaction);
+            own.release(transaction);
+            return Err(refusal);
+        }
+        promised.is_given.set(true);
+        if own.promised.borrow().get(&transaction).is_some_and(|now| Rc::ptr_eq(now, &promised)) {
             return self.epoch_now().map(Answer::Epoch);
         }
-        self.break_promise(own, &promise.share).await?;
-        given?;
+        // It was broken meanwhile.
+        if let Err(refusal) = self.break_promise(own, &promise.share).await {
+            // `doubt_promises` tries again.
+            own.promised.borrow_mut().insert(transaction, promised);
+            return Err(refusal);
+        }
         Err(Refusal::new(Status::CANCELED, "the transaction was given up"))
     }
 

@@ -56,9 +56,8 @@ impl<E: Env> Target<E> {
                     )
                     .await;
             } else if is_log(path) {
-                // No frame written so far is needed afterwards.
-                if let Err(error) = vpool.checkpoint().await {
-                    tracing::warn!(path, %error, "a log is resynced without a checkpoint");
+                if let Err(error) = vpool.mend_log().await {
+                    tracing::warn!(path, %error, "a damaged log cannot be repaired; check the device");
                 }
             } else if let Some(file) = index_in(path, "heap") {
                 let pieces =

@@ -46,7 +46,7 @@ impl<E: Env> Tier<E> {
     pub async fn write(&self, code: Code, bytes: &[u8]) -> Result<FarBlocks, Refusal> {
         let count = bytes.len().div_ceil(code.row_bytes()) as u32;
         let price = u64::from(count * code.shape(count, self.copies()).price) * BLOCK_BYTES as u64;
-        if count > ROWS_MAX || price + self.promised.get() > self.vpool.usage()?.block_bytes_free {
+        if count > ROWS_MAX || !self.vpool.has_room_for_far(price / BLOCK_BYTES as u64)? {
             return Err(Status::NO_SPACE.into());
         }
         let promise = Promise::new(&self.promised, price);

@@ -178,7 +178,7 @@ impl<E: Env> Inner<E> {
     }
 
     /// Has the store read the blocks that are in doubt, if this is a file of a block tier or a heap. What has decayed here is taken from a copy, and brought to all.
-    /// A log gets a checkpoint instead.
+    /// A damaged log gets a checkpoint instead.
     async fn mend_blocks(
         &self,
         path: &str,

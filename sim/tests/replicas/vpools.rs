@@ -346,6 +346,19 @@ fn share_of(bank: &Bank, ordinal: u32, transaction: u128) -> TransactShare {
     }
 }
 
+/// A vpool could store neither its promise nor the removal of that. It kept the keys locked until its next start.
+#[test]
+fn a_promise_that_cannot_be_stored_leaves_no_lock() {
+    let (system, bank) = bank(0, None);
+    let promise = |transaction| {
+        let share = share_of(&bank, 1, transaction);
+        bank.order(&system, 1, Order::Promise { share, leader: 0, if_held: IfHeld::Yield })
+    };
+    system.engines[0].disk().set_failed(true);
+    assert!(promise(1).is_err());
+    assert!(!matches!(promise(2), Ok(Answer::Busy)), "the key is still locked");
+}
+
 /// Promises were kept by xstream and transaction. So a second vpool said yes to the same transaction, and locked and stored nothing.
 #[test]
 fn vpools_of_one_xstream_have_their_own_promises_and_locks() {

@@ -16,7 +16,7 @@ use crate::{
         vpools::{VpoolEntry, VpoolState},
     },
     system::roster::ranks,
-    table::{Engine, Event, Replica, Row, State},
+    table::{Engine, Event, Replica, State},
 };
 
 impl<E: Env> Steering<E> {
@@ -118,15 +118,19 @@ impl<E: Env> Steering<E> {
                 );
                 return Err(Refusal::new(Status::INVALID, text));
             }
-            let moving = view
-                .rows
-                .iter()
-                .flat_map(Row::kept)
-                .filter(|replica| going.contains(&replica.engine))
-                .count() as u64;
+            // A move that is under way has a replica at both ends. One of them needs no room in the end.
+            let (mut moving, mut surplus) = (0, 0);
+            for (ordinal, row) in view.rows.iter().enumerate() {
+                let stays =
+                    |rank: u32| view.engines.get(&rank).is_some_and(|engine| is_staying(&rank, engine));
+                let placed = row.replicas.iter().filter(|replica| stays(replica.engine)).count();
+                let leaving = row.kept().filter(|replica| going.contains(&replica.engine)).count();
+                moving += leaving.min(view.wanted(ordinal).saturating_sub(placed)) as u64;
+                surplus += placed.saturating_sub(view.wanted(ordinal)) as u64;
+            }
             let fitting = staying
                 .map(|(_, engine)| engine.free_bytes.map_or(u64::MAX, |bytes| bytes / view.replica_bytes));
-            let room = fitting.fold(0, u64::saturating_add);
+            let room = fitting.fold(surplus, u64::saturating_add);
             if moving > room {
                 let text = format!(
                     "{moving} replicas of pool {name} would move, and its other engines have room for {room}; add an engine with dmg pool extend first"

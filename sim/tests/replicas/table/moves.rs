@@ -119,3 +119,19 @@ fn a_new_replica_does_not_depend_on_a_corrupt_log() {
         assert_eq!(get(&system), b"newest");
     });
 }
+
+/// Three engines have room for 33 replicas, and the pool needs 32. Moves under way counted twice, and the drain was refused.
+#[test]
+fn moves_under_way_do_not_count_against_a_drain() {
+    let system = System::with_cores(0, &[4; 5], 1);
+    system.owner.bytes.set(11 * 32 * MIB);
+    (0..5).for_each(|rank| system.restart(rank));
+    system.run(Duration::from_secs(10));
+    system.make_pool(&[0, 1, 2, 3]);
+    fill(&system, (0..16).collect(), 8 * MIB);
+    system.engines.iter().for_each(|engine| engine.disk().set_speed(32 * MIB));
+    system.wish(Rebuild::Drain(vec![0])).expect("it may go");
+    system.await_vpools(|vpools| vpools.iter().filter(|vpool| vpool.replicas.len() > 2).count() > 1);
+    // Engine 4 has nothing, but naming it has the room checked again.
+    system.wish(Rebuild::Drain(vec![0, 4])).expect("the others have room");
+}

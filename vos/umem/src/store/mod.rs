@@ -323,6 +323,14 @@ impl<E: Env> Store<E> {
         }
     }
 
+    /// Reads the frames of the log that a replay would need. If one is damaged, a checkpoint makes it unnecessary.
+    pub async fn mend_log(&self) -> Result<(), StoreError> {
+        match &self.0.wal {
+            Some(wal) => wal.mend_log().await,
+            None => Ok(()),
+        }
+    }
+
     /// Compares some pages of the heap file with their checksums, from this one on, and has copies of the file elsewhere compared with them.
     pub async fn verify_home(&self, page: u64) -> Result<Verified, StoreError> {
         self.verify_pages(page..u64::MAX).await

@@ -321,6 +321,11 @@ impl LogBuffer {
         self.log_bytes
     }
 
+    /// Whose frames these are, and where a replay would begin.
+    pub fn replay_start(&self) -> (LogIdentity, u64) {
+        (self.identity, self.tail)
+    }
+
     /// Ends a checkpoint: the log before `tail` is free.
     pub fn trim(&mut self, tail: u64) {
         self.tail = tail;

@@ -52,6 +52,7 @@ use crate::{
 use home::Home;
 use image::Image;
 use log_file::LogFile;
+use replay::LogReader;
 
 /// The unit of media, in bytes.
 pub(crate) const BLOCK: u64 = daos_xstream::BLOCK_BYTES as u64;
@@ -285,5 +286,14 @@ impl<E: Env> Wal<E> {
                 }
             })
             .await
+    }
+
+    /// See [`Store::mend_log`](crate::Store::mend_log). A frame that is overwritten meanwhile costs one needless checkpoint.
+    pub async fn mend_log(&self) -> Result<(), StoreError> {
+        let (identity, start) = self.with_log(|log| log.replay_start());
+        match LogReader::new(self.log.clone(), start).is_sound(&identity, self.persisted.get()).await {
+            true => Ok(()),
+            false => self.checkpoint().await,
+        }
     }
 }

@@ -70,6 +70,23 @@ impl<F: MediaFile> LogReader<F> {
         Ok(&self.window.as_slice()[(position - self.start) as usize..][..length])
     }
 
+    /// Whether the frames from the reader's start up to `end` can be read, and have their checksums.
+    pub async fn is_sound(mut self, identity: &LogIdentity, end: u64) -> bool {
+        let mut position = self.start;
+        while position < end {
+            let header =
+                self.get(position, BLOCK).await.ok().and_then(|block| FrameHeader::parse(identity, block));
+            let Some(header) = header.filter(|header| header.position == position) else { return false };
+            let payload = HEADER_BYTES..HEADER_BYTES + header.payload_bytes as usize;
+            let frame = self.get(position, header.frame_bytes()).await;
+            if !frame.is_ok_and(|frame| header.matches(identity, &frame[payload])) {
+                return false;
+            }
+            position += header.frame_bytes();
+        }
+        true
+    }
+
     /// The memory of the window, if that is enough.
     fn buffer(&mut self, bytes: usize) -> IoBuffer {
         let mut buffer = std::mem::replace(&mut self.window, IoBuffer::zeroed(0));
