@@ -71,7 +71,7 @@ impl<F: MediaFile> LogReader<F> {
     }
 
     /// Whether the frames from the reader's start up to `end` can be read, and have their checksums.
-    pub async fn is_sound(mut self, identity: &LogIdentity, end: u64) -> bool {
+    pub async fn is_sound(&mut self, identity: &LogIdentity, end: u64) -> bool {
         let mut position = self.start;
         while position < end {
             let header =
