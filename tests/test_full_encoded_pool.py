@@ -19,7 +19,7 @@ def test_a_full_pool_is_readable_and_can_be_drained(cluster, folder):
     cluster.run("daos", "filesystem", "verify", "tank/home")
     cluster.run("daos", "filesystem", "copy", "daos://tank/home/", out)
     assert (out / "first").exists()
-    assert [path.name for path in out.iterdir() if path.read_bytes() != data] == []
+    assert [path.name for path in out.iterdir() if path.read_bytes() != data] == [], refused.stderr
 
     names = (f"daos://tank/home/more{number}" for number in range(100))
     assert any(cluster.run("daos", "filesystem", "copy", tree / "0", name, check=False).returncode for name in names)

@@ -2,14 +2,15 @@
 //!
 //! # Invariants
 //!
-//! * In one space, the heap's chunks with their tables, the blocks in use and the charge of the far tier together never exceed the pool's size.
+//! * In one space, the heap's chunks with their tables, the blocks in use and the charge of the far tier together never exceed the pool's size,
+//!   but for the overdraft of a small pool's reserve.
 //! * A part of the space is kept for changes that give space back. So a pool that updates have filled can still be emptied.
 //! * Each tier grows at first use. A file of the block tier is durable before the space map names its blocks.
 //! * Freed space goes back to the device whenever both tiers together could occupy more of it than the pool's size.
 
 use std::{cell::RefMut, mem::offset_of};
 
-use daos_umem::{Heap, Transaction, space::PIECE_BLOCKS};
+use daos_umem::{CHUNK_BYTES, Heap, RUN_OF_EACH_CLASS_BYTES, Transaction, space::PIECE_BLOCKS};
 use daos_xstream::{BLOCK_BYTES, Env};
 
 use crate::{
@@ -41,6 +42,12 @@ fn reserve_of(size: u64) -> u64 {
     (size / RESERVE_PART).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
 }
 
+/// Bytes by which changes that use the reserve may exceed one space of `size`. A few small records can each need a new
+/// run, and the reserve of a small pool has only two.
+fn overdraft_of(size: u64) -> u64 {
+    RUN_OF_EACH_CLASS_BYTES.saturating_sub(reserve_of(size) / CHUNK_BYTES * CHUNK_BYTES)
+}
+
 /// Bytes of the device that the heap's chunks take, with their tables.
 fn heap_bytes(heap: &Heap) -> u64 {
     heap.taken_bytes() + heap.taken_bytes() / TABLES_PART
@@ -55,7 +62,7 @@ impl<E: Env> Pool<E> {
             size => {
                 // What was freed before may not have gone back to the device.
                 self.0.cache.borrow_mut().leftovers.note_all();
-                reserve_of(size)
+                reserve_of(size) + overdraft_of(size)
             }
         };
         heap.set_reserve(reserve);
@@ -79,9 +86,10 @@ impl<E: Env> Pool<E> {
             blocks.reclaim(&self.0.store, &self.0.pins);
         }
         let mut heap = self.0.store.heap_mut();
-        if heap.shared_bytes() > 0 {
-            let left = heap.shared_bytes().saturating_sub(self.block_bytes_taken(&heap)?);
-            heap.set_limit(left / (TABLES_PART + 1) * TABLES_PART);
+        let size = heap.shared_bytes();
+        if size > 0 {
+            let left = size.saturating_sub(self.block_bytes_taken(&heap)?);
+            heap.set_limit(left / (TABLES_PART + 1) * TABLES_PART + overdraft_of(size));
         }
         Ok(heap)
     }

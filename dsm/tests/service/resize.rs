@@ -3,7 +3,7 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsm::{
-    client::{DsmError, ObjectIo, OpenOptions, PoolSpec, Service},
+    client::{DsmError, ObjectIo, OpenOptions, Parts, PoolSpec, Service},
     rpc::{
         control::{ContainerProperties, TargetSpace},
         object::{EPOCH_NOW, UpdateRecord, flags},
@@ -105,6 +105,28 @@ fn small_values_or_large_ones_fill_one_space() {
         assert_eq!(sizes_mib(&client.service).await, [share / MIB; 2], "nothing is counted twice");
         for target in space(&client.service).await {
             assert!(target.scm_bytes_free + target.block_bytes_free < share / 10, "{target:?}");
+        }
+    });
+}
+
+/// The decision of a removal did not get the reserve.
+#[test]
+fn a_removal_over_two_full_targets_is_made() {
+    let cluster = Cluster::new(1);
+    cluster.run(&cluster.client(), async |client| {
+        let io = make(&client.service, spec(POOL_BYTES, None)).await;
+        for ordinal in 0..2 {
+            fill(&io, ordinal, 0..u64::MAX).await;
+        }
+        // Each decision has another size. The keys do not exist, so no room comes back.
+        for count in 1..20 {
+            let keys: Vec<_> = (0..count).map(|key| [key; 100]).collect();
+            let records: Vec<_> = keys.iter().map(|key| UpdateRecord::Punch { key }).collect();
+            let mut parts = Parts::default();
+            for ordinal in 0..2 {
+                parts.punch(at(ordinal, kv(1)), 0, b"", &records);
+            }
+            io.transact(at(0, kv(1)), parts).await.expect("removed");
         }
     });
 }

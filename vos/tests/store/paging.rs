@@ -210,6 +210,31 @@ fn either_tier_can_fill_one_space_and_freed_room_goes_back_to_the_device() {
     world.run(async |env| Open::again(&env, MIB).await.expect("it opens").assert_sound().await);
 }
 
+/// The reserve of a small pool was two chunks, and each new size of record takes one.
+#[test]
+fn the_reserve_of_a_small_full_pool_takes_records_of_many_sizes() {
+    use daos_vos::{Batch, KeyUpdate, Value};
+    World::new(1, None).run(async |env| {
+        let (open, mut count) = (Open::create(&env, 4 * MIB, 16 * MIB).await, 0);
+        while open.put_large(count, 1).await.is_ok() || open.put(count, 1).await.is_ok() {
+            count += 1;
+        }
+        for length in (50..2000usize).step_by(50) {
+            let (key, bytes) = (length.to_be_bytes(), vec![1; length]);
+            let keys = [KeyUpdate { key: &key, value: Some(Value::Inline(&bytes, crc(&bytes))) }];
+            let put = |tx: &mut Batch<'_, '_, '_>| {
+                tx.update(object(), Epoch(2), WRITER, Conflict::LastWins, &Update::KeyValue(&keys))
+            };
+            open.pool.log_space().await.expect("room in the log");
+            assert_eq!(open.container.reserved_transaction(put).map(drop), Ok(()), "{length} bytes");
+        }
+        assert!(matches!(open.put_large(count, 2).await, Err(Error::NoSpace(_))));
+        open.empty(3).await;
+        open.put_large(0, 4).await.expect("room");
+        open.assert_sound().await;
+    });
+}
+
 #[test]
 fn a_full_pool_of_two_tiers_grows_to_100_tib_and_never_shrinks() {
     let world = World::new(1, None);

@@ -33,7 +33,7 @@ mod store;
 mod transaction;
 mod wal;
 
-pub use allocator::{ClassUsage, Usage};
+pub use allocator::{ClassUsage, RUN_OF_EACH_CLASS_BYTES, Usage};
 pub use arena::{Arena, PAGE_BYTES};
 pub use error::HeapError;
 pub use heap::Heap;

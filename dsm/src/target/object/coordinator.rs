@@ -18,7 +18,7 @@ use uuid::Uuid;
 use super::{
     Handle, Target,
     decisions::Undone,
-    transact::{Prepared, Role},
+    transact::{Prepared, Role, removes},
 };
 use crate::{
     refusal::Refusal,
@@ -113,16 +113,18 @@ impl<E: Env> Target<E> {
         };
         let outcome = match prepared {
             Ok(()) if round.own.1 == Role::Alone => self.transact_alone(handle, call, parts, responder).await,
-            Ok(()) => match self.decide_and_do(handle, call, round.take_shares(), responder).await {
-                // The keys stay held, so that nobody sees it half done. The next opening of the vpool finishes it.
-                Err(Undone::Stuck(refusal)) => {
-                    let transaction = round.transaction;
-                    tracing::error!(%transaction, error = refusal.message, "a transaction is decided and cannot be done");
-                    return Err(in_doubt(refusal));
+            Ok(()) => {
+                match self.decide_and_do(handle, call, round.take_shares(), removes(parts), responder).await {
+                    // The keys stay held, so that nobody sees it half done. The next opening of the vpool finishes it.
+                    Err(Undone::Stuck(refusal)) => {
+                        let transaction = round.transaction;
+                        tracing::error!(%transaction, error = refusal.message, "a transaction is decided and cannot be done");
+                        return Err(in_doubt(refusal));
+                    }
+                    Err(Undone::Refused(refusal)) => Err(refusal),
+                    Ok(()) => Ok(()),
                 }
-                Err(Undone::Refused(refusal)) => Err(refusal),
-                Ok(()) => Ok(()),
-            },
+            }
             refused => refused,
         };
         self.end_round(handle, &round).await;

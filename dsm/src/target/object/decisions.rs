@@ -9,7 +9,7 @@
 use std::{collections::BTreeMap, rc::Rc};
 
 use daos_types::{Epoch, ObjectId, ObjectType};
-use daos_vos::{Container, Error, Pool};
+use daos_vos::{Batch, Container, Error, Pool};
 use daos_xstream::{
     Bug, Class, Env, Spawn, join_all,
     rpc::{Responder, Status},
@@ -75,12 +75,13 @@ impl<E: Env> Target<E> {
         Ok(())
     }
 
-    /// Writes the decision down and carries it out. The keys are held.
+    /// Writes the decision down and carries it out. The keys are held. A transaction that `removes` may use the reserve.
     pub(super) async fn decide_and_do(
         &self,
         handle: &Handle<E>,
         call: CallNumber,
         shares: BTreeMap<u32, TransactShare>,
+        removes: bool,
         responder: &Responder<E>,
     ) -> Result<(), Undone> {
         let (container, vpool) = (&handle.container, handle.container.pool());
@@ -94,13 +95,17 @@ impl<E: Env> Target<E> {
             let (turn, place) = (own.under_way.begin(decision.epoch), free_place(own));
             let bytes = postcard::to_stdvec(&decision).expect("decisions are plain data");
             let oldest = container.oldest_readable()?;
-            let (is_new, sealed) = container.transaction(|tx| {
+            let work = |tx: &mut Batch<'_, '_, '_>| {
                 let is_new = once::begin(tx, oldest, handle.uuid, call)? == Turn::New;
                 if is_new {
                     put_own(tx, decisions(), oldest, &place.to_be_bytes(), Some(&bytes))?;
                 }
                 Ok::<_, Failed>(is_new)
-            })?;
+            };
+            let (is_new, sealed) = match removes {
+                true => container.reserved_transaction(work)?,
+                false => container.transaction(work)?,
+            };
             Ok(is_new.then_some((place, sealed, turn)))
         };
         let Some((place, sealed, turn)) = self.with_room(vpool, handle.pool, decide).await? else {

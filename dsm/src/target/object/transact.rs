@@ -268,6 +268,11 @@ pub(super) fn unless_transactional<E: Env>(handle: &Handle<E>) -> Result<(), Ref
     }
 }
 
+/// Whether a transaction gives space back, and so may use the reserve.
+pub(super) fn removes(parts: &[TransactPart<'_>]) -> bool {
+    parts.iter().any(|part| part.procedure == Procedure::Punch)
+}
+
 impl<E: Env> Target<E> {
     /// Waits for what a change has lacked; refuses it, once that is settled, if it must not be made.
     pub(in crate::target) async fn room_after(
@@ -337,9 +342,7 @@ impl<E: Env> Target<E> {
             }
             Ok::<_, Failed>(turn)
         };
-        // What gives space back may use the reserve.
-        let removes = parts.iter().any(|part| part.procedure == Procedure::Punch);
-        let (turn, sealed) = match removes {
+        let (turn, sealed) = match removes(parts) {
             true => container.reserved_transaction(work)?,
             false => container.transaction(work)?,
         };

@@ -34,6 +34,8 @@ use crate::{
 };
 
 const CLASS_COUNT: usize = CLASS_BYTES.len();
+/// What a heap takes at most for one more block of each size class.
+pub const RUN_OF_EACH_CLASS_BYTES: u64 = CLASS_COUNT as u64 * CHUNK_BYTES;
 
 const KIND_FREE: u8 = 0;
 const KIND_RUN: u8 = 1;
