@@ -94,6 +94,12 @@ impl<E: Env> Pool<E> {
         Ok(heap)
     }
 
+    /// Bytes of the whole chunks that a change can take if it uses the reserve. Unlike free blocks, they serve any size class.
+    pub fn room_with_reserve(&self) -> Result<u64, Error> {
+        let heap = self.heap_to_change()?;
+        Ok(heap.used_and_free().1.saturating_sub(heap.spare_bytes()))
+    }
+
     /// Where both tiers share one space, the error of a full tier names that space.
     #[cold]
     pub fn name_full_space(&self, error: Error) -> Error {

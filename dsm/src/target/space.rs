@@ -4,6 +4,7 @@
 //!
 //! * A share never shrinks. An order for a smaller size is a late one, and changes nothing.
 //! * The reported sizes of the two tiers add up to the share without its log, and so do used and free bytes.
+//!   Only the overdraft of a small full vpool's reserve comes on top.
 
 use daos_vos::{Pool, PoolOptions, Usage};
 use daos_xstream::{Bug, Env};

@@ -14,7 +14,7 @@ use daos_xstream::{IoBuffer, rpc::Status};
 use daos_xstream_sim::{Loss, SimEnv};
 
 use crate::{
-    common::{Cluster, POOL_BYTES, array, at, get, kv, label, name, seeds},
+    common::{Cluster, POOL_BYTES, array, at, get, kv, label, name, put, seeds},
     several::{self, CORES, Engines},
 };
 
@@ -109,26 +109,70 @@ fn small_values_or_large_ones_fill_one_space() {
     });
 }
 
-/// The decision of a removal did not get the reserve.
-#[test]
-fn a_removal_over_two_full_targets_is_made() {
+/// Fills two small targets with values of all sizes. Returns why removals over both are refused.
+fn refusals_of_removals(scm_bytes: Option<u64>) -> Vec<Status> {
     let cluster = Cluster::new(1);
-    cluster.run(&cluster.client(), async |client| {
-        let io = make(&client.service, spec(POOL_BYTES, None)).await;
+    cluster.run(&cluster.client(), async move |client| {
+        let io = make(&client.service, spec(32 * MIB, scm_bytes)).await;
         for ordinal in 0..2 {
-            fill(&io, ordinal, 0..u64::MAX).await;
+            let mut number = fill(&io, ordinal, 0..u64::MAX).await;
+            for length in (0..VALUE_BYTES).step_by(16).rev() {
+                while put(&io, ordinal, EPOCH_NOW.0, &number.to_string(), &vec![1; length]).await.is_ok() {
+                    number += 1;
+                }
+            }
         }
+        let mut refusals = Vec::new();
         // Each decision has another size. The keys do not exist, so no room comes back.
-        for count in 1..20 {
-            let keys: Vec<_> = (0..count).map(|key| [key; 100]).collect();
+        for count in 1..8 {
+            let keys: Vec<_> = (1..=count).map(|key| vec![1; key * 100]).collect();
             let records: Vec<_> = keys.iter().map(|key| UpdateRecord::Punch { key }).collect();
             let mut parts = Parts::default();
             for ordinal in 0..2 {
                 parts.punch(at(ordinal, kv(1)), 0, b"", &records);
             }
-            io.transact(at(0, kv(1)), parts).await.expect("removed");
+            refusals.extend(io.transact(at(0, kv(1)), parts).await.err().map(|error| error.status()));
         }
+        refusals
+    })
+}
+
+#[test]
+fn a_removal_over_two_full_targets_gets_the_reserve() {
+    assert_eq!(refusals_of_removals(None), []);
+}
+
+#[test]
+fn a_removal_over_two_targets_gets_the_overdraft_when_nothing_is_free() {
+    let cluster = Cluster::new(1);
+    cluster.run(&cluster.client(), async |client| {
+        let io = make(&client.service, spec(32 * MIB, None)).await;
+        let (mut number, punch) = (fill(&io, 1, 0..u64::MAX).await, [UpdateRecord::Punch { key: b"none" }]);
+        // Like a rename, this stores something and may use the reserve.
+        while space(&client.service).await[1].scm_bytes_free > 0 {
+            let (key, value, mut parts) = (number.to_string(), value(number), Parts::default());
+            parts.punch(at(1, kv(2)), 0, b"", &punch);
+            parts.update(at(1, kv(1)), b"", &[UpdateRecord::Value { key: key.as_bytes(), value: &value }]);
+            io.transact(at(1, kv(1)), parts).await.expect("the reserve has room");
+            number += 1;
+        }
+        let mut parts = Parts::default();
+        for ordinal in 0..2 {
+            parts.punch(at(ordinal, kv(1)), 0, b"", &[UpdateRecord::Punch { key: b"0" }]);
+        }
+        io.transact(at(0, kv(1)), parts).await.expect("removed");
+        assert_eq!(get(&io, 1, EPOCH_NOW.0, "0").await, None);
     });
+}
+
+/// Small fixed tiers have a reserve of two chunks. A decision that took them could not be carried out.
+#[test]
+fn a_removal_that_the_reserve_cannot_finish_is_not_decided() {
+    let refusals = refusals_of_removals(Some(16 * MIB));
+    assert!(
+        !refusals.is_empty() && refusals.iter().all(|status| *status == Status::NO_SPACE),
+        "{refusals:?}"
+    );
 }
 
 /// The first target holds the pool's metadata too, so the new size is written to a full heap.

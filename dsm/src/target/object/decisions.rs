@@ -17,7 +17,7 @@ use daos_xstream::{
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Failed, Handle, Target, check_awaited, check_permitted};
+use super::{Failed, Handle, Target, check_awaited, check_permitted, transact::fits_reserve};
 use crate::{
     access::Capabilities,
     refusal::Refusal,
@@ -102,7 +102,7 @@ impl<E: Env> Target<E> {
                 }
                 Ok::<_, Failed>(is_new)
             };
-            let (is_new, sealed) = match removes {
+            let (is_new, sealed) = match removes && fits_reserve(vpool, bytes.len())? {
                 true => container.reserved_transaction(work)?,
                 false => container.transaction(work)?,
             };

@@ -49,6 +49,8 @@ use crate::{
 const LONG_BYTES: u64 = 16 << 10;
 /// Room that a target must have for its part, besides the part itself.
 const ROOM_BYTES: u64 = 256 << 10;
+/// The same for a removal that rests on the reserve: a new chunk for each size of record that it writes.
+const RESERVE_ROOM_BYTES: u64 = 1 << 20;
 /// How long a change waits before it looks again at a page that is being repaired.
 const REPAIR_PAUSE: Duration = Duration::from_millis(5);
 /// The writer of what targets keep for themselves, and of all in timed containers.
@@ -273,6 +275,11 @@ pub(super) fn removes(parts: &[TransactPart<'_>]) -> bool {
     parts.iter().any(|part| part.procedure == Procedure::Punch)
 }
 
+/// Whether the reserve can store a promise or decision of `bytes`, and then the change itself, which must not fail.
+pub(super) fn fits_reserve<E: Env>(vpool: &Pool<E>, bytes: usize) -> Result<bool, Error> {
+    Ok(vpool.room_with_reserve()? >= RESERVE_ROOM_BYTES + 2 * bytes as u64)
+}
+
 impl<E: Env> Target<E> {
     /// Waits for what a change has lacked; refuses it, once that is settled, if it must not be made.
     pub(in crate::target) async fn room_after(
@@ -412,6 +419,9 @@ impl<E: Env> Target<E> {
         let patience = Patience::default();
         let changes = parts.iter().any(TransactPart::changes);
         while changes && vpool.usage()?.arena_bytes_free < ROOM_BYTES + 2 * share.parts.len() as u64 {
+            if removes(&parts) && fits_reserve(&vpool, share.parts.len())? {
+                break;
+            }
             if !self.make_room(share.pool, &patience).await {
                 return Err(vpool
                     .name_full_space(Error::NoSpace("memory tier (names and small values)"))
