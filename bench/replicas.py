@@ -49,6 +49,8 @@ QUIET_SECONDS = 3.0
 LOOK_SECONDS = 0.25
 # Empty folders that are copied to measure mkdir.
 FOLDERS = 3000
+# Empty files that are removed. They lie in many folders, because the rate in one folder depends on its target.
+FILES = 4096
 
 
 @dataclass(frozen=True)
@@ -266,6 +268,10 @@ def name_rates(bench: Bench, engines: int, copies: int, programs: Path | None) -
         tree, programs = Path(folder) / "tree", programs or bench.programs
         for number in range(FOLDERS):
             (tree / str(number % 64) / str(number)).mkdir(parents=True)
+        files = Path(folder) / "files"
+        for number in range(FILES):
+            (files / str(number % 64)).mkdir(parents=True, exist_ok=True)
+            (files / str(number % 64) / str(number)).touch()
         system = (
             Cluster(Path(folder) / "engines", programs)
             if engines > 1
@@ -279,21 +285,16 @@ def name_rates(bench: Bench, engines: int, copies: int, programs: Path | None) -
             system.run("dmg", "pool", "create", "--size", "1500MiB", "tank")
             if isinstance(system, Cluster) and copies:
                 system.wait_for_copies("tank")
-            options = [
-                "--json",
-                "--seconds=3",
-                "--fabric=local",
-                "--case=file-create",
-                "--case=file-remove",
-                f"--scratch={folder}",
-            ]
+            options = ["--json", "--seconds=3", "--fabric=local", "--case=file-create", f"--scratch={folder}"]
             lines = system.run("daos_perf", *options, "--dir", system.folder, "--pool", "tank").stdout.splitlines()
-            rows = sorted(map(json.loads, lines), key=lambda row: row["depth"])
-            rates = {row["case"]: float(row["ops_per_s"]) for row in rows}
+            creates = next(float(row["ops_per_s"]) for row in map(json.loads, lines) if row["depth"] == 64)
             system.run("daos", "container", "create", "tank", "folders", "--type", "POSIX")
+            system.run("daos", "filesystem", "copy", files, "daos://tank/folders/files")
             begun = time.monotonic()
+            system.run("daos", "filesystem", "remove", "--recursive", "daos://tank/folders/files")
+            removed = time.monotonic()
             system.run("daos", "filesystem", "copy", tree, "daos://tank/folders/")
-            return {"create": rates["file-create"], "unlink": rates["file-remove"], "mkdir": FOLDERS / (time.monotonic() - begun)}
+            return {"create": creates, "unlink": FILES / (removed - begun), "mkdir": FOLDERS / (time.monotonic() - removed)}
         finally:
             system.stop()
 
