@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! * In one space, the heap's chunks with their tables, the blocks in use and the charge of the far tier together never exceed the pool's size,
-//!   but for the overdraft of a small pool's reserve.
+//! * One space counts the heap's chunks with their tables, the blocks in use and the charge of the far tier.
+//!   Their sum exceeds the pool's size only by the overdraft of a small pool's reserve.
 //! * A part of the space is kept for changes that give space back. So a pool that updates have filled can still be emptied.
 //! * Each tier grows at first use. A file of the block tier is durable before the space map names its blocks.
 //! * Freed space goes back to the device whenever both tiers together could occupy more of it than the pool's size.
