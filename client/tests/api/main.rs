@@ -3,6 +3,7 @@
 mod common;
 mod conditions;
 mod dynamic;
+mod future_sizes;
 mod reference;
 mod shared_bytes;
 mod simulated;

@@ -414,7 +414,7 @@ impl<E: Env> Caller<E> {
         call: Call,
         request: &Request,
     ) -> Result<Answer, DsmError> {
-        self.repeat(engines, call, &control::encode(request), None).await
+        Box::pin(self.repeat(engines, call, &control::encode(request), None)).await
     }
 
     /// A number for a request that must be applied once, however often it is repeated.
@@ -431,7 +431,8 @@ impl<E: Env> Caller<E> {
         request: &Request,
     ) -> Result<Answer, DsmError> {
         let ordered = OrderedCall::begin(self.endpoint()).await;
-        let result = self.repeat(engines, call, &control::encode(request), Some((number, &ordered))).await;
+        let result =
+            Box::pin(self.repeat(engines, call, &control::encode(request), Some((number, &ordered)))).await;
         if let Err(DsmError::TimedOut { .. }) = result {
             ordered.expire().await;
         }
@@ -439,6 +440,7 @@ impl<E: Env> Caller<E> {
         result
     }
 
+    /// Callers box this future. It has several kilobytes, each enclosing `race` doubles that, and futures are moved by copying.
     async fn repeat<Answer: DeserializeOwned>(
         &self,
         engines: &[Vec<Address>],

@@ -604,7 +604,7 @@ impl<E: Env> ObjectIo<E> {
         let peer = match self.shared.ways.peer(ordinal as usize) {
             Some(peer) => peer,
             None => {
-                let peer = self.connect(ordinal, target).await?;
+                let peer = Box::pin(self.connect(ordinal, target)).await?;
                 self.shared.ways.connected(ordinal as usize, peer);
                 peer
             }

@@ -87,10 +87,11 @@ impl<E: Env> Target<E> {
 
     /// Does what an order says; returns when it is done.
     pub async fn obey(self: &Rc<Self>, order: Order) -> Result<Answer, Refusal> {
+        // Making and opening a pool are boxed, so that the tasks of frequent orders stay small.
         match order {
-            Order::PoolCreate { pool, share } => self.pool_create(pool, share).await?,
+            Order::PoolCreate { pool, share } => Box::pin(self.pool_create(pool, share)).await?,
             Order::PoolCreateShared { pool, bytes, log_bytes } => {
-                self.pool_create_shared(pool, bytes, log_bytes).await?
+                Box::pin(self.pool_create_shared(pool, bytes, log_bytes)).await?
             }
             Order::PoolResize { pool, bytes } => self.pool_resize(pool, bytes).await?,
             Order::Cache => {
@@ -106,7 +107,7 @@ impl<E: Env> Target<E> {
                 };
                 return Ok(Answer::Cache(cache));
             }
-            Order::PoolOpen { pool } => self.pool_open(pool).await?,
+            Order::PoolOpen { pool } => Box::pin(self.pool_open(pool)).await?,
             Order::PoolClose { pool } => {
                 self.close_replicas(pool).await;
                 self.pool_close(pool).await?;
