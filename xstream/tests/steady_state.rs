@@ -152,3 +152,18 @@ fn who_does_not_read_gets_no_more_answers_than_requests_may_be_open() {
     let results = run(&[&client, &engine], join_all((0..20).map(|_| caller.call(PEER, &call, &parts))));
     assert!(results.iter().all(Result::is_ok), "they have places again");
 }
+
+/// An encrypting fabric works on a message before it refuses it, and only a poll makes room again.
+#[test]
+fn slow_refusals_leave_time_to_poll() {
+    let (client, engine, caller, _server) = endpoints(EndpointConfig::default());
+    client.fabric().stuck.set(true);
+    client.fabric().refusal_time.set(Duration::from_millis(1));
+    let unblock = async {
+        client.scheduler().turn(true);
+        client.fabric().stuck.set(false);
+    };
+    let (reply, ()) =
+        run(&[&client, &engine], daos_xstream::both(caller.call(PEER, &ECHO, &[b"x"]), unblock));
+    assert_eq!(reply.unwrap().body(), b"x");
+}

@@ -126,7 +126,8 @@ impl<E: Env> Inner<E> {
             }
         }
         self.bury();
-        (!self.backlog.borrow().is_empty()).then_some(now + RETRY_INTERVAL)
+        // From the end of this round: after one that outlasts the interval, the watch would not yield to the poll that makes room.
+        (!self.backlog.borrow().is_empty()).then(|| self.env.clock().now() + RETRY_INTERVAL)
     }
 
     /// Notes a malformed message against its sender.

@@ -16,7 +16,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll, Wake, Waker},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use daos_xstream::{
@@ -41,6 +41,8 @@ pub struct Loopback {
     outgoing: Rc<Queue>,
     /// While set, the queue to the peer counts as full.
     pub stuck: Cell<bool>,
+    /// How long a refused send takes.
+    pub refusal_time: Cell<Duration>,
     disconnected: Cell<bool>,
 }
 
@@ -76,6 +78,7 @@ impl Fabric for Loopback {
     fn send(&self, _peer: PeerId, parts: &[&[u8]]) -> Result<(), FabricError> {
         let mut full = self.outgoing.full.borrow_mut();
         if self.stuck.get() || full.len() >= QUEUE_MAX {
+            std::thread::sleep(self.refusal_time.get());
             return Err(FabricError::Busy);
         }
         let mut message =
@@ -213,7 +216,7 @@ impl Spawn for Executor {
 
 impl Executor {
     /// Polls the sources, and the tasks that are awake.
-    fn turn(&self, tasks: bool) {
+    pub fn turn(&self, tasks: bool) {
         self.sources.borrow_mut().iter_mut().for_each(|source| {
             source();
         });
@@ -299,6 +302,7 @@ pub fn pair() -> (Local, Local) {
                 incoming: incoming.clone(),
                 outgoing: outgoing.clone(),
                 stuck: Cell::new(false),
+                refusal_time: Cell::default(),
                 disconnected: Cell::new(false),
             },
             media: NoMedia,
