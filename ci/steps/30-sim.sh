@@ -20,6 +20,8 @@ for part in ${1:-engine cluster more canaries}; do
         sim --cluster --first 0 --seeds 5 --twice
         # A primary thaws, and scrubs rows that the next one has released.
         for seed in 1968 2529; do sim --cluster --seed "$seed"; done
+        # A term begins while its pool is being destroyed.
+        sim --cluster --seed 10331
         ;;
     more) for first in 200 300 400; do sim --cluster --first "$first" --seeds 100; done ;;
     # A canary that stays silent means that the checkers see nothing.

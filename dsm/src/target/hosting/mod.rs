@@ -85,6 +85,14 @@ impl<E: Env> Hosting<E> {
         self.all().iter().for_each(|primary| primary.close(Closing::Aborted));
     }
 
+    /// The same for those of one pool. Returns when they have ended.
+    async fn abort_pool(&self, pool: Uuid) {
+        let mut primaries = self.all();
+        primaries.retain(|primary| primary.vpool.pool == pool);
+        primaries.iter().for_each(|primary| primary.close(Closing::Aborted));
+        join_all(primaries.iter().map(|primary| primary.until_ended())).await;
+    }
+
     /// Has all primaries close in order, and returns when they have.
     pub async fn close_all(&self) {
         let all = self.all();
@@ -233,12 +241,11 @@ impl<E: Env> Target<E> {
     /// Lets go of all replicas of a pool that is being destroyed.
     pub(super) async fn close_replicas(&self, pool: Uuid) {
         let Ok(replicas) = self.replicas() else { return };
-        let mut primaries = self.hosting.all();
-        primaries.retain(|primary| primary.vpool.pool == pool);
-        primaries.iter().for_each(|primary| primary.close(Closing::Aborted));
-        join_all(primaries.iter().map(|primary| primary.until_ended())).await;
+        self.hosting.abort_pool(pool).await;
         // The numbers of a new pool begin with the time, and grow slower than that.
         replicas.close_pool(pool, self.time_us()).await;
+        // One may have begun while the others ended. From now on none gets its replica.
+        self.hosting.abort_pool(pool).await;
     }
 
     /// Gives a primary what another vpool says about a transaction of both.
