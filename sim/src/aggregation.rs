@@ -69,6 +69,8 @@ pub async fn live(env: SimEnv, shared: Weak<Shared>) {
             Err(Error::NotFound(_)) => {}
             // Nothing that does not match its checksum is merged.
             Err(Error::BadChecksum { .. }) if model.damaged => {}
+            // The target's own aggregation tries again in its next pass (seed 3717).
+            Err(Error::Repairing) if model.damaged => {}
             Err(_) if model.may_be_sick() => {}
             // Its term has ended meanwhile.
             Err(_) if target.rd_fac().is_some() && !target.is_in_service() => {}
