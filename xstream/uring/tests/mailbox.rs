@@ -5,10 +5,10 @@ mod common;
 use std::{
     cell::{Cell, RefCell},
     future::Future,
-    pin::Pin,
+    pin::{Pin, pin},
     rc::Rc,
     sync::{
-        Arc,
+        Arc, Barrier,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll, Waker},
@@ -58,31 +58,26 @@ fn a_million_messages_arrive_in_order_in_both_directions() {
 fn a_full_ring_holds_the_sender_back() {
     let root = folder();
     let capacity = 1024;
-    let sent_while_blocked = Arc::new(AtomicU64::new(0));
-    let blocked = sent_while_blocked.clone();
-    world(2, root.path(), move |env| {
-        let blocked = blocked.clone();
+    let turns = Arc::new(Barrier::new(2));
+    let sent = world(2, root.path(), move |env| {
+        let turns = turns.clone();
         async move {
-            if env.core() == CoreId(1) {
-                // Core 1 looks at nothing until core 0 had every chance to overrun it.
-                let start = env.clock().now();
-                while env.clock().now().since(start) < Duration::from_millis(50) {}
-                sleep(&env, Duration::from_millis(20)).await;
-                return;
-            }
-            let start = env.clock().now();
-            for _ in 0..5000_u64 {
+            // Core 1 looks at nothing between the two waits.
+            turns.wait();
+            let is_taken = |_: &u32| {
+                let sending = pin!(env.mailbox().send(CoreId(1), Box::new(|_| {})));
+                sending.poll(&mut Context::from_waker(Waker::noop())).is_ready()
+            };
+            let sent = if env.core() == CoreId(0) { (0..5000).take_while(is_taken).count() } else { 0 };
+            turns.wait();
+            // A sender that was held back goes on when the ring is read.
+            for _ in 0..5 * sent {
                 env.mailbox().send(CoreId(1), Box::new(|_| {})).await.expect("the peer lives");
-                if env.clock().now().since(start) < Duration::from_millis(30) {
-                    blocked.fetch_add(1, Ordering::Relaxed);
-                }
             }
+            sent
         }
     });
-    let sent = sent_while_blocked.load(Ordering::Relaxed);
-    // Core 1 may take one round's worth before its main keeps it busy.
-    assert!(sent <= capacity + 128, "{sent} messages were taken for a core that did not look");
-    assert!(sent >= capacity, "only {sent} messages fit");
+    assert_eq!(sent, [capacity, 0]);
 }
 
 #[test]
