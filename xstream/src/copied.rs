@@ -104,6 +104,11 @@ pub trait Copier {
     /// Compares what the copy of `path` has at `offset` with these bytes, and writes those there that differ and are `right`.
     fn compare(&self, path: &str, offset: u64, bytes: IoBuffer, right: Range<usize>) -> Mending;
 
+    /// See [`MediaFile::are_replicas_in_sync`].
+    fn is_in_sync(&self, _path: &str) -> bool {
+        false
+    }
+
     /// See [`MediaFile::awaits_resync`]. The file at `path` has `bytes` bytes.
     fn awaits_resync(&self, _path: &str, _bytes: u64) -> Vec<Range<u64>> {
         Vec::new()
@@ -260,6 +265,10 @@ impl<F: MediaFile> MediaFile for CopiedFile<F> {
 
     fn is_replicated(&self) -> bool {
         self.copy.is_some()
+    }
+
+    fn are_replicas_in_sync(&self) -> bool {
+        self.copy.as_ref().is_some_and(|copy| copy.copier.is_in_sync(&copy.path))
     }
 
     fn awaits_resync(&self) -> Vec<Range<u64>> {

@@ -146,6 +146,11 @@ pub trait MediaFile: Clone + 'static {
         false
     }
 
+    /// Whether each replica that [`mend`](Self::mend) would ask has all acknowledged writes.
+    fn are_replicas_in_sync(&self) -> bool {
+        false
+    }
+
     /// The ranges that go to a replica before the next change in this file's folder. The owner verifies them first, so that no damage spreads.
     fn awaits_resync(&self) -> Vec<std::ops::Range<u64>> {
         Vec::new()

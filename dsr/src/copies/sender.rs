@@ -374,6 +374,11 @@ impl<E: Env> Copier for Sender<E> {
         })
     }
 
+    fn is_in_sync(&self, _path: &str) -> bool {
+        let is_whole = |session: &Rc<Session<E>>| self.0.whole_in.get() == Some(session.number);
+        self.0.consulted.borrow().is_empty() && self.0.session.borrow().as_ref().is_none_or(is_whole)
+    }
+
     fn awaits_resync(&self, path: &str, bytes: u64) -> Vec<Range<u64>> {
         self.0.lag.borrow().as_ref().map(|lag| lag.awaits_resync(path, bytes)).unwrap_or_default()
     }

@@ -147,6 +147,10 @@ impl<E: Env> Copier for Vpools<E> {
         }
     }
 
+    fn is_in_sync(&self, path: &str) -> bool {
+        self.senders(path).is_some_and(|senders| senders.iter().all(|sender| sender.is_in_sync(path)))
+    }
+
     fn awaits_resync(&self, path: &str, bytes: u64) -> Vec<Range<u64>> {
         self.senders(path).map(|senders| senders.awaits_resync(path, bytes)).unwrap_or_default()
     }

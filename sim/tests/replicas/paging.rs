@@ -101,6 +101,30 @@ fn a_damaged_page_does_not_cover_a_copy_that_catches_up() {
     assert!(!survives(Some(Bug::SpreadPage)), "nobody notices damage that spreads");
 }
 
+/// Without their checksums the damaged pages could not be told from the others, and went to the secondary (seed 14560).
+#[test]
+fn pages_that_are_damaged_with_their_checksums_do_not_cover_the_copy() {
+    const PAGE_TABLE: u64 = 2 * 4096;
+    // With a page that cannot be read the other replica has to serve.
+    for unreadable in [&[PAGE_TABLE][..], &[PAGE_TABLE, 1 << 20]] {
+        let system = System::paged(None);
+        system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
+        system.damage_values();
+        let disk = system.engines[0].disk();
+        for (path, _) in
+            disk.files().iter().filter(|(path, _)| path.starts_with("vpools/") && path.ends_with("/heap"))
+        {
+            assert!(unreadable.iter().all(|byte| disk.break_sector(path, *byte)));
+        }
+        system.owner.takeovers.take();
+        (0..ENGINES).for_each(|engine| system.start_again(engine));
+        system.run(Duration::from_secs(30));
+        assert!(system.is_healthy() && system.has_all_values());
+        let has_failed_over = system.owner.takeovers.borrow().iter().any(|(rank, _)| *rank != 0);
+        assert_eq!(has_failed_over, unreadable.len() > 1);
+    }
+}
+
 /// The secondary has missed a write when the primary starts again. Its replay needs a page that has decayed (seed 2211).
 #[test]
 fn a_replay_takes_a_damaged_page_from_a_replica_that_is_behind() {

@@ -5,7 +5,7 @@
 //! * A page whose checksum is 0 is all zeros, and is not read.
 //! * A block of the page table stays in memory while anybody holds it. A checkpoint does so until the block is at home. So a read of
 //!   a block that is not in memory finds its newest state.
-//! * A checksum is taken from a copy only if the page here agrees with it: a copy may be out of date.
+//! * A checksum is taken from a copy only if the page here agrees with it, or the copy is in sync: another one may be out of date.
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -46,6 +46,8 @@ pub(super) struct Table {
     is_used: Cell<bool>,
     /// The device failed to read it, and no copy could stand in. It is never written, and is read again when nobody holds it.
     pub is_unread: Cell<bool>,
+    /// It was damaged, and some of its checksums may still be wrong.
+    pub is_unproven: Cell<bool>,
 }
 
 impl Table {
@@ -182,6 +184,7 @@ impl<E: Env> Home<E> {
             checksums: OnceCell::new(),
             is_used: Cell::new(false),
             is_unread: Cell::new(false),
+            is_unproven: Cell::new(false),
         });
         if block * BLOCK >= self.series.bytes() {
             table.checksums.get_or_init(|| checksums_in(&[0; BLOCK_BYTES]));
@@ -224,6 +227,7 @@ impl<E: Env> Home<E> {
             };
             if table.checksums.set(checksums).is_ok() {
                 table.is_unread.set(!is_read && !is_proven);
+                table.is_unproven.set(!is_proven);
             }
         }
         table
@@ -239,7 +243,10 @@ impl<E: Env> Home<E> {
             found.borrow_mut().extend(home.is_whole_table(block, copy).then(|| checksums_in(copy)));
             false
         };
+        let file = self.series.locate(block * BLOCK).0;
+        let were_in_sync = file.are_replicas_in_sync();
         self.take_from_copy(block, IoBuffer::copy_of(own.as_slice()), collect).await;
+        let are_in_sync = were_in_sync && file.are_replicas_in_sync();
         let (copies, by_pages): (Vec<Checksums>, _) = (copies.take(), checksums.clone());
         if !is_read && copies.is_empty() {
             checksums.iter().for_each(|checksum| checksum.set(LOST));
@@ -258,8 +265,11 @@ impl<E: Env> Home<E> {
                 (self.checksum(home, bytes.as_slice()), is_read && is_zero(bytes.as_slice()));
             let fits = |checksum: &u32| *checksum == actual || *checksum == 0 && is_blank;
             let offered = copies.iter().map(|copy| copy[index].get()).chain([own.get()]).find(fits);
+            // The page is damaged, too. Not so for one that cannot be read: a resync has skipped that, and left an old page in the copy.
+            let of_copies = || copies.iter().map(|copy| copy[index].get()).find(|sum| *sum != 0);
+            let vouched = offered.or_else(|| of_copies().filter(|_| are_in_sync && is_read));
             // A 0 that may be damage must not pass a page that holds something for a blank one.
-            own.set(offered.unwrap_or(own.get().max(LOST)));
+            own.set(vouched.unwrap_or(own.get().max(LOST)));
             by_pages[index].set(offered.unwrap_or(if is_blank { 0 } else { actual }));
         }
         for all in [&checksums, &by_pages] {

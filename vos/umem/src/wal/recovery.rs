@@ -233,6 +233,11 @@ async fn verify_before_resync<E: Env>(home: &Rc<Home<E>>, end: u64) -> Result<()
             let mut pages = pages.start..pages.end.min(end);
             while !pages.is_empty() {
                 let checked = scrub::check(home, pages.clone()).await;
+                // Nothing tells which of its pages are damaged. Another replica can serve.
+                if checked.table.is_unproven.get() {
+                    let what = "a block of the page table is damaged, and would cover that of a replica";
+                    return Err(home.damaged(checked.table.block, what.to_owned()));
+                }
                 for page in checked.damaged {
                     if let Err(Damage::CorruptHere) = home.recover(page, &checked.table).await {
                         let what =
