@@ -22,6 +22,10 @@ for part in ${1:-engine cluster more canaries}; do
         for seed in 1968 2529; do sim --cluster --seed "$seed"; done
         # A term begins while its pool is being destroyed.
         sim --cluster --seed 10331
+        # A page is damaged together with its checksum before a failover.
+        sim --cluster --seed 14560
+        # The leader changes while a primary closes in order.
+        sim --cluster --seed 16075
         ;;
     more) for first in 200 300 400; do sim --cluster --first "$first" --seeds 100; done ;;
     # A canary that stays silent means that the checkers see nothing.

@@ -193,6 +193,10 @@ impl<E: Env> Primary<E> {
             });
         }
         let recovered = self.target.recover(self.vpool.pool).await;
+        // A former leader may have ordered the close. This answer is all that the new one hears of it.
+        if self.closing.get() == Some(Closing::InOrder) {
+            self.until_ended().await;
+        }
         self.check_open().and(recovered)?;
         // An engine that has never had a lease does not notice that the leader has gone on without it.
         host.check_lease()?;
