@@ -5,7 +5,7 @@
 //! * A page whose checksum is 0 is all zeros, and is not read.
 //! * A block of the page table stays in memory while anybody holds it. A checkpoint does so until the block is at home. So a read of
 //!   a block that is not in memory finds its newest state.
-//! * A checksum is taken from a copy only if the page here agrees with it, or the copy is in sync: another one may be out of date.
+//! * A checksum is taken from a copy only if the page here agrees with it, or the copy is in sync. Other copies may be out of date.
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
