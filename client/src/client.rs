@@ -57,7 +57,7 @@ pub enum FabricChoice {
 /// Generic over the world: programs use [`ClientEnv`], the simulator its own.
 pub struct Client<E: Env = ClientEnv> {
     caller: Caller<E>,
-    service: Rc<Service<E>>,
+    pub(crate) service: Rc<Service<E>>,
     /// Addresses of the first target of each.
     engines: Rc<[Vec<Address>]>,
     ranks: Rc<[u32]>,

@@ -39,9 +39,11 @@ mod env;
 mod error;
 mod event;
 mod folding;
+mod hardware;
 mod health;
 mod key;
 mod objects;
+mod siblings;
 mod system;
 pub mod verify;
 
@@ -72,6 +74,7 @@ pub use daos_dsm::{
             CopyEntry, Drain, Event as SystemEvent, MemberEntry, MemberState, Members, Rebuild, ReplicaState,
             Room,
         },
+        node::{DriveEntry, DriveOperations, DriveRoles, DriveState, LinkFigures},
         properties::{SystemProperties, SystemProperty},
         redundancy::{PoolProperties, PoolProperty, Redundancy},
         sizes::{PoolSize, TargetCache, Tiers},

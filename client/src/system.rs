@@ -74,7 +74,7 @@ impl System {
         if system.service_addresses().is_empty() {
             return Err(wrong("it names no address".to_owned()));
         }
-        Ok(system)
+        Ok(system.with_siblings())
     }
 
     /// Finds the system: at `path` if given, else where `DAOS_DIR` or `DAOS_AGENT_FILE` say, else where packages have it.

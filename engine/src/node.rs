@@ -47,6 +47,9 @@ use crate::{
     storage::{Storage, StorageError, Superblock},
 };
 
+mod hardware;
+mod link_test;
+
 /// How long the last replies have to leave before the endpoints go.
 const FAREWELL: Duration = Duration::from_millis(20);
 
@@ -252,6 +255,7 @@ impl Node {
                 node.0.shutdown.request();
             });
         }
+        hardware::start(self, &endpoint);
         let started = services::start(env, &endpoint, config, &superblock, revocations, rank);
         match self.0.config.membership {
             None => started.await?,

@@ -217,6 +217,11 @@ pub fn lines(names: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
     names.into_iter().map(|name| escape_bytes(name.as_ref())).collect::<Vec<_>>().join("\n")
 }
 
+/// A short time, given in nanoseconds.
+pub fn show_latency(ns: u64) -> String {
+    format!("{:.1?}", std::time::Duration::from_nanos(ns))
+}
+
 /// Lays out rows in columns, each as wide as its widest cell; the first row is the head.
 pub fn table(rows: &[Vec<String>]) -> String {
     let rows: Vec<Vec<_>> = rows.iter().map(|row| row.iter().map(|cell| escape(cell)).collect()).collect();

@@ -22,19 +22,22 @@ pub struct SystemArguments {
 }
 
 impl SystemArguments {
+    /// The addresses of the system that the flags, or the environment, name.
+    pub fn find(&self) -> Result<System, Failure> {
+        Ok(System::find(self.dir.as_deref().or(self.agent_file.as_deref()))?)
+    }
+
     /// Connects to the system that the flags, or the environment, name.
     pub fn connect(&self) -> Result<Client, Failure> {
-        let path = self.dir.as_deref().or(self.agent_file.as_deref());
-        Ok(Client::connect_to(&System::find(path)?, FabricChoice::Nearest)?)
+        Ok(Client::connect_to(&self.find()?, FabricChoice::Nearest)?)
     }
 
     /// The same, for calls that are given up after `call_timeout`.
     pub fn connect_within(&self, call_timeout: Duration) -> Result<Client, Failure> {
-        let path = self.dir.as_deref().or(self.agent_file.as_deref());
         let identity =
             Identity { uid: rustix::process::getuid().as_raw(), gid: rustix::process::getgid().as_raw() };
         let config = ClientConfig { call_timeout, ..ClientConfig::new(identity) };
-        Ok(Client::connect_with(&System::find(path)?, FabricChoice::Nearest, config)?)
+        Ok(Client::connect_with(&self.find()?, FabricChoice::Nearest, config)?)
     }
 }
 

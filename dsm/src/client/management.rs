@@ -29,6 +29,8 @@ use crate::{
     },
 };
 
+mod node;
+
 /// What a new pool shall be.
 #[derive(Clone, Debug, Default)]
 pub struct PoolSpec {

@@ -16,6 +16,7 @@ pub mod hosting;
 mod kind;
 pub mod long;
 pub mod members;
+pub mod node;
 pub mod object;
 pub mod properties;
 pub mod redundancy;
@@ -78,6 +79,8 @@ pub mod management {
     pub const POOL_CREATE_REDUNDANT: u8 = 23;
     /// Read or change the properties of a pool.
     pub const POOL_PROPERTIES: u8 = 24;
+    /// Ask one engine about its drives or its network.
+    pub const NODE: u8 = 25;
 }
 
 /// Procedures of [`module::POOL`].

@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::{
     control::ContainerKind,
     hosting::{HostOrder, PrimaryReport, VpoolName},
+    node::{NodeReply, NodeRequest},
     sizes::TargetCache,
 };
 use crate::{access::Capabilities, pool_map::PoolMapChanges};
@@ -283,6 +284,13 @@ pub enum Order {
         /// What to do.
         order: HostOrder,
     },
+    /// Answer about the engine's hardware, with [`Answer::Node`]. For the first target of an engine.
+    Node {
+        /// What an administrator asks.
+        request: NodeRequest,
+        /// The other end of a link test.
+        peer: Option<Address>,
+    },
 }
 
 /// What a transaction does that finds one of its keys held.
@@ -337,6 +345,8 @@ pub enum Answer {
         /// All that was acknowledged in it is on media.
         is_clean: bool,
     },
+    /// About the engine's hardware.
+    Node(NodeReply),
 }
 
 /// What a target asks the services.

@@ -136,6 +136,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::SYSTEM_PROPERTIES, "system_properties"),
                 (procedures::POOL_CREATE_REDUNDANT, "pool_create_redundant"),
                 (procedures::POOL_PROPERTIES, "pool_properties"),
+                (procedures::NODE, "node"),
             ],
             module::POOL => &[
                 (pool::CONNECT, "connect"),

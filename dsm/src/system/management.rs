@@ -26,6 +26,7 @@ use crate::{
         members::{
             EventsRequest, MembersExclude, MembersRebuild, MembersReplace, MembersRequest, MembersStop,
         },
+        node::NodeCall,
         properties::PropertiesRequest,
         redundancy::{PoolPropertiesRequest, RedundantPoolCreate},
         sizes::{CacheQuery, PoolResize, Tiers},
@@ -92,6 +93,11 @@ impl<E: Env> System<E> {
                 let request: CacheQuery = ask.body()?;
                 self.administrator(ask, request.identity)?;
                 answer(&self.caches(&request).await)
+            }
+            management::NODE => {
+                let NodeCall { identity, rank, request } = ask.body()?;
+                self.administrator(ask, identity)?;
+                answer(&self.roster.ask_node(rank, request).await?)
             }
             management::POOL_VPOOLS => {
                 let request: VpoolQuery = ask.body()?;

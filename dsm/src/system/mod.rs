@@ -50,6 +50,7 @@ mod maintenance;
 mod management;
 mod maps;
 mod members;
+mod nodes;
 mod pools;
 mod properties;
 mod register;

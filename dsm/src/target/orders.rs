@@ -7,7 +7,7 @@ use daos_vos::{CacheUsage, Error};
 use daos_xstream::{Bug, Clock, CoreId, Env, Media, Spawn, Time, rpc::Status, timeout};
 use uuid::Uuid;
 
-use super::{LOST, Target, object::Role, pool_directory};
+use super::{LOST, Target, hardware, object::Role, pool_directory};
 use crate::{
     pool_map::{PoolMap, PoolMapChanges},
     rdb::is_reserved,
@@ -106,6 +106,9 @@ impl<E: Env> Target<E> {
                     ..TargetCache::default()
                 };
                 return Ok(Answer::Cache(cache));
+            }
+            Order::Node { request, peer } => {
+                return Box::pin(hardware::answer(&self.env, request, peer)).await.map(Answer::Node);
             }
             Order::PoolOpen { pool } => Box::pin(self.pool_open(pool)).await?,
             Order::PoolClose { pool } => {

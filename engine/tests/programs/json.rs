@@ -28,7 +28,9 @@ fn commands(name: &str, of: &[&str]) -> Vec<String> {
 }
 
 /// The engine is formatted already, wants no keys, and has nobody who would go on without it.
-const REFUSED: [&str; 15] = [
+const REFUSED: [&str; 17] = [
+    "dmg storage add",
+    "dmg storage replace --old-uuid 6f1c0e1a-55b7-4c39-9d0e-2a8f3b7c41d5",
     "dmg storage format",
     "dmg user add root",
     "dmg user list",
@@ -87,6 +89,10 @@ pub fn every_command() {
         (&["pool", "extend", "tank"], Some("absent")),
         (&["pool", "resize", "--size", "256MiB", "tank"], Some("absent")),
         (&["storage", "query", "usage"], None),
+        (&["storage", "query", "list-devices", "--rank", "0"], Some("7")),
+        (&["storage", "add"], None),
+        (&["storage", "replace", "--old-uuid", "6f1c0e1a-55b7-4c39-9d0e-2a8f3b7c41d5"], None),
+        (&["network", "test", "--ranks", "0"], Some("7")),
         (&["telemetry", "metrics"], None),
         (&["pool", "get-acl", "tank"], Some("absent")),
         (&["pool", "update-acl", "--entry", "A::EVERYONE@:r", "tank"], Some("absent")),

@@ -15,6 +15,10 @@ use super::{
 };
 use crate::{access::AclCommand, owner::NewOwner, system::SystemArguments};
 
+mod hardware;
+
+pub use hardware::{NetworkCommand, NewDrives, StorageCommand, StorageQuery};
+
 /// Administer a DAOS system.
 #[derive(Debug, Parser)]
 #[command(
@@ -35,6 +39,9 @@ pub enum Command {
     /// Storage of the engines.
     #[command(subcommand)]
     Storage(StorageCommand),
+    /// The network between the engines.
+    #[command(subcommand)]
+    Network(NetworkCommand),
     /// The system as a whole.
     #[command(subcommand)]
     System(SystemCommand),
@@ -58,27 +65,6 @@ pub enum Command {
         /// The shell.
         shell: Shell,
     },
-}
-
-#[derive(Debug, Subcommand)]
-pub enum StorageCommand {
-    /// Prepare empty storage for use.
-    Format {
-        /// Also when it holds data: everything is lost. Stop the engine first. Then this empties the storage; start the engine, and format it.
-        ///
-        /// A stopped engine is found by /etc/daos/server.yml, if no folder is named. Empty any other with `daos_engine --config FILE --clear`.
-        #[arg(long)]
-        force: bool,
-    },
-    /// What the storage holds.
-    #[command(subcommand)]
-    Query(StorageQuery),
-}
-
-#[derive(Debug, Subcommand)]
-pub enum StorageQuery {
-    /// Space of each target, used and free, and its memory: budget, resident bytes, hit rate and misses.
-    Usage,
 }
 
 #[derive(Debug, Subcommand)]

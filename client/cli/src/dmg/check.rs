@@ -13,6 +13,7 @@ use daos_xstream::{
 use serde_json::json;
 
 use super::{
+    drives,
     health::{self, RedundantPool},
     telemetry,
 };
@@ -114,6 +115,7 @@ async fn of_system(client: &Client, lines: &mut Vec<String>) {
     }
     match members {
         Ok(members) => {
+            lines.extend(drives::check(client, &members.members).await);
             let away: Vec<_> =
                 members.members.iter().filter(|member| member.state != MemberState::Joined).collect();
             if away.is_empty() {

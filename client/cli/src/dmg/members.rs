@@ -61,7 +61,12 @@ pub async fn run(client: &Client, command: SystemCommand) -> Result<Answer, Fail
 /// Asks the system for its engines, and every engine what it is.
 async fn query(client: &Client) -> Result<Answer, Failure> {
     let is_alone = client.engine_count() == 1;
-    let mut known = if is_alone { BTreeMap::new() } else { known(client).await };
+    let timeout = if is_alone { TIMEOUT } else { SILENT };
+    let answers = ask_all(client, system::QUERY, timeout).await;
+    // The only replica of the metadata publishes no other address, and may still lead other engines.
+    let serves = |body: &Vec<u8>| postcard::from_bytes(body).is_ok_and(|info: SystemInfo| info.serves);
+    let has_services = !is_alone || answers.iter().flatten().any(serves);
+    let mut known = if has_services { known(client).await } else { BTreeMap::new() };
     let has_copies = known.values().any(|known| !known.copies.is_empty());
     let mut head = vec!["Rank", "UUID", "State", "Metadata", "Targets", "PID", "Version"];
     head.extend(has_copies.then_some("Copies"));
@@ -85,8 +90,6 @@ async fn query(client: &Client) -> Result<Answer, Failure> {
         rows.push(row);
         members.push(member);
     };
-    let timeout = if is_alone { TIMEOUT } else { SILENT };
-    let answers = ask_all(client, system::QUERY, timeout).await;
     for (engine, answer) in answers.into_iter().enumerate() {
         let body = match answer {
             Ok(body) => body,

@@ -2,9 +2,12 @@
 
 mod arguments;
 mod check;
+mod drives;
+mod format;
 mod health;
 mod init;
 mod members;
+mod network;
 mod pool_properties;
 mod properties;
 mod rebuild;
@@ -27,8 +30,8 @@ use serde_json::json;
 
 use self::{
     arguments::{
-        Command, ContainerCommand, Dmg, PoolCommand, StorageCommand, StorageQuery, SupportCommand,
-        SystemCommand, TelemetryCommand,
+        Command, ContainerCommand, Dmg, NetworkCommand, PoolCommand, StorageCommand, StorageQuery,
+        SupportCommand, SystemCommand, TelemetryCommand,
     },
     health::RedundantPool,
 };
@@ -61,23 +64,33 @@ pub fn main() -> ExitCode {
             return if is_fit { printed } else { ExitCode::FAILURE };
         }
         Command::Support(SupportCommand::CollectLog(work)) => support::collect(&arguments.system, &work),
-        Command::Storage(StorageCommand::Format { force }) => {
-            let cleared = if force { storage::clear(&arguments.system) } else { None };
-            cleared.unwrap_or_else(|| {
-                let client = storage::connect(&arguments.system)
-                    .map_err(|failure| storage::no_engine(failure, force))?;
-                client.block_on(run(&client, arguments.command))
-            })
+        Command::Storage(StorageCommand::Format { force }) => format::run(&arguments.system, force),
+        Command::System(SystemCommand::Stop(ref engines)) if engines.ranks.is_empty() => {
+            stop::machine(&arguments.system)
         }
+        command @ Command::Storage(StorageCommand::Add(_) | StorageCommand::Replace { .. }) => arguments
+            .system
+            .connect_within(format::FORMAT_TIMEOUT)
+            .and_then(|client| client.block_on(run(&client, command))),
         command => arguments.system.connect().and_then(|client| client.block_on(run(&client, command))),
     };
-    finish("dmg", json, outcome)
+    // A test that has found faults prints its findings, and fails.
+    let has_faults = outcome.as_ref().is_ok_and(|answer| answer.response["is_fit"] == false);
+    let printed = finish("dmg", json, outcome);
+    if has_faults { ExitCode::FAILURE } else { printed }
 }
 
 async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
     match command {
-        Command::Storage(StorageCommand::Format { force }) => storage::format(client, force).await,
+        Command::Storage(StorageCommand::Add(new)) => drives::add(client, new, None).await,
+        Command::Storage(StorageCommand::Replace { old_uuid, new }) => {
+            drives::add(client, new, Some(old_uuid)).await
+        }
+        Command::Storage(StorageCommand::Query(StorageQuery::ListDevices { rank })) => {
+            drives::list(client, rank).await
+        }
         Command::Storage(StorageCommand::Query(StorageQuery::Usage)) => storage::usage(client).await,
+        Command::Network(NetworkCommand::Test { ranks }) => network::test(client, &ranks).await,
         Command::System(command) => members::run(client, command).await,
         Command::Container(ContainerCommand::SetOwner { pool, container, new }) => {
             owner::set_as_administrator(client, (&pool, &container), &new).await
@@ -113,7 +126,9 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
             Ok(Answer::new(json!({ "pool": pool }), format!("pool {pool} destroyed")))
         }
         Command::Telemetry(TelemetryCommand::Metrics { filter }) => metrics(client, filter.as_deref()).await,
-        Command::Support(_) | Command::Completion { .. } => {
+        Command::Storage(StorageCommand::Format { .. })
+        | Command::Support(_)
+        | Command::Completion { .. } => {
             unreachable!("handled before the system is asked")
         }
     }

@@ -1,8 +1,8 @@
 //! `dmg system stop`: all engines, or some while the others serve on.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
-use daos::{Client, MemberEntry, MemberState, VpoolEntry};
+use daos::{Client, FabricChoice, MemberEntry, MemberState, System, VpoolEntry};
 use daos_xstream::{
     Clock, Env,
     rpc::{Status, system},
@@ -12,7 +12,7 @@ use serde_json::json;
 use super::{arguments::Stop, health::RedundantPool, members::ask_all};
 use crate::{
     output::{Answer, Failure},
-    system::TIMEOUT,
+    system::{SystemArguments, TIMEOUT},
 };
 
 /// Between two looks at the engines.
@@ -20,10 +20,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a stop and its failover may take.
 const FAILOVER_MAX: Duration = Duration::from_secs(60);
 
+/// Stops the engines of some ranks.
 pub async fn run(client: &Client, Stop { mut ranks, force }: Stop) -> Result<Answer, Failure> {
-    if ranks.is_empty() {
-        return stop_all(client).await;
-    }
     ranks.sort_unstable();
     ranks.dedup();
     let before = client.members().await?.members;
@@ -41,11 +39,23 @@ pub async fn run(client: &Client, Stop { mut ranks, force }: Stop) -> Result<Ans
     Ok(Answer::new(json!({ "engines": ranks.len(), "ranks": ranks }), text))
 }
 
-/// Stops every engine that answers.
-async fn stop_all(client: &Client) -> Result<Answer, Failure> {
+/// Stops every engine of this machine that answers.
+pub fn machine(arguments: &SystemArguments) -> Result<Answer, Failure> {
+    let folders = arguments.find()?.engine_folders();
+    let stop = |folder: &PathBuf| {
+        let client = Client::connect_to(&System::read(folder)?, FabricChoice::Local)?;
+        client.block_on(client.system_call(system::STOP, &[], TIMEOUT))
+    };
+    let answers = if folders.len() > 1 {
+        // By their folders, since an engine that is not formatted has no rank.
+        folders.iter().rev().map(stop).collect()
+    } else {
+        let client = arguments.connect()?;
+        client.block_on(ask_all(&client, system::STOP, TIMEOUT))
+    };
     let mut stopped = 0;
     let mut last = None;
-    for answer in ask_all(client, system::STOP, TIMEOUT).await {
+    for answer in answers {
         match answer {
             Ok(_) => stopped += 1,
             Err(error) => last = Some(error),

@@ -138,6 +138,7 @@ fn of_system(arguments: &SystemArguments, folder: &Path, missing: &mut Vec<Strin
         ("events.txt", Command::System(SystemCommand::Events)),
         ("pools.txt", Command::Pool(PoolCommand::List)),
         ("space.txt", Command::Storage(StorageCommand::Query(StorageQuery::Usage))),
+        ("drives.txt", Command::Storage(StorageCommand::Query(StorageQuery::ListDevices { rank: None }))),
     ];
     for (file, question) in questions {
         let clock = client.env().clock();

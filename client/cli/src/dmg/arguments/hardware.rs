@@ -1,0 +1,80 @@
+//! The command lines of `dmg storage` and `dmg network`.
+
+use clap::{Args, Subcommand};
+use uuid::Uuid;
+
+#[derive(Debug, Subcommand)]
+pub enum StorageCommand {
+    /// Prepare empty storage for use: that of all engines in this machine's server file.
+    ///
+    /// The engines have to run. One that is formatted already stays as it is. A drive with a file system or other foreign data is refused.
+    Format {
+        /// Also when it holds data: everything is lost. A running engine that awaits its format overwrites foreign data on its drives.
+        ///
+        /// To format again, stop the engines first. Then this empties their storage; start them, and format it.
+        /// Stopped engines are found by /etc/daos/server.yml, if no folder is named. Empty any other with `daos_engine --config FILE --clear`.
+        #[arg(long)]
+        force: bool,
+    },
+    /// What the storage holds.
+    #[command(subcommand)]
+    Query(StorageQuery),
+    /// Give a running engine more drives.
+    ///
+    /// List them in the engine's server file first. The engine reads that file again, and formats the listed drives that are not yet its own.
+    /// The command is safe to repeat.
+    #[command(after_help = "Example: dmg storage add --rank 2")]
+    Add(NewDrives),
+    /// Take in a new drive for one that is missing or faulty.
+    ///
+    /// List the new drive in the engine's server file first, in place of the old one. The engine formats it, and forgets the old drive for
+    /// good. Data that has no replica on another engine is lost with it.
+    #[command(after_help = "Example: dmg storage replace --old-uuid 6f1c0e1a-55b7-4c39-9d0e-2a8f3b7c41d5")]
+    Replace {
+        /// UUID of the old drive, as dmg storage query list-devices shows it. It also identifies the engine.
+        #[arg(long, value_name = "UUID")]
+        old_uuid: Uuid,
+        #[command(flatten)]
+        new: NewDrives,
+    },
+}
+
+/// Which engine takes drives in, and how.
+#[derive(Debug, Args)]
+pub struct NewDrives {
+    /// Rank of the engine, as dmg system query lists it. A system of one engine needs none.
+    #[arg(long, short)]
+    pub rank: Option<u32>,
+    /// Also overwrite a file system or other foreign data on the new drives. That data is lost.
+    #[arg(long)]
+    pub force: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum StorageQuery {
+    /// Space of each target and each drive, and each target's memory: budget, resident bytes, hit rate and misses.
+    Usage,
+    /// Drives of all engines: state, space, errors and latency.
+    ///
+    /// Read, Write and Flush are mean latencies. They and the errors count from the engine's start. A drive is normal, missing, faulty, or
+    /// new: listed in the server file, and not taken in yet. An engine without drives shows its folder, with the space of that file system.
+    ListDevices {
+        /// Only the engine of this rank.
+        #[arg(long, short)]
+        rank: Option<u32>,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum NetworkCommand {
+    /// Move messages and bulk data between each pair of engines, and compare the bytes.
+    ///
+    /// It shows the median round trip of 64 bytes, and the rates of remote reads and writes of 1 MiB, one at a time. A single engine is tested
+    /// between two of its targets. The engines serve meanwhile. The exit code is 1 if a link fails or an engine is away.
+    #[command(after_help = "Examples:\n  dmg network test\n  dmg network test --ranks 0,7")]
+    Test {
+        /// Only between these engines. Each pair takes about half a second.
+        #[arg(long, short, value_name = "RANK,...", value_delimiter = ',')]
+        ranks: Vec<u32>,
+    },
+}

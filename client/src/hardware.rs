@@ -1,0 +1,33 @@
+//! The drives of engines and the network between them, for administrators.
+
+use daos_dsm::rpc::node::{DriveEntry, LinkFigures};
+use daos_xstream::Env;
+use uuid::Uuid;
+
+use crate::{Client, DaosError};
+
+impl<E: Env> Client<E> {
+    /// The drives of an engine that has joined the system. An engine without drives lists its folder.
+    pub async fn drives(&self, rank: u32) -> Result<Vec<DriveEntry>, DaosError> {
+        Ok(self.service.drives(rank).await?)
+    }
+
+    /// Has an engine read its server file again, and take in the listed drives that are new. Returns their UUIDs.
+    ///
+    /// A drive with foreign data is refused, unless forced. The engine forgets the missing or faulty drive `replaces`.
+    pub async fn drives_add(
+        &self,
+        rank: u32,
+        force: bool,
+        replaces: Option<Uuid>,
+    ) -> Result<Vec<Uuid>, DaosError> {
+        Ok(self.service.drives_add(rank, force, replaces).await?)
+    }
+
+    /// Has one engine move messages and bulk data to another and back. Fails if they do not return unchanged.
+    ///
+    /// With the same rank twice it runs between two targets of that engine. `None`: the engine has one target, or no network.
+    pub async fn link_test(&self, from: u32, to: u32) -> Result<Option<LinkFigures>, DaosError> {
+        Ok(self.service.link_test(from, to).await?)
+    }
+}

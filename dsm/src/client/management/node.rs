@@ -1,0 +1,60 @@
+//! Calls about the hardware of one engine.
+
+use daos_xstream::Env;
+use uuid::Uuid;
+
+use super::{DsmError, Service};
+use crate::rpc::{
+    Malformed, management, module,
+    node::{DriveEntry, LinkFigures, NodeCall, NodeReply, NodeRequest},
+};
+
+const MISMATCH: Malformed = Malformed("the reply to another request");
+
+impl<E: Env> Service<E> {
+    /// The drives of an engine.
+    pub async fn drives(&self, rank: u32) -> Result<Vec<DriveEntry>, DsmError> {
+        let mut all = Vec::new();
+        loop {
+            let reply = self.ask_node(rank, NodeRequest::Drives { skip: all.len() as u32 }).await?;
+            let NodeReply::Drives { drives, more } = reply else { return Err(MISMATCH.into()) };
+            let is_last = !more || drives.is_empty();
+            all.extend(drives);
+            if is_last {
+                return Ok(all);
+            }
+        }
+    }
+
+    /// Has an engine take in the new drives of its server file, and forget the drive `replaces`. Returns the new drives' UUIDs.
+    pub async fn drives_add(
+        &self,
+        rank: u32,
+        force: bool,
+        replaces: Option<Uuid>,
+    ) -> Result<Vec<Uuid>, DsmError> {
+        let request = NodeRequest::AddDrives { number: self.caller.new_request(), force, replaces };
+        let call = NodeCall { identity: self.identity(), rank, request };
+        match self.change_as(0, module::MANAGEMENT, management::NODE, &call).await? {
+            NodeReply::AddDrives(added) => Ok(added),
+            _ => Err(MISMATCH.into()),
+        }
+    }
+
+    /// Tests the network from one engine to another. `None`: there are not two network endpoints to test between.
+    pub async fn link_test(&self, from: u32, to: u32) -> Result<Option<LinkFigures>, DsmError> {
+        match self.ask_node(from, NodeRequest::TestLink { to }).await? {
+            NodeReply::TestLink(figures) => Ok(figures),
+            _ => Err(MISMATCH.into()),
+        }
+    }
+
+    async fn ask_node(&self, rank: u32, request: NodeRequest) -> Result<NodeReply, DsmError> {
+        self.call(
+            module::MANAGEMENT,
+            management::NODE,
+            &NodeCall { identity: self.identity(), rank, request },
+        )
+        .await
+    }
+}

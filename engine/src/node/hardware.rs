@@ -1,0 +1,70 @@
+//! What this engine answers about its drives and its network.
+
+use std::future::ready;
+
+use daos_dsm::{
+    rpc::node::{DriveEntry, DriveRoles, DriveState, LinkFigures},
+    service::{Hardware, Refusal, Work, offer_hardware},
+};
+use daos_xstream::{
+    Address, CoreId, Env,
+    rpc::{Endpoint, Status},
+};
+use uuid::Uuid;
+
+use super::{Node, link_test};
+use crate::fabric::NodeEnv;
+
+struct NodeHardware {
+    node: Node,
+    endpoint: Endpoint<NodeEnv>,
+}
+
+/// Lets administrators ask about the hardware. To be called on every xstream, before its services start.
+pub(super) fn start(node: &Node, endpoint: &Endpoint<NodeEnv>) {
+    link_test::serve(endpoint, node.0.secret.is_some());
+    if endpoint.env().core() == CoreId(0) {
+        offer_hardware(
+            endpoint.env(),
+            Box::new(NodeHardware { node: node.clone(), endpoint: endpoint.clone() }),
+        );
+    }
+}
+
+impl Hardware for NodeHardware {
+    fn drives(&self) -> Work<Result<Vec<DriveEntry>, Refusal>> {
+        Box::pin(ready(Ok(vec![self.folder()])))
+    }
+
+    fn add_drives(&self, _force: bool, _replaces: Option<Uuid>) -> Work<Result<Vec<Uuid>, Refusal>> {
+        let text = "this engine keeps its data in one folder; list drives in its server file, stop the engine, and run \
+                    daos_engine --config SERVER_FILE --move-to-drives";
+        Box::pin(ready(Err(Refusal::new(Status::INVALID, text))))
+    }
+
+    fn test_link(&self, rank: u32, address: Address) -> Work<Result<LinkFigures, Refusal>> {
+        Box::pin(link_test::run(self.endpoint.clone(), rank, address))
+    }
+}
+
+impl NodeHardware {
+    /// The engine's folder, with the space of its file system.
+    fn folder(&self) -> DriveEntry {
+        let folder = self.node.0.storage.directory();
+        let entry = DriveEntry {
+            uuid: self.node.info().uuid,
+            path: folder.display().to_string(),
+            class: DriveEntry::FOLDER.to_owned(),
+            roles: DriveRoles::ALL,
+            ..DriveEntry::default()
+        };
+        match rustix::fs::statvfs(folder) {
+            Ok(space) => DriveEntry {
+                total_bytes: space.f_blocks.saturating_mul(space.f_frsize),
+                free_bytes: space.f_bavail.saturating_mul(space.f_frsize),
+                ..entry
+            },
+            Err(error) => DriveEntry { state: DriveState::Faulty, reason: error.to_string(), ..entry },
+        }
+    }
+}
