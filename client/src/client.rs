@@ -102,7 +102,8 @@ impl Client<ClientEnv> {
         let local = choice != FabricChoice::Network && engines.iter().any(has_local);
         // Opening the network takes milliseconds: only who needs it pays for it.
         let remote = match choice {
-            FabricChoice::Nearest => !engines.iter().all(has_local),
+            // The only replica of the metadata lists no other engine, though its system may have some.
+            FabricChoice::Nearest => system.secured || !engines.iter().all(has_local),
             FabricChoice::Local => false,
             FabricChoice::Network => true,
         };
@@ -128,7 +129,7 @@ impl Client<ClientEnv> {
         let near =
             system.ranks.iter().filter(|rank| rank.targets.iter().any(|target| has_local(&target.addresses)));
         // An engine that is alone is all there is.
-        let near = (system.ranks.len() > 1).then(|| near.map(|rank| rank.rank).collect());
+        let near = (system.secured || system.ranks.len() > 1).then(|| near.map(|rank| rank.rank).collect());
         let endpoint = Endpoint::new(&env, EndpointConfig::default());
         let config = ClientConfig { near, ..config };
         let client = Self::with_engines(endpoint, config, engines.into_iter().map(usable).collect());

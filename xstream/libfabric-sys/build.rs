@@ -6,6 +6,7 @@ use std::{env, path::PathBuf};
 /// bindgen writes a C wrapper. So no hand-written code has to know the layout of a table. The few functions that are
 /// symbols of the library are in `src/load.rs`.
 const FUNCTIONS: &[&str] = &[
+    "daos_set_manual_progress",
     "fi_allocinfo",
     "fi_domain",
     "fi_close",
@@ -42,10 +43,10 @@ fn main() {
     println!("cargo:rerun-if-changed=wrapper.h");
     // Nothing is linked: `src/load.rs` loads the library when it is wanted, by symbol versions that fit these headers.
     let library = pkg_config::Config::new()
-        .range_version("1.14".."1.18")
+        .range_version("1.14".."3")
         .cargo_metadata(false)
         .probe("libfabric")
-        .expect("development files of libfabric 1.14 to 1.17 (Debian 12: apt-get install libfabric-dev)");
+        .expect("development files of libfabric 1.14 to 2.x (Debian 12: apt-get install libfabric-dev)");
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
     let wrappers = out.join("wrappers.c");
 

@@ -6,3 +6,10 @@
 #include <rdma/fi_eq.h>
 #include <rdma/fi_errno.h>
 #include <rdma/fi_rma.h>
+
+/* libfabric 2 has moved `data_progress` into an anonymous union, for which bindgen makes up a name. */
+static inline void daos_set_manual_progress(struct fi_domain_attr *domain)
+{
+    domain->control_progress = FI_PROGRESS_MANUAL;
+    domain->data_progress = FI_PROGRESS_MANUAL;
+}

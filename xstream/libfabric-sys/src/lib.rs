@@ -4,7 +4,7 @@
 //! # Invariants
 //!
 //! * Nothing is written by hand except constants that are casts in C, which bindgen cannot evaluate, and the six functions
-//!   that are symbols of the library.
+//!   that are symbols of the library. `wrapper.h` adds one setter.
 //! * Functions that libfabric defines inline go through C wrappers compiled with the same headers, so an operation table
 //!   whose layout changes between versions is never read by Rust.
 //!
@@ -33,3 +33,7 @@ pub const FI_ADDR_UNSPEC: fi_addr_t = fi_addr_t::MAX;
 
 /// The version of the headers that these bindings were generated from, as [`fi_version`] would say it.
 pub const HEADER_VERSION: u32 = (FI_MAJOR_VERSION << 16) | FI_MINOR_VERSION;
+
+/// The version to ask [`fi_getinfo`] for: at most 1.17. So a build with newer headers behaves alike, and runs with that library too.
+pub const API_VERSION: u32 = if HEADER_VERSION < VERSION_1_17 { HEADER_VERSION } else { VERSION_1_17 };
+const VERSION_1_17: u32 = (1 << 16) | 17;

@@ -7,8 +7,8 @@
 //!
 //! # Invariants
 //!
-//! * Symbols are taken by the versions that belong to the headers' structures ([`VERSIONS`]), as a linker would bind them;
-//!   `build.rs` refuses headers that these versions do not fit.
+//! * Symbols are taken by the versions of libfabric 1.14 to 1.17 ([`VERSIONS`]), which libfabric 2 exports too. Its headers only
+//!   append fields to the structures. Callers must not touch those fields, which may not be allocated.
 //! * The library stays loaded until the process ends: function pointers into it stay valid.
 //! * Loading leaves the process's signal handlers as they were.
 

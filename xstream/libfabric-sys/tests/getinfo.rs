@@ -21,7 +21,7 @@ fn getinfo_finds_a_provider_with_reliable_datagrams() {
         (*hints).caps = u64::from(fi::FI_MSG);
         (*(*hints).ep_attr).type_ = fi::fi_ep_type_FI_EP_RDM;
         let mut list = ptr::null_mut();
-        let result = fi::fi_getinfo(fi::HEADER_VERSION, ptr::null(), ptr::null(), 0, hints, &mut list);
+        let result = fi::fi_getinfo(fi::API_VERSION, ptr::null(), ptr::null(), 0, hints, &mut list);
         assert_eq!(result, 0, "{}", CStr::from_ptr(fi::fi_strerror(-result)).to_string_lossy());
         let mut providers = Vec::new();
         let mut info = list;

@@ -12,8 +12,8 @@ pub const DEFAULT_PROVIDER: &str = "tcp;ofi_rxm";
 /// How to open an [`OfiFabric`](crate::OfiFabric). Sizes and times have defaults that fit an xstream or a client.
 #[derive(Clone, Debug)]
 pub struct OfiConfig {
-    /// The provider, as libfabric names it: `tcp;ofi_rxm`, `verbs;ofi_rxm`, `cxi`, … The part before `;` is what its
-    /// addresses begin with.
+    /// The provider, as libfabric names it: `tcp;ofi_rxm`, `verbs;ofi_rxm`, `cxi`, … Its addresses begin with
+    /// its [scheme](crate::scheme_of).
     pub provider: String,
     /// Where the endpoint is.
     pub place: Place,
@@ -41,6 +41,8 @@ pub struct OfiConfig {
     pub stall_timeout: Duration,
     /// A peer that does not let a transfer complete within this time is gone.
     pub transfer_timeout: Duration,
+    /// Whether `FI_ORDER_SAW` is relied on where the provider offers it. Otherwise the endpoint keeps that order itself.
+    pub trusts_write_order: bool,
 }
 
 /// Where an endpoint is, and whether others may call it.
@@ -58,10 +60,11 @@ impl OfiConfig {
         Self::at(Place::Server(address))
     }
 
-    /// An endpoint that calls servers which are reached the way `address` is. A server looks at its endpoint all the time. So
+    /// An endpoint that calls servers which are reached the way `address` is, with its provider. A server looks at its endpoint all the time. So
     /// its silence is noticed sooner than that of a client. One that has restarted is silent, too: it does not know the tokens of before.
     pub fn client_of(address: Address) -> Self {
         Self {
+            provider: crate::provider_of(address.fabric()).to_owned(),
             keep_alive_idle: Duration::from_secs(2),
             keep_alive_timeout: Duration::from_secs(2),
             ..Self::at(Place::ClientOf(address))
@@ -83,18 +86,19 @@ impl OfiConfig {
             keep_alive_timeout: Duration::from_secs(30),
             stall_timeout: Duration::from_secs(5),
             transfer_timeout: Duration::from_secs(30),
+            trusts_write_order: true,
         }
     }
 
     /// The same with another provider.
     pub fn with_provider(mut self, provider: &str) -> Self {
-        self.provider = provider.to_owned();
+        self.provider = crate::provider_of(provider).to_owned();
         self
     }
 
     /// What addresses of this provider begin with.
     pub(crate) fn scheme(&self) -> &str {
-        self.provider.split(';').next().unwrap_or_default()
+        crate::scheme_of(&self.provider)
     }
 
     /// The socket address to listen on; `None` for a provider whose addresses are its own.
@@ -116,7 +120,17 @@ impl OfiConfig {
 
     /// Whether addresses are socket addresses.
     pub(crate) fn uses_sockets(&self) -> bool {
-        matches!(self.scheme(), "tcp" | "verbs" | "net" | "sockets" | "udp")
+        matches!(self.provider.split(';').next(), Some("tcp" | "verbs" | "net" | "sockets" | "udp"))
+    }
+
+    /// Whether a parked endpoint has to wake up regularly: `sockets` has no wait descriptor, and `ofi_rxd` retransmits only in a poll.
+    pub(crate) fn needs_ticks(&self) -> bool {
+        self.provider == "sockets" || self.provider.ends_with(";ofi_rxd")
+    }
+
+    /// Whether a peer's transfer may go on after its key was revoked and its address removed.
+    pub(crate) fn transfers_outlive_peers(&self) -> bool {
+        matches!(&*self.provider, "net" | "sockets") || self.provider.ends_with(";ofi_rxd")
     }
 
     pub(crate) fn check_scheme(&self, address: &Address) -> Result<(), FabricError> {

@@ -31,6 +31,7 @@ const VARIABLES: &[(&str, &str, Keep)] = &[
     // No reading ahead. When receives run out, the provider may have read ahead. It does not look at those bytes again
     // until more arrive. But a client that has used up its credits sends nothing more.
     ("FI_TCP_PREFETCH_RBUF_SIZE", "0", Keep::Never),
+    ("FI_NET_PREFETCH_RBUF_SIZE", "0", Keep::Never),
     // Removing an address also closes the connection behind it. Without this a killed peer's connection, and the memory
     // of what was in flight on it, would stay until the process ends.
     ("FI_AV_REMOVE_CLEANUP", "1", Keep::Never),

@@ -9,6 +9,7 @@
 //!   believed.
 //! * Otherwise the owner gets a copy, and the memory stays **fenced**. The fence ends when the connection is closed, or
 //!   when the peer has answered two pings. The second ping is sent after the answer to the first.
+//! * Some providers cannot close a connection. There the fenced memory of a lost peer stays until the endpoint is closed.
 
 use std::rc::Rc;
 
@@ -98,7 +99,12 @@ impl Exposed {
         let state = &mut *self.inner.state.borrow_mut();
         if state.peers.get(self.peer).is_some() {
             let serial = self.inner.owe_ping(state, self.peer);
-            state.fenced.push(Fenced { peer: self.peer, serial, last_round: false, _memory: buffer });
+            state.fenced.push(Fenced { peer: self.peer, serial, last_round: false, memory: buffer });
+        } else if self.inner.config.transfers_outlive_peers() {
+            state.stranded.push(buffer);
+        } else if state.leaving.iter().any(|left| left.peer == self.peer && left.operations > 0) {
+            // The connection is closed after its last operation, which ends the fence.
+            state.fenced.push(Fenced { peer: self.peer, serial: 0, last_round: false, memory: buffer });
         }
     }
 }

@@ -65,7 +65,8 @@ impl OfiFabric {
         let state = &mut *self.inner.state.borrow_mut();
         self.inner.look_at_clock(state);
         state.polls = u32::MAX / 32 * 32 - 1;
-        state.closed.is_empty() && self.inner.port.try_wait()
+        let wakes_by_timer = self.wait_descriptor().is_none() && self.inner.config.needs_ticks();
+        state.closed.is_empty() && (wakes_by_timer || self.inner.port.try_wait())
     }
 
     /// When the endpoint must be polled even if nothing arrives.
@@ -80,7 +81,7 @@ impl OfiFabric {
             peers: state.peers.count() as u64,
             transfers: state.transfers.count() as u64,
             buffers_fenced: state.fenced.len() as u64,
-            buffers_lost: state.transfers.given_up() as u64,
+            buffers_lost: (state.transfers.given_up() + state.stranded.len()) as u64,
             connections_leaving: state.leaving.len() as u64,
             ..state.counters
         }
@@ -182,7 +183,7 @@ impl Park for OfiFabric {
     }
 
     fn prepare_to_park(&self) -> bool {
-        self.wait_descriptor().is_some() && self.prepare_to_park()
+        self.prepare_to_park()
     }
 
     fn wake_at(&self) -> Time {

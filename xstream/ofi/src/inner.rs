@@ -72,7 +72,7 @@ pub(crate) struct Fenced {
     /// what a read of the peer was to carry has left this memory: it was queued before that ping.
     pub(crate) last_round: bool,
     /// Only kept.
-    pub(crate) _memory: IoBuffer,
+    pub(crate) memory: IoBuffer,
 }
 
 /// A peer that is gone, and whose address libfabric cannot forget yet.
@@ -103,6 +103,9 @@ pub(crate) struct State {
     /// Peers whose end the layer above has not been told.
     pub(crate) closed: VecDeque<PeerId>,
     pub(crate) fenced: Vec<Fenced>,
+    /// Memory that a lost peer may still reach. It stays until the endpoint is closed.
+    pub(crate) stranded: Vec<IoBuffer>,
+    pub(crate) held_pongs: Vec<crate::write_order::HeldPong>,
     /// Peers that are gone, whose addresses are still there.
     pub(crate) leaving: Vec<Leaving>,
     /// Silent connections, where others can connect over TCP.
@@ -182,6 +185,8 @@ impl Inner {
                 owing: VecDeque::new(),
                 closed: VecDeque::new(),
                 fenced: Vec::new(),
+                stranded: Vec::new(),
+                held_pongs: Vec::new(),
                 leaving: Vec::new(),
                 silence,
                 now,
@@ -292,6 +297,10 @@ impl Inner {
     /// Lets go of exposed buffers that were fenced against a peer that is gone. If somebody else has its address now, and
     /// so perhaps its connection, the fence is his.
     fn unfence(&self, state: &mut State, gone: &crate::peers::Peer, connection_closed: bool) {
+        if self.config.transfers_outlive_peers() {
+            let fenced = state.fenced.extract_if(.., |fenced| fenced.peer == gone.id);
+            return state.stranded.extend(fenced.map(|fenced| fenced.memory));
+        }
         if connection_closed {
             state.fenced.retain(|fenced| fenced.peer != gone.id);
             return;

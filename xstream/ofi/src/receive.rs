@@ -138,7 +138,7 @@ impl Inner {
                 sink.message(id, body);
             }
             Message::Welcome(_) => self.owe(state, id, Owed::Pong { serial: 0 }),
-            Message::Ping { serial } => self.owe(state, id, Owed::Pong { serial }),
+            Message::Ping { serial } => self.answer_ping(state, id, serial),
             Message::Pong { serial } => self.ponged(state, id, serial),
             Message::Bye => self.close_peer(state, id, false, true),
             Message::Hello(_) => {}

@@ -28,6 +28,9 @@ impl Inner {
         if state.polls.is_multiple_of(POLLS_PER_LOOK) {
             self.look_at_clock(state);
         }
+        if !state.held_pongs.is_empty() {
+            self.release_pongs(state);
+        }
         if !state.owing.is_empty() {
             self.pay(state);
         }
@@ -180,6 +183,8 @@ impl Inner {
             || !state.queued.is_empty()
             || !state.closed.is_empty()
             || !state.unposted.is_empty()
+            || !state.held_pongs.is_empty()
+            || self.config.needs_ticks()
         {
             return state.now + RETRY;
         }

@@ -13,13 +13,14 @@ use std::{
 
 use common::RealClock;
 use daos_xstream::{Address, conformance};
+use daos_xstream_ofi::{DEFAULT_PROVIDER, OfiConfig, providers_at};
 
 const ENGINE: &str = "OFI_CONFORMANCE_ENGINE";
 
 /// Serves the suite until the caller says stop; tells the address first.
-fn serve(tell: impl FnOnce(Address)) {
+fn serve(config: OfiConfig, tell: impl FnOnce(Address)) {
     let tell = |mut addresses: Vec<Address>| tell(addresses.remove(0));
-    conformance::serve(common::server(), RealClock::start().reader(), tell);
+    conformance::serve(common::open(config), RealClock::start().reader(), tell);
 }
 
 fn call(address: &Address) {
@@ -27,23 +28,40 @@ fn call(address: &Address) {
 }
 
 fn main() -> ExitCode {
-    if std::env::var_os(ENGINE).is_some() {
-        serve(|address| println!("\naddress {address}"));
+    if let Ok(provider) = std::env::var(ENGINE) {
+        serve(common::listening(&provider), |address| println!("\naddress {address}"));
         return ExitCode::SUCCESS;
     }
-    conformance::run_tests(&[("in_one_process", in_one_process), ("in_two_processes", in_two_processes)])
+    conformance::run_tests(&[
+        ("in_one_process", || in_one_process(common::listening(DEFAULT_PROVIDER))),
+        ("in_two_processes", || in_two_processes(DEFAULT_PROVIDER)),
+        ("without_write_order", || {
+            in_one_process(OfiConfig { trusts_write_order: false, ..common::listening(DEFAULT_PROVIDER) })
+        }),
+        ("over_other_providers", over_other_providers),
+    ])
 }
 
-fn in_one_process() {
+fn over_other_providers() {
+    let found = providers_at("127.0.0.1");
+    assert!(found.len() > 2 && found.iter().any(|name| name == DEFAULT_PROVIDER), "{found:?}");
+    // `ofi_rxd` repeats a transfer with a refused key, and delivers nothing after it. tests/test_providers.py runs it.
+    for provider in found.iter().filter(|name| *name != DEFAULT_PROVIDER && !name.ends_with("ofi_rxd")) {
+        println!("{provider}");
+        in_two_processes(provider);
+    }
+}
+
+fn in_one_process(config: OfiConfig) {
     let (tell, told) = mpsc::channel();
-    let engine = std::thread::spawn(move || serve(|address| tell.send(address).unwrap()));
+    let engine = std::thread::spawn(move || serve(config, |address| tell.send(address).unwrap()));
     call(&told.recv().unwrap());
     engine.join().unwrap();
 }
 
-fn in_two_processes() {
+fn in_two_processes(provider: &str) {
     let mut engine = Command::new(std::env::current_exe().unwrap())
-        .env(ENGINE, "1")
+        .env(ENGINE, provider)
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();

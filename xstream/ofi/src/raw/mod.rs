@@ -56,6 +56,7 @@ pub(crate) struct Port {
     inject_bytes_max: usize,
     memory_rules: MemoryRules,
     closes_busy_connections: bool,
+    orders_sends_after_writes: bool,
     /// Where an operation could not even begin; see [`Port::remove`].
     unreachable: RefCell<BTreeSet<Destination>>,
 }
@@ -138,6 +139,11 @@ impl Port {
     /// cancelled. Where `ofi_rxm` keeps records of its own it may follow a null pointer.
     pub(crate) fn closes_busy_connections(&self) -> bool {
         self.closes_busy_connections
+    }
+
+    /// Whether a message arrives after the writes that were begun before it.
+    pub(crate) fn orders_sends_after_writes(&self) -> bool {
+        self.orders_sends_after_writes
     }
 
     /// Forgets a peer's address and closes the connection to it. False if that has to wait.

@@ -2,7 +2,7 @@
 
 use std::{
     cell::RefCell,
-    ffi::CString,
+    ffi::{CStr, CString},
     net::SocketAddr,
     ptr::{self, NonNull},
 };
@@ -31,6 +31,19 @@ pub(crate) struct PortSpec<'a> {
 /// Owns libfabric's description of what there is.
 struct Info(NonNull<fi::fi_info>);
 
+impl Info {
+    /// The first entry with exactly this name, or else the first of all. Asked for `net`, libfabric lists `net;ofi_rxm` too.
+    fn entry_of(&self, provider: &str) -> *mut fi::fi_info {
+        // SAFETY: the list is from fi_getinfo and alive. Each entry has fabric attributes with the name of its provider.
+        let exact = unsafe {
+            std::iter::successors(Some(self.0), |entry| NonNull::new((*entry.as_ptr()).next)).find(|entry| {
+                CStr::from_ptr((*(*entry.as_ptr()).fabric_attr).prov_name).to_bytes() == provider.as_bytes()
+            })
+        };
+        exact.unwrap_or(self.0).as_ptr()
+    }
+}
+
 impl Drop for Info {
     fn drop(&mut self) {
         // SAFETY: from fi_allocinfo or fi_getinfo, freed once.
@@ -43,12 +56,16 @@ impl Port {
     pub(crate) fn open(spec: &PortSpec<'_>) -> Result<Port, FabricError> {
         crate::environment::prepare_process();
         fi::load().map_err(|error| FabricError::Failed(error.to_string()))?;
-        let info = find(spec)?;
+        // `sockets` has shorter queues than we ask for, and `cxi` does not order sends after writes.
+        let defaults = PortSpec { transmit_queue: 0, receive_queue: 0, ..*spec };
+        let with_order = |order: u32| find(spec, order.into()).or_else(|_| find(&defaults, order.into()));
+        let info =
+            with_order(fi::FI_ORDER_SAS | fi::FI_ORDER_SAW).or_else(|_| with_order(fi::FI_ORDER_SAS))?;
         build(&info, spec)
     }
 }
 
-fn find(spec: &PortSpec<'_>) -> Result<Info, FabricError> {
+fn find(spec: &PortSpec<'_>, order: u64) -> Result<Info, FabricError> {
     let bad = |_| FabricError::BadAddress(format!("{:?} contains a zero byte", spec.provider));
     let provider = CString::new(spec.provider).map_err(bad)?;
     let (node, service) = match (spec.bind, spec.service) {
@@ -80,23 +97,21 @@ fn find(spec: &PortSpec<'_>) -> Result<Info, FabricError> {
         if spec.provider == crate::DEFAULT_PROVIDER {
             (*wanted.ep_attr).protocol = fi::FI_PROTO_RXM_TCP;
         }
-        // Messages stay in order, and a message sent after a completed write is seen after it.
-        let order = u64::from(fi::FI_ORDER_SAS | fi::FI_ORDER_SAW);
         (*wanted.tx_attr).msg_order = order;
         (*wanted.tx_attr).size = spec.transmit_queue;
         (*wanted.tx_attr).inject_size = spec.inject_bytes;
         (*wanted.rx_attr).msg_order = order;
         (*wanted.rx_attr).size = spec.receive_queue;
-        let domain = &mut *wanted.domain_attr;
-        domain.threading = fi::fi_threading_FI_THREAD_DOMAIN;
-        domain.data_progress = fi::fi_progress_FI_PROGRESS_MANUAL;
-        domain.control_progress = fi::fi_progress_FI_PROGRESS_MANUAL;
-        domain.resource_mgmt = fi::fi_resource_mgmt_FI_RM_ENABLED;
-        domain.mr_mode =
+        // No reference: newer headers describe a longer structure than the library has allocated.
+        let domain = wanted.domain_attr;
+        (*domain).threading = fi::fi_threading_FI_THREAD_DOMAIN;
+        fi::daos_set_manual_progress(domain);
+        (*domain).resource_mgmt = fi::fi_resource_mgmt_FI_RM_ENABLED;
+        (*domain).mr_mode =
             (fi::FI_MR_VIRT_ADDR | fi::FI_MR_ALLOCATED | fi::FI_MR_PROV_KEY | fi::FI_MR_ENDPOINT) as i32;
         (*wanted.fabric_attr).prov_name = libc::strdup(provider.as_ptr());
         let code = fi::fi_getinfo(
-            fi::HEADER_VERSION,
+            fi::API_VERSION,
             node.as_ref().map_or(ptr::null(), |node| node.as_ptr()),
             service.as_ref().map_or(ptr::null(), |service| service.as_ptr()),
             flags,
@@ -134,7 +149,7 @@ impl Drop for Undo {
 }
 
 fn build(info: &Info, spec: &PortSpec<'_>) -> Result<Port, FabricError> {
-    let info = info.0.as_ptr();
+    let info = info.entry_of(spec.provider);
     let mut undo = Undo(Vec::new());
     let place = spec.bind.map_or_else(|| spec.provider.to_owned(), |bind| bind.to_string());
     let in_use = |code: i32, call: &str| {
@@ -203,6 +218,7 @@ fn build(info: &Info, spec: &PortSpec<'_>) -> Result<Port, FabricError> {
                 bind_to_endpoint: mode & fi::FI_MR_ENDPOINT != 0,
             },
             closes_busy_connections: passes_through,
+            orders_sends_after_writes: (*(*info).tx_attr).msg_order & u64::from(fi::FI_ORDER_SAW) != 0,
             unreachable: RefCell::default(),
         })
     }

@@ -58,6 +58,12 @@ pub fn anywhere() -> Address {
     "tcp://127.0.0.1:0".parse().unwrap()
 }
 
+/// A server of `provider` on any port of loopback.
+pub fn listening(provider: &str) -> OfiConfig {
+    let address = format!("{}://127.0.0.1:0", daos_xstream_ofi::scheme_of(provider));
+    OfiConfig::server(address.parse().unwrap()).with_provider(provider)
+}
+
 pub fn server() -> OfiFabric {
     open(OfiConfig::server(anywhere()))
 }
