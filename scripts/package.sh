@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Packages for Debian 12: scripts/package.sh FOLDER
 #
-#   daos-server   the engine with its unit, and ddb
+#   daos-server   the engine with its units, and ddb
 #   daos-client   daos, dmg, dfuse with its unit, and the library of C programs
 #   daos-dev      headers, and the names by which compilers find the library
 #
@@ -66,7 +66,7 @@ CONTROL
 server=$folder/daos-server
 programs daos-server daos_engine ddb
 document daos-server docs/{operations,cluster,redundancy,access,space,monitoring,failures,recovery,limits,format}.md
-install -D -m 644 -t "$server/lib/systemd/system" engine/package/daos-engine.service
+install -D -m 644 -t "$server/lib/systemd/system" engine/package/daos-engine{,@}.service
 install -D -m 644 -t "$server/usr/share/doc/daos-server" engine/package/{alerts.yml,grafana.json}
 mkdir "$server/DEBIAN"
 cat >"$server/DEBIAN/postinst" <<'SCRIPT'
@@ -82,6 +82,7 @@ if [ "$1" = configure ]; then
         systemctl daemon-reload
         # Clients wait meanwhile, and go on.
         if systemctl is-active --quiet daos-engine; then systemctl restart daos-engine; fi
+        systemctl try-restart 'daos-engine@*'
     fi
     if [ -z "$2" ]; then
         echo "Next: dmg system init && systemctl enable --now daos-engine && dmg storage format"
@@ -91,7 +92,11 @@ SCRIPT
 cat >"$server/DEBIAN/prerm" <<'SCRIPT'
 #!/bin/sh
 set -e
-if [ "$1" = remove ] && [ -d /run/systemd/system ]; then systemctl disable --now daos-engine || true; fi
+if [ "$1" = remove ] && [ -d /run/systemd/system ]; then
+    systemctl disable --now daos-engine || true
+    systemctl stop 'daos-engine@*' || true
+    systemctl disable daos-engine@.service || true
+fi
 SCRIPT
 cat >"$server/DEBIAN/postrm" <<'SCRIPT'
 #!/bin/sh

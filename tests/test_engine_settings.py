@@ -41,7 +41,7 @@ def test_an_unknown_word_is_refused_with_the_known_ones(node):
         ({"top": "control_log_mask: INOF"}, ["control_log_mask", '"INOF"', "INFO", "NOTICE"]),
         ({"engine": "log_mask: ERR,voss=DEBUG"}, ["log_mask", '"voss"', "vos,", "rdb"]),
         ({"engine": "scrub: lazy"}, ["lazy", "timed", "off"]),
-        ({"ram": "dcpm"}, ["dcpm", "ram", "file"]),
+        ({"ram": "pmem"}, ["pmem", "dcpm", "ram", "file"]),
         ({"top": "provider: ofi+pigeon"}, ["pigeon", "fi_info"]),
     ]:
         node.write(**settings)

@@ -17,6 +17,8 @@ pub const PROTOCOL: u32 = daos_xstream::rpc::PROTOCOL_VERSION as u32;
 
 /// Where a system is if nobody says it: what an administrator has put there, and what an engine of this machine writes.
 const USUAL: [&str; 3] = ["/etc/daos/daos.json", "/run/daos/daos.json", "/var/lib/daos/daos.json"];
+/// Most engines of a server file. The unit of engine N has the folder `/run/daos-engine-N`.
+const ENGINES_MAX: u32 = 64;
 /// Says what the engine of this machine is to be, if it has one.
 const SERVER_FILE: &str = "/etc/daos/server.yml";
 /// Enough for the addresses of about 100,000 targets.
@@ -87,11 +89,15 @@ impl System {
                 return Self::read(Path::new(&path));
             }
         }
-        let usual = USUAL.iter().map(Path::new).find(|path| path.exists());
-        let (server_file, why) =
-            (Path::new(SERVER_FILE), "its engine does not run: systemctl status daos-engine says why");
+        let [given, running, stored] = USUAL.map(PathBuf::from);
+        let of_several = (0..ENGINES_MAX).map(|engine| format!("/run/daos-engine-{engine}/daos.json").into());
+        let usual = [given, running].into_iter().chain(of_several).chain([stored]).find(|path| path.exists());
+        let (server_file, why) = (
+            Path::new(SERVER_FILE),
+            "its engine does not run: systemctl status daos-engine says why (daos-engine@0 for the first of several)",
+        );
         match usual {
-            Some(path) => Self::read(path),
+            Some(path) => Self::read(&path),
             None if server_file.exists() => {
                 Err(DaosError::NoSystem { path: server_file.to_owned(), why: why.to_owned() })
             }

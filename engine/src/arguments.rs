@@ -59,6 +59,12 @@ pub struct Arguments {
     /// Server file of a production engine (YAML, see docs/operations.md).
     #[arg(long, short = 'o')]
     pub config: Option<PathBuf>,
+    /// Which engine of a server file with several, counted from 0. `--check` checks all of them without it.
+    #[arg(long, value_name = "N", requires = "config", conflicts_with = "dev")]
+    pub engine: Option<usize>,
+    /// Copy the pools of a stopped engine from its folder to the drives of the server file, and end.
+    #[arg(long, requires = "config", conflicts_with_all = ["dev", "take_over", "check", "clear"])]
+    pub move_to_drives: bool,
     /// Go on with this engine's copy of the system's metadata, because most of the others are lost for good. Then the program ends: start the
     /// engine as usual. What others had acknowledged last may be missing (docs/recovery.md, "When most replicas are lost").
     #[arg(long, requires = "config", conflicts_with = "dev")]
@@ -78,10 +84,17 @@ pub struct Arguments {
 }
 
 impl Arguments {
+    /// The engines that `--check` looks at.
+    pub fn into_checked_configs(self) -> Result<Vec<Config>, ConfigError> {
+        let (Some(path), None) = (&self.config, self.engine) else { return Ok(vec![self.into_config()?]) };
+        self.log.map(|log| log_filter(&log, "--log or DAOS_LOG")).transpose()?;
+        Config::of_all_engines(path)
+    }
+
     /// The configuration that these arguments ask for.
     pub fn into_config(self) -> Result<Config, ConfigError> {
         let mut config = match self.config {
-            Some(path) => Config::from_file(&path)?,
+            Some(path) => Config::of_engine(&path, self.engine)?,
             None => {
                 let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(4) as u32);
                 let fabrics = Fabrics::parse(&self.fabric)?;
@@ -96,6 +109,7 @@ impl Arguments {
             }
         };
         config.takes_over = self.take_over;
+        config.moves_to_drives = self.move_to_drives;
         if let Some(log) = self.log {
             config.log_mask = log_filter(&log, "--log or DAOS_LOG")?;
         }

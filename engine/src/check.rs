@@ -45,6 +45,35 @@ impl std::fmt::Display for Finding {
     }
 }
 
+/// The notices of a server file, and what its engines need, each and together.
+pub fn engines(configs: &[Config]) -> Vec<Finding> {
+    let Some(first) = configs.first() else { return Vec::new() };
+    let mut findings: Vec<_> = first.notices.iter().cloned().map(Careful).collect();
+    if configs.len() == 1 {
+        findings.extend(machine(first));
+        return findings;
+    }
+    let about = |subject: &str, mut finding| {
+        let (Good(text) | Careful(text) | Wrong(text)) = &mut finding;
+        *text = format!("{subject}: {text}");
+        finding
+    };
+    let mut taken = Vec::new();
+    for (number, config) in configs.iter().enumerate() {
+        let cpus = config.cpus().unwrap_or_default();
+        let shared = cpus.iter().find(|cpu| taken.contains(*cpu)).map(|cpu| {
+            Careful(format!("another engine polls on CPU {cpu} too: change `first_core` or `pinned_numa_node`, or lower `targets`"))
+        });
+        findings.extend(
+            machine(config).into_iter().chain(shared).map(|found| about(&format!("engine {number}"), found)),
+        );
+        taken.extend(cpus);
+    }
+    let memory_budget = configs.iter().map(|config| config.memory_budget).fold(0, u64::saturating_add);
+    findings.push(about("all engines", memory(&Config { memory_budget, ..first.clone() }, usable_bytes())));
+    findings
+}
+
 /// Looks at everything that the engine of `config` needs.
 pub fn machine(config: &Config) -> Vec<Finding> {
     // Others than the engine's user cannot see its lock, but where it is reached.
@@ -164,6 +193,11 @@ fn storage(config: &Config) -> Vec<Finding> {
     let folder = fs::metadata(&config.directory);
     let usable = folder.map_or(Ok(()), |folder| check_folder(&config.directory, folder.uid()));
     match usable.and_then(|()| superblock_in(&config.directory)) {
+        // With drives, the disk of the folder does not limit the capacity.
+        Ok(superblock) if !config.drives.is_empty() => {
+            Vec::from_iter(superblock.check(config).err().map(|error| Wrong(error.to_string())))
+        }
+        Err(StorageError::NotFormatted(_)) if !config.drives.is_empty() => Vec::new(),
         Ok(superblock) => capacity(config, &superblock),
         Err(StorageError::NotFormatted(_)) => vec![disk(config)],
         // Only the engine's user and root may look inside.

@@ -3,23 +3,30 @@
 //! The server file uses DAOS's names where the meaning is the same, so that a file written for DAOS reads familiarly.
 //! Unknown keys are refused: a misspelt one must not silently fall back to a default.
 
+mod clashes;
+mod file;
+mod hardware;
+mod membership;
+mod report;
+mod tiers;
+
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-    path::{Path, PathBuf},
-    time::Duration,
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
 };
 
 use daos_dsm::service::ScrubConfig;
-use daos_types::{input::Limit, show_size};
-use daos_vos::ScrubRate;
+use daos_types::show_size;
 
+pub(crate) use self::report::{Report, wrong};
+pub use self::{
+    report::ConfigError,
+    tiers::{DRIVES_MAX, DriveClass, DriveConfig},
+};
 use crate::{
-    input::Input,
     log_mask::{self, BadMask},
     memory,
-    server_file::{
-        EngineSection, ServerFile, StorageSection, default_host, default_log_mask, default_system,
-    },
+    server_file::{default_host, default_log_mask, default_system},
 };
 
 /// Bytes in a GiB: the unit of sizes in the server file.
@@ -46,7 +53,11 @@ pub struct Config {
     pub targets: u32,
     /// The core of target 0; the others follow.
     pub first_core: u32,
-    /// Capacity that a format gives the storage, over all targets.
+    /// The NUMA node that the engine runs on. `first_core` counts within it.
+    pub numa_node: Option<u32>,
+    /// The drives. Without any, everything is stored in `directory`.
+    pub drives: Vec<DriveConfig>,
+    /// Capacity that a format gives the storage, over all targets. Unused with drives.
     pub size: u64,
     /// Bytes of `size` that `scm_size` contributes. Only a format takes them.
     pub memory_size: u64,
@@ -78,6 +89,14 @@ pub struct Config {
     pub copies: u8,
     /// The engine only prepares to go on alone with its copy of the metadata.
     pub takes_over: bool,
+    /// The engine only copies its pools from `directory` to `drives`.
+    pub moves_to_drives: bool,
+    /// The server file, and the number of this engine in it.
+    pub source: Option<(PathBuf, usize)>,
+    /// Folders in which clients find the other engines of the server file.
+    pub siblings: Vec<PathBuf>,
+    /// One line for each key of the server file that does not do what it does in DAOS.
+    pub notices: Vec<String>,
 }
 
 /// How an engine finds the others of its system.
@@ -118,130 +137,12 @@ pub struct Network {
     pub port: u16,
 }
 
-/// Why a configuration cannot be used. Nothing was started or changed.
-#[derive(Debug, thiserror::Error)]
-#[error("{place}: {what}; {remedy}")]
-pub struct ConfigError {
-    /// The file, key or flag.
-    pub place: String,
-    /// What is wrong.
-    pub what: String,
-    /// What to do.
-    pub remedy: String,
-}
-
-fn wrong(place: impl Into<String>, what: impl Into<String>, remedy: impl Into<String>) -> ConfigError {
-    ConfigError { place: place.into(), what: what.into(), remedy: remedy.into() }
-}
-
 /// The `tracing` filter for a log mask that was given at `place`.
 pub(crate) fn log_filter(mask: &str, place: &str) -> Result<String, ConfigError> {
     log_mask::to_filter(mask).map_err(|BadMask { what, remedy }| wrong(place, what, remedy))
 }
 
 impl Config {
-    /// Reads a server file.
-    pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
-        let place = path.display().to_string();
-        let text =
-            Input::open(path).and_then(|input| Limit::SERVER_FILE.read_text(input)).map_err(|error| {
-                wrong(
-                    &place,
-                    error.to_string(),
-                    "name a server file that can be read; dmg system init writes one",
-                )
-            })?;
-        let file = ServerFile::parse(&text).map_err(|error| {
-            wrong(&place, error, "operations.md has the keys (in docs/, or /usr/share/doc/daos-server/)")
-        })?;
-        Self::from_server_file(file, &place)
-    }
-
-    fn from_server_file(file: ServerFile, place: &str) -> Result<Self, ConfigError> {
-        let [engine] = <[EngineSection; 1]>::try_from(file.engines).map_err(|engines| {
-            let what = format!("`engines` lists {} engines", engines.len());
-            wrong(place, what, "give each engine a server file and a process of its own")
-        })?;
-        let scrub = scrub_config(&engine, place)?;
-        let mut memory = None;
-        let mut block_bytes = None;
-        for storage in engine.storage {
-            match storage {
-                StorageSection::Ram { scm_mount, scm_size } if memory.is_none() => {
-                    memory = Some((scm_mount, scm_size.saturating_mul(GIB)));
-                }
-                StorageSection::Ram { .. } => {
-                    return Err(wrong(place, "two storage tiers of class ram", "keep one"));
-                }
-                StorageSection::File { .. } if block_bytes.is_some() => {
-                    return Err(wrong(place, "two storage tiers of class file", "keep one"));
-                }
-                StorageSection::File { bdev_list, bdev_size } => {
-                    let below = |mount: &PathBuf| bdev_list.iter().all(|bdev| bdev.starts_with(mount));
-                    if !memory.as_ref().is_some_and(|(mount, _)| below(mount)) {
-                        let what = "a file of `bdev_list` lies outside `scm_mount`";
-                        return Err(wrong(
-                            place,
-                            what,
-                            "list the ram tier first and keep both in one folder",
-                        ));
-                    }
-                    block_bytes = Some(bdev_size.saturating_mul(GIB));
-                }
-            }
-        }
-        let (directory, memory_size) = memory.ok_or_else(|| {
-            wrong(place, "no storage tier of class ram", "add one with `scm_mount` and `scm_size`")
-        })?;
-        let mut log_mask = log_filter(&file.control_log_mask, &format!("{place}: control_log_mask"))?;
-        if let Some(mask) = &engine.log_mask {
-            log_mask = log_filter(mask, &format!("{place}: log_mask"))?;
-        }
-        let provider = file.provider.to_ascii_lowercase().trim_start_matches("ofi+").to_owned();
-        let port = engine.fabric_iface_port.unwrap_or(PORT);
-        let place_of_engine = with_port(&engine.fabric_iface, port);
-        let membership = Membership::new(file.mgmt_svc_replicas, &place_of_engine, place)?;
-        if membership.is_some() && file.secret_file.is_none() {
-            let what = "`mgmt_svc_replicas` without `secret_file`";
-            let remedy =
-                "name a file that all engines of the system have: head -c 32 /dev/urandom | base64 >FILE";
-            return Err(wrong(place, what, remedy));
-        }
-        let config = Self {
-            system: file.name,
-            directory: file.socket_dir.filter(|socket_dir| *socket_dir != directory).map_or(
-                Ok(directory),
-                |socket_dir| {
-                    let what = format!("`socket_dir` {} is not `scm_mount`", socket_dir.display());
-                    Err(wrong(place, what, "leave it out: the socket lives in the engine's folder"))
-                },
-            )?,
-            targets: engine.targets,
-            first_core: engine.first_core,
-            size: memory_size.saturating_add(block_bytes.unwrap_or(0)),
-            memory_size,
-            // Release 0.1.0 has accepted `scm_size: 0`.
-            memory_budget: memory_size.max(TARGET_MEMORY_BYTES_MIN * u64::from(engine.targets)),
-            fabrics: Fabrics {
-                local: true,
-                network: Some(Network { provider, host: engine.fabric_iface, port }),
-            },
-            telemetry_port: file.telemetry_port,
-            telemetry_password_file: file.telemetry_password_file,
-            log_mask,
-            log_file: engine.log_file.or(file.control_log_file),
-            format_when_empty: false,
-            administrators: file.administrators,
-            scrub,
-            fault_path: file.fault_path,
-            secret_file: file.secret_file,
-            membership,
-            copies: file.copies,
-            takes_over: false,
-        };
-        config.checked(place)
-    }
-
     /// A development engine: everything in one folder, formatted on first use, loopback only.
     pub fn development(
         directory: PathBuf,
@@ -271,6 +172,12 @@ impl Config {
             membership: None,
             copies: 0,
             takes_over: false,
+            moves_to_drives: false,
+            numa_node: None,
+            drives: Vec::new(),
+            source: None,
+            siblings: Vec::new(),
+            notices: Vec::new(),
         }
         .checked("--dev")
     }
@@ -296,8 +203,7 @@ impl Config {
 
     /// The CPUs of the targets' xstreams: from `first_core` on, as far as this process may use them.
     pub fn cpus(&self) -> Result<Vec<usize>, ConfigError> {
-        let usable = daos_xstream_uring::usable_cpus()
-            .map_err(|error| wrong("the machine", error.to_string(), "check the process's CPU affinity"))?;
+        let usable = hardware::usable_cpus(self.numa_node, "pinned_numa_node")?;
         let first = self.first_core as usize;
         if first >= usable.len() {
             let what = format!("first_core {first} of a process that may use {} cores", usable.len());
@@ -306,20 +212,16 @@ impl Config {
         Ok(usable[first..].iter().copied().take(self.targets as usize).collect())
     }
 
+    /// Confines this thread, and the threads that it starts, to the engine's NUMA node.
+    ///
+    /// Linux takes a page from the node of the thread that touches it first, so the engine's memory lies there too.
+    pub fn enter_numa_node(&self) -> Result<(), ConfigError> {
+        self.numa_node.map_or(Ok(()), hardware::run_on)
+    }
+
     fn checked(self, place: &str) -> Result<Self, ConfigError> {
-        if self.targets == 0 || self.targets > TARGETS_MAX {
-            let what = format!("{} targets", self.targets);
-            return Err(wrong(place, what, format!("choose between 1 and {TARGETS_MAX}")));
-        }
-        let need = TARGET_BYTES_MIN * u64::from(self.targets);
-        if self.size < need {
-            let what = format!("{} bytes for {} targets", self.size, self.targets);
-            return Err(wrong(place, what, format!("give at least {need}: {TARGET_BYTES_MIN} for each")));
-        }
-        if self.copies > COPIES_MAX {
-            let what = format!("`copies: {}`", self.copies);
-            return Err(wrong(place, what, format!("choose between 0 and {COPIES_MAX}")));
-        }
+        check_targets(self.targets, place)?;
+        check_size(self.size, self.targets, place)?;
         if !self.fabrics.local && self.fabrics.network.is_none() {
             return Err(wrong(place, "no fabric", "name `local`, `tcp`, or both"));
         }
@@ -327,58 +229,30 @@ impl Config {
     }
 }
 
-impl Membership {
-    /// What a list of hosts says to the engine at `own`.
-    fn new(replicas: Vec<String>, own: &str, place: &str) -> Result<Option<Self>, ConfigError> {
-        if replicas.is_empty() {
-            return Ok(None);
-        }
-        let whole = |host: String| match host.rsplit_once(':') {
-            Some((_, port)) if port.parse::<u16>().is_ok() && host.parse::<IpAddr>().is_err() => host,
-            _ => with_port(&host, PORT),
-        };
-        let replicas: Vec<String> = replicas.into_iter().map(whole).collect();
-        if !matches!(replicas.len(), 1 | 3 | 5) {
-            let what = format!("`mgmt_svc_replicas` lists {} engines", replicas.len());
-            return Err(wrong(place, what, "list 1, 3 or 5: half of them and one more have to be there"));
-        }
-        if let Some(twice) = replicas.iter().enumerate().find(|(at, host)| replicas[..*at].contains(host)) {
-            return Err(wrong(
-                place,
-                format!("`mgmt_svc_replicas` lists {} twice", twice.1),
-                "list each once",
-            ));
-        }
-        let own = replicas.iter().position(|host| host == own).map(|place| place as u32);
-        Ok(Some(Self { replicas, own }))
+fn check_targets(targets: u32, place: &str) -> Result<(), ConfigError> {
+    if targets == 0 || targets > TARGETS_MAX {
+        return Err(wrong(
+            place,
+            format!("{targets} targets"),
+            format!("choose between 1 and {TARGETS_MAX}"),
+        ));
     }
+    Ok(())
 }
 
-/// A host and a port, as addresses are written.
-fn with_port(host: &str, port: u16) -> String {
-    match host.parse::<IpAddr>() {
-        Ok(address) => SocketAddr::new(address, port).to_string(),
-        Err(_) => format!("{host}:{port}"),
+fn check_size(size: u64, targets: u32, place: &str) -> Result<(), ConfigError> {
+    let need = TARGET_BYTES_MIN * u64::from(targets);
+    if size < need {
+        let what = format!("{size} bytes for {targets} targets");
+        return Err(wrong(place, what, format!("give at least {need}: {TARGET_BYTES_MIN} for each")));
     }
-}
-
-/// What an engine's section says of the scrubber.
-fn scrub_config(engine: &EngineSection, place: &str) -> Result<Option<ScrubConfig>, ConfigError> {
-    let default = ScrubConfig::default();
-    let at_least_one = |key, value: Option<u64>| match value {
-        Some(0) => Err(wrong(place, format!("`{key}` is 0"), "choose 1 or more, or `scrub: off`")),
-        value => Ok(value),
-    };
-    let period = at_least_one("scrub_freq", engine.scrub_freq)?.map_or(default.period, Duration::from_secs);
-    let rate = at_least_one("scrub_rate", engine.scrub_rate)?
-        .map_or(default.rate, |mebibytes| ScrubRate { bytes_per_second: mebibytes.saturating_mul(1 << 20) });
-    Ok((engine.scrub == ScrubMode::Timed).then_some(ScrubConfig { period, rate }))
+    Ok(())
 }
 
 impl Network {
     /// What addresses of this fabric begin with.
     pub fn scheme(&self) -> &str {
-        self.provider.split(';').next().unwrap_or_default()
+        daos_xstream_ofi::scheme_of(&self.provider)
     }
 }
 
@@ -427,8 +301,9 @@ engines:
 ";
 
     fn parse(text: &str) -> Result<Config, String> {
-        let file = ServerFile::parse(text)?;
-        Config::from_server_file(file, "test.yml").map_err(|error| error.to_string())
+        file::engines(text, "test.yml".as_ref(), None)
+            .map(|mut all| all.remove(0))
+            .map_err(|error| error.to_string())
     }
 
     #[test]
@@ -517,7 +392,7 @@ engines:
             ("targets: 2", "targets: 20", "for 20 targets"),
             ("targets: 2", "tragets: 2", "tragets"),
             ("class: ram", "class: rma", "rma"),
-            ("[/srv/daos/blocks]", "[/elsewhere]", "outside `scm_mount`"),
+            ("[/srv/daos/blocks]", "[/elsewhere, /elsewhere]", "overlaps"),
             ("telemetry_port: 9191", "socket_dir: /run/other", "is not `scm_mount`"),
         ] {
             let error = parse(&FILE.replace(from, to)).unwrap_err();

@@ -11,7 +11,14 @@ use std::{
 
 use anyhow::Context;
 use clap::Parser;
-use daos_engine::{arguments::Arguments, check, config::Config, log::Log, node, storage::Storage};
+use daos_engine::{
+    arguments::Arguments,
+    check,
+    config::{Config, ConfigError},
+    log::Log,
+    node,
+    storage::Storage,
+};
 use daos_types::text::{escape, escape_lines};
 use daos_xstream::telemetry::{Counter, Registry};
 use daos_xstream_uring::Shutdown;
@@ -23,7 +30,12 @@ fn main() -> ExitCode {
         Err(error) => {
             // Perhaps nobody reads it: then the exit code has to do.
             if let Ok(stderr) = Log::to_stderr(Counter::default()) {
-                stderr.add_line(format!("daos_engine: {error:#}").as_bytes());
+                let lines = error
+                    .downcast_ref::<ConfigError>()
+                    .map_or_else(|| vec![format!("{error:#}")], |error| error.problems.clone());
+                for line in lines {
+                    stderr.add_line(format!("daos_engine: {line}").as_bytes());
+                }
                 stderr.finish();
             }
             ExitCode::FAILURE
@@ -37,19 +49,24 @@ fn start() -> anyhow::Result<()> {
         arguments.stand_in.is_none(),
         "this release has no stand-ins; stop all engines of the former release, then start the new ones"
     );
-    let (is_check, clears) = (arguments.check, arguments.clear);
-    let config = arguments.into_config()?;
-    if is_check {
-        return print_check(&config);
+    if arguments.check {
+        return print_check(&arguments.into_checked_configs()?);
     }
+    let clears = arguments.clear;
+    let config = arguments.into_config()?;
     if clears {
         return clear(&config);
     }
+    config.enter_numa_node()?;
     let shutdown = Shutdown::new();
     // Before any other thread starts: a signal must not find one that knows nothing of it.
     let _signals = shutdown.on_signals().context("watching for signals")?;
     let registry = Registry::default();
     let log = start_log(&config, &registry)?;
+    // Not through the log mask: DAOS's files often have `ERR`, which would hide them.
+    for notice in &config.notices {
+        log.add_line(format!("daos_engine: server file: {notice}").as_bytes());
+    }
     let outcome = node::serve(config, shutdown, registry);
     log.finish();
     outcome
@@ -81,8 +98,8 @@ fn clear(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Says what was found out about this machine.
-fn print_check(config: &Config) -> anyhow::Result<()> {
-    let findings = check::machine(config);
+fn print_check(configs: &[Config]) -> anyhow::Result<()> {
+    let findings = check::engines(configs);
     let lines: String = findings.iter().map(|finding| format!("{finding}\n")).collect();
     io::stdout().write_all(lines.as_bytes())?;
     anyhow::ensure!(

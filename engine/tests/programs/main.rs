@@ -22,6 +22,7 @@ mod objects;
 mod raw;
 mod restart;
 mod scrub;
+mod server_file;
 mod shutdown;
 mod telemetry;
 
@@ -53,6 +54,9 @@ const TESTS: &[(&str, fn())] = &[
     ("restart::a_copy_outlives_the_engine", restart::copy),
     ("restart::an_engine_waits_for_the_end_of_one_that_was_killed", restart::at_once),
     ("scrub::damage_is_found_while_others_are_served", scrub::damage),
+    ("server_file::tiers_become_drives", server_file::tiers),
+    ("server_file::scalars_are_read_as_their_keys_need", server_file::scalars),
+    ("server_file::engines_of_one_file_share_a_system", server_file::several_engines),
     ("shutdown::signals_end_it_cleanly_under_load", shutdown::signals),
     ("first_steps::a_machine_gets_its_server_file_and_an_engine", first_steps::server_file),
     ("first_steps::a_new_server_file_fits_what_is_stored", first_steps::again),
