@@ -63,6 +63,9 @@ struct AddressFile<'a> {
     secured: bool,
     /// This engine, then others that may lead the services.
     ranks: Vec<RankAddresses>,
+    /// Folders of the other engines of the server file.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    siblings: Vec<std::path::PathBuf>,
 }
 
 #[derive(Serialize)]
@@ -440,7 +443,14 @@ impl Node {
         let mut ranks = vec![RankAddresses { rank: self.rank().unwrap_or_default(), targets }];
         ranks.append(&mut self.others()?);
         let (system, secured) = (&self.0.config.system, self.0.secret.is_some());
-        Ok(self.0.storage.publish(&AddressFile { system, protocol: PROTOCOL_VERSION, secured, ranks })?)
+        let siblings = self.0.config.siblings.iter().map(std::path::absolute).collect::<Result<_, _>>()?;
+        Ok(self.0.storage.publish(&AddressFile {
+            system,
+            protocol: PROTOCOL_VERSION,
+            secured,
+            ranks,
+            siblings,
+        })?)
     }
 }
 

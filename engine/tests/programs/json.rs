@@ -89,6 +89,8 @@ pub fn every_command() {
         (&["pool", "extend", "tank"], Some("absent")),
         (&["pool", "resize", "--size", "256MiB", "tank"], Some("absent")),
         (&["storage", "query", "usage"], None),
+        (&["storage", "scan"], None),
+        (&["network", "scan"], None),
         (&["storage", "query", "list-devices", "--rank", "0"], Some("7")),
         (&["storage", "add"], None),
         (&["storage", "replace", "--old-uuid", "6f1c0e1a-55b7-4c39-9d0e-2a8f3b7c41d5"], None),

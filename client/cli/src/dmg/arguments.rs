@@ -69,9 +69,13 @@ pub enum Command {
 
 #[derive(Debug, Subcommand)]
 pub enum SystemCommand {
-    /// Write the server file of this machine's engine, with what suits the machine.
+    /// Write the server file of this machine's engines, with what suits the machine.
     ///
+    /// With drives it proposes one engine for each NUMA node, with that node's drives, persistent memory and network card. It writes to no drive.
     /// It asks, if somebody is there to answer; an empty line takes what is proposed. DAOS calls this dmg config generate.
+    #[command(
+        after_help = "Examples:\n  dmg system init\n  dmg system init --drives /dev/sdb,/dev/sdc\n  dmg system init --drives none"
+    )]
     Init(Init),
     /// Look for what stands in the way of a system: clocks, ports, limits, addresses, engines that differ.
     Check {

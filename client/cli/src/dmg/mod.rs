@@ -11,6 +11,7 @@ mod network;
 mod pool_properties;
 mod properties;
 mod rebuild;
+mod scan;
 mod stop;
 mod storage;
 mod support;
@@ -58,6 +59,8 @@ pub fn main() -> ExitCode {
     let outcome = match arguments.command {
         // These work without an engine, too.
         Command::System(SystemCommand::Init(init)) => init::run(&init, json),
+        Command::Storage(StorageCommand::Scan) => Ok(scan::storage()),
+        Command::Network(NetworkCommand::Scan) => scan::network(),
         Command::System(SystemCommand::Check { config }) => {
             let (answer, is_fit) = check::run(&arguments.system, &config);
             let printed = finish("dmg", json, Ok(answer));
@@ -126,7 +129,8 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
             Ok(Answer::new(json!({ "pool": pool }), format!("pool {pool} destroyed")))
         }
         Command::Telemetry(TelemetryCommand::Metrics { filter }) => metrics(client, filter.as_deref()).await,
-        Command::Storage(StorageCommand::Format { .. })
+        Command::Storage(StorageCommand::Format { .. } | StorageCommand::Scan)
+        | Command::Network(NetworkCommand::Scan)
         | Command::Support(_)
         | Command::Completion { .. } => {
             unreachable!("handled before the system is asked")

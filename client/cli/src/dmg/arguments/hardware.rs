@@ -5,6 +5,10 @@ use uuid::Uuid;
 
 #[derive(Debug, Subcommand)]
 pub enum StorageCommand {
+    /// Drives, persistent memory and NUMA nodes of this machine. No engine has to run.
+    ///
+    /// It reads both ends of each device to tell what it holds, which needs root. It writes nothing.
+    Scan,
     /// Prepare empty storage for use: that of all engines in this machine's server file.
     ///
     /// The engines have to run. One that is formatted already stays as it is. A drive with a file system or other foreign data is refused.
@@ -67,6 +71,10 @@ pub enum StorageQuery {
 
 #[derive(Debug, Subcommand)]
 pub enum NetworkCommand {
+    /// Interfaces and RDMA cards of this machine, and the providers that open on each. No engine has to run.
+    ///
+    /// The server file takes an address as fabric_iface, and a provider as provider. All engines of a system need the same provider.
+    Scan,
     /// Move messages and bulk data between each pair of engines, and compare the bytes.
     ///
     /// It shows the median round trip of 64 bytes, and the rates of remote reads and writes of 1 MiB, one at a time. A single engine is tested
