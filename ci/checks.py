@@ -85,7 +85,7 @@ DOCUMENTATION = Check("examples in documentation", Lane.COMPUTES, ("cargo", "tes
 # Sources of the test binaries that use the real clock.
 REAL_TIME = (
     *("bench/", "engine/", "client/src/", "client/threads/", "client/dfuse/"),
-    *("xstream/local/", "xstream/ofi/", "xstream/secure/", "xstream/uring/"),
+    *("xstream/devices/", "xstream/local/", "xstream/ofi/", "xstream/secure/", "xstream/uring/"),
 )
 # It takes the memory after two rounds as its baseline. Beside other processes, libfabric's pools fill only later.
 ALONE_TEST = "xstream/ofi/tests/deaths.rs"

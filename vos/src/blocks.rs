@@ -501,7 +501,7 @@ impl<E: Env> BlockTier<E> {
         let reservation = under_way.ended();
         buffer.set_len(length);
         let length = length as u64;
-        self.failed.set(self.failed.get() || matches!(result, Err(MediaError::Failed(_))));
+        self.failed.set(self.failed.get() || result.as_ref().is_err_and(MediaError::is_failure));
         if result.is_ok() && self.failed.get() {
             return (buffer, Err(Error::ReadOnly));
         }

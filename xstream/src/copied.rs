@@ -13,7 +13,9 @@ use std::{
     rc::Rc,
 };
 
-use crate::{Choose, Durability, IoBuffer, Media, MediaError, MediaFile, OpenOptions};
+use crate::{
+    Capacity, Choose, Durability, IoBuffer, Media, MediaError, MediaFile, Mounted, MountedFile, OpenOptions,
+};
 
 /// Bytes that are about to be written.
 #[derive(Clone)]
@@ -118,14 +120,14 @@ pub trait Copier {
 /// The media of a world, and who copies their changes, if anybody does.
 #[derive(Clone)]
 pub struct Copied<M> {
-    own: M,
+    own: Mounted<M>,
     copier: Rc<RefCell<Option<Rc<dyn Copier>>>>,
 }
 
 /// An open file, whose changes may be copied.
 #[derive(Clone)]
 pub struct CopiedFile<F> {
-    own: F,
+    own: MountedFile<F>,
     copy: Option<Rc<Copy>>,
 }
 
@@ -154,12 +156,18 @@ impl Drop for Copy {
 impl<M> Copied<M> {
     /// Media of which nothing is copied yet.
     pub fn new(own: M) -> Self {
-        Self { own, copier: Rc::default() }
+        Self { own: Mounted::new(own), copier: Rc::default() }
     }
 
-    /// Lets go of the copier, which holds these media. For worlds that end before their process does.
+    /// These media without their copies.
+    pub fn own(&self) -> &Mounted<M> {
+        &self.own
+    }
+
+    /// Lets go of the copier and the volume, which hold these media. For worlds that end before their process does.
     pub fn forget_copier(&self) {
         self.copier.take();
+        self.own.unmount();
     }
 
     /// Has `copier` copy what changes from now on, in files that are opened from now on.
@@ -224,6 +232,10 @@ impl<M: Media> Media for Copied<M> {
 
     fn progress(&self) -> Option<u64> {
         self.own.progress()
+    }
+
+    fn capacity(&self) -> Option<Capacity> {
+        self.own.capacity()
     }
 }
 

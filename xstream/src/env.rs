@@ -186,6 +186,18 @@ pub enum Bug {
     StaleHeir,
     /// A vpool whose writes wait for a drive goes on taking room for transfers.
     UnboundedBacklog,
+    /// An engine does not tell its system that it has lost a drive.
+    UnreportedDrive,
+    /// A secondary whose files lie on a lost drive keeps its stamp.
+    UncheckedReplica,
+    /// A primary does not ask for its columns on an engine that has lost a drive.
+    UncheckedColumn,
+    /// A file gets a cluster before the zeros in it are durable.
+    StaleCluster,
+    /// A cluster is used again while a write of its last file may still land.
+    EarlyReuse,
+    /// A write to a new cluster is acknowledged before the file table is durable.
+    UnrecordedCluster,
 }
 
 /// The world in which a service runs: real, or simulated.

@@ -78,6 +78,20 @@ pub trait Media: Clone + 'static {
     fn progress(&self) -> Option<u64> {
         None
     }
+
+    /// What the engine's drives offer now; `None` if its files lie in a folder.
+    fn capacity(&self) -> Option<Capacity> {
+        None
+    }
+}
+
+/// What the drives of an engine offer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Capacity {
+    /// Bytes that pools may take. Never 0.
+    pub bytes: u64,
+    /// Drives that are out, and may have had files. It never falls while the engine runs.
+    pub faults: u32,
 }
 
 /// An open file of fixed size. Offsets and lengths in use are multiples of [`crate::BLOCK_BYTES`]. Clones share the file.
@@ -188,4 +202,14 @@ pub enum MediaError {
     /// The device failed. For a write or a flush, what is on it is unknown: the caller must stop trusting the file.
     #[error("{0}")]
     Failed(String),
+    /// Part of the file lies on a drive that is missing or faulty. The file can only be removed.
+    #[error("{0}")]
+    Lost(String),
+}
+
+impl MediaError {
+    /// Whether a change may have been made in part, so that the file cannot be trusted any more.
+    pub fn is_failure(&self) -> bool {
+        matches!(self, Self::Failed(_) | Self::Lost(_))
+    }
 }

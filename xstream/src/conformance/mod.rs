@@ -10,6 +10,7 @@
 //! ```
 
 mod cases;
+pub mod media;
 mod runner;
 mod world;
 

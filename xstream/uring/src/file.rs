@@ -54,6 +54,17 @@ impl UringFile {
         self.fallocate(0, 0, size).await
     }
 
+    /// Has the kernel zero a range. With `may_unmap` its blocks may be given back. False: the device cannot do that.
+    pub async fn zero(&self, offset: u64, length: u64, may_unmap: bool) -> Result<bool, MediaError> {
+        self.check(offset, length)?;
+        let mode = if may_unmap { libc::FALLOC_FL_PUNCH_HOLE } else { libc::FALLOC_FL_ZERO_RANGE };
+        match self.fallocate(mode | libc::FALLOC_FL_KEEP_SIZE, offset, length).await {
+            Ok(()) => Ok(true),
+            Err(libc::EOPNOTSUPP) => Ok(false),
+            Err(errno) => Err(media_error(&self.inner.path, "zero", errno)),
+        }
+    }
+
     fn fallocate(
         &self,
         mode: i32,

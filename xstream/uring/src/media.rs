@@ -65,6 +65,13 @@ impl UringMedia {
         Self { ring, root }
     }
 
+    /// A file or block device of `size` bytes that was opened elsewhere, on this xstream's ring.
+    pub fn adopt(&self, descriptor: OwnedFd, path: String, size: u64) -> UringFile {
+        let direct = rustix::fs::fcntl_getfl(&descriptor)
+            .is_ok_and(|flags| flags.contains(rustix::fs::OFlags::DIRECT));
+        UringFile::new(self.ring.clone(), Rc::new(descriptor), path, size, direct)
+    }
+
     /// Opens what is there. Without O_DIRECT where the file system refuses it.
     async fn open_descriptor(&self, path: &Location, flags: i32) -> Result<(Rc<OwnedFd>, bool), MediaError> {
         match self.open_with(path, flags | libc::O_DIRECT).await {

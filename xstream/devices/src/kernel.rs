@@ -1,0 +1,65 @@
+//! A block device or a file, through the io_uring of each xstream.
+
+use std::{fs::File, io, ops::Range, os::unix::fs::FileTypeExt, rc::Rc, sync::Arc};
+
+use daos_drives::{Device, Source, write_zeros};
+use daos_xstream::{Copied, Doing, Durability, Env, IoBuffer, MediaError, MediaFile, Transfer};
+use daos_xstream_uring::{UringFile, UringMedia};
+
+/// A drive that the kernel serves.
+pub struct Kernel {
+    file: File,
+    path: String,
+    bytes: u64,
+    /// A file keeps its blocks, or others could take them.
+    may_unmap: bool,
+}
+
+impl Kernel {
+    /// The first `bytes` of an open file or block device.
+    pub fn new(file: File, path: String, bytes: u64) -> io::Result<Self> {
+        Ok(Self { may_unmap: file.metadata()?.file_type().is_block_device(), file, path, bytes })
+    }
+}
+
+impl<E: Env<Media = Copied<UringMedia>>> Source<E> for Kernel {
+    fn attach(self: Arc<Self>, env: &E) -> Result<Rc<dyn Device>, MediaError> {
+        let file =
+            self.file.try_clone().map_err(|error| MediaError::Failed(format!("{}: {error}", self.path)))?;
+        let file = env.media().own().base().adopt(file.into(), self.path.clone(), self.bytes);
+        Ok(Rc::new(Attached { file, may_unmap: self.may_unmap }))
+    }
+}
+
+struct Attached {
+    file: UringFile,
+    may_unmap: bool,
+}
+
+impl Device for Attached {
+    fn read(&self, offset: u64, buffer: IoBuffer) -> Transfer {
+        Box::pin(self.file.read(offset, buffer))
+    }
+
+    fn read_blocking(&self, offset: u64, buffer: &mut IoBuffer) -> Result<(), MediaError> {
+        self.file.read_blocking(offset, buffer)
+    }
+
+    fn write(&self, offset: u64, buffer: IoBuffer, durability: Durability) -> Transfer {
+        Box::pin(self.file.write(offset, buffer, durability))
+    }
+
+    fn flush(&self) -> Doing {
+        Box::pin(self.file.flush())
+    }
+
+    fn zero(self: Rc<Self>, bytes: Range<u64>) -> Doing {
+        Box::pin(async move {
+            // On a block device this is the command Write Zeroes, never a bare discard.
+            match self.file.zero(bytes.start, bytes.end - bytes.start, self.may_unmap).await? {
+                true => Ok(()),
+                false => write_zeros(&*self, bytes).await,
+            }
+        })
+    }
+}

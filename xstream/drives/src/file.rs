@@ -1,0 +1,230 @@
+//! An open file. Its transfers go straight to the drives; only a write into a hole waits for the manager.
+
+use std::{
+    cell::Cell,
+    future::{Future, pending, ready},
+    ops::Range,
+    pin::Pin,
+    rc::Rc,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+};
+
+use daos_xstream::{
+    Class, Doing, Durability, Env, IoBuffer, MediaError, Spawn, Transfer, VolumeFile, join_all, sync::oneshot,
+};
+use smallvec::SmallVec;
+
+use crate::{
+    BLOCK, CLUSTER_BYTES, Manager,
+    allocation::Need,
+    extents::{Run, clusters_of},
+    inode::Inode,
+    ports::Ports,
+    set::each,
+};
+
+/// A growing file gets this part of its clusters ahead of time, and so many at most.
+const AHEAD_DIVISOR: u32 = 32;
+const AHEAD_MAX: u32 = 64;
+
+pub struct DriveFile<E: Env> {
+    ports: Rc<Ports<E>>,
+    inode: Arc<Inode>,
+    _writer: Arc<()>,
+    /// The end of the file's clusters when more were last asked for ahead of time.
+    asked_at: Cell<u32>,
+}
+
+/// Part of a transfer.
+struct Piece {
+    /// Bytes of the buffer.
+    part: Range<usize>,
+    /// Drive and offset; `None` for a hole.
+    place: Option<(u8, u64)>,
+}
+
+/// The pieces of a transfer. Their clusters go to no other file while this lives.
+struct Route {
+    pieces: SmallVec<[Piece; 2]>,
+    _pin: Arc<()>,
+}
+
+type Moved = (IoBuffer, Result<(), MediaError>);
+
+impl<E: Env> DriveFile<E> {
+    pub fn new(ports: Rc<Ports<E>>, inode: Arc<Inode>, is_alone: bool) -> Result<Self, MediaError> {
+        let writer = Arc::new(());
+        if is_alone {
+            let mut mapping = inode.lock();
+            if mapping.writer.strong_count() > 0 {
+                return Err(MediaError::InUse(inode.path.clone()));
+            }
+            mapping.writer = Arc::downgrade(&writer);
+        }
+        Ok(Self { ports, inode, _writer: writer, asked_at: Cell::new(0) })
+    }
+
+    /// Begins `work` at once. Unless it ends in this step, as on persistent memory, a task brings it to its end.
+    fn start<T: 'static>(&self, work: impl Future<Output = T> + 'static) -> Pin<Box<dyn Future<Output = T>>> {
+        let mut work = Box::pin(work);
+        if let Poll::Ready(outcome) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return Box::pin(ready(outcome));
+        }
+        let (done, outcome) = oneshot();
+        self.ports.env.scheduler().spawn(Class::Foreground, "drive", async move { done.send(work.await) });
+        Box::pin(async move {
+            match outcome.await {
+                Ok(outcome) => outcome,
+                // The xstream is ending.
+                Err(_) => pending().await,
+            }
+        })
+    }
+
+    fn route(&self, offset: u64, length: u64) -> Result<Route, MediaError> {
+        let size = self.inode.size;
+        let end =
+            offset.checked_add(length).filter(|end| *end <= size && (offset | length).is_multiple_of(BLOCK));
+        let end = end.ok_or(MediaError::BadRange { offset, length, size })?;
+        let mapping = self.inode.lock();
+        self.ports.set.check(mapping.extents.drives())?;
+        let piece = |(clusters, run): (Range<u32>, Option<Run>)| {
+            let [from, to] = [clusters.start, clusters.end]
+                .map(|cluster| (u64::from(cluster) * CLUSTER_BYTES).clamp(offset, end));
+            let place = run.map(|run| (run.drive, run.bytes().start + from % CLUSTER_BYTES));
+            Piece { part: (from - offset) as usize..(to - offset) as usize, place }
+        };
+        Ok(Route {
+            pieces: mapping.extents.parts(clusters_of(&(offset..end))).map(piece).collect(),
+            _pin: mapping.pin.clone(),
+        })
+    }
+
+    async fn read_at(self: Rc<Self>, offset: u64, mut buffer: IoBuffer) -> Moved {
+        let route = match self.route(offset, buffer.len() as u64) {
+            Ok(route) => route,
+            Err(error) => return (buffer, Err(error)),
+        };
+        if let [Piece { place: Some((drive, at)), .. }] = route.pieces[..] {
+            return self.ports.read(drive, at, buffer).await;
+        }
+        let read = async |piece: &Piece| {
+            let (drive, at) = piece.place?;
+            Some(self.ports.read(drive, at, IoBuffer::for_overwrite(piece.part.len())).await)
+        };
+        for (piece, read) in route.pieces.iter().zip(join_all(route.pieces.iter().map(&read)).await) {
+            match read {
+                None => buffer.as_mut_slice()[piece.part.clone()].fill(0),
+                Some((bytes, Ok(()))) => {
+                    buffer.as_mut_slice()[piece.part.clone()].copy_from_slice(bytes.as_slice())
+                }
+                Some((_, Err(error))) => return (buffer, Err(error)),
+            }
+        }
+        (buffer, Ok(()))
+    }
+
+    async fn write_at(self: Rc<Self>, offset: u64, buffer: IoBuffer, durability: Durability) -> Moved {
+        let route = match self.route_without_holes(offset, buffer.len() as u64).await {
+            Ok(route) => route,
+            Err(error) => return (buffer, Err(error)),
+        };
+        if let [Piece { place: Some((drive, at)), .. }] = route.pieces[..] {
+            return self.ports.write(drive, at, buffer, durability).await;
+        }
+        let write = |piece: &Piece| {
+            let (drive, at) = piece.place.expect("the route has no holes");
+            self.ports.write(drive, at, buffer.part(piece.part.clone()), durability)
+        };
+        let written =
+            join_all(route.pieces.iter().map(write)).await.into_iter().try_for_each(|(_, written)| written);
+        (buffer, written)
+    }
+
+    async fn route_without_holes(&self, offset: u64, length: u64) -> Result<Route, MediaError> {
+        loop {
+            let route = self.route(offset, length)?;
+            let clusters = clusters_of(&(offset..offset + length));
+            if route.pieces.iter().all(|piece| piece.place.is_some()) {
+                self.allocate_ahead(clusters.end);
+                return Ok(route);
+            }
+            self.allocate(clusters, Need::Write).await?;
+        }
+    }
+
+    fn allocate(&self, clusters: Range<u32>, need: Need) -> Doing {
+        let (env, inode) = (self.ports.env.clone(), self.inode.clone());
+        Box::pin(async move {
+            Manager::call(&env, async move |manager| manager.allocate(&inode, clusters, need).await).await
+        })
+    }
+
+    /// Asks for more clusters when a write comes near the last one.
+    fn allocate_ahead(&self, written: u32) {
+        let (end, count) = {
+            let extents = &self.inode.lock().extents;
+            (extents.end(), extents.clusters())
+        };
+        let ahead = (count / AHEAD_DIVISOR).clamp((count >= 4).into(), AHEAD_MAX);
+        let wanted = end..(end + ahead).min(clusters_of(&(0..self.inode.size)).end);
+        if written + ahead > end && !wanted.is_empty() && self.asked_at.replace(end) != end {
+            let asked = self.allocate(wanted, Need::Ahead);
+            // If it fails, the write that needs the clusters asks again.
+            self.ports
+                .env
+                .scheduler()
+                .spawn(Class::Foreground, "allocate ahead", async { drop(asked.await) });
+        }
+    }
+}
+
+impl<E: Env> VolumeFile for DriveFile<E> {
+    fn size(&self) -> u64 {
+        self.inode.size
+    }
+
+    fn read(self: Rc<Self>, offset: u64, buffer: IoBuffer) -> Transfer {
+        self.start(self.clone().read_at(offset, buffer))
+    }
+
+    fn read_blocking(&self, offset: u64, buffer: &mut IoBuffer) -> Result<(), MediaError> {
+        let route = self.route(offset, buffer.len() as u64)?;
+        for Piece { part, place } in &route.pieces {
+            let mut bytes = IoBuffer::zeroed(part.len());
+            if let Some((drive, at)) = *place {
+                self.ports.device(drive)?.read_blocking(at, &mut bytes)?;
+            }
+            buffer.as_mut_slice()[part.clone()].copy_from_slice(bytes.as_slice());
+        }
+        Ok(())
+    }
+
+    fn write(self: Rc<Self>, offset: u64, buffer: IoBuffer, durability: Durability) -> Transfer {
+        self.start(self.clone().write_at(offset, buffer, durability))
+    }
+
+    fn flush(self: Rc<Self>) -> Doing {
+        let (ports, drives) = (self.ports.clone(), self.inode.lock().extents.drives());
+        self.start(async move {
+            join_all(each(drives).map(|drive| ports.flush(drive))).await.into_iter().collect()
+        })
+    }
+
+    fn discard(self: Rc<Self>, offset: u64, length: u64) -> Doing {
+        self.clone().start(async move {
+            self.route(offset, length)?;
+            let whole = offset.div_ceil(CLUSTER_BYTES) as u32..((offset + length) / CLUSTER_BYTES) as u32;
+            if self.inode.lock().extents.is_hole(whole.clone()) {
+                return Ok(());
+            }
+            let inode = self.inode.clone();
+            Manager::call(&self.ports.env, async move |manager| manager.release(&inode, whole).await).await
+        })
+    }
+
+    fn is_hole(&self, bytes: Range<u64>) -> bool {
+        self.inode.lock().extents.is_hole(clusters_of(&bytes))
+    }
+}

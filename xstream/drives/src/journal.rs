@@ -1,0 +1,169 @@
+//! The file table on the drives: a snapshot, and frames of records behind it.
+//!
+//! # Invariants
+//!
+//! * A change is acknowledged when every drive in use has it.
+//! * A snapshot goes to the area of a drive that does not hold its newest table.
+//! * The commit mark of a drive names a position that was durable on all drives. A table that ends before it is damaged, not torn.
+
+use std::{collections::BTreeMap, rc::Rc};
+
+use daos_xstream::{BLOCK_BYTES, Durability, Env, IoBuffer, MediaError, join_all};
+
+use crate::{
+    BLOCK, Device, LABEL_BYTES, Label,
+    frame::{self, Position},
+    ports::Ports,
+    set::each,
+    witness::Witness,
+};
+
+const MARK_OFFSET: u64 = LABEL_BYTES as u64;
+/// The frames behind a snapshot take so many bytes, or a quarter of the snapshot's, before the next one is written.
+const LOG_BYTES_MIN: u64 = 1 << 20;
+
+/// What one drive has of the table.
+#[derive(Default)]
+pub struct Stored {
+    /// The default: it has none.
+    pub position: Position,
+    pub records: Vec<u8>,
+    pub area: u64,
+    pub mark: Position,
+}
+
+/// Reads the newest table of a drive, as far as it is sound.
+pub async fn read(device: &dyn Device, label: &Label) -> Stored {
+    let bytes_at = async |offset: u64, length: u64| {
+        let (bytes, read) = device.read(offset, IoBuffer::for_overwrite(length as usize)).await;
+        read.ok().map(|()| bytes)
+    };
+    let frame_at = async |offset: u64, room: u64| {
+        let first = bytes_at(offset, BLOCK).await?;
+        let length = Some(frame::bytes_for(frame::header(label.drive, first.as_slice())?.1))
+            .filter(|length| *length <= room)?;
+        let whole = if length == BLOCK { first } else { bytes_at(offset, length).await? };
+        frame::decode(label.drive, whole.as_slice()).map(|(position, payload)| (position, payload.to_vec()))
+    };
+    let mark = frame_at(MARK_OFFSET, BLOCK).await.unwrap_or_default().0;
+    let mut stored = Stored { mark, ..Stored::default() };
+    for area in 0..2 {
+        let (position, records) =
+            frame_at(label.area_offset(area), label.area_bytes()).await.unwrap_or_default();
+        if position > stored.position {
+            stored = Stored { position, records, area, mark };
+        }
+    }
+    let mut end = frame::bytes_for(stored.records.len());
+    while let Some((position, records)) =
+        frame_at(label.area_offset(stored.area) + end, label.area_bytes() - end).await
+        && position == stored.position.next()
+    {
+        end += frame::bytes_for(records.len());
+        stored.position = position;
+        stored.records.extend(records);
+    }
+    stored
+}
+
+/// Writes the table.
+pub struct Journal<E: Env> {
+    ports: Rc<Ports<E>>,
+    witness: Witness<E>,
+    position: Position,
+    /// The drives that have this generation, one bit each.
+    drives: u64,
+    /// The area with the newest table of each drive.
+    areas: BTreeMap<u8, u64>,
+    /// Where the next frame begins within an area, and where frames have to end.
+    end: u64,
+    limit: u64,
+}
+
+impl<E: Env> Journal<E> {
+    /// Its first commit begins a generation.
+    pub fn new(
+        ports: Rc<Ports<E>>,
+        witness: Witness<E>,
+        position: Position,
+        areas: BTreeMap<u8, u64>,
+    ) -> Self {
+        Self { ports, witness, position, drives: 0, areas, end: 0, limit: 0 }
+    }
+
+    /// Makes records durable. `snapshot` encodes the whole table, with them. After an error no drive is in use.
+    pub async fn commit(
+        &mut self,
+        records: Vec<u8>,
+        snapshot: impl Fn() -> Vec<u8>,
+    ) -> Result<(), MediaError> {
+        let set = self.ports.set.clone();
+        if self.drives != 0 && self.drives == set.live() {
+            match self.end + frame::bytes_for(records.len()) <= self.limit {
+                true => self.append(&records).await,
+                false => self.restart(&snapshot()).await,
+            }
+        }
+        while self.drives != set.live() && set.live() != 0 {
+            if let Err(error) = self.begin_generation(&snapshot).await {
+                each(set.live())
+                    .for_each(|drive| set.fail(drive, format!("the engine's folder has failed: {error}")));
+            }
+        }
+        if set.live() == 0 {
+            return set.check(u64::MAX);
+        }
+        self.write_all(&[], Durability::Volatile, |_, _| MARK_OFFSET).await;
+        Ok(())
+    }
+
+    async fn begin_generation(&mut self, snapshot: &impl Fn() -> Vec<u8>) -> Result<(), MediaError> {
+        self.position.generation = self.witness.reserve(self.position.generation).await?;
+        self.drives = self.ports.set.live();
+        self.restart(&snapshot()).await;
+        // If no drive has taken it, the next start has to accept the generation before.
+        if self.drives & self.ports.set.live() != 0 { self.witness.confirm().await } else { Ok(()) }
+    }
+
+    /// Writes a snapshot to the other area of each drive.
+    async fn restart(&mut self, snapshot: &[u8]) {
+        let bytes = frame::bytes_for(snapshot.len());
+        (self.end, self.limit) = (0, bytes + LOG_BYTES_MIN.max(bytes / 4));
+        for drive in each(self.drives) {
+            *self.areas.entry(drive).or_default() ^= 1;
+            let room = self.ports.set.drive(drive).label.area_bytes();
+            self.limit = self.limit.min(room);
+            if room < bytes {
+                self.ports.set.fail(drive, "it is too small for the file table".to_owned());
+            }
+        }
+        self.append(snapshot).await;
+    }
+
+    async fn append(&mut self, payload: &[u8]) {
+        self.position = self.position.next();
+        self.write_all(payload, Durability::Durable, |drive, label| {
+            label.area_offset(self.areas[&drive]) + self.end
+        })
+        .await;
+        self.end += frame::bytes_for(payload.len());
+    }
+
+    /// Writes a frame of the present position to each drive. One that does not take it is out.
+    async fn write_all(&self, payload: &[u8], durability: Durability, offset: impl Fn(u8, &Label) -> u64) {
+        let write = async |drive: &u8| {
+            let label = &self.ports.set.drive(*drive).label;
+            let frame = frame::encode(label.drive, self.position, payload);
+            self.ports
+                .demand(*drive, async {
+                    self.ports.write(*drive, offset(*drive, label), frame, durability).await.1
+                })
+                .await;
+        };
+        // Each drive gets a frame of its own. So a large snapshot goes to few at once.
+        let at_once = (64 << 20) / payload.len().max(BLOCK_BYTES) + 1;
+        for some in each(self.drives).collect::<Vec<_>>().chunks(at_once) {
+            join_all(some.iter().map(&write)).await;
+        }
+    }
+}

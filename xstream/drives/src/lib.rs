@@ -1,0 +1,47 @@
+//! Files on the drives of one engine. `docs/format.md` has the layout, and `docs/decisions/drives.md` the reasons.
+//!
+//! A file is a name, a size and a sparse list of clusters. One file table names them all, and every drive has a copy of it.
+//! The first xstream changes the table. Each xstream reads and writes data by itself.
+//!
+//! # Invariants
+//!
+//! * A cluster is zeroed and recorded durably before its file may use it.
+//! * A cluster is used again only when its release is durable and all transfers to it have ended.
+//! * A file with a cluster on a drive that is out is an error, and never absent.
+//! * A drive that is out stays out until the engine starts again.
+
+#![forbid(unsafe_code)]
+
+mod allocation;
+mod device;
+mod extents;
+mod file;
+mod frame;
+mod inode;
+mod journal;
+mod label;
+mod manager;
+mod membership;
+mod namespace;
+mod placement;
+mod ports;
+mod set;
+pub mod simulated;
+mod space;
+mod table;
+mod volume;
+mod witness;
+
+pub use device::{Device, Found, Source, write_zeros};
+pub use label::{BYTES_MIN, LABEL_BYTES, Label, LabelError, Roles};
+pub use manager::Manager;
+pub use membership::{DriveReport, State};
+pub use placement::FOLDERS;
+pub use ports::{Counts, Traffic};
+pub use table::check_records;
+pub use witness::WITNESS;
+
+/// The unit in which files get space, in bytes.
+pub const CLUSTER_BYTES: u64 = 1 << 20;
+
+const BLOCK: u64 = daos_xstream::BLOCK_BYTES as u64;

@@ -1,0 +1,97 @@
+//! The drives of an engine, as all its xstreams see them. Transfers only read this.
+
+use std::sync::{
+    Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+    atomic::{AtomicU64, Ordering},
+};
+
+use daos_xstream::{Capacity, Env, MediaError};
+
+use crate::{Label, Source, table::DRIVES_MAX};
+
+/// The drives of an engine.
+pub struct DriveSet<E> {
+    drives: [OnceLock<Drive<E>>; DRIVES_MAX as usize],
+    /// One bit for each drive that is missing, faulty or replaced.
+    out: AtomicU64,
+}
+
+pub(crate) struct Drive<E> {
+    pub label: Label,
+    pub path: String,
+    pub was_found: bool,
+    /// `None` once it is out, so that it can be detached or formatted.
+    source: Mutex<Option<Arc<dyn Source<E>>>>,
+    /// Why it is out.
+    pub fault: OnceLock<String>,
+}
+
+impl<E> Drive<E> {
+    pub fn source(&self) -> MutexGuard<'_, Option<Arc<dyn Source<E>>>> {
+        self.source.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The numbers of the drives whose bits are set.
+pub(crate) fn each(drives: u64) -> impl Iterator<Item = u8> {
+    (0..DRIVES_MAX).filter(move |drive| drives >> drive & 1 == 1)
+}
+
+impl<E: Env> DriveSet<E> {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self { drives: std::array::from_fn(|_| OnceLock::new()), out: AtomicU64::new(0) })
+    }
+
+    pub(crate) fn insert(&self, number: u8, label: Label, path: String, source: Option<Arc<dyn Source<E>>>) {
+        self.out.fetch_or(u64::from(source.is_none()) << number, Ordering::Release);
+        let drive = Drive {
+            label,
+            path,
+            was_found: source.is_some(),
+            source: Mutex::new(source),
+            fault: OnceLock::new(),
+        };
+        assert!(self.drives[usize::from(number)].set(drive).is_ok(), "a number names one drive");
+    }
+
+    pub(crate) fn drive(&self, number: u8) -> &Drive<E> {
+        self.drives[usize::from(number)].get().expect("the table names only drives of the set")
+    }
+
+    pub(crate) fn out(&self) -> u64 {
+        self.out.load(Ordering::Acquire)
+    }
+
+    /// The drives that are in use, one bit each.
+    pub(crate) fn live(&self) -> u64 {
+        let known = (0..).zip(&self.drives).map(|(number, drive)| u64::from(drive.get().is_some()) << number);
+        known.sum::<u64>() & !self.out()
+    }
+
+    /// Takes a drive out of use.
+    pub(crate) fn fail(&self, number: u8, reason: String) {
+        let Drive { label, path, fault, .. } = self.drive(number);
+        if fault.set(reason.clone()).is_ok() {
+            tracing::error!(drive = %label.drive, path, reason, "a drive is out; see dmg storage query list-devices");
+        }
+        self.out.fetch_or(1 << number, Ordering::Release);
+        self.drive(number).source().take();
+    }
+
+    /// Refuses if one of these drives is out.
+    pub(crate) fn check(&self, drives: u64) -> Result<(), MediaError> {
+        match drives & self.out() {
+            0 => Ok(()),
+            out => {
+                let Drive { label, path, fault, .. } = self.drive(out.trailing_zeros() as u8);
+                let reason = fault.get().map_or("it was replaced", String::as_str);
+                Err(MediaError::Lost(format!("drive {} ({path}) is out: {reason}", label.drive)))
+            }
+        }
+    }
+
+    pub(crate) fn capacity(&self) -> Capacity {
+        let bytes: u64 = each(self.live()).map(|number| self.drive(number).label.bytes_offered()).sum();
+        Capacity { bytes: bytes.max(1), faults: self.out().count_ones() }
+    }
+}
