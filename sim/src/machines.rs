@@ -5,8 +5,10 @@ use std::{
     collections::BTreeSet,
     pin::Pin,
     rc::{Rc, Weak},
+    sync::Arc,
 };
 
+use daos_drives::{Manager, simulated::SimDrive};
 use daos_dsm::{
     pool_map::TargetId,
     rpc::hosting::VpoolName,
@@ -14,7 +16,7 @@ use daos_dsm::{
 };
 use daos_dsr::replicas;
 use daos_parity::SiteConfig;
-use daos_xstream::{Env, rpc::Endpoint};
+use daos_xstream::{CoreId, Env, rpc::Endpoint};
 use daos_xstream_sim::{Node, SimEnv};
 use uuid::Uuid;
 
@@ -25,6 +27,11 @@ pub type Then = Pin<Box<dyn Future<Output = ()>>>;
 pub trait Owner {
     /// How the engine of a rank is configured.
     fn config(&self, rank: usize) -> ServiceConfig;
+
+    /// The drives of the engine of a rank. Without any, its files lie on its disk.
+    fn drives(&self, _rank: usize) -> Vec<Arc<SimDrive>> {
+        Vec::new()
+    }
 
     /// The services of an xstream have started, or have not.
     fn started(&self, env: SimEnv, rank: usize, result: Result<(), Refusal>) -> Then;
@@ -65,6 +72,10 @@ impl Machines {
                 }
             };
             async move {
+                let drives = owner.upgrade().map(|owner| owner.drives(rank)).unwrap_or_default();
+                if !drives.is_empty() {
+                    mount(&env, storage, &drives).await;
+                }
                 let result = daos_sim_engine::serve_with(env.clone(), config, Box::new(prepare)).await;
                 if let Some(owner) = owner.upgrade() {
                     owner.started(env, rank, result).await;
@@ -72,6 +83,15 @@ impl Machines {
             }
         });
     }
+}
+
+async fn mount(env: &SimEnv, storage: Uuid, drives: &[Arc<SimDrive>]) {
+    if env.core() == CoreId(0) {
+        Manager::open(env, storage, drives.iter().filter_map(SimDrive::find).collect())
+            .await
+            .expect("the drives open");
+    }
+    env.media().own().mount(Manager::volume(env).await);
 }
 
 /// The replicas of an xstream, which tell the owner when one of them takes over.

@@ -167,6 +167,7 @@ async fn live(env: SimEnv, rank: u32, own: Address, leaders: Vec<Address>, heard
     let others = Engines::new(&endpoint, Vec::new());
     endpoint.register(Rc::new(Hollow { env: env.clone(), others, heard: heard.clone() }));
     let join = Join {
+        drive_faults: None,
         feature_level: daos_dsm::rpc::engine::FEATURE_LEVEL,
         rank,
         storage: Uuid::from_u128(u128::from(rank) + 1),

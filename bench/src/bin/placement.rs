@@ -87,6 +87,7 @@ fn holders(engines: u32) -> Holders {
         targets: vec![Vec::new()],
         is_leaving: false,
         is_stopped: false,
+        lacks_drive_in: None,
     };
     Holders::new(Uuid::max(), &(0..engines).map(holder).collect::<Vec<_>>(), CODE.parity as u8)
 }

@@ -21,6 +21,8 @@ pub struct CellHolder {
     pub is_leaving: bool,
     /// An administrator has stopped the repairs of its pools.
     pub is_stopped: bool,
+    /// Its present life, if it lacks a drive in that. Only it knows which columns lay there.
+    pub lacks_drive_in: Option<Uuid>,
 }
 
 /// Names a set of primaries, each by vpool and term, in 16 bytes: the sum of their hashes.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use daos_xstream::Address;
+use daos_xstream::{Address, Capacity};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -102,6 +102,16 @@ pub struct Join {
     pub copies: u8,
     /// The [`FEATURE_LEVEL`] of its release.
     pub feature_level: u32,
+    /// How many of its drives are out; `None`: its files lie in a folder. It begins a new life when this changes.
+    pub drive_faults: Option<u32>,
+}
+
+impl Join {
+    /// The same with what the engine's drives offer now, if it has drives.
+    pub fn with_capacity(self, capacity: Option<Capacity>) -> Self {
+        let Some(Capacity { bytes, faults }) = capacity else { return self };
+        Self { bytes, drive_faults: Some(faults), ..self }
+    }
 }
 
 /// An engine is there.

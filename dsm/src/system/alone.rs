@@ -1,10 +1,10 @@
 //! A development engine: it is its whole system.
 
 use daos_types::Epoch;
-use daos_xstream::{Clock, CoreId, Env, Fabric, Time, submit_to};
+use daos_xstream::{Class, Clock, CoreId, Env, Fabric, Media, Spawn, Time, submit_to};
 use uuid::Uuid;
 
-use super::{System, desk::Desk, register::Register, roster::Member};
+use super::{System, desk::Desk, register::Register, roster::Member, several::JOIN_INTERVAL};
 use crate::{
     pool_map::PoolMap,
     pool_service::{PoolService, Reach, ServiceConfig, command::Command, state::PoolState},
@@ -27,6 +27,13 @@ pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Re
     system.service.reach.own().tell(Order::Serve).await?;
     desk.set(Some(system.clone()));
     system.work_in_background();
+    if env.media().capacity().is_some() {
+        env.scheduler().spawn(
+            Class::Service,
+            "follow the drives",
+            async move { system.follow_drives().await },
+        );
+    }
     Ok(())
 }
 
@@ -43,10 +50,24 @@ pub async fn describe<E: Env>(env: &E, config: &ServiceConfig) -> Result<Join, R
     let (rank, fault_domain, bytes) = (config.rank, config.fault_domain.clone(), config.bytes);
     let copies = config.system.as_ref().map_or(0, |system| system.copies);
     let (storage, feature_level) = (config.storage, config.feature_level());
-    Ok(Join { rank, storage, life: Uuid::nil(), fault_domain, bytes, targets, copies, feature_level })
+    let (life, drive_faults) = (Uuid::nil(), None);
+    let join =
+        Join { rank, storage, life, fault_domain, bytes, targets, copies, feature_level, drive_faults };
+    Ok(join.with_capacity(env.media().capacity()))
 }
 
 impl<E: Env> System<E> {
+    /// Keeps the engine's capacity up to date while drives are added or fail.
+    async fn follow_drives(&self) {
+        let env = &self.service.env;
+        loop {
+            env.clock().sleep_until(env.clock().now() + JOIN_INTERVAL).await;
+            for member in self.roster.engines.borrow_mut().values_mut() {
+                member.join = member.join.clone().with_capacity(env.media().capacity());
+            }
+        }
+    }
+
     /// Opens the pools that are on media, and removes what was never finished.
     async fn open_pools(&self) -> Result<(), Refusal> {
         let (complete, others) = self.register.pools().await?;

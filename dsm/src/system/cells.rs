@@ -158,6 +158,7 @@ impl<E: Env> Cells<E> {
                 targets,
                 is_leaving: wish.is_drained || is_given_up,
                 is_stopped: wish.is_stopped,
+                lacks_drive_in: join.filter(|join| join.drive_faults > Some(0)).map(|join| join.life),
             })
         };
         let list = self.register.engines()?.iter().map(holder).collect::<Result<Vec<_>, Refusal>>()?;

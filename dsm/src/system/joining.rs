@@ -95,6 +95,7 @@ impl<E: Env> Membership<E> {
         self.check_reach(present)?;
         self.hear(join)?;
         self.follow(*epoch_us);
+        let join = &self.note_capacity(join)?;
         let is_known = |member: &Member| member.is_in && member.join == *join;
         let known = self.roster.engines.borrow().get(&join.rank).is_some_and(is_known);
         if !known {
@@ -122,6 +123,19 @@ impl<E: Env> Membership<E> {
         let held_us = now.since(arrived).as_micros() as u64;
         let revocations = self.keys.revocations_after(*revoked_us);
         Ok(Joined { epoch_us: time_us(now, self.service.ahead.get()), held_us, revocations, has_to_stop })
+    }
+
+    /// An engine that is in may get more drives. Returns what it says, with the capacity that counts now: a request may be late.
+    fn note_capacity(&self, join: &Join) -> Result<Join, Refusal> {
+        let mut engines = self.roster.engines.borrow_mut();
+        let Some(member) = engines.get_mut(&join.rank).filter(|member| member.join.life == join.life) else {
+            return Ok(join.clone());
+        };
+        if member.is_in && join.bytes > member.join.bytes {
+            self.register.note_offer(join.rank, join.bytes)?;
+            member.join.bytes = join.bytes;
+        }
+        Ok(Join { bytes: member.join.bytes, ..join.clone() })
     }
 
     /// No clock goes back. So if that of an engine runs faster, all follow it, and what it writes is not in their future. What an engine

@@ -79,7 +79,8 @@ impl<E: Env> Provisioner<E> {
         if let Some((_, named)) = redundant {
             self.check_named(named, &targets)?;
         }
-        let usual = Some(self.roster.usual_rd_fac(&targets)).filter(|rd_fac| *rd_fac > 0);
+        let usual = Some(self.roster.usual_rd_fac(&targets))
+            .filter(|rd_fac| *rd_fac > 0 || self.roster.needs_table(&targets));
         if let Some(redundant) =
             redundant.or(usual.map(|rd_fac| (PoolSize::Bytes(request.bytes), Redundancy::new(rd_fac))))
         {

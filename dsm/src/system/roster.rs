@@ -219,6 +219,15 @@ impl<E: Env> Roster<E> {
         on.iter().filter_map(|target| Some(engines.get(&target.id.rank)?.join.copies)).max().unwrap_or(0)
     }
 
+    /// Whether a pool on these targets needs a table even without copies. Without one, a lost drive would keep its whole engine out.
+    pub fn needs_table(&self, on: &[NewTarget]) -> bool {
+        let engines = self.engines.borrow();
+        let has_drives = |target: &NewTarget| {
+            engines.get(&target.id.rank).is_some_and(|member| member.join.drive_faults.is_some())
+        };
+        self.replica_count() > 0 && on.iter().any(has_drives)
+    }
+
     /// Whether this incarnation of an engine has to stop. If the record cannot be read, it does not.
     pub fn has_to_stop(&self, rank: u32, life: Uuid) -> bool {
         self.register.stop(rank).is_ok_and(|stopped| stopped == Some(life))

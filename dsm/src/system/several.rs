@@ -20,7 +20,7 @@ use std::{
 
 use daos_types::Epoch;
 use daos_xstream::{
-    Bug, Class, Clock, CoreId, Either, Env, Spawn, Time, race,
+    Bug, Class, Clock, CoreId, Either, Env, Media, Spawn, Time, race,
     rpc::{Endpoint, Request, Responder, Service, Status},
     sync::Notify,
 };
@@ -282,6 +282,17 @@ impl<E: Env> Links<E> {
         // Until when this engine may serve.
         let mut lease: Option<Time> = None;
         loop {
+            let faults = join.drive_faults;
+            if !self.env.planted(Bug::UnreportedDrive) {
+                join = join.with_capacity(self.env.media().capacity());
+            }
+            if join.drive_faults != faults {
+                // Each replica here is resumed or resynced then, an idle one too. That finds those on the drive.
+                tracing::warn!("this engine has lost a drive, and joins its system again");
+                join.life = new_uuid(&self.env);
+                own.tell(Order::Live { life: join.life }).await?;
+                lease = None;
+            }
             let mut asked = clock.now();
             let joined = match own.unreached().await {
                 Ok(unreached) => {

@@ -250,6 +250,7 @@ mod tests {
             targets: vec![Vec::new()],
             is_leaving: false,
             is_stopped: false,
+            lacks_drive_in: None,
         };
         Holders::new(Uuid::max(), &(0..).zip(domains.split(' ')).map(holder).collect::<Vec<_>>(), copies)
     }

@@ -24,6 +24,7 @@ mod code;
 mod encoding;
 mod holders;
 mod isal;
+mod probing;
 mod reading;
 mod region;
 mod repair;

@@ -66,6 +66,8 @@ pub struct Region {
     pub released: Cell<usize>,
     /// Columns that take no mended cells.
     pub broken: RefCell<Vec<Column>>,
+    /// For engines that lack a drive: the life in which each was last asked for its column.
+    pub probed: RefCell<BTreeMap<u32, Uuid>>,
     /// The columns that a crash would bring back, while a change of the note is not durable.
     pub former: RefCell<Option<Vec<Column>>>,
     /// The last repair has begun, and not ended. The next one may take any engine.
@@ -89,7 +91,7 @@ impl Drop for Claim {
 impl Region {
     /// A region that takes new rows.
     pub fn new(number: u64, rows: u32, note: Note) -> Rc<Self> {
-        let (next, claimed, released, broken, former, is_unfinished) = Default::default();
+        let (next, claimed, released, broken, probed, former, is_unfinished) = Default::default();
         Rc::new(Self {
             number,
             rows,
@@ -99,6 +101,7 @@ impl Region {
             claimed,
             released,
             broken,
+            probed,
             former,
             is_unfinished,
         })

@@ -56,6 +56,7 @@ impl<E: Env> Tier<E> {
                 known.1 |= self.scope().is_stopped;
                 let outcomes = [
                     released,
+                    self.probe(&region).await,
                     self.repair(&region, &pace).await,
                     self.remove_waste(&region).await,
                     self.spread(&region).await,
@@ -87,7 +88,7 @@ impl<E: Env> Tier<E> {
     }
 
     /// Has a holder give something up. One that has just failed is not asked: all repairs would wait for its silence, region after region.
-    async fn tidy(&self, column: Column, step: Step) -> Result<(), Refusal> {
+    pub async fn tidy(&self, column: Column, step: Step) -> Result<(), Refusal> {
         if self.site.is_shunned(column.rank) {
             return Err(Refusal::new(Status::TRY_AGAIN, "its holder has just failed"));
         }

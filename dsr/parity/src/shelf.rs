@@ -62,6 +62,8 @@ pub enum Step {
     /// Give their room back to the device.
     Release(Vec<Range<u32>>),
     Remove,
+    /// Say whether the file is there.
+    Probe,
 }
 
 impl Step {
@@ -125,7 +127,7 @@ impl<E: Env> Shelf<E> {
     /// Does an errand, with a buffer of its [bytes](Step::bytes). `NOT_FOUND`: the file is gone, or cut short.
     pub async fn run(&self, errand: &Errand, cells: IoBuffer) -> Result<IoBuffer, Refusal> {
         self.carry_out(errand, cells).await.map_err(|error| match error {
-            MediaError::NotFound(_) | MediaError::BadRange { .. } => {
+            MediaError::NotFound(_) | MediaError::Lost(_) | MediaError::BadRange { .. } => {
                 Refusal::new(Status::NOT_FOUND, error.to_string())
             }
             error => error.into(),
@@ -154,6 +156,7 @@ impl<E: Env> Shelf<E> {
                     file.discard(offset_of(rows.start), offset_of(rows.len() as u32)).await?;
                 }
             }
+            Step::Probe => drop(self.env.media().open(&path, OpenOptions::default()).await?),
             Step::Remove => self.make_or_remove(*file, path, None).await?,
         }
         Ok(cells)

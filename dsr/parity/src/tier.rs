@@ -266,15 +266,16 @@ impl<E: Env> Tier<E> {
         let rows = self.vpool.region_rows_used(region.number).unwrap_or(0);
         let missing =
             columns.iter().filter(|column| self.standing(region, column) != Standing::There).count();
+        let in_doubt = missing + self.unprobed(region).len();
         let is_misplaced = !self.judge(&self.scope().for_repairs(code), region).1.is_empty()
             || self.way_home(region).is_some();
         let bytes = rows * code.row_bytes() as u64;
         let state = CellState {
             bytes,
             cell_bytes: rows * (code.width() * CELL_BYTES) as u64,
-            degraded_bytes: if missing > 0 || is_misplaced { bytes } else { 0 },
+            degraded_bytes: if in_doubt > 0 || is_misplaced { bytes } else { 0 },
             unreadable_bytes: if missing > code.parity { bytes } else { 0 },
-            may_fail: (rows > 0 || region.is_claimed()).then_some(code.parity.saturating_sub(missing) as u8),
+            may_fail: (rows > 0 || region.is_claimed()).then_some(code.parity.saturating_sub(in_doubt) as u8),
             ..CellState::default()
         };
         let left = columns.iter().filter(|column| self.standing(region, column) != Standing::Lost);

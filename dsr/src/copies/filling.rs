@@ -226,8 +226,13 @@ impl<E: Env> Inner<E> {
         if let Err(error) = read {
             tracing::error!(path, offset, %error, "what can be read of this is copied; check the device");
             for offset in bytes.clone().step_by(BLOCK_BYTES) {
-                if let (block, Ok(())) = file.read(offset, IoBuffer::for_overwrite(BLOCK_BYTES)).await {
-                    session.copy(path.to_owned(), bring(offset, BLOCK_BYTES as u64), Some(block)).await?;
+                match file.read(offset, IoBuffer::for_overwrite(BLOCK_BYTES)).await {
+                    (block, Ok(())) => {
+                        session.copy(path.to_owned(), bring(offset, BLOCK_BYTES as u64), Some(block)).await?;
+                    }
+                    // The whole drive is gone. A replica that is made from nothing must not count as complete.
+                    (_, Err(error @ MediaError::Lost(_))) => return Err(error),
+                    (_, Err(_)) => {}
                 }
             }
             return Ok(());

@@ -23,7 +23,7 @@ use zerocopy::FromBytes;
 use super::{
     Asked, FLAG_REMOTE, Step, Told,
     doubts::Doubts,
-    hash_of,
+    drives, hash_of,
     line::Part,
     once::Once,
     procedure,
@@ -239,12 +239,18 @@ impl<E: Env> Inner<E> {
                 // It has not forgotten where the copy may differ.
                 stamp = earlier.stamp(&earlier.doubts).filter(|_| !earlier.has_failed.get());
             }
-            session.found.replace(stamp);
+            let is_lost = drives::check(&self.env, vpool).await.is_err();
+            session.found.replace(stamp.filter(|_| !is_lost));
             if resumer.is_some() {
                 session.whole.set(resumer);
                 return Ok(false);
             }
-            Stamp::remove(media, session.vpool).await.map(|()| false)
+            Stamp::remove(media, session.vpool).await?;
+            // Only now that another replica serves: a missing drive may come back with the last sound one.
+            if is_lost {
+                media.remove(&vpool.folder()).await?;
+            }
+            Ok(false)
         });
         begun.await.map_err(failed)?;
         Ok(session.found.borrow().clone())

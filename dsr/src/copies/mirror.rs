@@ -115,7 +115,10 @@ impl<E: Env> Mirror<E> {
                 drop(held);
                 let has_secondary =
                     || mirror.slots.borrow().iter().any(|slot| slot.state == CopyState::Whole);
-                if matches!(done, Err(MediaError::Failed(_))) && !mirror.is_fenced.get() && has_secondary() {
+                if done.as_ref().is_err_and(MediaError::is_failure)
+                    && !mirror.is_fenced.get()
+                    && has_secondary()
+                {
                     (mirror.listener)(MirrorNews::DriveFailed);
                 }
                 done

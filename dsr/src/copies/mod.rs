@@ -21,6 +21,7 @@
 
 mod adoption;
 mod doubts;
+mod drives;
 mod filling;
 mod holder;
 mod levelling;

@@ -307,7 +307,7 @@ impl<E: Env> Copier for Sender<E> {
                     };
                     match &result {
                         Ok(()) => session.note(&touched, passage.number),
-                        Err(MediaError::Failed(_)) => inner.has_failed.set(true),
+                        Err(MediaError::Failed(_) | MediaError::Lost(_)) => inner.has_failed.set(true),
                         Err(MediaError::Full(_)) => inner.refused.borrow_mut().push_back(touched),
                         Err(_) => {}
                     }

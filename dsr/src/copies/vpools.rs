@@ -20,7 +20,7 @@ use daos_dsm::{
 use daos_xstream::{Change, Choose, Copier, Doing, Env, IoBuffer, Mending, rpc::Endpoint};
 use uuid::Uuid;
 
-use super::{Holder, Senders, adoption, at_rest, mirror::Mirror};
+use super::{Holder, Senders, adoption, at_rest, drives, mirror::Mirror};
 
 /// All of them. It stands between the xstream's stores and its media.
 pub struct Vpools<E: Env> {
@@ -85,6 +85,7 @@ impl<E: Env> Replicas for Vpools<E> {
             if !vpools.holder.end(vpool, term).await {
                 return Err(Refusal::new(ENDED, "the replica has been written in a later term"));
             }
+            drives::check(vpools.endpoint.env(), vpool).await?;
             let mirror = Mirror::begin(&vpools, vpool, secondaries, listener).await?;
             vpools.mirrors.borrow_mut().insert(vpool.folder(), mirror.clone());
             Ok(mirror as Rc<dyn service::Mirror>)

@@ -1,6 +1,7 @@
 //! Engines are lost. Their vpools are served by other replicas, and go back to them when they return.
 
 mod admin;
+mod drives;
 mod growth;
 mod moves;
 mod paging;
@@ -21,9 +22,11 @@ use std::{
     ops::Range,
     panic::{AssertUnwindSafe, catch_unwind},
     rc::Rc,
+    sync::Arc,
     time::Duration,
 };
 
+use daos_drives::simulated::SimDrive;
 use daos_dsm::{
     access::{Capabilities, Identity},
     client::{Caller, ClientConfig, OpenOptions, PoolSpec, Service},
@@ -83,6 +86,8 @@ struct Engines {
     bytes: Cell<u64>,
     /// The memory budget of each target at its next start.
     memory_bytes: Cell<u64>,
+    /// Those of each engine at its next start.
+    drives: Vec<RefCell<Vec<Arc<SimDrive>>>>,
     /// How often an engine has started.
     starts: Cell<u64>,
     /// The replicas that were made primaries, with their engines, in order.
@@ -104,6 +109,10 @@ impl Owner for Engines {
             memory_bytes: self.memory_bytes.get(),
             ..config
         }
+    }
+
+    fn drives(&self, rank: usize) -> Vec<Arc<SimDrive>> {
+        self.drives[rank].borrow().clone()
     }
 
     fn started(&self, env: SimEnv, rank: usize, result: Result<(), Refusal>) -> Then {
@@ -165,6 +174,7 @@ impl System {
             misfits: RefCell::default(),
             bytes: Cell::new(0),
             memory_bytes: Cell::new(u64::MAX),
+            drives: vec![RefCell::default(); engines],
             starts: Cell::new(0),
             takeovers: RefCell::default(),
         });

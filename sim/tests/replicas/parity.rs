@@ -33,7 +33,10 @@ impl Coded {
     /// The same with a pool on some of the engines.
     fn on(seed: u64, engines: usize, ranks: Range<u32>, copies: u8, class: &str) -> Self {
         let scrub = ScrubConfig { period: Duration::from_secs(10), ..ScrubConfig::default() };
-        let system = System::scrubbed(seed, engines, copies, scrub);
+        Self::within(System::scrubbed(seed, engines, copies, scrub), ranks, class)
+    }
+
+    pub fn within(system: System, ranks: Range<u32>, class: &str) -> Self {
         system.do_task(async move |_, service| {
             let spec = PoolSpec {
                 label: "tank".parse().ok(),

@@ -27,6 +27,7 @@ fn report_of(system: &System, rank: usize) -> Vec<u8> {
     let (node, config) = (&system.engines[rank], system.owner.config(rank));
     let host = node.env(0).locals().get::<daos_dsm::service::Target<SimEnv>>().expect("it runs");
     let join = Join {
+        drive_faults: None,
         rank: rank as u32,
         storage: config.storage,
         life: host.life(),
