@@ -65,6 +65,9 @@ pub struct Arguments {
     /// Copy the pools of a stopped engine from its folder to the drives of the server file, and end.
     #[arg(long, requires = "config", conflicts_with_all = ["dev", "take_over", "check", "clear"])]
     pub move_to_drives: bool,
+    /// Give an engine whose folder is lost its identity back from its drives, and end.
+    #[arg(long, requires = "config", conflicts_with_all = ["dev", "take_over", "check", "clear", "move_to_drives"])]
+    pub restore_folder: bool,
     /// Go on with this engine's copy of the system's metadata, because most of the others are lost for good. Then the program ends: start the
     /// engine as usual. What others had acknowledged last may be missing (docs/recovery.md, "When most replicas are lost").
     #[arg(long, requires = "config", conflicts_with = "dev")]
@@ -110,6 +113,7 @@ impl Arguments {
         };
         config.takes_over = self.take_over;
         config.moves_to_drives = self.move_to_drives;
+        config.restores_folder = self.restore_folder;
         if let Some(log) = self.log {
             config.log_mask = log_filter(&log, "--log or DAOS_LOG")?;
         }

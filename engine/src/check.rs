@@ -87,6 +87,8 @@ pub fn machine(config: &Config) -> Vec<Finding> {
         open_files(config, files_max),
     ];
     findings.extend(storage(config));
+    #[cfg(not(test))]
+    findings.extend(crate::drives::findings(config));
     let network = network(config, runs);
     // A provider cannot be tried at an address that is wrong.
     let provider = is_fit(&network).then(|| provider(config)).flatten();

@@ -91,6 +91,8 @@ pub struct Config {
     pub takes_over: bool,
     /// The engine only copies its pools from `directory` to `drives`.
     pub moves_to_drives: bool,
+    /// The engine only writes the superblock of its lost folder again.
+    pub restores_folder: bool,
     /// The server file, and the number of this engine in it.
     pub source: Option<(PathBuf, usize)>,
     /// Folders in which clients find the other engines of the server file.
@@ -173,6 +175,7 @@ impl Config {
             copies: 0,
             takes_over: false,
             moves_to_drives: false,
+            restores_folder: false,
             numa_node: None,
             drives: Vec::new(),
             source: None,

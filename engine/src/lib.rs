@@ -12,6 +12,8 @@ pub mod check;
 pub mod config;
 mod descriptors;
 #[cfg(not(test))]
+mod drives;
+#[cfg(not(test))]
 mod fabric;
 pub mod http;
 mod input;

@@ -38,6 +38,7 @@ use uuid::Uuid;
 use crate::{
     config::{Config, Network},
     descriptors::{self, Shares},
+    drives,
     fabric::{self, FabricMaker, NodeEnv, client_shares},
     metrics,
     page::{self, Access, History, Page},
@@ -49,6 +50,7 @@ use crate::{
 
 mod hardware;
 mod link_test;
+mod mounting;
 
 /// How long the last replies have to leave before the endpoints go.
 const FAREWELL: Duration = Duration::from_millis(20);
@@ -95,6 +97,8 @@ struct Inner {
     telemetry_port: Option<u16>,
     history: History,
     superblock: Mutex<Option<Superblock>>,
+    /// The drives that were claimed, until the first xstream opens them.
+    drives: Mutex<Vec<drives::Found>>,
     /// Why the last format failed.
     format_failure: Mutex<Option<String>>,
     /// Addresses of the xstreams that are ready, by number.
@@ -120,14 +124,7 @@ pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::
         predecessor::wait_for_ports(&config, stopped)?;
     }
     let secret = config.secret_file.as_deref().map(read_secret).transpose()?;
-    let superblock = match storage.open_or_format(&config, random_uuid()?) {
-        Ok(superblock) => Some(superblock),
-        Err(error @ StorageError::NotFormatted(_)) => {
-            tracing::warn!("{error}");
-            None
-        }
-        Err(error) => return Err(error.into()),
-    };
+    let (superblock, drives) = mounting::open_storage(&storage, &config)?;
     descriptors::watch(&registry).context("watching the file descriptors")?;
     let history = History::default();
     let telemetry_port = config.telemetry_address().map(|address| {
@@ -146,6 +143,7 @@ pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::
         telemetry_port: telemetry_port.transpose()?.map(|address| address.port()),
         history,
         superblock: Mutex::new(superblock),
+        drives: Mutex::new(drives),
         format_failure: Mutex::default(),
         addresses: Mutex::new(vec![None; config.targets as usize]),
         failure: Mutex::default(),
@@ -167,7 +165,7 @@ pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::
 }
 
 /// A UUID from the operating system's randomness, for what is named before any xstream runs.
-fn random_uuid() -> anyhow::Result<Uuid> {
+pub(crate) fn random_uuid() -> anyhow::Result<Uuid> {
     let random = UringRng::from_system().context("asking for randomness")?;
     Ok(uuid_of(&random))
 }
@@ -210,6 +208,9 @@ impl Node {
 
     /// The life of one xstream.
     async fn xstream(&self, env: &NodeEnv) -> anyhow::Result<()> {
+        if mounting::is_offline(&self.0.config) {
+            return self.work_offline(env).await;
+        }
         let endpoint = Endpoint::new(env, EndpointConfig::default());
         // Clients may look here for an engine whose disk is lost. They find it elsewhere.
         endpoint.set_starting(true);
@@ -244,6 +245,13 @@ impl Node {
                 self.0.shutdown.request();
             }
             return Ok(());
+        }
+        if superblock.has_drives {
+            let Either::Second(mounted) = race(env.stop_requested(), self.mount_drives(env, scope)).await
+            else {
+                return Ok(());
+            };
+            mounted?;
         }
         if config.membership.is_some() {
             env.media().copy_to(daos_dsr::replicas::start(&endpoint, rank));
@@ -342,11 +350,10 @@ impl Node {
         if superblock.is_some() {
             return Err(refusal(StorageError::Formatted(self.0.storage.directory().to_owned())));
         }
-        let formatted =
-            self.0.storage.format(&self.0.config, uuid_of(env.rng()), force).inspect_err(|error| {
-                tracing::error!("the format has failed: {error}");
-                *locked(&self.0.format_failure) = Some(error.to_string());
-            });
+        let formatted = self.format_storage(uuid_of(env.rng()), force).inspect_err(|error| {
+            tracing::error!("the format has failed: {error}");
+            *locked(&self.0.format_failure) = Some(error.to_string());
+        });
         *superblock = Some(formatted.map_err(refusal)?);
         Ok(())
     }

@@ -9,6 +9,7 @@
 //! DIR/vpools/POOL/N/     replicas of the vpools of pools that have a table
 //! DIR/copies/RANK/       what release 0.1.0 has kept of other engines, until it has moved there
 //! DIR/system/            the metadata of a system of several engines, where this one keeps a copy of it
+//! DIR/drives.*           of an engine with drives, on which pools, vpools, copies and cells then lie
 //! ```
 //!
 //! # Invariants
@@ -36,12 +37,16 @@ use uuid::Uuid;
 
 use crate::config::Config;
 
+mod released;
 mod superblock;
 
+pub use released::released_in;
 pub use superblock::{Superblock, superblock_in};
 
 /// Version of the superblock and of the folder's layout.
-const FORMAT_VERSION: u32 = 2;
+const FORMAT_VERSION: u32 = 3;
+/// The one file in the folder of a drive of class `file` or `dcpm`.
+pub(crate) const DRIVE_FILE: &str = "daos.drive";
 const LOCK_FILE: Limit = Limit { what: "a lock file", bytes_max: 4096 };
 
 /// A folder that this process, and no other, uses.
@@ -153,6 +158,9 @@ pub enum StorageError {
         /// Bytes that the folder has already, and free bytes.
         room: u64,
     },
+    /// A drive cannot be used as it is.
+    #[error("{0}")]
+    Drives(String),
     /// The file system failed.
     #[error("{path}: {error}")]
     Io {
@@ -175,7 +183,7 @@ impl StorageError {
             Self::NoFolder(_) => Status::NOT_DIRECTORY,
             Self::NotOurs { .. } | Self::Link(_) => Status::NOT_PERMITTED,
             Self::Damaged { .. } | Self::UnknownFormat { .. } => Status::CORRUPT,
-            Self::Mismatch { .. } => Status::INVALID,
+            Self::Mismatch { .. } | Self::Drives(_) => Status::INVALID,
             Self::TooLarge { .. } | Self::CannotGrow { .. } => Status::NO_SPACE,
             Self::Io { error, .. } => match error.kind() {
                 StorageFull | QuotaExceeded => Status::NO_SPACE,
@@ -277,7 +285,7 @@ impl Storage {
         }
         let space = rustix::fs::statvfs(&self.directory).map_err(|error| failed(error.into()))?;
         let free = space.f_bavail.saturating_mul(space.f_frsize);
-        if config.size > free {
+        if config.drives.is_empty() && config.size > free {
             return Err(StorageError::TooLarge {
                 directory: self.directory.clone(),
                 need: config.size,
@@ -298,6 +306,9 @@ impl Storage {
     /// Removes all data.
     pub fn clear(&self) -> Result<(), StorageError> {
         let failed = |error| StorageError::Io { path: self.directory.clone(), error };
+        if let Some(superblock) = self.superblock().ok().filter(|superblock| superblock.has_drives) {
+            self.release_drives(superblock.uuid)?;
+        }
         // The superblock goes first: storage that is being cleared must not look whole.
         remove_if_there(&self.directory.join("superblock.json")).map_err(failed)?;
         sync_folder(&self.directory).map_err(failed)?;
@@ -319,7 +330,7 @@ impl Storage {
         Ok(superblock)
     }
 
-    fn write_superblock(&self, superblock: &Superblock) -> Result<(), StorageError> {
+    pub(crate) fn write_superblock(&self, superblock: &Superblock) -> Result<(), StorageError> {
         let path = self.directory.join("superblock.json");
         write_whole(&path, &superblock.sealed(), 0o600).map_err(|error| StorageError::Io { path, error })
     }
@@ -414,7 +425,7 @@ fn make_folder(path: &Path) -> io::Result<()> {
 
 /// Checks that an engine that runs as user `us` may take the folder. Nothing is changed.
 pub fn check_folder(directory: &Path, us: u32) -> Result<(), StorageError> {
-    const OURS: [&str; 13] = [
+    const OURS: [&str; 17] = [
         "engine.lock",
         "superblock.json",
         "superblock.json.new",
@@ -427,6 +438,10 @@ pub fn check_folder(directory: &Path, us: u32) -> Result<(), StorageError> {
         "system",
         "copies",
         daos_parity::FOLDER,
+        daos_drives::WITNESS,
+        "drives.released",
+        "drives.released.new",
+        DRIVE_FILE,
         // A fresh file system has this folder at its root.
         "lost+found",
     ];

@@ -197,6 +197,7 @@ fn engine(file: &ServerFile, number: usize, section: &EngineSection, report: &mu
         copies: file.copies,
         takes_over: false,
         moves_to_drives: false,
+        restores_folder: false,
         source: None,
         siblings: Vec::new(),
         notices: Vec::new(),

@@ -13,7 +13,10 @@ use daos_xstream::{
 use uuid::Uuid;
 
 use super::{Node, link_test};
-use crate::fabric::NodeEnv;
+use crate::{
+    drives::{Manager, adding, reports},
+    fabric::NodeEnv,
+};
 
 struct NodeHardware {
     node: Node,
@@ -33,10 +36,21 @@ pub(super) fn start(node: &Node, endpoint: &Endpoint<NodeEnv>) {
 
 impl Hardware for NodeHardware {
     fn drives(&self) -> Work<Result<Vec<DriveEntry>, Refusal>> {
-        Box::pin(ready(Ok(vec![self.folder()])))
+        let node = self.node.clone();
+        match self.endpoint.env().locals().get::<Manager>() {
+            Some(manager) => Box::pin(async move { Ok(reports::entries(&manager, &node.0.config).await) }),
+            None => Box::pin(ready(Ok(vec![self.folder()]))),
+        }
     }
 
-    fn add_drives(&self, _force: bool, _replaces: Option<Uuid>) -> Work<Result<Vec<Uuid>, Refusal>> {
+    fn add_drives(&self, force: bool, replaces: Option<Uuid>) -> Work<Result<Vec<Uuid>, Refusal>> {
+        let (env, config, engine) =
+            (self.endpoint.env().clone(), self.node.0.config.clone(), self.node.info().uuid);
+        if let Some(manager) = env.locals().get::<Manager>() {
+            return Box::pin(
+                async move { adding::add(&env, &manager, config, engine, force, replaces).await },
+            );
+        }
         let text = "this engine keeps its data in one folder; list drives in its server file, stop the engine, and run \
                     daos_engine --config SERVER_FILE --move-to-drives";
         Box::pin(ready(Err(Refusal::new(Status::INVALID, text))))

@@ -29,6 +29,9 @@ pub struct Superblock {
     /// It belongs to a system of several engines, which keeps the metadata of its pools.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_member: bool,
+    /// Its pools lie on drives, which give it its capacity.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_drives: bool,
     /// Number of targets.
     pub targets: u32,
     /// One target's part of `scm_size` at the format. It counts as capacity.
@@ -39,7 +42,7 @@ pub struct Superblock {
 
 /// Version 2 may have vpools with a table, which an engine of version 1 would not see. A lone engine has none.
 fn version_for(is_member: bool) -> u32 {
-    if is_member { FORMAT_VERSION } else { 1 }
+    if is_member { 2 } else { 1 }
 }
 
 impl Superblock {
@@ -51,7 +54,8 @@ impl Superblock {
 
     pub(super) fn new(config: &Config, uuid: Uuid, rank: Option<u32>) -> Self {
         let (memory_bytes_per_target, block_bytes_per_target) = tiers(config);
-        Self {
+        let superblock = Self {
+            has_drives: false,
             magic: MAGIC.into(),
             format_version: version_for(config.membership.is_some()),
             uuid,
@@ -61,6 +65,18 @@ impl Superblock {
             targets: config.targets,
             memory_bytes_per_target,
             block_bytes_per_target,
+        };
+        if config.drives.is_empty() { superblock } else { superblock.on_drives() }
+    }
+
+    /// The same for an engine with drives. That is version 3: an earlier engine would take the folder for empty.
+    pub(crate) fn on_drives(&self) -> Self {
+        Self {
+            format_version: 3,
+            has_drives: true,
+            memory_bytes_per_target: 0,
+            block_bytes_per_target: 0,
+            ..self.clone()
         }
     }
 }
@@ -130,6 +146,16 @@ impl Superblock {
             }
             _ => {}
         }
+        match (self.has_drives, config.drives.is_empty()) {
+            (true, true) => return Err(mismatch("drives in `bdev_list`")),
+            (false, false) => {
+                return Err(StorageError::Drives(format!(
+                    "{}: the pools lie in this folder, and the server file lists drives; run daos_engine --config SERVER_FILE --move-to-drives",
+                    config.directory.display()
+                )));
+            }
+            _ => {}
+        }
         let (formatted, wanted) = (self.block_bytes_per_target, tiers(config).1);
         // A development engine keeps a size that is larger than its flag.
         if wanted < formatted && !config.format_when_empty {
@@ -157,7 +183,7 @@ impl Superblock {
             true => (memory + blocks).saturating_sub(self.memory_bytes_per_target),
             false => blocks,
         };
-        (wanted > self.block_bytes_per_target)
+        (wanted > self.block_bytes_per_target && !self.has_drives)
             .then(|| Self { block_bytes_per_target: wanted, ..self.clone() })
     }
 

@@ -196,6 +196,7 @@ impl Media for SimMedia {
             .filter(|name| is_below(name, &path) && name.len() > path.len())
             .filter_map(|name| name[path.len()..].split('/').find(|part| !part.is_empty()).map(str::to_owned))
             .collect();
+        below.sort_unstable();
         below.dedup();
         Ok(below)
     }

@@ -1,0 +1,89 @@
+//! `dmg storage add` and `replace`: an engine that serves takes in the new drives of its server file.
+
+use std::{io::ErrorKind, path::Path, time::Duration};
+
+use daos_drives::{DriveReport, State};
+use daos_dsm::service::Refusal;
+use daos_xstream::{Clock, Env, rpc::Status};
+use uuid::Uuid;
+
+use super::{Consent, Found, Manager, medium};
+use crate::{
+    config::{Config, DriveClass, DriveConfig},
+    fabric::NodeEnv,
+};
+
+const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Returns the UUIDs of the new drives.
+pub async fn add(
+    env: &NodeEnv,
+    manager: &Manager,
+    config: Config,
+    engine: Uuid,
+    force: bool,
+    replaces: Option<Uuid>,
+) -> Result<Vec<Uuid>, Refusal> {
+    let members = manager.reports().await;
+    if let Some(old) = replaces {
+        let text = format!("this engine has no drive {old}; see dmg storage query list-devices");
+        let member = members
+            .iter()
+            .find(|member| member.label.drive == old)
+            .ok_or(Refusal::new(Status::NOT_FOUND, text))?;
+        if member.state == State::Normal {
+            return Err(Refusal::new(
+                Status::IN_USE,
+                format!("drive {old} works; only a missing or faulty one is replaced"),
+            ));
+        }
+    }
+    // Opening a device may take seconds, and the xstream has to serve meanwhile.
+    let work = move || format_new(&config, engine, &members, force, replaces);
+    let thread = std::thread::Builder::new().name("format drives".to_owned()).spawn(work);
+    let thread = thread.map_err(|error| Refusal::new(Status::INTERNAL, error.to_string()))?;
+    while !thread.is_finished() {
+        env.clock().sleep_until(env.clock().now() + LOOK_INTERVAL).await;
+    }
+    let new = thread.join().map_err(|_| Status::INTERNAL)??;
+    let uuids = new.iter().map(|drive| drive.label.drive).collect();
+    manager.add(new, replaces).await?;
+    Ok(uuids)
+}
+
+fn format_new(
+    config: &Config,
+    engine: Uuid,
+    members: &[DriveReport],
+    force: bool,
+    replaces: Option<Uuid>,
+) -> Result<Vec<Found>, Refusal> {
+    let reread = config.reread().map_err(|error| Refusal::new(Status::INVALID, error.to_string()))?;
+    if reread.directory != config.directory {
+        return Err(Refusal::new(
+            Status::INVALID,
+            "the server file gives this engine another `scm_mount` now; change that back",
+        ));
+    }
+    let is_new = |drive: &&DriveConfig| {
+        let there = || members.iter().filter(|member| Path::new(&member.path) == drive.path);
+        // The folder of a drive that is not mounted looks blank. Only a replacement of that drive may take it.
+        let is_vacant = there().all(|member| Some(member.label.drive) == replaces);
+        match medium::label(&reread, drive) {
+            Ok(Ok(label)) if Some(label.drive) == replaces => force,
+            Ok(Ok(label)) => members.iter().all(|member| member.label != label),
+            Ok(Err(_)) => is_vacant,
+            Err(error) if error.kind() == ErrorKind::NotFound && drive.class != DriveClass::Kdev => is_vacant,
+            // A dead drive may stay in the list.
+            Err(_) => there().next().is_none(),
+        }
+    };
+    let new: Vec<_> = reread.drives.iter().filter(is_new).cloned().collect();
+    if new.is_empty() && replaces.is_some() && !force {
+        let text = "the server file lists no new drive; add one to `bdev_list`, or go on with --force. \
+                    If the old drive is back, a restart of the engine takes it in with its data";
+        return Err(Refusal::new(Status::NOT_FOUND, text));
+    }
+    super::format(&reread, &new, engine, Consent { engines: &[engine], force })
+        .map_err(|error| Refusal::new(error.status(), error.to_string()))
+}

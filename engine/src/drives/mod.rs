@@ -1,0 +1,182 @@
+//! The engine's drives: they are found by their labels, formatted and added. `daos_drives` keeps the files on them.
+//!
+//! # Invariants
+//!
+//! * No drive is written to before all drives of a request are found fit, and claimed.
+//! * Foreign data is overwritten only by force, and a device in use never.
+
+pub mod adding;
+mod findings;
+mod medium;
+pub mod offline;
+pub mod reports;
+
+use std::{collections::BTreeSet, fs, path::Path, time::Duration};
+
+use daos_drives::{BYTES_MIN, CLUSTER_BYTES, Label, Roles};
+use daos_types::show_size;
+use daos_xstream::IoBuffer;
+use uuid::Uuid;
+
+pub use findings::findings;
+use medium::{Holding, Medium};
+
+use crate::{
+    config::{Config, DriveClass, DriveConfig},
+    fabric::NodeEnv,
+    node::random_uuid,
+    storage::StorageError,
+};
+
+pub type Found = daos_drives::Found<NodeEnv>;
+pub type Manager = daos_drives::Manager<NodeEnv>;
+
+/// How long a start waits for a drive: the writes of a killed engine keep its claim until they have ended.
+const START_PATIENCE: Duration = Duration::from_secs(60);
+/// The same for a format. udev opens a device for a moment after each change.
+const FORMAT_PATIENCE: Duration = Duration::from_secs(2);
+
+/// Claims the drives that have the label of `engine`, wherever they are today.
+pub fn find(config: &Config, engine: Uuid) -> Result<Vec<Found>, StorageError> {
+    let (mut found, mut lacks_device) = (Vec::new(), false);
+    for drive in &config.drives {
+        let why = match medium::label(config, drive) {
+            Ok(Ok(label)) if label.engine == engine => {
+                found.extend(claim_labelled(config, drive, label)?);
+                continue;
+            }
+            Ok(Ok(label)) => format!("it belongs to engine {}", label.engine),
+            Ok(Err(error @ daos_drives::LabelError::UnknownVersion(_))) => return Err(refusal(drive, error)),
+            Ok(Err(error)) => error.to_string(),
+            Err(error) => medium::explain(&error),
+        };
+        tracing::warn!("{} is not used: {why}", drive.path.display());
+        lacks_device |= drive.class == DriveClass::Kdev;
+    }
+    // The kernel may name devices differently after each boot.
+    for drive in lacks_device.then(|| unlisted_devices(config)).unwrap_or_default() {
+        if let Ok(Ok(label)) = medium::label(config, &drive)
+            && label.engine == engine
+            && found.iter().all(|known: &Found| known.label != label)
+        {
+            found.extend(claim_labelled(config, &drive, label)?);
+        }
+    }
+    Ok(found)
+}
+
+fn unlisted_devices(config: &Config) -> Vec<DriveConfig> {
+    let listed: BTreeSet<_> =
+        config.drives.iter().filter_map(|drive| drive.path.canonicalize().ok()).collect();
+    // One path of a multipath device shows the label too.
+    let is_free = |entry: &fs::DirEntry| {
+        fs::read_dir(entry.path().join("holders")).is_ok_and(|mut holders| holders.next().is_none())
+    };
+    let all = fs::read_dir("/sys/class/block").into_iter().flatten().flatten().filter(is_free);
+    let paths =
+        all.map(|entry| Path::new("/dev").join(entry.file_name())).filter(|path| !listed.contains(path));
+    paths
+        .map(|path| DriveConfig {
+            class: DriveClass::Kdev,
+            path,
+            size: None,
+            wal: true,
+            meta: true,
+            data: true,
+        })
+        .collect()
+}
+
+/// `None`: the drive counts as missing.
+fn claim_labelled(config: &Config, drive: &DriveConfig, label: Label) -> Result<Option<Found>, StorageError> {
+    let why = match medium::claim(config, drive, START_PATIENCE) {
+        Ok(medium) if medium.bytes() >= label.bytes() => return ready(drive, medium, label).map(Some),
+        Ok(medium) => {
+            format!("it has shrunk from {} to {}", show_size(label.bytes()), show_size(medium.bytes()))
+        }
+        Err(error) => medium::explain(&error),
+    };
+    tracing::error!("{} is not used: {why}", drive.path.display());
+    Ok(None)
+}
+
+fn ready(drive: &DriveConfig, medium: Box<dyn Medium>, label: Label) -> Result<Found, StorageError> {
+    let path = drive.path.display().to_string();
+    if drive.class == (DriveClass::Dcpm { emulated: true }) {
+        tracing::warn!("{path}: persistent memory is emulated; a power failure or a reboot loses data");
+    }
+    let source = medium.into_source(label.bytes()).map_err(|error| refusal(drive, error))?;
+    Ok(Found { label, path, class: medium::class_name(drive.class).to_owned(), source })
+}
+
+fn refusal(drive: &DriveConfig, why: impl std::fmt::Display) -> StorageError {
+    StorageError::Drives(format!("{}: {why}", drive.path.display()))
+}
+
+/// What a format may overwrite besides blank drives.
+#[derive(Clone, Copy)]
+pub struct Consent<'a> {
+    /// The drives of these engines.
+    pub engines: &'a [Uuid],
+    pub force: bool,
+}
+
+/// Why a drive may not be formatted, if so.
+fn objection(config: &Config, drive: &DriveConfig, consent: Consent<'_>) -> Option<String> {
+    let why = match medium::inspect(config, drive) {
+        Err(error) => medium::explain(&error),
+        Ok(Holding::InUse(what)) => format!("it holds {what}; end that use first"),
+        Ok(Holding::Foreign(what)) if !consent.force => format!("it holds {what}; --force overwrites that"),
+        Ok(Holding::Labelled(label)) if !consent.force && !consent.engines.contains(&label.engine) => {
+            format!(
+                "it holds the data of engine {} of system {:?}; --force overwrites that, and daos_engine --restore-folder gives it a new folder",
+                label.engine, label.system
+            )
+        }
+        Ok(_) => return None,
+    };
+    Some(refusal(drive, why).to_string())
+}
+
+/// Gives drives new labels of `engine`.
+pub fn format(
+    config: &Config,
+    drives: &[DriveConfig],
+    engine: Uuid,
+    consent: Consent<'_>,
+) -> Result<Vec<Found>, StorageError> {
+    let objections: Vec<_> = drives.iter().filter_map(|drive| objection(config, drive, consent)).collect();
+    if !objections.is_empty() {
+        return Err(StorageError::Drives(format!("nothing was formatted. {}", objections.join(". "))));
+    }
+    let mut made = medium::NewFiles::default();
+    let claim = |drive: &DriveConfig| {
+        let medium = made.prepare(drive).and_then(|()| medium::claim(config, drive, FORMAT_PATIENCE));
+        match medium.map_err(|error| refusal(drive, medium::explain(&error)))? {
+            small if small.bytes() < BYTES_MIN => Err(refusal(
+                drive,
+                format!("it has {}, and a drive needs {}", show_size(small.bytes()), show_size(BYTES_MIN)),
+            )),
+            medium => Ok(medium),
+        }
+    };
+    let claimed = drives.iter().map(claim).collect::<Result<Vec<_>, _>>()?;
+    let label = |(drive, medium): (&DriveConfig, Box<dyn Medium>)| {
+        let roles = Roles { wal: drive.wal, meta: drive.meta, data: drive.data };
+        let uuid = random_uuid().map_err(|error| refusal(drive, error))?;
+        let label = Label::new(&config.system, engine, uuid, roles, medium.bytes());
+        write_label(&*medium, &label).map_err(|error| refusal(drive, error))?;
+        ready(drive, medium, label)
+    };
+    let found = drives.iter().zip(claimed).map(label).collect::<Result<_, _>>()?;
+    made.keep();
+    Ok(found)
+}
+
+/// It also removes the signatures of others, which lie at either end.
+fn write_label(medium: &dyn Medium, label: &Label) -> std::io::Result<()> {
+    let (mut cluster, label) = (IoBuffer::zeroed(CLUSTER_BYTES as usize), label.to_bytes());
+    medium.write_at(medium.bytes() - CLUSTER_BYTES, &cluster)?;
+    cluster.as_mut_slice()[..label.len()].copy_from_slice(label.as_slice());
+    medium.write_at(0, &cluster)
+}

@@ -1,0 +1,164 @@
+"""Engines on block devices, folders and emulated persistent memory."""
+
+import hashlib
+import os
+import shutil
+import signal
+import subprocess
+
+import pytest
+from cluster import wait_until
+from drives import MIB, Rack, kdev
+from trees import contents, make_tree
+
+
+@pytest.fixture
+def rack(folder):
+    with Rack(folder) as rack:
+        yield rack
+        print(*(node.logs() for node in rack.nodes))
+
+
+def formatted(node):
+    node.start()
+    node.run("dmg", "storage", "format")
+    return node
+
+
+def store_tree(node, size="512MiB"):
+    make_tree(node.folder.parent / "tree")
+    node.run("dmg", "pool", "create", "--size", size, "tank")
+    node.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
+    node.run("daos", "filesystem", "copy", node.folder.parent / "tree", "daos://tank/home/tree")
+
+
+def assert_tree(node):
+    back = node.folder.parent / "back"
+    node.run("daos", "filesystem", "copy", "daos://tank/home/tree", back)
+    assert contents(back) == contents(node.folder.parent / "tree")
+    shutil.rmtree(back)
+
+
+def await_health(node):
+    wait_until("all vpools are healthy", lambda: {v["state"] for v in node.json("dmg", "pool", "query", "--vpools", "tank")["vpools"]} == {"healthy"})
+
+
+def test_a_tree_survives_a_kill_and_another_order_of_the_devices(rack):
+    loops = [rack.loop(), rack.loop(sector=512), rack.loop()]
+    node = formatted(rack.node(rack.pmem(), kdev(loops), targets=3))
+    store_tree(node)
+    before = {drive["uuid"]: drive["path"] for drive in node.drives()}
+    assert len(before) == 4 and all(drive["free_bytes"] < drive["total_bytes"] for drive in node.drives())
+    assert not list((node.folder / "pools").iterdir())
+    node.stop()
+    for loop in loops:
+        loop.detach()
+    # A stranger takes the first name, so one drive is in no list.
+    rack.loop()
+    for loop in loops:
+        loop.attach()
+    node.start()
+    assert_tree(node)
+    after = {drive["uuid"]: drive["path"] for drive in node.drives()}
+    assert after.keys() == before.keys() and after != before
+    assert "emulated" in node.logs() and "emulated" in node.run("dmg", "system", "check", check=False).stdout
+
+
+def test_a_wiped_drive_and_a_lost_folder_cost_nothing_with_copies(rack):
+    loops = [[rack.loop(), rack.loop()] for _ in range(3)]
+    nodes = rack.system([[rack.pmem(), kdev(loops[0])], [kdev(loops[1])], [kdev(loops[2])]])
+    store_tree(nodes[0])
+    loops[1][0].wipe()
+    assert_tree(nodes[0])
+    [faulty] = wait_until("the drive is out", lambda: nodes[0].drives("faulty"))
+    assert (faulty["rank"], faulty["path"]) == (1, loops[1][0].path)
+    wait_until("the engine has said so", lambda: "has lost a drive" in (rack.folder / "engine1.log").read_text())
+    await_health(nodes[0])
+    nodes[0].await_answer("storage", "replace", "--old-uuid", faulty["uuid"])
+    assert len(nodes[0].drives()) == 7 and not nodes[0].drives("faulty")
+    await_health(nodes[0])
+
+    nodes[2].stop()
+    assert_tree(nodes[0])
+    shutil.rmtree(nodes[2].folder)
+    nodes[2].run("daos_engine", "--config", nodes[2].file, "--restore-folder")
+    nodes[2].start()
+    await_health(nodes[0])
+    nodes[1].await_answer("system", "stop", "--ranks", "0")
+    nodes[0].process.wait(60)
+    assert_tree(nodes[2])
+
+
+def test_a_device_with_a_file_system_is_refused_and_unchanged(rack):
+    loops = [rack.loop(128 * MIB), rack.loop(128 * MIB)]
+    subprocess.check_call(["mkfs.ext4", "-q", loops[1].path])
+    digests = [hashlib.sha1(loop.image.read_bytes()).digest() for loop in loops]
+    node = rack.node(kdev(loops))
+    node.start()
+    assert loops[1].path in node.refused("dmg", "storage", "format")
+    assert "--force" in node.run("daos_engine", "--config", node.file, "--check").stdout
+    holder = os.open(loops[1].path, os.O_EXCL)
+    refusal = node.refused("dmg", "storage", "format", "--force")
+    os.close(holder)
+    assert "end that use" in refusal
+    assert digests == [hashlib.sha1(loop.image.read_bytes()).digest() for loop in loops]
+    node.run("dmg", "storage", "format", "--force")
+    assert len(node.drives()) == 2
+
+    other = rack.node(kdev(loops))
+    other.start()
+    assert "another program uses it" in other.refused("dmg", "storage", "format", "--force")
+    node.stop()
+    assert "the data of engine" in other.refused("dmg", "storage", "format")
+    node.run("daos_engine", "--config", node.file, "--clear")
+    assert len(formatted(node).drives()) == 2
+
+
+def test_unfit_drives_are_refused_with_the_reason(rack):
+    for tier, reason in [
+        ({"class": "dcpm", "scm_mount": rack.folder / "plain", "scm_size": 1}, "no DAX"),
+        ({**rack.pmem(), "scm_size": 1}, "are free"),
+        (kdev([rack.loop(8 * MIB)]), "a drive needs 64"),
+        ({"class": "kdev", "bdev_list": [rack.folder]}, "no block device"),
+        ({"class": "kdev", "bdev_list": [rack.folder / "none"]}, "does not exist"),
+    ]:
+        node = rack.node(tier, targets=1)
+        node.start()
+        assert reason in node.refused("dmg", "storage", "format")
+        node.stop()
+    assert not list(rack.folder.rglob("daos.drive"))
+
+
+def test_a_folder_moves_to_drives_and_gets_more_while_it_serves(rack):
+    node = formatted(rack.node())
+    store_tree(node)
+    node.stop()
+    engine, files = ("daos_engine", "--config", node.file), {"class": "file", "bdev_list": [rack.folder / "a"], "bdev_size": 1}
+    node.configure(files)
+    assert "--move-to-drives" in node.refused(*engine)
+    assert "not shrink" in node.refused(*engine, "--move-to-drives")
+    files["bdev_list"].append(rack.folder / "b")
+    node.configure(files)
+    for _ in range(2):
+        node.run(*engine, "--move-to-drives")
+    assert not (node.folder / "pools").exists()
+    node.start()
+    assert_tree(node)
+
+    node.refused("dmg", "pool", "resize", "--size", "2500MiB", "tank")
+    node.configure(files, kdev([rack.loop()]))
+    assert len(node.json("dmg", "storage", "add")["added"]) == 1
+    assert node.json("dmg", "storage", "add")["added"] == []
+    node.await_answer("pool", "resize", "--size", "2500MiB", "tank")
+
+    # Without copies a missing drive closes the pool, and loses nothing.
+    node.stop(signal.SIGTERM)
+    (rack.folder / "a").rename(rack.folder / "away")
+    node.start()
+    assert len(node.drives("missing")) == 1 and node.json("dmg", "storage", "add")["added"] == []
+    assert "is out" in node.refused("daos", "container", "list", "tank")
+    wait_until("scrapers see it", lambda: node.run("dmg", "telemetry", "metrics", "--filter", "drives_out").stdout.strip().endswith(" 1"))
+    node.stop()
+    (rack.folder / "away").rename(rack.folder / "a")
+    node.start()
+    assert_tree(node)
