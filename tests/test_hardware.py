@@ -27,7 +27,11 @@ def test_an_engine_without_drives_shows_its_folder(engine):
 
 @pytest.mark.parametrize(
     ("targets", "fabric", "verdict"),
-    [("2", "local,tcp", "between two of its targets"), ("1", "local,tcp", "nothing was tested"), ("2", "local", "nothing was tested")],
+    [
+        ("2", "local,tcp", "between two of its targets"),
+        ("1", "local,tcp", "nothing was tested"),
+        ("2", "local", "nothing was tested"),
+    ],
 )
 def test_the_network_of_one_engine(folder, targets, fabric, verdict):
     engine = Engine(folder / "engine", "--size", "1GiB", "--targets", targets, "--fabric", fabric)

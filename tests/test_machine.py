@@ -40,7 +40,11 @@ class Machine(System):
         self.stack = stack
         cpus = sorted(os.sched_getaffinity(0))
         for node, cpu in enumerate([cpus[0], cpus[-1]]):
-            write(folder / f"nodes/node{node}", cpulist=cpu, meminfo=f"Node {node} MemTotal: {2 << 20} kB")
+            write(
+                folder / f"nodes/node{node}",
+                cpulist=cpu,
+                meminfo=f"Node {node} MemTotal: {2 << 20} kB\nNode {node} MemFree: 1 kB",
+            )
         command = ["unshare", "--net", "--mount", "sh", "-ec", SETUP]
         keeper = stack.enter_context(subprocess.Popen(command, cwd=folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
         assert keeper.stdout.readline(), "cannot make namespaces; run the tests as root"
@@ -191,9 +195,47 @@ def test_one_command_formats_stops_or_clears_all_engines(machine):
     assert not list(machine.folder.glob("lib/*/superblock.json"))
 
 
-def test_init_proposes_an_engine_for_each_numa_node(machine):
+def test_from_blank_drives_to_an_engine_on_each_numa_node(machine):
     drives = [machine.drive(0), machine.drive(1)]
     answer = machine.json("dmg", "system", "init")
     assert [(engine["numa_node"], engine["drives"]) for engine in answer["engines"]] == [(0, drives[:1]), (1, drives[1:])]
     assert "daos-engine@0 daos-engine@1" in answer["next"][-1]
     assert not [note for note in answer["next"] if "cannot work" in note]
+
+    machine.run("mkswap", drives[1])
+    engines = [machine.start(0), machine.start(1)]
+    assert "swap space" in machine.refusal("storage", "format")
+    assert machine.json("dmg", "storage", "format", "--force")["engines"] == 1
+    machine.store_and_read()
+    listed = machine.json("dmg", "storage", "query", "list-devices")["drives"]
+    assert [(drive["rank"], drive["path"]) for drive in listed] == list(enumerate(drives))
+    assert all(drive["writes"]["latency_sum_ns"] for drive in listed)
+
+    second = machine.drive(1)
+    machine.file.write_text(f"{machine.file.read_text()}    - {second}\n")
+    (uuid,) = machine.json("dmg", "storage", "add", "--rank", 1)["added"]
+    assert "no new drive" in machine.run("dmg", "storage", "add", "--rank", 1).stdout
+    assert "drives in use: 3" in machine.run("dmg", "system", "check").stdout
+
+    machine.stop(engines)
+    machine.run("blkdiscard", "--force", second)
+    engines = [machine.start(0), machine.start(1)]
+    wait_until(
+        "the drive is missed", lambda: f"replace --old-uuid {uuid}" in machine.run("dmg", "system", "check", check=False).stdout
+    )
+    replaced = machine.json("dmg", "storage", "replace", "--old-uuid", uuid)
+    assert replaced["rank"] == 1 and [drive["state"] for drive in replaced["drives"]] == ["normal"] * 2
+    machine.stop(engines)
+
+
+def test_a_lone_engine_on_emulated_persistent_memory(machine):
+    write(machine.file.parent, secret=os.urandom(32).hex())
+    machine.file.with_name("secret").chmod(0o600)
+    machine.run("mkdir", "/run/pmem")
+    tiers = "{class: ram, scm_mount: /var/lib/daos}, {class: dcpm, scm_mount: /run/pmem, scm_size: 1, scm_emulated: true}"
+    machine.file.write_text(f"secret_file: /etc/daos/secret\nengines: [{{targets: 1, storage: [{tiers}]}}]")
+    machine.start(0)
+    machine.run("dmg", "storage", "format")
+    assert "is emulated persistent memory, and not durable" in machine.run("dmg", "system", "check").stdout
+    # Its local clients open no network, although it has a secret.
+    machine.run("env", "FI_PROVIDER=none", "dmg", "pool", "list")

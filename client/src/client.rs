@@ -103,7 +103,7 @@ impl Client<ClientEnv> {
         // Opening the network takes milliseconds: only who needs it pays for it.
         let remote = match choice {
             // The only replica of the metadata lists no other engine, though its system may have some.
-            FabricChoice::Nearest => system.secured || !engines.iter().all(has_local),
+            FabricChoice::Nearest => !engines.iter().all(has_local) || system.may_have_more_engines(),
             FabricChoice::Local => false,
             FabricChoice::Network => true,
         };

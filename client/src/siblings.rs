@@ -21,6 +21,8 @@ struct Published {
     ranks: Vec<Rank>,
     #[serde(default)]
     siblings: Vec<PathBuf>,
+    #[serde(default)]
+    alone: bool,
 }
 
 fn published(folder: &Path) -> Option<Published> {
@@ -35,15 +37,22 @@ impl System {
     ///
     /// Empty if that engine does not run on this machine.
     pub fn engine_folders(&self) -> Vec<PathBuf> {
-        let folders = || {
-            let socket = self.service_addresses().into_iter().find(is_local)?;
-            let own = Path::new(socket.rest().rsplit_once('#')?.0).parent()?;
-            // This file may be a copy from another machine, whose engines have the same folders.
-            let found = published(own)
-                .filter(|found| found.ranks.first().map(network) == self.ranks.first().map(network))?;
-            Some([own.to_owned()].into_iter().chain(found.siblings).collect())
-        };
-        folders().unwrap_or_default()
+        self.first_engine().map(|(own, found)| [vec![own], found.siblings].concat()).unwrap_or_default()
+    }
+
+    /// Whether the system may have engines that are not listed. Engines join only a system that has a secret.
+    pub(crate) fn may_have_more_engines(&self) -> bool {
+        self.secured && !self.first_engine().is_some_and(|(_, found)| found.alone)
+    }
+
+    /// The folder of the first engine and its file there, if it runs on this machine.
+    fn first_engine(&self) -> Option<(PathBuf, Published)> {
+        let socket = self.service_addresses().into_iter().find(is_local)?;
+        let folder = Path::new(socket.rest().rsplit_once('#')?.0).parent()?;
+        let found = published(folder)?;
+        // This file may be a copy from another machine, whose engines have the same folders.
+        (found.ranks.first().map(network) == self.ranks.first().map(network))
+            .then(|| (folder.to_owned(), found))
     }
 
     /// With the addresses of the other running engines of the server file, so that these are reached over shared memory too.

@@ -65,6 +65,9 @@ struct AddressFile<'a> {
     secured: bool,
     /// This engine, then others that may lead the services.
     ranks: Vec<RankAddresses>,
+    /// No other engine can join, so clients of this machine need no network.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    alone: bool,
     /// Folders of the other engines of the server file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     siblings: Vec<std::path::PathBuf>,
@@ -457,6 +460,7 @@ impl Node {
             secured,
             ranks,
             siblings,
+            alone: self.0.config.membership.is_none(),
         })?)
     }
 }

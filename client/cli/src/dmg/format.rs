@@ -47,7 +47,9 @@ pub fn run(arguments: &SystemArguments, force: bool) -> Result<Answer, Failure> 
                 formatted.push(client);
                 report.push(format!("{}: formatted", folder.display()));
             }
-            Err(failure) if failure.status == Status::EXISTS.0 => report.push(failure.message),
+            Err(failure) if failure.status == Status::EXISTS.0 => {
+                report.push(format!("{}: formatted already, and left as it is", folder.display()))
+            }
             Err(failure) => {
                 failed = Some(failure.status);
                 report.push(format!("{} is not formatted: {}", folder.display(), failure.message));
