@@ -107,9 +107,9 @@ pub enum StorageSection {
         /// What the drives hold: any of `wal`, `meta` and `data`. All three if it is left out, or `data` beside a `dcpm` tier.
         bdev_roles: Option<Vec<String>>,
     },
-    /// NVMe drives, used as raw block devices of the kernel.
+    /// NVMe drives, reached through the kernel or SPDK.
     Nvme {
-        /// PCI addresses, such as `"0000:81:00.0"`. Each namespace is a drive.
+        /// PCI addresses, such as `"0000:81:00.0"`, or transport IDs. `docs/spdk.md` says which namespaces they select.
         bdev_list: Vec<PathBuf>,
         /// What the drives hold: any of `wal`, `meta` and `data`. All three if it is left out, or `data` beside a `dcpm` tier.
         bdev_roles: Option<Vec<String>>,

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{GIB, Report, check_size, clashes::real_path, hardware, wrong};
+use super::{ConfigError, GIB, Report, check_size, clashes::real_path, hardware, wrong};
 use crate::server_file::{ServerFile, StorageSection};
 
 /// Most drives of an engine.
@@ -15,7 +15,7 @@ const ROLES: [&str; 3] = ["wal", "meta", "data"];
 pub struct DriveConfig {
     /// How it is reached.
     pub class: DriveClass,
-    /// Its folder or block device.
+    /// Its folder, block device or NVMe transport ID.
     pub path: PathBuf,
     /// Bytes to use; `None` for all.
     pub size: Option<u64>,
@@ -34,6 +34,9 @@ pub enum DriveClass {
     File,
     /// A raw block device.
     Kdev,
+    /// An NVMe namespace, through SPDK.
+    #[cfg(feature = "spdk")]
+    Nvme,
     /// A folder on a DAX file system.
     Dcpm {
         /// The folder may lack DAX, for trials.
@@ -126,6 +129,38 @@ fn bytes(gibibytes: u64) -> u64 {
     gibibytes.saturating_mul(GIB)
 }
 
+/// Whether the device at a PCI address is bound to a driver that SPDK can use.
+fn has_user_space_driver(address: &str) -> bool {
+    std::fs::read_link(format!("/sys/bus/pci/devices/{address}/driver"))
+        .is_ok_and(|driver| driver.ends_with("vfio-pci") || driver.ends_with("uio_pci_generic"))
+}
+
+/// The PCI address in a transport ID.
+fn controller_of(drive: &DriveConfig) -> Option<String> {
+    let address = drive
+        .path
+        .to_str()?
+        .strip_prefix("trtype:PCIe")?
+        .split(' ')
+        .find_map(|word| word.strip_prefix("traddr:"))?;
+    hardware::pci_address(Path::new(address))
+}
+
+#[cfg(feature = "spdk")]
+fn spdk_drive(transport_id: &str, place: &str) -> Result<(DriveClass, PathBuf), ConfigError> {
+    let remedy = "write one such as \"trtype:TCP traddr:ADDRESS trsvcid:4420 subnqn:NAME ns:1\"";
+    let address: daos_devices::NvmeAddress = transport_id
+        .parse()
+        .map_err(|why| wrong(place, format!("{transport_id:?} is no transport ID: {why}"), remedy))?;
+    Ok((DriveClass::Nvme, address.to_string().into()))
+}
+
+#[cfg(not(feature = "spdk"))]
+fn spdk_drive(transport_id: &str, place: &str) -> Result<(DriveClass, PathBuf), ConfigError> {
+    let remedy = "build the engine with `--features spdk` (see spdk.md), or let the kernel attach the namespace and use `class: kdev`";
+    Err(wrong(place, format!("{transport_id:?} needs SPDK, which this build lacks"), remedy))
+}
+
 /// Lists the drives of one engine.
 struct Drives<'a> {
     file: &'a ServerFile,
@@ -156,8 +191,13 @@ impl Drives<'_> {
             hardware::pci_address(entry)
                 .map_or_else(|| vec![entry.clone()], |address| hardware::nvme_devices(&address))
         };
-        for excluded in self.file.bdev_exclude.iter().flat_map(devices).map(|path| real_path(&path)) {
-            if let Some(drive) = drives.iter().find(|drive| real_path(&drive.path) == excluded) {
+        let excluded = &self.file.bdev_exclude;
+        let paths: Vec<_> = excluded.iter().flat_map(devices).map(|path| real_path(&path)).collect();
+        let controllers: Vec<_> = excluded.iter().filter_map(|entry| hardware::pci_address(entry)).collect();
+        for drive in &drives {
+            if paths.contains(&real_path(&drive.path))
+                || controller_of(drive).is_some_and(|address| controllers.contains(&address))
+            {
                 self.report.problem(
                     place,
                     format!("`bdev_exclude` forbids {}", drive.path.display()),
@@ -191,25 +231,40 @@ impl Drives<'_> {
         if size == Some(0) {
             self.report.problem(place, "the size is 0", "give each drive 1 GiB or more");
         }
-        let paths = match tier {
-            StorageSection::Nvme { .. } => listed.iter().flat_map(|entry| self.nvme(entry, place)).collect(),
-            _ => listed.to_vec(),
-        };
-        for path in paths.iter().filter(|path| path.is_relative()) {
+        let drive = |(class, path)| DriveConfig { class, path, size: size.map(bytes), wal, meta, data };
+        if let StorageSection::Nvme { .. } = tier {
+            return listed.iter().flat_map(|entry| self.nvme(entry, place)).map(drive).collect();
+        }
+        for path in listed.iter().filter(|path| path.is_relative()) {
             self.report.problem(
                 place,
                 format!("{path:?} is no absolute path"),
                 "begin it with /; PCI addresses need `class: nvme`",
             );
         }
-        paths
-            .into_iter()
-            .map(|path| DriveConfig { class, path, size: size.map(bytes), wal, meta, data })
-            .collect()
+        listed.iter().map(|path| drive((class, path.clone()))).collect()
+    }
+
+    /// The drives for an entry of an nvme tier.
+    fn nvme(&mut self, entry: &Path, place: &str) -> Vec<(DriveClass, PathBuf)> {
+        let transport_id = match hardware::pci_address(entry) {
+            Some(address) if cfg!(feature = "spdk") && has_user_space_driver(&address) => {
+                format!("trtype:PCIe traddr:{address}")
+            }
+            None if entry.to_string_lossy().contains("trtype") => entry.display().to_string(),
+            _ => {
+                return self
+                    .kernel_devices(entry, place)
+                    .into_iter()
+                    .map(|path| (DriveClass::Kdev, path))
+                    .collect();
+            }
+        };
+        Vec::from_iter(self.report.take(spdk_drive(&transport_id, place)))
     }
 
     /// The kernel's block devices for an entry of an nvme tier.
-    fn nvme(&mut self, entry: &Path, place: &str) -> Vec<PathBuf> {
+    fn kernel_devices(&mut self, entry: &Path, place: &str) -> Vec<PathBuf> {
         let Some(address) = hardware::pci_address(entry) else {
             self.report.problem(
                 place,
@@ -222,7 +277,7 @@ impl Drives<'_> {
         if !devices.is_empty() {
             self.report.notice(
                 place,
-                format!("this build has no SPDK, and reaches {address} through the kernel: {devices:?}"),
+                format!("the kernel's driver has {address}, so it is reached without SPDK: {devices:?}"),
             );
             return devices;
         }
@@ -231,7 +286,14 @@ impl Drives<'_> {
             // A failed drive must not keep a formatted engine from starting.
             self.report.notice(place, format!("{what}; the drive counts as missing"));
         } else {
-            let remedy = "this build has no SPDK, so bind the drive to the kernel's nvme driver, or name one that dmg storage scan lists";
+            let remedy = match cfg!(feature = "spdk") {
+                true => {
+                    "bind the drive to vfio-pci or to the kernel's nvme driver, or name one that dmg storage scan lists"
+                }
+                false => {
+                    "this build has no SPDK (see spdk.md), so bind the drive to the kernel's nvme driver, or name one that dmg storage scan lists"
+                }
+            };
             self.report.missing_hardware(wrong(place, what, remedy));
         }
         vec![format!("/dev/disk/by-path/pci-{address}-nvme-1").into()]

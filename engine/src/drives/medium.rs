@@ -52,6 +52,8 @@ pub fn class_name(class: DriveClass) -> &'static str {
     match class {
         DriveClass::File => "file",
         DriveClass::Kdev => "kdev",
+        #[cfg(feature = "spdk")]
+        DriveClass::Nvme => "nvme",
         DriveClass::Dcpm { emulated: false } => "dcpm",
         DriveClass::Dcpm { emulated: true } => DriveEntry::EMULATED,
     }
@@ -92,7 +94,12 @@ fn open(drive: &DriveConfig, access: OFlags) -> io::Result<File> {
 }
 
 /// Reads the label of a drive, which may be in use.
-pub fn label(_config: &Config, drive: &DriveConfig) -> io::Result<Result<Label, LabelError>> {
+#[cfg_attr(not(feature = "spdk"), expect(unused_variables))]
+pub fn label(config: &Config, drive: &DriveConfig) -> io::Result<Result<Label, LabelError>> {
+    #[cfg(feature = "spdk")]
+    if drive.class == DriveClass::Nvme {
+        return super::nvme::label(config, drive);
+    }
     let mut bytes = IoBuffer::zeroed(LABEL_BYTES);
     let length = open(drive, OFlags::RDONLY)?.read_at(bytes.as_mut_slice(), 0)?;
     Ok(Label::parse(&bytes.as_slice()[..length]))
@@ -110,7 +117,12 @@ pub fn inspect(config: &Config, drive: &DriveConfig) -> io::Result<Holding> {
         }
         label => label?,
     };
-    Ok(match (daos_machine::contents(&place(drive))?, label) {
+    let contents = match drive.class {
+        #[cfg(feature = "spdk")]
+        DriveClass::Nvme => super::nvme::contents(config, drive)?,
+        _ => daos_machine::contents(&place(drive))?,
+    };
+    Ok(match (contents, label) {
         (Contents::InUse(what) | Contents::Unreadable(what), _) => Holding::InUse(what),
         (Contents::Foreign(what), _) => Holding::Foreign(what),
         (_, Ok(label)) => Holding::Labelled(label),
@@ -121,7 +133,12 @@ pub fn inspect(config: &Config, drive: &DriveConfig) -> io::Result<Holding> {
 
 /// Opens a drive exclusively. Waits so long for somebody else to let go of it.
 #[allow(clippy::disallowed_methods, reason = "no xstream that serves calls this")]
-pub fn claim(_config: &Config, drive: &DriveConfig, mut patience: Duration) -> io::Result<Box<dyn Medium>> {
+#[cfg_attr(not(feature = "spdk"), expect(unused_variables))]
+pub fn claim(config: &Config, drive: &DriveConfig, mut patience: Duration) -> io::Result<Box<dyn Medium>> {
+    #[cfg(feature = "spdk")]
+    if drive.class == DriveClass::Nvme {
+        return super::nvme::claim(config, drive);
+    }
     let attempt = || match drive.class {
         DriveClass::Kdev => open(drive, OFlags::RDWR | OFlags::EXCL),
         _ => open(drive, OFlags::RDWR).and_then(|file| Ok(file.try_lock().map(|()| file)?)),

@@ -8,6 +8,8 @@
 pub mod adding;
 mod findings;
 mod medium;
+#[cfg(feature = "spdk")]
+mod nvme;
 pub mod offline;
 pub mod reports;
 

@@ -2,6 +2,10 @@
 
 mod dax;
 mod kernel;
+#[cfg(feature = "spdk")]
+mod spdk;
 
 pub use dax::Dax;
 pub use kernel::Kernel;
+#[cfg(feature = "spdk")]
+pub use spdk::{Nvme, NvmeAddress, Spdk};
