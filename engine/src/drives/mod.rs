@@ -56,7 +56,7 @@ pub fn find(config: &Config, engine: Uuid) -> Result<Vec<Found>, StorageError> {
         lacks_device |= drive.class == DriveClass::Kdev;
     }
     // The kernel may name devices differently after each boot.
-    for drive in lacks_device.then(|| unlisted_devices(config)).unwrap_or_default() {
+    for drive in if lacks_device { unlisted_devices(config) } else { Vec::new() } {
         if let Ok(Ok(label)) = medium::label(config, &drive)
             && label.engine == engine
             && found.iter().all(|known: &Found| known.label != label)

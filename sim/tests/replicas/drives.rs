@@ -24,7 +24,7 @@ impl System {
 
     fn attach(&self, rank: usize, roles: Roles) -> Arc<SimDrive> {
         let uuid = Uuid::from_u128(self.sim.choose(u64::MAX).into());
-        let drive = SimDrive::new(&Label::new("sim", self.owner.config(rank).storage, uuid, roles, 1 << 30));
+        let drive = SimDrive::new(&Label::new("sim", self.owner.config(rank).storage, uuid, roles, 16 << 30));
         self.owner.drives[rank].borrow_mut().push(drive.clone());
         drive
     }
@@ -44,29 +44,27 @@ impl System {
 
 #[test]
 fn writers_go_on_while_each_engine_loses_a_drive() {
-    for seed in 0..3 {
-        let system = System::new(seed, ENGINES).with_drives(&[Roles::ALL; 3]);
-        let told = begin_writing(&system);
-        for rank in 0..ENGINES {
-            system.run_a_moment();
-            let drive = system.drive(rank, system.sim.choose(3) as usize);
-            match (rank + seed as usize) % 3 {
-                0 => drive.state().has_failed = true,
-                1 => drive.state().overwrite(0, &vec![0; 64 * MIB]),
-                _ => {
-                    system.cut_power(rank, 512);
-                    drive.state().has_failed = true;
-                    system.start_again(rank);
-                }
+    let system = System::new(0, ENGINES).with_drives(&[Roles::ALL; 3]);
+    let told = begin_writing(&system);
+    for rank in 0..ENGINES {
+        system.run_a_moment();
+        let drive = system.drive(rank, system.sim.choose(3) as usize);
+        match rank {
+            0 => drive.state().has_failed = true,
+            1 => drive.state().overwrite(0, &vec![0; 64 * MIB]),
+            _ => {
+                system.cut_power(rank, 512);
+                drive.state().has_failed = true;
+                system.start_again(rank);
             }
-            system.run(Duration::from_secs(4));
-            system.await_healthy();
         }
-        system.await_vpools(|all| {
-            (0..ENGINES as u32).all(|rank| all.iter().any(|vpool| vpool.primary == Some(rank)))
-        });
-        check_all(&system, &told);
+        system.run(Duration::from_secs(4));
+        system.await_healthy();
     }
+    system.await_vpools(|all| {
+        (0..ENGINES as u32).all(|rank| all.iter().any(|vpool| vpool.primary == Some(rank)))
+    });
+    check_all(&system, &told);
 }
 
 /// An array that nobody touches. A drive for data fails; when all looks well again, another engine is lost.

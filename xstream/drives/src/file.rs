@@ -20,20 +20,21 @@ use crate::{
     allocation::Need,
     extents::{Run, clusters_of},
     inode::Inode,
+    placement::Role,
     ports::Ports,
     set::each,
 };
 
-/// A growing file gets this part of its clusters ahead of time, and so many at most.
-const AHEAD_DIVISOR: u32 = 32;
+/// The step in which a growing file gets clusters ahead of time: this part of its drive at most, and so many.
+const AHEAD_DIVISOR: u64 = 256;
 const AHEAD_MAX: u32 = 64;
 
 pub struct DriveFile<E: Env> {
     ports: Rc<Ports<E>>,
     inode: Arc<Inode>,
     _writer: Arc<()>,
-    /// The end of the file's clusters when more were last asked for ahead of time.
-    asked_at: Cell<u32>,
+    /// The end of the clusters that were last asked for ahead of time.
+    asked_to: Cell<u32>,
 }
 
 /// Part of a transfer.
@@ -62,7 +63,7 @@ impl<E: Env> DriveFile<E> {
             }
             mapping.writer = Arc::downgrade(&writer);
         }
-        Ok(Self { ports, inode, _writer: writer, asked_at: Cell::new(0) })
+        Ok(Self { ports, inode, _writer: writer, asked_to: Cell::new(0) })
     }
 
     /// Begins `work` at once. Unless it ends in this step, as on persistent memory, a task brings it to its end.
@@ -146,8 +147,8 @@ impl<E: Env> DriveFile<E> {
         loop {
             let route = self.route(offset, length)?;
             let clusters = clusters_of(&(offset..offset + length));
+            self.allocate_ahead(&clusters);
             if route.pieces.iter().all(|piece| piece.place.is_some()) {
-                self.allocate_ahead(clusters.end);
                 return Ok(route);
             }
             self.allocate(clusters, Need::Write).await?;
@@ -162,20 +163,23 @@ impl<E: Env> DriveFile<E> {
     }
 
     /// Asks for more clusters when a write comes near the last one.
-    fn allocate_ahead(&self, written: u32) {
+    fn allocate_ahead(&self, written: &Range<u32>) {
         let (end, count) = {
             let extents = &self.inode.lock().extents;
             (extents.end(), extents.clusters())
         };
-        let ahead = (count / AHEAD_DIVISOR).clamp((count >= 4).into(), AHEAD_MAX);
-        let wanted = end..(end + ahead).min(clusters_of(&(0..self.inode.size)).end);
-        if written + ahead > end && !wanted.is_empty() && self.asked_at.replace(end) != end {
-            let asked = self.allocate(wanted, Need::Ahead);
+        // A heap grows in checkpoints, for which no client waits. A first write says nothing of the next.
+        if self.inode.role != Role::Data || written.end < 2 || written.end + AHEAD_MAX <= end {
+            return;
+        }
+        let most = (self.ports.set.clusters_of(self.inode.home) / AHEAD_DIVISOR).clamp(1, AHEAD_MAX.into());
+        let step = count.max(4).min(most as u32);
+        let wanted =
+            end.max(written.start)..(written.end + 2 * step).min(clusters_of(&(0..self.inode.size)).end);
+        if (written.end + step).min(wanted.end) > end.max(self.asked_to.get()) {
+            self.asked_to.set(wanted.end);
             // If it fails, the write that needs the clusters asks again.
-            self.ports
-                .env
-                .scheduler()
-                .spawn(Class::Foreground, "allocate ahead", async { drop(asked.await) });
+            drop(self.start(self.allocate(wanted, Need::Ahead)));
         }
     }
 }

@@ -58,6 +58,14 @@ impl<E: Env> DriveSet<E> {
         self.drives[usize::from(number)].get().expect("the table names only drives of the set")
     }
 
+    /// 0 if there is no such drive.
+    pub(crate) fn clusters_of(&self, number: u8) -> u64 {
+        self.drives
+            .get(usize::from(number))
+            .and_then(OnceLock::get)
+            .map_or(0, |drive| drive.label.data_clusters().len() as u64)
+    }
+
     pub(crate) fn out(&self) -> u64 {
         self.out.load(Ordering::Acquire)
     }
