@@ -214,6 +214,12 @@ impl BlockRef {
         self.length == 0
     }
 
+    /// The CRC32C of the bytes that loading it gives, if the stored checksums imply it.
+    pub fn checksum(&self) -> Option<Checksum> {
+        let whole: u64 = self.chunks.iter().map(|&(length, _)| u64::from(length)).sum();
+        (whole == self.length).then(|| crate::combine::checksums(&self.chunks))?
+    }
+
     /// The same bytes in parts of about this length, in order: they can be loaded at once, and used one after the other.
     pub fn parts(&self, bytes: u64) -> Vec<Self> {
         let (mut parts, mut first, mut start) = (Vec::new(), 0, 0);

@@ -25,6 +25,7 @@ mod age;
 mod below;
 mod blocks;
 mod bookmarks;
+mod combine;
 mod container;
 mod destroy;
 mod editor;

@@ -54,7 +54,7 @@ pub use transact::{
 
 /// Most bytes of data that one request may move.
 pub const REQUEST_DATA_BYTES_MAX: u64 = 16 << 20;
-/// Bytes of an extent that share a checksum, as this build's clients choose it.
+/// Most bytes of an extent that share a checksum, as this build's clients choose it.
 pub const CHUNK_BYTES: u32 = 32 << 10;
 /// In a read: the newest state. In a change of a timed container, whose targets give the epochs: none is stated.
 pub const EPOCH_NOW: Epoch = Epoch::MAX;

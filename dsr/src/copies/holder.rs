@@ -322,7 +322,7 @@ impl<E: Env> Inner<E> {
         let _ = self.session(vpool, told.session)?;
         let Told { number, oldest, path, step, .. } = told;
         let outcome = session.once.carry_out(number, oldest, async || {
-            let touched = step.touches(&path);
+            let touched = step.announces(&path);
             session.doubts.borrow_mut().touch(&touched, number);
             session.keep(&touched).await?;
             let may_be_gone = matches!(

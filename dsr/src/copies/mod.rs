@@ -159,7 +159,22 @@ enum Step {
     },
 }
 
+/// A write of so many bytes to the block tier is taken for part of a stream, of which so many more writes are announced.
+const STREAM_WRITE_BYTES: u64 = 256 << 10;
+const STREAM_AHEAD: u64 = 8;
+
 impl Step {
+    /// What the holder notes as in doubt for this. Later writes there go to both storages at once, and not to the holder first.
+    fn announces(&self, path: &str) -> Part {
+        let mut part = self.touches(path);
+        if let Self::Write { length: length @ STREAM_WRITE_BYTES.., is_change: true, .. } = self
+            && daos_dsm::service::is_block_tier(path)
+        {
+            part.bytes.end += STREAM_AHEAD * length;
+        }
+        part
+    }
+
     /// Where the storages may differ until both have done this to `path`.
     fn touches(&self, path: &str) -> Part {
         match self {

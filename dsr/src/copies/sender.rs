@@ -293,6 +293,7 @@ impl<E: Env> Copier for Sender<E> {
                     result
                 }
                 Some(session) => {
+                    let announced = step.announces(&path);
                     let (is_noted, copied) = (session.has_noted(&touched), session.copy(path, step, bytes));
                     let result = if is_noted || inner.endpoint.env().planted(Bug::ForgottenDoubt) {
                         // The way there is the longer one.
@@ -306,7 +307,7 @@ impl<E: Env> Copier for Sender<E> {
                         }
                     };
                     match &result {
-                        Ok(()) => session.note(&touched, passage.number),
+                        Ok(()) => session.note(&announced, passage.number),
                         Err(MediaError::Failed(_) | MediaError::Lost(_)) => inner.has_failed.set(true),
                         Err(MediaError::Full(_)) => inner.refused.borrow_mut().push_back(touched),
                         Err(_) => {}

@@ -26,6 +26,7 @@ use crate::{
     files::{self, Place},
     idle, load,
     metadata::{self, Metadata},
+    random,
     spread::{self, Spread},
 };
 
@@ -84,6 +85,10 @@ pub fn measure(bench: &Bench, engine: &Engine, fabric: FabricName, echo: &Echo) 
         for depth in [1, 8] {
             target.arrays(bytes, depth)?;
         }
+    }
+    if bench.cases.iter().any(|case| case == random::CASE) {
+        let measured = random::measure(&target.client, pid, &target.container, epoch, bench.seconds)?;
+        bench.print(&target.row(random::CASE, random::READ_BYTES as u64, random::DEPTH).measured(&measured));
     }
     if bench.wants_any(&idle::CASES) {
         let null = target.null_call(engine)?;

@@ -10,6 +10,7 @@ mod idle;
 mod load;
 mod metadata;
 mod parity;
+mod random;
 mod spread;
 
 use std::{cell::OnceCell, path::PathBuf, time::Duration};
@@ -37,7 +38,8 @@ use crate::{echo::Echo, engine::Engine};
 /// In timed containers, where every call is on media when it returns: file-create, file-stat, file-remove, and kv-overwrite and
 /// file-overwrite in a pool that holds some twenty versions.
 /// Metadata, which replicas agree on if there are several: metadata-update (attributes of a pool), epoch-commit, container-open-close.
-/// Only if asked for: spread-put and spread-get, values of 4 KiB on all targets, with the copies that the pool has. And parity-arithmetic.
+/// Only if asked for: spread-put and spread-get, values of 4 KiB on all targets, with the copies that the pool has. And parity-arithmetic,
+/// and random-read: 4 KiB of a large array, which bench/storage_node.py puts beside fio.
 /// Limits: a raw libfabric echo (shm beside `local`), a raw write + fdatasync, memcpy + CRC32C.
 ///
 /// Examples:

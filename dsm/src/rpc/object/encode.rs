@@ -1,7 +1,7 @@
 //! Writing requests about objects.
 
-use daos_types::{Epoch, ObjectId};
-use daos_xstream::RemoteBuffer;
+use daos_types::{Epoch, ObjectId, ObjectType};
+use daos_xstream::{BLOCK_BYTES, RemoteBuffer};
 use zerocopy::{
     IntoBytes,
     little_endian::{U16, U32, U64},
@@ -137,6 +137,16 @@ pub enum ReadRecord<'a> {
     },
 }
 
+/// A read loads whole chunks. So a large write of an array gets chunks of one block, or as small ones as keep its checksums within 2 KiB.
+fn chunk_bytes_for(object: ObjectId, records: &[UpdateRecord<'_>], is_bulk: bool) -> u32 {
+    match records {
+        [only] if is_bulk && object.object_type() == ObjectType::Array => {
+            (only.data().len().next_power_of_two() / 512).clamp(BLOCK_BYTES, CHUNK_BYTES as usize) as u32
+        }
+        _ => CHUNK_BYTES,
+    }
+}
+
 /// Appends the body of an update to `body`. With `remote` the data is left out: it is in that buffer, in the order of the
 /// records.
 pub fn encode_update(
@@ -149,6 +159,7 @@ pub fn encode_update(
     remote: Option<RemoteBuffer>,
 ) {
     let parts = || records.iter().map(UpdateRecord::parts);
+    let chunk_bytes = chunk_bytes_for(object, records, remote.is_some());
     encode(body, object, epoch, flags, dkey, parts, remote, |body, header| {
         for record in records {
             match record {
@@ -158,14 +169,14 @@ pub fn encode_update(
                 }
                 UpdateRecord::Extent { offset, data, .. } => {
                     let mut rest = *data;
-                    let mut room = u64::from(CHUNK_BYTES) - offset % u64::from(CHUNK_BYTES);
+                    let mut room = u64::from(chunk_bytes) - offset % u64::from(chunk_bytes);
                     while !rest.is_empty() {
                         let (chunk, after) = rest.split_at(rest.len().min(room as usize));
                         body.extend_from_slice(&crc32c::crc32c(chunk).to_le_bytes());
                         header.checksum_count += 1;
-                        (rest, room) = (after, u64::from(CHUNK_BYTES));
+                        (rest, room) = (after, u64::from(chunk_bytes));
                     }
-                    header.chunk_bytes.set(CHUNK_BYTES);
+                    header.chunk_bytes.set(chunk_bytes);
                 }
                 UpdateRecord::Punch { .. }
                 | UpdateRecord::PunchExtent { .. }

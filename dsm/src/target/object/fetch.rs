@@ -366,6 +366,12 @@ fn runs(segments: &[Segment]) -> Vec<&[Segment]> {
     segments.chunk_by(touch).collect()
 }
 
+/// The checksum of what was loaded: from the stored ones where that is possible, which saves a pass over the bytes.
+fn checksum_of<E: Env>(container: &Container<E>, block: &BlockRef, loaded: &IoBuffer) -> Checksum {
+    let stored = block.checksum().filter(|_| !container.pool().env().planted(Bug::SkippedChecksum));
+    stored.unwrap_or_else(|| Checksum(crc32c::crc32c(loaded.as_slice())))
+}
+
 impl Found {
     fn add(&mut self, place: u64, piece: Option<usize>, data: Data<'_>) {
         let (length, source) = match data {
@@ -422,19 +428,26 @@ impl Found {
                     }
                 };
                 let checksum = match (&run[0].source, &loaded) {
-                    (Source::Stored(_), Ok(buffer)) => Some(Checksum(crc32c::crc32c(buffer.as_slice()))),
+                    (Source::Stored(block), Ok(buffer)) => Some(checksum_of(container, block, buffer)),
                     _ => None,
                 };
                 // In order: a fabric may have room for few pieces that do not touch.
                 while turn.get() != index {
                     next.notified().await;
                 }
+                let pass_turn = || {
+                    turn.set(turn.get().max(index + 1));
+                    next.notify_all();
+                };
+                // Shared memory takes a part in one step. A network would cost a round trip for each, so the next one need not wait.
+                if loaded.as_ref().is_ok_and(|buffer| buffer.len() as u64 <= PART_BYTES) {
+                    pass_turn();
+                }
                 let brought = match loaded {
                     Ok(buffer) => responder.push(remote, run[0].place, buffer).await.1.map_err(Refusal::from),
                     Err(error) => Err(error.into()),
                 };
-                turn.set(index + 1);
-                next.notify_all();
+                pass_turn();
                 brought.map(|()| checksum)
             };
             let brought = join_all(group.iter().enumerate().map(bring)).await;
@@ -467,8 +480,8 @@ impl Found {
         });
         let loaded = join_all(loads).await.into_iter().collect::<Result<Vec<_>, Error>>()?;
         for (segment, buffer) in segments.iter().zip(&loaded) {
-            if let Some(buffer) = buffer {
-                self.note_checksum(segment, Checksum(crc32c::crc32c(buffer.as_slice())));
+            if let (Source::Stored(block), Some(buffer)) = (&segment.source, buffer) {
+                self.note_checksum(segment, checksum_of(container, block, buffer));
             }
         }
         Ok(loaded)
