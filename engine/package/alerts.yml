@@ -63,3 +63,9 @@ groups:
     annotations:
       summary: '{{ $labels.instance }} has few open files left: new clients are refused soon'
       description: Raise LimitNOFILE= in the unit of the engine.
+  - alert: DaosDriveOut
+    expr: engine_drives_out > 0
+    labels: { severity: page }
+    annotations:
+      summary: '{{ $labels.instance }} has a missing or faulty drive'
+      description: dmg storage query list-devices names it, and dmg storage replace takes a new one in.

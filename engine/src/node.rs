@@ -255,6 +255,8 @@ impl Node {
                 return Ok(());
             };
             mounted?;
+        } else if env.core() == CoreId(0) {
+            drives::reports::out_gauge(&scope).set(0);
         }
         if config.membership.is_some() {
             env.media().copy_to(daos_dsr::replicas::start(&endpoint, rank));

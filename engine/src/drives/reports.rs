@@ -75,9 +75,14 @@ struct Published {
     errors: Counter,
 }
 
+/// An engine without drives has it too, so that alerts are the same for all.
+pub fn out_gauge(metrics: &Metrics) -> Gauge {
+    metrics.gauge("engine_drives_out", "Drives that are missing or faulty, and not replaced.")
+}
+
 /// Keeps the metrics of the drives up to date.
 pub fn publish(env: &NodeEnv, manager: Rc<Manager>, metrics: Metrics) {
-    let out = metrics.gauge("engine_drives_out", "Drives that are missing or faulty, and not replaced.");
+    let out = out_gauge(&metrics);
     let (clock, mut published) = (env.clock().clone(), BTreeMap::new());
     env.scheduler().spawn(Class::Background, "publish drives", async move {
         loop {

@@ -2,6 +2,7 @@
 
 mod crashes;
 mod faults;
+mod format;
 mod space;
 
 use std::{future::Future, sync::Arc};
