@@ -61,6 +61,7 @@ def test_a_tree_survives_a_kill_and_another_order_of_the_devices(rack):
     assert_tree(node)
     after = {drive["uuid"]: drive["path"] for drive in node.drives()}
     assert after.keys() == before.keys() and after != before
+    assert "correct `bdev_list`" in node.refused("dmg", "storage", "add", "--force")
     assert "emulated" in node.logs() and "emulated" in node.run("dmg", "system", "check", check=False).stdout
 
 
@@ -87,6 +88,14 @@ def test_a_wiped_drive_and_a_lost_folder_cost_nothing_with_copies(rack):
     nodes[1].await_answer("system", "stop", "--ranks", "0")
     nodes[0].process.wait(60)
     assert_tree(nodes[2])
+
+    # Without any metadata they must not begin an empty system, which would remove what it finds.
+    for node in nodes:
+        node.stop()
+        shutil.rmtree(node.folder / "system")
+    for node in nodes:
+        node.launch()
+    wait_until("an engine refuses", lambda: any("no engine has the system's metadata" in node.logs() for node in nodes))
 
 
 def test_a_device_with_a_file_system_is_refused_and_unchanged(rack):
@@ -139,6 +148,7 @@ def test_a_folder_moves_to_drives_and_gets_more_while_it_serves(rack):
     assert "not shrink" in node.refused(*engine, "--move-to-drives")
     files["bdev_list"].append(rack.folder / "b")
     node.configure(files)
+    old_superblock = (node.folder / "superblock.json").read_bytes()
     for _ in range(2):
         node.run(*engine, "--move-to-drives")
     assert not (node.folder / "pools").exists()
@@ -162,3 +172,30 @@ def test_a_folder_moves_to_drives_and_gets_more_while_it_serves(rack):
     (rack.folder / "away").rename(rack.folder / "a")
     node.start()
     assert_tree(node)
+    node.stop()
+    (node.folder / "superblock.json").write_bytes(old_superblock)
+    assert "has served" in node.refused(*engine, "--move-to-drives")
+
+
+def test_drives_that_fill_before_their_pool_refuse_writes_and_keep_the_rest(rack):
+    """Each cluster keeps a quarter of its data, so the pool has room and the drive has none."""
+    node = formatted(rack.node(kdev([rack.loop(64 * MIB)]), targets=1))
+    node.run("dmg", "pool", "create", "--size", "100%", "tank")
+    node.run("daos", "container", "create", "tank", "home", "--type", "POSIX", "--properties", "history:none")
+    for name, count, size in [("tree", 144, 256 << 10), ("small", 7000, 3500)]:
+        (rack.folder / name).mkdir()
+        for number in range(count):
+            (rack.folder / name / str(number)).write_bytes(os.urandom(size))
+    node.run("daos", "filesystem", "copy", rack.folder / "tree", "daos://tank/home/tree")
+    removed = [path for number, path in enumerate(sorted((rack.folder / "tree").iterdir())) if number % 4]
+    node.run("daos", "filesystem", "rm", *(f"daos://tank/home/tree/{path.name}" for path in removed))
+    for path in removed:
+        path.unlink()
+    assert "no space" in node.refused("daos", "filesystem", "copy", rack.folder / "small", "daos://tank/home/small")
+    node.stop()
+    node.start()
+    assert_tree(node)
+    free = node.drives()[0]["free_bytes"]
+    assert free < 8 * MIB
+    node.run("daos", "filesystem", "rm", "-r", "daos://tank/home/tree")
+    wait_until("the drive has the clusters back", lambda: node.drives()[0]["free_bytes"] > free + 16 * MIB)

@@ -28,6 +28,8 @@ use crate::{
     memory,
     server_file::{default_host, default_log_mask, default_system},
 };
+#[cfg(not(test))]
+pub(crate) use hardware::is_tmpfs;
 
 /// Bytes in a GiB: the unit of sizes in the server file.
 const GIB: u64 = 1 << 30;

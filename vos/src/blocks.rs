@@ -22,7 +22,9 @@ use daos_umem::{
     Heap, Sealed, Series, Store, Transaction,
     space::{Extent, Freed, Reservation as Room, SpaceMap},
 };
-use daos_xstream::{BLOCK_BYTES, Durability, Env, IoBuffer, MediaError, MediaFile, sync::Semaphore};
+use daos_xstream::{
+    BLOCK_BYTES, CLUSTER_BYTES, Durability, Env, IoBuffer, MediaError, MediaFile, sync::Semaphore,
+};
 
 use crate::{
     Checksums, Error, FarBlocks, FarPlace, FarTier, Purpose,
@@ -457,12 +459,16 @@ impl<E: Env> BlockTier<E> {
 
     /// Gives the device those of these blocks that are free.
     pub async fn trim(&self, store: &Store<E>, mut blocks: Range<u64>) -> Result<(), Error> {
+        // Drives take back only the clusters that one call covers. So it includes the neighbours that were freed before.
+        let unit = if self.series.allocated_bytes() > 0 { CLUSTER_BYTES / BLOCK } else { 1 };
+        blocks = blocks.start / unit * unit..blocks.end.checked_next_multiple_of(unit).unwrap_or(u64::MAX);
         loop {
             // Writers have to find room meanwhile.
-            let most = (self.space.borrow().free_blocks() / 16).clamp(1, TRIM_BLOCKS);
+            let most = (self.space.borrow().free_blocks() / 16).clamp(unit, TRIM_BLOCKS);
             // A step looks at one page of the bitmap.
             let end = blocks.end.min(self.space.borrow().block_count());
-            let some = blocks.start..end.min(blocks.start.saturating_add(BLOCK * 8));
+            let step = if unit > 1 { most } else { BLOCK * 8 };
+            let some = blocks.start..end.min(blocks.start.saturating_add(step) / unit * unit);
             let reserve = || self.space.borrow_mut().reserve_within(&store.heap(), some.clone(), most);
             let Some(room) = store.walk(reserve).await.map_err(from_heap)? else {
                 blocks.start = some.end;

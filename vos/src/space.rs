@@ -11,7 +11,7 @@
 use std::{cell::RefMut, mem::offset_of};
 
 use daos_umem::{CHUNK_BYTES, Heap, RUN_OF_EACH_CLASS_BYTES, Transaction, space::PIECE_BLOCKS};
-use daos_xstream::{BLOCK_BYTES, Env};
+use daos_xstream::{BLOCK_BYTES, Env, Media};
 
 use crate::{
     Error, Pool, Usage,
@@ -34,6 +34,8 @@ const RESERVE_BYTES_MIN: u64 = 128 << 10;
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
 /// The heap's tables and checksums take less than this part of its chunks.
 const TABLES_PART: u64 = 64;
+/// With so much room on the drives no checkpoint can fail.
+const ROOM_AMPLE: u64 = 64 << 30;
 /// The block tier grows when less than this part of it is free: searches stay short.
 const GROWTH_PART: u64 = 8;
 
@@ -89,7 +91,13 @@ impl<E: Env> Pool<E> {
         let size = heap.shared_bytes();
         if size > 0 {
             let left = size.saturating_sub(self.block_bytes_taken(&heap)?);
-            heap.set_limit(left / (TABLES_PART + 1) * TABLES_PART + overdraft_of(size));
+            let mut limit = left / (TABLES_PART + 1) * TABLES_PART;
+            if let Some(room) = self.0.env.media().room().filter(|room| *room < left.min(ROOM_AMPLE)) {
+                // Drives count whole clusters, and may have lost one of their number. What is acknowledged has to fit into a checkpoint.
+                let backed = (self.0.store.allocated_bytes() + room) / (TABLES_PART + 1) * TABLES_PART;
+                limit = limit.min(backed.max(heap.taken_bytes()) + reserve_of(size));
+            }
+            heap.set_limit(limit + overdraft_of(size));
         }
         Ok(heap)
     }

@@ -234,6 +234,10 @@ impl<M: Media> Media for Copied<M> {
         self.own.progress()
     }
 
+    fn room(&self) -> Option<u64> {
+        self.own.room()
+    }
+
     fn capacity(&self) -> Option<Capacity> {
         self.own.capacity()
     }
@@ -273,6 +277,10 @@ impl<F: MediaFile> MediaFile for CopiedFile<F> {
 
     fn is_hole(&self, bytes: Range<u64>) -> bool {
         self.own.is_hole(bytes)
+    }
+
+    fn allocated_bytes(&self) -> u64 {
+        self.own.allocated_bytes()
     }
 
     fn is_replicated(&self) -> bool {

@@ -59,4 +59,4 @@ pub use park::Park;
 pub use random::SplitMix64;
 pub use task::{Class, Rng, Spawn};
 pub use time::{Clock, Time, WallTime};
-pub use volume::{Mounted, MountedFile, Outcome, Transfer, Volume, VolumeFile};
+pub use volume::{CLUSTER_BYTES, Mounted, MountedFile, Outcome, Transfer, Volume, VolumeFile};

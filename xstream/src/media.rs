@@ -79,6 +79,11 @@ pub trait Media: Clone + 'static {
         None
     }
 
+    /// Bytes by which heaps may still grow on the engine's drives; `None` if its files lie in a folder.
+    fn room(&self) -> Option<u64> {
+        None
+    }
+
     /// What the engine's drives offer now; `None` if its files lie in a folder.
     fn capacity(&self) -> Option<Capacity> {
         None
@@ -131,6 +136,11 @@ pub trait MediaFile: Clone + 'static {
     /// Whether these bytes are known to be a hole: nothing was written there, or it was discarded.
     fn is_hole(&self, _bytes: std::ops::Range<u64>) -> bool {
         false
+    }
+
+    /// Bytes of the clusters that it has on drives; 0 in a folder.
+    fn allocated_bytes(&self) -> u64 {
+        0
     }
 
     /// Mends what was read from `offset` and cannot be right, if there is a copy of this file elsewhere, and writes it here anew. Returns whether all is

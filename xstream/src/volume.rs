@@ -10,6 +10,9 @@ use futures_util::future::Either;
 
 use crate::{Capacity, Doing, Durability, IoBuffer, Media, MediaError, MediaFile, OpenOptions};
 
+/// The unit in which files get space on drives, and give it back, in bytes.
+pub const CLUSTER_BYTES: u64 = 1 << 20;
+
 /// A read or a write that is under way.
 pub type Transfer = Pin<Box<dyn Future<Output = (IoBuffer, Result<(), MediaError>)>>>;
 
@@ -28,6 +31,8 @@ pub trait Volume {
     fn rename(&self, from: &str, to: &str) -> Doing;
     /// See [`Media::list`].
     fn list(&self, path: &str) -> Outcome<Vec<String>>;
+    /// See [`Media::room`].
+    fn room(&self) -> u64;
     /// See [`Media::capacity`].
     fn capacity(&self) -> Capacity;
 }
@@ -46,6 +51,8 @@ pub trait VolumeFile {
     fn flush(self: Rc<Self>) -> Doing;
     /// See [`MediaFile::discard`].
     fn discard(self: Rc<Self>, offset: u64, length: u64) -> Doing;
+    /// See [`MediaFile::allocated_bytes`].
+    fn allocated_bytes(&self) -> u64;
     /// See [`MediaFile::is_hole`].
     fn is_hole(&self, bytes: Range<u64>) -> bool;
 }
@@ -128,6 +135,10 @@ impl<M: Media> Media for Mounted<M> {
         self.base.progress().filter(|_| self.volume.borrow().is_none())
     }
 
+    fn room(&self) -> Option<u64> {
+        self.volume.borrow().as_ref().map(|volume| volume.room())
+    }
+
     fn capacity(&self) -> Option<Capacity> {
         self.volume.borrow().as_ref().map(|volume| volume.capacity())
     }
@@ -182,6 +193,13 @@ impl<F: MediaFile> MediaFile for MountedFile<F> {
         match self {
             Self::Base(file) => Either::Left(file.discard(offset, length)),
             Self::Volume(file) => Either::Right(file.clone().discard(offset, length)),
+        }
+    }
+
+    fn allocated_bytes(&self) -> u64 {
+        match self {
+            Self::Base(file) => file.allocated_bytes(),
+            Self::Volume(file) => file.allocated_bytes(),
         }
     }
 

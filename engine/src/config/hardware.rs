@@ -68,7 +68,7 @@ pub(super) fn host_of(written: &str, place: &str) -> Result<String, ConfigError>
 }
 
 /// Whether a folder lies, or would lie, in memory.
-pub(super) fn is_tmpfs(folder: &Path) -> bool {
+pub(crate) fn is_tmpfs(folder: &Path) -> bool {
     const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
     folder
         .ancestors()

@@ -65,6 +65,18 @@ fn format_new(
             "the server file gives this engine another `scm_mount` now; change that back",
         ));
     }
+    // After the kernel has renamed devices, a listed name may be that of somebody else's drive.
+    let labels: Vec<_> =
+        reread.drives.iter().filter_map(|drive| medium::label(&reread, drive).ok()?.ok()).collect();
+    if let Some(moved) =
+        members.iter().find(|member| member.state == State::Normal && !labels.contains(&member.label))
+    {
+        let text = format!(
+            "the engine uses {}, which its server file does not list; correct `bdev_list` first, best with names in /dev/disk/by-id",
+            moved.path
+        );
+        return Err(Refusal::new(Status::INVALID, text));
+    }
     let is_new = |drive: &&DriveConfig| {
         let there = || members.iter().filter(|member| Path::new(&member.path) == drive.path);
         // The folder of a drive that is not mounted looks blank. Only a replacement of that drive may take it.
@@ -84,6 +96,6 @@ fn format_new(
                     If the old drive is back, a restart of the engine takes it in with its data";
         return Err(Refusal::new(Status::NOT_FOUND, text));
     }
-    super::format(&reread, &new, engine, Consent { engines: &[engine], force })
+    super::format(&reread, &new, engine, Consent { engines: &[], force })
         .map_err(|error| Refusal::new(error.status(), error.to_string()))
 }

@@ -44,7 +44,7 @@ pub fn find(config: &Config, engine: Uuid) -> Result<Vec<Found>, StorageError> {
     for drive in &config.drives {
         let why = match medium::label(config, drive) {
             Ok(Ok(label)) if label.engine == engine => {
-                found.extend(claim_labelled(config, drive, label)?);
+                found.extend(claim_labelled(config, drive, label));
                 continue;
             }
             Ok(Ok(label)) => format!("it belongs to engine {}", label.engine),
@@ -61,7 +61,7 @@ pub fn find(config: &Config, engine: Uuid) -> Result<Vec<Found>, StorageError> {
             && label.engine == engine
             && found.iter().all(|known: &Found| known.label != label)
         {
-            found.extend(claim_labelled(config, &drive, label)?);
+            found.extend(claim_labelled(config, &drive, label));
         }
     }
     Ok(found)
@@ -90,16 +90,19 @@ fn unlisted_devices(config: &Config) -> Vec<DriveConfig> {
 }
 
 /// `None`: the drive counts as missing.
-fn claim_labelled(config: &Config, drive: &DriveConfig, label: Label) -> Result<Option<Found>, StorageError> {
+fn claim_labelled(config: &Config, drive: &DriveConfig, label: Label) -> Option<Found> {
     let why = match medium::claim(config, drive, START_PATIENCE) {
-        Ok(medium) if medium.bytes() >= label.bytes() => return ready(drive, medium, label).map(Some),
+        Ok(medium) if medium.bytes() >= label.bytes() => match ready(drive, medium, label) {
+            Ok(found) => return Some(found),
+            Err(error) => error.to_string(),
+        },
         Ok(medium) => {
             format!("it has shrunk from {} to {}", show_size(label.bytes()), show_size(medium.bytes()))
         }
         Err(error) => medium::explain(&error),
     };
     tracing::error!("{} is not used: {why}", drive.path.display());
-    Ok(None)
+    None
 }
 
 fn ready(drive: &DriveConfig, medium: Box<dyn Medium>, label: Label) -> Result<Found, StorageError> {
@@ -147,6 +150,13 @@ pub fn format(
     engine: Uuid,
     consent: Consent<'_>,
 ) -> Result<Vec<Found>, StorageError> {
+    let is_trial = config.drives.iter().any(|drive| drive.class == DriveClass::Dcpm { emulated: true });
+    if crate::config::is_tmpfs(&config.directory) && !is_trial {
+        let folder = config.directory.display();
+        return Err(StorageError::Drives(format!(
+            "{folder} is a tmpfs, so a reboot would lose the metadata; set `scm_mount` to a folder on a disk"
+        )));
+    }
     let objections: Vec<_> = drives.iter().filter_map(|drive| objection(config, drive, consent)).collect();
     if !objections.is_empty() {
         return Err(StorageError::Drives(format!("nothing was formatted. {}", objections.join(". "))));

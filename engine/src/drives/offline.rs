@@ -28,6 +28,14 @@ pub async fn move_to_drives(env: &NodeEnv, storage: &Storage, config: &Config) -
     let after = before.on_drives();
     after.check(config)?;
     if !before.has_drives {
+        let is_own =
+            |drive| matches!(medium::label(config, drive), Ok(Ok(label)) if label.engine == before.uuid);
+        // A move that was interrupted has stored no identity.
+        ensure!(
+            !config.drives.iter().any(is_own)
+                || Manager::identity(env, super::find(config, before.uuid)?).await?.is_empty(),
+            "the engine has served from these drives, so the folder is older than they are; empty it, and use --restore-folder"
+        );
         let found = super::format(
             config,
             &config.drives,
@@ -110,21 +118,16 @@ pub async fn restore_folder(env: &NodeEnv, storage: &Storage, config: &Config) -
         Err(StorageError::NotFormatted(_) | StorageError::Damaged { .. }) => {}
         Err(error) => return Err(error.into()),
     }
-    let is_sole_replica =
-        config.membership.as_ref().is_some_and(|system| system.own.is_some() && system.replicas.len() == 1);
-    ensure!(
-        !is_sole_replica || !env.media().list("system").await?.is_empty(),
-        "the folder had the only replica of the system's metadata; restore system/ from a backup first"
-    );
     let labels = config.drives.iter().filter_map(|drive| medium::label(config, drive).ok()?.ok());
     let engines = Vec::from_iter(labels.map(|label| label.engine).collect::<BTreeSet<_>>());
     let [engine] = engines[..] else {
         bail!("the listed drives have the labels of {} engines; list those of one", engines.len())
     };
-    let identity = Manager::open(env, engine, super::find(config, engine)?).await?.identity();
+    let identity = Manager::identity(env, super::find(config, engine)?).await?;
     let superblock: Superblock =
         serde_json::from_slice(&identity).context("the engine of these drives has never served")?;
     superblock.check(config)?;
+    Manager::open(env, engine, super::find(config, engine)?).await?;
     storage.write_superblock(&superblock)?;
     println!("The folder belongs to engine {engine} again. Start the engine as usual.");
     Ok(())

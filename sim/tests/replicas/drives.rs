@@ -176,11 +176,15 @@ fn acknowledged_writes_survive_tears_of_eight_bytes() {
 fn time_to_write(drives: usize) -> f64 {
     let system = System::with_cores(0, &[8], 0).with_drives(&vec![Roles::ALL; drives]);
     system.do_task(|_, service| make(service));
+    // The first clusters of a file cannot come ahead of time. In so short a run, the wait for them would take a tenth.
+    system.do_task(async |_, service| {
+        array(&service).await.write(EPOCH_NOW, 0, IoBuffer::zeroed(8 * MIB)).await.1.expect("written")
+    });
     system.owner.drives(0).iter().for_each(|drive| drive.state().bytes_per_second = 50_000_000);
     system.do_task(async |env, service| {
         let (array, begun) = (&array(&service).await, env.clock().now());
         let write = async |first: u64| {
-            for piece in (first..96).step_by(32) {
+            for piece in (8 + first..8 + 96).step_by(32) {
                 array
                     .write(EPOCH_NOW, piece << 20, IoBuffer::copy_of(&vec![7; MIB]))
                     .await

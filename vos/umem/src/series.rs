@@ -89,6 +89,11 @@ impl<E: Env> Series<E> {
         self.files.borrow().last().map_or(0, |(start, file)| start + file.size())
     }
 
+    /// See [`MediaFile::allocated_bytes`].
+    pub fn allocated_bytes(&self) -> u64 {
+        self.files.borrow().iter().map(|(_, file)| file.allocated_bytes()).sum()
+    }
+
     /// All files, each with the offset of its first byte.
     pub fn files(&self) -> Vec<(u64, File<E>)> {
         self.files.borrow().clone()

@@ -7,19 +7,23 @@
 use std::{
     future::Future,
     ops::Range,
+    rc::Rc,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
-use daos_xstream::{Bug, Env, MediaError, join_all};
+use daos_xstream::{Bug, Clock, Env, MediaError, join_all};
 
 use crate::{
-    Manager,
+    CLUSTER_BYTES, Manager,
     extents::Run,
     inode::Inode,
-    placement::{self, Offer},
+    placement::{self, Offer, Role},
     set::each,
     table::Record,
 };
+
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a file wants clusters.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,10 +56,16 @@ impl<E: Env> Manager<E> {
         each(self.set().live()).map(offer).collect()
     }
 
-    /// Refuses so many more runs if the table would take over half of an area on the smallest drive.
-    pub(crate) fn check_table_room(&self, runs: usize) -> Result<(), MediaError> {
+    /// Refuses so many more runs for a file if the table would grow too large for the smallest drive.
+    /// Columns are refused first, and their data stays copied. Heaps and stamps are refused last.
+    pub(crate) fn check_table_room(&self, path: &str, runs: usize) -> Result<(), MediaError> {
+        let eighths = match Role::of(path) {
+            Role::Data if placement::is_column(path) => 4,
+            Role::Data | Role::Wal => 5,
+            Role::Meta => 6,
+        };
         match each(self.set().live()).map(|drive| self.set().drive(drive).label.area_bytes()).min() {
-            Some(room) if self.table.borrow().bytes() + 32 * runs as u64 <= room / 2 => Ok(()),
+            Some(room) if self.table.borrow().bytes() + 32 * runs as u64 <= room / 8 * eighths => Ok(()),
             Some(_) => Err(MediaError::Full("the file table on the smallest drive".to_owned())),
             None => self.set().check(u64::MAX),
         }
@@ -94,6 +104,7 @@ impl<E: Env> Manager<E> {
                     return Err(error);
                 }
             };
+            self.thawed().await;
             if !runs.is_empty() && self.is_linked(inode) {
                 runs.iter()
                     .for_each(|&(at, run)| drop(self.record(Record::Assign { file: inode.file, at, run })));
@@ -129,20 +140,22 @@ impl<E: Env> Manager<E> {
         let extents = &inode.lock().extents;
         for (mut hole, _) in extents.parts(clusters).filter(|(_, run)| run.is_none()) {
             while !hole.is_empty() {
-                self.check_table_room(runs.len())?;
+                self.check_table_room(&inode.path, runs.len())?;
                 let offer = placement::next_drive(&self.offers(), inode.role, inode.home, extents.drives());
                 let offer = offer.filter(|offer| need != Need::Ahead || offer.free > offer.clusters / 8);
-                let drive = offer.ok_or_else(|| MediaError::Full(inode.path.clone()))?.drive;
+                let offer = offer.ok_or_else(|| MediaError::Full(inode.path.clone()))?;
+                let (drive, count) = (offer.drive, offer.free_for(inode.role).min(hole.len() as u32));
                 let near = extents
                     .before(hole.start)
                     .filter(|(_, run)| run.drive == drive)
                     .map(|(_, run)| run.end());
-                let taken = self.spaces.borrow_mut().entry(drive).or_default().take(hole.len() as u32, near);
+                let taken = self.spaces.borrow_mut().entry(drive).or_default().take(count, near);
                 let taken = taken.expect("the drive has offered a cluster");
                 runs.push((hole.start, Run { drive, start: taken.start, count: taken.len() as u32 }));
                 hole.start += taken.len() as u32;
             }
         }
+        self.publish_room();
         Ok(())
     }
 
@@ -160,8 +173,9 @@ impl<E: Env> Manager<E> {
     /// Takes these clusters from a file.
     pub(crate) async fn release(&self, inode: &Inode, clusters: Range<u32>) -> Result<(), MediaError> {
         let change = async {
+            self.thawed().await;
             // It may split a run. A discard promises nothing, so it can be left out.
-            if self.check_table_room(1).is_err() {
+            if self.check_table_room("", 1).is_err() {
                 return Ok(());
             }
             let released = {
@@ -188,6 +202,21 @@ impl<E: Env> Manager<E> {
                 Released::File(inode) => self.free(inode.lock().extents.runs().map(|(_, run)| run)),
                 Released::Runs(runs, _) => self.free(runs.into_iter()),
             }
+        }
+        self.publish_room();
+    }
+
+    fn publish_room(&self) {
+        let offers = self.offers().into_iter().filter(|offer| offer.roles.meta || offer.roles.data);
+        self.set().set_room(offers.map(|offer| u64::from(offer.free_for(Role::Data)) * CLUSTER_BYTES).sum());
+    }
+
+    /// Frees clusters whose last user has gone, also while nobody asks for any.
+    pub(crate) async fn keep_reclaiming(self: Rc<Self>) {
+        let clock = self.ports.env.clock();
+        loop {
+            clock.sleep_until(clock.now() + RECLAIM_INTERVAL).await;
+            self.reclaim();
         }
     }
 

@@ -20,7 +20,7 @@ use crate::{
     allocation::Need,
     extents::{Run, clusters_of},
     inode::Inode,
-    placement::Role,
+    placement::{Role, is_column},
     ports::Ports,
     set::each,
 };
@@ -147,7 +147,7 @@ impl<E: Env> DriveFile<E> {
         loop {
             let route = self.route(offset, length)?;
             let clusters = clusters_of(&(offset..offset + length));
-            self.allocate_ahead(&clusters);
+            self.allocate_ahead(&(offset..offset + length));
             if route.pieces.iter().all(|piece| piece.place.is_some()) {
                 return Ok(route);
             }
@@ -163,17 +163,19 @@ impl<E: Env> DriveFile<E> {
     }
 
     /// Asks for more clusters when a write comes near the last one.
-    fn allocate_ahead(&self, written: &Range<u32>) {
+    fn allocate_ahead(&self, bytes: &Range<u64>) {
+        // A heap grows in checkpoints, for which no client waits. A file below a cluster may stay small.
+        if self.inode.role != Role::Data || bytes.end < CLUSTER_BYTES {
+            return;
+        }
+        let written = clusters_of(bytes);
         let (end, count) = {
             let extents = &self.inode.lock().extents;
             (extents.end(), extents.clusters())
         };
-        // A heap grows in checkpoints, for which no client waits. A first write says nothing of the next.
-        if self.inode.role != Role::Data || written.end < 2 || written.end + AHEAD_MAX <= end {
-            return;
-        }
         let most = (self.ports.set.clusters_of(self.inode.home) / AHEAD_DIVISOR).clamp(1, AHEAD_MAX.into());
-        let step = count.max(4).min(most as u32);
+        // A column may stay half empty for ever.
+        let step = if is_column(&self.inode.path) { 2 } else { count.max(8) }.min(most as u32);
         let wanted =
             end.max(written.start)..(written.end + 2 * step).min(clusters_of(&(0..self.inode.size)).end);
         if (written.end + step).min(wanted.end) > end.max(self.asked_to.get()) {
@@ -226,6 +228,10 @@ impl<E: Env> VolumeFile for DriveFile<E> {
             let inode = self.inode.clone();
             Manager::call(&self.ports.env, async move |manager| manager.release(&inode, whole).await).await
         })
+    }
+
+    fn allocated_bytes(&self) -> u64 {
+        u64::from(self.inode.lock().extents.clusters()) * CLUSTER_BYTES
     }
 
     fn is_hole(&self, bytes: Range<u64>) -> bool {

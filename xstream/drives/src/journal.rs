@@ -6,7 +6,7 @@
 //! * A snapshot goes to the area of a drive that does not hold its newest table.
 //! * The commit mark of a drive names a position that was durable on all drives. A table that ends before it is damaged, not torn.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::{cell::Cell, collections::BTreeMap, rc::Rc};
 
 use daos_xstream::{BLOCK_BYTES, Durability, Env, IoBuffer, MediaError, join_all};
 
@@ -19,7 +19,7 @@ use crate::{
 };
 
 const MARK_OFFSET: u64 = LABEL_BYTES as u64;
-/// The frames behind a snapshot take so many bytes, or a quarter of the snapshot's, before the next one is written.
+/// The frames behind a snapshot take so many bytes, or as many as the snapshot, before the next one is written.
 const LOG_BYTES_MIN: u64 = 1 << 20;
 
 /// What one drive has of the table.
@@ -32,11 +32,12 @@ pub struct Stored {
     pub mark: Position,
 }
 
-/// Reads the newest table of a drive, as far as it is sound.
-pub async fn read(device: &dyn Device, label: &Label) -> Stored {
+/// Reads the newest table of a drive, as far as it is sound. `None`: reads fail, and no commit mark says what that hides.
+pub async fn read(device: &dyn Device, label: &Label) -> Option<Stored> {
+    let has_failed = Cell::new(false);
     let bytes_at = async |offset: u64, length: u64| {
         let (bytes, read) = device.read(offset, IoBuffer::for_overwrite(length as usize)).await;
-        read.ok().map(|()| bytes)
+        read.inspect_err(|_| has_failed.set(true)).ok().map(|()| bytes)
     };
     let frame_at = async |offset: u64, room: u64| {
         let first = bytes_at(offset, BLOCK).await?;
@@ -63,7 +64,7 @@ pub async fn read(device: &dyn Device, label: &Label) -> Stored {
         stored.position = position;
         stored.records.extend(records);
     }
-    stored
+    (!has_failed.get() || mark != Position::default()).then_some(stored)
 }
 
 /// Writes the table.
@@ -91,17 +92,21 @@ impl<E: Env> Journal<E> {
         Self { ports, witness, position, drives: 0, areas, end: 0, limit: 0 }
     }
 
+    pub fn generation(&self) -> u64 {
+        self.position.generation
+    }
+
     /// Makes records durable. `snapshot` encodes the whole table, with them. After an error no drive is in use.
     pub async fn commit(
         &mut self,
         records: Vec<u8>,
-        snapshot: impl Fn() -> Vec<u8>,
+        snapshot: impl AsyncFn() -> Vec<u8>,
     ) -> Result<(), MediaError> {
         let set = self.ports.set.clone();
         if self.drives != 0 && self.drives == set.live() {
             match self.end + frame::bytes_for(records.len()) <= self.limit {
                 true => self.append(&records).await,
-                false => self.restart(&snapshot()).await,
+                false => self.restart(&snapshot().await).await,
             }
         }
         while self.drives != set.live() && set.live() != 0 {
@@ -117,10 +122,10 @@ impl<E: Env> Journal<E> {
         Ok(())
     }
 
-    async fn begin_generation(&mut self, snapshot: &impl Fn() -> Vec<u8>) -> Result<(), MediaError> {
+    async fn begin_generation(&mut self, snapshot: &impl AsyncFn() -> Vec<u8>) -> Result<(), MediaError> {
         self.position.generation = self.witness.reserve(self.position.generation).await?;
         self.drives = self.ports.set.live();
-        self.restart(&snapshot()).await;
+        self.restart(&snapshot().await).await;
         // If no drive has taken it, the next start has to accept the generation before.
         if self.drives & self.ports.set.live() != 0 { self.witness.confirm().await } else { Ok(()) }
     }
@@ -128,7 +133,7 @@ impl<E: Env> Journal<E> {
     /// Writes a snapshot to the other area of each drive.
     async fn restart(&mut self, snapshot: &[u8]) {
         let bytes = frame::bytes_for(snapshot.len());
-        (self.end, self.limit) = (0, bytes + LOG_BYTES_MIN.max(bytes / 4));
+        (self.end, self.limit) = (0, bytes + LOG_BYTES_MIN.max(bytes));
         for drive in each(self.drives) {
             *self.areas.entry(drive).or_default() ^= 1;
             let room = self.ports.set.drive(drive).label.area_bytes();

@@ -70,7 +70,7 @@ impl Label {
         assert!(bytes >= BYTES_MIN, "the caller has refused a drive of {bytes} bytes");
         let clusters = u32::try_from(bytes / CLUSTER_BYTES).unwrap_or(u32::MAX);
         let system = system.chars().take(NAME_MAX).collect();
-        Self { system, engine, drive, roles, clusters, area_clusters: (clusters / 256).clamp(2, 512) }
+        Self { system, engine, drive, roles, clusters, area_clusters: (clusters / 256).clamp(2, 2048) }
     }
 
     /// Reads the first [`LABEL_BYTES`] of a drive.

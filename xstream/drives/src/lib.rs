@@ -20,6 +20,7 @@ mod frame;
 mod inode;
 mod journal;
 mod label;
+mod loading;
 mod manager;
 mod membership;
 mod namespace;
@@ -32,6 +33,7 @@ mod table;
 mod volume;
 mod witness;
 
+pub use daos_xstream::CLUSTER_BYTES;
 pub use device::{Device, Found, Source, write_zeros};
 pub use label::{BYTES_MIN, LABEL_BYTES, Label, LabelError, Roles};
 pub use manager::Manager;
@@ -40,8 +42,5 @@ pub use placement::FOLDERS;
 pub use ports::{Counts, Traffic};
 pub use table::check_records;
 pub use witness::WITNESS;
-
-/// The unit in which files get space, in bytes.
-pub const CLUSTER_BYTES: u64 = 1 << 20;
 
 const BLOCK: u64 = daos_xstream::BLOCK_BYTES as u64;

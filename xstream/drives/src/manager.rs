@@ -14,22 +14,22 @@ use std::{
 };
 
 use daos_xstream::{
-    Clock, CoreId, Env, MediaError, submit_to,
+    Class, CoreId, Env, MediaError, Spawn, submit_to,
     sync::{Notify, Semaphore},
-    timeout,
 };
 use uuid::Uuid;
 
 use crate::{
-    Found, WITNESS,
+    Found,
     allocation::Released,
     frame::Position,
     inode::Inode,
-    journal::{self, Journal, Stored},
-    ports::{ANSWER_MAX, Ports},
-    set::DriveSet,
+    journal::Journal,
+    loading::{Loaded, flawed},
+    ports::Ports,
+    set::{DriveSet, each},
     space::Space,
-    table::{Entry, Record, Table},
+    table::{Entry, Member, Record, Table},
     witness::Witness,
 };
 
@@ -46,6 +46,8 @@ pub struct Manager<E: Env> {
     /// Files whose clusters are being changed.
     pub(crate) busy: RefCell<BTreeSet<u64>>,
     pub(crate) less_busy: Notify,
+    /// A snapshot is being encoded.
+    is_frozen: Cell<bool>,
     /// Taken out by the one who holds `committing`.
     journal: RefCell<Option<Journal<E>>>,
     committing: Rc<Semaphore>,
@@ -61,10 +63,9 @@ impl<E: Env> Manager<E> {
     pub async fn open(env: &E, engine: Uuid, found: Vec<Found<E>>) -> Result<Rc<Self>, MediaError> {
         assert_eq!(env.core(), CoreId(0), "the first xstream has the table");
         let witness = Witness::open(env, engine).await?;
-        let (newest, areas) = read_newest(env, &found).await?;
-        let flawed = |flaw| MediaError::Failed(format!("the file table of the drives is damaged: {flaw}"));
-        let mut table = Table::replay(&newest.records).map_err(flawed)?;
-        check_current(&table, &newest, witness.confirmed(), &found)?;
+        let loaded = Loaded::read(env, found).await?;
+        loaded.check_current(witness.confirmed())?;
+        let Loaded { mut table, position, areas, found, .. } = loaded;
         let used = table.files.values().fold(0, |all, entry| all | entry.extents.drives());
         table.drives.retain(|drive, member| !member.is_replaced || used >> drive & 1 == 1);
         let areas = table
@@ -74,7 +75,7 @@ impl<E: Env> Manager<E> {
             .collect();
         let (spaces, ports) = (table.free_space().map_err(flawed)?, Ports::of(env, &DriveSet::new()));
         let manager = Rc::new(Self {
-            journal: RefCell::new(Some(Journal::new(ports.clone(), witness, newest.position, areas))),
+            journal: RefCell::new(Some(Journal::new(ports.clone(), witness, position, areas))),
             ports,
             spaces: RefCell::new(spaces),
             last_file: Cell::new(table.files.keys().next_back().copied().unwrap_or(0)),
@@ -83,18 +84,31 @@ impl<E: Env> Manager<E> {
             released: RefCell::default(),
             busy: RefCell::default(),
             less_busy: Notify::new(),
+            is_frozen: Cell::new(false),
             committing: Semaphore::new(1),
             pending: RefCell::default(),
             // What was read may be on one drive only, or in its cache.
             changes: Cell::new(1),
             durable: Cell::new(0),
         });
-        match newest.position == Position::default() {
+        match position == Position::default() {
             true => manager.add(found, None).await?,
             false => manager.take_back(found).await?,
         }
+        manager.note_generation().await?;
+        manager.reclaim();
+        env.scheduler().spawn(Class::Background, "reclaim clusters", manager.clone().keep_reclaiming());
         env.locals().insert(manager.clone());
         Ok(manager)
+    }
+
+    async fn note_generation(&self) -> Result<(), MediaError> {
+        let generation = self.journal.borrow().as_ref().map_or(0, Journal::generation);
+        for drive in each(self.set().live()) {
+            let member = Member { generation, ..self.table.borrow().drives[&drive].clone() };
+            self.record(Record::Drive(drive, member));
+        }
+        self.settle().await
     }
 
     /// Runs `work` with the manager, from any xstream.
@@ -118,14 +132,15 @@ impl<E: Env> Manager<E> {
         &self.ports.set
     }
 
-    /// What [`set_identity`](Self::set_identity) has stored.
-    pub fn identity(&self) -> Vec<u8> {
-        self.table.borrow().identity.clone()
+    /// What [`set_identity`](Self::set_identity) has stored on these drives, if anything. Nothing is written.
+    pub async fn identity(env: &E, found: Vec<Found<E>>) -> Result<Vec<u8>, MediaError> {
+        Ok(Loaded::read(env, found).await?.table.identity)
     }
 
     /// Stores some hundred bytes on every drive, for the day when the engine's folder is lost.
     pub async fn set_identity(&self, identity: Vec<u8>) -> Result<(), MediaError> {
-        if identity != self.identity() {
+        self.thawed().await;
+        if identity != self.table.borrow().identity {
             self.record(Record::Identity(identity));
         }
         self.settle().await
@@ -133,83 +148,50 @@ impl<E: Env> Manager<E> {
 
     /// Changes the table in memory. Returns the files that are gone.
     pub(crate) fn record(&self, record: Record) -> Vec<(u64, Entry)> {
+        assert!(!self.is_frozen.get(), "a snapshot shows one state of the table");
         record.encode(&mut self.pending.borrow_mut());
         self.changes.update(|changes| changes + 1);
         self.table.borrow_mut().apply(record).expect("the manager makes sound records")
     }
 
+    /// Encodes the table, which takes seconds for millions of files. The xstream serves meanwhile, and only changes of the table wait.
+    async fn snapshot(&self) -> Vec<u8> {
+        self.pending.take();
+        self.is_frozen.set(true);
+        let (mut bytes, mut last) = (Vec::new(), None);
+        loop {
+            last = self.table.borrow().snapshot(last, &mut bytes);
+            if last.is_none() {
+                break;
+            }
+            self.ports.env.scheduler().yield_now().await;
+        }
+        self.is_frozen.set(false);
+        self.less_busy.notify_all();
+        bytes
+    }
+
+    /// Returns when the table may change, until the caller waits again.
+    pub(crate) async fn thawed(&self) {
+        while self.is_frozen.get() {
+            self.less_busy.notified().await;
+        }
+    }
+
     /// Returns when all changes so far are durable.
     pub(crate) async fn settle(&self) -> Result<(), MediaError> {
         let wanted = self.changes.get();
+        if self.durable.get() >= wanted {
+            return Ok(());
+        }
         let _turn = self.committing.acquire().await;
         if self.durable.get() >= wanted {
             return Ok(());
         }
         let (mut journal, taken) =
             (self.journal.take().expect("a commit runs to its end"), self.changes.get());
-        let snapshot = || {
-            self.pending.take();
-            self.table.borrow().snapshot()
-        };
-        let committed = journal.commit(self.pending.take(), snapshot).await;
+        let committed = journal.commit(self.pending.take(), async || self.snapshot().await).await;
         self.journal.replace(Some(journal));
         committed.map(|()| self.durable.set(taken))
     }
-}
-
-/// The newest table with the newest commit mark, and the area in which each drive has its own table.
-async fn read_newest<E: Env>(
-    env: &E,
-    found: &[Found<E>],
-) -> Result<(Stored, BTreeMap<Uuid, u64>), MediaError> {
-    let (mut newest, mut areas) = (Stored::default(), BTreeMap::new());
-    for Found { label, path, source, .. } in found {
-        let device = source.clone().attach(env)?;
-        // The other area is overwritten next. So what is read here must not vanish with the drive's cache.
-        let read = async {
-            device.flush().await.ok()?;
-            Some(journal::read(&*device, label).await)
-        };
-        let stored = timeout(env.clock(), env.clock().now() + ANSWER_MAX, read)
-            .await
-            .ok()
-            .flatten()
-            .unwrap_or_default();
-        if areas.insert(label.drive, stored.area).is_some() {
-            let text = format!(
-                "{path} and another device both have the label of drive {}; detach the copy",
-                label.drive
-            );
-            return Err(MediaError::Failed(text));
-        }
-        let mark = newest.mark.max(stored.mark);
-        newest = Stored { mark, ..std::cmp::max_by_key(newest, stored, |stored| stored.position) };
-    }
-    Ok((newest, areas))
-}
-
-/// Refuses a table that may lack acknowledged changes.
-fn check_current<E>(
-    table: &Table,
-    newest: &Stored,
-    confirmed: u64,
-    found: &[Found<E>],
-) -> Result<(), MediaError> {
-    let mut members = table.drives.values().filter(|member| !member.is_replaced);
-    let absent = members.find(|member| !found.iter().any(|drive| drive.label == member.label));
-    let why = match absent {
-        _ if found.is_empty() => "none of the engine's drives was found".to_owned(),
-        _ if newest.position < newest.mark => {
-            "the file table is damaged on each drive that was found".to_owned()
-        }
-        _ if newest.position.generation < confirmed => {
-            "no drive that was found has the newest file table".to_owned()
-        }
-        Some(member) if confirmed == 0 => format!(
-            "{WITNESS} is lost, so drive {} ({}) may have a newer file table",
-            member.label.drive, member.path
-        ),
-        _ => return Ok(()),
-    };
-    Err(MediaError::Failed(format!("{why}; attach the missing drives, or replace the engine (recovery.md)")))
 }

@@ -49,8 +49,10 @@ impl<E: Env> Manager<E> {
     /// Puts the drives of a stored table into use, as far as they were found.
     pub(crate) async fn take_back(&self, found: Vec<Found<E>>) -> Result<(), MediaError> {
         for (&number, member) in &mut self.table.borrow_mut().drives {
-            match found.iter().find(|drive| drive.label == member.label && !member.is_replaced) {
+            match found.iter().find(|drive| drive.label == member.label) {
                 Some(drive) => {
+                    // One that was replaced is known only while files lie on it. They may have no copy.
+                    member.is_replaced = false;
                     (member.path, member.class) = (drive.path.clone(), drive.class.clone());
                     self.put_into_use(number, drive);
                 }
@@ -78,6 +80,7 @@ impl<E: Env> Manager<E> {
 
     /// Takes in drives that have just got their labels. The drive that it `replaces` is given up, if it is out.
     pub async fn add(&self, new: Vec<Found<E>>, replaces: Option<Uuid>) -> Result<(), MediaError> {
+        self.thawed().await;
         let (members, table_bytes) = (self.table.borrow().drives.clone(), self.table.borrow().bytes());
         let numbers: Vec<u8> =
             (0..DRIVES_MAX).filter(|number| !members.contains_key(number)).take(new.len()).collect();
@@ -97,7 +100,10 @@ impl<E: Env> Manager<E> {
             self.put_into_use(number, &drive);
             let Found { label, path, class, .. } = drive;
             self.spaces.borrow_mut().insert(number, Space::new(label.data_clusters()));
-            self.record(Record::Drive(number, Member { label, path, class, is_replaced: false }));
+            self.record(Record::Drive(
+                number,
+                Member { label, path, class, is_replaced: false, generation: 0 },
+            ));
         }
         for (number, member) in members {
             if Some(member.label.drive) == replaces && self.set().check(1 << number).is_err() {

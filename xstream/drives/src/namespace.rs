@@ -20,6 +20,7 @@ const PATH_BYTES_MAX: usize = 1024;
 
 impl<E: Env> Manager<E> {
     pub(crate) async fn open_file(&self, path: &str, options: OpenOptions) -> Result<Arc<Inode>, MediaError> {
+        self.thawed().await;
         let made = if options.create_new { self.create(path, options.size) } else { Ok(()) };
         let inode = made.and_then(|()| self.inode(path));
         // The log of a secondary is not asked to be preallocated. Its commits must not wait for clusters either.
@@ -41,7 +42,7 @@ impl<E: Env> Manager<E> {
         if self.table.borrow().below(path).next().is_some() {
             return Err(MediaError::Exists(path.to_owned()));
         }
-        self.check_table_room(0)?;
+        self.check_table_room(path, 0)?;
         self.reclaim();
         let home =
             placement::home(&self.table.borrow(), &self.offers(), path, self.ports.env.rng().next_u64());
@@ -89,11 +90,13 @@ impl<E: Env> Manager<E> {
     }
 
     pub(crate) async fn remove(&self, path: &str) -> Result<(), MediaError> {
+        self.thawed().await;
         let exists = self.table.borrow().below(path).next().is_some();
         if exists { self.unlink(Record::Remove(path.to_owned())).await } else { self.settle().await }
     }
 
     pub(crate) async fn rename(&self, from: String, to: String) -> Result<(), MediaError> {
+        self.thawed().await;
         self.check_new_name(&to)?;
         if self.table.borrow().below(&from).next().is_none() {
             return self.settle().await.and(Err(MediaError::NotFound(from)));

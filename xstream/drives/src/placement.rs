@@ -22,7 +22,7 @@ pub enum Role {
 impl Role {
     pub fn of(path: &str) -> Self {
         match path.rsplit('/').next().and_then(|name| name.split('.').next()) {
-            _ if path.starts_with(CELLS) => Self::Data,
+            _ if is_column(path) => Self::Data,
             Some("log") => Self::Wal,
             Some("blocks") => Self::Data,
             _ => Self::Meta,
@@ -47,6 +47,17 @@ pub struct Offer {
     pub free: u32,
 }
 
+impl Offer {
+    /// The clusters that a role may take. The last ones are for heaps: their updates are acknowledged before a checkpoint writes them.
+    pub fn free_for(&self, role: Role) -> u32 {
+        if role == Role::Meta { self.free } else { self.free.saturating_sub((self.clusters / 32).max(3)) }
+    }
+}
+
+pub fn is_column(path: &str) -> bool {
+    path.starts_with(CELLS)
+}
+
 /// The replica that a file belongs to: its folder, beside which its stamp lies.
 fn replica_of(path: &str) -> &str {
     path.split_once(".stamp").or(path.rsplit_once('/')).map_or(path, |(replica, _)| replica)
@@ -54,14 +65,16 @@ fn replica_of(path: &str) -> &str {
 
 /// The drives that have room for a role. Logs and heaps overflow to drives for data, but data to no others.
 fn eligible(offers: &[Offer], role: Role) -> Vec<Offer> {
-    let with = |role: Role| offers.iter().filter(move |offer| offer.free > 0 && role.is_in(offer.roles));
+    let with = |wanted: Role| {
+        offers.iter().filter(move |offer| offer.free_for(role) > 0 && wanted.is_in(offer.roles))
+    };
     with(if with(role).next().is_some() { role } else { Role::Data }).copied().collect()
 }
 
 /// The home of a new file; `None` if no drive has room.
 pub fn home(table: &Table, offers: &[Offer], path: &str, dice: u64) -> Option<u8> {
     let offers = eligible(offers, Role::of(path));
-    if path.starts_with(CELLS) {
+    if is_column(path) {
         // Each column is repaired alone. So columns go where there is room, and level the drives.
         let mut left = dice.checked_rem(offers.iter().map(|offer| u64::from(offer.free)).sum())?;
         let is_drawn = |offer: &&Offer| left.checked_sub(offer.free.into()).map(|rest| left = rest).is_none();

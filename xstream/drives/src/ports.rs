@@ -18,7 +18,12 @@ use daos_xstream::{
     Class, Clock, Durability, Either, Env, IoBuffer, MediaError, Spawn, Transfer, race, sync::Notify, timeout,
 };
 
-use crate::{Device, LABEL_BYTES, Label, set::DriveSet, table::DRIVES_MAX, write_zeros};
+use crate::{
+    Device, LABEL_BYTES, Label,
+    set::{DriveSet, each},
+    table::DRIVES_MAX,
+    write_zeros,
+};
 
 /// A drive that does not answer for so long is faulty. The kernel resets an NVMe controller after 30 seconds.
 pub const ANSWER_MAX: Duration = Duration::from_secs(40);
@@ -80,6 +85,10 @@ struct Port {
     reads: Cell<Counts>,
     writes: Cell<Counts>,
     flushes: Cell<Counts>,
+    /// Each write or flush holds this while it is under way.
+    changing: Rc<()>,
+    /// How many of them had ended when that was last news, and for how long none has since.
+    progress: Cell<(u64, Duration)>,
     is_out: Notify,
 }
 
@@ -105,11 +114,26 @@ impl<E: Env> Ports<E> {
 
     async fn notice_faults(self: Rc<Self>) {
         loop {
+            each(self.set.live()).for_each(|drive| self.watch(drive));
             self.env.clock().sleep_until(self.env.clock().now() + LOOK_INTERVAL).await;
-            for port in crate::set::each(self.set.out()).map(|drive| self.port(drive)) {
+            for port in each(self.set.out()).map(|drive| self.port(drive)) {
                 port.device.take();
                 port.is_out.notify_all();
             }
+        }
+    }
+
+    /// Takes a drive out whose writes hang. Its reads may still work.
+    fn watch(&self, drive: u8) {
+        // Before clients can take all file descriptors. An error shows again at the first transfer.
+        let _ = self.device(drive);
+        let port = self.port(drive);
+        let (ended, (before, still)) =
+            (port.writes.get().operations + port.flushes.get().operations, port.progress.get());
+        let is_still = ended == before && Rc::strong_count(&port.changing) > 1;
+        port.progress.set((ended, if is_still { still + LOOK_INTERVAL } else { Duration::ZERO }));
+        if is_still && still >= ANSWER_MAX {
+            self.set.fail(drive, format!("it has ended no write for {} seconds", still.as_secs()));
         }
     }
 
@@ -150,6 +174,8 @@ impl<E: Env> Ports<E> {
             Ok(device) => begin(device, buffer),
             Err(error) => return (buffer, Err(error)),
         };
+        let _changing =
+            (!std::ptr::eq(counts, &self.port(drive).reads)).then(|| self.port(drive).changing.clone());
         let (buffer, result) = match race(transfer, self.port(drive).is_out.notified()).await {
             Either::First(moved) => moved,
             // The device keeps the buffer.

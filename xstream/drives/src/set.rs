@@ -14,6 +14,8 @@ pub struct DriveSet<E> {
     drives: [OnceLock<Drive<E>>; DRIVES_MAX as usize],
     /// One bit for each drive that is missing, faulty or replaced.
     out: AtomicU64,
+    /// See [`daos_xstream::Media::room`].
+    room: AtomicU64,
 }
 
 pub(crate) struct Drive<E> {
@@ -39,7 +41,11 @@ pub(crate) fn each(drives: u64) -> impl Iterator<Item = u8> {
 
 impl<E: Env> DriveSet<E> {
     pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Self { drives: std::array::from_fn(|_| OnceLock::new()), out: AtomicU64::new(0) })
+        Arc::new(Self {
+            drives: std::array::from_fn(|_| OnceLock::new()),
+            out: AtomicU64::new(0),
+            room: AtomicU64::new(0),
+        })
     }
 
     pub(crate) fn insert(&self, number: u8, label: Label, path: String, source: Option<Arc<dyn Source<E>>>) {
@@ -64,6 +70,14 @@ impl<E: Env> DriveSet<E> {
             .get(usize::from(number))
             .and_then(OnceLock::get)
             .map_or(0, |drive| drive.label.data_clusters().len() as u64)
+    }
+
+    pub(crate) fn room(&self) -> u64 {
+        self.room.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_room(&self, bytes: u64) {
+        self.room.store(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn out(&self) -> u64 {

@@ -28,6 +28,8 @@ pub struct DriveState {
     pub has_failed: bool,
     /// Calls that begin now take so much longer.
     pub delay: Duration,
+    /// Writes and flushes that begin now never end.
+    pub is_frozen: bool,
     /// 0: no limit.
     pub bytes_per_second: u64,
     /// How often its cache or its medium has changed.
@@ -147,6 +149,9 @@ impl<E: Env> Attached<E> {
     }
 
     async fn change(&self, bytes: usize, change: impl FnOnce(&mut DriveState)) -> Result<(), MediaError> {
+        if self.drive.state().is_frozen {
+            return std::future::pending().await;
+        }
         self.wait(bytes).await;
         let mut state = self.drive.state();
         state.steps += 1;

@@ -1,6 +1,9 @@
 //! The file table as plain data, and the records that change it.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::BTreeMap,
+    ops::{Bound, Range},
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +20,8 @@ pub const FILE_BYTES_MAX: u64 = CLUSTER_BYTES << 31;
 /// More than the record of a run takes, or that of a file without its path.
 const RECORD_BYTES: u64 = 28;
 
+const SNAPSHOT_STEP_BYTES: usize = 64 << 10;
+
 /// A drive of the engine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Member {
@@ -26,6 +31,8 @@ pub struct Member {
     pub class: String,
     /// An administrator has given it up.
     pub is_replaced: bool,
+    /// A generation of the table that it has had. A drive with less is an old image of it.
+    pub generation: u64,
 }
 
 /// A change of the table. The order of variants and fields is stored.
@@ -93,19 +100,26 @@ impl Table {
         Ok(table)
     }
 
-    /// Encoded records that make this table.
-    pub fn snapshot(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        Record::Identity(self.identity.clone()).encode(&mut bytes);
-        self.drives
-            .iter()
-            .for_each(|(drive, member)| Record::Drive(*drive, member.clone()).encode(&mut bytes));
-        for (path, &file) in &self.names {
-            let Entry { size, home, extents } = &self.files[&file];
-            Record::Create { file, path: path.clone(), size: *size, home: *home }.encode(&mut bytes);
-            extents.runs().for_each(|(at, run)| Record::Assign { file, at, run }.encode(&mut bytes));
+    /// Appends some of the records that make this table: from the start, or behind the file at `last`. Returns the next `last`, unless it is done.
+    pub fn snapshot(&self, last: Option<String>, bytes: &mut Vec<u8>) -> Option<String> {
+        let enough = bytes.len() + SNAPSHOT_STEP_BYTES;
+        if last.is_none() {
+            Record::Identity(self.identity.clone()).encode(bytes);
+            self.drives
+                .iter()
+                .for_each(|(drive, member)| Record::Drive(*drive, member.clone()).encode(bytes));
         }
-        bytes
+        for (path, &file) in
+            self.names.range((last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
+        {
+            let Entry { size, home, extents } = &self.files[&file];
+            Record::Create { file, path: path.clone(), size: *size, home: *home }.encode(bytes);
+            extents.runs().for_each(|(at, run)| Record::Assign { file, at, run }.encode(bytes));
+            if bytes.len() >= enough {
+                return Some(path.clone());
+            }
+        }
+        None
     }
 
     /// An upper bound of what the files take of a snapshot.
@@ -229,5 +243,9 @@ impl Record {
 /// Replays the records of a file table, as the start of an engine does. Returns the snapshot that it would write.
 pub fn check_records(bytes: &[u8]) -> Result<Vec<u8>, &'static str> {
     let table = Table::replay(bytes)?;
-    table.free_space().map(|_| table.snapshot())
+    let (mut snapshot, mut last) = (Vec::new(), None);
+    while let next @ Some(_) = table.snapshot(last, &mut snapshot) {
+        last = next;
+    }
+    table.free_space().map(|_| snapshot)
 }

@@ -55,6 +55,10 @@ impl<E: Env> Volume for DriveVolume<E> {
         Box::pin(async move { Manager::call(&env, async move |manager| manager.list(&path).await).await })
     }
 
+    fn room(&self) -> u64 {
+        self.0.set.room()
+    }
+
     fn capacity(&self) -> Capacity {
         self.0.set.capacity()
     }

@@ -8,13 +8,15 @@
 //! * It is confirmed here before a change in it is acknowledged.
 
 use daos_xstream::{
-    BLOCK_BYTES, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, open_alone,
+    BLOCK_BYTES, Clock, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, open_alone,
+    timeout,
 };
 use uuid::Uuid;
 
 use crate::{
     BLOCK,
     frame::{self, Position},
+    ports::ANSWER_MAX,
 };
 
 /// Name of the witness.
@@ -22,6 +24,7 @@ pub const WITNESS: &str = "drives.witness";
 
 pub struct Witness<E: Env> {
     file: <E::Media as Media>::File,
+    env: E,
     engine: Uuid,
     reserved: u64,
     /// 0: the witness is new.
@@ -45,7 +48,7 @@ impl<E: Env> Witness<E> {
         read?;
         let copies = bytes.as_slice().chunks(BLOCK_BYTES).filter_map(|copy| frame::decode(engine, copy));
         let newest = copies.map(|(position, _)| position).max().unwrap_or_default();
-        Ok(Self { file, engine, reserved: newest.generation, confirmed: newest.sequence })
+        Ok(Self { file, env: env.clone(), engine, reserved: newest.generation, confirmed: newest.sequence })
     }
 
     pub fn confirmed(&self) -> u64 {
@@ -67,7 +70,9 @@ impl<E: Env> Witness<E> {
     async fn write(&self) -> Result<(), MediaError> {
         let state = Position { generation: self.reserved, sequence: self.confirmed };
         for offset in [0, BLOCK] {
-            self.file.write(offset, frame::encode(self.engine, state, &[]), Durability::Durable).await.1?;
+            let write = self.file.write(offset, frame::encode(self.engine, state, &[]), Durability::Durable);
+            let written = timeout(self.env.clock(), self.env.clock().now() + ANSWER_MAX, write).await;
+            written.map_err(|_| MediaError::Failed(format!("{WITNESS}: the write does not end")))?.1?;
         }
         Ok(())
     }

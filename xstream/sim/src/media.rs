@@ -346,7 +346,7 @@ impl MediaFile for SimFile {
         let checked = self.check(offset, length);
         let delay = world.decay.latency(world.config.write_latency_ns);
         // Zeros, or anything else. Copies of a file get the same, so that they can be compared.
-        let fill = if (offset + length).count_ones().is_multiple_of(2) { 0 } else { DISCARDED };
+        let fill = if offset.wrapping_add(length).count_ones().is_multiple_of(2) { 0 } else { DISCARDED };
         let alone = self.alone.clone();
         let discarded = self.media.later(delay, move |media| {
             drop(alone);

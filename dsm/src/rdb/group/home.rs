@@ -75,6 +75,7 @@ pub async fn open_or_succeed<E: Env>(
     let pool = match has(MARKER) {
         true => Pool::open(env, FOLDER).await?,
         false if !is_obsolete && carrier.wait_for_founders(founding, Stage::New).await => {
+            check_no_data(env).await?;
             make(env, founding, storage).await?
         }
         false => {
@@ -103,6 +104,18 @@ pub async fn open_or_succeed<E: Env>(
         });
     }
     Ok(group)
+}
+
+/// A new system knows no pool, and would remove the replicas and cells that it finds.
+async fn check_no_data<E: Env>(env: &E) -> Result<(), Refusal> {
+    for folder in [crate::rpc::hosting::FOLDER, "cells"] {
+        if !env.media().list(folder).await?.is_empty() {
+            let text = "this engine holds pools, and no engine has the system's metadata; restore system/ from a backup, \
+                        or lose all data: daos_engine --config SERVER_FILE --clear";
+            return Err(Refusal::new(Status::EXISTS, text));
+        }
+    }
+    Ok(())
 }
 
 /// Has the replica of this engine go on alone, because most of the others are lost for good. To be called while it does not run. Returns

@@ -349,6 +349,11 @@ impl<E: Env> Store<E> {
         self.0.wal.as_ref().map(|wal| wal.pages_in(file, bytes)).unwrap_or_default()
     }
 
+    /// Bytes of the clusters that the heap's files have on drives; 0 elsewhere.
+    pub fn allocated_bytes(&self) -> u64 {
+        self.0.wal.as_ref().map_or(0, |wal| wal.home.series.allocated_bytes())
+    }
+
     /// Gives the device the pages of free chunks, but for those that are dirty.
     pub async fn give_back(&self) -> Result<(), StoreError> {
         if let Some(wal) = &self.0.wal {

@@ -145,7 +145,7 @@ fn planted_bugs_are_noticed() {
 #[test]
 fn the_table_survives_crashes_while_it_changes_its_area() {
     // An area takes 256 frames behind its snapshot, each in three steps.
-    for step in 3 * 255..3 * 259 {
+    for step in 3 * 254..3 * 258 {
         let (engine, made) = (Engine::new(step, &[Roles::ALL]), Rc::new(Cell::new(0)));
         let end = engine.drives[0].state().steps + step;
         engine.node.start(|env| {

@@ -89,7 +89,7 @@ fn a_read_of_a_drive_that_hangs_ends() {
 }
 
 #[test]
-fn a_replaced_drive_stays_out() {
+fn a_replaced_drive_may_return_while_files_lie_on_it() {
     let (mut engine, paths) = two_files();
     engine.restart_with(&[0]).unwrap();
     engine.drives.push(drive(2, Roles::ALL));
@@ -97,12 +97,53 @@ fn a_replaced_drive_stays_out() {
     engine.run(async move |env| {
         Manager::call(&env, async move |manager| manager.add(vec![new], Some(old)).await).await.unwrap()
     });
-    engine.restart().unwrap();
+    engine.restart_with(&[0, 2]).unwrap();
     assert_eq!(engine.used(), [1, 0]);
     assert_refused(engine.first_byte(paths[1]).map(drop), "replaced");
-    engine.run(async move |env| env.media().remove(paths[1]).await.unwrap());
     engine.restart().unwrap();
-    assert_eq!(engine.node.env(0).media().capacity().unwrap().faults, 0);
+    assert_eq!(engine.first_byte(paths[1]), Ok(7));
+
+    engine.restart_with(&[0, 2]).unwrap();
+    engine.run(async move |env| {
+        Manager::call(&env, async move |manager| manager.add(Vec::new(), Some(old)).await).await.unwrap();
+        env.media().remove(paths[1]).await.unwrap()
+    });
+    engine.restart().unwrap();
+    assert_eq!((engine.used(), engine.node.env(0).media().capacity().unwrap().faults), (vec![1, 0], 0));
+}
+
+#[test]
+fn an_old_image_of_a_drive_is_not_used() {
+    let ((engine, paths), mut image) = (two_files(), vec![0; 8 << 20]);
+    engine.drives[1].state().read(0, &mut image).unwrap();
+    engine.restart().unwrap();
+    engine.drives[1].state().overwrite(0, &image);
+    engine.restart().unwrap();
+    assert_refused(engine.first_byte(paths[1]).map(drop), "is out");
+}
+
+#[test]
+fn a_drive_whose_writes_hang_is_out_although_it_reads() {
+    let (engine, paths) = two_files();
+    engine.drives[1].state().is_frozen = true;
+    let written = engine.run(async move |env| {
+        env.media()
+            .open(paths[1], OpenOptions::default())
+            .await?
+            .write(0, block(1), Durability::Durable)
+            .await
+            .1
+    });
+    assert_refused(written, "ended no write");
+}
+
+#[test]
+fn a_table_that_cannot_be_read_is_not_replaced_by_an_older_one() {
+    let (engine, _) = two_files();
+    engine.restart_with(&[0]).unwrap();
+    engine.run(async |env| env.media().remove(WITNESS).await.unwrap());
+    engine.drives[0].state().is_frozen = true;
+    assert_refused(engine.restart(), "is lost");
 }
 
 #[test]

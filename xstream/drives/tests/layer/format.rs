@@ -26,12 +26,13 @@ fn format_1_opens() {
     (7..10).for_each(|cluster| drive.state().overwrite(cluster << 20, block(cluster as u8).as_slice()));
     let engine = Engine { node: sim.add_node(1), sim, drives: vec![drive] };
     engine.restart().unwrap();
-    engine.run(async |env| {
+    let found = engine.drives[0].find().unwrap();
+    engine.run(async move |env| {
         assert_eq!(env.media().list("pools").await.unwrap(), ["c"]);
         let file = env.media().open("pools/c", OpenOptions::default()).await.unwrap();
         for (cluster, byte) in (0..).zip([7, 0, 9, 0]) {
             assert_eq!(read(&file, cluster << 20).await.unwrap()[0], byte);
         }
-        assert_eq!(Manager::call(&env, async |manager| Ok(manager.identity())).await.unwrap(), b"me");
+        assert_eq!(Manager::identity(&env, vec![found]).await.unwrap(), b"me");
     });
 }

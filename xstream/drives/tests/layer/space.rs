@@ -19,7 +19,7 @@ fn roles_say_what_lies_where_and_only_metadata_overflows() {
     assert!(matches!(engine.store("cells/p/0.0/c", 60, 1), Err(MediaError::Full(_))));
     assert!(matches!(engine.store("vpools/p/1/log", 60, 1), Err(MediaError::Full(_))));
     assert!(matches!(engine.first_byte("vpools/p/1/log"), Err(MediaError::NotFound(_))));
-    assert_eq!(engine.used(), [2, 58, 58]);
+    assert_eq!(engine.used(), [2, 58, 55], "the rest is kept for heaps");
 }
 
 #[test]
@@ -67,7 +67,10 @@ fn a_full_table_refuses_new_files_and_still_opens() {
     let (engine, path) = (Engine::new(0, &[Roles::ALL]), |number: u32| format!("pools/{number:0>1000}"));
     let refused = (0..2000).find_map(|number| engine.store(&path(number), 0, 0).err());
     assert!(matches!(refused, Some(MediaError::Full(_))));
+    let count = || engine.run(async |env| env.media().list("pools").await.unwrap().len());
+    let before = count();
     engine.restart().unwrap();
+    assert_eq!(count(), before);
     engine.run(async |env| env.media().remove("pools").await.unwrap());
     engine.store(&path(0), 1, 1).unwrap();
 }
