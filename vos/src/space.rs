@@ -94,7 +94,9 @@ impl<E: Env> Pool<E> {
             let mut limit = left / (TABLES_PART + 1) * TABLES_PART;
             if let Some(room) = self.0.env.media().room().filter(|room| *room < left.min(ROOM_AMPLE)) {
                 // Drives count whole clusters, and may have lost one of their number. What is acknowledged has to fit into a checkpoint.
-                let backed = (self.0.store.allocated_bytes() + room) / (TABLES_PART + 1) * TABLES_PART;
+                // Without room, further clusters come from the drives' reserve, and must not allow more growth.
+                let allocated = if room > 0 { self.0.store.allocated_bytes() } else { 0 };
+                let backed = (allocated + room) / (TABLES_PART + 1) * TABLES_PART;
                 limit = limit.min(backed.max(heap.taken_bytes()) + reserve_of(size));
             }
             heap.set_limit(limit + overdraft_of(size));
