@@ -23,7 +23,7 @@ from typing import Any
 REPOSITORY = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(REPOSITORY / "tests"))
 
-from drives import MIB, Node, Rack, Tier, kdev  # noqa: E402
+from drives import MIB, Node, Rack, Tier, kdev
 
 LAYOUTS = ("folder", "file", "kdev", "loopfile")
 DRIVE_GIB = 8
@@ -62,7 +62,9 @@ def serve(rack: Rack, layout: str, engines: int = 1, targets: int = 1) -> Node:
 
 
 def perf(node: Node, case: str, seconds: int = 1) -> dict[tuple[str, int, int], Any]:
-    lines = node.run("daos_perf", "-j", "--dir", node.folder, "--pool", "tank", "--fabric", "local", "--case", case, "--seconds", seconds).stdout
+    lines = node.run(
+        "daos_perf", "-j", "--dir", node.folder, "--pool", "tank", "--fabric", "local", "--case", case, "--seconds", seconds
+    ).stdout
     return {(row["case"], row["value_bytes"], row["depth"]): row for row in map(json.loads, lines.splitlines())}
 
 
@@ -87,7 +89,11 @@ def small(rack: Rack, layout: str, _: argparse.Namespace) -> Figures:
 def random(rack: Rack, layout: str, _: argparse.Namespace) -> Figures:
     node = serve(rack, layout)
     rate = perf(node, "random-read", 2)["random-read", 4096, 64]["ops_per_s"]
-    yield "random reads beside fio, /s", rate, fio(rack, layout, "512M", "--rw=randread", "--ioengine=io_uring", "--iodepth=64")["read"]["iops"]
+    yield (
+        "random reads beside fio, /s",
+        rate,
+        fio(rack, layout, "512M", "--rw=randread", "--ioengine=io_uring", "--iodepth=64")["read"]["iops"],
+    )
     assert node.process
     counts = dict(line.split(": ") for line in Path(f"/proc/{node.process.pid}/io").read_text().splitlines())
     # daos_perf warms up for another fifth of the time.
@@ -96,7 +102,9 @@ def random(rack: Rack, layout: str, _: argparse.Namespace) -> Figures:
 
 def transfers(rack: Rack, layout: str, program: Path, node: Node) -> Figures:
     def run(*options: str | Path) -> dict[str, float]:
-        lines = node.run("mpiexec", "-n", 4, program, "-t", MIB, "-b", 256 * MIB, "-F", "-e", "-k", "-w", "-r", *options).stdout.splitlines()
+        lines = node.run(
+            "mpiexec", "-n", 4, program, "-t", MIB, "-b", 256 * MIB, "-F", "-e", "-k", "-w", "-r", *options
+        ).stdout.splitlines()
         return {line.split()[0]: float(line.split()[1]) for line in lines if line.startswith(("write ", "read "))}
 
     node.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
@@ -140,7 +148,15 @@ def main() -> None:
         for (name, layout), figures in sorted(rounds.items()):
             ours, limit, ratio = (statistics.median(column) for column in zip(*figures, strict=True))
             low, high = min(each[2] for each in figures), max(each[2] for each in figures)
-            row = {"case": case, "figure": name, "layout": layout, "ours": ours, "limit": limit, "ratio": ratio, "range": [low, high]}
+            row = {
+                "case": case,
+                "figure": name,
+                "layout": layout,
+                "ours": ours,
+                "limit": limit,
+                "ratio": ratio,
+                "range": [low, high],
+            }
             text = f"{case:7}{layout:9}{name:50}{ours:10.1f}{limit:10.1f}  {ratio:.2f} × ({low:.2f}-{high:.2f})"
             print(json.dumps(row) if arguments.json else text, flush=True)
 

@@ -109,7 +109,9 @@ class Rack(ExitStack):
 
     def node(self, *tiers: Tier, top: dict[str, Any] | None = None, **engine: int) -> Node:
         """An engine that does not run yet."""
-        node = Node(self.folder / f"engine{len(self.nodes)}", top or {}, {"targets": 2, "fabric_iface_port": 0, **engine}, self.programs)
+        node = Node(
+            self.folder / f"engine{len(self.nodes)}", top or {}, {"targets": 2, "fabric_iface_port": 0, **engine}, self.programs
+        )
         node.configure(*tiers)
         self.nodes.append(node)
         self.callback(node.stop)
@@ -123,10 +125,15 @@ class Rack(ExitStack):
         secret.touch(0o600)
         secret.write_text("c2VjcmV0IG9mIGEgdGVzdCwgYW5kIG5vIG90aGVyIQ==\n")
         top = {"copies": 1, "secret_file": secret, "mgmt_svc_replicas": [f"127.0.0.1:{first + 8 * rank}" for rank in range(3)]}
-        nodes = [self.node(*tiers, top=top, targets=1, first_core=rank % 2, fabric_iface_port=first + 8 * rank) for rank, tiers in enumerate(layouts)]
+        nodes = [
+            self.node(*tiers, top=top, targets=1, first_core=rank % 2, fabric_iface_port=first + 8 * rank)
+            for rank, tiers in enumerate(layouts)
+        ]
         for node in nodes:
             node.start()
-        formats = [subprocess.Popen(["dmg", "storage", "format"], env=node.environment, stdout=subprocess.DEVNULL) for node in nodes]
+        formats = [
+            subprocess.Popen(["dmg", "storage", "format"], env=node.environment, stdout=subprocess.DEVNULL) for node in nodes
+        ]
         assert not any(process.wait(TIMEOUT_SECONDS) for process in formats)
         for node in nodes:
             node.await_answer("pool", "list")

@@ -40,7 +40,10 @@ def assert_tree(node):
 
 
 def await_health(node):
-    wait_until("all vpools are healthy", lambda: {v["state"] for v in node.json("dmg", "pool", "query", "--vpools", "tank")["vpools"]} == {"healthy"})
+    wait_until(
+        "all vpools are healthy",
+        lambda: {v["state"] for v in node.json("dmg", "pool", "query", "--vpools", "tank")["vpools"]} == {"healthy"},
+    )
 
 
 def test_a_tree_survives_a_kill_and_another_order_of_the_devices(rack):
@@ -167,7 +170,9 @@ def test_a_folder_moves_to_drives_and_gets_more_while_it_serves(rack):
     node.start()
     assert len(node.drives("missing")) == 1 and node.json("dmg", "storage", "add")["added"] == []
     assert "is out" in node.refused("daos", "container", "list", "tank")
-    wait_until("scrapers see it", lambda: node.run("dmg", "telemetry", "metrics", "--filter", "drives_out").stdout.strip().endswith(" 1"))
+    wait_until(
+        "scrapers see it", lambda: node.run("dmg", "telemetry", "metrics", "--filter", "drives_out").stdout.strip().endswith(" 1")
+    )
     node.stop()
     (rack.folder / "away").rename(rack.folder / "a")
     node.start()
