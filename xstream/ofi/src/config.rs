@@ -41,8 +41,6 @@ pub struct OfiConfig {
     pub stall_timeout: Duration,
     /// A peer that does not let a transfer complete within this time is gone.
     pub transfer_timeout: Duration,
-    /// Whether `FI_ORDER_SAW` is relied on where the provider offers it. Otherwise the endpoint keeps that order itself.
-    pub trusts_write_order: bool,
 }
 
 /// Where an endpoint is, and whether others may call it.
@@ -86,7 +84,6 @@ impl OfiConfig {
             keep_alive_timeout: Duration::from_secs(30),
             stall_timeout: Duration::from_secs(5),
             transfer_timeout: Duration::from_secs(30),
-            trusts_write_order: true,
         }
     }
 

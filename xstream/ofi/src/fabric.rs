@@ -46,6 +46,11 @@ impl OfiFabric {
         Ok(Self { inner: Rc::new(inner) })
     }
 
+    /// Has the endpoint order sends after writes itself, even if the provider offers `FI_ORDER_SAW`.
+    pub fn distrust_write_order(&self) {
+        self.inner.state.borrow_mut().trusts_write_order = false;
+    }
+
     /// Disconnects later callers that the layer above does not [admit](Fabric::admit) within `timeout`. Without this a caller is
     /// admitted once it can be reached.
     pub fn require_admission_within(&self, timeout: std::time::Duration) {

@@ -105,6 +105,8 @@ pub(crate) struct State {
     pub(crate) fenced: Vec<Fenced>,
     /// Memory that a lost peer may still reach. It stays until the endpoint is closed.
     pub(crate) stranded: Vec<IoBuffer>,
+    /// Whether `FI_ORDER_SAW` is relied on where the provider offers it.
+    pub(crate) trusts_write_order: bool,
     pub(crate) held_pongs: Vec<crate::write_order::HeldPong>,
     /// Peers that are gone, whose addresses are still there.
     pub(crate) leaving: Vec<Leaving>,
@@ -186,6 +188,7 @@ impl Inner {
                 closed: VecDeque::new(),
                 fenced: Vec::new(),
                 stranded: Vec::new(),
+                trusts_write_order: true,
                 held_pongs: Vec::new(),
                 leaving: Vec::new(),
                 silence,

@@ -20,7 +20,7 @@ pub(crate) struct HeldPong {
 
 impl Inner {
     pub(crate) fn answer_ping(&self, state: &mut State, peer: PeerId, serial: u64) {
-        if self.config.trusts_write_order && self.port.orders_sends_after_writes() {
+        if state.trusts_write_order && self.port.orders_sends_after_writes() {
             return self.owe(state, peer, Owed::Pong { serial });
         }
         // A peer that needs the later serial number pings again.

@@ -13,14 +13,14 @@ use std::{
 
 use common::RealClock;
 use daos_xstream::{Address, conformance};
-use daos_xstream_ofi::{DEFAULT_PROVIDER, OfiConfig, providers_at};
+use daos_xstream_ofi::{DEFAULT_PROVIDER, OfiFabric, providers_at};
 
 const ENGINE: &str = "OFI_CONFORMANCE_ENGINE";
 
 /// Serves the suite until the caller says stop; tells the address first.
-fn serve(config: OfiConfig, tell: impl FnOnce(Address)) {
+fn serve(fabric: OfiFabric, tell: impl FnOnce(Address)) {
     let tell = |mut addresses: Vec<Address>| tell(addresses.remove(0));
-    conformance::serve(common::open(config), RealClock::start().reader(), tell);
+    conformance::serve(fabric, RealClock::start().reader(), tell);
 }
 
 fn call(address: &Address) {
@@ -29,15 +29,13 @@ fn call(address: &Address) {
 
 fn main() -> ExitCode {
     if let Ok(provider) = std::env::var(ENGINE) {
-        serve(common::listening(&provider), |address| println!("\naddress {address}"));
+        serve(common::open(common::listening(&provider)), |address| println!("\naddress {address}"));
         return ExitCode::SUCCESS;
     }
     conformance::run_tests(&[
-        ("in_one_process", || in_one_process(common::listening(DEFAULT_PROVIDER))),
+        ("in_one_process", || in_one_process(|_| ())),
         ("in_two_processes", || in_two_processes(DEFAULT_PROVIDER)),
-        ("without_write_order", || {
-            in_one_process(OfiConfig { trusts_write_order: false, ..common::listening(DEFAULT_PROVIDER) })
-        }),
+        ("without_write_order", || in_one_process(OfiFabric::distrust_write_order)),
         ("over_other_providers", over_other_providers),
     ])
 }
@@ -52,9 +50,13 @@ fn over_other_providers() {
     }
 }
 
-fn in_one_process(config: OfiConfig) {
+fn in_one_process(prepare: fn(&OfiFabric)) {
     let (tell, told) = mpsc::channel();
-    let engine = std::thread::spawn(move || serve(config, |address| tell.send(address).unwrap()));
+    let engine = std::thread::spawn(move || {
+        let fabric = common::open(common::listening(DEFAULT_PROVIDER));
+        prepare(&fabric);
+        serve(fabric, |address| tell.send(address).unwrap())
+    });
     call(&told.recv().unwrap());
     engine.join().unwrap();
 }

@@ -21,8 +21,8 @@ fn only_an_address_has_providers() {
 
 #[test]
 fn without_write_order_a_pong_waits_for_earlier_writes() {
-    let config = OfiConfig { trusts_write_order: false, ..listening(DEFAULT_PROVIDER) };
-    let (mut server, mut client, to_server, to_client) = pair(config);
+    let (mut server, mut client, to_server, to_client) = pair(listening(DEFAULT_PROVIDER));
+    server.fabric.distrust_write_order();
     let expose = || client.fabric.expose(to_server, IoBuffer::zeroed(64), Access::Write).expect("exposed");
     let (written, fenced) = (expose(), expose());
     // The fence sends a ping, which is ahead of the write's acknowledgement.
