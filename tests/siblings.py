@@ -35,7 +35,7 @@ class Siblings(Configured):
         self.file.write_text(json.dumps({"secret_file": self.secret, "engines": engines, **keys}, default=str))
 
     def start(self, number: int) -> None:
-        """Starts an engine as its unit does, and formats it if it is new."""
+        """Starts an engine as its unit does, and formats all engines once the last new one runs."""
         runtime, folder = f"/run/daos-engine-{number}", self.parent / str(number)
         is_new = not folder.exists()
         self.run("mkdir", "-p", runtime)
@@ -45,7 +45,7 @@ class Siblings(Configured):
         self.processes[number] = process
         wait_until("the engine has addresses", lambda: (folder / "daos.json").exists() or process.poll() is not None)
         assert process.poll() is None, self.logs()
-        if is_new:
+        if is_new and len(self.processes) == len(json.loads(self.file.read_text())["engines"]):
             self.run("dmg", "--dir", folder, "storage", "format")
 
     def kill(self, number: int) -> None:
