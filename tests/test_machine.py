@@ -3,6 +3,7 @@
 Each test has namespaces of its own, in which sysfs shows two NUMA nodes, and only the test's loop devices, as NVMe drives.
 """
 
+import fcntl
 import os
 import subprocess
 from contextlib import ExitStack
@@ -191,6 +192,11 @@ def test_one_command_formats_stops_or_clears_all_engines(machine):
     machine.run("rm", "-r", "/run/daos-engine-1")
     machine.stop([engines[0], machine.start(1)])
 
+    # An engine that was started by hand is not found. Its stopped sibling was once cleared before the refusal.
+    with open(machine.folder / "lib/e1/engine.lock") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        assert "another engine uses" in machine.refusal("storage", "format", "--force")
+    assert len(list(machine.folder.glob("lib/*/superblock.json"))) == 2
     assert machine.json("dmg", "storage", "format", "--force")["engines"] == 2
     assert not list(machine.folder.glob("lib/*/superblock.json"))
 

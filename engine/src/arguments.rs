@@ -78,6 +78,9 @@ pub struct Arguments {
     /// Remove all data of the storage that the server file names, and end. No engine may run there.
     #[arg(long, requires = "config", conflicts_with_all = ["dev", "take_over", "check"])]
     pub clear: bool,
+    /// With `--clear`: all engines of the server file, or none of them if one runs.
+    #[arg(long, requires = "clear", conflicts_with = "engine")]
+    pub all_engines: bool,
     /// Refused. Engines of release 0.1.0 start processes with it.
     #[arg(long, num_args = 2, value_names = ["RANK", "TURN"], requires = "config", conflicts_with_all = ["dev", "take_over"], hide = true)]
     pub stand_in: Option<Vec<u64>>,
@@ -87,8 +90,8 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// The engines that `--check` looks at.
-    pub fn into_checked_configs(self) -> Result<Vec<Config>, ConfigError> {
+    /// The engine that `--engine` names, or all of the server file.
+    pub fn into_configs(self) -> Result<Vec<Config>, ConfigError> {
         let (Some(path), None) = (&self.config, self.engine) else { return Ok(vec![self.into_config()?]) };
         self.log.map(|log| log_filter(&log, "--log or DAOS_LOG")).transpose()?;
         Config::of_all_engines(path)

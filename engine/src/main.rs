@@ -50,12 +50,15 @@ fn start() -> anyhow::Result<()> {
         "this release has no stand-ins; stop all engines of the former release, then start the new ones"
     );
     if arguments.check {
-        return print_check(&arguments.into_checked_configs()?);
+        return print_check(&arguments.into_configs()?);
+    }
+    if arguments.all_engines {
+        return clear(&arguments.into_configs()?);
     }
     let clears = arguments.clear;
     let config = arguments.into_config()?;
     if clears {
-        return clear(&config);
+        return clear(&[config]);
     }
     config.enter_numa_node()?;
     let shutdown = Shutdown::new();
@@ -84,16 +87,28 @@ fn parse_arguments() -> Arguments {
 }
 
 /// Removes all data, as the user whose storage it is.
-fn clear(config: &Config) -> anyhow::Result<()> {
-    let folder = escape(&config.directory.to_string_lossy()).into_owned();
-    let owner = std::fs::metadata(&config.directory).with_context(|| folder.clone())?;
+fn clear(configs: &[Config]) -> anyhow::Result<()> {
+    let name = |config: &Config| escape(&config.directory.to_string_lossy()).into_owned();
+    // An engine that has never started has no folder.
+    let started: Vec<_> =
+        configs.iter().filter(|config| config.directory.try_exists().unwrap_or(true)).collect();
+    let first = started.first().copied().unwrap_or(&configs[0]);
+    let owner = std::fs::metadata(&first.directory).with_context(|| name(first))?;
     if rustix::process::geteuid().is_root() && owner.uid() != 0 {
         let mut again = Command::new(std::env::current_exe()?);
         again.args(std::env::args_os().skip(1)).uid(owner.uid()).gid(owner.gid());
         return Err(again.exec()).context("becoming the user whose storage it is");
     }
-    Storage::lock(&config.directory)?.clear()?;
-    writeln!(io::stdout(), "{folder} is empty now: start the engine, and run dmg storage format")?;
+    let locked =
+        started.iter().map(|config| Storage::lock(&config.directory)).collect::<Result<Vec<_>, _>>()?;
+    for (storage, config) in locked.iter().zip(started) {
+        storage.clear()?;
+        writeln!(
+            io::stdout(),
+            "{} is empty now: start the engine, and run dmg storage format",
+            name(config)
+        )?;
+    }
     Ok(())
 }
 

@@ -1,9 +1,8 @@
 //! `dmg storage format`: all engines of this machine's server file.
 
-use std::{fs::File, path::Path, process::Command, time::Duration};
+use std::{path::Path, process::Command, time::Duration};
 
 use daos::{Client, FabricChoice, System};
-use daos_types::input::Limit;
 use daos_xstream::{
     Address, Clock, Env,
     rpc::{
@@ -11,7 +10,6 @@ use daos_xstream::{
         system::{self, SystemInfo},
     },
 };
-use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 
 use crate::{
@@ -114,28 +112,13 @@ fn no_engine(failure: Failure, force: bool) -> Failure {
 
 /// Removes all data of the engines of this machine, which do not run.
 fn clear() -> Result<Answer, Failure> {
-    // The engine says what is wrong with a file that cannot be read.
-    let (engines, mut text) = (engine_count().unwrap_or(1).max(1), String::new());
-    for engine in 0..engines {
-        let mut command = Command::new("daos_engine");
-        command
-            .args(["--config", SERVER_FILE, "--clear"])
-            .args((engines > 1).then(|| format!("--engine={engine}")));
-        let output = command.output().map_err(|error| Failure::new(1, format!("daos_engine: {error}")))?;
-        text += &String::from_utf8_lossy(&output.stdout);
-        if !output.status.success() {
-            text += &String::from_utf8_lossy(&output.stderr);
-            return Err(Failure::new(1, text.trim_end().replace('\n', ". ")));
-        }
+    let output =
+        Command::new("daos_engine").args(["--config", SERVER_FILE, "--clear", "--all-engines"]).output();
+    let output = output.map_err(|error| Failure::new(1, format!("daos_engine: {error}")))?;
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    if !output.status.success() {
+        let text = text + &String::from_utf8_lossy(&output.stderr);
+        return Err(Failure::new(1, text.trim_end().replace('\n', ". ")));
     }
-    Ok(Answer::new(json!({ "engines": engines }), text))
-}
-
-fn engine_count() -> Option<usize> {
-    #[derive(Deserialize)]
-    struct ServerFile {
-        engines: Vec<IgnoredAny>,
-    }
-    let text = Limit::SERVER_FILE.read_text(File::open(SERVER_FILE).ok()?).ok()?;
-    Some(serde_saphyr::from_str::<ServerFile>(&text).ok()?.engines.len())
+    Ok(Answer::new(json!({ "engines": text.lines().count() }), text))
 }
