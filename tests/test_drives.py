@@ -141,6 +141,18 @@ def test_unfit_drives_are_refused_with_the_reason(rack):
     assert not list(rack.folder.rglob("daos.drive"))
 
 
+def test_what_a_reboot_would_lose_is_said_before_a_format(rack):
+    node = rack.node({"class": "dcpm", "scm_mount": rack.folder / "plain", "scm_size": 1}, targets=1)
+    assert "no DAX" in node.run("daos_engine", "--config", node.file, "--check").stdout
+    node = rack.node(kdev([rack.loop()]), targets=1)
+    node.folder.mkdir(exist_ok=True)
+    subprocess.check_call(["mount", "-t", "tmpfs", "-o", "mode=755", "none", node.folder])
+    rack.devices.callback(subprocess.check_call, ["umount", "--lazy", node.folder])
+    assert "would lose the metadata" in node.run("daos_engine", "--config", node.file, "--check").stdout
+    node.start()
+    assert "would lose the metadata" in node.refused("dmg", "storage", "format", "--force")
+
+
 def test_a_folder_moves_to_drives_and_gets_more_while_it_serves(rack):
     node = formatted(rack.node())
     store_tree(node)
@@ -170,6 +182,8 @@ def test_a_folder_moves_to_drives_and_gets_more_while_it_serves(rack):
     node.start()
     assert len(node.drives("missing")) == 1 and node.json("dmg", "storage", "add")["added"] == []
     assert "is out" in node.refused("daos", "container", "list", "tank")
+    assert "DRIVE OUT" in node.run("dmg", "pool", "list").stdout
+    assert "keeps its label" in node.refused("dmg", "pool", "create", "--size", "256MiB", "tank")
     wait_until(
         "scrapers see it", lambda: node.run("dmg", "telemetry", "metrics", "--filter", "drives_out").stdout.strip().endswith(" 1")
     )

@@ -94,7 +94,8 @@ impl System {
         let usual = [given, running].into_iter().chain(of_several).chain([stored]).find(|path| path.exists());
         let (server_file, why) = (
             Path::new(SERVER_FILE),
-            "its engine does not run: systemctl status daos-engine says why (daos-engine@0 for the first of several)",
+            "its engine does not run: systemctl status daos-engine says why (daos-engine@0 for the first of several). \
+             For an engine that was started by hand, set DAOS_DIR to its folder",
         );
         match usual {
             Some(path) => Self::read(&path),

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use daos_xstream::{Bug, Clock, Env, join_all, race, rpc::Status};
+use daos_xstream::{Bug, Clock, Env, Media, join_all, race, rpc::Status};
 use uuid::Uuid;
 
 use super::{
@@ -72,6 +72,7 @@ impl<E: Env> Provisioner<E> {
             return Err(Refusal::new(Status::EXISTS, format!("there is a pool {label} already")));
         }
         self.unless_label_busy(request.label.as_ref())?;
+        self.unless_pool_awaits_drive()?;
         if let Some(session) = &self.service.session {
             session.check_room(Room::ToAdd)?;
         }
@@ -96,6 +97,21 @@ impl<E: Env> Provisioner<E> {
         }
         self.service.busy.borrow_mut().remove(&uuid);
         result
+    }
+
+    /// A closed pool may come back with its drive. Its label and size are not known until then, so neither may be given away.
+    pub(super) fn unless_pool_awaits_drive(&self) -> Result<(), Refusal> {
+        let lacks_drive = self.service.env.media().capacity().is_some_and(|capacity| capacity.faults > 0);
+        match self.service.broken.borrow().keys().next().filter(|_| lacks_drive) {
+            None => Ok(()),
+            Some(pool) => Err(Refusal::new(
+                Status::MEDIA_FAILED,
+                format!(
+                    "pool {pool} is closed while a drive is out, and keeps its label and space. \
+                     Bring the drive back and restart the engine, or give the data up: dmg pool destroy --force {pool}"
+                ),
+            )),
+        }
     }
 
     /// Refuses, for now, what is asked about a pool of a label that is being made or destroyed.

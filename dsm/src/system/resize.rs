@@ -38,6 +38,7 @@ impl<E: Env> Provisioner<E> {
         let pool = self.service.pool_named(&request.pool)?;
         self.service.unless_busy(pool.uuid)?;
         self.accounts.unless_growing(pool.uuid)?;
+        self.unless_pool_awaits_drive()?;
         let bytes = self.new_size(&pool, request.size)?;
         // The record reserves the room from here on.
         pool.apply(&Command::Resize { bytes }, &self.service.config.limits)?;

@@ -58,7 +58,7 @@ fn format_new(
     force: bool,
     replaces: Option<Uuid>,
 ) -> Result<Vec<Found>, Refusal> {
-    let reread = config.reread().map_err(|error| Refusal::new(Status::INVALID, error.to_string()))?;
+    let reread = config.reread().map_err(|error| Refusal::new(Status::INVALID, error.problems.join(". ")))?;
     if reread.directory != config.directory {
         return Err(Refusal::new(
             Status::INVALID,

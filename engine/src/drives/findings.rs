@@ -2,7 +2,7 @@
 
 use daos_types::show_size;
 
-use super::{Consent, medium, objection};
+use super::{Consent, medium, objection, volatile_folder};
 use crate::{
     check::Finding::{self, Careful, Good},
     config::{Config, DriveClass, DriveConfig},
@@ -26,12 +26,13 @@ pub fn findings(config: &Config) -> Vec<Finding> {
             )),
             _ => match objection(config, drive, Consent { engines: &released, force: false }) {
                 Some(why) => Careful(why),
-                None if engine.is_some() => {
-                    Careful(format!("{path} is not in use: dmg storage add takes it in"))
-                }
+                None if engine.is_some() => Careful(format!(
+                    "{path} is not in use: dmg storage add takes it in, or dmg storage replace in place of a lost drive"
+                )),
                 None => Good(format!("{path} can be formatted")),
             },
         }
     };
-    config.drives.iter().map(finding).collect()
+    let of_folder = volatile_folder(config).filter(|_| !config.drives.is_empty()).map(Careful);
+    config.drives.iter().map(finding).chain(of_folder).collect()
 }

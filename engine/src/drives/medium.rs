@@ -111,6 +111,9 @@ pub fn inspect(config: &Config, drive: &DriveConfig) -> io::Result<Holding> {
             "it lies within the engine's folder; choose a place outside `scm_mount`",
         ));
     }
+    if drive.class == (DriveClass::Dcpm { emulated: false }) {
+        probe_dax(&drive.path)?;
+    }
     let label = match label(config, drive) {
         Err(error) if error.kind() == ErrorKind::NotFound && drive.class != DriveClass::Kdev => {
             return Ok(Holding::Nothing);
@@ -157,14 +160,29 @@ pub fn claim(config: &Config, drive: &DriveConfig, mut patience: Duration) -> io
     };
     let bytes = rustix::fs::seek(&file, SeekFrom::End(0))? / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
     if drive.class == (DriveClass::Dcpm { emulated: false }) {
-        Dax::map(file.try_clone()?, BLOCK_BYTES as u64, false).map_err(|error| match error.kind() {
-            ErrorKind::Unsupported => io::Error::other(
-                "its file system has no DAX, so writes would not be durable; mount it with -o dax, or set `scm_emulated: true` for a trial",
-            ),
-            _ => error,
-        })?;
+        require_dax(file.try_clone()?)?;
     }
     Ok(Box::new(Claimed { file, bytes, drive: drive.clone() }))
+}
+
+fn require_dax(file: File) -> io::Result<()> {
+    Dax::map(file, BLOCK_BYTES as u64, false).map(drop).map_err(|error| match error.kind() {
+        ErrorKind::Unsupported => io::Error::other(
+            "its file system has no DAX, so writes would not be durable; mount it with -o dax, or set `scm_emulated: true` for a trial",
+        ),
+        _ => error,
+    })
+}
+
+/// Tries DAX with a file that has no name. If none can be made there, the claim finds out.
+fn probe_dax(folder: &Path) -> io::Result<()> {
+    let nearest = folder.ancestors().find(|path| path.exists()).unwrap_or(folder);
+    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+    let Ok(file) = rustix::fs::open(nearest, flags, Mode::RUSR | Mode::WUSR).map(File::from) else {
+        return Ok(());
+    };
+    file.set_len(BLOCK_BYTES as u64)?;
+    require_dax(file)
 }
 
 struct Claimed {

@@ -143,6 +143,17 @@ fn objection(config: &Config, drive: &DriveConfig, consent: Consent<'_>) -> Opti
     Some(refusal(drive, why).to_string())
 }
 
+/// Why the engine's folder does not go with durable drives, if so.
+fn volatile_folder(config: &Config) -> Option<String> {
+    let is_trial = config.drives.iter().any(|drive| drive.class == DriveClass::Dcpm { emulated: true });
+    let folder = config.directory.display();
+    (crate::config::is_tmpfs(&config.directory) && !is_trial).then(|| {
+        format!(
+            "{folder} is a tmpfs, so a reboot would lose the metadata; set `scm_mount` to a folder on a disk"
+        )
+    })
+}
+
 /// Gives drives new labels of `engine`.
 pub fn format(
     config: &Config,
@@ -150,14 +161,8 @@ pub fn format(
     engine: Uuid,
     consent: Consent<'_>,
 ) -> Result<Vec<Found>, StorageError> {
-    let is_trial = config.drives.iter().any(|drive| drive.class == DriveClass::Dcpm { emulated: true });
-    if crate::config::is_tmpfs(&config.directory) && !is_trial {
-        let folder = config.directory.display();
-        return Err(StorageError::Drives(format!(
-            "{folder} is a tmpfs, so a reboot would lose the metadata; set `scm_mount` to a folder on a disk"
-        )));
-    }
-    let objections: Vec<_> = drives.iter().filter_map(|drive| objection(config, drive, consent)).collect();
+    let of_drives = drives.iter().filter_map(|drive| objection(config, drive, consent));
+    let objections: Vec<_> = volatile_folder(config).into_iter().chain(of_drives).collect();
     if !objections.is_empty() {
         return Err(StorageError::Drives(format!("nothing was formatted. {}", objections.join(". "))));
     }

@@ -26,7 +26,6 @@ pub async fn entries(manager: &Manager, config: &Config) -> Vec<DriveEntry> {
         class: medium::class_name(drive.class).to_owned(),
         roles: DriveRoles { wal: drive.wal, meta: drive.meta, data: drive.data },
         state: DriveState::New,
-        reason: "dmg storage add takes it in".to_owned(),
         ..DriveEntry::default()
     };
     // A listed path may also be unused because its drive has another one today.

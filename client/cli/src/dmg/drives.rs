@@ -171,6 +171,26 @@ pub async fn check(client: &Client, members: &[MemberEntry]) -> Vec<String> {
     findings.iter().map(|(level, text)| format!("{level:7} {text}")).collect()
 }
 
+/// Adds a line for each drive that a lone engine lacks. Its pools have no vpool states that would tell.
+pub async fn with_alarms(client: &Client, mut answer: Answer) -> Answer {
+    if client.engine_count() == 1
+        && let Ok(members) = engines(client, &[]).await
+        && members.len() == 1
+    {
+        for Listed { drive, .. } in Inventory::of(client, &members).await.drives {
+            if matches!(drive.state, DriveState::Missing | DriveState::Faulty) {
+                answer.text = format!(
+                    "{}\nDRIVE OUT: {} is {}, so pools with data there fail or are not listed; see dmg storage query list-devices\n",
+                    answer.text.trim_end(),
+                    escape(&drive.path),
+                    drive.state
+                );
+            }
+        }
+    }
+    answer
+}
+
 /// `dmg storage add`, and with `replaces` `dmg storage replace`.
 pub async fn add(client: &Client, new: NewDrives, replaces: Option<Uuid>) -> Result<Answer, Failure> {
     // This client waits long enough for a format. A system that is down does not get that time.

@@ -260,7 +260,7 @@ pub fn alarms(pool: &str, vpools: &[VpoolEntry]) -> Vec<String> {
             in_state(VpoolState::Unavailable).flat_map(|vpool| vpool.in_sync.iter().copied()).collect();
         let holders: Vec<_> = holders.iter().map(u32::to_string).collect();
         lines.push(format!(
-            "DATA UNAVAILABLE: {unavailable} of {all} vpools of pool {pool} have no primary; their in-sync replicas are on engine {}: start those that are away; {files}",
+            "DATA UNAVAILABLE: {unavailable} of {all} vpools of pool {pool} have no primary; their in-sync replicas are on engine {}: start those that are away, or look for a failed drive with dmg system check; {files}",
             holders.join(", ")
         ));
     }

@@ -117,8 +117,10 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
             client.pool_summary(&pool).await?;
             rebuild::reintegrate(client, &moving).await
         }
-        Command::Pool(PoolCommand::List) => pools::list(client).await,
-        Command::Pool(PoolCommand::Query { pool, vpools }) => pool_query(client, &pool, vpools).await,
+        Command::Pool(PoolCommand::List) => Ok(drives::with_alarms(client, pools::list(client).await?).await),
+        Command::Pool(PoolCommand::Query { pool, vpools }) => {
+            Ok(drives::with_alarms(client, pool_query(client, &pool, vpools).await?).await)
+        }
         Command::Pool(PoolCommand::Acl(work)) => access::of_pool(client, &work.place().pool, &work).await,
         Command::Pool(PoolCommand::Evict { pool }) => {
             let evicted = client.pool_evict(&pool, None).await?;

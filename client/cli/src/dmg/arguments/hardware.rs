@@ -32,7 +32,8 @@ pub enum StorageCommand {
     /// Take in a new drive for one that is missing or faulty.
     ///
     /// List the new drive in the engine's server file first, in place of the old one. The engine formats it, and forgets the old drive for
-    /// good. Data that has no replica on another engine is lost with it.
+    /// good. Data that has no replica on another engine is lost with it. With --force it also goes on without a new drive,
+    /// and may format the old one again.
     #[command(after_help = "Example: dmg storage replace --old-uuid 6f1c0e1a-55b7-4c39-9d0e-2a8f3b7c41d5")]
     Replace {
         /// UUID of the old drive, as dmg storage query list-devices shows it. It also identifies the engine.
