@@ -59,13 +59,17 @@ impl<E: Env> Manager<E> {
     /// Refuses so many more runs for a file if the table would grow too large for the smallest drive.
     /// Columns are refused first, and their data stays copied. Heaps and stamps are refused last.
     pub(crate) fn check_table_room(&self, path: &str, runs: usize) -> Result<(), MediaError> {
-        let eighths = match Role::of(path) {
-            Role::Data if placement::is_column(path) => 4,
-            Role::Data | Role::Wal => 5,
-            Role::Meta => 6,
+        let sixteenths = match Role::of(path) {
+            Role::Data if placement::is_column(path) => 8,
+            Role::Data | Role::Wal => 10,
+            Role::Meta => 12,
         };
+        self.check_table_within(sixteenths, runs)
+    }
+
+    fn check_table_within(&self, sixteenths: u64, runs: usize) -> Result<(), MediaError> {
         match each(self.set().live()).map(|drive| self.set().drive(drive).label.area_bytes()).min() {
-            Some(room) if self.table.borrow().bytes() + 32 * runs as u64 <= room / 8 * eighths => Ok(()),
+            Some(room) if self.table.borrow().bytes() + 32 * runs as u64 <= room / 16 * sixteenths => Ok(()),
             Some(_) => Err(MediaError::Full("the file table on the smallest drive".to_owned())),
             None => self.set().check(u64::MAX),
         }
@@ -174,8 +178,11 @@ impl<E: Env> Manager<E> {
     pub(crate) async fn release(&self, inode: &Inode, clusters: Range<u32>) -> Result<(), MediaError> {
         let change = async {
             self.thawed().await;
-            // It may split a run. A discard promises nothing, so it can be left out.
-            if self.check_table_room("", 1).is_err() {
+            // A discard promises nothing. So one that splits a run is left out before it takes the table's room from heaps.
+            let around = inode.lock().extents.before(clusters.start);
+            if around.is_some_and(|(at, run)| clusters.end < at + run.count)
+                && self.check_table_within(11, 1).is_err()
+            {
                 return Ok(());
             }
             let released = {

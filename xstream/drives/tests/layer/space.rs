@@ -74,3 +74,21 @@ fn a_full_table_refuses_new_files_and_still_opens() {
     engine.run(async |env| env.media().remove("pools").await.unwrap());
     engine.store(&path(0), 1, 1).unwrap();
 }
+
+#[test]
+fn discards_leave_the_last_room_of_the_table_to_heaps() {
+    let (engine, path) = (Engine::new(0, &[Roles::ALL]), |number: u32| format!("pools/{number:0>1000}"));
+    engine.store("pools/long", 5, 1).unwrap();
+    assert!((0..2000).any(|number| engine.store(&path(number), 0, 0).is_err()));
+    engine.run(async move |env| env.media().remove(&path(0)).await.unwrap());
+    let is_hole_after_discard = |cluster: u64| {
+        engine.run(async move |env| {
+            let file = env.media().open("pools/long", OpenOptions::default()).await.unwrap();
+            file.discard(cluster * CLUSTER_BYTES, CLUSTER_BYTES).await.unwrap();
+            file.is_hole(cluster * CLUSTER_BYTES..(cluster + 1) * CLUSTER_BYTES)
+        })
+    };
+    assert!(!is_hole_after_discard(2), "it would split a run");
+    engine.store(&path(0), 0, 0).unwrap();
+    assert!(is_hole_after_discard(0) && is_hole_after_discard(4));
+}
