@@ -86,7 +86,7 @@ fn format_new(
             Ok(Ok(label)) => members.iter().all(|member| member.label != label),
             Ok(Err(_)) => is_vacant,
             Err(error) if error.kind() == ErrorKind::NotFound && drive.class != DriveClass::Kdev => is_vacant,
-            // A dead drive may stay in the list.
+            // A dead drive stays in the list until it is replaced.
             Err(_) => there().next().is_none(),
         }
     };
@@ -95,6 +95,24 @@ fn format_new(
         let text = "the server file lists no new drive; add one to `bdev_list`, or go on with --force. \
                     If the old drive is back, a restart of the engine takes it in with its data";
         return Err(Refusal::new(Status::NOT_FOUND, text));
+    }
+    // Once it is forgotten, a later request would take its place in the list for a new drive.
+    if let Some(old) = members.iter().find(|member| Some(member.label.drive) == replaces) {
+        let is_at_old = |drive: &DriveConfig| drive.path == Path::new(&old.path);
+        let is_reused = new.iter().any(is_at_old)
+            || members.iter().any(|member| member.path == old.path && member.label != old.label);
+        if reread.drives.iter().any(is_at_old) && !is_reused {
+            let text = format!("the server file still lists {}; take it out of `bdev_list` first", old.path);
+            return Err(Refusal::new(Status::INVALID, text));
+        }
+    }
+    let was_own = |drive: &&DriveConfig| matches!(medium::label(&reread, drive), Ok(Ok(label)) if label.engine == engine);
+    if let Some(drive) = new.iter().find(was_own).filter(|_| !force) {
+        let text = format!(
+            "{} has this engine's label. If it holds data that has no copy, a restart of the engine takes it back. Otherwise use --force",
+            drive.path.display()
+        );
+        return Err(Refusal::new(Status::EXISTS, text));
     }
     super::format(&reread, &new, engine, Consent { engines: &[], force })
         .map_err(|error| Refusal::new(error.status(), error.to_string()))

@@ -177,15 +177,18 @@ pub async fn with_alarms(client: &Client, mut answer: Answer) -> Answer {
         && let Ok(members) = engines(client, &[]).await
         && members.len() == 1
     {
-        for Listed { drive, .. } in Inventory::of(client, &members).await.drives {
-            if matches!(drive.state, DriveState::Missing | DriveState::Faulty) {
-                answer.text = format!(
-                    "{}\nDRIVE OUT: {} is {}, so pools with data there fail or are not listed; see dmg storage query list-devices\n",
-                    answer.text.trim_end(),
-                    escape(&drive.path),
-                    drive.state
-                );
-            }
+        let mut out = Inventory::of(client, &members).await.drives;
+        out.retain(|listed| matches!(listed.drive.state, DriveState::Missing | DriveState::Faulty));
+        for Listed { drive, .. } in &out {
+            answer.text = format!(
+                "{}\nDRIVE OUT: {} is {}, so pools with data there fail or are not listed; see dmg storage query list-devices\n",
+                answer.text.trim_end(),
+                escape(&drive.path),
+                drive.state
+            );
+        }
+        if !out.is_empty() {
+            answer.response["drives_out"] = json!(out);
         }
     }
     answer
