@@ -101,6 +101,64 @@ def test_a_wiped_drive_and_a_lost_folder_cost_nothing_with_copies(rack):
     wait_until("an engine refuses", lambda: any("no engine has the system's metadata" in node.logs() for node in nodes))
 
 
+def test_the_engine_with_the_only_metadata_loses_its_only_drive(rack):
+    loops = [rack.loop() for _ in range(3)]
+    first, second, third = rack.system([[kdev([loop])] for loop in loops], replicas=1)
+    engine = ("daos_engine", "--config", first.file)
+    wait_until("all have joined", lambda: len(first.drives()) == 3)
+    store_tree(first)
+    await_health(first)
+    first.stop()
+    assert "still a drive" in first.refused(*engine, "--replace-drives")
+    loops[0].wipe()
+    assert "keep the engine's folder" in first.refused(*engine)
+
+    # The wrong way founds a new system. It takes in neither an engine that has run on, nor one that starts.
+    third.stop()
+    first.folder.rename(rack.folder / "kept")
+    formatted(first)
+    third.launch()
+    for node in (second, third):
+        wait_until("it stays out", lambda node=node: "does not know this engine" in node.file.with_suffix(".log").read_text())
+    first.stop()
+    shutil.rmtree(first.folder)
+    (rack.folder / "kept").rename(first.folder)
+    assert "blank drives only" in first.refused(*engine, "--replace-drives")
+    loops[0].wipe()
+
+    first.run(*engine, "--replace-drives")
+    first.launch()
+    first.await_answer("system", "replace", "0")
+    wait_until("all have joined", lambda: len(first.drives()) == 3)
+    await_health(first)
+    second.stop()
+    assert_tree(first)
+
+
+def test_a_replaced_drive_is_not_taken_for_a_new_one(rack):
+    old, other, new = (rack.loop(256 * MIB) for _ in range(3))
+    link = rack.folder / "by-id"
+    link.symlink_to(old.path)
+    listed = {"class": "kdev", "bdev_list": [link, other.path]}
+    node = formatted(rack.node(listed))
+    store_tree(node, "400MiB")
+    node.stop()
+    old.detach()
+    link.unlink()
+    node.start()
+    replace = ("dmg", "storage", "replace", "--old-uuid", node.drives("missing")[0]["uuid"])
+    node.configure(listed, kdev([new]))
+    assert "still lists" in node.refused(*replace)
+    node.configure(kdev([other, new]))
+    node.run(*replace)
+    old.attach()
+    node.configure(kdev([old, other, new]))
+    assert "a restart of the engine takes it back" in node.refused("dmg", "storage", "add")
+    node.stop()
+    node.start()
+    assert_tree(node)
+
+
 def test_a_device_with_a_file_system_is_refused_and_unchanged(rack):
     loops = [rack.loop(128 * MIB), rack.loop(128 * MIB)]
     subprocess.check_call(["mkfs.ext4", "-q", loops[1].path])
@@ -151,6 +209,8 @@ def test_what_a_reboot_would_lose_is_said_before_a_format(rack):
     assert "would lose the metadata" in node.run("daos_engine", "--config", node.file, "--check").stdout
     node.start()
     assert "would lose the metadata" in node.refused("dmg", "storage", "format", "--force")
+    node.stop()
+    assert "would lose the metadata" in node.refused("daos_engine", "--config", node.file, "--restore-folder")
 
 
 def test_a_folder_moves_to_drives_and_gets_more_while_it_serves(rack):
@@ -182,7 +242,7 @@ def test_a_folder_moves_to_drives_and_gets_more_while_it_serves(rack):
     node.start()
     assert len(node.drives("missing")) == 1 and node.json("dmg", "storage", "add")["added"] == []
     assert "is out" in node.refused("daos", "container", "list", "tank")
-    assert "DRIVE OUT" in node.run("dmg", "pool", "list").stdout
+    assert "DRIVE OUT" in node.run("dmg", "pool", "list").stdout and node.json("dmg", "pool", "list")["drives_out"]
     assert "keeps its label" in node.refused("dmg", "pool", "create", "--size", "256MiB", "tank")
     wait_until(
         "scrapers see it", lambda: node.run("dmg", "telemetry", "metrics", "--filter", "drives_out").stdout.strip().endswith(" 1")

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Parser;
 
 use crate::{
-    config::{Config, ConfigError, Fabrics, ScrubMode, log_filter},
+    config::{Config, ConfigError, Fabrics, OfflineWork, ScrubMode, log_filter},
     storage::superblock_in,
 };
 
@@ -68,6 +68,9 @@ pub struct Arguments {
     /// Give an engine whose folder is lost its identity back from its drives, and end.
     #[arg(long, requires = "config", conflicts_with_all = ["dev", "take_over", "check", "clear", "move_to_drives"])]
     pub restore_folder: bool,
+    /// Format blank drives for an engine that has lost all its drives and holds the system's only metadata, and end. The metadata stays.
+    #[arg(long, requires = "config", conflicts_with_all = ["dev", "take_over", "check", "clear", "move_to_drives", "restore_folder"])]
+    pub replace_drives: bool,
     /// Go on with this engine's copy of the system's metadata, because most of the others are lost for good. Then the program ends: start the
     /// engine as usual. What others had acknowledged last may be missing (docs/recovery.md, "When most replicas are lost").
     #[arg(long, requires = "config", conflicts_with = "dev")]
@@ -115,8 +118,13 @@ impl Arguments {
             }
         };
         config.takes_over = self.take_over;
-        config.moves_to_drives = self.move_to_drives;
-        config.restores_folder = self.restore_folder;
+        config.offline_work = [
+            (self.move_to_drives, OfflineWork::MoveToDrives),
+            (self.restore_folder, OfflineWork::RestoreFolder),
+            (self.replace_drives, OfflineWork::ReplaceDrives),
+        ]
+        .into_iter()
+        .find_map(|(is_asked, work)| is_asked.then_some(work));
         if let Some(log) = self.log {
             config.log_mask = log_filter(&log, "--log or DAOS_LOG")?;
         }

@@ -91,16 +91,25 @@ pub struct Config {
     pub copies: u8,
     /// The engine only prepares to go on alone with its copy of the metadata.
     pub takes_over: bool,
-    /// The engine only copies its pools from `directory` to `drives`.
-    pub moves_to_drives: bool,
-    /// The engine only writes the superblock of its lost folder again.
-    pub restores_folder: bool,
+    /// What the engine does to its storage instead of serving.
+    pub offline_work: Option<OfflineWork>,
     /// The server file, and the number of this engine in it.
     pub source: Option<(PathBuf, usize)>,
     /// Folders in which clients find the other engines of the server file.
     pub siblings: Vec<PathBuf>,
     /// One line for each key of the server file that does not do what it does in DAOS.
     pub notices: Vec<String>,
+}
+
+/// Work on the storage of an engine that does not serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OfflineWork {
+    /// `--move-to-drives`.
+    MoveToDrives,
+    /// `--restore-folder`.
+    RestoreFolder,
+    /// `--replace-drives`.
+    ReplaceDrives,
 }
 
 /// How an engine finds the others of its system.
@@ -176,8 +185,7 @@ impl Config {
             membership: None,
             copies: 0,
             takes_over: false,
-            moves_to_drives: false,
-            restores_folder: false,
+            offline_work: None,
             numa_node: None,
             drives: Vec::new(),
             source: None,

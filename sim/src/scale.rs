@@ -177,7 +177,8 @@ async fn live(env: SimEnv, rank: u32, own: Address, leaders: Vec<Address>, heard
         targets: vec![vec![own]],
         copies: 0,
     };
-    let body = encode(&Present { join, epoch_us: 0, revoked_us: 0, unreached: Vec::new() });
+    let body =
+        encode(&Present { join, epoch_us: 0, revoked_us: 0, unreached: Vec::new(), may_hold_data: false });
     let opcode = Opcode::new(module::ENGINE, procedure::JOIN);
     let call = Call { opcode, timeout: Duration::from_secs(5), ..Call::default() };
     let clock = env.clock();

@@ -140,7 +140,12 @@ impl<E: Env> Reach<E> {
 
     /// Whether an engine surely serves nobody.
     pub fn is_out(&self, rank: u32) -> bool {
-        !self.is_here(rank) && self.led().is_some_and(|others| others.is_out(rank))
+        !self.is_here(rank) && self.is_missed(rank)
+    }
+
+    /// The same, also for this engine while it has not joined.
+    pub fn is_missed(&self, rank: u32) -> bool {
+        self.led().is_some_and(|others| others.is_out(rank))
     }
 
     /// Whether this way leads to an engine.

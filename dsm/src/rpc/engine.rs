@@ -125,6 +125,8 @@ pub struct Present {
     pub revoked_us: u64,
     /// Addresses of targets that do not answer it.
     pub unreached: Vec<Address>,
+    /// It held replicas or cells when it started, or has served since.
+    pub may_hold_data: bool,
 }
 
 /// How much of a storage has been copied.

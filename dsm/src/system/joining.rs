@@ -103,6 +103,7 @@ impl<E: Env> Membership<E> {
             if self.roster.engines.borrow().get(&join.rank).is_some_and(is_busy) {
                 return Err(Refusal::new(Status::TRY_AGAIN, "the engine is being taken in"));
             }
+            self.check_storage(present)?;
             self.begin_anew(join).await?;
         }
         // Before the session settles: a stop that is noted later may never be agreed on.
@@ -150,6 +151,25 @@ impl<E: Env> Membership<E> {
             self.unsettled_until.set(self.service.env.clock().now() + LEASE_WAITED);
         }
         self.service.ahead.set(ahead);
+    }
+
+    /// Keeps an engine waiting for an administrator if its storage and the metadata do not belong together.
+    fn check_storage(&self, Present { join, may_hold_data, .. }: &Present) -> Result<(), Refusal> {
+        let rank = join.rank;
+        let text = match self.register.engines()?.get(&rank) {
+            // Its pools would count as destroyed here, and their data would be removed.
+            None if *may_hold_data => {
+                "the system's metadata does not know this engine, which has served before; restore system/ on the metadata replicas, \
+                 or lose this engine's data: daos_engine --config SERVER_FILE --clear"
+                    .to_owned()
+            }
+            // It must not end, as others do when their claim fails: the command needs its services.
+            Some(known) if rank == self.service.config.rank && join.drive_faults.is_some() && !known.is_nil() && *known != join.storage => {
+                format!("this engine has new drives; give the old ones up with dmg system replace {rank}")
+            }
+            _ => return Ok(()),
+        };
+        Err(Refusal::new(Status::NOT_PERMITTED, text))
     }
 
     /// Takes in an engine that has started.

@@ -80,7 +80,9 @@ impl<E: Env> Maintenance<E> {
             return Ok(count as u32);
         }
         self.roster.check_known(&[rank])?;
-        if self.roster.engines.borrow().contains_key(&rank) || !self.service.reach.is_out(rank) {
+        // The leader's own rank has another storage after all its drives were replaced.
+        let is_own = self.register.engines()?.get(&rank) == Some(&self.service.config.storage);
+        if is_own || self.roster.engines.borrow().contains_key(&rank) || !self.service.reach.is_missed(rank) {
             let text = format!(
                 "engine {rank} is there, or was until a moment ago; stop it first if its storage is to be given up"
             );

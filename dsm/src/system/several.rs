@@ -281,6 +281,7 @@ impl<E: Env> Links<E> {
         let (mut serves, mut next_complaint) = (false, clock.now() + COMPLAINT_INTERVAL);
         // Until when this engine may serve.
         let mut lease: Option<Time> = None;
+        let held_data = group::holds_data(&self.env).await.unwrap_or(false);
         loop {
             let faults = join.drive_faults;
             if !self.env.planted(Bug::UnreportedDrive) {
@@ -298,7 +299,9 @@ impl<E: Env> Links<E> {
                 Ok(unreached) => {
                     asked = clock.now();
                     let (epoch_us, revoked_us) = (target.time_us(), self.revocations.newest_us());
-                    self.join(&Present { join: join.clone(), epoch_us, revoked_us, unreached }).await
+                    let may_hold_data = held_data || serves;
+                    self.join(&Present { join: join.clone(), epoch_us, revoked_us, unreached, may_hold_data })
+                        .await
                 }
                 // It says nothing, and is missed.
                 Err(refusal) => Err(refusal),

@@ -1,4 +1,4 @@
-//! Work on an engine that does not serve: `--move-to-drives` and `--restore-folder`.
+//! Work on an engine that does not serve: `--move-to-drives`, `--restore-folder` and `--replace-drives`.
 //!
 //! # Invariant
 //!
@@ -15,6 +15,7 @@ use super::{Consent, Manager, medium};
 use crate::{
     config::Config,
     fabric::NodeEnv,
+    node::random_uuid,
     storage::{Storage, StorageError, Superblock},
 };
 
@@ -118,6 +119,9 @@ pub async fn restore_folder(env: &NodeEnv, storage: &Storage, config: &Config) -
         Err(StorageError::NotFormatted(_) | StorageError::Damaged { .. }) => {}
         Err(error) => return Err(error.into()),
     }
+    if let Some(why) = super::volatile_folder(config) {
+        bail!(why);
+    }
     let labels = config.drives.iter().filter_map(|drive| medium::label(config, drive).ok()?.ok());
     let engines = Vec::from_iter(labels.map(|label| label.engine).collect::<BTreeSet<_>>());
     let [engine] = engines[..] else {
@@ -130,5 +134,33 @@ pub async fn restore_folder(env: &NodeEnv, storage: &Storage, config: &Config) -
     Manager::open(env, engine, super::find(config, engine)?).await?;
     storage.write_superblock(&superblock)?;
     println!("The folder belongs to engine {engine} again. Start the engine as usual.");
+    Ok(())
+}
+
+/// Makes blank drives a new storage of the same rank, and keeps the system's metadata in the folder.
+///
+/// The storage gets a new UUID. So the system takes the engine in only after it has given up the old replicas and cells.
+pub async fn replace_drives(env: &NodeEnv, storage: &Storage, config: &Config) -> anyhow::Result<()> {
+    let mut superblock = storage.superblock()?;
+    superblock.check(config)?;
+    let is_only_replica = config
+        .membership
+        .as_ref()
+        .is_some_and(|membership| membership.replicas.len() == 1 && membership.own.is_some());
+    ensure!(
+        superblock.has_drives && is_only_replica,
+        "this is for an engine with drives that has the only metadata of a system; recovery.md says how to replace any other"
+    );
+    if let Some(drive) = super::find(config, superblock.uuid)?.first() {
+        bail!("{} is still a drive of this engine; start it, and use dmg storage replace", drive.path);
+    }
+    let (old, new) = (superblock.uuid, random_uuid()?);
+    let engines: Vec<_> = storage.release_drives(new)?.into_iter().filter(|engine| *engine != old).collect();
+    super::format(config, &config.drives, new, Consent { engines: &engines, force: false })
+        .context("this takes blank drives only, and has no --force")?;
+    env.media().remove(WITNESS).await?;
+    superblock.uuid = new;
+    storage.write_superblock(&superblock)?;
+    println!("The drives are formatted. Start the engine as usual, and run dmg system replace 0.");
     Ok(())
 }

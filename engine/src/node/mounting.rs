@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::{Inner, Node, locked, random_uuid};
 use crate::{
-    config::Config,
+    config::{Config, OfflineWork},
     drives::{self, Consent, Found, Manager, offline},
     fabric::NodeEnv,
     storage::{Storage, StorageError, Superblock},
@@ -14,7 +14,7 @@ use crate::{
 
 /// Whether the engine only works on its storage, and ends.
 pub(super) fn is_offline(config: &Config) -> bool {
-    config.moves_to_drives || config.restores_folder
+    config.offline_work.is_some()
 }
 
 /// The superblock of formatted storage, and its drives.
@@ -69,10 +69,11 @@ impl Node {
     pub(super) async fn work_offline(&self, env: &NodeEnv) -> anyhow::Result<()> {
         let Inner { config, storage, .. } = &*self.0;
         let work = async {
-            match env.core() {
-                CoreId(0) if config.moves_to_drives => offline::move_to_drives(env, storage, config).await,
-                CoreId(0) => offline::restore_folder(env, storage, config).await,
-                _ => Ok(()),
+            match config.offline_work.filter(|_| env.core() == CoreId(0)) {
+                Some(OfflineWork::MoveToDrives) => offline::move_to_drives(env, storage, config).await,
+                Some(OfflineWork::RestoreFolder) => offline::restore_folder(env, storage, config).await,
+                Some(OfflineWork::ReplaceDrives) => offline::replace_drives(env, storage, config).await,
+                None => Ok(()),
             }
         };
         match race(Box::pin(work), env.stop_requested()).await {

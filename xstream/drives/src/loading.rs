@@ -91,7 +91,7 @@ impl<E: Env> Loaded<E> {
             _ => return Ok(()),
         };
         Err(MediaError::Failed(format!(
-            "{why}; the log says why each listed drive is not used; attach the missing drives, or replace the engine (recovery.md)"
+            "{why}; the log says why each listed drive is not used; attach the missing drives, or keep the engine's folder and see \"When all drives are lost\" in drives.md"
         )))
     }
 }

@@ -108,14 +108,22 @@ pub async fn open_or_succeed<E: Env>(
 
 /// A new system knows no pool, and would remove the replicas and cells that it finds.
 async fn check_no_data<E: Env>(env: &E) -> Result<(), Refusal> {
-    for folder in [crate::rpc::hosting::FOLDER, "cells"] {
-        if !env.media().list(folder).await?.is_empty() {
-            let text = "this engine holds pools, and no engine has the system's metadata; restore system/ from a backup, \
-                        or lose all data: daos_engine --config SERVER_FILE --clear";
-            return Err(Refusal::new(Status::EXISTS, text));
-        }
+    if holds_data(env).await? {
+        let text = "this engine holds pools, and no engine has the system's metadata; restore system/ from a backup, \
+                    or lose all data: daos_engine --config SERVER_FILE --clear";
+        return Err(Refusal::new(Status::EXISTS, text));
     }
     Ok(())
+}
+
+/// Whether this engine has replicas or cells.
+pub(crate) async fn holds_data<E: Env>(env: &E) -> Result<bool, Refusal> {
+    for folder in [crate::rpc::hosting::FOLDER, "cells"] {
+        if !env.media().list(folder).await?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Has the replica of this engine go on alone, because most of the others are lost for good. To be called while it does not run. Returns

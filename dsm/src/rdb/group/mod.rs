@@ -44,6 +44,7 @@ use super::{Batch, Room, Table};
 use crate::refusal::Refusal;
 
 pub use carrier::Carrier;
+pub(crate) use home::holds_data;
 pub use home::{open, open_or_succeed, take_over};
 use log::Log;
 use member::Member;

@@ -37,7 +37,7 @@ fn report_of(system: &System, rank: usize) -> Vec<u8> {
         copies: 1,
         feature_level: 1,
     };
-    encode(&Present { join, epoch_us: 0, revoked_us: 0, unreached: Vec::new() })
+    encode(&Present { join, epoch_us: 0, revoked_us: 0, unreached: Vec::new(), may_hold_data: false })
 }
 
 #[test]
