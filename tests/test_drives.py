@@ -220,6 +220,7 @@ def test_a_folder_moves_to_drives_and_gets_more_while_it_serves(rack):
     engine, files = ("daos_engine", "--config", node.file), {"class": "file", "bdev_list": [rack.folder / "a"], "bdev_size": 1}
     node.configure(files)
     assert "--move-to-drives" in node.refused(*engine)
+    assert "--clear only" in node.refused(*engine, "--move-to-drives", "--all-engines")
     assert "not shrink" in node.refused(*engine, "--move-to-drives")
     files["bdev_list"].append(rack.folder / "b")
     node.configure(files)

@@ -82,7 +82,7 @@ pub struct Arguments {
     #[arg(long, requires = "config", conflicts_with_all = ["dev", "take_over", "check"])]
     pub clear: bool,
     /// With `--clear`: all engines of the server file, or none of them if one runs.
-    #[arg(long, requires = "clear", conflicts_with = "engine")]
+    #[arg(long, conflicts_with = "engine")]
     pub all_engines: bool,
     /// Refused. Engines of release 0.1.0 start processes with it.
     #[arg(long, num_args = 2, value_names = ["RANK", "TURN"], requires = "config", conflicts_with_all = ["dev", "take_over"], hide = true)]

@@ -49,6 +49,8 @@ fn start() -> anyhow::Result<()> {
         arguments.stand_in.is_none(),
         "this release has no stand-ins; stop all engines of the former release, then start the new ones"
     );
+    // clap waives `requires` beside a flag that conflicts with the required one.
+    anyhow::ensure!(arguments.clear || !arguments.all_engines, "--all-engines goes with --clear only");
     if arguments.check {
         return print_check(&arguments.into_configs()?);
     }

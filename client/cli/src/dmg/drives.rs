@@ -194,6 +194,14 @@ pub async fn with_alarms(client: &Client, mut answer: Answer) -> Answer {
     answer
 }
 
+/// A pool that has become read-only does not know why.
+pub fn with_advice(mut failure: Failure) -> Failure {
+    if failure.status == Status::READ_ONLY.0 {
+        failure.message += "; its storage has failed or is full: see dmg system check";
+    }
+    failure
+}
+
 /// `dmg storage add`, and with `replaces` `dmg storage replace`.
 pub async fn add(client: &Client, new: NewDrives, replaces: Option<Uuid>) -> Result<Answer, Failure> {
     // This client waits long enough for a format. A system that is down does not get that time.

@@ -118,9 +118,11 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
             rebuild::reintegrate(client, &moving).await
         }
         Command::Pool(PoolCommand::List) => Ok(drives::with_alarms(client, pools::list(client).await?).await),
-        Command::Pool(PoolCommand::Query { pool, vpools }) => {
-            Ok(drives::with_alarms(client, pool_query(client, &pool, vpools).await?).await)
-        }
+        Command::Pool(PoolCommand::Query { pool, vpools }) => Ok(drives::with_alarms(
+            client,
+            pool_query(client, &pool, vpools).await.map_err(drives::with_advice)?,
+        )
+        .await),
         Command::Pool(PoolCommand::Acl(work)) => access::of_pool(client, &work.place().pool, &work).await,
         Command::Pool(PoolCommand::Evict { pool }) => {
             let evicted = client.pool_evict(&pool, None).await?;
