@@ -78,6 +78,8 @@ def test_a_wiped_drive_and_a_lost_folder_cost_nothing_with_copies(rack):
     assert (faulty["rank"], faulty["path"]) == (1, loops[1][0].path)
     wait_until("the engine has said so", lambda: "has lost a drive" in (rack.folder / "engine1.log").read_text())
     await_health(nodes[0])
+    # The engine may have written to it before it missed the label.
+    loops[1][0].wipe()
     nodes[0].await_answer("storage", "replace", "--old-uuid", faulty["uuid"])
     assert len(nodes[0].drives()) == 7 and not nodes[0].drives("faulty")
     await_health(nodes[0])
