@@ -25,7 +25,8 @@ pub use crate::{
     refusal::Refusal,
     system::{STOP_GRACE, SystemUsage, ask_for_holders, enrol, start, stop, stop_ordered, take_over},
     target::{
-        AgingUsage, Caps, Hardware, OpenFileLimits, ScrubConfig, ScrubUsage, TICK_MS, Target, TargetUsage,
-        Tender, Tending, is_block_tier, is_heap, is_log, offer_hardware,
+        Access, AgingUsage, Caps, Gate, GateHost, GateRecord, Gates, Handle, Hardware, OpenFileLimits,
+        ScrubConfig, ScrubUsage, TICK_MS, Target, TargetUsage, Tender, Tending, is_block_tier, is_heap,
+        is_log, offer_hardware,
     },
 };

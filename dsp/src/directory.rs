@@ -2,21 +2,24 @@
 
 use std::{cell::Cell, rc::Rc};
 
-use daos_dsr::client::{Anchor, Array, Document, Page, Record};
+use daos_dsr::client::{Anchor, Array, Change, Document, ObjectAddress, Page, Record, TargetObjects};
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{both, join_all};
 
 use crate::{
-    Attributes, File, FileType, FsError, Inode, SetAttributes,
+    File, FileType, FsError, Inode,
     error::shown,
     file::WHOLE_FILE_BYTES_MAX,
+    folder::{OWN_DKEY, Touch},
     fs::{Shared, Store},
     inode::{AKEYS, akeys_without_data},
     layout::{FileOptions, akey},
     locks::Turn,
-    path::{PATH_BYTES_MAX, check_name},
-    timed::{OWN_DKEY, flags_of},
+    path::check_name,
 };
+
+mod attributes;
+pub(crate) mod making;
 
 /// Where attributes are stored: a dkey of a document.
 pub(crate) struct Place<T> {
@@ -27,6 +30,13 @@ pub(crate) struct Place<T> {
 impl<T> Clone for Place<T> {
     fn clone(&self) -> Self {
         Self { document: self.document.clone(), dkey: self.dkey.clone() }
+    }
+}
+
+impl<T: TargetObjects> Place<T> {
+    /// The shard that has it.
+    pub(crate) fn address(&self) -> Result<ObjectAddress, FsError> {
+        Ok(self.document.step(&self.dkey, Vec::new(), Change::Nothing)?.at)
     }
 }
 
@@ -70,7 +80,7 @@ impl<T: Store> Directory<T> {
     }
 
     /// What it hands on to what is made in it, as far as this handle knows. No lookup leads to the root, so its handles know that together.
-    fn handed_on(&self) -> &Cell<FileOptions> {
+    pub(crate) fn handed_on(&self) -> &Cell<FileOptions> {
         let is_root = Rc::ptr_eq(&self.place.document, &self.shared.superblock_document);
         if is_root { &self.shared.root_options } else { &self.options }
     }
@@ -112,9 +122,18 @@ impl<T: Store> Directory<T> {
         Self { place, ..self.clone() }
     }
 
+    /// The place of a name. In a folder that has spread, [`Shared::read`] finds the part.
+    pub(crate) fn place_of(&self, name: &[u8]) -> Place<T> {
+        Place { document: self.document.clone(), dkey: name.to_vec() }
+    }
+
     /// What is stored under a name.
     pub(crate) async fn inode(&self, epoch: Epoch, name: &[u8]) -> Result<Option<Inode>, FsError> {
-        Inode::decode(&self.shared.form().fetch(&self.document, epoch, name, akeys_without_data()).await?)
+        Ok(self
+            .shared
+            .read(&self.place_of(name), epoch, akeys_without_data())
+            .await?
+            .map(|found| found.inode))
     }
 
     pub(crate) async fn existing(&self, epoch: Epoch, name: &[u8]) -> Result<Inode, FsError> {
@@ -123,13 +142,8 @@ impl<T: Store> Directory<T> {
 
     /// Attributes of the directory itself.
     pub async fn own_inode(&self) -> Result<Inode, FsError> {
-        let (form, place) = (self.shared.form(), &self.place);
-        let stored =
-            form.fetch(&place.document, self.read_epoch(), &place.dkey, akeys_without_data()).await?;
-        let inode = Inode::decode(&stored)?
-            // Another directory may have the name now.
-            .filter(|inode| inode.object == self.object())
-            .ok_or_else(|| FsError::NotFound(shown(&self.place.dkey)))?;
+        let (object, akeys) = (Some(self.object()), akeys_without_data());
+        let inode = self.shared.read_existing(&self.place, object, self.read_epoch(), akeys).await?.inode;
         self.handed_on().set(inode.options);
         self.exact(inode).await
     }
@@ -137,7 +151,7 @@ impl<T: Store> Directory<T> {
     /// The attributes, with the size that a file being written has by now, or the times that a directory has.
     pub(crate) async fn exact(&self, mut inode: Inode) -> Result<Inode, FsError> {
         if self.shared.is_timed() && inode.file_type == FileType::Directory {
-            return self.with_own_times(inode).await;
+            self.shared.own_times(inode.object).await?.apply(&mut inode);
         }
         if inode.writing {
             let array = Array::open(&self.shared.targets, inode.object)?;
@@ -211,10 +225,9 @@ impl<T: Store> Directory<T> {
 
     async fn read_entry(&self, name: &[u8]) -> Result<(Inode, Vec<u8>), FsError> {
         check_name(name)?;
-        let stored = self.shared.form().fetch(&self.document, self.read_epoch(), name, AKEYS).await?;
-        let inode = Inode::decode(&stored)?.ok_or_else(|| FsError::NotFound(shown(name)))?;
-        let inode = self.exact(inode).await?;
-        let mut data = stored.first().to_vec();
+        let found = self.shared.read_existing(&self.place_of(name), None, self.read_epoch(), AKEYS).await?;
+        let inode = self.exact(found.inode).await?;
+        let mut data = found.stored.first().to_vec();
         data.resize(inode.size.min(self.shared.first_block()) as usize, 0);
         Ok((inode, data))
     }
@@ -239,163 +252,12 @@ impl<T: Store> Directory<T> {
         Ok(data)
     }
 
-    /// Makes an empty file; there must be nothing of this name.
-    pub async fn create(&self, name: &[u8], attributes: Attributes) -> Result<File<T>, FsError> {
-        Ok(self.make_file(name, attributes, (&[], 0), (false, true)).await?.0)
-    }
-
-    /// The same; also returns what there is to know of the file.
-    pub async fn create_and_stat(
-        &self,
-        name: &[u8],
-        attributes: Attributes,
-    ) -> Result<(File<T>, Inode), FsError> {
-        self.make_file(name, attributes, (&[], 0), (false, true)).await
-    }
-
-    /// Makes a file of `size` bytes that begins with `first` (at most a first block): one request. The rest of its bytes
-    /// is zero until it is written. With `fresh` the caller knows that there is nothing of this name, for example because
-    /// it has just made the directory, and saves the request that asks.
-    ///
-    /// A file that is complete with that is not in use: if another process removes it, this handle finds nothing any more.
-    pub async fn create_with(
-        &self,
-        name: &[u8],
-        attributes: Attributes,
-        first: &[u8],
-        size: u64,
-        fresh: bool,
-    ) -> Result<File<T>, FsError> {
-        let is_complete = size == first.len() as u64;
-        Ok(self.make_file(name, attributes, (first, size), (fresh, !is_complete)).await?.0)
-    }
-
-    async fn make_file(
-        &self,
-        name: &[u8],
-        attributes: Attributes,
-        (first, size): (&[u8], u64),
-        (fresh, uses): (bool, bool),
-    ) -> Result<(File<T>, Inode), FsError> {
-        let length = first.len() as u64;
-        if length > self.shared.first_block() || length > size || size > crate::file::FILE_BYTES_MAX {
-            return Err(FsError::TooLarge(shown(name)));
-        }
-        // What the folder says was checked when it was said.
-        self.shared.check_class(attributes.options)?;
-        let object = self.shared.new_file(attributes.options.or(self.handed_on().get())).await?;
-        let inode = self.new_inode(FileType::File, attributes, object, size, None);
-        let data: [Record<'_>; 1] = [(akey::DATA, first)];
-        let extra = if first.is_empty() { &data[..0] } else { &data[..] };
-        let begin = || self.shared.uses.begin(object, self.shared.options.random);
-        let in_use = (uses && self.shared.tells_uses()).then(begin);
-        self.shared.end_uses_soon();
-        check_name(name)?;
-        match self.shared.is_timed() {
-            true => self.insert_timed(name, &inode, extra, in_use.as_deref()).await?,
-            false => self.insert(name, &inode, extra, fresh).await?,
-        }
-        Ok((File::made(self, name, &inode, in_use)?, inode))
-    }
-
-    /// Makes a directory.
-    pub async fn mkdir(&self, name: &[u8], attributes: Attributes) -> Result<Self, FsError> {
-        let inode = self.mkdir_and_stat(name, attributes).await?;
-        self.child(name, &inode)
-    }
-
-    /// The same, but returns what there is to know of the new directory.
-    pub async fn mkdir_and_stat(&self, name: &[u8], attributes: Attributes) -> Result<Inode, FsError> {
-        self.shared.check_class(attributes.options)?;
-        let object = self.shared.new_directory().await?;
-        let inode = self.new_inode(FileType::Directory, attributes, object, 0, None);
-        self.insert(name, &inode, &[], false).await?;
-        Ok(inode)
-    }
-
-    /// Makes a symbolic link that says `target`. Returns what there is to know of it.
-    pub async fn symlink(
-        &self,
-        name: &[u8],
-        target: &[u8],
-        attributes: Attributes,
-    ) -> Result<Inode, FsError> {
-        if target.is_empty() || target.contains(&0) {
-            return Err(FsError::NotFound(format!("{}: target of a link", shown(target))));
-        }
-        if target.len() > PATH_BYTES_MAX {
-            return Err(FsError::NameTooLong(shown(&target[..80])));
-        }
-        let object = self.shared.new_file(FileOptions::default()).await?;
-        let inode = self.new_inode(FileType::Symlink, attributes, object, 0, Some(target.to_vec()));
-        self.insert(name, &inode, &[(akey::LINK, target)], false).await?;
-        Ok(inode)
-    }
-
-    /// What a symbolic link says.
-    pub async fn readlink(&self, name: &[u8]) -> Result<Vec<u8>, FsError> {
-        let inode = self.stat(name).await?;
-        inode.link.ok_or_else(|| FsError::Invalid(format!("{}: not a symbolic link", shown(name))))
-    }
-
-    fn new_inode(
-        &self,
-        file_type: FileType,
-        attributes: Attributes,
-        object: ObjectId,
-        size: u64,
-        link: Option<Vec<u8>>,
-    ) -> Inode {
-        let now = self.shared.now();
-        let mut options = attributes.options.or(self.handed_on().get());
-        if file_type != FileType::Directory {
-            // Its object ID says class and threshold.
-            options = FileOptions { chunk_bytes: options.chunk_bytes, ..FileOptions::default() };
-        }
-        Inode {
-            file_type,
-            options,
-            permissions: attributes.permissions & 0o7777,
-            uid: attributes.uid,
-            gid: attributes.gid,
-            size: link.as_ref().map_or(size, |link| link.len() as u64),
-            accessed: attributes.accessed.unwrap_or(now),
-            modified: attributes.modified.unwrap_or(now),
-            changed: now,
-            object,
-            writing: false,
-            link,
-        }
-    }
-
-    async fn insert(
-        &self,
-        name: &[u8],
-        inode: &Inode,
-        extra: &[Record<'_>],
-        fresh: bool,
-    ) -> Result<(), FsError> {
-        check_name(name)?;
-        if self.shared.is_timed() {
-            return self.insert_timed(name, inode, extra, None).await;
-        }
-        let turn = self.lock_entry(name).await?;
-        self.check_alive()?;
-        if !fresh && self.inode(turn.epoch(), name).await?.is_some() {
-            return Err(FsError::Exists(shown(name)));
-        }
-        let encoded = inode.encode();
-        let mut records = encoded.records();
-        records.extend_from_slice(extra);
-        self.change(&turn, self.document.update(turn.epoch(), name, &records)).await
-    }
-
     /// Removes a file or link. Who has the file open works on in it. In a transactional container that ends with this call.
     pub async fn unlink(&self, name: &[u8]) -> Result<(), FsError> {
         check_name(name)?;
         if self.shared.is_timed() {
             self.shared.check_writable()?;
-            return self.unlink_timed(name).await;
+            return self.unlink_timed(name, Touch::at(self.shared.now())).await;
         }
         let turn = self.lock_entry(name).await?;
         let inode = self.existing(turn.epoch(), name).await?;
@@ -445,7 +307,7 @@ impl<T: Store> Directory<T> {
         check_name(name)?;
         if self.shared.is_timed() {
             self.shared.check_writable()?;
-            return self.rmdir_timed(name).await;
+            return self.rmdir_timed(name, Touch::at(self.shared.now())).await;
         }
         loop {
             let inode = self.existing(self.read_epoch(), name).await?;
@@ -495,97 +357,9 @@ impl<T: Store> Directory<T> {
         Ok(())
     }
 
-    /// Changes attributes of an entry; links are not followed.
-    pub async fn set_attributes(&self, name: &[u8], set: SetAttributes) -> Result<(), FsError> {
-        check_name(name)?;
-        self.change_attributes(name, None, set).await
-    }
-
-    /// The same, but only if the entry still is this one.
-    pub async fn set_attributes_of(
-        &self,
-        name: &[u8],
-        object: ObjectId,
-        set: SetAttributes,
-    ) -> Result<(), FsError> {
-        self.change_attributes(name, Some(object), set).await
-    }
-
-    async fn change_attributes(
-        &self,
-        name: &[u8],
-        object: Option<ObjectId>,
-        set: SetAttributes,
-    ) -> Result<(), FsError> {
-        self.shared.check_class(set.options.unwrap_or_default())?;
-        if self.shared.is_timed() {
-            self.shared.check_writable()?;
-            return self.set_attributes_timed(name, object, set).await;
-        }
-        let turn = self.lock_entry(name).await?;
-        let inode = self.existing(turn.epoch(), name).await?;
-        if object.is_some_and(|object| object != inode.object) {
-            return Err(FsError::NotFound(shown(name)));
-        }
-        if let Some(size) = set.size {
-            match inode.file_type {
-                FileType::Directory => return Err(FsError::IsADirectory(shown(name))),
-                FileType::Symlink => {
-                    return Err(FsError::Invalid(format!("{}: a symbolic link", shown(name))));
-                }
-                FileType::File => crate::file::truncate(self, &turn, name, &inode, size).await?,
-            }
-        }
-        let place = Place { document: self.document.clone(), dkey: name.to_vec() };
-        self.write_attributes(turn.epoch(), &place, &inode, set).await
-    }
-
-    /// Changes attributes of the directory itself.
-    pub async fn set_own_attributes(&self, set: SetAttributes) -> Result<(), FsError> {
-        self.shared.check_class(set.options.unwrap_or_default())?;
-        let ticket = self.shared.ticket()?;
-        if set.size.is_some() {
-            return Err(FsError::IsADirectory(shown(&self.place.dkey)));
-        }
-        if self.shared.is_timed() {
-            self.set_own_attributes_timed(&self.place, set).await?;
-        } else {
-            let inode = self.own_inode().await?;
-            self.write_attributes(ticket.epoch(), &self.place, &inode, set).await?;
-        }
-        self.handed_on().update(|before| set.options.unwrap_or(before));
-        Ok(())
-    }
-
-    async fn write_attributes(
-        &self,
-        epoch: Epoch,
-        place: &Place<T>,
-        inode: &Inode,
-        set: SetAttributes,
-    ) -> Result<(), FsError> {
-        let now = self.shared.now();
-        let mode = set.permissions.map(|bits| (inode.file_type.mode_bits() | bits & 0o7777).to_le_bytes());
-        let uid = set.uid.map(u32::to_le_bytes);
-        let gid = set.gid.map(u32::to_le_bytes);
-        let accessed = set.accessed.map(u64::to_le_bytes);
-        // Another size is another content.
-        let modified = set.modified.or(set.size.map(|_| now)).map(u64::to_le_bytes);
-        let changed = now.to_le_bytes();
-        let mut records: Vec<Record<'_>> = vec![(akey::CTIME, &changed)];
-        records.extend(mode.as_ref().map(|bytes| (akey::MODE, &bytes[..])));
-        records.extend(uid.as_ref().map(|bytes| (akey::UID, &bytes[..])));
-        records.extend(gid.as_ref().map(|bytes| (akey::GID, &bytes[..])));
-        records.extend(accessed.as_ref().map(|bytes| (akey::ATIME, &bytes[..])));
-        records.extend(modified.as_ref().map(|bytes| (akey::MTIME, &bytes[..])));
-        let flags = set.options.map(|options| flags_of(options, inode.writing));
-        records.extend(flags.as_ref().map(|bytes| (akey::FLAGS, &bytes[..])));
-        Ok(place.document.update(epoch, &place.dkey, &records).await?)
-    }
-
     /// Lists names in lexical order (a directory over several shards: shard after shard), at most `names_max` at once.
     pub async fn list(&self, anchor: &Anchor, names_max: u32) -> Result<Page<Vec<u8>>, FsError> {
-        let mut page = self.document.list_dkeys(self.read_epoch(), anchor, names_max).await?;
+        let mut page = self.list_keys(anchor, names_max).await?;
         // What a directory keeps of itself is no entry.
         page.items.retain(|name| name != OWN_DKEY);
         Ok(page)

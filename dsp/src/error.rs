@@ -8,6 +8,10 @@ use crate::{NAME_BYTES_MAX, PATH_BYTES_MAX};
 
 /// Numbers of errors, as Linux has them.
 pub mod errno {
+    /// Operation not permitted.
+    pub const EPERM: i32 = 1;
+    /// Too many links.
+    pub const EMLINK: i32 = 31;
     /// No such file or directory.
     pub const ENOENT: i32 = 2;
     /// Argument list too long: so is an extended attribute.
@@ -109,6 +113,12 @@ pub enum FsError {
     /// The storage below failed. Parts of the operation may have happened in the epoch under way; it may be repeated.
     #[error(transparent)]
     Storage(DsrError),
+    /// A file has as many names as it can have.
+    #[error("{0}: too many links: a file may have at most {max} names", max = crate::LINKS_MAX)]
+    TooManyLinks(String),
+    /// The file or the container cannot do that. The text says why.
+    #[error("{0}")]
+    NotPermitted(String),
 }
 
 impl From<DsrError> for FsError {
@@ -151,6 +161,8 @@ impl FsError {
             Self::NoAttribute(_) => errno::ENODATA,
             Self::AttributesTooLong(_) => errno::E2BIG,
             Self::TooManyLocks(_) => errno::ENOLCK,
+            Self::TooManyLinks(_) => errno::EMLINK,
+            Self::NotPermitted(_) => errno::EPERM,
             Self::ReadOnly => errno::EROFS,
             Self::NotMountable(_) => errno::EINVAL,
             Self::Corrupt(_) => errno::EUCLEAN,

@@ -11,13 +11,13 @@ use daos_types::{Epoch, ObjectId};
 use daos_xstream::{IoBuffer, both, sync::Semaphore};
 
 use crate::{
-    Directory, FileType, Fs, FsError, Inode, SetAttributes,
+    Changes, Directory, FileType, Fs, FsError, Inode, Kind, SetAttributes,
     directory::Place,
     error::shown,
     fs::{Shared, Store},
-    layout::{self, FileOptions, WRITING, akey},
+    inode::{AKEYS, akeys_without_data},
+    layout::FileOptions,
     locks::Turn,
-    stored::Stored,
     uses::InUse,
 };
 
@@ -31,8 +31,6 @@ pub const FILE_BYTES_MAX: u64 = ARRAY_BYTES_MAX >> 1;
 pub const WHOLE_FILE_BYTES_MAX: u64 = 1 << 30;
 /// Most bytes that one append writes in a timed container: they come together, or not at all.
 pub const APPEND_BYTES_MAX: usize = 256 << 10;
-/// Most bytes that come together if some of them lie in the first block of a file and others in its array.
-const TOGETHER_BYTES_MAX: usize = 64 << 10;
 /// Most bytes that a file system may store with an entry.
 pub(crate) const FIRST_BLOCK_BYTES_MAX: u32 = 64 << 10;
 
@@ -49,7 +47,7 @@ impl<T> Clone for File<T> {
 pub(crate) struct OpenFile<T> {
     pub(crate) shared: Rc<Shared<T>>,
     object: ObjectId,
-    pub(crate) array: Array<T>,
+    pub(crate) array: Rc<Array<T>>,
     /// Directory and name; `None` once the file is unlinked.
     pub(crate) place: RefCell<Option<Place<T>>>,
     /// What its maker chose.
@@ -68,6 +66,9 @@ pub(crate) struct OpenFile<T> {
     marking: Rc<Semaphore>,
     /// The entry was seen to say that the array may reach further.
     is_marked: Cell<bool>,
+    /// The last change that the entry was seen to have.
+    changed: Cell<u64>,
+    is_regular: bool,
 }
 
 /// A write to the array, from before it looks at [`OpenFile::writing`] until it has noted how far it reached.
@@ -92,32 +93,16 @@ struct Seen {
     within: usize,
     /// Some of these hold no data.
     has_gap: bool,
+    /// The entry has changed since the last look. A mount may have stored what it had gathered after the array was read.
+    is_new: bool,
 }
 
 /// What an entry says about the bytes of its file.
 pub(crate) struct Content {
     pub(crate) size: u64,
     pub(crate) writing: bool,
+    changed: u64,
     pub(crate) first: Vec<u8>,
-}
-
-pub(crate) const CONTENT: [&[u8]; 5] = [akey::OBJECT, akey::MODE, akey::SIZE, akey::FLAGS, akey::DATA];
-
-impl Content {
-    /// `None` if the entry is none of this file.
-    fn decode(stored: &Stored, file: ObjectId) -> Option<Self> {
-        stored.get(akey::MODE)?;
-        if stored.get(akey::OBJECT)? != file.to_bytes() {
-            return None;
-        }
-        let size = stored.get(akey::SIZE).and_then(|bytes| bytes.try_into().ok());
-        let flags = stored.get(akey::FLAGS).and_then(|bytes| bytes.try_into().ok());
-        Some(Self {
-            size: size.map_or(0, u64::from_le_bytes),
-            writing: flags.map_or(0, u32::from_le_bytes) & WRITING != 0,
-            first: stored.first().to_vec(),
-        })
-    }
 }
 
 impl<T: Store> File<T> {
@@ -128,8 +113,15 @@ impl<T: Store> File<T> {
             FileType::Symlink => return Err(FsError::Loop(shown(name))),
             FileType::File => {}
         }
-        let key = (parent.object(), name.to_vec());
         let shared = &parent.shared;
+        let place =
+            if inode.is_in_table() { shared.linked_place(inode.object) } else { parent.place_of(name) };
+        Self::at(shared, place, inode)
+    }
+
+    /// Opens the file whose inode lies at `place`.
+    pub(crate) fn at(shared: &Rc<Shared<T>>, place: Place<T>, inode: &Inode) -> Result<Self, FsError> {
+        let key = (place.document.id(), place.dkey.clone());
         let open = match shared.is_timed() {
             true => shared.opened(inode.object),
             false => shared.open_files.borrow().get(&key),
@@ -140,8 +132,8 @@ impl<T: Store> File<T> {
         let open = Rc::new(OpenFile {
             shared: shared.clone(),
             object: inode.object,
-            array: Array::open(&shared.targets, inode.object)?,
-            place: RefCell::new(Some(Place { document: parent.document.clone(), dkey: name.to_vec() })),
+            array: Rc::new(Array::open(&shared.targets, inode.object)?),
+            place: RefCell::new(Some(place)),
             options: inode.options,
             writing: Cell::new(false),
             writes: Cell::new(0),
@@ -150,6 +142,8 @@ impl<T: Store> File<T> {
             in_use: RefCell::default(),
             marking: Semaphore::new(1),
             is_marked: Cell::new(false),
+            changed: Cell::new(inode.changed),
+            is_regular: inode.kind == Kind::File,
         });
         match shared.is_timed() {
             true => shared.open_objects.borrow_mut().insert(inode.object, Rc::downgrade(&open)),
@@ -160,12 +154,13 @@ impl<T: Store> File<T> {
 
     /// A file that this mount has made.
     pub(crate) fn made(
-        parent: &Directory<T>,
-        name: &[u8],
+        shared: &Rc<Shared<T>>,
+        place: Place<T>,
         inode: &Inode,
         in_use: Option<Rc<InUse>>,
     ) -> Result<Self, FsError> {
-        let file = Self::open(parent, name, inode)?;
+        let file = Self::at(shared, place, inode)?;
+        file.0.writing.set(inode.writing);
         *file.0.in_use.borrow_mut() = in_use;
         Ok(file)
     }
@@ -191,15 +186,19 @@ impl<T: Store> File<T> {
 
     /// Whether the file was removed, as far as the last call has seen: it lasts until it is closed.
     pub fn is_removed(&self) -> bool {
-        let orphans = layout::orphans_object(self.0.shared.superblock.options.directory_class);
-        self.0.place.borrow().as_ref().is_none_or(|place| place.document.id() == orphans)
+        self.0.place.borrow().as_ref().is_none_or(|place| self.0.shared.is_orphan(place))
     }
 
     /// Changes attributes of the file, wherever others have moved it.
     pub async fn set_attributes(&self, set: SetAttributes) -> Result<(), FsError> {
+        self.apply(&set.into()).await
+    }
+
+    /// The same for any attributes.
+    pub async fn apply(&self, changes: &Changes) -> Result<(), FsError> {
         let file = &self.0;
         let change = async |place: &Place<T>| {
-            file.parent(place)?.set_attributes_of(&place.dkey, file.object, set).await
+            file.parent(place)?.change_attributes(&place.dkey, Some(file.object), changes).await
         };
         file.wherever(change).await
     }
@@ -214,7 +213,7 @@ impl<T: Store> File<T> {
 
     /// Bytes of the file, as written so far.
     pub async fn size(&self) -> Result<u64, FsError> {
-        let content = self.0.content_now(self.0.shared.read_epoch(), &CONTENT[..4]).await?;
+        let content = self.0.content_now(self.0.shared.read_epoch(), akeys_without_data()).await?;
         self.0.exact_size(&content).await
     }
 
@@ -224,7 +223,7 @@ impl<T: Store> File<T> {
         let (room, seen) = self.0.look(offset, room).await;
         match seen {
             // What was a gap when its target was asked may be written by the time that the size was.
-            Ok(seen) if seen.has_gap && self.0.shared.tells_uses() => {
+            Ok(seen) if (seen.has_gap || seen.is_new) && self.0.shared.tells_uses() => {
                 let (mut room, again) = self.0.look(offset, room).await;
                 let within = again.map(|again| again.within.min(seen.within));
                 if let Ok(within) = within {
@@ -237,10 +236,23 @@ impl<T: Store> File<T> {
     }
 
     /// Fills the buffer from `offset`, a place beyond the first block that the caller knows to lie within the file: one
-    /// request per cell, and nothing is asked about the size.
+    /// request per cell, and nothing is asked about the size. In a timed container the entry is read too, so that a mount stores what it has gathered.
     pub async fn read_chunk(&self, offset: u64, room: IoBuffer) -> (IoBuffer, Result<(), FsError>) {
         debug_assert!(offset >= self.0.shared.first_block(), "the first block is not in the array");
-        let (room, result) = self.0.array.read(self.0.shared.read_epoch(), offset, room).await;
+        let (file, epoch) = (&self.0, self.0.shared.read_epoch());
+        let mut room = room;
+        if file.shared.tells_uses() {
+            let before = file.changed.get();
+            let ((back, read), content) =
+                both(file.array.read(epoch, offset, room), file.content_now(epoch, akeys_without_data()))
+                    .await;
+            match content.map(|content| file.note_change(before, &content)) {
+                Ok(true) => room = back,
+                Ok(false) => return (back, read.map(drop).map_err(FsError::from)),
+                Err(error) => return (back, Err(error)),
+            }
+        }
+        let (room, result) = file.array.read(epoch, offset, room).await;
         (room, result.map(drop).map_err(FsError::from))
     }
 
@@ -268,7 +280,7 @@ impl<T: Store> File<T> {
     /// Writes from front to back. Returns how many bytes were written, also with an error.
     async fn write_prefix(&self, offset: u64, data: IoBuffer) -> (IoBuffer, usize, Result<(), FsError>) {
         let file = &self.0;
-        let place = match file.place().and_then(|place| file.shared.check_writable().map(|()| place)) {
+        let place = match file.place().and_then(|place| file.check_writable().map(|()| place)) {
             Ok(place) => place,
             Err(error) => return (data, 0, Err(error)),
         };
@@ -297,7 +309,7 @@ impl<T: Store> File<T> {
     pub async fn append(&self, data: IoBuffer) -> (IoBuffer, Result<Range<u64>, FsError>) {
         let _one = self.0.appending.acquire().await;
         if self.0.shared.is_timed() {
-            let written = match self.0.shared.check_writable() {
+            let written = match self.0.check_writable() {
                 Ok(()) if data.is_empty() => self.size().await.map(|size| size..size),
                 Ok(()) => {
                     let part = &data.as_slice()[..data.len().min(APPEND_BYTES_MAX)];
@@ -319,7 +331,13 @@ impl<T: Store> File<T> {
     /// Writes beyond the first block of a file that was made with its final size: nothing is noted about the size.
     pub async fn write_chunk(&self, offset: u64, data: IoBuffer) -> (IoBuffer, Result<(), FsError>) {
         debug_assert!(offset >= self.0.shared.first_block(), "the first block is not in the array");
-        let ticket = match self.0.shared.ticket() {
+        let _write = ArrayWrite::begin(&self.0.writes);
+        // No mount caches the data of a file whose entry says that it is being written.
+        let begun = match self.0.check_writable() {
+            Ok(()) if self.0.shared.is_timed() => self.0.begin_writing().await,
+            checked => checked,
+        };
+        let ticket = match begun.and_then(|()| self.0.shared.ticket()) {
             Ok(ticket) => ticket,
             Err(error) => return (data, Err(error)),
         };
@@ -365,6 +383,16 @@ impl<T> OpenFile<T> {
         self.end.set(0);
     }
 
+    /// Whether the array was written since the time of the last change was stored.
+    pub(crate) fn has_unstored_time(&self) -> bool {
+        self.end.get() > 0
+    }
+
+    /// Whether closing it may change its entry.
+    pub(crate) fn is_unsettled(&self) -> bool {
+        self.has_unstored_time() || self.writing.get() || self.is_marked.get()
+    }
+
     /// The file is unlinked.
     pub(crate) fn forget(&self) {
         *self.place.borrow_mut() = None;
@@ -385,6 +413,19 @@ impl<T: Store> OpenFile<T> {
     /// The directory that has the file. Where that one is itself is not known.
     fn parent(&self, place: &Place<T>) -> Result<Directory<T>, FsError> {
         Directory::new(&self.shared, place.document.id(), place.clone())
+    }
+
+    pub(crate) fn check_writable(&self) -> Result<(), FsError> {
+        self.shared.check_writable()?;
+        self.is_regular
+            .then_some(())
+            .ok_or_else(|| FsError::Invalid("a pipe, socket or device has no bytes".to_owned()))
+    }
+
+    /// Whether the entry has changed since it had the time `before`.
+    fn note_change(&self, before: u64, content: &Content) -> bool {
+        self.changed.set(content.changed);
+        content.changed != before
     }
 
     pub(crate) fn set_marked(&self, is_marked: bool) {
@@ -410,7 +451,8 @@ impl<T: Store> OpenFile<T> {
         if offset > FILE_BYTES_MAX - room.len() as u64 {
             return (room, Err(FsError::TooLarge("a read".to_owned())));
         }
-        let akeys = if offset < first_block { &CONTENT[..] } else { &CONTENT[..4] };
+        let akeys = if offset < first_block { AKEYS } else { akeys_without_data() };
+        let before = self.changed.get();
         let content = self.content_now(epoch, akeys);
         // The array's part needs a buffer of its own if it does not begin with the room.
         let head = first_block.saturating_sub(offset).min(room.len() as u64) as usize;
@@ -447,7 +489,8 @@ impl<T: Store> OpenFile<T> {
         let is_gap = |extent: &Extent| extent.kind != ExtentKind::Data && extent.range.start < size;
         let has_gap =
             stored.len() < head.min(within) || read.iter().flat_map(|read| &read.extents).any(is_gap);
-        (room, Ok(Seen { within, has_gap }))
+        let is_new = self.note_change(before, &content) && read.is_some();
+        (room, Ok(Seen { within, has_gap, is_new }))
     }
 
     /// What the entry says, wherever others have moved it.
@@ -465,17 +508,9 @@ impl<T: Store> OpenFile<T> {
         epoch: Epoch,
         akeys: &[&'static [u8]],
     ) -> Result<Content, FsError> {
-        let stored = self.shared.form().fetch(&place.document, epoch, &place.dkey, akeys).await?;
-        // Another file may have the name now.
-        let content = Content::decode(&stored, self.object);
-        let content = content.ok_or_else(|| FsError::NotFound(shown(&place.dkey)))?;
-        if content.size > FILE_BYTES_MAX {
-            return Err(FsError::Corrupt(format!(
-                "{}: no file can have the stored size",
-                shown(&place.dkey)
-            )));
-        }
-        Ok(content)
+        let found = self.shared.read_existing(place, Some(self.object), epoch, akeys).await?;
+        let Inode { size, writing, changed, .. } = found.inode;
+        Ok(Content { size, writing, changed, first: found.stored.first().to_vec() })
     }
 
     pub(crate) async fn exact_size(&self, content: &Content) -> Result<u64, FsError> {

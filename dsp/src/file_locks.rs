@@ -7,19 +7,36 @@
 //!   a dead process keeps nobody out for longer than its handle lasts.
 //! * The record belongs to the file's object, whatever name the file has.
 
+use std::rc::Rc;
+
 use daos_dsr::client::{Change, Condition, Document, Fetched, Punch};
-use daos_types::Epoch;
+use daos_types::{Epoch, ObjectId};
 use zerocopy::{
     FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned,
     little_endian::{U32, U64, U128},
 };
 
-use crate::{File, FsError, error::shown, fs::Store, layout};
+use crate::{
+    File, FsError,
+    directory::Place,
+    error::shown,
+    fs::{Shared, Store},
+    layout,
+};
 
 /// akey of a file's locks.
-const LOCKS: &[u8] = b"locks";
+pub(crate) const LOCKS: &[u8] = b"locks";
 /// Most locks of a file.
 const LOCKS_MAX: usize = 1024;
+
+/// The two kinds of locks that Linux has. A lock is in the way of its own kind only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum LockKind {
+    /// As `fcntl` takes them.
+    Range,
+    /// As `flock` takes them.
+    Flock,
+}
 
 /// A lock of some bytes of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,16 +61,21 @@ struct Stored {
     first: U64,
     last: U64,
     process: U32,
-    exclusive: U32,
+    /// [`EXCLUSIVE`] and [`FLOCK`].
+    flags: U32,
 }
+
+const EXCLUSIVE: u32 = 1;
+const FLOCK: u32 = 2;
 
 const _: () = assert!(size_of::<Stored>() == 48);
 
 /// A lock, and the container handle of its mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Held {
-    handle: u128,
-    lock: FileLock,
+pub(crate) struct Held {
+    pub(crate) handle: u128,
+    pub(crate) kind: LockKind,
+    pub(crate) lock: FileLock,
 }
 
 impl Held {
@@ -63,9 +85,10 @@ impl Held {
             process: stored.process.get(),
             first: stored.first.get(),
             last: stored.last.get(),
-            exclusive: stored.exclusive.get() != 0,
+            exclusive: stored.flags.get() & EXCLUSIVE != 0,
         };
-        Self { handle: stored.handle.get(), lock }
+        let kind = if stored.flags.get() & FLOCK != 0 { LockKind::Flock } else { LockKind::Range };
+        Self { handle: stored.handle.get(), kind, lock }
     }
 
     fn stored(&self) -> Stored {
@@ -75,16 +98,19 @@ impl Held {
             first: self.lock.first.into(),
             last: self.lock.last.into(),
             process: self.lock.process.into(),
-            exclusive: u32::from(self.lock.exclusive).into(),
+            flags: (u32::from(self.lock.exclusive) * EXCLUSIVE
+                + u32::from(self.kind == LockKind::Flock) * FLOCK)
+                .into(),
         }
     }
 
     fn has_same_owner(&self, other: &Self) -> bool {
-        (self.handle, self.lock.owner) == (other.handle, other.lock.owner)
+        (self.handle, self.kind, self.lock.owner) == (other.handle, other.kind, other.lock.owner)
     }
 
     fn is_in_the_way_of(&self, other: &Self) -> bool {
-        !self.has_same_owner(other)
+        self.kind == other.kind
+            && !self.has_same_owner(other)
             && (self.lock.exclusive || other.lock.exclusive)
             && self.lock.first <= other.lock.last
             && other.lock.first <= self.lock.last
@@ -114,11 +140,11 @@ fn without(locks: &[Held], gone: &Held) -> Vec<Held> {
 fn with(locks: &[Held], mut new: Held) -> Vec<Held> {
     let mut all = without(locks, &new);
     all.retain(|held| {
+        let is_own = held.has_same_owner(&new);
         let (own, lock) = (&mut new.lock, &held.lock);
         let touches =
             lock.last.checked_add(1) == Some(own.first) || own.last.checked_add(1) == Some(lock.first);
-        let joins =
-            touches && (held.handle, lock.owner, lock.exclusive) == (new.handle, own.owner, own.exclusive);
+        let joins = touches && is_own && lock.exclusive == own.exclusive;
         if joins {
             (own.first, own.last) = (own.first.min(lock.first), own.last.max(lock.last));
         }
@@ -128,84 +154,117 @@ fn with(locks: &[Held], mut new: Held) -> Vec<Held> {
     all
 }
 
+/// What a caller wants of the locks of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LockCall {
+    Lock,
+    Test,
+    Unlock,
+}
+
+pub(crate) enum Outcome {
+    /// This lock is in the way.
+    Refused(Held),
+    /// These are the locks afterwards.
+    Granted(Vec<Held>),
+}
+
+impl LockCall {
+    pub(crate) fn apply(self, locks: &[Held], own: Held) -> Result<Outcome, FsError> {
+        let after = match (self, locks.iter().find(|held| held.is_in_the_way_of(&own))) {
+            (Self::Unlock, _) => without(locks, &own),
+            (_, Some(other)) => return Ok(Outcome::Refused(*other)),
+            (Self::Test, None) => locks.to_vec(),
+            (Self::Lock, None) => with(locks, own),
+        };
+        match after.len() > LOCKS_MAX.max(locks.len()) {
+            true => Err(FsError::TooManyLocks(shown(b"the file"))),
+            false => Ok(Outcome::Granted(after)),
+        }
+    }
+}
+
+/// The record of some locks.
+pub(crate) fn encode(locks: &[Held]) -> Vec<u8> {
+    locks.iter().flat_map(|held| held.stored().as_bytes().to_vec()).collect()
+}
+
 impl<T: Store> File<T> {
     /// Takes a lock, in place of what its owner has of these bytes. If another one is in the way, says which; nothing has changed
-    /// then.
+    /// then. It is a lock as `fcntl` takes them.
     pub async fn lock(&self, lock: FileLock) -> Result<Option<FileLock>, FsError> {
-        self.change_locks(lock, |locks, new| Some(with(locks, new))).await
+        self.change_locks(LockCall::Lock, lock).await
     }
 
     /// Says which lock would be in the way.
     pub async fn test_lock(&self, lock: FileLock) -> Result<Option<FileLock>, FsError> {
-        self.change_locks(lock, |_, _| None).await
+        self.change_locks(LockCall::Test, lock).await
     }
 
     /// Gives up what an owner has locked of some bytes.
     pub async fn unlock(&self, owner: u64, first: u64, last: u64) -> Result<(), FsError> {
         let gone = FileLock { owner, process: 0, first, last, exclusive: false };
-        let change = |locks: &[Held], gone: Held| Some(without(locks, &gone));
-        self.change_unless(gone, |_, _| false, change).await.map(drop)
+        self.change_locks(LockCall::Unlock, gone).await.map(drop)
     }
 
-    async fn change_locks(
-        &self,
-        lock: FileLock,
-        change: impl Fn(&[Held], Held) -> Option<Vec<Held>>,
-    ) -> Result<Option<FileLock>, FsError> {
-        self.change_unless(lock, Held::is_in_the_way_of, change).await
-    }
-
-    async fn change_unless(
-        &self,
-        lock: FileLock,
-        is_in_the_way: impl Fn(&Held, &Held) -> bool,
-        change: impl Fn(&[Held], Held) -> Option<Vec<Held>>,
-    ) -> Result<Option<FileLock>, FsError> {
+    async fn change_locks(&self, call: LockCall, lock: FileLock) -> Result<Option<FileLock>, FsError> {
         let shared = &self.0.shared;
-        if !shared.is_timed() {
+        let own = Held { handle: shared.targets.handle_number(), kind: LockKind::Range, lock };
+        shared.change_locks(self.object(), call, own).await
+    }
+}
+
+impl<T: Store> Shared<T> {
+    /// Where the locks of a file are stored.
+    pub(crate) fn place_of_locks(&self, file: ObjectId) -> Result<Place<T>, FsError> {
+        if !self.is_timed() {
             return Err(FsError::Invalid("files of a transactional container have no locks".to_owned()));
         }
-        let document = layout::locks_object(shared.superblock.options.file_class);
-        let (document, dkey) = (Document::open(&shared.targets, document)?, self.object().to_bytes());
-        let own = Held { handle: shared.targets.handle_number(), lock };
-        let mut closed: Vec<u128> = Vec::new();
+        let document =
+            Document::open(&self.targets, layout::locks_object(self.superblock.options.file_class))?;
+        Ok(Place { document: Rc::new(document), dkey: file.to_bytes().to_vec() })
+    }
+
+    pub(crate) async fn read_locks(&self, at: &Place<T>) -> Result<Vec<Held>, FsError> {
+        let record = at.document.fetch(Epoch::MAX, &at.dkey, &[LOCKS]).await?.pop().and_then(Fetched::value);
+        let stored = <[Stored]>::ref_from_bytes(record.as_deref().unwrap_or_default());
+        let stored = stored.map_err(|_| FsError::Corrupt("the locks of a file make no sense".to_owned()))?;
+        Ok(stored.iter().map(Held::of).collect())
+    }
+
+    /// Carries out a call on the stored locks of a file. Returns the lock that is in the way.
+    pub(crate) async fn change_locks(
+        &self,
+        file: ObjectId,
+        call: LockCall,
+        own: Held,
+    ) -> Result<Option<FileLock>, FsError> {
+        let (at, mut closed) = (self.place_of_locks(file)?, Vec::new());
         loop {
-            let fetched = document.fetch(Epoch::MAX, &dkey, &[LOCKS]).await?;
-            let before = fetched.into_iter().next().and_then(Fetched::value);
-            let stored = <[Stored]>::ref_from_bytes(before.as_deref().unwrap_or_default());
-            let stored =
-                stored.map_err(|_| FsError::Corrupt("the locks of a file make no sense".to_owned()))?;
-            let mut locks: Vec<Held> = stored.iter().map(Held::of).collect();
-            locks.retain(|held| !closed.contains(&held.handle));
-            if let Some(other) = locks.iter().find(|held| is_in_the_way(held, &own)) {
-                let gone = match other.handle == own.handle {
-                    true => Vec::new(),
-                    false => shared.targets.closed(&[other.handle]).await?,
-                };
-                if gone.is_empty() {
-                    return Ok(Some(other.lock));
+            let stored = self.read_locks(&at).await?;
+            let locks: Vec<Held> =
+                stored.iter().filter(|held| !closed.contains(&held.handle)).copied().collect();
+            let after = match call.apply(&locks, own)? {
+                Outcome::Granted(after) if call == LockCall::Test || after == stored => return Ok(None),
+                Outcome::Granted(after) => encode(&after),
+                Outcome::Refused(other) if other.handle == own.handle => return Ok(Some(other.lock)),
+                Outcome::Refused(other) => {
+                    let gone = self.targets.closed(&[other.handle]).await?;
+                    if gone.is_empty() {
+                        return Ok(Some(other.lock));
+                    }
+                    closed.extend(gone);
+                    continue;
                 }
-                closed.extend(gone);
-                continue;
-            }
-            let Some(after) = change(&locks, own) else { return Ok(None) };
-            if after.len() > LOCKS_MAX.max(stored.len()) {
-                return Err(FsError::TooManyLocks(shown(b"the file")));
-            }
-            let after: Vec<u8> = after.iter().flat_map(|held| held.stored().as_bytes().to_vec()).collect();
-            if after == before.as_deref().unwrap_or_default() {
-                return Ok(None);
-            }
-            let same = match &before {
-                Some(before) => Condition::Holds(LOCKS, before),
-                None => Condition::Free(LOCKS),
             };
-            let records = [(LOCKS, &after[..])];
+            let (before, records) = (encode(&stored), [(LOCKS, &after[..])]);
+            let same =
+                if before.is_empty() { Condition::Free(LOCKS) } else { Condition::Holds(LOCKS, &before) };
             let change = match after.is_empty() {
-                true => Change::Remove(Punch::Dkey(&dkey)),
+                true => Change::Remove(Punch::Dkey(&at.dkey)),
                 false => Change::Set(&records),
             };
-            if document.change_if(&dkey, &[same], change).await? {
+            if at.document.change_if(&at.dkey, &[same], change).await? {
                 return Ok(None);
             }
         }
@@ -217,7 +276,7 @@ mod tests {
     use super::*;
 
     fn held(handle: u128, owner: u64, (first, last): (u64, u64), exclusive: bool) -> Held {
-        Held { handle, lock: FileLock { owner, process: 1, first, last, exclusive } }
+        Held { handle, kind: LockKind::Range, lock: FileLock { owner, process: 1, first, last, exclusive } }
     }
 
     fn ranges(locks: &[Held]) -> Vec<(u64, u64, bool)> {

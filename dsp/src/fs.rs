@@ -13,18 +13,21 @@ use daos_dsr::{
 use daos_types::{Epoch, ObjectClass, ObjectId};
 
 use crate::{
-    Attributes, Directory, Entry, File, FileType, FsError, Inode, SetAttributes, Superblock,
+    Attributes, Directory, Entry, File, FileType, FsError, Inode, Kind, RenameMode, SetAttributes,
+    Superblock,
     directory::Place,
     error::shown,
     file::OpenFile,
+    folder::{ALIVE, NEW_FOLDER, OWN_DKEY},
     ids::{FIRST_NUMBER, IdAllocator},
     inode::akeys_without_data,
     layout::{self, FileOptions},
     locks::{LockKey, Locks, Turn},
+    moving::Manner,
     path::{Last, Walked, walk},
+    spread::KnownParts,
     stored::Form,
     superblock::{FormatOptions, NEXT_NUMBER, PARAMETERS},
-    timed::{self, ALIVE, Manner, OWN_DKEY, Renamed},
     uses::Uses,
     weak_map::WeakMap,
 };
@@ -73,6 +76,12 @@ pub(crate) struct Shared<T> {
     /// The same in a timed container, where others may give them other names: by object.
     pub(crate) open_objects: RefCell<WeakMap<ObjectId, OpenFile<T>>>,
     pub(crate) uses: Uses,
+    pub(crate) links: Rc<Document<T>>,
+    pub(crate) parts: KnownParts<T>,
+    /// Whether a create may spread its folder. A [`Mount`](crate::mount::Mount) does that itself, because it caches names.
+    pub(crate) spreads_folders: Cell<bool>,
+    /// The superblock is known to have the feature of homes and links.
+    has_homes: Cell<bool>,
 }
 
 impl<T: Store> Shared<T> {
@@ -115,9 +124,22 @@ impl<T: Store> Shared<T> {
         Ok(Turn::new(self.ticket()?, guards))
     }
 
-    /// The object of a new file. The file system decides what `options` leave open.
-    pub(crate) async fn new_file(&self, options: FileOptions) -> Result<ObjectId, FsError> {
-        let ((stamp, number), usual) = (self.new_id().await?, &self.superblock.options);
+    /// To be called before a change that release 0.1.0 would misread. Its clients then refuse to mount the file system.
+    pub(crate) async fn use_features(&self) -> Result<(), FsError> {
+        if self.is_timed() && !self.has_homes.get() {
+            let records = [(PARAMETERS, &self.superblock.encode(true)[..])];
+            Box::pin(self.superblock_document.update(Epoch::MAX, layout::SUPERBLOCK_DKEY, &records)).await?;
+            self.has_homes.set(true);
+        }
+        Ok(())
+    }
+
+    /// The object of a new file whose entry will lie at `at`. The file system decides what `options` leave open.
+    pub(crate) async fn new_file(&self, options: FileOptions, at: &Place<T>) -> Result<ObjectId, FsError> {
+        let ((stamp, mut number), usual) = (self.new_id().await?, &self.superblock.options);
+        if self.is_timed() {
+            number = layout::number_with_home(number, at.address()?.ordinal);
+        }
         let object = layout::file_object(options.class.unwrap_or(usual.file_class), stamp, number);
         Ok(self.targets.with_room(object.with_threshold(options.threshold.or(usual.threshold))))
     }
@@ -133,6 +155,7 @@ impl<T: Store> Shared<T> {
     async fn new_id(&self) -> Result<(u64, u64), FsError> {
         // What is allocated in an epoch may be used in later ones.
         let ticket = self.ticket()?;
+        self.use_features().await?;
         self.ids.allocate(ticket.epoch(), self.options.epochs.first_open()).await
     }
 
@@ -198,26 +221,14 @@ impl<T: Store> Fs<T> {
             return Err(FsError::Exists("a file system".to_owned()));
         }
         let now = (options.now)();
-        let inode = Inode {
-            file_type: FileType::Directory,
-            permissions: root.permissions & 0o7777,
-            uid: root.uid,
-            gid: root.gid,
-            size: 0,
-            accessed: root.accessed.unwrap_or(now),
-            modified: root.modified.unwrap_or(now),
-            changed: now,
-            object: layout::root_object(format.directory_class),
-            options: root.options,
-            writing: false,
-            link: None,
-        };
+        let inode = Inode::new(Kind::Directory, root, layout::root_object(format.directory_class), now);
         let attributes = inode.encode();
         let attributes = format.form().new_entry(&attributes.records());
         document.update(epoch, layout::ROOT_DKEY, &attributes.records()).await?;
         let root = Document::open(targets, inode.object)?;
-        root.update(epoch, OWN_DKEY, &[(ALIVE, b"1")]).await?;
-        let superblock = Superblock { options: format, created: now }.encode();
+        let is_timed = options.epochs.is_timed();
+        root.update(epoch, OWN_DKEY, if is_timed { NEW_FOLDER } else { &[(ALIVE, b"1")] }).await?;
+        let superblock = Superblock { options: format, created: now }.encode(is_timed);
         let next = FIRST_NUMBER.to_le_bytes();
         let records: [(&[u8], &[u8]); 2] = [(PARAMETERS, &superblock), (NEXT_NUMBER, &next)];
         document.update(epoch, layout::SUPERBLOCK_DKEY, &records).await?;
@@ -268,6 +279,10 @@ impl<T: Store> Fs<T> {
             targets: targets.clone(),
             ids: IdAllocator::new(document.clone(), options.random, next),
             superblock_document: document,
+            links: Rc::new(Document::open(targets, layout::links_object(superblock.options.file_class))?),
+            parts: KnownParts::default(),
+            spreads_folders: Cell::new(true),
+            has_homes: Cell::new(Superblock::has_homes(&parameters)),
             superblock,
             options,
             given_up,
@@ -426,22 +441,13 @@ impl<T: Store> Fs<T> {
     /// Entries are cloned and unlinked in one epoch. Other clients that read uncommitted epochs may see both names or the
     /// new one without the rest; after a crash it has happened, or it has not.
     pub async fn rename(&self, from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> Result<(), FsError> {
+        if self.0.is_timed() {
+            return self.rename_with(from, to, RenameMode::Replace).await;
+        }
         self.0.check_writable()?;
-        let mut in_use = false;
         loop {
-            // Before the paths are followed: a move of a directory after that is noticed.
-            let moves = if self.0.is_timed() { timed::moves(&self.0).await? } else { None };
             let source = self.walk(from.as_ref(), Last::Entry).await?;
             let target = self.walk(to.as_ref(), Last::Entry).await?;
-            if self.0.is_timed() {
-                let manner = Manner { in_use, replaces: true };
-                match timed::rename(&source, &target, moves.as_deref(), manner).await? {
-                    Renamed::Done => return Ok(()),
-                    Renamed::Outdated => {}
-                    Renamed::InUse => in_use = !self.0.end_uses().await,
-                }
-                continue;
-            }
             if crate::rename::rename(source, target).await? {
                 return Ok(());
             }
@@ -458,36 +464,8 @@ impl<T: Store> Fs<T> {
         way: impl AsRef<[u8]>,
         replaces: bool,
     ) -> Result<(), FsError> {
-        if !self.0.is_timed() {
-            return Err(FsError::Invalid("in a transactional container entries move by path".to_owned()));
-        }
-        self.0.check_writable()?;
-        let walked = |parent: &Directory<T>, name: &[u8], chain| {
-            let (parent, name) = (parent.clone(), Some(name.to_vec()));
-            Walked { parent, chain, name, found: None, slash: false }
-        };
-        let mut manner = Manner { in_use: false, replaces };
-        loop {
-            let moves = timed::moves(&self.0).await?;
-            let source = from.inode(self.0.read_epoch(), name).await?;
-            let source = source.ok_or_else(|| FsError::NotFound(shown(name)))?;
-            let mut chain = Vec::new();
-            if source.file_type == FileType::Directory {
-                let found = self.walk(way.as_ref(), Last::Follow).await?;
-                chain.clone_from(&found.chain);
-                let found = found.directory()?.object();
-                if found != to.object() {
-                    return Err(FsError::NotFound(shown(way.as_ref())));
-                }
-                chain.push(found);
-            }
-            let (source, target) = (walked(from, name, Vec::new()), walked(to, to_name, chain));
-            match timed::rename(&source, &target, moves.as_deref(), manner).await? {
-                Renamed::Done => return Ok(()),
-                Renamed::Outdated => {}
-                Renamed::InUse => manner.in_use = !self.0.end_uses().await,
-            }
-        }
+        let mode = if replaces { RenameMode::Replace } else { RenameMode::NoReplace };
+        self.rename_named((from, name, None), (to, to_name, Some(way.as_ref())), Manner::of(mode)).await
     }
 
     /// Changes attributes; links are followed.

@@ -8,9 +8,11 @@ use daos_types::Epoch;
 use crate::{
     File, FsError,
     error::shown,
-    file::{CONTENT, FILE_BYTES_MAX, OpenFile},
+    file::{FILE_BYTES_MAX, OpenFile},
     fs::Store,
+    inode::AKEYS,
     layout::akey,
+    timed::flags_of,
     timed_file::STATE,
 };
 
@@ -30,7 +32,7 @@ impl<T: Store> File<T> {
     /// The first place from `from` on where there is such a thing; `None` if there is none before the end of the file.
     pub async fn seek(&self, from: u64, wanted: Seek) -> Result<Option<u64>, FsError> {
         let (file, epoch) = (&self.0, self.0.shared.read_epoch());
-        let content = file.content_now(epoch, &CONTENT).await?;
+        let content = file.content_now(epoch, AKEYS).await?;
         let size = file.exact_size(&content).await?;
         let (first_block, stored) = (file.first_block(), content.first.len() as u64);
         if from >= size {
@@ -73,7 +75,7 @@ impl<T: Store> File<T> {
     /// beyond the end of the file does not make it longer.
     pub async fn punch(&self, range: Range<u64>, size_min: u64) -> Result<(), FsError> {
         let file = &self.0;
-        file.shared.check_writable()?;
+        file.check_writable()?;
         if size_min > FILE_BYTES_MAX {
             return Err(FsError::TooLarge("a file".to_owned()));
         }
@@ -106,14 +108,21 @@ impl<T: Store> OpenFile<T> {
         let beyond = self.in_array(&range);
         loop {
             let found = self.entry().await?;
-            let entry = &found.1;
+            let entry = &found;
             let has_array = entry.has_array(&self.shared);
             // Without its last bytes the array would not tell any more how long the file is.
             let reached = if has_array { self.array().size(Epoch::MAX).await? } else { 0 };
             let size = entry.inode.size.max(reached).max(size_min).to_le_bytes();
             let (first, now) = (punched(entry.stored.first(), &range), self.now().to_le_bytes());
-            let mut records: Vec<Record<'_>> =
-                vec![(akey::SIZE, &size), (akey::MTIME, &now), (akey::CTIME, &now)];
+            let changed = entry.inode.next_change(self.now()).to_le_bytes();
+            // It is dense no more.
+            let flags = flags_of(entry.inode.options, entry.inode.writing);
+            let mut records: Vec<Record<'_>> = vec![
+                (akey::SIZE, &size),
+                (akey::MTIME, &now),
+                (akey::CTIME, &changed),
+                (akey::FLAGS, &flags),
+            ];
             let mut same = STATE.to_vec();
             if first != entry.stored.first() {
                 records.push((akey::DATA, &first));
@@ -132,7 +141,7 @@ impl<T: Store> OpenFile<T> {
     /// The same in a transactional container.
     async fn punch_held(&self, range: Range<u64>, size_min: u64) -> Result<(), FsError> {
         let (place, turn) = self.lock().await?;
-        let content = self.content(&place, turn.epoch(), &CONTENT).await?;
+        let content = self.content(&place, turn.epoch(), AKEYS).await?;
         let size = self.exact_size(&content).await?.max(size_min).to_le_bytes();
         let (first, now) = (punched(&content.first, &range), self.now().to_le_bytes());
         let records: [Record<'_>; 4] =

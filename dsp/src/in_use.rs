@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! * A mount tells the target of a file's array before it opens or makes the file, and after it has closed it. So no data goes
+//! * A mount tells a file's [home](crate::layout::number_with_home) before it opens or makes the file, and after it has closed it. So no data goes
 //!   away that somebody still reads.
 //! * Who removes or moves a file that nobody uses, says so in the transaction. It is refused if somebody does. Then the file is
 //!   moved to the [orphans](crate::layout::orphans_object) instead of removed, and a note says where it is now.
@@ -10,18 +10,21 @@
 
 use std::rc::Rc;
 
-use daos_dsr::client::{Array, Change, Condition, Document, DsrError, Punch, Record, Step};
+use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Change, Condition, Document, DsrError, Punch, Record};
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::rpc::Status;
 
 use crate::{
-    FileType, FsError,
+    FileType, FsError, Inode,
     directory::Place,
+    entry::Read,
     errno,
     file::OpenFile,
     fs::{Shared, Store},
-    layout::{self, akey},
-    timed::Read,
+    inode::{ALL, akeys_without_data},
+    layout,
+    timed::PLACE,
+    transaction::Transaction,
     uses::InUse,
 };
 
@@ -40,9 +43,13 @@ impl<T: Store> OpenFile<T> {
         // Somebody may have removed it until the target knew.
         let place = self.place.borrow().clone();
         let Some(place) = place else { return Ok(false) };
-        let stored =
-            self.shared.form().fetch(&place.document, Epoch::MAX, &place.dkey, &[akey::OBJECT]).await?;
-        let is_there = stored.get(akey::OBJECT) == Some(&self.object().to_bytes());
+        let found = self.shared.read(&place, Epoch::MAX, akeys_without_data()).await?;
+        let found = found.filter(|found| found.inode.object == self.object());
+        let is_there = found.is_some();
+        if let Some(found) = found.filter(|found| found.pointer.is_some()) {
+            // It was linked before the use began, so no note says where its inode is.
+            *self.place.borrow_mut() = Some(found.at);
+        }
         if !is_there {
             self.in_use.borrow_mut().take();
         }
@@ -52,7 +59,7 @@ impl<T: Store> OpenFile<T> {
     /// Tells the target of a file that was found. Whether the file is still there has to be seen afterwards. False if it is on its
     /// way out.
     pub(crate) async fn claim(&self) -> Result<bool, FsError> {
-        let (in_use, moved) = match self.shared.begin_use(&self.array).await {
+        let (in_use, moved) = match self.shared.begin_use(self.object()).await {
             Err(error) if error.errno() == errno::ENOENT => return Ok(false),
             begun => begun?,
         };
@@ -89,7 +96,7 @@ impl<T: Store> OpenFile<T> {
         if (now.document.id(), &now.dkey) != (from.document.id(), &from.dkey) {
             return Ok(true);
         }
-        let moved = match self.shared.begin_use(&self.array).await {
+        let moved = match self.shared.begin_use(self.object()).await {
             // An engine that has restarted may have forgotten this use, and removes the file.
             Err(error) if error.errno() == errno::ENOENT => return Ok(false),
             begun => begun?.1,
@@ -108,8 +115,8 @@ pub(crate) fn is_in_use(error: &DsrError) -> bool {
 }
 
 /// What a note tells the users of a file that has moved: the directory's document, and the name in it.
-pub(crate) fn encode_place(directory: ObjectId, name: &[u8]) -> Vec<u8> {
-    [&directory.to_bytes()[..], name].concat()
+fn encode_place<T: Store>(place: &Place<T>) -> Vec<u8> {
+    [&place.document.id().to_bytes()[..], &place.dkey].concat()
 }
 
 impl<T: Store> Shared<T> {
@@ -121,12 +128,12 @@ impl<T: Store> Shared<T> {
     /// Uses a file from now on. Also returns its place, if somebody has moved it while others used it.
     pub(crate) async fn begin_use(
         self: &Rc<Self>,
-        array: &Array<T>,
+        file: ObjectId,
     ) -> Result<(Rc<InUse>, Option<Place<T>>), FsError> {
         self.end_uses_soon();
         // Made first: if nobody waits for the answer any more the use ends all the same.
-        let in_use = self.uses.begin(array.id(), self.options.random);
-        let told = in_use.tell(array).await?;
+        let in_use = self.uses.begin(file, self.options.random);
+        let told = in_use.tell(self).await?;
         if told.is_empty() {
             return Ok((in_use, None));
         }
@@ -144,71 +151,107 @@ impl<T: Store> Shared<T> {
         self.uses.of(file).map_or(0, |own| own.number)
     }
 
-    /// The step that moves a file for its users, this mount among them: refused if there are some, unless they get a `note`.
-    pub(crate) fn step_to_move<'a>(
+    /// Adds the step that moves a file for its users, this mount among them: refused if there are some, unless they are told the new place.
+    pub(crate) fn tell_move(
         &self,
-        file: ObjectId,
-        note: Option<&'a [u8]>,
-    ) -> Result<Step<'a>, FsError> {
-        let array = Array::open(&self.targets, file)?;
-        Ok(match note {
-            None => array.step_for_users(vec![Condition::Unused(0)], Change::Nothing)?,
-            Some(place) => array.step_for_users(Vec::new(), Change::Note(place, &[]))?,
-        })
-    }
-}
-
-/// A file whose entry goes away.
-pub(crate) struct Leaving<T> {
-    array: Array<T>,
-    has_array: bool,
-    orphans: Document<T>,
-    /// Its name among the orphans.
-    name: Vec<u8>,
-    place: Vec<u8>,
-}
-
-impl<T: Store> Leaving<T> {
-    /// The file of an entry; `None` if the entry is none of a file.
-    pub(crate) fn new(shared: &Shared<T>, entry: &Read) -> Result<Option<Self>, FsError> {
-        if entry.inode.file_type != FileType::File {
-            return Ok(None);
+        transaction: &mut Transaction<'_>,
+        inode: &Inode,
+        told: Option<&Place<T>>,
+    ) -> Result<(), FsError> {
+        if inode.file_type == FileType::File {
+            let place = told.map(encode_place);
+            transaction.add(&match &place {
+                None => self.step_for_users(inode.object, vec![Condition::Unused(0)], Change::Nothing)?,
+                Some(place) => self.step_for_users(inode.object, Vec::new(), Change::Note(place, &[]))?,
+            });
         }
-        let file = entry.inode.object;
-        let orphans = layout::orphans_object(shared.superblock.options.directory_class);
-        let name = file.to_string().into_bytes();
-        Ok(Some(Self {
-            array: Array::open(&shared.targets, file)?,
-            has_array: entry.has_array(shared),
-            place: encode_place(orphans, &name),
-            orphans: Document::open(&shared.targets, orphans)?,
-            name,
-        }))
+        Ok(())
     }
 
-    /// The steps that remove its data. They are refused while somebody uses it.
-    pub(crate) async fn steps_to_remove(&self) -> Result<Vec<Step<'_>>, FsError> {
-        let unused = self.array.step_for_users(vec![Condition::Unused(0)], Change::Nothing)?;
-        Ok([unused].into_iter().chain(self.array.steps_to_remove(self.has_array).await?).collect())
+    pub(crate) fn is_orphan(&self, place: &Place<T>) -> bool {
+        place.document.id() == layout::orphans_object(self.superblock.options.directory_class)
     }
 
-    /// What is left to remove once nobody uses it. Its users may have written an array meanwhile.
-    pub(crate) fn removal(&self) -> Result<Vec<Step<'_>>, FsError> {
-        let mut steps = self.array.steps_to_remove_later()?;
-        let entry = Change::Remove(Punch::Dkey(&self.name));
-        steps.push(self.orphans.step(&self.name, Vec::new(), entry)?);
-        Ok(steps)
+    /// Adds the steps that keep a file with these records for its users. Returns its place among the orphans.
+    pub(crate) fn keep_orphan(
+        &self,
+        transaction: &mut Transaction<'_>,
+        file: ObjectId,
+        records: &[Record<'_>],
+    ) -> Result<Place<T>, FsError> {
+        let orphans = layout::orphans_object(self.superblock.options.directory_class);
+        let at = Place {
+            document: Rc::new(Document::open(&self.targets, orphans)?),
+            dkey: file.to_string().into_bytes(),
+        };
+        transaction.at(&at, Vec::new(), Change::Set(records))?;
+        // Its users may write an array meanwhile.
+        let array = Array::open(&self.targets, file)?;
+        let mut removal = array.steps_to_remove_later()?;
+        removal.push(at.document.step(&at.dkey, Vec::new(), Change::Remove(Punch::Dkey(&at.dkey)))?);
+        transaction.add(&self.step_for_users(
+            file,
+            Vec::new(),
+            Change::Note(&encode_place(&at), &removal),
+        )?);
+        Ok(at)
     }
 
-    /// The steps that keep it for its users, with the attributes that it had.
-    pub(crate) fn steps_to_keep<'a>(
-        &'a self,
-        records: &'a [Record<'a>],
-        removal: &'a [Step<'a>],
-    ) -> Result<[Step<'a>; 2], FsError> {
-        Ok([
-            self.orphans.step(&self.name, Vec::new(), Change::Set(records))?,
-            self.array.step_for_users(Vec::new(), Change::Note(&self.place, removal))?,
-        ])
+    /// Adds the steps that remove a name, and with the last name its inode. They are refused while a file is in use, unless the
+    /// caller expects that and has read [`akeys_to_move`].
+    pub(crate) async fn remove_name(
+        &self,
+        transaction: &mut Transaction<'_>,
+        entry: &Read<T>,
+        in_use: bool,
+    ) -> Result<(), FsError> {
+        let inode = &entry.inode;
+        if entry.pointer.is_some() {
+            transaction.remove(entry.name_at(), entry.same_name(&[]))?;
+            if inode.links() > 1 {
+                return self.count_links(transaction, entry, inode.links() - 1);
+            }
+        }
+        transaction.remove(&entry.at, entry.stored.same(if in_use { &ALL } else { PLACE }))?;
+        match inode.file_type {
+            FileType::Directory => self.end_folder(transaction, inode.object).await,
+            FileType::Symlink => Ok(()),
+            FileType::File if in_use => {
+                self.keep_orphan(transaction, inode.object, &entry.stored.records()).map(drop)
+            }
+            FileType::File => self.remove_data(transaction, entry).await,
+        }
     }
+
+    async fn remove_data(&self, transaction: &mut Transaction<'_>, entry: &Read<T>) -> Result<(), FsError> {
+        let (inode, has_array) = (&entry.inode, entry.has_array(self));
+        let array = Array::open(&self.targets, inode.object)?;
+        let unused = self.step_for_users(inode.object, vec![Condition::Unused(0)], Change::Nothing)?;
+        transaction.add(&unused);
+        let end = if inode.writing { ARRAY_BYTES_MAX } else { inode.size };
+        let steps = match array.steps_to_remove_before(end)? {
+            Some(_) if !has_array => Vec::new(),
+            // Its home frees the data afterwards, so the other vpools take no part in the transaction.
+            Some(steps) if steps.iter().any(|step| step.at.ordinal != unused.at.ordinal) => {
+                transaction.add(&self.step_for_users(inode.object, Vec::new(), Change::Note(&[], &steps))?);
+                Vec::new()
+            }
+            Some(steps) => steps,
+            None => array.steps_to_remove(has_array).await?,
+        };
+        steps.iter().for_each(|step| transaction.add(step));
+        Ok(())
+    }
+
+    /// After a name was removed: a handle of this mount that is no use finds the file no more.
+    pub(crate) fn note_removed(&self, inode: &Inode, in_use: bool) {
+        if let Some(open) = self.opened(inode.object).filter(|_| !in_use && inode.links() == 1) {
+            open.forget();
+        }
+    }
+}
+
+/// Akeys to read of an entry that is to go. All of them if it goes to the orphans.
+pub(crate) fn akeys_to_move(in_use: bool) -> &'static [&'static [u8]] {
+    if in_use { &ALL } else { akeys_without_data() }
 }

@@ -2,11 +2,14 @@
 
 use daos_dsr::client::Record;
 use daos_types::{ObjectId, ObjectType};
+use zerocopy::{FromBytes, IntoBytes};
 
 use crate::{
-    FsError,
+    FsError, Kind, Timestamp,
+    error::shown,
+    extra::Extra,
     file::FILE_BYTES_MAX,
-    layout::{FileOptions, WRITING, akey},
+    layout::{self, DENSE, FileOptions, WRITING, akey},
     stored::Stored,
 };
 
@@ -21,22 +24,15 @@ pub enum FileType {
     Symlink,
 }
 
-const TYPE_MASK: u32 = 0o170_000;
-
 impl FileType {
     /// Its bits in `st_mode`.
     pub fn mode_bits(self) -> u32 {
         match self {
-            Self::File => 0o100_000,
-            Self::Directory => 0o040_000,
-            Self::Symlink => 0o120_000,
+            Self::File => Kind::File,
+            Self::Directory => Kind::Directory,
+            Self::Symlink => Kind::Symlink,
         }
-    }
-
-    fn of_mode(mode: u32) -> Option<Self> {
-        [Self::File, Self::Directory, Self::Symlink]
-            .into_iter()
-            .find(|file_type| file_type.mode_bits() == mode & TYPE_MASK)
+        .mode_bits()
     }
 }
 
@@ -111,10 +107,14 @@ pub struct Inode {
     pub(crate) writing: bool,
     /// Target of a symbolic link.
     pub link: Option<Vec<u8>>,
+    pub(crate) kind: Kind,
+    /// The file is known to have no holes.
+    pub(crate) is_dense: bool,
+    pub(crate) extra: Extra,
 }
 
 /// What an entry may have.
-pub(crate) const ALL: [&[u8]; 12] = [
+pub(crate) const ALL: [&[u8]; 13] = [
     akey::MODE,
     akey::UID,
     akey::GID,
@@ -125,19 +125,113 @@ pub(crate) const ALL: [&[u8]; 12] = [
     akey::OBJECT,
     akey::FLAGS,
     akey::LINK,
+    akey::EXTRA,
     akey::DATA,
     akey::XATTRS,
 ];
 
 /// Attributes and first block.
-pub(crate) const AKEYS: &[&[u8]] = ALL.split_at(11).0;
+pub(crate) const AKEYS: &[&[u8]] = ALL.split_at(12).0;
 
 /// The akeys without the first block.
 pub(crate) fn akeys_without_data() -> &'static [&'static [u8]] {
-    &AKEYS[..10]
+    &AKEYS[..11]
+}
+
+/// Records that own their values.
+pub(crate) type Fields = Vec<(&'static [u8], Vec<u8>)>;
+
+pub(crate) fn records_of(fields: &Fields) -> Vec<Record<'_>> {
+    fields.iter().map(|(akey, value)| (*akey, &value[..])).collect()
 }
 
 impl Inode {
+    /// A new inode of this kind, without bytes.
+    pub(crate) fn new(kind: Kind, attributes: Attributes, object: ObjectId, now: u64) -> Self {
+        Self {
+            file_type: kind.file_type(),
+            permissions: attributes.permissions & 0o7777,
+            uid: attributes.uid,
+            gid: attributes.gid,
+            size: 0,
+            accessed: attributes.accessed.unwrap_or(now),
+            modified: attributes.modified.unwrap_or(now),
+            changed: now,
+            object,
+            options: attributes.options,
+            writing: false,
+            link: None,
+            kind,
+            is_dense: false,
+            extra: Extra::default(),
+        }
+    }
+
+    /// What it is. Unlike `file_type`, this tells pipes, sockets and devices from regular files.
+    pub fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    /// The number of a device, as in `st_rdev`.
+    pub fn device(&self) -> u64 {
+        self.extra.device.get()
+    }
+
+    /// The flags that `chattr` sets, as in `FS_IOC_GETFLAGS`. A mount enforces them, and this library does not.
+    pub fn file_flags(&self) -> u32 {
+        self.extra.file_flags.get()
+    }
+
+    /// How many names it has. For a directory see [`Directory::links`](crate::Directory::links).
+    pub fn links(&self) -> u32 {
+        self.extra.links.get().max(1)
+    }
+
+    /// The last access, in any year.
+    pub fn access_time(&self) -> Timestamp {
+        self.extra.accessed.with(self.accessed)
+    }
+
+    /// The last change of the data, in any year.
+    pub fn modification_time(&self) -> Timestamp {
+        self.extra.modified.with(self.modified)
+    }
+
+    /// The last change of the attributes.
+    pub fn change_time(&self) -> Timestamp {
+        Timestamp::from_nanoseconds(self.changed)
+    }
+
+    pub(crate) fn is_in_table(&self) -> bool {
+        self.extra.links.get() > 0
+    }
+
+    /// The same with another count of names, changed at `now`.
+    pub(crate) fn with_links(&self, links: u32, now: u64) -> Self {
+        let mut inode = Self { extra: Extra { links: links.into(), ..self.extra }, ..self.clone() };
+        inode.mark_changed(now);
+        inode
+    }
+
+    /// Each change gets a later `changed`, whichever client's clock it has. Caches rely on that.
+    pub(crate) fn mark_changed(&mut self, now: u64) {
+        self.changed = self.next_change(now);
+    }
+
+    pub(crate) fn next_change(&self, now: u64) -> u64 {
+        now.max(self.changed.saturating_add(1))
+    }
+
+    /// Refuses what has no bytes to change.
+    pub(crate) fn check_regular(&self, name: &[u8]) -> Result<(), FsError> {
+        match self.kind {
+            Kind::File => Ok(()),
+            Kind::Directory => Err(FsError::IsADirectory(shown(name))),
+            Kind::Symlink => Err(FsError::Invalid(format!("{}: a symbolic link", shown(name)))),
+            _ => Err(FsError::Invalid(format!("{}: a pipe, socket or device has no bytes", shown(name)))),
+        }
+    }
+
     /// The `st_mode` of it.
     pub fn mode(&self) -> u32 {
         self.file_type.mode_bits() | self.permissions
@@ -145,7 +239,7 @@ impl Inode {
 
     /// A number that is the same as long as it lives, and different from that of others.
     pub fn number(&self) -> u64 {
-        let (_, stamp, number) = self.object.to_parts();
+        let ((_, stamp, _), (number, _)) = (self.object.to_parts(), layout::number_and_home(self.object));
         // Numbers of one mount differ; those of different mounts are kept apart by the stamp.
         if stamp == 0 { number } else { (stamp << 40).wrapping_add(number) }
     }
@@ -162,7 +256,10 @@ impl Inode {
             Ok::<_, FsError>(bytes.map_or(0, u64::from_le_bytes))
         };
         let Some(mode) = number_32(akey::MODE, "mode")? else { return Ok(None) };
-        let file_type = FileType::of_mode(mode).ok_or_else(|| corrupt("mode"))?;
+        let kind = Kind::of_mode(mode).ok_or_else(|| corrupt("mode"))?;
+        let file_type = kind.file_type();
+        let extra =
+            stored.get(akey::EXTRA).map(Extra::read_from_bytes).transpose().map_err(|_| corrupt("extra"))?;
         let object = stored.get(akey::OBJECT).and_then(ObjectId::from_bytes).ok_or_else(|| corrupt("oid"))?;
         let wanted = if file_type == FileType::Directory { ObjectType::Document } else { ObjectType::Array };
         if object.object_type() != wanted {
@@ -190,19 +287,32 @@ impl Inode {
             options: FileOptions::of_flags(flags),
             writing: flags & WRITING != 0,
             link,
+            kind,
+            is_dense: flags & DENSE != 0,
+            extra: extra.unwrap_or_default(),
         }))
+    }
+
+    /// The records that make this of `before`.
+    pub(crate) fn fields_unlike(&self, before: &Self) -> Fields {
+        let (after, before) = (self.encode(), before.encode());
+        let differing = after.all().into_iter().zip(before.all()).filter(|(after, before)| after != before);
+        differing.map(|((akey, value), _)| (akey, value.to_vec())).collect()
     }
 
     /// The records that store it.
     pub(crate) fn encode(&self) -> EncodedInode {
+        let flag = |is_set: bool, flag: u32| if is_set { flag } else { 0 };
         EncodedInode {
-            mode: self.mode().to_le_bytes(),
+            mode: (self.kind.mode_bits() | self.permissions).to_le_bytes(),
             uid: self.uid.to_le_bytes(),
             gid: self.gid.to_le_bytes(),
             size: self.size.to_le_bytes(),
             times: [self.accessed, self.modified, self.changed].map(u64::to_le_bytes),
             object: self.object.to_bytes(),
-            flags: self.options.to_flags().to_le_bytes(),
+            flags: (self.options.to_flags() | flag(self.writing, WRITING) | flag(self.is_dense, DENSE))
+                .to_le_bytes(),
+            extra: self.extra,
             has_size: self.file_type == FileType::File && self.size > 0,
         }
     }
@@ -217,23 +327,36 @@ pub(crate) struct EncodedInode {
     times: [[u8; 8]; 3],
     object: [u8; 24],
     flags: [u8; 4],
+    extra: Extra,
     has_size: bool,
 }
 
 impl EncodedInode {
+    /// The records, also those that have their default.
+    pub(crate) fn all(&self) -> [(&'static [u8], &[u8]); 10] {
+        [
+            (akey::MODE, &self.mode),
+            (akey::UID, &self.uid),
+            (akey::GID, &self.gid),
+            (akey::SIZE, &self.size),
+            (akey::FLAGS, &self.flags),
+            (akey::ATIME, &self.times[0]),
+            (akey::MTIME, &self.times[1]),
+            (akey::CTIME, &self.times[2]),
+            (akey::OBJECT, &self.object),
+            (akey::EXTRA, self.extra.as_bytes()),
+        ]
+    }
+
     /// The records; attributes that have their default are left out.
     pub(crate) fn records(&self) -> Vec<Record<'_>> {
-        let mut records: Vec<Record<'_>> = Vec::with_capacity(AKEYS.len());
-        records.extend([(akey::MODE, &self.mode[..]), (akey::UID, &self.uid), (akey::GID, &self.gid)]);
-        if self.has_size {
-            records.push((akey::SIZE, &self.size));
-        }
-        if self.flags != [0; 4] {
-            records.push((akey::FLAGS, &self.flags));
-        }
-        records.extend([(akey::ATIME, &self.times[0][..]), (akey::MTIME, &self.times[1])]);
-        records.extend([(akey::CTIME, &self.times[2][..]), (akey::OBJECT, &self.object)]);
-        records
+        let is_needed = |(akey, _): &Record<'_>| match *akey {
+            akey::SIZE => self.has_size,
+            akey::FLAGS => self.flags != [0; 4],
+            akey::EXTRA => self.extra != Extra::default(),
+            _ => true,
+        };
+        self.all().into_iter().filter(is_needed).collect()
     }
 }
 

@@ -7,6 +7,7 @@
 //! 0.0.2                        orphans: entries of files that are removed while open, by object ID
 //! 0.0.3, 0.0.4, 0.0.5          quotas of users, groups, projects (reserved)
 //! 0.0.6                        locks of files, by object ID; only in timed containers
+//! 0.0.7                        table of links: inodes that have had a second name, by object ID; only in timed containers
 //! N.STAMP.NUMBER               files and directories; STAMP is not 0, and N leads to targets with room
 //! ```
 //!
@@ -44,12 +45,42 @@ pub mod akey {
     pub const ATTRIBUTES: &[u8] = b"attributes";
     /// Extended attributes: for each, the length of its name (2 bytes) and of its value (4 bytes), name and value.
     pub const XATTRS: &[u8] = b"xattrs";
+    /// Device number, file flags, count of names, and times beyond the range of the fields above: 40 bytes. Absent is all zeros.
+    pub const EXTRA: &[u8] = b"extra";
     /// First block of a file; shorter than the file's first block where zeros follow.
     pub const DATA: &[u8] = b"data";
 }
 
 /// Flag: somebody may have written beyond the stored size, so that the array has to be asked.
 pub const WRITING: u32 = 1;
+/// Flag: the file has no holes. Without it, its targets have to be asked how much of it is stored.
+pub(crate) const DENSE: u32 = 2;
+/// The type in the mode of an entry that points to the table of links. No file has it, so release 0.1.0 refuses the entry.
+pub(crate) const POINTER_MODE: u32 = 0o160_000;
+
+/// In the number of a file's ID: the bits from [`HOME_SHIFT`] on are the ordinal of its home.
+const HAS_HOME: u64 = 1 << 63;
+const HOME_SHIFT: u32 = 40;
+
+/// The number for the ID of a file whose *home* is the vpool at `ordinal`: the one that knows its uses. That is where its entry is made.
+pub(crate) fn number_with_home(number: u64, ordinal: u32) -> u64 {
+    let home = u64::from(ordinal) << HOME_SHIFT;
+    let fits = number >> HOME_SHIFT == 0 && u64::from(ordinal) < HAS_HOME >> HOME_SHIFT;
+    if fits { HAS_HOME | home | number } else { number }
+}
+
+/// The number that an object was given, and its home. Without one, the first shard of a file's array knows its uses.
+pub(crate) fn number_and_home(object: ObjectId) -> (u64, Option<u32>) {
+    match object.to_parts() {
+        (_, _, number) if number & HAS_HOME == 0 => (number, None),
+        (_, _, number) => (number % (1 << HOME_SHIFT), Some(((number ^ HAS_HOME) >> HOME_SHIFT) as u32)),
+    }
+}
+
+/// Whether a document holds the entries of a directory.
+pub(crate) fn is_folder(document: ObjectId) -> bool {
+    !matches!(document.to_parts(), (_, 0, 0 | 2..))
+}
 
 /// What the maker of a file may choose beside its attributes. A directory hands it on to what is made in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -120,6 +151,11 @@ pub fn orphans_object(class: ObjectClass) -> ObjectId {
 /// Document of the locks of all files: dkey = object ID of the file.
 pub fn locks_object(class: ObjectClass) -> ObjectId {
     daos_dsr::class::object_id(ObjectType::Document, daos_dsr::class::fixed(class), (0, 0, 6))
+}
+
+/// Document of the inodes that have had a second name: dkey = object ID of the file, as text.
+pub fn links_object(class: ObjectClass) -> ObjectId {
+    directory_object(daos_dsr::class::fixed(class), 0, 7)
 }
 
 /// Object of a directory.

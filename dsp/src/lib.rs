@@ -16,39 +16,57 @@
 
 #![forbid(unsafe_code)]
 
+mod changes;
 mod directory;
+mod entry;
 mod error;
+mod extra;
 mod file;
 mod file_bytes;
 mod file_locks;
+mod folder;
 mod fs;
 mod gaps;
 pub mod ids;
 mod in_use;
 mod inode;
+mod kind;
 pub mod layout;
+mod lease;
+mod links;
 mod locks;
+pub mod mount;
+mod moving;
 mod opened;
 mod parents;
 mod path;
 mod removal;
 mod rename;
+#[cfg(feature = "service")]
+pub mod service;
+mod spread;
 mod stored;
+mod stored_bytes;
 mod superblock;
 mod timed;
 mod timed_file;
+mod transaction;
 mod uses;
 mod weak_map;
 mod xattrs;
 
+pub use changes::{Changes, NewEntry};
 pub use directory::{Directory, Entry};
 pub use error::{FsError, errno};
 pub use file::{APPEND_BYTES_MAX, File};
-pub use file_locks::FileLock;
+pub use file_locks::{FileLock, LockKind};
 pub use fs::{Fs, Options, Store};
 pub use gaps::Seek;
 pub use inode::{Attributes, FileType, Inode, SetAttributes};
+pub use kind::{Kind, Timestamp};
 pub use layout::FileOptions;
+pub use links::LINKS_MAX;
+pub use moving::RenameMode;
 pub use opened::{FilePlace, Opened};
 pub use path::{NAME_BYTES_MAX, PATH_BYTES_MAX, SYMLINKS_MAX};
 pub use superblock::{FormatOptions, Superblock};

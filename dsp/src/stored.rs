@@ -34,7 +34,7 @@ const FIELDS_BYTES: usize = 72;
 
 /// Whether it has a record of its own in both forms.
 fn is_apart(akey: &[u8]) -> bool {
-    akey == akey::DATA || akey == akey::XATTRS
+    akey == akey::DATA || akey == akey::XATTRS || akey == akey::EXTRA
 }
 
 fn field(akey: &[u8]) -> Range<usize> {
@@ -152,6 +152,11 @@ impl Stored {
         self.record(akey::DATA).unwrap_or_default()
     }
 
+    /// The record of extended attributes; empty if there are none.
+    pub(crate) fn xattrs(&self) -> &[u8] {
+        self.record(akey::XATTRS).unwrap_or_default()
+    }
+
     /// What must hold for these attributes to be as they were read.
     pub(crate) fn same(&self, akeys: &[&'static [u8]]) -> Vec<Condition<'_>> {
         let stored = |akey: &&'static [u8]| match self.form {
@@ -235,6 +240,9 @@ mod tests {
             options: FileOptions::default(),
             object: crate::layout::file_object(daos_dsr::class::SX, 7, 8),
             writing: false,
+            kind: if link.is_some() { crate::Kind::Symlink } else { crate::Kind::File },
+            is_dense: false,
+            extra: crate::extra::Extra::default(),
             link,
         }
     }

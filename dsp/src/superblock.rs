@@ -18,8 +18,10 @@ const MAGIC: [u8; 8] = *b"DAOS-DSP";
 const VERSION: u16 = 1;
 /// Feature: the attributes of an entry are in one record.
 const PACKED_ATTRIBUTES: u64 = 1;
+/// Feature: there may be hard links, files with a home, folders with parts, and indexes of subfolders.
+const HOMES_AND_LINKS: u64 = 2;
 /// Features that a reader must know to read the file system.
-const FEATURES_KNOWN: u64 = PACKED_ATTRIBUTES;
+const FEATURES_KNOWN: u64 = PACKED_ATTRIBUTES | HOMES_AND_LINKS;
 
 #[derive(Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
@@ -108,14 +110,22 @@ impl FormatOptions {
 }
 
 impl Superblock {
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    /// Whether a valid record has the feature [`HOMES_AND_LINKS`].
+    pub(crate) fn has_homes(bytes: &[u8]) -> bool {
+        Stored::read_from_bytes(bytes).is_ok_and(|stored| stored.features.get() & HOMES_AND_LINKS != 0)
+    }
+
+    pub(crate) fn encode(&self, has_homes: bool) -> Vec<u8> {
+        let feature = |is_used: bool, feature: u64| if is_used { feature } else { 0 };
         let mut stored = Stored {
             magic: MAGIC,
             version: VERSION.into(),
             directory_class: self.options.directory_class.0.into(),
             file_class: self.options.file_class.0.into(),
             threshold: u16::from(self.options.threshold.to_bits()).into(),
-            features: if self.options.packed_attributes { PACKED_ATTRIBUTES } else { 0 }.into(),
+            features: (feature(self.options.packed_attributes, PACKED_ATTRIBUTES)
+                | feature(has_homes, HOMES_AND_LINKS))
+            .into(),
             chunk_bytes: self.options.chunk_bytes.into(),
             first_block_bytes: self.options.first_block_bytes.into(),
             created: self.created.into(),
@@ -166,7 +176,8 @@ mod tests {
         let options =
             FormatOptions { file_class: S1, threshold: Threshold::from_bits(24), ..FormatOptions::default() };
         let superblock = Superblock { options, created: 12345 };
-        let bytes = superblock.encode();
+        let bytes = superblock.encode(true);
+        assert!(Superblock::has_homes(&bytes) && !Superblock::has_homes(&superblock.encode(false)));
         assert_eq!(Superblock::decode(&bytes), Ok(superblock));
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();

@@ -13,36 +13,34 @@ use daos_types::Epoch;
 
 use crate::{
     FsError, Inode,
-    directory::Place,
+    entry::Read,
     error::shown,
     file::{FILE_BYTES_MAX, OpenFile},
     fs::Store,
     in_use::is_in_use,
     inode::AKEYS,
     layout::akey,
-    timed::{self, Read, flags_of, is_outdated},
+    timed::{flags_of, is_outdated},
 };
+
+/// Most bytes that come together if some of them lie in the first block of a file and others in its array.
+const TOGETHER_BYTES_MAX: usize = 64 << 10;
 
 /// What changes whenever somebody writes, appends or cuts. A cut may leave the size as it was.
 pub(crate) const STATE: &[&[u8]] = &[akey::OBJECT, akey::SIZE, akey::FLAGS, akey::CTIME];
 
 impl<T: Store> OpenFile<T> {
-    /// The file's entry as it is now, and where that is.
-    pub(crate) async fn entry(&self) -> Result<(Place<T>, Read), FsError> {
+    /// The file's entry as it is now.
+    pub(crate) async fn entry(&self) -> Result<Read<T>, FsError> {
         self.wherever(async |place| {
-            let entry = timed::read(&self.shared, &place.document, &place.dkey, AKEYS).await?;
-            // Another file may have the name now.
-            match entry.filter(|entry| entry.inode.object == self.object()) {
-                Some(entry) => Ok((place.clone(), entry)),
-                None => Err(FsError::NotFound(format!("{}: the file was removed", shown(&place.dkey)))),
-            }
+            self.shared.read_existing(place, Some(self.object()), Epoch::MAX, AKEYS).await
         })
         .await
     }
 
     /// Attributes and first block, as they are now.
     pub(crate) async fn inode_and_first(&self) -> Result<(Inode, Vec<u8>), FsError> {
-        let (_, entry) = self.entry().await?;
+        let entry = self.entry().await?;
         let mut first = entry.stored.first().to_vec();
         let mut inode = entry.inode;
         if inode.writing {
@@ -55,13 +53,13 @@ impl<T: Store> OpenFile<T> {
     /// Makes a change of the entry that was built upon what `same` of it were; false if that has changed.
     pub(crate) async fn try_change(
         &self,
-        (place, entry): &(Place<T>, Read),
+        entry: &Read<T>,
         (same, records): (&[&'static [u8]], &[Record<'_>]),
         mut steps: Vec<Step<'_>>,
     ) -> Result<bool, FsError> {
         let (same, written) = entry.stored.change(same, records);
         let records = written.records();
-        steps.insert(0, place.document.step(&place.dkey, same, Change::Set(&records))?);
+        steps.insert(0, entry.at.document.step(&entry.at.dkey, same, Change::Set(&records))?);
         match self.targets().transact(&steps).await {
             Ok(()) => Ok(true),
             Err(error) if is_outdated(&error) => Ok(false),
@@ -71,44 +69,61 @@ impl<T: Store> OpenFile<T> {
 
     /// Notes in the entry that the array may reach beyond the stored size.
     pub(crate) async fn begin_writing_timed(&self) -> Result<(), FsError> {
-        // A file that was not in use until now: others could remove its array while it is written.
-        if !self.begin_use().await? {
-            return Err(FsError::NotFound("the file was removed".to_owned()));
-        }
+        self.use_to_write().await?;
         loop {
             let found = self.entry().await?;
-            let flags = flags_of(found.1.inode.options, true);
-            let change = (&[akey::OBJECT, akey::FLAGS][..], &[(akey::FLAGS, &flags[..])][..]);
-            if found.1.inode.writing || self.try_change(&found, change, Vec::new()).await? {
+            let flags = flags_of(found.inode.options, true);
+            // Caches that never see the mark tell by the time that the data has changed.
+            let changed = found.inode.next_change(self.now()).to_le_bytes();
+            let records = [(akey::FLAGS, &flags[..]), (akey::CTIME, &changed)];
+            if found.inode.writing
+                || self.try_change(&found, (&[akey::OBJECT, akey::FLAGS], &records), Vec::new()).await?
+            {
                 return Ok(());
             }
         }
     }
 
-    /// Writes data of which `head` bytes replace a part of the first block, and the rest the beginning of the array: all of it
-    /// becomes visible together.
+    /// Others could remove the array of a file that is not in use while it is written.
+    async fn use_to_write(&self) -> Result<(), FsError> {
+        self.begin_use()
+            .await?
+            .then_some(())
+            .ok_or_else(|| FsError::NotFound("the file was removed".to_owned()))
+    }
+
+    /// Writes data of which `head` bytes replace a part of the first block, and returns how many bytes it has written. Data that
+    /// replaces other data becomes visible together with its rest in the array. Else the entry is marked, and the rest is left to the caller.
     pub(crate) async fn write_first_timed(
         &self,
         offset: usize,
         data: &[u8],
         head: usize,
-    ) -> Result<(), FsError> {
-        let end = (offset + data.len()) as u64;
+    ) -> Result<usize, FsError> {
+        if head < data.len() {
+            self.use_to_write().await?;
+        }
         loop {
             let found = self.entry().await?;
-            let mut first = found.1.stored.first().to_vec();
+            let replaces = (offset as u64) < found.inode.size && data.len() <= TOGETHER_BYTES_MAX;
+            let length = if replaces { data.len() } else { head };
+            let mut first = found.stored.first().to_vec();
             first.resize(first.len().max(offset + head), 0);
             first[offset..offset + head].copy_from_slice(&data[..head]);
-            let (size, now) = (found.1.inode.size.max(end).to_le_bytes(), self.now().to_le_bytes());
-            let records: [Record<'_>; 4] =
-                [(akey::DATA, &first), (akey::SIZE, &size), (akey::MTIME, &now), (akey::CTIME, &now)];
+            let size = found.inode.size.max((offset + length) as u64).to_le_bytes();
+            let (now, changed) =
+                (self.now().to_le_bytes(), found.inode.next_change(self.now()).to_le_bytes());
+            let flags = flags_of(found.inode.options, true);
+            let mut records: Vec<Record<'_>> =
+                vec![(akey::DATA, &first), (akey::SIZE, &size), (akey::MTIME, &now), (akey::CTIME, &changed)];
+            records.extend((length < data.len()).then_some((akey::FLAGS, &flags[..])));
             let same = [akey::OBJECT, akey::SIZE, akey::DATA];
-            let steps = match &data[head..] {
+            let steps = match &data[head..length] {
                 [] => Vec::new(),
                 rest => self.array().steps_to_write(self.first_block(), rest).await?,
             };
             if self.try_change(&found, (&same, &records), steps).await? {
-                return Ok(());
+                return Ok(length);
             }
         }
     }
@@ -122,7 +137,8 @@ impl<T: Store> OpenFile<T> {
         user: u64,
     ) -> Result<(), FsError> {
         while changed || ends {
-            let (place, entry) = self.entry().await?;
+            let entry = self.entry().await?;
+            let place = &entry.at;
             if changed && !entry.inode.writing {
                 // Others took the file for closed, and its size for final: an engine that crashes forgets who has just opened it.
                 self.begin_writing_timed().await?;
@@ -133,16 +149,17 @@ impl<T: Store> OpenFile<T> {
                 break;
             }
             let (now, flags) = (self.now().to_le_bytes(), flags_of(entry.inode.options, false));
+            let later = entry.inode.next_change(self.now()).to_le_bytes();
             let mut records: Vec<Record<'_>> = Vec::new();
             if changed {
-                records.extend([(akey::MTIME, &now[..]), (akey::CTIME, &now)]);
+                records.extend([(akey::MTIME, &now[..]), (akey::CTIME, &later)]);
             }
             let (mut size, mut steps) = ([0; 8], Vec::new());
             if ends {
                 let reached = self.array().size(Epoch::MAX).await?;
                 size = entry.inode.size.max(reached).to_le_bytes();
                 let alone = vec![Condition::Unused(user)];
-                steps.push(self.array().step_for_users(alone, Change::Nothing)?);
+                steps.push(self.shared.step_for_users(self.object(), alone, Change::Nothing)?);
             }
             if ends {
                 records.extend([(akey::SIZE, &size[..]), (akey::FLAGS, &flags)]);
@@ -171,7 +188,7 @@ impl<T: Store> OpenFile<T> {
         let first_block = self.first_block();
         loop {
             let found = self.entry().await?;
-            let (place, entry) = &found;
+            let (place, entry) = (&found.at, &found);
             let offset = match entry.inode.writing {
                 true => entry.inode.size.max(self.array().size(Epoch::MAX).await?),
                 false => entry.inode.size,
@@ -182,8 +199,9 @@ impl<T: Store> OpenFile<T> {
             }
             let head = first_block.saturating_sub(offset).min(data.len() as u64) as usize;
             let (size, now) = (end.to_le_bytes(), self.now().to_le_bytes());
+            let changed = entry.inode.next_change(self.now()).to_le_bytes();
             let mut records: Vec<Record<'_>> =
-                vec![(akey::SIZE, &size), (akey::MTIME, &now), (akey::CTIME, &now)];
+                vec![(akey::SIZE, &size), (akey::MTIME, &now), (akey::CTIME, &changed)];
             let mut same = STATE.to_vec();
             let mut first = entry.stored.first().to_vec();
             if head > 0 {

@@ -12,13 +12,14 @@ use std::{
     rc::{Rc, Weak},
 };
 
-use daos_dsr::client::{Array, Change, Condition, Step, end_uses};
+use daos_dsr::client::{Array, Change, Condition, DsrError, ObjectAddress, Step};
 use daos_types::ObjectId;
 use daos_xstream::sync::Notify;
 
 use crate::{
     FsError,
     fs::{Shared, Store},
+    layout,
 };
 
 /// Uses, each with its number.
@@ -34,13 +35,18 @@ pub(crate) struct InUse {
 
 impl InUse {
     /// The step that tells the target of it, as a part of the transaction that makes the file.
-    pub(crate) fn step<T: Store>(&self, array: &Array<T>) -> Result<Step<'static>, FsError> {
-        Ok(array.step_for_users(vec![Condition::Used(self.number)], Change::Nothing)?)
+    pub(crate) fn step<T: Store>(&self, shared: &Shared<T>) -> Result<Step<'static>, FsError> {
+        shared.step_for_users(self.object, vec![Condition::Used(self.number)], Change::Nothing)
     }
 
     /// Tells the target of it.
-    pub(crate) async fn tell<T: Store>(&self, array: &Array<T>) -> Result<Vec<u8>, FsError> {
-        Ok(array.begin_use(self.number).await?)
+    pub(crate) async fn tell<T: Store>(&self, shared: &Shared<T>) -> Result<Vec<u8>, FsError> {
+        loop {
+            match shared.targets.begin_use(shared.home_of(self.object)?, self.number).await {
+                Err(DsrError::StaleMap { .. }) => {}
+                told => return Ok(told?),
+            }
+        }
     }
 }
 
@@ -113,14 +119,33 @@ impl Uses {
 }
 
 impl<T: Store> Shared<T> {
+    /// The vpool that knows the uses of a file.
+    fn home_of(&self, file: ObjectId) -> Result<ObjectAddress, FsError> {
+        Ok(match layout::number_and_home(file) {
+            (_, Some(ordinal)) => {
+                ObjectAddress { ordinal, map_version: self.targets.placement().map_version(), object: file }
+            }
+            (_, None) => Array::open(&self.targets, file)?.first_shard()?,
+        })
+    }
+
+    /// A step of a transaction that is about the users of a file.
+    pub(crate) fn step_for_users<'a>(
+        &self,
+        file: ObjectId,
+        conditions: Vec<Condition<'a>>,
+        change: Change<'a>,
+    ) -> Result<Step<'a>, FsError> {
+        Ok(Step { at: self.home_of(file)?, dkey: b"", conditions, change })
+    }
+
     /// Has targets told of what was closed. What they do not hear they find out when the container is closed.
     pub(crate) fn end_uses_soon(self: &Rc<Self>) {
         for (object, number) in self.uses.ended.take() {
-            let array = Array::open(&self.targets, object);
-            match array.and_then(|array| array.step_for_users(Vec::new(), Change::Nothing)) {
-                Ok(step) => {
+            match self.home_of(object) {
+                Ok(home) => {
                     let mut outboxes = self.uses.outboxes.borrow_mut();
-                    outboxes.entry(step.at.ordinal).or_default().ended.push((object, number));
+                    outboxes.entry(home.ordinal).or_default().ended.push((object, number));
                 }
                 // A target that was lost knows no users any more.
                 Err(_) => self.forget_closed(object),
@@ -145,7 +170,10 @@ impl<T: Store> Shared<T> {
             }
             // Whoever waits for that runs after the request has left.
             self.uses.told.notify_all();
-            let _ = end_uses(&self.targets, &ended).await;
+            while let Ok(home) = self.home_of(ended[0].0)
+                && let Err(DsrError::StaleMap { .. }) = self.targets.end_uses(home, &ended).await
+            {
+            }
             ended.iter().for_each(|(object, _)| self.forget_closed(*object));
             self.uses.told.notify_all();
         }

@@ -2,20 +2,18 @@
 //!
 //! All of one file are one record of its entry, so they go with it wherever it is moved.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::collections::BTreeMap;
 
-use daos_dsr::client::{Change, Record};
-use daos_types::{Epoch, ObjectId};
+use daos_types::ObjectId;
 
 use crate::{
-    Directory, File, FsError,
+    Changes, Directory, File, FsError,
     directory::Place,
     error::shown,
     fs::{Shared, Store},
+    inode::akeys_without_data,
     layout::akey,
     path::check_name,
-    stored::Stored,
-    timed::is_outdated,
 };
 
 /// Longest name, in bytes.
@@ -37,7 +35,7 @@ pub enum Presence {
     Present,
 }
 
-fn encode(attributes: &ExtendedAttributes) -> Vec<u8> {
+pub(crate) fn encode(attributes: &ExtendedAttributes) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (name, value) in attributes {
         bytes.extend_from_slice(&(name.len() as u16).to_le_bytes());
@@ -61,21 +59,30 @@ fn decode(mut bytes: &[u8]) -> Option<ExtendedAttributes> {
     Some(attributes)
 }
 
-/// What is stored of an entry, if it is that of `object`.
-fn attributes_of(stored: &Stored, name: &[u8], object: ObjectId) -> Result<ExtendedAttributes, FsError> {
-    if stored.get(akey::OBJECT) != Some(&object.to_bytes()) {
-        return Err(FsError::NotFound(shown(name)));
+/// The attributes that the record of the entry `name` holds.
+pub(crate) fn parse(name: &[u8], bytes: &[u8]) -> Result<ExtendedAttributes, FsError> {
+    decode(bytes)
+        .ok_or_else(|| FsError::Corrupt(format!("{}: its extended attributes make no sense", shown(name))))
+}
+
+/// The record of a new entry with these attributes.
+pub(crate) fn encode_new(attributes: &ExtendedAttributes) -> Result<Vec<u8>, FsError> {
+    let mut checked = ExtendedAttributes::new();
+    for (name, value) in attributes {
+        change(&mut checked, (name, Some(value)), Presence::Any)?;
     }
-    let corrupt = || FsError::Corrupt(format!("{}: its extended attributes make no sense", shown(name)));
-    stored.get(akey::XATTRS).map_or(Ok(ExtendedAttributes::new()), |bytes| decode(bytes).ok_or_else(corrupt))
+    Ok(encode(&checked))
 }
 
 /// Sets an attribute, or removes it.
-fn change(
+pub(crate) fn change(
     attributes: &mut ExtendedAttributes,
     (name, value): (&[u8], Option<&[u8]>),
     presence: Presence,
 ) -> Result<(), FsError> {
+    if name.is_empty() || name.len() > NAME_BYTES_MAX {
+        return Err(FsError::Invalid(format!("{:?} is no name of an attribute", shown(name))));
+    }
     match (attributes.contains_key(name), value) {
         (false, None) => return Err(FsError::NoAttribute(shown(name))),
         (false, _) if presence == Presence::Present => return Err(FsError::NoAttribute(shown(name))),
@@ -92,71 +99,27 @@ fn change(
     }
 }
 
-const WANTED: &[&[u8]] = &[akey::MODE, akey::OBJECT, akey::XATTRS];
-
 impl<T: Store> Shared<T> {
     async fn extended_attributes(
         &self,
         place: &Place<T>,
         object: ObjectId,
     ) -> Result<ExtendedAttributes, FsError> {
-        let stored = self.form().fetch(&place.document, self.read_epoch(), &place.dkey, WANTED).await?;
-        attributes_of(&stored, &place.dkey, object)
-    }
-
-    async fn set_extended_attribute(
-        self: &Rc<Self>,
-        place: &Place<T>,
-        object: ObjectId,
-        (name, value): (&[u8], Option<&[u8]>),
-        presence: Presence,
-    ) -> Result<(), FsError> {
-        self.check_writable()?;
-        if name.is_empty() || name.len() > NAME_BYTES_MAX {
-            return Err(FsError::Invalid(format!("{:?} is no name of an attribute", shown(name))));
-        }
-        let now = self.now().to_le_bytes();
-        if !self.is_timed() {
-            let key = (place.document.id(), Some(place.dkey.clone()));
-            let turn = self.turn(vec![(key, true)]).await?;
-            let stored = self.form().fetch(&place.document, turn.epoch(), &place.dkey, WANTED).await?;
-            let mut attributes = attributes_of(&stored, &place.dkey, object)?;
-            change(&mut attributes, (name, value), presence)?;
-            let encoded = encode(&attributes);
-            let records: [Record<'_>; 2] = [(akey::CTIME, &now), (akey::XATTRS, &encoded)];
-            return Ok(place.document.update(turn.epoch(), &place.dkey, &records).await?);
-        }
-        loop {
-            let stored = self.form().fetch(&place.document, Epoch::MAX, &place.dkey, WANTED).await?;
-            let mut attributes = attributes_of(&stored, &place.dkey, object)?;
-            change(&mut attributes, (name, value), presence)?;
-            let encoded = encode(&attributes);
-            let records: [Record<'_>; 2] = [(akey::CTIME, &now), (akey::XATTRS, &encoded)];
-            let (same, written) = stored.change(&[akey::OBJECT, akey::XATTRS], &records);
-            let records = written.records();
-            let step = place.document.step(&place.dkey, same, Change::Set(&records))?;
-            match self.targets.transact(&[step]).await {
-                Ok(()) => return Ok(()),
-                Err(error) if is_outdated(&error) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
+        let akeys = [akeys_without_data(), &[akey::XATTRS]].concat();
+        let found = self.read_existing(place, Some(object), self.read_epoch(), &akeys).await?;
+        parse(&place.dkey, found.stored.xattrs())
     }
 }
 
 impl<T: Store> Directory<T> {
-    fn place_of(&self, name: &[u8]) -> Result<Place<T>, FsError> {
-        check_name(name)?;
-        Ok(Place { document: self.document.clone(), dkey: name.to_vec() })
-    }
-
     /// Extended attributes of the entry of this name, if it still is `object`.
     pub async fn extended_attributes_of(
         &self,
         name: &[u8],
         object: ObjectId,
     ) -> Result<ExtendedAttributes, FsError> {
-        self.shared.extended_attributes(&self.place_of(name)?, object).await
+        check_name(name)?;
+        self.shared.extended_attributes(&self.place_of(name), object).await
     }
 
     /// Sets an extended attribute of the entry of this name, if it still is `object`; `None` removes it.
@@ -167,7 +130,8 @@ impl<T: Store> Directory<T> {
         attribute: (&[u8], Option<&[u8]>),
         presence: Presence,
     ) -> Result<(), FsError> {
-        self.shared.set_extended_attribute(&self.place_of(name)?, object, attribute, presence).await
+        check_name(name)?;
+        self.change_attributes(name, Some(object), &Changes::of_xattr(attribute, presence)).await
     }
 
     /// Extended attributes of the directory itself.
@@ -181,7 +145,7 @@ impl<T: Store> Directory<T> {
         attribute: (&[u8], Option<&[u8]>),
         presence: Presence,
     ) -> Result<(), FsError> {
-        self.shared.set_extended_attribute(&self.place, self.object(), attribute, presence).await
+        self.apply_own(&Changes::of_xattr(attribute, presence)).await
     }
 }
 
@@ -198,11 +162,7 @@ impl<T: Store> File<T> {
         attribute: (&[u8], Option<&[u8]>),
         presence: Presence,
     ) -> Result<(), FsError> {
-        let file = &self.0;
-        let set = async |place: &Place<T>| {
-            file.shared.set_extended_attribute(place, file.object(), attribute, presence).await
-        };
-        file.wherever(set).await
+        self.apply(&Changes::of_xattr(attribute, presence)).await
     }
 }
 

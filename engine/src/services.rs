@@ -103,6 +103,7 @@ pub async fn start(
         system: system(config, revocations)?,
         ..ServiceConfig::default()
     };
+    daos_dsp::service::offer(env);
     Ok(service::start(env, endpoint, config).await?)
 }
 

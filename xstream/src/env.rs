@@ -198,6 +198,16 @@ pub enum Bug {
     EarlyReuse,
     /// A write to a new cluster is acknowledged before the file table is durable.
     UnrecordedCluster,
+    /// A change passes a read lease of another mount without a recall.
+    UnrecalledLease,
+    /// A write lease is broken while the handle of its holder stays open.
+    UnrevokedLease,
+    /// A vpool does not store who holds leases, so its next primary knows of none.
+    UnstoredSession,
+    /// `fsync` returns while the mount still has gathered data.
+    UnflushedSync,
+    /// A rename does not wait for the gathered data of its file.
+    EarlyRename,
 }
 
 /// The world in which a service runs: real, or simulated.

@@ -414,6 +414,12 @@ impl<E: Env> ObjectIo<E> {
         told
     }
 
+    /// Sends a request to the gate of the vpool at `at`, and returns the reply. It may arrive more than once.
+    pub async fn call_gate(&self, at: ObjectAddress, request: &[u8]) -> Result<Vec<u8>, DsmError> {
+        let encode = |body: &mut Vec<u8>, _| body.extend_from_slice(request);
+        Ok(self.exchange(at, procedure::GATE, None, encode).await.1?.body().to_vec())
+    }
+
     /// Whether an object has anything visible at `epoch`, and how far the data of its array (with `document`: of the array
     /// at this dkey and akey) reaches.
     pub async fn query(

@@ -310,6 +310,11 @@ impl<E: Env> PoolService<E> {
                 pool.rdb.settled().await?;
                 sorted.map(|()| Advice::Closed(handles))
             }
+            Question::Evict { pool, handle } => {
+                let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::TRY_AGAIN)?;
+                tracing::warn!(%handle, pool = %pool.uuid, "evicting a handle whose mount does not give a write lease back");
+                Box::pin(self.close(&pool, handle)).await.map(|()| Advice::Granted)
+            }
             Question::Map { .. } | Question::Report(_) | Question::Stop => {
                 Err(Refusal::new(Status::INVALID, "only an engine of a system may ask this"))
             }

@@ -67,6 +67,10 @@ impl<E: Env> PoolService<E> {
         ask: Option<&Ask<E>>,
     ) -> Result<Epoch, Refusal> {
         let is_past = epoch != EPOCH_NOW;
+        if !is_past && pool.tables.borrow_mut().container(container)?.settings.kind == ContainerKind::Timed {
+            // It has every call that has returned, also on a mount that gathers changes.
+            pool.targets_for(container).tell(Order::Drain { pool: pool.uuid, container }).await?;
+        }
         // The clocks of engines differ a little, and more while one takes over from another.
         let asks = self.reach.is_wide() && !is_past && !self.env.planted(Bug::ForgottenTime);
         let seen = match asks {

@@ -209,6 +209,7 @@ fn answer_without(order: &Order) -> Option<Answer> {
         | Order::Age { .. }
         | Order::MapVersion { .. }
         | Order::PoolClose { .. }
+        | Order::Drain { .. }
         | Order::Settle { .. } => Some(Answer::Done),
         // Its client may be cut off with it, and come back with it.
         Order::InUse { .. } => Some(Answer::InUse(true)),

@@ -187,6 +187,8 @@ pub mod object_procedure {
     pub const STAGE: u8 = 9;
     /// An update that takes its data from what was staged under its ticket, if that is still there.
     pub const UPDATE_STAGED: u8 = 10;
+    /// A request to the vpool's gate, which belongs to a layer above. Body and reply are that layer's.
+    pub const GATE: u8 = 11;
 
     /// Whether a procedure changes stored data.
     pub fn changes(procedure: u8) -> bool {

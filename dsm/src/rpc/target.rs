@@ -102,6 +102,13 @@ pub enum Order {
         /// The epoch.
         epoch: Epoch,
     },
+    /// Answer once clients have stored all that they had kept back of a container.
+    Drain {
+        /// The pool.
+        pool: Uuid,
+        /// The container.
+        container: Uuid,
+    },
     /// Answer once no transaction of a container is under way. Its handles are closed, and it is about to be destroyed.
     Quiesce {
         /// The pool.
@@ -158,11 +165,18 @@ pub enum Order {
     },
     /// Hold what a transaction over several targets is about, and see whether its conditions hold here. The answer is
     /// [`Answer::Epoch`], the present one.
-    Prepare(TransactShare),
+    Prepare {
+        /// The part.
+        share: TransactShare,
+        /// The handle of the client.
+        handle: Uuid,
+    },
     /// The same, and do not forget it in a restart. The answer may be [`Answer::Busy`] instead.
     Promise {
         /// The part.
         share: TransactShare,
+        /// The handle of the client.
+        handle: Uuid,
         /// The place in the pool map of who leads the transaction.
         leader: u32,
         /// What to do if another transaction holds one of the keys.
@@ -401,6 +415,13 @@ pub enum Question {
     Report(PrimaryReport),
     /// The engine is about to stop. Granted when it serves no vpool, and no primary waits for its replicas.
     Stop,
+    /// Close a handle whose client holds others up and does not answer. Granted when no target serves the handle any more.
+    Evict {
+        /// The pool.
+        pool: Uuid,
+        /// The container handle.
+        handle: Uuid,
+    },
 }
 
 /// What the services answer to a [`Question`].

@@ -172,15 +172,15 @@ impl<E: Env> Target<E> {
     pub(super) async fn prepare_at(
         &self,
         ordinal: u32,
-        share: &TransactShare,
+        (share, handle): (&TransactShare, Uuid),
         promise: Option<IfHeld>,
     ) -> Result<Prepared, Refusal> {
         let (pool, share) = (share.pool, share.clone());
         let answer = match (promise, self.index_here(pool, ordinal)) {
-            (None, Some(index)) => Peers::new(&self.env).ask(index, Order::Prepare(share)).await?,
+            (None, Some(index)) => Peers::new(&self.env).ask(index, Order::Prepare { share, handle }).await?,
             _ => {
                 let (leader, if_held) = (self.ordinal(pool), promise.unwrap_or(IfHeld::Wait));
-                self.ask_far(pool, ordinal, Order::Promise { share, leader, if_held }).await?
+                self.ask_far(pool, ordinal, Order::Promise { share, handle, leader, if_held }).await?
             }
         };
         match answer {
@@ -256,7 +256,7 @@ impl<E: Env> Target<E> {
     pub(super) async fn promise(
         &self,
         own: &Transactions,
-        share: TransactShare,
+        (share, handle): (TransactShare, Uuid),
         (leader, if_held): (u32, IfHeld),
     ) -> Result<Answer, Refusal> {
         let transaction = share.transaction;
@@ -273,7 +273,7 @@ impl<E: Env> Target<E> {
         let promise = Promise { leader, share };
         let promised = Promised::new(promise.clone(), false, self.env.clock().now() + self.patience());
         own.promised.borrow_mut().insert(transaction, promised.clone());
-        match self.prepare(own, &promise.share, (Role::Follows, if_held)).await {
+        match self.prepare(own, (&promise.share, handle), (Role::Follows, if_held)).await {
             Ok(Prepared::Since(_)) => {}
             unprepared => {
                 own.promised.borrow_mut().remove(&transaction);

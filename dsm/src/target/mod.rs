@@ -40,6 +40,7 @@ mod allowance;
 mod disk_watch;
 mod epoch_clock;
 mod far;
+mod gate;
 mod handle;
 mod handle_table;
 mod hardware;
@@ -69,6 +70,7 @@ mod vpools;
 
 pub use aging::AgingUsage;
 pub use epoch_clock::{SPREAD_MS, TICK_MS, ahead_for, epoch_at, time_us};
+pub use gate::{Access, Gate, GateHost, GateRecord, Gates};
 pub use handle::Handle;
 pub use hardware::{Hardware, offer_hardware};
 pub use ledger::{Caps, OpenFileLimits};
@@ -121,6 +123,7 @@ struct TargetPool<E: Env> {
     settling: Rc<Settling>,
     users: Rc<Users>,
     transactions: Rc<Transactions>,
+    gate: Option<Rc<dyn Gate<E>>>,
     tended: Option<Tended>,
 }
 

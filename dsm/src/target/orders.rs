@@ -178,6 +178,7 @@ impl<E: Env> Target<E> {
             }
             Order::EpochNow => return Ok(Answer::Epoch(self.epoch_now()?)),
             Order::Settle { pool, epoch } => self.settle(pool, epoch).await?,
+            Order::Drain { pool, container } => self.drain_gate(pool, container).await?,
             Order::Quiesce { pool, container } => {
                 self.destroyed.borrow_mut().insert((pool, container));
                 self.forget_uses(pool, container);
@@ -222,16 +223,16 @@ impl<E: Env> Target<E> {
                 known.flush_begins(epoch);
                 self.flush(handle.pool).await?;
             }
-            Order::Prepare(share) => {
+            Order::Prepare { share, handle } => {
                 let own = self.transactions(share.pool)?;
                 own.check_serving()?;
                 own.unpromised.borrow_mut().insert(share.transaction);
-                own.run(self.prepare(&own, &share, (Role::Follows, IfHeld::Wait))).await?;
+                own.run(self.prepare(&own, (&share, handle), (Role::Follows, IfHeld::Wait))).await?;
                 return Ok(Answer::Epoch(self.epoch_now()?));
             }
-            Order::Promise { share, leader, if_held } => {
+            Order::Promise { share, handle, leader, if_held } => {
                 let own = self.transactions(share.pool)?;
-                return own.run(self.promise(&own, share, (leader, if_held))).await;
+                return own.run(self.promise(&own, (share, handle), (leader, if_held))).await;
             }
             Order::Keep { pool, transaction, epoch } => {
                 let own = self.transactions(pool)?;

@@ -10,7 +10,7 @@ use daos_vos::{Pool, PoolOptions, Usage};
 use daos_xstream::{Bug, Env};
 use uuid::Uuid;
 
-use super::{Target, Transactions, Users, accounts, identity::heap_uuid};
+use super::{Target, Users, accounts, identity::heap_uuid};
 use crate::{
     refusal::Refusal,
     rpc::target::{Share, Space},
@@ -54,7 +54,7 @@ impl<E: Env> Target<E> {
                 uuid,
                 self.new_vpool(uuid, share).await?,
                 Users::new(&self.shared.ledger),
-                Transactions::default(),
+                Default::default(),
             )
         };
         self.one_at_a_time(uuid, make).await
@@ -77,7 +77,7 @@ impl<E: Env> Target<E> {
                 let _ = vpool.close().await;
                 return Err(error.into());
             }
-            self.keep(uuid, vpool, Users::new(&self.shared.ledger), Transactions::default())
+            self.keep(uuid, vpool, Users::new(&self.shared.ledger), Default::default())
         };
         self.one_at_a_time(uuid, make).await
     }

@@ -10,7 +10,7 @@ use daos_xstream::{Bug, Clock, Env, Time, rpc::Status};
 use uuid::Uuid;
 
 use super::{
-    STOPPING, Target, TargetPool, identity, pool_directory,
+    GateRecord, STOPPING, Target, TargetPool, gate, identity, pool_directory,
     scrub::Health,
     tending::Tended,
     transactions::{Phase, Transactions},
@@ -48,7 +48,8 @@ impl<E: Env> Target<E> {
             let vpool = Pool::open_cached(&self.env, &directory, cache).await?;
             let users = Users::load(&vpool, &self.shared.ledger).await?;
             let transactions = self.load_transactions(&vpool).await?;
-            self.keep(uuid, vpool, users, transactions)
+            let records = gate::load(&vpool).await?;
+            self.keep(uuid, vpool, users, (transactions, records))
         };
         self.one_at_a_time(uuid, open).await
     }
@@ -150,8 +151,9 @@ impl<E: Env> Target<E> {
         uuid: Uuid,
         vpool: Pool<E>,
         users: Users,
-        transactions: Transactions,
+        (transactions, records): (Transactions, Vec<GateRecord>),
     ) -> Result<(), Refusal> {
+        let transactions = Rc::new(transactions);
         let pool = TargetPool {
             tended: Tended::begin(self, &vpool)?,
             vpool,
@@ -164,7 +166,8 @@ impl<E: Env> Target<E> {
             accounts: Rc::default(),
             settling: Rc::default(),
             users: Rc::new(users),
-            transactions: Rc::new(transactions),
+            gate: self.new_gate(uuid, &transactions, records),
+            transactions,
         };
         self.suspended.borrow_mut().remove(&uuid);
         self.pools.borrow_mut().insert(uuid, pool);

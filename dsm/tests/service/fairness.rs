@@ -197,9 +197,9 @@ fn requests_that_wait_for_a_held_key_end_with_their_caller() {
             encode_update(body, kv(1), EPOCH_NOW, flags::LAST_WINS, b"", &records, None);
         });
         let share = TransactShare { transaction: Uuid::from_u128(7), pool, container, parts };
-        let held = cluster
-            .sim
-            .block_on(&cluster.engine, async |env| Target::of(&env).await.obey(Order::Prepare(share)).await);
+        let held = cluster.sim.block_on(&cluster.engine, async |env| {
+            Target::of(&env).await.obey(Order::Prepare { share, handle: Uuid::nil() }).await
+        });
         held.expect("it ends").expect("the key is held");
         cluster.begin(&node, |client| async move {
             let (io, value) = (open(&client, ALICE, "now").await.objects(), vec![1; 100_000]);

@@ -4,9 +4,15 @@ use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Document, Fetched, Record};
 use daos_types::Epoch;
 use daos_xstream::IoBuffer;
 
-use super::{ArrayWrite, CONTENT, FILE_BYTES_MAX, OpenFile, TOGETHER_BYTES_MAX};
+use super::{ArrayWrite, FILE_BYTES_MAX, OpenFile};
 use crate::{
-    Directory, FsError, Inode, directory::Place, error::shown, fs::Store, layout::akey, locks::Turn,
+    Directory, FsError, Inode,
+    directory::Place,
+    error::shown,
+    fs::Store,
+    inode::{AKEYS, akeys_without_data},
+    layout::akey,
+    locks::Turn,
     timed::flags_of,
 };
 
@@ -20,17 +26,15 @@ impl<T: Store> OpenFile<T> {
     ) -> Result<(), FsError> {
         let data = buffer.as_slice();
         let (head, tail) = data.split_at(data.len().min(self.first_block() as usize - offset));
-        if self.shared.is_timed() && data.len() <= TOGETHER_BYTES_MAX {
-            self.write_first_timed(offset, data, head.len()).await?;
-            *written = data.len();
-            return Ok(());
-        }
         let _write = (!tail.is_empty()).then(|| ArrayWrite::begin(&self.writes));
         // Held to the end, so that both parts are in one epoch.
         let turn = if self.shared.is_timed() {
-            self.write_first_timed(offset, head, head.len()).await?;
-            *written = head.len();
-            self.begin_writing().await?;
+            let _one = if tail.is_empty() { None } else { Some(self.marking.acquire().await) };
+            *written = self.write_first_timed(offset, data, head.len()).await?;
+            if *written == data.len() {
+                return Ok(());
+            }
+            self.writing.set(true);
             None
         } else {
             let (place, turn) = self.lock().await?;
@@ -93,7 +97,7 @@ impl<T: Store> OpenFile<T> {
         data: &[u8],
         goes_on: bool,
     ) -> Result<(), FsError> {
-        let mut content = self.content(place, turn.epoch(), &CONTENT).await?;
+        let mut content = self.content(place, turn.epoch(), AKEYS).await?;
         let first = &mut content.first;
         if first.len() < offset + data.len() {
             first.resize(offset + data.len(), 0);
@@ -157,7 +161,7 @@ impl<T: Store> OpenFile<T> {
 
     async fn store_size_in(&self, place: &Place<T>, turn: &Turn) -> Result<(), FsError> {
         let end = self.end.get();
-        let content = self.content(place, turn.epoch(), &CONTENT[..4]).await?;
+        let content = self.content(place, turn.epoch(), akeys_without_data()).await?;
         // Somebody else may have written before this handle was opened, and died.
         // While a write is under way the array's size is not final.
         let reached = if content.writing && self.writes.get() == 0 {

@@ -1,15 +1,12 @@
 //! Byte arrays.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-};
+use std::{collections::BTreeSet, ops::Range};
 
 use daos_types::{Epoch, ObjectId, ObjectType};
 use daos_xstream::{Env, IoBuffer};
 
 use super::{
-    ARRAY_BYTES_MAX, Change, Condition, Container, DsrError, Extent, ExtentKind, ObjectAddress, Punch, Step,
+    ARRAY_BYTES_MAX, Change, Container, DsrError, Extent, ExtentKind, ObjectAddress, Punch, Step,
     TargetObjects, all, index::Entry, object::Object,
 };
 use crate::striping::Piece;
@@ -198,18 +195,9 @@ impl<T: TargetObjects> Array<T> {
         Ok(pieces.into_iter().map(step).collect())
     }
 
-    /// Uses the array from now on, see [`TargetObjects::begin_use`]: its first shard knows the users.
-    pub async fn begin_use(&self, user: u64) -> Result<Vec<u8>, DsrError> {
-        self.0.repeat(async || self.0.targets().begin_use(self.0.shard(0)?, user).await).await
-    }
-
-    /// A step of a transaction that is about the users of the array.
-    pub fn step_for_users<'a>(
-        &self,
-        conditions: Vec<Condition<'a>>,
-        change: Change<'a>,
-    ) -> Result<Step<'a>, DsrError> {
-        Ok(Step { at: self.0.shard(0)?, dkey: b"", conditions, change })
+    /// Where its first shard is.
+    pub fn first_shard(&self) -> Result<ObjectAddress, DsrError> {
+        self.0.shard(0)
     }
 
     /// The steps of a transaction that remove the bytes of a range. They are refused if the array gets wider meanwhile.
@@ -268,6 +256,13 @@ impl<T: TargetObjects> Array<T> {
         let mut steps = self.0.steps_to_punch(0..self.0.striping().shards(), Punch::Object)?;
         steps.extend(self.1.step_to_remove(&self.0)?);
         Ok(steps)
+    }
+
+    /// The steps, without conditions, that remove an array whose bytes lie before `end`. `None` for a dynamic array, whose width has to be read.
+    pub fn steps_to_remove_before(&self, end: u64) -> Result<Option<Vec<Step<'static>>>, DsrError> {
+        let striping = self.0.striping();
+        let steps = || self.0.steps_to_punch(striping.shards_of(0..end, striping.shards()), Punch::Object);
+        (!self.0.grows()).then(steps).transpose()
     }
 
     /// How many shards it uses at `epoch`, at most. They are the first ones of its layout.
@@ -330,22 +325,4 @@ fn merge(extents: Vec<Extent>) -> Vec<Extent> {
         }
     }
     merged
-}
-
-/// Ends uses of arrays; each comes with its user's number. Targets are asked at once, each with one request for many.
-pub async fn end_uses<T: TargetObjects>(targets: &T, uses: &[(ObjectId, u64)]) -> Result<(), DsrError> {
-    loop {
-        let mut by_target: BTreeMap<u32, (ObjectAddress, Vec<(ObjectId, u64)>)> = BTreeMap::new();
-        for (object, user) in uses {
-            // A target that was lost knows no users any more.
-            if let Ok(at) = Array::open(targets, *object).and_then(|array| array.0.shard(0)) {
-                by_target.entry(at.ordinal).or_insert((at, Vec::new())).1.push((*object, *user));
-            }
-        }
-        let told = by_target.values().map(|(at, uses)| targets.end_uses(*at, uses)).collect();
-        match all(told).await.into_iter().collect() {
-            Err(DsrError::StaleMap { .. }) => {}
-            done => return done,
-        }
-    }
 }

@@ -23,7 +23,7 @@ mod targets;
 
 pub use daos_dsm::client::{ObjectAddress, StagedWrite};
 
-pub use array::{Array, ReadOutcome, end_uses};
+pub use array::{Array, ReadOutcome};
 pub use container::{Container, placement_of};
 pub use document::Document;
 pub use epochs::{Epochs, Ticket};

@@ -41,6 +41,11 @@ impl Anchor {
         &self.0
     }
 
+    /// The place after `key` in the listing of an object with one shard.
+    pub fn after_key(key: &[u8]) -> Self {
+        Self::new(0, &daos_dsm::rpc::object::anchor_after(key))
+    }
+
     fn new(shard: u32, rest: &[u8]) -> Self {
         Self([&shard.to_le_bytes()[..], rest].concat())
     }

@@ -37,6 +37,7 @@ pub fn serve_with(
             ending.unregister_all();
             ending.env().media().forget_copier();
         });
+        daos_dsp::service::offer(&env);
         prepare(&endpoint);
         service::start(&env, &endpoint, config).await
     })

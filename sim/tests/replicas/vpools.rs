@@ -321,7 +321,7 @@ fn a_vpool_prepares_nothing_before_it_has_recovered() {
         let share = share_of(&bank, 0, 1);
         let (pool, transaction) = (share.pool, share.transaction);
         bank.order(&system, 0, Order::PoolOpen { pool }).expect("it opens");
-        refusals += u32::from(bank.order(&system, 0, Order::Prepare(share)).is_err());
+        refusals += u32::from(bank.order(&system, 0, Order::Prepare { share, handle: Uuid::nil() }).is_err());
         bank.order(&system, 0, Order::Release { pool, transaction }).expect("unlocked");
         bank.resume(&system, 0);
         bank.audit(&system);
@@ -352,7 +352,11 @@ fn a_promise_that_cannot_be_stored_leaves_no_lock() {
     let (system, bank) = bank(0, None);
     let promise = |transaction| {
         let share = share_of(&bank, 1, transaction);
-        bank.order(&system, 1, Order::Promise { share, leader: 0, if_held: IfHeld::Yield })
+        bank.order(
+            &system,
+            1,
+            Order::Promise { share, handle: Uuid::nil(), leader: 0, if_held: IfHeld::Yield },
+        )
     };
     system.engines[0].disk().set_failed(true);
     assert!(promise(1).is_err());
@@ -374,8 +378,12 @@ fn vpools_of_one_xstream_have_their_own_promises_and_locks() {
         let second = Bank::open(&system, "other");
         bug.into_iter().for_each(|bug| system.sim.plant(bug));
         let promise = |bank: &Bank, transaction| {
-            let order =
-                Order::Promise { share: share_of(bank, 1, transaction), leader: 0, if_held: IfHeld::Yield };
+            let order = Order::Promise {
+                share: share_of(bank, 1, transaction),
+                handle: Uuid::nil(),
+                leader: 0,
+                if_held: IfHeld::Yield,
+            };
             matches!(bank.order(&system, 1, order).expect("an answer"), Answer::Epoch(_))
         };
         assert!(promise(&first, 1) && !promise(&first, 2));
@@ -398,7 +406,7 @@ fn a_vpool_does_not_leave_a_transaction_without_promises() {
     assert_eq!(stop(), Err(Status::INVALID));
     let share = share_of(&bank, 1, 1);
     let release = Order::Release { pool: share.pool, transaction: share.transaction };
-    bank.order(&system, 1, Order::Prepare(share)).expect("locked");
+    bank.order(&system, 1, Order::Prepare { share, handle: Uuid::nil() }).expect("locked");
     system.do_task(async |_, service| {
         drop(service.pool_extend(name("tank"), Vec::new()).await.expect("grown"))
     });

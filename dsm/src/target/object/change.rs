@@ -10,7 +10,7 @@ use daos_xstream::{
 };
 
 use super::{
-    Handle, ObjectService, Part, Target, check, check_awaited, check_unheld, held_by,
+    Handle, ObjectService, Part, Target, access_of, check, check_awaited, check_unheld, held_by,
     reading::keys_of,
     update::{self, Pulled},
 };
@@ -40,6 +40,8 @@ pub(crate) enum Failed {
     Early,
     /// Something has changed while it waited for pages: it has to wait for that, and begin again.
     Again,
+    /// The gate of its vpool holds it up.
+    Gated,
 }
 
 impl From<Error> for Failed {
@@ -63,6 +65,7 @@ impl From<Failed> for Refusal {
                 Refusal::new(Status::TRY_AGAIN, "too many keys of the document were removed lately")
             }
             Failed::Again => Refusal::new(Status::TRY_AGAIN, "it has to wait for a page or a key"),
+            Failed::Gated => Refusal::new(Status::TRY_AGAIN, "a mount has to give a lease back first"),
             Failed::Early => Refusal::new(Status::TRY_AGAIN, "it is too early"),
         }
     }
@@ -81,6 +84,11 @@ fn make<E: Env>(
     data: &Pulled,
     writer: Writer,
 ) -> Result<Sealed, Failed> {
+    if handle.is_timed()
+        && !target.admits(handle.pool, &access_of(handle.container_uuid, handle.uuid, request, true))
+    {
+        return Err(Failed::Gated);
+    }
     let is_chosen = target.env.planted(Bug::ChosenEpoch) && request.epoch() != EPOCH_NOW;
     let epoch = if handle.is_timed() && !is_chosen { target.epoch_of_change()? } else { request.epoch() };
     let container = &handle.container;

@@ -158,7 +158,7 @@ impl<E: Env> Target<E> {
         ordinal: u32,
         if_held: IfHeld,
     ) -> Result<Prepared, Refusal> {
-        let (share, (here, role)) = (&round.shares[&ordinal], round.own);
+        let (share, (here, role)) = ((&round.shares[&ordinal], handle.uuid), round.own);
         match ordinal == here {
             true => self.prepare(&handle.transactions, share, (role, if_held)).await,
             false => self.prepare_at(ordinal, share, round.wants_promises.then_some(if_held)).await,

@@ -8,8 +8,8 @@ use zerocopy::IntoBytes;
 
 use super::enumerate::{COLD_ENTRIES_MAX, ENTRIES_MAX};
 use super::{
-    Handle, ObjectService, Part, Reading, Waiting, check, check_awaited, check_permitted, enumerate, fail,
-    hold_key,
+    Access, Handle, ObjectService, Part, Reading, Waiting, check, check_awaited, check_permitted, enumerate,
+    fail, hold_key,
 };
 use crate::{
     access::Capabilities,
@@ -65,13 +65,23 @@ impl<E: Env> ObjectService<E> {
     /// Answers a request for a list: at once, but where very much below one entry has to be looked at.
     pub(super) fn enumerate(&self, handle: &Rc<Handle<E>>, body: &[u8], responder: Responder<E>) {
         if handle.is_timed()
-            && !handle.transactions.holds.are_none()
-            && let Ok(Enumerate { object: Some(object), .. }) = Enumerate::parse(body)
+            && let Ok(Enumerate { object: Some(object), dkey, .. }) = Enumerate::parse(body)
         {
-            let keys = vec![hold_key(handle.container_uuid(), object, Part::Object)];
-            if handle.transactions.holds.is_held(&keys[0]) {
-                let (procedure, body) = (object_procedure::ENUMERATE, body.to_vec());
-                return self.wait_for(handle.clone(), keys, Waiting { procedure, body, responder });
+            let (procedure, container) = (object_procedure::ENUMERATE, handle.container_uuid());
+            let (holds, key) = (&handle.transactions.holds, hold_key(container, object, Part::Object));
+            if !holds.are_none() && holds.is_held(&key) {
+                return self.wait_for(
+                    handle.clone(),
+                    vec![key],
+                    Waiting { procedure, body: body.to_vec(), responder },
+                );
+            }
+            if !self
+                .target
+                .admits(handle.pool, &Access { container, handle: handle.uuid, object, dkey, changes: false })
+            {
+                return self
+                    .wait_at_gate(handle.clone(), Waiting { procedure, body: body.to_vec(), responder });
             }
         }
         let room = responder.body_bytes_max();

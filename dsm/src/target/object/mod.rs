@@ -21,7 +21,7 @@ use daos_xstream::{
 use uuid::Uuid;
 
 use super::{
-    Handle, Target,
+    Access, Handle, Target,
     holds::{HoldKey, hold_key},
     settling::Part,
 };
@@ -163,6 +163,30 @@ impl<E: Env> ObjectService<E> {
         });
     }
 
+    /// A read that the gate holds up.
+    fn wait_at_gate(&self, handle: Rc<Handle<E>>, waiting: Waiting<E>) {
+        let service = self.clone();
+        self.env.scheduler().spawn(Class::Foreground, "wait at the gate", async move {
+            let Waiting { procedure, body, responder } = waiting;
+            service.target.wait_at_gate(handle.pool).await;
+            match check_awaited(&service.env, &responder).and_then(|()| service.target.check_lease()) {
+                Ok(()) => service.serve(&handle, procedure, &body, responder),
+                Err(refusal) => responder.fail(refusal.status, &refusal.message),
+            }
+        });
+    }
+
+    /// Hands a request to the gate of the vpool.
+    fn call_gate(&self, handle: &Handle<E>, body: &[u8], responder: Responder<E>) {
+        let checked = check_permitted(handle, &responder, Capabilities::READ)
+            .and_then(|()| transact::unless_transactional(handle));
+        match (checked, self.target.gate(handle.pool)) {
+            (Err(refusal), _) => responder.fail(refusal.status, &refusal.message),
+            (Ok(()), Some(gate)) => gate.call(handle, body, responder),
+            (Ok(()), None) => responder.fail(Status::NO_SUCH_PROCEDURE, ""),
+        }
+    }
+
     fn serve(&self, handle: &Rc<Handle<E>>, procedure: u8, body: &[u8], responder: Responder<E>) {
         let (mut proper, mut ticket) = (body, None);
         let kind = match procedure {
@@ -179,6 +203,7 @@ impl<E: Env> ObjectService<E> {
             object_procedure::QUERY => Procedure::Query,
             object_procedure::ENUMERATE => return self.enumerate(handle, body, responder),
             object_procedure::TRANSACT => return self.transact(handle, body, responder),
+            object_procedure::GATE => return self.call_gate(handle, body, responder),
             object_procedure::BEGIN_USE | object_procedure::END_USE => {
                 return self.change_use(handle, procedure, body, responder);
             }
@@ -206,6 +231,14 @@ impl<E: Env> ObjectService<E> {
                 let waiting = Waiting { procedure, body: body.to_vec(), responder };
                 return self.wait_for(handle.clone(), keys, waiting);
             }
+        }
+        if !changes
+            && handle.is_timed()
+            && !self
+                .target
+                .admits(handle.pool, &access_of(handle.container_uuid, handle.uuid, &request, false))
+        {
+            return self.wait_at_gate(handle.clone(), Waiting { procedure, body: body.to_vec(), responder });
         }
         if let (object_procedure::STAGE, Some(ticket)) = (procedure, ticket) {
             return self.stage(handle, proper, ticket, responder);
@@ -351,6 +384,12 @@ pub(crate) fn check_permitted<E: Env>(
         true => Ok(()),
         false => Err(Refusal::new(Status::NOT_PERMITTED, "the handle was opened for reading only")),
     }
+}
+
+/// What a request is about, as the gate sees it.
+#[inline]
+fn access_of<'a>(container: Uuid, handle: Uuid, request: &ObjectRequest<'a>, changes: bool) -> Access<'a> {
+    Access { container, handle, object: request.object(), dkey: request.dkey(), changes }
 }
 
 /// What a request is about, as transactions hold it.

@@ -20,7 +20,7 @@ use crate::{pool_map::TargetId, refusal::Refusal, rpc::object_procedure};
 
 impl<E: Env> Target<E> {
     #[inline]
-    fn takes_requests(&self) -> bool {
+    pub(in crate::target) fn takes_requests(&self) -> bool {
         self.guest.as_ref().is_none_or(|guest| guest.takes_requests())
     }
 

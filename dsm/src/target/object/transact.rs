@@ -19,7 +19,7 @@ use daos_xstream::{
 use uuid::Uuid;
 
 use super::{
-    Failed, Handle, ObjectService, Part, Target,
+    Failed, Handle, ObjectService, Part, Target, access_of,
     change::answer,
     check_awaited, check_permitted, check_unheld,
     reading::keys_of,
@@ -302,6 +302,10 @@ impl<E: Env> Target<E> {
             Failed::Store(error) => Err(error.into()),
             Failed::Long => Err(failed.into()),
             Failed::Again => Ok(()),
+            Failed::Gated => {
+                self.wait_at_gate(pool).await;
+                Ok(())
+            }
             Failed::Early => {
                 let clock = self.env.clock();
                 clock.sleep_until(self.shared.clock.early_until(clock.now()).unwrap_or_default()).await;
@@ -313,6 +317,19 @@ impl<E: Env> Target<E> {
                 Err(refusal)
             }
         }
+    }
+
+    /// Refuses a transaction that the gate holds up. The gate hears of all its parts, so that it can clear the way for them at once.
+    fn check_gate(
+        &self,
+        (pool, container): (Uuid, Uuid),
+        handle: Uuid,
+        parts: &[TransactPart<'_>],
+    ) -> Result<(), Failed> {
+        let is_held_up = |part: &&TransactPart<'_>| {
+            !self.admits(pool, &access_of(container, handle, &part.request, part.changes()))
+        };
+        if parts.iter().filter(is_held_up).count() == 0 { Ok(()) } else { Err(Failed::Gated) }
     }
 
     fn check_conditions(
@@ -339,6 +356,10 @@ impl<E: Env> Target<E> {
     ) -> Result<Sealed, Failed> {
         let (epoch, container) = (self.epoch_of_change()?, &handle.container);
         let (oldest, at) = (container.oldest_readable()?, (handle.pool, handle.container_uuid()));
+        // With its keys held, it has passed the gate already.
+        if !seen_empty {
+            self.check_gate(at, handle.uuid, parts)?;
+        }
         let work = |tx: &mut Batch<'_, '_, '_>| {
             let turn = once::begin(tx, oldest, handle.uuid, call)?;
             if turn == Turn::New {
@@ -391,7 +412,7 @@ impl<E: Env> Target<E> {
     pub(in crate::target) async fn prepare(
         &self,
         own: &Transactions,
-        share: &TransactShare,
+        (share, handle): (&TransactShare, Uuid),
         (role, if_held): (Role, IfHeld),
     ) -> Result<Prepared, Refusal> {
         let parts = parse_parts(&share.parts)?;
@@ -401,6 +422,7 @@ impl<E: Env> Target<E> {
             return Ok(Prepared::Busy);
         }
         own.holds.take_in_time(&self.env, share.transaction, keys).await?;
+        self.check_gate((share.pool, share.container), handle, &parts)?;
         let since = self.epoch_now()?;
         own.holds.begin(share.transaction, (share.container, since));
         let vpool = self.vpool(share.pool)?;

@@ -1,0 +1,138 @@
+//! What a caller says to make an entry of any kind, or to change several of its attributes at once.
+
+use crate::{
+    Attributes, ExtendedAttributes, FileOptions, FsError, Inode, Kind, PATH_BYTES_MAX, Presence,
+    SetAttributes, Timestamp, error::shown, extra::WideTime, file::FILE_BYTES_MAX, xattrs,
+};
+
+/// An entry to make. Start from [`NewEntry::new`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NewEntry {
+    /// What it is.
+    pub kind: Kind,
+    /// Permissions, owner and times.
+    pub attributes: Attributes,
+    /// The number of a device, as in `st_rdev`.
+    pub device: u64,
+    /// The target of a symbolic link.
+    pub target: Vec<u8>,
+    /// See [`Inode::file_flags`].
+    pub file_flags: u32,
+    /// Extended attributes that it has from the start.
+    pub xattrs: ExtendedAttributes,
+}
+
+impl NewEntry {
+    /// An entry with these attributes and nothing else.
+    pub fn new(kind: Kind, attributes: Attributes) -> Self {
+        let xattrs = ExtendedAttributes::new();
+        Self { kind, attributes, device: 0, target: Vec::new(), file_flags: 0, xattrs }
+    }
+
+    /// The target, if this is a symbolic link. Refuses one that no link can have.
+    pub(crate) fn link(&self) -> Result<Option<Vec<u8>>, FsError> {
+        let target = &self.target;
+        match self.kind {
+            Kind::Symlink if target.is_empty() || target.contains(&0) => {
+                Err(FsError::NotFound(format!("{}: target of a link", shown(target))))
+            }
+            Kind::Symlink if target.len() > PATH_BYTES_MAX => Err(FsError::NameTooLong(shown(&target[..80]))),
+            Kind::Symlink => Ok(Some(target.clone())),
+            _ => Ok(None),
+        }
+    }
+}
+
+/// Attributes that change in one step; what is `None` stays. Start from `Changes::default()`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Changes {
+    /// Permissions: the lower twelve bits of `st_mode`.
+    pub permissions: Option<u32>,
+    /// Owner.
+    pub uid: Option<u32>,
+    /// Group.
+    pub gid: Option<u32>,
+    /// Bytes of a regular file.
+    pub size: Option<u64>,
+    /// Last access.
+    pub accessed: Option<Timestamp>,
+    /// Last change of the data.
+    pub modified: Option<Timestamp>,
+    /// See [`Inode::file_flags`].
+    pub file_flags: Option<u32>,
+    /// What a directory hands on to what is made in it from now on.
+    pub options: Option<FileOptions>,
+    /// Extended attributes to set, or with `None` to remove, each with its condition.
+    pub xattrs: Vec<(Vec<u8>, Option<Vec<u8>>, Presence)>,
+}
+
+impl From<SetAttributes> for Changes {
+    fn from(set: SetAttributes) -> Self {
+        let SetAttributes { permissions, uid, gid, size, accessed, modified, options } = set;
+        let [accessed, modified] = [accessed, modified].map(|time| time.map(Timestamp::from_nanoseconds));
+        Self { permissions, uid, gid, size, accessed, modified, options, ..Self::default() }
+    }
+}
+
+impl Changes {
+    pub(crate) fn of_xattr((name, value): (&[u8], Option<&[u8]>), presence: Presence) -> Self {
+        Self { xattrs: vec![(name.to_vec(), value.map(<[u8]>::to_vec), presence)], ..Self::default() }
+    }
+
+    /// The same, with the attributes of fixed length that only `earlier` changes.
+    pub(crate) fn or(&self, earlier: &Self) -> Self {
+        Self {
+            permissions: self.permissions.or(earlier.permissions),
+            uid: self.uid.or(earlier.uid),
+            gid: self.gid.or(earlier.gid),
+            accessed: self.accessed.or(earlier.accessed),
+            modified: self.modified.or(earlier.modified),
+            file_flags: self.file_flags.or(earlier.file_flags),
+            ..self.clone()
+        }
+    }
+
+    /// The inode after the change, made at `now`. The data of a file that is cut is left to the caller.
+    pub(crate) fn applied(&self, name: &[u8], before: &Inode, now: u64) -> Result<Inode, FsError> {
+        let mut inode = before.clone();
+        inode.mark_changed(now);
+        if let Some(size) = self.size {
+            inode.check_regular(name)?;
+            if size > FILE_BYTES_MAX {
+                return Err(FsError::TooLarge(shown(name)));
+            }
+            inode.is_dense &= size <= inode.size;
+            // Another size is another content.
+            (inode.size, inode.modified) = (size, now);
+        }
+        inode.permissions = self.permissions.map_or(inode.permissions, |bits| bits & 0o7777);
+        inode.uid = self.uid.unwrap_or(inode.uid);
+        inode.gid = self.gid.unwrap_or(inode.gid);
+        inode.options = self.options.unwrap_or(inode.options);
+        inode.extra.file_flags = self.file_flags.map_or(inode.extra.file_flags, Into::into);
+        if self.accessed.iter().chain(&self.modified).any(|time| time.nanoseconds >= 1_000_000_000) {
+            return Err(FsError::Invalid("a time with 10^9 nanoseconds or more".to_owned()));
+        }
+        if let Some(time) = self.accessed {
+            (inode.accessed, inode.extra.accessed) = (time.to_nanoseconds(), WideTime::of(time));
+        }
+        if let Some(time) = self.modified {
+            (inode.modified, inode.extra.modified) = (time.to_nanoseconds(), WideTime::of(time));
+        }
+        Ok(inode)
+    }
+
+    /// The record of extended attributes after the change, if that touches them.
+    pub(crate) fn xattrs_applied(&self, name: &[u8], before: &[u8]) -> Result<Option<Vec<u8>>, FsError> {
+        if self.xattrs.is_empty() {
+            return Ok(None);
+        }
+        let mut attributes = xattrs::parse(name, before)?;
+        for (name, value, presence) in &self.xattrs {
+            xattrs::change(&mut attributes, (name, value.as_deref()), *presence)?;
+        }
+        Ok(Some(xattrs::encode(&attributes)))
+    }
+}

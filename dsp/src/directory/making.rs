@@ -1,0 +1,161 @@
+//! Making entries of every kind.
+
+use daos_dsr::client::Record;
+
+use super::{Directory, Place};
+use crate::{
+    Attributes, File, FsError, Inode, Kind, NewEntry,
+    error::shown,
+    file::FILE_BYTES_MAX,
+    folder::Touch,
+    fs::Store,
+    layout::{FileOptions, akey},
+    path::check_name,
+    uses::InUse,
+    xattrs,
+};
+
+impl<T: Store> Directory<T> {
+    /// Makes an empty file; there must be nothing of this name.
+    pub async fn create(&self, name: &[u8], attributes: Attributes) -> Result<File<T>, FsError> {
+        Ok(self.create_and_stat(name, attributes).await?.0)
+    }
+
+    /// The same; also returns what there is to know of the file.
+    pub async fn create_and_stat(
+        &self,
+        name: &[u8],
+        attributes: Attributes,
+    ) -> Result<(File<T>, Inode), FsError> {
+        self.make_file(name, &NewEntry::new(Kind::File, attributes), (&[], 0), (false, true)).await
+    }
+
+    /// Makes a file of `size` bytes that begins with `first` (at most a first block): one request. The rest of its bytes
+    /// is zero until it is written. With `fresh` the caller knows that there is nothing of this name, for example because
+    /// it has just made the directory, and saves the request that asks.
+    ///
+    /// A file that is complete with that is not in use: if another process removes it, this handle finds nothing any more.
+    pub async fn create_with(
+        &self,
+        name: &[u8],
+        attributes: Attributes,
+        first: &[u8],
+        size: u64,
+        fresh: bool,
+    ) -> Result<File<T>, FsError> {
+        let (new, is_complete) = (NewEntry::new(Kind::File, attributes), size == first.len() as u64);
+        Ok(self.make_file(name, &new, (first, size), (fresh, !is_complete)).await?.0)
+    }
+
+    async fn make_file(
+        &self,
+        name: &[u8],
+        new: &NewEntry,
+        (first, size): (&[u8], u64),
+        (fresh, uses): (bool, bool),
+    ) -> Result<(File<T>, Inode), FsError> {
+        let (shared, length) = (&self.shared, first.len() as u64);
+        if length > shared.first_block() || length > size || size > FILE_BYTES_MAX {
+            return Err(FsError::TooLarge(shown(name)));
+        }
+        let mut inode = self.new_inode(name, new).await?;
+        // The writes that follow need no change of the entry for their mark.
+        (inode.size, inode.writing) = (size, shared.is_timed() && size > shared.first_block());
+        let in_use =
+            (uses && shared.tells_uses()).then(|| shared.uses.begin(inode.object, shared.options.random));
+        shared.end_uses_soon();
+        let at = self.insert(name, &inode, (first, &[]), (fresh, in_use.as_deref())).await?;
+        Ok((File::made(shared, at, &inode, in_use)?, inode))
+    }
+
+    /// Makes a directory.
+    pub async fn mkdir(&self, name: &[u8], attributes: Attributes) -> Result<Self, FsError> {
+        let inode = self.mkdir_and_stat(name, attributes).await?;
+        self.child(name, &inode)
+    }
+
+    /// The same, but returns what there is to know of the new directory.
+    pub async fn mkdir_and_stat(&self, name: &[u8], attributes: Attributes) -> Result<Inode, FsError> {
+        self.make(name, &NewEntry::new(Kind::Directory, attributes)).await
+    }
+
+    /// Makes a symbolic link that says `target`. Returns what there is to know of it.
+    pub async fn symlink(
+        &self,
+        name: &[u8],
+        target: &[u8],
+        attributes: Attributes,
+    ) -> Result<Inode, FsError> {
+        self.make(name, &NewEntry { target: target.to_vec(), ..NewEntry::new(Kind::Symlink, attributes) })
+            .await
+    }
+
+    /// What a symbolic link says.
+    pub async fn readlink(&self, name: &[u8]) -> Result<Vec<u8>, FsError> {
+        let inode = self.stat(name).await?;
+        inode.link.ok_or_else(|| FsError::Invalid(format!("{}: not a symbolic link", shown(name))))
+    }
+
+    /// Makes an entry of any kind; there must be nothing of this name.
+    pub async fn make(&self, name: &[u8], new: &NewEntry) -> Result<Inode, FsError> {
+        let (xattrs, inode) = (xattrs::encode_new(&new.xattrs)?, self.new_inode(name, new).await?);
+        self.insert(name, &inode, (&[], &xattrs), (false, None)).await?;
+        Ok(inode)
+    }
+
+    /// The inode of an entry that is to be made, with a new object ID.
+    pub(crate) async fn new_inode(&self, name: &[u8], new: &NewEntry) -> Result<Inode, FsError> {
+        let (shared, link) = (&self.shared, new.link()?);
+        // What the folder says was checked when it was said.
+        shared.check_class(new.attributes.options)?;
+        let mut options = new.attributes.options.or(self.handed_on().get());
+        let at = shared.place_of_new(&self.place_of(name));
+        let object = match new.kind {
+            Kind::Directory => shared.new_directory().await?,
+            Kind::File => shared.new_file(options, &at).await?,
+            _ => shared.new_file(FileOptions::default(), &at).await?,
+        };
+        if new.kind != Kind::Directory {
+            // Its object ID says class and threshold.
+            options = FileOptions { chunk_bytes: options.chunk_bytes, ..FileOptions::default() };
+        }
+        let mut inode = Inode::new(new.kind, Attributes { options, ..new.attributes }, object, shared.now());
+        (inode.size, inode.link) = (link.as_ref().map_or(0, |link| link.len() as u64), link);
+        (inode.extra.device, inode.extra.file_flags) = (new.device.into(), new.file_flags.into());
+        Ok(inode)
+    }
+
+    async fn insert(
+        &self,
+        name: &[u8],
+        inode: &Inode,
+        (first, xattrs): (&[u8], &[u8]),
+        (fresh, in_use): (bool, Option<&InUse>),
+    ) -> Result<Place<T>, FsError> {
+        check_name(name)?;
+        let extra = beside(inode, first, xattrs);
+        if self.shared.is_timed() {
+            return self.insert_timed(name, inode, &extra, (in_use, Touch::at(inode.changed))).await;
+        }
+        let turn = self.lock_entry(name).await?;
+        self.check_alive()?;
+        if !fresh && self.inode(turn.epoch(), name).await?.is_some() {
+            return Err(FsError::Exists(shown(name)));
+        }
+        let encoded = inode.encode();
+        let mut records = encoded.records();
+        records.extend_from_slice(&extra);
+        self.change(&turn, self.document.update(turn.epoch(), name, &records)).await?;
+        Ok(self.place_of(name))
+    }
+}
+
+/// The records that a new entry has beside its attributes of fixed length.
+pub(crate) fn beside<'a>(inode: &'a Inode, first: &'a [u8], xattrs: &'a [u8]) -> Vec<Record<'a>> {
+    let records = [
+        (akey::LINK, inode.link.as_deref().unwrap_or_default()),
+        (akey::DATA, first),
+        (akey::XATTRS, xattrs),
+    ];
+    records.into_iter().filter(|(_, value)| !value.is_empty()).collect()
+}

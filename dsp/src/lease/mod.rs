@@ -1,0 +1,304 @@
+//! The leases that a mount holds: asking for them, and giving them back. [`session`] keeps them alive.
+//!
+//! ```text
+//! Asking ──► Held ──► Recalled ──► Releasing ──► Ended
+//!    └──────────────────┘ denied, or recalled before the grant has arrived
+//! ```
+//!
+//! # Invariants
+//!
+//! * What was read under a lease is believed only while it is held, and its session was renewed less than [`TERM`](wire::TERM) ago.
+//! * A lease is released after its holder has stored what it had gathered under it, and after the kernel has forgotten what it was told.
+//! * Requests of a mount never conflict with its own leases. It keeps its caches right by itself.
+
+use std::{
+    cell::{Cell, OnceCell, RefCell},
+    collections::BTreeMap,
+    pin::Pin,
+    rc::Rc,
+    time::Duration,
+};
+
+use daos_dsm::client::ObjectIo;
+use daos_dsr::client::ObjectAddress;
+use daos_types::ObjectId;
+use daos_xstream::{Class, Clock, Env, Spawn, Time, sync::Notify};
+
+mod session;
+pub(crate) mod wire;
+
+use session::Session;
+pub(crate) use wire::Mode;
+use wire::{Claim, Key, LEASES_MAX, Reply, Verb};
+
+/// How long the kernel may believe a name or attributes. A recall waits that out, so nothing has to be invalidated.
+const KERNEL_TIMEOUT: Duration = Duration::from_millis(100);
+/// The kernel counts a time-out from when it reads the answer, and rounds it up.
+const KERNEL_MARGIN: Duration = Duration::from_millis(100);
+/// How long a lease that was denied or recalled is not asked for.
+const ASK_AGAIN: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum State {
+    Asking,
+    Held,
+    /// The holder is storing what it has gathered.
+    Recalled,
+    Releasing,
+    Ended,
+}
+
+/// One lease.
+pub(crate) struct Lease {
+    id: u64,
+    key: Key,
+    mode: Cell<Mode>,
+    state: Cell<State>,
+    /// A request for it, or for a stronger mode, is under way.
+    is_asked: Cell<bool>,
+    /// Until when its session is renewed.
+    valid_until: Rc<Cell<Time>>,
+    /// The [stamp](Leases::stamp) of its grant.
+    since: Cell<u64>,
+    /// Until when the kernel believes something that rests on it.
+    promised: Cell<Time>,
+    used: Cell<Time>,
+}
+
+impl Lease {
+    fn new(id: u64, key: Key, mode: Mode, valid_until: Rc<Cell<Time>>, now: Time) -> Rc<Self> {
+        let (mode, state, is_asked) = (Cell::new(mode), Cell::new(State::Asking), Cell::new(false));
+        Rc::new(Self {
+            id,
+            key,
+            mode,
+            state,
+            is_asked,
+            valid_until,
+            since: Cell::new(0),
+            promised: Cell::default(),
+            used: Cell::new(now),
+        })
+    }
+
+    /// Whether it allows `mode` now. That counts as a use.
+    pub(crate) fn allows(&self, mode: Mode, now: Time) -> bool {
+        self.used.set(now);
+        self.state.get() == State::Held && self.mode.get() >= mode && now < self.valid_until.get()
+    }
+
+    /// Whether it has been held from before `stamp` until now. Then what was read since is right for as long as it is held.
+    pub(crate) fn is_held_since(&self, stamp: u64) -> bool {
+        self.state.get() == State::Held && self.since.get() < stamp
+    }
+
+    /// Until when the kernel may believe something that rests on it.
+    pub(crate) fn promise(&self, now: Time) -> Time {
+        let left = self.valid_until.get().since(now).saturating_sub(KERNEL_MARGIN).min(KERNEL_TIMEOUT);
+        if left.is_zero() || self.state.get() != State::Held {
+            return now;
+        }
+        self.promised.set(self.promised.get().max(now + left));
+        now + left
+    }
+
+    pub(crate) fn dkey(&self) -> Option<&[u8]> {
+        self.key.dkey.as_deref()
+    }
+
+    fn claim(&self, mode: Mode) -> Claim {
+        Claim { id: self.id, key: self.key.clone(), mode }
+    }
+}
+
+/// Stores what was gathered under a lease, and registers the files that are open under it.
+pub(crate) type Settle = Box<dyn Fn(Rc<Lease>) -> Pin<Box<dyn Future<Output = ()>>>>;
+
+/// The leases of one mount.
+pub(crate) struct Leases<E: Env> {
+    io: ObjectIo<E>,
+    /// By ordinal of the vpool.
+    sessions: RefCell<BTreeMap<u32, Rc<Session>>>,
+    held: RefCell<BTreeMap<Key, Rc<Lease>>>,
+    /// Until when a key is not asked for, and from which mode on.
+    denied: RefCell<BTreeMap<Key, (Time, Mode)>>,
+    counter: Cell<u64>,
+    /// The past needs no lease. This one stands for all.
+    eternal: Option<Rc<Lease>>,
+    settle: OnceCell<Settle>,
+    /// The handle was closed, or the mount has ended.
+    is_over: Cell<bool>,
+    /// A lease or a session has another state.
+    changed: Notify,
+}
+
+fn key_of(document: ObjectId, dkey: Option<&[u8]>) -> Key {
+    Key { object: document.to_bytes(), dkey: dkey.map(<[u8]>::to_vec) }
+}
+
+impl<E: Env> Leases<E> {
+    pub(crate) fn new(io: ObjectIo<E>, is_past: bool) -> Rc<Self> {
+        let eternal = is_past.then(|| {
+            let key = Key { object: [0; 24], dkey: None };
+            let lease = Lease::new(0, key, Mode::Read, Rc::new(Cell::new(Time::NEVER)), Time(0));
+            lease.state.set(State::Held);
+            lease
+        });
+        // A later mount through the same handle has later sessions.
+        let counter = Cell::new(io.env().clock().now().0);
+        let (sessions, held, denied, settle, is_over, changed) = Default::default();
+        Rc::new(Self { io, sessions, held, denied, counter, eternal, settle, is_over, changed })
+    }
+
+    pub(crate) fn settle_with(&self, settle: Settle) {
+        assert!(self.settle.set(settle).is_ok(), "leases have one holder");
+    }
+
+    /// A number above all earlier ones. Stamps order grants, reads and changes within this mount.
+    pub(crate) fn stamp(&self) -> u64 {
+        self.counter.replace(self.counter.get() + 1) + 1
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.held.borrow().len()
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.is_over.get()
+    }
+
+    fn now(&self) -> Time {
+        self.io.env().clock().now()
+    }
+
+    /// The strongest lease that has covered a dkey, or with `None` a whole document, since before `stamp`.
+    pub(crate) fn covering(&self, document: ObjectId, dkey: Option<&[u8]>, stamp: u64) -> Option<Rc<Lease>> {
+        let held = self.held.borrow();
+        let found = [
+            held.get(&key_of(document, None)),
+            dkey.and_then(|_| held.get(&key_of(document, dkey))),
+            self.eternal.as_ref(),
+        ];
+        found
+            .into_iter()
+            .flatten()
+            .filter(|lease| lease.is_held_since(stamp))
+            .max_by_key(|lease| lease.mode.get())
+            .cloned()
+    }
+
+    /// A lease that allows `mode` of a dkey of the document at `at`, or with `None` of all of it. It does not wait for other holders.
+    pub(crate) async fn acquire(
+        self: &Rc<Self>,
+        at: ObjectAddress,
+        dkey: Option<&[u8]>,
+        mode: Mode,
+    ) -> Option<Rc<Lease>> {
+        let key = key_of(at.object, dkey);
+        loop {
+            if let Some(lease) =
+                self.covering(at.object, dkey, u64::MAX).filter(|lease| lease.mode.get() >= mode)
+            {
+                return lease.allows(mode, self.now()).then_some(lease);
+            }
+            let known = self.held.borrow().get(&key).cloned();
+            let is_denied = self
+                .denied
+                .borrow()
+                .get(&key)
+                .is_some_and(|(until, from)| self.now() < *until && mode >= *from);
+            match known {
+                _ if is_denied || self.is_over() || self.eternal.is_some() => return None,
+                Some(lease) if lease.is_asked.get() => self.changed.notified().await,
+                Some(lease) if lease.state.get() != State::Held => return None,
+                None if self.count() >= LEASES_MAX => return None,
+                known => {
+                    let session = self.session_at(at);
+                    match session.is_ready() {
+                        Some(true) => Box::pin(self.ask(&session, (key.clone(), known), mode)).await,
+                        Some(false) => return None,
+                        None if session.until_ready(&self.changed).await => {}
+                        None => self.deny(key.clone(), Mode::Read),
+                    }
+                }
+            }
+        }
+    }
+
+    async fn ask(self: &Rc<Self>, session: &Rc<Session>, (key, known): (Key, Option<Rc<Lease>>), mode: Mode) {
+        let lease = known.unwrap_or_else(|| {
+            Lease::new(self.stamp(), key.clone(), mode, session.valid_until.clone(), self.now())
+        });
+        self.held.borrow_mut().insert(key.clone(), lease.clone());
+        session.leases.borrow_mut().insert(lease.id, lease.clone());
+        lease.is_asked.set(true);
+        let reply = self.call(session, Verb::Acquire(lease.claim(mode))).await;
+        lease.is_asked.set(false);
+        match reply {
+            // A grant of an earlier opening that arrives after the reclaim is unknown to this one.
+            Ok(Reply::Done { opening })
+                if session.is_active_in(opening) && lease.state.get() <= State::Held =>
+            {
+                lease.mode.set(mode);
+                if lease.state.replace(State::Held) == State::Asking {
+                    lease.since.set(self.stamp());
+                }
+            }
+            // An earlier attempt may have been granted. The service then recalls a number that this mount does not know, and gets it back.
+            Ok(Reply::Denied) if lease.state.get() == State::Asking => {
+                self.deny(key, mode);
+                self.forget(session, &lease);
+            }
+            Ok(Reply::Denied) => self.deny(key, mode),
+            _ => self.give_back(session, &lease, true),
+        }
+        self.changed.notify_all();
+    }
+
+    fn deny(&self, key: Key, mode: Mode) {
+        let (mut denied, now) = (self.denied.borrow_mut(), self.now());
+        if denied.len() >= LEASES_MAX {
+            denied.clear();
+        }
+        denied.insert(key, (now + ASK_AGAIN, mode));
+    }
+
+    fn forget(&self, session: &Session, lease: &Lease) {
+        if lease.state.replace(State::Ended) != State::Ended {
+            self.held.borrow_mut().remove(&lease.key);
+            session.leases.borrow_mut().remove(&lease.id);
+            self.changed.notify_all();
+        }
+    }
+
+    /// Begins to give a lease back. Nothing new rests on it from now on.
+    fn give_back(self: &Rc<Self>, session: &Rc<Session>, lease: &Rc<Lease>, is_wanted_elsewhere: bool) {
+        if is_wanted_elsewhere {
+            self.deny(lease.key.clone(), lease.mode.get());
+        }
+        if lease.state.get() > State::Held {
+            return;
+        }
+        lease.state.set(State::Recalled);
+        let (leases, session, lease) = (self.clone(), session.clone(), lease.clone());
+        self.io.env().scheduler().spawn(Class::Foreground, "give a lease back", async move {
+            if let Some(settle) = leases.settle.get() {
+                settle(lease.clone()).await;
+            }
+            if lease.promised.get() > Time(0) && !leases.is_over() {
+                leases.io.env().clock().sleep_until(lease.promised.get() + KERNEL_MARGIN).await;
+            }
+            lease.state.set(lease.state.get().max(State::Releasing));
+            leases.changed.notify_all();
+            let _ = leases.call_patiently(&session, Verb::Release(lease.id)).await;
+            leases.forget(&session, &lease);
+        });
+    }
+
+    /// Gives all leases back and ends all sessions. The kernel has gone, so nobody waits for its time-outs.
+    pub(crate) async fn end(self: &Rc<Self>) {
+        self.is_over.set(true);
+        let sessions: Vec<_> = self.sessions.borrow().values().cloned().collect();
+        daos_xstream::join_all(sessions.iter().map(|session| self.close(session))).await;
+    }
+}

@@ -1,0 +1,88 @@
+//! What a mount and the lease service of a vpool tell each other, as postcard. Every request may arrive twice, or late.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// How long leases hold after the mount has sent a request that renews them.
+pub(crate) const TERM: Duration = Duration::from_millis(1500);
+/// How long the service keeps a poll waiting if it has nothing to recall.
+#[cfg_attr(not(feature = "service"), expect(dead_code, reason = "both halves state their times here"))]
+pub(crate) const POLL: Duration = Duration::from_millis(400);
+/// Leases of one mount. The service allows as many in each vpool.
+pub(crate) const LEASES_MAX: usize = 16_384;
+
+/// What a lease allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Mode {
+    /// No other handle changes the key.
+    Read,
+    /// No other handle reads it either.
+    Write,
+}
+
+/// What a lease covers: one dkey of a document, or without one the whole document.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Key {
+    pub(crate) object: [u8; 24],
+    pub(crate) dkey: Option<Vec<u8>>,
+}
+
+/// A lease, with the number that its holder has chosen.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Claim {
+    pub(crate) id: u64,
+    pub(crate) key: Key,
+    pub(crate) mode: Mode,
+}
+
+/// A request within a session. The sessions of a handle have rising numbers.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Request {
+    pub(crate) session: u64,
+    pub(crate) verb: Verb,
+}
+
+/// `opening` names one opening of the vpool, as its last reply has said.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Verb {
+    /// Begins the session, in place of the handle's earlier ones.
+    Open,
+    /// Asks for a lease, or for a stronger mode of one. It never waits for another holder.
+    Acquire(Claim),
+    /// Renews all leases but the recalled ones. The mount has heard of `seen` recalls.
+    Poll {
+        opening: u64,
+        seen: u64,
+        waits: bool,
+    },
+    Release(u64),
+    /// Some of the write leases that the mount had from an earlier opening. With the last ones, its read leases have ended.
+    Reclaim {
+        opening: u64,
+        claims: Vec<Claim>,
+        is_last: bool,
+    },
+    /// Ends the session, which has no leases.
+    Close,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    Done {
+        opening: u64,
+    },
+    Denied,
+    /// The next recalls, and the count with them. Leases are renewed only if these are all.
+    Recalls {
+        leases: Vec<u64>,
+        seen: u64,
+        renews: bool,
+    },
+    /// The vpool was opened again, and knows of the session only that it exists.
+    Reclaim {
+        opening: u64,
+    },
+    /// The session has ended, with all its leases.
+    Unknown,
+}

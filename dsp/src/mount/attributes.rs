@@ -1,0 +1,308 @@
+//! Attributes of nodes: telling them, and changing them.
+
+use std::{rc::Rc, time::Duration};
+
+use bytes::Bytes;
+use daos_xstream::{Env, both};
+
+use super::{
+    Inner, Mount, Node, Seen,
+    lookup::Known,
+    node::{Cached, Own},
+    storing::Reach,
+};
+use crate::{
+    Changes, ExtendedAttributes, FsError, Inode,
+    file::FILE_BYTES_MAX,
+    folder::{OwnTimes, Touch},
+    lease::{Lease, Mode},
+    stored_bytes::rounded,
+    xattrs,
+};
+
+/// How long the times and links of a folder that has spread are believed. They cost requests to all its parts.
+const SPREAD_BELIEVED: Duration = Duration::from_millis(500);
+/// How often a writer looks whether the other writers of its file have gone.
+const TIDY_EVERY: Duration = Duration::from_secs(2);
+
+/// A change of a node by the library. While it lasts, nothing of the node is cached or gathered.
+pub(super) struct Through<'a, E: Env> {
+    inner: &'a Inner<E>,
+    node: &'a Node<E>,
+}
+
+impl<E: Env> Drop for Through<'_, E> {
+    fn drop(&mut self) {
+        self.node.0.changing.update(|count| count - 1);
+        self.node.0.changed_at.set(self.inner.leases.stamp());
+    }
+}
+
+impl<E: Env> Mount<E> {
+    /// The attributes of a node.
+    pub async fn stat(&self, node: &Node<E>) -> Result<Seen, FsError> {
+        // So that the time of the last change is the same before and after the file is closed. If that fails, there is still a lot to tell.
+        let _ = self.0.sync_shared(node).await;
+        self.0.seen(node, self.0.contents(node).await?).await
+    }
+
+    /// The extended attributes of a node.
+    pub async fn xattrs(&self, node: &Node<E>) -> Result<ExtendedAttributes, FsError> {
+        let (contents, _) = self.0.contents(node).await?;
+        xattrs::parse(&node.0.name.borrow().1, &contents.xattrs)
+    }
+
+    /// Changes attributes of a node in one step, and returns all of them.
+    pub async fn change(&self, node: &Node<E>, changes: Changes) -> Result<Seen, FsError> {
+        let inner = &self.0;
+        inner.shared.check_writable()?;
+        inner.shared.check_class(changes.options.unwrap_or_default())?;
+        let is_done = match node.0.folder {
+            Some(_) => inner.gather_folder_change(node, &changes).await?,
+            None => inner.change_cached(node, &changes).await?,
+        };
+        if !is_done {
+            Box::pin(inner.change_through(node, &changes)).await?;
+        }
+        self.stat(node).await
+    }
+}
+
+impl<E: Env> Inner<E> {
+    /// Prepares a node for a change by the library.
+    pub(super) async fn through<'a>(
+        self: &'a Rc<Self>,
+        node: &'a Node<E>,
+    ) -> Result<Through<'a, E>, FsError> {
+        node.0.changing.update(|count| count + 1);
+        let through = Through { inner: self, node };
+        self.store(node, Reach::Final).await;
+        let used = self.begin_use(node).await;
+        node.0.cached.take();
+        node.0.folder.iter().for_each(|folder| drop(folder.own.take()));
+        used.map(|()| through)
+    }
+
+    async fn change_through(self: &Rc<Self>, node: &Node<E>, changes: &Changes) -> Result<(), FsError> {
+        let _through = self.through(node).await?;
+        let at = node.0.at.borrow().clone();
+        match node.handle() {
+            Some(file) => file.apply(changes).await,
+            None => self.shared.change_timed(&at, Some(node.object()), changes, self.shared.now()).await,
+        }
+    }
+
+    /// Whether this mount alone may read and change a node, which is cached then.
+    pub(super) fn is_exclusive(&self, node: &Node<E>) -> bool {
+        node.0.changing.get() == 0 && node.under(Mode::Write, self.now(), |_| ()).is_some()
+    }
+
+    /// Tries to become that. The caller acts on the answer before it waits for anything.
+    pub(super) async fn make_exclusive(self: &Rc<Self>, node: &Node<E>) -> Result<bool, FsError> {
+        if !self.is_exclusive(node) && node.0.changing.get() == 0 && self.now() >= node.0.data.tidy_at.get() {
+            Box::pin(self.lease_to_write(node)).await?;
+        }
+        Ok(self.is_exclusive(node))
+    }
+
+    async fn lease_to_write(self: &Rc<Self>, node: &Node<E>) -> Result<(), FsError> {
+        let (at, stamp) = (node.0.at.borrow().clone(), self.leases.stamp());
+        let Some(lease) = self.leases.acquire(at.address()?, Some(&at.dkey), Mode::Write).await else {
+            return Ok(());
+        };
+        // What is cached has been under one of both leases all the time.
+        let is_same = node.0.changed_at.get() < stamp && !self.is_dirty(node);
+        let passes = |cached: &mut Cached| {
+            let is_covered = is_same && cached.lease.is_held_since(stamp);
+            is_covered.then(|| cached.lease = lease)
+        };
+        if node.with_cached(passes).flatten().is_some() || self.is_exclusive(node) {
+            return Ok(());
+        }
+        self.store(node, Reach::Final).await;
+        if self.is_dirty(node) {
+            return Ok(());
+        }
+        self.begin_use(node).await?;
+        if !self.is_dirty(node) {
+            node.0.cached.take();
+        }
+        let (contents, _) = self.load(node).await?;
+        if let Some(file) = node.handle().filter(|_| contents.inode.writing) {
+            // The mark goes unless another client has the file open.
+            file.0.set_marked(true);
+            let through = self.through(node).await?;
+            let _ = file.0.store_size(true).await;
+            drop(through);
+            if self.load(node).await?.0.inode.writing {
+                self.rest_from_leases(node);
+            }
+        }
+        Ok(())
+    }
+
+    /// Another client is writing a file. For a while its calls go to the library without a look at its entry first.
+    pub(super) fn rest_from_leases(&self, node: &Node<E>) {
+        node.0.data.tidy_at.set(self.now() + TIDY_EVERY);
+    }
+
+    /// Changes a file under its write lease. False: the library has to.
+    async fn change_cached(self: &Rc<Self>, node: &Node<E>, changes: &Changes) -> Result<bool, FsError> {
+        let weight = changes.xattrs.iter().flat_map(|(_, value, _)| value).map(Vec::len).sum();
+        let gathers = self.reserve(weight).await;
+        // Without write-back a lease would save one read, and cost one request.
+        if !if gathers { self.make_exclusive(node).await? } else { self.is_exclusive(node) } {
+            return Ok(false);
+        }
+        let (name, failures, first_block) =
+            (node.0.name.borrow().1.clone(), node.failures(), self.shared.first_block());
+        let change = |cached: &mut Cached| {
+            let before = &cached.now;
+            let has_array = cached
+                .stored
+                .iter()
+                .chain([before])
+                .any(|known| known.inode.writing || known.inode.size > first_block);
+            if changes
+                .size
+                .is_some_and(|size| has_array || size > first_block || node.0.data.writes.get() > 0)
+            {
+                return Ok::<_, FsError>(false);
+            }
+            let inode = changes.applied(&name, &before.inode, self.shared.now())?;
+            if let Some(xattrs) = changes.xattrs_applied(&name, &before.xattrs)? {
+                cached.now.xattrs = Bytes::from(xattrs);
+            }
+            cached.now.first.truncate(inode.size.min(first_block) as usize);
+            cached.now.inode = inode;
+            Ok(true)
+        };
+        if !node.with_cached(change).unwrap_or(Ok(false))? {
+            return Ok(false);
+        }
+        self.note_dirty(node, gathers);
+        if !gathers {
+            self.store(node, Reach::Tidy).await;
+            node.check_stored(failures)?;
+        }
+        Ok(true)
+    }
+
+    /// Gathers a change of a folder's own attributes. False: the library has to make it.
+    async fn gather_folder_change(
+        self: &Rc<Self>,
+        node: &Node<E>,
+        changes: &Changes,
+    ) -> Result<bool, FsError> {
+        if changes.size.is_some() || changes.options.is_some() || !changes.xattrs.is_empty() {
+            return Ok(false);
+        }
+        let Some(lease) = self.lease_to_gather(node).await else { return Ok(false) };
+        if !self.make_exclusive(node).await? || !self.may_gather(node, &lease) {
+            return Ok(false);
+        }
+        let folder = node.folder()?;
+        let (mut own, mut cached) = (folder.own.borrow_mut(), node.0.cached.borrow_mut());
+        let (Some(own), Some(cached)) = (own.as_mut(), cached.as_mut()) else { return Ok(false) };
+        let mut before = cached.now.inode.clone();
+        own.times.apply(&mut before);
+        let inode = changes.applied(&node.0.name.borrow().1, &before, self.shared.now())?;
+        let touch = Touch { modified: inode.modified, changed: inode.changed };
+        own.times.accessed = Some(inode.accessed);
+        own.times.touch(touch);
+        self.with_pending(node, &lease, touch, |pending| {
+            let (earlier, _) = pending.changes.take().unwrap_or_default();
+            pending.changes = Some((changes.or(&earlier), inode.changed));
+        });
+        cached.now.inode = inode;
+        cached.stored = Some(cached.now.clone());
+        Ok(true)
+    }
+
+    /// What is told of a node with this inode.
+    pub(super) async fn seen(
+        self: &Rc<Self>,
+        node: &Node<E>,
+        (contents, lease): Known,
+    ) -> Result<Seen, FsError> {
+        let mut inode = contents.inode;
+        let (mut links, mut stored_bytes, mut leases) = (inode.links(), 0, vec![lease]);
+        if node.0.folder.is_some() {
+            let (times, count, lease) = self.own(node).await?;
+            times.apply(&mut inode);
+            links = count;
+            leases.push(lease);
+        } else if inode.writing {
+            inode = Box::pin(self.root.directory()?.exact(inode)).await?;
+            stored_bytes = rounded(inode.size);
+        } else {
+            stored_bytes = self.stored_bytes(node, &inode, !contents.first.is_empty()).await?;
+        }
+        if self.shared.is_orphan(&node.0.at.borrow()) || node.handle().is_some_and(|file| file.is_removed()) {
+            links = 0;
+        }
+        let now = self.now();
+        let until = match leases.into_iter().collect::<Option<Vec<_>>>() {
+            Some(leases) => leases.iter().map(|lease| lease.promise(now)).min().unwrap_or(now),
+            None => now,
+        };
+        let data_version = (!inode.writing).then(|| inode.changed ^ inode.size.rotate_left(40));
+        Ok(Seen { inode, links, stored_bytes, until, data_version })
+    }
+
+    async fn stored_bytes(
+        self: &Rc<Self>,
+        node: &Node<E>,
+        inode: &Inode,
+        has_first: bool,
+    ) -> Result<u64, FsError> {
+        let is_same = |cached: &&mut Cached| cached.now.inode.changed == inode.changed;
+        let cached = || node.with_cached(|cached| Some(cached).filter(is_same)?.stored_bytes).flatten();
+        if let Some(known) = self.shared.known_stored_bytes(inode).or_else(cached) {
+            return Ok(known);
+        }
+        let measure = async {
+            if node.0.data.has_unstored(&(0..FILE_BYTES_MAX)) {
+                self.store(node, Reach::Data).await;
+            }
+            self.shared.stored_bytes(inode, has_first).await
+        };
+        let bytes = Box::pin(measure).await?;
+        node.with_cached(|cached| {
+            Some(cached).filter(is_same).map(|cached| cached.stored_bytes = Some(bytes))
+        });
+        Ok(bytes)
+    }
+
+    /// The times and links that a folder keeps of itself, and the lease under which they are cached.
+    pub(super) async fn own(
+        self: &Rc<Self>,
+        node: &Node<E>,
+    ) -> Result<(OwnTimes, u32, Option<Rc<Lease>>), FsError> {
+        let (folder, now) = (node.folder()?, self.now());
+        let holds = |own: &&Own| {
+            own.lease.as_ref().map_or_else(|until| now < *until, |lease| lease.allows(Mode::Read, now))
+        };
+        if let Some(own) = folder.own.borrow().as_ref().filter(holds) {
+            return Ok((own.times, own.links, own.lease.clone().ok()));
+        }
+        let fetch = async {
+            let directory = node.directory()?;
+            self.folder_lease(&directory, Mode::Read).await;
+            self.store(node, Reach::Final).await;
+            let (stamp, asked) = (self.leases.stamp(), self.now());
+            let (times, links) = both(self.shared.own_times(node.object()), directory.links()).await;
+            let (times, links) = (times?, links?);
+            let lease = match times.is_spread {
+                true => Some(Err(asked + SPREAD_BELIEVED)),
+                false => self.leases.covering(node.object(), None, stamp).map(Ok),
+            };
+            let lease = lease.filter(|_| self.is_quiet_since(node, stamp) && !self.is_dirty(node));
+            if let Some(lease) = lease.clone() {
+                folder.own.replace(Some(Own { times, links, lease }));
+            }
+            Ok((times, links, lease.and_then(Result::ok)))
+        };
+        Box::pin(fetch).await
+    }
+}

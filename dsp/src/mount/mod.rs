@@ -1,0 +1,206 @@
+//! A file system as a mount sees it: nodes, caches under leases, read-ahead and write-back.
+//!
+//! Each call takes one of three ways:
+//!
+//! | The mount holds | A read | A change |
+//! |---|---|---|
+//! | no lease | asks the targets | is made by the library, as for any other client |
+//! | a read lease | is answered from memory | the same, and the cache is dropped |
+//! | a write lease | the same | is made in memory and then stored: before the call returns, or with write-back within a second |
+//!
+//! # Invariants
+//!
+//! * What one process has written, every other sees when the call has returned.
+//! * Before the library reads or changes a node, all that was gathered for it is stored.
+//! * An open file is in use at its home, or under a lease. Its use begins before that lease is given back.
+//! * Gathered changes that cannot be stored are reported: to the next write, sync and close of their file, and to the log.
+//!
+//! The future of a call has to be run to its end. A change that is dropped half-way could land after the cache was filled again.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    pin::Pin,
+    rc::Rc,
+};
+
+use daos_dsr::client::{Container, TargetObjects};
+use daos_types::ObjectId;
+use daos_xstream::{
+    Clock, Env, Time,
+    sync::{Budget, Notify, Semaphore},
+};
+
+use crate::{Fs, FsError, Inode, fs::Shared, lease::Leases, weak_map::WeakMap};
+
+mod attributes;
+mod gathered;
+mod locks;
+mod lookup;
+mod names;
+mod node;
+mod open;
+mod read_ahead;
+mod reading;
+mod room;
+mod schedule;
+mod storing;
+mod writing;
+
+pub use node::Node;
+
+/// Bytes that all files together hold from reading ahead.
+const READ_AHEAD_BYTES_MAX: u64 = 256 << 20;
+/// Nodes that are stored at once.
+const STORES_AT_ONCE: usize = 64;
+
+/// Asks how many bytes the fullest target, and the container's quota, can take.
+pub type AskRoom = Rc<dyn Fn() -> Pin<Box<dyn Future<Output = u64>>>>;
+
+/// How a mount behaves.
+#[derive(Clone)]
+pub struct MountOptions {
+    /// Changes are on media after a sync, and soon in any case. Otherwise they are when their call returns.
+    pub write_back: bool,
+    /// Changes are gathered only while there is plenty of room, so that "no space" comes from the write that lacks it.
+    pub room: AskRoom,
+    /// Takes a line for the log.
+    pub warn: Rc<dyn Fn(&str)>,
+}
+
+/// What is known of a node.
+#[derive(Clone, Debug)]
+pub struct Seen {
+    /// Its attributes, with exact size and times.
+    pub inode: Inode,
+    /// `st_nlink`.
+    pub links: u32,
+    /// The space that it takes, without holes.
+    pub stored_bytes: u64,
+    /// No other client changes this before that time.
+    pub until: Time,
+    /// The same number means the same bytes. `None`: another client is writing them.
+    pub data_version: Option<u64>,
+}
+
+/// What a mount holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Counts {
+    /// Its leases.
+    pub leases: usize,
+    /// Bytes of data that are not stored yet.
+    pub gathered_bytes: u64,
+}
+
+/// A mount. Clones share it. One container handle serves one mount of the present.
+pub struct Mount<E: Env>(Rc<Inner<E>>);
+
+impl<E: Env> Clone for Mount<E> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+struct Inner<E: Env> {
+    env: E,
+    shared: Rc<Shared<Container<E>>>,
+    options: MountOptions,
+    leases: Rc<Leases<E>>,
+    root: Node<E>,
+    nodes: RefCell<WeakMap<ObjectId, node::State<E>>>,
+    /// The stamp of the last change of any node that was dropped.
+    dropped_at: Rc<Cell<u64>>,
+    /// Nodes with changes to store, and since when.
+    dirty: RefCell<BTreeMap<ObjectId, (Node<E>, Time)>>,
+    /// Open files that are not in use at their homes yet, and since when.
+    young: RefCell<BTreeMap<ObjectId, (Node<E>, Time)>>,
+    is_tended: Cell<bool>,
+    stores: Rc<Semaphore>,
+    /// Gathered bytes or nodes were stored, or a write has ended.
+    stored: Notify,
+    gathered_bytes: Cell<u64>,
+    room: room::Room,
+    /// Why gathered changes were lost since the last sync of a folder.
+    unreported: RefCell<Option<FsError>>,
+    read_ahead: Rc<Budget>,
+    locks: RefCell<BTreeMap<ObjectId, Rc<locks::LocalLocks>>>,
+}
+
+impl<E: Env> Mount<E> {
+    /// A mount of this file system. Nothing else may change the file system through the same container handle from now on.
+    pub fn new(fs: Fs<Container<E>>, options: MountOptions) -> Self {
+        let (shared, io) = (fs.0.clone(), fs.0.targets.handle().objects());
+        shared.spreads_folders.set(false);
+        let (dropped_at, env) = (Rc::default(), io.env().clone());
+        let inner = Rc::new(Inner {
+            env,
+            leases: Leases::new(io, shared.options.read_at.is_some()),
+            root: Node::root(fs.root(), &dropped_at),
+            shared,
+            options,
+            nodes: RefCell::default(),
+            dropped_at,
+            dirty: RefCell::default(),
+            young: RefCell::default(),
+            is_tended: Cell::new(false),
+            stores: Semaphore::new(STORES_AT_ONCE),
+            stored: Notify::new(),
+            gathered_bytes: Cell::new(0),
+            room: room::Room::default(),
+            unreported: RefCell::default(),
+            read_ahead: Budget::new(READ_AHEAD_BYTES_MAX),
+            locks: RefCell::default(),
+        });
+        let weak = Rc::downgrade(&inner);
+        inner.leases.settle_with(Box::new(move |lease| {
+            let inner = weak.upgrade();
+            Box::pin(async move {
+                if let Some(inner) = inner {
+                    inner.settle(&lease).await;
+                }
+            })
+        }));
+        Self(inner)
+    }
+
+    /// The root directory.
+    pub fn root(&self) -> Node<E> {
+        self.0.root.clone()
+    }
+
+    /// Whether its container handle was closed, so that every call fails. That happens to a mount that is silent for ten seconds while
+    /// another client waits for one of its write leases.
+    pub fn is_lost(&self) -> bool {
+        self.0.leases.is_over()
+    }
+
+    /// What it holds.
+    pub fn counts(&self) -> Counts {
+        Counts { leases: self.0.leases.count(), gathered_bytes: self.0.gathered_bytes.get() }
+    }
+
+    /// Stores all that was gathered until now. Fails if anything was lost since the last such call.
+    pub async fn sync_all(&self) -> Result<(), FsError> {
+        let dirty: Vec<_> = self.0.dirty.borrow().values().map(|(node, _)| node.clone()).collect();
+        self.0.store_each(&dirty, storing::Reach::All).await;
+        self.0.unreported.take().map_or(Ok(()), Err)
+    }
+
+    /// Stores all that was gathered, and gives all leases back.
+    pub async fn end(&self) -> Result<(), FsError> {
+        let synced = self.sync_all().await;
+        self.0.leases.end().await;
+        synced.and(self.0.unreported.take().map_or(Ok(()), Err))
+    }
+}
+
+impl<E: Env> Inner<E> {
+    fn now(&self) -> Time {
+        self.env.clock().now()
+    }
+
+    /// Cells that one stream reads or writes at once: enough to keep all targets busy.
+    fn cells_at_once(&self) -> usize {
+        (3 * self.shared.targets.placement().targets().len()).clamp(8, 128)
+    }
+}

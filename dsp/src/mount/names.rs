@@ -1,0 +1,445 @@
+//! Making, removing and moving names.
+//!
+//! With write-back, the creates and unlinks in a folder are gathered under its write lease. All else goes through the library, after the
+//! names and files that it depends on are stored. So a rename never shows a file without its content.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use daos_xstream::{Bug, Env, Time};
+
+use super::{
+    Inner, Mount, Node, Seen,
+    node::{Cached, Contents, Name, Pending},
+    storing::Reach,
+};
+use crate::{
+    Attributes, File, Fs, FsError, Kind, NewEntry, RenameMode,
+    directory::making::beside,
+    error::shown,
+    folder::Touch,
+    lease::{Lease, Mode},
+    moving::Manner,
+    path::check_name,
+    spread::{SPREAD_FROM, is_sampled},
+    xattrs,
+};
+
+/// Names from which a folder spreads while its creates are gathered. In a folder that has spread they are not.
+const SPREAD_GATHERED_FROM: usize = 16 * SPREAD_FROM;
+
+/// A change of a name by the library. While it lasts, nothing is cached or gathered for the name.
+struct Naming<'a, E: Env> {
+    inner: &'a Inner<E>,
+    parent: &'a Node<E>,
+    name: &'a [u8],
+    stamp: u64,
+    /// The node that had the name, if this mount has one.
+    node: Option<Node<E>>,
+    /// The folder's times, if the change is known to have set these.
+    touch: Option<Touch>,
+}
+
+impl<E: Env> Naming<'_, E> {
+    /// The change was made at `touch`, and has added or removed so many subfolders. The name is `value` now.
+    fn succeed(mut self, value: Name, touch: Touch, subfolders: i32) {
+        let Ok(folder) = self.parent.folder() else { return };
+        if folder.busy.borrow().iter().filter(|busy| *busy == self.name).count() == 1 {
+            let at = self.inner.shared.place_of_new(&folder.directory.borrow().place_of(self.name));
+            self.inner.remember_name(self.parent, (at.document.id(), self.name), value, self.stamp);
+        }
+        if let Some(own) = folder.own.borrow_mut().as_mut().filter(|own| own.links > 1) {
+            own.links = own.links.saturating_add_signed(subfolders);
+        }
+        self.touch = Some(touch);
+    }
+}
+
+impl<E: Env> Drop for Naming<'_, E> {
+    fn drop(&mut self) {
+        let Ok(folder) = self.parent.folder() else { return };
+        let place = folder.busy.borrow().iter().position(|busy| busy == self.name);
+        folder.busy.borrow_mut().swap_remove(place.expect("the name was noted as busy"));
+        self.inner.touch(self.parent, self.touch.unwrap_or_else(|| Touch::at(self.inner.shared.now())));
+        if self.touch.is_none() {
+            folder.own.take();
+        }
+    }
+}
+
+impl<E: Env> Mount<E> {
+    /// Makes an entry of any kind. Also tells until when no other client changes the name.
+    pub async fn make(
+        &self,
+        parent: &Node<E>,
+        name: &[u8],
+        new: NewEntry,
+    ) -> Result<(Node<E>, Seen, Time), FsError> {
+        self.0.make(parent, name, &new, false).await
+    }
+
+    /// Makes a regular file, and opens it.
+    pub async fn create(
+        &self,
+        parent: &Node<E>,
+        name: &[u8],
+        new: NewEntry,
+    ) -> Result<(Node<E>, Seen, Time), FsError> {
+        self.0.make(parent, name, &NewEntry { kind: Kind::File, ..new }, true).await
+    }
+
+    /// Makes a regular file without a name, and opens it.
+    pub async fn create_unnamed(&self, parent: &Node<E>, new: NewEntry) -> Result<(Node<E>, Seen), FsError> {
+        let (file, inode) = parent.directory()?.create_unnamed(&new).await?;
+        let node = self.0.node_of(parent, b"(no name)", &inode, &file.0.place()?)?;
+        self.0.note_open(&node, file);
+        let contents = Contents { inode, first: Bytes::new(), xattrs: Bytes::new() };
+        let seen = self.0.seen(&node, (contents, None)).await?;
+        Ok((node, seen))
+    }
+
+    /// Gives a node a further name, or its first one.
+    pub async fn link(&self, node: &Node<E>, parent: &Node<E>, name: &[u8]) -> Result<(Seen, Time), FsError> {
+        let inner = &self.0;
+        {
+            let _naming = inner.begin_naming(parent, name).await?;
+            let _through = inner.through(node).await?;
+            let (directory, at) = (parent.directory()?, node.0.at.borrow().clone());
+            match node.handle() {
+                Some(file) => file.link(&directory, name).await?,
+                None => directory.link_place(name, &at, Some(node.object())).await?,
+            }
+            node.0.at.replace(if inner.shared.is_orphan(&at) {
+                directory.place_of(name)
+            } else {
+                inner.shared.linked_place(node.object())
+            });
+            node.set_name(parent, name);
+        }
+        match self.lookup(parent, name).await? {
+            (Some((found, seen)), until) if found.object() == node.object() => Ok((seen, until)),
+            // Another client has changed the name since.
+            _ => Ok((self.stat(node).await?, inner.now())),
+        }
+    }
+
+    /// Removes a name of anything but a directory.
+    pub async fn unlink(&self, parent: &Node<E>, name: &[u8]) -> Result<(), FsError> {
+        let inner = &self.0;
+        inner.shared.check_writable()?;
+        if inner.gather_unlink(parent, name).await? {
+            return Ok(());
+        }
+        let naming = inner.begin_replacing(parent, name).await?;
+        let node = naming.node.clone();
+        let _through = inner.through_any(node.as_ref()).await?;
+        let touch = Touch::at(inner.shared.now());
+        parent.directory()?.unlink_timed(name, touch).await?;
+        naming.succeed(Name::Absent, touch, 0);
+        Ok(())
+    }
+
+    /// Removes an empty directory.
+    pub async fn rmdir(&self, parent: &Node<E>, name: &[u8]) -> Result<(), FsError> {
+        let inner = &self.0;
+        inner.shared.check_writable()?;
+        let naming = inner.begin_replacing(parent, name).await?;
+        let node = naming.node.clone();
+        let _through = inner.through_any(node.as_ref()).await?;
+        let touch = Touch::at(inner.shared.now());
+        parent.directory()?.rmdir_timed(name, touch).await?;
+        naming.succeed(Name::Absent, touch, -1);
+        Ok(())
+    }
+
+    /// Moves an entry. With `whiteout` its old name becomes a character device of number 0 with these attributes.
+    pub async fn rename(
+        &self,
+        (from, name): (&Node<E>, &[u8]),
+        (to, to_name): (&Node<E>, &[u8]),
+        mode: RenameMode,
+        whiteout: Option<Attributes>,
+    ) -> Result<(), FsError> {
+        let inner = &self.0;
+        inner.shared.check_writable()?;
+        if inner.env.planted(Bug::EarlyRename)
+            && let Some((node, _)) = inner.find(from, name).await?
+        {
+            inner.drop_gathered(&node);
+        }
+        let (old, new) =
+            (inner.begin_replacing(from, name).await?, inner.begin_replacing(to, to_name).await?);
+        let _through =
+            (inner.through_any(old.node.as_ref()).await?, inner.through_any(new.node.as_ref()).await?);
+        let (source, target, ways) = (from.directory()?, to.directory()?, [from.path(), to.path()]);
+        let manner = Manner { whiteout, ..Manner::of(mode) };
+        Fs(inner.shared.clone())
+            .rename_named((&source, name, Some(&ways[0])), (&target, to_name, Some(&ways[1])), manner)
+            .await?;
+        let swapped = new.node.as_ref().filter(|_| mode == RenameMode::Exchange);
+        let moves =
+            old.node.iter().map(|node| (node, to, to_name)).chain(swapped.map(|node| (node, from, name)));
+        for (node, parent, name) in moves {
+            node.set_name(parent, name);
+            if node.0.at.borrow().document.id() != inner.shared.links.id() {
+                node.0.at.replace(parent.directory()?.place_of(name));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<E: Env> Inner<E> {
+    async fn through_any<'a>(
+        self: &'a Rc<Self>,
+        node: Option<&'a Node<E>>,
+    ) -> Result<Option<super::attributes::Through<'a, E>>, FsError> {
+        match node {
+            Some(node) => match self.through(node).await {
+                // Another client has removed that file. The library finds what has the name now.
+                Err(FsError::NotFound(_)) => Ok(None),
+                through => through.map(Some),
+            },
+            None => Ok(None),
+        }
+    }
+
+    /// Prepares a name that is to be added for a change by the library.
+    async fn begin_naming<'a>(
+        self: &'a Rc<Self>,
+        parent: &'a Node<E>,
+        name: &'a [u8],
+    ) -> Result<Naming<'a, E>, FsError> {
+        check_name(name)?;
+        let folder = parent.folder()?;
+        folder.busy.borrow_mut().push(name.to_vec());
+        folder.forget_name(name);
+        let naming =
+            Naming { inner: self, parent, name, stamp: self.leases.stamp(), node: None, touch: None };
+        self.store_name(parent, name).await;
+        Ok(naming)
+    }
+
+    /// The same for a name that may have a node, which is looked for.
+    async fn begin_replacing<'a>(
+        self: &'a Rc<Self>,
+        parent: &'a Node<E>,
+        name: &'a [u8],
+    ) -> Result<Naming<'a, E>, FsError> {
+        let cached = self.cached_name(parent, name).map(|(known, _)| known);
+        let mut naming = self.begin_naming(parent, name).await?;
+        let object = match cached {
+            Some(Name::Absent) => None,
+            Some(Name::Of(object)) => Some(object),
+            _ => parent.directory()?.inode(self.shared.read_epoch(), name).await?.map(|inode| inode.object),
+        };
+        naming.node = object.and_then(|object| self.nodes.borrow().get(&object)).map(Node);
+        Ok(naming)
+    }
+
+    /// A name of a folder has changed at these times.
+    fn touch(&self, node: &Node<E>, touch: Touch) {
+        let Ok(folder) = node.folder() else { return };
+        folder.names_changed_at.set(self.leases.stamp());
+        folder.own.borrow_mut().iter_mut().for_each(|own| own.times.touch(touch));
+        if let Some(pending) = folder.pending.borrow_mut().as_mut() {
+            pending.touch = touch;
+            pending.changes.iter_mut().for_each(|(changes, _)| changes.modified = None);
+        }
+    }
+
+    /// The write lease of a folder, if its changes can be gathered.
+    pub(super) async fn lease_to_gather(self: &Rc<Self>, node: &Node<E>) -> Option<Rc<Lease>> {
+        if !self.reserve(0).await || self.shared.known_parts(node.object()).is_some() {
+            return None;
+        }
+        let lease = self.folder_lease(&node.directory().ok()?, Mode::Write).await?;
+        self.own(node).await.ok()?;
+        Some(lease)
+    }
+
+    /// Whether a change of a folder may be gathered under this lease now.
+    pub(super) fn may_gather(&self, node: &Node<E>, lease: &Rc<Lease>) -> bool {
+        let Ok(folder) = node.folder() else { return false };
+        let is_plain = folder.own.borrow().as_ref().is_some_and(|own| {
+            own.times.is_alive && own.lease.as_ref().is_ok_and(|known| Rc::ptr_eq(known, lease))
+        });
+        is_plain && node.0.changing.get() == 0 && lease.allows(Mode::Write, self.now())
+    }
+
+    /// Adds to what is gathered for a folder, which shows these times from now on.
+    pub(super) fn with_pending(
+        self: &Rc<Self>,
+        node: &Node<E>,
+        lease: &Rc<Lease>,
+        touch: Touch,
+        add: impl FnOnce(&mut Pending<E>),
+    ) {
+        let Ok(folder) = node.folder() else { return };
+        {
+            let mut pending = folder.pending.borrow_mut();
+            let (created, removed) = Default::default();
+            let pending = pending.get_or_insert(Pending {
+                lease: lease.clone(),
+                created,
+                removed,
+                changes: None,
+                touch,
+            });
+            // The last lease has ended, so nothing can be left from it.
+            (pending.lease, pending.touch) = (lease.clone(), touch);
+            add(pending);
+        }
+        self.note_dirty(node, true);
+    }
+
+    async fn make(
+        self: &Rc<Self>,
+        parent: &Node<E>,
+        name: &[u8],
+        new: &NewEntry,
+        opens: bool,
+    ) -> Result<(Node<E>, Seen, Time), FsError> {
+        check_name(name)?;
+        let xattrs = Bytes::from(xattrs::encode_new(&new.xattrs)?);
+        let contents =
+            Contents { inode: parent.directory()?.new_inode(name, new).await?, first: Bytes::new(), xattrs };
+        let (node, spreads_from) = match self.gather_create(parent, name, &contents, opens).await? {
+            Some(node) => (node, SPREAD_GATHERED_FROM),
+            None => (Box::pin(self.create_through(parent, name, &contents, opens)).await?, SPREAD_FROM),
+        };
+        let spreads_from = if self.options.write_back && new.kind == Kind::Directory {
+            SPREAD_GATHERED_FROM
+        } else {
+            spreads_from
+        };
+        if is_sampled(node.object(), spreads_from as u64 / 8) {
+            // The entry is made. A later call tries again what fails here.
+            let _ = Box::pin(self.spread_if_crowded(parent, spreads_from)).await;
+        }
+        let known = self.known(&node).unwrap_or((contents, None));
+        let seen = match self.seen(&node, known.clone()).await {
+            Ok(seen) => seen,
+            Err(_) => Seen {
+                inode: known.0.inode,
+                links: 2,
+                stored_bytes: 0,
+                until: self.now(),
+                data_version: None,
+            },
+        };
+        let until = self.promise_name(parent, name, Some(node.object()));
+        Ok((node, seen, until))
+    }
+
+    async fn create_through(
+        self: &Rc<Self>,
+        parent: &Node<E>,
+        name: &[u8],
+        contents: &Contents,
+        opens: bool,
+    ) -> Result<Node<E>, FsError> {
+        let (shared, inode, naming) = (&self.shared, &contents.inode, self.begin_naming(parent, name).await?);
+        let in_use = opens.then(|| shared.uses.begin(inode.object, shared.options.random));
+        shared.end_uses_soon();
+        let (extra, touch) = (beside(inode, &[], &contents.xattrs), Touch::at(inode.changed));
+        let at = parent.directory()?.insert_timed(name, inode, &extra, (in_use.as_deref(), touch)).await?;
+        // A lookup of this mount may have found it already, and a change may have followed.
+        let is_new = self.nodes.borrow().get(&inode.object).is_none();
+        let node = self.node_of(parent, name, inode, &at)?;
+        let lease = self.leases.covering(at.document.id(), Some(name), naming.stamp).filter(|_| is_new);
+        if let Some(lease) = lease {
+            node.0.cached.replace(Some(Cached::new(lease, contents.clone(), true)));
+        }
+        if opens {
+            self.note_open(&node, File::made(shared, at, inode, in_use)?);
+        }
+        naming.succeed(Name::Of(inode.object), touch, i32::from(inode.kind == Kind::Directory));
+        Ok(node)
+    }
+
+    async fn gather_create(
+        self: &Rc<Self>,
+        parent: &Node<E>,
+        name: &[u8],
+        contents: &Contents,
+        opens: bool,
+    ) -> Result<Option<Node<E>>, FsError> {
+        let (folder, inode) = (parent.folder()?, &contents.inode);
+        // A new folder has a document of its own, on any target.
+        let lease = if inode.kind == Kind::Directory { None } else { self.lease_to_gather(parent).await };
+        let Some(lease) = lease else { return Ok(None) };
+        if !folder.with_names(parent.object(), &lease, |names| names.was_listed) {
+            // In a small folder that spares all further lookups of absent names.
+            Box::pin(self.list(parent, &Default::default())).await?;
+        }
+        self.store_name(parent, name).await;
+        if self.find(parent, name).await?.is_some() {
+            return Err(FsError::Exists(shown(name)));
+        }
+        let is_free = matches!(self.cached_name(parent, name), Some((Name::Absent, _)))
+            && !self.is_pending(parent, name);
+        if !is_free || folder.is_busy(name) || !self.may_gather(parent, &lease) {
+            return Ok(None);
+        }
+        let (at, touch) = (parent.directory()?.place_of(name), Touch::at(inode.changed));
+        let file = opens.then(|| File::at(&self.shared, at.clone(), inode)).transpose()?;
+        let node = self.node_of(parent, name, inode, &at)?;
+        node.0.cached.replace(Some(Cached::new(lease.clone(), contents.clone(), false)));
+        folder.with_names(parent.object(), &lease, |names| names.set(name, Name::Of(inode.object)));
+        self.with_pending(parent, &lease, touch, |pending| {
+            drop(pending.created.insert(name.to_vec(), Rc::downgrade(&node.0)))
+        });
+        self.touch(parent, touch);
+        self.note_dirty(&node, true);
+        file.into_iter().for_each(|file| self.note_open(&node, file));
+        Ok(Some(node))
+    }
+
+    /// Gathers the unlink of a file that has one name, and that this mount has not open. False: the library has to make it.
+    async fn gather_unlink(self: &Rc<Self>, parent: &Node<E>, name: &[u8]) -> Result<bool, FsError> {
+        let Some(lease) = self.lease_to_gather(parent).await else { return Ok(false) };
+        let (node, (contents, _)) =
+            self.find(parent, name).await?.ok_or_else(|| FsError::NotFound(shown(name)))?;
+        if node.0.folder.is_some() || contents.inode.is_in_table() || node.0.data.opens.get() > 0 {
+            return Ok(false);
+        }
+        let is_stored = || node.with_cached(|cached| cached.stored.is_some()) != Some(false);
+        if is_stored() || node.0.storing.free() == 0 {
+            // Another client may have it open.
+            self.store(&node, Reach::Final).await;
+        }
+        let folder = parent.folder()?;
+        let is_same =
+            matches!(self.cached_name(parent, name), Some((Name::Of(object), _)) if object == node.object());
+        let is_idle =
+            node.0.changing.get() == 0 && node.0.data.opens.get() == 0 && node.0.storing.free() == 1;
+        if !is_same || !is_idle || is_stored() && self.is_dirty(&node) || !self.may_gather(parent, &lease) {
+            return Ok(false);
+        }
+        let (touch, is_stored) = (Touch::at(self.shared.now()), is_stored());
+        self.with_pending(parent, &lease, touch, |pending| match is_stored {
+            true => drop(pending.removed.insert(name.to_vec())),
+            false => drop(pending.created.remove(name)),
+        });
+        self.drop_gathered(&node);
+        node.0.cached.take();
+        node.0.changed_at.set(self.leases.stamp());
+        self.dirty.borrow_mut().remove(&node.object());
+        folder.with_names(parent.object(), &lease, |names| names.set(name, Name::Absent));
+        self.touch(parent, touch);
+        Ok(true)
+    }
+
+    async fn spread_if_crowded(self: &Rc<Self>, node: &Node<E>, names: usize) -> Result<(), FsError> {
+        let directory = node.directory()?;
+        if directory.is_crowded(names).await? {
+            let _through = self.through(node).await?;
+            node.folder()?.names.take();
+            let spread = directory.spread().await;
+            node.folder()?.names.take();
+            spread?;
+        }
+        Ok(())
+    }
+}

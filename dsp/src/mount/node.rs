@@ -1,0 +1,347 @@
+//! What a mount keeps of one file or folder.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    rc::{Rc, Weak},
+};
+
+use bytes::Bytes;
+use daos_dsr::client::Container;
+use daos_types::ObjectId;
+use daos_xstream::{Env, Time, sync::Semaphore};
+
+use super::{gathered::Gathered, read_ahead::ReadAhead};
+use crate::{
+    Changes, Directory, File, FsError, Inode,
+    directory::Place,
+    entry::Read,
+    error::shown,
+    folder::{OwnTimes, Touch},
+    lease::{Lease, Mode},
+};
+
+/// Names that are cached of one document, at most.
+const NAMES_MAX: usize = 1 << 17;
+/// Deeper paths are taken for a circle, which moves by other clients can make of what this mount knows.
+const DEPTH_MAX: usize = 4096;
+
+/// A file or folder of a mount. What the mount caches of it lasts as long as one of these handles.
+pub struct Node<E: Env>(pub(super) Rc<State<E>>);
+
+impl<E: Env> Clone for Node<E> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+/// All that the entry of an inode holds.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Contents {
+    pub(super) inode: Inode,
+    pub(super) first: Bytes,
+    pub(super) xattrs: Bytes,
+}
+
+impl Contents {
+    pub(super) fn of<T>(read: &Read<T>) -> Self {
+        let (first, xattrs) = (read.stored.first(), read.stored.xattrs());
+        Self {
+            inode: read.inode.clone(),
+            first: Bytes::copy_from_slice(first),
+            xattrs: Bytes::copy_from_slice(xattrs),
+        }
+    }
+}
+
+/// An inode under a lease. No other client is writing its file.
+pub(super) struct Cached {
+    pub(super) lease: Rc<Lease>,
+    /// What programs see. It never has the mark of a file that is being written.
+    pub(super) now: Contents,
+    /// What the target has; `None` until a gathered create is stored.
+    pub(super) stored: Option<Contents>,
+    pub(super) stored_bytes: Option<u64>,
+    pub(super) ahead: ReadAhead,
+}
+
+impl Cached {
+    pub(super) fn new(lease: Rc<Lease>, now: Contents, is_stored: bool) -> Self {
+        Self {
+            lease,
+            stored: is_stored.then(|| now.clone()),
+            now,
+            stored_bytes: None,
+            ahead: ReadAhead::default(),
+        }
+    }
+}
+
+/// What is known of a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Name {
+    Unknown,
+    Absent,
+    /// A listing had it.
+    Listed,
+    Of(ObjectId),
+}
+
+/// The names of a folder's document or part, under its lease.
+pub(super) struct Names {
+    pub(super) lease: Rc<Lease>,
+    pub(super) known: BTreeMap<Vec<u8>, Name>,
+    /// All other names are absent.
+    pub(super) is_complete: bool,
+    /// A listing was tried under this lease.
+    pub(super) was_listed: bool,
+}
+
+impl Names {
+    pub(super) fn get(&self, name: &[u8]) -> Name {
+        self.known.get(name).copied().unwrap_or(if self.is_complete { Name::Absent } else { Name::Unknown })
+    }
+
+    pub(super) fn set(&mut self, name: &[u8], value: Name) {
+        if self.known.len() >= NAMES_MAX {
+            self.known.clear();
+            self.is_complete = false;
+        }
+        self.known.remove(name);
+        if self.get(name) != value {
+            self.known.insert(name.to_vec(), value);
+        }
+    }
+}
+
+/// What a folder keeps of itself, under its lease. For a folder that has spread it holds until a time instead.
+pub(super) struct Own {
+    pub(super) times: OwnTimes,
+    pub(super) links: u32,
+    pub(super) lease: Result<Rc<Lease>, Time>,
+}
+
+/// Changes of a folder that are not stored yet. Its write lease covers them.
+pub(super) struct Pending<E: Env> {
+    pub(super) lease: Rc<Lease>,
+    pub(super) created: BTreeMap<Vec<u8>, Weak<State<E>>>,
+    pub(super) removed: BTreeSet<Vec<u8>>,
+    /// Its own attributes, and when they were changed.
+    pub(super) changes: Option<(Changes, u64)>,
+    /// The times that it shows.
+    pub(super) touch: Touch,
+}
+
+pub(super) struct Folder<E: Env> {
+    pub(super) directory: RefCell<Directory<Container<E>>>,
+    /// By document.
+    pub(super) names: RefCell<BTreeMap<ObjectId, Names>>,
+    /// Names that the library is changing.
+    pub(super) busy: RefCell<Vec<Vec<u8>>>,
+    /// The stamp of this mount's last change of a name.
+    pub(super) names_changed_at: Cell<u64>,
+    pub(super) own: RefCell<Option<Own>>,
+    pub(super) pending: RefCell<Option<Pending<E>>>,
+}
+
+impl<E: Env> Folder<E> {
+    /// Works on the cached names of a document. Those of an earlier lease are dropped first.
+    pub(super) fn with_names<R>(
+        &self,
+        document: ObjectId,
+        lease: &Rc<Lease>,
+        work: impl FnOnce(&mut Names) -> R,
+    ) -> R {
+        let new =
+            || Names { lease: lease.clone(), known: BTreeMap::new(), is_complete: false, was_listed: false };
+        let mut all = self.names.borrow_mut();
+        let names = all.entry(document).or_insert_with(new);
+        if !Rc::ptr_eq(&names.lease, lease) {
+            *names = new();
+        }
+        work(names)
+    }
+
+    pub(super) fn forget_name(&self, name: &[u8]) {
+        self.names.borrow_mut().values_mut().for_each(|names| names.set(name, Name::Unknown));
+    }
+
+    pub(super) fn is_busy(&self, name: &[u8]) -> bool {
+        self.busy.borrow().iter().any(|busy| busy == name)
+    }
+}
+
+/// What a regular file has beside its inode.
+pub(super) struct Data<E: Env> {
+    pub(super) opens: Cell<u32>,
+    /// The library's handle, while the file is open.
+    pub(super) handle: RefCell<Option<File<Container<E>>>>,
+    /// Bytes beyond the first block that wait for the next round of stores.
+    pub(super) gathered: RefCell<Gathered>,
+    /// The ranges of the round that is under way.
+    pub(super) in_flight: RefCell<Vec<Range<u64>>>,
+    /// Writes under the write lease that wait for media.
+    pub(super) writes: Cell<u32>,
+    /// The stored entry has the mark, and keeps it while there are such writes.
+    pub(super) is_marked: Cell<bool>,
+    pub(super) written_at: Cell<Time>,
+    pub(super) appending: Rc<Semaphore>,
+    /// When the mark of other writers may be looked at again.
+    pub(super) tidy_at: Cell<Time>,
+}
+
+impl<E: Env> Data<E> {
+    /// Whether bytes of a range are not stored yet.
+    pub(super) fn has_unstored(&self, range: &Range<u64>) -> bool {
+        let overlaps = |other: &Range<u64>| other.start < range.end && range.start < other.end;
+        self.gathered.borrow().overlaps(range) || self.in_flight.borrow().iter().any(overlaps)
+    }
+}
+
+pub(super) struct State<E: Env> {
+    pub(super) object: ObjectId,
+    /// Where its inode was seen last.
+    pub(super) at: RefCell<Place<Container<E>>>,
+    /// The folder and the name by which it was found last.
+    pub(super) name: RefCell<(Weak<Self>, Vec<u8>)>,
+    pub(super) cached: RefCell<Option<Cached>>,
+    /// Changes that the library is making. Nothing is cached or gathered meanwhile.
+    pub(super) changing: Cell<u32>,
+    /// The stamp of this mount's last change of its stored inode.
+    pub(super) changed_at: Cell<u64>,
+    dropped_at: Rc<Cell<u64>>,
+    /// One store at a time.
+    pub(super) storing: Rc<Semaphore>,
+    pub(super) is_scheduled: Cell<bool>,
+    /// A call has returned whose change is not stored yet.
+    pub(super) has_gathered: Cell<bool>,
+    /// How many stores have failed, and why the last one has.
+    pub(super) failure: RefCell<Option<(u64, FsError)>>,
+    /// That failure has lost gathered changes. It is reported until the file's last close.
+    pub(super) has_lost: Cell<bool>,
+    pub(super) folder: Option<Box<Folder<E>>>,
+    pub(super) data: Data<E>,
+}
+
+impl<E: Env> Drop for State<E> {
+    /// A read that began before the node's last change must not fill the cache of its successor.
+    fn drop(&mut self) {
+        self.dropped_at.set(self.dropped_at.get().max(self.changed_at.get()));
+    }
+}
+
+impl<E: Env> Node<E> {
+    pub(super) fn root(directory: Directory<Container<E>>, dropped_at: &Rc<Cell<u64>>) -> Self {
+        Self::new(directory.object(), directory.place.clone(), Some(directory), dropped_at)
+    }
+
+    pub(super) fn new(
+        object: ObjectId,
+        at: Place<Container<E>>,
+        directory: Option<Directory<Container<E>>>,
+        dropped_at: &Rc<Cell<u64>>,
+    ) -> Self {
+        let folder = directory.map(|directory| {
+            let (names, busy, names_changed_at, own, pending) = Default::default();
+            Box::new(Folder {
+                directory: RefCell::new(directory),
+                names,
+                busy,
+                names_changed_at,
+                own,
+                pending,
+            })
+        });
+        let (opens, handle, gathered, in_flight, writes, is_marked, written_at, tidy_at) = Default::default();
+        let appending = Semaphore::new(1);
+        Self(Rc::new(State {
+            object,
+            at: RefCell::new(at),
+            name: RefCell::default(),
+            cached: RefCell::default(),
+            changing: Cell::new(0),
+            changed_at: Cell::new(dropped_at.get()),
+            dropped_at: dropped_at.clone(),
+            storing: Semaphore::new(1),
+            is_scheduled: Cell::new(false),
+            has_gathered: Cell::new(false),
+            failure: RefCell::default(),
+            has_lost: Cell::new(false),
+            folder,
+            data: Data {
+                opens,
+                handle,
+                gathered,
+                in_flight,
+                writes,
+                is_marked,
+                written_at,
+                appending,
+                tidy_at,
+            },
+        }))
+    }
+
+    /// The object of the file or folder.
+    pub fn object(&self) -> ObjectId {
+        self.0.object
+    }
+
+    pub(super) fn folder(&self) -> Result<&Folder<E>, FsError> {
+        self.0.folder.as_deref().ok_or_else(|| FsError::NotADirectory(shown(&self.0.name.borrow().1)))
+    }
+
+    pub(super) fn directory(&self) -> Result<Directory<Container<E>>, FsError> {
+        Ok(self.folder()?.directory.borrow().clone())
+    }
+
+    pub(super) fn parent(&self) -> Option<Self> {
+        self.0.name.borrow().0.upgrade().map(Self)
+    }
+
+    pub(super) fn set_name(&self, parent: &Self, name: &[u8]) {
+        self.0.name.replace((Rc::downgrade(&parent.0), name.to_vec()));
+    }
+
+    /// Its path, as far as this mount knows.
+    pub(super) fn path(&self) -> Vec<u8> {
+        let way: Vec<Self> =
+            std::iter::successors(Some(self.clone()), Self::parent).take(DEPTH_MAX).collect();
+        let names: Vec<Vec<u8>> = way.iter().rev().map(|node| node.0.name.borrow().1.clone()).collect();
+        Some(names.join(&b'/')).filter(|path| !path.is_empty()).unwrap_or_else(|| b"/".to_vec())
+    }
+
+    pub(super) fn handle(&self) -> Option<File<Container<E>>> {
+        self.0.data.handle.borrow().clone()
+    }
+
+    /// Works on what is cached, if its lease allows `mode` now.
+    pub(super) fn under<R>(&self, mode: Mode, now: Time, work: impl FnOnce(&mut Cached) -> R) -> Option<R> {
+        self.0.cached.borrow_mut().as_mut().filter(|cached| cached.lease.allows(mode, now)).map(work)
+    }
+
+    /// Works on what is cached, whatever has become of its lease.
+    pub(super) fn with_cached<R>(&self, work: impl FnOnce(&mut Cached) -> R) -> Option<R> {
+        self.0.cached.borrow_mut().as_mut().map(work)
+    }
+
+    pub(super) fn is_under(&self, lease: &Rc<Lease>) -> bool {
+        let pending = self.0.folder.iter().any(|folder| {
+            folder.pending.borrow().as_ref().is_some_and(|pending| Rc::ptr_eq(&pending.lease, lease))
+        });
+        pending || self.with_cached(|cached| Rc::ptr_eq(&cached.lease, lease)) == Some(true)
+    }
+
+    pub(super) fn failures(&self) -> u64 {
+        self.0.failure.borrow().as_ref().map_or(0, |(count, _)| *count)
+    }
+
+    /// Fails if a store has failed since there were `before` failures, or if gathered changes were lost.
+    pub(super) fn check_stored(&self, before: u64) -> Result<(), FsError> {
+        match &*self.0.failure.borrow() {
+            Some((count, error)) if *count > before || self.0.has_lost.get() => Err(error.clone()),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Opening, syncing and closing files.
+
+use std::rc::Rc;
+
+use daos_dsr::client::Container;
+use daos_xstream::{Bug, Env};
+
+use super::{Inner, Mount, Node, Seen, storing::Reach};
+use crate::{File, FsError, lease::Mode};
+
+impl<E: Env> Mount<E> {
+    /// Opens a regular file. It lasts until it is closed as often as it was opened, whatever becomes of its names.
+    pub async fn open(&self, node: &Node<E>) -> Result<Seen, FsError> {
+        node.0.data.opens.update(|opens| opens + 1);
+        let opened = self.0.open(node).await;
+        if opened.is_err() {
+            let _ = self.close(node).await;
+        }
+        opened
+    }
+
+    /// Closes a file once.
+    pub async fn close(&self, node: &Node<E>) -> Result<(), FsError> {
+        let (inner, data) = (&self.0, &node.0.data);
+        let flushed = self.flush(node).await;
+        data.opens.set(data.opens.get().checked_sub(1).expect("a file is closed as often as it was opened"));
+        if data.opens.get() > 0 {
+            return flushed;
+        }
+        inner.young.borrow_mut().remove(&node.object());
+        node.0.has_lost.set(false);
+        node.with_cached(|cached| (cached.ahead, cached.stored_bytes) = Default::default());
+        let Some(file) = data.handle.take() else { return flushed };
+        let close = async {
+            let _through = if file.0.is_unsettled() { Some(inner.through(node).await?) } else { None };
+            file.close().await
+        };
+        flushed.and(Box::pin(close).await)
+    }
+
+    /// A descriptor of a file is being closed. Without write-back its size and time are stored.
+    pub async fn flush(&self, node: &Node<E>) -> Result<(), FsError> {
+        let failures = node.failures();
+        if !self.0.options.write_back {
+            self.0.store(node, Reach::Tidy).await;
+        }
+        self.0.sync_shared(node).await.and(node.check_stored(failures))
+    }
+
+    /// Returns when all changes of a file are on media; with `data_only`, what is needed to read its bytes.
+    pub async fn sync(&self, node: &Node<E>, data_only: bool) -> Result<(), FsError> {
+        let failures = node.failures();
+        if !self.0.env.planted(Bug::UnflushedSync) {
+            self.0.store(node, if data_only { Reach::Data } else { Reach::All }).await;
+        }
+        let shared = if data_only { Ok(()) } else { self.0.sync_shared(node).await };
+        shared.and(node.check_stored(failures))
+    }
+}
+
+impl<E: Env> Inner<E> {
+    async fn open(self: &Rc<Self>, node: &Node<E>) -> Result<Seen, FsError> {
+        let known = self.contents(node).await?;
+        known.0.inode.check_regular(&node.0.name.borrow().1)?;
+        if node.handle().is_none() {
+            let file = File::at(&self.shared, node.0.at.borrow().clone(), &known.0.inode)?;
+            self.keep_handle(node, file);
+        }
+        if node.under(Mode::Read, self.now(), |_| ()).is_none() {
+            Box::pin(self.begin_use(node)).await?;
+        }
+        self.seen(node, known).await
+    }
+
+    /// A file that this mount has made is open.
+    pub(super) fn note_open(self: &Rc<Self>, node: &Node<E>, file: File<Container<E>>) {
+        node.0.data.opens.update(|opens| opens + 1);
+        self.keep_handle(node, file);
+    }
+
+    fn keep_handle(self: &Rc<Self>, node: &Node<E>, file: File<Container<E>>) {
+        if self.shared.tells_uses() && file.0.in_use.borrow().is_none() {
+            self.young.borrow_mut().insert(node.object(), (node.clone(), self.now()));
+            self.tend();
+        }
+        node.0.data.handle.replace(Some(file));
+    }
+
+    /// Has the home of an open file know of this mount. Fails if the file has gone before.
+    pub(super) async fn begin_use(&self, node: &Node<E>) -> Result<(), FsError> {
+        let Some(file) = node.handle().filter(|_| self.young.borrow().contains_key(&node.object())) else {
+            return Ok(());
+        };
+        if !Box::pin(file.0.begin_use()).await? {
+            return Err(FsError::NotFound("the file was removed".to_owned()));
+        }
+        self.note_used(node);
+        Ok(())
+    }
+
+    /// The same under a lease, where the file cannot have gone. What fails is tried again later.
+    pub(super) async fn claim(self: &Rc<Self>, node: &Node<E>) {
+        if let Some(file) = node.handle().filter(|file| file.0.in_use.borrow().is_none()) {
+            let _ = file.0.claim().await;
+        }
+        self.note_used(node);
+        // It may have been closed meanwhile.
+        self.shared.end_uses_soon();
+    }
+
+    fn note_used(&self, node: &Node<E>) {
+        if node.handle().is_some_and(|file| file.0.in_use.borrow().is_some()) {
+            self.young.borrow_mut().remove(&node.object());
+        }
+    }
+
+    /// Stores the time of writes that the library has made without a lease.
+    pub(super) async fn sync_shared(self: &Rc<Self>, node: &Node<E>) -> Result<(), FsError> {
+        let Some(file) = node.handle().filter(|file| file.0.has_unstored_time()) else { return Ok(()) };
+        let sync = async {
+            let _through = self.through(node).await?;
+            file.sync().await
+        };
+        Box::pin(sync).await
+    }
+
+    /// The library's handle of an open file.
+    pub(super) fn handle_of(&self, node: &Node<E>) -> Result<File<Container<E>>, FsError> {
+        node.handle().ok_or_else(|| FsError::Invalid("the file is not open".to_owned()))
+    }
+
+    /// The same, for a read by the library.
+    pub(super) async fn handle_to_read(
+        self: &Rc<Self>,
+        node: &Node<E>,
+    ) -> Result<File<Container<E>>, FsError> {
+        self.store(node, Reach::Final).await;
+        self.begin_use(node).await?;
+        self.handle_of(node)
+    }
+}

@@ -1,0 +1,120 @@
+//! Reads: of the array alone under a lease, or by the library.
+
+use std::{ops::Range, rc::Rc};
+
+use bytes::Bytes;
+use daos_dsr::client::Container;
+use daos_xstream::{Class, Env, IoBuffer, Spawn};
+
+use super::{Inner, Mount, Node, storing::Reach};
+use crate::{File, FsError, Seek, file::FILE_BYTES_MAX, lease::Mode};
+
+impl<E: Env> Mount<E> {
+    /// Reads up to `length` bytes of an open file, and fewer at its end.
+    pub async fn read(&self, node: &Node<E>, offset: u64, length: usize) -> Result<Bytes, FsError> {
+        let inner = &self.0;
+        if let Some(bytes) = inner.read_leased(node, offset..offset.saturating_add(length as u64)).await? {
+            return Ok(bytes);
+        }
+        Box::pin(async { inner.handle_to_read(node).await?.read_bytes(offset, length).await }).await
+    }
+
+    /// See [`File::seek`].
+    pub async fn seek(&self, node: &Node<E>, from: u64, wanted: Seek) -> Result<Option<u64>, FsError> {
+        let known = node.under(Mode::Read, self.0.now(), |cached| cached.now.inode.clone());
+        match known.filter(|inode| inode.is_dense) {
+            Some(inode) if from >= inode.size => Ok(None),
+            Some(inode) => Ok(Some(if wanted == Seek::Data { from } else { inode.size })),
+            None => self.0.handle_to_read(node).await?.seek(from, wanted).await,
+        }
+    }
+}
+
+impl<E: Env> Inner<E> {
+    /// `None`: there is no lease for the whole of the read.
+    async fn read_leased(
+        self: &Rc<Self>,
+        node: &Node<E>,
+        wanted: Range<u64>,
+    ) -> Result<Option<Bytes>, FsError> {
+        let (data, file) = (&node.0.data, self.handle_of(node)?);
+        if self.known(node).is_none()
+            && self.now() >= data.tidy_at.get()
+            && self.contents(node).await?.1.is_none()
+        {
+            self.rest_from_leases(node);
+        }
+        let look = |cached: &mut super::node::Cached| {
+            (cached.lease.clone(), cached.now.inode.size, cached.now.first.clone())
+        };
+        let Some((lease, size, first)) = node.under(Mode::Read, self.now(), look) else { return Ok(None) };
+        let (start, end) = (wanted.start.min(size), wanted.end.min(size));
+        let middle = self.shared.first_block().clamp(start, end);
+        let place = |offset: u64| offset.min(first.len() as u64) as usize;
+        let head = first.slice(place(start)..place(middle));
+        if head.len() as u64 == end - start {
+            return Ok(Some(head));
+        }
+        let mut parts = Vec::new();
+        if middle < end {
+            if data.has_unstored(&(middle..end)) {
+                self.store(node, Reach::Data).await;
+            }
+            parts = self.read_array(node, &file, middle..end).await?;
+            // Otherwise another client may have cut or removed the file meanwhile.
+            if node.under(Mode::Read, self.now(), |cached| Rc::ptr_eq(&cached.lease, &lease)) != Some(true) {
+                return Ok(None);
+            }
+        }
+        if let ([only], true) = (&parts[..], start == middle) {
+            return Ok(Some(only.clone()));
+        }
+        let mut bytes = Vec::with_capacity((end - start) as usize);
+        bytes.extend_from_slice(&head);
+        bytes.resize((middle - start) as usize, 0);
+        parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        Ok(Some(bytes.into()))
+    }
+
+    /// The bytes of a range of the array, from what is read ahead if possible.
+    async fn read_array(
+        &self,
+        node: &Node<E>,
+        file: &File<Container<E>>,
+        range: Range<u64>,
+    ) -> Result<Vec<Bytes>, FsError> {
+        let data = &node.0.data;
+        // Every write drops what was read ahead, so it is right if no write was unfinished when it was asked for.
+        let is_stored = data.writes.get() == 0 && !data.has_unstored(&(0..FILE_BYTES_MAX));
+        let plan = |cached: &mut super::node::Cached| {
+            let new = cached.ahead.plan(
+                &range,
+                cached.now.inode.size,
+                self.cells_at_once() as u64,
+                &self.read_ahead,
+            );
+            (new, cached.ahead.covering(&range))
+        };
+        let (new, covering) = is_stored.then(|| node.with_cached(plan)).flatten().unwrap_or_default();
+        for chunk in new {
+            let array = file.0.array.clone();
+            let epoch = self.shared.read_epoch();
+            self.env.scheduler().spawn(Class::Foreground, "read ahead", async move {
+                let room = IoBuffer::for_overwrite((chunk.range.end - chunk.range.start) as usize);
+                let (room, read) = array.read(epoch, chunk.range.start, room).await;
+                chunk.fill(read.ok().map(|_| room.into()));
+            });
+        }
+        let mut parts = Vec::new();
+        for chunk in covering.iter().flatten() {
+            parts.extend(chunk.bytes(&range).await);
+        }
+        if parts.iter().map(|part| part.len() as u64).sum::<u64>() == range.end - range.start {
+            return Ok(parts);
+        }
+        let room = IoBuffer::for_overwrite((range.end - range.start) as usize);
+        let (room, read) = file.0.array.read(self.shared.read_epoch(), range.start, room).await;
+        read?;
+        Ok(vec![room.into()])
+    }
+}

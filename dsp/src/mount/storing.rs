@@ -1,0 +1,360 @@
+//! Storing what was changed in memory under a write lease.
+//!
+//! A file is stored in up to three steps: its entry with the mark, its data, and its entry with size and times. The steps have no
+//! conditions, since no other handle touches the entry, and this handle is closed before its lease is broken.
+//!
+//! # Invariants
+//!
+//! * The stored entry has the mark whenever the array may reach beyond its size. So a crash leaves no data without a file.
+//! * A store waits for no other client's lease, so a recall always ends.
+//! * A step is repeated for as long as its targets are away. Every step may be made twice.
+
+use std::{collections::BTreeMap, rc::Rc, time::Duration};
+
+use bytes::Bytes;
+use daos_dsr::client::{Array, Change, DsrError, TargetObjects};
+use daos_types::Epoch;
+use daos_xstream::{Clock, Env, IoBuffer, join_all, rpc::Status};
+
+use super::{
+    Inner, Node, STORES_AT_ONCE,
+    gathered::weight_of,
+    node::{Contents, Pending},
+};
+use crate::{FsError, directory::making::beside, error::shown, layout::akey, lease::Lease};
+
+/// The pause before a step is repeated whose call has failed.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// How much of a node is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Reach {
+    /// Its data and the mark, so that the caller may write to its array.
+    Mark,
+    /// What is needed to read its data.
+    Data,
+    /// Also its attributes.
+    All,
+    /// The mark goes, too, unless the file is being written.
+    Tidy,
+    /// The same after the writes that are under way. The caller has seen to it that no new ones begin.
+    Final,
+}
+
+impl<E: Env> Inner<E> {
+    pub(super) fn is_dirty(&self, node: &Node<E>) -> bool {
+        self.dirty.borrow().contains_key(&node.object())
+    }
+
+    fn with_gathered_names<R>(&self, node: &Node<E>, look: impl FnOnce(&mut Pending<E>) -> R) -> Option<R> {
+        node.0.folder.as_ref()?.pending.borrow_mut().as_mut().map(look)
+    }
+
+    pub(super) fn has_pending_names(&self, node: &Node<E>) -> bool {
+        self.with_gathered_names(node, |pending| !pending.created.is_empty() || !pending.removed.is_empty())
+            == Some(true)
+    }
+
+    pub(super) fn is_pending(&self, parent: &Node<E>, name: &[u8]) -> bool {
+        self.with_gathered_names(parent, |pending| {
+            pending.created.contains_key(name) || pending.removed.contains(name)
+        }) == Some(true)
+    }
+
+    /// Stores the gathered create or unlink of a name.
+    pub(super) async fn store_name(self: &Rc<Self>, parent: &Node<E>, name: &[u8]) {
+        if !self.is_pending(parent, name) {
+            return;
+        }
+        match self.with_gathered_names(parent, |pending| pending.created.get(name)?.upgrade()).flatten() {
+            Some(created) => self.store(&Node(created), Reach::Data).await,
+            None => self.store(parent, Reach::All).await,
+        }
+    }
+
+    pub(super) async fn store_names(self: &Rc<Self>, node: &Node<E>) {
+        if self.has_pending_names(node) {
+            self.store(node, Reach::All).await;
+        }
+    }
+
+    pub(super) async fn store_each(self: &Rc<Self>, nodes: &[Node<E>], reach: Reach) {
+        each_at_once(nodes, STORES_AT_ONCE, async |node| self.store(node, reach).await).await;
+    }
+
+    /// Stores what a node has gathered until now. A failure is noted in the node.
+    pub(super) async fn store(self: &Rc<Self>, node: &Node<E>, reach: Reach) {
+        if self.is_dirty(node) {
+            // Boxed: the futures of calls on clean nodes stay small, and a folder stores its files.
+            Box::pin(self.store_dirty(node, reach)).await;
+        }
+    }
+
+    async fn store_dirty(self: &Rc<Self>, node: &Node<E>, reach: Reach) {
+        // Not within the node's turn: a write may need that for its mark.
+        while reach == Reach::Final && node.0.data.writes.get() > 0 {
+            self.stored.notified().await;
+        }
+        let _one = node.0.storing.acquire().await;
+        let stored = match node.0.folder {
+            Some(_) => self.store_folder(node).await,
+            None => self.store_file(node, reach).await,
+        };
+        if let Err(error) = stored {
+            self.fail(node, error);
+        }
+        node.0.changed_at.set(self.leases.stamp());
+        if self.is_clean(node) {
+            node.0.folder.iter().for_each(|folder| drop(folder.pending.take()));
+            node.0.has_gathered.set(false);
+            self.dirty.borrow_mut().remove(&node.object());
+            self.stored.notify_all();
+        }
+    }
+
+    fn is_clean(&self, node: &Node<E>) -> bool {
+        let data = &node.0.data;
+        data.writes.get() == 0
+            && data.gathered.borrow().is_empty()
+            && !self.has_pending_names(node)
+            && self.with_gathered_names(node, |pending| pending.changes.is_some()) != Some(true)
+            && node.with_cached(|cached| cached.stored.as_ref() == Some(&cached.now)) != Some(false)
+    }
+
+    /// Repeats a step while it fails because its targets are away.
+    pub(super) async fn patiently<R>(
+        &self,
+        step: impl AsyncFn() -> Result<R, FsError>,
+    ) -> Result<R, FsError> {
+        const AWAY: [Status; 3] = [Status::TIMED_OUT, Status::TRY_AGAIN, Status::SHUTTING_DOWN];
+        loop {
+            match step().await {
+                Err(FsError::Storage(DsrError::StaleMap { .. })) => {}
+                Err(FsError::Storage(DsrError::Target { status, .. })) if AWAY.contains(&Status(status)) => {
+                    self.pause().await;
+                }
+                done => return done,
+            }
+        }
+    }
+
+    pub(super) async fn pause(&self) {
+        self.env.clock().sleep_until(self.now() + PAUSE).await;
+    }
+
+    async fn store_file(self: &Rc<Self>, node: &Node<E>, reach: Reach) -> Result<(), FsError> {
+        let data = &node.0.data;
+        let current = || node.with_cached(|cached| (cached.now.clone(), cached.stored.clone()));
+        let Some((mut now, stored)) = current() else { return Ok(()) };
+        let extents = data.gathered.borrow_mut().take();
+        if !extents.is_empty() || reach == Reach::Mark {
+            data.in_flight
+                .replace(extents.iter().map(|(start, bytes)| *start..start + bytes.len() as u64).collect());
+            let mut marked = Ok(());
+            if stored.as_ref().is_none_or(|stored| !stored.inode.writing || stored.first != now.first) {
+                let mut entry = now.clone();
+                entry.inode.size = stored.map_or(0, |stored| stored.inode.size).max(now.first.len() as u64);
+                (entry.inode.writing, entry.inode.is_dense) = (true, false);
+                marked = self.put_entry(node, entry).await;
+            }
+            data.is_marked.set(marked.is_ok());
+            let written = self.write_extents(node, extents, marked).await;
+            data.in_flight.take();
+            written?;
+        }
+        let Some((newest, stored)) = current() else { return Ok(()) };
+        // A later size may rest on data that is not stored yet.
+        let is_quiet = data.gathered.borrow().is_empty();
+        if is_quiet {
+            now = newest;
+        }
+        let is_readable = |stored: &Contents| {
+            stored.first == now.first && (stored.inode.writing || stored.inode.size == now.inode.size)
+        };
+        if reach <= Reach::Data && stored.as_ref().is_some_and(is_readable) {
+            return Ok(());
+        }
+        let unmarks = reach >= Reach::Tidy && is_quiet && data.writes.get() == 0;
+        now.inode.writing = !unmarks && stored.as_ref().is_some_and(|stored| stored.inode.writing);
+        now.inode.is_dense &= !now.inode.writing;
+        data.is_marked.set(now.inode.writing);
+        match stored.as_ref() == Some(&now) {
+            true => Ok(()),
+            false => self.put_entry(node, now).await,
+        }
+    }
+
+    /// Writes extents, several at once, unless `marked` is an error. Their memory is given back in any case.
+    async fn write_extents(
+        &self,
+        node: &Node<E>,
+        extents: BTreeMap<u64, Vec<u8>>,
+        marked: Result<(), FsError>,
+    ) -> Result<(), FsError> {
+        let array = marked.and_then(|()| Ok(Array::open(&self.shared.targets, node.object())?));
+        let write = async |(offset, bytes): (u64, Vec<u8>)| {
+            let (weight, bytes) = (weight_of(&bytes), Bytes::from(bytes));
+            let write = async || {
+                Ok(array
+                    .as_ref()
+                    .map_err(FsError::clone)?
+                    .write(Epoch::MAX, offset, IoBuffer::from(bytes.clone()))
+                    .await
+                    .1?)
+            };
+            let written = self.patiently(write).await;
+            self.gathered_bytes.update(|all| all - weight);
+            self.stored.notify_all();
+            written
+        };
+        each_at_once(extents, self.cells_at_once(), write)
+            .await
+            .into_iter()
+            .collect::<Result<(), _>>()
+            .and(array.map(drop))
+    }
+
+    /// Makes the stored entry of a file this one.
+    async fn put_entry(&self, node: &Node<E>, entry: Contents) -> Result<(), FsError> {
+        let at = node.0.at.borrow().clone();
+        let Some(before) = node.with_cached(|cached| cached.stored.clone()).flatten() else {
+            return self.insert_entry(node, entry).await;
+        };
+        let encoded = entry.inode.encode();
+        let mut records = encoded.all().to_vec();
+        records.retain(|(akey, _)| *akey != akey::EXTRA || entry.inode.extra != before.inode.extra);
+        records.extend(entry.inode.link.as_deref().map(|target| (akey::LINK, target)));
+        records.extend((entry.first != before.first).then_some((akey::DATA, &entry.first[..])));
+        records.extend((entry.xattrs != before.xattrs).then_some((akey::XATTRS, &entry.xattrs[..])));
+        let written = self.shared.form().new_entry(&records);
+        let records = written.records();
+        // As a transaction: values that come by bulk would go to the block tier, where no condition can compare them.
+        let put = async || {
+            Ok(self
+                .shared
+                .targets
+                .transact(&[at.document.step(&at.dkey, Vec::new(), Change::Set(&records))?])
+                .await?)
+        };
+        self.patiently(put).await?;
+        node.with_cached(|cached| cached.stored = Some(entry.clone()));
+        Ok(())
+    }
+
+    /// Stores a gathered create.
+    async fn insert_entry(&self, node: &Node<E>, entry: Contents) -> Result<(), FsError> {
+        let name = node.0.at.borrow().dkey.clone();
+        let parent = node.parent().expect("a folder with gathered names is dirty, and so is kept");
+        let touch =
+            self.with_gathered_names(&parent, |pending| pending.touch).expect("the create is pending");
+        let (directory, extra) = (parent.directory()?, beside(&entry.inode, &entry.first, &entry.xattrs));
+        let insert = async || match directory.insert_timed(&name, &entry.inode, &extra, (None, touch)).await {
+            // An earlier attempt has made it.
+            Err(FsError::Exists(_))
+                if directory.existing(Epoch::MAX, &name).await?.object == node.object() =>
+            {
+                Ok(())
+            }
+            inserted => inserted.map(drop),
+        };
+        self.patiently(insert).await?;
+        self.with_gathered_names(&parent, |pending| pending.created.remove(&name));
+        node.with_cached(|cached| cached.stored = Some(entry.clone()));
+        Ok(())
+    }
+
+    async fn store_folder(self: &Rc<Self>, node: &Node<E>) -> Result<(), FsError> {
+        let take = |pending: &mut Pending<E>| {
+            let created: Vec<Node<E>> =
+                pending.created.values().filter_map(|created| created.upgrade()).map(Node).collect();
+            (created, pending.removed.clone(), pending.touch, pending.changes.clone())
+        };
+        let Some((created, removed, touch, changes)) = self.with_gathered_names(node, take) else {
+            return Ok(());
+        };
+        let directory = node.directory()?;
+        let remove = async |name: Vec<u8>| {
+            let unlink = async || match directory.unlink_timed(&name, touch).await {
+                // An earlier attempt has removed it.
+                Err(FsError::NotFound(_)) => Ok(()),
+                unlinked => unlinked,
+            };
+            let unlinked = self.patiently(unlink).await;
+            self.with_gathered_names(node, |pending| pending.removed.remove(&name));
+            unlinked
+        };
+        let unlinked =
+            each_at_once(removed, STORES_AT_ONCE, remove).await.into_iter().collect::<Result<(), _>>();
+        self.store_each(&created, Reach::Tidy).await;
+        let Some((changes, time)) = changes else { return unlinked };
+        let at = node.0.at.borrow().clone();
+        let changed = self
+            .patiently(async || self.shared.change_timed(&at, Some(node.object()), &changes, time).await)
+            .await;
+        self.with_gathered_names(node, |pending| pending.changes.take_if(|(_, newest)| *newest == time));
+        unlinked.and(changed)
+    }
+
+    /// Forgets the data that a file has gathered.
+    pub(super) fn drop_gathered(&self, node: &Node<E>) {
+        let weight = node.0.data.gathered.take().weight();
+        self.gathered_bytes.update(|all| all - weight);
+        self.stored.notify_all();
+    }
+
+    /// A store has failed for good. The node shows what the targets have from now on.
+    fn fail(&self, node: &Node<E>, error: FsError) {
+        self.drop_gathered(node);
+        node.0.data.is_marked.set(false);
+        let was_created = node.0.cached.take().is_some_and(|cached| cached.stored.is_none());
+        let changed = if was_created { node.parent() } else { Some(node.clone()) };
+        if let Some((changed, folder)) =
+            changed.as_ref().and_then(|changed| Some((changed, changed.folder().ok()?)))
+        {
+            self.with_gathered_names(changed, |pending| {
+                was_created.then(|| pending.created.remove(&node.0.at.borrow().dkey))
+            });
+            folder.names_changed_at.set(self.leases.stamp());
+            drop((folder.names.take(), folder.own.take()));
+        }
+        if node.0.has_gathered.get() {
+            (self.options.warn)(&format!(
+                "{}: changes that were not synced are lost: {error}",
+                shown(&node.path())
+            ));
+            node.0.has_lost.set(node.0.folder.is_none());
+            self.unreported.replace(Some(error.clone()));
+        }
+        node.0.failure.replace(Some((node.failures() + 1, error)));
+    }
+
+    /// Makes ready to give a lease back.
+    pub(super) async fn settle(self: &Rc<Self>, lease: &Rc<Lease>) {
+        let under = |nodes: &BTreeMap<_, (Node<E>, _)>| -> Vec<Node<E>> {
+            nodes.values().map(|(node, _)| node).filter(|node| node.is_under(lease)).cloned().collect()
+        };
+        let (dirty, young) = (under(&self.dirty.borrow()), under(&self.young.borrow()));
+        self.store_each(&dirty, Reach::Final).await;
+        each_at_once(&young, STORES_AT_ONCE, async |node| self.claim(node).await).await;
+        self.store_locks(lease).await;
+    }
+}
+
+/// Does `work` for each item, so many at once.
+async fn each_at_once<T, R>(
+    items: impl IntoIterator<Item = T>,
+    at_once: usize,
+    work: impl AsyncFn(T) -> R,
+) -> Vec<R> {
+    let (items, results) = (std::cell::RefCell::new(items.into_iter()), std::cell::RefCell::new(Vec::new()));
+    let next = || items.borrow_mut().next();
+    let workers = at_once.min(items.borrow().size_hint().1.unwrap_or(at_once));
+    let worker = async |_| {
+        while let Some(item) = next() {
+            let result = work(item).await;
+            results.borrow_mut().push(result);
+        }
+    };
+    join_all((0..workers).map(worker)).await;
+    results.into_inner()
+}

@@ -1,0 +1,178 @@
+//! Writes: gathered, stored at once under the write lease, or left to the library.
+
+use std::{ops::Range, rc::Rc};
+
+use bytes::Bytes;
+use daos_dsr::class::CELL_BYTES;
+use daos_types::Epoch;
+use daos_xstream::{Env, IoBuffer};
+
+use super::{Inner, Mount, Node, node::Cached, storing::Reach};
+use crate::{FsError, error::shown, file::FILE_BYTES_MAX, stored_bytes::rounded};
+
+/// A write under the write lease that waits for media. The lease is not given back, and the mark stays, while it lasts.
+struct Write<'a, E: Env>(&'a Inner<E>, &'a Node<E>);
+
+impl<E: Env> Drop for Write<'_, E> {
+    fn drop(&mut self) {
+        self.1.0.data.writes.update(|writes| writes - 1);
+        self.0.stored.notify_all();
+    }
+}
+
+impl<E: Env> Mount<E> {
+    /// Writes to an open file. Returns how many bytes from the start were written, and fails only if none was.
+    pub async fn write(&self, node: &Node<E>, offset: u64, data: &[u8]) -> Result<usize, FsError> {
+        self.0.write(node, Some(offset), data).await
+    }
+
+    /// The same where the file ends. No two appends write to the same place, whoever makes them.
+    pub async fn append(&self, node: &Node<E>, data: &[u8]) -> Result<usize, FsError> {
+        let _one = node.0.data.appending.acquire().await;
+        self.0.write(node, None, data).await
+    }
+
+    /// See [`File::punch`](crate::File::punch).
+    pub async fn punch(&self, node: &Node<E>, range: Range<u64>, size_min: u64) -> Result<(), FsError> {
+        let _through = self.0.through(node).await?;
+        self.0.handle_of(node)?.punch(range, size_min).await
+    }
+}
+
+impl<E: Env> Inner<E> {
+    async fn write(
+        self: &Rc<Self>,
+        node: &Node<E>,
+        offset: Option<u64>,
+        data: &[u8],
+    ) -> Result<usize, FsError> {
+        self.shared.check_writable()?;
+        node.check_stored(node.failures())?;
+        if data.is_empty() {
+            return Ok(0);
+        }
+        let gathers = self.reserve(data.len()).await;
+        let size = match self.make_exclusive(node).await? {
+            true => node.with_cached(|cached| cached.now.inode.size),
+            false => None,
+        };
+        let Some(size) = size else { return Box::pin(self.write_shared(node, offset, data)).await };
+        let offset = offset.unwrap_or(size);
+        if offset.checked_add(data.len() as u64).is_none_or(|end| end > FILE_BYTES_MAX) {
+            return Err(FsError::TooLarge(shown(&node.0.name.borrow().1)));
+        }
+        node.0.data.written_at.set(self.now());
+        node.with_cached(|cached| cached.ahead = Default::default());
+        self.note_dirty(node, gathers);
+        let head = self.shared.first_block().saturating_sub(offset).min(data.len() as u64) as usize;
+        if !gathers {
+            return Box::pin(self.write_at_once(node, offset, data.split_at(head))).await;
+        }
+        self.write_first(node, offset, &data[..head]);
+        let mut gathered = node.0.data.gathered.borrow_mut();
+        let before = gathered.weight();
+        gathered.write(offset + head as u64, &data[head..]);
+        self.gathered_bytes.update(|all| all + gathered.weight() - before);
+        self.note_written(node, offset..offset + data.len() as u64);
+        if gathered.weight() >= 2 * CELL_BYTES {
+            self.schedule(node, Reach::Data);
+        }
+        Ok(data.len())
+    }
+
+    /// Changes the cached first block.
+    fn write_first(&self, node: &Node<E>, offset: u64, head: &[u8]) {
+        node.with_cached(|cached| {
+            if !head.is_empty() {
+                let (mut first, end) =
+                    (Vec::from(std::mem::take(&mut cached.now.first)), offset as usize + head.len());
+                first.resize(first.len().max(end), 0);
+                first[offset as usize..end].copy_from_slice(head);
+                cached.now.first = Bytes::from(first);
+            }
+        });
+    }
+
+    /// Gives the cached inode the size, times and density that follow from a write.
+    fn note_written(&self, node: &Node<E>, range: Range<u64>) {
+        let (now, first_block) = (self.shared.now(), self.shared.first_block());
+        node.with_cached(|Cached { now: contents, stored_bytes, .. }| {
+            let inode = &mut contents.inode;
+            let known = self.shared.known_stored_bytes(inode);
+            inode.is_dense = known.is_some() && range.start <= inode.size.max(first_block);
+            inode.size = inode.size.max(range.end);
+            // Too much if the write has replaced data. The last close has it measured again.
+            *stored_bytes = known
+                .or(*stored_bytes)
+                .map(|before| rounded((before + range.end - range.start).min(inode.size)));
+            inode.modified = now;
+            inode.mark_changed(now);
+        });
+    }
+
+    /// Stores a write from front to back: `head` with the entry, and `tail` in the array.
+    async fn write_at_once(
+        self: &Rc<Self>,
+        node: &Node<E>,
+        offset: u64,
+        (head, tail): (&[u8], &[u8]),
+    ) -> Result<usize, FsError> {
+        let (data, failures, start) = (&node.0.data, node.failures(), offset + head.len() as u64);
+        data.writes.update(|writes| writes + 1);
+        let _write = Write(self, node);
+        if !head.is_empty() {
+            self.write_first(node, offset, head);
+            self.note_written(node, offset..start);
+        }
+        if tail.is_empty() {
+            self.store(node, Reach::All).await;
+            return node.check_stored(failures).map(|()| head.len());
+        }
+        if !head.is_empty() || !data.is_marked.get() || data.has_unstored(&(0..FILE_BYTES_MAX)) {
+            self.store(node, Reach::Mark).await;
+            node.check_stored(failures)?;
+        }
+        let file = self.handle_of(node)?;
+        let (_, written, result) =
+            file.0.array.write_in_order(Epoch::MAX, start, IoBuffer::copy_of(tail)).await;
+        if written > 0 {
+            self.note_written(node, start..start + written as u64);
+        }
+        match result {
+            Err(error) if !error.nothing_changed() => {
+                // Only the array knows how far the file reaches now.
+                self.drop_gathered(node);
+                node.0.cached.take();
+                data.is_marked.set(false);
+                Err(error.into())
+            }
+            Err(error) if head.len() + written == 0 => Err(error.into()),
+            _ => Ok(head.len() + written),
+        }
+    }
+
+    async fn write_shared(
+        self: &Rc<Self>,
+        node: &Node<E>,
+        offset: Option<u64>,
+        data: &[u8],
+    ) -> Result<usize, FsError> {
+        let failures = node.failures();
+        let _through = self.through(node).await?;
+        node.check_stored(failures)?;
+        let file = self.handle_of(node)?;
+        if let Some(offset) = offset {
+            return file.write_some(offset, IoBuffer::copy_of(data)).await.1;
+        }
+        let mut written = 0;
+        for part in data.chunks(crate::APPEND_BYTES_MAX) {
+            match file.append(IoBuffer::copy_of(part)).await.1 {
+                Ok(_) => written += part.len(),
+                // What is in the file already must not be written again.
+                Err(_) if written > 0 => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(written)
+    }
+}
