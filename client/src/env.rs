@@ -62,6 +62,8 @@ struct World {
     mailbox: NoMailbox,
     media: NoMedia,
     locals: Locals,
+    /// See [`ClientEnv::wake_on`].
+    watched: RefCell<Option<OwnedFd>>,
     /// Last, so that everything that may use it is gone before.
     fabric: ClientFabric,
 }
@@ -76,6 +78,7 @@ impl ClientEnv {
             mailbox: NoMailbox,
             media: NoMedia,
             locals: Locals::default(),
+            watched: RefCell::default(),
             fabric,
         }))
     }
@@ -84,6 +87,12 @@ impl ClientEnv {
     pub fn progress(&self) -> usize {
         let world = &*self.0;
         world.tasks.run_ready() + world.tasks.ask_sources() + world.clock.0.fire(|| world.clock.now())
+    }
+
+    /// Ends each sleep when `descriptor` is readable, for a source of work that reads it ([`Spawn::add_progress`]). It replaces
+    /// the descriptor of an earlier call; `None` removes that.
+    pub fn wake_on(&self, descriptor: Option<OwnedFd>) {
+        self.0.watched.replace(descriptor);
     }
 
     /// Runs until `future` is done, and everything else that is under way meanwhile.
@@ -183,6 +192,7 @@ impl ClientEnv {
             let timeout = wake.since(now).min(SLEEP_MAX);
             let mut descriptors = fabric.descriptors();
             descriptors.extend(self.0.tasks.ready.bell.descriptor.as_ref().map(AsRawFd::as_raw_fd));
+            descriptors.extend(self.0.watched.borrow().as_ref().map(AsRawFd::as_raw_fd));
             wait_readable(&descriptors, timeout);
         }
         fabric.unpark();

@@ -1,126 +1,115 @@
 //! From what the library says to what the kernel understands.
+//!
+//! Time-outs count from now, so nothing may be awaited between making an answer here and returning it.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use daos::fs::{FileType, Inode, errno};
-use fuser::{Errno, FileAttr, Generation, INodeNo, ReplyAttr, ReplyEmpty, ReplyEntry, ReplyXattr, TimeOrNow};
+use daos::{Bytes, fs::mount::Seen};
+use daos_xstream::Time;
+use zerocopy::{Immutable, IntoBytes};
 
-use crate::tree::{Found, KERNELS, Refused, Seen};
+use crate::{
+    arguments::FOR_EVER,
+    errors::Refused,
+    fuse::abi::{Attr, AttrOut, EntryOut},
+    nodes::{Access, Entry},
+    tree::Tree,
+};
 
 /// What programs are told to read and write at once, where nobody has chosen another size.
 const BLOCK_BYTES: u32 = 128 << 10;
 
-/// The kernel takes its own numbers only. It would wait for another answer if it got one of ours.
-pub fn number(refused: Refused) -> Errno {
-    Errno::from_i32(if KERNELS.contains(&refused.0) { refused.0 } else { errno::EIO })
+pub type Outcome = Result<Reply, Refused>;
+
+/// An answer, and what the kernel owns once it has got it.
+#[derive(Default)]
+pub struct Reply {
+    pub body: Bytes,
+    /// One lookup of each of these nodes.
+    pub lookups: Vec<u64>,
+    pub opened: Option<Opened>,
 }
 
-fn time(nanoseconds: u64) -> SystemTime {
-    // Times before 1970 are negative.
-    let nanoseconds = nanoseconds as i64;
-    let distance = Duration::from_nanos(nanoseconds.unsigned_abs());
-    if nanoseconds < 0 { UNIX_EPOCH - distance } else { UNIX_EPOCH + distance }
+pub enum Opened {
+    File(u64),
+    Folder(u64),
 }
 
-pub fn nanoseconds(time: TimeOrNow) -> u64 {
-    let time = match time {
-        TimeOrNow::SpecificTime(time) => time,
-        #[allow(clippy::disallowed_methods, reason = "the mount lives in the real world")]
-        TimeOrNow::Now => SystemTime::now(),
-    };
-    match time.duration_since(UNIX_EPOCH) {
-        Ok(after) => after.as_nanos() as u64,
-        Err(before) => -(before.duration().as_nanos() as i64) as u64,
+impl Reply {
+    pub fn of(message: &(impl IntoBytes + Immutable)) -> Self {
+        Self::bytes(Bytes::copy_from_slice(message.as_bytes()))
+    }
+
+    pub fn bytes(body: impl Into<Bytes>) -> Self {
+        Self { body: body.into(), ..Self::default() }
+    }
+
+    /// An entry whose lookup has been counted.
+    pub fn entry(entry: &EntryOut) -> Self {
+        Self { lookups: vec![entry.node], ..Self::of(entry) }
     }
 }
 
-pub fn kind(inode: &Inode) -> fuser::FileType {
-    match inode.file_type {
-        FileType::File => fuser::FileType::RegularFile,
-        FileType::Directory => fuser::FileType::Directory,
-        FileType::Symlink => fuser::FileType::Symlink,
-    }
-}
-
-pub fn attributes(number: u64, seen: &Seen) -> FileAttr {
+pub fn attr(ino: u64, seen: &Seen) -> Attr {
     let inode = &seen.inode;
-    FileAttr {
-        ino: INodeNo(number),
+    let (accessed, modified, changed) = (inode.access_time(), inode.modification_time(), inode.change_time());
+    Attr {
+        ino,
         size: inode.size,
-        blocks: inode.size.div_ceil(512),
-        atime: time(inode.accessed),
-        mtime: time(inode.modified),
-        ctime: time(inode.changed),
-        crtime: UNIX_EPOCH,
-        kind: kind(inode),
-        perm: inode.permissions as u16,
-        // One for a directory means that nobody has counted what is in it: `find` looks itself.
-        nlink: u32::from(!seen.is_removed),
+        blocks: seen.stored_bytes.div_ceil(512),
+        atime: accessed.seconds,
+        mtime: modified.seconds,
+        ctime: changed.seconds,
+        atimensec: accessed.nanoseconds,
+        mtimensec: modified.nanoseconds,
+        ctimensec: changed.nanoseconds,
+        mode: inode.kind().mode_bits() | inode.permissions,
+        nlink: seen.links,
         uid: inode.uid,
         gid: inode.gid,
-        rdev: 0,
+        // The kernel's 32 bits are the lower half of a `dev_t`.
+        rdev: inode.device() as u32,
         blksize: inode.options.chunk_bytes.unwrap_or(BLOCK_BYTES),
         flags: 0,
     }
 }
 
-const NOTHING: FileAttr = FileAttr {
-    ino: INodeNo(0),
-    size: 0,
-    blocks: 0,
-    atime: UNIX_EPOCH,
-    mtime: UNIX_EPOCH,
-    ctime: UNIX_EPOCH,
-    crtime: UNIX_EPOCH,
-    kind: fuser::FileType::RegularFile,
-    perm: 0,
-    nlink: 0,
-    uid: 0,
-    gid: 0,
-    rdev: 0,
-    blksize: 0,
-    flags: 0,
-};
+pub fn attr_out(attr: Attr, valid: Duration) -> AttrOut {
+    AttrOut { attr_valid: valid.as_secs(), attr_valid_nsec: valid.subsec_nanos(), unused: 0, attr }
+}
 
-/// Answers with an entry, which the kernel may believe for some time.
-pub fn answer_entry(reply: ReplyEntry, found: Result<Found, Refused>, believed: Duration) {
-    match found {
-        Ok((number, seen)) => reply.entry(&believed, &attributes(number, &seen), Generation(0)),
-        Err(refused) => reply.error(number(refused)),
+/// A `node` of 0 says that there is no such name.
+pub fn entry_out(node: u64, valid: Duration, attributes: AttrOut) -> EntryOut {
+    EntryOut {
+        node,
+        generation: 0,
+        entry_valid: valid.as_secs(),
+        entry_valid_nsec: valid.subsec_nanos(),
+        attr_valid: attributes.attr_valid,
+        attr_valid_nsec: attributes.attr_valid_nsec,
+        attr: attributes.attr,
     }
 }
 
-/// The same for a name that may be that of nothing, which the kernel may believe too.
-pub fn answer_lookup(reply: ReplyEntry, found: Result<Found, Refused>, believed: Duration) {
-    match found {
-        // That is what an entry of number 0 says.
-        Err(Refused(errno::ENOENT)) if !believed.is_zero() => {
-            reply.entry(&believed, &NOTHING, Generation(0));
-        }
-        found => answer_entry(reply, found, believed),
+/// How long the kernel may believe something of `entry`, or of its view, that the library vouches for `until`.
+pub fn believed(tree: &Tree, entry: &Entry, until: Time) -> Duration {
+    match entry.view.epoch {
+        Some(_) => FOR_EVER,
+        None => until.since(tree.now()).max(tree.settings.believed).min(FOR_EVER),
     }
 }
 
-pub fn answer_attributes(reply: ReplyAttr, ino: INodeNo, seen: Result<Seen, Refused>, believed: Duration) {
-    match seen {
-        Ok(seen) => reply.attr(&believed, &attributes(ino.0, &seen)),
-        Err(refused) => reply.error(number(refused)),
-    }
+/// The attributes of a node. Notes that the kernel hears them.
+pub fn attributes(tree: &Tree, entry: &Entry, seen: &Seen) -> AttrOut {
+    entry.access.set(Access::of(&seen.inode));
+    entry.pages.note_size(seen.inode.size);
+    let is_cacheable = !entry.is_stand_in() && !entry.pages.may_be_read_stale(seen);
+    let valid = if is_cacheable { believed(tree, entry, seen.until) } else { Duration::ZERO };
+    attr_out(attr(entry.ino, seen), valid)
 }
 
-pub fn answer(reply: ReplyEmpty, done: Result<(), Refused>) {
-    match done {
-        Ok(()) => reply.ok(),
-        Err(refused) => reply.error(number(refused)),
-    }
-}
-
-/// Answers with a value of as many bytes as there is room for; without room, with their number.
-pub fn answer_value(reply: ReplyXattr, room: u32, value: Result<Vec<u8>, Refused>) {
-    match value {
-        Ok(value) if room == 0 => reply.size(value.len() as u32),
-        Ok(value) if value.len() <= room as usize => reply.data(&value),
-        Ok(_) => reply.error(Errno::ERANGE),
-        Err(refused) => reply.error(number(refused)),
-    }
+/// The same with a name, which the library vouches for `until`.
+pub fn named(tree: &Tree, entry: &Entry, seen: &Seen, until: Time) -> EntryOut {
+    entry.named_until.update(|before| before.max(until));
+    entry_out(entry.number, believed(tree, entry, until), attributes(tree, entry, seen))
 }

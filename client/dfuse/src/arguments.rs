@@ -13,7 +13,7 @@ use daos_cli::{output::Failure, system::SystemArguments};
     version,
     override_usage = "dfuse [OPTIONS] POOL/CONTAINER MOUNTPOINT",
     after_help = "Try: dfuse tank/home ~/daos\n     fusermount3 -u ~/daos\n\n\
-                  In /etc/fstab: tank/home /srv/home fuse.dfuse _netdev,multi-user,dir=/var/lib/daos 0 0\n\
+                  In /etc/fstab: tank/home /srv/home fuse.dfuse _netdev,multi-user,write-back,dir=/var/lib/daos 0 0\n\
                   DAOS's own form works too: dfuse MOUNTPOINT POOL CONTAINER"
 )]
 pub struct Dfuse {
@@ -37,6 +37,10 @@ pub struct Dfuse {
     /// Let all users in, as far as owners and permissions of the files do. Otherwise it is only for who mounts.
     #[arg(long)]
     multi_user: bool,
+    /// Answer writes and other changes before they are on media, as a local file system does. Much faster, but a crash of this
+    /// mount or its machine loses the last second of what was not synced (`fsync`). Other mounts still see every change at once.
+    #[arg(long)]
+    write_back: bool,
     /// Stay in the foreground until the mount ends.
     #[arg(long, short)]
     pub foreground: bool,
@@ -44,7 +48,7 @@ pub struct Dfuse {
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     timeout: u64,
     /// Seconds for which this node may go by what it knows of names and attributes, although others may change them. It does so
-    /// in any case as long as nobody else can write to the container.
+    /// in any case as long as nobody else changes them.
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     cache: u64,
     /// As without `--cache`.
@@ -56,7 +60,7 @@ pub struct Dfuse {
 }
 
 /// Longer than the kernel keeps anything.
-const FOR_EVER: Duration = Duration::from_secs(1 << 24);
+pub const FOR_EVER: Duration = Duration::from_secs(1 << 24);
 
 /// A moment of the past.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +71,7 @@ pub enum Moment {
 }
 
 /// What to mount, where and how.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
     pub pool: String,
     pub container: String,
@@ -76,6 +80,7 @@ pub struct Mount {
     pub moment: Option<Moment>,
     pub is_read_only: bool,
     pub is_for_all: bool,
+    pub writes_back: bool,
     pub timeout: Duration,
     /// How long the kernel may believe what it has heard.
     pub believed: Duration,
@@ -112,6 +117,7 @@ impl Dfuse {
                 .or_else(|| self.at.clone().map(Moment::Time)),
             is_read_only: self.read_only,
             is_for_all: self.multi_user,
+            writes_back: self.write_back,
             timeout: Duration::from_secs(self.timeout),
             believed: Duration::from_secs(self.cache),
             directory: None,
@@ -129,6 +135,11 @@ impl Dfuse {
 }
 
 impl Mount {
+    /// `POOL/CONTAINER`, as it was typed.
+    pub fn name(&self) -> String {
+        format!("{}/{}", self.pool, self.container)
+    }
+
     fn apply(&mut self, option: &str) -> Result<(), Failure> {
         let number =
             |text: &str| text.parse::<u64>().map_err(|_| wrong(format!("{option:?} needs a number")));
@@ -145,6 +156,7 @@ impl Mount {
             None => match option {
                 "ro" | "read-only" => self.is_read_only = true,
                 "multi-user" | "allow_other" => self.is_for_all = true,
+                "write-back" => self.writes_back = true,
                 "nosuid" | "nodev" | "noexec" | "noatime" => self.options.push(option.to_owned()),
                 "rw"
                 | "suid"
@@ -188,6 +200,13 @@ mod tests {
         assert_eq!(table.moment, Some(Moment::Epoch(Epoch(7))));
         assert!(table.is_read_only && table.is_for_all);
         assert_eq!((table.options, table.directory), (vec!["nosuid".to_owned()], Some("/d".into())));
+    }
+
+    #[test]
+    fn write_back_is_a_flag_and_an_option() {
+        let writes_back = |line| mount(line).expect("a mount").writes_back;
+        assert!(writes_back("a/b /m --write-back") && writes_back("a/b /m -o write-back"));
+        assert!(!writes_back("a/b /m"));
     }
 
     #[test]

@@ -1,578 +1,247 @@
-//! What the kernel asks: each request becomes a piece of work for the thread of the client, which answers it.
+//! Reads the kernel's requests, runs each as a task of the client, and answers it.
 
 use std::{
-    ffi::OsStr,
-    future::Future,
+    cell::{Cell, RefCell},
+    collections::HashMap,
+    future::poll_fn,
     io,
-    os::unix::ffi::OsStrExt,
-    path::Path,
+    os::fd::AsFd,
+    pin::{Pin, pin},
     rc::Rc,
-    time::{Duration, SystemTime},
+    task::Poll,
+    time::Duration,
 };
 
-use daos::{
-    IoBuffer,
-    fs::{FileLock, Presence, Seek, SetAttributes, errno},
-};
-use daos_threads::Threads;
-use daos_xstream::{Clock, Env, timeout};
-use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
-    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite,
-    ReplyXattr, Request, TimeOrNow, WriteFlags,
-};
+use daos_cli::output::warn;
+use daos_xstream::{Class, Either, Env, Spawn, race, sync::Notify};
+use rustix::io::Errno;
 
 use crate::{
-    answers::{
-        answer, answer_attributes, answer_entry, answer_lookup, answer_value, attributes, kind, nanoseconds,
-        number,
+    answers::{Opened, Outcome, Reply},
+    attributes,
+    calls::Call,
+    data,
+    errors::{EIO, ENOSYS},
+    files, flags,
+    fuse::{
+        Device, Malformed, Received, Request,
+        abi::{ForgetOne, opcode},
     },
-    files::Wanted,
-    tree::{Found, Refused, Tree},
+    listing, locks, making, names,
+    nodes::ROOT,
+    space,
+    tree::Tree,
+    xattrs,
 };
-
-/// Most bytes of one read or write.
-const TRANSFER_BYTES_MAX: u32 = 1 << 20;
-/// Requests that the kernel has under way without anybody waiting for them.
-const BACKGROUND_MAX: u16 = 256;
-/// The unit in which space is told.
-const SPACE_UNIT_BYTES: u32 = 4096;
-const O_APPEND: i32 = 0o2000;
-const O_EXCL: i32 = 0o200;
-const PERMISSION_DENIED: Refused = Refused(1);
-/// Kinds of locks.
-const F_WRLCK: i32 = 1;
-const F_UNLCK: i32 = 2;
 
 /// The kernel's side of a mount.
 pub struct Kernel {
-    threads: Threads<Tree>,
-    /// Others are to respect the locks of this mount. Otherwise the kernel keeps them to itself.
-    shares_locks: bool,
-    /// Files can be mapped into memory although every read and write comes here: since Linux 6.6.
-    maps_directly: bool,
+    device: Device,
+    tree: Rc<Tree>,
     /// How long a request may take.
     patience: Duration,
+    /// The last request that needed an engine timed out. The next ones wait a tenth as long.
+    is_silent: Cell<bool>,
+    /// Calls whose work had to wait and is not done, by the kernel's number for them.
+    waiting: RefCell<HashMap<u64, Rc<Call>>>,
+    /// Why no more requests come, once that is so.
+    end: RefCell<Option<io::Result<()>>>,
+    /// Signals `end`, and an empty `waiting` after it.
+    changed: Notify,
+    has_ended: Cell<bool>,
 }
 
 impl Kernel {
-    pub fn new(threads: Threads<Tree>, shares_locks: bool, patience: Duration) -> Self {
-        Self { threads, shares_locks, maps_directly: false, patience }
-    }
-
-    /// Every read and write comes here, so all mounts see the same bytes. An older kernel could not map such a file into memory. It
-    /// keeps what it has read until the file is opened again, or has changed.
-    fn opened(&self) -> FopenFlags {
-        match self.maps_directly {
-            true => FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES,
-            false => FopenFlags::empty(),
-        }
-    }
-
-    /// Has a request carried out, by this thread or by one that works already. The answer comes from there. What takes too long is
-    /// given up, and its caller hears of an error: he cannot even be killed as long as he waits.
-    fn ask<F: Future<Output = ()> + 'static>(&self, work: impl FnOnce(Rc<Tree>) -> F + Send + 'static) {
-        let patience = self.patience;
-        self.threads.entrust(move |tree| async move {
-            let clock = tree.env.clock().clone();
-            let end = clock.now() + tree.patience(patience);
-            let recalled = tree.recalled();
-            let is_done = timeout(&clock, end, work(tree.clone())).await.is_ok();
-            // What was only remembered says nothing of the engine.
-            if !is_done || recalled == tree.recalled() {
-                tree.note_silence(!is_done);
-            }
+    /// Serves the device whenever the client runs.
+    pub fn serve(device: Device, tree: Rc<Tree>, patience: Duration) -> io::Result<Rc<Self>> {
+        let env = tree.env.clone();
+        env.wake_on(Some(device.as_fd().try_clone_to_owned()?));
+        let kernel = Rc::new(Self {
+            device,
+            tree,
+            patience,
+            is_silent: Cell::new(false),
+            waiting: RefCell::default(),
+            end: RefCell::default(),
+            changed: Notify::new(),
+            has_ended: Cell::new(false),
         });
+        let polled = kernel.clone();
+        env.scheduler().add_progress("kernel", move || polled.receive());
+        Ok(kernel)
     }
 
-    /// The same for what may take any time.
-    fn ask_patiently<F: Future<Output = ()> + 'static>(
-        &self,
-        work: impl FnOnce(Rc<Tree>) -> F + Send + 'static,
-    ) {
-        self.threads.entrust(work);
+    /// Returns when the file system is unmounted.
+    pub async fn unmounted(&self) -> io::Result<()> {
+        loop {
+            if let Some(end) = self.end.take() {
+                return end;
+            }
+            self.changed.notified().await;
+        }
     }
-}
 
-impl Filesystem for Kernel {
-    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        let wanted = InitFlags::FUSE_ASYNC_READ
-            | InitFlags::FUSE_PARALLEL_DIROPS
-            | InitFlags::FUSE_DO_READDIRPLUS
-            | InitFlags::FUSE_READDIRPLUS_AUTO
-            | InitFlags::FUSE_BIG_WRITES
-            | InitFlags::FUSE_MAX_PAGES
-            | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
-        // An older kernel does without what it does not know.
-        let _ = config.add_capabilities(wanted & config.capabilities());
-        if self.shares_locks {
-            let locks = InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS;
-            let _ = config.add_capabilities(locks & config.capabilities());
+    /// Returns when all work of an unmounted file system is done.
+    pub async fn drained(&self) {
+        while !self.waiting.borrow().is_empty() {
+            self.changed.notified().await;
         }
-        self.maps_directly = config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
-        if !self.maps_directly {
-            let _ = config.add_capabilities(InitFlags::FUSE_AUTO_INVAL_DATA & config.capabilities());
+    }
+
+    /// Takes one request at most, so each has begun before the next one is read: an interrupt finds its call.
+    fn receive(self: &Rc<Self>) -> usize {
+        if self.has_ended.get() {
+            return 0;
         }
-        let _ = config.set_max_write(TRANSFER_BYTES_MAX);
-        let _ = config.set_max_background(BACKGROUND_MAX);
+        let end = match self.device.receive() {
+            Ok(Received::Nothing) => return 0,
+            Ok(Received::Request(request)) => {
+                self.dispatch(request);
+                return 1;
+            }
+            Ok(Received::End) => Ok(()),
+            Err(error) => Err(error),
+        };
+        // The descriptor is readable for ever now.
+        self.tree.env.wake_on(None);
+        self.has_ended.set(true);
+        self.end.replace(Some(end));
+        self.changed.notify_all();
+        1
+    }
+
+    fn dispatch(self: &Rc<Self>, request: Request) {
+        match request.header.opcode {
+            // These take no answer, so a malformed one cannot be refused.
+            opcode::FORGET | opcode::BATCH_FORGET | opcode::INTERRUPT => drop(self.note(&request)),
+            opcode::LOOKUP => self.start(request, names::lookup),
+            opcode::LINK => self.start(request, names::link),
+            opcode::UNLINK | opcode::RMDIR => self.start(request, names::remove),
+            opcode::RENAME | opcode::RENAME2 => self.start(request, names::rename),
+            opcode::MKNOD | opcode::MKDIR | opcode::SYMLINK => self.start(request, making::make),
+            opcode::CREATE => self.start(request, making::create),
+            opcode::TMPFILE => self.start(request, making::create_unnamed),
+            opcode::GETATTR => self.start(request, attributes::get),
+            opcode::SETATTR => self.start(request, attributes::set),
+            opcode::READLINK => self.start(request, attributes::readlink),
+            opcode::ACCESS => self.start(request, attributes::access),
+            opcode::OPEN => self.start(request, files::open),
+            opcode::FLUSH => self.start(request, files::flush),
+            opcode::RELEASE => self.start(request, files::release),
+            opcode::READ => self.start(request, data::read),
+            opcode::WRITE => self.start(request, data::write),
+            opcode::FSYNC => self.start(request, data::sync),
+            opcode::FSYNCDIR | opcode::SYNCFS => self.start(request, data::sync_all),
+            opcode::FALLOCATE => self.start(request, data::allocate),
+            opcode::LSEEK => self.start(request, data::seek),
+            opcode::OPENDIR => self.start(request, listing::open),
+            opcode::READDIR | opcode::READDIRPLUS => self.start(request, listing::read),
+            opcode::RELEASEDIR => self.start(request, listing::release),
+            opcode::GETXATTR => self.start(request, xattrs::get),
+            opcode::LISTXATTR => self.start(request, xattrs::list),
+            opcode::SETXATTR => self.start(request, xattrs::set),
+            opcode::REMOVEXATTR => self.start(request, xattrs::remove),
+            opcode::GETLK => self.start(request, locks::test),
+            opcode::SETLK | opcode::SETLKW => self.start(request, locks::set),
+            opcode::IOCTL => self.start(request, flags::ioctl),
+            opcode::STATFS => self.start(request, space::statfs),
+            _ => drop(self.send(request.header.unique, &Err(ENOSYS))),
+        }
+    }
+
+    fn note(&self, request: &Request) -> Result<(), Malformed> {
+        let (mut arguments, nodes) = (request.arguments(), &self.tree.nodes);
+        match request.header.opcode {
+            opcode::FORGET => nodes.forget(request.header.node, arguments.take()?),
+            opcode::BATCH_FORGET => {
+                let [count, _]: [u32; 2] = arguments.take()?;
+                for _ in 0..count {
+                    let ForgetOne { node, lookups } = arguments.take()?;
+                    nodes.forget(node, lookups);
+                }
+            }
+            _ => {
+                if let Some(call) = self.waiting.borrow().get(&arguments.take()?) {
+                    call.interrupt(self.tree.now());
+                }
+            }
+        }
         Ok(())
     }
 
-    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let name = name.as_bytes().to_vec();
-        self.ask(move |tree| async move {
-            let right = tree.right_to_cache();
-            let found = tree.lookup(parent.0, &name).await;
-            let number = found.as_ref().map_or(0, |(number, _)| *number);
-            answer_lookup(reply, found, tree.believed_of(number, right));
-        });
-    }
-
-    fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
-        self.ask(move |tree| async move { tree.forget(ino.0, lookups) });
-    }
-
-    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        self.ask(move |tree| async move {
-            let right = tree.right_to_cache();
-            let seen = tree.stat(ino.0).await;
-            answer_attributes(reply, ino, seen, tree.believed(right));
-        });
-    }
-
-    fn setattr(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        accessed: Option<TimeOrNow>,
-        modified: Option<TimeOrNow>,
-        _: Option<SystemTime>,
-        _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
-        _: bool,
-        reply: ReplyAttr,
-    ) {
-        let set = SetAttributes {
-            permissions: mode.map(|mode| mode & 0o7777),
-            uid,
-            gid,
-            size,
-            accessed: accessed.map(nanoseconds),
-            modified: modified.map(nanoseconds),
-            options: None,
-        };
-        self.ask(move |tree| async move {
-            let right = tree.right_to_cache();
-            let seen = tree.set_attributes(ino.0, set).await;
-            answer_attributes(reply, ino, seen, tree.believed(right));
-        });
-    }
-
-    fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
-        self.ask(move |tree| async move {
-            match tree.readlink(ino.0).await {
-                Ok(target) => reply.data(&target),
-                Err(refused) => reply.error(number(refused)),
-            }
-        });
-    }
-
-    fn mknod(
-        &self,
-        _: &Request,
-        parent: INodeNo,
-        name: &OsStr,
-        mode: u32,
-        _: u32,
-        _: u32,
-        owner: Owner,
-        reply: ReplyEntry,
-    ) {
-        const TYPE_MASK: u32 = 0o170_000;
-        const REGULAR: u32 = 0o100_000;
-        if !matches!(mode & TYPE_MASK, 0 | REGULAR) {
-            return reply.error(number(PERMISSION_DENIED));
-        }
-        let name = name.as_bytes().to_vec();
-        self.ask(move |tree| async move {
-            let right = tree.right_to_cache();
-            let made = tree.create(parent.0, &name, (mode, owner.uid, owner.gid), None).await;
-            if let Ok(((ino, _), handle)) = &made {
-                let _ = tree.release(*ino, *handle).await;
-            }
-            answer_entry(reply, made.map(|(found, _)| found), tree.believed(right));
-        });
-    }
-
-    fn mkdir(
-        &self,
-        _: &Request,
-        parent: INodeNo,
-        name: &OsStr,
-        mode: u32,
-        _: u32,
-        owner: Owner,
-        reply: ReplyEntry,
-    ) {
-        let name = name.as_bytes().to_vec();
-        self.ask(move |tree| async move {
-            let right = tree.right_to_cache();
-            let made = tree.mkdir(parent.0, &name, (mode, owner.uid, owner.gid)).await;
-            answer_entry(reply, made, tree.believed(right));
-        });
-    }
-
-    fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let name = name.as_bytes().to_vec();
-        self.ask(move |tree| async move { answer(reply, tree.unlink(parent.0, &name).await) });
-    }
-
-    fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let name = name.as_bytes().to_vec();
-        self.ask(move |tree| async move { answer(reply, tree.rmdir(parent.0, &name).await) });
-    }
-
-    fn symlink(
-        &self,
-        _: &Request,
-        parent: INodeNo,
-        name: &OsStr,
-        target: &Path,
-        owner: Owner,
-        reply: ReplyEntry,
-    ) {
-        let (name, target) = (name.as_bytes().to_vec(), target.as_os_str().as_bytes().to_vec());
-        self.ask(move |tree| async move {
-            let (right, owner) = (tree.right_to_cache(), (0o777, owner.uid, owner.gid));
-            let made = tree.symlink(parent.0, &name, &target, owner).await;
-            answer_entry(reply, made, tree.believed(right));
-        });
-    }
-
-    fn rename(
-        &self,
-        _: &Request,
-        parent: INodeNo,
-        name: &OsStr,
-        new_parent: INodeNo,
-        new_name: &OsStr,
-        flags: RenameFlags,
-        _: Option<Owner>,
-        reply: ReplyEmpty,
-    ) {
-        if !(flags - RenameFlags::RENAME_NOREPLACE).is_empty() {
-            return reply.error(number(Refused(errno::EINVAL)));
-        }
-        let replaces = flags.is_empty();
-        let from = (parent.0, name.as_bytes().to_vec());
-        let to = (new_parent.0, new_name.as_bytes().to_vec());
-        self.ask(move |tree| async move { answer(reply, tree.rename(from, to, replaces).await) });
-    }
-
-    fn open(&self, request: &Request, ino: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
-        let (opened, task) = (self.opened(), request.pid());
-        self.ask(move |tree| async move {
-            match tree.heard(task, tree.open(ino.0).await) {
-                Ok(handle) => reply.opened(FileHandle(handle), opened),
-                Err(refused) => reply.error(number(refused)),
-            }
-        });
-    }
-
-    fn create(
-        &self,
-        request: &Request,
-        parent: INodeNo,
-        name: &OsStr,
-        mode: u32,
-        _: u32,
-        flags: i32,
-        _: bool,
-        owner: Owner,
-        reply: ReplyCreate,
-    ) {
-        let (name, opened, task) = (name.as_bytes().to_vec(), self.opened(), request.pid());
-        self.ask(move |tree| async move {
-            let (right, or_open) = (tree.right_to_cache(), (flags & O_EXCL == 0).then(|| Wanted::by(flags)));
-            let made = tree.create(parent.0, &name, (mode, owner.uid, owner.gid), or_open).await;
-            match tree.heard(task, made) {
-                Ok(((ino, seen), handle)) => {
-                    let attributes = attributes(ino, &seen);
-                    let believed = tree.believed(right);
-                    reply.created(&believed, &attributes, Generation(0), FileHandle(handle), opened);
+    fn start(self: &Rc<Self>, request: Request, work: impl AsyncFnOnce(&Tree, &Call) -> Outcome + 'static) {
+        let (kernel, call) = (self.clone(), Rc::new(Call::new(request, self.tree.now())));
+        self.tree.env.scheduler().spawn(Class::Foreground, "request", async move {
+            let tree = &*kernel.tree;
+            let work = pin!(async {
+                // After an eviction all other nodes are stale, so the kernel comes back to the root.
+                if call.node() == ROOT && tree.session().is_lost() {
+                    Box::pin(tree.reconnect()).await?;
                 }
-                Err(refused) => reply.error(number(refused)),
-            }
-        });
-    }
-
-    fn read(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        _: FileHandle,
-        offset: u64,
-        size: u32,
-        _: OpenFlags,
-        _: Option<LockOwner>,
-        reply: ReplyData,
-    ) {
-        self.ask(move |tree| async move {
-            match tree.read(ino.0, offset, size as usize).await {
-                Ok((data, bytes)) => reply.data(&data.as_slice()[..bytes]),
-                Err(refused) => reply.error(number(refused)),
-            }
-        });
-    }
-
-    fn write(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        _: FileHandle,
-        offset: u64,
-        data: &[u8],
-        write_flags: WriteFlags,
-        flags: OpenFlags,
-        _: Option<LockOwner>,
-        reply: ReplyWrite,
-    ) {
-        let data = IoBuffer::copy_of(data);
-        // What comes from memory that a program has mapped has its place already.
-        let appends = flags.0 & O_APPEND != 0 && !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let takes_rights = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
-        self.ask(move |tree| async move {
-            if takes_rights && let Err(refused) = tree.take_rights(ino.0).await {
-                return reply.error(number(refused));
-            }
-            match tree.write(ino.0, (!appends).then_some(offset), data).await {
-                Ok(bytes) => reply.written(bytes as u32),
-                Err(refused) => reply.error(number(refused)),
-            }
-        });
-    }
-
-    /// A file is being closed. What is left to note is noted before the program goes on, or it could come after what that does next.
-    fn flush(&self, _: &Request, ino: INodeNo, _: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        self.ask(move |tree| async move {
-            let unlocked = tree.unlock(ino.0, (owner.0, 0, u64::MAX)).await;
-            answer(reply, tree.sync(ino.0).await.and(unlocked));
-        });
-    }
-
-    fn release(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        handle: FileHandle,
-        _: OpenFlags,
-        _: Option<LockOwner>,
-        _: bool,
-        reply: ReplyEmpty,
-    ) {
-        self.ask(move |tree| async move { answer(reply, tree.release(ino.0, handle.0).await) });
-    }
-
-    fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.ask(move |tree| async move { answer(reply, tree.sync(ino.0).await) });
-    }
-
-    fn opendir(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.ask(move |tree| async move {
-            match tree.open_directory(ino.0).await {
-                Ok(handle) => reply.opened(FileHandle(handle), FopenFlags::empty()),
-                Err(refused) => reply.error(number(refused)),
-            }
-        });
-    }
-
-    fn readdir(&self, _: &Request, ino: INodeNo, handle: FileHandle, offset: u64, reply: ReplyDirectory) {
-        self.ask(move |tree| async move {
-            let mut reply = reply;
-            let give = |next: u64, name: &[u8], (number, seen): &Found| {
-                !reply.add(INodeNo(*number), next, kind(&seen.inode), OsStr::from_bytes(name))
-            };
-            match tree.list((ino.0, handle.0), offset, false, give).await {
-                Ok(()) => reply.ok(),
-                Err(refused) => reply.error(number(refused)),
-            }
-        });
-    }
-
-    fn readdirplus(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        handle: FileHandle,
-        offset: u64,
-        reply: ReplyDirectoryPlus,
-    ) {
-        self.ask(move |tree| async move {
-            let (mut reply, right) = (reply, tree.right_to_cache());
-            let give = |next: u64, name: &[u8], (number, seen): &Found| {
-                let believed = tree.believed_of(*number, right);
-                let (name, attributes) = (OsStr::from_bytes(name), attributes(*number, seen));
-                !reply.add(INodeNo(*number), next, name, &believed, &attributes, Generation(0))
-            };
-            match tree.list((ino.0, handle.0), offset, true, give).await {
-                Ok(()) => reply.ok(),
-                Err(refused) => reply.error(number(refused)),
-            }
-        });
-    }
-
-    fn releasedir(&self, _: &Request, _: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
-        self.ask(move |tree| async move {
-            tree.close_directory(handle.0);
-            reply.ok();
-        });
-    }
-
-    /// A change of a directory is on media when its call returns.
-    fn fsyncdir(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        reply.ok();
-    }
-
-    fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
-        const NAME_BYTES_MAX: u32 = daos::fs::NAME_BYTES_MAX as u32;
-        self.ask(move |tree| async move {
-            match tree.space().await {
-                Ok(space) => {
-                    let [blocks, free] =
-                        [space.bytes, space.bytes_free].map(|bytes| bytes / u64::from(SPACE_UNIT_BYTES));
-                    let unit = SPACE_UNIT_BYTES;
-                    reply.statfs(blocks, free, free, 0, 0, unit, NAME_BYTES_MAX, unit);
-                }
-                Err(refused) => reply.error(number(refused)),
-            }
-        });
-    }
-
-    fn getxattr(&self, _: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        let name = name.as_bytes().to_vec();
-        self.ask(move |tree| async move { answer_value(reply, size, tree.xattr(ino.0, &name).await) });
-    }
-
-    fn listxattr(&self, _: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        self.ask(move |tree| async move { answer_value(reply, size, tree.xattr_names(ino.0).await) });
-    }
-
-    fn setxattr(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        name: &OsStr,
-        value: &[u8],
-        flags: i32,
-        _: u32,
-        reply: ReplyEmpty,
-    ) {
-        let (name, value) = (name.as_bytes().to_vec(), value.to_vec());
-        let presence = match flags {
-            0 => Presence::Any,
-            1 => Presence::Absent,
-            2 => Presence::Present,
-            _ => return reply.error(Errno::EINVAL),
-        };
-        self.ask(move |tree| async move {
-            answer(reply, tree.set_xattr(ino.0, (&name, Some(&value)), presence).await);
-        });
-    }
-
-    fn removexattr(&self, _: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let name = name.as_bytes().to_vec();
-        self.ask(move |tree| async move {
-            answer(reply, tree.set_xattr(ino.0, (&name, None), Presence::Any).await);
-        });
-    }
-
-    fn getlk(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        _: FileHandle,
-        owner: LockOwner,
-        start: u64,
-        end: u64,
-        kind: i32,
-        pid: u32,
-        reply: ReplyLock,
-    ) {
-        let lock =
-            FileLock { owner: owner.0, process: pid, first: start, last: end, exclusive: kind == F_WRLCK };
-        self.ask(move |tree| async move {
-            match tree.test_lock(ino.0, lock).await {
-                Ok(None) => reply.locked(start, end, F_UNLCK, 0),
-                Ok(Some(other)) => {
-                    reply.locked(other.first, other.last, other.exclusive.into(), other.process);
-                }
-                Err(refused) => reply.error(number(refused)),
-            }
-        });
-    }
-
-    fn setlk(
-        &self,
-        request: &Request,
-        ino: INodeNo,
-        handle: FileHandle,
-        owner: LockOwner,
-        start: u64,
-        end: u64,
-        kind: i32,
-        pid: u32,
-        sleep: bool,
-        reply: ReplyEmpty,
-    ) {
-        if kind == F_UNLCK {
-            return self.ask(move |tree| async move {
-                answer(reply, tree.unlock(ino.0, (owner.0, start, end)).await);
+                work(tree, &call).await
             });
-        }
-        let lock =
-            FileLock { owner: owner.0, process: pid, first: start, last: end, exclusive: kind == F_WRLCK };
-        let waiting = sleep.then(|| request.pid());
-        self.ask_patiently(move |tree| async move {
-            answer(reply, tree.lock((ino.0, handle.0), lock, waiting).await);
+            kernel.finish(&call, work).await;
         });
     }
 
-    fn fallocate(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        _: FileHandle,
-        offset: u64,
-        length: u64,
-        mode: i32,
-        reply: ReplyEmpty,
-    ) {
-        self.ask(move |tree| async move {
-            answer(reply, tree.allocate(ino.0, offset..offset.saturating_add(length), mode).await);
-        });
-    }
-
-    fn lseek(&self, _: &Request, ino: INodeNo, _: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
-        const SEEK_DATA: i32 = 3;
-        const SEEK_HOLE: i32 = 4;
-        let (wanted, from) = match (whence, u64::try_from(offset)) {
-            (SEEK_DATA, Ok(from)) => (Seek::Data, from),
-            (SEEK_HOLE, Ok(from)) => (Seek::Gap, from),
-            _ => return reply.error(Errno::EINVAL),
-        };
-        self.ask(move |tree| async move {
-            match tree.seek(ino.0, from, wanted).await {
-                Ok(offset) => reply.offset(offset as i64),
-                Err(refused) => reply.error(number(refused)),
+    /// Runs the work of a call to its end. The kernel gets the result, or an error if the call is given up before.
+    async fn finish(&self, call: &Rc<Call>, mut work: Pin<&mut dyn Future<Output = Outcome>>) {
+        let unique = call.header().unique;
+        if let Poll::Ready(outcome) = poll_fn(|context| Poll::Ready(work.as_mut().poll(context))).await {
+            if !self.send(unique, &outcome) {
+                self.undo(outcome).await;
             }
-        });
+            return;
+        }
+        self.waiting.borrow_mut().insert(unique, call.clone());
+        let patience = if self.is_silent.get() { self.patience / 10 } else { self.patience };
+        let (outcome, is_heard) =
+            match race(work.as_mut(), call.give_up(self.tree.env.clock(), patience)).await {
+                Either::First(outcome) => {
+                    let is_heard = self.send(unique, &outcome);
+                    (outcome, is_heard)
+                }
+                Either::Second(refused) => {
+                    self.is_silent.set(self.is_silent.get() || refused == EIO);
+                    self.send(unique, &Err(refused));
+                    (work.await, false)
+                }
+            };
+        // The root's attributes may have come from memory.
+        if outcome.is_ok() && (call.node(), call.header().opcode) != (ROOT, opcode::GETATTR) {
+            self.is_silent.set(false);
+        }
+        if !is_heard {
+            self.undo(outcome).await;
+        }
+        self.waiting.borrow_mut().remove(&unique);
+        if self.has_ended.get() {
+            self.changed.notify_all();
+        }
+    }
+
+    /// Answers. Returns whether the kernel took the answer.
+    fn send(&self, unique: u64, outcome: &Outcome) -> bool {
+        let answer = outcome.as_ref().map(|reply| &reply.body[..]).map_err(|refused| refused.number());
+        match self.device.answer(unique, answer) {
+            Ok(()) => return true,
+            // The request was aborted, or the mount has ended.
+            Err(Errno::NOENT | Errno::NODEV) => {}
+            Err(error) => warn(&format!("dfuse: the kernel refused an answer: {error}")),
+        }
+        false
+    }
+
+    /// Takes back what the kernel would have forgotten or released later, had it got the answer.
+    async fn undo(&self, outcome: Outcome) {
+        let Ok(Reply { lookups, opened, .. }) = outcome else { return };
+        match opened {
+            Some(Opened::File(handle)) => drop(Box::pin(files::close(&self.tree, handle)).await),
+            Some(Opened::Folder(handle)) => drop(self.tree.listings.remove(handle)),
+            None => {}
+        }
+        for node in lookups {
+            self.tree.nodes.forget(node, 1);
+        }
     }
 }

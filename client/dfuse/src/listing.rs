@@ -1,197 +1,197 @@
-//! An open directory that is read, while others change it.
+//! An open folder that is read, while others change it.
 //!
 //! # Invariants
 //!
-//! * The offset of a name is its number in the order in which they were given. Who goes on gets the next one, whatever has
-//!   changed before it.
-//! * The kernel may go on anywhere within the last answer, so its names are kept until a request begins behind them. Who goes
-//!   back further reads from the beginning again, and skips as many as he has seen.
-//! * Attributes are fetched by the request that gives them: the kernel takes them for those of now.
+//! * The offset of a name is its number in the order in which the names were given, whatever has changed before it.
+//! * The kernel may go on anywhere within the last answer, so its names are kept until a request begins behind them. A request from
+//!   further back reads from the beginning again, and skips.
+//! * Attributes are looked up by the request that gives them: the kernel takes them for those of now.
 
 use std::{cell::RefCell, collections::VecDeque, rc::Rc};
 
-use daos::{
-    Anchor, FsError,
-    fs::{Entry, Inode},
-};
+use daos::{Anchor, Epoch, FsError, fs::Kind};
 use daos_xstream::join_all;
+use zerocopy::IntoBytes;
 
 use crate::{
-    nodes::{Directory, ROOT, SNAPSHOTS, number_of},
-    tree::{EBADF, Found, Refused, Tree},
+    answers::{self, Opened, Outcome, Reply},
+    calls::Call,
+    errors::{ESTALE, Refused},
+    fuse::abi::{Dirent, EntryOut, OpenOut, TransferIn, opcode},
+    nodes::{Entry, ROOT, SNAPSHOTS, ino_of},
+    past,
+    tree::Tree,
 };
 
-/// Names that every directory has: `.` and `..`.
+/// Names that every folder has: `.` and `..`.
 const OWN_NAMES: u64 = 2;
 
-/// Names that are asked for at once.
-const PAGE_NAMES: u32 = 512;
-/// Entries whose attributes are asked for at once. An answer of 4 KiB holds some 25.
-const ENTRIES: usize = 32;
-
-pub struct Listing {
-    pub directory: Directory,
-    /// Attributes of the directory when it was opened.
-    pub inode: Inode,
-    /// Number of the directory that has this one.
-    pub parent: u64,
-    state: RefCell<State>,
+pub enum Listing {
+    Folder(Rc<Entry>, RefCell<Window>),
+    Snapshots(Vec<(Vec<u8>, Epoch)>),
 }
 
-struct State {
-    /// Offset of the first name that is kept.
+/// The names of a folder that were fetched and may still be asked for.
+pub struct Window {
+    /// Offset of the first one.
     first: u64,
     names: VecDeque<Vec<u8>>,
     /// Where to go on; `None` at the end.
     next: Option<Anchor>,
 }
 
-impl State {
+impl Window {
     fn beginning() -> Self {
-        Self { first: 0, names: VecDeque::new(), next: Some(Anchor::default()) }
+        Self { first: OWN_NAMES, names: VecDeque::new(), next: Some(Anchor::default()) }
+    }
+
+    /// Drops the names before `offset`. Returns where to fetch more, if none is left.
+    fn advance(&mut self, offset: u64) -> Option<Anchor> {
+        let passed = (offset - self.first).min(self.names.len() as u64);
+        self.names.drain(..passed as usize);
+        self.first += passed;
+        self.next.clone().filter(|_| self.names.is_empty())
     }
 }
 
-impl Listing {
-    pub fn new(directory: Directory, inode: Inode, parent: u64) -> Self {
-        Self { directory, inode, parent, state: RefCell::new(State::beginning()) }
+/// An answer that is being filled.
+struct Page {
+    body: Vec<u8>,
+    lookups: Vec<u64>,
+    room: usize,
+    /// `READDIRPLUS`: each name comes with an entry, which counts as a lookup.
+    has_entries: bool,
+}
+
+impl Page {
+    fn bytes_of(&self, name: &[u8]) -> usize {
+        let entry = if self.has_entries { size_of::<EntryOut>() } else { 0 };
+        entry + size_of::<Dirent>() + name.len().next_multiple_of(8)
     }
 
-    /// A listing of these names.
-    pub fn of_names(directory: Directory, inode: Inode, names: Vec<Vec<u8>>) -> Self {
-        let state = State { first: 0, names: names.into(), next: None };
-        Self { directory, inode, parent: ROOT, state: RefCell::new(state) }
+    /// As many of the names as there is room for.
+    fn fitting<'a>(&self, names: impl Iterator<Item = &'a [u8]>) -> impl Iterator<Item = &'a [u8]> {
+        let mut left = self.room - self.body.len();
+        names.take_while(move |name| {
+            left.checked_sub(self.bytes_of(name)).inspect(|rest| left = *rest).is_some()
+        })
     }
 
-    /// A request begins here: what lies before is not asked for any more.
-    pub fn begin_at(&self, offset: u64) {
-        let mut state = self.state.borrow_mut();
-        // Who begins anew wants to see what there is now.
-        if offset < state.first || offset == 0 {
-            *state = State::beginning();
+    fn add(&mut self, offset: u64, name: &[u8], (ino, kind): (u64, Kind), entry: impl FnOnce() -> EntryOut) {
+        let end = self.body.len() + self.bytes_of(name);
+        if self.has_entries {
+            let entry = entry();
+            self.lookups.extend((entry.node != 0).then_some(entry.node));
+            self.body.extend_from_slice(entry.as_bytes());
         }
-        let passed = (offset - state.first).min(state.names.len() as u64);
-        state.names.drain(..passed as usize);
-        state.first += passed;
-    }
-
-    /// Some entries from an offset on, each with its own, and where to go on: at the same offset if that is the end.
-    pub async fn entries(&self, offset: u64) -> Result<(Vec<(u64, Entry)>, u64), FsError> {
-        loop {
-            let (names, anchor) = {
-                let state = self.state.borrow();
-                let skipped = usize::try_from(offset - state.first).unwrap_or(usize::MAX);
-                let names: Vec<Vec<u8>> = state.names.iter().skip(skipped).take(ENTRIES).cloned().collect();
-                (names, state.next.clone())
-            };
-            match anchor {
-                Some(anchor) if names.is_empty() => {
-                    let page = self.directory.list(&anchor, PAGE_NAMES).await?;
-                    let mut state = self.state.borrow_mut();
-                    state.names.extend(page.items);
-                    state.next = page.next;
-                }
-                _ if names.is_empty() => return Ok((Vec::new(), offset)),
-                _ => {
-                    let found = join_all(names.iter().map(|name| self.directory.stat(name))).await;
-                    let (mut entries, next) = (Vec::with_capacity(names.len()), offset + names.len() as u64);
-                    for ((name, inode), offset) in names.into_iter().zip(found).zip(offset..) {
-                        match inode {
-                            Ok(inode) => entries.push((offset, Entry { name, inode })),
-                            // Somebody has removed it meanwhile.
-                            Err(FsError::NotFound(_)) => {}
-                            Err(error) => return Err(error),
-                        }
-                    }
-                    return Ok((entries, next));
-                }
-            }
-        }
+        let dirent = Dirent {
+            ino,
+            next_offset: offset + 1,
+            name_len: name.len() as u32,
+            kind: kind.mode_bits() >> 12,
+        };
+        self.body.extend_from_slice(dirent.as_bytes());
+        self.body.extend_from_slice(name);
+        self.body.resize(end, 0);
     }
 }
 
-impl Tree {
-    pub async fn open_directory(&self, number: u64) -> Result<u64, Refused> {
-        let inode = self.stat(number).await?.inode;
-        let listing = Rc::new(match number {
-            SNAPSHOTS => Listing::of_names(self.root.clone(), inode, self.list_past().await?),
-            _ => {
-                let parent = self.place(number)?.map_or(ROOT, |place| place.parent);
-                Listing::new(self.directory(number)?, inode, parent)
-            }
-        });
-        let handle = self.next_listing.replace(self.next_listing.get() + 1);
-        self.listings.borrow_mut().insert(handle, listing);
-        Ok(handle)
-    }
+pub async fn open(tree: &Tree, call: &Call) -> Outcome {
+    let handle = tree.listings.insert(match call.node() {
+        SNAPSHOTS => Listing::Snapshots(Box::pin(past::list(tree)).await?),
+        number => Listing::Folder(tree.nodes.get(number)?, RefCell::new(Window::beginning())),
+    });
+    Ok(Reply { opened: Some(Opened::Folder(handle)), ..Reply::of(&OpenOut { handle, ..OpenOut::default() }) })
+}
 
-    pub fn close_directory(&self, handle: u64) {
-        self.listings.borrow_mut().remove(&handle);
-    }
+pub async fn release(tree: &Tree, call: &Call) -> Outcome {
+    tree.listings.remove(call.arguments().take()?);
+    Ok(Reply::default())
+}
 
-    /// Gives the entries from an offset on, until `give` has had enough: offset of the next one, name and attributes. With `knows`
-    /// the kernel hears of each, and takes the lookup back one day.
-    pub async fn list(
-        &self,
-        (number, handle): (u64, u64),
-        mut offset: u64,
-        knows: bool,
-        mut give: impl FnMut(u64, &[u8], &Found) -> bool,
-    ) -> Result<(), Refused> {
-        let listing = self.listings.borrow().get(&handle).cloned().ok_or(EBADF)?;
-        let mut is_empty = true;
-        while offset < OWN_NAMES {
-            let (name, number) = if offset == 0 { (&b"."[..], number) } else { (&b".."[..], listing.parent) };
-            if !give(offset + 1, name, &(number, listing.inode.clone().into())) {
-                return Ok(());
-            }
-            (offset, is_empty) = (offset + 1, false);
+pub async fn read(tree: &Tree, call: &Call) -> Outcome {
+    let asked: TransferIn = call.arguments().take()?;
+    let listing = tree.listings.get(asked.handle)?;
+    let has_entries = call.header().opcode == opcode::READDIRPLUS;
+    let mut page = Page { body: Vec::new(), lookups: Vec::new(), room: asked.size as usize, has_entries };
+    let (own, parent) = match &*listing {
+        Listing::Folder(folder, _) => {
+            let parent = folder.place().and_then(|(parent, _)| tree.nodes.get(parent).ok());
+            (
+                folder.ino,
+                parent.map_or(if folder.number == ROOT { ROOT } else { SNAPSHOTS }, |parent| parent.ino),
+            )
         }
-        if number == SNAPSHOTS {
-            let names: Vec<_> = listing.state.borrow().names.iter().cloned().collect();
-            for (name, at) in names.iter().zip(OWN_NAMES..).skip((offset - OWN_NAMES) as usize) {
-                // Somebody may have destroyed it meanwhile.
-                let Ok(found) = self.lookup_past(name).await else { continue };
-                let is_taken = give(at + 1, name, &found);
-                if !is_taken || !knows {
-                    self.forget(found.0, 1);
-                }
-                if !is_taken {
-                    break;
-                }
-            }
-            return Ok(());
+        Listing::Snapshots(_) => (SNAPSHOTS, ROOT),
+    };
+    // The kernel asks for a page at least, so these fit.
+    for (offset, name, ino) in [(0, &b"."[..], own), (1, b"..", parent)] {
+        if offset >= asked.offset {
+            page.add(offset, name, (ino, Kind::Directory), EntryOut::default);
         }
-        listing.begin_at(offset - OWN_NAMES);
-        let mut has_entries = false;
-        loop {
-            // What was given is believed from the answer on, so that must not wait for more.
-            if knows && has_entries {
-                return Ok(());
-            }
-            let (entries, next) = match listing.entries(offset - OWN_NAMES).await {
-                Ok(entries) => entries,
-                // What was given counts. The next request hears of it.
-                Err(_) if !is_empty => return Ok(()),
-                Err(error) => return Err(error.into()),
-            };
-            if next + OWN_NAMES == offset {
-                return Ok(());
-            }
-            for (at, entry) in entries {
-                let found = match knows {
-                    true => self.found(number, listing.directory.clone(), &entry.name, entry.inode),
-                    false => (number_of(&listing.directory, &entry.inode), entry.inode.into()),
-                };
-                if !give(at + OWN_NAMES + 1, &entry.name, &found) {
-                    if knows {
-                        self.forget(found.0, 1);
-                    }
-                    return Ok(());
-                }
-                (is_empty, has_entries) = (false, true);
-            }
-            offset = next + OWN_NAMES;
+    }
+    let offset = asked.offset.max(OWN_NAMES);
+    match &*listing {
+        Listing::Folder(folder, window) => read_folder(tree, folder, window, offset, &mut page).await?,
+        Listing::Snapshots(snapshots) => Box::pin(read_snapshots(tree, snapshots, offset, &mut page)).await,
+    }
+    Ok(Reply { lookups: page.lookups, ..Reply::bytes(page.body) })
+}
+
+async fn read_folder(
+    tree: &Tree,
+    folder: &Entry,
+    window: &RefCell<Window>,
+    mut offset: u64,
+    page: &mut Page,
+) -> Result<(), Refused> {
+    let (view, node) = (&folder.view, folder.node());
+    if view.is_lost() {
+        return Err(ESTALE);
+    }
+    // After `rewinddir` a program wants to see what there is now.
+    if offset < window.borrow().first || offset == OWN_NAMES {
+        window.replace(Window::beginning());
+    }
+    loop {
+        let next = window.borrow_mut().advance(offset);
+        if let Some(anchor) = next {
+            let fetched = view.fs.list(&node, &anchor).await?;
+            let mut window = window.borrow_mut();
+            window.names.extend(fetched.items);
+            window.next = fetched.next;
+            continue;
+        }
+        let names: Vec<Vec<u8>> =
+            page.fitting(window.borrow().names.iter().map(Vec::as_slice)).map(<[u8]>::to_vec).collect();
+        let found = join_all(names.iter().map(|name| view.fs.lookup(&node, name))).await;
+        let found = found.into_iter().collect::<Result<Vec<_>, FsError>>()?;
+        // An empty answer would end the listing, so it goes on if others have removed all of these.
+        if !names.is_empty() && found.iter().all(|(found, _)| found.is_none()) {
+            offset += names.len() as u64;
+            continue;
+        }
+        for ((name, (found, until)), offset) in names.iter().zip(found).zip(offset..) {
+            let Some((node, seen)) = found else { continue };
+            page.add(offset, name, (ino_of(view, &seen.inode), seen.inode.kind()), || {
+                let entry = tree.nodes.found(view, node, &seen.inode, Some((folder.number, name.clone())));
+                answers::named(tree, &entry, &seen, until)
+            });
+        }
+        return Ok(());
+    }
+}
+
+async fn read_snapshots(tree: &Tree, snapshots: &[(Vec<u8>, Epoch)], from: u64, page: &mut Page) {
+    for ((name, epoch), offset) in snapshots.iter().zip(OWN_NAMES..).skip_while(|(_, offset)| *offset < from)
+    {
+        if page.body.len() + page.bytes_of(name) > page.room {
+            return;
+        }
+        // It may have been destroyed meanwhile.
+        if let Ok((view, seen)) = past::root_of(tree, *epoch).await {
+            let identity = (ino_of(&view, &seen.inode), Kind::Directory);
+            page.add(offset, name, identity, || past::found(tree, &view, &seen));
         }
     }
 }

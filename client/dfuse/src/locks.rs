@@ -1,107 +1,207 @@
-//! Locks that other mounts respect, and waiting for them.
+//! `flock` and `fcntl` locks, which other mounts respect, and waiting for them.
+//!
+//! # Invariants
+//!
+//! * A process's `fcntl` locks end in `FLUSH`, before `close` returns.
+//! * The locks of a description (`flock`, `F_OFD_SETLK`) end in `RELEASE`, for which `close` does not wait. So a lock call first waits
+//!   for this mount's unlocks under way, and a refused `flock` looks again for a moment, for those of other mounts.
 
-use std::{fs, time::Duration};
-
-use daos::fs::FileLock;
-use daos_xstream::{Clock, Env};
-
-use crate::{
-    nodes::OpenFile,
-    tree::{EBADF, Refused, Tree},
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    time::Duration,
 };
 
-/// Resource temporarily unavailable: another one has the lock.
-const EAGAIN: Refused = Refused(11);
-/// Interrupted system call.
-const EINTR: Refused = Refused(4);
-/// How long somebody waits before he asks again: at first, and at most.
+use daos::fs::{FileLock, mount::LockKind};
+use daos_xstream::{Env, sync::Notify, timeout};
+use linux_raw_sys::general::{F_RDLCK, F_UNLCK, F_WRLCK};
+
+use crate::{
+    answers::{Outcome, Reply},
+    calls::Call,
+    errors::{EAGAIN, EINTR, Refused},
+    files::OpenFile,
+    fuse::abi::{LK_FLOCK, Lock, LockIn, opcode},
+    tree::Tree,
+};
+
+/// The pause between two attempts: at first, and at most.
 const PAUSE_FIRST: Duration = Duration::from_millis(1);
 const PAUSE_LAST: Duration = Duration::from_millis(50);
+/// How long a refused `flock` that must not wait looks again.
+const RELEASE_GRACE: Duration = Duration::from_millis(200);
 
-/// Whether a thread that waits for the kernel has a signal to take. The crate does not pass on the kernel's word about that.
-fn has_signal(thread: u32) -> bool {
-    let Ok(status) = fs::read_to_string(format!("/proc/{thread}/status")) else { return true };
-    let mask = |name: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name))?;
-        u64::from_str_radix(line.trim(), 16).ok()
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Owner {
+    kind: LockKind,
+    id: u64,
+}
+
+/// The locks of one inode.
+#[derive(Default)]
+pub struct Locks {
+    /// Owners that may have a lock, each with the description through which it asked last.
+    owners: RefCell<Vec<(Owner, u64)>>,
+    /// Unlocks for closed descriptors that are under way.
+    ending: Cell<u32>,
+}
+
+impl Locks {
+    pub fn owners(&self) -> usize {
+        self.owners.borrow().len()
+    }
+
+    fn has(&self, owner: Owner) -> bool {
+        self.owners.borrow().iter().any(|(known, _)| *known == owner)
+    }
+
+    fn remove(&self, owner: Owner) {
+        self.owners.borrow_mut().retain(|(known, _)| *known != owner);
+    }
+}
+
+/// The unlocks of a mount.
+#[derive(Default)]
+pub struct Unlocks {
+    done: Notify,
+    /// Those for closed descriptors that have failed.
+    owed: RefCell<Vec<(Rc<OpenFile>, Owner)>>,
+}
+
+fn parse(call: &Call) -> Result<(LockIn, Owner, FileLock), Refused> {
+    let asked: LockIn = call.arguments().take()?;
+    // The kernel's owner of a `flock` is an address, which the next open may get. A handle is never reused.
+    let owner = match asked.flags & LK_FLOCK {
+        0 => Owner { kind: LockKind::Range, id: asked.owner },
+        _ => Owner { kind: LockKind::Flock, id: asked.handle },
     };
-    let pending = mask("SigPnd:").unwrap_or(0) | mask("ShdPnd:").unwrap_or(0);
-    pending & !mask("SigBlk:").unwrap_or(0) & !mask("SigIgn:").unwrap_or(0) != 0
+    let Lock { first, last, kind, pid } = asked.lock;
+    Ok((asked, owner, FileLock { owner: owner.id, process: pid, first, last, exclusive: kind == F_WRLCK }))
 }
 
-/// What an owner has locked, who has gone.
-pub struct Owed {
-    number: u64,
-    owner: u64,
-    file: OpenFile,
+/// Tells which lock would be in the way.
+pub async fn test(tree: &Tree, call: &Call) -> Outcome {
+    let (asked, owner, lock) = parse(call)?;
+    let file = OpenFile::get(tree, asked.handle)?;
+    settle(tree, &file).await;
+    Ok(Reply::of(&match file.fs().test_lock(&file.node, owner.kind, lock).await? {
+        None => Lock { kind: F_UNLCK, ..asked.lock },
+        Some(FileLock { first, last, exclusive, process, .. }) => Lock {
+            first,
+            last: last.min(i64::MAX as u64),
+            kind: if exclusive { F_WRLCK } else { F_RDLCK },
+            pid: process,
+        },
+    }))
 }
 
-impl Tree {
-    /// Takes a lock through an open file. If another one is in the way, the call fails; or waits, if it says which thread does so.
-    pub async fn lock(
-        &self,
-        (number, handle): (u64, u64),
-        lock: FileLock,
-        waiting: Option<u32>,
-    ) -> Result<(), Refused> {
-        let file = self.opened(number).ok_or(EBADF)?;
-        let (clock, mut pause) = (self.env.clock(), PAUSE_FIRST);
-        // Noted before: if the answer is lost the lock may be there.
-        self.locked.borrow_mut().insert((number, lock.owner), handle);
-        self.owed.borrow_mut().retain(|owed| (owed.number, owed.owner) != (number, lock.owner));
-        while file.lock(lock).await?.is_some() {
-            let thread = waiting.ok_or(EAGAIN)?;
-            if has_signal(thread) {
-                return Err(EINTR);
-            }
-            clock.sleep_until(clock.now() + pause).await;
-            pause = (pause * 2).min(PAUSE_LAST);
+/// Takes or gives up a lock.
+pub async fn set(tree: &Tree, call: &Call) -> Outcome {
+    let (asked, owner, lock) = parse(call)?;
+    let file = OpenFile::get(tree, asked.handle)?;
+    let locks = &file.entry.locks;
+    settle(tree, &file).await;
+    let had_locks = locks.has(owner);
+    if asked.lock.kind == F_UNLCK {
+        if had_locks {
+            unlock(tree, &file, owner, (lock.first, lock.last)).await?;
         }
-        Ok(())
+        return Ok(Reply::default());
     }
-
-    /// The lock that would be in the way.
-    pub async fn test_lock(&self, number: u64, lock: FileLock) -> Result<Option<FileLock>, Refused> {
-        Ok(self.opened(number).ok_or(EBADF)?.test_lock(lock).await?)
+    // Noted before: if the answer is lost the lock may be there.
+    locks.remove(owner);
+    locks.owners.borrow_mut().push((owner, asked.handle));
+    acquire(tree, call, &file, (owner, lock), had_locks).await?;
+    // The caller took it for refused. Unlocking would also end its earlier locks in the range, so those owners keep it until they close.
+    if call.is_given_up() && (!had_locks || !locks.has(owner)) {
+        unlock(tree, &file, owner, (lock.first, lock.last)).await?;
     }
+    Ok(Reply::default())
+}
 
-    /// Gives up what an owner has locked between two bytes, both included.
-    pub async fn unlock(&self, number: u64, (owner, first, last): (u64, u64, u64)) -> Result<(), Refused> {
-        if !self.locked.borrow().contains_key(&(number, owner)) {
+async fn acquire(
+    tree: &Tree,
+    call: &Call,
+    file: &Rc<OpenFile>,
+    (owner, lock): (Owner, FileLock),
+    had_locks: bool,
+) -> Result<(), Refused> {
+    let (waits, is_flock) = (call.header().opcode == opcode::SETLKW, owner.kind == LockKind::Flock);
+    let (mut pause, mut refused_at) = (PAUSE_FIRST, None);
+    loop {
+        let asked_at = tree.now();
+        if file.fs().lock(&file.node, owner.kind, lock).await?.is_none() {
             return Ok(());
         }
-        let file = self.opened(number).ok_or(EBADF)?;
-        let is_all = (first, last) == (0, u64::MAX);
-        if is_all {
-            self.locked.borrow_mut().remove(&(number, owner));
+        if waits && is_flock && had_locks && refused_at.is_none() {
+            // As in Linux: two holders of a shared `flock` that both convert it would wait for each other.
+            unlock(tree, file, owner, (0, u64::MAX)).await?;
         }
-        let unlocked = file.unlock(owner, first, last).await;
-        if is_all && unlocked.is_err() {
-            self.owed.borrow_mut().push(Owed { number, owner, file });
+        let refused_at = *refused_at.get_or_insert(tree.now());
+        if !waits && (!is_flock || asked_at >= refused_at + RELEASE_GRACE) {
+            return Err(EAGAIN);
         }
-        Ok(unlocked?)
+        call.keep_waiting(tree.now());
+        let _ = timeout(tree.env.clock(), tree.now() + pause, tree.unlocks.done.notified()).await;
+        if call.is_given_up() || waits && call.is_interrupted() {
+            return Err(EINTR);
+        }
+        pause = (pause * 2).min(PAUSE_LAST);
     }
+}
 
-    /// Gives up what was locked through an open file.
-    pub async fn unlock_all(&self, number: u64, handle: u64) -> Result<(), Refused> {
-        let locked =
-            |(key, through): (&(u64, u64), &u64)| (key.0 == number && *through == handle).then_some(key.1);
-        let owners: Vec<u64> = self.locked.borrow().iter().filter_map(locked).collect();
-        let mut result = Ok(());
-        for owner in owners {
-            result = result.and(self.unlock(number, (owner, 0, u64::MAX)).await);
-        }
-        result
+/// Waits for the unlocks of closed descriptors of a file.
+async fn settle(tree: &Tree, file: &OpenFile) {
+    while file.entry.locks.ending.get() > 0 {
+        tree.unlocks.done.notified().await;
     }
+}
 
-    /// Tries once more to give up what nobody has any more.
-    pub async fn unlock_owed(&self) {
-        let owed = self.owed.take();
-        for Owed { number, owner, file } in owed {
-            match file.unlock(owner, 0, u64::MAX).await {
-                Ok(()) => drop(file.close().await),
-                Err(_) => self.owed.borrow_mut().push(Owed { number, owner, file }),
-            }
+async fn unlock(
+    tree: &Tree,
+    file: &OpenFile,
+    owner: Owner,
+    (first, last): (u64, u64),
+) -> Result<(), Refused> {
+    let unlocked = file.fs().unlock(&file.node, owner.kind, owner.id, first, last).await;
+    tree.unlocks.done.notify_all();
+    Ok(unlocked?)
+}
+
+/// A process closes a descriptor: its `fcntl` locks of the file end.
+pub async fn end_of_process(tree: &Tree, file: &Rc<OpenFile>, id: u64) -> Result<(), Refused> {
+    let owner = Owner { kind: LockKind::Range, id };
+    if file.entry.locks.has(owner) { Box::pin(end(tree, file, &[owner])).await } else { Ok(()) }
+}
+
+/// A description is closed: the locks that were taken through it end.
+pub async fn end_of_description(tree: &Tree, file: &Rc<OpenFile>, handle: u64) -> Result<(), Refused> {
+    let of_handle = |(owner, through): &(Owner, u64)| (*through == handle).then_some(*owner);
+    let owners: Vec<Owner> = file.entry.locks.owners.borrow().iter().filter_map(of_handle).collect();
+    if owners.is_empty() { Ok(()) } else { Box::pin(end(tree, file, &owners)).await }
+}
+
+async fn end(tree: &Tree, file: &Rc<OpenFile>, owners: &[Owner]) -> Result<(), Refused> {
+    let (locks, mut result) = (&file.entry.locks, Ok(()));
+    owners.iter().for_each(|owner| locks.remove(*owner));
+    locks.ending.update(|ending| ending + 1);
+    for owner in owners.iter().filter(|_| !file.entry.view.is_lost()) {
+        if let Err(refused) = unlock(tree, file, *owner, (0, u64::MAX)).await {
+            tree.unlocks.owed.borrow_mut().push((file.clone(), *owner));
+            result = Err(refused);
+        }
+    }
+    locks.ending.update(|ending| ending - 1);
+    tree.unlocks.done.notify_all();
+    result
+}
+
+/// Repeats the unlocks that have failed.
+pub async fn end_owed(tree: &Tree) {
+    for (file, owner) in tree.unlocks.owed.take() {
+        // An owner that has locked again unlocks all when it closes again.
+        if !file.entry.locks.has(owner) {
+            let _ = end(tree, &file, &[owner]).await;
         }
     }
 }

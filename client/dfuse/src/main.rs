@@ -2,25 +2,39 @@
 //!
 //! # Invariants
 //!
-//! * Threads of `fuser` read what the kernel asks. One of them at a time has the client, and carries out what all have read.
-//! * What a call has acknowledged is on media: the mount keeps back no data, and nobody has to wait for its end.
-//! * The kernel caches neither names nor attributes nor bytes, so every mount sees at once what another has done: unless `--cache`
-//!   lets it, or nothing can change.
+//! * One thread runs the client all the time, and reads and answers the kernel's requests. It never blocks in the kernel.
+//! * What a call has acknowledged is on media, unless the mount has `--write-back`.
+//! * The kernel believes names, attributes and pages only as long as the library vouches for them, so every mount sees at once what
+//!   another has done: unless `--cache` allows more, or nothing can change.
 //! * Whatever ends the mount, files are closed, and the pool forgets the mount.
 
 #![forbid(unsafe_code)]
 
+mod acl;
 mod answers;
 mod arguments;
+mod attributes;
 mod background;
-mod caching;
+mod callers;
+mod calls;
+mod data;
+mod errors;
 mod files;
+mod flags;
+mod fuse;
+mod handles;
 mod kernel;
 mod listing;
 mod locks;
+mod making;
+mod names;
 mod nodes;
+mod pages;
 mod past;
+mod privileges;
 mod run;
+mod session;
+mod space;
 mod tree;
 mod xattrs;
 

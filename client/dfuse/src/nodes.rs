@@ -1,208 +1,218 @@
-//! The files and directories that the kernel knows, by number.
+//! The inodes that the kernel knows, by number.
 //!
 //! # Invariants
 //!
-//! * A node is there as long as the kernel has not taken back all of its lookups, or while it is open. The root stays.
-//! * A number means one object only, of the present or of one epoch of the past.
+//! * An entry lasts until the kernel has taken back all of its lookups; the root stays. The library's caches of a file end with it.
+//! * No number is given twice. Programs see another one, `st_ino`, which is the same in every mount.
 
-use std::collections::HashMap;
+use std::{
+    cell::{Cell, RefCell},
+    collections::HashMap,
+    rc::Rc,
+};
 
-use daos::{ClientEnv, Epoch, File, ObjectId, Objects, fs};
+use daos::{
+    ObjectId,
+    fs::{Inode, Kind},
+};
+use daos_xstream::Time;
 
-pub type Directory = fs::Directory<Objects<ClientEnv>>;
-pub type OpenFile = File<Objects<ClientEnv>>;
+use crate::{
+    errors::{EROFS, ESTALE, Refused},
+    locks::Locks,
+    pages::Pages,
+    session::{Node, View},
+};
 
 /// Number of the root, by FUSE's rules.
 pub const ROOT: u64 = 1;
-/// Number of the folder of snapshots, which is no object.
+/// Number of the folder of snapshots, which has no entry.
 pub const SNAPSHOTS: u64 = 2;
 
-/// What a number means.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
-    pub object: ObjectId,
-    /// If it is of the past.
-    pub epoch: Option<Epoch>,
-}
-
-impl Identity {
-    /// The number that it gets unless another one has it. Those of an epoch lie far from those of the present.
-    fn number(self, number: u64) -> u64 {
-        const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
-        let epoch = self.epoch.map_or(0, |epoch| epoch.0);
-        number.wrapping_add(epoch.wrapping_mul(SPREAD)).max(SNAPSHOTS + 1)
-    }
-}
-
-/// The number that an entry of a directory gets, unless another one has it.
-pub fn number_of(directory: &Directory, inode: &fs::Inode) -> u64 {
-    Identity { object: inode.object, epoch: directory.read_at() }.number(inode.number())
-}
-
-/// Where a node was seen last.
-#[derive(Clone)]
-pub struct Place {
-    /// Number of the directory.
-    pub parent: u64,
-    pub directory: Directory,
-    pub name: Vec<u8>,
-}
-
-/// By what the kernel decides who may do what.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The attributes that decide who may do what.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Access {
     pub permissions: u32,
-    uid: u32,
-    gid: u32,
+    pub uid: u32,
+    pub gid: u32,
+    pub file_flags: u32,
 }
 
 impl Access {
-    pub fn of(inode: &fs::Inode) -> Self {
-        Self { permissions: inode.permissions, uid: inode.uid, gid: inode.gid }
+    pub fn of(inode: &Inode) -> Self {
+        Self {
+            permissions: inode.permissions,
+            uid: inode.uid,
+            gid: inode.gid,
+            file_flags: inode.file_flags(),
+        }
     }
 }
 
-pub struct Node {
-    pub identity: Identity,
+/// The number of a folder, and a name in it.
+pub type Place = (u64, Vec<u8>);
+/// A view by its address, which its entries keep from being reused, and an object in it.
+type Identity = (*const View, ObjectId);
+
+/// One inode of the kernel.
+pub struct Entry {
+    pub number: u64,
+    pub ino: u64,
+    pub kind: Kind,
+    pub view: Rc<View>,
     /// As the kernel has heard last.
-    pub access: Access,
-    lookups: u64,
-    /// `None`: a root, of the present or of a snapshot.
-    pub place: Option<Place>,
-    /// The directory that it is.
-    pub directory: Option<Directory>,
-    /// The file that it is, while somebody has it open, and how often.
-    pub open: Option<(OpenFile, u64)>,
+    pub access: Cell<Access>,
+    /// Until when the kernel may believe any name of it.
+    pub named_until: Cell<Time>,
+    /// Open descriptions of the file.
+    pub opens: Cell<u32>,
+    /// The file is known to have no `security.capability`.
+    pub lacks_capability: Cell<bool>,
+    pub pages: Pages,
+    pub locks: Locks,
+    object: ObjectId,
+    node: RefCell<Node>,
+    /// Where it was seen last.
+    place: RefCell<Option<Place>>,
+    lookups: Cell<u64>,
+}
+
+impl Entry {
+    fn new((number, ino): (u64, u64), kind: Kind, view: &Rc<View>, node: Node) -> Rc<Self> {
+        Rc::new(Self {
+            number,
+            ino,
+            kind,
+            view: view.clone(),
+            access: Cell::default(),
+            named_until: Cell::new(Time(0)),
+            opens: Cell::new(0),
+            lacks_capability: Cell::new(false),
+            pages: Pages::default(),
+            locks: Locks::default(),
+            object: node.object(),
+            node: RefCell::new(node),
+            place: RefCell::default(),
+            lookups: Cell::new(0),
+        })
+    }
+
+    pub fn node(&self) -> Node {
+        self.node.borrow().clone()
+    }
+
+    pub fn place(&self) -> Option<Place> {
+        self.place.borrow().clone()
+    }
+
+    /// The file has gone, and this inode shows its successor from now on.
+    pub fn stand_in_for(&self, successor: Node) {
+        self.node.replace(successor);
+        self.pages.distrust();
+    }
+
+    /// The kernel may have a second inode for the file that this one shows, so it must cache nothing of it.
+    pub fn is_stand_in(&self) -> bool {
+        self.node.borrow().object() != self.object
+    }
+
+    fn identity(&self) -> Identity {
+        (Rc::as_ptr(&self.view), self.object)
+    }
+}
+
+/// The `st_ino` of an inode. Those of an epoch lie far from those of the present.
+pub fn ino_of(view: &View, inode: &Inode) -> u64 {
+    const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
+    let epoch = view.epoch.map_or(0, |epoch| epoch.0);
+    inode.number().wrapping_add(epoch.wrapping_mul(SPREAD)).max(SNAPSHOTS + 1)
 }
 
 pub struct Nodes {
-    nodes: HashMap<u64, Node>,
-    numbers: HashMap<(u64, Vec<u8>), u64>,
+    entries: RefCell<HashMap<u64, Rc<Entry>>>,
+    by_identity: RefCell<HashMap<Identity, Rc<Entry>>>,
+    by_place: RefCell<HashMap<Place, Rc<Entry>>>,
+    next_number: Cell<u64>,
 }
 
 impl Nodes {
-    pub fn new(root: Directory) -> Self {
-        let identity = Identity { object: root.object(), epoch: root.read_at() };
-        let access = Access { permissions: 0, uid: 0, gid: 0 };
-        let node = Node { identity, access, lookups: 1, place: None, directory: Some(root), open: None };
-        Self { nodes: HashMap::from([(ROOT, node)]), numbers: HashMap::new() }
+    pub fn new(top: &Rc<View>) -> Self {
+        let nodes = Self {
+            entries: RefCell::default(),
+            by_identity: RefCell::default(),
+            by_place: RefCell::default(),
+            next_number: Cell::new(SNAPSHOTS + 1),
+        };
+        nodes.set_root(top);
+        nodes
     }
 
-    /// How many there are, and how many of them are open.
-    pub fn counts(&self) -> (usize, usize) {
-        (self.nodes.len(), self.nodes.values().filter(|node| node.open.is_some()).count())
+    pub fn set_root(&self, top: &Rc<View>) {
+        self.entries.borrow_mut().insert(ROOT, Entry::new((ROOT, ROOT), Kind::Directory, top, top.fs.root()));
     }
 
-    pub fn get(&self, number: u64) -> Option<&Node> {
-        self.nodes.get(&number)
+    /// How many there are, how many of them are open, and how many owners may have locks.
+    pub fn counts(&self) -> (usize, usize, usize) {
+        let entries = self.entries.borrow();
+        let open = entries.values().filter(|entry| entry.opens.get() > 0).count();
+        (entries.len(), open, entries.values().map(|entry| entry.locks.owners()).sum())
     }
 
-    pub fn get_mut(&mut self, number: u64) -> Option<&mut Node> {
-        self.nodes.get_mut(&number)
-    }
-
-    /// Notes what has been found at a place, and that the kernel hears of it. Returns its number.
-    pub fn found(&mut self, place: Place, inode: &fs::Inode) -> u64 {
-        let directory = place.directory.child(&place.name, inode).ok();
-        let identity = Identity { object: inode.object, epoch: place.directory.read_at() };
-        let key = (place.parent, place.name.clone());
-        let number = self.note(identity, inode, Some(place), directory);
-        self.numbers.insert(key, number);
-        number
-    }
-
-    /// The same for the root of a snapshot.
-    pub fn found_root(&mut self, root: Directory, inode: &fs::Inode) -> u64 {
-        let identity = Identity { object: inode.object, epoch: root.read_at() };
-        self.note(identity, inode, None, Some(root))
-    }
-
-    fn note(
-        &mut self,
-        identity: Identity,
-        inode: &fs::Inode,
-        place: Option<Place>,
-        directory: Option<Directory>,
-    ) -> u64 {
-        let mut number = identity.number(inode.number());
-        while self.nodes.get(&number).is_some_and(|node| node.identity != identity) {
-            number = number.checked_add(1).unwrap_or(SNAPSHOTS + 1);
+    /// Whatever can be done with the folder of snapshots is done before this is asked.
+    pub fn get(&self, number: u64) -> Result<Rc<Entry>, Refused> {
+        match self.entries.borrow().get(&number) {
+            Some(entry) if !entry.view.is_lost() => Ok(entry.clone()),
+            None if number == SNAPSHOTS => Err(EROFS),
+            _ => Err(ESTALE),
         }
-        let access = Access::of(inode);
-        match self.nodes.get_mut(&number) {
-            Some(node) => {
-                node.lookups += 1;
-                let before = std::mem::replace(&mut node.place, place);
-                (node.directory, node.access) = (directory, access);
-                // Another mount may have moved it.
-                if let Some(key) = before.map(|place| (place.parent, place.name))
-                    && self.numbers.get(&key) == Some(&number)
-                {
-                    self.numbers.remove(&key);
-                }
-            }
-            None => {
-                self.nodes
-                    .insert(number, Node { identity, access, lookups: 1, place, directory, open: None });
-            }
+    }
+
+    /// The same for a node that is to be changed.
+    pub fn changeable(&self, number: u64) -> Result<Rc<Entry>, Refused> {
+        let entry = self.get(number)?;
+        if entry.view.epoch.is_some() { Err(EROFS) } else { Ok(entry) }
+    }
+
+    /// The entry that was seen last at a place.
+    pub fn at(&self, place: &Place) -> Option<Rc<Entry>> {
+        self.by_place.borrow().get(place).cloned()
+    }
+
+    /// Counts a lookup that the kernel is about to hear of.
+    pub fn found(&self, view: &Rc<View>, node: Node, inode: &Inode, place: Option<Place>) -> Rc<Entry> {
+        let identity = (Rc::as_ptr(view), node.object());
+        let new = || {
+            let number = self.next_number.replace(self.next_number.get() + 1);
+            let entry = Entry::new((number, ino_of(view, inode)), inode.kind(), view, node);
+            self.entries.borrow_mut().insert(number, entry.clone());
+            entry
+        };
+        let entry = self.by_identity.borrow_mut().entry(identity).or_insert_with(new).clone();
+        entry.lookups.update(|lookups| lookups + 1);
+        self.set_place(&entry, place);
+        entry
+    }
+
+    pub fn set_place(&self, entry: &Rc<Entry>, place: Option<Place>) {
+        let mut by_place = self.by_place.borrow_mut();
+        let is_here = |place: &Place| by_place.get(place).is_some_and(|known| Rc::ptr_eq(known, entry));
+        if *entry.place.borrow() == place && place.as_ref().is_none_or(is_here) {
+            return;
         }
-        number
+        if let Some(before) = entry.place.replace(place.clone()).filter(is_here) {
+            by_place.remove(&before);
+        }
+        by_place.extend(place.map(|place| (place, entry.clone())));
     }
 
     /// The kernel takes back lookups.
-    pub fn forget(&mut self, number: u64, lookups: u64) {
-        if let Some(node) = self.nodes.get_mut(&number) {
-            node.lookups = node.lookups.saturating_sub(lookups);
+    pub fn forget(&self, number: u64, lookups: u64) {
+        let Some(entry) = self.entries.borrow().get(&number).cloned() else { return };
+        entry.lookups.update(|had| had.saturating_sub(lookups));
+        if entry.lookups.get() == 0 && number != ROOT {
+            self.set_place(&entry, None);
+            self.by_identity.borrow_mut().remove(&entry.identity());
+            self.entries.borrow_mut().remove(&number);
         }
-        self.let_go(number);
-    }
-
-    /// Removes a node that nobody needs any more.
-    pub fn let_go(&mut self, number: u64) {
-        let is_needed = |node: &Node| node.lookups > 0 || node.open.is_some();
-        if number == ROOT || self.nodes.get(&number).is_none_or(is_needed) {
-            return;
-        }
-        if let Some(Place { parent, name, .. }) = self.nodes.remove(&number).and_then(|node| node.place) {
-            let key = (parent, name);
-            if self.numbers.get(&key) == Some(&number) {
-                self.numbers.remove(&key);
-            }
-        }
-    }
-
-    /// This mount has moved an entry.
-    pub fn moved(&mut self, from: (u64, Vec<u8>), to: Place) {
-        let Some(number) = self.numbers.remove(&from) else { return };
-        self.numbers.insert((to.parent, to.name.clone()), number);
-        if let Some(node) = self.nodes.get_mut(&number) {
-            node.directory = node.directory.take().map(|directory| directory.moved(&to.directory, &to.name));
-            node.place = Some(to);
-        }
-    }
-
-    /// A path to a directory, as far as this mount knows.
-    pub fn path(&self, mut number: u64) -> Option<Vec<u8>> {
-        let mut names = Vec::new();
-        while number != ROOT {
-            let place = self.nodes.get(&number)?.place.as_ref()?;
-            names.push(place.name.as_slice());
-            // Others may have moved directories so that what is known of them goes in a circle.
-            if names.len() > 4096 {
-                return None;
-            }
-            number = place.parent;
-        }
-        let mut path = b"/".to_vec();
-        for name in names.iter().rev() {
-            path.extend_from_slice(name);
-            path.push(b'/');
-        }
-        Some(path)
-    }
-
-    /// Takes all files that are open.
-    pub fn take_open(&mut self) -> Vec<OpenFile> {
-        self.nodes.values_mut().filter_map(|node| node.open.take()).map(|(file, _)| file).collect()
     }
 }

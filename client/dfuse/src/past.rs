@@ -1,48 +1,57 @@
 //! The folder of snapshots: `.snapshots/NAME` at the root of a mount shows the tree as it was. No listing has it.
 
-use daos::Epoch;
+use std::rc::Rc;
 
-use crate::tree::{Found, Refused, Seen, Tree};
+use daos::{Epoch, SnapshotEntry, fs::mount::Seen};
 
-/// Its name.
-pub const NAME: &[u8] = b".snapshots";
-/// No such file or directory.
-const ENOENT: Refused = Refused(2);
+use crate::{
+    answers,
+    errors::Refused,
+    fuse::abi::{Attr, AttrOut, EntryOut},
+    nodes::{ROOT, SNAPSHOTS},
+    session::View,
+    tree::Tree,
+};
 
-impl Tree {
-    /// Whether this mount has such a folder: not if it shows the past itself.
-    pub fn has_past(&self) -> bool {
-        self.root.read_at().is_none() || !self.container.handle().is_timed()
-    }
+const NAME: &[u8] = b".snapshots";
 
-    /// Attributes of the folder: those of the root, but that nobody can change it.
-    pub async fn stat_past(&self) -> Result<Seen, Refused> {
-        let mut inode = self.root.own_inode().await?;
-        inode.permissions = 0o555;
-        Ok(inode.into())
-    }
+/// Whether this is the place of that folder. A mount that shows the past of a timed container has none.
+pub fn is_folder(tree: &Tree, parent: u64, name: &[u8]) -> bool {
+    let has_past = || {
+        let session = tree.session();
+        session.top.epoch.is_none() || !session.container.handle().is_timed()
+    };
+    (parent, name) == (ROOT, NAME) && has_past()
+}
 
-    async fn snapshots(&self) -> Result<Vec<(Vec<u8>, Epoch)>, Refused> {
-        let list = self.container.snapshot_list().await.map_err(|error| Refused(error.status()))?;
-        let name = |snapshot: &daos::SnapshotEntry| match &snapshot.name {
-            Some(name) => name.as_str().as_bytes().to_vec(),
-            None => snapshot.epoch.to_string().into_bytes(),
-        };
-        Ok(list.iter().map(|snapshot| (name(snapshot), snapshot.epoch)).collect())
-    }
+/// Attributes of the folder: those of the root, but that nobody can change it.
+pub async fn attributes(tree: &Tree) -> Result<AttrOut, Refused> {
+    let root = tree.nodes.get(ROOT)?;
+    let attr = answers::attr(SNAPSHOTS, &root.view.fs.stat(&root.node()).await?);
+    // One link tells `find` that the folders in it are not counted.
+    let attr = Attr { mode: attr.mode & !0o7777 | 0o555, nlink: 1, ..attr };
+    Ok(answers::attr_out(attr, tree.settings.believed))
+}
 
-    /// The tree of a snapshot.
-    pub async fn lookup_past(&self, name: &[u8]) -> Result<Found, Refused> {
-        let snapshots = self.snapshots().await?;
-        let (_, epoch) = snapshots.into_iter().find(|(known, _)| known == name).ok_or(ENOENT)?;
-        let fs = self.container.mount_at(epoch).await.map_err(|error| Refused(error.status()))?;
-        let root = fs.root();
-        let inode = root.own_inode().await?;
-        Ok((self.nodes.borrow_mut().found_root(root, &inode), inode.into()))
-    }
+/// The snapshots, with their names in the folder.
+pub async fn list(tree: &Tree) -> Result<Vec<(Vec<u8>, Epoch)>, Refused> {
+    let name = |snapshot: &SnapshotEntry| match &snapshot.name {
+        Some(name) => name.as_str().as_bytes().to_vec(),
+        None => snapshot.epoch.to_string().into_bytes(),
+    };
+    let list = tree.session().container.snapshot_list().await?;
+    Ok(list.iter().map(|snapshot| (name(snapshot), snapshot.epoch)).collect())
+}
 
-    /// Names of the snapshots.
-    pub async fn list_past(&self) -> Result<Vec<Vec<u8>>, Refused> {
-        Ok(self.snapshots().await?.into_iter().map(|(name, _)| name).collect())
-    }
+/// The root of a snapshot.
+pub async fn root_of(tree: &Tree, epoch: Epoch) -> Result<(Rc<View>, Seen), Refused> {
+    let view = tree.session().snapshot(epoch).await?;
+    let seen = view.fs.stat(&view.fs.root()).await?;
+    Ok((view, seen))
+}
+
+/// Counts a lookup of that root. Its name is not believed for ever, since the snapshot can be destroyed.
+pub fn found(tree: &Tree, view: &Rc<View>, seen: &Seen) -> EntryOut {
+    let entry = tree.nodes.found(view, view.fs.root(), &seen.inode, None);
+    answers::entry_out(entry.number, tree.settings.believed, answers::attributes(tree, &entry, seen))
 }

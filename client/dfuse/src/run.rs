@@ -1,58 +1,75 @@
 //! A mount from its beginning to its end.
 
 use std::{
-    fs,
-    io::{self, Write},
+    env, fs, io,
     os::unix::fs::MetadataExt,
-    path::Path,
+    path::{Path, PathBuf},
     process::{self, ExitCode},
-    sync::mpsc::{Receiver, RecvTimeoutError, channel},
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     thread,
     time::{Duration, Instant},
 };
 
-use daos::{
-    Capabilities, Client, ClientConfig, Container, Epoch, FabricChoice, Identity, OpenOptions, Pool, System,
-};
-use daos_cli::{
-    moments::{epoch_at, epoch_of},
-    output::Failure,
-};
-use daos_threads::Threads;
-use fuser::{Config, MountOption, Session, SessionACL};
+use daos::{Client, ClientConfig, FabricChoice, Identity, System};
+use daos_cli::output::{Failure, warn};
+use daos_xstream::{Class, Clock, Env, Spawn, join_all, spawn_joined, timeout};
 use signal_hook::{
     consts::{SIGHUP, SIGINT, SIGTERM},
     iterator::Signals,
 };
 
 use crate::{
-    arguments::{Dfuse, Moment, Mount},
-    background,
+    arguments::{Dfuse, Mount},
+    background, files,
+    fuse::{self, Device, Features, Invalidator, abi::feature, mounting},
     kernel::Kernel,
+    locks,
+    session::Session,
     tree::Tree,
 };
 
-/// Threads that take requests from the kernel: while one works, the others go on to read.
-const THREADS: usize = 3;
 /// How often the services hear that the mount lives.
 const HELLO_EVERY: Duration = Duration::from_secs(10);
+/// How long one attempt at that may take.
+const HELLO_MAX: Duration = Duration::from_secs(5);
+/// How long a mount that has ended tries to say so to the engines.
+const FAREWELL: Duration = Duration::from_secs(10);
 /// How often an engine is looked for that does not run yet.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// For tests: with this variable set, files go through the page cache as they do before Linux 6.6.
+const OLD_KERNEL: &str = "DFUSE_OLD_KERNEL";
 
 /// Mounts, serves until the mount ends, and cleans up.
 pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
     unless_mounted(&mount.mountpoint)?;
-    let (client, tree, is_writable) = open(arguments, mount)?;
-    let threads = Threads::new(client, tree);
-    let ended = begin(mount, Kernel::new(threads.clone(), is_writable, mount.timeout))?;
+    let (place, client) = (fs::canonicalize(&mount.mountpoint)?, connect(arguments, mount)?);
+    let session = client.block_on(Session::open(&client, mount))?;
+    let signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
+    let (device, features, invalidator) = match attach(mount, &place) {
+        Ok(attached) => attached,
+        Err(error) => {
+            let _ = client.block_on(session.close());
+            let message = format!("cannot mount at {}: {error}", mount.mountpoint.display());
+            return Err(Failure::new(error.raw_os_error().unwrap_or(5), message));
+        }
+    };
+    let is_mounted = Arc::new(AtomicBool::new(true));
+    unmount_on_signal(signals, place, is_mounted.clone())?;
+    let tree = Rc::new(Tree::new(client.clone(), session, mount.clone(), features, invalidator));
+    let kernel = Kernel::serve(device, tree.clone(), mount.timeout)?;
+    tree.env.scheduler().spawn(Class::Foreground, "hello", say_hello(tree.clone(), is_mounted.clone()));
     if background::is_inside() {
         // Who has started this may have gone already.
         let _ = background::mounted();
     }
-    while ended.recv_timeout(HELLO_EVERY) == Err(RecvTimeoutError::Timeout) {
-        threads.entrust(|tree| async move { tree.say_hello().await });
-    }
-    threads.call(|tree| async move { tree.close().await })?;
+    let ended = client.block_on(kernel.unmounted());
+    is_mounted.store(false, Ordering::Relaxed);
+    client.block_on(finish(kernel, tree))?;
+    ended?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -83,8 +100,7 @@ fn unless_mounted(place: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Connects, and opens what is to be mounted. Also tells whether it can be changed.
-fn open(arguments: &Dfuse, mount: &Mount) -> Result<(Client, Tree, bool), Failure> {
+fn connect(arguments: &Dfuse, mount: &Mount) -> Result<Client, Failure> {
     let named = arguments.system.dir.as_deref().or(arguments.system.agent_file.as_deref());
     let identity =
         Identity { uid: rustix::process::getuid().as_raw(), gid: rustix::process::getgid().as_raw() };
@@ -92,7 +108,7 @@ fn open(arguments: &Dfuse, mount: &Mount) -> Result<(Client, Tree, bool), Failur
     #[allow(clippy::disallowed_methods, reason = "the mount lives in the real world")]
     let begun = Instant::now();
     let may_come = mount.is_from_table && mount.directory.as_ref().is_none_or(|folder| folder.is_dir());
-    let client = loop {
+    loop {
         let found = System::find(mount.directory.as_deref().or(named));
         match found.and_then(|system| Client::connect_with(&system, FabricChoice::Nearest, config.clone())) {
             // When the machine starts, the engine may come later.
@@ -100,103 +116,103 @@ fn open(arguments: &Dfuse, mount: &Mount) -> Result<(Client, Tree, bool), Failur
                 #[allow(clippy::disallowed_methods, reason = "nothing else happens here yet")]
                 thread::sleep(LOOK_EVERY);
             }
-            client => break client?,
+            client => return Ok(client?),
         }
-    };
-    let tree = client.block_on(async {
-        let pool = match mount.is_read_only {
-            true => client.pool_connect_as(&mount.pool, Capabilities::READ).await?,
-            false => client.pool_connect(&mount.pool).await?,
-        };
-        let tree = open_tree(&pool, mount).await;
-        if tree.is_err() {
-            // The container is closed with it.
-            let _ = pool.disconnect().await;
-        }
-        tree
-    })?;
-    Ok((client, tree, !mount.is_read_only))
-}
-
-async fn open_tree(pool: &Pool, mount: &Mount) -> Result<Tree, Failure> {
-    let options = if mount.is_read_only { OpenOptions::READ } else { OpenOptions::WRITE };
-    let container = pool.container_open(&mount.container, options).await?;
-    if !mount.is_read_only && !container.handle().is_timed() {
-        let what = "a transactional container shows what was committed; mount it with --read-only";
-        return Err(Failure::new(22, what));
     }
-    let fs = match moment(&container, mount).await? {
-        Some(epoch) => container.mount_at(epoch).await?,
-        None => container.mount_newest().await?,
-    };
-    let name = format!("{}/{}", mount.pool, mount.container);
-    Ok(Tree::new(fs, (pool.clone(), container), name, mount.believed))
 }
 
-/// The epoch that the mount is to show, if it is one of the past.
-async fn moment(container: &Container, mount: &Mount) -> Result<Option<Epoch>, Failure> {
-    Ok(match &mount.moment {
-        None => None,
-        Some(Moment::Epoch(epoch)) => Some(*epoch),
-        Some(Moment::Snapshot(name)) => Some(epoch_of(container, name).await?),
-        Some(Moment::Time(time)) => Some(epoch_at(container, time).await?),
-    })
-}
-
-fn failed(error: io::Error) -> Failure {
-    Failure::new(error.raw_os_error().unwrap_or(5), error.to_string())
-}
-
-/// Mounts, and has threads take what the kernel asks. Says when the mount has ended.
-fn begin(mount: &Mount, kernel: Kernel) -> Result<Receiver<()>, Failure> {
-    let mut config = Config::default();
-    config.mount_options = vec![
-        MountOption::FSName(format!("{}/{}", mount.pool, mount.container)),
-        MountOption::Subtype("dfuse".to_owned()),
-    ];
-    if mount.is_read_only {
-        config.mount_options.push(MountOption::RO);
+/// Mounts, and agrees with the kernel on features.
+fn attach(mount: &Mount, place: &Path) -> io::Result<(Device, Features, Invalidator)> {
+    let mut words: Vec<&str> = mount.options.iter().map(String::as_str).collect();
+    let mut wanted = feature::ASYNC_READ
+        | feature::ASYNC_DIO
+        | feature::PARALLEL_DIROPS
+        | feature::DO_READDIRPLUS
+        | feature::AUTO_INVAL_DATA
+        | feature::CACHE_SYMLINKS
+        | feature::DONT_MASK
+        | feature::HAS_IOCTL_DIR
+        | feature::HANDLE_KILLPRIV_V2
+        | feature::SETXATTR_EXT;
+    if env::var_os(OLD_KERNEL).is_none() {
+        wanted |= feature::DIRECT_IO_ALLOW_MMAP;
     }
-    if mount.is_for_all {
-        config.acl = SessionACL::All;
+    match mount.is_read_only {
+        // The kernel keeps its locks to itself.
+        true => words.push("ro"),
+        false => wanted |= feature::POSIX_LOCKS | feature::FLOCK_LOCKS,
     }
+    words.extend(mount.is_for_all.then_some("allow_other"));
     // Root may do everything in any case, and is spared a look at the permissions of each folder.
     if mount.is_for_all || !rustix::process::getuid().is_root() {
-        config.mount_options.push(MountOption::DefaultPermissions);
+        words.push("default_permissions");
+        wanted |= feature::POSIX_ACL;
     }
-    config.mount_options.extend(mount.options.iter().map(|option| match option.as_str() {
-        "nosuid" => MountOption::NoSuid,
-        "nodev" => MountOption::NoDev,
-        "noexec" => MountOption::NoExec,
-        _ => MountOption::NoAtime,
-    }));
-    config.n_threads = Some(THREADS);
-    let at = |error: io::Error| {
-        let message = format!("cannot mount at {}: {error}", mount.mountpoint.display());
-        Failure::new(error.raw_os_error().unwrap_or(5), message)
-    };
-    let mut session = Session::new(kernel, &mount.mountpoint, &config).map_err(at)?;
-    let mut unmounter = session.unmount_callable();
-    let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP]).map_err(failed)?;
-    let (end, ended) = channel();
-    #[allow(clippy::disallowed_methods, reason = "the kernel's requests are read by threads that block")]
-    {
-        thread::spawn(move || {
-            let _ = session.run();
-            let _ = end.send(());
-        });
-        thread::spawn(move || {
-            for (count, _) in signals.forever().enumerate() {
-                if count > 0 {
-                    // Somebody has a file open, and whoever asks again cannot wait for him.
-                    process::exit(1);
-                }
-                if let Err(error) = unmounter.unmount() {
-                    // In the background nobody reads it.
-                    let _ = writeln!(io::stderr(), "dfuse: cannot unmount: {error}");
-                }
+    let descriptor =
+        mounting::mount(place, &mounting::Options { source: &mount.name(), subtype: "dfuse", words })?;
+    let attached = Device::new(descriptor).and_then(|device| {
+        let (features, invalidator) = (fuse::handshake(&device, wanted)?, Invalidator::start(&device)?);
+        Ok((device, features, invalidator))
+    });
+    attached.inspect_err(|_| drop(mounting::unmount(place)))
+}
+
+/// The first signal unmounts. The second one ends the process, although files are open or changes are not stored.
+fn unmount_on_signal(mut signals: Signals, place: PathBuf, is_mounted: Arc<AtomicBool>) -> io::Result<()> {
+    let wait = move || {
+        for (count, _) in signals.forever().enumerate() {
+            if count > 0 {
+                process::exit(1);
             }
-        });
+            // Otherwise the place may have another mount by now.
+            if is_mounted.load(Ordering::Relaxed)
+                && let Err(error) = mounting::unmount(&place)
+            {
+                warn(&format!("dfuse: cannot unmount: {error}"));
+            }
+        }
+    };
+    thread::Builder::new().name("signals".to_owned()).spawn(wait).map(drop)
+}
+
+/// Tells the services that the mount lives. Otherwise they would close its handle, some time after a restart of the engine.
+async fn say_hello(tree: Rc<Tree>, is_mounted: Arc<AtomicBool>) {
+    let clock = tree.env.clock();
+    loop {
+        clock.sleep_until(clock.now() + HELLO_EVERY).await;
+        if !is_mounted.load(Ordering::Relaxed) {
+            return;
+        }
+        // The next call that needs an engine hears of trouble.
+        let session = tree.session();
+        if let Ok(Ok(_)) = timeout(clock, clock.now() + HELLO_MAX, session.container.epochs()).await {
+            locks::end_owed(&tree).await;
+        }
     }
-    Ok(ended)
+}
+
+/// Stores what was gathered, and gives everything back.
+async fn finish(kernel: Rc<Kernel>, tree: Rc<Tree>) -> Result<(), Failure> {
+    let (env, session, settings) = (tree.env.clone(), tree.session(), tree.settings.clone());
+    let ending = spawn_joined(env.scheduler(), Class::Foreground, "end", async move {
+        kernel.drained().await;
+        // The kernel drops the releases that it had not sent. The engines find out by themselves what they cannot be told.
+        join_all(tree.files.all().into_iter().map(|handle| files::close(&tree, handle))).await;
+        tree.session().top.fs.end().await
+    });
+    let (clock, name) = (env.clock(), settings.name());
+    let patience = if settings.writes_back { settings.timeout.max(FAREWELL) } else { FAREWELL };
+    let ended = match timeout(clock, clock.now() + patience, ending).await {
+        Ok(Ok(ended)) => ended.map_err(|error| Failure::new(error.errno(), format!("{name}: {error}"))),
+        _ if settings.writes_back => {
+            return Err(Failure::new(
+                5,
+                format!("{name}: no engine answers; changes that were not synced may be lost"),
+            ));
+        }
+        // Nothing that was acknowledged depends on it.
+        _ => return Ok(()),
+    };
+    let closed = timeout(clock, clock.now() + FAREWELL, session.close()).await.unwrap_or(Ok(()));
+    ended.and(closed.map_err(Failure::from))
 }

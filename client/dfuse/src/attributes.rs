@@ -1,0 +1,160 @@
+//! `stat`, `chmod`, `chown`, `truncate`, `utimensat` and their like.
+
+use std::{rc::Rc, time::Duration};
+
+use daos::{
+    FsError,
+    fs::{
+        Kind, Timestamp,
+        mount::{Changes, Seen},
+    },
+};
+use daos_xstream::{Class, Clock, Env, spawn_joined, timeout};
+
+use crate::{
+    answers::{self, Outcome, Reply},
+    calls::Call,
+    errors::{EACCES, EINVAL, EIO, EPERM, ESTALE, Refused, stale_if_gone},
+    flags,
+    fuse::abi::{GETATTR_FH, GetattrIn, SetattrIn, valid},
+    nodes::{Access, Entry, ROOT, SNAPSHOTS},
+    pages, past, privileges,
+    tree::Tree,
+};
+
+/// How long a look at the root waits for an engine.
+const ROOT_PATIENCE: Duration = Duration::from_secs(1);
+
+pub async fn get(tree: &Tree, call: &Call) -> Outcome {
+    let asked: GetattrIn = call.arguments().take()?;
+    if call.node() == SNAPSHOTS {
+        return Ok(Reply::of(&past::attributes(tree).await?));
+    }
+    let is_for_read = asked.flags & GETATTR_FH != 0;
+    let entry = tree.nodes.get(call.node()).map_err(|refused| if is_for_read { EIO } else { refused })?;
+    let seen = match entry.number {
+        ROOT => stat_root(tree, &entry).await?,
+        _ => on_file_or_successor(tree, &entry, async || entry.view.fs.stat(&entry.node()).await).await?,
+    };
+    if is_for_read {
+        pages::refresh(tree, &entry, &seen).await;
+    }
+    Ok(Reply::of(&answers::attributes(tree, &entry, &seen)))
+}
+
+/// While no engine answers, the root is as it was. So systemd, which looks at mount points, does not wait for an engine that it is
+/// about to start.
+async fn stat_root(tree: &Tree, root: &Rc<Entry>) -> Result<Seen, Refused> {
+    let (root, known) = (root.clone(), tree.root_seen.borrow().clone());
+    let stat = async move { root.view.fs.stat(&root.node()).await };
+    let seen = match known {
+        None => stat.await?,
+        Some(known) => {
+            let stat = spawn_joined(tree.env.scheduler(), Class::Foreground, "stat of the root", stat);
+            match timeout(tree.env.clock(), tree.now() + ROOT_PATIENCE, stat).await {
+                Ok(Ok(seen)) => seen?,
+                _ => return Ok(known),
+            }
+        }
+    };
+    tree.root_seen.replace(Some(seen.clone()));
+    Ok(seen)
+}
+
+/// Runs `work` on a node. If another mount has replaced the file since the kernel looked it up, runs it on the file that has the name
+/// now: the kernel would follow the path again only once, and a name that is replaced all the time must never seem absent.
+pub async fn on_file_or_successor<T>(
+    tree: &Tree,
+    entry: &Entry,
+    work: impl AsyncFn() -> Result<T, FsError>,
+) -> Result<T, Refused> {
+    const ATTEMPTS: usize = 16;
+    for _ in 0..ATTEMPTS {
+        match work().await {
+            Err(FsError::NotFound(_)) => Box::pin(take_successor(tree, entry)).await?,
+            done => return Ok(done?),
+        }
+    }
+    Err(ESTALE)
+}
+
+async fn take_successor(tree: &Tree, entry: &Entry) -> Result<(), Refused> {
+    let gone = entry.node().object();
+    let (parent, name) = entry.place().filter(|_| entry.kind == Kind::File).ok_or(ESTALE)?;
+    let parent = tree.nodes.get(parent)?;
+    let (found, _) = entry.view.fs.lookup(&parent.node(), &name).await.map_err(stale_if_gone)?;
+    let (node, seen) = found.ok_or(ESTALE)?;
+    // The kernel has checked the caller's permissions against the old file.
+    if seen.inode.kind() != Kind::File || Access::of(&seen.inode) != entry.access.get() {
+        return Err(ESTALE);
+    }
+    match entry.opens.get() {
+        0 => entry.stand_in_for(node),
+        // A concurrent call has taken a successor, and opened it.
+        _ if entry.node().object() != gone => {}
+        _ => return Err(ESTALE),
+    }
+    Ok(())
+}
+
+pub async fn set(tree: &Tree, call: &Call) -> Outcome {
+    let asked: SetattrIn = call.arguments().take()?;
+    let entry = tree.nodes.changeable(call.node())?;
+    let has = |bit: u32| asked.valid & bit != 0;
+    let sets_time = |time, to_now| has(time) && !has(to_now);
+    let only_touches = !has(valid::MODE | valid::UID | valid::GID | valid::SIZE)
+        && !sets_time(valid::ATIME, valid::ATIME_NOW)
+        && !sets_time(valid::MTIME, valid::MTIME_NOW);
+    if flags::is_immutable(&entry) || flags::is_append_only(&entry) && !only_touches {
+        return Err(EPERM);
+    }
+    // The kernel's own "now" is up to a tick old, and could lie before the file's last change.
+    let wall = tree.env.clock().wall().0;
+    let now =
+        Timestamp { seconds: (wall / 1_000_000_000) as i64, nanoseconds: (wall % 1_000_000_000) as u32 };
+    let time =
+        |to_now, seconds, nanoseconds| if has(to_now) { now } else { Timestamp { seconds, nanoseconds } };
+    let mut changes = Changes::default();
+    changes.permissions = has(valid::MODE).then_some(asked.mode & 0o7777);
+    changes.uid = has(valid::UID).then_some(asked.uid);
+    changes.gid = has(valid::GID).then_some(asked.gid);
+    changes.size = has(valid::SIZE).then_some(asked.size);
+    changes.accessed = has(valid::ATIME).then(|| time(valid::ATIME_NOW, asked.atime, asked.atimensec));
+    changes.modified = has(valid::MTIME).then(|| time(valid::MTIME_NOW, asked.mtime, asked.mtimensec));
+    if has(valid::KILL_SUIDGID) && changes.permissions.is_none() {
+        changes.permissions = privileges::without_set_ids(entry.access.get().permissions);
+    }
+    if has(valid::SIZE) {
+        entry.pages.distrust();
+    }
+    let change = async || entry.view.fs.change(&entry.node(), changes.clone()).await;
+    let seen = on_file_or_successor(tree, &entry, change).await?;
+    if entry.number == ROOT {
+        tree.root_seen.replace(Some(seen.clone()));
+    }
+    Ok(Reply::of(&answers::attributes(tree, &entry, &seen)))
+}
+
+pub async fn readlink(tree: &Tree, call: &Call) -> Outcome {
+    let entry = tree.nodes.get(call.node())?;
+    let seen = entry.view.fs.stat(&entry.node()).await.map_err(stale_if_gone)?;
+    Ok(Reply::bytes(seen.inode.link.ok_or(EINVAL)?))
+}
+
+/// `access`. The kernel asks only on a mount that is for root alone; on others it checks permissions itself.
+pub async fn access(tree: &Tree, call: &Call) -> Outcome {
+    const EXECUTE: u32 = 1;
+    const WRITE: u32 = 2;
+    let mask: u32 = call.arguments().take()?;
+    if call.node() != SNAPSHOTS {
+        let entry = tree.nodes.get(call.node())?;
+        if mask & WRITE != 0 && flags::is_immutable(&entry) {
+            return Err(EPERM);
+        }
+        if mask & EXECUTE != 0 && entry.kind != Kind::Directory && entry.access.get().permissions & 0o111 == 0
+        {
+            return Err(EACCES);
+        }
+    }
+    Ok(Reply::default())
+}

@@ -1,0 +1,108 @@
+//! The bytes of open files: reading, writing, syncing, and holes.
+
+use daos::{FsError, fs::Seek};
+use rustix::fs::{FallocateFlags, OFlags};
+
+use crate::{
+    answers::{Outcome, Reply},
+    calls::Call,
+    errors::{EINVAL, EIO, ENOSPC, ENXIO, EOPNOTSUPP, EPERM, ESTALE},
+    files::OpenFile,
+    flags,
+    fuse::abi::{
+        FSYNC_FDATASYNC, FallocateIn, FsyncIn, LseekIn, SizeOut, TransferIn, WRITE_CACHE, WRITE_KILL_SUIDGID,
+    },
+    privileges,
+    tree::Tree,
+};
+
+pub async fn read(tree: &Tree, call: &Call) -> Outcome {
+    let asked: TransferIn = call.arguments().take()?;
+    let file = OpenFile::get(tree, asked.handle)?;
+    Ok(Reply::bytes(file.fs().read(&file.node, asked.offset, asked.size as usize).await?))
+}
+
+pub async fn write(tree: &Tree, call: &Call) -> Outcome {
+    let mut arguments = call.arguments();
+    let asked: TransferIn = arguments.take()?;
+    let (data, file) = (arguments.bytes(asked.size)?, OpenFile::get(tree, asked.handle)?);
+    let (entry, flags) = (&file.entry, OFlags::from_bits_retain(asked.open_flags));
+    // A page of a mapping has its place already, and nobody would hear of a refusal.
+    let is_mapped = asked.transfer_flags & WRITE_CACHE != 0;
+    let appends = flags.contains(OFlags::APPEND) && !is_mapped;
+    if !is_mapped && (flags::is_immutable(entry) || flags::is_append_only(entry) && !appends) {
+        return Err(EPERM);
+    }
+    privileges::remove(tree, entry, asked.transfer_flags & WRITE_KILL_SUIDGID != 0).await?;
+    let written = match appends {
+        true => file.fs().append(&file.node, data).await,
+        false => file.fs().write(&file.node, asked.offset, data).await,
+    };
+    entry.pages.note_write(asked.offset.saturating_add(*written.as_ref().unwrap_or(&0) as u64));
+    let size = written? as u32;
+    // `O_SYNC` includes the bit of `O_DSYNC`.
+    if flags.intersects(OFlags::SYNC | OFlags::DIRECT) || flags::is_synchronous(entry) {
+        Box::pin(file.fs().sync(&file.node, !flags.contains(OFlags::SYNC))).await?;
+    }
+    Ok(Reply::of(&SizeOut { size, unused: 0 }))
+}
+
+/// A tree that can only be read has nothing to store.
+fn stored(synced: Result<(), FsError>) -> Outcome {
+    match synced {
+        Ok(()) | Err(FsError::ReadOnly) => Ok(Reply::default()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+pub async fn sync(tree: &Tree, call: &Call) -> Outcome {
+    let asked: FsyncIn = call.arguments().take()?;
+    let file = OpenFile::get(tree, asked.handle)?;
+    stored(file.fs().sync(&file.node, asked.flags & FSYNC_FDATASYNC != 0).await)
+}
+
+/// `fsync` of a folder stores all that the mount has gathered.
+pub async fn sync_all(tree: &Tree, call: &Call) -> Outcome {
+    // What a lost session had gathered is gone.
+    if tree.nodes.get(call.node()).is_err_and(|refused| refused == ESTALE) {
+        return Err(EIO);
+    }
+    stored(tree.session().top.fs.sync_all().await)
+}
+
+/// Removes a range of a file, or sees to it that there is room for one. Nothing is set aside: a later write may still find the pool
+/// full.
+pub async fn allocate(tree: &Tree, call: &Call) -> Outcome {
+    let asked: FallocateIn = call.arguments().take()?;
+    let (file, mode) = (OpenFile::get(tree, asked.handle)?, FallocateFlags::from_bits_retain(asked.mode));
+    let (action, end) = (mode - FallocateFlags::KEEP_SIZE, asked.offset.saturating_add(asked.length));
+    let size_min = if mode.contains(FallocateFlags::KEEP_SIZE) { 0 } else { end };
+    if flags::is_immutable(&file.entry) || flags::is_append_only(&file.entry) && !action.is_empty() {
+        return Err(EPERM);
+    }
+    let range = match action {
+        FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE => asked.offset..end,
+        _ if !action.is_empty() => return Err(EOPNOTSUPP),
+        _ if !tree.session().meter.fits(asked.length).await? => return Err(ENOSPC),
+        _ if size_min == 0 => return Ok(Reply::default()),
+        _ => 0..0,
+    };
+    let punched = file.fs().punch(&file.node, range, size_min).await;
+    file.entry.pages.note_write(size_min);
+    punched?;
+    Ok(Reply::default())
+}
+
+/// Where the next data, or the next hole, begins.
+pub async fn seek(tree: &Tree, call: &Call) -> Outcome {
+    const SEEK_DATA: u32 = 3;
+    const SEEK_HOLE: u32 = 4;
+    let asked: LseekIn = call.arguments().take()?;
+    let wanted = match asked.whence {
+        SEEK_DATA => Seek::Data,
+        SEEK_HOLE => Seek::Gap,
+        _ => return Err(EINVAL),
+    };
+    let (file, from) = (OpenFile::get(tree, asked.handle)?, u64::try_from(asked.offset).map_err(|_| ENXIO)?);
+    Ok(Reply::of(&file.fs().seek(&file.node, from, wanted).await?.ok_or(ENXIO)?))
+}

@@ -1,0 +1,154 @@
+//! `/dev/fuse`: each read gives one request, and each write is one answer.
+
+use std::{
+    cell::RefCell,
+    io::{self, IoSlice},
+    os::fd::{AsFd, BorrowedFd, OwnedFd},
+    rc::Rc,
+};
+
+use rustix::io::Errno;
+use zerocopy::{FromBytes, IntoBytes};
+
+use super::abi::{InHeader, OutHeader};
+
+/// Most bytes of one read or write of a file.
+pub(super) const TRANSFER_BYTES_MAX: u32 = 1 << 20;
+/// The kernel refuses to read into less than the longest write with its headers.
+const BUFFER_BYTES: usize = TRANSFER_BYTES_MAX as usize + 4096;
+/// A request up to this size is copied out of the buffer. A larger one keeps the buffer until it is done.
+const COPIED_BYTES_MAX: usize = 64 << 10;
+const SPARE_BUFFERS_MAX: usize = 8;
+
+type Buffers = Rc<RefCell<Vec<Vec<u8>>>>;
+
+/// The connection to the kernel of one mount.
+pub struct Device {
+    descriptor: OwnedFd,
+    spare: Buffers,
+}
+
+/// The result of a read of the device.
+pub enum Received {
+    Request(Request),
+    Nothing,
+    /// The file system was unmounted, or its connection was aborted.
+    End,
+}
+
+impl Device {
+    /// Takes a mounted descriptor. Reads do not block from now on.
+    pub fn new(descriptor: OwnedFd) -> io::Result<Self> {
+        rustix::io::ioctl_fionbio(&descriptor, true)?;
+        Ok(Self { descriptor, spare: Buffers::default() })
+    }
+
+    /// Reads the next request, if there is one.
+    pub fn receive(&self) -> io::Result<Received> {
+        let mut spare = self.spare.borrow_mut();
+        if spare.is_empty() {
+            spare.push(vec![0; BUFFER_BYTES]);
+        }
+        let buffer = spare.last_mut().expect("not empty");
+        let len = match rustix::io::read(&self.descriptor, &mut buffer[..]) {
+            Ok(len) => len,
+            // ENOENT: the request was withdrawn while it was read.
+            Err(Errno::AGAIN | Errno::INTR | Errno::NOENT) => return Ok(Received::Nothing),
+            Err(Errno::NODEV | Errno::CONNABORTED) => return Ok(Received::End),
+            Err(error) => return Err(error.into()),
+        };
+        let (header, _) = InHeader::read_from_prefix(&buffer[..len])
+            .map_err(|_| io::Error::other("the kernel sent a request without a header"))?;
+        let (bytes, home) = match len <= COPIED_BYTES_MAX {
+            true => (buffer[..len].to_vec(), None),
+            false => (spare.pop().expect("not empty"), Some(self.spare.clone())),
+        };
+        Ok(Received::Request(Request { header, bytes, len, home }))
+    }
+
+    /// Answers a request with a body or an error number. Fails if the kernel no longer waits for it.
+    pub fn answer(&self, unique: u64, answer: Result<&[u8], i32>) -> Result<(), Errno> {
+        match answer {
+            Ok(body) => send(self.as_fd(), unique, 0, body),
+            Err(number) => send(self.as_fd(), unique, -number, &[]),
+        }
+    }
+}
+
+impl AsFd for Device {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.descriptor.as_fd()
+    }
+}
+
+/// Writes one message. In a notification `unique` is 0, and `error` is its kind.
+pub(super) fn send(device: BorrowedFd<'_>, unique: u64, error: i32, body: &[u8]) -> Result<(), Errno> {
+    let header = OutHeader { len: (size_of::<OutHeader>() + body.len()) as u32, error, unique };
+    rustix::io::writev(device, &[IoSlice::new(header.as_bytes()), IoSlice::new(body)]).map(drop)
+}
+
+/// One request of the kernel.
+pub struct Request {
+    pub header: InHeader,
+    bytes: Vec<u8>,
+    len: usize,
+    /// Where `bytes` returns to, if it is a whole buffer.
+    home: Option<Buffers>,
+}
+
+impl Request {
+    pub fn arguments(&self) -> Arguments<'_> {
+        Arguments(&self.bytes[size_of::<InHeader>()..self.len])
+    }
+}
+
+impl Drop for Request {
+    fn drop(&mut self) {
+        if let Some(home) = self.home.take().filter(|home| home.borrow().len() < SPARE_BUFFERS_MAX) {
+            home.borrow_mut().push(std::mem::take(&mut self.bytes));
+        }
+    }
+}
+
+/// A request is shorter than its kind requires.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Malformed;
+
+/// The unread part of a request.
+pub struct Arguments<'a>(&'a [u8]);
+
+impl<'a> Arguments<'a> {
+    pub fn take<T: FromBytes>(&mut self) -> Result<T, Malformed> {
+        let (value, rest) = T::read_from_prefix(self.0).map_err(|_| Malformed)?;
+        self.0 = rest;
+        Ok(value)
+    }
+
+    /// A string, without the zero byte that ends it.
+    pub fn name(&mut self) -> Result<&'a [u8], Malformed> {
+        let end = self.0.iter().position(|byte| *byte == 0).ok_or(Malformed)?;
+        let name = &self.0[..end];
+        self.0 = &self.0[end + 1..];
+        Ok(name)
+    }
+
+    pub fn bytes(&mut self, len: u32) -> Result<&'a [u8], Malformed> {
+        self.0.split_off(..len as usize).ok_or(Malformed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_end_with_the_request() {
+        let mut arguments = Arguments(b"\x07\x07name\0rest");
+        assert_eq!(arguments.take::<u16>(), Ok(0x0707));
+        assert_eq!(arguments.name(), Ok(&b"name"[..]));
+        assert_eq!(arguments.name(), Err(Malformed));
+        assert_eq!(arguments.take::<u64>(), Err(Malformed));
+        assert_eq!(arguments.bytes(5), Err(Malformed));
+        assert_eq!(arguments.bytes(4), Ok(&b"rest"[..]));
+    }
+}

@@ -1,0 +1,100 @@
+//! Mounts and unmounts: by system call with the privilege for it, otherwise through `fusermount3`.
+
+use std::{
+    ffi::CString,
+    fs::File,
+    io::{self, IoSliceMut},
+    mem::MaybeUninit,
+    os::{
+        fd::{AsRawFd, OwnedFd},
+        unix::net::UnixStream,
+    },
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use rustix::{
+    io::Errno,
+    mount::{MountFlags, UnmountFlags},
+    net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg},
+    process::{getgid, getuid},
+};
+
+const HELPER: &str = "fusermount3";
+
+/// How to mount. Every mount is `nosuid` and `nodev`.
+pub struct Options<'a> {
+    /// The first column in the table of mounts.
+    pub source: &'a str,
+    pub subtype: &'a str,
+    /// Any of `ro`, `noexec`, `noatime`, `allow_other` and `default_permissions`.
+    pub words: Vec<&'a str>,
+}
+
+/// Mounts, and returns the descriptor of `/dev/fuse` for it.
+pub fn mount(place: &Path, options: &Options<'_>) -> io::Result<OwnedFd> {
+    match mount_directly(place, options) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => mount_by_helper(place, options),
+        mounted => mounted,
+    }
+}
+
+/// Takes the mount out of the tree. It ends when its last file is closed.
+pub fn unmount(place: &Path) -> io::Result<()> {
+    match rustix::mount::unmount(place, UnmountFlags::DETACH) {
+        Err(Errno::PERM) => run_helper(Command::new(HELPER).args(["-u", "-z", "--"]).arg(place)),
+        unmounted => Ok(unmounted?),
+    }
+}
+
+fn mount_directly(place: &Path, options: &Options<'_>) -> io::Result<OwnedFd> {
+    let device = File::options().read(true).write(true).open("/dev/fuse");
+    let device = device.map_err(|error| io::Error::new(error.kind(), format!("/dev/fuse: {error}")))?;
+    let (uid, gid) = (getuid().as_raw(), getgid().as_raw());
+    let mut data = format!("fd={},rootmode=40000,user_id={uid},group_id={gid}", device.as_raw_fd());
+    let mut flags = MountFlags::NOSUID | MountFlags::NODEV;
+    for word in &options.words {
+        match *word {
+            "ro" => flags |= MountFlags::RDONLY,
+            "noexec" => flags |= MountFlags::NOEXEC,
+            "noatime" => flags |= MountFlags::NOATIME,
+            "nosuid" | "nodev" => {}
+            word => data.extend([",", word]),
+        }
+    }
+    rustix::mount::mount(options.source, place, "fuse", flags, CString::new(data)?.as_c_str())?;
+    Ok(device.into())
+}
+
+fn mount_by_helper(place: &Path, options: &Options<'_>) -> io::Result<OwnedFd> {
+    let source = options.source.replace('\\', "\\\\").replace(',', "\\,");
+    let mut list = format!("nosuid,nodev,fsname={source},subtype={}", options.subtype);
+    list.extend(options.words.iter().flat_map(|word| [",", word]));
+    // The helper sends the descriptor through the socket that the variable names: here its standard input.
+    let (ours, theirs) = UnixStream::pair()?;
+    run_helper(
+        Command::new(HELPER)
+            .args(["-o", &list, "--"])
+            .arg(place)
+            .env("_FUSE_COMMFD", "0")
+            .stdin(Stdio::from(OwnedFd::from(theirs))),
+    )?;
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    recvmsg(&ours, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+    let device = control.drain().find_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
+        _ => None,
+    });
+    device.ok_or_else(|| io::Error::other(format!("{HELPER} sent no descriptor")))
+}
+
+fn run_helper(command: &mut Command) -> io::Result<()> {
+    let output = command.output().map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot run {HELPER}: {error}; install the package fuse3"))
+    })?;
+    match output.status.success() {
+        true => Ok(()),
+        false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
+    }
+}

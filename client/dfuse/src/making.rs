@@ -1,0 +1,175 @@
+//! Making files, folders, symbolic links and special files, and what they inherit from their folder.
+
+use std::rc::Rc;
+
+use daos::{
+    FsError,
+    fs::{
+        Attributes, Kind,
+        mount::{Changes, NewEntry, Seen},
+    },
+};
+use daos_xstream::{Time, both};
+use rustix::fs::OFlags;
+use zerocopy::IntoBytes;
+
+use crate::{
+    acl::{self, Acl},
+    answers::{self, Opened, Outcome, Reply},
+    calls::Call,
+    errors::{EINVAL, EPERM, ESTALE, Refused},
+    files, flags,
+    fuse::abi::{CreateIn, MkdirIn, MknodIn, opcode},
+    names::sync_if_wanted,
+    nodes::{Access, Entry},
+    privileges::SETGID,
+    session::Node,
+    tree::Tree,
+};
+
+/// What the caller makes in `parent`, with what it inherits there: a group, a default ACL in place of the umask, and flags.
+async fn new_entry(
+    call: &Call,
+    parent: &Entry,
+    kind: Kind,
+    mode: u32,
+    umask: u32,
+) -> Result<NewEntry, Refused> {
+    let (fs, node) = (&parent.view.fs, parent.node());
+    let (folder, xattrs) = both(fs.stat(&node), fs.xattrs(&node)).await;
+    let (folder, mut xattrs) = (Access::of(&folder?.inode), xattrs?);
+    parent.access.set(folder);
+    if flags::is_immutable(parent) {
+        return Err(EPERM);
+    }
+    let mut new = NewEntry::new(kind, Attributes::new(mode & 0o7777, call.header().uid, call.header().gid));
+    new.file_flags = flags::inherited(folder.file_flags, kind);
+    if folder.permissions & SETGID != 0 {
+        new.attributes.gid = folder.gid;
+        new.attributes.permissions |= if kind == Kind::Directory { SETGID } else { 0 };
+    }
+    let default = xattrs.remove(acl::DEFAULT).filter(|_| kind != Kind::Symlink);
+    let Some((acl, default)) = default.and_then(|default| Some((Acl::parse(&default)?, default))) else {
+        new.attributes.permissions &= !umask;
+        return Ok(new);
+    };
+    new.attributes.permissions &= !0o777 | acl.permissions();
+    if !acl.is_minimal() {
+        new.xattrs.insert(acl::ACCESS.to_vec(), acl.with_permissions(new.attributes.permissions));
+    }
+    if kind == Kind::Directory {
+        new.xattrs.insert(acl::DEFAULT.to_vec(), default);
+    }
+    Ok(new)
+}
+
+/// `mkdir`, `mknod` and `symlink`.
+pub async fn make(tree: &Tree, call: &Call) -> Outcome {
+    let (parent, mut arguments) = (tree.nodes.changeable(call.node())?, call.arguments());
+    let (kind, MknodIn { mode, rdev, umask, .. }) = match call.header().opcode {
+        opcode::MKDIR => {
+            let MkdirIn { mode, umask } = arguments.take()?;
+            (Kind::Directory, MknodIn { mode, umask, ..MknodIn::default() })
+        }
+        opcode::SYMLINK => (Kind::Symlink, MknodIn { mode: 0o777, ..MknodIn::default() }),
+        _ => {
+            let asked: MknodIn = arguments.take()?;
+            (Kind::of_mode(asked.mode).ok_or(EINVAL)?, asked)
+        }
+    };
+    let (name, mut new) = (arguments.name()?, new_entry(call, &parent, kind, mode, umask).await?);
+    match kind {
+        Kind::Symlink => new.target = arguments.name()?.to_vec(),
+        Kind::CharDevice | Kind::BlockDevice => new.device = rdev.into(),
+        _ => {}
+    }
+    let (node, seen, until) = parent.view.fs.make(&parent.node(), name, new).await?;
+    sync_if_wanted(&parent).await?;
+    let entry = tree.nodes.found(&parent.view, node, &seen.inode, Some((parent.number, name.to_vec())));
+    Ok(Reply::entry(&answers::named(tree, &entry, &seen, until)))
+}
+
+/// `open` with `O_CREAT`, of a name that the kernel takes to be free.
+pub async fn create(tree: &Tree, call: &Call) -> Outcome {
+    tree.retries.judge(call.header().pid, create_or_open(tree, call).await)
+}
+
+async fn create_or_open(tree: &Tree, call: &Call) -> Outcome {
+    let (parent, mut arguments) = (tree.nodes.changeable(call.node())?, call.arguments());
+    let (asked, name): (CreateIn, _) = (arguments.take()?, arguments.name()?);
+    let (fs, flags) = (&parent.view.fs, OFlags::from_bits_retain(asked.flags));
+    let ((node, seen, until), is_new) = loop {
+        let new = new_entry(call, &parent, Kind::File, asked.mode, asked.umask).await?;
+        match fs.create(&parent.node(), name, new).await {
+            Err(FsError::Exists(_)) if !flags.contains(OFlags::EXCL) => {
+                if let Some(opened) = Box::pin(open_instead(call, &parent, name, flags)).await? {
+                    break (opened, false);
+                }
+            }
+            made => break (made?, true),
+        }
+    };
+    if let Err(error) = sync_if_wanted(&parent).await {
+        let _ = Box::pin(fs.close(&node)).await;
+        return Err(error.into());
+    }
+    let entry = tree.nodes.found(&parent.view, node, &seen.inode, Some((parent.number, name.to_vec())));
+    entry.lacks_capability.set(is_new);
+    Ok(created(tree, entry, (&seen, until), flags).await)
+}
+
+/// Opens the file that another mount has just made; `None` if that has gone again. The kernel takes it to be new, and does not check
+/// the caller's permissions. So only the caller's own files are opened here; for others the kernel looks again.
+async fn open_instead(
+    call: &Call,
+    parent: &Entry,
+    name: &[u8],
+    flags: OFlags,
+) -> Result<Option<(Node, Seen, Time)>, Refused> {
+    let fs = &parent.view.fs;
+    let (Some((node, seen)), until) = fs.lookup(&parent.node(), name).await? else { return Ok(None) };
+    let reads = if flags.contains(OFlags::WRONLY) { 0 } else { 0o400 };
+    let needed =
+        reads | if flags.intersects(OFlags::WRONLY | OFlags::RDWR | OFlags::TRUNC) { 0o200 } else { 0 };
+    let access = Access::of(&seen.inode);
+    let is_own = access.uid == call.header().uid && access.permissions & needed == needed;
+    if seen.inode.kind() != Kind::File || !is_own || flags::unless_protected(access).is_err() {
+        return Err(ESTALE);
+    }
+    let mut seen = match fs.open(&node).await {
+        Err(FsError::NotFound(_)) => return Ok(None),
+        opened => opened?,
+    };
+    if flags.contains(OFlags::TRUNC) {
+        let mut changes = Changes::default();
+        changes.size = Some(0);
+        seen = match fs.change(&node, changes).await {
+            Ok(seen) => seen,
+            Err(error) => {
+                let _ = fs.close(&node).await;
+                return Err(error.into());
+            }
+        };
+    }
+    Ok(Some((node, seen, until)))
+}
+
+/// `open` with `O_TMPFILE`.
+pub async fn create_unnamed(tree: &Tree, call: &Call) -> Outcome {
+    let (parent, asked): (_, CreateIn) = (tree.nodes.changeable(call.node())?, call.arguments().take()?);
+    let new = new_entry(call, &parent, Kind::File, asked.mode, asked.umask).await?;
+    let (node, seen) = parent.view.fs.create_unnamed(&parent.node(), new).await?;
+    let entry = tree.nodes.found(&parent.view, node, &seen.inode, None);
+    entry.lacks_capability.set(true);
+    Ok(created(tree, entry, (&seen, Time(0)), OFlags::from_bits_retain(asked.flags)).await)
+}
+
+async fn created(tree: &Tree, entry: Rc<Entry>, (seen, until): (&Seen, Time), flags: OFlags) -> Reply {
+    let opened = files::begin(tree, &entry, seen, flags).await;
+    let named = answers::named(tree, &entry, seen, until);
+    Reply {
+        body: [named.as_bytes(), opened.as_bytes()].concat().into(),
+        lookups: vec![entry.number],
+        opened: Some(Opened::File(opened.handle)),
+    }
+}

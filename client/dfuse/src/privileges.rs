@@ -1,0 +1,55 @@
+//! A program that is changed loses its privileges: set-ID bits and file capabilities.
+//!
+//! The mount removes them, and so spares the kernel a request before each write (`HANDLE_KILLPRIV_V2`).
+
+use daos::{
+    FsError,
+    fs::{Presence, mount::Changes},
+};
+
+use crate::{
+    errors::Refused,
+    nodes::{Access, Entry},
+    tree::Tree,
+};
+
+pub const CAPABILITY: &[u8] = b"security.capability";
+pub const SETGID: u32 = 0o2000;
+const SETUID: u32 = 0o4000;
+const GROUP_RUNS: u32 = 0o0010;
+
+/// The permissions without the bits that give a program other IDs; `None` if there are none.
+pub fn without_set_ids(permissions: u32) -> Option<u32> {
+    let bits = SETUID | if permissions & GROUP_RUNS != 0 { SETGID } else { 0 };
+    (permissions & bits != 0).then_some(permissions & !bits)
+}
+
+/// Removes capabilities before a write, and the set-ID bits too if the writer has no right to keep them.
+pub async fn remove(tree: &Tree, entry: &Entry, with_set_ids: bool) -> Result<(), Refused> {
+    let permissions = without_set_ids(entry.access.get().permissions).filter(|_| with_set_ids);
+    if permissions.is_none() && entry.lacks_capability.get() {
+        return Ok(());
+    }
+    Box::pin(change(tree, entry, permissions)).await
+}
+
+async fn change(tree: &Tree, entry: &Entry, permissions: Option<u32>) -> Result<(), Refused> {
+    let (fs, node) = (&entry.view.fs, entry.node());
+    if !entry.lacks_capability.get() && fs.xattrs(&node).await?.contains_key(CAPABILITY) {
+        let mut changes = Changes::default();
+        changes.xattrs.push((CAPABILITY.to_vec(), None, Presence::Any));
+        match fs.change(&node, changes).await {
+            // A concurrent write was faster.
+            Ok(_) | Err(FsError::NoAttribute(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    entry.lacks_capability.set(true);
+    if permissions.is_some() {
+        let mut changes = Changes::default();
+        changes.permissions = permissions;
+        entry.access.set(Access::of(&fs.change(&node, changes).await?.inode));
+        tree.invalidator.drop_attributes(entry.number).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,126 @@
+//! The open container of a mount, and the file systems that it shows: the present one, and those of snapshots.
+
+use std::{
+    cell::RefCell,
+    collections::HashMap,
+    rc::{Rc, Weak},
+};
+
+use daos::{
+    Capabilities, Client, ClientEnv, Container, DaosError, Epoch, Fs, Objects, OpenOptions, Pool,
+    fs::mount::{self, MountOptions},
+};
+use daos_cli::{
+    moments::{epoch_at, epoch_of},
+    output::{Failure, warn},
+};
+
+use crate::{
+    arguments::{Moment, Mount},
+    space::Meter,
+};
+
+pub type FileSystem = mount::Mount<ClientEnv>;
+pub type Node = mount::Node<ClientEnv>;
+
+/// One pair of handles. A mount that was evicted goes on with a new session.
+pub struct Session {
+    pub pool: Pool,
+    pub container: Container,
+    pub meter: Rc<Meter>,
+    /// What the root shows.
+    pub top: Rc<View>,
+    snapshots: RefCell<HashMap<Epoch, Weak<View>>>,
+}
+
+/// The files of the present, or of one epoch.
+pub struct View {
+    pub fs: FileSystem,
+    /// Set if nothing can change.
+    pub epoch: Option<Epoch>,
+    /// Of a snapshot: the view of the root, whose handle it shares.
+    top: Option<Rc<View>>,
+}
+
+impl View {
+    /// Whether its container handle was evicted.
+    pub fn is_lost(&self) -> bool {
+        self.top.as_deref().unwrap_or(self).fs.is_lost()
+    }
+
+    fn new(
+        fs: Fs<Objects<ClientEnv>>,
+        write_back: bool,
+        meter: &Rc<Meter>,
+        top: Option<Rc<View>>,
+    ) -> Rc<Self> {
+        let (epoch, meter) = (fs.root().read_at(), meter.clone());
+        let options = MountOptions {
+            write_back,
+            room: Rc::new(move || {
+                let meter = meter.clone();
+                Box::pin(async move { meter.room().await })
+            }),
+            warn: Rc::new(|message| warn(&format!("dfuse: {message}"))),
+        };
+        Rc::new(Self { fs: FileSystem::new(fs, options), epoch, top })
+    }
+}
+
+impl Session {
+    pub async fn open(client: &Client, mount: &Mount) -> Result<Self, Failure> {
+        let pool = match mount.is_read_only {
+            true => client.pool_connect_as(&mount.pool, Capabilities::READ).await?,
+            false => client.pool_connect(&mount.pool).await?,
+        };
+        let session = Self::open_container(&pool, mount).await;
+        if session.is_err() {
+            // The container is closed with it.
+            let _ = pool.disconnect().await;
+        }
+        session
+    }
+
+    async fn open_container(pool: &Pool, mount: &Mount) -> Result<Self, Failure> {
+        let options = if mount.is_read_only { OpenOptions::READ } else { OpenOptions::WRITE };
+        let container = pool.container_open(&mount.container, options).await?;
+        if !mount.is_read_only && !container.handle().is_timed() {
+            let what = "a transactional container shows what was committed; mount it with --read-only";
+            return Err(Failure::new(22, what));
+        }
+        let fs = match &mount.moment {
+            None => container.mount_newest().await?,
+            Some(Moment::Epoch(epoch)) => container.mount_at(*epoch).await?,
+            Some(Moment::Snapshot(name)) => container.mount_at(epoch_of(&container, name).await?).await?,
+            Some(Moment::Time(time)) => container.mount_at(epoch_at(&container, time).await?).await?,
+        };
+        let meter = Rc::new(Meter::new(pool.clone(), container.clone()));
+        let top = View::new(fs, mount.writes_back && !mount.is_read_only, &meter, None);
+        Ok(Self { pool: pool.clone(), container, meter, top, snapshots: RefCell::default() })
+    }
+
+    pub fn is_lost(&self) -> bool {
+        self.top.is_lost()
+    }
+
+    /// The view of a snapshot. It lasts while the kernel knows one of its nodes.
+    pub async fn snapshot(&self, epoch: Epoch) -> Result<Rc<View>, DaosError> {
+        let known = || self.snapshots.borrow().get(&epoch).and_then(Weak::upgrade);
+        if let Some(view) = known() {
+            return Ok(view);
+        }
+        let fs = self.container.mount_at(epoch).await?;
+        let view = known().unwrap_or_else(|| View::new(fs, false, &self.meter, Some(self.top.clone())));
+        let mut snapshots = self.snapshots.borrow_mut();
+        snapshots.retain(|_, view| view.strong_count() > 0);
+        snapshots.insert(epoch, Rc::downgrade(&view));
+        Ok(view)
+    }
+
+    /// Gives both handles back.
+    pub async fn close(&self) -> Result<(), DaosError> {
+        let closed = self.container.clone().close().await;
+        self.pool.clone().disconnect().await?;
+        closed
+    }
+}
