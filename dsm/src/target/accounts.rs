@@ -28,7 +28,7 @@ use crate::{
     rpc::target::{Advice, Held, Question},
 };
 
-/// From the end of one round over all pools to the next.
+/// From the end of one round over all pools to the next. Half of it after a question about a container's space, such as of `df`.
 const PERIOD: Duration = Duration::from_secs(10);
 /// How fast containers are looked at: some ten thousand records a second.
 const RATE: ScrubRate = ScrubRate { bytes_per_second: 64 << 20 };
@@ -121,6 +121,7 @@ pub(super) fn history_bytes(accounts: &Accounts) -> u64 {
 impl<E: Env> Target<E> {
     /// What the target holds of a container.
     pub(super) fn held(&self, pool: Uuid, container: Uuid) -> Result<Held, Refusal> {
+        self.counting.is_asked.set(true);
         let store = match self.vpool(pool)?.container_open(container) {
             // Nothing was ever written here.
             Err(Error::NotFound(_)) => return Ok(Held::default()),
@@ -138,7 +139,10 @@ impl<E: Env> Target<E> {
 /// Looks at all pools for ever.
 pub(super) async fn run<E: Env>(env: E, target: Rc<Target<E>>) {
     loop {
-        env.clock().sleep_until(env.clock().now() + PERIOD).await;
+        env.clock().sleep_until(env.clock().now() + PERIOD / 2).await;
+        if !target.counting.is_asked.take() {
+            env.clock().sleep_until(env.clock().now() + PERIOD / 2).await;
+        }
         // The pool that has had the last turn of a large container comes last.
         let mut pools = target.pools();
         pools.sort_by_key(|pool| *pool <= target.counting.last_pool.get());
@@ -157,6 +161,8 @@ pub(super) struct Counting {
     pub visit: Visit,
     /// Counts that have come to their end.
     pub censuses: Cell<u64>,
+    /// The space of a container was asked for since the middle of the last pause.
+    is_asked: Cell<bool>,
     /// Until then no large container is counted.
     rests_until: Cell<Time>,
     /// The pool of the large container that was counted last.
