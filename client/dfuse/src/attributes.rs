@@ -36,10 +36,10 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
         ROOT => stat_root(tree, &entry).await?,
         _ => on_file_or_successor(tree, &entry, async || entry.view.fs.stat(&entry.node()).await).await?,
     };
-    if is_for_read {
-        pages::refresh(tree, &entry, &seen).await;
-    }
-    Ok(Reply::of(&answers::attributes(tree, &entry, &seen)))
+    Ok(Reply::of(&match is_for_read {
+        true => pages::attributes_for_read(tree, &entry, &seen).await,
+        false => answers::attributes(tree, &entry, &seen),
+    }))
 }
 
 /// While no engine answers, the root is as it was. So systemd, which looks at mount points, does not wait for an engine that it is

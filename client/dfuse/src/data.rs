@@ -38,7 +38,7 @@ pub async fn write(tree: &Tree, call: &Call) -> Outcome {
         true => file.fs().append(&file.node, data).await,
         false => file.fs().write(&file.node, asked.offset, data).await,
     };
-    entry.pages.note_write(asked.offset.saturating_add(*written.as_ref().unwrap_or(&0) as u64));
+    entry.pages.distrust();
     let size = written? as u32;
     // `O_SYNC` includes the bit of `O_DSYNC`.
     if flags.intersects(OFlags::SYNC | OFlags::DIRECT) || flags::is_synchronous(entry) {
@@ -88,7 +88,7 @@ pub async fn allocate(tree: &Tree, call: &Call) -> Outcome {
         _ => 0..0,
     };
     let punched = file.fs().punch(&file.node, range, size_min).await;
-    file.entry.pages.note_write(size_min);
+    file.entry.pages.distrust();
     punched?;
     Ok(Reply::default())
 }

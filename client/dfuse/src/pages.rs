@@ -5,18 +5,24 @@
 //! * Pages are current while the library reports the data version under which they were last dropped.
 //! * Pages have no time-out, but a cached read first asks for expired attributes (`AUTO_INVAL_DATA`). So while pages may be stale,
 //!   attributes are valid for no time, and the pages are dropped before that request is answered.
+//! * An invalidation makes the kernel ignore the answer to a `GETATTR` under way. So none is sent while it has a new size to learn.
 //! * Only `OPEN` and `GETATTR` wait for the kernel to drop pages. During `SETATTR` it holds back the writes that this waits for.
 
-use std::cell::Cell;
+use std::{cell::Cell, time::Duration};
 
 use daos::fs::mount::Seen;
+use daos_xstream::Time;
 use rustix::fs::OFlags;
 
 use crate::{
-    fuse::abi::{FOPEN_DIRECT_IO, FOPEN_KEEP_CACHE, FOPEN_PARALLEL_DIRECT_WRITES, feature},
+    answers,
+    fuse::abi::{AttrOut, FOPEN_DIRECT_IO, FOPEN_KEEP_CACHE, FOPEN_PARALLEL_DIRECT_WRITES, feature},
     nodes::Entry,
     tree::Tree,
 };
+
+/// How long after a change of size the kernel may not have taken it: of concurrent answers it takes only one.
+const SIZE_SETTLES: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Cached {
@@ -33,8 +39,10 @@ pub struct Pages {
     cached: Cell<Cached>,
     /// Open descriptions that read through it.
     readers: Cell<u32>,
-    /// The size that the kernel has, at most.
-    size: Cell<u64>,
+    /// The size that the kernel was told last, and since when.
+    size: Cell<(u64, Time)>,
+    /// The nanoseconds that were last added to the time of modification.
+    shift: Cell<u16>,
 }
 
 impl Pages {
@@ -42,14 +50,8 @@ impl Pages {
         self.readers.get() > 0 && !self.are_current(seen)
     }
 
-    pub fn note_size(&self, size: u64) {
-        self.size.set(size);
-    }
-
-    /// This mount changes the file up to `end`.
-    pub fn note_write(&self, end: u64) {
-        self.size.update(|size| size.max(end));
-        self.distrust();
+    pub fn note_size(&self, size: u64, now: Time) {
+        self.size.update(|told| if told.0 == size { told } else { (size, now) });
     }
 
     pub fn distrust(&self) {
@@ -81,7 +83,7 @@ pub async fn open(tree: &Tree, entry: &Entry, seen: &Seen, flags: OFlags) -> u32
     let profits = only_reads && seen.data_version.is_some() && !entry.is_stand_in();
     if profits && !pages.are_current(seen) {
         // The kernel would drop them too, but another open could pass this one and keep them.
-        tree.invalidator.drop_pages(entry.number, 0).await;
+        tree.invalidator.drop_pages(entry.number).await;
         pages.begin(seen);
     }
     // Before Linux 6.6 a direct description cannot be mapped shared. The page cache would split an append, and lines would tear.
@@ -92,12 +94,21 @@ pub async fn open(tree: &Tree, entry: &Entry, seen: &Seen, flags: OFlags) -> u32
     keep | if is_direct { FOPEN_DIRECT_IO | FOPEN_PARALLEL_DIRECT_WRITES } else { 0 }
 }
 
-/// A cached read follows. Drops the pages if they may be stale.
-pub async fn refresh(tree: &Tree, entry: &Entry, seen: &Seen) {
+/// The attributes for a cached read that follows. It will find no stale page.
+pub async fn attributes_for_read(tree: &Tree, entry: &Entry, seen: &Seen) -> AttrOut {
     let pages = &entry.pages;
-    // The kernel drops them itself when it hears another size. After an invalidation it would not hear that the file has shrunk.
-    if pages.may_be_read_stale(seen) && seen.inode.size >= pages.size.get() {
-        tree.invalidator.drop_pages(entry.number, seen.inode.size).await;
-        pages.begin(seen);
+    if !pages.may_be_read_stale(seen) {
+        return answers::attributes(tree, entry, seen);
     }
+    let (size, told_at) = pages.size.get();
+    if size == seen.inode.size && tree.now() >= told_at + SIZE_SETTLES {
+        tree.invalidator.drop_pages(entry.number).await;
+        pages.begin(seen);
+        return answers::attributes(tree, entry, seen);
+    }
+    // The kernel drops the pages itself when the time changes. No program sees this time: it is valid for this read only.
+    let mut answer = answers::attributes(tree, entry, seen);
+    pages.shift.update(|shift| shift.wrapping_add(1).max(1));
+    answer.attr.mtimensec = (answer.attr.mtimensec + u32::from(pages.shift.get())) % 1_000_000_000;
+    answer
 }
