@@ -1,19 +1,30 @@
 #!/usr/bin/env bash
-# Programs that know nothing of DAOS work on a mounted container: scripts/programs.sh [--long]
+# Programs that know nothing of DAOS work on a mounted container: scripts/programs.sh [--long] [default | write-back]
 #
 # Files are copied, packed, synchronised and compared. POSIX rules and single bytes are tested. git, sqlite3, a compiler and PostgreSQL
 # work, the last one while the engine is killed and started again. No call may fail, and the mount must leave nothing behind.
 # --long has the usual sizes of all these. PROGRAMS_PROFILE=dev tests a build without optimisation.
+# Without a mode of mounts it tests both. With write-back, the mount is killed under PostgreSQL too.
 set -euo pipefail
-case "${1:-}" in
-"") long= ;;
---long) long=1 ;;
-*)
-    sed -n '2,6s/^# \{0,1\}//p' "$0"
-    [ "$1" = "-h" ] || [ "$1" = "--help" ]
-    exit
-    ;;
-esac
+long='' mode=''
+for argument; do
+    case $argument in
+    --long) long=1 ;;
+    default | write-back) mode=$argument ;;
+    *)
+        sed -n '2,7s/^# \{0,1\}//p' "$0"
+        [ "$argument" = "-h" ] || [ "$argument" = "--help" ]
+        exit
+        ;;
+    esac
+done
+if [ -z "$mode" ]; then
+    "$0" "$@" default
+    exec "$0" "$@" write-back
+fi
+echo "mode of mounts: $mode"
+options=(--multi-user)
+if [ "$mode" = write-back ]; then options+=(--write-back); fi
 cd "$(dirname "$0")/.."
 scripts/install.sh acl fio git jq libacl1-dev make postgresql procps python3 rsync sqlite3
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
@@ -45,7 +56,7 @@ kill_engine() {
 clean_up() {
     local code=$?
     if [ -n "$database" ]; then as_postgres pg_ctl -D "$mount/database" -m immediate stop >/dev/null 2>&1 || true; fi
-    if mountpoint -q "$mount"; then umount --lazy "$mount"; fi
+    umount --lazy --quiet "$mount" "$folder/second" 2>/dev/null || true
     if [ -n "$engine" ]; then
         kill "$engine" 2>/dev/null || true
         wait "$engine" 2>/dev/null || true
@@ -64,7 +75,7 @@ done
 dmg pool create tank --size 3GiB >/dev/null
 daos container create tank home --type POSIX >/dev/null
 mkdir "$mount"
-dfuse tank/home "$mount" --multi-user
+dfuse tank/home "$mount" "${options[@]}"
 cd "$mount"
 
 daos filesystem query . | grep -x 'container: tank/home' >/dev/null
@@ -165,10 +176,30 @@ posix_fadvise = 2
 copy_file_range = 5
 TOML
 operations=${long:+100000}
-"$tools/bin/fsx" -f "$folder/fsx.toml" -N "${operations:=2000}" -S 1 -P "$folder" fsx.file >"$folder/fsx" 2>&1 ||
-    { tail -40 "$folder/fsx"; false; }
-rm -f fsx.file
-echo "fsx: $operations operations of all kinds on one file, each compared"
+: "${operations:=2000}"
+exercise() { # SEED MOUNT
+    "$tools/bin/fsx" -f "$folder/fsx.toml" -N "$operations" -S "$1" -P "$folder" "$2/fsx.$1" >"$folder/fsx$1" 2>&1 ||
+        { tail -40 "$folder/fsx$1"; false; }
+}
+mkdir "$folder/second"
+dfuse tank/home "$folder/second" "${options[@]}"
+exercise 1 "$mount" &
+first=$!
+exercise 2 "$folder/second" &
+second=$!
+# Each mount reads the other one's file meanwhile, and so recalls its leases.
+while kill -0 "$first" 2>/dev/null || kill -0 "$second" 2>/dev/null; do
+    for file in "$folder/second/fsx.1" fsx.2; do
+        if [ -e "$file" ]; then cat "$file" >/dev/null; fi
+    done
+    sleep 0.2
+done
+wait "$first"
+wait "$second"
+for file in fsx.1 fsx.2; do cmp "$file" "$folder/second/$file"; done
+umount "$folder/second"
+rm fsx.1 fsx.2
+echo "fsx: $operations operations of all kinds on each of two mounts at once, each compared"
 
 id daos-tests >/dev/null 2>&1 || useradd --no-create-home --shell /usr/sbin/nologin daos-tests
 mkdir rules
@@ -179,14 +210,13 @@ fi
 rm -r rules
 echo "pjdfstest: $(tail -1 "$folder/rules")"
 
-# The kernel believes what it has read while nobody else can write, and not a moment longer.
+# The kernel believes what it has read until another mount changes it, and not a moment longer.
 is_alone() { [ "$(daos -j filesystem query . | jq .response.is_alone)" = true ]; }
-mkdir "$folder/second"
 for round in {1..3}; do
     echo "$round" >>common
     until is_alone; do sleep 0.1; done
     for _ in 1 2 3; do [ "$(stat -c %s common)" = $((round * 4 - 2)) ] && [ ! -e "new$round" ]; done
-    dfuse tank/home "$folder/second"
+    dfuse tank/home "$folder/second" "${options[@]}"
     echo "$round" >>"$folder/second/common"
     : >"$folder/second/new$round"
     [ "$(stat -c %s common)" = $((round * 4)) ] && [ -e "new$round" ]
@@ -270,13 +300,39 @@ unmount() {
     return 1
 }
 unmount
-dfuse tank/home "$mount" --multi-user
+dfuse tank/home "$mount" "${options[@]}"
 start_database
 check_sums
 as_postgres pg_amcheck --install-missing --heapallindexed postgres
 stop_database
 echo "PostgreSQL: $done transactions while the engine was killed five times: no error, and right sums, also after a new mount"
 
+if [ "$mode" = write-back ]; then
+    start_database
+    # pgbench empties the history unless it is told not to. Its log has a line for each transaction that was acknowledged.
+    as_postgres pgbench --client 4 --time 600 --no-vacuum --log --log-prefix "$folder/socket/acknowledged" postgres >/dev/null 2>&1 &
+    transactions=$!
+    until [ "$(sums | cut -d '|' -f 5)" -gt $((done + 200)) ]; do sleep 0.2; done
+    postmaster=$(head -n 1 "$mount/database/postmaster.pid")
+    kill -KILL "$(pgrep -f "dfuse tank/home $mount")"
+    kill -QUIT "$postmaster" 2>/dev/null || true
+    wait "$transactions" || true
+    while [[ $(ps -o state= -p "$postmaster") == [^Z] ]]; do sleep 0.1; done
+    umount --lazy "$mount"
+    dfuse tank/home "$mount" "${options[@]}"
+    rm -f "$mount/database/postmaster.pid" "$folder"/socket/.s.PGSQL.*
+    start_database
+    acknowledged=$((done + $(cat "$folder"/socket/acknowledged.* | wc -l)))
+    done=$(sums | cut -d '|' -f 5)
+    [ "$done" -ge "$acknowledged" ] || { echo "PostgreSQL: $done of $acknowledged transactions are left" >&2 && false; }
+    check_sums
+    as_postgres pg_amcheck --heapallindexed postgres
+    stop_database
+    echo "PostgreSQL: the mount was killed under it, and all $acknowledged acknowledged transactions are there"
+fi
+
 unmount
+# The handle of a killed mount stays for a while.
+if [ "$mode" = write-back ]; then dmg pool evict tank >/dev/null; fi
 daos container destroy tank home
 echo "unmounted: nobody has the container open"

@@ -4,10 +4,12 @@ import importlib
 import shutil
 import sys
 import tempfile
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 from cluster import Cluster, Engine, lay_out_python_package
+from mounts import Home
 
 
 @pytest.fixture
@@ -30,6 +32,28 @@ def engine(folder):
     finally:
         engine.stop()
         print(engine.logs())
+
+
+@pytest.fixture(scope="module")
+def shared_engine():
+    """The same for all tests of a file, which must leave it running."""
+    with tempfile.TemporaryDirectory(prefix="daos-") as path:
+        Path(path).chmod(0o755)
+        engine = Engine(Path(path) / "engine")
+        try:
+            engine.start()
+            engine.run("dmg", "pool", "create", "--size", "1GiB", "tank")
+            yield engine
+        finally:
+            engine.stop()
+
+
+@pytest.fixture(params=["default", "write-back"])
+def home(request, shared_engine):
+    """A new file system, once for each mode of mounts: `root = home.mount()`."""
+    with ExitStack() as mounts:
+        yield Home(shared_engine, mounts, writes_back=request.param == "write-back")
+    print(shared_engine.logs())
 
 
 @pytest.fixture

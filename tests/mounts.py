@@ -1,0 +1,59 @@
+"""File systems and their mounts, for tests. The fixture `home` of `conftest.py` gives a `Home`."""
+
+import os
+import subprocess
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+from cluster import TIMEOUT_SECONDS, Engine, wait_until
+
+
+class Home:
+    """A new container of type POSIX in the pool `tank`. Its mounts end with `mounts`."""
+
+    def __init__(self, engine: Engine, mounts: ExitStack, writes_back: bool) -> None:
+        self.engine = engine
+        self.mounts = mounts
+        self.writes_back = writes_back
+        self.label = f"home{time.monotonic_ns()}"
+        self.processes: dict[Path, subprocess.Popen[bytes]] = {}
+        engine.run("daos", "container", "create", "tank", self.label, "--type", "POSIX")
+
+    def mount(self, *options: str, old_kernel: bool = False) -> Path:
+        """Mounts it once more. With `old_kernel` files go through the page cache, as before Linux 6.6."""
+        point = self.engine.folder.parent / f"mount-{time.monotonic_ns()}"
+        point.mkdir()
+        mode = ["--write-back"] if self.writes_back else []
+        command = ["dfuse", "--foreground", *mode, *options, f"tank/{self.label}", str(point)]
+        environment = {**self.engine.environment, **({"DFUSE_OLD_KERNEL": "1"} if old_kernel else {})}
+        process = self.processes[point] = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL)
+        self.mounts.callback(self._end, point)
+        wait_until("the files are there", lambda: process.poll() is not None or os.path.ismount(point))
+        assert process.poll() is None, "dfuse has ended"
+        return point
+
+    def unmount(self, point: Path) -> int:
+        """Unmounts, and returns the exit code of `dfuse`."""
+        self.engine.run("umount", point)
+        return self.processes[point].wait(TIMEOUT_SECONDS)
+
+    def shell(self, folder: Path, script: str, user: int = 0) -> subprocess.CompletedProcess[str]:
+        """Runs commands in a folder until one fails, as a user whose group has the same number."""
+        return self.engine.run("sh", "-ec", script, check=False, cwd=folder, user=user, group=user, extra_groups=[])
+
+    def output(self, folder: Path, script: str, user: int = 0) -> str:
+        """What those commands print. They must succeed."""
+        done = self.shell(folder, script, user)
+        assert done.returncode == 0, done.stderr
+        return done.stdout.strip()
+
+    def _end(self, point: Path) -> None:
+        self.engine.run("umount", "--lazy", point, check=False)
+        process = self.processes[point]
+        try:
+            process.wait(20)
+        except subprocess.TimeoutExpired:
+            # A failed test has left a file open.
+            process.kill()
+            process.wait(TIMEOUT_SECONDS)

@@ -1,0 +1,119 @@
+"""What programs see when the engine stops answering, or when a mount is killed or evicted."""
+
+import errno
+import os
+import signal
+import sqlite3
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+
+import pytest
+from cluster import wait_until
+
+only_write_back = pytest.mark.parametrize("home", ["write-back"], indirect=True)
+
+# Reads a file for ever, and says so after each round. A caught signal does not end it.
+READER = """
+import signal, sys
+signal.signal(signal.SIGUSR1, lambda *_: None)
+held = open(sys.argv[1], "a")
+while True:
+    open(sys.argv[1]).read()
+    print(flush=True)
+"""
+
+
+@contextmanager
+def frozen(process):
+    process.send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        process.send_signal(signal.SIGCONT)
+
+
+def test_a_program_that_waits_for_the_engine_can_be_killed(home):
+    """The kernel reports only the first signal, which here is a harmless one."""
+    root = home.mount()
+    (root / "file").write_text("text")
+    with subprocess.Popen([sys.executable, "-c", READER, root / "file"], stdout=subprocess.PIPE) as reader:
+        reader.stdout.readline()
+        with frozen(home.engine.process):
+            # Its leases run out meanwhile.
+            with pytest.raises(subprocess.TimeoutExpired):
+                reader.communicate(timeout=2)
+            reader.send_signal(signal.SIGUSR1)
+            with pytest.raises(subprocess.TimeoutExpired):
+                reader.wait(0.3)
+            reader.kill()
+            reader.wait(20)
+    assert (root / "file").read_text() == "text"
+    wait_until("no file is open", lambda: home.engine.json("daos", "filesystem", "query", root)["open_files"] == 0)
+
+
+def test_calls_time_out_but_the_root_is_there(home):
+    root = home.mount("--timeout", "2")
+    before = root.stat()
+    with frozen(home.engine.process):
+        with pytest.raises(OSError) as failure:
+            os.statvfs(root)
+        assert failure.value.errno in (errno.EIO, errno.ETIMEDOUT)
+        assert root.stat() == before
+    wait_until("calls succeed", lambda: home.shell(root, "echo text >file").returncode == 0)
+
+
+def test_an_unmount_stores_everything(home):
+    root = home.mount()
+    home.output(root, "mkdir folder; echo text >folder/file")
+    assert home.unmount(root) == 0
+    assert home.engine.run("daos", "filesystem", "cat", f"daos://tank/{home.label}/folder/file").stdout == "text\n"
+
+
+def test_an_evicted_mount_opens_the_container_again(home):
+    root = home.mount()
+    with open(root / "file", "wb", buffering=0) as file:
+        file.write(b"text")
+        os.fsync(file.fileno())
+        home.engine.run("dmg", "pool", "evict", "tank")
+        wait_until("the mount works again", lambda: home.shell(root, "echo text >new; sync new").returncode == 0, seconds=60)
+        with pytest.raises(OSError) as failure:
+            file.write(b"more")
+        assert failure.value.errno == errno.EIO
+        with suppress(OSError):
+            file.close()
+    assert (root / "file").read_text() == "text"
+
+
+@only_write_back
+def test_a_killed_mount_keeps_what_git_and_sqlite_have_synced(home):
+    root = home.mount()
+    git = "git -c core.fsync=all -c user.name=daos -c user.email=daos@localhost"
+    home.output(root, f"{git} init --quiet; sync .")
+    commits, rows = [], []
+
+    def commit():
+        script = f"date +%N >>file; {git} add file; {git} commit --quiet -m change; sync .git; {git} rev-parse HEAD"
+        while (done := home.shell(root, script)).returncode == 0:
+            commits.append(done.stdout.strip())
+
+    def insert():
+        with suppress(sqlite3.Error), closing(sqlite3.connect(root / "db", isolation_level=None)) as database:
+            # `extra` also syncs the removal of the journal, which is the commit.
+            database.executescript("PRAGMA synchronous=extra; CREATE TABLE rows (value)")
+            while True:
+                rows.append(database.execute("INSERT INTO rows VALUES (randomblob(3000))").lastrowid)
+
+    with ThreadPoolExecutor() as threads:
+        work = [threads.submit(commit), threads.submit(insert)]
+        try:
+            wait_until("both have worked", lambda: len(commits) >= 3 and len(rows) >= 10 or any(job.done() for job in work))
+        finally:
+            home.processes[root].kill()
+    assert len(commits) >= 3 and len(rows) >= 10
+    again = home.mount()
+    home.output(again, f"git fsck --strict; git merge-base --is-ancestor {commits[-1]} HEAD")
+    with closing(sqlite3.connect(again / "db", timeout=60)) as database:
+        assert database.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+        assert database.execute("SELECT count(*) FROM rows").fetchone()[0] >= rows[-1]
