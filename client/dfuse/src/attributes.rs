@@ -4,10 +4,7 @@ use std::{rc::Rc, time::Duration};
 
 use daos::{
     FsError,
-    fs::{
-        Kind, Timestamp,
-        mount::{Changes, Seen},
-    },
+    fs::{Changes, Kind, Timestamp, mount::Seen},
 };
 use daos_xstream::{Class, Clock, Env, spawn_joined, timeout};
 
@@ -89,7 +86,7 @@ async fn take_successor(tree: &Tree, entry: &Entry) -> Result<(), Refused> {
         return Err(ESTALE);
     }
     match entry.opens.get() {
-        0 => entry.stand_in_for(node),
+        0 => tree.nodes.stand_in(entry, node),
         // A concurrent call has taken a successor, and opened it.
         _ if entry.node().object() != gone => {}
         _ => return Err(ESTALE),

@@ -2,7 +2,7 @@
 //!
 //! The kernel checks who may set a flag. Flags are judged as last seen, like permissions.
 
-use daos::fs::{Kind, mount::Changes};
+use daos::fs::{Changes, Kind};
 use linux_raw_sys::{general as linux, ioctl};
 use zerocopy::IntoBytes;
 

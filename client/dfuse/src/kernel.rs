@@ -21,7 +21,7 @@ use crate::{
     attributes,
     calls::Call,
     data,
-    errors::{EIO, ENOSYS},
+    errors::{EIO, ENOSYS, ESTALE},
     files, flags,
     fuse::{
         Device, Malformed, Received, Request,
@@ -178,7 +178,13 @@ impl Kernel {
                 if call.node() == ROOT && tree.session().is_lost() {
                     Box::pin(tree.reconnect()).await?;
                 }
-                work(tree, &call).await
+                let outcome = work(tree, &call).await;
+                let follows_path = call.header().opcode == opcode::LOOKUP
+                    || (call.node(), call.header().opcode) == (ROOT, opcode::GETATTR);
+                // This call was the first to learn of an eviction.
+                outcome.map_err(
+                    |refused| if follows_path && tree.session().is_lost() { ESTALE } else { refused },
+                )
             });
             kernel.finish(&call, work).await;
         });

@@ -10,7 +10,7 @@
 use std::{cell::RefCell, collections::VecDeque, rc::Rc};
 
 use daos::{Anchor, Epoch, FsError, fs::Kind};
-use daos_xstream::join_all;
+use daos_xstream::{Time, join_all};
 use zerocopy::IntoBytes;
 
 use crate::{
@@ -165,7 +165,11 @@ async fn read_folder(
         let names: Vec<Vec<u8>> =
             page.fitting(window.borrow().names.iter().map(Vec::as_slice)).map(<[u8]>::to_vec).collect();
         let found = join_all(names.iter().map(|name| view.fs.lookup(&node, name))).await;
-        let found = found.into_iter().collect::<Result<Vec<_>, FsError>>()?;
+        let absent_if_gone = |found| match found {
+            Err(FsError::NotFound(_)) => Ok((None, Time(0))),
+            found => found,
+        };
+        let found = found.into_iter().map(absent_if_gone).collect::<Result<Vec<_>, _>>()?;
         // An empty answer would end the listing, so it goes on if others have removed all of these.
         if !names.is_empty() && found.iter().all(|(found, _)| found.is_none()) {
             offset += names.len() as u64;

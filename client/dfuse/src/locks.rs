@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use daos::fs::{FileLock, mount::LockKind};
+use daos::fs::{FileLock, LockKind};
 use daos_xstream::{Env, sync::Notify, timeout};
 use linux_raw_sys::general::{F_RDLCK, F_UNLCK, F_WRLCK};
 

@@ -4,10 +4,7 @@ use std::rc::Rc;
 
 use daos::{
     FsError,
-    fs::{
-        Attributes, Kind,
-        mount::{Changes, NewEntry, Seen},
-    },
+    fs::{Attributes, Changes, Kind, NewEntry, mount::Seen},
 };
 use daos_xstream::{Time, both};
 use rustix::fs::OFlags;
@@ -36,8 +33,13 @@ async fn new_entry(
     umask: u32,
 ) -> Result<NewEntry, Refused> {
     let (fs, node) = (&parent.view.fs, parent.node());
-    let (folder, xattrs) = both(fs.stat(&node), fs.xattrs(&node)).await;
-    let (folder, mut xattrs) = (Access::of(&folder?.inode), xattrs?);
+    let (folder, mut xattrs) = match both(fs.stat(&node), fs.xattrs(&node)).await {
+        // Another mount has moved the folder. A program that is in there can still work.
+        (Err(FsError::NotFound(_)), _) | (_, Err(FsError::NotFound(_))) => {
+            (parent.access.get(), Default::default())
+        }
+        (folder, xattrs) => (Access::of(&folder?.inode), xattrs?),
+    };
     parent.access.set(folder);
     if flags::is_immutable(parent) {
         return Err(EPERM);

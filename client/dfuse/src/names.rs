@@ -2,7 +2,7 @@
 
 use daos::{
     FsError,
-    fs::{Attributes, mount::RenameMode},
+    fs::{Attributes, RenameMode},
 };
 use daos_xstream::{Clock, Env, Time};
 use rustix::fs::RenameFlags;

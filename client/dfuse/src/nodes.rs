@@ -105,12 +105,6 @@ impl Entry {
         self.place.borrow().clone()
     }
 
-    /// The file has gone, and this inode shows its successor from now on.
-    pub fn stand_in_for(&self, successor: Node) {
-        self.node.replace(successor);
-        self.pages.distrust();
-    }
-
     /// The kernel may have a second inode for the file that this one shows, so it must cache nothing of it.
     pub fn is_stand_in(&self) -> bool {
         self.node.borrow().object() != self.object
@@ -205,13 +199,28 @@ impl Nodes {
         by_place.extend(place.map(|place| (place, entry.clone())));
     }
 
+    /// The file of an entry has lost its name, and the entry shows its successor from now on. If the file turns up under another name,
+    /// it gets a new entry.
+    pub fn stand_in(&self, entry: &Entry, successor: Node) {
+        self.drop_identity(entry);
+        entry.node.replace(successor);
+        entry.pages.distrust();
+    }
+
+    fn drop_identity(&self, entry: &Entry) {
+        let mut by_identity = self.by_identity.borrow_mut();
+        if by_identity.get(&entry.identity()).is_some_and(|known| known.number == entry.number) {
+            by_identity.remove(&entry.identity());
+        }
+    }
+
     /// The kernel takes back lookups.
     pub fn forget(&self, number: u64, lookups: u64) {
         let Some(entry) = self.entries.borrow().get(&number).cloned() else { return };
         entry.lookups.update(|had| had.saturating_sub(lookups));
         if entry.lookups.get() == 0 && number != ROOT {
             self.set_place(&entry, None);
-            self.by_identity.borrow_mut().remove(&entry.identity());
+            self.drop_identity(&entry);
             self.entries.borrow_mut().remove(&number);
         }
     }

@@ -4,7 +4,7 @@
 
 use daos::{
     FsError,
-    fs::{Presence, mount::Changes},
+    fs::{Changes, Presence},
 };
 
 use crate::{

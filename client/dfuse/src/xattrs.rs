@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use daos::fs::{ExtendedAttributes, Presence, mount::Changes};
+use daos::fs::{Changes, ExtendedAttributes, Presence};
 
 use crate::{
     acl::{self, Acl},
