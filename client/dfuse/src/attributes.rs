@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// How long a look at the root waits for an engine.
-const ROOT_PATIENCE: Duration = Duration::from_secs(1);
+pub const ROOT_PATIENCE: Duration = Duration::from_secs(1);
 
 pub async fn get(tree: &Tree, call: &Call) -> Outcome {
     let asked: GetattrIn = call.arguments().take()?;

@@ -17,6 +17,7 @@ use crate::{
         Arguments, Request,
         abi::{InHeader, opcode},
     },
+    nodes::ROOT,
 };
 
 /// How often a signalled caller is looked at. The kernel reports only the first signal, and `SIGKILL` may follow a harmless one.
@@ -51,6 +52,10 @@ impl Call {
     /// The number of the node that the request is about.
     pub fn node(&self) -> u64 {
         self.header().node
+    }
+
+    pub fn is_stat_of_root(&self) -> bool {
+        (self.node(), self.header().opcode) == (ROOT, opcode::GETATTR)
     }
 
     pub fn arguments(&self) -> Arguments<'_> {

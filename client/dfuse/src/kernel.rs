@@ -179,8 +179,7 @@ impl Kernel {
                     Box::pin(tree.reconnect()).await?;
                 }
                 let outcome = work(tree, &call).await;
-                let follows_path = call.header().opcode == opcode::LOOKUP
-                    || (call.node(), call.header().opcode) == (ROOT, opcode::GETATTR);
+                let follows_path = call.header().opcode == opcode::LOOKUP || call.is_stat_of_root();
                 // This call was the first to learn of an eviction.
                 outcome.map_err(
                     |refused| if follows_path && tree.session().is_lost() { ESTALE } else { refused },
@@ -201,6 +200,8 @@ impl Kernel {
         }
         self.waiting.borrow_mut().insert(unique, call.clone());
         let patience = if self.is_silent.get() { self.patience / 10 } else { self.patience };
+        // The root's attributes come from memory after a while.
+        let patience = if call.is_stat_of_root() { patience + attributes::ROOT_PATIENCE } else { patience };
         let (outcome, is_heard) =
             match race(work.as_mut(), call.give_up(self.tree.env.clock(), patience)).await {
                 Either::First(outcome) => {
@@ -213,8 +214,7 @@ impl Kernel {
                     (work.await, false)
                 }
             };
-        // The root's attributes may have come from memory.
-        if outcome.is_ok() && (call.node(), call.header().opcode) != (ROOT, opcode::GETATTR) {
+        if outcome.is_ok() && !call.is_stat_of_root() {
             self.is_silent.set(false);
         }
         if !is_heard {
