@@ -11,8 +11,8 @@
 //! * In a timed container others see each file. What was there stays until the new file is whole. One that is not whole yet has another time than its
 //!   original, so that nobody takes it for a copy.
 //! * What cannot be read because storage is damaged or lost is left out, and the rest is copied.
-//! * Bytes, types, permissions, modification times and links' targets are preserved; owners too if asked for. Devices,
-//!   pipes and sockets are skipped and counted.
+//! * Bytes, holes, permissions, times, extended attributes with ACLs, and links of both kinds are preserved; owners too if asked for.
+//!   In a transactional container each name of a file gets a copy. Devices, pipes and sockets are skipped and counted.
 
 use std::{
     cell::RefCell,
@@ -32,6 +32,7 @@ mod between;
 mod export;
 mod import;
 mod job;
+mod originals;
 
 pub use between::between;
 
@@ -210,8 +211,8 @@ pub async fn export<E: Env, T: Store>(
         return copied;
     }
     // Deepest first: making an entry changes the time of its directory, and permissions may forbid making it.
-    for (path, inode) in directories.iter().rev() {
-        export::set_local_attributes(path, inode, options).map_err(|error| local(path, error))?;
+    for (path, original) in directories.iter().rev() {
+        originals::set_local(path, original, options).map_err(|error| local(path, error))?;
     }
     copied
 }

@@ -222,7 +222,9 @@ impl<E: Env> Walk<E> {
 
     async fn page(&self, directory: Directory<Targets<E>>, path: Path, anchor: &Anchor) {
         let page = directory.list(anchor, PAGE_NAMES).await;
-        if let Some(error) = self.targets.take_skipped(directory.object()) {
+        for error in
+            directory.documents().into_iter().filter_map(|document| self.targets.take_skipped(document))
+        {
             self.note(&path, Some(FileType::Directory), error.into());
         }
         let page = match page {

@@ -2,7 +2,7 @@
 
 use crate::{
     Attributes, ExtendedAttributes, FileOptions, FsError, Inode, Kind, PATH_BYTES_MAX, Presence,
-    SetAttributes, Timestamp, error::shown, extra::WideTime, file::FILE_BYTES_MAX, xattrs,
+    SetAttributes, Timestamp, error::shown, file::FILE_BYTES_MAX, xattrs,
 };
 
 /// An entry to make. Start from [`NewEntry::new`].
@@ -13,6 +13,10 @@ pub struct NewEntry {
     pub kind: Kind,
     /// Permissions, owner and times.
     pub attributes: Attributes,
+    /// The last access in any year, in place of that of `attributes`.
+    pub accessed: Option<Timestamp>,
+    /// The same for the last change of the data.
+    pub modified: Option<Timestamp>,
     /// The number of a device, as in `st_rdev`.
     pub device: u64,
     /// The target of a symbolic link.
@@ -27,7 +31,16 @@ impl NewEntry {
     /// An entry with these attributes and nothing else.
     pub fn new(kind: Kind, attributes: Attributes) -> Self {
         let xattrs = ExtendedAttributes::new();
-        Self { kind, attributes, device: 0, target: Vec::new(), file_flags: 0, xattrs }
+        Self {
+            kind,
+            attributes,
+            accessed: None,
+            modified: None,
+            device: 0,
+            target: Vec::new(),
+            file_flags: 0,
+            xattrs,
+        }
     }
 
     /// The target, if this is a symbolic link. Refuses one that no link can have.
@@ -112,15 +125,7 @@ impl Changes {
         inode.gid = self.gid.unwrap_or(inode.gid);
         inode.options = self.options.unwrap_or(inode.options);
         inode.extra.file_flags = self.file_flags.map_or(inode.extra.file_flags, Into::into);
-        if self.accessed.iter().chain(&self.modified).any(|time| time.nanoseconds >= 1_000_000_000) {
-            return Err(FsError::Invalid("a time with 10^9 nanoseconds or more".to_owned()));
-        }
-        if let Some(time) = self.accessed {
-            (inode.accessed, inode.extra.accessed) = (time.to_nanoseconds(), WideTime::of(time));
-        }
-        if let Some(time) = self.modified {
-            (inode.modified, inode.extra.modified) = (time.to_nanoseconds(), WideTime::of(time));
-        }
+        inode.set_times(self.accessed, self.modified)?;
         Ok(inode)
     }
 

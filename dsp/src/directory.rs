@@ -7,15 +7,16 @@ use daos_types::{Epoch, ObjectId};
 use daos_xstream::{both, join_all};
 
 use crate::{
-    File, FileType, FsError, Inode,
+    ExtendedAttributes, File, FileType, FsError, Inode,
     error::shown,
     file::WHOLE_FILE_BYTES_MAX,
     folder::{OWN_DKEY, Touch},
     fs::{Shared, Store},
-    inode::{AKEYS, akeys_without_data},
+    inode::{AKEYS, ALL, akeys_without_data},
     layout::{FileOptions, akey},
     locks::Turn,
     path::check_name,
+    xattrs,
 };
 
 mod attributes;
@@ -198,7 +199,31 @@ impl<T: Store> Directory<T> {
     /// Attributes and first block of an entry, in one request. If a file has more than that it comes open, so that the rest
     /// belongs to the same file whatever others do to its name.
     pub async fn open_and_read(&self, name: &[u8]) -> Result<(Inode, Vec<u8>, Option<File<T>>), FsError> {
-        let (inode, first) = self.read_entry(name).await?;
+        let (inode, first, _) = self.read_entry(name, AKEYS).await?;
+        self.open_rest(name, inode, first).await
+    }
+
+    /// The same, with the extended attributes.
+    pub async fn open_and_read_all(
+        &self,
+        name: &[u8],
+    ) -> Result<(Inode, Vec<u8>, Option<File<T>>, ExtendedAttributes), FsError> {
+        loop {
+            let (found, first, xattrs) = self.read_entry(name, &ALL).await?;
+            let object = found.object;
+            let (inode, first, file) = self.open_rest(name, found, first).await?;
+            if inode.object == object {
+                return Ok((inode, first, file, xattrs));
+            }
+        }
+    }
+
+    async fn open_rest(
+        &self,
+        name: &[u8],
+        inode: Inode,
+        first: Vec<u8>,
+    ) -> Result<(Inode, Vec<u8>, Option<File<T>>), FsError> {
         if inode.file_type != FileType::File || inode.size <= first.len() as u64 {
             return Ok((inode, first, None));
         }
@@ -223,13 +248,17 @@ impl<T: Store> Directory<T> {
         }
     }
 
-    async fn read_entry(&self, name: &[u8]) -> Result<(Inode, Vec<u8>), FsError> {
+    async fn read_entry(
+        &self,
+        name: &[u8],
+        akeys: &[&'static [u8]],
+    ) -> Result<(Inode, Vec<u8>, ExtendedAttributes), FsError> {
         check_name(name)?;
-        let found = self.shared.read_existing(&self.place_of(name), None, self.read_epoch(), AKEYS).await?;
+        let found = self.shared.read_existing(&self.place_of(name), None, self.read_epoch(), akeys).await?;
         let inode = self.exact(found.inode).await?;
         let mut data = found.stored.first().to_vec();
         data.resize(inode.size.min(self.shared.first_block()) as usize, 0);
-        Ok((inode, data))
+        Ok((inode, data, xattrs::parse(name, found.stored.xattrs())?))
     }
 
     /// The bytes of a file of at most [`WHOLE_FILE_BYTES_MAX`]: one request if it is small.

@@ -13,7 +13,7 @@ use daos_dsr::{
 use daos_types::{Epoch, ObjectClass, ObjectId};
 
 use crate::{
-    Attributes, Directory, Entry, File, FileType, FsError, Inode, Kind, RenameMode, SetAttributes,
+    Attributes, Directory, Entry, File, FileType, FsError, Inode, Kind, NewEntry, RenameMode, SetAttributes,
     Superblock,
     directory::Place,
     error::shown,
@@ -389,6 +389,14 @@ impl<T: Store> Fs<T> {
     ) -> Result<Directory<T>, FsError> {
         let (parent, name) = self.walk(path.as_ref(), Last::Entry).await?.absent()?;
         parent.mkdir(&name, attributes).await
+    }
+
+    /// Makes an entry of any kind; there must be nothing of this name.
+    pub async fn make(&self, path: impl AsRef<[u8]>, new: &NewEntry) -> Result<Inode, FsError> {
+        let walked = self.walk(path.as_ref(), Last::Entry).await?;
+        let (parent, name) =
+            if new.kind == Kind::Directory { walked.absent()? } else { walked.absent_file()? };
+        parent.make(&name, new).await
     }
 
     /// Makes a symbolic link that says `target`.

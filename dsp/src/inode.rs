@@ -7,7 +7,7 @@ use zerocopy::{FromBytes, IntoBytes};
 use crate::{
     FsError, Kind, Timestamp,
     error::shown,
-    extra::Extra,
+    extra::{Extra, WideTime},
     file::FILE_BYTES_MAX,
     layout::{self, DENSE, FileOptions, WRITING, akey},
     stored::Stored,
@@ -200,6 +200,23 @@ impl Inode {
     /// The last change of the attributes.
     pub fn change_time(&self) -> Timestamp {
         Timestamp::from_nanoseconds(self.changed)
+    }
+
+    pub(crate) fn set_times(
+        &mut self,
+        accessed: Option<Timestamp>,
+        modified: Option<Timestamp>,
+    ) -> Result<(), FsError> {
+        if accessed.iter().chain(&modified).any(|time| time.nanoseconds >= 1_000_000_000) {
+            return Err(FsError::Invalid("a time with 10^9 nanoseconds or more".to_owned()));
+        }
+        if let Some(time) = accessed {
+            (self.accessed, self.extra.accessed) = (time.to_nanoseconds(), WideTime::of(time));
+        }
+        if let Some(time) = modified {
+            (self.modified, self.extra.modified) = (time.to_nanoseconds(), WideTime::of(time));
+        }
+        Ok(())
     }
 
     pub(crate) fn is_in_table(&self) -> bool {

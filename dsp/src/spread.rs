@@ -136,6 +136,15 @@ impl<T: Store> Shared<T> {
 }
 
 impl<T: Store> Directory<T> {
+    /// The documents that hold its entries: its own, and the parts that this client has seen if it has spread.
+    pub fn documents(&self) -> Vec<ObjectId> {
+        let parts = self.shared.known_parts(self.object());
+        [self.object()]
+            .into_iter()
+            .chain(parts.iter().flat_map(Parts::documents).map(|part| part.id()))
+            .collect()
+    }
+
     /// Whether the folder could spread, and has at least so many names.
     pub(crate) async fn is_crowded(&self, names: usize) -> Result<bool, FsError> {
         if !self.shared.can_spread(&self.document) || self.shared.known_parts(self.object()).is_some() {

@@ -28,6 +28,7 @@ mod faults;
 mod hits;
 pub mod machines;
 mod model;
+pub mod mounts;
 mod objects;
 mod plan;
 mod quota;

@@ -5,6 +5,7 @@
 use std::{
     collections::BTreeMap,
     io::{self, Write},
+    ops::Range,
     process::{self, ExitCode},
     sync::{
         atomic::{AtomicU64, Ordering},
@@ -29,6 +30,9 @@ macro_rules! say {
     };
 }
 
+// After the macro, which it uses.
+mod mount_seeds;
+
 /// Simulates an engine or several, and their clients, with faults, and checks what comes of it.
 ///
 /// Exit code 0: no seed broke a rule (with --canary: that of the planted bug). 1: otherwise. 2: wrong arguments.
@@ -47,6 +51,9 @@ struct Arguments {
     /// Simulates three to seven engines that are one system, instead of one.
     #[arg(long)]
     cluster: bool,
+    /// Simulates mounts with leases instead. With --scale: measures one stream and one folder with so many targets.
+    #[arg(long, conflicts_with_all = ["cluster", "rd_fac"])]
+    mounts: bool,
     /// Runs every seed twice; both must have the same hash.
     #[arg(long)]
     twice: bool,
@@ -70,6 +77,21 @@ struct Arguments {
     jobs: usize,
 }
 
+impl Arguments {
+    /// The seeds to run, and how many of them at one time.
+    fn seeds_and_jobs(&self) -> (Range<u64>, usize) {
+        let seeds = match self.seed {
+            Some(seed) => seed..seed.saturating_add(1),
+            None => self.first..self.first.saturating_add(self.seeds),
+        };
+        let jobs = match self.jobs {
+            0 => thread::available_parallelism().map_or(1, usize::from),
+            jobs => jobs,
+        };
+        (seeds.clone(), jobs.min((seeds.end - seeds.start) as usize).max(1))
+    }
+}
+
 /// After so many seeds every fault must have hit.
 const SEEDS_FOR_ALL: u64 = 100;
 
@@ -89,7 +111,12 @@ struct Totals {
 }
 
 fn canary_names() -> Vec<&'static str> {
-    CANARIES.iter().map(|canary| canary.name).chain(["all"]).collect()
+    CANARIES
+        .iter()
+        .map(|canary| canary.name)
+        .chain(daos_sim::mounts::CANARIES.map(|(name, ..)| name))
+        .chain(["all"])
+        .collect()
 }
 
 fn main() -> ExitCode {
@@ -97,6 +124,10 @@ fn main() -> ExitCode {
     if arguments.log {
         let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "debug".into());
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).without_time().init();
+    }
+    let is_of_mounts = |name: &String| daos_sim::mounts::CANARIES.iter().any(|(known, ..)| known == name);
+    if arguments.mounts || arguments.canary.as_ref().is_some_and(is_of_mounts) {
+        return if mount_seeds::run(&arguments) { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     if !arguments.scale.is_empty() {
         return tell_costs(&arguments);
@@ -227,18 +258,11 @@ fn is_flawless(arguments: &Arguments) -> bool {
 /// Runs all seeds, and hands their outcomes on in the order of the seeds, until `next` has seen enough. False if two runs
 /// of one seed were not the same.
 fn each_seed(arguments: &Arguments, options: Options, mut next: impl FnMut(Outcome) -> bool) -> bool {
-    let seeds = match arguments.seed {
-        Some(seed) => seed..seed.saturating_add(1),
-        None => arguments.first..arguments.first.saturating_add(arguments.seeds),
-    };
-    let jobs = match arguments.jobs {
-        0 => thread::available_parallelism().map_or(1, usize::from),
-        jobs => jobs,
-    };
+    let (seeds, jobs) = arguments.seeds_and_jobs();
     let unclaimed = AtomicU64::new(seeds.start);
     let (sender, outcomes) = mpsc::channel();
     thread::scope(|scope| {
-        for _ in 0..jobs.min((seeds.end - seeds.start) as usize).max(1) {
+        for _ in 0..jobs {
             let (sender, unclaimed) = (sender.clone(), &unclaimed);
             scope.spawn(move || {
                 loop {

@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, ffi::OsStr, os::unix::ffi::OsStrExt, path::Path, rc::Rc};
 
-use daos_dsp::{Attributes, Directory, File, FileType, Fs, FsError, Inode, Options, Store};
+use daos_dsp::{Directory, File, FileType, Fs, FsError, Kind, Options, Store};
 use daos_dsr::client::{Anchor, DsrError};
 use daos_types::ObjectId;
 use daos_xstream::{Env, IoBuffer, join_all, rpc::Status};
@@ -10,6 +10,7 @@ use daos_xstream::{Env, IoBuffer, join_all, rpc::Status};
 use super::{
     ATTEMPTS_MAX, CopyError, CopyOptions, Progress, commit, container, import,
     job::{Job, Pipe},
+    originals,
 };
 use crate::Container;
 
@@ -84,15 +85,9 @@ async fn start<E: Env, T: Store>(
     let inode = source.stat(from).await.map_err(read)?;
     if inode.file_type == FileType::Directory {
         let directory = source.open_directory(from).await.map_err(read)?;
-        let attributes = attributes(job.options, &inode);
-        let child = match job.fs.mkdir(to, attributes).await {
-            Ok(made) => {
-                job.state.borrow_mut().made.push((shown(to).to_owned(), made.clone(), attributes));
-                made
-            }
-            Err(FsError::Exists(_)) => job.fs.open_directory(to).await.map_err(write)?,
-            Err(error) => return Err(write(error)),
-        };
+        let original =
+            originals::of_inode(job.options, &inode, directory.extended_attributes().await.map_err(read)?);
+        let (child, _) = import::make_top(job, to, &original, shown(to)).await.map_err(write)?;
         return copy_tree(job, directory, child, to).await;
     }
     let (from_parent, from_name) = split(from);
@@ -200,33 +195,34 @@ async fn copy_entry<E: Env, T: Store>(
     own: ObjectId,
 ) -> Result<Option<(Directory<T>, Directory<T>)>, CopyError> {
     let failed = |error| container(shown(&to.path), error);
-    let (inode, mut first, source) = match from.open_and_read(name).await {
+    let (inode, mut first, source, xattrs) = match from.open_and_read_all(name).await {
         // Others have removed it since it was found.
         Err(FsError::NotFound(_)) => return Ok(None),
         read => read.map_err(failed)?,
     };
-    let attributes = attributes(job.options, &inode);
-    match inode.file_type {
-        FileType::Directory if inode.object == own => return Ok(None),
-        FileType::Directory => {
-            let made = match to.parent.mkdir(&to.name, attributes).await {
-                Ok(made) => {
-                    let entry = (shown(&to.path).to_owned(), made.clone(), attributes);
-                    job.state.borrow_mut().made.push(entry);
-                    made
-                }
-                Err(FsError::Exists(_)) => to.parent.open_directory(&to.name).await.map_err(failed)?,
-                Err(error) => return Err(failed(error)),
-            };
+    let (original, place) = (originals::of_inode(job.options, &inode, xattrs), (&to.parent, &to.name[..]));
+    let turn = job.stored_copies.turn(inode.object.to_parts().into(), inode.links().into()).await;
+    if import::link_to_copy(job, turn.as_ref(), place, original.kind).await.map_err(failed)? {
+        return Ok(None);
+    }
+    let note_copy = || turn.iter().for_each(|turn| turn.note((to.parent.clone(), to.name.clone())));
+    match original.kind {
+        Kind::Directory if inode.object == own => return Ok(None),
+        Kind::Directory => {
+            let (made, _) =
+                import::make_directory(job, place, &original, shown(&to.path)).await.map_err(failed)?;
             return Ok(Some((from.child(name, &inode).map_err(failed)?, made)));
         }
-        FileType::Symlink => {
-            let target = inode.link.as_deref().unwrap_or_default();
-            let make = async || to.parent.symlink(&to.name, target, attributes).await;
+        Kind::Symlink => {
+            let make = async || to.parent.make(&to.name, &original).await;
             import::replace(&to.parent, &to.name, make).await.map_err(failed)?;
+            note_copy();
             job.done(|progress| progress.links += 1);
         }
-        FileType::File => {
+        Kind::Fifo | Kind::Socket | Kind::CharDevice | Kind::BlockDevice => {
+            job.done(|progress| progress.skipped += 1)
+        }
+        Kind::File => {
             let size = inode.size;
             let wanted = size.min(job.first_block()) as usize;
             if let Some(source) = source.as_ref().filter(|_| first.len() < wanted) {
@@ -236,7 +232,7 @@ async fn copy_entry<E: Env, T: Store>(
                 first = buffer.as_slice().to_vec();
             }
             first.truncate(wanted);
-            let new = import::NewFile { attributes, first: &first, size, fresh: false };
+            let new = import::NewFile { original: &original, first: &first, size, fresh: false };
             let rest = async |made: &File<T>| match &source {
                 Some(source) => copy_chunks(job, source, made, &to.path, size).await,
                 None => Ok(true),
@@ -244,6 +240,7 @@ async fn copy_entry<E: Env, T: Store>(
             if !import::put_file(job, (&to.parent, &to.name), new, shown(&to.path), rest).await? {
                 return Ok(None);
             }
+            note_copy();
             job.done(|progress| {
                 progress.files += 1;
                 progress.bytes += size;
@@ -260,40 +257,29 @@ async fn copy_chunks<E: Env, T: Store>(
     path: &[u8],
     size: u64,
 ) -> Result<bool, CopyError> {
-    let pipe = Pipe::new();
-    for (offset, length) in job.chunks_of(size) {
-        let permit = job.chunks.acquire().await;
-        if pipe.has_failed() || job.has_failed() {
-            return pipe.finish().await.map(|()| false);
+    let (pipe, mut at) = (Pipe::new(), job.first_block());
+    while let Some(data) =
+        originals::stored_data(source, at..size).await.map_err(|error| container(shown(path), error))?
+    {
+        at = data.end;
+        for (offset, length) in job.chunks_of(data) {
+            let permit = job.chunks.acquire().await;
+            if pipe.has_failed() || job.has_failed() {
+                return pipe.finish().await.map(|()| false);
+            }
+            let buffer = job.buffer(length);
+            let (job, source, target, path) = (job.clone(), source.clone(), target.clone(), path.to_vec());
+            pipe.start(&job.env.clone(), async move {
+                let (buffer, read) = source.read(offset, buffer).await;
+                let (buffer, result) = match read {
+                    Ok(_) => target.write_chunk(offset, buffer).await,
+                    Err(error) => (buffer, Err(error)),
+                };
+                job.give_back(buffer);
+                drop(permit);
+                result.map_err(|error| container(shown(&path), error))
+            });
         }
-        let buffer = job.buffer(length);
-        let (job, source, target, path) = (job.clone(), source.clone(), target.clone(), path.to_vec());
-        pipe.start(&job.env.clone(), async move {
-            let (buffer, read) = source.read(offset, buffer).await;
-            let (buffer, result) = match read {
-                Ok(_) => target.write_chunk(offset, buffer).await,
-                Err(error) => (buffer, Err(error)),
-            };
-            job.give_back(buffer);
-            drop(permit);
-            result.map_err(|error| container(shown(&path), error))
-        });
     }
     pipe.finish().await.map(|()| true)
-}
-
-/// What the copy is to be like.
-fn attributes(options: CopyOptions, inode: &Inode) -> Attributes {
-    let (uid, gid) = match options.owners {
-        true => (inode.uid, inode.gid),
-        false => (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw()),
-    };
-    Attributes {
-        permissions: inode.permissions,
-        uid,
-        gid,
-        accessed: Some(inode.accessed),
-        modified: Some(inode.modified),
-        options: inode.options,
-    }
 }

@@ -6,28 +6,28 @@ use std::{
     fs, io,
     os::unix::{
         ffi::OsStrExt,
-        fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt},
+        fs::{DirBuilderExt, FileExt, OpenOptionsExt},
     },
     path::{Path, PathBuf},
     rc::Rc,
 };
 
-use daos_dsp::{Directory, File, FileType, FsError, Inode, NAME_BYTES_MAX, Store};
+use daos_dsp::{Directory, File, FileType, FsError, Inode, Kind, NewEntry, Store};
 use daos_dsr::client::Anchor;
 use daos_xstream::{Env, Rng, join_all};
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 
 use super::{
-    CopyError, CopyOptions, container,
+    CopyError, container,
+    import::name_beside,
     job::{Job, Pipe},
-    local,
+    local, originals,
 };
 
 pub(super) async fn start<E: Env, T: Store>(
     job: &Rc<Job<E, T>>,
     from: &[u8],
     to: &Path,
-    directories: &mut Vec<(PathBuf, Inode)>,
+    directories: &mut Vec<(PathBuf, NewEntry)>,
 ) -> Result<(), CopyError> {
     let failed = |error| container(Path::new(OsStr::from_bytes(from)), error);
     let inode = job.fs.stat(from).await.map_err(failed)?;
@@ -37,7 +37,8 @@ pub(super) async fn start<E: Env, T: Store>(
         if !to.is_dir() {
             make_local_directory(to)?;
         }
-        directories.push((to.to_owned(), inode));
+        let xattrs = directory.extended_attributes().await.map_err(failed)?;
+        directories.push((to.to_owned(), originals::of_inode(job.options, &inode, xattrs)));
         return export_tree(job, directory, to, directories).await;
     }
     let entry = from.strip_suffix(b"/").unwrap_or(from);
@@ -78,10 +79,7 @@ enum Links {
 /// Opens an empty file for writing; gives where it is, too. A file that is at `path` stays until the new one is whole, and takes its place.
 fn make_local_file(path: &Path, links: Links, unique: u64) -> io::Result<(fs::File, PathBuf)> {
     if fs::symlink_metadata(path).is_ok_and(|found| found.is_file()) {
-        let name = path.file_name().unwrap_or_default().as_bytes();
-        let shown = &name[..name.len().min(NAME_BYTES_MAX - 30)];
-        let name = [b".", shown, format!(".copy-{unique:016x}").as_bytes()].concat();
-        let beside = path.with_file_name(OsStr::from_bytes(&name));
+        let beside = path_beside(path, unique);
         // Who may change a file need not be allowed to make one there.
         if let Ok(file) = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside) {
             return Ok((file, beside));
@@ -114,7 +112,7 @@ fn make_local_file(path: &Path, links: Links, unique: u64) -> io::Result<(fs::Fi
 }
 
 /// What an export has found to be a directory.
-type Found<T> = Rc<RefCell<Vec<(Directory<T>, PathBuf, Inode)>>>;
+type Found<T> = Rc<RefCell<Vec<(Directory<T>, PathBuf, NewEntry)>>>;
 
 /// Copies a tree. Whether a name is a file or a directory shows only when it is fetched. So every name is a task.
 /// Directories that turn up are gone through once the page of their parent is done.
@@ -122,7 +120,7 @@ async fn export_tree<E: Env, T: Store>(
     job: &Rc<Job<E, T>>,
     directory: Directory<T>,
     to: &Path,
-    directories: &mut Vec<(PathBuf, Inode)>,
+    directories: &mut Vec<(PathBuf, NewEntry)>,
 ) -> Result<(), CopyError> {
     let found: Found<T> = Rc::default();
     let mut pending = vec![(directory, to.to_owned())];
@@ -135,9 +133,9 @@ async fn export_tree<E: Env, T: Store>(
             if more.is_empty() || job.has_failed() {
                 return Ok(());
             }
-            for (directory, path, inode) in more {
+            for (directory, path, original) in more {
                 make_local_directory(&path)?;
-                directories.push((path.clone(), inode));
+                directories.push((path.clone(), original));
                 pending.push((directory, path));
             }
             continue;
@@ -159,11 +157,11 @@ async fn export_tree<E: Env, T: Store>(
                 let to = path.join(OsStr::from_bytes(&name));
                 let (task, parent, found) = (job.clone(), directory.clone(), found.clone());
                 job.start(async move {
-                    if let Some(inode) =
+                    if let Some((inode, original)) =
                         export_entry(&task, parent.clone(), name.clone(), to.clone(), Links::Replace).await?
                     {
                         let child = parent.child(&name, &inode).map_err(|error| container(&to, error))?;
-                        found.borrow_mut().push((child, to, inode));
+                        found.borrow_mut().push((child, to, original));
                     }
                     Ok(())
                 })
@@ -184,25 +182,41 @@ async fn export_entry<E: Env, T: Store>(
     name: Vec<u8>,
     to: PathBuf,
     links: Links,
-) -> Result<Option<Inode>, CopyError> {
-    let (inode, first, file) = match parent.open_and_read(&name).await {
+) -> Result<Option<(Inode, NewEntry)>, CopyError> {
+    let (inode, first, file, xattrs) = match parent.open_and_read_all(&name).await {
         // Others have removed it since it was found.
         Err(FsError::NotFound(_)) => return Ok(None),
         read => read.map_err(|error| container(&to, error))?,
     };
-    match inode.file_type {
-        FileType::Directory => return Ok(Some(inode)),
-        FileType::Symlink => {
+    let original = originals::of_inode(job.options, &inode, xattrs);
+    let turn = job.local_copies.turn(inode.object.to_parts().into(), inode.links().into()).await;
+    // Where the local file system has no hard links, each name gets a copy.
+    if turn
+        .as_ref()
+        .and_then(|turn| turn.place())
+        .is_some_and(|first| link_locally(&first, &to, job.env.rng().next_u64()).is_ok())
+    {
+        job.count_further_name(original.kind);
+        return Ok(None);
+    }
+    let note_copy = || turn.iter().for_each(|turn| turn.note(to.clone()));
+    match original.kind {
+        Kind::Directory => return Ok(Some((inode, original))),
+        Kind::Fifo | Kind::Socket | Kind::CharDevice | Kind::BlockDevice => {
+            job.done(|progress| progress.skipped += 1)
+        }
+        Kind::Symlink => {
             let target = inode.link.as_deref().unwrap_or_default();
             match fs::symlink_metadata(&to) {
                 Ok(meta) if !meta.is_dir() => fs::remove_file(&to).map_err(|error| local(&to, error))?,
                 _ => {}
             }
             std::os::unix::fs::symlink(OsStr::from_bytes(target), &to).map_err(|error| local(&to, error))?;
-            set_local_attributes(&to, &inode, job.options).map_err(|error| local(&to, error))?;
+            originals::set_local(&to, &original, job.options).map_err(|error| local(&to, error))?;
+            note_copy();
             job.done(|progress| progress.links += 1);
         }
-        FileType::File => {
+        Kind::File => {
             let unique = job.env.rng().next_u64();
             let (target, place) = make_local_file(&to, links, unique).map_err(|error| local(&to, error))?;
             let size = inode.size;
@@ -222,10 +236,11 @@ async fn export_entry<E: Env, T: Store>(
             if !written? {
                 return Ok(None);
             }
-            set_local_attributes(&place, &inode, job.options).map_err(|error| local(&to, error))?;
+            originals::set_local(&place, &original, job.options).map_err(|error| local(&to, error))?;
             if place != to {
                 fs::rename(&place, &to).map_err(|error| local(&to, error))?;
             }
+            note_copy();
             job.done(|progress| {
                 progress.files += 1;
                 progress.bytes += size;
@@ -243,44 +258,55 @@ async fn export_chunks<E: Env, T: Store>(
     path: &Path,
     size: u64,
 ) -> Result<bool, CopyError> {
-    let pipe = Pipe::new();
-    for (offset, length) in job.chunks_of(size) {
-        let permit = job.chunks.acquire().await;
-        if pipe.has_failed() || job.has_failed() {
-            return pipe.finish().await.map(|()| false);
+    // What is no regular file, such as a device, has no holes.
+    let has_holes = target.metadata().is_ok_and(|meta| meta.is_file()) && target.set_len(size).is_ok();
+    let (pipe, mut at) = (Pipe::new(), job.first_block());
+    while at < size {
+        let data = if has_holes { originals::stored_data(file, at..size).await } else { Ok(Some(at..size)) };
+        let Some(data) = data.map_err(|error| container(path, error))? else { break };
+        at = data.end;
+        for (offset, length) in job.chunks_of(data) {
+            let permit = job.chunks.acquire().await;
+            if pipe.has_failed() || job.has_failed() {
+                return pipe.finish().await.map(|()| false);
+            }
+            let buffer = job.buffer(length);
+            let (job, file, target, path) = (job.clone(), file.clone(), target.clone(), path.to_owned());
+            pipe.start(&job.env.clone(), async move {
+                let (buffer, result) = file.read_chunk(offset, buffer).await;
+                let result = match result {
+                    Ok(()) => {
+                        target.write_all_at(buffer.as_slice(), offset).map_err(|error| local(&path, error))
+                    }
+                    Err(error) => Err(container(&path, error)),
+                };
+                job.give_back(buffer);
+                drop(permit);
+                result
+            });
         }
-        let buffer = job.buffer(length);
-        let (job, file, target, path) = (job.clone(), file.clone(), target.clone(), path.to_owned());
-        pipe.start(&job.env.clone(), async move {
-            let (buffer, result) = file.read_chunk(offset, buffer).await;
-            let result = match result {
-                Ok(()) => target.write_all_at(buffer.as_slice(), offset).map_err(|error| local(&path, error)),
-                Err(error) => Err(container(&path, error)),
-            };
-            job.give_back(buffer);
-            drop(permit);
-            result
-        });
     }
     pipe.finish().await.map(|()| true)
 }
 
-/// Gives a local file, link or directory the attributes of its original.
-pub(super) fn set_local_attributes(path: &Path, inode: &Inode, options: CopyOptions) -> io::Result<()> {
-    if options.owners && rustix::process::geteuid().is_root() {
-        std::os::unix::fs::lchown(path, Some(inode.uid), Some(inode.gid))?;
-    }
-    if inode.file_type != FileType::Symlink {
-        // After the owner: a change of owner clears bits of the mode.
-        fs::set_permissions(path, fs::Permissions::from_mode(inode.permissions))?;
-    }
-    let time = |nanoseconds: u64| {
-        let nanoseconds = nanoseconds as i64;
-        Timespec {
-            tv_sec: nanoseconds.div_euclid(1_000_000_000),
-            tv_nsec: nanoseconds.rem_euclid(1_000_000_000) as _,
+/// Makes `to` a hard link to `first`. What is there stays until the link takes its place.
+fn link_locally(first: &Path, to: &Path, unique: u64) -> io::Result<()> {
+    match fs::hard_link(first, to) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            let beside = path_beside(to, unique);
+            fs::hard_link(first, &beside)?;
+            let moved = fs::rename(&beside, to);
+            // It is still there if the rename has failed, or if both names were links of one file.
+            let _ = fs::remove_file(&beside);
+            moved
         }
-    };
-    let times = Timestamps { last_access: time(inode.accessed), last_modification: time(inode.modified) };
-    Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+        linked => linked,
+    }
+}
+
+fn path_beside(path: &Path, unique: u64) -> PathBuf {
+    path.with_file_name(OsStr::from_bytes(&name_beside(
+        path.file_name().unwrap_or_default().as_bytes(),
+        unique,
+    )))
 }

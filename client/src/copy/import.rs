@@ -3,18 +3,22 @@
 use std::{
     fs,
     io::{self, Read},
-    os::unix::{ffi::OsStrExt, fs::FileExt},
+    os::unix::{
+        ffi::OsStrExt,
+        fs::{FileExt, MetadataExt},
+    },
     path::{Path, PathBuf},
     rc::Rc,
 };
 
-use daos_dsp::{Attributes, Directory, File, FsError, NAME_BYTES_MAX, SetAttributes, Store};
+use daos_dsp::{Changes, Directory, File, FsError, Kind, NAME_BYTES_MAX, NewEntry, Store};
 use daos_xstream::{Env, Rng, join_all};
 
 use super::{
     CopyError, container,
     job::{Job, Pipe},
     local,
+    originals::{self, Turn},
 };
 
 /// How often an entry is replaced that somebody else makes again and again.
@@ -27,16 +31,9 @@ pub(super) async fn start<E: Env, T: Store>(
     to: &[u8],
 ) -> Result<(), CopyError> {
     let failed = |error| container(from, error);
-    let attributes = job.attributes(meta);
     if meta.is_dir() {
-        let (directory, fresh) = match job.fs.mkdir(to, attributes).await {
-            Ok(directory) => {
-                job.state.borrow_mut().made.push((from.to_owned(), directory.clone(), attributes));
-                (directory, true)
-            }
-            Err(FsError::Exists(_)) => (job.fs.open_directory(to).await.map_err(failed)?, false),
-            Err(error) => return Err(failed(error)),
-        };
+        let original = originals::of_local(job.options, from, meta).map_err(|error| local(from, error))?;
+        let (directory, fresh) = make_top(job, to, &original, from).await.map_err(failed)?;
         return import_tree(job, from, directory, fresh).await;
     }
     // As everywhere: what is copied to a folder comes into it.
@@ -71,18 +68,10 @@ async fn import_tree<E: Env, T: Store>(
             let kind = entry.file_type().map_err(|error| local(&from, error))?;
             if kind.is_dir() {
                 let meta = entry.metadata().map_err(|error| local(&from, error))?;
-                let attributes = job.attributes(&meta);
-                let (child, fresh) = match directory.mkdir(&name, attributes).await {
-                    Ok(child) => {
-                        job.state.borrow_mut().made.push((from.clone(), child.clone(), attributes));
-                        (child, true)
-                    }
-                    Err(FsError::Exists(_)) => (
-                        directory.open_directory(&name).await.map_err(|error| container(&from, error))?,
-                        false,
-                    ),
-                    Err(error) => return Err(container(&from, error)),
-                };
+                let original =
+                    originals::of_local(job.options, &from, &meta).map_err(|error| local(&from, error))?;
+                let made = make_directory(job, (&directory, &name), &original, &from).await;
+                let (child, fresh) = made.map_err(|error| container(&from, error))?;
                 pending.push((from, child, fresh));
                 continue;
             }
@@ -109,26 +98,36 @@ async fn import_entry<E: Env, T: Store>(
     name: Vec<u8>,
     fresh: bool,
 ) -> Result<(), CopyError> {
-    let attributes = job.attributes(&meta);
-    if meta.is_symlink() {
-        let target = fs::read_link(&from).map_err(|error| local(&from, error))?;
-        let target = target.as_os_str().as_bytes();
-        let made = replace(&parent, &name, async || parent.symlink(&name, target, attributes).await);
-        made.await.map_err(|error| container(&from, error))?;
-        job.done(|progress| progress.links += 1);
+    if !meta.is_file() && !meta.is_symlink() {
+        job.done(|progress| progress.skipped += 1);
         return Ok(());
     }
-    if !meta.is_file() {
-        job.done(|progress| progress.skipped += 1);
+    let mut original = originals::of_local(job.options, &from, &meta).map_err(|error| local(&from, error))?;
+    let turn = job.stored_copies.turn([meta.dev(), meta.ino(), 0], meta.nlink()).await;
+    if link_to_copy(job, turn.as_ref(), (&parent, &name), original.kind)
+        .await
+        .map_err(|error| container(&from, error))?
+    {
+        return Ok(());
+    }
+    let note_copy = || turn.iter().for_each(|turn| turn.note((parent.clone(), name.clone())));
+    if meta.is_symlink() {
+        original.target =
+            fs::read_link(&from).map_err(|error| local(&from, error))?.as_os_str().as_bytes().to_vec();
+        let made = replace(&parent, &name, async || parent.make(&name, &original).await);
+        made.await.map_err(|error| container(&from, error))?;
+        note_copy();
+        job.done(|progress| progress.links += 1);
         return Ok(());
     }
     let size = meta.len();
     let mut source = fs::File::open(&from).map_err(|error| local(&from, error))?;
     let mut first = vec![0; size.min(job.first_block()) as usize];
     source.read_exact(&mut first).map_err(|error| short(&from, error))?;
-    let new = NewFile { attributes, first: &first, size, fresh };
+    let new = NewFile { original: &original, first: &first, size, fresh };
     let rest = async |file: &File<T>| import_chunks(job, &from, &source, file, size).await;
     if put_file(job, (&parent, &name), new, &from, rest).await? {
+        note_copy();
         job.done(|progress| {
             progress.files += 1;
             progress.bytes += size;
@@ -139,7 +138,7 @@ async fn import_entry<E: Env, T: Store>(
 
 /// A file that is to be made.
 pub(super) struct NewFile<'a> {
-    pub attributes: Attributes,
+    pub original: &'a NewEntry,
     /// Its first block.
     pub first: &'a [u8],
     pub size: u64,
@@ -156,20 +155,18 @@ pub(super) async fn put_file<E: Env, T: Store>(
     rest: impl AsyncFnOnce(&File<T>) -> Result<bool, CopyError>,
 ) -> Result<bool, CopyError> {
     let failed = |error| container(path, error);
-    let NewFile { attributes, first, size, fresh } = new;
+    let NewFile { original, first, size, fresh } = new;
     let is_whole = size == first.len() as u64;
     // Others see it from now on. It gets its time when it is whole.
     let is_seen = job.fs.is_timed();
-    let modified = attributes.modified.filter(|_| is_whole || !is_seen);
-    let made_as = Attributes { modified, ..attributes };
-    let make = async |name: &[u8]| parent.create_with(name, made_as, first, size, fresh).await;
+    let mut made_as = original.clone();
+    made_as.modified = original.modified.filter(|_| is_whole || !is_seen);
+    let make = async |name: &[u8]| parent.create_from(name, &made_as, (first, size), fresh).await;
     let mut is_replaced = false;
     let (file, beside) = match make(name).await {
         Err(FsError::Exists(_)) if is_seen => {
             // What is there stays until this one is whole.
-            let shown = &name[..name.len().min(NAME_BYTES_MAX - 30)];
-            let beside =
-                [b".", shown, format!(".copy-{:016x}", job.env.rng().next_u64()).as_bytes()].concat();
+            let beside = name_beside(name, job.env.rng().next_u64());
             (make(&beside).await, Some(beside))
         }
         Err(FsError::Exists(_)) => {
@@ -184,14 +181,12 @@ pub(super) async fn put_file<E: Env, T: Store>(
             if !rest(&file).await? {
                 return Ok(false);
             }
-            let Attributes { accessed, modified, .. } = attributes;
             if is_seen {
-                let times = SetAttributes { accessed, modified, ..SetAttributes::default() };
-                file.set_attributes(times).await.map_err(failed)?;
+                file.apply(&times_of(original)).await.map_err(failed)?;
             }
         }
+        file.close().await.map_err(failed)?;
         if let Some(beside) = &beside {
-            file.close().await.map_err(failed)?;
             job.fs.rename_between((parent, beside), (parent, name), "/", true).await.map_err(failed)?;
         }
         Ok(true)
@@ -243,23 +238,97 @@ async fn import_chunks<E: Env, T: Store>(
     file: &File<T>,
     size: u64,
 ) -> Result<bool, CopyError> {
-    let pipe = Pipe::new();
-    for (offset, length) in job.chunks_of(size) {
-        let permit = job.chunks.acquire().await;
-        if pipe.has_failed() || job.has_failed() {
-            return pipe.finish().await.map(|()| false);
+    let (pipe, mut at) = (Pipe::new(), job.first_block());
+    while let Some(data) = originals::local_data(source, at..size).map_err(|error| local(path, error))? {
+        at = data.end;
+        for (offset, length) in job.chunks_of(data) {
+            let permit = job.chunks.acquire().await;
+            if pipe.has_failed() || job.has_failed() {
+                return pipe.finish().await.map(|()| false);
+            }
+            let mut buffer = job.buffer(length);
+            source.read_exact_at(buffer.as_mut_slice(), offset).map_err(|error| short(path, error))?;
+            let (job, file, path) = (job.clone(), file.clone(), path.to_owned());
+            pipe.start(&job.env.clone(), async move {
+                let (buffer, result) = file.write_chunk(offset, buffer).await;
+                job.give_back(buffer);
+                drop(permit);
+                result.map_err(|error| container(&path, error))
+            });
         }
-        let mut buffer = job.buffer(length);
-        source.read_exact_at(buffer.as_mut_slice(), offset).map_err(|error| short(path, error))?;
-        let (job, file, path) = (job.clone(), file.clone(), path.to_owned());
-        pipe.start(&job.env.clone(), async move {
-            let (buffer, result) = file.write_chunk(offset, buffer).await;
-            job.give_back(buffer);
-            drop(permit);
-            result.map_err(|error| container(&path, error))
-        });
     }
     pipe.finish().await.map(|()| true)
+}
+
+/// The change that gives a copy the times of its original.
+fn times_of(original: &NewEntry) -> Changes {
+    let mut times = Changes::default();
+    (times.accessed, times.modified) = (original.accessed, original.modified);
+    times
+}
+
+/// Makes a directory, or opens the one that is there. Also says whether it is new. `path` is for messages.
+pub(super) async fn make_directory<E: Env, T: Store>(
+    job: &Job<E, T>,
+    (parent, name): (&Directory<T>, &[u8]),
+    original: &NewEntry,
+    path: &Path,
+) -> Result<(Directory<T>, bool), FsError> {
+    let made = match parent.make(name, original).await {
+        Err(FsError::Exists(_)) => return Ok((parent.open_directory(name).await?, false)),
+        made => parent.child(name, &made?)?,
+    };
+    job.state.borrow_mut().made.push((path.to_owned(), made.clone(), times_of(original)));
+    Ok((made, true))
+}
+
+/// The same for the directory at `to`, into which all is copied.
+pub(super) async fn make_top<E: Env, T: Store>(
+    job: &Job<E, T>,
+    to: &[u8],
+    original: &NewEntry,
+    path: &Path,
+) -> Result<(Directory<T>, bool), FsError> {
+    let made = match job.fs.make(to, original).await {
+        Err(FsError::Exists(_)) => return Ok((job.fs.open_directory(to).await?, false)),
+        Err(error) => return Err(error),
+        Ok(_) => job.fs.open_directory(to).await?,
+    };
+    job.state.borrow_mut().made.push((path.to_owned(), made.clone(), times_of(original)));
+    Ok((made, true))
+}
+
+/// Makes a name a hard link to the copy that another name of its original has got. False: it needs a copy of its own.
+pub(super) async fn link_to_copy<E: Env, T: Store>(
+    job: &Job<E, T>,
+    turn: Option<&Turn<(Directory<T>, Vec<u8>)>>,
+    (parent, name): (&Directory<T>, &[u8]),
+    kind: Kind,
+) -> Result<bool, FsError> {
+    let Some((folder, first)) = turn.and_then(Turn::place).filter(|_| job.fs.is_timed()) else {
+        return Ok(false);
+    };
+    match parent.link(name, (&folder, &first)).await {
+        // What is there stays until the link takes its place.
+        Err(FsError::Exists(_)) => {
+            let beside = name_beside(name, job.env.rng().next_u64());
+            parent.link(&beside, (&folder, &first)).await?;
+            let moved = job.fs.rename_between((parent, &beside), (parent, name), "/", true).await;
+            // It is still there if the rename has failed, or if both names were links of one file.
+            let _ = parent.unlink(&beside).await;
+            moved?;
+        }
+        // Another client has removed the copy, or it has as many names as it can have.
+        Err(FsError::NotFound(_) | FsError::TooManyLinks(_)) => return Ok(false),
+        linked => linked?,
+    }
+    job.count_further_name(kind);
+    Ok(true)
+}
+
+/// The name under which a copy is made until it is whole.
+pub(super) fn name_beside(name: &[u8], unique: u64) -> Vec<u8> {
+    [b".", &name[..name.len().min(NAME_BYTES_MAX - 30)], format!(".copy-{unique:016x}").as_bytes()].concat()
 }
 
 /// Gives the directories that were made their times again, where the mount has changed them with every entry.
@@ -269,13 +338,8 @@ pub(super) async fn restore_times<E: Env, T: Store>(job: &Rc<Job<E, T>>) -> Resu
         return Ok(());
     }
     for some in made.chunks(job.options.files_in_flight.max(1)) {
-        let restored = some.iter().map(|(path, directory, attributes)| async move {
-            let set = SetAttributes {
-                accessed: attributes.accessed,
-                modified: attributes.modified,
-                ..SetAttributes::default()
-            };
-            directory.set_own_attributes(set).await.map_err(|error| container(path, error))
+        let restored = some.iter().map(|(path, directory, times)| async move {
+            directory.apply_own(times).await.map_err(|error| container(path, error))
         });
         join_all(restored).await.into_iter().collect::<Result<(), _>>()?;
     }

@@ -2,20 +2,19 @@
 
 use std::{
     cell::{Cell, RefCell},
-    fs,
-    os::unix::fs::MetadataExt,
+    ops::Range,
     path::PathBuf,
     rc::Rc,
 };
 
-use daos_dsp::{Attributes, Directory, FileOptions, Fs, FsError, Store};
+use daos_dsp::{Changes, Directory, Fs, FsError, Kind, Store};
 use daos_xstream::{
     Class, Env, IoBuffer, Spawn, join_all,
     rpc::Status,
     sync::{Notify, Semaphore},
 };
 
-use super::{CopyError, CopyOptions, Progress};
+use super::{CopyError, CopyOptions, Progress, originals::FirstCopies};
 
 /// So many names of what cannot be read any more are told.
 const MISSING_NAMED: usize = 20;
@@ -28,6 +27,9 @@ pub(super) struct Job<E, T> {
     pub(super) files: Rc<Semaphore>,
     pub(super) chunks: Rc<Semaphore>,
     pub(super) state: RefCell<State<T>>,
+    /// Of files with several names: in the container, and in the local file system.
+    pub(super) stored_copies: FirstCopies<(Directory<T>, Vec<u8>)>,
+    pub(super) local_copies: FirstCopies<PathBuf>,
 }
 
 pub(super) struct State<T> {
@@ -39,7 +41,7 @@ pub(super) struct State<T> {
     /// Buffers of a chunk's size, for the next chunk.
     pub(super) buffers: Vec<IoBuffer>,
     /// Directories that were made in the container, with what they shall be like once everything is in them.
-    pub(super) made: Vec<(PathBuf, Directory<T>, Attributes)>,
+    pub(super) made: Vec<(PathBuf, Directory<T>, Changes)>,
 }
 
 impl<E: Env, T: Store> Job<E, T> {
@@ -55,6 +57,8 @@ impl<E: Env, T: Store> Job<E, T> {
             options,
             files: Semaphore::new(options.files_in_flight.max(1)),
             chunks: Semaphore::new(options.chunks_in_flight.max(1)),
+            stored_copies: FirstCopies::default(),
+            local_copies: FirstCopies::default(),
             state: RefCell::new(State {
                 progress: Progress::default(),
                 report,
@@ -140,6 +144,13 @@ impl<E: Env, T: Store> Job<E, T> {
         (state.report)(&state.progress);
     }
 
+    /// Counts a hard link to what is copied already.
+    pub(super) fn count_further_name(&self, kind: Kind) {
+        self.done(|progress| {
+            *(if kind == Kind::Symlink { &mut progress.links } else { &mut progress.files }) += 1
+        });
+    }
+
     pub(super) fn buffer(&self, length: usize) -> IoBuffer {
         let kept = self.state.borrow_mut().buffers.pop();
         let mut buffer = match kept {
@@ -154,30 +165,15 @@ impl<E: Env, T: Store> Job<E, T> {
         self.state.borrow_mut().buffers.push(buffer);
     }
 
-    pub(super) fn attributes(&self, meta: &fs::Metadata) -> Attributes {
-        let (uid, gid) = match self.options.owners {
-            true => (meta.uid(), meta.gid()),
-            false => (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw()),
-        };
-        Attributes {
-            permissions: meta.mode() & 0o7777,
-            uid,
-            gid,
-            accessed: Some(nanoseconds(meta.atime(), meta.atime_nsec())),
-            modified: Some(nanoseconds(meta.mtime(), meta.mtime_nsec())),
-            options: FileOptions::default(),
-        }
-    }
-
     pub(super) fn first_block(&self) -> u64 {
         u64::from(self.fs.superblock().options.first_block_bytes)
     }
 
-    /// Ranges of the chunks of a file beyond its first block: they end at multiples of their size, so that none crosses a
+    /// Ranges of the chunks of a run of data: they end at multiples of their size, so that none crosses a
     /// cell.
-    pub(super) fn chunks_of(&self, size: u64) -> impl Iterator<Item = (u64, usize)> + use<E, T> {
+    pub(super) fn chunks_of(&self, data: Range<u64>) -> impl Iterator<Item = (u64, usize)> + use<E, T> {
         let chunk_bytes = self.options.chunk_bytes as u64;
-        let mut start = self.first_block();
+        let Range { mut start, end: size } = data;
         std::iter::from_fn(move || {
             if start >= size {
                 return None;
@@ -188,11 +184,6 @@ impl<E: Env, T: Store> Job<E, T> {
             Some(chunk)
         })
     }
-}
-
-/// Times before 1970 are kept as two's complement.
-fn nanoseconds(seconds: i64, nanoseconds: i64) -> u64 {
-    seconds.wrapping_mul(1_000_000_000).wrapping_add(nanoseconds) as u64
 }
 
 /// Chunks of one file that are under way.

@@ -43,8 +43,21 @@ impl<T: Store> Directory<T> {
         size: u64,
         fresh: bool,
     ) -> Result<File<T>, FsError> {
-        let (new, is_complete) = (NewEntry::new(Kind::File, attributes), size == first.len() as u64);
-        Ok(self.make_file(name, &new, (first, size), (fresh, !is_complete)).await?.0)
+        self.create_from(name, &NewEntry::new(Kind::File, attributes), (first, size), fresh).await
+    }
+
+    /// The same for a regular file with any attributes.
+    pub async fn create_from(
+        &self,
+        name: &[u8],
+        new: &NewEntry,
+        (first, size): (&[u8], u64),
+        fresh: bool,
+    ) -> Result<File<T>, FsError> {
+        if new.kind != Kind::File {
+            return Err(FsError::Invalid(format!("{}: only a regular file has bytes", shown(name))));
+        }
+        Ok(self.make_file(name, new, (first, size), (fresh, size != first.len() as u64)).await?.0)
     }
 
     async fn make_file(
@@ -58,13 +71,13 @@ impl<T: Store> Directory<T> {
         if length > shared.first_block() || length > size || size > FILE_BYTES_MAX {
             return Err(FsError::TooLarge(shown(name)));
         }
-        let mut inode = self.new_inode(name, new).await?;
+        let (xattrs, mut inode) = (xattrs::encode_new(&new.xattrs)?, self.new_inode(name, new).await?);
         // The writes that follow need no change of the entry for their mark.
         (inode.size, inode.writing) = (size, shared.is_timed() && size > shared.first_block());
         let in_use =
             (uses && shared.tells_uses()).then(|| shared.uses.begin(inode.object, shared.options.random));
         shared.end_uses_soon();
-        let at = self.insert(name, &inode, (first, &[]), (fresh, in_use.as_deref())).await?;
+        let at = self.insert(name, &inode, (first, &xattrs), (fresh, in_use.as_deref())).await?;
         Ok((File::made(shared, at, &inode, in_use)?, inode))
     }
 
@@ -122,6 +135,7 @@ impl<T: Store> Directory<T> {
         let mut inode = Inode::new(new.kind, Attributes { options, ..new.attributes }, object, shared.now());
         (inode.size, inode.link) = (link.as_ref().map_or(0, |link| link.len() as u64), link);
         (inode.extra.device, inode.extra.file_flags) = (new.device.into(), new.file_flags.into());
+        inode.set_times(new.accessed, new.modified)?;
         Ok(inode)
     }
 

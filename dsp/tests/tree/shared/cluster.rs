@@ -202,6 +202,11 @@ impl Tree {
         Fs::mount(&Container::new(&self.container), options(&self.env, None)).await.expect("mounted")
     }
 
+    /// The tree as it was at an epoch.
+    pub async fn mount_at(&self, epoch: Epoch) -> Fs<Container<SimEnv>> {
+        Fs::mount(&Container::new(&self.container), options(&self.env, Some(epoch))).await.expect("mounted")
+    }
+
     /// Lets time pass.
     pub async fn sleep(&self, time: Duration) {
         self.env.clock().sleep_until(self.env.clock().now() + time).await;

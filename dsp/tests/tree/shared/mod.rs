@@ -4,7 +4,9 @@ mod attributes;
 mod cluster;
 mod full;
 mod locks;
+mod mounts;
 mod open_files;
+mod posix;
 
 use std::{
     cell::{Cell, RefCell},

@@ -1,0 +1,199 @@
+//! Mounts with leases: what they spare, and what others see of them. `sim --mounts` runs them under faults.
+
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    time::Duration,
+};
+
+use daos_dsp::{
+    Changes, FileLock, Kind, LockKind, NewEntry, Timestamp,
+    mount::{Mount, MountOptions, Node},
+};
+use daos_dsr::client::Anchor;
+use daos_types::Epoch;
+use daos_xstream_sim::SimEnv;
+
+use super::cluster::{Cluster, Tree, attributes};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+type Log = Rc<RefCell<Vec<String>>>;
+
+/// A mount that is told of so much room, and its log.
+fn mount_with(tree: &Tree, write_back: bool, room: u64) -> (Mount<SimEnv>, Log) {
+    let log = Log::default();
+    let lines = log.clone();
+    let warn = Rc::new(move |line: &str| lines.borrow_mut().push(line.to_owned()));
+    (
+        Mount::new(
+            tree.fs.clone(),
+            MountOptions { write_back, room: Rc::new(move || Box::pin(async move { room })), warn },
+        ),
+        log,
+    )
+}
+
+fn mount(tree: &Tree, write_back: bool) -> Mount<SimEnv> {
+    mount_with(tree, write_back, u64::MAX).0
+}
+
+async fn create(mount: &Mount<SimEnv>, parent: &Node<SimEnv>, name: &str) -> Node<SimEnv> {
+    mount.create(parent, name.as_bytes(), NewEntry::new(Kind::File, attributes())).await.expect("made").0
+}
+
+/// Begins a task of a client, and runs the world until it says that it is ready. The client goes on living.
+fn begin_until_ready<F: Future<Output = ()> + 'static>(
+    cluster: &Cluster,
+    client: &daos_xstream_sim::Node,
+    task: impl Fn(Tree, Rc<Cell<bool>>) -> F + 'static,
+) {
+    let is_ready = Rc::new(Cell::new(false));
+    let told = is_ready.clone();
+    cluster.begin(client, move |tree| task(tree, told.clone()));
+    cluster.sim.run_until(MINUTE, || is_ready.get()).expect("it gets ready");
+}
+
+#[test]
+fn with_write_back_a_small_file_costs_no_request_until_it_is_stored() {
+    let cluster = Cluster::new(3, 3);
+    let client = cluster.client();
+    let counted = client.clone();
+    cluster.run(&client, move |tree| async move {
+        let (mount, old) = (mount(&tree, true), Timestamp { seconds: 1000, nanoseconds: 0 });
+        let (folder, ..) = mount
+            .make(&mount.root(), b"d", NewEntry::new(Kind::Directory, attributes()))
+            .await
+            .expect("made");
+        let mut changes = Changes::default();
+        (changes.modified, changes.permissions) = (Some(old), Some(0o700));
+        mount.change(&folder, changes.clone()).await.expect("changed");
+        mount.close(&create(&mount, &folder, "first").await).await.expect("closed");
+        let before = counted.messages();
+        for name in (0..20).map(|number| format!("{number}")) {
+            assert!(mount.lookup(&folder, name.as_bytes()).await.expect("an answer").0.is_none());
+            let file = create(&mount, &folder, &name).await;
+            assert_eq!(mount.write(&file, 0, &[6; 9000]).await, Ok(9000));
+            assert_eq!(mount.change(&file, changes.clone()).await.expect("changed").stored_bytes, 3 * 4096);
+            mount.close(&file).await.expect("closed");
+        }
+        mount.unlink(&folder, b"first").await.expect("removed");
+        mount.change(&folder, changes).await.expect("changed");
+        assert_eq!(mount.list(&folder, &Anchor::default()).await.expect("listed").items.len(), 20);
+        assert_eq!(counted.messages(), before);
+        mount.end().await.expect("stored");
+        assert_eq!(mount.counts().leases + mount.counts().gathered_bytes as usize, 0);
+        let fs = tree.remount().await;
+        assert_eq!(fs.read_file("/d/19").await, Ok(vec![6; 9000]));
+        for path in ["/d", "/d/0"] {
+            let inode = fs.stat(path).await.expect("there");
+            assert_eq!((inode.modification_time(), inode.permissions), (old, 0o700), "{path}");
+        }
+        assert!(fs.stat("/d/first").await.is_err());
+    });
+}
+
+#[test]
+fn a_snapshot_has_what_a_mount_had_gathered() {
+    for seed in [2, 3] {
+        let cluster = Cluster::new(seed, 3);
+        cluster.run(&cluster.client(), |tree| async move {
+            let mount = mount(&tree, true);
+            let file = create(&mount, &mount.root(), "file").await;
+            assert_eq!(mount.write(&file, 0, &[7; 9000]).await, Ok(9000));
+            let epoch = tree.container.snapshot_create(Epoch::MAX).await.expect("taken");
+            assert_eq!(tree.mount_at(epoch).await.read_file("/file").await, Ok(vec![7; 9000]));
+        });
+    }
+}
+
+#[test]
+fn a_file_that_is_open_under_a_lease_outlives_its_name_and_its_lock_holds() {
+    let lock = FileLock { owner: 1, process: 1, first: 0, last: 9, exclusive: true };
+    for write_back in [false, true] {
+        let cluster = Cluster::new(3, 3);
+        let (is_removed, has_read) = (Rc::new(Cell::new(false)), Rc::new(Cell::new(false)));
+        let (waits, tells) = (is_removed.clone(), has_read.clone());
+        begin_until_ready(&cluster, &cluster.client(), move |tree, is_ready| {
+            let (is_removed, has_read) = (waits.clone(), tells.clone());
+            async move {
+                let mount = mount(&tree, write_back);
+                let file = create(&mount, &mount.root(), "file").await;
+                assert_eq!(mount.write(&file, 0, &[8; 9000]).await, Ok(9000));
+                mount.close(&file).await.expect("closed");
+                mount.open(&file).await.expect("opened");
+                assert_eq!(mount.lock(&file, LockKind::Range, lock).await, Ok(None));
+                assert_eq!(
+                    mount.lock(&file, LockKind::Flock, FileLock { owner: 2, ..lock }).await,
+                    Ok(None),
+                    "another kind"
+                );
+                is_ready.set(true);
+                while !is_removed.get() {
+                    tree.sleep(Duration::from_millis(10)).await;
+                }
+                assert_eq!(mount.read(&file, 0, 10_000).await.expect("an orphan"), vec![8; 9000]);
+                assert_eq!(mount.stat(&file).await.expect("an orphan").links, 0);
+                has_read.set(true);
+            }
+        });
+        cluster.run(&cluster.client(), move |tree| async move {
+            let file = tree.fs.open("/file").await.expect("opened");
+            assert_eq!(file.lock(lock).await, Ok(Some(lock)));
+            file.close().await.expect("closed");
+            tree.fs.unlink("/file").await.expect("removed");
+            tree.sleep(Duration::from_secs(2)).await;
+        });
+        is_removed.set(true);
+        cluster.sim.run_until(MINUTE, || has_read.get()).expect("it reads");
+    }
+}
+
+#[test]
+fn a_mount_whose_lease_was_broken_reports_its_loss_and_names_the_file() {
+    let cluster = Cluster::new(3, 3);
+    let (client, has_ended) = (cluster.client(), Rc::new(Cell::new(false)));
+    let tells = has_ended.clone();
+    begin_until_ready(&cluster, &client, move |tree, is_ready| {
+        let has_ended = tells.clone();
+        async move {
+            let (mount, log) = mount_with(&tree, true, u64::MAX);
+            let file = create(&mount, &mount.root(), "notes").await;
+            mount.sync(&file, false).await.expect("synced");
+            assert_eq!(mount.write(&file, 0, b"gathered").await, Ok(8));
+            is_ready.set(true);
+            tree.sleep(Duration::from_secs(25)).await;
+            assert!(mount.is_lost() && log.borrow()[0].starts_with("/notes: "), "{log:?}");
+            assert!(mount.write(&file, 0, b"more").await.is_err() && mount.sync(&file, false).await.is_err());
+            assert!(mount.close(&file).await.is_err() && mount.sync_all().await.is_err());
+            has_ended.set(true);
+        }
+    });
+    client.freeze(Duration::from_secs(20));
+    let frozen = cluster.sim.elapsed();
+    cluster.run(&cluster.client(), |tree| async move {
+        assert_eq!(tree.fs.read_file("/notes").await, Ok(Vec::new()))
+    });
+    assert!((10..12).contains(&(cluster.sim.elapsed() - frozen).as_secs()), "the reader waits ten seconds");
+    cluster.sim.run_until(MINUTE, || has_ended.get()).expect("the mount hears of it");
+}
+
+#[test]
+fn with_little_room_nothing_is_gathered_and_the_write_that_lacks_space_fails() {
+    let cluster = Cluster::sized(2, 2, true, 64 << 20);
+    cluster.run(&cluster.client(), |tree| async move {
+        let (mount, log) = mount_with(&tree, true, 1 << 20);
+        let (file, mut size) = (create(&mount, &mount.root(), "file").await, 0);
+        let error = loop {
+            match mount.append(&file, &vec![9; 1 << 20]).await {
+                Ok(written) => size += written as u64,
+                Err(error) => break error,
+            }
+            assert_eq!(mount.counts().gathered_bytes, 0);
+        };
+        assert_eq!(error.errno(), 28);
+        assert_eq!(mount.stat(&file).await.expect("there").inode.size, size);
+        assert_eq!(tree.remount().await.stat("/file").await.expect("there").size, size);
+        assert!(log.borrow().is_empty());
+    });
+}

@@ -1,0 +1,116 @@
+//! `sim --mounts`: seeds, canaries and rates of mounts with leases.
+
+use std::{
+    io::{self, Write},
+    process,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    thread,
+};
+
+use daos_sim::mounts::{self, CANARIES, Outcome, scaling};
+use daos_xstream::Bug;
+
+use crate::Arguments;
+
+/// Does what the arguments say. True: all went well.
+pub fn run(arguments: &Arguments) -> bool {
+    match &arguments.canary {
+        _ if !arguments.scale.is_empty() => tell_rates(arguments),
+        None => is_flawless(arguments),
+        Some(wanted) => {
+            let chosen: Vec<_> =
+                CANARIES.iter().filter(|(name, ..)| wanted == "all" || wanted == name).collect();
+            let is_noticed = |(name, bug, promise): &&&(&str, Bug, mounts::Promise)| {
+                let breaks = |outcome: &Outcome| {
+                    outcome.breach.as_ref().is_some_and(|breach| breach.promise == *promise)
+                };
+                let outcomes = each_seed(arguments, Some(*bug), breaks);
+                let first = outcomes.iter().find(|outcome| breaks(outcome));
+                let how = first
+                    .map_or("NOT NOTICED".to_owned(), |outcome| format!("noticed in seed {}", outcome.seed));
+                say!("canary {name}: {how} by {promise:?}");
+                first.is_some()
+            };
+            !chosen.is_empty() && chosen.iter().filter(is_noticed).count() == chosen.len()
+        }
+    }
+}
+
+fn is_flawless(arguments: &Arguments) -> bool {
+    let (outcomes, mut failures) = (each_seed(arguments, None, |_| false), 0);
+    for Outcome { seed, hash, breach, .. } in &outcomes {
+        let differs = arguments.twice && mounts::run(*seed, None, false).hash != *hash;
+        match breach {
+            Some(breach) => say!(
+                "seed {seed}: {:?}: {}\n  replay: sim --mounts --seed {seed} --log",
+                breach.promise,
+                breach.story
+            ),
+            None if differs => say!("seed {seed}: two runs have different hashes"),
+            None => continue,
+        }
+        failures += 1;
+    }
+    if arguments.json {
+        outcomes.iter().for_each(|outcome| say!("{}", serde_json::to_string(outcome).expect("plain data")));
+    } else {
+        let sum = |count: fn(&Outcome) -> u64| outcomes.iter().map(count).sum::<u64>();
+        let (steps, leased, evicted) =
+            (sum(|seed| seed.operations), sum(|seed| seed.leased), sum(|seed| seed.evictions));
+        say!(
+            "{} seeds, {steps} steps, {leased} names believed by a kernel, {evicted} evictions, {failures} failures",
+            outcomes.len()
+        );
+    }
+    failures == 0
+}
+
+/// Runs seeds side by side until one `is_enough`. The outcomes are in order.
+fn each_seed(
+    arguments: &Arguments,
+    planted: Option<Bug>,
+    is_enough: impl Fn(&Outcome) -> bool + Sync,
+) -> Vec<Outcome> {
+    let (seeds, jobs) = arguments.seeds_and_jobs();
+    let (next, is_done, outcomes) =
+        (AtomicU64::new(seeds.start), AtomicBool::new(false), Mutex::new(Vec::new()));
+    let work = || {
+        while let seed = next.fetch_add(1, Ordering::Relaxed)
+            && seeds.contains(&seed)
+            && !is_done.load(Ordering::Relaxed)
+        {
+            let outcome = mounts::run(seed, planted, arguments.log);
+            is_done.fetch_or(is_enough(&outcome), Ordering::Relaxed);
+            outcomes.lock().expect("no seed has panicked").push(outcome);
+        }
+    };
+    thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(work))));
+    let mut outcomes = outcomes.into_inner().expect("no seed has panicked");
+    outcomes.sort_by_key(|outcome| outcome.seed);
+    outcomes
+}
+
+fn tell_rates(arguments: &Arguments) -> bool {
+    if !arguments.json {
+        say!("{:>7} {:>12} {:>12} {:>10}", "Targets", "Write, MiB/s", "Read, MiB/s", "Creates/s");
+    }
+    for targets in &arguments.scale {
+        match scaling::measure(*targets) {
+            Ok(rates) if arguments.json => say!("{}", serde_json::to_string(&rates).expect("plain data")),
+            Ok(rates) => say!(
+                "{targets:>7} {:>12.1} {:>12.1} {:>10.0}",
+                rates.write_mib_per_second,
+                rates.read_mib_per_second,
+                rates.creates_per_second
+            ),
+            Err(stopped) => {
+                say!("{targets} targets: {stopped}");
+                return false;
+            }
+        }
+    }
+    true
+}

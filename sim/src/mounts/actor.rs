@@ -1,0 +1,112 @@
+//! One client: it mounts, works in two tasks until the run ends, and mounts again when its handle was evicted.
+
+use std::{cell::Cell, rc::Rc, time::Duration};
+
+use daos_dsp::{FsError, mount::Mount};
+use daos_xstream::{Clock, Env, Rng, both};
+use daos_xstream_sim::{Node, SimEnv};
+
+use super::{
+    model::{Model, Promise},
+    system::{Door, Files, System, mount},
+};
+
+/// How a client reaches the files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Way {
+    WriteBack,
+    Default,
+    Library,
+    /// By the library, to read everything at the end.
+    Audit,
+}
+
+pub(super) struct Actor {
+    pub(super) model: Rc<Model>,
+    pub(super) way: Way,
+    /// The folder in which it does most of its work.
+    pub(super) home: usize,
+    /// Names its present container handle.
+    pub(super) life: Cell<u64>,
+    pub(super) has_ended: Cell<bool>,
+}
+
+/// An actor in one of its lives.
+pub(super) struct Life {
+    pub(super) actor: Rc<Actor>,
+    pub(super) env: SimEnv,
+    pub(super) number: u64,
+    pub(super) files: Files,
+    pub(super) mount: Option<Mount<SimEnv>>,
+}
+
+impl Actor {
+    pub(super) fn new(model: &Rc<Model>, way: Way, home: usize) -> Rc<Self> {
+        Rc::new(Self {
+            model: model.clone(),
+            way,
+            home,
+            life: Cell::new(model.next()),
+            has_ended: Cell::new(false),
+        })
+    }
+
+    pub(super) fn start(self: &Rc<Self>, system: &System, node: &Node) {
+        let (actor, door) = (self.clone(), system.door());
+        node.start(move |env| actor.clone().live(env, door.clone()));
+    }
+
+    async fn live(self: Rc<Self>, env: SimEnv, door: Door) {
+        loop {
+            let number = self.life.get();
+            let lived = async {
+                let files = door.open(&env).await?;
+                let is_mount = matches!(self.way, Way::WriteBack | Way::Default);
+                let mount = is_mount.then(|| mount(files.clone(), self.way == Way::WriteBack));
+                let life = Life { actor: self.clone(), env: env.clone(), number, files, mount };
+                if self.way == Way::Audit {
+                    return life.audit().await;
+                }
+                let (first, second) = both(life.work(), life.work()).await;
+                first.and(second)?;
+                match &life.mount {
+                    Some(mount) => mount.end().await,
+                    None => Ok(()),
+                }
+            };
+            match lived.await {
+                Err(error) if self.model.is_doomed(number) => {
+                    self.model.log(|| format!("life {number} ends: {error}"));
+                    self.model.evictions.update(|evictions| evictions + 1);
+                    self.life.set(self.model.next());
+                    continue;
+                }
+                Err(error) => self.model.breach(Promise::NoRefusal, format!("life {number}: {error}")),
+                Ok(()) => {}
+            }
+            return self.has_ended.set(true);
+        }
+    }
+}
+
+impl Life {
+    pub(super) fn below(&self, bound: usize) -> usize {
+        (self.env.rng().next_u64() % bound as u64) as usize
+    }
+
+    pub(super) async fn pause(&self, most_ms: usize) {
+        let time = Duration::from_millis(self.below(most_ms) as u64);
+        self.env.clock().sleep_until(self.env.clock().now() + time).await;
+    }
+
+    async fn work(&self) -> Result<(), FsError> {
+        let model = &self.actor.model;
+        while !model.is_ending.get() && model.first_breach().is_none() {
+            // The library takes no leases, and would leave none to others if it came often.
+            self.pause(if self.mount.is_some() { 300 } else { 4000 }).await;
+            Box::pin(self.step()).await?;
+            model.operations.update(|operations| operations + 1);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,135 @@
+//! Several mounts with leases, and a client of the library, in one file system. Mounts are frozen, cut off and killed. Engines lose
+//! power and stop in order, so vpools fail over and move.
+
+use std::{rc::Rc, time::Duration};
+
+use daos_xstream::Bug;
+use daos_xstream_sim::{Loss, Node, Stopped};
+use serde::Serialize;
+
+mod actor;
+mod model;
+pub mod scaling;
+mod system;
+mod work;
+
+pub use model::{Breach, Promise};
+
+use actor::{Actor, Way};
+use model::Model;
+use system::System;
+
+/// Faults of one run, each followed by a pause.
+const FAULTS: u64 = 4;
+/// A mount that is silent for less keeps its handle. The service waits ten seconds, of which a reconnect may take some.
+const HARMLESS_MAX: Duration = Duration::from_secs(3);
+const EVICTING: Duration = Duration::from_secs(14);
+/// How long work may take to end once faults have stopped.
+const LIVENESS_MAX: Duration = Duration::from_secs(120);
+
+/// Each planted bug, its name on the command line, and the promise that it must be seen to break.
+pub const CANARIES: [(&str, Bug, Promise); 5] = [
+    ("unrecalled-lease", Bug::UnrecalledLease, Promise::NoStaleRead),
+    ("unstored-session", Bug::UnstoredSession, Promise::NoStaleRead),
+    ("unflushed-sync", Bug::UnflushedSync, Promise::SyncedStays),
+    ("unrevoked-lease", Bug::UnrevokedLease, Promise::NoLateWrite),
+    ("early-rename", Bug::EarlyRename, Promise::RenamedIsWhole),
+];
+
+/// What came of a seed.
+#[derive(Clone, Debug, Serialize)]
+pub struct Outcome {
+    /// The seed.
+    pub seed: u64,
+    /// The same for every run of the seed.
+    pub hash: u64,
+    /// Calls that have returned.
+    pub operations: u64,
+    /// Answers that a mount gave from its cache.
+    pub leased: u64,
+    /// Mounts whose handle was evicted.
+    pub evictions: u64,
+    /// The first promise that was broken.
+    pub breach: Option<Breach>,
+}
+
+/// A client's machine, and its present life.
+struct Client {
+    node: Node,
+    actor: Rc<Actor>,
+}
+
+/// Runs a seed. With `log` every call and fault is printed.
+pub fn run(seed: u64, planted: Option<Bug>, log: bool) -> Outcome {
+    let system = match seed % 4 {
+        0 => System::new(seed, &[2], 0),
+        1 => System::new(seed, &[2, 1, 1], 1),
+        _ => System::new(seed, &[1, 1, 1], 1),
+    };
+    planted.into_iter().for_each(|bug| system.sim.plant(bug));
+    let model = Rc::new(Model::new(log));
+    if let Err(stopped) = play(&system, &model) {
+        model.breach(Promise::Liveness, stopped.to_string());
+    }
+    let (operations, leased, evictions) = (model.operations.get(), model.leased.get(), model.evictions.get());
+    Outcome { seed, hash: system.sim.hash(), operations, leased, evictions, breach: model.first_breach() }
+}
+
+fn play(system: &System, model: &Rc<Model>) -> Result<(), Stopped> {
+    let sim = &system.sim;
+    system.format(192 << 20, work::prepare)?;
+    let ways =
+        [Way::WriteBack, [Way::WriteBack, Way::Default][sim.choose(2) as usize], Way::Default, Way::Library];
+    let begin = |home: usize, node: Node| {
+        let actor = Actor::new(model, ways[home], home);
+        actor.start(system, &node);
+        Client { node, actor }
+    };
+    let mut clients: Vec<Client> = (0..ways.len()).map(|home| begin(home, sim.add_node(1))).collect();
+    let some = |most: Duration| Duration::from_millis(sim.choose(most.as_millis() as u64));
+    for _ in 0..FAULTS {
+        sim.run_for(some(Duration::from_secs(4)) + Duration::from_millis(500))?;
+        let (home, rank) = (sim.choose(3) as usize, sim.choose(system.engines.len() as u64) as usize);
+        let (client, engine, fault) = (&clients[home], &system.engines[rank], sim.choose(7));
+        model.note_fault(|| format!("fault {fault} with client {home} or engine {rank}"));
+        match fault {
+            0 | 1 => {
+                let time = if fault == 0 { some(HARMLESS_MAX) } else { EVICTING };
+                if time == EVICTING {
+                    model.doom(client.actor.life.get());
+                }
+                client.node.freeze(time);
+                sim.run_for(time)?;
+            }
+            2 => {
+                sim.partition(&client.node, engine);
+                sim.run_for(some(HARMLESS_MAX))?;
+                sim.heal_all();
+            }
+            3 => {
+                model.doom(client.actor.life.get());
+                client.node.kill(Loss::Process);
+                client.node.restart();
+                clients[home] = begin(home, client.node.clone());
+            }
+            _ => {
+                if fault == 4 {
+                    system.stop_in_order(rank)?;
+                }
+                engine.kill(Loss::Power);
+                sim.run_for(some(Duration::from_secs(5)))?;
+                system.start_again(rank)?;
+            }
+        }
+        model.note_fault(|| "the fault is over".to_owned());
+        if model.first_breach().is_some() {
+            return Ok(());
+        }
+    }
+    sim.run_for(Duration::from_secs(3))?;
+    model.is_ending.set(true);
+    sim.run_until(LIVENESS_MAX, || clients.iter().all(|client| client.actor.has_ended.get()))?;
+    let auditor = Actor::new(model, Way::Audit, 0);
+    auditor.start(system, &sim.add_node(1));
+    sim.run_until(LIVENESS_MAX, || auditor.has_ended.get())
+}

@@ -1,0 +1,95 @@
+//! How one stream, and the creates in one folder, gain from more targets whose drives have a limited speed.
+
+use std::{cell::Cell, time::Duration};
+
+use daos_dsp::{FsError, Kind, NewEntry};
+use daos_xstream::{Clock, Env, join_all};
+use daos_xstream_sim::{SimEnv, Stopped};
+use serde::Serialize;
+
+use super::system::{Files, System, attributes, mount};
+
+const STREAM_DRIVE_BYTES_PER_SECOND: u64 = 50 << 20;
+const STREAM_BYTES_PER_TARGET: u64 = 48 << 20;
+const TRANSFER_BYTES: usize = 128 << 10;
+/// So slow that a target's log limits its creates, as its processor does on a real machine.
+const CREATE_DRIVE_BYTES_PER_SECOND: u64 = 2 << 20;
+const CALLERS: usize = 64;
+/// Creates before the clock starts, by when the folder has spread, and after.
+const CREATES: [u64; 2] = [7000, 4000];
+
+/// Rates in simulated time.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Rates {
+    /// Engines, with one target each.
+    pub targets: usize,
+    /// One process writes a file through a mount with write-back, and syncs it.
+    pub write_mib_per_second: f64,
+    /// One process reads that file.
+    pub read_mib_per_second: f64,
+    /// 64 callers create in one folder through the library.
+    pub creates_per_second: f64,
+}
+
+/// Measures a pool of so many targets.
+pub fn measure(targets: usize) -> Result<Rates, Stopped> {
+    let [write, read] = on_drives(targets, STREAM_DRIVE_BYTES_PER_SECOND, async move |env, files| {
+        stream(env, files, STREAM_BYTES_PER_TARGET * targets as u64).await
+    })?;
+    let creates = on_drives(targets, CREATE_DRIVE_BYTES_PER_SECOND, create)?;
+    let mib = (STREAM_BYTES_PER_TARGET >> 20) as f64 * targets as f64;
+    Ok(Rates {
+        targets,
+        write_mib_per_second: mib / write.as_secs_f64(),
+        read_mib_per_second: mib / read.as_secs_f64(),
+        creates_per_second: CREATES[1] as f64 / creates.as_secs_f64(),
+    })
+}
+
+fn on_drives<R: 'static>(
+    targets: usize,
+    bytes_per_second: u64,
+    work: impl AsyncFnOnce(&SimEnv, Files) -> Result<R, FsError> + 'static,
+) -> Result<R, Stopped> {
+    let system = System::new(1, &vec![1; targets], 0);
+    system.format(targets as u64 * (256 << 20), async |_| Ok(()))?;
+    system.engines.iter().for_each(|engine| engine.disk().set_speed(bytes_per_second));
+    let door = system.door();
+    system.sim.block_on(&system.sim.add_node(1), async move |env| {
+        work(&env, door.open(&env).await.expect("mounted")).await.expect("nothing fails")
+    })
+}
+
+/// The times to write a file, and to read it.
+async fn stream(env: &SimEnv, files: Files, bytes: u64) -> Result<[Duration; 2], FsError> {
+    let (mount, data, clock) = (mount(files, true), vec![7; TRANSFER_BYTES], env.clock());
+    let (file, ..) = mount.create(&mount.root(), b"stream", NewEntry::new(Kind::File, attributes())).await?;
+    let begun = clock.now();
+    for offset in (0..bytes).step_by(TRANSFER_BYTES) {
+        mount.write(&file, offset, &data).await?;
+    }
+    mount.sync(&file, false).await?;
+    let written = clock.now();
+    for offset in (0..bytes).step_by(TRANSFER_BYTES) {
+        assert!(mount.read(&file, offset, TRANSFER_BYTES).await? == data, "the stream differs at {offset}");
+    }
+    Ok([written.since(begun), clock.now().since(written)])
+}
+
+async fn create(env: &SimEnv, files: Files) -> Result<Duration, FsError> {
+    let (folder, next, mut begun) =
+        (files.mkdir("/many", attributes()).await?, Cell::new(0), env.clock().now());
+    for count in CREATES {
+        let end = next.get() + count;
+        let call = async |_| {
+            while next.get() < end {
+                let name = format!("file.{}", next.replace(next.get() + 1));
+                folder.create(name.as_bytes(), attributes()).await?.close().await?;
+            }
+            Ok::<_, FsError>(())
+        };
+        begun = env.clock().now();
+        join_all((0..CALLERS).map(call)).await.into_iter().collect::<Result<(), _>>()?;
+    }
+    Ok(env.clock().now().since(begun))
+}
