@@ -37,6 +37,7 @@ mod links;
 mod locks;
 pub mod mount;
 mod moving;
+mod old_names;
 mod opened;
 mod parents;
 mod path;

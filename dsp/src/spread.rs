@@ -1,7 +1,7 @@
 //! Large folders spread over targets.
 //!
 //! A folder that spreads gets *parts*: hidden documents on different targets, each with its own [`OWN_DKEY`]. A new name goes to the
-//! part that its hash chooses. So a create changes one vpool, and reads another.
+//! part that its hash chooses. So a create changes one vpool.
 //!
 //! # Invariants
 //!
@@ -26,6 +26,7 @@ use crate::{
     folder::{ALIVE, NEW_FOLDER, OWN_DKEY, PARTS},
     fs::{Shared, Store},
     layout,
+    old_names::OldNames,
     timed::is_outdated,
     transaction::Transaction,
 };
@@ -40,11 +41,11 @@ const KNOWN_MAX: usize = 1024;
 const MERGED: [u8; 4] = [0xff; 4];
 
 /// The parts of a folder: at least one.
-pub(crate) struct Parts<T>(Rc<[Rc<Document<T>>]>);
+pub(crate) struct Parts<T>(Rc<[Rc<Document<T>>]>, Rc<OldNames>);
 
 impl<T> Clone for Parts<T> {
     fn clone(&self) -> Self {
-        Self(self.0.clone())
+        Self(self.0.clone(), self.1.clone())
     }
 }
 
@@ -57,6 +58,10 @@ impl<T: Store> Parts<T> {
         // Names that differ in few bits have related checksums, and the product spreads these.
         let hash = u64::from(crc32c::crc32c(name).wrapping_mul(0x9e37_79b1));
         Place { document: self.0[((hash * self.0.len() as u64) >> 32) as usize].clone(), dkey: name.to_vec() }
+    }
+
+    pub(crate) fn old_names(&self) -> &OldNames {
+        &self.1
     }
 
     pub(crate) fn documents(&self) -> &[Rc<Document<T>>] {
@@ -110,13 +115,13 @@ impl<T: Store> Shared<T> {
         let open = |bytes: &[u8; 24]| {
             Ok(Rc::new(Document::open(&self.targets, ObjectId::from_bytes(bytes).ok_or_else(corrupt)?)?))
         };
-        let parts = Parts(objects.iter().map(open).collect::<Result<_, FsError>>()?);
+        let parts =
+            Parts(objects.iter().map(open).collect::<Result<_, FsError>>()?, Rc::new(OldNames::new()));
         let mut known = self.parts.borrow_mut();
         if known.len() >= KNOWN_MAX {
             known.pop_first();
         }
-        known.insert(folder, parts.clone());
-        Ok(parts)
+        Ok(known.entry(folder).or_insert(parts).clone())
     }
 
     /// IDs of documents on different targets. The caller's map may have more targets than a document can lie on.

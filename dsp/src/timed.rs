@@ -63,14 +63,14 @@ impl<T: Store> Directory<T> {
 
     /// Where a new entry of this name goes. Refuses a name that a folder has from before it spread.
     pub(crate) async fn place_to_add(&self, name: &[u8]) -> Result<Place<T>, FsError> {
-        let at = self.shared.place_of_new(&self.place_of(name));
-        if at.document.id() != self.object() {
+        let Some(parts) = self.shared.known_parts(self.object()) else { return Ok(self.place_of(name)) };
+        if parts.old_names().may_have(&self.document, name).await? {
             let own = self.shared.form().fetch(&self.document, Epoch::MAX, name, &[akey::MODE]).await?;
             if own.get(akey::MODE).is_some() {
                 return Err(FsError::Exists(shown(name)));
             }
         }
-        Ok(at)
+        Ok(parts.place_of(name))
     }
 
     /// After a transaction that adds a name was refused: refuses for good if the name is taken, or the folder has gone.

@@ -1,10 +1,10 @@
-//! How one stream, and the creates in one folder, gain from more targets whose drives have a limited speed.
+//! How one stream, and the creates in one folder, gain from more targets of a limited speed.
 
 use std::{cell::Cell, time::Duration};
 
 use daos_dsp::{FsError, Kind, NewEntry};
 use daos_xstream::{Clock, Env, join_all};
-use daos_xstream_sim::{SimEnv, Stopped};
+use daos_xstream_sim::{Node, SimEnv, Stopped};
 use serde::Serialize;
 
 use super::system::{Files, System, attributes, mount};
@@ -12,7 +12,9 @@ use super::system::{Files, System, attributes, mount};
 const STREAM_DRIVE_BYTES_PER_SECOND: u64 = 50 << 20;
 const STREAM_BYTES_PER_TARGET: u64 = 48 << 20;
 const TRANSFER_BYTES: usize = 128 << 10;
-/// So slow that a target's log limits its creates, as its processor does on a real machine.
+/// So slow that the link limits a target. Each request then has its cost, as it has in a real processor.
+const CREATE_LINK_BYTES_PER_SECOND: u64 = 256 << 10;
+/// So slow that the log limits a target. It is written in whole blocks, so the small groups of many targets waste more of it.
 const CREATE_DRIVE_BYTES_PER_SECOND: u64 = 2 << 20;
 const CALLERS: usize = 64;
 /// Creates before the clock starts, by when the folder has spread, and after.
@@ -27,33 +29,38 @@ pub struct Rates {
     pub write_mib_per_second: f64,
     /// One process reads that file.
     pub read_mib_per_second: f64,
-    /// 64 callers create in one folder through the library.
+    /// 64 callers create in one folder through the library, on targets with slow links.
     pub creates_per_second: f64,
+    /// The same on targets with slow drives.
+    pub creates_per_second_on_slow_drives: f64,
 }
 
 /// Measures a pool of so many targets.
 pub fn measure(targets: usize) -> Result<Rates, Stopped> {
-    let [write, read] = on_drives(targets, STREAM_DRIVE_BYTES_PER_SECOND, async move |env, files| {
+    let drive = |speed| move |engine: &Node| engine.disk().set_speed(speed);
+    let [write, read] = limited(targets, drive(STREAM_DRIVE_BYTES_PER_SECOND), async move |env, files| {
         stream(env, files, STREAM_BYTES_PER_TARGET * targets as u64).await
     })?;
-    let creates = on_drives(targets, CREATE_DRIVE_BYTES_PER_SECOND, create)?;
+    let creates = limited(targets, |engine| engine.set_link_speed(CREATE_LINK_BYTES_PER_SECOND), create)?;
+    let logged = limited(targets, drive(CREATE_DRIVE_BYTES_PER_SECOND), create)?;
     let mib = (STREAM_BYTES_PER_TARGET >> 20) as f64 * targets as f64;
     Ok(Rates {
         targets,
         write_mib_per_second: mib / write.as_secs_f64(),
         read_mib_per_second: mib / read.as_secs_f64(),
         creates_per_second: CREATES[1] as f64 / creates.as_secs_f64(),
+        creates_per_second_on_slow_drives: CREATES[1] as f64 / logged.as_secs_f64(),
     })
 }
 
-fn on_drives<R: 'static>(
+fn limited<R: 'static>(
     targets: usize,
-    bytes_per_second: u64,
+    limit: impl Fn(&Node),
     work: impl AsyncFnOnce(&SimEnv, Files) -> Result<R, FsError> + 'static,
 ) -> Result<R, Stopped> {
     let system = System::new(1, &vec![1; targets], 0);
     system.format(targets as u64 * (256 << 20), async |_| Ok(()))?;
-    system.engines.iter().for_each(|engine| engine.disk().set_speed(bytes_per_second));
+    system.engines.iter().for_each(limit);
     let door = system.door();
     system.sim.block_on(&system.sim.add_node(1), async move |env| {
         work(&env, door.open(&env).await.expect("mounted")).await.expect("nothing fails")

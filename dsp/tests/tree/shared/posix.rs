@@ -198,7 +198,8 @@ fn a_large_folder_spreads_and_stays_one_folder() {
         }
         assert_eq!(folder.documents().len(), 4, "its own document, and a part on each target");
         let (old, new) = (order[0], order[NAMES - 1]);
-        for name in [new, old] {
+        // Enough for the handle to list the old names.
+        for name in [new].iter().chain(&order[..200]) {
             assert_eq!(
                 early.mkdir(name, attributes()).await.map(drop).map_err(|error| error.errno()),
                 Err(errno::EEXIST)
