@@ -66,6 +66,7 @@ DEFAULT = [
     step("30-sim", Lane.COMPUTES, "cluster"),
     step("30-sim", Lane.COMPUTES, "canaries"),
     step("30-sim", Lane.COMPUTES, "engine"),
+    step("30-sim", Lane.COMPUTES, "mounts"),
 ]
 FULL = [
     step("41-packages", Lane.WAITS),

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | more | canaries]  (all if left out)
+# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | mounts | more | canaries]  (all if left out)
 #
-# Seeds 0 to 200 must break no rule, nor 200 seeds with several engines, nor 300 more. The same seed must give the same hash twice. Planted bugs must
-# be found.
+# Seeds 0 to 200 must break no rule, nor 200 seeds with several engines, nor 300 more, nor 100 with mounts. The same seed must give the same
+# hash twice. Planted bugs must be found.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 programs=$(scripts/build.sh dev)
 sim() { "$programs/sim" "$@"; }
 
-for part in ${1:-engine cluster more canaries}; do
+for part in ${1:-engine cluster mounts more canaries}; do
     case $part in
     engine)
         sim --first 0 --seeds 201
@@ -27,9 +27,14 @@ for part in ${1:-engine cluster more canaries}; do
         # The leader changes while a primary closes in order.
         sim --cluster --seed 16075
         ;;
+    mounts)
+        sim --mounts --seeds 100
+        sim --mounts --seeds 4 --twice
+        sim --mounts --seeds 300 --canary
+        ;;
     more) for first in 200 300 400; do sim --cluster --first "$first" --seeds 100; done ;;
     # A canary that stays silent means that the checkers see nothing.
     canaries) sim --seeds 1000 --canary ;;
-    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | more | canaries]" >&2 && exit 2 ;;
+    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | mounts | more | canaries]" >&2 && exit 2 ;;
     esac
 done

@@ -100,7 +100,7 @@ fn tell_rates(arguments: &Arguments) -> bool {
             "Targets",
             "Write, MiB/s",
             "Read, MiB/s",
-            "Creates/s: slow links",
+            "Creates/s: slow cores",
             "slow drives"
         );
     }

@@ -90,7 +90,7 @@ fn play(system: &System, model: &Rc<Model>) -> Result<(), Stopped> {
     for _ in 0..FAULTS {
         sim.run_for(some(Duration::from_secs(4)) + Duration::from_millis(500))?;
         let (home, rank) = (sim.choose(3) as usize, sim.choose(system.engines.len() as u64) as usize);
-        let (client, engine, fault) = (&clients[home], &system.engines[rank], sim.choose(7));
+        let (client, engine, fault) = (&clients[home], &system.engines[rank], sim.choose(8));
         model.note_fault(|| format!("fault {fault} with client {home} or engine {rank}"));
         match fault {
             0 | 1 => {
@@ -111,6 +111,13 @@ fn play(system: &System, model: &Rc<Model>) -> Result<(), Stopped> {
                 client.node.kill(Loss::Process);
                 client.node.restart();
                 clients[home] = begin(home, client.node.clone());
+            }
+            // The engine is back before the mount can tell it of its leases.
+            7 => {
+                client.node.freeze(HARMLESS_MAX);
+                engine.kill(Loss::Process);
+                system.start_again(rank)?;
+                sim.run_for(Duration::from_secs(1))?;
             }
             _ => {
                 if fault == 4 {

@@ -12,8 +12,8 @@ use super::system::{Files, System, attributes, mount};
 const STREAM_DRIVE_BYTES_PER_SECOND: u64 = 50 << 20;
 const STREAM_BYTES_PER_TARGET: u64 = 48 << 20;
 const TRANSFER_BYTES: usize = 128 << 10;
-/// So slow that the link limits a target. Each request then has its cost, as it has in a real processor.
-const CREATE_LINK_BYTES_PER_SECOND: u64 = 256 << 10;
+/// So slow that its processor limits a target, as on a machine with fast drives.
+const CREATE_POLL: Duration = Duration::from_micros(200);
 /// So slow that the log limits a target. It is written in whole blocks, so the small groups of many targets waste more of it.
 const CREATE_DRIVE_BYTES_PER_SECOND: u64 = 2 << 20;
 const CALLERS: usize = 64;
@@ -29,7 +29,7 @@ pub struct Rates {
     pub write_mib_per_second: f64,
     /// One process reads that file.
     pub read_mib_per_second: f64,
-    /// 64 callers create in one folder through the library, on targets with slow links.
+    /// 64 callers create in one folder through the library, on targets with slow processors.
     pub creates_per_second: f64,
     /// The same on targets with slow drives.
     pub creates_per_second_on_slow_drives: f64,
@@ -41,7 +41,7 @@ pub fn measure(targets: usize) -> Result<Rates, Stopped> {
     let [write, read] = limited(targets, drive(STREAM_DRIVE_BYTES_PER_SECOND), async move |env, files| {
         stream(env, files, STREAM_BYTES_PER_TARGET * targets as u64).await
     })?;
-    let creates = limited(targets, |engine| engine.set_link_speed(CREATE_LINK_BYTES_PER_SECOND), create)?;
+    let creates = limited(targets, |engine| engine.slow_down(CREATE_POLL), create)?;
     let logged = limited(targets, drive(CREATE_DRIVE_BYTES_PER_SECOND), create)?;
     let mib = (STREAM_BYTES_PER_TARGET >> 20) as f64 * targets as f64;
     Ok(Rates {

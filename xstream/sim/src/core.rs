@@ -59,6 +59,8 @@ pub(crate) struct Core {
     pub number: u32,
     pub alive: Cell<bool>,
     pub busy_until: Cell<u64>,
+    /// What each poll takes beyond its draw.
+    pub extra_poll_ns: Cell<u64>,
     /// Work from each core of the node, in order.
     pub mailbox: RefCell<Vec<VecDeque<Mail>>>,
     pub env: RefCell<Option<SimEnv>>,
@@ -81,6 +83,7 @@ impl Core {
             number,
             alive: Cell::new(true),
             busy_until: Cell::new(0),
+            extra_poll_ns: Cell::new(0),
             mailbox: RefCell::new((0..cores).map(|_| VecDeque::new()).collect()),
             env: RefCell::default(),
             working: world.working.clone(),
@@ -155,7 +158,8 @@ impl Core {
             Some(id) => self.poll_task(world, id),
             None => self.poll_sources(world),
         }
-        self.busy_until.set(world.now.get() + world.schedule.latency(world.config.poll_ns));
+        let takes = world.schedule.latency(world.config.poll_ns) + self.extra_poll_ns.get();
+        self.busy_until.set(world.now.get() + takes);
     }
 
     /// Which task is next; `None` for the sources, which count as one foreground task.

@@ -179,6 +179,12 @@ impl Node {
         life.iter().flat_map(|life| &life.cores).for_each(|core| core.busy_until.set(end));
     }
 
+    /// Each poll of its cores takes so much longer, until the node is killed.
+    pub fn slow_down(&self, extra: Duration) {
+        let life = self.state.life.borrow();
+        life.iter().flat_map(|life| &life.cores).for_each(|core| core.extra_poll_ns.set(extra.as_nanos() as u64));
+    }
+
     /// Flips one bit in each of the next `count` bulk transfers that bring data to this node. The fabric notices nothing. Returns what was left
     /// of the previous count.
     pub fn damage_transfers(&self, count: u32) -> u32 {
