@@ -6,6 +6,7 @@ import signal
 import sqlite3
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 
@@ -71,6 +72,16 @@ def test_an_unmount_stores_everything(home):
     assert home.engine.run("daos", "filesystem", "cat", f"daos://tank/{home.label}/folder/file").stdout == "text\n"
 
 
+@only_write_back
+def test_df_finds_nothing_gathered(home):
+    """So does `umount`, which asks for the same."""
+    root = home.mount()
+    (root / "file").write_bytes(bytes(100_000))
+    os.statvfs(root)
+    home.processes[root].kill()
+    assert (home.mount() / "file").stat().st_size == 100_000
+
+
 def test_an_evicted_mount_opens_the_container_again(home):
     root = home.mount()
     with open(root / "file", "wb", buffering=0) as file:
@@ -117,3 +128,32 @@ def test_a_killed_mount_keeps_what_git_and_sqlite_have_synced(home):
     with closing(sqlite3.connect(again / "db", timeout=60)) as database:
         assert database.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
         assert database.execute("SELECT count(*) FROM rows").fetchone()[0] >= rows[-1]
+
+
+@only_write_back
+def test_a_sync_of_the_root_reports_what_an_eviction_has_lost(home):
+    root = home.mount()
+    (root / "file").write_text("gathered")
+    with frozen(home.processes[root]):
+        home.engine.run("dmg", "pool", "evict", "tank")
+    wait_until("the mount works again", lambda: home.shell(root, "ls").returncode == 0, seconds=60)
+    is_stored = home.shell(root, "cat file").stdout == "gathered"
+    assert (home.shell(root, "sync .").returncode == 0) == is_stored
+    home.output(root, "sync .")
+
+
+def test_the_change_of_a_killed_program_does_not_land_after_a_later_one(home):
+    root = home.mount()
+    (root / "file").write_bytes(bytes(100_000))
+    with open(root / "file", "r+b", buffering=0) as file, ThreadPoolExecutor() as pool:
+        os.fsync(file.fileno())
+        cut = [sys.executable, "-c", f"import os; os.ftruncate({file.fileno()}, 0)"]
+        with frozen(home.engine.process), subprocess.Popen(cut, pass_fds=[file.fileno()]) as cutter:
+            with pytest.raises(subprocess.TimeoutExpired):
+                cutter.wait(2)
+            cutter.kill()
+            cutter.wait(20)
+            written = pool.submit(os.pwrite, file.fileno(), b"later", 0)
+            time.sleep(0.5)
+        assert written.result() == 5
+    assert (home.mount() / "file").read_bytes().startswith(b"later")

@@ -248,8 +248,8 @@ impl<T: Store> File<T> {
                     .await;
             match content.map(|content| file.note_change(before, &content)) {
                 Ok(true) => room = back,
-                Ok(false) => return (back, read.map(drop).map_err(FsError::from)),
-                Err(error) => return (back, Err(error)),
+                Err(error) if !file.was_left_behind(&error) => return (back, Err(error)),
+                _ => return (back, read.map(drop).map_err(FsError::from)),
             }
         }
         let (room, result) = file.array.read(epoch, offset, room).await;
@@ -334,7 +334,11 @@ impl<T: Store> File<T> {
         let _write = ArrayWrite::begin(&self.0.writes);
         // No mount caches the data of a file whose entry says that it is being written.
         let begun = match self.0.check_writable() {
-            Ok(()) if self.0.shared.is_timed() => self.0.begin_writing().await,
+            Ok(()) if self.0.shared.is_timed() => self
+                .0
+                .begin_writing()
+                .await
+                .or_else(|error| if self.0.was_left_behind(&error) { Ok(()) } else { Err(error) }),
             checked => checked,
         };
         let ticket = match begun.and_then(|()| self.0.shared.ticket()) {
@@ -391,6 +395,13 @@ impl<T> OpenFile<T> {
     /// Whether closing it may change its entry.
     pub(crate) fn is_unsettled(&self) -> bool {
         self.has_unstored_time() || self.writing.get() || self.is_marked.get()
+    }
+
+    /// Whether an error says that another client has moved the entry, of which a handle without a use hears nothing. Its array is still there.
+    fn was_left_behind(&self, error: &FsError) -> bool {
+        matches!(error, FsError::NotFound(_))
+            && self.in_use.borrow().is_none()
+            && self.place.borrow().is_some()
     }
 
     /// The file is unlinked.

@@ -1,6 +1,8 @@
 //! POSIX namespace in a container: directories are document objects, small files live in their directory entry, large
 //! ones in an array object.
 //!
+//! [`mount`] adds caches and write-back, under leases that the module `service` grants on the engines.
+//!
 //! In a **timed** container (the usual kind) many processes change one tree; see [`mod@timed`]. In a **transactional** one the
 //! tree belongs to one client at a time, or to a job whose processes co-operate: what follows is about that.
 //!

@@ -164,6 +164,8 @@ impl Stored {
             _ => *akey,
         };
         let mut stored: Vec<&'static [u8]> = akeys.iter().map(stored).collect();
+        // A pointer to the table of links has the object of the inode that it has replaced.
+        stored.extend(self.record(akey::MODE).map(|_| akey::MODE));
         // Attributes that share a record are asked about once.
         stored.sort_unstable();
         stored.dedup();

@@ -3,6 +3,7 @@
 //! # Invariants
 //!
 //! * Work is never cancelled. A call that is given up is answered with an error, and its work runs to the end.
+//! * A change of a node begins only after the work of all calls that changed it and were given up.
 //! * Only a fatal signal ends a call early: no program gets `EINTR` for a change that then happens. Any signal ends a wait for a lock.
 
 use std::{cell::Cell, time::Duration};
@@ -56,6 +57,18 @@ impl Call {
 
     pub fn is_stat_of_root(&self) -> bool {
         (self.node(), self.header().opcode) == (ROOT, opcode::GETATTR)
+    }
+
+    /// The files and folders that the request may change.
+    pub fn changed_nodes(&self) -> impl Iterator<Item = u64> + use<> {
+        use opcode::*;
+        let (changes, other) = match self.header().opcode {
+            RENAME | RENAME2 => (true, self.arguments().take().ok()),
+            CREATE | MKNOD | MKDIR | SYMLINK | LINK | UNLINK | RMDIR => (true, None),
+            WRITE | FALLOCATE | SETATTR | SETXATTR | REMOVEXATTR | IOCTL => (true, None),
+            _ => (false, None),
+        };
+        changes.then_some(self.node()).into_iter().chain(other)
     }
 
     pub fn arguments(&self) -> Arguments<'_> {

@@ -67,7 +67,8 @@ pub async fn sync_all(tree: &Tree, call: &Call) -> Outcome {
     if tree.nodes.get(call.node()).is_err_and(|refused| refused == ESTALE) {
         return Err(EIO);
     }
-    stored(tree.session().top.fs.sync_all().await)
+    let synced = tree.session().top.fs.sync_all().await;
+    if tree.has_lost_changes.take() { Err(EIO) } else { stored(synced) }
 }
 
 /// Removes a range of a file, or sees to it that there is room for one. Nothing is set aside: a later write may still find the pool

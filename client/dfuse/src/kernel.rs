@@ -44,9 +44,11 @@ pub struct Kernel {
     is_silent: Cell<bool>,
     /// Calls whose work had to wait and is not done, by the kernel's number for them.
     waiting: RefCell<HashMap<u64, Rc<Call>>>,
+    /// Those of them that were given up.
+    given_up: RefCell<Vec<Rc<Call>>>,
     /// Why no more requests come, once that is so.
     end: RefCell<Option<io::Result<()>>>,
-    /// Signals `end`, and an empty `waiting` after it.
+    /// Signals `end`, an empty `waiting` after it, and the end of a call that was given up.
     changed: Notify,
     has_ended: Cell<bool>,
 }
@@ -62,6 +64,7 @@ impl Kernel {
             patience,
             is_silent: Cell::new(false),
             waiting: RefCell::default(),
+            given_up: RefCell::default(),
             end: RefCell::default(),
             changed: Notify::new(),
             has_ended: Cell::new(false),
@@ -178,7 +181,17 @@ impl Kernel {
                 if call.node() == ROOT && tree.session().is_lost() {
                     Box::pin(tree.reconnect()).await?;
                 }
+                while kernel.follows_given_up(&call) && !call.is_given_up() {
+                    kernel.changed.notified().await;
+                }
+                if call.is_given_up() {
+                    return Err(EIO);
+                }
                 let outcome = work(tree, &call).await;
+                if let Some(twin) = call.changed_nodes().next().and_then(|node| tree.nodes.twin(node)) {
+                    twin.pages.distrust();
+                    tree.invalidator.drop_attributes(twin.number).await;
+                }
                 let follows_path = call.header().opcode == opcode::LOOKUP || call.is_stat_of_root();
                 // This call was the first to learn of an eviction.
                 outcome.map_err(
@@ -187,6 +200,14 @@ impl Kernel {
             });
             kernel.finish(&call, work).await;
         });
+    }
+
+    /// Whether a change that was given up could land after this one.
+    fn follows_given_up(&self, call: &Call) -> bool {
+        let meets = |earlier: &Rc<Call>| {
+            earlier.changed_nodes().any(|node| call.changed_nodes().any(|own| own == node))
+        };
+        self.given_up.borrow().iter().any(meets)
     }
 
     /// Runs the work of a call to its end. The kernel gets the result, or an error if the call is given up before.
@@ -211,7 +232,11 @@ impl Kernel {
                 Either::Second(refused) => {
                     self.is_silent.set(self.is_silent.get() || refused == EIO);
                     self.send(unique, &Err(refused));
-                    (work.await, false)
+                    self.given_up.borrow_mut().push(call.clone());
+                    let outcome = work.await;
+                    self.given_up.borrow_mut().retain(|other| !Rc::ptr_eq(other, call));
+                    self.changed.notify_all();
+                    (outcome, false)
                 }
             };
         if outcome.is_ok() && !call.is_stat_of_root() {

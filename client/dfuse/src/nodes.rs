@@ -207,6 +207,12 @@ impl Nodes {
         entry.pages.distrust();
     }
 
+    /// For a stand-in, the kernel's other inode of the file that it shows.
+    pub fn twin(&self, number: u64) -> Option<Rc<Entry>> {
+        let entry = self.entries.borrow().get(&number).filter(|entry| entry.is_stand_in()).cloned()?;
+        self.by_identity.borrow().get(&(Rc::as_ptr(&entry.view), entry.node().object())).cloned()
+    }
+
     fn drop_identity(&self, entry: &Entry) {
         let mut by_identity = self.by_identity.borrow_mut();
         if by_identity.get(&entry.identity()).is_some_and(|known| known.number == entry.number) {

@@ -194,6 +194,7 @@ async fn say_hello(tree: Rc<Tree>, is_mounted: Arc<AtomicBool>) {
 /// Stores what was gathered, and gives everything back.
 async fn finish(kernel: Rc<Kernel>, tree: Rc<Tree>) -> Result<(), Failure> {
     let (env, session, settings) = (tree.env.clone(), tree.session(), tree.settings.clone());
+    let has_lost_changes = tree.has_lost_changes.get();
     let ending = spawn_joined(env.scheduler(), Class::Foreground, "end", async move {
         kernel.drained().await;
         // The kernel drops the releases that it had not sent. The engines find out by themselves what they cannot be told.
@@ -203,6 +204,9 @@ async fn finish(kernel: Rc<Kernel>, tree: Rc<Tree>) -> Result<(), Failure> {
     let (clock, name) = (env.clock(), settings.name());
     let patience = if settings.writes_back { settings.timeout.max(FAREWELL) } else { FAREWELL };
     let ended = match timeout(clock, clock.now() + patience, ending).await {
+        Ok(Ok(_)) if has_lost_changes => {
+            Err(Failure::new(5, format!("{name}: changes that were not synced were lost in an eviction")))
+        }
         Ok(Ok(ended)) => ended.map_err(|error| Failure::new(error.errno(), format!("{name}: {error}"))),
         _ if settings.writes_back => {
             return Err(Failure::new(

@@ -7,6 +7,7 @@ use crate::{
     answers::{Outcome, Reply},
     calls::Call,
     fuse::abi::StatfsOut,
+    nodes::ROOT,
     tree::Tree,
 };
 
@@ -101,7 +102,11 @@ impl Meter {
     }
 }
 
-pub async fn statfs(tree: &Tree, _: &Call) -> Outcome {
+pub async fn statfs(tree: &Tree, call: &Call) -> Outcome {
+    if call.node() == ROOT {
+        // So `df` counts it. `umount` asks this too, and the kernel lets a mount hold up nothing else of an unmount.
+        tree.session().top.fs.store_all().await;
+    }
     let space = tree.session().meter.space().await?;
     let [blocks, free] = [space.bytes, space.free].map(|bytes| bytes / u64::from(UNIT_BYTES));
     Ok(Reply::of(&StatfsOut {

@@ -1,6 +1,10 @@
 //! The state of a mount, which all requests share.
 
-use std::{cell::RefCell, rc::Rc, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    time::Duration,
+};
 
 use daos::{Client, ClientEnv, fs::mount::Seen};
 use daos_cli::output::{Failure, warn};
@@ -34,6 +38,8 @@ pub struct Tree {
     pub retries: Retries,
     /// The root, as it was seen last.
     pub root_seen: RefCell<Option<Seen>>,
+    /// An evicted session had gathered changes, and no sync has reported that yet.
+    pub has_lost_changes: Cell<bool>,
     client: Client,
     session: RefCell<Rc<Session>>,
     reconnecting: Rc<Semaphore>,
@@ -58,6 +64,7 @@ impl Tree {
             unlocks: Unlocks::default(),
             retries: Retries::default(),
             root_seen: RefCell::default(),
+            has_lost_changes: Cell::new(false),
             client,
             session: RefCell::new(Rc::new(session)),
             reconnecting: Semaphore::new(1),
@@ -87,6 +94,7 @@ impl Tree {
         warn(&format!("dfuse: {name} was evicted, and is open again; programs must open their files again"));
         self.nodes.set_root(&session.top);
         let lost = self.session.replace(Rc::new(session));
+        self.has_lost_changes.update(|before| before || lost.top.fs.has_unsynced());
         self.env.scheduler().spawn(Class::Foreground, "lost session", async move {
             // The engines have dropped most of it already.
             let _ = lost.top.fs.end().await;

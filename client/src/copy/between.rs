@@ -231,11 +231,17 @@ async fn copy_entry<E: Env, T: Store>(
                 read.map_err(failed)?;
                 first = buffer.as_slice().to_vec();
             }
-            first.truncate(wanted);
+            let tail = first.split_off(wanted.min(first.len()));
             let new = import::NewFile { original: &original, first: &first, size, fresh: false };
             let rest = async |made: &File<T>| match &source {
                 Some(source) => copy_chunks(job, source, made, &to.path, size).await,
-                None => Ok(true),
+                None if tail.is_empty() => Ok(true),
+                None => made
+                    .write_chunk(wanted as u64, IoBuffer::copy_of(&tail))
+                    .await
+                    .1
+                    .map(|()| true)
+                    .map_err(failed),
             };
             if !import::put_file(job, (&to.parent, &to.name), new, shown(&to.path), rest).await? {
                 return Ok(None);

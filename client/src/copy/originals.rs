@@ -84,6 +84,9 @@ fn local_xattrs(path: &Path) -> io::Result<ExtendedAttributes> {
 /// Gives a local file, link or directory the attributes of its original. Extended attributes that the local file system or the
 /// caller cannot have are left out.
 pub(super) fn set_local(path: &Path, new: &NewEntry, options: CopyOptions) -> io::Result<()> {
+    // ext4 has room for about 4 KiB of them.
+    const REFUSALS: [Errno; 7] =
+        [Errno::NOTSUP, Errno::PERM, Errno::ACCESS, Errno::NOSPC, Errno::TOOBIG, Errno::RANGE, Errno::INVAL];
     let Attributes { uid, gid, mut permissions, .. } = new.attributes;
     if options.owners && rustix::process::geteuid().is_root() {
         std::os::unix::fs::lchown(path, Some(uid), Some(gid))?;
@@ -92,8 +95,8 @@ pub(super) fn set_local(path: &Path, new: &NewEntry, options: CopyOptions) -> io
     for (name, value) in &new.xattrs {
         match lsetxattr(path, &name[..], value, XattrFlags::empty()) {
             // With an ACL the bits of the group are its mask, which may allow more than the group had.
-            Err(Errno::NOTSUP | Errno::PERM) if name == ACCESS_ACL => permissions &= !0o070,
-            Err(Errno::NOTSUP | Errno::PERM) => {}
+            Err(errno) if REFUSALS.contains(&errno) && name == ACCESS_ACL => permissions &= !0o070,
+            Err(errno) if REFUSALS.contains(&errno) => {}
             set => set?,
         }
     }

@@ -307,3 +307,23 @@ fn a_copy_out_asks_once_what_an_entry_is() {
     // In a transactional container a write beyond the first block leaves the entry marked, so the array is asked for its size too.
     assert_eq!(copy.expect("the copy ends"), 2 + 2 + 3 + 1 + 1);
 }
+
+#[test]
+fn a_copy_from_a_larger_first_block_is_whole() {
+    let cluster = Cluster::new(3);
+    cluster.make();
+    cluster.run(|client| async move {
+        let pool = client.pool_connect("tank").await.unwrap();
+        let format = FormatOptions { first_block_bytes: 16 << 10, ..FormatOptions::default() };
+        pool.container_create_posix_with(Some("wide"), daos::ContainerProperties::default(), format)
+            .await
+            .unwrap();
+        let (source, into) = (open(&client, "wide").await, open(&client, "tree").await);
+        let file = source.mount().await.unwrap().create("/file", Attributes::new(0o644, 0, 0)).await.unwrap();
+        file.write_at(0, &[7; 10_000]).await.and(file.close().await).unwrap();
+        daos::copy::between(&source, b"/file", &into, b"/file", CopyOptions::default(), |_| {})
+            .await
+            .unwrap();
+        assert!(into.mount().await.unwrap().read_file("/file").await.unwrap() == [7; 10_000]);
+    });
+}

@@ -111,7 +111,11 @@ impl<E: Env> Inner<E> {
             return Ok(());
         };
         // What is cached has been under one of both leases all the time.
-        let is_same = node.0.changed_at.get() < stamp && !self.is_dirty(node);
+        let is_there = {
+            let seen = node.0.at.borrow();
+            (seen.document.id(), &seen.dkey) == (at.document.id(), &at.dkey)
+        };
+        let is_same = is_there && node.0.changed_at.get() < stamp && !self.is_inode_dirty(node);
         let passes = |cached: &mut Cached| {
             let is_covered = is_same && cached.lease.is_held_since(stamp);
             is_covered.then(|| cached.lease = lease)

@@ -202,9 +202,10 @@ impl<E: Env> Inner<E> {
             return known;
         }
         let contents = Contents::of(read);
-        let is_moving = node
-            .parent()
-            .is_some_and(|parent| parent.folder().is_ok_and(|folder| folder.is_busy(&read.name_at().dkey)));
+        let name = &read.name_at().dkey;
+        let is_moving = node.parent().is_some_and(|parent| {
+            self.is_pending(&parent, name) || parent.folder().is_ok_and(|folder| folder.is_busy(name))
+        });
         if node.0.changing.get() > 0
             || node.0.changed_at.get() >= stamp
             || self.is_dirty(node) && node.0.folder.is_none()
@@ -239,6 +240,10 @@ impl<E: Env> Inner<E> {
             self.leases.acquire(at.address()?, Some(&at.dkey), Mode::Read).await;
         } else {
             self.lease_of(&at, Mode::Read).await;
+        }
+        if let Some(parent) = node.parent() {
+            // Its unlink may be gathered.
+            self.store_name(&parent, &at.dkey).await;
         }
         let (stamp, epoch) = (self.leases.stamp(), self.shared.read_epoch());
         let read = async |at: &Place<Container<E>>| {

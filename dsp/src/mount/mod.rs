@@ -114,6 +114,8 @@ struct Inner<E: Env> {
     dirty: RefCell<BTreeMap<ObjectId, (Node<E>, Time)>>,
     /// Open files that are not in use at their homes yet, and since when.
     young: RefCell<BTreeMap<ObjectId, (Node<E>, Time)>>,
+    /// A young file's use could not begin. While there are young files, an open then asks at once, and so hears of a limit.
+    are_uses_refused: Cell<bool>,
     is_tended: Cell<bool>,
     stores: Rc<Semaphore>,
     /// Gathered bytes or nodes were stored, or a write has ended.
@@ -142,6 +144,7 @@ impl<E: Env> Mount<E> {
             dropped_at,
             dirty: RefCell::default(),
             young: RefCell::default(),
+            are_uses_refused: Cell::new(false),
             is_tended: Cell::new(false),
             stores: Semaphore::new(STORES_AT_ONCE),
             stored: Notify::new(),
@@ -179,10 +182,21 @@ impl<E: Env> Mount<E> {
         Counts { leases: self.0.leases.count(), gathered_bytes: self.0.gathered_bytes.get() }
     }
 
-    /// Stores all that was gathered until now. Fails if anything was lost since the last such call.
-    pub async fn sync_all(&self) -> Result<(), FsError> {
+    /// Whether calls have returned whose changes are not stored, or were lost since the last [`sync_all`](Self::sync_all).
+    pub fn has_unsynced(&self) -> bool {
+        self.0.unreported.borrow().is_some()
+            || self.0.dirty.borrow().values().any(|(node, _)| node.0.has_gathered.get())
+    }
+
+    /// Stores all that was gathered until now. What fails is left for a sync to report.
+    pub async fn store_all(&self) {
         let dirty: Vec<_> = self.0.dirty.borrow().values().map(|(node, _)| node.clone()).collect();
         self.0.store_each(&dirty, storing::Reach::All).await;
+    }
+
+    /// The same, but fails if anything was lost since the last such call.
+    pub async fn sync_all(&self) -> Result<(), FsError> {
+        self.store_all().await;
         self.0.unreported.take().map_or(Ok(()), Err)
     }
 

@@ -10,7 +10,7 @@ use daos_xstream::{Bug, Env, Time};
 
 use super::{
     Inner, Mount, Node, Seen,
-    node::{Cached, Contents, Name, Pending},
+    node::{Cached, Contents, Name, Own, Pending},
     storing::Reach,
 };
 use crate::{
@@ -44,7 +44,13 @@ impl<E: Env> Naming<'_, E> {
     /// The change was made at `touch`, and has added or removed so many subfolders. The name is `value` now.
     fn succeed(mut self, value: Name, touch: Touch, subfolders: i32) {
         let Ok(folder) = self.parent.folder() else { return };
-        if folder.busy.borrow().iter().filter(|busy| *busy == self.name).count() == 1 {
+        // If the folder has spread unnoticed, the name can come back in a part, which this lease does not cover.
+        let now = self.inner.now();
+        let is_plain = |own: &Own| own.lease.as_ref().is_ok_and(|lease| lease.allows(Mode::Read, now));
+        let knows_place = value != Name::Absent
+            || self.inner.shared.known_parts(self.parent.object()).is_some()
+            || folder.own.borrow().as_ref().is_some_and(is_plain);
+        if knows_place && folder.busy.borrow().iter().filter(|busy| *busy == self.name).count() == 1 {
             let at = self.inner.shared.place_of_new(&folder.directory.borrow().place_of(self.name));
             self.inner.remember_name(self.parent, (at.document.id(), self.name), value, self.stamp);
         }
@@ -104,6 +110,7 @@ impl<E: Env> Mount<E> {
         {
             let _naming = inner.begin_naming(parent, name).await?;
             let _through = inner.through(node).await?;
+            node.check_whole()?;
             let (directory, at) = (parent.directory()?, node.0.at.borrow().clone());
             match node.handle() {
                 Some(file) => file.link(&directory, name).await?,
@@ -171,12 +178,13 @@ impl<E: Env> Mount<E> {
             (inner.begin_replacing(from, name).await?, inner.begin_replacing(to, to_name).await?);
         let _through =
             (inner.through_any(old.node.as_ref()).await?, inner.through_any(new.node.as_ref()).await?);
+        let swapped = new.node.as_ref().filter(|_| mode == RenameMode::Exchange);
+        old.node.iter().chain(swapped).try_for_each(Node::check_whole)?;
         let (source, target, ways) = (from.directory()?, to.directory()?, [from.path(), to.path()]);
         let manner = Manner { whiteout, ..Manner::of(mode) };
         Fs(inner.shared.clone())
             .rename_named((&source, name, Some(&ways[0])), (&target, to_name, Some(&ways[1])), manner)
             .await?;
-        let swapped = new.node.as_ref().filter(|_| mode == RenameMode::Exchange);
         let moves =
             old.node.iter().map(|node| (node, to, to_name)).chain(swapped.map(|node| (node, from, name)));
         for (node, parent, name) in moves {
@@ -367,7 +375,8 @@ impl<E: Env> Inner<E> {
     ) -> Result<Option<Node<E>>, FsError> {
         let (folder, inode) = (parent.folder()?, &contents.inode);
         // A new folder has a document of its own, on any target.
-        let lease = if inode.kind == Kind::Directory { None } else { self.lease_to_gather(parent).await };
+        let is_direct = inode.kind == Kind::Directory || opens && self.are_uses_refused.get();
+        let lease = if is_direct { None } else { self.lease_to_gather(parent).await };
         let Some(lease) = lease else { return Ok(None) };
         if !folder.with_names(parent.object(), &lease, |names| names.was_listed) {
             // In a small folder that spares all further lookups of absent names.

@@ -337,6 +337,13 @@ impl<E: Env> Node<E> {
         self.0.failure.borrow().as_ref().map_or(0, |(count, _)| *count)
     }
 
+    /// Refuses a new name for a file whose gathered changes were lost. A file that is not open reports that once.
+    pub(super) fn check_whole(&self) -> Result<(), FsError> {
+        let checked = self.check_stored(self.failures());
+        self.0.has_lost.update(|has_lost| has_lost && self.0.data.opens.get() > 0);
+        checked
+    }
+
     /// Fails if a store has failed since there were `before` failures, or if gathered changes were lost.
     pub(super) fn check_stored(&self, before: u64) -> Result<(), FsError> {
         match &*self.0.failure.borrow() {

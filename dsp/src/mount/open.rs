@@ -32,7 +32,13 @@ impl<E: Env> Mount<E> {
         node.with_cached(|cached| (cached.ahead, cached.stored_bytes) = Default::default());
         let Some(file) = data.handle.take() else { return flushed };
         let close = async {
-            let _through = if file.0.is_unsettled() { Some(inner.through(node).await?) } else { None };
+            // The end of its use may remove an orphan, and a later store would bring it back.
+            let is_dirty_orphan = inner.is_dirty(node) && inner.shared.is_orphan(&node.0.at.borrow());
+            let _through = if is_dirty_orphan || file.0.is_unsettled() {
+                Some(inner.through(node).await?)
+            } else {
+                None
+            };
             file.close().await
         };
         flushed.and(Box::pin(close).await)
@@ -66,7 +72,7 @@ impl<E: Env> Inner<E> {
             let file = File::at(&self.shared, node.0.at.borrow().clone(), &known.0.inode)?;
             self.keep_handle(node, file);
         }
-        if node.under(Mode::Read, self.now(), |_| ()).is_none() {
+        if self.are_uses_refused.get() || node.under(Mode::Read, self.now(), |_| ()).is_none() {
             Box::pin(self.begin_use(node)).await?;
         }
         self.seen(node, known).await
@@ -98,14 +104,17 @@ impl<E: Env> Inner<E> {
         Ok(())
     }
 
-    /// The same under a lease, where the file cannot have gone. What fails is tried again later.
-    pub(super) async fn claim(self: &Rc<Self>, node: &Node<E>) {
-        if let Some(file) = node.handle().filter(|file| file.0.in_use.borrow().is_none()) {
-            let _ = file.0.claim().await;
-        }
+    /// The same under a lease, where the file cannot have gone. The file stays young if that fails.
+    pub(super) async fn claim(self: &Rc<Self>, node: &Node<E>) -> Result<(), FsError> {
+        let claimed = match node.handle().filter(|file| file.0.in_use.borrow().is_none()) {
+            Some(file) => file.0.claim().await.map(drop),
+            None => Ok(()),
+        };
+        self.are_uses_refused.update(|before| before || claimed.is_err());
         self.note_used(node);
         // It may have been closed meanwhile.
         self.shared.end_uses_soon();
+        claimed
     }
 
     fn note_used(&self, node: &Node<E>) {

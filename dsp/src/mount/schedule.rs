@@ -66,17 +66,16 @@ impl<E: Env> Inner<E> {
 
     /// So a mount that is cut off for longer than its leases last keeps the files that it has had open for a while.
     fn use_old_files(self: &Rc<Self>) {
+        self.are_uses_refused.update(|before| before && !self.young.borrow().is_empty());
         let now = self.now();
         for (node, since) in
             self.young.borrow_mut().values_mut().filter(|(_, since)| now.since(*since) >= AGE_MAX)
         {
             *since = now;
             let (inner, node) = (self.clone(), node.clone());
-            self.env.scheduler().spawn(
-                Class::Background,
-                "use a file",
-                async move { inner.claim(&node).await },
-            );
+            self.env
+                .scheduler()
+                .spawn(Class::Background, "use a file", async move { drop(inner.claim(&node).await) });
         }
     }
 }

@@ -46,6 +46,12 @@ impl<E: Env> Inner<E> {
         self.dirty.borrow().contains_key(&node.object())
     }
 
+    /// The same, but the gathered names of a folder do not count.
+    pub(super) fn is_inode_dirty(&self, node: &Node<E>) -> bool {
+        self.is_dirty(node)
+            && self.with_gathered_names(node, |pending| pending.changes.is_some()) != Some(false)
+    }
+
     fn with_gathered_names<R>(&self, node: &Node<E>, look: impl FnOnce(&mut Pending<E>) -> R) -> Option<R> {
         node.0.folder.as_ref()?.pending.borrow_mut().as_mut().map(look)
     }
@@ -303,7 +309,7 @@ impl<E: Env> Inner<E> {
     }
 
     /// A store has failed for good. The node shows what the targets have from now on.
-    fn fail(&self, node: &Node<E>, error: FsError) {
+    pub(super) fn fail(&self, node: &Node<E>, error: FsError) {
         self.drop_gathered(node);
         node.0.data.is_marked.set(false);
         let was_created = node.0.cached.take().is_some_and(|cached| cached.stored.is_none());
@@ -335,7 +341,10 @@ impl<E: Env> Inner<E> {
         };
         let (dirty, young) = (under(&self.dirty.borrow()), under(&self.young.borrow()));
         self.store_each(&dirty, Reach::Final).await;
-        each_at_once(&young, STORES_AT_ONCE, async |node| self.claim(node).await).await;
+        each_at_once(&young, STORES_AT_ONCE, async |node| {
+            self.patiently(async || self.claim(node).await).await
+        })
+        .await;
         self.store_locks(lease).await;
     }
 }

@@ -129,6 +129,12 @@ impl<E: Env> Inner<E> {
             return node.check_stored(failures).map(|()| head.len());
         }
         if !head.is_empty() || !data.is_marked.get() || data.has_unstored(&(0..FILE_BYTES_MAX)) {
+            // If this mount dies, the times that are stored with the mark tell others that their pages are old.
+            let now = self.shared.now();
+            node.with_cached(|Cached { now: contents, .. }| {
+                contents.inode.modified = now;
+                contents.inode.mark_changed(now);
+            });
             self.store(node, Reach::Mark).await;
             node.check_stored(failures)?;
         }
@@ -141,10 +147,9 @@ impl<E: Env> Inner<E> {
         match result {
             Err(error) if !error.nothing_changed() => {
                 // Only the array knows how far the file reaches now.
-                self.drop_gathered(node);
-                node.0.cached.take();
-                data.is_marked.set(false);
-                Err(error.into())
+                let error = FsError::from(error);
+                self.fail(node, error.clone());
+                Err(error)
             }
             Err(error) if head.len() + written == 0 => Err(error.into()),
             _ => Ok(head.len() + written),

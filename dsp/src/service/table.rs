@@ -37,6 +37,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(32);
 /// Limits of one vpool.
 const SESSIONS_MAX: usize = 2048;
 const ALL_LEASES_MAX: usize = 16 * LEASES_MAX;
+/// Of one session. A mount has a second one only if the reply that granted the first was lost.
+const LEASES_OF_KEY_MAX: usize = 4;
 /// Recalls in one reply.
 const RECALLS_MAX: usize = 128;
 
@@ -222,10 +224,19 @@ impl Table {
     /// Grants a lease to an active session, if nothing is in its way.
     pub(super) fn grant(&mut self, holder: Holder, claim: Claim, now: Time) -> bool {
         let (container, session) = (holder.0, &self.sessions[&holder]);
-        assert!(claim.mode == Mode::Read || session.may_write, "a write lease without a record");
+        // The session may have been closed and opened again while its record was stored.
+        if claim.mode == Mode::Write && !session.may_write {
+            return false;
+        }
+        let holders = self.holders.get(&(container, claim.key.clone()));
+        let of_key = holders.into_iter().flatten().filter(|(handle, _)| *handle == holder.1).count();
         let is_possible = match session.leases.get(&claim.id) {
             Some(known) => known.key == claim.key && known.recalled.is_none(),
-            None => session.leases.len() + session.recalls.len() < LEASES_MAX && self.leases < ALL_LEASES_MAX,
+            None => {
+                of_key < LEASES_OF_KEY_MAX
+                    && session.leases.len() + session.recalls.len() < LEASES_MAX
+                    && self.leases < ALL_LEASES_MAX
+            }
         };
         let contention = self.contended.get(&(container, claim.key.clone()));
         let is_contended = contention.is_some_and(|known| now < known.until && claim.mode >= known.refused);
@@ -260,7 +271,10 @@ impl Table {
             return;
         };
         let room = if session.may_write { LEASES_MAX.saturating_sub(session.leases.len()) } else { 0 };
-        session.heard = now;
+        // Others wait meanwhile, so only progress gives it more time.
+        if is_last || room > 0 && claims.iter().any(|claim| !session.leases.contains_key(&claim.id)) {
+            session.heard = now;
+        }
         if is_last {
             (session.state, session.awaited) = (State::Active, None);
             self.reclaiming -= 1;

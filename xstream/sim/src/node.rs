@@ -182,7 +182,9 @@ impl Node {
     /// Each poll of its cores takes so much longer, until the node is killed.
     pub fn slow_down(&self, extra: Duration) {
         let life = self.state.life.borrow();
-        life.iter().flat_map(|life| &life.cores).for_each(|core| core.extra_poll_ns.set(extra.as_nanos() as u64));
+        life.iter()
+            .flat_map(|life| &life.cores)
+            .for_each(|core| core.extra_poll_ns.set(extra.as_nanos() as u64));
     }
 
     /// Flips one bit in each of the next `count` bulk transfers that bring data to this node. The fabric notices nothing. Returns what was left

@@ -105,3 +105,27 @@ fn after_a_failover_others_wait_for_a_reclaim_or_for_the_end_of_read_leases() {
     table.reclaim(A, vec![claim(7, Some("x"), Mode::Write)], true, at(5000));
     assert!(admits(&mut table, B, "y", true, 5000) && !admits(&mut table, B, "x", false, 5000));
 }
+
+#[test]
+fn a_session_that_was_opened_again_gets_no_write_lease_without_its_record() {
+    let mut table = table();
+    table.end(A);
+    assert!(table.open(A, 1, at(0)) && !table.grant(A, claim(1, None, Mode::Write), at(0)));
+}
+
+#[test]
+fn a_reader_that_never_finishes_its_reclaim_holds_nobody_up() {
+    let mut table = Table::default();
+    table.restore(A, (1, false), at(0));
+    table.reclaim(A, Vec::new(), false, at(1000));
+    assert!(!admits(&mut table, B, "x", true, 1000));
+    table.tick(at(1600));
+    assert!(admits(&mut table, B, "x", true, 1600));
+}
+
+#[test]
+fn a_session_gets_few_leases_of_one_key() {
+    let mut table = table();
+    let granted = (0..100).filter(|id| table.grant(A, claim(*id, None, Mode::Read), at(0))).count();
+    assert_eq!(granted, LEASES_OF_KEY_MAX);
+}

@@ -7,12 +7,13 @@ use std::{
 };
 
 use daos_dsp::{
-    Changes, FileLock, Kind, LockKind, NewEntry, Timestamp,
+    Changes, FileLock, Kind, LockKind, NewEntry, RenameMode, Timestamp, errno,
     mount::{Mount, MountOptions, Node},
 };
-use daos_dsr::client::Anchor;
+use daos_dsr::client::{Anchor, Array, Container};
 use daos_types::Epoch;
-use daos_xstream_sim::SimEnv;
+use daos_xstream::join_all;
+use daos_xstream_sim::{Loss, SimEnv};
 
 use super::cluster::{Cluster, Tree, attributes};
 
@@ -196,4 +197,121 @@ fn with_little_room_nothing_is_gathered_and_the_write_that_lacks_space_fails() {
         assert_eq!(tree.remount().await.stat("/file").await.expect("there").size, size);
         assert!(log.borrow().is_empty());
     });
+}
+
+#[test]
+fn a_file_whose_unlink_is_gathered_cannot_be_opened() {
+    let cluster = Cluster::new(3, 3);
+    cluster.run(&cluster.client(), |tree| async move {
+        let mount = mount(&tree, true);
+        let file = create(&mount, &mount.root(), "file").await;
+        assert_eq!(mount.write(&file, 0, &[7; 9000]).await, Ok(9000));
+        mount.close(&file).await.and(mount.sync_all().await).expect("stored");
+        mount.unlink(&mount.root(), b"file").await.expect("removed");
+        assert!(mount.has_unsynced());
+        assert_eq!(mount.open(&file).await.map(drop).map_err(|error| error.errno()), Err(errno::ENOENT));
+    });
+}
+
+#[test]
+fn a_file_whose_data_was_lost_replaces_no_other() {
+    let cluster = Cluster::sized(2, 2, true, 64 << 20);
+    cluster.run(&cluster.client(), |tree| async move {
+        let (mount, old) = (mount(&tree, true), vec![1; 16 << 20]);
+        let root = mount.root();
+        for (name, bytes) in [("file", &old), ("new", &vec![2; 60 << 20])] {
+            mount.sync_all().await.expect("stored");
+            let file = create(&mount, &root, name).await;
+            assert_eq!(mount.write(&file, 0, bytes).await, Ok(bytes.len()));
+            mount.close(&file).await.expect("nothing has failed yet");
+        }
+        let renamed = mount.rename((&root, b"new"), (&root, b"file"), RenameMode::Replace, None).await;
+        assert_eq!(renamed.map_err(|error| error.errno()), Err(28));
+        assert!(tree.fs.read_file("/file").await == Ok(old));
+    });
+}
+
+#[test]
+fn an_acknowledged_overwrite_has_changed_the_times_although_its_mount_dies() {
+    let cluster = Cluster::new(3, 3);
+    let stat =
+        || cluster.run(&cluster.client(), |tree| async move { tree.fs.stat("/file").await.expect("there") });
+    cluster.run(&cluster.client(), |tree| async move {
+        let file = tree.fs.create("/file", attributes()).await.expect("made");
+        file.write_at(0, &[1; 9000]).await.and(file.close().await).expect("written");
+    });
+    let (before, client) = (stat(), cluster.client());
+    begin_until_ready(&cluster, &client, |tree, is_ready| async move {
+        let mount = mount(&tree, false);
+        let (file, _) = mount.lookup(&mount.root(), b"file").await.expect("an answer").0.expect("there");
+        mount.open(&file).await.expect("opened");
+        assert_eq!(mount.write(&file, 8000, b"new").await, Ok(3));
+        is_ready.set(true);
+        tree.sleep(MINUTE).await;
+    });
+    client.kill(Loss::Process);
+    let after = stat();
+    assert!(after.changed > before.changed && after.modified > before.modified);
+}
+
+#[test]
+fn what_was_gathered_for_a_file_without_a_name_is_freed() {
+    let cluster = Cluster::new(3, 3);
+    cluster.run(&cluster.client(), |tree| async move {
+        let mount = mount(&tree, true);
+        let (file, _) =
+            mount.create_unnamed(&mount.root(), NewEntry::new(Kind::File, attributes())).await.expect("made");
+        assert_eq!(mount.write(&file, 0, &[7; 9000]).await, Ok(9000));
+        assert!(mount.has_unsynced());
+        mount.close(&file).await.expect("closed");
+        tree.sleep(Duration::from_secs(3)).await;
+        let array = Array::open(&Container::new(&tree.container), file.object()).expect("an array");
+        assert_eq!(array.size(Epoch::MAX).await, Ok(0));
+    });
+}
+
+#[test]
+fn a_name_comes_back_in_a_folder_that_has_spread_unnoticed() {
+    let cluster = Cluster::new(2, 3);
+    let step = Rc::new(Cell::new(0));
+    let (reach, shared) =
+        (|wanted| cluster.sim.run_until(MINUTE, || step.get() == wanted).expect("it goes on"), step.clone());
+    cluster.begin(&cluster.client(), move |tree| {
+        let step = shared.clone();
+        async move {
+            let pause = async || {
+                let next = step.replace(step.get() + 1) + 2;
+                while step.get() < next {
+                    tree.sleep(Duration::from_millis(10)).await;
+                }
+            };
+            let mount = mount(&tree, false);
+            mount.close(&create(&mount, &mount.root(), "old").await).await.expect("closed");
+            pause().await;
+            // Until the folder is leased again.
+            tree.sleep(Duration::from_secs(35)).await;
+            mount.list(&mount.root(), &Anchor::after_key(b"z")).await.expect("listed");
+            mount.unlink(&mount.root(), b"old").await.expect("removed");
+            pause().await;
+            assert!(mount.lookup(&mount.root(), b"old").await.expect("an answer").0.is_some());
+            step.set(5);
+        }
+    });
+    reach(1);
+    cluster.run(&cluster.client(), |tree| async move {
+        let root = tree.fs.root();
+        for round in (0..).take_while(|_| root.documents().len() == 1) {
+            let make = async |number| {
+                root.create_with(format!("{round}.{number}").as_bytes(), attributes(), b"", 0, false).await
+            };
+            assert!(join_all((0..50).map(make)).await.iter().all(Result::is_ok));
+        }
+    });
+    step.set(2);
+    reach(3);
+    cluster.run(&cluster.client(), |tree| async move {
+        tree.fs.symlink("target", "/old", attributes()).await.expect("made")
+    });
+    step.set(4);
+    reach(5);
 }
