@@ -11,7 +11,8 @@ YEAR_2300 = 10_413_792_000
 
 def make_tree(home, root):
     root.mkdir()
-    home.output(root, "mkdir sub; echo text >one; ln one sub/two; ln -s one link; head -c 3M /dev/urandom >large; ln large sub/large")
+    home.output(root, "mkdir sub; echo text >one; ln one sub/two; ln -s one link")
+    home.output(root, "head -c 3M /dev/urandom >large; ln large sub/large")
     home.output(root, "setfacl -m u:4001:rw one; setfacl -dm u:4002:rx sub")
     os.setxattr(root / "large", "user.colour", b"green")
     os.utime(root / "large", (YEAR_2300, YEAR_2300))

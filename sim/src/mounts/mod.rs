@@ -92,6 +92,7 @@ fn play(system: &System, model: &Rc<Model>) -> Result<(), Stopped> {
         let (home, rank) = (sim.choose(3) as usize, sim.choose(system.engines.len() as u64) as usize);
         let (client, engine, fault) = (&clients[home], &system.engines[rank], sim.choose(8));
         model.note_fault(|| format!("fault {fault} with client {home} or engine {rank}"));
+        model.focus.set(matches!(fault, 1 | 7).then_some(home));
         match fault {
             0 | 1 => {
                 let time = if fault == 0 { some(HARMLESS_MAX) } else { EVICTING };
@@ -128,6 +129,7 @@ fn play(system: &System, model: &Rc<Model>) -> Result<(), Stopped> {
                 system.start_again(rank)?;
             }
         }
+        model.focus.set(None);
         model.note_fault(|| "the fault is over".to_owned());
         if model.first_breach().is_some() {
             return Ok(());

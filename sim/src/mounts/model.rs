@@ -63,6 +63,8 @@ pub(super) struct Model {
     /// The life that holds the lock, as far as it was told.
     pub(super) lock_holder: Cell<Option<u64>>,
     pub(super) faults: Cell<u64>,
+    /// The folder that others turn to, because its mount is silent.
+    pub(super) focus: Cell<Option<usize>>,
     pub(super) is_ending: Cell<bool>,
     pub(super) operations: Cell<u64>,
     pub(super) leased: Cell<u64>,
@@ -86,6 +88,7 @@ impl Model {
         ) = Default::default();
         Self {
             log,
+            focus: Cell::new(None),
             counter,
             registers,
             doomed,
@@ -174,9 +177,10 @@ impl Model {
     pub(super) fn check(&self, register: &str, value: u64, begun: u64, but: Option<u64>) {
         let registers = self.registers.borrow();
         let Some(writes) = registers.get(register) else {
-            return (value != NOTHING)
-                .then(|| self.breach(Promise::NoStaleRead, format!("{register} holds {value}")))
-                .unwrap_or(());
+            if value != NOTHING {
+                self.breach(Promise::NoStaleRead, format!("{register} holds {value}"));
+            }
+            return;
         };
         let outdating = |seen: &Write| {
             writes.iter().rfind(|later| {

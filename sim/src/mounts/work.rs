@@ -152,6 +152,7 @@ impl Life {
     pub(super) async fn step(&self) -> Result<(), FsError> {
         let folder =
             if self.below(8) == 0 || self.mount.is_none() { self.below(FOLDERS) } else { self.actor.home };
+        let folder = self.model().focus.get().filter(|_| self.below(4) != 0).unwrap_or(folder);
         let Some(mount) = &self.mount else { return self.use_library(folder).await };
         let (node, _) =
             mount.lookup(&mount.root(), folder.to_string().as_bytes()).await?.0.expect("the folders stay");
