@@ -1,7 +1,7 @@
 //! The names that a folder had before it spread.
 //!
 //! A new name must not be among them. To ask each time would make the folder's own target the limit of all creates. That document gets
-//! no new name, so a client that asks often lists it once, and from then on asks only for a name whose checksum was in the list.
+//! no new name, so a client that asks often lists it once. From then on it asks only for a name whose checksum was in the list.
 
 use std::cell::RefCell;
 

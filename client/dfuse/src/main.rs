@@ -4,7 +4,7 @@
 //!
 //! * One thread runs the client all the time, and reads and answers the kernel's requests. It never blocks in the kernel.
 //! * What a call has acknowledged is on media, unless the mount has `--write-back`.
-//! * The kernel believes names, attributes and pages only as long as the library vouches for them, so every mount sees at once what
+//! * The kernel believes names, attributes and pages only as long as the library vouches for them. So every mount sees at once what
 //!   another has done: unless `--cache` allows more, or nothing can change.
 //! * Whatever ends the mount, files are closed, and the pool forgets the mount.
 

@@ -1,4 +1,4 @@
-//! Who holds which lease in one vpool. It has no clock and no I/O.
+//! The sessions and leases of one vpool. It has no clock and no I/O.
 //!
 //! ```text
 //! session:  (stored) ──► Reclaiming ──► Active ──► ended: closed, silent without a write lease, or its handle is closed
