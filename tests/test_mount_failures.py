@@ -3,6 +3,7 @@
 import errno
 import os
 import signal
+import socket
 import sqlite3
 import subprocess
 import sys
@@ -157,3 +158,21 @@ def test_the_change_of_a_killed_program_does_not_land_after_a_later_one(home):
             time.sleep(0.5)
         assert written.result() == 5
     assert (home.mount() / "file").read_bytes().startswith(b"later")
+
+
+@only_write_back
+def test_a_mount_in_the_background_writes_to_the_log_of_the_system(home, folder):
+    root = folder / "mount"
+    root.mkdir()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as log:
+        log.bind(str(folder / "log"))
+        log.settimeout(60)
+        home.engine.run("env", f"DFUSE_LOG_SOCKET={folder}/log", "dfuse", f"tank/{home.label}", root)
+        try:
+            home.engine.run("dmg", "pool", "evict", "tank")
+            wait_until("the mount works again", lambda: home.shell(root, "echo text >new").returncode == 0, seconds=60)
+            while b"was evicted" not in (line := log.recv(4096)):
+                pass
+            assert line.startswith(b"<28>dfuse[")
+        finally:
+            home.engine.run("umount", "--lazy", root)

@@ -59,7 +59,7 @@ async fn stat_root(tree: &Tree, root: &Rc<Entry>) -> Result<Seen, Refused> {
 }
 
 /// Runs `work` on a node. If another mount has replaced the file since the kernel looked it up, runs it on the file that has the name
-/// now: the kernel would follow the path again only once, and a name that is replaced all the time must never seem absent.
+/// now. The kernel would follow the path again only once, and a name that is replaced all the time must never seem absent.
 pub async fn on_file_or_successor<T>(
     tree: &Tree,
     entry: &Entry,

@@ -1,10 +1,9 @@
 //! The errors that programs get.
 
 use daos::{DaosError, FsError};
-use daos_cli::output::warn;
 use rustix::io::Errno;
 
-use crate::fuse::Malformed;
+use crate::{fuse::Malformed, log::warn};
 
 /// The number of an error, within the range that the kernel takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,7 +12,6 @@ use std::{
     time::Duration,
 };
 
-use daos_cli::output::warn;
 use daos_xstream::{Class, Either, Env, Spawn, race, sync::Notify};
 use rustix::io::Errno;
 
@@ -27,7 +26,9 @@ use crate::{
         Device, Malformed, Received, Request,
         abi::{ForgetOne, opcode},
     },
-    listing, locks, making, names,
+    listing, locks,
+    log::warn,
+    making, names,
     nodes::ROOT,
     space,
     tree::Tree,

@@ -26,6 +26,7 @@ mod handles;
 mod kernel;
 mod listing;
 mod locks;
+mod log;
 mod making;
 mod names;
 mod nodes;
@@ -40,9 +41,9 @@ mod xattrs;
 
 use std::process::ExitCode;
 
-use daos_cli::output::{parse, warn};
+use daos_cli::output::parse;
 
-use crate::arguments::Dfuse;
+use crate::{arguments::Dfuse, log::warn};
 
 fn main() -> ExitCode {
     let arguments: Dfuse = match parse("dfuse") {

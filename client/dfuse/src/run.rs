@@ -15,7 +15,7 @@ use std::{
 };
 
 use daos::{Client, ClientConfig, FabricChoice, Identity, System};
-use daos_cli::output::{Failure, warn};
+use daos_cli::output::Failure;
 use daos_xstream::{Class, Clock, Env, Spawn, join_all, spawn_joined, timeout};
 use signal_hook::{
     consts::{SIGHUP, SIGINT, SIGTERM},
@@ -28,6 +28,7 @@ use crate::{
     fuse::{self, Device, Features, Invalidator, abi::feature, mounting},
     kernel::Kernel,
     locks,
+    log::warn,
     session::Session,
     tree::Tree,
 };

@@ -12,11 +12,12 @@ use daos::{
 };
 use daos_cli::{
     moments::{epoch_at, epoch_of},
-    output::{Failure, warn},
+    output::Failure,
 };
 
 use crate::{
     arguments::{Moment, Mount},
+    log::warn,
     space::Meter,
 };
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use daos::{Client, ClientEnv, fs::mount::Seen};
-use daos_cli::output::{Failure, warn};
+use daos_cli::output::Failure;
 use daos_xstream::{Class, Clock, Env, Spawn, Time, sync::Semaphore, timeout};
 use serde_json::json;
 
@@ -19,6 +19,7 @@ use crate::{
     handles::Handles,
     listing::Listing,
     locks::Unlocks,
+    log::warn,
     nodes::Nodes,
     session::Session,
 };
