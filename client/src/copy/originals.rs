@@ -66,10 +66,12 @@ fn local_xattrs(path: &Path) -> io::Result<ExtendedAttributes> {
     /// What Linux allows for a value, and for a list of names.
     const BYTES_MAX: usize = 64 << 10;
     let mut xattrs = ExtendedAttributes::new();
-    match llistxattr(path, &mut [0u8; 0][..]) {
+    // Most files have none, and are spared the large buffers.
+    match llistxattr(path, &mut [0u8; 1][..]) {
         Ok(0) | Err(Errno::NOTSUP) => return Ok(xattrs),
-        listed => listed?,
-    };
+        Ok(_) | Err(Errno::RANGE) => {}
+        Err(errno) => return Err(errno.into()),
+    }
     let (mut names, mut value) = (vec![0u8; BYTES_MAX], vec![0u8; BYTES_MAX]);
     let length = llistxattr(path, &mut names[..])?;
     for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {

@@ -13,7 +13,7 @@ const STREAM_DRIVE_BYTES_PER_SECOND: u64 = 50 << 20;
 const STREAM_BYTES_PER_TARGET: u64 = 48 << 20;
 const TRANSFER_BYTES: usize = 128 << 10;
 /// So slow that its processor limits a target, as on a machine with fast drives.
-const CREATE_POLL: Duration = Duration::from_micros(200);
+const CREATE_POLL: Duration = Duration::from_micros(1000);
 /// So slow that the log limits a target. It is written in whole blocks, so the small groups of many targets waste more of it.
 const CREATE_DRIVE_BYTES_PER_SECOND: u64 = 2 << 20;
 const CALLERS: usize = 64;
