@@ -3,7 +3,7 @@
 
 use std::{
     fs::{self, File},
-    io::Write,
+    io::{self, Read, Write},
     net::TcpStream,
     path::Path,
 };
@@ -239,7 +239,9 @@ pub fn requests() {
 
     // A full target: what does not fit is refused, the pool goes on, and there is room again afterwards.
     let big = at("big");
-    File::create(&big).and_then(|file| file.set_len(600 << 20)).expect("a sparse file");
+    File::create(&big)
+        .and_then(|mut file| io::copy(&mut io::repeat(1).take(600 << 20), &mut file))
+        .expect("written");
     engine
         .daos(&["filesystem", "copy", "--quiet", "--src", &big, "--dst", into])
         .refused(&["no space", "free"]);
