@@ -85,3 +85,13 @@ def test_the_files_of_an_engine_are_listed_when_it_is_away_and_when_it_is_lost(c
     assert all(files[path] == data for path, data in saved.items())
     assert [path for path in files.keys() - saved.keys() if not any(is_below(path, item["path"]) for item in unreadable)] == []
     assert [item["path"] for item in unreadable if item["path"] in saved] == []
+
+    # A mount still shows the files whose data is lost.
+    point = folder / "mount"
+    point.mkdir()
+    cluster.run("dfuse", "tank/home", point)
+    try:
+        for path in files.keys() & {item["path"] for item in unreadable if item["type"] == "file"}:
+            assert (point / path[1:]).stat().st_size == len(files[path])
+    finally:
+        cluster.run("umount", point)

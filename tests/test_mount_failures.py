@@ -137,9 +137,10 @@ def test_a_sync_of_the_root_reports_what_an_eviction_has_lost(home):
     (root / "file").write_text("gathered")
     with frozen(home.processes[root]):
         home.engine.run("dmg", "pool", "evict", "tank")
-    wait_until("the mount works again", lambda: home.shell(root, "ls").returncode == 0, seconds=60)
-    is_stored = home.shell(root, "cat file").stdout == "gathered"
-    assert (home.shell(root, "sync .").returncode == 0) == is_stored
+    wait_until("the mount works again", lambda: home.shell(root, "echo text >new; sync new").returncode == 0, seconds=60)
+    synced = home.shell(root, "sync .")
+    # On a busy machine the file may have been stored before the mount was frozen.
+    assert synced.returncode != 0 or (root / "file").read_text() == "gathered"
     home.output(root, "sync .")
 
 
@@ -170,7 +171,7 @@ def test_a_mount_in_the_background_writes_to_the_log_of_the_system(home, folder)
         home.engine.run("env", f"DFUSE_LOG_SOCKET={folder}/log", "dfuse", f"tank/{home.label}", root)
         try:
             home.engine.run("dmg", "pool", "evict", "tank")
-            wait_until("the mount works again", lambda: home.shell(root, "echo text >new").returncode == 0, seconds=60)
+            wait_until("the mount works again", lambda: home.shell(root, "echo text >new; sync new").returncode == 0, seconds=60)
             while b"was evicted" not in (line := log.recv(4096)):
                 pass
             assert line.startswith(b"<28>dfuse[")

@@ -135,9 +135,16 @@ pub(super) async fn stored_data<T: Store>(
     if rest.is_empty() || rest.end <= SPARSE_FROM_BYTES {
         return Ok((!rest.is_empty()).then_some(rest));
     }
-    let Some(start) = file.seek(rest.start, Seek::Data).await? else { return Ok(None) };
-    let end = file.seek(start, Seek::Gap).await?.unwrap_or(rest.end).max(start + 1);
-    Ok(Some(start..end.min(rest.end)).filter(|data| !data.is_empty()))
+    let find = async {
+        let Some(start) = file.seek(rest.start, Seek::Data).await? else { return Ok(None) };
+        let end = file.seek(start, Seek::Gap).await?.unwrap_or(rest.end).max(start + 1);
+        Ok(Some(start..end.min(rest.end)).filter(|data| !data.is_empty()))
+    };
+    match find.await {
+        // A seek asks all targets. One that is lost may have nothing of this file, which reading it will show.
+        Err(FsError::Storage(_)) => Ok(Some(rest)),
+        found => found,
+    }
 }
 
 /// Where the first copies of files with several names are.

@@ -271,7 +271,8 @@ impl<E: Env> Inner<E> {
             }
             self.shared.stored_bytes(inode, has_first).await
         };
-        let bytes = Box::pin(measure).await?;
+        // A file with a lost part can still be listed, removed, and read elsewhere.
+        let Ok(bytes) = Box::pin(measure).await else { return Ok(rounded(inode.size)) };
         node.with_cached(|cached| {
             Some(cached).filter(is_same).map(|cached| cached.stored_bytes = Some(bytes))
         });
