@@ -132,7 +132,8 @@ pub(super) async fn stored_data<T: Store>(
     file: &File<T>,
     rest: Range<u64>,
 ) -> Result<Option<Range<u64>>, FsError> {
-    if rest.is_empty() || rest.end <= SPARSE_FROM_BYTES {
+    // A search asks all targets twice, and a smaller file is read with one request.
+    if rest.is_empty() || rest.end <= daos_dsr::class::CELL_BYTES {
         return Ok((!rest.is_empty()).then_some(rest));
     }
     let find = async {

@@ -303,9 +303,9 @@ fn a_copy_out_asks_once_what_an_entry_is() {
         export(&env, &fs, b"/d", &to, options, |_| {}).await.unwrap();
         pool.requests() - before
     });
-    // What is copied is looked up twice. Then there are two listings, three entries, and the rest of the file.
+    // What is copied is looked up twice, and once for its extended attributes. Then there are two listings, three entries, and the rest of the file.
     // In a transactional container a write beyond the first block leaves the entry marked, so the array is asked for its size too.
-    assert_eq!(copy.expect("the copy ends"), 2 + 2 + 3 + 1 + 1);
+    assert_eq!(copy.expect("the copy ends"), 3 + 2 + 3 + 1 + 1);
 }
 
 #[test]
