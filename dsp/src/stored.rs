@@ -302,7 +302,8 @@ mod tests {
         let inode = inode(None);
         let stored = |form: Form| Stored::written(form, &inode.encode().records());
         let akeys = [akey::OBJECT, akey::SIZE, akey::FLAGS, akey::DATA];
-        assert_eq!(stored(Form::Apart).same(&akeys).len(), 4);
+        // The mode tells an inode from a pointer.
+        assert_eq!(stored(Form::Apart).same(&akeys).len(), 5);
         let packed = stored(Form::Packed);
         let same = packed.same(&akeys);
         assert!(
