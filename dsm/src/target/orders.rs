@@ -35,7 +35,8 @@ impl<E: Env> Target<E> {
             answer => answer,
         };
         if self.env.planted(Bug::AbsentVpool)
-            && let Order::Discard { pool, .. } | Order::Settle { pool, .. } = &order
+            && let Order::Discard { pool, .. } | Order::Drain { pool, .. } | Order::Settle { pool, .. } =
+                &order
             && self.suspended.borrow().contains(pool)
         {
             return Ok(Answer::Done);
