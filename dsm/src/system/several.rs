@@ -281,8 +281,11 @@ impl<E: Env> Links<E> {
         let (mut serves, mut next_complaint) = (false, clock.now() + COMPLAINT_INTERVAL);
         // Until when this engine may serve.
         let mut lease: Option<Time> = None;
-        let held_data = group::holds_data(&self.env).await.unwrap_or(false);
+        let mut held_data = None;
         loop {
+            if held_data.is_none() {
+                held_data = group::holds_data(&self.env).await.ok();
+            }
             let faults = join.drive_faults;
             if !self.env.planted(Bug::UnreportedDrive) {
                 join = join.with_capacity(self.env.media().capacity());
@@ -299,7 +302,7 @@ impl<E: Env> Links<E> {
                 Ok(unreached) => {
                     asked = clock.now();
                     let (epoch_us, revoked_us) = (target.time_us(), self.revocations.newest_us());
-                    let may_hold_data = held_data || serves;
+                    let may_hold_data = held_data != Some(false) || serves;
                     self.join(&Present { join: join.clone(), epoch_us, revoked_us, unreached, may_hold_data })
                         .await
                 }

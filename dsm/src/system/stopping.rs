@@ -55,7 +55,7 @@ impl<E: Env> Links<E> {
     pub(super) async fn hand_vpools_over(&self) {
         let (env, clock, target) = (self.env(), self.env().clock(), Target::of(self.env()).await);
         let hand_over = async {
-            if env.media().list(hosting::FOLDER).await.unwrap_or_default().is_empty() {
+            if env.media().list(hosting::FOLDER).await.is_ok_and(|pools| pools.is_empty()) {
                 return;
             }
             while self.ask(Question::Stop).await.is_err() {

@@ -21,6 +21,8 @@ pub(crate) struct DiskState {
     pub failed: Cell<bool>,
     /// How many of a million accesses fail.
     pub failure_ppm: Cell<u32>,
+    /// A folder whose listings fail.
+    pub unlistable: Cell<Option<&'static str>>,
     /// Flushes and durable writes are acknowledged and not made durable.
     pub lies: Cell<bool>,
     /// Counts the lives of the node, so that what an earlier life has begun does not end in this one.
@@ -45,6 +47,7 @@ impl Default for DiskState {
             capacity: Cell::new(u64::MAX),
             failed: Cell::new(false),
             failure_ppm: Cell::new(0),
+            unlistable: Cell::new(None),
             lies: Cell::new(false),
             life: Cell::new(0),
             claims: RefCell::default(),

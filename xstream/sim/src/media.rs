@@ -189,6 +189,9 @@ impl Media for SimMedia {
 
     async fn list(&self, path: &str) -> Result<Vec<String>, MediaError> {
         self.check_failed(path)?;
+        if self.disk.unlistable.get() == Some(path) {
+            return Err(MediaError::Failed(format!("{path}: it cannot be listed")));
+        }
         let path = self.at(path);
         let names = self.disk.names.borrow();
         let mut below: Vec<String> = names

@@ -265,6 +265,11 @@ impl Disk {
         self.state.failure_ppm.set(parts_per_million);
     }
 
+    /// From now on the listings of this folder fail.
+    pub fn set_unlistable(&self, folder: &'static str) {
+        self.state.unlistable.set(Some(folder));
+    }
+
     /// What is begun from now on ends after `duration` at the earliest.
     pub fn hang(&self, duration: Duration) {
         self.record(9);

@@ -3,7 +3,7 @@
 use daos_dsm::rpc::{
     control::encode,
     engine::{Join, Present, procedure},
-    module,
+    hosting, module,
 };
 use daos_xstream::rpc::{Call, Opcode};
 
@@ -71,4 +71,37 @@ fn an_engine_of_the_first_release_neither_joins_nor_votes() {
     let ask = |module, procedure| ask_leader(&system, Opcode::new(module, procedure), Vec::new());
     assert_eq!(ask(module::ENGINE, 3), Err(Status::NOT_PERMITTED));
     assert_eq!([ask(module::REPLICA, 0), ask(module::REPLICA, 1)], [Err(Status::NO_SUCH_PROCEDURE); 2]);
+}
+
+#[test]
+fn a_new_system_does_not_take_in_an_engine_that_cannot_list_its_replicas() {
+    // The last one has no copy of the metadata.
+    let (system, others) = (System::new(0, 8), Vec::from_iter(0..7));
+    system.make_pool(&[5, 6, 7]);
+    system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
+    system.owner.starts.set(0);
+    system.replace_disks(&others);
+    system.engines[7].restart();
+    system.engines[7].disk().set_unlistable(hosting::FOLDER);
+    system.machines.start(7);
+    system.run(Duration::from_secs(15));
+    assert_eq!(system.owner.starts.get(), others.len() as u64);
+}
+
+#[test]
+fn an_engine_that_cannot_list_its_replicas_hands_them_over_before_it_stops() {
+    let taken_over = |is_unlistable: bool| {
+        let system = System::new(0, ENGINES);
+        system.make_pool(&[0, 1, 2]);
+        let rank = *system.followers().iter().find(|rank| **rank < 3).expect("the pool has a follower");
+        if is_unlistable {
+            system.engines[rank].disk().set_unlistable(hosting::FOLDER);
+        }
+        system.owner.takeovers.take();
+        system.stop_in_order(rank);
+        system.owner.takeovers.take().len()
+    };
+    let usual = taken_over(false);
+    assert!(usual > 0);
+    assert_eq!(taken_over(true), usual);
 }
