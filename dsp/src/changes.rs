@@ -5,6 +5,9 @@ use crate::{
     SetAttributes, Timestamp, error::shown, file::FILE_BYTES_MAX, xattrs,
 };
 
+/// The longest tick of the clock from which Linux takes the times of files, in nanoseconds.
+const TICK: u64 = 10_000_000;
+
 /// An entry to make. Start from [`NewEntry::new`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -129,6 +132,16 @@ impl Changes {
         Ok(inode)
     }
 
+    /// The same, but a change that sets what is there already keeps a `changed` of the last [`TICK`], as on a local file system.
+    /// Then nothing has to be stored.
+    pub(crate) fn applied_coarsely(&self, name: &[u8], before: &Inode, now: u64) -> Result<Inode, FsError> {
+        let inode = self.applied(name, before, now)?;
+        let is_same = self.xattrs.is_empty()
+            && now.abs_diff(before.changed) < TICK
+            && Inode { changed: before.changed, ..inode.clone() } == *before;
+        Ok(if is_same { before.clone() } else { inode })
+    }
+
     /// The record of extended attributes after the change, if that touches them.
     pub(crate) fn xattrs_applied(&self, name: &[u8], before: &[u8]) -> Result<Option<Vec<u8>>, FsError> {
         if self.xattrs.is_empty() {
@@ -139,5 +152,24 @@ impl Changes {
             xattrs::change(&mut attributes, (name, value.as_deref()), *presence)?;
         }
         Ok(Some(xattrs::encode(&attributes)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::layout;
+
+    #[test]
+    fn only_a_change_without_effect_in_the_same_tick_keeps_the_time() {
+        let before = Inode::new(Kind::File, Attributes::new(0o600, 7, 7), layout::superblock_object(), TICK);
+        let changed = |changes: &Changes, now| {
+            changes.applied_coarsely(b"file", &before, now).expect("applied").changed
+        };
+        let owner = |uid| Changes { uid: Some(uid), ..Changes::default() };
+        assert_eq!(changed(&owner(7), TICK + 5), TICK);
+        assert_eq!(changed(&owner(7), 2 * TICK), 2 * TICK);
+        assert_eq!(changed(&owner(8), TICK + 5), TICK + 5);
+        assert_eq!(changed(&Changes::of_xattr((b"user.a", Some(b"1")), Presence::Any), TICK + 5), TICK + 5);
     }
 }

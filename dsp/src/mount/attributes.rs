@@ -173,7 +173,7 @@ impl<E: Env> Inner<E> {
             {
                 return Ok::<_, FsError>(false);
             }
-            let inode = changes.applied(&name, &before.inode, self.shared.now())?;
+            let inode = changes.applied_coarsely(&name, &before.inode, self.shared.now())?;
             if let Some(xattrs) = changes.xattrs_applied(&name, &before.xattrs)? {
                 cached.now.xattrs = Bytes::from(xattrs);
             }
