@@ -144,6 +144,7 @@ impl<E: Env> Inner<E> {
         let place = parent.directory()?.place_of(name);
         self.lease_of(&place, Mode::Read).await;
         self.lease_of(&self.shared.place_of_new(&place), Mode::Read).await;
+        self.store_way(parent).await;
         self.store_name(parent, name).await;
         let stamp = self.leases.stamp();
         let read = self.shared.read(&place, self.shared.read_epoch(), &ALL).await?;
@@ -273,6 +274,7 @@ impl<E: Env> Inner<E> {
         if let Some(items) = cached {
             return Ok(Page { items, next: None });
         }
+        self.store_way(node).await;
         self.store_names(node).await;
         let stamp = self.leases.stamp();
         let page = directory.list(anchor, PAGE_NAMES).await?;

@@ -38,6 +38,7 @@ mod gathered;
 mod locks;
 mod lookup;
 mod names;
+mod new_folders;
 mod node;
 mod open;
 mod read_ahead;
@@ -116,6 +117,8 @@ struct Inner<E: Env> {
     young: RefCell<BTreeMap<ObjectId, (Node<E>, Time)>>,
     /// A young file's use could not begin. While there are young files, an open then asks at once, and so hears of a limit.
     are_uses_refused: Cell<bool>,
+    /// Gathered `mkdir` calls that are being stored.
+    unmade_folders: Cell<usize>,
     is_tended: Cell<bool>,
     stores: Rc<Semaphore>,
     /// Gathered bytes or nodes were stored, or a write has ended.
@@ -145,6 +148,7 @@ impl<E: Env> Mount<E> {
             dirty: RefCell::default(),
             young: RefCell::default(),
             are_uses_refused: Cell::new(false),
+            unmade_folders: Cell::new(0),
             is_tended: Cell::new(false),
             stores: Semaphore::new(STORES_AT_ONCE),
             stored: Notify::new(),

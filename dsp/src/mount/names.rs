@@ -54,9 +54,7 @@ impl<E: Env> Naming<'_, E> {
             let at = self.inner.shared.place_of_new(&folder.directory.borrow().place_of(self.name));
             self.inner.remember_name(self.parent, (at.document.id(), self.name), value, self.stamp);
         }
-        if let Some(own) = folder.own.borrow_mut().as_mut().filter(|own| own.links > 1) {
-            own.links = own.links.saturating_add_signed(subfolders);
-        }
+        folder.add_links(subfolders);
         self.touch = Some(touch);
     }
 }
@@ -96,6 +94,7 @@ impl<E: Env> Mount<E> {
 
     /// Makes a regular file without a name, and opens it.
     pub async fn create_unnamed(&self, parent: &Node<E>, new: NewEntry) -> Result<(Node<E>, Seen), FsError> {
+        self.0.store_way(parent).await;
         let (file, inode) = parent.directory()?.create_unnamed(&new).await?;
         let node = self.0.node_of(parent, b"(no name)", &inode, &file.0.place()?)?;
         self.0.note_open(&node, file);
@@ -224,6 +223,7 @@ impl<E: Env> Inner<E> {
         folder.forget_name(name);
         let naming =
             Naming { inner: self, parent, name, stamp: self.leases.stamp(), node: None, touch: None };
+        self.store_way(parent).await;
         self.store_name(parent, name).await;
         Ok(naming)
     }
@@ -374,10 +374,15 @@ impl<E: Env> Inner<E> {
         opens: bool,
     ) -> Result<Option<Node<E>>, FsError> {
         let (folder, inode) = (parent.folder()?, &contents.inode);
-        // A new folder has a document of its own, on any target.
-        let is_direct = inode.kind == Kind::Directory || opens && self.are_uses_refused.get();
-        let lease = if is_direct { None } else { self.lease_to_gather(parent).await };
+        let is_folder = inode.kind == Kind::Directory;
+        let is_direct = || is_folder && !self.may_gather_folder() || opens && self.are_uses_refused.get();
+        let lease = if is_direct() { None } else { self.lease_to_gather(parent).await };
         let Some(lease) = lease else { return Ok(None) };
+        let own_lease =
+            if is_folder { Box::pin(self.lease_of_new(parent, name, inode)).await? } else { None };
+        if is_folder && own_lease.is_none() {
+            return Ok(None);
+        }
         if !folder.with_names(parent.object(), &lease, |names| names.was_listed) {
             // In a small folder that spares all further lookups of absent names.
             Box::pin(self.list(parent, &Default::default())).await?;
@@ -388,19 +393,23 @@ impl<E: Env> Inner<E> {
         }
         let is_free = matches!(self.cached_name(parent, name), Some((Name::Absent, _)))
             && !self.is_pending(parent, name);
-        if !is_free || folder.is_busy(name) || !self.may_gather(parent, &lease) {
+        if !is_free || is_direct() || folder.is_busy(name) || !self.may_gather(parent, &lease) {
             return Ok(None);
         }
         let (at, touch) = (parent.directory()?.place_of(name), Touch::at(inode.changed));
         let file = opens.then(|| File::at(&self.shared, at.clone(), inode)).transpose()?;
         let node = self.node_of(parent, name, inode, &at)?;
-        node.0.cached.replace(Some(Cached::new(lease.clone(), contents.clone(), false)));
+        node.0.cached.replace(Some(Cached::new(lease.clone(), contents.clone(), is_folder)));
         folder.with_names(parent.object(), &lease, |names| names.set(name, Name::Of(inode.object)));
         self.with_pending(parent, &lease, touch, |pending| {
             drop(pending.created.insert(name.to_vec(), Rc::downgrade(&node.0)))
         });
         self.touch(parent, touch);
         self.note_dirty(&node, true);
+        if let Some(own_lease) = own_lease {
+            folder.add_links(1);
+            self.begin_making(&node, contents.clone(), own_lease)?;
+        }
         file.into_iter().for_each(|file| self.note_open(&node, file));
         Ok(Some(node))
     }

@@ -60,7 +60,7 @@ pub(super) struct Cached {
     pub(super) lease: Rc<Lease>,
     /// What programs see. It never has the mark of a file that is being written.
     pub(super) now: Contents,
-    /// What the target has; `None` until a gathered create is stored.
+    /// What the target has; `None` until the gathered create of a file is stored.
     pub(super) stored: Option<Contents>,
     pub(super) stored_bytes: Option<u64>,
     pub(super) ahead: ReadAhead,
@@ -143,6 +143,10 @@ pub(super) struct Folder<E: Env> {
     pub(super) names_changed_at: Cell<u64>,
     pub(super) own: RefCell<Option<Own>>,
     pub(super) pending: RefCell<Option<Pending<E>>>,
+    /// Its entry, until a gathered `mkdir` is stored.
+    pub(super) unmade: RefCell<Option<Contents>>,
+    /// One store of that entry at a time.
+    pub(super) making: Rc<Semaphore>,
 }
 
 impl<E: Env> Folder<E> {
@@ -165,6 +169,13 @@ impl<E: Env> Folder<E> {
 
     pub(super) fn forget_name(&self, name: &[u8]) {
         self.names.borrow_mut().values_mut().for_each(|names| names.set(name, Name::Unknown));
+    }
+
+    /// Counts subfolders that were added or removed, unless there are too many to count.
+    pub(super) fn add_links(&self, subfolders: i32) {
+        if let Some(own) = self.own.borrow_mut().as_mut().filter(|own| own.links > 1) {
+            own.links = own.links.saturating_add_signed(subfolders);
+        }
     }
 
     pub(super) fn is_busy(&self, name: &[u8]) -> bool {
@@ -243,7 +254,7 @@ impl<E: Env> Node<E> {
         dropped_at: &Rc<Cell<u64>>,
     ) -> Self {
         let folder = directory.map(|directory| {
-            let (names, busy, names_changed_at, own, pending) = Default::default();
+            let (names, busy, names_changed_at, own, pending, unmade) = Default::default();
             Box::new(Folder {
                 directory: RefCell::new(directory),
                 names,
@@ -251,6 +262,8 @@ impl<E: Env> Node<E> {
                 names_changed_at,
                 own,
                 pending,
+                unmade,
+                making: Semaphore::new(1),
             })
         });
         let (opens, handle, gathered, in_flight, writes, is_marked, written_at, tidy_at) = Default::default();
@@ -294,6 +307,11 @@ impl<E: Env> Node<E> {
 
     pub(super) fn directory(&self) -> Result<Directory<Container<E>>, FsError> {
         Ok(self.folder()?.directory.borrow().clone())
+    }
+
+    /// Whether it is a folder that no target has yet.
+    pub(super) fn is_unmade(&self) -> bool {
+        self.0.folder.as_ref().is_some_and(|folder| folder.unmade.borrow().is_some())
     }
 
     pub(super) fn parent(&self) -> Option<Self> {

@@ -25,6 +25,7 @@ use crate::{FsError, directory::making::beside, error::shown, layout::akey, leas
 
 /// The pause before a step is repeated whose call has failed.
 const PAUSE: Duration = Duration::from_millis(100);
+const PARENT_IS_KEPT: &str = "a folder with gathered names is dirty, and so is kept";
 
 /// How much of a node is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +50,8 @@ impl<E: Env> Inner<E> {
     /// The same, but the gathered names of a folder do not count.
     pub(super) fn is_inode_dirty(&self, node: &Node<E>) -> bool {
         self.is_dirty(node)
-            && self.with_gathered_names(node, |pending| pending.changes.is_some()) != Some(false)
+            && (node.is_unmade()
+                || self.with_gathered_names(node, |pending| pending.changes.is_some()) != Some(false))
     }
 
     fn with_gathered_names<R>(&self, node: &Node<E>, look: impl FnOnce(&mut Pending<E>) -> R) -> Option<R> {
@@ -122,6 +124,7 @@ impl<E: Env> Inner<E> {
         let data = &node.0.data;
         data.writes.get() == 0
             && data.gathered.borrow().is_empty()
+            && !node.is_unmade()
             && !self.has_pending_names(node)
             && self.with_gathered_names(node, |pending| pending.changes.is_some()) != Some(true)
             && node.with_cached(|cached| cached.stored.as_ref() == Some(&cached.now)) != Some(false)
@@ -224,7 +227,10 @@ impl<E: Env> Inner<E> {
     async fn put_entry(&self, node: &Node<E>, entry: Contents) -> Result<(), FsError> {
         let at = node.0.at.borrow().clone();
         let Some(before) = node.with_cached(|cached| cached.stored.clone()).flatten() else {
-            return self.insert_entry(node, entry).await;
+            self.store_way(&node.parent().expect(PARENT_IS_KEPT)).await;
+            self.insert_entry(node, &entry).await?;
+            node.with_cached(|cached| cached.stored = Some(entry));
+            return Ok(());
         };
         let encoded = entry.inode.encode();
         let mut records = encoded.all().to_vec();
@@ -247,10 +253,10 @@ impl<E: Env> Inner<E> {
         Ok(())
     }
 
-    /// Stores a gathered create.
-    async fn insert_entry(&self, node: &Node<E>, entry: Contents) -> Result<(), FsError> {
+    /// Stores a gathered create, in a folder that is stored.
+    pub(super) async fn insert_entry(&self, node: &Node<E>, entry: &Contents) -> Result<(), FsError> {
         let name = node.0.at.borrow().dkey.clone();
-        let parent = node.parent().expect("a folder with gathered names is dirty, and so is kept");
+        let parent = node.parent().expect(PARENT_IS_KEPT);
         let touch =
             self.with_gathered_names(&parent, |pending| pending.touch).expect("the create is pending");
         let (directory, extra) = (parent.directory()?, beside(&entry.inode, &entry.first, &entry.xattrs));
@@ -265,11 +271,11 @@ impl<E: Env> Inner<E> {
         };
         self.patiently(insert).await?;
         self.with_gathered_names(&parent, |pending| pending.created.remove(&name));
-        node.with_cached(|cached| cached.stored = Some(entry.clone()));
         Ok(())
     }
 
     async fn store_folder(self: &Rc<Self>, node: &Node<E>) -> Result<(), FsError> {
+        self.store_way(node).await;
         let take = |pending: &mut Pending<E>| {
             let created: Vec<Node<E>> =
                 pending.created.values().filter_map(|created| created.upgrade()).map(Node).collect();
@@ -291,7 +297,12 @@ impl<E: Env> Inner<E> {
         };
         let unlinked =
             each_at_once(removed, STORES_AT_ONCE, remove).await.into_iter().collect::<Result<(), _>>();
-        self.store_each(&created, Reach::Tidy).await;
+        // What a new subfolder holds is left to its own store. So stores do not nest as deeply as folders.
+        let create = async |created: &Node<E>| match created.0.folder {
+            Some(_) => self.store_way(created).await,
+            None => self.store(created, Reach::Tidy).await,
+        };
+        each_at_once(&created, STORES_AT_ONCE, create).await;
         let Some((changes, time)) = changes else { return unlinked };
         let at = node.0.at.borrow().clone();
         let changed = self
@@ -312,7 +323,8 @@ impl<E: Env> Inner<E> {
     pub(super) fn fail(&self, node: &Node<E>, error: FsError) {
         self.drop_gathered(node);
         node.0.data.is_marked.set(false);
-        let was_created = node.0.cached.take().is_some_and(|cached| cached.stored.is_none());
+        let was_created =
+            node.0.cached.take().is_some_and(|cached| cached.stored.is_none()) || node.is_unmade();
         let changed = if was_created { node.parent() } else { Some(node.clone()) };
         if let Some((changed, folder)) =
             changed.as_ref().and_then(|changed| Some((changed, changed.folder().ok()?)))

@@ -1,6 +1,7 @@
 //! What clients do with the files, and how each answer is judged.
 //!
 //! Each folder has a file of numbered places, a log, names that are published by a rename, and symbolic links that come and go.
+//! One more link lies in subfolders, which come and go with it.
 
 use daos_dsp::{
     Changes, FileLock, FsError, Kind, LockKind, NewEntry, RenameMode,
@@ -20,6 +21,8 @@ const FOLDERS: usize = 4;
 /// In the first block, in the first cell, and in the second one.
 const PLACES: [u64; 4] = [8, 2048, 8192, (1 << 20) + 64];
 const NAMES: usize = 2;
+/// The way from a folder to the link in its subfolders.
+const NESTED: [&str; 3] = ["outer", "inner", "symlink"];
 /// Of one append. The first block holds a whole number of them.
 const RECORD_BYTES: usize = 512;
 
@@ -72,6 +75,18 @@ impl At<'_> {
             .ok_or(FsError::NotFound(name.to_owned()))?;
         self.mount.open(&node).await?;
         Ok(node)
+    }
+
+    /// This folder and the nodes of [`NESTED`], as far as they exist, and the number in the link.
+    async fn descend(&self) -> Result<(Vec<Node<SimEnv>>, u64), FsError> {
+        let (mut way, mut value) = (vec![self.node.clone()], NOTHING);
+        for (depth, name) in NESTED.iter().enumerate() {
+            let answer = found(self.mount.lookup(&way[depth], name.as_bytes()).await)?;
+            let Some((Some((node, seen)), _)) = answer else { break };
+            way.push(node);
+            value = number_of_link(seen.inode.link.as_ref());
+        }
+        Ok((way, value))
     }
 
     fn register(&self, name: &str) -> String {
@@ -157,12 +172,13 @@ impl Life {
         let (node, _) =
             mount.lookup(&mount.root(), folder.to_string().as_bytes()).await?.0.expect("the folders stay");
         let at = At { mount, node, folder };
-        match self.below(8) {
+        match self.below(9) {
             0..3 => self.use_places(&at).await,
             3 => self.append(&at).await,
             4 => self.publish(&at).await,
             5 => self.read_published(&at).await,
             6 => self.use_links(&at).await,
+            7 => self.use_subfolders(&at).await,
             _ => self.lock(mount).await,
         }
     }
@@ -303,6 +319,43 @@ impl Life {
         Ok(())
     }
 
+    /// Makes the subfolders and their link, or removes them. Another client may be doing the opposite.
+    async fn use_subfolders(&self, at: &At<'_>) -> Result<(), FsError> {
+        let (mount, register, begun) = (at.mount, at.register(&NESTED.join("/")), self.model().next());
+        let (mut way, value) = at.descend().await?;
+        self.model().check(&register, value, begun, None);
+        let [outer, inner, link] = NESTED.map(str::as_bytes);
+        if way.len() > NESTED.len() {
+            self.write((&register, NOTHING), false, mount.unlink(&way[2], link)).await?;
+            for (parent, name) in [(&way[1], inner), (&way[0], outer)] {
+                match mount.rmdir(parent, name).await {
+                    Ok(()) | Err(FsError::NotFound(_) | FsError::NotEmpty(_)) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            return Ok(());
+        }
+        let value = self.model().next();
+        let make = async {
+            for depth in way.len() - 1..NESTED.len() {
+                let mut new = NewEntry::new(Kind::Directory, attributes());
+                if depth + 1 == NESTED.len() {
+                    (new.kind, new.target) = (Kind::Symlink, value.to_string().into_bytes());
+                }
+                let (node, ..) = mount.make(&way[depth], NESTED[depth].as_bytes(), new).await?;
+                way.push(node);
+            }
+            Ok(())
+        };
+        let written = self.write((&register, value), false, make).await?;
+        if let Some(number) = written.filter(|_| self.below(2) == 0) {
+            // The folders above it have to be stored with it.
+            mount.sync(&way[NESTED.len()], false).await?;
+            self.model().secure(&register, number);
+        }
+        Ok(())
+    }
+
     async fn lock(&self, mount: &Mount<SimEnv>) -> Result<(), FsError> {
         let (node, _) = mount.lookup(&mount.root(), b"3").await?.0.expect("the folders stay");
         let (file, _) = mount.lookup(&node, b"log").await?.0.expect("the logs stay");
@@ -377,6 +430,11 @@ impl Life {
                 })
                 .await?;
             }
+            let nested = format!("/{folder}/{}", NESTED.join("/"));
+            self.read(&nested, async {
+                Ok(number_of_link(found(self.files.readlink(&nested).await)?.as_ref()))
+            })
+            .await?;
             let log = format!("/{folder}/log");
             let bytes = self.files.read_file(&log).await?;
             let mut values: Vec<u64> = bytes.chunks(RECORD_BYTES).map(number_in).collect();

@@ -1,0 +1,82 @@
+//! `mkdir` with write-back. It is a transaction of two vpools, so it begins at once, and the caller goes on meanwhile.
+//!
+//! # Invariants
+//!
+//! * A folder is stored after the folders above it, and before anything in it is stored or read at its target.
+//! * The mount has the write lease of a new folder before it has a name. So the mount knows all that is in it.
+
+use std::rc::Rc;
+
+use daos_xstream::{Class, Env, Spawn};
+
+use super::{
+    Inner, Node,
+    node::{Contents, Own},
+};
+use crate::{
+    FsError, Inode,
+    folder::OwnTimes,
+    lease::{Lease, Mode},
+};
+
+/// Folders that are being stored, at most. Those of one parent are stored in turn, and a recall waits for all of them.
+const UNMADE_MAX: usize = 32;
+
+impl<E: Env> Inner<E> {
+    /// The write lease of a folder that is to be made. `None`: the library has to make it.
+    pub(super) async fn lease_of_new(
+        &self,
+        parent: &Node<E>,
+        name: &[u8],
+        inode: &Inode,
+    ) -> Result<Option<Rc<Lease>>, FsError> {
+        Ok(self.folder_lease(&parent.directory()?.child(name, inode)?, Mode::Write).await)
+    }
+
+    pub(super) fn may_gather_folder(&self) -> bool {
+        self.unmade_folders.get() < UNMADE_MAX
+    }
+
+    /// Caches a new folder as empty, and begins to store it.
+    pub(super) fn begin_making(
+        self: &Rc<Self>,
+        node: &Node<E>,
+        entry: Contents,
+        lease: Rc<Lease>,
+    ) -> Result<(), FsError> {
+        let folder = node.folder()?;
+        folder.unmade.replace(Some(entry));
+        folder
+            .with_names(node.object(), &lease, |names| (names.is_complete, names.was_listed) = (true, true));
+        let times = OwnTimes { is_alive: true, ..OwnTimes::default() };
+        folder.own.replace(Some(Own { times, links: 2, lease: Ok(lease) }));
+        self.unmade_folders.update(|count| count + 1);
+        let (inner, node) = (self.clone(), node.clone());
+        self.env.scheduler().spawn(Class::Background, "store a new folder", async move {
+            inner.store_way(&node).await;
+            inner.unmade_folders.update(|count| count - 1);
+        });
+        Ok(())
+    }
+
+    /// Stores the gathered `mkdir` of a folder, and of those above it. A failure is noted in the folder that it belongs to.
+    pub(super) async fn store_way(&self, node: &Node<E>) {
+        let way: Vec<Node<E>> =
+            std::iter::successors(Some(node.clone()), Node::parent).take_while(Node::is_unmade).collect();
+        for node in way.iter().rev() {
+            // Boxed: the futures of calls in stored folders stay small.
+            Box::pin(self.store_unmade(node)).await;
+        }
+    }
+
+    async fn store_unmade(&self, node: &Node<E>) {
+        let Ok(folder) = node.folder() else { return };
+        let _one = folder.making.acquire().await;
+        let Some(entry) = folder.unmade.borrow().clone() else { return };
+        if let Err(error) = self.insert_entry(node, &entry).await {
+            drop((folder.names.take(), folder.own.take()));
+            self.fail(node, error);
+        }
+        folder.unmade.take();
+    }
+}
