@@ -96,23 +96,25 @@ fn each_seed(
 fn tell_rates(arguments: &Arguments) -> bool {
     if !arguments.json {
         say!(
-            "{:>7} {:>12} {:>12} {:>21} {:>11}",
+            "{:>7} {:>12} {:>12} {:>21} {:>11} {:>27}",
             "Targets",
             "Write, MiB/s",
             "Read, MiB/s",
             "Creates/s: slow cores",
-            "slow drives"
+            "slow drives",
+            "slow cores, 64 callers each"
         );
     }
     for targets in &arguments.scale {
         match scaling::measure(*targets) {
             Ok(rates) if arguments.json => say!("{}", serde_json::to_string(&rates).expect("plain data")),
             Ok(rates) => say!(
-                "{targets:>7} {:>12.1} {:>12.1} {:>21.0} {:>11.0}",
+                "{targets:>7} {:>12.1} {:>12.1} {:>21.0} {:>11.0} {:>27.0}",
                 rates.write_mib_per_second,
                 rates.read_mib_per_second,
                 rates.creates_per_second,
-                rates.creates_per_second_on_slow_drives
+                rates.creates_per_second_on_slow_drives,
+                rates.creates_per_second_by_more_callers
             ),
             Err(stopped) => {
                 say!("{targets} targets: {stopped}");

@@ -33,6 +33,8 @@ pub struct Rates {
     pub creates_per_second: f64,
     /// The same on targets with slow drives.
     pub creates_per_second_on_slow_drives: f64,
+    /// The same on slow processors, with 64 callers for each target.
+    pub creates_per_second_by_more_callers: f64,
 }
 
 /// Measures a pool of so many targets.
@@ -41,8 +43,11 @@ pub fn measure(targets: usize) -> Result<Rates, Stopped> {
     let [write, read] = limited(targets, drive(STREAM_DRIVE_BYTES_PER_SECOND), async move |env, files| {
         stream(env, files, STREAM_BYTES_PER_TARGET * targets as u64).await
     })?;
-    let creates = limited(targets, |engine| engine.slow_down(CREATE_POLL), create)?;
-    let logged = limited(targets, drive(CREATE_DRIVE_BYTES_PER_SECOND), create)?;
+    let slow_core = |engine: &Node| engine.slow_down(CREATE_POLL);
+    let by = |callers| async move |env: &SimEnv, files| create(env, files, callers).await;
+    let creates = limited(targets, slow_core, by(CALLERS))?;
+    let logged = limited(targets, drive(CREATE_DRIVE_BYTES_PER_SECOND), by(CALLERS))?;
+    let crowded = limited(targets, slow_core, by(CALLERS * targets))?;
     let mib = (STREAM_BYTES_PER_TARGET >> 20) as f64 * targets as f64;
     Ok(Rates {
         targets,
@@ -50,6 +55,7 @@ pub fn measure(targets: usize) -> Result<Rates, Stopped> {
         read_mib_per_second: mib / read.as_secs_f64(),
         creates_per_second: CREATES[1] as f64 / creates.as_secs_f64(),
         creates_per_second_on_slow_drives: CREATES[1] as f64 / logged.as_secs_f64(),
+        creates_per_second_by_more_callers: CREATES[1] as f64 / crowded.as_secs_f64(),
     })
 }
 
@@ -83,7 +89,7 @@ async fn stream(env: &SimEnv, files: Files, bytes: u64) -> Result<[Duration; 2],
     Ok([written.since(begun), clock.now().since(written)])
 }
 
-async fn create(env: &SimEnv, files: Files) -> Result<Duration, FsError> {
+async fn create(env: &SimEnv, files: Files, callers: usize) -> Result<Duration, FsError> {
     let (folder, next, mut begun) =
         (files.mkdir("/many", attributes()).await?, Cell::new(0), env.clock().now());
     for count in CREATES {
@@ -96,7 +102,7 @@ async fn create(env: &SimEnv, files: Files) -> Result<Duration, FsError> {
             Ok::<_, FsError>(())
         };
         begun = env.clock().now();
-        join_all((0..CALLERS).map(call)).await.into_iter().collect::<Result<(), _>>()?;
+        join_all((0..callers).map(call)).await.into_iter().collect::<Result<(), _>>()?;
     }
     Ok(env.clock().now().since(begun))
 }
