@@ -10,11 +10,7 @@
 //! * A name lies in the folder's own document or in its part, never in both.
 //! * The parts of a folder never change, so a client may remember them.
 
-use std::{
-    cell::RefCell,
-    collections::{BTreeMap, BTreeSet},
-    rc::Rc,
-};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
 use bumpalo::Bump;
 use daos_dsr::{
@@ -128,25 +124,19 @@ impl<T: Store> Shared<T> {
         Ok(known.entry(folder).or_insert(parts).clone())
     }
 
-    /// New documents in different vpools, dealt out evenly to the targets that serve those.
+    /// IDs of documents on different targets. The caller's map may have more targets than a document can lie on.
     async fn new_parts(&self) -> Result<Vec<Document<T>>, FsError> {
         const TRIES: usize = 16 * PARTS_MAX;
-        let (mut ordinals, mut counts, mut parts) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
-        // The map may have more vpools than a document can lie in.
+        let wanted = PARTS_MAX.min(self.targets.placement().targets().len());
+        let mut by_target = BTreeMap::new();
         for _ in 0..TRIES {
             let part = Document::open(&self.targets, self.new_directory().await?)?;
-            let ordinal = part.step(OWN_DKEY, Vec::new(), Change::Nothing)?.at.ordinal;
-            let placement = self.targets.placement();
-            if ordinals.insert(ordinal) {
-                let host = placement.targets().get(ordinal as usize).map(|host| (host.rank, host.target));
-                parts.push((*counts.entry(host).and_modify(|count| *count += 1).or_insert(0), part));
-            }
-            if ordinals.len() == placement.targets().len() {
+            by_target.insert(part.step(OWN_DKEY, Vec::new(), Change::Nothing)?.at.ordinal, part);
+            if by_target.len() == wanted {
                 break;
             }
         }
-        parts.sort_by_key(|(earlier_on_its_target, _)| *earlier_on_its_target);
-        Ok(parts.into_iter().take(PARTS_MAX).map(|(_, part)| part).collect())
+        Ok(by_target.into_values().collect())
     }
 }
 
