@@ -2,6 +2,7 @@
 //!
 //! With write-back, the creates and unlinks in a folder are gathered under its write lease. All else goes through the library, after the
 //! names and files that it depends on are stored. So a rename never shows a file without its content.
+//! [`new_folders`](super::new_folders) stores a gathered `mkdir`.
 
 use std::rc::Rc;
 

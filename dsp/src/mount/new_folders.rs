@@ -22,6 +22,15 @@ use crate::{
 /// Folders that are being stored, at most. Those of one parent are stored in turn, and a recall waits for all of them.
 const UNMADE_MAX: usize = 32;
 
+/// Why the store of a node has failed. If its folder is missing because that could not be made, the folder's error tells more.
+pub(super) fn cause_of<E: Env>(node: &Node<E>, error: FsError) -> FsError {
+    let refusal = |node: &Node<E>| node.folder().ok()?.refusal.borrow().clone();
+    match error {
+        FsError::NotFound(_) => refusal(node).or_else(|| refusal(&node.parent()?)).unwrap_or(error),
+        _ => error,
+    }
+}
+
 impl<E: Env> Inner<E> {
     /// The write lease of a folder that is to be made. `None`: the library has to make it.
     pub(super) async fn lease_of_new(
@@ -74,7 +83,8 @@ impl<E: Env> Inner<E> {
         let _one = folder.making.acquire().await;
         let Some(entry) = folder.unmade.borrow().clone() else { return };
         if let Err(error) = self.insert_entry(node, &entry).await {
-            drop((folder.names.take(), folder.own.take()));
+            let error = cause_of(node, error);
+            drop((folder.names.take(), folder.own.take(), folder.refusal.replace(Some(error.clone()))));
             self.fail(node, error);
         }
         folder.unmade.take();

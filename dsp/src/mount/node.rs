@@ -145,6 +145,8 @@ pub(super) struct Folder<E: Env> {
     pub(super) pending: RefCell<Option<Pending<E>>>,
     /// Its entry, until a gathered `mkdir` is stored.
     pub(super) unmade: RefCell<Option<Contents>>,
+    /// Why that store has failed.
+    pub(super) refusal: RefCell<Option<FsError>>,
     /// One store of that entry at a time.
     pub(super) making: Rc<Semaphore>,
 }
@@ -254,7 +256,7 @@ impl<E: Env> Node<E> {
         dropped_at: &Rc<Cell<u64>>,
     ) -> Self {
         let folder = directory.map(|directory| {
-            let (names, busy, names_changed_at, own, pending, unmade) = Default::default();
+            let (names, busy, names_changed_at, own, pending, unmade, refusal) = Default::default();
             Box::new(Folder {
                 directory: RefCell::new(directory),
                 names,
@@ -263,6 +265,7 @@ impl<E: Env> Node<E> {
                 own,
                 pending,
                 unmade,
+                refusal,
                 making: Semaphore::new(1),
             })
         });

@@ -19,6 +19,7 @@ use daos_xstream::{Clock, Env, IoBuffer, join_all, rpc::Status};
 use super::{
     Inner, Node, STORES_AT_ONCE,
     gathered::weight_of,
+    new_folders::cause_of,
     node::{Contents, Pending},
 };
 use crate::{FsError, directory::making::beside, error::shown, layout::akey, lease::Lease};
@@ -109,7 +110,7 @@ impl<E: Env> Inner<E> {
             None => self.store_file(node, reach).await,
         };
         if let Err(error) = stored {
-            self.fail(node, error);
+            self.fail(node, cause_of(node, error));
         }
         node.0.changed_at.set(self.leases.stamp());
         if self.is_clean(node) {

@@ -5,6 +5,7 @@ mod cluster;
 mod full;
 mod locks;
 mod mounts;
+mod new_folders;
 mod open_files;
 mod posix;
 

@@ -22,7 +22,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 type Log = Rc<RefCell<Vec<String>>>;
 
 /// A mount that is told of so much room, and its log.
-fn mount_with(tree: &Tree, write_back: bool, room: u64) -> (Mount<SimEnv>, Log) {
+pub(super) fn mount_with(tree: &Tree, write_back: bool, room: u64) -> (Mount<SimEnv>, Log) {
     let log = Log::default();
     let lines = log.clone();
     let warn = Rc::new(move |line: &str| lines.borrow_mut().push(line.to_owned()));
@@ -44,7 +44,7 @@ async fn create(mount: &Mount<SimEnv>, parent: &Node<SimEnv>, name: &str) -> Nod
 }
 
 /// Begins a task of a client, and runs the world until it says that it is ready. The client goes on living.
-fn begin_until_ready<F: Future<Output = ()> + 'static>(
+pub(super) fn begin_until_ready<F: Future<Output = ()> + 'static>(
     cluster: &Cluster,
     client: &daos_xstream_sim::Node,
     task: impl Fn(Tree, Rc<Cell<bool>>) -> F + 'static,

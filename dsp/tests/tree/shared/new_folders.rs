@@ -1,0 +1,70 @@
+//! Gathered `mkdir`: what a killed mount and a full pool leave of it.
+
+use daos_dsp::{Kind, NewEntry};
+use daos_xstream::{join_all, rpc::Status};
+use daos_xstream_sim::Loss;
+
+use super::{
+    cluster::{Cluster, attributes},
+    mounts::{begin_until_ready, mount_with},
+};
+
+fn new(kind: Kind) -> NewEntry {
+    NewEntry::new(kind, attributes())
+}
+
+#[test]
+fn a_killed_mount_loses_at_most_32_folders() {
+    const FOLDERS: usize = 200;
+    let cluster = Cluster::new(3, 3);
+    let client = cluster.client();
+    begin_until_ready(&cluster, &client, async |tree, is_ready| {
+        let (mount, _) = mount_with(&tree, true, u64::MAX);
+        for number in 0..FOLDERS {
+            mount
+                .make(&mount.root(), format!("{number}").as_bytes(), new(Kind::Directory))
+                .await
+                .expect("made");
+        }
+        is_ready.set(true);
+        std::future::pending::<()>().await;
+    });
+    client.kill(Loss::Process);
+    let lost = FOLDERS - cluster.run(&cluster.client(), async |tree| tree.dump(None).await.len());
+    assert!((1..=32).contains(&lost), "{lost} folders are lost");
+}
+
+#[test]
+fn a_folder_that_finds_no_space_fails_the_sync_of_what_is_in_it() {
+    let cluster = Cluster::sized(2, 1, true, 32 << 20);
+    cluster.run(&cluster.client(), async |tree| {
+        let filler = tree.fs.mkdir("/filler", attributes()).await.expect("made");
+        let (mount, log) = mount_with(&tree, true, u64::MAX);
+        let (root, mut rounds) = (mount.root(), 0..);
+        let (name, error) = loop {
+            let round = rounds.next().filter(|round| *round < 1000).expect("the pool fills");
+            let fill = async |number| {
+                filler
+                    .create_with(format!("{round}.{number}").as_bytes(), attributes(), &[1; 4096], 4096, true)
+                    .await
+            };
+            if join_all((0..50).map(fill)).await.iter().all(Result::is_ok) {
+                continue;
+            }
+            let name = format!("folder{round}");
+            let (folder, ..) =
+                mount.make(&root, name.as_bytes(), new(Kind::Directory)).await.expect("gathered");
+            let (file, ..) = mount.create(&folder, b"file", new(Kind::File)).await.expect("gathered");
+            match mount.sync(&file, false).await {
+                Ok(()) => drop(tree.fs.stat(format!("/{name}/file")).await.expect("it was synced")),
+                Err(error) if tree.fs.stat(format!("/{name}")).await.is_err() => break (name, error),
+                Err(_) => {}
+            }
+        };
+        assert!(log.borrow().iter().any(|line| line.starts_with(&format!("/{name}: "))), "{log:?}");
+        assert_eq!(error.errno(), Status::NO_SPACE.0, "{error}");
+        assert!(mount.lookup(&root, name.as_bytes()).await.expect("an answer").0.is_none());
+        assert_eq!(mount.sync_all().await.map_err(|error| error.errno()), Err(Status::NO_SPACE.0));
+        assert_eq!(mount.end().await, Ok(()));
+    });
+}
