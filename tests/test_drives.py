@@ -273,11 +273,18 @@ def test_drives_that_fill_before_their_pool_refuse_writes_and_keep_the_rest(rack
     node.run("daos", "filesystem", "rm", *(f"daos://tank/home/tree/{path.name}" for path in removed))
     for path in removed:
         path.unlink()
+
+    def block_bytes_used():
+        pool = node.json("dmg", "pool", "query", "tank")
+        return pool["block_bytes"] - pool["block_bytes_free"]
+
+    wait_until("the pool has its space back", lambda: block_bytes_used() < 12 * MIB)
     assert "no space" in node.refused("daos", "filesystem", "copy", rack.folder / "small", "daos://tank/home/small")
+    # Before the kill, which may free clusters that were not synced.
+    free = node.drives()[0]["free_bytes"]
+    assert free < 8 * MIB
     node.stop()
     node.start()
     assert_tree(node)
-    free = node.drives()[0]["free_bytes"]
-    assert free < 8 * MIB
     node.run("daos", "filesystem", "rm", "-r", "daos://tank/home/tree")
     wait_until("the drive has the clusters back", lambda: node.drives()[0]["free_bytes"] > free + 16 * MIB)

@@ -7,6 +7,21 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 programs=$(scripts/build.sh dev)
 sim() { "$programs/sim" "$@"; }
+# `sim` asks this of a hundred seeds, which miss the rarest faults now and then. Here it is asked of several runs together.
+check_every_fault() {
+    awk '{ print }
+        sub(/^faults: /, "") {
+            for (count = split($0, faults, ", "); count > 0; count--) {
+                match(faults[count], / [0-9]+$/)
+                hits[substr(faults[count], 1, RSTART - 1)] += substr(faults[count], RSTART + 1)
+            }
+            runs++
+        }
+        END {
+            for (fault in hits) if (!hits[fault]) { print "never \"" fault "\": its rules were not checked"; missed = 1 }
+            exit missed || !runs
+        }'
+}
 
 for part in ${1:-engine cluster mounts more canaries}; do
     case $part in
@@ -32,7 +47,7 @@ for part in ${1:-engine cluster mounts more canaries}; do
         sim --mounts --seeds 4 --twice
         sim --mounts --seeds 300 --canary
         ;;
-    more) for first in 200 300 400; do sim --cluster --first "$first" --seeds 100; done ;;
+    more) for first in 200 275 350 425; do sim --cluster --first "$first" --seeds 75; done | check_every_fault ;;
     # A canary that stays silent means that the checkers see nothing.
     canaries) sim --seeds 1000 --canary ;;
     *) echo "usage: ci/steps/30-sim.sh [engine | cluster | mounts | more | canaries]" >&2 && exit 2 ;;

@@ -39,11 +39,13 @@ for writer in ada ben cleo; do
 done
 example checkpoint 1000000 >"$folder/saved" &
 checkpoint=$!
-sleep 1
+jobs+=("$checkpoint")
+timeout 60 bash -c 'until grep -q "is saved" "$0"; do sleep 0.1; done' "$folder/saved"
 cluster kill 1
 sleep 3
 kill -KILL "$checkpoint"
 wait "$checkpoint" || true
+unset 'jobs[-1]'
 steps=$(sed -n 's/^step \([0-9]*\) is saved.*/\1/p' "$folder/saved" | tail -1)
 # It goes on at once, and no step is lost that was saved.
 (example checkpoint $((steps + 5))) | tee "$folder/saved" | sed -n '1p;$p'
