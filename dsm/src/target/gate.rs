@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! * A read passes the gate when it is served, and a change in the step that makes it. A transaction over several vpools passes in the
-//!   step that takes its keys.
+//!   step that takes its keys. What a [note](super::users) wants removed passes like the change of a client.
 //! * No transaction waits at a gate while it holds a key. It is refused, and its client repeats it.
 //! * A gate belongs to one opening of one vpool. It has its records before the vpool serves.
 

@@ -10,6 +10,7 @@
 //! * A transaction that must not touch an object in use is refused, or the use begins after it.
 //! * Uses and notes count against the limits of the [ledger](super::ledger).
 //! * What a note wants removed is removed once, after the last use, also if the engine ends in between.
+//! * Its parts in documents go first, and pass the [gate](super::gate). So whoever finds an entry, or holds its lease, has its data.
 //!
 //! Files are opened all the time, mostly for a moment. So a use is written down only when it has lasted for a while, and a crash
 //! forgets younger ones. Who then finds that the file was removed hears that it is gone.
@@ -526,10 +527,13 @@ impl<E: Env> Target<E> {
         (container, object): Key,
         removal: &[u8],
     ) -> Result<(), Refusal> {
-        if !removal.is_empty() {
+        let parts = if removal.is_empty() { Vec::new() } else { parse_parts(removal)? };
+        let is_document =
+            |part: &TransactPart<'_>| part.request.object().object_type() == ObjectType::Document;
+        let (documents, data): (Vec<_>, Vec<_>) = parts.iter().copied().partition(is_document);
+        for parts in [documents, data].into_iter().filter(|parts| !parts.is_empty()) {
             let epoch = self.epoch_now()?;
             let _turn = self.transactions(pool)?.under_way.begin(epoch);
-            let parts = parse_parts(removal)?;
             let is_there = |ordinal| self.has_target(pool, ordinal);
             let shares = Peers::new(&self.env).shares_of(&parts, Uuid::nil(), (pool, container), is_there)?;
             let carry = |(ordinal, share)| self.carry_at(ordinal, share, epoch);

@@ -568,7 +568,12 @@ impl<E: Env> Target<E> {
             stored => stored?,
         };
         let make = || {
-            let at = (epoch, container.oldest_readable()?);
+            let mut at = (epoch, container.oldest_readable()?);
+            // What a note wants removed holds no keys, and has yet to pass the gate. It comes after what the gate has waited for.
+            if share.transaction.is_nil() {
+                self.check_gate((share.pool, share.container), Uuid::nil(), &parts)?;
+                at.0 = epoch.max(self.epoch_of_change()?);
+            }
             match container.reserved_transaction(|tx| make(tx, at, &parts, &stored)) {
                 // It is decided, and nobody sees the keys: one part may come after the other.
                 Err(Error::TooLarge) => {
