@@ -234,12 +234,13 @@ impl<T: Store> Directory<T> {
         let mut found = inode;
         loop {
             let file = File::open(self, name, &found)?;
-            if file.0.claim().await? {
+            if file.0.tell_use().await? {
                 match file.0.inode_and_first().await {
                     // Somebody has removed it until the target knew.
                     Err(FsError::NotFound(_)) => {}
                     read => {
                         let (inode, first) = read?;
+                        file.0.may_be_gone.set(false);
                         return Ok((inode, first, Some(file)));
                     }
                 }

@@ -62,6 +62,8 @@ pub(crate) struct OpenFile<T> {
     appending: Rc<Semaphore>,
     /// Keeps its data from being removed.
     pub(crate) in_use: RefCell<Option<Rc<InUse>>>,
+    /// The file may have been removed before that use began.
+    pub(crate) may_be_gone: Cell<bool>,
     /// Who says in the entry that the array may reach further, or no more, does it alone.
     marking: Rc<Semaphore>,
     /// The entry was seen to say that the array may reach further.
@@ -95,6 +97,15 @@ struct Seen {
     has_gap: bool,
     /// The entry has changed since the last look. A mount may have stored what it had gathered after the array was read.
     is_new: bool,
+}
+
+/// When a read asks for the entry.
+#[derive(Clone, Copy)]
+enum EntryRead {
+    /// Beside the array.
+    Beside,
+    /// After the array. An entry goes before its data, so a gap in a file that is still there is a hole.
+    After,
 }
 
 /// What an entry says about the bytes of its file.
@@ -140,6 +151,7 @@ impl<T: Store> File<T> {
             end: Cell::new(0),
             appending: Semaphore::new(1),
             in_use: RefCell::default(),
+            may_be_gone: Cell::new(false),
             marking: Semaphore::new(1),
             is_marked: Cell::new(false),
             changed: Cell::new(inode.changed),
@@ -220,11 +232,11 @@ impl<T: Store> File<T> {
     /// Fills the buffer's bytes in use from `offset`; returns how many of them lie within the file. Bytes that do not, and
     /// gaps, become zero.
     pub async fn read(&self, offset: u64, room: IoBuffer) -> (IoBuffer, Result<usize, FsError>) {
-        let (room, seen) = self.0.look(offset, room).await;
+        let (room, seen) = self.0.look(offset, room, EntryRead::Beside).await;
         match seen {
             // What was a gap when its target was asked may be written by the time that the size was.
             Ok(seen) if (seen.has_gap || seen.is_new) && self.0.shared.tells_uses() => {
-                let (mut room, again) = self.0.look(offset, room).await;
+                let (mut room, again) = self.0.look(offset, room, EntryRead::After).await;
                 let within = again.map(|again| again.within.min(seen.within));
                 if let Ok(within) = within {
                     room.as_mut_slice()[within..].fill(0);
@@ -240,20 +252,28 @@ impl<T: Store> File<T> {
     pub async fn read_chunk(&self, offset: u64, room: IoBuffer) -> (IoBuffer, Result<(), FsError>) {
         debug_assert!(offset >= self.0.shared.first_block(), "the first block is not in the array");
         let (file, epoch) = (&self.0, self.0.shared.read_epoch());
-        let mut room = room;
-        if file.shared.tells_uses() {
-            let before = file.changed.get();
-            let ((back, read), content) =
-                both(file.array.read(epoch, offset, room), file.content_now(epoch, akeys_without_data()))
-                    .await;
-            match content.map(|content| file.note_change(before, &content)) {
-                Ok(true) => room = back,
-                Err(error) if !file.was_left_behind(&error) => return (back, Err(error)),
-                _ => return (back, read.map(drop).map_err(FsError::from)),
-            }
+        if !file.shared.tells_uses() {
+            let (room, result) = file.array.read(epoch, offset, room).await;
+            return (room, result.map(drop).map_err(FsError::from));
         }
-        let (room, result) = file.array.read(epoch, offset, room).await;
-        (room, result.map(drop).map_err(FsError::from))
+        let before = file.changed.get();
+        let is_new = async || match file.content_now(epoch, akeys_without_data()).await {
+            Err(error) if file.was_left_behind(&error) => Ok(false),
+            content => content.map(|content| file.note_change(before, &content)),
+        };
+        let (room, read) = match both(file.array.read(epoch, offset, room), is_new()).await {
+            ((room, _), Err(error)) => return (room, Err(error)),
+            ((room, _), Ok(true)) => file.array.read(epoch, offset, room).await,
+            (read, Ok(false)) => read,
+        };
+        let checked = match read {
+            // See `EntryRead::After`.
+            Ok(read) if read.extents.iter().any(|extent| extent.kind != ExtentKind::Data) => {
+                is_new().await.map(drop)
+            }
+            read => read.map(drop).map_err(FsError::from),
+        };
+        (room, checked)
     }
 
     /// Writes the buffer's bytes in use at `offset` and gives the buffer back. A write that a full pool refuses may leave a prefix of its data,
@@ -456,8 +476,8 @@ impl<T: Store> OpenFile<T> {
         self.shared.first_block()
     }
 
-    /// Reads once: the entry, and what of the range lies in the array, at the same time.
-    async fn look(&self, offset: u64, room: IoBuffer) -> (IoBuffer, Result<Seen, FsError>) {
+    /// Reads once: the entry, and what of the range lies in the array.
+    async fn look(&self, offset: u64, room: IoBuffer, when: EntryRead) -> (IoBuffer, Result<Seen, FsError>) {
         let (epoch, first_block) = (self.shared.read_epoch(), self.first_block());
         if offset > FILE_BYTES_MAX - room.len() as u64 {
             return (room, Err(FsError::TooLarge("a read".to_owned())));
@@ -467,17 +487,22 @@ impl<T: Store> OpenFile<T> {
         let content = self.content_now(epoch, akeys);
         // The array's part needs a buffer of its own if it does not begin with the room.
         let head = first_block.saturating_sub(offset).min(room.len() as u64) as usize;
-        let (mut room, read, content) = if head == 0 {
-            let ((room, read), content) = both(self.array.read(epoch, offset, room), content).await;
-            (room, read.map(Some), content)
-        } else if head < room.len() {
-            let tail = IoBuffer::for_overwrite(room.len() - head);
-            let ((tail, read), content) = both(self.array.read(epoch, first_block, tail), content).await;
-            let mut room = room;
-            room.as_mut_slice()[head..].copy_from_slice(tail.as_slice());
-            (room, read.map(Some), content)
-        } else {
-            (room, Ok(None), content.await)
+        let data = async move {
+            if head == 0 {
+                let (room, read) = self.array.read(epoch, offset, room).await;
+                (room, read.map(Some))
+            } else if head < room.len() {
+                let (tail, mut room) = (IoBuffer::for_overwrite(room.len() - head), room);
+                let (tail, read) = self.array.read(epoch, first_block, tail).await;
+                room.as_mut_slice()[head..].copy_from_slice(tail.as_slice());
+                (room, read.map(Some))
+            } else {
+                (room, Ok(None))
+            }
+        };
+        let ((mut room, read), content) = match when {
+            EntryRead::Beside => both(data, content).await,
+            EntryRead::After => (data.await, content.await),
         };
         let (read, content) = match (read, content) {
             (Ok(read), Ok(content)) => (read, content),

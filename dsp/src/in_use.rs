@@ -32,33 +32,48 @@ use crate::{
 const MOVES_MAX: usize = 100;
 
 impl<T: Store> OpenFile<T> {
-    /// Keeps others from removing the data of a file that was found. False if it has gone meanwhile.
-    pub(crate) async fn begin_use(&self) -> Result<bool, FsError> {
-        if !self.shared.tells_uses() || self.in_use.borrow().is_some() {
-            return Ok(true);
-        }
-        if !self.claim().await? {
-            return Ok(false);
-        }
-        // Somebody may have removed it until the target knew.
-        let place = self.place.borrow().clone();
-        let Some(place) = place else { return Ok(false) };
-        let found = self.shared.read(&place, Epoch::MAX, akeys_without_data()).await?;
-        let found = found.filter(|found| found.inode.object == self.object());
-        let is_there = found.is_some();
-        if let Some(found) = found.filter(|found| found.pointer.is_some()) {
-            // It was linked before the use began, so no note says where its inode is.
-            *self.place.borrow_mut() = Some(found.at);
-        }
-        if !is_there {
-            self.in_use.borrow_mut().take();
-        }
-        Ok(is_there)
+    /// Whether its use has begun, and the file was there then.
+    pub(crate) fn is_protected(&self) -> bool {
+        self.in_use.borrow().is_some() && !self.may_be_gone.get()
     }
 
-    /// Tells the target of a file that was found. Whether the file is still there has to be seen afterwards. False if it is on its
-    /// way out.
-    pub(crate) async fn claim(&self) -> Result<bool, FsError> {
+    /// Keeps others from removing the data of a file that was found. False if it has gone meanwhile.
+    pub(crate) async fn begin_use(&self) -> Result<bool, FsError> {
+        if !self.shared.tells_uses() || self.is_protected() {
+            return Ok(true);
+        }
+        if !self.tell_use().await? {
+            return Ok(false);
+        }
+        let read = async |place: &Place<T>| {
+            self.shared.read_existing(place, Some(self.object()), Epoch::MAX, akeys_without_data()).await
+        };
+        match self.wherever(read).await {
+            // It was linked before the use began, so no note says where its inode is.
+            Ok(found) if found.pointer.is_some() => *self.place.borrow_mut() = Some(found.at),
+            Ok(_) => {}
+            Err(FsError::NotFound(_)) => {
+                self.in_use.borrow_mut().take();
+                return Ok(false);
+            }
+            Err(error) => return Err(error),
+        }
+        self.may_be_gone.set(false);
+        Ok(true)
+    }
+
+    /// The same under a lease of its entry, where the file cannot have gone.
+    pub(crate) async fn claim(&self) -> Result<(), FsError> {
+        if !self.is_protected() && self.tell_use().await? {
+            self.may_be_gone.set(false);
+        }
+        Ok(())
+    }
+
+    /// Tells the target of a file that was found. False if the file is on its way out. Somebody may remove it until the target knows,
+    /// so it has to be looked for afterwards. From then on a note says where it has gone.
+    pub(crate) async fn tell_use(&self) -> Result<bool, FsError> {
+        self.may_be_gone.set(!self.is_protected());
         let (in_use, moved) = match self.shared.begin_use(self.object()).await {
             Err(error) if error.errno() == errno::ENOENT => return Ok(false),
             begun => begun?,

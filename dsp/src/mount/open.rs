@@ -72,10 +72,15 @@ impl<E: Env> Inner<E> {
             let file = File::at(&self.shared, node.0.at.borrow().clone(), &known.0.inode)?;
             self.keep_handle(node, file);
         }
-        if self.are_uses_refused.get() || node.under(Mode::Read, self.now(), |_| ()).is_none() {
+        if self.are_uses_refused.get() || !self.is_kept_by_lease(node) {
             Box::pin(self.begin_use(node)).await?;
         }
         self.seen(node, known).await
+    }
+
+    /// Whether a file stays until its lease is given back. An orphan is doomed by the end of its last use, before any recall.
+    pub(super) fn is_kept_by_lease(&self, node: &Node<E>) -> bool {
+        node.under(Mode::Read, self.now(), |_| ()).is_some() && !self.shared.is_orphan(&node.0.at.borrow())
     }
 
     /// A file that this mount has made is open.
@@ -85,7 +90,7 @@ impl<E: Env> Inner<E> {
     }
 
     fn keep_handle(self: &Rc<Self>, node: &Node<E>, file: File<Container<E>>) {
-        if self.shared.tells_uses() && file.0.in_use.borrow().is_none() {
+        if self.shared.tells_uses() && !file.0.is_protected() {
             self.young.borrow_mut().insert(node.object(), (node.clone(), self.now()));
             self.tend();
         }
@@ -106,8 +111,8 @@ impl<E: Env> Inner<E> {
 
     /// The same under a lease, where the file cannot have gone. The file stays young if that fails.
     pub(super) async fn claim(self: &Rc<Self>, node: &Node<E>) -> Result<(), FsError> {
-        let claimed = match node.handle().filter(|file| file.0.in_use.borrow().is_none()) {
-            Some(file) => file.0.claim().await.map(drop),
+        let claimed = match node.handle() {
+            Some(file) => file.0.claim().await,
             None => Ok(()),
         };
         self.are_uses_refused.update(|before| before || claimed.is_err());
@@ -118,7 +123,7 @@ impl<E: Env> Inner<E> {
     }
 
     fn note_used(&self, node: &Node<E>) {
-        if node.handle().is_some_and(|file| file.0.in_use.borrow().is_some()) {
+        if node.handle().is_some_and(|file| file.0.is_protected()) {
             self.young.borrow_mut().remove(&node.object());
         }
     }

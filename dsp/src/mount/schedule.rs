@@ -73,9 +73,15 @@ impl<E: Env> Inner<E> {
         {
             *since = now;
             let (inner, node) = (self.clone(), node.clone());
-            self.env
-                .scheduler()
-                .spawn(Class::Background, "use a file", async move { drop(inner.claim(&node).await) });
+            self.env.scheduler().spawn(Class::Background, "use a file", async move {
+                if inner.is_kept_by_lease(&node) {
+                    drop(inner.claim(&node).await);
+                } else {
+                    drop(inner.begin_use(&node).await);
+                    // It may have been closed meanwhile.
+                    inner.shared.end_uses_soon();
+                }
+            });
         }
     }
 }

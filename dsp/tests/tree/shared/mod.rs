@@ -8,6 +8,7 @@ mod mounts;
 mod new_folders;
 mod open_files;
 mod posix;
+mod removed;
 
 use std::{
     cell::{Cell, RefCell},

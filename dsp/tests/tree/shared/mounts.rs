@@ -35,7 +35,7 @@ pub(super) fn mount_with(tree: &Tree, write_back: bool, room: u64) -> (Mount<Sim
     )
 }
 
-fn mount(tree: &Tree, write_back: bool) -> Mount<SimEnv> {
+pub(super) fn mount(tree: &Tree, write_back: bool) -> Mount<SimEnv> {
     mount_with(tree, write_back, u64::MAX).0
 }
 
