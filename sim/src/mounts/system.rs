@@ -24,6 +24,8 @@ use crate::machines::{Machines, Owner, Then};
 pub(super) type Files = Fs<Container<SimEnv>>;
 
 const START_MAX: Duration = Duration::from_secs(60);
+/// How long the handles of a client outlast its connection, as in `daos_engine`. A harmless partition is shorter.
+const HANDLE_GRACE: Duration = Duration::from_secs(5);
 
 pub(super) struct System {
     pub(super) sim: Simulation,
@@ -42,11 +44,11 @@ struct Engines {
 
 impl Owner for Engines {
     fn config(&self, rank: usize) -> ServiceConfig {
+        let config = ServiceConfig { grace_verified: HANDLE_GRACE, ..ServiceConfig::default() };
         if self.nodes.len() == 1 {
-            return ServiceConfig::default();
+            return config;
         }
-        let config =
-            daos_sim_engine::member(&self.nodes[..self.nodes.len().min(3)], rank, &ServiceConfig::default());
+        let config = daos_sim_engine::member(&self.nodes[..self.nodes.len().min(3)], rank, &config);
         let system = config.system.clone().map(|system| SystemConfig { copies: self.copies, ..system });
         ServiceConfig { system, ..config }
     }

@@ -172,7 +172,8 @@ impl Life {
         let (node, _) =
             mount.lookup(&mount.root(), folder.to_string().as_bytes()).await?.0.expect("the folders stay");
         let at = At { mount, node, folder };
-        match self.below(9) {
+        let kind = self.below(9);
+        let done = match kind {
             0..3 => self.use_places(&at).await,
             3 => self.append(&at).await,
             4 => self.publish(&at).await,
@@ -180,7 +181,8 @@ impl Life {
             6 => self.use_links(&at).await,
             7 => self.use_subfolders(&at).await,
             _ => self.lock(mount).await,
-        }
+        };
+        done.inspect_err(|error| self.log(|| format!("step {kind} in folder {folder} has failed: {error}")))
     }
 
     async fn use_places(&self, at: &At<'_>) -> Result<(), FsError> {
