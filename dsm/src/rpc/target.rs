@@ -164,14 +164,14 @@ pub enum Order {
         epoch: Epoch,
     },
     /// Hold what a transaction over several targets is about, and see whether its conditions hold here. The answer is
-    /// [`Answer::Epoch`], the present one.
+    /// [`Answer::Epoch`], the present one, or [`Answer::Busy`].
     Prepare {
         /// The part.
         share: TransactShare,
         /// The handle of the client.
         handle: Uuid,
     },
-    /// The same, and do not forget it in a restart. The answer may be [`Answer::Busy`] instead.
+    /// The same, and do not forget it in a restart.
     Promise {
         /// The part.
         share: TransactShare,
@@ -350,7 +350,7 @@ pub enum Answer {
     Cache(TargetCache),
     /// Whether a transaction is under way. If not, it was aborted, or every participant has applied its part.
     UnderWay(bool),
-    /// Another transaction holds one of the keys. Nothing was promised.
+    /// Another transaction or a lease holds one of the keys. Nothing was promised.
     Busy,
     /// Ranks of the engines whose replicas a new primary keeps in sync.
     Resumed(Vec<u32>),

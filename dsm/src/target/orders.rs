@@ -7,7 +7,11 @@ use daos_vos::{CacheUsage, Error};
 use daos_xstream::{Bug, Clock, CoreId, Env, Media, Spawn, Time, rpc::Status, timeout};
 use uuid::Uuid;
 
-use super::{LOST, Target, hardware, object::Role, pool_directory};
+use super::{
+    LOST, Target, hardware,
+    object::{Prepared, Role},
+    pool_directory,
+};
 use crate::{
     pool_map::{PoolMap, PoolMapChanges},
     rdb::is_reserved,
@@ -228,8 +232,13 @@ impl<E: Env> Target<E> {
                 let own = self.transactions(share.pool)?;
                 own.check_serving()?;
                 own.unpromised.borrow_mut().insert(share.transaction);
-                own.run(self.prepare(&own, (&share, handle), (Role::Follows, IfHeld::Wait))).await?;
-                return Ok(Answer::Epoch(self.epoch_now()?));
+                return match own
+                    .run(self.prepare(&own, (&share, handle), (Role::Follows, IfHeld::Wait)))
+                    .await?
+                {
+                    Prepared::Since(_) => Ok(Answer::Epoch(self.epoch_now()?)),
+                    Prepared::Busy => Ok(Answer::Busy),
+                };
             }
             Order::Promise { share, handle, leader, if_held } => {
                 let own = self.transactions(share.pool)?;

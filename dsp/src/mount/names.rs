@@ -7,7 +7,6 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use daos_types::ObjectId;
 use daos_xstream::{Bug, Env, Time};
 
 use super::{
@@ -36,8 +35,6 @@ struct Naming<'a, E: Env> {
     parent: &'a Node<E>,
     name: &'a [u8],
     stamp: u64,
-    /// The inode that had the name.
-    object: Option<ObjectId>,
     /// The node that had the name, if this mount has one.
     node: Option<Node<E>>,
     /// The folder's times, if the change is known to have set these.
@@ -71,13 +68,6 @@ impl<E: Env> Drop for Naming<'_, E> {
         self.inner.touch(self.parent, self.touch.unwrap_or_else(|| Touch::at(self.inner.shared.now())));
         if self.touch.is_none() {
             folder.own.take();
-        }
-        // A lookup may have read the inode before the change, and make its node afterwards.
-        if let (Some(object), None) = (self.object, &self.node) {
-            let late = self.inner.nodes.borrow().get(&object);
-            late.as_ref()
-                .map_or(&*self.inner.dropped_at, |node| &node.changed_at)
-                .set(self.inner.leases.stamp());
         }
     }
 }
@@ -232,15 +222,8 @@ impl<E: Env> Inner<E> {
         let folder = parent.folder()?;
         folder.busy.borrow_mut().push(name.to_vec());
         folder.forget_name(name);
-        let naming = Naming {
-            inner: self,
-            parent,
-            name,
-            stamp: self.leases.stamp(),
-            object: None,
-            node: None,
-            touch: None,
-        };
+        let naming =
+            Naming { inner: self, parent, name, stamp: self.leases.stamp(), node: None, touch: None };
         self.store_way(parent).await;
         self.store_name(parent, name).await;
         Ok(naming)
@@ -254,12 +237,12 @@ impl<E: Env> Inner<E> {
     ) -> Result<Naming<'a, E>, FsError> {
         let cached = self.cached_name(parent, name).map(|(known, _)| known);
         let mut naming = self.begin_naming(parent, name).await?;
-        naming.object = match cached {
+        let object = match cached {
             Some(Name::Absent) => None,
             Some(Name::Of(object)) => Some(object),
             _ => parent.directory()?.inode(self.shared.read_epoch(), name).await?.map(|inode| inode.object),
         };
-        naming.node = naming.object.and_then(|object| self.nodes.borrow().get(&object)).map(Node);
+        naming.node = object.and_then(|object| self.nodes.borrow().get(&object)).map(Node);
         Ok(naming)
     }
 

@@ -107,7 +107,7 @@ impl<E: Env> Target<E> {
             // Its epoch must not lie before a change of the same keys, whoever's clock that had.
             Ok(Prepared::Since(newest)) => self.reach(newest).await,
             Ok(Prepared::Busy) => {
-                Err(Refusal::new(Status::TRY_AGAIN, "another transaction holds some of the keys"))
+                Err(Refusal::new(Status::TRY_AGAIN, "another transaction or a lease holds some of the keys"))
             }
             Err(refusal) => Err(refusal),
         };

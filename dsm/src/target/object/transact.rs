@@ -85,7 +85,7 @@ pub(in crate::target) enum Role {
 pub(in crate::target) enum Prepared {
     /// It holds them. No change of them is later than this epoch.
     Since(Epoch),
-    /// Another transaction holds one, and this one has yielded.
+    /// Another transaction holds one, and this one has yielded; or the gate holds it up.
     Busy,
 }
 
@@ -422,7 +422,10 @@ impl<E: Env> Target<E> {
             return Ok(Prepared::Busy);
         }
         own.holds.take_in_time(&self.env, share.transaction, keys).await?;
-        self.check_gate((share.pool, share.container), handle, &parts)?;
+        // No refusal: another engine would repeat its order, and hold its own keys meanwhile.
+        if self.check_gate((share.pool, share.container), handle, &parts).is_err() {
+            return Ok(Prepared::Busy);
+        }
         let since = self.epoch_now()?;
         own.holds.begin(share.transaction, (share.container, since));
         let vpool = self.vpool(share.pool)?;
