@@ -287,7 +287,7 @@ impl<T: Store> Directory<T> {
         check_name(name)?;
         if self.shared.is_timed() {
             self.shared.check_writable()?;
-            return self.unlink_timed(name, Touch::at(self.shared.now())).await;
+            return self.unlink_timed(name, Touch::at(self.shared.now()), None).await.map(drop);
         }
         let turn = self.lock_entry(name).await?;
         let inode = self.existing(turn.epoch(), name).await?;
@@ -337,7 +337,7 @@ impl<T: Store> Directory<T> {
         check_name(name)?;
         if self.shared.is_timed() {
             self.shared.check_writable()?;
-            return self.rmdir_timed(name, Touch::at(self.shared.now())).await;
+            return self.rmdir_timed(name, Touch::at(self.shared.now()), None).await.map(drop);
         }
         loop {
             let inode = self.existing(self.read_epoch(), name).await?;

@@ -473,7 +473,9 @@ impl<T: Store> Fs<T> {
         replaces: bool,
     ) -> Result<(), FsError> {
         let mode = if replaces { RenameMode::Replace } else { RenameMode::NoReplace };
-        self.rename_named((from, name, None), (to, to_name, Some(way.as_ref())), Manner::of(mode)).await
+        self.rename_named((from, name, None), (to, to_name, Some(way.as_ref())), Manner::of(mode))
+            .await
+            .map(drop)
     }
 
     /// Changes attributes; links are followed.

@@ -55,6 +55,8 @@ pub(crate) enum Renamed {
     NeedsPaths,
     /// One of the files is open, and its users have to get a note.
     InUse,
+    /// A name is not that of the inode which the caller expects.
+    Unexpected,
 }
 
 /// How a move is made.
@@ -67,11 +69,13 @@ pub(crate) struct Manner {
     pub(crate) whiteout: Option<Attributes>,
     /// The caller means directories.
     pub(crate) has_slash: bool,
+    /// The inodes that the old and the new name must have.
+    pub(crate) expected: Option<[Option<ObjectId>; 2]>,
 }
 
 impl Manner {
     pub(crate) fn of(mode: RenameMode) -> Self {
-        Self { in_use: false, mode, whiteout: None, has_slash: false }
+        Self { in_use: false, mode, whiteout: None, has_slash: false, expected: None }
     }
 }
 
@@ -161,6 +165,10 @@ pub(crate) async fn rename<T: Store>(
     let source = shared.read_existing(&from.parent.place_of(from.name), None, Epoch::MAX, &ALL).await?;
     check_name(to.name)?;
     let target = shared.read(&to.parent.place_of(to.name), Epoch::MAX, &ALL).await?;
+    let found = [Some(&source), target.as_ref()].map(|entry| entry.map(|entry| entry.inode.object));
+    if manner.expected.is_some_and(|expected| expected != found) {
+        return Ok(Renamed::Unexpected);
+    }
     if let Some(outcome) = check((from, &source), (to, target.as_ref()), manner)? {
         return Ok(outcome);
     }
@@ -247,12 +255,13 @@ pub(crate) type Named<'a, T> = (&'a Directory<T>, &'a [u8], Option<&'a [u8]>);
 
 impl<T: Store> Fs<T> {
     /// Moves an entry between open directories. A path is followed only if a directory is to move there.
+    /// False if the names are not those of the expected inodes.
     pub(crate) async fn rename_named(
         &self,
         from: Named<'_, T>,
         to: Named<'_, T>,
         mut manner: Manner,
-    ) -> Result<(), FsError> {
+    ) -> Result<bool, FsError> {
         if !self.0.is_timed() {
             return Err(FsError::Invalid("in a transactional container entries move by path".to_owned()));
         }
@@ -275,7 +284,8 @@ impl<T: Store> Fs<T> {
             let source = End { parent: from.0, name: from.1, chain: chains[0].as_deref() };
             let target = End { parent: to.0, name: to.1, chain: chains[1].as_deref() };
             match rename(&source, &target, count.as_deref(), manner).await? {
-                Renamed::Done => return Ok(()),
+                Renamed::Done => return Ok(true),
+                Renamed::Unexpected => return Ok(false),
                 Renamed::Outdated => {}
                 Renamed::NeedsPaths => follows_paths = true,
                 Renamed::InUse => manner.in_use = !self.0.end_uses().await,
@@ -322,7 +332,7 @@ impl<T: Store> Fs<T> {
             let target = End { parent: &to.parent, name: to_name, chain: Some(&to.chain) };
             match rename(&source, &target, count.as_deref(), manner).await? {
                 Renamed::Done => return Ok(()),
-                Renamed::Outdated | Renamed::NeedsPaths => {}
+                Renamed::Outdated | Renamed::NeedsPaths | Renamed::Unexpected => {}
                 Renamed::InUse => manner.in_use = !self.0.end_uses().await,
             }
         }

@@ -134,11 +134,19 @@ impl<T: Store> Directory<T> {
         Ok(at)
     }
 
-    /// Removes a name of anything but a directory.
-    pub(crate) async fn unlink_timed(&self, name: &[u8], touch: Touch) -> Result<(), FsError> {
+    /// Removes a name of anything but a directory. False if it is not that of the `expected` inode.
+    pub(crate) async fn unlink_timed(
+        &self,
+        name: &[u8],
+        touch: Touch,
+        expected: Option<ObjectId>,
+    ) -> Result<bool, FsError> {
         let (shared, place, mut in_use) = (&self.shared, self.place_of(name), false);
         loop {
             let entry = shared.read_existing(&place, None, Epoch::MAX, akeys_to_move(in_use)).await?;
+            if expected.is_some_and(|object| object != entry.inode.object) {
+                return Ok(false);
+            }
             if entry.inode.file_type == FileType::Directory {
                 return Err(FsError::IsADirectory(shown(name)));
             }
@@ -149,7 +157,7 @@ impl<T: Store> Directory<T> {
             match transaction.commit(&shared.targets).await {
                 Ok(()) => {
                     shared.note_removed(&entry.inode, in_use);
-                    return Ok(());
+                    return Ok(true);
                 }
                 // If this mount has just closed it, its target may not know yet.
                 Err(error) if is_in_use(&error) => in_use = !shared.end_use(entry.inode.object).await,
@@ -159,11 +167,19 @@ impl<T: Store> Directory<T> {
         }
     }
 
-    /// Removes an empty directory.
-    pub(crate) async fn rmdir_timed(&self, name: &[u8], touch: Touch) -> Result<(), FsError> {
+    /// The same for an empty directory.
+    pub(crate) async fn rmdir_timed(
+        &self,
+        name: &[u8],
+        touch: Touch,
+        expected: Option<ObjectId>,
+    ) -> Result<bool, FsError> {
         let (shared, place) = (&self.shared, self.place_of(name));
         loop {
             let entry = shared.read_existing(&place, None, Epoch::MAX, akeys_without_data()).await?;
+            if expected.is_some_and(|object| object != entry.inode.object) {
+                return Ok(false);
+            }
             let leaves = subfolder(&entry.inode).ok_or_else(|| FsError::NotADirectory(shown(name)))?;
             let arena = Bump::new();
             let mut transaction = Transaction::new(&arena);
@@ -171,7 +187,7 @@ impl<T: Store> Directory<T> {
             shared.touch(&mut transaction, &entry.at, touch, change)?;
             shared.remove_name(&mut transaction, &entry, false).await?;
             match transaction.commit(&shared.targets).await {
-                Ok(()) => return Ok(()),
+                Ok(()) => return Ok(true),
                 Err(error) if is_not_empty(&error) => return Err(FsError::NotEmpty(shown(name))),
                 Err(error) if is_outdated(&error) => {}
                 Err(error) => return Err(error.into()),

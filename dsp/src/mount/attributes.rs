@@ -74,13 +74,22 @@ impl<E: Env> Inner<E> {
         self: &'a Rc<Self>,
         node: &'a Node<E>,
     ) -> Result<Through<'a, E>, FsError> {
+        let (through, used) = self.begin_through(node).await;
+        used.map(|()| through)
+    }
+
+    /// The same, also if the use of an open file cannot begin.
+    pub(super) async fn begin_through<'a>(
+        self: &'a Rc<Self>,
+        node: &'a Node<E>,
+    ) -> (Through<'a, E>, Result<(), FsError>) {
         node.0.changing.update(|count| count + 1);
         let through = Through { inner: self, node };
         self.store(node, Reach::Final).await;
         let used = self.begin_use(node).await;
         node.0.cached.take();
         node.0.folder.iter().for_each(|folder| drop(folder.own.take()));
-        used.map(|()| through)
+        (through, used)
     }
 
     async fn change_through(self: &Rc<Self>, node: &Node<E>, changes: &Changes) -> Result<(), FsError> {

@@ -3,14 +3,20 @@
 //! With write-back, the creates and unlinks in a folder are gathered under its write lease. All else goes through the library, after the
 //! names and files that it depends on are stored. So a rename never shows a file without its content.
 //! [`new_folders`](super::new_folders) stores a gathered `mkdir`.
+//!
+//! # Invariant
+//!
+//! * The library removes or moves only an inode whose node is prepared for that. A mount's own requests recall none of its leases.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
+use daos_types::ObjectId;
 use daos_xstream::{Bug, Env, Time};
 
 use super::{
     Inner, Mount, Node, Seen,
+    attributes::Through,
     node::{Cached, Contents, Name, Own, Pending},
     storing::Reach,
 };
@@ -19,6 +25,7 @@ use crate::{
     directory::making::beside,
     error::shown,
     folder::Touch,
+    inode::akeys_without_data,
     lease::{Lease, Mode},
     moving::Manner,
     path::check_name,
@@ -35,7 +42,7 @@ struct Naming<'a, E: Env> {
     parent: &'a Node<E>,
     name: &'a [u8],
     stamp: u64,
-    /// The node that had the name, if this mount has one.
+    /// The node that had the name.
     node: Option<Node<E>>,
     /// The folder's times, if the change is known to have set these.
     touch: Option<Touch>,
@@ -137,26 +144,23 @@ impl<E: Env> Mount<E> {
         if inner.gather_unlink(parent, name).await? {
             return Ok(());
         }
-        let naming = inner.begin_replacing(parent, name).await?;
-        let node = naming.node.clone();
-        let _through = inner.through_any(node.as_ref()).await?;
-        let touch = Touch::at(inner.shared.now());
-        parent.directory()?.unlink_timed(name, touch).await?;
-        naming.succeed(Name::Absent, touch, 0);
-        Ok(())
+        let directory = parent.directory()?;
+        inner
+            .remove(parent, name, 0, async |touch, object| {
+                directory.unlink_timed(name, touch, Some(object)).await
+            })
+            .await
     }
 
     /// Removes an empty directory.
     pub async fn rmdir(&self, parent: &Node<E>, name: &[u8]) -> Result<(), FsError> {
-        let inner = &self.0;
+        let (inner, directory) = (&self.0, parent.directory()?);
         inner.shared.check_writable()?;
-        let naming = inner.begin_replacing(parent, name).await?;
-        let node = naming.node.clone();
-        let _through = inner.through_any(node.as_ref()).await?;
-        let touch = Touch::at(inner.shared.now());
-        parent.directory()?.rmdir_timed(name, touch).await?;
-        naming.succeed(Name::Absent, touch, -1);
-        Ok(())
+        inner
+            .remove(parent, name, -1, async |touch, object| {
+                directory.rmdir_timed(name, touch, Some(object)).await
+            })
+            .await
     }
 
     /// Moves an entry. With `whiteout` its old name becomes a character device of number 0 with these attributes.
@@ -174,41 +178,71 @@ impl<E: Env> Mount<E> {
         {
             inner.drop_gathered(&node);
         }
-        let (old, new) =
-            (inner.begin_replacing(from, name).await?, inner.begin_replacing(to, to_name).await?);
-        let _through =
-            (inner.through_any(old.node.as_ref()).await?, inner.through_any(new.node.as_ref()).await?);
-        let swapped = new.node.as_ref().filter(|_| mode == RenameMode::Exchange);
-        old.node.iter().chain(swapped).try_for_each(Node::check_whole)?;
-        let (source, target, ways) = (from.directory()?, to.directory()?, [from.path(), to.path()]);
         let manner = Manner { whiteout, ..Manner::of(mode) };
-        Fs(inner.shared.clone())
-            .rename_named((&source, name, Some(&ways[0])), (&target, to_name, Some(&ways[1])), manner)
-            .await?;
-        let moves =
-            old.node.iter().map(|node| (node, to, to_name)).chain(swapped.map(|node| (node, from, name)));
-        for (node, parent, name) in moves {
-            node.set_name(parent, name);
-            if node.0.at.borrow().document.id() != inner.shared.links.id() {
-                node.0.at.replace(parent.directory()?.place_of(name));
-            }
-        }
+        while !inner.try_rename((from, name), (to, to_name), manner).await? {}
         Ok(())
     }
 }
 
 impl<E: Env> Inner<E> {
+    /// Has the library remove a name, which changes the count of subfolders by so much.
+    async fn remove(
+        self: &Rc<Self>,
+        parent: &Node<E>,
+        name: &[u8],
+        subfolders: i32,
+        remove: impl AsyncFn(Touch, ObjectId) -> Result<bool, FsError>,
+    ) -> Result<(), FsError> {
+        loop {
+            let naming = self.begin_replacing(parent, name).await?;
+            let node = naming.node.clone().ok_or_else(|| FsError::NotFound(shown(name)))?;
+            let _through = self.through_any(Some(&node)).await?;
+            let touch = Touch::at(self.shared.now());
+            if remove(touch, node.object()).await? {
+                naming.succeed(Name::Absent, touch, subfolders);
+                return Ok(());
+            }
+        }
+    }
+
+    /// False: another call has changed one of the names meanwhile.
+    async fn try_rename(
+        self: &Rc<Self>,
+        (from, name): (&Node<E>, &[u8]),
+        (to, to_name): (&Node<E>, &[u8]),
+        manner: Manner,
+    ) -> Result<bool, FsError> {
+        let (old, new) = (self.begin_replacing(from, name).await?, self.begin_replacing(to, to_name).await?);
+        let _through =
+            (self.through_any(old.node.as_ref()).await?, self.through_any(new.node.as_ref()).await?);
+        let swapped = new.node.as_ref().filter(|_| manner.mode == RenameMode::Exchange);
+        old.node.iter().chain(swapped).try_for_each(Node::check_whole)?;
+        let (source, target, ways) = (from.directory()?, to.directory()?, [from.path(), to.path()]);
+        let expected = Some([&old, &new].map(|naming| naming.node.as_ref().map(Node::object)));
+        let ends = ((&source, name, Some(&ways[0][..])), (&target, to_name, Some(&ways[1][..])));
+        if !Fs(self.shared.clone()).rename_named(ends.0, ends.1, Manner { expected, ..manner }).await? {
+            return Ok(false);
+        }
+        let moves =
+            old.node.iter().map(|node| (node, to, to_name)).chain(swapped.map(|node| (node, from, name)));
+        for (node, parent, name) in moves {
+            node.set_name(parent, name);
+            if node.0.at.borrow().document.id() != self.shared.links.id() {
+                node.0.at.replace(parent.directory()?.place_of(name));
+            }
+        }
+        Ok(true)
+    }
+
     async fn through_any<'a>(
         self: &'a Rc<Self>,
         node: Option<&'a Node<E>>,
-    ) -> Result<Option<super::attributes::Through<'a, E>>, FsError> {
-        match node {
-            Some(node) => match self.through(node).await {
-                // Another client has removed that file. The library finds what has the name now.
-                Err(FsError::NotFound(_)) => Ok(None),
-                through => through.map(Some),
-            },
-            None => Ok(None),
+    ) -> Result<Option<Through<'a, E>>, FsError> {
+        let Some(node) = node else { return Ok(None) };
+        match self.begin_through(node).await {
+            // Another client has removed or moved that file. The library finds out which.
+            (through, Ok(()) | Err(FsError::NotFound(_))) => Ok(Some(through)),
+            (_, Err(error)) => Err(error),
         }
     }
 
@@ -237,12 +271,14 @@ impl<E: Env> Inner<E> {
     ) -> Result<Naming<'a, E>, FsError> {
         let cached = self.cached_name(parent, name).map(|(known, _)| known);
         let mut naming = self.begin_naming(parent, name).await?;
-        let object = match cached {
-            Some(Name::Absent) => None,
-            Some(Name::Of(object)) => Some(object),
-            _ => parent.directory()?.inode(self.shared.read_epoch(), name).await?.map(|inode| inode.object),
-        };
-        naming.node = object.and_then(|object| self.nodes.borrow().get(&object)).map(Node);
+        if let Some(Name::Of(object)) = cached {
+            naming.node = self.nodes.borrow().get(&object).map(Node);
+        }
+        if naming.node.is_none() && cached != Some(Name::Absent) {
+            let place = parent.directory()?.place_of(name);
+            let read = self.shared.read(&place, self.shared.read_epoch(), akeys_without_data()).await?;
+            naming.node = read.map(|read| self.node_of(parent, name, &read.inode, &read.at)).transpose()?;
+        }
         Ok(naming)
     }
 

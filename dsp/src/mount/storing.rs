@@ -287,10 +287,10 @@ impl<E: Env> Inner<E> {
         };
         let directory = node.directory()?;
         let remove = async |name: Vec<u8>| {
-            let unlink = async || match directory.unlink_timed(&name, touch).await {
+            let unlink = async || match directory.unlink_timed(&name, touch, None).await {
                 // An earlier attempt has removed it.
                 Err(FsError::NotFound(_)) => Ok(()),
-                unlinked => unlinked,
+                unlinked => unlinked.map(drop),
             };
             let unlinked = self.patiently(unlink).await;
             self.with_gathered_names(node, |pending| pending.removed.remove(&name));

@@ -6,7 +6,8 @@ use daos_dsp::{
     Changes, File, FsError,
     mount::{Mount, Node},
 };
-use daos_xstream::{both, join_all};
+use daos_dsr::client::{Container, places_of};
+use daos_xstream::both;
 use daos_xstream_sim::{Loss, SimEnv};
 
 use super::{
@@ -15,14 +16,19 @@ use super::{
 };
 
 const BYTES: [u8; 9000] = [8; 9000];
+const MINUTE: Duration = Duration::from_secs(60);
 
-async fn write(tree: &Tree) {
-    let file = tree.fs.create("/file", attributes()).await.expect("made");
+async fn write(tree: &Tree, path: &str) {
+    let file = tree.fs.create(path, attributes()).await.expect("made");
     file.write_at(0, &BYTES).await.and(file.close().await).expect("written");
 }
 
+async fn find(mount: &Mount<SimEnv>, parent: &Node<SimEnv>, name: &str) -> Node<SimEnv> {
+    mount.lookup(parent, name.as_bytes()).await.expect("an answer").0.expect("there").0
+}
+
 async fn open(mount: &Mount<SimEnv>) -> Node<SimEnv> {
-    let (file, _) = mount.lookup(&mount.root(), b"file").await.expect("an answer").0.expect("there");
+    let file = find(mount, &mount.root(), "file").await;
     mount.open(&file).await.expect("opened");
     file
 }
@@ -42,37 +48,12 @@ fn is_found(read: Result<impl AsRef<[u8]>, FsError>) -> bool {
 }
 
 #[test]
-fn every_open_that_succeeds_beside_an_unlink_can_read() {
-    let cluster = Cluster::new(2, 3);
-    cluster.run(&cluster.client(), |tree| async move {
-        let (other, mut opened) = (tree.remount().await, 0);
-        for _ in 0..300 {
-            write(&tree).await;
-            let open = async |_| {
-                pause(&tree, 1500).await;
-                other.open("/file").await
-            };
-            let unlink = async {
-                pause(&tree, 500).await;
-                tree.fs.unlink("/file").await.expect("removed");
-            };
-            for file in both(join_all((0..6).map(open)), unlink).await.0.into_iter().flatten() {
-                assert!(is_found(file.read_bytes(0, 10_000).await), "an open file has gone");
-                file.close().await.expect("closed");
-                opened += 1;
-            }
-        }
-        assert!((100..1700).contains(&opened), "{opened} opens: too few of them race with the unlink");
-    });
-}
-
-#[test]
 fn a_reader_without_a_use_gets_no_zeros() {
     let cluster = Cluster::new(2, 3);
     cluster.run(&cluster.client(), |tree| async move {
         let (other, mut found) = (tree.remount().await, 0);
         for _ in 0..500 {
-            write(&tree).await;
+            write(&tree, "/file").await;
             let inode = other.stat("/file").await.expect("there");
             let file = File::open(&other.root(), b"file", &inode).expect("a file");
             // A changed entry makes the reader look twice.
@@ -95,7 +76,7 @@ fn a_reader_without_a_use_gets_no_zeros() {
 fn an_orphan_under_a_lease_cannot_be_opened_after_its_last_close() {
     let cluster = Cluster::new(3, 3);
     cluster.run(&cluster.client(), |tree| async move {
-        write(&tree).await;
+        write(&tree, "/file").await;
         let mount = mount(&tree, false);
         let file = open(&mount).await;
         mount.unlink(&mount.root(), b"file").await.expect("removed");
@@ -118,7 +99,7 @@ fn the_lease_of_an_orphan_whose_use_was_forgotten_is_recalled() {
         begin_until_ready(&cluster, &cluster.client(), move |tree, is_ready| {
             let (forgotten, has_ended) = (counts.clone(), tells.clone());
             async move {
-                write(&tree).await;
+                write(&tree, "/file").await;
                 let mount = mount(&tree, false);
                 let file = open(&mount).await;
                 mount.unlink(&mount.root(), b"file").await.expect("removed");
@@ -134,7 +115,117 @@ fn the_lease_of_an_orphan_whose_use_was_forgotten_is_recalled() {
             }
         });
         cluster.restart(Loss::Process);
-        cluster.sim.run_until(Duration::from_secs(60), || has_ended.get()).expect("it reads");
+        cluster.sim.run_until(MINUTE, || has_ended.get()).expect("it reads");
     }
     assert!(forgotten.get() > 0, "no crash has forgotten the use");
+}
+
+/// Makes a file whose inode lies in the table of links.
+async fn write_linked(tree: &Tree, path: &str) {
+    write(tree, path).await;
+    tree.fs.link(path, "/second").await.and(tree.fs.unlink("/second").await).expect("linked");
+}
+
+#[test]
+fn a_linked_file_that_is_opened_beside_the_mounts_own_unlink_stays() {
+    let cluster = Cluster::new(2, 3);
+    cluster.run(&cluster.client(), |tree| async move {
+        let (other, mut opened) = (tree.remount().await, 0);
+        let mount = mount(&tree, false);
+        let root = mount.root();
+        for round in 0..200 {
+            let name = format!("file{round}");
+            write_linked(&tree, "/file").await;
+            other.rename("/file", format!("/{name}")).await.expect("moved");
+            let open = async {
+                pause(&tree, 1000).await;
+                let (file, _) = mount.lookup(&root, name.as_bytes()).await.expect("an answer").0?;
+                mount.open(&file).await.ok().map(|_| file)
+            };
+            let (file, removed) = both(open, mount.unlink(&root, name.as_bytes())).await;
+            removed.expect("removed");
+            if let Some(file) = file {
+                tree.sleep(Duration::from_millis(20)).await;
+                assert!(is_found(mount.read(&file, 0, 10_000).await), "an open file has gone");
+                mount.close(&file).await.expect("closed");
+                opened += 1;
+            }
+        }
+        assert!((1..200).contains(&opened), "{opened} opens: they do not race with the unlink");
+    });
+}
+
+/// The coordinator kept its keys while a participant on another engine waited for a lease. The lease's holder could not begin its use.
+#[test]
+fn a_linked_file_that_is_open_under_a_lease_outlives_its_name() {
+    for seed in (1..16).step_by(2) {
+        let cluster = Cluster::new(seed, 3);
+        cluster.run(&cluster.client(), |tree| async move {
+            // A folder lies anywhere, and is the home of its files.
+            tree.fs.mkdir("/folder", attributes()).await.expect("made");
+            write_linked(&tree, "/folder/file").await;
+        });
+        let (is_reading, has_read) = (Rc::new(Cell::new(false)), Rc::new(Cell::new(false)));
+        let (waits, tells) = (is_reading.clone(), has_read.clone());
+        begin_until_ready(&cluster, &cluster.client(), move |tree, is_ready| {
+            let (is_reading, has_read) = (waits.clone(), tells.clone());
+            async move {
+                let mount = mount(&tree, false);
+                let folder = find(&mount, &mount.root(), "folder").await;
+                let file = find(&mount, &folder, "file").await;
+                mount.open(&file).await.expect("opened");
+                is_ready.set(true);
+                while !is_reading.get() {
+                    tree.sleep(Duration::from_millis(10)).await;
+                }
+                assert!(is_found(mount.read(&file, 0, 10_000).await), "an open file has gone");
+                has_read.set(true);
+            }
+        });
+        cluster.run(&cluster.client(), |tree| async move {
+            tree.fs.unlink("/folder/file").await.expect("removed")
+        });
+        is_reading.set(true);
+        cluster.sim.run_until(MINUTE, || has_read.get()).expect("it reads");
+    }
+}
+
+/// After a use had begun, the file was looked for only in its old place.
+#[test]
+fn a_file_that_is_removed_just_after_its_use_began_stays() {
+    let (cluster, has_written) = (Cluster::new(3, 3), Rc::new(Cell::new(false)));
+    let (folder, rank) = cluster.run(&cluster.client(), |tree| async move {
+        let rank_of = |object| places_of(&Container::new(&tree.container), object).expect("placed")[0].rank;
+        write(&tree, "/file").await;
+        loop {
+            let path = format!("/{}", tree.below(1 << 30));
+            let rank = rank_of(tree.fs.mkdir(&path, attributes()).await.expect("made").object());
+            if rank != rank_of(tree.fs.root().object()) {
+                tree.fs.rename("/file", format!("{path}/file")).await.expect("moved");
+                break (path, rank);
+            }
+        }
+    });
+    let (client, path, tells) = (cluster.client(), folder.clone(), has_written.clone());
+    begin_until_ready(&cluster, &client, move |tree, is_ready| {
+        let (path, has_written) = (path.clone(), tells.clone());
+        async move {
+            let folder = tree.fs.open_directory(&path).await.expect("there");
+            let file =
+                File::open(&folder, b"file", &folder.stat(b"file").await.expect("there")).expect("a file");
+            is_ready.set(true);
+            tree.sleep(Duration::from_millis(1)).await;
+            file.write_at(8000, b"new").await.expect("an orphan");
+            has_written.set(true);
+        }
+    });
+    // The client reaches the file's home, and not its entry.
+    cluster.sim.partition(&client, &cluster.engines[rank as usize]);
+    cluster.sim.run_for(Duration::from_millis(50)).expect("it runs");
+    cluster.run(
+        &cluster.client(),
+        |tree| async move { tree.fs.unlink(folder + "/file").await.expect("removed") },
+    );
+    cluster.sim.heal_all();
+    cluster.sim.run_until(MINUTE, || has_written.get()).expect("it writes");
 }
