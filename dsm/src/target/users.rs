@@ -315,6 +315,18 @@ impl<E: Env> Target<E> {
         Ok(())
     }
 
+    /// Refuses a new note for an object that is being removed. It would keep a name, and lose its data.
+    pub(super) fn check_note(
+        &self,
+        (pool, container): (Uuid, Uuid),
+        part: &TransactPart<'_>,
+    ) -> Result<(), Refusal> {
+        match part.note().is_some() && self.users_of(pool)?.is_leaving(&(container, part.request.object())) {
+            true => Err(Refusal::new(Status::CHANGED, "the object is being removed")),
+            false => Ok(()),
+        }
+    }
+
     /// Takes in the notes of a transaction that was made.
     pub(super) fn take_notes(&self, (pool, container): (Uuid, Uuid), parts: &[TransactPart<'_>]) {
         for part in parts {
@@ -531,9 +543,13 @@ impl<E: Env> Target<E> {
         let is_document =
             |part: &TransactPart<'_>| part.request.object().object_type() == ObjectType::Document;
         let (documents, data): (Vec<_>, Vec<_>) = parts.iter().copied().partition(is_document);
-        for parts in [documents, data].into_iter().filter(|parts| !parts.is_empty()) {
-            let epoch = self.epoch_now()?;
-            let _turn = self.transactions(pool)?.under_way.begin(epoch);
+        for (parts, is_data) in [(documents, false), (data, true)] {
+            if parts.is_empty() {
+                continue;
+            }
+            let (epoch, own) = (self.epoch_now()?, self.transactions(pool)?);
+            // Snapshots would wait at the gate, too.
+            let _turn = is_data.then(|| own.under_way.begin(epoch));
             let is_there = |ordinal| self.has_target(pool, ordinal);
             let shares = Peers::new(&self.env).shares_of(&parts, Uuid::nil(), (pool, container), is_there)?;
             let carry = |(ordinal, share)| self.carry_at(ordinal, share, epoch);

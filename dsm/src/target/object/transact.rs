@@ -341,6 +341,7 @@ impl<E: Env> Target<E> {
     ) -> Result<(), Failed> {
         parts.iter().try_for_each(|part| {
             update::check_conditions(tx, &part.request, seen_empty)?;
+            self.check_note(container, part)?;
             self.check_unused(container, &part.request)
         })
     }
