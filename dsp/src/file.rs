@@ -226,7 +226,8 @@ impl<T: Store> File<T> {
     /// Bytes of the file, as written so far.
     pub async fn size(&self) -> Result<u64, FsError> {
         let content = self.0.content_now(self.0.shared.read_epoch(), akeys_without_data()).await?;
-        self.0.exact_size(&content).await
+        let size = self.0.exact_size(&content).await?;
+        self.0.check_end(&content).await.map(|()| size)
     }
 
     /// Fills the buffer's bytes in use from `offset`; returns how many of them lie within the file. Bytes that do not, and
@@ -521,6 +522,11 @@ impl<T: Store> OpenFile<T> {
             Err(error) => return (room, Err(error)),
         };
         let within = size.saturating_sub(offset).min(room.len() as u64) as usize;
+        if within < room.len()
+            && let Err(error) = self.check_end(&content).await
+        {
+            return (room, Err(error));
+        }
         room.as_mut_slice()[within..].fill(0);
         let is_gap = |extent: &Extent| extent.kind != ExtentKind::Data && extent.range.start < size;
         let has_gap =
@@ -555,6 +561,14 @@ impl<T: Store> OpenFile<T> {
             return Ok(content.size.max(self.array.size(self.shared.read_epoch()).await?));
         }
         Ok(content.size)
+    }
+
+    /// Fails if the end that the array has told may be that of a removed file. See [`EntryRead::After`].
+    async fn check_end(&self, content: &Content) -> Result<(), FsError> {
+        if content.writing && self.shared.tells_uses() {
+            Box::pin(self.content_now(Epoch::MAX, akeys_without_data())).await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn lock(&self) -> Result<(Place<T>, Turn), FsError> {

@@ -52,6 +52,8 @@ impl<T: Store> OpenFile<T> {
             // It was linked before the use began, so no note says where its inode is.
             Ok(found) if found.pointer.is_some() => *self.place.borrow_mut() = Some(found.at),
             Ok(_) => {}
+            // A claim has come in between.
+            Err(FsError::NotFound(_)) if self.is_protected() => {}
             Err(FsError::NotFound(_)) => {
                 self.in_use.borrow_mut().take();
                 return Ok(false);

@@ -74,7 +74,7 @@ impl<E: Env> Inner<E> {
             *since = now;
             let (inner, node) = (self.clone(), node.clone());
             self.env.scheduler().spawn(Class::Background, "use a file", async move {
-                if inner.is_kept_by_lease(&node) {
+                if inner.is_kept_by_lease(&node) || inner.is_dirty(&node) {
                     drop(inner.claim(&node).await);
                 } else {
                     drop(inner.begin_use(&node).await);

@@ -3,7 +3,7 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsp::{
-    Changes, File, FsError,
+    Changes, File, FsError, Kind, NewEntry,
     mount::{Mount, Node},
 };
 use daos_dsr::client::{Container, places_of};
@@ -228,4 +228,51 @@ fn a_file_that_is_removed_just_after_its_use_began_stays() {
     );
     cluster.sim.heal_all();
     cluster.sim.run_until(MINUTE, || has_written.get()).expect("it writes");
+}
+
+#[test]
+fn an_orphan_that_is_being_removed_gets_no_name() {
+    let cluster = Cluster::new(3, 3);
+    cluster.run(&cluster.client(), |tree| async move {
+        let mount = mount(&tree, true);
+        let (file, _) =
+            mount.create_unnamed(&mount.root(), NewEntry::new(Kind::File, attributes())).await.expect("made");
+        assert_eq!(mount.write(&file, 0, &BYTES).await, Ok(BYTES.len()));
+        // Long enough for the file to be stored for good, so that its close changes nothing.
+        tree.sleep(Duration::from_secs(2)).await;
+        // The removal waits until the kernel has forgotten this answer.
+        mount.stat(&file).await.and(mount.close(&file).await).expect("closed");
+        tree.sleep(Duration::from_millis(5)).await;
+        let linked = mount.link(&file, &mount.root(), b"file").await;
+        tree.sleep(Duration::from_secs(2)).await;
+        assert_eq!(is_found(tree.fs.read_file("/file").await), linked.is_ok());
+    });
+}
+
+#[test]
+fn a_file_whose_writer_has_gone_does_not_end_early_when_it_is_removed() {
+    let cluster = Cluster::new(2, 3);
+    cluster.run(&cluster.client(), |tree| async move {
+        let (other, mut found) = (tree.remount().await, 0);
+        for _ in 0..300 {
+            // Without a close only the array knows the size.
+            tree.fs
+                .create("/file", attributes())
+                .await
+                .expect("made")
+                .write_at(0, &BYTES)
+                .await
+                .expect("written");
+            let file = File::open(&other.root(), b"file", &other.stat("/file").await.expect("there"))
+                .expect("a file");
+            let read = async {
+                pause(&tree, 1000).await;
+                file.read_bytes(0, BYTES.len()).await
+            };
+            let (read, removed) = both(read, tree.fs.unlink("/file")).await;
+            removed.expect("removed");
+            found += u32::from(is_found(read));
+        }
+        assert!((1..300).contains(&found), "{found} reads: they do not race with the unlink");
+    });
 }
