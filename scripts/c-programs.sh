@@ -50,9 +50,9 @@ for header in $(cd "$sdk/include" && find . -name '*.h'); do
     done
 done
 # Every function is in the library, whatever that is called; programs look with these libraries alone.
-functions=$(sed -n 's/^\(d[a-z]*_[a-z0-9_]*\)(.*/\1/p' "$sdk"/include/*.h "$sdk"/include/gurt/*.h | grep -v -e _is_ -e d_iov_set -e id2type)
+functions=$(sed -n '/^static inline/{n;d}; s/^\(d[a-z]*_[a-z0-9_]*\)(.*/\1/p' "$sdk"/include/*.h "$sdk"/include/gurt/*.h)
 {
-    printf '#include <%s>\n' gurt/common.h gurt/hash.h daos.h daos_fs.h daos_uns.h
+    printf '#include <%s>\n' gurt/common.h gurt/hash.h daos.h daos_fs.h daos_fs_sys.h daos_uns.h
     echo 'int main(void) { const void *all[] = {'
     printf '(const void *)%s,\n' $functions
     echo '}; return all[0] == 0; }'
@@ -70,7 +70,7 @@ links dfs_mkdir -ldfs
 links dfs_mount -luuid -ldfs -ldaos
 python3 - "$sdk/lib64" $functions <<'PYTHON'
 import ctypes, sys
-names = {"daos_pool_connect": "daos_pool_connect2", "daos_cont_open": "daos_cont_open2", "daos_cont_destroy": "daos_cont_destroy2"}
+names = {name: name + "2" for name in ["daos_pool_connect", "daos_cont_create", "daos_cont_open", "daos_cont_destroy"]}
 for library in ["daos", "dfs", "gurt", "daos_common", "duns", "cart"]:
     there = ctypes.CDLL(f"{sys.argv[1]}/lib{library}.so")
     for function in sys.argv[2:]:
@@ -89,7 +89,7 @@ for _ in {1..100}; do
 done
 dmg pool create tank --size 90% >/dev/null
 if [ -n "${SANITIZE:-}" ]; then flags+=("-fsanitize=$SANITIZE" -g); fi
-programs=(wrong "ior $block" "mdtest $entries" "fio $file" romio)
+programs=(wrong "ior $block" "mdtest $entries" "fio $file" romio files paths containers)
 if [ "${SANITIZE:-}" = thread ]; then
     programs=("fio $file")
     # The library is not compiled with it, so its locks are not seen. What programs do with their own memory is.

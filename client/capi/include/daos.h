@@ -13,6 +13,7 @@
 #include <daos_obj_class.h>
 #include <daos_obj.h>
 #include <daos_prop.h>
+#include <daos_security.h>
 #include <daos_pool.h>
 #include <daos_cont.h>
 #include <daos_array.h>

@@ -4,6 +4,7 @@
 
 #include <daos_types.h>
 #include <daos_prop.h>
+#include <daos_security.h>
 
 #ifdef __cplusplus
 extern "C" {
@@ -19,8 +20,25 @@ enum {
 
 #define DAOS_CONT_HINT_MAX_LEN 128
 
+#define DAOS_SNAPSHOT_MAX_LEN  128
+
+enum daos_snapshot_opts {
+	DAOS_SNAP_OPT_CR  = 1,
+	/* Needs nothing here: the objects of every snapshot can be listed. */
+	DAOS_SNAP_OPT_OIT = 2
+};
+
+#define daos_cont_create  daos_cont_create2
 #define daos_cont_open	  daos_cont_open2
 #define daos_cont_destroy daos_cont_destroy2
+
+/* Makes a container; with the layout POSIX it has an empty tree. uuid and cont_prop may be NULL. daos_prop.h lists the properties. */
+int
+daos_cont_create(daos_handle_t poh, uuid_t *uuid, daos_prop_t *cont_prop, daos_event_t *ev);
+
+int
+daos_cont_create_with_label(daos_handle_t poh, const char *label, daos_prop_t *cont_prop, uuid_t *uuid,
+			    daos_event_t *ev);
 
 /* Opens a container by label or UUID; -DER_NONEXIST if there is none. */
 int
@@ -35,7 +53,7 @@ daos_cont_close(daos_handle_t coh, daos_event_t *ev);
 int
 daos_cont_destroy(daos_handle_t poh, const char *cont, int force, daos_event_t *ev);
 
-/* Properties are not filled in. */
+/* cont_prop gets the values of the types that it names, or without entries all. daos_prop_free frees them. Both may be NULL. */
 int
 daos_cont_query(daos_handle_t coh, daos_cont_info_t *info, daos_prop_t *cont_prop, daos_event_t *ev);
 
@@ -44,6 +62,65 @@ daos_cont_local2global(daos_handle_t coh, d_iov_t *glob);
 
 int
 daos_cont_global2local(daos_handle_t poh, d_iov_t glob, daos_handle_t *coh);
+
+/* Sets the access list, then the owner, then the label. If one fails, the earlier ones stay. */
+int
+daos_cont_set_prop(daos_handle_t coh, daos_prop_t *prop, daos_event_t *ev);
+
+/* A new list with ACL, OWNER and OWNER_GROUP. */
+int
+daos_cont_get_acl(daos_handle_t coh, daos_prop_t **acl_prop, daos_event_t *ev);
+
+int
+daos_cont_overwrite_acl(daos_handle_t coh, struct daos_acl *acl, daos_event_t *ev);
+
+/* Adds or replaces entries. This call and the next read the list and write it back: of two changes at once, one can be lost. */
+int
+daos_cont_update_acl(daos_handle_t coh, struct daos_acl *acl, daos_event_t *ev);
+
+int
+daos_cont_delete_acl(daos_handle_t coh, enum daos_acl_principal_type type, d_string_t name, daos_event_t *ev);
+
+/* NULL stays as it is. */
+int
+daos_cont_set_owner(daos_handle_t coh, d_string_t user, d_string_t group, daos_event_t *ev);
+
+/* Fills buffer with as many whole names as fit, each with its zero. size says how much fits, then how much all take. */
+int
+daos_cont_list_attr(daos_handle_t coh, char *buffer, size_t *size, daos_event_t *ev);
+
+/* Fills each buffer as far as its size says, and sets that to the size of the whole value. -DER_NONEXIST if one is missing. */
+int
+daos_cont_get_attr(daos_handle_t coh, int n, char const *const names[], void *const buffers[], size_t sizes[],
+		   daos_event_t *ev);
+
+/* A name is UTF-8, and a value has at most 3 KiB. */
+int
+daos_cont_set_attr(daos_handle_t coh, int n, char const *const names[], void const *const values[],
+		   size_t const sizes[], daos_event_t *ev);
+
+/* -DER_NONEXIST, and no change, if one is missing. */
+int
+daos_cont_del_attr(daos_handle_t coh, int n, char const *const names[], daos_event_t *ev);
+
+/* Takes a snapshot. name may be NULL. It has the characters of a label, and no other snapshot has it. */
+int
+daos_cont_create_snap(daos_handle_t coh, daos_epoch_t *epoch, char *name, daos_event_t *ev);
+
+/* opts has to have DAOS_SNAP_OPT_CR. */
+int
+daos_cont_create_snap_opt(daos_handle_t coh, daos_epoch_t *epoch, char *name, enum daos_snapshot_opts opts,
+			  daos_event_t *ev);
+
+/* Snapshots from anchor on, oldest first. nr says how many fit, then how many were given; without epochs, how many there are.
+ * names may be NULL. Each has room for DAOS_SNAPSHOT_MAX_LEN bytes. */
+int
+daos_cont_list_snap(daos_handle_t coh, int *nr, daos_epoch_t *epochs, char **names, daos_anchor_t *anchor,
+		    daos_event_t *ev);
+
+/* Destroys all snapshots of a range. -DER_NONEXIST if it is one epoch, and that has none. */
+int
+daos_cont_destroy_snap(daos_handle_t coh, daos_epoch_range_t epr, daos_event_t *ev);
 
 #ifdef __cplusplus
 }

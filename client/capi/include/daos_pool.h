@@ -40,6 +40,38 @@ enum daos_pool_info_bit {
 	DPI_ALL		     = -1
 };
 
+/* A repair that has ended leaves no trace, so DRS_COMPLETED does not occur. */
+enum daos_rebuild_state_t {
+	DRS_IN_PROGRESS = 0,
+	DRS_NOT_STARTED = 1,
+	DRS_COMPLETED	= 2
+};
+
+/* Some data has fewer replicas than it should. */
+enum daos_rebuild_status_flag { DAOS_RSF_DEGRADED = 1 };
+
+/* Repairs and moves. They copy whole vpools, so the counts of objects and records stay 0. */
+struct daos_rebuild_status {
+	/* Of the pool map, while one runs. */
+	uint32_t rs_version;
+	uint32_t rs_seconds;
+	/* -DER_NO_PERM, and nothing else is known, unless the caller is an administrator. */
+	int32_t	 rs_errno;
+	union {
+		int32_t rs_state;
+		int32_t rs_done;
+	};
+	uint16_t rs_max_supported_layout_ver;
+	uint8_t	 rs_flags;
+	uint8_t	 rs_reserved_;
+	int32_t	 rs_fail_rank;
+	uint64_t rs_toberb_obj_nr;
+	uint64_t rs_obj_nr;
+	uint64_t rs_rec_nr;
+	/* Bytes that the running ones have copied. */
+	uint64_t rs_size;
+};
+
 typedef struct {
 	uuid_t		       pi_uuid;
 	uint32_t	       pi_ntargets;
@@ -49,7 +81,38 @@ typedef struct {
 	uint32_t	       pi_leader;
 	uint64_t	       pi_bits;
 	struct daos_pool_space pi_space;
+	/* Only daos_pool_query sets it. */
+	struct daos_rebuild_status pi_rebuild_st;
 } daos_pool_info_t;
+
+/* A target is DOWN or UP_IN. */
+typedef enum {
+	DAOS_TS_UNKNOWN,
+	DAOS_TS_DOWN_OUT,
+	DAOS_TS_DOWN,
+	DAOS_TS_UP,
+	DAOS_TS_UP_IN,
+	DAOS_TS_NEW,
+	DAOS_TS_DRAIN
+} daos_target_state_t;
+
+/* Not used. */
+typedef struct {
+	int foo;
+} daos_target_perf_t;
+
+typedef struct {
+	uint32_t	    ta_padding;
+	daos_target_state_t ta_state;
+	daos_target_perf_t  ta_perf;
+	struct daos_space   ta_space;
+} daos_target_info_t;
+
+struct daos_pool_cont_info {
+	uuid_t pci_uuid;
+	/* Empty if it has none. */
+	char   pci_label[DAOS_PROP_LABEL_MAX_LEN + 1];
+};
 
 #define daos_pool_connect daos_pool_connect2
 
@@ -63,10 +126,42 @@ daos_pool_connect(const char *pool, const char *sys, unsigned int flags, daos_ha
 int
 daos_pool_disconnect(daos_handle_t poh, daos_event_t *ev);
 
-/* ranks and info may be NULL. Properties are not filled in. */
+/* ranks gets the disabled engines, or with DPI_ENGINES_ENABLED the others; d_rank_list_free frees it. An engine whose data others
+ * serve in its place counts as disabled only for administrators. pool_prop is filled as by daos_cont_query. Each may be NULL.
+ *
+ * The symbol of this name is for programs of release 0.1.0. It gives all engines, and leaves pi_rebuild_st and pool_prop alone. */
 int
 daos_pool_query(daos_handle_t poh, d_rank_list_t **ranks, daos_pool_info_t *info,
 		daos_prop_t *pool_prop, daos_event_t *ev);
+
+int
+daos_pool_query2(daos_handle_t poh, d_rank_list_t **ranks, daos_pool_info_t *info,
+		 daos_prop_t *pool_prop, daos_event_t *ev);
+
+#define daos_pool_query daos_pool_query2
+
+/* -DER_NONEXIST if the pool is not on this target. */
+int
+daos_pool_query_target(daos_handle_t poh, uint32_t tgt, d_rank_t rank, daos_target_info_t *info, daos_event_t *ev);
+
+/* ncont says how many fit, then how many there are. -DER_TRUNC if they do not fit, unless cbuf is NULL. */
+int
+daos_pool_list_cont(daos_handle_t poh, daos_size_t *ncont, struct daos_pool_cont_info *cbuf, daos_event_t *ev);
+
+/* Attributes, as daos_cont.h describes them. */
+int
+daos_pool_list_attr(daos_handle_t poh, char *buffer, size_t *size, daos_event_t *ev);
+
+int
+daos_pool_get_attr(daos_handle_t poh, int n, char const *const names[], void *const buffers[], size_t sizes[],
+		   daos_event_t *ev);
+
+int
+daos_pool_set_attr(daos_handle_t poh, int n, char const *const names[], void const *const values[],
+		   size_t const sizes[], daos_event_t *ev);
+
+int
+daos_pool_del_attr(daos_handle_t poh, int n, char const *const names[], daos_event_t *ev);
 
 /* Packs what another process needs to use the same pool. Without memory, tells in iov_buf_len how much that takes. */
 int

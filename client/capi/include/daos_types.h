@@ -10,6 +10,19 @@ typedef uint64_t daos_size_t;
 typedef uint64_t daos_off_t;
 typedef uint64_t daos_epoch_t;
 
+/* The epochs from epr_lo to epr_hi, with both. */
+typedef struct {
+	daos_epoch_t epr_lo;
+	daos_epoch_t epr_hi;
+} daos_epoch_range_t;
+
+#define DAOS_EPOCH_MAX (~0ULL)
+
+/* Of a UUID as text, with its zero. */
+#define DAOS_UUID_STR_SIZE 37
+/* Of the name of an attribute of a pool or container. */
+#define DAOS_ATTR_NAME_MAX 511
+
 /* Something open: a pool, a container, a queue of events. 0 is none. */
 typedef struct {
 	uint64_t cookie;
@@ -85,6 +98,8 @@ typedef struct {
 	uint64_t da_sub_anchors;
 	uint8_t	 da_buf[104];
 } daos_anchor_t;
+
+#define DAOS_ANCHOR_INIT {DAOS_ANCHOR_TYPE_ZERO, 0, 0, 0, {0}}
 
 static inline int
 daos_anchor_is_eof(daos_anchor_t *anchor)

@@ -22,10 +22,14 @@ pub trait Call: AsyncFnOnce(Rc<World>) -> Result<(), Fault> + Send + 'static {}
 
 impl<T: AsyncFnOnce(Rc<World>) -> Result<(), Fault> + Send + 'static> Call for T {}
 
+/// Runs something that fails if it panics.
+pub fn unless_panic<T>(call: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
+    catch_unwind(AssertUnwindSafe(call)).unwrap_or(Err(Fault::MISC))
+}
+
 /// Runs what C has called, and says what became of it.
 pub fn guarded(style: Style, call: impl FnOnce() -> Result<(), Fault>) -> c_int {
-    let result = catch_unwind(AssertUnwindSafe(call)).unwrap_or(Err(Fault::MISC));
-    result.map_or_else(|fault| fault.code(style), |()| 0)
+    unless_panic(call).map_or_else(|fault| fault.code(style), |()| 0)
 }
 
 /// A future that fails if it panics. Else nobody would hear of it, and others would wait for what it was to do.

@@ -68,10 +68,8 @@ pub fn options(class: u32, chunk_bytes: u64) -> Result<FileOptions, Fault> {
     Ok(FileOptions { class: class_of(class)?, chunk_bytes: chunk_of(chunk_bytes), ..FileOptions::default() })
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn daos_oclass_name2id(name: *const c_char) -> c_int {
-    // SAFETY: C says that it is a string.
-    let Ok(class) = unsafe { memory::text(name) }.and_then(|name| served(&name)) else { return 0 };
+/// The number of a class; 0 if C has none for it.
+pub fn number_of(class: ObjectClass) -> u32 {
     let Ok(Schema { groups, .. }) = Schema::of(class) else { return 0 };
     let Some((scheme, _)) = SCHEMES.iter().find(|(_, start)| class_name(class).starts_with(start)) else {
         return 0;
@@ -80,5 +78,11 @@ unsafe extern "C" fn daos_oclass_name2id(name: *const c_char) -> c_int {
         Groups::All => ALL_GROUPS,
         Groups::Fixed(groups) => u32::from(groups),
     };
-    (scheme << 24 | groups).cast_signed()
+    scheme << 24 | groups
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn daos_oclass_name2id(name: *const c_char) -> c_int {
+    // SAFETY: C says that it is a string.
+    unsafe { memory::text(name) }.and_then(|name| served(&name)).map_or(0, number_of).cast_signed()
 }

@@ -11,11 +11,13 @@ use uuid::Uuid;
 
 use crate::{
     calls::{begin, wait},
+    container_properties,
     events::Event,
     fault::{Fault, Style},
     global::{Parcel, unpack},
     memory::{self, Out, Piece},
     pools::{Pool, is_writable},
+    properties::{Asked, Properties},
     world::World,
 };
 
@@ -139,12 +141,21 @@ unsafe extern "C" fn daos_cont_destroy2(
 unsafe extern "C" fn daos_cont_query(
     container: u64,
     info: *mut c_void,
-    _properties: *mut c_void,
+    properties: *mut Properties,
     event: *mut Event,
 ) -> c_int {
     let prepare = || {
         let info = Out::wanted(info.cast());
-        Ok(async move |world: Rc<World>| fill(&info, &world.get::<Container>(container)?.open).await)
+        // SAFETY: C says that they are there until the call is done.
+        let asked = unsafe { Asked::of(properties, container_properties::ALL) }?;
+        Ok(async move |world: Rc<World>| {
+            let open = &world.get::<Container>(container)?.open;
+            fill(&info, open).await?;
+            match asked {
+                Some(asked) => asked.fill(container_properties::values(open, &asked.kinds).await?),
+                None => Ok(()),
+            }
+        })
     };
     // SAFETY: the event is the caller's.
     unsafe { begin(Style::Daos, event, prepare) }

@@ -5,7 +5,12 @@
 //! * A read is short only where the file ends: callers go on as if they had everything.
 //! * A write that succeeds has written everything. One that is refused leaves a prefix of each contiguous range, and no gap within it.
 
-use std::{cell::RefCell, ffi::c_int, rc::Rc, slice};
+use std::{
+    cell::RefCell,
+    ffi::{c_int, c_void},
+    rc::Rc,
+    slice,
+};
 
 use daos::{FsError, IoBuffer, fs::SetAttributes};
 use daos_xstream::join_all;
@@ -14,8 +19,8 @@ use crate::{
     calls::{begin, wait},
     events::Event,
     fault::{Fault, Style},
-    files::Entry,
-    memory::{Memory, Out, Pieces},
+    files::{Entry, File},
+    memory::{self, Memory, Out, Pieces},
     world::World,
 };
 
@@ -245,6 +250,43 @@ unsafe extern "C" fn dfs_writex(
     unsafe { write((entry, event), || Transfer::among(ranges, memory)) }
 }
 
+/// The transfer of one buffer, whose length `size` has.
+///
+/// # Safety
+///
+/// Both are null, or there until the call is done.
+unsafe fn of_buffer(buffer: *const c_void, offset: u64, size: *mut u64) -> Result<Transfer, Fault> {
+    // SAFETY: the caller says so.
+    let memory = unsafe { Memory::at(buffer, memory::in_and_out(size)?.0 as usize) }?;
+    Transfer::new(&[Range { offset, length: memory.length() }], memory)
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dfs_sys_read(
+    _mount: u64,
+    entry: u64,
+    buffer: *mut c_void,
+    offset: u64,
+    size: *mut u64,
+    event: *mut Event,
+) -> c_int {
+    // SAFETY: C says that all of it is there until the call is done.
+    unsafe { read((entry, size, event), || of_buffer(buffer, offset, size)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dfs_sys_write(
+    _mount: u64,
+    entry: u64,
+    buffer: *const c_void,
+    offset: u64,
+    size: *mut u64,
+    event: *mut Event,
+) -> c_int {
+    // SAFETY: C says that all of it is there until the call is done.
+    unsafe { write((entry, event), || of_buffer(buffer, offset, size)) }
+}
+
 #[unsafe(no_mangle)]
 unsafe extern "C" fn dfs_get_size(_mount: u64, entry: u64, size: *mut u64) -> c_int {
     wait(Style::Posix, || {
@@ -256,24 +298,28 @@ unsafe extern "C" fn dfs_get_size(_mount: u64, entry: u64, size: *mut u64) -> c_
     })
 }
 
-#[unsafe(no_mangle)]
-extern "C" fn dfs_punch(_mount: u64, entry: u64, offset: u64, length: u64) -> c_int {
+/// Removes a range of a file.
+pub async fn punch(file: &File, offset: u64, length: u64) -> Result<(), Fault> {
     /// As a length: all that there is.
     const TO_THE_END: u64 = u64::MAX;
+    let end = offset.saturating_add(length);
+    if length != TO_THE_END {
+        let size = file.size().await?;
+        if offset >= size || length == 0 {
+            return Ok(());
+        }
+        if end < size {
+            return Ok(file.punch(offset..end, 0).await?);
+        }
+    }
+    Ok(file.set_attributes(SetAttributes { size: Some(offset), ..SetAttributes::default() }).await?)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn dfs_punch(_mount: u64, entry: u64, offset: u64, length: u64) -> c_int {
     wait(Style::Posix, || {
         Ok(async move |world: Rc<World>| {
-            let file = world.get::<Entry>(entry)?.file_to_change()?;
-            let end = offset.saturating_add(length);
-            if length != TO_THE_END {
-                let size = file.size().await?;
-                if offset >= size || length == 0 {
-                    return Ok(());
-                }
-                if end < size {
-                    return Ok(file.punch(offset..end, 0).await?);
-                }
-            }
-            Ok(file.set_attributes(SetAttributes { size: Some(offset), ..SetAttributes::default() }).await?)
+            punch(&world.get::<Entry>(entry)?.file_to_change()?, offset, length).await
         })
     })
 }

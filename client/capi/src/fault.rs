@@ -134,6 +134,17 @@ impl Fault {
         known.map_or(2001, |known| known.0)
     }
 
+    /// Refuses what DAOS has and this system has not. The number alone would not say what that is.
+    pub fn unsupported(what: std::fmt::Arguments<'_>) -> Self {
+        let _ = writeln!(io::stderr(), "daos: {what}");
+        Self::NOTSUPPORTED
+    }
+
+    /// The fault of an error of a pool or container handle.
+    pub fn of(error: impl Into<DaosError>) -> Self {
+        error.into().into()
+    }
+
     /// The fault that a status of the system is.
     fn of_status(status: i32) -> Self {
         match status {

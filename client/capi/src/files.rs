@@ -1,7 +1,7 @@
 //! Files, folders and links that are open.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::RefCell,
     collections::BTreeMap,
     ffi::{c_char, c_int},
     rc::Rc,
@@ -9,7 +9,7 @@ use std::{
 
 use daos::{
     ClientEnv, FsError, ObjectId, Objects,
-    fs::{self, Attributes, FilePlace, FileType, Inode, Opened, SetAttributes},
+    fs::{self, Attributes, FileOptions, FilePlace, FileType, Inode, Opened, SetAttributes, Timestamp},
 };
 use rustix::process::{getegid, geteuid};
 use serde::{Deserialize, Serialize};
@@ -18,10 +18,12 @@ use crate::{
     calls::wait,
     classes,
     fault::{Fault, Style},
-    folders::{Folder, Listing, entry_name},
+    folders::{Folder, entry_name, entry_or_folder},
     global::{Parcel, unpack},
+    listings::Listing,
     memory::{self, Out, Piece},
     mounts::{Mount, writes},
+    subjects::{Place, What, split},
     world::World,
 };
 
@@ -32,22 +34,15 @@ type Found = (Opened<Objects<ClientEnv>>, Inode);
 /// An open file, folder or link: `dfs_obj_t`.
 pub struct Entry {
     pub mount: Rc<Mount>,
-    what: RefCell<What>,
+    /// `None` once it is closed.
+    what: RefCell<Option<What>>,
     /// The way to it when it was opened; empty for a file that another process has told of.
-    pub path: Vec<u8>,
-    is_writable: Cell<bool>,
+    pub path: RefCell<Vec<u8>>,
+    is_writable: bool,
     /// Type and permissions when it was opened.
     mode: u32,
     /// Listings of a folder that have not ended.
     pub listings: RefCell<BTreeMap<u64, Listing>>,
-}
-
-#[derive(Clone)]
-enum What {
-    File(File),
-    Folder(Directory),
-    Link(Directory, Vec<u8>),
-    Closed,
 }
 
 impl Entry {
@@ -55,46 +50,48 @@ impl Entry {
         if writes(flags) {
             mount.check_writable()?;
         }
-        let (mount, what) = (mount.clone(), RefCell::new(what));
-        let is_writable = writes(flags).into();
-        Ok(Self { mount, what, path, is_writable, mode, listings: RefCell::default() })
+        let (mount, what, path) = (mount.clone(), RefCell::new(Some(what)), RefCell::new(path));
+        Ok(Self { mount, what, path, is_writable: writes(flags), mode, listings: RefCell::default() })
+    }
+
+    pub fn what(&self) -> Result<What, Fault> {
+        self.what.borrow().clone().ok_or(Fault::NO_HDL)
     }
 
     pub fn file(&self) -> Result<File, Fault> {
-        match &*self.what.borrow() {
-            What::File(file) => Ok(file.clone()),
+        match self.what()? {
+            What::File(file) => Ok(file),
             _ => Err(Fault::INVAL),
         }
     }
 
+    pub fn check_writable(&self) -> Result<(), Fault> {
+        if self.is_writable { Ok(()) } else { Err(Fault::NO_PERM) }
+    }
+
     /// The file, if it may be changed.
     pub fn file_to_change(&self) -> Result<File, Fault> {
-        if !self.is_writable.get() {
-            return Err(Fault::NO_PERM);
-        }
+        self.check_writable()?;
         self.file()
     }
 
     pub fn folder(&self) -> Result<Directory, Fault> {
-        match &*self.what.borrow() {
-            What::Folder(directory) => Ok(directory.clone()),
+        match self.what()? {
+            What::Folder(directory) => Ok(directory),
             _ => Err(Fault::NOTDIR),
         }
     }
 
-    async fn stat(&self) -> Result<Inode, Fault> {
-        let what = self.what.borrow().clone();
-        Ok(match what {
-            What::File(file) => file.stat().await?,
-            What::Folder(directory) => directory.own_inode().await?,
-            What::Link(directory, name) => directory.stat(&name).await?,
-            What::Closed => return Err(Fault::NO_HDL),
-        })
+    /// Takes in a clone of its folder that has changed.
+    pub fn keep_folder(&self, directory: Directory) {
+        if let Some(What::Folder(own)) = &mut *self.what.borrow_mut() {
+            *own = directory;
+        }
     }
 
     pub async fn close(&self) -> Result<(), Fault> {
         // Taken out first: the last one to close a file tidies up.
-        let What::File(file) = self.what.replace(What::Closed) else { return Ok(()) };
+        let Some(What::File(file)) = self.what.take() else { return Ok(()) };
         match file.close().await {
             Err(FsError::NotFound(_)) => Ok(()),
             closed => Ok(closed?),
@@ -102,22 +99,27 @@ impl Entry {
     }
 }
 
+/// `st_mode`, with the true type of pipes, sockets and devices.
+pub fn mode_of(inode: &Inode) -> u32 {
+    inode.kind().mode_bits() | inode.permissions
+}
+
 /// What C calls `struct stat`.
 pub fn stat_of(inode: &Inode) -> libc::stat {
-    const SECOND: u64 = 1_000_000_000;
     // SAFETY: all of it are numbers.
     let mut stat: libc::stat = unsafe { std::mem::zeroed() };
-    stat.st_mode = inode.mode();
+    stat.st_mode = mode_of(inode);
     stat.st_ino = inode.number();
-    stat.st_nlink = 1;
+    stat.st_nlink = inode.links().into();
+    stat.st_rdev = inode.device();
     (stat.st_uid, stat.st_gid) = (inode.uid, inode.gid);
     stat.st_size = inode.size.cast_signed();
     stat.st_blocks = inode.size.div_ceil(512).cast_signed();
     stat.st_blksize = 1 << 20;
-    let split = |time: u64| ((time / SECOND).cast_signed(), (time % SECOND).cast_signed());
-    (stat.st_atime, stat.st_atime_nsec) = split(inode.accessed);
-    (stat.st_mtime, stat.st_mtime_nsec) = split(inode.modified);
-    (stat.st_ctime, stat.st_ctime_nsec) = split(inode.changed);
+    let split = |time: Timestamp| (time.seconds, i64::from(time.nanoseconds));
+    (stat.st_atime, stat.st_atime_nsec) = split(inode.access_time());
+    (stat.st_mtime, stat.st_mtime_nsec) = split(inode.modification_time());
+    (stat.st_ctime, stat.st_ctime_nsec) = split(inode.change_time());
     stat
 }
 
@@ -152,12 +154,13 @@ impl Answer {
             Opened::Directory(directory) => What::Folder(directory),
             Opened::Symlink => {
                 let (directory, name) = link();
-                What::Link(directory, name)
+                What::Link(directory, name, inode.object)
             }
         };
-        self.mode.set(inode.mode());
+        self.mode.set(mode_of(&inode));
         self.stat.set(stat_of(&inode));
-        self.entry.set(world.keep(mount.container, Entry::new(mount, (what, inode.mode()), path, flags)?)?);
+        self.entry
+            .set(world.keep(mount.container, Entry::new(mount, (what, mode_of(&inode)), path, flags)?)?);
         Ok(())
     }
 }
@@ -180,20 +183,15 @@ unsafe extern "C" fn dfs_lookup(
             let path = mount.path(&path)?;
             let found = mount.fs.open_any(&path, flags & libc::O_NOFOLLOW == 0).await?;
             let link = match found.0 {
-                Opened::Symlink => Some(link_at(&mount, &path).await?),
+                Opened::Symlink => {
+                    let Place { folder, name } = Place::within(&mount, &path).await?;
+                    Some((folder.directory, name.ok_or(Fault::INVAL)?))
+                }
                 _ => None,
             };
             answer.fill(&world, &mount, found, (path, flags), || link.expect("it is one"))
         })
     })
-}
-
-/// The folder and name of a link.
-async fn link_at(mount: &Mount, path: &[u8]) -> Result<(Directory, Vec<u8>), Fault> {
-    let end = path.iter().rposition(|byte| *byte != b'/').map_or(0, |last| last + 1);
-    let slash = path[..end].iter().rposition(|byte| *byte == b'/').unwrap_or(0);
-    let directory = mount.fs.open_directory(&path[..=slash]).await?;
-    Ok((directory, path[slash + 1..end].to_vec()))
 }
 
 #[unsafe(no_mangle)]
@@ -224,7 +222,8 @@ unsafe extern "C" fn dfs_lookup_rel(
 
 /// What `dfs_open` opens or makes.
 struct Wanted {
-    file_type: FileType,
+    /// `None`: whatever is there, or else a new file.
+    file_type: Option<FileType>,
     attributes: Attributes,
     flags: c_int,
     /// Of a link.
@@ -232,8 +231,47 @@ struct Wanted {
 }
 
 impl Wanted {
+    /// # Safety
+    ///
+    /// The target is null, or ends with a zero.
+    unsafe fn new(
+        (mode, flags): (u32, c_int),
+        options: FileOptions,
+        target: *const c_char,
+    ) -> Result<Self, Fault> {
+        let file_type = match mode & libc::S_IFMT {
+            0 => None,
+            libc::S_IFREG => Some(FileType::File),
+            libc::S_IFDIR => Some(FileType::Directory),
+            libc::S_IFLNK => Some(FileType::Symlink),
+            _ => return Err(Fault::INVAL),
+        };
+        if flags & libc::O_APPEND != 0 {
+            return Err(Fault::NOTSUPPORTED);
+        }
+        let makes_link = file_type == Some(FileType::Symlink) && flags & libc::O_CREAT != 0;
+        // SAFETY: the caller says so.
+        let target = if makes_link { unsafe { memory::bytes(target) }? } else { Vec::new() };
+        Ok(Self { file_type, attributes: Attributes { options, ..own_attributes(mode) }, flags, target })
+    }
+
+    /// Opens it under a name, and gives it to the caller.
+    async fn keep(
+        &self,
+        world: &World,
+        (folder, name): (Folder, Vec<u8>),
+        answer: &Answer,
+    ) -> Result<(), Fault> {
+        if self.flags & libc::O_CREAT != 0 || writes(self.flags) {
+            folder.mount.check_writable()?;
+        }
+        let found = self.open(&folder.directory, &name).await?;
+        let path = folder.path_of(&name);
+        answer.fill(world, &folder.mount, found, (path, self.flags), || (folder.directory.clone(), name))
+    }
+
     async fn make(&self, folder: &Directory, name: &[u8]) -> Result<Found, FsError> {
-        match self.file_type {
+        match self.file_type.unwrap_or(FileType::File) {
             FileType::File => {
                 let (file, inode) = folder.create_and_stat(name, self.attributes).await?;
                 Ok((Opened::File(file), inode))
@@ -262,7 +300,7 @@ impl Wanted {
                 Err(FsError::NotFound(_)) if makes => continue,
                 found => found?,
             };
-            if inode.file_type != self.file_type {
+            if self.file_type.is_some_and(|wanted| inode.file_type != wanted) {
                 return Err(Fault::INVAL);
             }
             if let Opened::File(file) = &opened
@@ -290,31 +328,55 @@ unsafe extern "C" fn dfs_open(
     entry: *mut u64,
 ) -> c_int {
     wait(Style::Posix, || {
-        let file_type = match mode & libc::S_IFMT {
-            libc::S_IFREG => FileType::File,
-            libc::S_IFDIR => FileType::Directory,
-            libc::S_IFLNK => FileType::Symlink,
-            _ => return Err(Fault::INVAL),
-        };
-        if flags & libc::O_APPEND != 0 {
-            return Err(Fault::NOTSUPPORTED);
+        if mode & libc::S_IFMT == 0 {
+            return Err(Fault::INVAL);
         }
-        let makes_link = file_type == FileType::Symlink && flags & libc::O_CREAT != 0;
         // SAFETY: C says that they are strings.
-        let (name, target) =
-            unsafe { (entry_name(name)?, if makes_link { memory::bytes(target)? } else { Vec::new() }) };
-        let options = classes::options(class, chunk_bytes)?;
-        let attributes = Attributes { options, ..own_attributes(mode) };
-        let wanted = Wanted { file_type, attributes, flags, target };
+        let (wanted, name) = unsafe {
+            (Wanted::new((mode, flags), classes::options(class, chunk_bytes)?, target)?, entry_name(name)?)
+        };
         let answer = Answer::at(entry, std::ptr::null_mut(), std::ptr::null_mut())?;
         Ok(async move |world: Rc<World>| {
-            let folder = Folder::of(&world, mount, parent)?;
-            if flags & libc::O_CREAT != 0 || writes(flags) {
-                folder.mount.check_writable()?;
+            wanted.keep(&world, (Folder::of(&world, mount, parent)?, name), &answer).await
+        })
+    })
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dfs_sys_open(
+    mount: u64,
+    path: *const c_char,
+    mode: u32,
+    flags: c_int,
+    class: u32,
+    chunk_bytes: u64,
+    target: *const c_char,
+    entry: *mut u64,
+) -> c_int {
+    const ONLY_NEW: c_int = libc::O_CREAT | libc::O_EXCL;
+    wait(Style::Posix, || {
+        // SAFETY: C says that they are strings.
+        let (wanted, path) = unsafe {
+            (Wanted::new((mode, flags), classes::options(class, chunk_bytes)?, target)?, memory::bytes(path)?)
+        };
+        let answer = Answer::at(entry, std::ptr::null_mut(), std::ptr::null_mut())?;
+        let is_only_new = flags & ONLY_NEW == ONLY_NEW;
+        let follows =
+            flags & libc::O_NOFOLLOW == 0 && !is_only_new && wanted.file_type != Some(FileType::Symlink);
+        Ok(async move |world: Rc<World>| {
+            match Place::of_path(&world, mount, &path).await?.followed(follows).await? {
+                Place { folder, name: Some(name) } => wanted.keep(&world, (folder, name), &answer).await,
+                _ if is_only_new => Err(Fault::EXIST),
+                _ if wanted.file_type.is_some_and(|wanted| wanted != FileType::Directory) => {
+                    Err(Fault::INVAL)
+                }
+                Place { folder: Folder { mount, directory, path }, .. } => {
+                    let mode = directory.own_inode().await?.mode();
+                    let opened = Entry::new(&mount, (What::Folder(directory), mode), path, flags)?;
+                    answer.entry.set(world.keep(mount.container, opened)?);
+                    Ok(())
+                }
             }
-            let found = wanted.open(&folder.directory, &name).await?;
-            let path = folder.path_of(&name);
-            answer.fill(&world, &folder.mount, found, (path, flags), || (folder.directory.clone(), name))
         })
     })
 }
@@ -325,8 +387,8 @@ unsafe extern "C" fn dfs_dup(_mount: u64, entry: u64, flags: c_int, copy: *mut u
         let copy = Out::needed(copy)?;
         Ok(async move |world: Rc<World>| {
             let entry = world.get::<Entry>(entry)?;
-            let what = entry.what.borrow().clone();
-            let new = Entry::new(&entry.mount, (what, entry.mode), entry.path.clone(), flags)?;
+            let new =
+                Entry::new(&entry.mount, (entry.what()?, entry.mode), entry.path.borrow().clone(), flags)?;
             copy.set(world.keep(entry.mount.container, new)?);
             Ok(())
         })
@@ -338,7 +400,39 @@ extern "C" fn dfs_release(entry: u64) -> c_int {
     wait(Style::Posix, || Ok(async move |world: Rc<World>| world.release::<Entry>(entry)?.close().await))
 }
 
-/// What other processes need to open the same file.
+#[unsafe(no_mangle)]
+extern "C" fn dfs_sys_close(entry: u64) -> c_int {
+    dfs_release(entry)
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dfs_update_parent(entry: u64, sibling: u64, name: *const c_char) -> c_int {
+    wait(Style::Posix, || {
+        // SAFETY: C says that it is a string.
+        let name = unsafe { entry_or_folder(name) }?;
+        Ok(async move |world: Rc<World>| {
+            let (entry, sibling) = (world.get::<Entry>(entry)?, world.get::<Entry>(sibling)?);
+            let name =
+                name.or_else(|| split(&entry.path.borrow()).1.map(<[u8]>::to_vec)).ok_or(Fault::INVAL)?;
+            let way = sibling.path.borrow().clone();
+            let (Place { folder, name: Some(_) }, true) =
+                (Place::within(&entry.mount, &way).await?, entry.mount.container == sibling.mount.container)
+            else {
+                return Err(Fault::INVAL);
+            };
+            entry.path.replace(folder.path_of(&name));
+            entry.what.replace(Some(match entry.what()? {
+                What::Folder(directory) => What::Folder(directory.moved(&folder.directory, &name)),
+                What::Link(.., object) => What::Link(folder.directory, name, object),
+                // It follows its name by itself.
+                file => file,
+            }));
+            Ok(())
+        })
+    })
+}
+
+/// What other processes need to open the same file. A folder has its path as `name`.
 #[derive(Serialize, Deserialize)]
 struct Global {
     folder: ObjectId,
@@ -355,11 +449,20 @@ unsafe extern "C" fn dfs_obj_local2global(_mount: u64, entry: u64, global: *mut 
         let parcel = unsafe { Parcel::at(global) }?;
         Ok(async move |world: Rc<World>| {
             let entry = world.get::<Entry>(entry)?;
-            let file = entry.file()?;
-            // It may have moved since.
-            file.stat().await?;
-            let FilePlace { directory, name, object } = file.place().ok_or(Fault::NONEXIST)?;
-            let (is_writable, mode) = (entry.is_writable.get(), entry.mode);
+            let FilePlace { directory, name, object } = match entry.what()? {
+                What::File(file) => {
+                    // It may have moved since.
+                    file.stat().await?;
+                    file.place().ok_or(Fault::NONEXIST)?
+                }
+                What::Folder(folder) => FilePlace {
+                    directory: folder.object(),
+                    name: entry.path.borrow().clone(),
+                    object: folder.object(),
+                },
+                What::Child(..) | What::Link(..) => return Err(Fault::INVAL),
+            };
+            let (is_writable, mode) = (entry.is_writable, entry.mode);
             parcel.fill(&Global { folder: directory, name, file: object, is_writable, mode })
         })
     })
@@ -373,11 +476,19 @@ unsafe extern "C" fn dfs_obj_global2local(mount: u64, flags: c_int, global: Piec
         let entry = Out::needed(entry)?;
         Ok(async move |world: Rc<World>| {
             let mount = world.get::<Mount>(mount)?;
-            let place = FilePlace { directory: global.folder, name: global.name, object: global.file };
-            let file = mount.fs.open_placed(&place).await?;
+            let (what, path) = if global.mode & libc::S_IFMT == libc::S_IFDIR {
+                let folder = mount.fs.open_directory([&global.name[..], b"/"].concat()).await?;
+                if folder.object() != global.file {
+                    return Err(Fault::NONEXIST);
+                }
+                (What::Folder(folder), global.name)
+            } else {
+                let place = FilePlace { directory: global.folder, name: global.name, object: global.file };
+                (What::File(mount.fs.open_placed(&place).await?), Vec::new())
+            };
             // No flags inherit those of the other process.
             let flags = if global.is_writable { libc::O_RDWR } else { flags };
-            let new = Entry::new(&mount, (What::File(file), global.mode), Vec::new(), flags)?;
+            let new = Entry::new(&mount, (what, global.mode), path, flags)?;
             entry.set(world.keep(mount.container, new)?);
             Ok(())
         })
@@ -389,7 +500,7 @@ unsafe extern "C" fn dfs_ostat(_mount: u64, entry: u64, stat: *mut libc::stat) -
     wait(Style::Posix, || {
         let stat = Out::needed(stat)?;
         Ok(async move |world: Rc<World>| {
-            stat.set(stat_of(&world.get::<Entry>(entry)?.stat().await?));
+            stat.set(stat_of(&world.get::<Entry>(entry)?.what()?.stat().await?));
             Ok(())
         })
     })

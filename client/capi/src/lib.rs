@@ -2,13 +2,17 @@
 //!
 //! # Invariants
 //!
-//! * No pointer of ours is in the hands of a program, but for hash tables, whose records are its own memory. What it holds, handles,
-//!   mounts and open files, are numbers: a wrong one is an error.
+//! * Handles, mounts and open files are numbers: a wrong one is an error. Pointers are given only where a program reads the memory:
+//!   hash tables, properties, access lists and the entry of a folder stream.
 //! * No panic crosses the border: a call that has one fails.
 //! * The memory of a caller is touched while his call lasts: until it returns, or its event is done.
 
+mod acl;
+mod attributes;
 mod calls;
 mod classes;
+mod connections;
+mod container_properties;
 mod containers;
 mod data;
 mod events;
@@ -18,9 +22,18 @@ mod folders;
 mod global;
 mod gurt;
 mod hash_table;
+mod layouts;
 mod library;
+mod listings;
 mod memory;
 mod mounts;
 mod names;
+mod paths;
+mod pool_state;
 mod pools;
+mod principals;
+mod properties;
+mod snapshots;
+mod subjects;
+mod user_attributes;
 mod world;

@@ -241,15 +241,33 @@ impl Drop for Hello {
 
 #[unsafe(no_mangle)]
 extern "C" fn daos_init() -> c_int {
-    guarded(Style::Daos, || {
+    init(Style::Daos)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn daos_fini() -> c_int {
+    fini(Style::Daos)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn dfs_init() -> c_int {
+    init(Style::Posix)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn dfs_fini() -> c_int {
+    fini(Style::Posix)
+}
+
+fn init(style: Style) -> c_int {
+    guarded(style, || {
         lock(&library().state).users += 1;
         Ok(())
     })
 }
 
-#[unsafe(no_mangle)]
-extern "C" fn daos_fini() -> c_int {
-    guarded(Style::Daos, || {
+fn fini(style: Style) -> c_int {
+    guarded(style, || {
         let library = library();
         let running = {
             let mut state = lock(&library.state);

@@ -53,6 +53,57 @@ impl<T> Out<T> {
     }
 }
 
+/// Where an array of results goes.
+pub struct Outs<T> {
+    start: *mut T,
+    count: usize,
+}
+
+// SAFETY: as for `Out`.
+unsafe impl<T> Send for Outs<T> {}
+
+impl<T> Outs<T> {
+    /// Room for so many; null has none.
+    pub fn at(start: *mut T, count: usize) -> Self {
+        Self { start, count: if start.is_null() { 0 } else { count } }
+    }
+
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Sets the first ones, as far as there is room.
+    pub fn set(&self, values: impl IntoIterator<Item = T>) {
+        for (index, value) in values.into_iter().take(self.count).enumerate() {
+            Out(self.start.wrapping_add(index)).set(value);
+        }
+    }
+}
+
+/// An argument that the call reads and later sets: its value, and its place.
+///
+/// # Safety
+///
+/// It is null, or there until the call is done.
+pub unsafe fn in_and_out<T: Copy>(place: *mut T) -> Result<(T, Out<T>), Fault> {
+    let out = Out::needed(place)?;
+    // SAFETY: the caller says so. It may be packed.
+    Ok((unsafe { place.read_unaligned() }, out))
+}
+
+/// A copy of an array.
+///
+/// # Safety
+///
+/// It is null, or so many are there.
+pub unsafe fn array<T: Copy>(start: *const T, count: usize) -> Result<Vec<T>, Fault> {
+    if start.is_null() && count > 0 {
+        return Err(Fault::INVAL);
+    }
+    // SAFETY: the caller says so.
+    Ok((0..count).map(|index| unsafe { start.add(index).read_unaligned() }).collect())
+}
+
 /// The bytes of a string.
 ///
 /// # Safety
@@ -74,6 +125,16 @@ pub unsafe fn bytes(string: *const c_char) -> Result<Vec<u8>, Fault> {
 pub unsafe fn text(string: *const c_char) -> Result<String, Fault> {
     // SAFETY: the caller says so.
     String::from_utf8(unsafe { bytes(string) }?).map_err(|_| Fault::INVAL)
+}
+
+/// The same where null is none.
+///
+/// # Safety
+///
+/// As for [`bytes`].
+pub unsafe fn optional_text(string: *const c_char) -> Result<Option<String>, Fault> {
+    // SAFETY: the caller says so.
+    (!string.is_null()).then(|| unsafe { text(string) }).transpose()
 }
 
 /// Memory that a call reads from or writes to: pieces, from the first byte to the last.
@@ -109,6 +170,49 @@ impl Memory {
             memory.push((piece.start.cast(), piece.length));
         }
         Ok(Self(memory))
+    }
+
+    /// One piece.
+    ///
+    /// # Safety
+    ///
+    /// It is null, or there until the call is done.
+    pub unsafe fn at(start: *const c_void, length: usize) -> Result<Self, Fault> {
+        match length {
+            0 => Ok(Self(Vec::new())),
+            _ if start.is_null() || length > isize::MAX as usize => Err(Fault::INVAL),
+            _ => Ok(Self(vec![(start.cast_mut().cast(), length)])),
+        }
+    }
+
+    /// The same for a result. Null has no room: the caller asks for the size only.
+    ///
+    /// # Safety
+    ///
+    /// As for [`at`](Self::at).
+    pub unsafe fn room(start: *const c_void, length: usize) -> Result<Self, Fault> {
+        // SAFETY: the caller says so.
+        unsafe { Self::at(start, if start.is_null() { 0 } else { length }) }
+    }
+
+    /// A copy of its bytes.
+    pub fn to_vec(&self) -> Vec<u8> {
+        let mut bytes = vec![0; self.length() as usize];
+        self.read(&mut bytes);
+        bytes
+    }
+
+    /// Fills it with as many whole names as fit, each with a zero behind it. Returns the room that all of them take.
+    pub fn write_names<'a>(&self, names: impl IntoIterator<Item = &'a [u8]>) -> u64 {
+        let (mut all, mut fitting) = (Vec::new(), 0);
+        for name in names {
+            all.extend(name.iter().chain(&[0]));
+            if all.len() as u64 <= self.length() {
+                fitting = all.len();
+            }
+        }
+        self.write(&all[..fitting]);
+        all.len() as u64
     }
 
     /// Its bytes.
@@ -169,4 +273,9 @@ pub fn given(bytes: &[u8]) -> *mut c_char {
         }
     }
     place.cast()
+}
+
+/// The same, but a lack of memory is an error.
+pub fn allocated(bytes: &[u8]) -> Result<*mut c_char, Fault> {
+    Some(given(bytes)).filter(|place| !place.is_null()).ok_or(Fault::NOMEM)
 }

@@ -1,23 +1,25 @@
 //! Mounted containers.
 
 use std::{
-    cell::RefCell,
-    ffi::{c_char, c_int, c_void},
+    cell::{Cell, RefCell},
+    ffi::{c_char, c_int},
     rc::Rc,
 };
 
-use daos::{ClientEnv, Container as Open, ContainerProperties, FormatOptions, Fs, Objects};
+use daos::{ClientEnv, Epoch, FormatOptions, Fs, Objects};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
-    calls::wait,
-    classes::{chunk_of, class_of},
+    calls::{Call, wait},
+    classes::{chunk_of, class_of, number_of},
+    container_properties::NewContainer,
     containers::{self, Container},
     fault::{Fault, Style},
     global::{Parcel, unpack},
     memory::{self, Out, Piece},
-    pools::Pool,
+    properties::{self, Properties},
+    snapshots,
     world::World,
 };
 
@@ -30,6 +32,12 @@ pub struct Mount {
     pub container: u64,
     pub is_writable: bool,
     pub is_timed: bool,
+    /// The snapshot that it shows.
+    snapshot: Option<u64>,
+    /// It has opened its pool and container, and closes them.
+    pub is_connected: Cell<bool>,
+    /// How often the program has borrowed the handles of pool and container.
+    pub lent: [Cell<u32>; 2],
     /// What every path begins with.
     prefix: RefCell<Vec<u8>>,
 }
@@ -59,87 +67,118 @@ impl Mount {
     }
 }
 
-async fn tree_of(container: &Open, is_writable: bool) -> Result<Tree, Fault> {
-    Ok(if is_writable { container.mount().await? } else { container.mount_newest().await? })
+/// What a mount shows.
+#[derive(Clone)]
+pub enum View {
+    Present {
+        is_writable: bool,
+    },
+    /// By epoch, or else by name.
+    Snapshot(u64, Option<String>),
 }
 
-fn keep(world: &World, container: u64, (open, fs): (&Open, Tree), is_writable: bool) -> Result<u64, Fault> {
-    let (is_timed, prefix) = (open.handle().is_timed(), RefCell::default());
-    world.keep(container, Mount { fs, container, is_writable, is_timed, prefix })
+impl View {
+    pub fn of(flags: c_int) -> Self {
+        Self::Present { is_writable: writes(flags) }
+    }
+
+    pub fn is_writable(&self) -> bool {
+        matches!(self, Self::Present { is_writable: true })
+    }
 }
 
 /// Mounts an open container.
-async fn mount_open(world: &World, container: u64, is_writable: bool) -> Result<u64, Fault> {
-    let open = world.get::<Container>(container)?;
-    if is_writable && !open.is_writable {
+pub async fn mount_open(world: &World, container: u64, view: View) -> Result<u64, Fault> {
+    let (opened, is_writable) = (world.get::<Container>(container)?, view.is_writable());
+    if is_writable && !opened.is_writable {
         return Err(Fault::NO_PERM);
     }
-    let fs = tree_of(&open.open, is_writable).await?;
-    keep(world, container, (&open.open, fs), is_writable)
+    let open = &opened.open;
+    let (fs, snapshot) = match view {
+        View::Present { is_writable: true } => (open.mount().await?, None),
+        View::Present { is_writable: false } => (open.mount_newest().await?, None),
+        View::Snapshot(epoch, name) => {
+            let epoch = snapshots::find(open, epoch, name.as_deref()).await?;
+            (open.mount_at(Epoch(epoch)).await?, Some(epoch))
+        }
+    };
+    let (is_timed, (is_connected, lent, prefix)) = (open.handle().is_timed(), Default::default());
+    world
+        .keep(container, Mount { fs, container, is_writable, is_timed, snapshot, is_connected, lent, prefix })
+}
+
+/// Ends a mount. `is_connected` says how the caller thinks that it was made.
+pub async fn unmount(world: &World, number: u64, is_connected: bool) -> Result<(), Fault> {
+    let mount = world.get::<Mount>(number)?;
+    if mount.is_connected.get() != is_connected {
+        return Err(Fault::INVAL);
+    }
+    if mount.lent.iter().any(|count| count.get() > 0) {
+        return Err(Fault::BUSY);
+    }
+    // Whatever comes of the rest, the container can be closed.
+    world.release::<Mount>(number)?.sync().await
 }
 
 /// `dfs_attr_t`.
 #[repr(C)]
-struct Attributes {
+pub struct Attributes {
     id: u64,
     chunk_size: u64,
     class: u32,
-    properties: *mut c_void,
+    properties: *mut Properties,
     mode: u32,
     folder_class: u32,
     file_class: u32,
     hints: [c_char; 128],
 }
 
-/// What the attributes say; null is the default.
+/// The container that attributes ask for; null is the default.
 ///
 /// # Safety
 ///
 /// They are null, or there.
-unsafe fn format(attributes: *const c_void) -> Result<FormatOptions, Fault> {
-    let mut format = FormatOptions::default();
+pub unsafe fn new_container(
+    label: Option<String>,
+    attributes: *const Attributes,
+) -> Result<NewContainer, Fault> {
+    let (mut format, mut given) = (FormatOptions::default(), Vec::new());
     // SAFETY: the caller says so.
-    if let Some(attributes) = unsafe { attributes.cast::<Attributes>().as_ref() } {
+    if let Some(attributes) = unsafe { attributes.as_ref() } {
         let all = class_of(attributes.class)?;
         format.chunk_bytes = chunk_of(attributes.chunk_size).unwrap_or(format.chunk_bytes);
         format.file_class = class_of(attributes.file_class)?.or(all).unwrap_or(format.file_class);
         format.directory_class = class_of(attributes.folder_class)?.unwrap_or(format.directory_class);
+        // SAFETY: the caller says so.
+        given = unsafe { properties::read(attributes.properties) }?;
     }
-    Ok(format)
+    NewContainer::new(label, &given, Some(format))
 }
 
 /// Makes a container, and opens and mounts it as far as the caller wants that.
 fn create(
     pool: u64,
-    label: Option<String>,
-    format: FormatOptions,
+    new: NewContainer,
     (uuid, container, mounted): (*mut [u8; 16], *mut u64, *mut u64),
-) -> Result<impl AsyncFnOnce(Rc<World>) -> Result<(), Fault> + Send + 'static, Fault> {
+) -> Result<impl Call, Fault> {
     let (uuid, container, mounted) = (Out::wanted(uuid), Out::wanted(container), Out::wanted(mounted));
     if mounted.is_wanted() && !container.is_wanted() {
         return Err(Fault::INVAL);
     }
     Ok(async move |world: Rc<World>| {
-        let made = {
-            let pool = world.get::<Pool>(pool)?;
-            let properties = ContainerProperties::default();
-            pool.open.container_create_posix_with(label.as_deref(), properties, format).await?
-        };
+        let made = new.create(&world, pool).await?;
         uuid.set(made.into_bytes());
         if !container.is_wanted() {
             return Ok(());
         }
-        let opened = containers::open(&world, pool, &made.to_string(), true).await?;
-        let fs = match mounted.is_wanted() {
-            true => opened.or_close(tree_of(&opened.open, true).await.map(Some)).await?,
-            false => None,
-        };
-        let open = opened.open.clone();
-        let number = world.keep(pool, opened)?;
-        container.set(number);
-        if let Some(fs) = fs {
-            mounted.set(keep(&world, number, (&open, fs), true)?);
+        let number = world.keep(pool, containers::open(&world, pool, &made.to_string(), true).await?)?;
+        if mounted.is_wanted() {
+            match mount_open(&world, number, View::of(libc::O_RDWR)).await {
+                Ok(mount) => mounted.set(mount),
+                Err(fault) => return world.release::<Container>(number)?.or_close(Err(fault)).await,
+            }
         }
+        container.set(number);
         Ok(())
     })
 }
@@ -148,15 +187,15 @@ fn create(
 unsafe extern "C" fn dfs_cont_create_with_label(
     pool: u64,
     label: *const c_char,
-    attributes: *const c_void,
+    attributes: *const Attributes,
     uuid: *mut [u8; 16],
     container: *mut u64,
     mounted: *mut u64,
 ) -> c_int {
     wait(Style::Posix, || {
         // SAFETY: C says what they are.
-        let (label, format) = unsafe { (memory::text(label)?, format(attributes)?) };
-        create(pool, Some(label), format, (uuid, container, mounted))
+        let new = unsafe { new_container(Some(memory::text(label)?), attributes) }?;
+        create(pool, new, (uuid, container, mounted))
     })
 }
 
@@ -164,7 +203,7 @@ unsafe extern "C" fn dfs_cont_create_with_label(
 unsafe extern "C" fn dfs_cont_create(
     pool: u64,
     uuid: *mut [u8; 16],
-    attributes: *const c_void,
+    attributes: *const Attributes,
     container: *mut u64,
     mounted: *mut u64,
 ) -> c_int {
@@ -173,8 +212,8 @@ unsafe extern "C" fn dfs_cont_create(
             return Err(Fault::INVAL);
         }
         // SAFETY: C says what they are.
-        let format = unsafe { format(attributes) }?;
-        create(pool, None, format, (uuid, container, mounted))
+        let new = unsafe { new_container(None, attributes) }?;
+        create(pool, new, (uuid, container, mounted))
     })
 }
 
@@ -183,23 +222,57 @@ pub fn writes(flags: c_int) -> bool {
     flags & libc::O_ACCMODE != libc::O_RDONLY
 }
 
+fn mount(container: u64, view: View, mounted: *mut u64) -> Result<impl Call, Fault> {
+    let mounted = Out::needed(mounted)?;
+    Ok(async move |world: Rc<World>| {
+        mounted.set(mount_open(&world, container, view).await?);
+        Ok(())
+    })
+}
+
 #[unsafe(no_mangle)]
 unsafe extern "C" fn dfs_mount(_pool: u64, container: u64, flags: c_int, mounted: *mut u64) -> c_int {
+    wait(Style::Posix, || mount(container, View::of(flags), mounted))
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dfs_mount_snap(
+    _pool: u64,
+    container: u64,
+    _flags: c_int,
+    epoch: u64,
+    name: *const c_char,
+    mounted: *mut u64,
+) -> c_int {
     wait(Style::Posix, || {
-        let mounted = Out::needed(mounted)?;
-        Ok(async move |world: Rc<World>| {
-            mounted.set(mount_open(&world, container, writes(flags)).await?);
-            Ok(())
-        })
+        // SAFETY: C says that it is a string.
+        let name = unsafe { memory::optional_text(name) }?;
+        mount(container, View::Snapshot(epoch, name), mounted)
     })
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn dfs_umount(mount: u64) -> c_int {
+    wait(Style::Posix, || Ok(async move |world: Rc<World>| unmount(&world, mount, false).await))
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dfs_query(mount: u64, attributes: *mut Attributes) -> c_int {
     wait(Style::Posix, || {
+        let attributes = Out::needed(attributes)?;
         Ok(async move |world: Rc<World>| {
-            // Whatever comes of the rest, the container can be closed.
-            world.release::<Mount>(mount)?.sync().await
+            let format = world.get::<Mount>(mount)?.fs.superblock().options;
+            attributes.set(Attributes {
+                id: 0,
+                chunk_size: format.chunk_bytes.into(),
+                class: number_of(format.file_class),
+                properties: std::ptr::null_mut(),
+                mode: 0,
+                folder_class: number_of(format.directory_class),
+                file_class: number_of(format.file_class),
+                hints: [0; 128],
+            });
+            Ok(())
         })
     })
 }
@@ -229,9 +302,24 @@ unsafe extern "C" fn dfs_set_prefix(mount: u64, prefix: *const c_char) -> c_int 
 
 /// What other processes need to mount the same container.
 #[derive(Serialize, Deserialize)]
-struct Global {
-    container: Uuid,
+pub struct Global {
+    pub container: Uuid,
     is_writable: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    snapshot: Option<u64>,
+}
+
+impl Global {
+    pub fn of(world: &World, mount: &Mount) -> Result<Self, Fault> {
+        let container = world.get::<Container>(mount.container)?.open.handle().container();
+        Ok(Self { container, is_writable: mount.is_writable, snapshot: mount.snapshot })
+    }
+
+    /// No flags inherit those of the other process.
+    pub fn view(&self, flags: c_int) -> View {
+        let present = View::Present { is_writable: self.is_writable || writes(flags) };
+        self.snapshot.map_or(present, |epoch| View::Snapshot(epoch, None))
+    }
 }
 
 #[unsafe(no_mangle)]
@@ -239,11 +327,7 @@ unsafe extern "C" fn dfs_local2global(mount: u64, global: *mut Piece) -> c_int {
     wait(Style::Posix, || {
         // SAFETY: it is there while this lasts.
         let parcel = unsafe { Parcel::at(global) }?;
-        Ok(async move |world: Rc<World>| {
-            let mount = world.get::<Mount>(mount)?;
-            let container = world.get::<Container>(mount.container)?.open.handle().container();
-            parcel.fill(&Global { container, is_writable: mount.is_writable })
-        })
+        Ok(async move |world: Rc<World>| parcel.fill(&Global::of(&world, &*world.get::<Mount>(mount)?)?))
     })
 }
 
@@ -263,9 +347,65 @@ unsafe extern "C" fn dfs_global2local(
             if world.get::<Container>(container)?.open.handle().container() != global.container {
                 return Err(Fault::INVAL);
             }
-            // No flags inherit those of the other process.
-            mounted.set(mount_open(&world, container, global.is_writable || writes(flags)).await?);
+            mounted.set(mount_open(&world, container, global.view(flags)).await?);
             Ok(())
         })
+    })
+}
+
+/// Makes a call of `dfs_sys` with its flags. They turn off a cache and a lock that this library does not have.
+pub fn with_sys_flags(flags: c_int, call: impl FnOnce() -> c_int) -> c_int {
+    const NO_CACHE_AND_NO_LOCK: c_int = 3;
+    if flags & !NO_CACHE_AND_NO_LOCK == 0 { call() } else { libc::EINVAL }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dfs_sys_mount(
+    pool: u64,
+    container: u64,
+    flags: c_int,
+    sys_flags: c_int,
+    mounted: *mut u64,
+) -> c_int {
+    // SAFETY: C says what they are.
+    with_sys_flags(sys_flags, || unsafe { dfs_mount(pool, container, flags, mounted) })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn dfs_sys_umount(mount: u64) -> c_int {
+    dfs_umount(mount)
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dfs_sys_set_prefix(mount: u64, prefix: *const c_char) -> c_int {
+    // SAFETY: C says that it is a string.
+    unsafe { dfs_set_prefix(mount, prefix) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dfs_sys_local2global(mount: u64, global: *mut Piece) -> c_int {
+    // SAFETY: C says that it is there.
+    unsafe { dfs_local2global(mount, global) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dfs_sys_global2local(
+    pool: u64,
+    container: u64,
+    flags: c_int,
+    sys_flags: c_int,
+    global: Piece,
+    mounted: *mut u64,
+) -> c_int {
+    // SAFETY: C says what they are.
+    with_sys_flags(sys_flags, || unsafe { dfs_global2local(pool, container, flags, global, mounted) })
+}
+
+/// One number stands for both.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dfs_sys2base(mount: u64, base: *mut u64) -> c_int {
+    wait(Style::Posix, || {
+        let base = Out::needed(base)?;
+        Ok(async move |world: Rc<World>| world.get::<Mount>(mount).map(|_| base.set(mount)))
     })
 }

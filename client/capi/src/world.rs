@@ -55,6 +55,11 @@ impl World {
         value.and_then(|value| value.downcast().ok()).ok_or(Fault::NO_HDL)
     }
 
+    /// The number of the thing that another one belongs to.
+    pub fn owner_of(&self, number: u64) -> Result<u64, Fault> {
+        self.things.borrow().get(&number).map(|thing| thing.owner).ok_or(Fault::NO_HDL)
+    }
+
     /// Gives a number back.
     pub fn release<T: Any>(&self, number: u64) -> Result<Rc<T>, Fault> {
         let value = self.get::<T>(number)?;

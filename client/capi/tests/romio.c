@@ -252,11 +252,26 @@ body(void)
 	end(&session, 1);
 }
 
+/* The driver reads its settings so. */
+static void
+settings(void)
+{
+	bool value = true;
+
+	OK(unsetenv("DAOS_BYPASS_DUNS"));
+	EXPECT(d_getenv_bool("DAOS_BYPASS_DUNS", &value), -DER_NONEXIST);
+	CHECK(value);
+	OK(setenv("DAOS_BYPASS_DUNS", "0", 1));
+	OK(d_getenv_bool("DAOS_BYPASS_DUNS", &value));
+	CHECK(!value);
+}
+
 int
 main(int argc, char **argv)
 {
 	CHECK(argc == 2);
 	pool = argv[1];
+	settings();
 	if (run_group(RANKS, body))
 		return 1;
 	destroy(pool, "romio");
