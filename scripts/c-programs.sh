@@ -2,7 +2,7 @@
 # Programs of the C interface on a real engine: scripts/c-programs.sh [--long]
 #
 # They make the calls of IOR, mdtest, fio and ROMIO in the same order, with four processes each, and compare what they read. Others
-# work on one tree with two mounts, also while the engine is killed. --long has the usual sizes of all these. PROGRAMS_PROFILE=dev
+# work on objects, and on one tree with two mounts, also while the engine is killed. --long has the usual sizes of all these. PROGRAMS_PROFILE=dev
 # tests a build without optimisation. SANITIZE=address adds a sanitizer to the programs; with thread only fio's runs, which has threads.
 set -euo pipefail
 case "${1:-}" in
@@ -70,7 +70,7 @@ links dfs_mkdir -ldfs
 links dfs_mount -luuid -ldfs -ldaos
 python3 - "$sdk/lib64" $functions <<'PYTHON'
 import ctypes, sys
-names = {name: name + "2" for name in ["daos_pool_connect", "daos_cont_create", "daos_cont_open", "daos_cont_destroy"]}
+names = {name: name + "2" for name in ["daos_pool_connect", "daos_cont_create", "daos_cont_open", "daos_cont_destroy", "daos_obj_generate_oid"]}
 for library in ["daos", "dfs", "gurt", "daos_common", "duns", "cart"]:
     there = ctypes.CDLL(f"{sys.argv[1]}/lib{library}.so")
     for function in sys.argv[2:]:
@@ -89,7 +89,7 @@ for _ in {1..100}; do
 done
 dmg pool create tank --size 90% >/dev/null
 if [ -n "${SANITIZE:-}" ]; then flags+=("-fsanitize=$SANITIZE" -g); fi
-programs=(wrong "ior $block" "mdtest $entries" "fio $file" romio files paths containers)
+programs=(wrong "ior $block" "mdtest $entries" "fio $file" romio files paths containers objects arrays transactions)
 if [ "${SANITIZE:-}" = thread ]; then
     programs=("fio $file")
     # The library is not compiled with it, so its locks are not seen. What programs do with their own memory is.
@@ -116,13 +116,17 @@ done
 "$folder/stories" tank home "$folder"/mount{1,2}
 "$folder/stories" tank home "$folder"/mount{1,2} killed &
 stories=$!
+"$folder/transactions" tank killed &
+transactions=$!
+(for program in objects arrays objects arrays; do "$folder/$program" tank; done) &
+objects=$!
 for _ in 1 2 3; do
     sleep 1.5
     kill -KILL "$engine"
     wait "$engine" 2>/dev/null || true
     start_engine
 done
-wait "$stories"
+for program in "$stories" "$transactions" "$objects"; do wait "$program"; done
 umount "$folder"/mount{1,2}
 # A process was killed, and the engine after it: that does not know yet.
 daos container destroy --force tank home

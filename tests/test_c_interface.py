@@ -39,10 +39,33 @@ def test_the_programs_call_every_function(sdk, tmp_path):
     assert sorted(exported(sdk) - symbols("--undefined-only", *tmp_path.glob("*.o"))) == []
 
 
-def test_a_pool_query_tells_of_a_dead_engine_and_its_repair(sdk, cluster, folder):
-    program, libraries = folder / "engines-of-pool", sdk / "lib64"
+def built(sdk, name, folder):
+    program, libraries = folder / f"program-{name}", sdk / "lib64"
     link = ["-L", libraries, f"-Wl,-rpath,{libraries}", "-ldaos"]
-    subprocess.check_call(["cc", "-I", sdk / "include", TESTS / "engines.c", "-o", program, *link])
+    subprocess.check_call(["cc", "-I", sdk / "include", TESTS / f"{name}.c", "-o", program, *link])
+    return program
+
+
+@pytest.mark.parametrize("oclass", ["S1", "DYN_SX"])
+def test_c_and_python_read_what_the_other_has_stored(sdk, shared_engine, daos, folder, oclass):
+    with daos.connect(shared_engine.folder).pool("tank") as pool:
+        pool.create_container(f"exchange-{oclass}")
+        with pool.open(f"exchange-{oclass}") as container:
+            kv, document = container.kv(oclass=oclass), container.document(5)
+            kv["question"] = b"why"
+            document.update("d", {"single": b"from Python"})
+            document.write_records("d", "pairs", 3, b"aabb", size=2)
+            container.array(6).write((1 << 20) - 4, b"12345678")
+            array = shared_engine.run(built(sdk, "exchange", folder), "tank", f"exchange-{oclass}", kv.id).stdout.strip()
+            assert kv["answer"] == container.kv(4)["by number"] == b"why"
+            assert document.get("d") == {b"single": b"from Python", b"answer": b"from C"}
+            assert document.read_records("d", "copy", 2, 3, size=2) == b"\0\0aabb"
+            assert container.array(array).read(40, 8) == b"12345678"
+    assert shared_engine.run("daos", "array", "read", "tank", f"exchange-{oclass}", array).stdout == "\0" * 40 + "12345678"
+
+
+def test_a_pool_query_tells_of_a_dead_engine_and_its_repair(sdk, cluster, folder):
+    program = built(sdk, "engines", folder)
     cluster.start(3, copies=1)
     cluster.run("dmg", "pool", "create", "--size", "600MiB", "tank")
     cluster.wait_for_copies("tank")

@@ -146,6 +146,12 @@ impl<E: Env> Container<E> {
         Ok(self.objects.on_rank(self.new_object_id(object_type, class)?, rank)?)
     }
 
+    /// Returns the first of `count` consecutive numbers that nobody else gets in this container, for IDs of the caller's own making.
+    /// Fails in a transactional container.
+    pub async fn allocate_numbers(&self, count: u64) -> Result<u64, DaosError> {
+        Ok(self.objects.allocate_numbers(count).await?)
+    }
+
     /// A key-value object.
     pub fn kv(&self, id: ObjectId) -> Result<Kv<E>, DaosError> {
         Kv::open(self, id)

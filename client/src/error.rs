@@ -80,12 +80,18 @@ impl DaosError {
         self.status() == daos_xstream::rpc::Status::INTERRUPTED.0
     }
 
+    /// Whether an optimistic [transaction](crate::Transaction) has to be run again. It has changed nothing.
+    pub fn is_conflict(&self) -> bool {
+        *self == Self::Object(DsrError::Conflict)
+    }
+
     /// The status or errno that says the same; 0 where there is none.
     pub fn status(&self) -> i32 {
         match self {
             Self::Service(error) => error.status().0,
             Self::Object(DsrError::Target { status, .. }) => *status,
             Self::Object(DsrError::StaleMap { .. }) => daos_xstream::rpc::Status::STALE_MAP.0,
+            Self::Object(DsrError::Conflict) => daos_xstream::rpc::Status::CHANGED.0,
             Self::Fs(error) => error.errno(),
             Self::Object(DsrError::HalfDone(_) | DsrError::GivenUp) => 5,
             Self::NotNamed | Self::Class(_) | Self::Parse(_) | Self::Object(_) => 22,

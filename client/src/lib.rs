@@ -22,6 +22,7 @@
 //! an [`EventQueue`]. The types are generic over the world; programs leave that to its default.
 //!
 //! Many clients may change the same things: [`Kv::insert`] and [`Kv::replace`] do so only if nobody was faster.
+//! [`Container::transact`] does the same for several keys and objects at once.
 //!
 //! In a container made with [`ContainerProperties::transactional`] many writes count together: hold an epoch, write in it,
 //! flush, commit. The example `kv` shows it.
@@ -43,8 +44,10 @@ mod hardware;
 mod health;
 mod key;
 mod objects;
+mod short_id;
 mod siblings;
 mod system;
+mod transaction;
 pub mod verify;
 
 pub use client::{Client, FabricChoice, Pool, random_uuid};
@@ -55,7 +58,9 @@ pub use event::{Event, EventQueue};
 pub use folding::Folding;
 pub use health::{EngineLoad, PoolHealth};
 pub use objects::{Array, Document, Kv, VALUE_BYTES_MAX};
+pub use short_id::{ShortId, class_number, class_of_number, parse_object_id};
 pub use system::{PROTOCOL, Rank, RankTarget, System};
+pub use transaction::{Object, Transaction};
 
 pub use bytes::Bytes;
 pub use daos_dsm::{
@@ -88,7 +93,8 @@ pub use daos_dsp::{File, FormatOptions, Fs, FsError};
 /// Object classes by name and number.
 pub use daos_dsr::class;
 pub use daos_dsr::client::{
-    Anchor, Container as Objects, DsrError, Extent, ExtentKind, Fetched, ObjectList, Page, ReadOutcome,
+    Anchor, ArrayShape, Container as Objects, DsrError, Edit, Extent, ExtentKind, Fetched, Found, ObjectList,
+    Page, RESTARTS_FOR, ReadOutcome, ReadScope, RecordMap, TransactionState, Wanted,
 };
 pub use daos_types::{Epoch, KeyOrder, ObjectClass, ObjectId, ObjectType, ParseError, Threshold};
 pub use daos_xstream::IoBuffer;

@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use daos_dsr::client::{
-    Anchor, Change, Condition, Container as Objects, DsrError, Fetched, Page, Punch, ReadOutcome, Record,
+    Anchor, ArrayShape, Change, Condition, Container as Objects, DsrError, Fetched, Found, Page, Punch,
+    ReadOutcome, Record, RecordMap, Wanted,
 };
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Env, IoBuffer, rpc::Status};
@@ -23,19 +24,19 @@ pub const VALUE_BYTES_MAX: u64 = daos_dsm::rpc::object::REQUEST_DATA_BYTES_MAX;
 
 /// A key-value object: key → value.
 pub struct Kv<E: Env = ClientEnv> {
-    container: Container<E>,
+    pub(crate) container: Container<E>,
     inner: daos_dsr::client::Kv<Objects<E>>,
 }
 
 /// A document: distribution key → attribute key → value. What is below one distribution key changes atomically.
 pub struct Document<E: Env = ClientEnv> {
-    container: Container<E>,
+    pub(crate) container: Container<E>,
     inner: daos_dsr::client::Document<Objects<E>>,
 }
 
 /// A byte array with offsets of 63 bits.
 pub struct Array<E: Env = ClientEnv> {
-    container: Container<E>,
+    pub(crate) container: Container<E>,
     inner: daos_dsr::client::Array<Objects<E>>,
 }
 
@@ -190,6 +191,27 @@ impl<E: Env> Document<E> {
         Ok(self.inner.fetch(read_epoch(at.into()), dkey, akeys).await?)
     }
 
+    /// Reads values and records of one distribution key; one answer for each, in order. Records are written in a
+    /// [transaction](crate::Transaction::edit).
+    pub async fn read(
+        &self,
+        at: impl Into<At>,
+        dkey: &[u8],
+        wanted: &[Wanted<'_>],
+    ) -> Result<Vec<Found>, DaosError> {
+        Ok(self.inner.read(read_epoch(at.into()), dkey, wanted).await?)
+    }
+
+    /// Where an attribute key has records, and their size; `None` if it holds no array.
+    pub async fn record_map(
+        &self,
+        at: impl Into<At>,
+        dkey: &[u8],
+        akey: &[u8],
+    ) -> Result<Option<RecordMap>, DaosError> {
+        Ok(self.inner.record_map(read_epoch(at.into()), dkey, akey).await?)
+    }
+
     /// Removes attribute keys of one distribution key.
     pub async fn remove(&self, at: impl Into<At>, dkey: &[u8], akeys: &[&[u8]]) -> Result<(), DaosError> {
         write(&self.container, at.into(), async |epoch| self.inner.remove(epoch, dkey, akeys).await).await
@@ -340,6 +362,11 @@ impl<E: Env> Array<E> {
     ) -> Result<Bytes, DaosError> {
         let (room, result) = self.read(at, offset, IoBuffer::for_overwrite(length)).await;
         result.map(|_| room.into())
+    }
+
+    /// How `daos_array_create` of the C interface has divided its bytes, if that has made it.
+    pub async fn shape(&self, at: impl Into<At>) -> Result<Option<ArrayShape>, DaosError> {
+        Ok(self.inner.shape(read_epoch(at.into())).await?)
     }
 
     /// One more than the highest offset that holds data.

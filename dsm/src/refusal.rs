@@ -54,6 +54,7 @@ pub fn vos_status(error: &VosError) -> Status {
         VosError::EpochConflict { .. } => Status::EPOCH_CONFLICT,
         VosError::EpochGone { .. } => Status::EPOCH_GONE,
         VosError::NoSpace(_) => Status::NO_SPACE,
+        VosError::TooLarge => Status::TOO_LARGE,
         VosError::LogFull => Status::BUSY,
         VosError::Unavailable(_) | VosError::Repairing | VosError::NotResident => Status::TRY_AGAIN,
         VosError::ReadOnly => Status::READ_ONLY,

@@ -19,7 +19,7 @@ pub struct Canary {
 
 /// All of them. Where each is planted: look for `planted(Bug::` in `dsm`, `dsr`, `vos` and here. Those of copies are in
 /// `sim/tests/replicas/`: it takes two faults within a moment to see them.
-pub const CANARIES: [Canary; 14] = [
+pub const CANARIES: [Canary; 16] = [
     Canary { name: "early-flush", bug: Bug::EarlyFlush, rule: Rule::Durability, cluster: false },
     Canary { name: "skipped-discard", bug: Bug::SkippedDiscard, rule: Rule::Discard, cluster: false },
     Canary { name: "read-beyond-epoch", bug: Bug::ReadBeyondEpoch, rule: Rule::ReadEpoch, cluster: false },
@@ -38,5 +38,7 @@ pub const CANARIES: [Canary; 14] = [
     Canary { name: "forgotten-split", bug: Bug::ForgottenSplit, rule: Rule::Growth, cluster: false },
     Canary { name: "forgotten-width", bug: Bug::ForgottenWidth, rule: Rule::Growth, cluster: false },
     Canary { name: "forgotten-limit", bug: Bug::ForgottenLimit, rule: Rule::Quota, cluster: false },
+    Canary { name: "unchecked-commit", bug: Bug::UncheckedCommit, rule: Rule::Serializable, cluster: false },
+    Canary { name: "unchecked-read", bug: Bug::UncheckedRead, rule: Rule::Serializable, cluster: false },
     Canary { name: "forgotten-time", bug: Bug::ForgottenTime, rule: Rule::Settled, cluster: true },
 ];

@@ -32,7 +32,7 @@ use crate::{
     machines::{Machines, Owner, Then},
     model::{HandleKey, Model},
     plan::{Helper, Plan},
-    quota, registers, tree,
+    quota, registers, transfers, tree,
     violation::Rule,
     workload::{self, Parked},
 };
@@ -102,6 +102,8 @@ pub struct Shared {
     pub decay: decay::State,
     /// Objects of a dynamic class, if there are some.
     pub dynamic: dynamic::State,
+    /// Optimistic transactions, if there are some.
+    pub transfers: transfers::State,
     /// A container with a quota, if there is one.
     pub quota: quota::State,
     /// Who has storages move.
@@ -294,6 +296,7 @@ impl Cluster {
             encoded: encoded::State::default(),
             decay: decay::State::default(),
             dynamic: dynamic::State::default(),
+            transfers: transfers::State::default(),
             quota: quota::State::default(),
             pools: RefCell::default(),
             orphans: Cell::new(false),
@@ -473,6 +476,9 @@ impl Cluster {
             if shared.plan.has_dynamic {
                 dynamic::set_up(&pool).await?;
             }
+            if shared.plan.has_transfers {
+                transfers::set_up(&pool).await?;
+            }
             if shared.plan.has_quota {
                 quota::set_up(&pool).await?;
             }
@@ -497,6 +503,9 @@ impl Cluster {
         }
         if shared.plan.has_dynamic {
             node.start(|env| dynamic::live(env, shared.clone()));
+        }
+        if shared.plan.has_transfers {
+            node.start(|env| transfers::live(env, shared.clone()));
         }
     }
 

@@ -67,11 +67,13 @@ pub enum Hit {
     Gathered,
     /// A vpool was closed for a while, and its engine served on.
     VpoolSuspended,
+    /// An optimistic transaction had to restart.
+    Conflict,
 }
 
 impl Hit {
     /// All of them, with their names.
-    pub const ALL: [(Self, &str); 31] = [
+    pub const ALL: [(Self, &str); 32] = [
         (Self::EngineWithoutPower, "engine without power"),
         (Self::EngineKilled, "engine killed"),
         (Self::CrashBetweenSlices, "engine crashed between slices"),
@@ -103,6 +105,7 @@ impl Hit {
         (Self::RepairedElsewhere, "repaired elsewhere"),
         (Self::Gathered, "extents gathered"),
         (Self::VpoolSuspended, "vpool suspended"),
+        (Self::Conflict, "transaction in conflict"),
     ];
 }
 

@@ -36,6 +36,7 @@ mod registers;
 mod run;
 pub mod scale;
 mod suspension;
+mod transfers;
 mod tree;
 mod violation;
 mod workload;

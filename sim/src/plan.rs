@@ -67,6 +67,8 @@ pub struct Plan {
     pub encoded: Option<ObjectClass>,
     /// Clients share objects of a dynamic class besides.
     pub has_dynamic: bool,
+    /// Clients run optimistic transactions besides.
+    pub has_transfers: bool,
     /// One more client fills a container that has a quota.
     pub has_quota: bool,
     /// Bytes of the log of a replica of the metadata; `None`: as in a real engine.
@@ -116,6 +118,7 @@ impl Plan {
         Self {
             world,
             has_dynamic,
+            has_transfers: matches!(bug, Bug::UncheckedCommit | Bug::UncheckedRead),
             has_quota,
             rounds,
             faults,
@@ -245,6 +248,8 @@ impl Plan {
             has_level: false,
             encoded: None,
             has_dynamic: dice.below(3) == 0,
+            // Not by dice: the seeds that CI names keep their runs.
+            has_transfers: seed % 4 == 2,
             has_quota: dice.below(5) == 0,
             metadata_log_bytes: None,
             memory_bytes: [128 << 10, 128 << 10, 256 << 10, 1 << 20, u64::MAX][dice.below(5) as usize],

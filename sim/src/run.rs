@@ -16,7 +16,7 @@ use crate::{
     crowd, dynamic,
     hits::Hits,
     plan::{Helper, Plan},
-    tree,
+    transfers, tree,
     violation::{Rule, Violation},
 };
 
@@ -174,6 +174,9 @@ fn drive(cluster: &Cluster, options: Options) -> Result<(), Stopped> {
     }
     if cluster.shared.plan.has_dynamic && !cluster.is_broken() {
         cluster.sim.block_on(&cluster.admin, |env| dynamic::audit(env, cluster.shared.clone()))?;
+    }
+    if cluster.shared.plan.has_transfers && !cluster.is_broken() {
+        cluster.sim.block_on(&cluster.admin, |env| transfers::audit(env, cluster.shared.clone()))?;
     }
     cluster.audit_quota()?;
     cluster.check_scrubbers();

@@ -22,6 +22,8 @@ pub enum Rule {
     Once,
     /// A transaction is there whole or not at all, and a snapshot shows one moment.
     Whole,
+    /// Optimistic transactions read and commit as if they had run one after the other.
+    Serializable,
     /// Who has a file open works on in it, whatever others do to its name.
     OpenFiles,
     /// While somebody has the right to believe what he has read, it does not change.

@@ -300,6 +300,11 @@ impl<E: Env> Container<E> {
         })
     }
 
+    /// The epoch of an object's newest change, even if that was discarded; 0 if nothing is left of the object.
+    pub fn newest_change(&self, object: ObjectId) -> Result<Epoch, Error> {
+        self.view(|view| view.newest_change(object))
+    }
+
     /// The upper layer's metadata of an object.
     pub fn metadata<R>(&self, object: ObjectId, visit: impl FnOnce(&[u8]) -> R) -> Result<R, Error> {
         self.view(|view| view.metadata(object).map(visit))

@@ -222,6 +222,12 @@ impl<'h> View<'h> {
         if place == 0 { Ok(None) } else { memory::read(self.heap, place).map(Some) }
     }
 
+    /// The epoch of an object's newest change; 0 if there is no such object.
+    pub fn newest_change(&self, id: ObjectId) -> Result<Epoch, Error> {
+        let Some(object) = keys::find_object(self.heap, self.objects, id)? else { return Ok(Epoch::ZERO) };
+        Ok(Epoch(memory::read::<ObjectRecord>(self.heap, object)?.newest))
+    }
+
     /// The upper layer's metadata of an object; empty if it has none.
     pub fn metadata(&self, id: ObjectId) -> Result<&'h [u8], Error> {
         let object = keys::find_object(self.heap, self.objects, id)?.ok_or(Error::NotFound("object"))?;

@@ -208,6 +208,10 @@ pub enum Bug {
     UnflushedSync,
     /// A rename does not wait for the gathered data of its file.
     EarlyRename,
+    /// An optimistic transaction commits although what it has read has changed.
+    UncheckedCommit,
+    /// A read of an optimistic transaction does not check that the earlier ones still hold.
+    UncheckedRead,
 }
 
 /// The world in which a service runs: real, or simulated.

@@ -1,4 +1,4 @@
-/* DAOS for programs in C and C++: pools, containers and events. Files are in daos_fs.h. */
+/* DAOS for programs in C and C++: pools, containers, objects, transactions and events. Files are in daos_fs.h. */
 #ifndef DAOS_H
 #define DAOS_H
 
@@ -17,6 +17,8 @@
 #include <daos_pool.h>
 #include <daos_cont.h>
 #include <daos_array.h>
+#include <daos_kv.h>
+#include <daos_api.h>
 
 #ifdef __cplusplus
 extern "C" {

@@ -45,7 +45,7 @@ int
 daos_cont_open(daos_handle_t poh, const char *cont, unsigned int flags, daos_handle_t *coh,
 	       daos_cont_info_t *info, daos_event_t *ev);
 
-/* -DER_BUSY if files or folders are open. */
+/* -DER_BUSY if objects, files or folders are open. */
 int
 daos_cont_close(daos_handle_t coh, daos_event_t *ev);
 
@@ -80,6 +80,14 @@ daos_cont_update_acl(daos_handle_t coh, struct daos_acl *acl, daos_event_t *ev);
 
 int
 daos_cont_delete_acl(daos_handle_t coh, enum daos_acl_principal_type type, d_string_t name, daos_event_t *ev);
+
+/* What a user with these groups may do, as bits of enum daos_acl_perm. cont_prop is as from daos_cont_get_acl. */
+int
+daos_cont_get_perms(daos_prop_t *cont_prop, uid_t uid, gid_t *gids, size_t nr_gids, uint64_t *perms);
+
+/* oid becomes the first of num_oids numbers that no other call gets in this container: for the lo of IDs. */
+int
+daos_cont_alloc_oids(daos_handle_t coh, daos_size_t num_oids, uint64_t *oid, daos_event_t *ev);
 
 /* NULL stays as it is. */
 int

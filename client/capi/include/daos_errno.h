@@ -73,6 +73,14 @@ enum daos_errno {
 const char *
 d_errstr(int errnum);
 
+/* What it means, in a few words. */
+const char *
+d_errdesc(int errnum);
+
+/* printf("failed: " DF_RC "\n", DP_RC(rc)) prints all three. */
+#define DF_RC	  "%s(%d): '%s'"
+#define DP_RC(rc) d_errstr(rc), (rc), d_errdesc(rc)
+
 #ifdef __cplusplus
 }
 #endif

@@ -163,6 +163,10 @@ daos_pool_set_attr(daos_handle_t poh, int n, char const *const names[], void con
 int
 daos_pool_del_attr(daos_handle_t poh, int n, char const *const names[], daos_event_t *ev);
 
+/* What a user with these groups may do, as bits of enum daos_acl_perm. pool_prop has ACL, OWNER and OWNER_GROUP. */
+int
+daos_pool_get_perms(daos_prop_t *pool_prop, uid_t uid, gid_t *gids, size_t nr_gids, uint64_t *perms);
+
 /* Packs what another process needs to use the same pool. Without memory, tells in iov_buf_len how much that takes. */
 int
 daos_pool_local2global(daos_handle_t poh, d_iov_t *glob);

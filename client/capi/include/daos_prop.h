@@ -52,6 +52,7 @@ enum daos_pool_props {
 };
 
 /* A container has LABEL, ACL, OWNER and OWNER_GROUP, which can change, and LAYOUT_TYPE and REDUN_FAC, which cannot.
+ * ALLOCED_OID is the next number of daos_cont_alloc_oids; it can only rise, and a query of a POSIX container leaves it out.
  * ROOTS is all zeros, and a query marks the others DAOS_PROP_ENTRY_NOT_SET. Setting one to anything but 0 gives -DER_NOTSUPPORTED, with these exceptions:
  * the three about checksums, because all data has some; LAYOUT_VER 1; and a REDUN_LVL of RANK or NODE, because replicas always lie as
  * far apart as the system allows. */

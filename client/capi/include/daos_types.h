@@ -48,6 +48,9 @@ typedef struct {
 	uint64_t hi;
 } daos_obj_id_t;
 
+/* A key of an object: iov_len bytes. */
+typedef d_iov_t daos_key_t;
+
 /* A call that goes on while its caller does something else. */
 typedef struct daos_event {
 	/* What became of it, once it is done. */

@@ -40,6 +40,8 @@ struct Settings {
     acl: Option<daos::Acl>,
     uid: Option<u32>,
     gid: Option<u32>,
+    /// Numbers below this one count as given out.
+    allocated: u64,
 }
 
 impl Settings {
@@ -52,6 +54,7 @@ impl Settings {
             (kind::ACL, Value::Acl(acl)) => self.acl = Some(acl.for_system()?),
             (kind::OWNER, Value::Text(user)) => self.uid = Some(Who::User.id_of(user)?),
             (kind::GROUP, Value::Text(group)) => self.gid = Some(Who::Group.id_of(group)?),
+            (kind::ALLOCATED_IDS, Value::Number(count)) => self.allocated = *count,
             (kind::LAYOUT | kind::REDUNDANCY, Value::Number(_)) => {
                 return Err(Fault::unsupported(format_args!(
                     "layout and redundancy of a container are fixed when it is made"
@@ -74,6 +77,9 @@ impl Settings {
 
     /// The label comes last: whoever finds a new container by it finds the rest, too.
     async fn apply(&self, open: &Open) -> Result<(), Fault> {
+        if self.allocated > 0 {
+            open.allocate_numbers(self.allocated.saturating_sub(open.allocate_numbers(0).await?)).await?;
+        }
         if let Some(acl) = &self.acl {
             open.handle().set_acl(acl.clone()).await.map_err(Fault::of)?;
         }
@@ -165,6 +171,10 @@ pub async fn values(open: &Open, kinds: &[u32]) -> Result<Vec<Value>, Fault> {
             kind::ACL => Value::Acl(stored_acl(open).await?.with_names()?),
             kind::OWNER => Value::Text(Who::User.principal_of(reply.owner.uid)),
             kind::GROUP => Value::Text(Who::Group.principal_of(reply.owner.gid)),
+            // File systems have none, and a query of theirs should not wait for a target.
+            kind::ALLOCATED_IDS if reply.properties.layout != LAYOUTS[POSIX] => {
+                Value::Number(open.allocate_numbers(0).await?)
+            }
             // Callers read it without a look at the flag.
             kind::ROOTS => Value::Roots(vec![0; properties::ROOTS_BYTES]),
             _ => Value::Unset,

@@ -28,6 +28,17 @@ pub struct Container {
 }
 
 impl Container {
+    /// Refuses changes of objects that cannot be made, or would be lost: C has no call that commits an epoch.
+    pub fn check_changes(&self) -> Result<(), Fault> {
+        match (self.is_writable, self.open.handle().is_timed()) {
+            (false, _) => Err(Fault::NO_PERM),
+            (true, true) => Ok(()),
+            (true, false) => Err(Fault::unsupported(format_args!(
+                "objects of a transactional container can only be read from C; use a timed one"
+            ))),
+        }
+    }
+
     /// Closes it if what came next has failed: nobody would know its number.
     pub async fn or_close<T>(&self, next: Result<T, Fault>) -> Result<T, Fault> {
         if next.is_err() {

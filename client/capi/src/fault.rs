@@ -5,7 +5,7 @@ use std::{
     io::{self, Write},
 };
 
-use daos::{DaosError, FsError};
+use daos::{DaosError, DsrError, FsError};
 
 /// Why a call failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,6 +155,7 @@ impl Fault {
             1003 => Self::NO_HDL,
             1004 => Self::CSUM,
             1005 => Self::PROTO,
+            1018 => Self::EP_OLD,
             _ => Self::IO,
         }
     }
@@ -163,6 +164,22 @@ impl Fault {
 impl From<FsError> for Fault {
     fn from(error: FsError) -> Self {
         Self::Posix(error.errno())
+    }
+}
+
+impl From<DsrError> for Fault {
+    fn from(error: DsrError) -> Self {
+        let fault = match &error {
+            DsrError::Conflict => return Self::TX_RESTART,
+            DsrError::ShardLost { .. } => Self::IO,
+            DsrError::Target { status: libc::EFBIG, .. } => Self::REC2BIG,
+            DsrError::Target { status: libc::EMSGSIZE, .. } => Self::KEY2BIG,
+            DsrError::Target { status, .. } if *status != libc::EINVAL => return Self::of_status(*status),
+            _ => Self::INVAL,
+        };
+        // The number does not say which limit it is, or which argument.
+        let _ = writeln!(io::stderr(), "daos: {}", error.to_string().escape_debug());
+        fault
     }
 }
 
@@ -193,4 +210,34 @@ pub extern "C" fn d_errstr(number: c_int) -> *const c_char {
         None => c"DER_UNKNOWN",
     };
     name.as_ptr()
+}
+
+/// What an error means, from the negated number.
+#[unsafe(no_mangle)]
+pub extern "C" fn d_errdesc(number: c_int) -> *const c_char {
+    let text = match Fault::Daos(number.saturating_neg()) {
+        Fault::Daos(0) => c"success",
+        Fault::NO_PERM => c"not permitted",
+        Fault::NO_HDL => c"no such handle",
+        Fault::INVAL => c"invalid argument",
+        Fault::EXIST => c"exists already",
+        Fault::NONEXIST => c"does not exist",
+        Fault::UNREACH => c"the system cannot be reached",
+        Fault::NOSPACE => c"no space left",
+        Fault::ALREADY => c"done already",
+        Fault::NOMEM => c"out of memory",
+        Fault::TIMEDOUT => c"no answer in time",
+        Fault::BUSY => c"in use",
+        Fault::UNINIT => c"not initialised",
+        Fault::TRUNC => c"the buffer is too short",
+        Fault::IO => c"input or output has failed",
+        Fault::EP_OLD => c"the epoch is not kept any more",
+        Fault::KEY2BIG => c"the key is too long",
+        Fault::REC2BIG => c"the data is too long",
+        Fault::CSUM => c"the data is damaged",
+        Fault::TX_RESTART => c"the transaction has to be restarted",
+        Fault::NOTSUPPORTED => c"not supported",
+        _ => return d_errstr(number),
+    };
+    text.as_ptr()
 }

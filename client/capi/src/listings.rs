@@ -55,6 +55,18 @@ impl Position {
     pub fn new(kind: u16, number: u64) -> Self {
         Self { kind, shard: 0, flags: 0, number, rest: [0; 104] }
     }
+
+    /// A place that these bytes describe, if there is room for them.
+    pub fn holding(bytes: &[u8]) -> Option<Self> {
+        let mut position = Self { flags: bytes.len() as u32, ..Self::new(WITHIN, 0) };
+        position.rest.get_mut(..bytes.len())?.copy_from_slice(bytes);
+        Some(position)
+    }
+
+    /// Those bytes.
+    pub fn held(&self) -> Result<&[u8], Fault> {
+        self.rest.get(..self.flags as usize).ok_or(Fault::INVAL)
+    }
 }
 
 impl Listing {

@@ -1,11 +1,15 @@
 //! Memory of the caller. C's rules are all that says that it is there: whoever makes one of these has them from a call that lasts.
 
 use std::{
+    borrow::Cow,
     ffi::{CStr, c_char, c_void},
     slice,
 };
 
 use crate::fault::Fault;
+
+/// The longest key.
+const KEY_BYTES_MAX: usize = 64 << 10;
 
 /// `d_iov_t`.
 #[derive(Clone, Copy)]
@@ -137,6 +141,78 @@ pub unsafe fn optional_text(string: *const c_char) -> Result<Option<String>, Fau
     (!string.is_null()).then(|| unsafe { text(string) }).transpose()
 }
 
+/// The pieces of a list.
+///
+/// # Safety
+///
+/// The list is null, or there with its pieces while they are used.
+unsafe fn pieces_of<'a>(list: *const Pieces) -> Result<&'a [Piece], Fault> {
+    // SAFETY: the caller says so.
+    let list = unsafe { list.as_ref() }.ok_or(Fault::INVAL)?;
+    match list.count {
+        0 => Ok(&[]),
+        _ if list.pieces.is_null() => Err(Fault::INVAL),
+        // SAFETY: so many are there.
+        count => Ok(unsafe { slice::from_raw_parts(list.pieces, count as usize) }),
+    }
+}
+
+/// A copy of a key.
+///
+/// # Safety
+///
+/// It is null, or there with its bytes.
+pub unsafe fn key(piece: *const Piece) -> Result<Vec<u8>, Fault> {
+    // SAFETY: the caller says so.
+    let piece = unsafe { piece.as_ref() }.filter(|piece| !piece.start.is_null()).ok_or(Fault::INVAL)?;
+    if piece.length > KEY_BYTES_MAX {
+        return Err(Fault::KEY2BIG);
+    }
+    // SAFETY: the caller says so.
+    Ok(unsafe { Memory::at(piece.start, piece.length) }?.to_vec())
+}
+
+/// A list whose pieces get a result as far as their capacity goes, and then say how much they hold.
+pub struct Room {
+    pub memory: Memory,
+    /// Of each piece, its capacity and the place of its length.
+    lengths: Vec<(usize, Out<usize>)>,
+    count_out: Out<u32>,
+}
+
+impl Room {
+    /// # Safety
+    ///
+    /// As for [`Memory::of`].
+    pub unsafe fn of(list: *mut Pieces) -> Result<Self, Fault> {
+        // SAFETY: the caller says so.
+        let pieces = unsafe { pieces_of(list) }?;
+        let whole: Vec<_> = pieces.iter().map(|piece| Piece { length: piece.capacity, ..*piece }).collect();
+        // SAFETY: the list and so many pieces are there.
+        let length_of = |(index, piece): (usize, &Piece)| unsafe {
+            (piece.capacity, Out(&raw mut (*(*list).pieces.add(index)).length))
+        };
+        let lengths = whole.iter().enumerate().map(length_of).collect();
+        Ok(Self {
+            memory: Memory::of_pieces(&whole)?,
+            lengths,
+            // SAFETY: the list is there.
+            count_out: Out(unsafe { &raw mut (*list).count_out }),
+        })
+    }
+
+    /// Tells the caller that the result ends after so many bytes.
+    pub fn filled(&self, mut bytes: usize) {
+        let mut count = 0;
+        for (capacity, length) in &self.lengths {
+            count += u32::from(bytes > 0);
+            length.set(bytes.min(*capacity));
+            bytes = bytes.saturating_sub(*capacity);
+        }
+        self.count_out.set(count);
+    }
+}
+
 /// Memory that a call reads from or writes to: pieces, from the first byte to the last.
 pub struct Memory(Vec<(*mut u8, usize)>);
 
@@ -151,15 +227,10 @@ impl Memory {
     /// The list is null, or it and its pieces are there until the call is done.
     pub unsafe fn of(list: *const Pieces) -> Result<Self, Fault> {
         // SAFETY: the caller says so.
-        let list = unsafe { list.as_ref() }.ok_or(Fault::INVAL)?;
-        if list.count == 0 {
-            return Ok(Self(Vec::new()));
-        }
-        if list.pieces.is_null() {
-            return Err(Fault::INVAL);
-        }
-        // SAFETY: so many are there.
-        let pieces = unsafe { slice::from_raw_parts(list.pieces, list.count as usize) };
+        Self::of_pieces(unsafe { pieces_of(list) }?)
+    }
+
+    fn of_pieces(pieces: &[Piece]) -> Result<Self, Fault> {
         let mut memory = Vec::with_capacity(pieces.len());
         let mut length = 0usize;
         for piece in pieces.iter().filter(|piece| piece.length > 0) {
@@ -200,6 +271,15 @@ impl Memory {
         let mut bytes = vec![0; self.length() as usize];
         self.read(&mut bytes);
         bytes
+    }
+
+    /// Its bytes, copied only if they are in several pieces.
+    pub fn contents(&self) -> Cow<'_, [u8]> {
+        match self.0[..] {
+            // SAFETY: the caller has filled so many bytes there and leaves them alone.
+            [(start, length)] => Cow::Borrowed(unsafe { slice::from_raw_parts(start, length) }),
+            _ => Cow::Owned(self.to_vec()),
+        }
     }
 
     /// Fills it with as many whole names as fit, each with a zero behind it. Returns the room that all of them take.
@@ -251,12 +331,26 @@ impl Memory {
     }
 
     /// Fills its beginning with these bytes: at most as many as it has.
-    pub fn write(&self, mut from: &[u8]) {
-        for (start, length) in &self.0 {
-            let (now, rest) = from.split_at(from.len().min(*length));
-            // SAFETY: the caller has so much room there and leaves it alone. What is ours does not lie within.
-            unsafe { start.copy_from_nonoverlapping(now.as_ptr(), now.len()) };
-            from = rest;
+    pub fn write(&self, from: &[u8]) {
+        self.write_runs([(0, from)]);
+    }
+
+    /// Puts each run of bytes at its offset, as far as there is room. The offsets ascend, and what lies between stays.
+    pub fn write_runs<'a>(&self, runs: impl IntoIterator<Item = (usize, &'a [u8])>) {
+        let (mut pieces, mut passed) = (&self.0[..], 0);
+        for (mut offset, mut from) in runs {
+            while let ([(start, length), rest @ ..], [_, ..]) = (pieces, from) {
+                let within = offset.checked_sub(passed).expect("runs come in order");
+                if within >= *length {
+                    (pieces, passed) = (rest, passed + length);
+                    continue;
+                }
+                let now;
+                (now, from) = from.split_at(from.len().min(length - within));
+                // SAFETY: the caller has so much room there and leaves it alone. What is ours does not lie within.
+                unsafe { start.add(within).copy_from_nonoverlapping(now.as_ptr(), now.len()) };
+                offset += now.len();
+            }
         }
     }
 }

@@ -32,6 +32,7 @@ pub mod kind {
     pub const OWNER: u32 = 0x100d;
     pub const GROUP: u32 = 0x100e;
     pub const ROOTS: u32 = 0x1011;
+    pub const ALLOCATED_IDS: u32 = 0x1013;
 }
 
 const ENTRIES_MAX: u32 = 128;

@@ -225,6 +225,19 @@ has_list(daos_handle_t container, const char *owner, const char *wanted)
 	return has;
 }
 
+/* What the list of a container gives a user who is in one group. */
+static uint64_t
+granted_to(daos_handle_t container, uid_t uid, gid_t gid)
+{
+	daos_prop_t *list;
+	uint64_t     granted;
+
+	OK(daos_cont_get_acl(container, &list, NULL));
+	OK(daos_cont_get_perms(list, uid, &gid, 1, &granted));
+	daos_prop_free(list);
+	return granted;
+}
+
 static void
 stored_access_lists(daos_handle_t container)
 {
@@ -235,6 +248,8 @@ stored_access_lists(daos_handle_t container)
 	OK(daos_cont_overwrite_acl(container, first, NULL));
 	OK(daos_cont_update_acl(container, second, NULL));
 	CHECK(has_list(container, own, "A::root@:rwdtaAo A::54321@:w A::EVERYONE@:r"));
+	EXPECT(granted_to(container, 54321, 54321), DAOS_ACL_PERM_WRITE | DAOS_ACL_PERM_SET_PROP);
+	EXPECT(granted_to(container, 54322, 54321), DAOS_ACL_PERM_READ | DAOS_ACL_PERM_GET_PROP);
 	OK(daos_cont_delete_acl(container, DAOS_ACL_USER, "54321@", NULL));
 	EXPECT(daos_cont_delete_acl(container, DAOS_ACL_GROUP, "54321@", NULL), -DER_NONEXIST);
 	EXPECT(daos_cont_set_owner(container, NULL, NULL, NULL), -DER_INVAL);
@@ -315,6 +330,13 @@ state_of_the_pool(void)
 	CHECK(ranks->rl_nr == 1 && info.pi_ndisabled == 0 && info.pi_rebuild_st.rs_state == DRS_NOT_STARTED);
 	CHECK(strcmp(daos_prop_entry_get(all, DAOS_PROP_PO_LABEL)->dpe_str, "tank") == 0);
 	OK(daos_acl_validate(daos_prop_entry_get(all, DAOS_PROP_PO_ACL)->dpe_val_ptr));
+	for (uid_t other = 0; other < 2; other++) {
+		uint64_t granted;
+
+		OK(daos_pool_get_perms(all, getuid() + other, NULL, 0, &granted));
+		EXPECT(granted & DAOS_ACL_PERM_CREATE_CONT, other ? 0 : DAOS_ACL_PERM_CREATE_CONT);
+		EXPECT(daos_cont_get_perms(all, getuid(), NULL, 0, &granted), -DER_INVAL);
+	}
 	d_rank_list_free(ranks);
 	daos_prop_free(all);
 	OK(daos_pool_query_target(pool, 1, 0, &target, NULL));

@@ -367,6 +367,14 @@ impl There {
         move |number| Self::new(&link, number, is_async)
     }
 
+    /// The number of another thing, for a call about this one. Refuses one of another client.
+    pub fn number_of(&self, other: &Self) -> PyResult<u64> {
+        match Arc::ptr_eq(&self.kept.link.0, &other.kept.link.0) {
+            true => Ok(other.kept.number),
+            false => Err(PyValueError::new_err("they were opened through different clients")),
+        }
+    }
+
     /// Refuses what Python does without awaiting it.
     pub fn check_sync(&self) -> PyResult<()> {
         match self.is_async {

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use daos::{
-    DaosError, Epoch, ObjectId, ObjectType, ParseError,
+    DaosError, Epoch, ObjectId, ObjectType,
     class::{Family, SX, Schema, class_by_name, object_id},
 };
 use pyo3::{
@@ -17,6 +17,7 @@ use crate::{
     epochs::Opened,
     files::{FileSystem, Mount},
     objects::{Array, Document, Kv},
+    optimistic::{Attempts, OptimisticTransaction},
 };
 
 /// An open container.
@@ -47,13 +48,13 @@ impl Name {
                 Ok(object_id(object_type, class, (0, 0, number)))
             }
             Self::Id(_) if oclass.is_some() => Err(PyValueError::new_err("an ID has its class in it")),
-            Self::Id(id) => id.parse().map_err(|error: ParseError| PyValueError::new_err(error.0)),
+            Self::Id(id) => daos::parse_object_id(&id).map_err(|error| PyValueError::new_err(error.0)),
         }
     }
 }
 
 impl Container {
-    fn object<T: 'static>(
+    fn object<T: daos::Object<daos::ClientEnv> + 'static>(
         &self,
         py: Python<'_>,
         (object_type, id, oclass): (ObjectType, Option<Name>, Option<String>),
@@ -148,6 +149,23 @@ impl Container {
     /// its objects show what is committed, and cannot be changed but in an epoch that is held.
     fn transaction(this: Py<Self>) -> Transaction {
         Transaction(this)
+    }
+
+    /// Begins an optimistic transaction, in a usual container. `transact` does that, too, and restarts it after a conflict.
+    fn begin(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        let opened = self.0.opened();
+        let begin = |container: Rc<daos::Container>, world: Rc<World>| async move {
+            Ok(world.keep(Attempts::new(container.begin()?)))
+        };
+        self.0.call(py, begin, move |py, number| plain(py, OptimisticTransaction(opened(number))))
+    }
+
+    /// Calls `work` with a new optimistic transaction, commits that, and returns what `work` has returned.
+    ///
+    /// After a conflict it does both again, for a minute at most. If `work` raises anything else, nothing is changed.
+    fn transact(&self, py: Python<'_>, work: &Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
+        self.0.check_sync()?;
+        OptimisticTransaction::run(self.begin(py)?.bind(py).cast()?, work)
     }
 
     /// Holds this epoch, or the first one that can be held, and returns it: the first one to write in.

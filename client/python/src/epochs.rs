@@ -8,7 +8,9 @@
 
 use std::{cell::Cell, ops::Deref, rc::Rc};
 
-use daos::{At, DaosError, Epoch, ParseError};
+use daos::{At, ClientEnv, DaosError, Epoch, Object, ParseError, ReadScope, Transaction};
+
+use crate::optimistic::Attempts;
 
 /// The transactions of an open container.
 #[derive(Default)]
@@ -19,7 +21,7 @@ pub struct Epochs {
     is_left: Cell<bool>,
 }
 
-fn refused(text: &str) -> DaosError {
+pub fn refused(text: &str) -> DaosError {
     DaosError::Parse(ParseError(text.to_owned()))
 }
 
@@ -58,11 +60,40 @@ pub struct Opened<T> {
     object: T,
     pub container: daos::Container,
     epochs: Rc<Epochs>,
+    /// The optimistic transaction that its calls are a part of.
+    within: Option<Rc<Attempts>>,
 }
 
-impl<T> Opened<T> {
+impl<T: Object<ClientEnv>> Opened<T> {
     pub fn new(object: T, container: &daos::Container, epochs: Rc<Epochs>) -> Self {
-        Self { object, container: container.clone(), epochs }
+        Self { object, container: container.clone(), epochs, within: None }
+    }
+
+    /// Another handle of the same object, whose calls are a part of a transaction.
+    pub fn within(&self, object: T, attempts: Rc<Attempts>) -> Self {
+        Self { within: Some(attempts), ..Self::new(object, &self.container, self.epochs.clone()) }
+    }
+
+    /// The optimistic transaction that a call is a part of.
+    pub fn transaction(&self, epoch: Option<u64>) -> Result<Option<Rc<Transaction>>, DaosError> {
+        match (&self.within, epoch) {
+            (Some(_), Some(_)) => Err(refused("a call within a transaction takes no epoch")),
+            (within, _) => Ok(within.as_deref().map(Attempts::current)),
+        }
+    }
+
+    /// Calls `read` with the moment at which it is to read `scope`.
+    pub async fn reading<R>(
+        &self,
+        epoch: Option<u64>,
+        scope: ReadScope<'_>,
+        read: impl AsyncFnOnce(At) -> Result<R, DaosError>,
+    ) -> Result<R, DaosError> {
+        let (transaction, at) = (self.transaction(epoch)?, self.reads(epoch).await?);
+        match transaction {
+            Some(transaction) => transaction.read(&self.object, scope, read(at)).await,
+            None => read(at).await,
+        }
     }
 
     fn is_plain(&self) -> bool {
@@ -70,7 +101,7 @@ impl<T> Opened<T> {
     }
 
     /// When something is read.
-    pub async fn reads(&self, epoch: Option<u64>) -> Result<At, DaosError> {
+    async fn reads(&self, epoch: Option<u64>) -> Result<At, DaosError> {
         Ok(match epoch {
             Some(epoch) => At::Epoch(Epoch(epoch)),
             None if self.is_plain() => At::Auto,
@@ -81,6 +112,9 @@ impl<T> Opened<T> {
     /// When something is written.
     pub fn writes(&self, epoch: Option<u64>) -> Result<At, DaosError> {
         match epoch {
+            _ if self.within.is_some() => {
+                Err(refused("this call cannot be a part of a transaction: read, then write"))
+            }
             Some(epoch) => Ok(At::Epoch(Epoch(epoch))),
             None if self.is_plain() => Ok(At::Auto),
             None => Err(refused(

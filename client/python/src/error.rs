@@ -14,12 +14,21 @@ create_exception!(
     DaosError,
     "An engine has started again while a transaction was under way. Discard what it has written, and write it again."
 );
+create_exception!(
+    daos,
+    Conflict,
+    DaosError,
+    "Somebody has changed what an optimistic transaction has read. It has changed nothing: run it again from its beginning."
+);
 
 /// What Python raises for an error. Where there is one, it is that of the operating system: `FileNotFoundError`, `PermissionError`.
 pub fn raised(py: Python<'_>, error: &daos::DaosError) -> PyErr {
     let (number, text) = (error.status(), error.to_string());
     if error.is_interrupted() {
         return Interrupted::new_err((number, text));
+    }
+    if error.is_conflict() {
+        return Conflict::new_err((number, text));
     }
     if !(1..1000).contains(&number) {
         return DaosError::new_err((number, text));

@@ -15,6 +15,7 @@ mod error;
 mod files;
 mod memory;
 mod objects;
+mod optimistic;
 
 /// The module `daos._daos`.
 #[pyo3::pymodule]
@@ -24,9 +25,10 @@ mod _daos {
         calls::settle,
         client::{Client, Pool, connect},
         container::{Container, Transaction},
-        error::{DaosError, Interrupted},
+        error::{Conflict, DaosError, Interrupted},
         files::{Entry, File, Mount},
         memory::{Mapped, Memory},
         objects::{Array, Document, Kv},
+        optimistic::OptimisticTransaction,
     };
 }

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, rc::Rc};
 
-use daos::{Anchor, DaosError, Fetched, IoBuffer, ObjectId, Page};
+use daos::{Anchor, DaosError, Edit, Fetched, IoBuffer, ObjectId, Page, ReadScope, Wanted};
 use daos_map::Access;
 use daos_xstream::join_all;
 use pyo3::{
@@ -15,8 +15,9 @@ use pyo3::{
 
 use crate::{
     calls::{There, nothing, object, plain},
-    epochs::Opened,
+    epochs::{Opened, refused},
     memory::{Data, Mapped, Memory, Name, check_room},
+    optimistic::OptimisticTransaction,
 };
 
 /// Keys that one request lists.
@@ -72,6 +73,11 @@ impl Kv {
         Self(self.0.to_async(), self.1)
     }
 
+    /// The same store, whose calls are a part of an optimistic transaction.
+    fn within(&self, py: Python<'_>, transaction: &OptimisticTransaction) -> PyResult<Py<PyAny>> {
+        transaction.take_in(py, (&self.0, self.1), daos::Container::kv, Self)
+    }
+
     /// The ID by which the store is found again.
     #[getter]
     fn id(&self) -> String {
@@ -87,8 +93,9 @@ impl Kv {
         default: Option<Py<PyAny>>,
         epoch: Option<u64>,
     ) -> PyResult<Py<PyAny>> {
-        let get =
-            move |kv: Rc<Opened<daos::Kv>>, _| async move { kv.get(kv.reads(epoch).await?, &key.0).await };
+        let get = move |kv: Rc<Opened<daos::Kv>>, _| async move {
+            kv.reading(epoch, ReadScope::Key(&key.0), async |at| kv.get(at, &key.0).await).await
+        };
         self.0.call(py, get, move |py, fetched: Fetched| match fetched.value() {
             Some(value) => object(PyBytes::new(py, &value)),
             None => Ok(default.unwrap_or_else(|| py.None())),
@@ -99,7 +106,10 @@ impl Kv {
     #[pyo3(signature = (key, value, *, epoch = None))]
     fn put(&self, py: Python<'_>, key: Name, value: Data, epoch: Option<u64>) -> PyResult<Py<PyAny>> {
         let put = move |kv: Rc<Opened<daos::Kv>>, _| async move {
-            kv.put(kv.writes(epoch)?, &key.0, value.0.as_slice()).await
+            match kv.transaction(epoch)? {
+                Some(transaction) => transaction.put(&kv, &key.0, value.0.as_slice()),
+                None => kv.put(kv.writes(epoch)?, &key.0, value.0.as_slice()).await,
+            }
         };
         self.0.call(py, put, nothing)
     }
@@ -113,6 +123,11 @@ impl Kv {
         epoch: Option<u64>,
     ) -> PyResult<Py<PyAny>> {
         let put = move |kv: Rc<Opened<daos::Kv>>, _| async move {
+            if let Some(transaction) = kv.transaction(epoch)? {
+                return values
+                    .iter()
+                    .try_for_each(|(key, value)| transaction.put(&kv, &key.0, value.0.as_slice()));
+            }
             // All have begun before anything else is done: who gives up a transaction gives up all of it.
             let groups = groups(&values);
             let at = kv.writes(epoch)?;
@@ -143,8 +158,12 @@ impl Kv {
     /// Removes a key, whether it is there or not.
     #[pyo3(signature = (key, *, epoch = None))]
     fn remove(&self, py: Python<'_>, key: Name, epoch: Option<u64>) -> PyResult<Py<PyAny>> {
-        let remove =
-            move |kv: Rc<Opened<daos::Kv>>, _| async move { kv.remove(kv.writes(epoch)?, &[&key.0]).await };
+        let remove = move |kv: Rc<Opened<daos::Kv>>, _| async move {
+            match kv.transaction(epoch)? {
+                Some(transaction) => transaction.remove(&kv, &key.0),
+                None => kv.remove(kv.writes(epoch)?, &[&key.0]).await,
+            }
+        };
         self.0.call(py, remove, nothing)
     }
 
@@ -152,8 +171,8 @@ impl Kv {
     #[pyo3(signature = (*, epoch = None))]
     fn keys(&self, py: Python<'_>, epoch: Option<u64>) -> PyResult<Py<PyAny>> {
         let list = move |kv: Rc<Opened<daos::Kv>>, _| async move {
-            let at = kv.reads(epoch).await?;
-            all(async |anchor| kv.list(at, anchor, KEYS_AT_ONCE).await).await
+            let list = async |at| all(async |anchor| kv.list(at, anchor, KEYS_AT_ONCE).await).await;
+            kv.reading(epoch, ReadScope::Object, list).await
         };
         self.0.call(py, list, names)
     }
@@ -161,11 +180,13 @@ impl Kv {
     /// Removes everything.
     #[pyo3(signature = (*, epoch = None))]
     fn clear(&self, py: Python<'_>, epoch: Option<u64>) -> PyResult<Py<PyAny>> {
-        self.0.call(
-            py,
-            move |kv: Rc<Opened<daos::Kv>>, _| async move { kv.punch(kv.writes(epoch)?).await },
-            nothing,
-        )
+        let clear = move |kv: Rc<Opened<daos::Kv>>, _| async move {
+            match kv.transaction(epoch)? {
+                Some(transaction) => transaction.punch(&**kv),
+                None => kv.punch(kv.writes(epoch)?).await,
+            }
+        };
+        self.0.call(py, clear, nothing)
     }
 
     fn __getitem__(&self, py: Python<'_>, key: Py<PyAny>) -> PyResult<Py<PyAny>> {
@@ -207,6 +228,11 @@ impl Array {
         Self(self.0.to_async(), self.1)
     }
 
+    /// The same array, whose calls are a part of an optimistic transaction.
+    fn within(&self, py: Python<'_>, transaction: &OptimisticTransaction) -> PyResult<Py<PyAny>> {
+        transaction.take_in(py, (&self.0, self.1), daos::Container::array, Self)
+    }
+
     /// The ID by which the array is found again.
     #[getter]
     fn id(&self) -> String {
@@ -217,7 +243,10 @@ impl Array {
     #[pyo3(signature = (offset, data, *, epoch = None))]
     fn write(&self, py: Python<'_>, offset: u64, data: Data, epoch: Option<u64>) -> PyResult<Py<PyAny>> {
         let write = move |array: Rc<Opened<daos::Array>>, _| async move {
-            array.write(array.writes(epoch)?, offset, data.0).await.1
+            match array.transaction(epoch)? {
+                Some(transaction) => transaction.write_at(&array, offset, data.0.as_slice()).await,
+                None => array.write(array.writes(epoch)?, offset, data.0).await.1,
+            }
         };
         self.0.call(py, write, nothing)
     }
@@ -227,9 +256,11 @@ impl Array {
     fn read(&self, py: Python<'_>, offset: u64, length: usize, epoch: Option<u64>) -> PyResult<Py<PyAny>> {
         check_room(length)?;
         let read = move |array: Rc<Opened<daos::Array>>, _| async move {
-            let at = array.reads(epoch).await?;
-            let (bytes, read) = array.read(at, offset, IoBuffer::for_overwrite(length)).await;
-            read.map(|_| bytes)
+            let read = async |at| {
+                let (bytes, read) = array.read(at, offset, IoBuffer::for_overwrite(length)).await;
+                read.map(|_| bytes)
+            };
+            array.reading(epoch, ReadScope::Bytes(offset..offset.saturating_add(length as u64)), read).await
         };
         self.0.call(py, read, |py, bytes: IoBuffer| plain(py, Memory::new(bytes)))
     }
@@ -267,14 +298,20 @@ impl Array {
     /// One more than the last offset that holds a byte.
     #[pyo3(signature = (*, epoch = None))]
     fn size(&self, py: Python<'_>, epoch: Option<u64>) -> PyResult<Py<PyAny>> {
-        self.0.call(py, move |array: Rc<Opened<daos::Array>>, _| async move { array.size(array.reads(epoch).await?).await }, plain)
+        let size = move |array: Rc<Opened<daos::Array>>, _| async move {
+            array.reading(epoch, ReadScope::Object, async |at| array.size(at).await).await
+        };
+        self.0.call(py, size, plain)
     }
 
     /// Removes the bytes from `start` up to `end`, or all.
     #[pyo3(signature = (start = 0, end = u64::MAX >> 1, *, epoch = None))]
     fn remove(&self, py: Python<'_>, start: u64, end: u64, epoch: Option<u64>) -> PyResult<Py<PyAny>> {
         let remove = move |array: Rc<Opened<daos::Array>>, _| async move {
-            array.punch_range(array.writes(epoch)?, start, end).await
+            match array.transaction(epoch)? {
+                Some(transaction) => transaction.punch_range(&array, start..end),
+                None => array.punch_range(array.writes(epoch)?, start, end).await,
+            }
         };
         self.0.call(py, remove, nothing)
     }
@@ -290,6 +327,11 @@ impl Document {
     #[getter]
     fn aio(&self) -> Self {
         Self(self.0.to_async(), self.1)
+    }
+
+    /// The same document, whose calls are a part of an optimistic transaction.
+    fn within(&self, py: Python<'_>, transaction: &OptimisticTransaction) -> PyResult<Py<PyAny>> {
+        transaction.take_in(py, (&self.0, self.1), daos::Container::document, Self)
     }
 
     /// The ID by which the document is found again.
@@ -310,12 +352,16 @@ impl Document {
         let update = move |document: Rc<Opened<daos::Document>>, _| async move {
             let records: Vec<_> =
                 values.iter().map(|(key, value)| (&key.0[..], value.0.as_slice())).collect();
-            document.update(document.writes(epoch)?, &key.0, &records).await
+            let Some(transaction) = document.transaction(epoch)? else {
+                return document.update(document.writes(epoch)?, &key.0, &records).await;
+            };
+            let edits: Vec<_> = records.into_iter().map(|(akey, value)| Edit::Set { akey, value }).collect();
+            transaction.edit(&document, &key.0, &edits).await
         };
         self.0.call(py, update, nothing)
     }
 
-    /// The values below a key, of all keys there or of some.
+    /// The values below a key, of all keys there or of some. Arrays of records are left out.
     #[pyo3(signature = (key, keys = None, *, epoch = None))]
     fn get(
         &self,
@@ -325,17 +371,20 @@ impl Document {
         epoch: Option<u64>,
     ) -> PyResult<Py<PyAny>> {
         let get = move |document: Rc<Opened<daos::Document>>, _| async move {
-            let at = document.reads(epoch).await?;
-            let keys = match keys {
-                Some(keys) => keys.into_iter().map(|key| key.0).collect(),
-                None => {
-                    all(async |anchor| document.list_akeys(at, &key.0, anchor, KEYS_AT_ONCE).await).await?
-                }
+            let get = async |at| {
+                let keys = match keys {
+                    Some(keys) => keys.into_iter().map(|key| key.0).collect(),
+                    None => {
+                        all(async |anchor| document.list_akeys(at, &key.0, anchor, KEYS_AT_ONCE).await)
+                            .await?
+                    }
+                };
+                let wanted: Vec<_> = keys.iter().map(|key| &key[..]).collect();
+                let found = document.fetch(at, &key.0, &wanted).await?;
+                let found = keys.iter().cloned().zip(found.into_iter().map(Fetched::value));
+                Ok(found.filter_map(|(key, value)| Some((key, value?))).collect::<Vec<_>>())
             };
-            let wanted: Vec<_> = keys.iter().map(|key| &key[..]).collect();
-            let found = document.fetch(at, &key.0, &wanted).await?;
-            let found = keys.iter().cloned().zip(found.into_iter().map(Fetched::value));
-            Ok(found.filter_map(|(key, value)| Some((key, value?))).collect::<Vec<_>>())
+            document.reading(epoch, ReadScope::Key(&key.0), get).await
         };
         self.0.call(py, get, |py, found: Vec<(Vec<u8>, Vec<u8>)>| {
             let values = PyDict::new(py);
@@ -346,11 +395,81 @@ impl Document {
         })
     }
 
+    /// Writes records of `size` bytes each, from the index `first` on, into the array `name` below a key. Only in a usual container.
+    #[pyo3(signature = (key, name, first, data, *, size = 1))]
+    fn write_records(
+        &self,
+        py: Python<'_>,
+        key: Name,
+        name: Name,
+        first: u64,
+        data: Data,
+        size: u64,
+    ) -> PyResult<Py<PyAny>> {
+        let write = move |document: Rc<Opened<daos::Document>>, _| async move {
+            let edits = [Edit::Write { akey: &name.0, record_bytes: size, first, data: data.0.as_slice() }];
+            let edit =
+                async |transaction: &daos::Transaction| transaction.edit(&document, &key.0, &edits).await;
+            match document.transaction(None)? {
+                Some(transaction) => edit(&transaction).await,
+                None => document.container.transact(edit).await,
+            }
+        };
+        self.0.call(py, write, nothing)
+    }
+
+    /// Where the array `name` below a key has records: their size, and a list of (first index, count). `None` if there is no such array.
+    #[pyo3(signature = (key, name, *, epoch = None))]
+    fn records(&self, py: Python<'_>, key: Name, name: Name, epoch: Option<u64>) -> PyResult<Py<PyAny>> {
+        let look = move |document: Rc<Opened<daos::Document>>, _| async move {
+            let look = async |at| document.record_map(at, &key.0, &name.0).await;
+            let Some(map) = document.reading(epoch, ReadScope::Key(&key.0), look).await? else {
+                return Ok(None);
+            };
+            let runs = map.runs.chunk_by(|(last, _), (next, _)| last.end == next.start);
+            let joined = runs.map(|runs| (runs[0].0.start, runs[runs.len() - 1].0.end - runs[0].0.start));
+            Ok(Some((map.record_bytes, joined.collect::<Vec<_>>())))
+        };
+        self.0.call(py, look, plain)
+    }
+
+    /// Reads `count` records of `size` bytes each, from the index `first` on. Those that are missing are zeros.
+    #[pyo3(signature = (key, name, first, count, *, size = 1, epoch = None))]
+    #[expect(clippy::too_many_arguments, reason = "those of Python")]
+    fn read_records(
+        &self,
+        py: Python<'_>,
+        key: Name,
+        name: Name,
+        first: u64,
+        count: usize,
+        size: usize,
+        epoch: Option<u64>,
+    ) -> PyResult<Py<PyAny>> {
+        check_room(count.saturating_mul(size))?;
+        let read = move |document: Rc<Opened<daos::Document>>, _| async move {
+            let (akey, record_bytes, count) = (&name.0[..], size as u64, count as u64);
+            let wanted = [Wanted::Records { akey, record_bytes, first, count }, Wanted::RecordSize(akey)];
+            let read = async |at| document.read(at, &key.0, &wanted).await;
+            let mut found = document.reading(epoch, ReadScope::Key(&key.0), read).await?;
+            match found[1].record_size().filter(|stored| *stored != record_bytes) {
+                Some(stored) => {
+                    Err(refused(&format!("these records have {stored} bytes each: pass size={stored}")))
+                }
+                None => Ok(found.swap_remove(0).bytes),
+            }
+        };
+        self.0.call(py, read, |py, bytes: Vec<u8>| object(PyBytes::new(py, &bytes)))
+    }
+
     /// Removes a key with all below it.
     #[pyo3(signature = (key, *, epoch = None))]
     fn remove(&self, py: Python<'_>, key: Name, epoch: Option<u64>) -> PyResult<Py<PyAny>> {
         let remove = move |document: Rc<Opened<daos::Document>>, _| async move {
-            document.remove_dkey(document.writes(epoch)?, &key.0).await
+            match document.transaction(epoch)? {
+                Some(transaction) => transaction.remove_dkey(&document, &key.0),
+                None => document.remove_dkey(document.writes(epoch)?, &key.0).await,
+            }
         };
         self.0.call(py, remove, nothing)
     }
@@ -359,8 +478,9 @@ impl Document {
     #[pyo3(signature = (*, epoch = None))]
     fn keys(&self, py: Python<'_>, epoch: Option<u64>) -> PyResult<Py<PyAny>> {
         let list = move |document: Rc<Opened<daos::Document>>, _| async move {
-            let at = document.reads(epoch).await?;
-            all(async |anchor| document.list_dkeys(at, anchor, KEYS_AT_ONCE).await).await
+            let list =
+                async |at| all(async |anchor| document.list_dkeys(at, anchor, KEYS_AT_ONCE).await).await;
+            document.reading(epoch, ReadScope::Object, list).await
         };
         self.0.call(py, list, names)
     }

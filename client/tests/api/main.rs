@@ -7,4 +7,5 @@ mod future_sizes;
 mod reference;
 mod shared_bytes;
 mod simulated;
+mod transactions;
 mod whole_operations;

@@ -20,8 +20,8 @@ use crate::rpc::{
     object::{
         CALL_PLACE, EPOCH_NOW, Enumerate, EnumerateKind, Enumerated, Note, Procedure, QueryReply,
         REQUEST_DATA_BYTES_MAX, ReadRecord, TRANSACT_BYTES_MAX, USES_AT_ONCE, UpdateRecord, UseOf,
-        encode_enumerate, encode_fetch, encode_part, encode_places, encode_punch, encode_query,
-        encode_transact, encode_update, encode_use, flags, parse_enumerated, set_call,
+        encode_enumerate, encode_fetch, encode_newest, encode_part, encode_places_below, encode_punch,
+        encode_query, encode_transact, encode_update, encode_use, flags, parse_enumerated, set_call,
     },
     object_procedure as procedure,
 };
@@ -31,6 +31,7 @@ mod fetched;
 mod growth;
 mod limits;
 mod staging;
+mod watches;
 mod ways;
 
 use calls::Calls;
@@ -137,24 +138,33 @@ impl<E: Env> ObjectIo<E> {
     ) -> Result<(), DsmError> {
         check_keys(dkey, records)?;
         self.check_held(epoch)?;
-        let data_bytes: usize = records.iter().map(|record| record.data().len()).sum();
-        check_length(data_bytes)?;
-        let bulk = if self.fits_message(data_bytes + overhead(dkey, records)) {
-            None
-        } else {
-            let mut buffer = IoBuffer::zeroed(data_bytes);
-            let mut rest = buffer.as_mut_slice();
-            for record in records {
-                let (place, after) = rest.split_at_mut(record.data().len());
-                place.copy_from_slice(record.data());
-                rest = after;
-            }
-            Some((buffer, Access::Read))
-        };
+        let bulk = self.bulk_of(records, overhead(dkey, records))?;
         let encode = |body: &mut Vec<u8>, remote| {
             encode_update(body, at.object, epoch, flags, dkey, records, remote);
         };
         self.exchange(at, procedure::UPDATE, bulk, encode).await.1.map(drop)
+    }
+
+    /// The data of an update, unless it fits into a message beside `overhead` bytes.
+    #[inline]
+    fn bulk_of(
+        &self,
+        records: &[UpdateRecord<'_>],
+        overhead: usize,
+    ) -> Result<Option<(IoBuffer, Access)>, DsmError> {
+        let data_bytes: usize = records.iter().map(|record| record.data().len()).sum();
+        check_length(data_bytes)?;
+        if self.fits_message(data_bytes + overhead) {
+            return Ok(None);
+        }
+        let mut buffer = IoBuffer::zeroed(data_bytes);
+        let mut rest = buffer.as_mut_slice();
+        for record in records {
+            let (place, after) = rest.split_at_mut(record.data().len());
+            place.copy_from_slice(record.data());
+            rest = after;
+        }
+        Ok(Some((buffer, Access::Read)))
     }
 
     /// Writes the buffer's bytes in use at `offset` of an array object, or (with `document`: dkey and akey) of an array
@@ -346,8 +356,21 @@ impl<E: Env> ObjectIo<E> {
         offset: u64,
         length: u64,
     ) -> Result<Vec<ReadPiece>, DsmError> {
+        self.places_below(at, epoch, (b"", b""), offset, length).await
+    }
+
+    /// The same for the array at a dkey and akey of a document.
+    pub async fn places_below(
+        &self,
+        at: ObjectAddress,
+        epoch: Epoch,
+        keys: (&[u8], &[u8]),
+        offset: u64,
+        length: u64,
+    ) -> Result<Vec<ReadPiece>, DsmError> {
         let length = length.min(REQUEST_DATA_BYTES_MAX);
-        let encode = |body: &mut Vec<u8>, _| encode_places(body, at.object, epoch, offset, length);
+        let encode =
+            |body: &mut Vec<u8>, _| encode_places_below(body, at.object, epoch, keys, offset, length);
         let reply = self.exchange(at, procedure::FETCH, None, encode).await.1?;
         fetched::places(&reply, offset, length)
     }
@@ -431,6 +454,13 @@ impl<E: Env> ObjectIo<E> {
         let encode = |body: &mut Vec<u8>, _| encode_query(body, at.object, epoch, document);
         let reply = self.exchange(at, procedure::QUERY, None, encode).await.1?;
         Ok(QueryReply::parse(reply.body())?)
+    }
+
+    /// The epoch of a shard's newest change, but at most `epoch`; 0 if nothing is left of the shard.
+    pub async fn newest_change(&self, at: ObjectAddress, epoch: Epoch) -> Result<Epoch, DsmError> {
+        let encode = |body: &mut Vec<u8>, _| encode_newest(body, at.object, epoch);
+        let reply = self.exchange(at, procedure::QUERY, None, encode).await.1?;
+        Ok(Epoch(QueryReply::parse(reply.body())?.end()))
     }
 
     #[expect(clippy::too_many_arguments, reason = "what an enumeration consists of")]

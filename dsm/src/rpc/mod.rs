@@ -189,6 +189,10 @@ pub mod object_procedure {
     pub const UPDATE_STAGED: u8 = 10;
     /// A request to the vpool's gate, which belongs to a layer above. Body and reply are that layer's.
     pub const GATE: u8 = 11;
+    /// Watch a key for changes from now on.
+    pub const WATCH: u8 = 12;
+    /// Whether some watches are intact.
+    pub const CHECK_WATCHES: u8 = 13;
 
     /// Whether a procedure changes stored data.
     pub fn changes(procedure: u8) -> bool {

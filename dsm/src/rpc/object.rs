@@ -34,8 +34,9 @@ mod in_use;
 #[cfg(test)]
 mod tests;
 mod transact;
+mod watch;
 
-pub(crate) use encode::{CALL_PLACE, set_call, set_remote};
+pub(crate) use encode::{CALL_PLACE, encode_newest, encode_places_below, set_call, set_remote};
 pub use encode::{
     ReadRecord, UpdateRecord, encode_fetch, encode_places, encode_punch, encode_query, encode_update,
 };
@@ -51,6 +52,7 @@ pub use in_use::{Note, USES_AT_ONCE, UseOf, encode_use};
 pub use transact::{
     TRANSACT_BYTES_MAX, TRANSACT_PARTS_MAX, Transact, TransactPart, encode_part, encode_transact, parse_parts,
 };
+pub use watch::{HEAD_BYTES, WATCHES_AT_ONCE, Watch, Watched, encode_watch, parse_stamps, parse_watch};
 
 /// Most bytes of data that one request may move.
 pub const REQUEST_DATA_BYTES_MAX: u64 = 16 << 20;
@@ -80,8 +82,14 @@ pub mod flags {
     pub const DKEY: u16 = 32;
     /// Fetch: only tell where data is, and bring none.
     pub const PLACES: u16 = 64;
+    /// Update: the body ends with a [watch](super::Watch), which is a condition of the change.
+    pub const WATCHED: u16 = 128;
+    /// Update within a transaction: it needs room and quota even if other parts remove something.
+    pub const ADDS: u16 = 256;
+    /// Query: tell the epoch of the object's newest change, in place of its end.
+    pub const NEWEST: u16 = 512;
     /// All of them.
-    pub const ALL: u16 = 127;
+    pub const ALL: u16 = 1023;
 }
 
 /// The fixed part of update, fetch, punch and query.
@@ -245,6 +253,7 @@ pub struct ObjectRequest<'a> {
     dkey: &'a [u8],
     keys: &'a [u8],
     data: &'a [u8],
+    watch: Option<Watch<'a>>,
 }
 
 /// One record of a request.
@@ -277,6 +286,10 @@ impl<'a> ObjectRequest<'a> {
         if object.class() == OWN_CLASS {
             return Err(Malformed("an object of the target's own"));
         }
+        let (rest, watch) = match header.flags.get() & flags::WATCHED {
+            0 => (rest, None),
+            _ => Watch::split_off(rest).map(|(rest, watch)| (rest, Some(watch)))?,
+        };
         let (records, rest) = <[Record]>::ref_from_prefix_with_elems(rest, header.record_count.get().into())
             .map_err(|_| Malformed("shorter than its records"))?;
         let (checksums, rest) =
@@ -287,7 +300,7 @@ impl<'a> ObjectRequest<'a> {
             return Err(Malformed("the distribution key is too long"));
         }
         let (dkey, rest) = rest.split_at(dkey_length);
-        let mut request = Self { object, header, records, checksums, dkey, keys: &[], data: &[] };
+        let mut request = Self { object, header, records, checksums, dkey, keys: &[], data: &[], watch };
         request.check_header(procedure)?;
         let totals = request.check_records(procedure)?;
         if totals.keys > rest.len() {
@@ -321,13 +334,20 @@ impl<'a> ObjectRequest<'a> {
     fn check_header(&self, procedure: Procedure) -> Result<(), Malformed> {
         let (flags, epoch) = (self.header.flags.get(), self.epoch());
         let allowed = match procedure {
-            Procedure::Update => flags::DURABLE | flags::LAST_WINS | flags::BULK | flags::REBUILD,
+            Procedure::Update => {
+                flags::DURABLE
+                    | flags::LAST_WINS
+                    | flags::BULK
+                    | flags::REBUILD
+                    | flags::WATCHED
+                    | flags::ADDS
+            }
             Procedure::Fetch => flags::BULK | flags::PLACES,
             Procedure::Punch => {
                 flags::DURABLE | flags::LAST_WINS | flags::REBUILD | flags::OBJECT | flags::DKEY
             }
             Procedure::Note => flags::LAST_WINS,
-            Procedure::Query => 0,
+            Procedure::Query => flags::NEWEST,
         };
         if flags & !allowed != 0 {
             return Err(Malformed("a flag that does not belong there"));
@@ -356,7 +376,7 @@ impl<'a> ObjectRequest<'a> {
             return Err(Malformed("a punch of a distribution key, and the object is no document"));
         }
         let records_needed = match procedure {
-            Procedure::Update | Procedure::Fetch | Procedure::Note => true,
+            Procedure::Update | Procedure::Fetch | Procedure::Note => self.watch.is_none(),
             Procedure::Punch => whole == 0,
             Procedure::Query => false,
         };
@@ -475,9 +495,14 @@ impl<'a> ObjectRequest<'a> {
 
     /// Whether the change has conditions.
     pub fn has_conditions(&self) -> bool {
-        self.records
-            .iter()
-            .any(|record| RecordKind::from_wire(record.kind).is_some_and(RecordKind::is_condition))
+        let is_condition =
+            |record: &Record| RecordKind::from_wire(record.kind).is_some_and(RecordKind::is_condition);
+        self.watch.is_some() || self.records.iter().any(is_condition)
+    }
+
+    /// The watch that has to be intact for the change to be made.
+    pub fn watch(&self) -> Option<Watch<'a>> {
+        self.watch
     }
 
     /// Whether data is in the remote buffer, or may be put there.

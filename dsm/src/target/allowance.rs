@@ -21,7 +21,7 @@ use super::{Handle, Target, object::check_awaited, once};
 use crate::{
     refusal::Refusal,
     rpc::{
-        object::{CallNumber, ObjectRequest, Procedure, TransactPart},
+        object::{CallNumber, ObjectRequest, Procedure, TransactPart, flags},
         target::Question,
     },
 };
@@ -58,10 +58,9 @@ pub(super) fn cost(procedure: Procedure, request: &ObjectRequest<'_>) -> u64 {
 
 /// The same of a transaction. One that removes something may move something, too.
 pub(super) fn cost_of_all(parts: &[TransactPart<'_>]) -> u64 {
-    match parts.iter().any(|part| part.procedure == Procedure::Punch) {
-        true => 0,
-        false => parts.iter().map(|part| cost(part.procedure, &part.request)).fold(0, u64::saturating_add),
-    }
+    let removes = parts.iter().any(|part| part.procedure == Procedure::Punch);
+    let charged = parts.iter().filter(|part| !removes || part.request.has(flags::ADDS));
+    charged.map(|part| cost(part.procedure, &part.request)).fold(0, u64::saturating_add)
 }
 
 /// The allowances of a target, by pool and container.

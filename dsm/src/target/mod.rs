@@ -67,6 +67,7 @@ mod usage;
 mod users;
 mod visit;
 mod vpools;
+mod watches;
 
 pub use aging::AgingUsage;
 pub use epoch_clock::{SPREAD_MS, TICK_MS, ahead_for, epoch_at, time_us};

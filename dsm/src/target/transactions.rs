@@ -16,7 +16,7 @@ use std::{
 use daos_xstream::{Either, race, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
-use super::{far::Promised, holds::Holds, recent::Recent, under_way::UnderWay};
+use super::{far::Promised, holds::Holds, recent::Recent, under_way::UnderWay, watches::Watches};
 use crate::refusal::Refusal;
 
 /// The phases follow each other in this order.
@@ -35,6 +35,8 @@ pub(super) struct Transactions {
     phase: Cell<Phase>,
     closed: Notify,
     pub holds: Holds,
+    /// What optimistic transactions have read.
+    pub watches: Watches,
     /// Those that it has decided, by epoch.
     pub under_way: Rc<UnderWay>,
     /// Those that it coordinates.

@@ -6,7 +6,7 @@ use daos_types::{Epoch, ObjectId, ObjectType};
 use daos_xstream::{Env, IoBuffer};
 
 use super::{
-    ARRAY_BYTES_MAX, Change, Container, DsrError, Extent, ExtentKind, ObjectAddress, Punch, Step,
+    ARRAY_BYTES_MAX, ArrayShape, Change, Container, DsrError, Extent, ExtentKind, ObjectAddress, Punch, Step,
     TargetObjects, all, index::Entry, object::Object,
 };
 use crate::striping::Piece;
@@ -61,6 +61,11 @@ impl<T: TargetObjects> Array<T> {
     /// Its ID.
     pub fn id(&self) -> ObjectId {
         self.0.id()
+    }
+
+    /// Its shape, if one is stored.
+    pub async fn shape(&self, epoch: Epoch) -> Result<Option<ArrayShape>, DsrError> {
+        ArrayShape::of(&self.0, epoch).await
     }
 
     /// Writes the buffer's bytes in use at `offset` and gives the buffer back. Data of one cell goes out without being

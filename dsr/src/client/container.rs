@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::{
     Change, Condition, ContainerEpochs, DsrError, EnumeratePage, Enumeration, Extent, ExtentKind, Fetched,
-    Listing, ObjectQuery, Punch, Record, Step, TargetObjects, room::Room,
+    Listing, ObjectQuery, Punch, Record, Step, TargetObjects, all, object::Object, room::Room,
 };
 use crate::{
     class::{Family, Schema},
@@ -64,7 +64,7 @@ impl<E: Env> Container<E> {
                 "only an object of a class AFF_… can choose its engine".to_owned(),
             ));
         }
-        let level = self.handle().level_of(failures_of(id));
+        let level = self.level_of(id);
         let chosen = self.room.on_ranks(self.objects.env(), &self.handle().pool().map(), &[rank], level);
         let ordinal = chosen.ok_or_else(|| {
             DsrError::Invalid(format!("the pool has no target on engine {rank} for this class"))
@@ -106,6 +106,26 @@ impl<E: Env> Container<E> {
             start = pieces.last().map_or(range.end, |last| last.range.end);
         }
         Ok(epochs)
+    }
+
+    /// The epoch of an object's newest change, but at most `epoch`; 0 if nothing is left of the object.
+    pub async fn newest_change(&self, epoch: Epoch, id: ObjectId) -> Result<Epoch, DsrError> {
+        let object = Object::open(self, id, id.object_type())?;
+        let ask = async || {
+            let shards = object.shards(0..object.striping().shards())?;
+            let epochs = all(shards.into_iter().map(|at| self.objects.newest_change(at, epoch)).collect());
+            epochs.await.into_iter().try_fold(Epoch::ZERO, |newest, epoch| Ok(newest.max(epoch?)))
+        };
+        object.repeat(ask).await
+    }
+
+    pub(super) fn io(&self) -> &ObjectIo<E> {
+        &self.objects
+    }
+
+    /// The level of the vpools that have an object.
+    pub(super) fn level_of(&self, object: ObjectId) -> u8 {
+        self.handle().level_of(failures_of(object))
     }
 
     /// The container handle.
@@ -414,7 +434,7 @@ impl<E: Env> TargetObjects for Container<E> {
                 // Who changes something should lead: if he is the only one he needs nobody's leave.
                 step.change != Change::Nothing,
                 // The decision has to survive what any participant survives.
-                self.handle().level_of(failures_of(step.at.object)),
+                self.level_of(step.at.object),
             )
         };
         let Some(leader) = steps.iter().rev().max_by_key(claim) else { return Ok(()) };

@@ -7,6 +7,9 @@ use super::{
     TargetObjects, object::Object,
 };
 
+pub(super) mod ordered;
+pub(super) mod records;
+
 /// A document: distribution key → attribute key → value. A dkey and all that it holds is on one shard.
 #[derive(Debug)]
 pub struct Document<T>(Object<T>);

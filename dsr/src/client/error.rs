@@ -62,6 +62,10 @@ pub enum DsrError {
     /// by a discard. Nothing was committed; repeat what is still wanted.
     #[error("what was written and not committed has been given up meanwhile; repeat what is still wanted")]
     GivenUp,
+    /// Somebody has changed what an optimistic transaction has read, or an engine has restarted. Nothing was changed; run the
+    /// transaction again from its beginning.
+    #[error("what the transaction has read may have changed; nothing was written, so run it again")]
+    Conflict,
     /// A target, or the way to it, failed. Of a change to several shards, any part may have happened; repeating it at the
     /// same epoch is safe.
     #[error("{message}")]
@@ -95,6 +99,7 @@ impl DsrError {
                 | Self::Invalid(_)
                 | Self::WrongType { .. }
                 | Self::BadAnchor
+                | Self::Conflict
                 | Self::BadRange { .. }
                 | Self::Target { in_doubt: false, .. }
         )

@@ -1,4 +1,5 @@
-//! The object index table (OIT): what cannot be computed of an object. That is the width of a dynamic array.
+//! The object index table (OIT): what cannot be computed of an object. That is the width of a dynamic array, and the shape of an array
+//! that has one. The table also counts the numbers that a container has given out for IDs.
 //!
 //! It is a key-value store with a reserved ID, on all targets. An entry lies on the target of its object's first shard. So it is there
 //! whenever that shard is, and a transaction of a small array stays on one target.
@@ -11,14 +12,93 @@
 use std::cell::Cell;
 
 use daos_types::{Epoch, ObjectId, ObjectType};
-use daos_xstream::Bug;
+use daos_xstream::{Bug, Env};
 
-use super::{Change, Condition, DsrError, ObjectAddress, Punch, Step, TargetObjects, held, object::Object};
-use crate::class::{SX, object_id};
+use super::{
+    Change, Condition, Container, DsrError, Fetched, ObjectAddress, Punch, Step, TargetObjects, held,
+    object::Object,
+};
+use crate::class::{S1, SX, object_id};
+
+/// The key of the first number that was not given out.
+const NEXT_NUMBER: &[u8] = b"next";
 
 /// The ID of the table.
 pub(super) fn table() -> ObjectId {
     object_id(ObjectType::KeyValue, SX, (u32::MAX, u64::MAX, u64::MAX))
+}
+
+/// The shard of the table that has the entries of an object.
+pub(super) fn beside<T: TargetObjects>(object: &Object<T>) -> Result<ObjectAddress, DsrError> {
+    Ok(ObjectAddress { object: table(), ..object.shard(0)? })
+}
+
+/// The value of a key that lies beside an object.
+async fn fetch<T: TargetObjects>(
+    object: &Object<T>,
+    epoch: Epoch,
+    key: &[u8],
+) -> Result<Option<Vec<u8>>, DsrError> {
+    let fetch = async || object.targets().fetch(beside(object)?, epoch, None, &[key]).await;
+    Ok(object.repeat(fetch).await?.pop().and_then(Fetched::value))
+}
+
+/// How a program divides the bytes of an array. That has no effect on where they lie.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ArrayShape {
+    /// Bytes of each record.
+    pub record_bytes: u64,
+    /// Records of each chunk.
+    pub chunk_records: u64,
+}
+
+pub(super) fn shape_key(array: ObjectId) -> Vec<u8> {
+    [&array.to_bytes()[..], b"shape"].concat()
+}
+
+impl ArrayShape {
+    pub(super) fn to_bytes(self) -> Vec<u8> {
+        [self.record_bytes, self.chunk_records].map(u64::to_le_bytes).concat()
+    }
+
+    pub(super) async fn of<T: TargetObjects>(
+        array: &Object<T>,
+        epoch: Epoch,
+    ) -> Result<Option<Self>, DsrError> {
+        let Some(stored) = fetch(array, epoch, &shape_key(array.id())).await? else { return Ok(None) };
+        match stored.as_chunks() {
+            (&[record, chunk], []) if record != [0; 8] => {
+                let [record_bytes, chunk_records] = [record, chunk].map(u64::from_le_bytes);
+                Ok(Some(Self { record_bytes, chunk_records }))
+            }
+            _ => Err(DsrError::corrupt("the shape", array.id())),
+        }
+    }
+}
+
+impl<E: Env> Container<E> {
+    /// Returns the first of `count` consecutive numbers that nobody else gets in this container. Only in timed containers.
+    pub async fn allocate_numbers(&self, count: u64) -> Result<u64, DsrError> {
+        let home = Object::open(self, object_id(ObjectType::KeyValue, S1, (0, 0, 0)), ObjectType::KeyValue)?;
+        loop {
+            let stored = fetch(&home, Epoch::MAX, NEXT_NUMBER).await?;
+            let first = stored.as_deref().map_or(Ok([0; 8]), <[u8; 8]>::try_from).map(u64::from_le_bytes);
+            let first = first.map_err(|_| DsrError::corrupt("the next number", table()))?;
+            let next = first.checked_add(count).map(u64::to_le_bytes);
+            let next = next.ok_or_else(|| DsrError::Invalid(format!("{count} numbers are not left")))?;
+            let records = [(NEXT_NUMBER, &next[..])];
+            let unchanged = stored
+                .as_deref()
+                .map_or(Condition::Free(NEXT_NUMBER), |old| Condition::Holds(NEXT_NUMBER, old));
+            let advance = async || {
+                let (conditions, change) = (vec![unchanged], Change::Set(&records));
+                self.transact(&[Step { at: beside(&home)?, dkey: b"", conditions, change }]).await
+            };
+            if count == 0 || held(home.repeat(advance).await)? {
+                return Ok(first);
+            }
+        }
+    }
 }
 
 /// What a handle knows of the entry of its array.
@@ -31,10 +111,6 @@ pub(super) struct Entry {
 impl Entry {
     pub fn of(array: ObjectId) -> Self {
         Self { key: array.to_bytes(), width: Cell::new(1) }
-    }
-
-    fn address<T: TargetObjects>(array: &Object<T>) -> Result<ObjectAddress, DsrError> {
-        Ok(ObjectAddress { object: table(), ..array.shard(0)? })
     }
 
     /// The width that the bytes before `end` take, if the entry is not known to say so much.
@@ -54,8 +130,7 @@ impl Entry {
         if self.lacking(array, end).is_none() {
             return Ok(most);
         }
-        let fetch = async || array.targets().fetch(Self::address(array)?, epoch, None, &[&self.key]).await;
-        if let Some(bytes) = array.repeat(fetch).await?.pop().and_then(super::Fetched::value) {
+        if let Some(bytes) = fetch(array, epoch, &self.key).await? {
             let width = bytes.try_into().ok().and_then(|bytes| u32::try_from(u64::from_le_bytes(bytes)).ok());
             let width = width.ok_or_else(|| DsrError::corrupt("the width", array.id()))?;
             self.width.update(|known| known.max(width));
@@ -87,7 +162,7 @@ impl Entry {
         change: Change<'a>,
     ) -> Result<Step<'a>, DsrError> {
         let conditions = vec![Condition::AtMost(&self.key, width.into())];
-        Ok(Step { at: Self::address(array)?, dkey: b"", conditions, change })
+        Ok(Step { at: beside(array)?, dkey: b"", conditions, change })
     }
 
     /// The step that a transaction needs which covers the bytes before `end` on `width` shards only.
@@ -104,7 +179,7 @@ impl Entry {
     /// The step that removes the entry, if the array can have one.
     pub fn step_to_remove<T: TargetObjects>(&self, array: &Object<T>) -> Result<Option<Step<'_>>, DsrError> {
         let change = Change::Remove(Punch::Key(&self.key));
-        let step = || Ok(Step { at: Self::address(array)?, dkey: b"", conditions: Vec::new(), change });
+        let step = || Ok(Step { at: beside(array)?, dkey: b"", conditions: Vec::new(), change });
         array.grows().then(step).transpose()
     }
 }

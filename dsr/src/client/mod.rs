@@ -20,14 +20,20 @@ mod object;
 mod room;
 mod splitting;
 mod targets;
+mod transaction;
 
 pub use daos_dsm::client::{ObjectAddress, StagedWrite};
 
 pub use array::{Array, ReadOutcome};
 pub use container::{Container, placement_of};
-pub use document::Document;
+pub use document::{
+    Document,
+    ordered::{End, KeysOf},
+    records::{Edit, Found, RecordMap, Wanted},
+};
 pub use epochs::{Epochs, Ticket};
 pub use error::DsrError;
+pub use index::ArrayShape;
 pub use kv::Kv;
 pub use listing::ObjectList;
 pub use object::{Anchor, Page, ShardPlace, places_of};
@@ -35,6 +41,7 @@ pub use targets::{
     ARRAY_BYTES_MAX, Change, Condition, ContainerEpochs, EnumeratePage, Enumeration, Extent, ExtentKind,
     Fetched, Listing, ObjectQuery, Punch, Record, Step, TargetObjects,
 };
+pub use transaction::{Changing, RESTARTS_FOR, ReadScope, Transaction, TransactionState};
 
 /// Whether the conditions of a change have held. A repetition of a call that was carried out is told so, and not that its own change is in its way.
 fn held(changed: Result<(), DsrError>) -> Result<bool, DsrError> {

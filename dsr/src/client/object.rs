@@ -95,6 +95,10 @@ impl<T: TargetObjects> Object<T> {
         &self.targets
     }
 
+    pub(crate) fn family(&self) -> Family {
+        self.schema.family
+    }
+
     /// Whether it begins with one shard. That takes conditions: in a transactional container it has all from the start.
     pub(crate) fn grows(&self) -> bool {
         self.schema.family == Family::Dynamic && self.targets.is_timed()

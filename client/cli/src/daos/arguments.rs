@@ -591,7 +591,7 @@ pub enum ObjectCommand {
         #[arg(long)]
         epoch: Option<u64>,
         /// Only those behind this ID. With it a listing goes on where another one has ended.
-        #[arg(long, value_name = "OID")]
+        #[arg(long, value_name = "OID", value_parser = daos::parse_object_id)]
         after: Option<ObjectId>,
         /// At most so many.
         #[arg(long, value_name = "COUNT")]

@@ -195,7 +195,7 @@ pub(super) fn object_id(text: &str, object_type: ObjectType) -> Result<ObjectId,
     if let Ok(number) = text.parse::<u64>() {
         return Ok(class::object_id(object_type, class::SX, (0, 0, number)));
     }
-    let id: ObjectId = text.parse().map_err(|error: ParseError| {
+    let id = daos::parse_object_id(text).map_err(|error: ParseError| {
         Failure::new(22, format!("{error}; a plain number N stands for the N-th object of this type"))
     })?;
     if id.object_type() != object_type {

@@ -8,7 +8,7 @@
 
 Calls wait, and let other threads run meanwhile. `aio` of any object is the same object for `asyncio`: `await kv.aio.get("greeting")`.
 
-Changes of a transactional container count together:
+`container.transact(work)` has reads and changes count together, beside other writers. So do the changes of a transactional container:
 
 >>> with container.transaction():
 ...     kv["step"] = b"7"
@@ -20,6 +20,7 @@ Files are reached by `daos://POOL/CONTAINER/PATH` from everything that knows fss
 from daos._daos import (
     Array,
     Client,
+    Conflict,
     Container,
     DaosError,
     Document,
@@ -30,6 +31,7 @@ from daos._daos import (
     Mapped,
     Memory,
     Mount,
+    OptimisticTransaction,
     Pool,
     Transaction,
     connect,
@@ -38,6 +40,7 @@ from daos._daos import (
 __all__ = [
     "Array",
     "Client",
+    "Conflict",
     "Container",
     "DaosError",
     "Document",
@@ -48,6 +51,7 @@ __all__ = [
     "Mapped",
     "Memory",
     "Mount",
+    "OptimisticTransaction",
     "Pool",
     "Transaction",
     "connect",

@@ -219,8 +219,25 @@ pub fn encode_fetch(
 
 /// Appends the body of a fetch to `body` that asks where an array has data.
 pub fn encode_places(body: &mut Vec<u8>, object: ObjectId, epoch: Epoch, offset: u64, length: u64) {
-    let parts = || std::iter::once((RecordKind::Extent, &b""[..], offset, length));
-    encode(body, object, epoch, flags::PLACES, b"", parts, None, |_, _| {});
+    encode_places_below(body, object, epoch, (b"", b""), offset, length);
+}
+
+/// The same for the array at a dkey and akey of a document.
+pub(crate) fn encode_places_below(
+    body: &mut Vec<u8>,
+    object: ObjectId,
+    epoch: Epoch,
+    (dkey, akey): (&[u8], &[u8]),
+    offset: u64,
+    length: u64,
+) {
+    let parts = || std::iter::once((RecordKind::Extent, akey, offset, length));
+    encode(body, object, epoch, flags::PLACES, dkey, parts, None, |_, _| {});
+}
+
+/// Appends the body of a query to `body` that asks when an object was last changed.
+pub(crate) fn encode_newest(body: &mut Vec<u8>, object: ObjectId, epoch: Epoch) {
+    encode(body, object, epoch, flags::NEWEST, b"", std::iter::empty, None, |_, _| {});
 }
 
 /// Appends the body of a punch to `body`: of the object or of the distribution key, as `flags` says, or of the records.

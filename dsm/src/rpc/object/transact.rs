@@ -11,7 +11,11 @@
 //!   is changed.
 //! * Parts state no epoch and no call: all of them share those of the whole.
 //! * What a note wants removed are punches without conditions, and no notes.
+//! * No akey is used both for a value and for an array. Such parts might pass once, and fail when they are made again after a crash.
 
+use std::collections::BTreeSet;
+
+use daos_types::ObjectType;
 use daos_xstream::RemoteBuffer;
 use zerocopy::{
     FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned,
@@ -127,6 +131,7 @@ impl TransactPart<'_> {
 /// Takes the parts of a transaction apart.
 pub fn parse_parts(bytes: &[u8]) -> Result<Vec<TransactPart<'_>>, Malformed> {
     let parts = parse(bytes)?;
+    check_kinds(&parts)?;
     for part in parts.iter().filter(|part| part.procedure == Procedure::Note) {
         let note = part.note().ok_or(Malformed("a note that says nothing"))?;
         let removes =
@@ -136,6 +141,27 @@ pub fn parse_parts(bytes: &[u8]) -> Result<Vec<TransactPart<'_>>, Malformed> {
         }
     }
     Ok(parts)
+}
+
+fn check_kinds(parts: &[TransactPart<'_>]) -> Result<(), Malformed> {
+    let akeys = |of_arrays: bool| {
+        let documents =
+            parts.iter().filter(|part| part.request.object().object_type() == ObjectType::Document);
+        documents.flat_map(move |TransactPart { procedure, request, .. }| {
+            let is_of_kind = move |kind| match kind {
+                RecordKind::Extent | RecordKind::PunchExtent => of_arrays,
+                RecordKind::Value => !of_arrays,
+                kind => !of_arrays && (kind, *procedure) == (RecordKind::Punch, Procedure::Update),
+            };
+            let records = request.records().filter(move |record| is_of_kind(record.kind));
+            records.map(|record| (request.object(), request.dkey(), record.key))
+        })
+    };
+    let arrays: BTreeSet<_> = akeys(true).collect();
+    match !arrays.is_empty() && akeys(false).any(|akey| arrays.contains(&akey)) {
+        true => Err(Malformed("a transaction that uses an akey for a value and for an array")),
+        false => Ok(()),
+    }
 }
 
 fn parse(mut bytes: &[u8]) -> Result<Vec<TransactPart<'_>>, Malformed> {

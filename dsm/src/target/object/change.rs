@@ -10,8 +10,7 @@ use daos_xstream::{
 };
 
 use super::{
-    Handle, ObjectService, Part, Target, access_of, check, check_awaited, check_unheld, held_by,
-    reading::keys_of,
+    Handle, ObjectService, Target, access_of, check, check_awaited, check_unheld, held_by, note_change,
     update::{self, Pulled},
 };
 use crate::{
@@ -110,6 +109,7 @@ fn make<E: Env>(
                 return Err(Refusal::from(Malformed("a use begins with a transaction")).into());
             }
             update::check_conditions(tx, request, false)?;
+            target.check_watch((handle.pool, handle.container_uuid()), request)?;
             target.check_unused((handle.pool, handle.container_uuid()), request)?;
             match procedure {
                 Procedure::Punch => Ok(update::punch_in(tx, epoch, writer, request)?),
@@ -119,17 +119,7 @@ fn make<E: Env>(
     };
     handle.traffic.written.add(request.data_length());
     if handle.is_timed() {
-        let (container, object) = (handle.container_uuid(), request.object());
-        match request.has(flags::OBJECT) {
-            true => handle.settling.changed(container, object, Part::Object, sealed),
-            false => {
-                let note = |key| handle.settling.changed(container, object, Part::Key(key), sealed);
-                keys_of(request).for_each(note);
-                if request.has(flags::DKEY) {
-                    note(request.dkey());
-                }
-            }
-        }
+        note_change((&handle.settling, &handle.transactions), handle.container_uuid(), request, sealed);
     }
     Ok(sealed)
 }

@@ -8,7 +8,8 @@ use zerocopy::IntoBytes;
 use crate::{
     refusal::Refusal,
     rpc::object::{
-        Enumerate, EnumerateKind, EnumerateReply, Enumerated, OWN_CLASS, ObjectRequest, QueryReply, RecordRef,
+        Enumerate, EnumerateKind, EnumerateReply, Enumerated, OWN_CLASS, ObjectRequest, QueryReply,
+        RecordRef, flags,
     },
 };
 
@@ -118,6 +119,10 @@ pub(super) fn query<E: Env>(
 ) -> Result<Option<QueryReply>, Error> {
     let Course { end: search, anchor } = course;
     let (object, epoch) = (request.object(), request.epoch());
+    if request.has(flags::NEWEST) {
+        let newest = container.newest_change(object)?.min(epoch);
+        return Ok(Some(QueryReply::new(newest > Epoch::ZERO, newest.0)));
+    }
     let akey = request.records().next().map(|record: RecordRef<'_>| record.key);
     let end = match (object.object_type(), akey) {
         (ObjectType::Array, _) => container.array_end(object, None, epoch, search)?,

@@ -186,7 +186,7 @@ impl<E: Env> ObjectService<E> {
         };
         let container = &handle.container;
         let fetched =
-            container.pool().attempt(|| container.fetch(&wanted, epoch_of(container, request), visit));
+            container.pool().attempt(|| fetch_value(container, &wanted, epoch_of(container, request), visit));
         let Some(responder) = responder else { return Ok(()) };
         let Ok(fetched) = fetched else { return Err(responder.unanswered()) };
         match fetched {
@@ -227,6 +227,20 @@ fn epoch_of<E: Env>(container: &Container<E>, request: &ObjectRequest<'_>) -> Ep
     }
 }
 
+/// Fetches a single value. An akey that holds an array has none.
+#[inline]
+fn fetch_value<E: Env, R>(
+    container: &Container<E>,
+    wanted: &FetchRequest<'_>,
+    epoch: Epoch,
+    mut visit: impl FnMut(Fetched<ValueRef<'_>>) -> R,
+) -> Result<R, Error> {
+    match container.fetch(wanted, epoch, &mut visit) {
+        Err(Error::WrongType(_)) => Ok(visit(Fetched::Miss)),
+        fetched => fetched,
+    }
+}
+
 fn value_outcome(value: &ValueRef<'_>) -> Outcome {
     Outcome::Value { epoch: value.epoch, checksum: value.checksum, length: value.length }
 }
@@ -256,7 +270,7 @@ fn find<E: Env>(container: &Container<E>, request: &ObjectRequest<'_>, room: usi
                 // With a remote buffer, what the client has made room for, all of it together being limited by the parser.
                 let slot = if request.is_bulk() { record.length as usize } else { data_room };
                 let wanted = value_request(request, &record);
-                container.fetch(&wanted, epoch_of(container, request), |fetched| match fetched {
+                fetch_value(container, &wanted, epoch_of(container, request), |fetched| match fetched {
                     Fetched::Miss => found.records.push(FetchedRecord::new(Outcome::Miss, 0)),
                     Fetched::Punched(epoch) => {
                         found.records.push(FetchedRecord::new(Outcome::Punched(epoch), 0));
@@ -294,7 +308,7 @@ fn find_extent<E: Env>(
     let keys = document.then_some((request.dkey(), record.key));
     let range = record.offset..record.offset + record.length;
     let (mut covered, mut full, mut pieces) = (0u64, false, 0u32);
-    container.fetch_array(
+    let fetched = container.fetch_array(
         request.object(),
         keys,
         range,
@@ -351,7 +365,16 @@ fn find_extent<E: Env>(
             pieces += 1;
             covered += length;
         },
-    )?;
+    );
+    match fetched {
+        // An akey that holds single values has no bytes of an array.
+        Err(Error::WrongType(_)) if body_room >= PIECE_BYTES => {
+            found.pieces.push(FetchedPiece::new(PieceKind::Miss, Epoch::ZERO, record.length));
+            (covered, pieces) = (record.length, 1);
+        }
+        Err(Error::WrongType(_)) => {}
+        fetched => fetched?,
+    }
     found.records.push(FetchedRecord::new(Outcome::Extent { covered }, pieces));
     Ok(())
 }

@@ -13,7 +13,7 @@
 use std::rc::Rc;
 
 use daos_types::Epoch;
-use daos_vos::Error;
+use daos_vos::{Error, Sealed};
 use daos_xstream::{
     Bug, Class, Clock, Env, PeerId, Spawn,
     rpc::{Request, Responder, Service, Status},
@@ -23,7 +23,9 @@ use uuid::Uuid;
 use super::{
     Access, Handle, Target,
     holds::{HoldKey, hold_key},
-    settling::Part,
+    settling::{Part, Settling},
+    transactions::Transactions,
+    watches::to_hold,
 };
 use crate::{
     access::Capabilities,
@@ -47,6 +49,7 @@ mod routing;
 mod staging;
 mod transact;
 mod update;
+mod watching;
 
 pub(crate) use change::Failed;
 use reading::Reading;
@@ -101,6 +104,8 @@ impl<E: Env> Service<E> for ObjectService<E> {
             (object_procedure::END_USE, "end_use"),
             (object_procedure::STAGE, "stage"),
             (object_procedure::UPDATE_STAGED, "update_staged"),
+            (object_procedure::WATCH, "watch"),
+            (object_procedure::CHECK_WATCHES, "check_watches"),
         ]
     }
 
@@ -206,6 +211,9 @@ impl<E: Env> ObjectService<E> {
             object_procedure::GATE => return self.call_gate(handle, body, responder),
             object_procedure::BEGIN_USE | object_procedure::END_USE => {
                 return self.change_use(handle, procedure, body, responder);
+            }
+            object_procedure::WATCH | object_procedure::CHECK_WATCHES => {
+                return self.watch(handle, procedure, body, responder);
             }
             _ => return responder.fail(Status::NO_SUCH_PROCEDURE, ""),
         };
@@ -394,14 +402,43 @@ fn access_of<'a>(container: Uuid, handle: Uuid, request: &ObjectRequest<'a>, cha
 
 /// What a request is about, as transactions hold it.
 fn held_by<E: Env>(handle: &Handle<E>, procedure: Procedure, request: &ObjectRequest<'_>) -> Vec<HoldKey> {
-    let (container, object) = (handle.container_uuid(), request.object());
-    let whole = procedure == Procedure::Query
-        || request.has(flags::OBJECT)
-        || request.records().any(|record| record.kind == RecordKind::Empty);
-    match whole {
-        true => vec![hold_key(container, object, Part::Object)],
-        false if request.has(flags::DKEY) => vec![hold_key(container, object, Part::Key(request.dkey()))],
-        false => reading::keys_of(request).map(|key| hold_key(container, object, Part::Key(key))).collect(),
+    keys_held(handle.container_uuid(), procedure, request)
+}
+
+/// The same without a handle.
+fn keys_held(container: Uuid, procedure: Procedure, request: &ObjectRequest<'_>) -> Vec<HoldKey> {
+    let hold = |part| hold_key(container, request.object(), part);
+    match procedure == Procedure::Query || request.records().any(|record| record.kind == RecordKind::Empty) {
+        true => vec![hold(Part::Object)],
+        false => parts_of(request)
+            .map(hold)
+            .chain(watching::watch_of(container, request).as_ref().map(to_hold))
+            .collect(),
+    }
+}
+
+/// The parts of its object that a request reads or changes.
+#[inline]
+fn parts_of<'a>(request: &ObjectRequest<'a>) -> impl Iterator<Item = Part<'a>> + use<'a> {
+    let whole = match request.has(flags::OBJECT) {
+        true => Some(Part::Object),
+        false => request.has(flags::DKEY).then(|| Part::Key(request.dkey())),
+    };
+    let keys = reading::keys_of(request).take(if whole.is_some() { 0 } else { usize::MAX });
+    whole.into_iter().chain(keys.map(Part::Key))
+}
+
+/// To be called in the step of every change of a timed container: reads wait for it to be on media, and watches break.
+#[inline]
+fn note_change(
+    (settling, transactions): (&Settling, &Transactions),
+    container: Uuid,
+    request: &ObjectRequest<'_>,
+    sealed: Sealed,
+) {
+    for part in parts_of(request) {
+        settling.changed(container, request.object(), part, sealed);
+        transactions.watches.changed(container, request.object(), part, || watching::changes_heads(request));
     }
 }
 

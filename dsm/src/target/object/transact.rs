@@ -19,10 +19,9 @@ use daos_xstream::{
 use uuid::Uuid;
 
 use super::{
-    Failed, Handle, ObjectService, Part, Target, access_of,
+    Failed, Handle, ObjectService, Target, access_of,
     change::answer,
-    check_awaited, check_permitted, check_unheld,
-    reading::keys_of,
+    check_awaited, check_permitted, check_unheld, note_change,
     update::{self, Pulled},
 };
 use crate::{
@@ -37,7 +36,7 @@ use crate::{
     target::{
         aging::Patience,
         allowance::cost_of_all,
-        holds::{HoldKey, hold_key},
+        holds::HoldKey,
         notes::put_note,
         once::{self, Turn},
         settling::Settling,
@@ -103,14 +102,7 @@ impl<F: Into<Failed>> From<F> for Rehearsed {
 
 /// The keys that a change is about.
 fn keys_held(container: Uuid, part: &TransactPart<'_>) -> Vec<HoldKey> {
-    let (request, object) = (&part.request, part.request.object());
-    let whole =
-        request.has(flags::OBJECT) || request.records().any(|record| record.kind == RecordKind::Empty);
-    match whole {
-        true => vec![hold_key(container, object, Part::Object)],
-        false if request.has(flags::DKEY) => vec![hold_key(container, object, Part::Key(request.dkey()))],
-        false => keys_of(request).map(|key| hold_key(container, object, Part::Key(key))).collect(),
-    }
+    super::keys_held(container, part.procedure, &part.request)
 }
 
 /// Makes the changes of some parts within one transaction of the store. `oldest` is the oldest epoch that can be written.
@@ -124,7 +116,7 @@ fn make(
     let inline = Pulled::default();
     for (index, part) in parts.iter().enumerate().filter(|(_, part)| part.changes()) {
         match part.procedure {
-            Procedure::Punch => update::punch_in(tx, epoch, WRITER, &part.request)?,
+            Procedure::Punch => update::punch_part(tx, epoch, WRITER, &part.request)?,
             Procedure::Note => put_note(tx, oldest, part.request.object(), part.note())?,
             _ => update::update_in(tx, epoch, WRITER, &part.request, stored.get(index).unwrap_or(&inline))?,
         }
@@ -132,17 +124,9 @@ fn make(
     Ok(())
 }
 
-fn settle(settling: &Settling, container: Uuid, parts: &[TransactPart<'_>], sealed: Sealed) {
+fn settle(vpool: (&Settling, &Transactions), container: Uuid, parts: &[TransactPart<'_>], sealed: Sealed) {
     for part in parts.iter().filter(|part| part.changes()) {
-        let object = part.request.object();
-        match part.request.has(flags::OBJECT) {
-            true => settling.changed(container, object, Part::Object, sealed),
-            false if part.request.has(flags::DKEY) => {
-                settling.changed(container, object, Part::Key(part.request.dkey()), sealed);
-            }
-            false => keys_of(&part.request)
-                .for_each(|key| settling.changed(container, object, Part::Key(key), sealed)),
-        }
+        note_change(vpool, container, &part.request, sealed);
     }
 }
 
@@ -273,6 +257,7 @@ pub(super) fn unless_transactional<E: Env>(handle: &Handle<E>) -> Result<(), Ref
 /// Whether a transaction gives space back, and so may use the reserve.
 pub(super) fn removes(parts: &[TransactPart<'_>]) -> bool {
     parts.iter().any(|part| part.procedure == Procedure::Punch)
+        && !parts.iter().any(|part| part.request.has(flags::ADDS))
 }
 
 /// Whether the reserve can store a promise or decision of `bytes`, and then the change itself, which must not fail.
@@ -341,6 +326,7 @@ impl<E: Env> Target<E> {
     ) -> Result<(), Failed> {
         parts.iter().try_for_each(|part| {
             update::check_conditions(tx, &part.request, seen_empty)?;
+            self.check_watch(container, &part.request)?;
             self.check_note(container, part)?;
             self.check_unused(container, &part.request)
         })
@@ -377,7 +363,7 @@ impl<E: Env> Target<E> {
         };
         if turn == Turn::New {
             handle.traffic.written.add(parts.iter().map(|part| part.request.data_length()).sum());
-            settle(&handle.settling, handle.container_uuid(), parts, sealed);
+            settle((&handle.settling, &handle.transactions), handle.container_uuid(), parts, sealed);
             self.take_notes(at, parts);
         }
         for of in parts.iter().flat_map(TransactPart::uses) {
@@ -594,7 +580,7 @@ impl<E: Env> Target<E> {
         };
         let ((), sealed) = self.with_room(&vpool, share.pool, make).await?;
         if let Some(pool) = self.pools.borrow().get(&share.pool) {
-            settle(&pool.settling, share.container, &parts, sealed);
+            settle((&pool.settling, &pool.transactions), share.container, &parts, sealed);
         }
         self.take_notes((share.pool, share.container), &parts);
         Ok(sealed)

@@ -328,6 +328,33 @@ pub(super) fn punch_in(
     writer: Writer,
     request: &ObjectRequest<'_>,
 ) -> Result<(), Error> {
+    punch_where(tx, (epoch, writer), request, |_, _| Ok(true))
+}
+
+/// The same, but akeys that hold nothing are left alone. A punch would make one for single values, and a later part of a decided
+/// transaction could not write its array.
+pub(super) fn punch_part(
+    tx: &mut Batch<'_, '_, '_>,
+    epoch: Epoch,
+    writer: Writer,
+    request: &ObjectRequest<'_>,
+) -> Result<(), Error> {
+    punch_where(tx, (epoch, writer), request, |tx, akey| {
+        let wanted = FetchRequest { object: request.object(), dkey: request.dkey(), akey: Some(akey) };
+        match tx.fetch(&wanted, Epoch::MAX, |fetched| matches!(fetched, Fetched::Value(_))) {
+            // An array, or a damaged value.
+            Err(Error::WrongType(_) | Error::BadChecksum { .. }) => Ok(true),
+            holds => holds,
+        }
+    })
+}
+
+fn punch_where(
+    tx: &mut Batch<'_, '_, '_>,
+    (epoch, writer): (Epoch, Writer),
+    request: &ObjectRequest<'_>,
+    wants_akey: impl Fn(&Batch<'_, '_, '_>, &[u8]) -> Result<bool, Error>,
+) -> Result<(), Error> {
     let (object, dkey, conflict) = (request.object(), request.dkey(), conflict(request));
     if request.has(flags::OBJECT) {
         return tx.punch(object, epoch, writer, conflict, &Punch::Object);
@@ -343,6 +370,7 @@ pub(super) fn punch_in(
             (ObjectType::Document, RecordKind::PunchExtent) => {
                 Punch::AkeyExtent { dkey, akey: record.key, range }
             }
+            (ObjectType::Document, _) if !wants_akey(tx, record.key)? => continue,
             (ObjectType::Document, _) => Punch::Akey { dkey, akey: record.key },
         };
         tx.punch(object, epoch, writer, conflict, &punch)?;
