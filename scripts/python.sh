@@ -50,7 +50,7 @@ daos_engine --dev --targets 2 --size 4GiB --dir "$DAOS_DIR" >"$folder/log" 2>&1 
 engine=$!
 until dmg system query >/dev/null 2>&1; do sleep 0.1 && kill -0 "$engine"; done
 # What the guide tells people to type.
-ci/guide.py docs/python.md >"$folder/page"
+ci/guide.py docs/python.md docs/transactions.md >"$folder/page"
 PATH="$folder/python/bin:$PATH" bash "$folder/page" | tail -n 1
 dmg pool destroy --force tank >/dev/null
 dmg pool create --size 90% tank >/dev/null

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Every command of the guide, but those that build: ci/steps/43-guide.sh
 #
-# docs/first-steps.md is for a bare Debian: 41-packages.sh has one. docs/python.md is for scripts/python.sh.
+# docs/first-steps.md is for a bare Debian: 41-packages.sh has one. docs/python.md and transactions.md are for scripts/python.sh.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 if [ "$(id -u)" != 0 ]; then echo "this check needs root" >&2 && exit 1; fi

@@ -2,7 +2,7 @@
 #ifndef DAOS_OBJ_CLASS_H
 #define DAOS_OBJ_CLASS_H
 
-#include <stdint.h>
+#include <inttypes.h>
 
 #ifdef __cplusplus
 extern "C" {
