@@ -42,7 +42,9 @@ def run_mpi(engine: Engine, program: Path, *options: str | int) -> str:
 
 def objects(engine: Engine, _: Path) -> Figures:
     for call in (("kv-put", 64, 2000), ("kv-get", 64, 50000), ("array-write", 4096, 2000), ("array-write", 1 << 20, 200)):
-        ours, peer = (float(engine.run(each, "tank", "things", *call).stdout) for each in (engine.folder.parent / "calls", "api_calls"))
+        ours, peer = (
+            float(engine.run(each, "tank", "things", *call).stdout) for each in (engine.folder.parent / "calls", "api_calls")
+        )
         yield f"{call[0]} of {call[1]} bytes, beside Rust", ours, peer
 
 
@@ -55,7 +57,15 @@ def mdtest(engine: Engine, ior: Path) -> Figures:
 
 def small(engine: Engine, ior: Path) -> Figures:
     report = run_mpi(engine, ior / "ior", "-w", "-t", 47008, "-b", 47008, "-s", 2000, "-o", "/shared")
-    common = ["fio", "--name=limit", f"--directory={engine.folder.parent}", "--size=94M", "--numjobs=4", "--direct=1", "--rw=write"]
+    common = [
+        "fio",
+        "--name=limit",
+        f"--directory={engine.folder.parent}",
+        "--size=94M",
+        "--numjobs=4",
+        "--direct=1",
+        "--rw=write",
+    ]
     subprocess.check_output([*common, "--bs=1M", "--end_fsync=1"])
     limit = subprocess.check_output([*common, "--bs=48k", "--fdatasync=1", "--group_reporting", "--output-format=json"])
     ours = number_after("write", report) * (1 << 20) / 47008

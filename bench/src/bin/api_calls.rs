@@ -1,4 +1,5 @@
 //! Calls of the Rust API, as the peer of the same calls in C: `bench/c_interface.py` runs it. Prints calls per second.
+#![forbid(unsafe_code)]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 
 use std::{cell::Cell, time::Instant};

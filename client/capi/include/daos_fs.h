@@ -100,7 +100,8 @@ dfs_cont_create_with_label(daos_handle_t poh, const char *label, dfs_attr_t *att
 int
 dfs_cont_create(daos_handle_t poh, uuid_t *uuid, dfs_attr_t *attr, daos_handle_t *coh, dfs_t **dfs);
 
-/* Mounts the tree of an open container, with flags O_RDONLY or O_RDWR. */
+/* Mounts the tree of an open container, with flags O_RDONLY or O_RDWR. If the container is open
+ * for reading only, so is the mount: changes fail with EPERM. */
 int
 dfs_mount(daos_handle_t poh, daos_handle_t coh, int flags, dfs_t **dfs);
 

@@ -358,7 +358,8 @@ daos_oit_open(daos_handle_t coh, daos_epoch_t epoch, daos_handle_t *oh, daos_eve
 int
 daos_oit_close(daos_handle_t oh, daos_event_t *ev);
 
-/* The next IDs, or aliases as of daos_obj_id_parse. oids_nr says how many fit, then how many were given. */
+/* The next IDs, or aliases as of daos_obj_id_parse. oids_nr says how many fit, then how many were given.
+ * The anchor is at its end with the last of them. */
 int
 daos_oit_list(daos_handle_t oh, daos_obj_id_t *oids, uint32_t *oids_nr, daos_anchor_t *anchor, daos_event_t *ev);
 

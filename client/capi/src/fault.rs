@@ -178,7 +178,7 @@ impl From<DsrError> for Fault {
             _ => Self::INVAL,
         };
         // The number does not say which limit it is, or which argument.
-        let _ = writeln!(io::stderr(), "daos: {}", error.to_string().escape_debug());
+        let _ = writeln!(io::stderr(), "daos: {error}");
         fault
     }
 }

@@ -89,14 +89,13 @@ impl View {
 
 /// Mounts an open container.
 pub async fn mount_open(world: &World, container: u64, view: View) -> Result<u64, Fault> {
-    let (opened, is_writable) = (world.get::<Container>(container)?, view.is_writable());
-    if is_writable && !opened.is_writable {
-        return Err(Fault::NO_PERM);
-    }
+    let opened = world.get::<Container>(container)?;
+    // Programs mount for writing whatever they have opened, mpifileutils for one. What they may not do is refused when they try.
+    let is_writable = view.is_writable() && opened.is_writable;
     let open = &opened.open;
     let (fs, snapshot) = match view {
-        View::Present { is_writable: true } => (open.mount().await?, None),
-        View::Present { is_writable: false } => (open.mount_newest().await?, None),
+        View::Present { .. } if is_writable => (open.mount().await?, None),
+        View::Present { .. } => (open.mount_newest().await?, None),
         View::Snapshot(epoch, name) => {
             let epoch = snapshots::find(open, epoch, name.as_deref()).await?;
             (open.mount_at(Epoch(epoch)).await?, Some(epoch))

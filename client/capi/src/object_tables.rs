@@ -19,8 +19,16 @@ use crate::{
 struct Table {
     container: Rc<Container>,
     epoch: Epoch,
-    /// The last object that was given, and the listing that goes on behind it.
-    rest: RefCell<Option<(ObjectId, ObjectList<Objects<ClientEnv>>)>>,
+    rest: RefCell<Option<Rest>>,
+}
+
+/// A listing between two calls.
+struct Rest {
+    /// The last object that was given.
+    last: ObjectId,
+    /// Those that were listed, and not given yet.
+    ahead: Vec<ObjectId>,
+    list: ObjectList<Objects<ClientEnv>>,
 }
 
 #[unsafe(no_mangle)]
@@ -71,14 +79,23 @@ unsafe extern "C" fn daos_oit_list(
                     return Ok(());
                 }
             };
-            let mut list = match table.rest.take() {
-                Some((last, list)) if Some(last) == after => list,
-                _ => table.container.open.list_objects(table.epoch, after),
+            let (mut page, mut list) = match table.rest.take() {
+                Some(rest) if Some(rest.last) == after => (rest.ahead, rest.list),
+                _ => (Vec::new(), table.container.open.list_objects(table.epoch, after)),
             };
-            let page = list.next(ids.count()).await?;
-            let next = page.last().and_then(|last| Position::holding(&last.to_bytes()));
+            // One more than fits, so that the last IDs come with the end: mpifileutils takes a call without any for an empty container.
+            while page.len() <= ids.count() {
+                let more = list.next(ids.count() + 1 - page.len()).await?;
+                if more.is_empty() {
+                    break;
+                }
+                page.extend(more);
+            }
+            let ahead = page.split_off(page.len().min(ids.count()));
+            let last = page.last().copied().filter(|_| !ahead.is_empty());
+            let next = last.and_then(|last| Position::holding(&last.to_bytes()));
             anchor.set(next.unwrap_or(Position::new(AT_END, 0)));
-            table.rest.replace(page.last().map(|last| (*last, list)));
+            table.rest.replace(last.map(|last| Rest { last, ahead, list }));
             count.set(page.len() as u32);
             ids.set(page.into_iter().map(short_id));
             Ok(())

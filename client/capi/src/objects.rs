@@ -177,7 +177,7 @@ impl Access {
             _ => Box::pin(open.epochs()).await?.container_hce,
         };
         match self.transaction() {
-            Some(transaction) => transaction.read(self.object.id, scope, read(epoch)).await,
+            Some(transaction) => Box::pin(transaction.read(self.object.id, scope, read(epoch))).await,
             None => read(epoch).await,
         }
     }

@@ -249,6 +249,23 @@ snapshots_and_owner(dfs_t *dfs)
 }
 
 /* All make the container at once, and each makes an entry in a folder that the first one has open. */
+/* mpifileutils opens what it copies for reading, and mounts it for writing. */
+static void
+mount_of_a_reader(void)
+{
+	daos_handle_t poh, coh;
+	dfs_t	     *dfs;
+
+	OK(daos_pool_connect(pool, NULL, DAOS_PC_RO, &poh, NULL, NULL));
+	OK(daos_cont_open(poh, "files", DAOS_COO_RO, &coh, NULL, NULL));
+	OK(dfs_mount(poh, coh, O_RDWR, &dfs));
+	OK(dfs_access(dfs, NULL, "shared", F_OK));
+	EXPECT(dfs_mkdir(dfs, NULL, "refused", 0755, 0), EPERM);
+	OK(dfs_umount(dfs));
+	OK(daos_cont_close(coh, NULL));
+	OK(daos_pool_disconnect(poh, NULL));
+}
+
 static void
 together(void)
 {
@@ -270,6 +287,7 @@ together(void)
 	OK(dfs_access(session.dfs, folder, rank == 0 ? "3" : "0", F_OK));
 	OK(dfs_release(folder));
 	if (rank == 0) {
+		mount_of_a_reader();
 		attributes(session.dfs);
 		extended_attributes(session.dfs, "x-file", S_IFREG);
 		extended_attributes(session.dfs, "x-folder", S_IFDIR);

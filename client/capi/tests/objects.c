@@ -367,6 +367,7 @@ snapshots(void)
 		uint32_t      count = 3;
 
 		OK(daos_oit_list(table, found, &count, &anchor, NULL));
+		CHECK(count > 0);
 		for (uint32_t i = 0; i < count; i++) {
 			CHECK(found[i].hi == id_of(daos_obj_id2type(found[i]), 0).hi);
 			seen += 1ULL << 8 * found[i].lo;

@@ -3,9 +3,8 @@
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
-
 import daos
+import pytest
 
 
 def test_threads_count_in_all_kinds_of_objects(container):

@@ -11,8 +11,9 @@
 //!   A thread that waits for a call of its own is woken to go on.
 
 use std::{
+    cell::Cell,
     future::{Future, poll_fn},
-    pin::Pin,
+    pin::{Pin, pin},
     rc::Rc,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, TryLockError,
@@ -35,6 +36,8 @@ type Call<S> = Box<dyn FnOnce(Rc<S>) -> Task + Send>;
 struct World<S> {
     state: Rc<S>,
     client: Client,
+    /// Calls have become tasks, and may not have run yet.
+    has_begun_calls: Cell<bool>,
 }
 
 /// Something that is handed from thread to thread under a lock.
@@ -57,6 +60,8 @@ impl<S> Clone for Threads<S> {
 struct Shared<S> {
     world: Mutex<Carried<World<S>>>,
     calls: Mutex<Vec<Call<S>>>,
+    /// Whether there are any. It changes under their lock.
+    has_calls: AtomicBool,
     /// Calls that are not done and for which nobody waits.
     entrusted: AtomicUsize,
     /// Wakes the thread that works.
@@ -105,8 +110,13 @@ impl<S: 'static> Threads<S> {
     /// Shares a client, and what goes with it: calls get that.
     pub fn new(client: Client, state: S) -> Self {
         Self(Arc::new(Shared {
-            world: Mutex::new(Carried(World { state: Rc::new(state), client })),
+            world: Mutex::new(Carried(World {
+                state: Rc::new(state),
+                client,
+                has_begun_calls: Cell::new(false),
+            })),
             calls: Mutex::default(),
+            has_calls: AtomicBool::new(false),
             entrusted: AtomicUsize::new(0),
             worker: AtomicWaker::new(),
             waiting: Mutex::default(),
@@ -131,7 +141,10 @@ impl<S: 'static> Threads<S> {
 
     /// Hands in a call that is carried out while somebody works, such as by [`work_for`](Self::work_for).
     pub fn launch<F: Future<Output = ()> + 'static>(&self, call: impl FnOnce(Rc<S>) -> F + Send + 'static) {
-        lock(&self.0.calls).push(Box::new(move |state| Box::pin(call(state))));
+        let mut calls = lock(&self.0.calls);
+        calls.push(Box::new(move |state| Box::pin(call(state))));
+        self.0.has_calls.store(true, Ordering::SeqCst);
+        drop(calls);
         self.0.worker.wake();
     }
 
@@ -141,6 +154,13 @@ impl<S: 'static> Threads<S> {
         call: impl FnOnce(Rc<S>) -> F + Send + 'static,
     ) -> T {
         let shared = &self.0;
+        // Nobody else is at work: the call needs no task, and its result no way from thread to thread.
+        if let Some(world) = shared.try_take() {
+            let value = shared.work_on(&world.0, call);
+            drop(world);
+            shared.leave();
+            return value;
+        }
         let (is_there, value) = (AtomicBool::new(false), Mutex::new(None));
         let answer = Arc::new(Answer { is_there, value, caller: thread::current() });
         let (place, woken) = (answer.clone(), shared.clone());
@@ -196,7 +216,7 @@ impl<S: 'static> Threads<S> {
     /// The client and the state, if nobody else shares them any more.
     pub fn end(self) -> Option<(Client, Rc<S>)> {
         let world = Arc::into_inner(self.0)?.world.into_inner();
-        let Carried(World { state, client }) = world.unwrap_or_else(PoisonError::into_inner);
+        let Carried(World { state, client, .. }) = world.unwrap_or_else(PoisonError::into_inner);
         Some((client, state))
     }
 }
@@ -217,7 +237,15 @@ impl<S: 'static> Shared<S> {
 
     /// Begins the calls that were handed in.
     fn begin_calls(&self, world: &World<S>) {
-        let calls = std::mem::take(&mut *lock(&self.calls));
+        if !self.has_calls.load(Ordering::SeqCst) {
+            return;
+        }
+        let calls = {
+            let mut calls = lock(&self.calls);
+            self.has_calls.store(false, Ordering::SeqCst);
+            std::mem::take(&mut *calls)
+        };
+        world.has_begun_calls.set(true);
         for call in calls {
             let task = call(world.state.clone());
             world.client.env().scheduler().spawn(Class::Foreground, "call", task);
@@ -235,6 +263,29 @@ impl<S: 'static> Shared<S> {
             let is_over = timer.as_mut().is_some_and(|timer| timer.as_mut().poll(context).is_ready());
             if is_over || is_done() { Poll::Ready(()) } else { Poll::Pending }
         }));
+    }
+
+    /// Works until a call of this thread's is done.
+    fn work_on<F: Future>(&self, world: &World<S>, call: impl FnOnce(Rc<S>) -> F) -> F::Output {
+        let _guard = AbortOnPanic;
+        let env: &ClientEnv = world.client.env();
+        // What was handed in before begins before.
+        self.begin_calls(world);
+        if world.has_begun_calls.take() {
+            env.progress();
+        }
+        let (mut call, mut polls) = (pin!(call(world.state.clone())), 0u64);
+        let value = env.block_on(poll_fn(|context| {
+            polls += 1;
+            self.worker.register(context.waker());
+            self.begin_calls(world);
+            call.as_mut().poll(context)
+        }));
+        if polls == 1 {
+            // A call that has only sent something off: that leaves now.
+            env.progress();
+        }
+        value
     }
 
     /// Does the calls for which nobody waits, unless another thread does.
@@ -264,7 +315,9 @@ impl<S: 'static> Shared<S> {
 
     /// A thread has let go of the client, and goes on with something else.
     fn leave(&self) {
-        self.work();
+        if self.entrusted.load(Ordering::SeqCst) > 0 {
+            self.work();
+        }
         self.pass_on();
     }
 
@@ -279,8 +332,6 @@ impl<S: 'static> Shared<S> {
 #[cfg(test)]
 #[allow(clippy::disallowed_methods, reason = "threads are what is tested")]
 mod tests {
-    use std::cell::Cell;
-
     use daos::{FabricChoice, PROTOCOL, Rank, RankTarget, System};
 
     use super::*;
@@ -324,6 +375,13 @@ mod tests {
             .collect();
         callers.into_iter().for_each(|caller| caller.join().expect("it ends"));
         assert_eq!(shared.end().expect("nobody else has it").1.get(), 1600);
+    }
+
+    #[test]
+    fn a_call_begins_after_those_that_were_launched() {
+        let shared = threads();
+        shared.launch(|count| async move { count.set(1) });
+        assert_eq!(shared.call(|count| async move { count.get() }), 1);
     }
 
     #[test]

@@ -73,6 +73,11 @@ impl Waiters {
         .await
     }
 
+    /// How many wait.
+    pub fn count(&self) -> usize {
+        self.waiting.borrow().len()
+    }
+
     /// Wakes those whose goal is at most `reached`.
     pub fn wake(&self, reached: u64) {
         let mut index = 0;

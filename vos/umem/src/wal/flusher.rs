@@ -4,13 +4,14 @@ use std::{rc::Rc, time::Duration};
 
 use daos_xstream::{Clock, Env, Spawn};
 
-use crate::wal::Wal;
+use crate::wal::{Wal, linger::Linger};
 
 /// A sealed transaction goes to the log after this time even if nobody waits for it.
 const AGE_MAX: Duration = Duration::from_millis(10);
 
 /// Writes frames until the store closes or the device fails.
 pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>) {
+    let mut linger = Linger::default();
     loop {
         wal.flush.wait().await;
         if wal.check().is_err() {
@@ -26,11 +27,12 @@ pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>) {
         // Let those who are about to seal do so: their transactions ride along.
         wal.env.scheduler().yield_now().await;
         loop {
+            wait_for_writers(&wal, &mut linger).await;
             if wal.check().is_err() {
                 return;
             }
             let Some((position, end, buffer)) = wal.with_log(|log| log.take()) else { break };
-            let bytes = buffer.len() as u64;
+            let (bytes, begun) = (buffer.len() as u64, wal.env.clock().now());
             let (buffer, result) = wal.log.write(position, buffer).await;
             if let Err(error) = result {
                 wal.fail(&format_args!("writing the log: {error}"));
@@ -41,6 +43,7 @@ pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>) {
                 counters.log_bytes += bytes;
             });
             wal.with_log(|log| log.recycle(buffer));
+            linger.written(begun, wal.env.clock().now(), wal.persisted_waiters.count());
             wal.persisted.set(end);
             wal.persisted_waiters.wake(end);
             wal.room_waiters.wake(u64::MAX);
@@ -53,6 +56,22 @@ pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>) {
             }
         }
     }
+}
+
+/// Gives the writers whom the last frame has answered a moment to come back, if that has paid so far.
+async fn wait_for_writers<E: Env>(wal: &Wal<E>, linger: &mut Linger) {
+    let clock = wal.env.clock();
+    let Some((expected, until)) = linger.plan(clock.now(), wal.persisted_waiters.count()) else { return };
+    while wal.persisted_waiters.count() < expected {
+        if wal.check().is_err() || wal.with_log(|log| log.is_eager()) {
+            return;
+        }
+        if clock.now() >= until {
+            return linger.waited(false);
+        }
+        wal.flush.wait_or(clock.sleep_until(until)).await;
+    }
+    linger.waited(true);
 }
 
 fn is_urgent<E: Env>(wal: &Wal<E>) -> bool {

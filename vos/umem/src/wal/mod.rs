@@ -17,6 +17,7 @@ mod frame;
 mod geometry;
 mod home;
 mod image;
+mod linger;
 mod loader;
 mod log_file;
 mod pace;
