@@ -62,6 +62,7 @@ def test_c_and_python_read_what_the_other_has_stored(sdk, shared_engine, daos, f
             assert document.read_records("d", "copy", 2, 3, size=2) == b"\0\0aabb"
             assert container.array(array).read(40, 8) == b"12345678"
     assert shared_engine.run("daos", "array", "read", "tank", f"exchange-{oclass}", array).stdout == "\0" * 40 + "12345678"
+    shared_engine.run("daos", "object", "query", "tank", f"exchange-{oclass}", array)
 
 
 def test_a_pool_query_tells_of_a_dead_engine_and_its_repair(sdk, cluster, folder):

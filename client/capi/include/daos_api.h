@@ -1,6 +1,6 @@
 /* Transactions: reads and changes of objects that count as if nobody else had worked meanwhile.
  *
- * All reads of a transaction show one moment. They do not show its own changes, which wait in this process until the commit.
+ * All reads of a transaction show one moment. Neither they nor conditions see its own changes, which wait in this process until the commit.
  * If somebody changes what it has read, the next read or the commit gives -DER_TX_RESTART, and nothing is changed:
  *
  *	daos_tx_open(coh, &th, 0, NULL);
@@ -8,7 +8,8 @@
  *		daos_tx_restart(th, NULL);
  *	daos_tx_close(th, NULL);
  *
- * It holds at most 4,096 reads and changes, and 768 KiB: more gives -DER_REC2BIG. After a change that has failed it cannot be committed. */
+ * It holds at most 4,096 reads and changes, and 768 KiB, or one update of up to 16 MiB: more gives -DER_REC2BIG.
+ * After a change that has failed it cannot be committed, unless only its condition did not hold. */
 #ifndef DAOS_API_H
 #define DAOS_API_H
 
@@ -29,7 +30,8 @@ enum {
 int
 daos_tx_open(daos_handle_t coh, daos_handle_t *th, uint64_t flags, daos_event_t *ev);
 
-/* Reads with this handle show the snapshot of that epoch. Without one they give -DER_EP_OLD once the epoch is not kept any more. */
+/* Reads with this handle show the snapshot of that epoch. Without one they give -DER_EP_OLD once the epoch is not kept any more.
+ * -DER_INVAL for an epoch of the future. */
 int
 daos_tx_open_snap(daos_handle_t coh, daos_epoch_t epoch, daos_handle_t *th, daos_event_t *ev);
 
@@ -48,7 +50,8 @@ daos_tx_restart(daos_handle_t th, daos_event_t *ev);
 int
 daos_tx_close(daos_handle_t th, daos_event_t *ev);
 
-/* The epoch of a snapshot, or one at which a committed transaction can be read. -DER_UNINIT before the commit. */
+/* The epoch of a snapshot, or one at which a committed transaction can be read. -DER_UNINIT before the commit.
+ * The latter is the present tick of 100 ms, whose end this waits for. It also shows what others have written until then. */
 int
 daos_tx_hdl2epoch(daos_handle_t th, daos_epoch_t *epoch);
 

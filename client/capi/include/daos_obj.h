@@ -301,6 +301,7 @@ daos_obj_punch_akeys(daos_handle_t oh, daos_handle_t th, uint64_t flags, daos_ke
 
 /* Writes nr akeys, each from its own list. An iod_size of 0 removes the value, or those records.
  * -DER_INVAL if an akey holds another kind, or records of another size. -DER_REC2BIG if a list is too short, or beyond 768 KiB in all.
+ * -DER_KEY2BIG if a key has more than 8,000 bytes.
  * A call with at most 200 short akeys and runs that removes nothing may have up to 16 MiB, less 8 bytes for each new array. */
 int
 daos_obj_update(daos_handle_t oh, daos_handle_t th, uint64_t flags, daos_key_t *dkey, unsigned int nr,

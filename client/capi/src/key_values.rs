@@ -85,6 +85,7 @@ unsafe extern "C" fn daos_kv_put(
         }
         // SAFETY: C says that the key is a string, and that the value is there until the call is done.
         let (key, value) = unsafe { (memory::bytes(key)?, Memory::at(value, size as usize)?) };
+        memory::check_new_key(&key)?;
         Ok(async move |world: Rc<World>| {
             let value = (size > 0).then(|| value.contents());
             set(Access::to_change(&world, kv, transaction)?, &key, value.as_deref(), demand).await

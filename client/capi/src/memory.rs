@@ -10,6 +10,8 @@ use crate::fault::Fault;
 
 /// The longest key.
 const KEY_BYTES_MAX: usize = 64 << 10;
+/// The longest key that is stored. A page of a listing holds its last key twice, and has 16 KiB.
+const NEW_KEY_BYTES_MAX: usize = 8000;
 
 /// `d_iov_t`.
 #[derive(Clone, Copy)]
@@ -170,6 +172,11 @@ pub unsafe fn key(piece: *const Piece) -> Result<Vec<u8>, Fault> {
     }
     // SAFETY: the caller says so.
     Ok(unsafe { Memory::at(piece.start, piece.length) }?.to_vec())
+}
+
+/// Refuses a key that could be stored, and never listed.
+pub fn check_new_key(key: &[u8]) -> Result<(), Fault> {
+    if key.len() > NEW_KEY_BYTES_MAX { Err(Fault::KEY2BIG) } else { Ok(()) }
 }
 
 /// A list whose pieces get a result as far as their capacity goes, and then say how much they hold.

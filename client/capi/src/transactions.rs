@@ -107,6 +107,20 @@ impl Handle {
     }
 }
 
+/// Returns `epoch` once nothing can change at it. That of the present tick is waited for, and one of the future is refused.
+async fn committed(container: &Container, epoch: Epoch) -> Result<Epoch, Fault> {
+    /// Epochs of a timed container are milliseconds. This leaves room for clocks that differ.
+    const AHEAD_MAX: u64 = 2000;
+    let open = &container.open;
+    let ahead = epoch.0.saturating_sub(open.epochs().await?.container_hce.0);
+    match ahead {
+        0 => {}
+        1..=AHEAD_MAX if open.handle().is_timed() => _ = open.wait(epoch).await?,
+        _ => return Err(Fault::INVAL),
+    }
+    Ok(epoch)
+}
+
 /// # Safety
 ///
 /// As for [`begin`].
@@ -125,7 +139,7 @@ unsafe fn open(
         Ok(async move |world: Rc<World>| {
             let container = world.get::<Container>(container)?;
             let moment = RefCell::new(match snapshot {
-                Some(epoch) => Moment::Snapshot(Epoch(epoch)),
+                Some(epoch) => Moment::Snapshot(committed(&container, Epoch(epoch)).await?),
                 None => Moment::Within(Rc::new(Transaction::begin(container.open.objects())?)),
             });
             let is_writable = container.is_writable && flags & READ_ONLY == 0;
@@ -231,7 +245,7 @@ unsafe extern "C" fn daos_tx_hdl2epoch(handle: u64, answer: *mut u64) -> c_int {
             let epoch = match handle.epoch.get() {
                 Some(epoch) => epoch,
                 None if handle.transaction()?.state() == TransactionState::Committed => {
-                    handle.container.open.sync().await?
+                    committed(&handle.container, handle.container.open.sync().await?).await?
                 }
                 None => return Err(Fault::UNINIT),
             };

@@ -65,6 +65,44 @@ count_keys(daos_handle_t object, daos_key_t *dkey)
 	return count_from(object, NOW, dkey, anchor);
 }
 
+/* What can be stored can be listed. */
+static void
+long_keys(void)
+{
+	daos_handle_t	kv = open_object(DAOS_OT_KV_HASHED, 9), document = open_object(DAOS_OT_MULTI_HASHED, 9);
+	static char	key[8002], found[3 * 8000];
+	daos_key_desc_t lengths[3];
+	daos_key_t	dkey = key_of("d");
+
+	memset(key, 'k', 8001);
+	EXPECT(daos_kv_put(kv, NOW, 0, key, 1, "x", NULL), -DER_KEY2BIG);
+	EXPECT(set_text(document, NOW, 0, key, "a", "x"), -DER_KEY2BIG);
+	EXPECT(set_text(document, NOW, 0, "d", key, "x"), -DER_KEY2BIG);
+	key[8000] = 0;
+	for (key[0] = 'a'; key[0] < 'd'; key[0]++) {
+		OK(daos_kv_put(kv, NOW, 0, key, 1, "x", NULL));
+		OK(set_text(document, NOW, 0, key, "a", "x"));
+		OK(set_text(document, NOW, 0, "d", key, "x"));
+	}
+	for (int way = 0; way < 3; way++) {
+		daos_anchor_t anchor = DAOS_ANCHOR_INIT;
+		uint32_t      total  = 0;
+
+		while (!daos_anchor_is_eof(&anchor)) {
+			uint32_t count = 3;
+
+			LIST(list, piece, found, sizeof(found));
+			OK(way == 0   ? daos_kv_list(kv, NOW, &count, lengths, &list, &anchor, NULL)
+			   : way == 1 ? daos_obj_list_dkey(document, NOW, &count, lengths, &list, &anchor, NULL)
+				      : daos_obj_list_akey(document, NOW, &dkey, &count, lengths, &list, &anchor, NULL));
+			total += count;
+		}
+		EXPECT(total, way == 1 ? 4 : 3);
+	}
+	OK(daos_kv_close(kv, NULL));
+	OK(daos_obj_close(document, NULL));
+}
+
 static void
 stores(void)
 {
@@ -431,6 +469,7 @@ body(void)
 		anchors();
 		extremes();
 		snapshots();
+		long_keys();
 	}
 	barrier();
 	races();

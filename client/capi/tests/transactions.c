@@ -78,10 +78,13 @@ states(void)
 	EXPECT(set_text(object, transaction, 0, "written", "a", "4"), -DER_NO_PERM);
 	OK(daos_tx_hdl2epoch(transaction, &epoch));
 	OK(daos_tx_close(transaction, NULL));
+	OK(set_text(object, NOW, 0, "written", "a", "5"));
+	EXPECT(daos_tx_open_snap(session.container, epoch + 60000, &then, NULL), -DER_INVAL);
 	OK(daos_tx_open_snap(session.container, epoch, &then, NULL));
 	CHECK(has_text(object, then, "written", "a", "3"));
 	OK(daos_tx_close(then, NULL));
 	EXPECT(daos_tx_close(then, NULL), -DER_NO_HDL);
+	OK(set_text(object, NOW, 0, "written", "a", "3"));
 
 	/* Given up, too large, closed, read-only, and with a bad argument: none of them punches. */
 	for (int way = 0; way < 5; way++) {

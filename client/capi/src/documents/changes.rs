@@ -95,8 +95,10 @@ unsafe extern "C" fn daos_obj_update(
         check_flags(flags, condition::DKEY_INSERT | condition::DKEY_UPDATE | ON_AKEYS | condition::PER_AKEY)?;
         // SAFETY: C says that all of it is there until the call is done.
         let (dkey, items) = unsafe { (memory::key(dkey)?, Item::all(descriptors, count, flags, ON_AKEYS)?) };
+        memory::check_new_key(&dkey)?;
         let (mut data, mut total) = (Vec::new(), 0u64);
         for (index, item) in items.iter().enumerate() {
+            memory::check_new_key(&item.akey)?;
             let bytes = item.bytes(item.size);
             let memory = match bytes {
                 _ if item.kind == Kind::Any || lists.is_null() && bytes > 0 => return Err(Fault::INVAL),

@@ -517,7 +517,7 @@ pub enum KvCommand {
 pub struct ObjectPath {
     #[command(flatten)]
     pub container: ContainerPath,
-    /// Object: HIGH.MIDDLE.LOW as printed by `daos object list`, or a number N for the N-th object of class SX.
+    /// Object: HIGH.MIDDLE.LOW as printed by `daos object list`, HI.LO of a program in C, or a number N for the N-th object of class SX.
     #[arg(value_name = "OID")]
     pub object: String,
 }

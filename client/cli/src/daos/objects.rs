@@ -114,7 +114,8 @@ pub async fn object(client: &Client, command: ObjectCommand, json_wanted: bool) 
 
 async fn query(client: &Client, object: &ObjectPath) -> Result<Answer, Failure> {
     // The N-th array lies where the N-th key-value store does.
-    let id = object.object.parse().or_else(|_| object_id(&object.object, ObjectType::KeyValue))?;
+    let id =
+        daos::parse_object_id(&object.object).or_else(|_| object_id(&object.object, ObjectType::KeyValue))?;
     let failures = class::Schema::of(id.class()).map_or(0, |schema| schema.redundancy.failures());
     let found = epochs::read(client, &object.container, None, async |container: &Container, at: At| {
         let handle = container.handle();
