@@ -55,8 +55,9 @@ ranks() { find "$dir" -maxdepth 1 -name '*.yml' -printf '%f\n' | sed 's/\.yml$//
 pid_of() { # RANK; fails if it does not run
     local pid
     pid=$(cat "$dir/$1.pid" 2>/dev/null) && [ "$(cat "/proc/$pid/comm" 2>/dev/null)" = daos_engine ] &&
-        # A process that has ended stays in the list until somebody reaps it.
-        [ "$(awk '/^State/ { state = $2 } /^Threads/ { print state $2 }' "/proc/$pid/status" 2>/dev/null)" != Z1 ] && echo "$pid"
+        # A process that has ended stays in the list until somebody reaps it, which may be right now.
+        awk '/^State/ { state = $2 } /^Threads/ { runs = $2 > 1 || state !~ /[ZX]/ } END { exit !runs }' "/proc/$pid/status" 2>/dev/null &&
+        echo "$pid"
 }
 need() { # RANK
     [ -f "$dir/$1.yml" ] || fail "there is no engine $1 in $dir; there are: $(ranks | tr '\n' ' ')"

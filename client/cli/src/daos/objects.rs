@@ -197,7 +197,11 @@ pub(super) fn object_id(text: &str, object_type: ObjectType) -> Result<ObjectId,
         return Ok(class::object_id(object_type, class::SX, (0, 0, number)));
     }
     let id = daos::parse_object_id(text).map_err(|error: ParseError| {
-        Failure::new(22, format!("{error}; a plain number N stands for the N-th object of this type"))
+        let forms = "`daos object list` prints IDs as HIGH.MIDDLE.LOW";
+        Failure::new(
+            22,
+            format!("{error}; {forms}, and a plain number N stands for the N-th object of this type"),
+        )
     })?;
     if id.object_type() != object_type {
         let what =
