@@ -108,6 +108,8 @@ fn pages_that_are_damaged_with_their_checksums_do_not_cover_the_copy() {
     // With a page that cannot be read the other replica has to serve.
     for unreadable in [&[PAGE_TABLE][..], &[PAGE_TABLE, 1 << 20]] {
         let system = System::paged(None);
+        // A checkpoint that is cut short leaves the replicas different, and then the table stays in doubt in either case.
+        system.run(Duration::from_millis(200));
         system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
         system.damage_values();
         let disk = system.engines[0].disk();
