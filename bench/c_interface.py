@@ -41,11 +41,15 @@ def run_mpi(engine: Engine, program: Path, *options: str | int) -> str:
 
 
 def objects(engine: Engine, _: Path) -> Figures:
-    for call in (("kv-put", 64, 2000), ("kv-get", 64, 50000), ("array-write", 4096, 2000), ("array-write", 1 << 20, 200)):
-        ours, peer = (
-            float(engine.run(each, "tank", "things", *call).stdout) for each in (engine.folder.parent / "calls", "api_calls")
+    # In this order neither gains from being the first, or from a disk whose speed drifts.
+    programs = (engine.folder.parent / "calls", "api_calls", "api_calls", engine.folder.parent / "calls")
+    for call in (("kv-put", 64, 1000), ("kv-get", 64, 50000), ("array-write", 4096, 1000), ("array-write", 1 << 20, 100)):
+        rates = [float(engine.run(program, "tank", "things", *call).stdout) for program in programs]
+        yield (
+            f"{call[0]} of {call[1]} bytes, beside Rust",
+            statistics.harmonic_mean(rates[::3]),
+            statistics.harmonic_mean(rates[1:3]),
         )
-        yield f"{call[0]} of {call[1]} bytes, beside Rust", ours, peer
 
 
 def mdtest(engine: Engine, ior: Path) -> Figures:
