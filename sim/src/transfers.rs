@@ -48,7 +48,7 @@ const TOKENS_MAX: usize = 2;
 /// Attempts in one life of a client.
 const ATTEMPTS: u32 = 16;
 
-/// Who has paid, to whom, how much, and a number that no other has.
+/// The payer, the payee, the amount, and a unique number.
 type Receipt = [u8; 8];
 
 /// What all know.

@@ -1,8 +1,8 @@
 //! How long a frame waits for writers that are about to come.
 //!
-//! Writers that each wait for an answer before they go on fall into two groups if every frame leaves at once: one group is written
-//! while the other comes back. Each of them then waits for two writes. If all come back within half a write, it is quicker for all
-//! to wait for the last. A writer who is alone never waits.
+//! If every frame leaves at once, writers that wait for their answers fall into two groups. One group is written while the other
+//! comes back, so each writer waits for two writes. If all come back within half a write, it is quicker to wait for the last.
+//! A lone writer never waits.
 
 use std::time::Duration;
 
