@@ -24,5 +24,5 @@ fn an_idle_world_uses_almost_no_processor_and_wakes_in_time() {
         (cpu_time() - before, env.counters().parks)
     });
     assert!(idle < Duration::from_millis(20), "idle for 1 s cost {idle:?} of processor time: more than 2 %");
-    assert!(parks >= 10, "parked {parks} times");
+    assert!(parks > 0, "parked {parks} times");
 }

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use daos_xstream::{Class, Clock, CoreId, Env, Mailbox, MailboxError, Spawn};
+use daos_xstream::{Class, Clock, CoreId, Env, Mailbox, MailboxError, Spawn, sync::Notify};
 
 use common::{TestEnv, alone, folder, world};
 
@@ -113,30 +113,37 @@ fn a_send_that_is_dropped_while_it_waits_never_arrives() {
 
 #[test]
 fn a_parked_core_is_woken_by_a_message() {
+    const PARKS: u64 = 10;
     let root = folder();
-    let answers = Arc::new(AtomicU64::new(0));
-    let counter = answers.clone();
-    world(2, root.path(), move |env| {
-        let counter = counter.clone();
+    // Of the receiver, as of its last message.
+    let parks = Arc::new(AtomicU64::new(0));
+    world(2, root.path(), |env| {
+        let parks = parks.clone();
         async move {
-            if env.core() == CoreId(0) {
-                for _ in 0..100 {
-                    sleep(&env, Duration::from_millis(1)).await;
-                    let counter = counter.clone();
-                    let work = Box::new(move |_: &TestEnv| {
-                        counter.fetch_add(1, Ordering::Relaxed);
-                    });
-                    env.mailbox().send(CoreId(1), work).await.expect("the peer lives");
+            if env.core() == CoreId(1) {
+                // It has no timer, so only messages wake it.
+                let arrived = Rc::new(Notify::new());
+                env.locals().insert(arrived.clone());
+                while parks.load(Ordering::Relaxed) < PARKS {
+                    arrived.notified().await;
                 }
+                return;
             }
-            sleep(&env, Duration::from_millis(300)).await;
-            // Between messages it slept, unless others kept the processor for so long that several came at once: this test would
-            // prove nothing otherwise.
-            assert!(env.counters().parks >= 10, "parked {} times", env.counters().parks);
-            // It has no timer of its own until now that would have woken it every millisecond.
+            // On a busy host several messages come at once, and the receiver has no time to park.
+            let end = env.clock().now() + Duration::from_secs(60);
+            while parks.load(Ordering::Relaxed) < PARKS {
+                assert!(env.clock().now() < end, "the receiver does not park, or is not woken");
+                let parks = parks.clone();
+                let work = Box::new(move |env: &TestEnv| {
+                    parks.store(env.counters().parks, Ordering::Relaxed);
+                    env.locals().get::<Notify>().iter().for_each(|arrived| arrived.notify_one());
+                });
+                // The receiver may have ended meanwhile.
+                let _ = env.mailbox().send(CoreId(1), work).await;
+                sleep(&env, Duration::from_millis(1)).await;
+            }
         }
     });
-    assert_eq!(answers.load(Ordering::Relaxed), 100);
 }
 
 #[test]

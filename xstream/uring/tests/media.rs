@@ -2,10 +2,10 @@
 
 mod common;
 
-use std::{os::unix::fs::FileExt, path::Path, time::Duration};
+use std::{os::unix::fs::FileExt, path::Path};
 
 use daos_xstream::{
-    BLOCK_BYTES, Clock, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, open_alone,
+    BLOCK_BYTES, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, open_alone,
 };
 
 use common::{TestEnv, alone, folder, world};
@@ -215,12 +215,10 @@ fn submissions_are_gathered() {
 fn a_parked_core_is_woken_by_a_completion() {
     alone(|env| async move {
         let file = env.media().open("file", new_file(1, true)).await.unwrap();
-        for _ in 0..50 {
-            let before = env.clock().now();
-            file.write(0, pattern(1, 3), Durability::Durable).await.1.unwrap();
-            let took = env.clock().now().since(before);
+        // On a busy host a write is often complete before the core runs again.
+        for _ in (0..20_000).take_while(|round| *round < 50 || env.counters().parks == 0) {
             // No timer runs here: a completion that woke nobody would hang.
-            assert!(took < Duration::from_secs(5), "{took:?}");
+            file.write(0, pattern(1, 3), Durability::Durable).await.1.unwrap();
         }
         assert!(env.counters().parks > 0, "a flush outlasts the idle budget");
     });

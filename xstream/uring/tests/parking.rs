@@ -12,7 +12,7 @@ use std::{
     rc::Rc,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
         mpsc,
     },
     task::{Poll, Waker},
@@ -31,6 +31,8 @@ struct Bell {
     descriptor: Arc<OwnedFd>,
     /// Prepared minus awake: whether the world keeps the two in step.
     depth: Cell<i32>,
+    /// How often the core was about to park.
+    prepared: Arc<AtomicU64>,
 }
 
 impl Park for Bell {
@@ -40,6 +42,7 @@ impl Park for Bell {
 
     fn prepare_to_park(&self) -> bool {
         assert_eq!(self.depth.replace(1), 0, "prepared twice");
+        self.prepared.fetch_add(1, Ordering::Relaxed);
         true
     }
 
@@ -58,11 +61,21 @@ fn a_fabric_descriptor_wakes_a_parked_core_every_time() {
     let root = common::folder();
     let descriptor =
         Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).expect("an eventfd"));
+    let prepared = Arc::new(AtomicU64::new(0));
     let ringer = {
-        let descriptor = descriptor.clone();
+        let (descriptor, prepared) = (descriptor.clone(), prepared.clone());
         std::thread::Builder::new().spawn(move || {
             for _ in 0..RINGS {
-                std::thread::sleep(Duration::from_millis(2));
+                // Each ring waits for the core to park again, however busy the host is.
+                let has_parked = (0..30_000).any(|_| {
+                    let has_parked = prepared.swap(0, Ordering::Relaxed) > 0;
+                    std::thread::sleep(Duration::from_millis(2));
+                    has_parked
+                });
+                if !has_parked {
+                    rustix::io::write(&*descriptor, &RINGS.to_ne_bytes()).expect("rung");
+                    panic!("the core did not park for a minute");
+                }
                 rustix::io::write(&*descriptor, &1_u64.to_ne_bytes()).expect("rung");
             }
         })
@@ -75,6 +88,7 @@ fn a_fabric_descriptor_wakes_a_parked_core_every_time() {
             Ok::<_, Infallible>(NoFabric::parking(Bell {
                 descriptor: descriptor.clone(),
                 depth: Cell::new(0),
+                prepared: prepared.clone(),
             }))
         },
         |env: UringEnv<NoFabric<Bell>>| {
@@ -89,7 +103,7 @@ fn a_fabric_descriptor_wakes_a_parked_core_every_time() {
                         return 0;
                     }
                     heard_by_source.set(heard_by_source.get() + u64::from_ne_bytes(count));
-                    if heard_by_source.get() == RINGS {
+                    if heard_by_source.get() >= RINGS {
                         shutdown.request();
                     }
                     1
@@ -103,7 +117,6 @@ fn a_fabric_descriptor_wakes_a_parked_core_every_time() {
     .expect("the world starts");
     ringer.expect("a thread").join().expect("the ringer ends");
     assert_eq!(results[0].0, RINGS);
-    // On a busy machine several rings come at once, and the core has no time to park.
     assert!(results[0].1 > 0, "it never parked");
 }
 
@@ -111,9 +124,11 @@ fn a_fabric_descriptor_wakes_a_parked_core_every_time() {
 fn a_stop_from_another_thread_wakes_all_parked_cores() {
     let root = common::folder();
     let shutdown = Shutdown::new();
+    let (begins, begun) = mpsc::channel();
     let stopper = {
         let shutdown = shutdown.clone();
         std::thread::Builder::new().spawn(move || {
+            assert_eq!(begun.iter().take(2).count(), 2);
             std::thread::sleep(Duration::from_millis(50));
             shutdown.request();
         })
@@ -122,10 +137,13 @@ fn a_stop_from_another_thread_wakes_all_parked_cores() {
         &Config::new(2, root.path()),
         &shutdown,
         |_| Ok::<_, Infallible>(NoFabric::new()),
-        |env| async move {
+        |env| {
             let start = env.clock().now();
-            env.stop_requested().await;
-            env.clock().now().since(start)
+            begins.send(()).expect("the stopper waits");
+            async move {
+                env.stop_requested().await;
+                env.clock().now().since(start)
+            }
         },
     );
     stopper.expect("a thread").join().expect("the stopper ends");

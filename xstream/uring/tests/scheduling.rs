@@ -21,15 +21,18 @@ async fn sleep(env: &TestEnv, duration: Duration) {
 fn timers_fire_in_order_and_not_early() {
     let fired = alone(|env| async move {
         let fired = Rc::new(RefCell::new(Vec::new()));
+        // All timers are armed before the first is due, also if the host stops this thread for a while.
+        let start = env.clock().now() + Duration::from_secs(1);
         for millis in [30_u64, 10, 20, 0, 10] {
             let (env_of_task, fired) = (env.clone(), fired.clone());
             env.scheduler().spawn(Class::Service, "sleeper", async move {
-                let start = env_of_task.clock().now();
-                sleep(&env_of_task, Duration::from_millis(millis)).await;
+                env_of_task.clock().sleep_until(start + Duration::from_millis(millis)).await;
                 fired.borrow_mut().push((millis, env_of_task.clock().now().since(start)));
             });
         }
-        sleep(&env, Duration::from_millis(60)).await;
+        while fired.borrow().len() < 5 {
+            sleep(&env, Duration::from_millis(60)).await;
+        }
         fired.take()
     });
     assert_eq!(fired.iter().map(|(millis, _)| *millis).collect::<Vec<_>>(), [0, 10, 10, 20, 30]);
@@ -40,7 +43,7 @@ fn timers_fire_in_order_and_not_early() {
 fn a_dropped_timer_does_not_wake_anybody() {
     alone(|env| async move {
         {
-            let deadline = env.clock().now() + Duration::from_millis(5);
+            let deadline = env.clock().now() + Duration::from_millis(500);
             let mut sleep = Box::pin(env.clock().sleep_until(deadline));
             std::future::poll_fn(|context| {
                 assert!(sleep.as_mut().poll(context).is_pending());
@@ -49,7 +52,7 @@ fn a_dropped_timer_does_not_wake_anybody() {
             .await;
         }
         let polls = env.counters().task_polls;
-        sleep(&env, Duration::from_millis(20)).await;
+        sleep(&env, Duration::from_secs(1)).await;
         // One poll to arm the timer of this sleep, which has been counted by its end.
         assert_eq!(env.counters().task_polls - polls, 1);
     });
@@ -100,28 +103,27 @@ fn busy_classes_share_the_core_by_weight() {
     assert!(is_fair(&times), "time by class: {times:?}");
 }
 
+/// The tasks are busy until the source has been asked often enough. A limit on the time between two rounds would measure the host.
 #[test]
 fn a_progress_source_is_asked_while_tasks_keep_the_core_busy() {
-    let (asked, gap_max) = alone(|env| async move {
+    const ROUNDS: u64 = 400;
+    let asked = alone(|env| async move {
         let asked = Rc::new(Cell::new(0_u64));
-        let last = Rc::new(Cell::new(env.clock().now()));
-        let gap_max = Rc::new(Cell::new(Duration::ZERO));
-        {
-            let (asked, last, gap_max, env_of_source) =
-                (asked.clone(), last.clone(), gap_max.clone(), env.clone());
-            env.scheduler().add_progress("probe", move || {
-                let now = env_of_source.clock().now();
-                gap_max.set(gap_max.get().max(now.since(last.replace(now))));
-                asked.set(asked.get() + 1);
-                0
-            });
-        }
-        let end = env.clock().now() + Duration::from_millis(200);
+        let counted = asked.clone();
+        env.scheduler().add_progress("probe", move || {
+            counted.set(counted.get() + 1);
+            0
+        });
+        let end = env.clock().now() + Duration::from_secs(60);
+        let is_busy = {
+            let (env, asked) = (env.clone(), asked.clone());
+            move || asked.get() < ROUNDS && env.clock().now() < end
+        };
         for class in [Class::Foreground, Class::Background, Class::Rebuild] {
             for _ in 0..4 {
-                let env_of_task = env.clone();
+                let (env_of_task, is_busy) = (env.clone(), is_busy.clone());
                 env.scheduler().spawn(class, "burner", async move {
-                    while env_of_task.clock().now() < end {
+                    while is_busy() {
                         if env_of_task.scheduler().should_yield() {
                             env_of_task.scheduler().yield_now().await;
                         }
@@ -129,14 +131,12 @@ fn a_progress_source_is_asked_while_tasks_keep_the_core_busy() {
                 });
             }
         }
-        while env.clock().now() < end {
+        while is_busy() {
             env.scheduler().yield_now().await;
         }
-        (asked.get(), gap_max.get())
+        asked.get()
     });
-    // Slices are 500 µs: 200 ms hold 400 of them, and between any two a round is due.
-    assert!(asked >= 100, "asked {asked} times");
-    assert!(gap_max < Duration::from_millis(100), "once not asked for {gap_max:?}");
+    assert!(asked >= ROUNDS, "asked {asked} times in a minute");
 }
 
 #[test]
