@@ -554,6 +554,15 @@ impl<E: Env> Pool<E> {
         Ok(container)
     }
 
+    /// Opens a container for a rollback or a stream. It gets no new writers meanwhile.
+    pub(crate) async fn container_claim(
+        &self,
+        container: &str,
+        force: bool,
+    ) -> Result<Container<E>, DaosError> {
+        Ok(Container::new(self.client.clone(), self.handle.container_claim(name(container)?, force).await?))
+    }
+
     /// Closes the connection, and the container handles opened with it.
     pub async fn disconnect(self) -> Result<(), DaosError> {
         Ok(self.handle.disconnect().await?)

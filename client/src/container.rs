@@ -200,8 +200,11 @@ impl<E: Env> Container<E> {
     }
 
     /// Mounts the container's file system for reading the newest state that counts: that of now, and of a transactional
-    /// container the one that was committed last.
+    /// container the one that was committed last. Of a read-only copy it is the snapshot that the copy shows now.
     pub async fn mount_newest(&self) -> Result<Fs<Objects<E>>, DaosError> {
+        if let Some(shown) = self.handle.shown().await? {
+            return self.mount_at(shown).await;
+        }
         match self.handle.is_timed() {
             true => self.mount().await,
             false => self.mount_at(self.epochs().await?.container_hce).await,

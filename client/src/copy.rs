@@ -33,8 +33,10 @@ mod export;
 mod import;
 mod job;
 mod originals;
+mod restore;
 
 pub use between::between;
+pub use restore::{Restore, Step};
 
 /// How often a copy is begun, if the engine restarts again and again.
 const ATTEMPTS_MAX: u32 = 4;

@@ -42,6 +42,7 @@ mod event;
 mod folding;
 mod hardware;
 mod health;
+pub mod history;
 mod key;
 mod objects;
 mod short_id;

@@ -117,7 +117,7 @@ pub async fn tree<E: Env>(
     report: impl FnMut(&Progress) + 'static,
 ) -> Result<Report, DaosError> {
     let read_at = match container.handle().is_timed() {
-        true => None,
+        true => container.handle().shown().await?,
         false => Some(container.epochs().await?.container_hce),
     };
     let walk = Rc::new(Walk {

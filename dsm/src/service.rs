@@ -17,7 +17,7 @@
 
 pub use crate::{
     mirroring::{Mirror, MirrorNews, Replicas, Replication, Work},
-    pool_service::{Limits, ServiceConfig, SystemConfig},
+    pool_service::{Limits, MirrorLag, ServiceConfig, SystemConfig},
     rdb::{
         Batch, Rdb, Room, Table,
         group::{Carrier, Founding, Group, MemberChange, Session, open as open_replica},

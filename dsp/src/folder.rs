@@ -23,6 +23,9 @@ pub(crate) const OWN_DKEY: &[u8] = b"/";
 pub(crate) const ALIVE: &[u8] = b"alive";
 /// akey below it: the object IDs of its parts, 24 bytes each.
 pub(crate) const PARTS: &[u8] = b"parts";
+/// akey below it: the object ID of the folder that has its entry, and its name there. A part has that of its folder, and no name.
+/// Clients of release 0.1.0 do not keep it up.
+pub(crate) const UP: &[u8] = b"up";
 /// akey below it: each subfolder has an [`index_key`]. Folders of release 0.1.0 lack it.
 const INDEXED: &[u8] = b"indexed";
 /// What a new folder or part has below [`OWN_DKEY`].
@@ -36,6 +39,11 @@ const UNINDEXED_MAX: u32 = 256;
 /// The akey that says that a subfolder has its entry in this document.
 fn index_key(subfolder: ObjectId) -> Vec<u8> {
     [&b"/"[..], &subfolder.to_bytes()].concat()
+}
+
+/// The record of [`UP`].
+pub(crate) fn up_to(folder: ObjectId, name: &[u8]) -> Vec<u8> {
+    [&folder.to_bytes()[..], name].concat()
 }
 
 /// The condition that a directory is there.
@@ -152,6 +160,7 @@ impl<T: Store> Shared<T> {
     /// The times of a folder. Of its parts, the one that was touched last counts.
     pub(crate) async fn own_times(&self, folder: ObjectId) -> Result<OwnTimes, FsError> {
         let (mut times, parts) = self.times_in(&Document::open(&self.targets, folder)?).await?;
+        self.check_parts(folder, parts.as_deref());
         let Some(parts) = parts else { return Ok(times) };
         let parts = self.learn_parts(folder, &parts)?;
         for found in join_all(parts.documents().iter().map(|part| self.times_in(part))).await {

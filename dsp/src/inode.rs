@@ -182,6 +182,11 @@ impl Inode {
         self.extra.file_flags.get()
     }
 
+    /// Whether somebody may be writing the file. Its bytes then change without its times.
+    pub fn is_being_written(&self) -> bool {
+        self.writing
+    }
+
     /// How many names it has. For a directory see [`Directory::links`](crate::Directory::links).
     pub fn links(&self) -> u32 {
         self.extra.links.get().max(1)

@@ -29,6 +29,7 @@ mod file_locks;
 mod folder;
 mod fs;
 mod gaps;
+pub mod history;
 pub mod ids;
 mod in_use;
 mod inode;

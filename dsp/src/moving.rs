@@ -6,7 +6,7 @@
 //! * The users of a file whose inode moves get a note with its new place. The inode of a hard link stays in its table.
 
 use bumpalo::Bump;
-use daos_dsr::client::{Change, Condition, Fetched};
+use daos_dsr::client::{Change, Condition, Document, Fetched};
 use daos_types::{Epoch, ObjectId};
 
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
     directory::Place,
     entry::Read,
     error::shown,
-    folder::{NameChange, Touch, subfolder},
+    folder::{NameChange, OWN_DKEY, Touch, UP, subfolder, up_to},
     fs::{Shared, Store},
     in_use::is_in_use,
     inode::ALL,
@@ -218,6 +218,11 @@ pub(crate) async fn rename<T: Store>(
             Vec::new(),
             Change::Set(&shared.form().new_entry(&whiteout.records()).records()),
         )?;
+    }
+    for (folder, end) in [(moving, to), (comes_back, from)] {
+        let Some(folder) = folder else { continue };
+        let (own, up) = (Document::open(&shared.targets, folder)?, up_to(end.parent.object(), end.name));
+        transaction.add(&own.step(OWN_DKEY, Vec::new(), Change::Set(&[(UP, &up)]))?);
     }
     if moving.or(comes_back).is_some() {
         let before = moves.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);

@@ -8,7 +8,7 @@
 //! * No entry moves. The folder's own document keeps its names, and gets no new one: a transaction that adds a name there has the
 //!   condition that there are no parts.
 //! * A name lies in the folder's own document or in its part, never in both.
-//! * The parts of a folder never change, so a client may remember them.
+//! * Only a rollback changes the parts of a folder. So a client may remember them, until it finds that they are others.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
@@ -23,7 +23,7 @@ use daos_xstream::{both, join_all};
 use crate::{
     Directory, FsError,
     directory::Place,
-    folder::{ALIVE, NEW_FOLDER, OWN_DKEY, PARTS},
+    folder::{ALIVE, NEW_FOLDER, OWN_DKEY, PARTS, UP, up_to},
     fs::{Shared, Store},
     layout,
     old_names::OldNames,
@@ -108,6 +108,15 @@ impl<T: Store> Shared<T> {
         stored.map(|bytes| self.learn_parts(folder.id(), &bytes)).transpose()
     }
 
+    /// Forgets the parts of a folder, unless they are those that its record of [`PARTS`] names.
+    pub(crate) fn check_parts(&self, folder: ObjectId, stored: Option<&[u8]>) {
+        let is_stored =
+            |parts: &Parts<T>| stored.is_some_and(|bytes| bytes.starts_with(&parts.0[0].id().to_bytes()));
+        if self.known_parts(folder).is_some_and(|parts| !is_stored(&parts)) {
+            self.parts.borrow_mut().remove(&folder);
+        }
+    }
+
     /// Remembers the parts that the record of [`PARTS`] names.
     pub(crate) fn learn_parts(&self, folder: ObjectId, bytes: &[u8]) -> Result<Parts<T>, FsError> {
         let corrupt = || FsError::Corrupt(format!("the parts of folder {folder} make no sense"));
@@ -174,8 +183,10 @@ impl<T: Store> Directory<T> {
         let mut transaction = Transaction::new(&arena);
         let conditions = vec![Condition::Holds(ALIVE, b"1"), Condition::Free(PARTS)];
         transaction.add(&self.document.step(OWN_DKEY, conditions, Change::Set(&[(PARTS, &named)]))?);
+        let up = up_to(self.object(), b"");
+        let own = [NEW_FOLDER, &[(UP, &up[..])]].concat();
         for part in &parts {
-            transaction.add(&part.step(OWN_DKEY, Vec::new(), Change::Set(NEW_FOLDER))?);
+            transaction.add(&part.step(OWN_DKEY, Vec::new(), Change::Set(&own))?);
         }
         match transaction.commit(&self.shared.targets).await {
             Ok(()) => self.shared.learn_parts(self.object(), &named).map(drop),

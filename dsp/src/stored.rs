@@ -42,6 +42,21 @@ fn field(akey: &[u8]) -> Range<usize> {
     found.expect("an attribute of fixed length").1
 }
 
+/// An attribute, if this record has it in either form.
+fn attribute_in<'a>(wanted: &[u8], akey: &[u8], value: &'a [u8]) -> Option<&'a [u8]> {
+    if akey == akey::ATTRIBUTES { value.get(field(wanted)) } else { (akey == wanted).then_some(value) }
+}
+
+/// The object of an entry, if this record has it.
+pub(crate) fn object_in(akey: &[u8], value: &[u8]) -> Option<daos_types::ObjectId> {
+    daos_types::ObjectId::from_bytes(attribute_in(akey::OBJECT, akey, value)?)
+}
+
+/// The flags of an entry, if this record has them.
+pub(crate) fn flags_in(akey: &[u8], value: &[u8]) -> Option<u32> {
+    attribute_in(akey::FLAGS, akey, value)?.try_into().ok().map(u32::from_le_bytes)
+}
+
 impl Form {
     /// The akey that every entry has.
     fn mark(self) -> &'static [u8] {

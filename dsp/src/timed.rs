@@ -16,7 +16,7 @@ use crate::{
     Changes, Directory, FileType, FsError, Inode,
     directory::Place,
     error::shown,
-    folder::{ALIVE, NEW_FOLDER, NameChange, OWN_DKEY, Touch, alive, subfolder},
+    folder::{ALIVE, NEW_FOLDER, NameChange, OWN_DKEY, PARTS, Touch, UP, alive, subfolder, up_to},
     fs::{Shared, Store},
     in_use::{akeys_to_move, is_in_use},
     inode::{ALL, akeys_without_data, records_of},
@@ -54,8 +54,9 @@ pub(crate) fn flags_of(options: FileOptions, writing: bool) -> [u8; 4] {
 impl<T: Store> Directory<T> {
     /// Refuses a directory that was removed.
     pub(crate) async fn check_there(&self) -> Result<(), FsError> {
-        let alive = self.document.fetch(self.read_epoch(), OWN_DKEY, &[ALIVE]).await?;
-        match alive.into_iter().any(|fetched| fetched.value().is_some()) {
+        let mut own = self.document.fetch(self.read_epoch(), OWN_DKEY, &[ALIVE, PARTS]).await?;
+        self.shared.check_parts(self.object(), own.pop().and_then(|parts| parts.value()).as_deref());
+        match own.into_iter().any(|fetched| fetched.value().is_some()) {
             true => Ok(()),
             false => Err(FsError::NotFound("the folder was removed".to_owned())),
         }
@@ -103,7 +104,9 @@ impl<T: Store> Directory<T> {
             transaction.at(&at, vec![shared.form().absent()], Change::Set(&written.records()))?;
             if inode.file_type == FileType::Directory {
                 let document = Document::open(&shared.targets, inode.object)?;
-                transaction.add(&document.step(OWN_DKEY, Vec::new(), Change::Set(NEW_FOLDER))?);
+                let up = up_to(self.object(), name);
+                let own = [NEW_FOLDER, &[(UP, &up[..])]].concat();
+                transaction.add(&document.step(OWN_DKEY, Vec::new(), Change::Set(&own))?);
             }
             if let Some(begins) = in_use {
                 let step = begins.step(shared)?;

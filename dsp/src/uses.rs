@@ -123,7 +123,12 @@ impl<T: Store> Shared<T> {
     fn home_of(&self, file: ObjectId) -> Result<ObjectAddress, FsError> {
         Ok(match layout::number_and_home(file) {
             (_, Some(ordinal)) => {
-                ObjectAddress { ordinal, map_version: self.targets.placement().map_version(), object: file }
+                let placement = self.targets.placement();
+                ObjectAddress {
+                    ordinal: placement.named_target(ordinal),
+                    map_version: placement.map_version(),
+                    object: file,
+                }
             }
             (_, None) => Array::open(&self.targets, file)?.first_shard()?,
         })

@@ -14,4 +14,5 @@ pub mod memory;
 pub mod placement;
 #[cfg(feature = "service")]
 pub mod replicas;
+pub mod stream;
 pub mod striping;

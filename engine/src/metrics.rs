@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use daos_dsm::service::{ScrubUsage, SystemUsage, Target};
+use daos_dsm::service::{MirrorLag, ScrubUsage, SystemUsage, Target};
 use daos_vos::CacheUsage;
 use daos_xstream::{
     Class, Clock, CoreId, CounterKind, Env, Fabric, Spawn,
@@ -39,6 +39,7 @@ pub fn publish(env: &NodeEnv, endpoint: &Endpoint<NodeEnv>, metrics: &Metrics, h
                     "The engine's time of day in milliseconds since 1970, when metrics were last copied.";
                 published.gauge("engine_clock_milliseconds", now, env.clock().wall().0 / 1_000_000);
                 published.copy_system(SystemUsage::of(&env));
+                published.copy_mirrors(&MirrorLag::all(&env));
             }
             env.clock().sleep_until(env.clock().now() + INTERVAL).await;
         }
@@ -204,6 +205,34 @@ impl Published {
         {
             self.labelled_gauge("engine_system_encoded_bytes", ("state", state), help, bytes);
         }
+    }
+
+    fn copy_mirrors(&mut self, mirrors: &[MirrorLag]) {
+        const LAG: &str = "engine_mirror_lag_seconds";
+        const INTERVAL: &str = "engine_mirror_interval_seconds";
+        // A series cannot be removed. That of a container which is mirrored no more says 0.
+        let mut values: BTreeMap<String, u64> = self
+            .gauges
+            .keys()
+            .filter(|key| key.starts_with("engine_mirror_"))
+            .map(|key| (key.clone(), 0))
+            .collect();
+        for mirror in mirrors {
+            for (name, help, value) in [
+                (
+                    LAG,
+                    "Age of the moment that a mirrored container shows. Only the leader knows; the others say 0.",
+                    mirror.lag_seconds,
+                ),
+                (INTERVAL, "Time from one round of a container's mirror to the next.", mirror.every_seconds),
+            ] {
+                let key = format!("{name} {}", mirror.name);
+                let new = || self.metrics.with("container", &mirror.name).gauge(name, help);
+                self.gauges.entry(key.clone()).or_insert_with(new);
+                values.insert(key, value);
+            }
+        }
+        values.iter().for_each(|(key, value)| self.gauges[key].set(*value));
     }
 
     fn labelled_counter(&mut self, name: &str, label: Label, help: &'static str, total: u64) {

@@ -1,7 +1,10 @@
 //! Any bytes as the body of a control procedure: read without a panic, and what was read says itself again.
 #![no_main]
 
-use daos_dsm::rpc::control::{self, *};
+use daos_dsm::rpc::{
+    control::{self, *},
+    history,
+};
 use libfuzzer_sys::fuzz_target;
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -15,7 +18,7 @@ fn check<T: Serialize + DeserializeOwned>(body: &[u8]) {
 
 fuzz_target!(|input: (u8, &[u8])| {
     let (kind, body) = input;
-    match kind % 17 {
+    match kind % 22 {
         0 => check::<PoolCreate>(body),
         1 => check::<PoolDestroy>(body),
         2 => check::<PoolConnect>(body),
@@ -32,6 +35,11 @@ fuzz_target!(|input: (u8, &[u8])| {
         13 => check::<PoolExtend>(body),
         14 => check::<daos_dsm::rpc::members::MembersRebuild>(body),
         15 => check::<SetAcl>(body),
-        _ => check::<ContainerSetOwner>(body),
+        16 => check::<ContainerSetOwner>(body),
+        17 => check::<history::NamesRequest>(body),
+        18 => check::<history::NamesPage>(body),
+        19 => check::<history::DifferencesRequest>(body),
+        20 => check::<history::DifferencesPage>(body),
+        _ => check::<history::CopySet>(body),
     }
 });

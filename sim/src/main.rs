@@ -54,6 +54,9 @@ struct Arguments {
     /// Simulates mounts with leases instead. With --scale: measures one stream and one folder with so many targets.
     #[arg(long, conflicts_with_all = ["cluster", "rd_fac"])]
     mounts: bool,
+    /// Simulates changes, rollbacks, streams and a mirror beside a writer instead.
+    #[arg(long, conflicts_with_all = ["cluster", "mounts", "scale"])]
+    history: bool,
     /// Runs every seed twice; both must have the same hash.
     #[arg(long)]
     twice: bool,
@@ -114,7 +117,7 @@ fn canary_names() -> Vec<&'static str> {
     CANARIES
         .iter()
         .map(|canary| canary.name)
-        .chain(daos_sim::mounts::CANARIES.map(|(name, ..)| name))
+        .chain(mount_seeds::WORLDS.iter().flat_map(|world| world.canaries).map(|(name, ..)| *name))
         .chain(["all"])
         .collect()
 }
@@ -125,9 +128,13 @@ fn main() -> ExitCode {
         let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "debug".into());
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).without_time().init();
     }
-    let is_of_mounts = |name: &String| daos_sim::mounts::CANARIES.iter().any(|(known, ..)| known == name);
-    if arguments.mounts || arguments.canary.as_ref().is_some_and(is_of_mounts) {
-        return if mount_seeds::run(&arguments) { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    let is_wanted = |(world, is_named): &(&mount_seeds::World, bool)| {
+        *is_named || world.canaries.iter().any(|(name, ..)| arguments.canary.as_deref() == Some(name))
+    };
+    if let Some((world, _)) =
+        mount_seeds::WORLDS.iter().zip([arguments.mounts, arguments.history]).find(is_wanted)
+    {
+        return if mount_seeds::run(world, &arguments) { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     if !arguments.scale.is_empty() {
         return tell_costs(&arguments);

@@ -1,4 +1,4 @@
-//! `sim --mounts`: seeds, canaries and rates of mounts with leases.
+//! `sim --mounts` and `sim --history`: seeds, canaries and rates of file systems.
 
 use std::{
     io::{self, Write},
@@ -10,24 +10,36 @@ use std::{
     thread,
 };
 
-use daos_sim::mounts::{self, CANARIES, Outcome, scaling};
+use daos_sim::mounts::{self, Outcome, Promise, history, scaling};
 use daos_xstream::Bug;
 
 use crate::Arguments;
 
+/// A simulation of file systems.
+pub struct World {
+    flag: &'static str,
+    run: fn(u64, Option<Bug>, bool) -> Outcome,
+    pub canaries: &'static [(&'static str, Bug, Promise)],
+}
+
+pub static WORLDS: [World; 2] = [
+    World { flag: "--mounts", run: mounts::run, canaries: &mounts::CANARIES },
+    World { flag: "--history", run: history::run, canaries: &history::CANARIES },
+];
+
 /// Does what the arguments say. True: all went well.
-pub fn run(arguments: &Arguments) -> bool {
+pub fn run(world: &World, arguments: &Arguments) -> bool {
     match &arguments.canary {
         _ if !arguments.scale.is_empty() => tell_rates(arguments),
-        None => is_flawless(arguments),
+        None => is_flawless(world, arguments),
         Some(wanted) => {
             let chosen: Vec<_> =
-                CANARIES.iter().filter(|(name, ..)| wanted == "all" || wanted == name).collect();
-            let is_noticed = |(name, bug, promise): &&&(&str, Bug, mounts::Promise)| {
+                world.canaries.iter().filter(|(name, ..)| wanted == "all" || wanted == name).collect();
+            let is_noticed = |(name, bug, promise): &&&(&str, Bug, Promise)| {
                 let breaks = |outcome: &Outcome| {
                     outcome.breach.as_ref().is_some_and(|breach| breach.promise == *promise)
                 };
-                let outcomes = each_seed(arguments, Some(*bug), breaks);
+                let outcomes = each_seed(world, arguments, Some(*bug), breaks);
                 let first = outcomes.iter().find(|outcome| breaks(outcome));
                 let how = first
                     .map_or("NOT NOTICED".to_owned(), |outcome| format!("noticed in seed {}", outcome.seed));
@@ -39,15 +51,16 @@ pub fn run(arguments: &Arguments) -> bool {
     }
 }
 
-fn is_flawless(arguments: &Arguments) -> bool {
-    let (outcomes, mut failures) = (each_seed(arguments, None, |_| false), 0);
+fn is_flawless(world: &World, arguments: &Arguments) -> bool {
+    let (outcomes, mut failures) = (each_seed(world, arguments, None, |_| false), 0);
     for Outcome { seed, hash, breach, .. } in &outcomes {
-        let differs = arguments.twice && mounts::run(*seed, None, false).hash != *hash;
+        let differs = arguments.twice && (world.run)(*seed, None, false).hash != *hash;
         match breach {
             Some(breach) => say!(
-                "seed {seed}: {:?}: {}\n  replay: sim --mounts --seed {seed} --log",
+                "seed {seed}: {:?}: {}\n  replay: sim {} --seed {seed} --log",
                 breach.promise,
-                breach.story
+                breach.story,
+                world.flag
             ),
             None if differs => say!("seed {seed}: two runs have different hashes"),
             None => continue,
@@ -60,16 +73,16 @@ fn is_flawless(arguments: &Arguments) -> bool {
         let sum = |count: fn(&Outcome) -> u64| outcomes.iter().map(count).sum::<u64>();
         let (steps, leased, evicted) =
             (sum(|seed| seed.operations), sum(|seed| seed.leased), sum(|seed| seed.evictions));
-        say!(
-            "{} seeds, {steps} steps, {leased} names believed by a kernel, {evicted} evictions, {failures} failures",
-            outcomes.len()
-        );
+        let of_mounts = format!("{leased} names believed by a kernel, {evicted} evictions, ");
+        let of_mounts = if arguments.history { "" } else { &of_mounts };
+        say!("{} seeds, {steps} steps, {of_mounts}{failures} failures", outcomes.len());
     }
     failures == 0
 }
 
 /// Runs seeds side by side until one `is_enough`. The outcomes are in order.
 fn each_seed(
+    world: &World,
     arguments: &Arguments,
     planted: Option<Bug>,
     is_enough: impl Fn(&Outcome) -> bool + Sync,
@@ -82,7 +95,7 @@ fn each_seed(
             && seeds.contains(&seed)
             && !is_done.load(Ordering::Relaxed)
         {
-            let outcome = mounts::run(seed, planted, arguments.log);
+            let outcome = (world.run)(seed, planted, arguments.log);
             is_done.fetch_or(is_enough(&outcome), Ordering::Relaxed);
             outcomes.lock().expect("no seed has panicked").push(outcome);
         }

@@ -12,8 +12,8 @@ use crate::{Conflict, Data, Error, FetchRequest, Fetched, KeyUpdate, Pool, Updat
 /// The container of a pool's bookmarks. Its UUID is not of a version that is ever generated.
 pub const BOOKMARKS: Uuid = Uuid::from_u128(0xda05_0000_0000_0000_0000_0000_0000_0002);
 
-const EPOCH: Epoch = Epoch(1);
-const WRITER: Writer = Writer { cookie: Cookie(1), map_version: 0, kind: WriterKind::Application };
+pub(crate) const EPOCH: Epoch = Epoch(1);
+pub(crate) const WRITER: Writer = Writer { cookie: Cookie(1), map_version: 0, kind: WriterKind::Application };
 
 fn object() -> ObjectId {
     ObjectId::new(ObjectType::KeyValue, KeyOrder::Lexical, KeyOrder::Lexical, ObjectClass(1), (0, 0, 1))
@@ -35,12 +35,17 @@ impl<E: Env> Pool<E> {
         }
     }
 
+    /// Makes the container of the bookmarks, unless it is there.
+    pub(crate) async fn make_bookmarks(&self) -> Result<(), Error> {
+        match self.cold_with_room(|| self.container_create(BOOKMARKS)).await {
+            Ok(_) | Err(Error::Exists(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Sets a bookmark. Durable on return. It may use the heap's reserve, so keep it small.
     pub async fn set_bookmark(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
-        match self.cold_with_room(|| self.container_create(BOOKMARKS)).await {
-            Ok(_) | Err(Error::Exists(_)) => {}
-            Err(error) => return Err(error),
-        }
+        self.make_bookmarks().await?;
         let value = Some(Value::Inline(bytes, Checksum(crc32c::crc32c(bytes))));
         let update = Update::KeyValue(&[KeyUpdate { key: name.as_bytes(), value }]);
         let write = || {

@@ -2,8 +2,10 @@
 
 mod batch;
 mod census;
+mod changed;
 mod gathering;
 mod history;
+mod journal;
 
 use std::{
     cell::{Cell, RefCell},
@@ -33,6 +35,7 @@ use crate::{
 pub use batch::Batch;
 pub use census::Census;
 pub(crate) use gathering::Backlog;
+pub(crate) use journal::Journal;
 
 /// Dkey and akey of a document's array; `None` for an array object.
 pub type ArrayKeys<'a> = Option<(&'a [u8], &'a [u8])>;

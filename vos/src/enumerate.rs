@@ -219,7 +219,12 @@ impl View<'_> {
         Ok(())
     }
 
-    fn change(&self, epoch: Epoch, entry: Entry, visit: &mut dyn FnMut(Change<'_>)) -> Result<(), Error> {
+    pub(crate) fn change(
+        &self,
+        epoch: Epoch,
+        entry: Entry,
+        visit: &mut dyn FnMut(Change<'_>),
+    ) -> Result<(), Error> {
         let (object, dkey, akey) = match entry {
             Entry::Object(object) | Entry::ObjectExtent(object, _) => (object, None, None),
             Entry::Dkey(key) | Entry::Single(key) | Entry::AkeyExtent(key, _) => {

@@ -159,27 +159,61 @@ pub(crate) fn visit(
     group: u64,
     each: &mut dyn FnMut(Entry) -> Result<bool, Error>,
 ) -> Result<(), Error> {
-    let mut place = memory::read::<Group>(heap, group)?.head;
+    visit_from(heap, group, Place::default(), each).map(drop)
+}
+
+/// A place in the list of a group. Consuming entries moves it towards the end.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Place {
+    /// Chunks before it.
+    pub chunks: u64,
+    /// Words before it in its chunk.
+    pub words: u16,
+    /// The list's first chunk and the place's own, where they are known. Chunks are freed from the first on.
+    known: Option<(u64, u64)>,
+}
+
+impl Place {
+    pub fn at(chunks: u64, words: u16) -> Self {
+        Self { chunks, words, known: None }
+    }
+}
+
+/// As [`visit`], from a place on. Returns that of the entry for which `each` has answered false.
+pub(crate) fn visit_from(
+    heap: &Heap,
+    group: u64,
+    start: Place,
+    each: &mut dyn FnMut(Entry) -> Result<bool, Error>,
+) -> Result<Option<Place>, Error> {
+    let head = memory::read::<Group>(heap, group)?.head;
+    let (mut place, mut chunks) = match start.known {
+        Some((first, own)) if first == head => (own, start.chunks),
+        _ => (head, 0),
+    };
     while place != 0 {
         let chunk: Chunk = *memory::read(heap, place)?;
-        let words: &[u64] = memory::read_slice(heap, place + CHUNK_HEADER_BYTES, u64::from(chunk.used))?;
-        let mut index = chunk.first;
-        while index < chunk.used {
-            let rest = &words[usize::from(index)..];
-            if rest[0] == 0 {
-                index += 1;
-                continue;
+        if chunks >= start.chunks {
+            let words: &[u64] = memory::read_slice(heap, place + CHUNK_HEADER_BYTES, u64::from(chunk.used))?;
+            let mut index = chunk.first;
+            while index < chunk.used {
+                let rest = &words[usize::from(index)..];
+                if rest[0] == 0 {
+                    index += 1;
+                    continue;
+                }
+                let at = place + CHUNK_HEADER_BYTES + u64::from(index) * 8;
+                let (entry, length) = Entry::decode(rest, at)?;
+                // The words come from a client, and may point into the middle of an entry.
+                if (chunks, index) >= (start.chunks, start.words) && !each(entry)? {
+                    return Ok(Some(Place { chunks, words: index, known: Some((head, place)) }));
+                }
+                index += length;
             }
-            let at = place + CHUNK_HEADER_BYTES + u64::from(index) * 8;
-            let (entry, length) = Entry::decode(rest, at)?;
-            if !each(entry)? {
-                return Ok(());
-            }
-            index += length;
         }
-        place = chunk.next;
+        (place, chunks) = (chunk.next, chunks + 1);
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Calls `each` with place and bytes of the chunks of a group, which may be damaged: at most `limit` of them.

@@ -28,6 +28,7 @@ mod bookmarks;
 mod combine;
 mod container;
 mod destroy;
+mod differences;
 mod editor;
 mod enumerate;
 mod epochs;
@@ -65,6 +66,7 @@ pub use daos_umem::{
     CacheUsage, FrameInfo, Inspection, MediaInspection, MediaKind, Missed, PageCache, Persisted, Sealed,
     WalInspection,
 };
+pub use differences::Comparison;
 pub use error::{DAMAGED_PAGE, Error};
 pub use extents::EndSearch;
 pub use far::{FarBlocks, FarPlace, FarTier, FarWork, Movable, MoveAnchor, Purpose, RegionShape};

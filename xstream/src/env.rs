@@ -212,6 +212,14 @@ pub enum Bug {
     UncheckedCommit,
     /// A read of an optimistic transaction does not check that the earlier ones still hold.
     UncheckedRead,
+    /// Aggregation takes changes from the index without noting them in the journal.
+    UnnotedChange,
+    /// A rollback lets targets go on freeing the data of removed files.
+    UnstoppedFreeing,
+    /// Readers of a copy see a stream while it is being received.
+    UnpinnedCopy,
+    /// What a cut stream has left in a copy stays there.
+    DirtyCopy,
 }
 
 /// The world in which a service runs: real, or simulated.

@@ -94,7 +94,7 @@ pub async fn mount_open(world: &World, container: u64, view: View) -> Result<u64
     let is_writable = view.is_writable() && opened.is_writable;
     let open = &opened.open;
     let (fs, snapshot) = match view {
-        View::Present { .. } if is_writable => (open.mount().await?, None),
+        View::Present { .. } if is_writable || open.handle().is_timed() => (open.mount().await?, None),
         View::Present { .. } => (open.mount_newest().await?, None),
         View::Snapshot(epoch, name) => {
             let epoch = snapshots::find(open, epoch, name.as_deref()).await?;

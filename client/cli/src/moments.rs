@@ -34,7 +34,7 @@ fn time_of(text: &str, now: &ZonedDateTime) -> Option<u64> {
 pub async fn epoch_at(container: &Container, text: &str) -> Result<Epoch, Failure> {
     let epoch = epoch_named(container, text)?;
     let oldest = container.epochs().await?.lre;
-    if epoch >= oldest {
+    if epoch >= oldest || container.snapshots().await?.contains(&epoch) {
         return Ok(epoch);
     }
     let message = format!(

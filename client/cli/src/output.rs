@@ -114,6 +114,12 @@ pub fn print(bytes: &[u8]) -> Result<(), Failure> {
     }
 }
 
+/// Writes one of many answers of a command that goes on, in one line.
+pub fn print_json_line(response: &serde_json::Value) -> Result<(), Failure> {
+    let envelope = serde_json::json!({ "response": response, "error": null, "status": 0 });
+    print(escape_json(&format!("{envelope}\n")).as_bytes())
+}
+
 /// Writes a stored value to standard output: as it is into a pipe or file, and as text to a terminal.
 pub fn print_value(value: &[u8]) -> Result<(), Failure> {
     if !io::stdout().is_terminal() {

@@ -90,6 +90,8 @@ impl Session {
             return Err(Failure::new(22, what));
         }
         let fs = match &mount.moment {
+            // That of a copy goes on to each new snapshot.
+            None if container.handle().is_timed() => container.mount().await?,
             None => container.mount_newest().await?,
             Some(Moment::Epoch(epoch)) => container.mount_at(*epoch).await?,
             Some(Moment::Snapshot(name)) => container.mount_at(epoch_of(&container, name).await?).await?,

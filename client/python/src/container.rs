@@ -14,6 +14,7 @@ use pyo3::{
 
 use crate::{
     calls::{There, World, nothing, object, plain},
+    changes::Changes,
     epochs::Opened,
     files::{FileSystem, Mount},
     objects::{Array, Document, Kv},
@@ -240,6 +241,20 @@ impl Container {
     /// Gives a snapshot up.
     fn destroy_snapshot(&self, py: Python<'_>, epoch: u64) -> PyResult<Py<PyAny>> {
         self.act(py, move |container| async move { container.snapshot_destroy(Epoch(epoch)).await })
+    }
+
+    /// The records of objects that differ between two epochs, in no order. `until` is now if it is left out, and 0 the empty state.
+    ///
+    /// Each epoch is a snapshot, or within the history. The time that it takes depends on what has changed.
+    #[pyo3(signature = (since, until = None))]
+    fn changes(&self, py: Python<'_>, since: u64, until: Option<u64>) -> PyResult<Py<PyAny>> {
+        Changes::begin(py, &self.0, (since, until), false)
+    }
+
+    /// The same for the file system: paths that were made, changed, removed or moved. A moved folder is one change.
+    #[pyo3(signature = (since, until = None))]
+    fn file_changes(&self, py: Python<'_>, since: u64, until: Option<u64>) -> PyResult<Py<PyAny>> {
+        Changes::begin(py, &self.0, (since, until), true)
     }
 
     /// Closes the container for all others of the same user that can write, and gives up what they have not committed. A job that was killed goes on

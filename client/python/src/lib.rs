@@ -8,6 +8,7 @@
 //! * A process that a fork has made cannot use what its parent had open: it hears so.
 
 mod calls;
+mod changes;
 mod client;
 mod container;
 mod epochs;
@@ -23,6 +24,7 @@ mod _daos {
     #[pymodule_export]
     use crate::{
         calls::settle,
+        changes::{Changes, FileChange, RecordChange},
         client::{Client, Pool, connect},
         container::{Container, Transaction},
         error::{Conflict, DaosError, Interrupted},

@@ -15,7 +15,7 @@ use super::{
 use crate::Container;
 
 /// Names that one request lists.
-const PAGE_NAMES: u32 = 512;
+pub(super) const PAGE_NAMES: u32 = 512;
 
 /// Copies the file or tree at `from` in `source` to `to` in `into`, which is open for writing, and commits it. What is copied is the
 /// newest committed state of `source`. `to` and `report` are as in [`import`](super::import()); so is what happens if the engine
@@ -31,7 +31,8 @@ pub async fn between<E: Env>(
     let failed = |error| container(shown(from), error);
     let report = Rc::new(RefCell::new(report));
     let read_at = match source.handle().is_timed() {
-        true => None,
+        // A copy would move on to its next snapshot.
+        true => source.handle().shown().await.map_err(|error| failed(FsError::Storage(error.into())))?,
         false => {
             let state = source.handle().epoch_query().await;
             Some(state.map_err(|error| failed(FsError::Storage(error.into())))?.container_hce)
@@ -58,7 +59,7 @@ pub async fn between<E: Env>(
     }
 }
 
-fn shown(path: &[u8]) -> &Path {
+pub(super) fn shown(path: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(path))
 }
 
@@ -112,7 +113,7 @@ async fn start<E: Env, T: Store>(
 }
 
 /// A path's directory and its last name.
-fn split(path: &[u8]) -> (&[u8], &[u8]) {
+pub(super) fn split(path: &[u8]) -> (&[u8], &[u8]) {
     let path = path.strip_suffix(b"/").unwrap_or(path);
     match path.iter().rposition(|byte| *byte == b'/') {
         Some(slash) => (&path[..slash + 1], &path[slash + 1..]),
@@ -256,7 +257,7 @@ async fn copy_entry<E: Env, T: Store>(
     Ok(None)
 }
 
-async fn copy_chunks<E: Env, T: Store>(
+pub(super) async fn copy_chunks<E: Env, T: Store>(
     job: &Rc<Job<E, T>>,
     source: &File<T>,
     target: &File<T>,

@@ -261,7 +261,7 @@ async fn import_chunks<E: Env, T: Store>(
 }
 
 /// The change that gives a copy the times of its original.
-fn times_of(original: &NewEntry) -> Changes {
+pub(super) fn times_of(original: &NewEntry) -> Changes {
     let mut times = Changes::default();
     (times.accessed, times.modified) = (original.accessed, original.modified);
     times

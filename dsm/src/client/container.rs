@@ -24,6 +24,10 @@ use crate::{
     },
 };
 
+mod copies;
+
+use copies::View;
+
 /// Names of attributes that one request carries: as many as always fit.
 const NAMES_PER_REQUEST: usize = 6;
 
@@ -65,6 +69,7 @@ struct Inner<E: Env> {
     held: Cell<Epoch>,
     /// Of a handle that another process has opened: the caller's lost connections when its pool handle was used last.
     losses: Option<Cell<u64>>,
+    view: Cell<View>,
 }
 
 impl<E: Env> Clone for ContainerHandle<E> {
@@ -88,15 +93,22 @@ impl<E: Env> ContainerHandle<E> {
         pool: PoolHandle<E>,
         container: Name,
         options: OpenOptions,
+        claims: Option<bool>,
     ) -> Result<Self, DsmError> {
         let handle = new_uuid(pool.caller().env());
         let OpenOptions { capabilities, hold, shared } = options;
         let request = ContainerOpen { pool_handle: pool.handle(), container, capabilities, hold, shared };
         let opened = async {
-            let opened = pool.call_with(handle, module::CONTAINER, container::OPEN_LEVELLED, &request).await;
+            let opened = match claims {
+                Some(force) => {
+                    pool.call_with(handle, module::CONTAINER, container::OPEN_CLAIMED, &(&request, force))
+                        .await
+                }
+                None => pool.call_with(handle, module::CONTAINER, container::OPEN_LEVELLED, &request).await,
+            };
             let (opened, levels): (ContainerOpened, Option<Levels>) = match opened {
                 // Engines of release 0.1.0.
-                Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => {
+                Err(error) if error.status() == Status::NO_SUCH_PROCEDURE && claims.is_none() => {
                     (pool.call_with(handle, module::CONTAINER, container::OPEN, &request).await?, None)
                 }
                 opened => opened?,
@@ -121,6 +133,7 @@ impl<E: Env> ContainerHandle<E> {
             pool,
             handle,
             container: opened.uuid,
+            view: Cell::new(if claims.is_some() { View::Present } else { View::of(&opened.properties) }),
             properties: opened.properties,
             levels,
             capabilities: opened.capabilities,
@@ -151,7 +164,18 @@ impl<E: Env> ContainerHandle<E> {
                 Err(_) => (control::decode(bytes)?, None),
             };
         let (held, losses) = (Cell::new(held), Some(Cell::new(pool.caller().losses())));
-        Ok(Self(Rc::new(Inner { pool, handle, container, properties, levels, capabilities, held, losses })))
+        let view = Cell::new(View::of(&properties));
+        Ok(Self(Rc::new(Inner {
+            pool,
+            handle,
+            container,
+            properties,
+            levels,
+            capabilities,
+            held,
+            losses,
+            view,
+        })))
     }
 
     /// Closes the handle. What it did not commit is discarded.

@@ -27,6 +27,7 @@ use crate::rpc::{
 };
 
 mod calls;
+mod differences;
 mod fetched;
 mod growth;
 mod limits;
@@ -504,6 +505,17 @@ impl<E: Env> ObjectIo<E> {
             }
         }
         let changes = procedure::changes(procedure);
+        let mut shown = None;
+        if self.container.may_be_copy() {
+            match Box::pin(self.container.epoch_to_read(changes)).await {
+                Ok(epoch) => {
+                    shown = epoch.filter(|_| {
+                        matches!(procedure, procedure::FETCH | procedure::QUERY | procedure::ENUMERATE)
+                    });
+                }
+                Err(error) => return (bulk.map(|(buffer, _)| buffer), Err(error)),
+            }
+        }
         let ordered =
             if changes { Some(OrderedCall::begin(self.container.caller().endpoint()).await) } else { None };
         let mut body = self.shared.scratch.borrow_mut().pop().unwrap_or_default();
@@ -516,6 +528,9 @@ impl<E: Env> ObjectIo<E> {
         };
         let encode = |body: &mut Vec<u8>, remote| {
             encode(body, remote);
+            if let Some(shown) = shown {
+                crate::rpc::history::limit_epoch(body, shown);
+            }
             if let Some(call) = &call {
                 let place = if procedure == procedure::TRANSACT { 0 } else { CALL_PLACE };
                 set_call(body, place, call.number());

@@ -202,7 +202,27 @@ impl<E: Env> PoolHandle<E> {
         container: Name,
         options: OpenOptions,
     ) -> Result<ContainerHandle<E>, DsmError> {
-        ContainerHandle::open(self.clone(), container, options).await
+        ContainerHandle::open(self.clone(), container, options, None).await
+    }
+
+    /// Opens a container to roll it back, or to receive into it. It has one such handle at a time, and gets no new writer meanwhile.
+    /// Refused while others have it open for writing, unless forced.
+    pub async fn container_claim(
+        &self,
+        container: Name,
+        force: bool,
+    ) -> Result<ContainerHandle<E>, DsmError> {
+        ContainerHandle::open(self.clone(), container, OpenOptions::WRITE, Some(force)).await
+    }
+
+    /// Makes a read-only copy that shows nothing yet. It has the redundancy of its pool.
+    pub async fn copy_create(&self, label: Label, properties: ContainerProperties) -> Result<Uuid, DsmError> {
+        let uuid = new_uuid(self.0.caller.env());
+        let properties = ContainerProperties { rd_fac: 0, ..properties };
+        let request =
+            ContainerCreate { uuid, label: Some(label), properties, acl: None, request: self.new_request() };
+        let procedure = (module::CONTAINER, container::CREATE_COPY);
+        self.change(self.0.handle, procedure, request.request, &request).await.map(|()| uuid)
     }
 
     /// Ranks of the engines on this node; `None` if all are.

@@ -42,9 +42,11 @@ impl<E: Env> PoolService<E> {
         let (pool, container) = self.open_container(ask, Capabilities::READ)?;
         let lent = {
             let mut tables = pool.tables.borrow_mut();
+            let is_copy = tables.copies.contains_key(&container);
             let state = tables.container(container)?;
             let now = self.env.clock().now();
             let is_lent = state.settings.kind == ContainerKind::Timed
+                && !is_copy
                 && now >= state.lent_from
                 && !others_write(state, ask.handle);
             if is_lent {

@@ -37,6 +37,7 @@ use crate::{
     rpc::control::{
         ATTRIBUTE_NAME_BYTES_MAX, ATTRIBUTE_VALUE_BYTES_MAX, ContainerKind, Label, Name, PropertiesSet,
     },
+    rpc::history::{CONFINED, CopyState},
     table::{Replica, Row},
 };
 
@@ -95,6 +96,8 @@ pub enum Command {
     Attributes { container: Option<Uuid>, attributes: Vec<(String, Option<Vec<u8>>)> },
     /// A container gets another owning user or group. `asking` is a container handle, or `None` for an administrator.
     Owner { container: Uuid, asking: Option<Uuid>, uid: Option<u32>, gid: Option<u32> },
+    /// A copy shows something else. With `None` it is a copy no more.
+    Copy { container: Uuid, state: Option<CopyState> },
 }
 
 impl Command {
@@ -131,6 +134,8 @@ pub struct Open {
     pub flags: HandleFlags,
     /// The tag of what it writes.
     pub cookie: Cookie,
+    /// A claimed handle is opened although others write.
+    pub force: bool,
 }
 
 impl<E: daos_xstream::Env> PoolState<E> {
@@ -247,14 +252,30 @@ impl<E: daos_xstream::Env> PoolState<E> {
             }
             Command::Remove { container } => {
                 self.store(|batch| {
-                    const KINDS: [Kind; 5] =
-                        [Kind::Container, Kind::Hce, Kind::Settings, Kind::Schedule, Kind::Destroying];
+                    const KINDS: [Kind; 6] = [
+                        Kind::Container,
+                        Kind::Hce,
+                        Kind::Settings,
+                        Kind::Schedule,
+                        Kind::Copy,
+                        Kind::Destroying,
+                    ];
                     for kind in KINDS {
                         batch.remove(Table::Main, records::key(kind, &[container.as_bytes()]));
                     }
                 })?;
                 tables.remove_container(*container);
                 self.attributes.borrow_mut().remove(&Some(*container));
+            }
+            Command::Copy { container, state } => {
+                tables.check_copy_change(*container, state.as_ref())?;
+                let key = records::key(Kind::Copy, &[container.as_bytes()]);
+                self.store(|batch| match state {
+                    Some(state) => batch.put(Table::Main, key, records::encode(state)),
+                    None => batch.remove(Table::Main, key),
+                })?;
+                tables.copies.remove(container);
+                tables.copies.extend(state.clone().map(|state| (*container, state)));
             }
             Command::Open(open) => self.open(tables, open, limits)?,
             Command::Leave { container, handle } => {
@@ -293,6 +314,7 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 self.snapshot(tables, *container, (*epoch, record), limits)?;
             }
             Command::Release { container, epoch } => {
+                tables.unless_shown(*container, *epoch)?;
                 let state = tables.container(*container)?;
                 let key = records::snapshot_key(*container, *epoch);
                 self.store(|batch| batch.remove(Table::Main, key))?;
@@ -362,12 +384,17 @@ impl<E: daos_xstream::Env> PoolState<E> {
         }
         one_more(tables.containers.len(), limits.containers, "containers in the pool", "destroy some")?;
         let epochs = ContainerEpochs::default();
+        let copy = (settings.span & CONFINED != 0).then(CopyState::default);
         self.store(|batch| {
             let name = [container.as_bytes().as_slice()];
             batch.put(Table::Main, records::key(Kind::Container, &name), records::encode(record));
             batch.put(Table::Main, records::key(Kind::Hce, &name), records::encode(&epochs.record()));
             batch.put(Table::Main, records::key(Kind::Settings, &name), records::encode(&settings));
+            if let Some(copy) = &copy {
+                batch.put(Table::Main, records::key(Kind::Copy, &name), records::encode(copy));
+            }
         })?;
+        tables.copies.extend(copy.map(|copy| (container, copy)));
         tables.add_container(container, ContainerState::new(record.clone(), settings, epochs));
         Ok(())
     }
@@ -420,8 +447,12 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 false => Ok(()),
             };
         }
+        tables.check_claims(open)?;
+        let is_reader = tables.copies.contains_key(&open.container) && !open.flags.is_claimed();
+        let state = tables.container(open.container)?;
         // Nobody holds an epoch of a container whose targets give them.
-        let holds = open.flags.is_automatic() && state.settings.kind == ContainerKind::Transactional;
+        let holds =
+            open.flags.is_automatic() && !is_reader && state.settings.kind == ContainerKind::Transactional;
         let handle = OpenHandle::new(open.pool_handle, open.capabilities, open.flags);
         state.handles.insert(open.handle, handle);
         let opened = self.change_epochs(tables, open.container, open.handle, |epochs| {

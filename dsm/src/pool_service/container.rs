@@ -27,6 +27,7 @@ use crate::{
             ContainerProperties, ContainerQuery, ContainerQueryReply, HandlesClosed, Name, PropertiesSet,
             SetAcl, SnapshotEntry, SnapshotList, SnapshotListRequest, page,
         },
+        history::CONFINED,
         target::{HandleInfo, Order},
     },
 };
@@ -34,11 +35,21 @@ use crate::{
 impl<E: Env> PoolService<E> {
     pub async fn container(self: &Rc<Self>, ask: &Ask<E>) -> Result<Vec<u8>, Refusal> {
         match ask.procedure {
-            container::CREATE | container::CREATE_LEVELLED => answer(&self.container_create(ask).await?),
+            container::CREATE | container::CREATE_LEVELLED | container::CREATE_COPY => {
+                answer(&self.container_create(ask).await?)
+            }
             container::DESTROY => answer(&self.container_destroy(ask).await?),
             container::LOOKUP => answer(&self.container_lookup(ask).await?),
             container::OPEN => answer(&self.open(ask).await?.0),
-            container::OPEN_LEVELLED => answer(&self.open(ask).await?),
+            container::OPEN_LEVELLED | container::OPEN_CLAIMED => answer(&self.open(ask).await?),
+            container::SETTLE => answer(&Box::pin(self.settled_epoch(ask)).await?),
+            container::COPY_GET => answer(&self.copy_get(ask).await?),
+            container::COPY_SET => answer(&self.copy_set(ask).await?),
+            container::FORGET_NOTES => {
+                let (pool, container) = self.claimed_container(ask)?;
+                let order = Order::ForgetNotes { pool: pool.uuid, container };
+                answer(&pool.targets_for(container).tell(order).await?)
+            }
             container::CLOSE => match self.pool_of(ask.handle, &ask.responder) {
                 Ok(pool) => answer(&self.close(&pool, ask.handle).await?),
                 // It was closed, and the reply was lost.
@@ -188,6 +199,7 @@ impl<E: Env> PoolService<E> {
         let owner = pool.tables.borrow().pool_handle(ask.handle, Capabilities::CREATE_CONTAINER)?.identity;
         let acl = request.acl.unwrap_or_else(Acl::initial);
         let span = pool.tables.borrow().map.widest_span();
+        let span = if ask.procedure == container::CREATE_COPY { span | CONFINED } else { span };
         let (properties, settings) =
             records::split(ContainerProperties { span, ..request.properties }, levels);
         let record =
@@ -207,7 +219,10 @@ impl<E: Env> PoolService<E> {
     }
 
     async fn open(&self, ask: &Ask<E>) -> Result<(ContainerOpened, Option<Levels>), Refusal> {
-        let request: ContainerOpen = ask.body()?;
+        let (request, force): (ContainerOpen, _) = match ask.procedure {
+            container::OPEN_CLAIMED => ask.body().map(|(request, force)| (request, Some(force)))?,
+            _ => (ask.body()?, None),
+        };
         let pool = self.pool_of(request.pool_handle, &ask.responder)?;
         if ask.handle.is_nil() {
             return Err(Refusal::new(Status::INVALID, "a handle needs a UUID"));
@@ -220,19 +235,22 @@ impl<E: Env> PoolService<E> {
             pool.rdb.settled().await?;
             return Err(no_container(&request.container));
         };
-        let levels = pool.tables.borrow_mut().container(container)?.settings.levels;
-        if levels.is_some() && ask.procedure == container::OPEN {
+        let records::ContainerSettings { levels, span, .. } =
+            pool.tables.borrow_mut().container(container)?.settings;
+        if (levels.is_some() || span & CONFINED != 0) && ask.procedure == container::OPEN {
             let text =
                 "the container was made with a newer release; update this client's library and programs";
             return Err(Refusal::new(Status::BAD_PROTOCOL, text));
         }
         self.unless_taken(ask.handle, pool.uuid, Some(container))?;
+        let flags = HandleFlags::new(request.shared, request.hold);
         let open = Open {
             handle: ask.handle,
             container,
             pool_handle: request.pool_handle,
             capabilities: request.capabilities,
-            flags: HandleFlags::new(request.shared, request.hold),
+            flags: if force.is_some() { flags.claimed() } else { flags },
+            force: force == Some(true),
             // Not a number that a client could guess: it selects what a discard removes.
             cookie: Cookie(self.env.rng().next_u64() | 2),
         };

@@ -54,6 +54,7 @@ impl<E: Env> PoolService<E> {
                 pool.tables.borrow_mut().container(container)?.epochs.undisturbed(handle)?;
             }
             container::EPOCH_HOLD => {
+                pool.tables.borrow().unless_copy(handle)?;
                 self.hold(&pool, container, handle, ask.body::<EpochRequest>()?.epoch).await?
             }
             container::EPOCH_SLIP => {

@@ -40,6 +40,7 @@ mod caching;
 mod calls;
 pub(crate) mod command;
 mod container;
+mod copies;
 mod destroy;
 mod epochs;
 mod eviction;
@@ -58,6 +59,7 @@ mod snapshots;
 pub(crate) mod state;
 mod targets;
 
+pub use copies::MirrorLag;
 pub use limits::Limits;
 pub(crate) use routes::{Host, Route, Routes};
 pub(crate) use targets::{Reach, Targets};

@@ -13,6 +13,7 @@ use crate::{
     refusal::Refusal,
     rpc::{
         control::{ContainerKind, EpochRequest, Label, SnapshotCreate},
+        history::Settle,
         object::EPOCH_NOW,
         target::Order,
     },
@@ -34,6 +35,7 @@ impl<E: Env> PoolService<E> {
     pub(super) async fn snapshot_create(&self, ask: &Ask<E>) -> Result<Epoch, Refusal> {
         let SnapshotCreate { epoch, name, request } = ask.body()?;
         let (pool, container) = self.open_container(ask, Capabilities::WRITE)?;
+        pool.tables.borrow().unless_copy(ask.handle)?;
         let known = {
             let mut tables = pool.tables.borrow_mut();
             let same = |record: &SnapshotRecord| {
@@ -110,15 +112,7 @@ impl<E: Env> PoolService<E> {
         ask: Option<&Ask<E>>,
     ) -> Result<(), Refusal> {
         if kind == ContainerKind::Timed {
-            // It shows one moment: every change of that time has ended, and none comes any more.
-            let settle = async || {
-                pool.targets().tell(Order::Settle { pool: pool.uuid, epoch }).await?;
-                if self.reach.is_wide() {
-                    self.pass(epoch).await;
-                }
-                Ok(())
-            };
-            pool.on_all(settle).await?;
+            self.settle(pool, epoch).await?;
         }
         if is_past {
             // An aggregation that was permitted before may have gone beyond it.
@@ -127,6 +121,54 @@ impl<E: Env> PoolService<E> {
         ask.map_or(Ok(()), |ask| self.admit(ask))?;
         self.apply_once(pool, record.request, &Command::Snapshot { container, epoch, record })?;
         pool.rdb.settled().await
+    }
+
+    /// Returns when an epoch of timed containers shows one moment: every change of that time has ended, and none comes any more.
+    async fn settle(&self, pool: &Rc<PoolState<E>>, epoch: Epoch) -> Result<(), Refusal> {
+        let settle = async || {
+            pool.targets().tell(Order::Settle { pool: pool.uuid, epoch }).await?;
+            if self.reach.is_wide() {
+                self.pass(epoch).await;
+            }
+            Ok(())
+        };
+        pool.on_all(settle).await
+    }
+
+    /// An epoch that shows one moment, without keeping it.
+    pub(super) async fn settled_epoch(&self, ask: &Ask<E>) -> Result<Epoch, Refusal> {
+        let Settle { epoch, drains } = ask.body()?;
+        let (pool, container) = self.open_container(ask, Capabilities::READ)?;
+        let known = {
+            let mut tables = pool.tables.borrow_mut();
+            let shown = tables.shown_to(ask.handle);
+            let state = tables.container(container)?;
+            let kept = state.snapshots.contains_key(&epoch).then_some(epoch);
+            kept.or(shown)
+                .or((state.settings.kind == ContainerKind::Transactional).then(|| state.epochs.hce()))
+        };
+        if known.is_none() && drains && epoch == EPOCH_NOW {
+            pool.targets_for(container).tell(Order::Drain { pool: pool.uuid, container }).await?;
+        }
+        let newest = match known {
+            Some(newest) => newest,
+            None if self.reach.is_wide() => pool.targets().epoch_now().await?.max(self.epoch_now()),
+            None => self.epoch_now(),
+        };
+        // A time within the present tick lies above its epoch, and the caller's clock may be ahead.
+        let slack = if known.is_none() { 10 * TICK_MS } else { 0 };
+        if epoch != EPOCH_NOW && epoch.0 > newest.0 + slack {
+            return Err(Refusal::new(
+                Status::BAD_EPOCH,
+                format!("epoch {epoch} is yet to come; the newest is {newest}"),
+            ));
+        }
+        let epoch = if epoch == EPOCH_NOW { newest } else { epoch };
+        if known.is_none() {
+            self.settle(&pool, epoch).await?;
+        }
+        pool.rdb.settled().await?;
+        Ok(epoch)
     }
 
     /// Returns when an epoch is over on every clock that follows this one. An engine that was not there was not asked, and may join at any moment.
@@ -150,7 +192,9 @@ impl<E: Env> PoolService<E> {
             for pool in pools {
                 let scheduled: Vec<Uuid> = {
                     let tables = pool.tables.borrow();
-                    let is_scheduled = |uuid: &Uuid| !tables.destroying.contains_key(uuid);
+                    let is_scheduled = |uuid: &Uuid| {
+                        !tables.destroying.contains_key(uuid) && !tables.copies.contains_key(uuid)
+                    };
                     let of_schedule = tables.containers.iter().filter(|(_, state)| state.schedule.is_some());
                     of_schedule.map(|(uuid, _)| *uuid).filter(is_scheduled).collect()
                 };

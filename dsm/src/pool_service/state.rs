@@ -30,6 +30,7 @@ use crate::{
     refusal::Refusal,
     rpc::{
         control::{ContainerKind, ContainerProperties, Label, Name, Schedule},
+        history::CopyState,
         target::HandleInfo,
     },
     table::{Replica, Row},
@@ -89,6 +90,8 @@ pub struct Tables {
     pub containers: BTreeMap<Uuid, ContainerState>,
     /// Containers that are marked to be destroyed: nobody opens one, no list has it, and it never comes back.
     pub destroying: BTreeMap<Uuid, Destruction>,
+    /// Those that are read-only copies.
+    pub copies: BTreeMap<Uuid, CopyState>,
     /// Container of each label, of those that are not being destroyed.
     labels: BTreeMap<Label, Uuid>,
     /// Container of each open container handle.
@@ -356,6 +359,7 @@ impl Tables {
             leaving: BTreeSet::new(),
             containers: BTreeMap::new(),
             destroying: BTreeMap::new(),
+            copies: BTreeMap::new(),
             labels: BTreeMap::new(),
             container_of: BTreeMap::new(),
             opened_with: BTreeSet::new(),
@@ -409,6 +413,7 @@ impl Tables {
     pub fn remove_container(&mut self, uuid: Uuid) {
         self.containers.remove(&uuid);
         self.destroying.remove(&uuid);
+        self.copies.remove(&uuid);
     }
 
     /// A container.
@@ -578,7 +583,7 @@ impl Tables {
             handle,
             // Nobody chooses epochs there, so two writers may meet in one; the later change counts.
             cookie: if timed { TIMED_COOKIE } else { epochs.cookie },
-            capabilities: open.capabilities,
+            capabilities: self.capabilities_at_targets(container, open),
             lhe: epochs.lhe.unwrap_or(Epoch::MAX),
             holds: self.holds_before + open.holds,
             flushed: epochs.flushed,

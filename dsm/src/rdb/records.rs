@@ -16,6 +16,7 @@
 //!             k CONTAINER                ContainerSettings; absent in containers of older pools
 //!             r PLACE                    a request that was applied: number, time and outcome; a later one has a greater place
 //!             t CONTAINER                Schedule of its snapshots, if it has one
+//!             y CONTAINER                CopyState, while it is a read-only copy
 //! Attributes  NAME                       value
 //! ```
 //!
@@ -199,6 +200,7 @@ impl HandleFlags {
     const SHARED: u8 = 1;
     const AUTOMATIC: u8 = 2;
     const LEFT: u8 = 4;
+    const CLAIMED: u8 = 8;
 
     /// The flags of a handle.
     pub fn new(shared: bool, automatic: bool) -> Self {
@@ -218,6 +220,16 @@ impl HandleFlags {
     /// Its user has closed it, and some target has not heard of it.
     pub fn is_left(self) -> bool {
         self.0 & Self::LEFT != 0
+    }
+
+    /// It rolls the container back, or receives into it.
+    pub fn is_claimed(self) -> bool {
+        self.0 & Self::CLAIMED != 0
+    }
+
+    /// The same for a handle that is claimed.
+    pub fn claimed(self) -> Self {
+        Self(self.0 | Self::CLAIMED)
     }
 
     /// The same for a handle that is left.
@@ -255,6 +267,8 @@ pub enum Kind {
     Row,
     /// A [`Replica`](crate::table::Replica) of a vpool that has no row.
     Stray,
+    /// [`CopyState`](crate::rpc::history::CopyState).
+    Copy,
 }
 
 /// Key of a record of a kind, below one or two names.
@@ -273,6 +287,7 @@ pub fn key(kind: Kind, parts: &[&[u8]]) -> Vec<u8> {
         Kind::MapPart => b'm',
         Kind::Row => b'v',
         Kind::Stray => b'x',
+        Kind::Copy => b'y',
     };
     [&[letter, b' '], parts.concat().as_slice()].concat()
 }

@@ -420,7 +420,8 @@ pub struct ContainerProperties {
     pub history: History,
     /// How many engines may fail at once without a loss. Who makes a container says how many it wants at least.
     pub rd_fac: u8,
-    /// The span of the pool in which objects lie whose ID names none: all targets that it had when the container was made.
+    /// The span of the pool in which objects lie whose ID names none: all targets that it had when the container was made. A
+    /// container that was received has the bit [`CONFINED`](super::history::CONFINED) besides.
     pub span: u8,
     /// Bytes of data that it may hold, with history and snapshots; 0: as many as its pool has.
     pub quota: u64,

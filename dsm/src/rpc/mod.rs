@@ -12,6 +12,7 @@
 pub mod cells;
 pub mod control;
 pub mod engine;
+pub mod history;
 pub mod hosting;
 mod kind;
 pub mod long;
@@ -163,6 +164,18 @@ pub mod container {
     pub const OPEN_LEVELLED: u8 = 27;
     /// Give the pool the vpools of a level, unless it has them. The body is the level.
     pub const LEVEL_MAKE: u8 = 28;
+    /// An epoch in which nothing changes any more.
+    pub const SETTLE: u8 = 29;
+    /// [`OPEN_LEVELLED`] for a rollback or a receive: a container has one such handle at a time.
+    pub const OPEN_CLAIMED: u8 = 30;
+    /// [`CREATE`] of a read-only copy.
+    pub const CREATE_COPY: u8 = 31;
+    /// What a copy shows.
+    pub const COPY_GET: u8 = 32;
+    /// Have a copy show another snapshot, or make it writable.
+    pub const COPY_SET: u8 = 33;
+    /// Have targets forget their notes about objects in use, so that they remove nothing more.
+    pub const FORGET_NOTES: u8 = 34;
 }
 
 /// Procedures of [`module::OBJECT`].
@@ -193,6 +206,10 @@ pub mod object_procedure {
     pub const WATCH: u8 = 12;
     /// Whether some watches are intact.
     pub const CHECK_WATCHES: u8 = 13;
+    /// List the objects and keys that may differ between two epochs.
+    pub const CHANGED_NAMES: u8 = 14;
+    /// List the records that differ between two epochs.
+    pub const DIFFERENCES: u8 = 15;
 
     /// Whether a procedure changes stored data.
     pub fn changes(procedure: u8) -> bool {

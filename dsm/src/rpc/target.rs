@@ -305,6 +305,13 @@ pub enum Order {
         /// The other end of a link test.
         peer: Option<Address>,
     },
+    /// Forget all notes about objects of a container that are in use. Answer once nothing is being removed for them.
+    ForgetNotes {
+        /// The pool.
+        pool: Uuid,
+        /// The container.
+        container: Uuid,
+    },
 }
 
 /// What a transaction does that finds one of its keys held.

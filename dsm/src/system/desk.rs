@@ -178,6 +178,12 @@ impl<E: Env> Service<E> for Requests<E> {
                 (container::CREATE_LEVELLED, "create_levelled"),
                 (container::OPEN_LEVELLED, "open_levelled"),
                 (container::LEVEL_MAKE, "level_make"),
+                (container::SETTLE, "settle"),
+                (container::OPEN_CLAIMED, "open_claimed"),
+                (container::CREATE_COPY, "create_copy"),
+                (container::COPY_GET, "copy_get"),
+                (container::COPY_SET, "copy_set"),
+                (container::FORGET_NOTES, "forget_notes"),
             ],
         }
     }

@@ -42,6 +42,14 @@ impl SystemUsage {
     }
 }
 
+impl crate::pool_service::MirrorLag {
+    /// Those of all mirrored containers, if this engine leads the services. To be asked on its first xstream.
+    pub fn all<E: Env>(env: &E) -> Vec<Self> {
+        let system = env.locals().get::<Desk<E>>().and_then(|desk| desk.system());
+        system.map_or_else(Vec::new, |system| system.service.mirror_lags())
+    }
+}
+
 impl<E: Env> System<E> {
     fn usage(&self) -> SystemUsage {
         let (chronicle, cells) = (self.roster.chronicle.borrow(), self.cells.cell_states());

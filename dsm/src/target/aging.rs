@@ -26,7 +26,10 @@ use super::{TICK_MS, Target, misunderstood, transactions::Phase, under_way::Unde
 use crate::{
     rdb::is_reserved,
     refusal::Refusal,
-    rpc::target::{Advice, Question},
+    rpc::{
+        object::OWN_CLASS,
+        target::{Advice, Question},
+    },
 };
 
 /// From one pass to the next, while there is room.
@@ -418,7 +421,7 @@ async fn age<E: Env>(
             return Ok(());
         }
         is_whole &= high == range.high;
-        match store.aggregate(EpochRange { low: range.low, high }).await {
+        match store.aggregate_noting(EpochRange { low: range.low, high }, OWN_CLASS).await {
             Ok(_) => target.aging.count(|usage| usage.aggregations += 1),
             Err(Error::NotFound(_)) => return Ok(()),
             Err(error) => return Err(error.into()),

@@ -184,6 +184,7 @@ impl<E: Env> Target<E> {
             Order::EpochNow => return Ok(Answer::Epoch(self.epoch_now()?)),
             Order::Settle { pool, epoch } => self.settle(pool, epoch).await?,
             Order::Drain { pool, container } => self.drain_gate(pool, container).await?,
+            Order::ForgetNotes { pool, container } => Box::pin(self.forget_notes(pool, container)).await?,
             Order::Quiesce { pool, container } => {
                 self.destroyed.borrow_mut().insert((pool, container));
                 self.forget_uses(pool, container);

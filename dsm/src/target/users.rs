@@ -293,6 +293,35 @@ impl<E: Env> Target<E> {
         }
     }
 
+    /// Forgets the notes of a container, for a rollback. Returns when that is on media, and nothing is being removed any more.
+    pub(super) async fn forget_notes(&self, pool: Uuid, container: Uuid) -> Result<(), Refusal> {
+        self.check_serves()?;
+        self.transactions(pool)?.check_serving()?;
+        let (users, vpool) = (self.users_of(pool)?, self.vpool(pool)?);
+        let has_note =
+            |(key, object): (&Key, &InUse)| (key.0 == container && object.note.is_some()).then_some(*key);
+        let noted: Vec<Key> = users.0.borrow().objects.iter().filter_map(has_note).collect();
+        for key in noted {
+            let forget = || {
+                if users.0.borrow().objects.get(&key).is_some_and(|object| object.ending) {
+                    return Err(Refusal::new(Status::TRY_AGAIN, "the data of a file is being freed").into());
+                }
+                let store = vpool.container_open(container)?;
+                let oldest = store.oldest_readable()?;
+                let _ = store.reserved_transaction(|tx| put_note(tx, oldest, key.1, None))?;
+                if let Entry::Occupied(mut object) = users.0.borrow_mut().objects.entry(key) {
+                    object.get_mut().note = None;
+                    if object.get().users.is_empty() {
+                        object.remove();
+                    }
+                }
+                Ok(())
+            };
+            self.with_room(&vpool, pool, forget).await?;
+        }
+        Ok(vpool.flush().await.map(drop)?)
+    }
+
     pub(super) fn users_of(&self, pool: Uuid) -> Result<Rc<Users>, Refusal> {
         let users = self.pools.borrow().get(&pool).map(|pool| pool.users.clone());
         users.ok_or_else(|| Refusal::new(Status::SHUTTING_DOWN, "the pool is being closed"))

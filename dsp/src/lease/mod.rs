@@ -208,6 +208,8 @@ impl<E: Env> Leases<E> {
                 .get(&key)
                 .is_some_and(|(until, from)| self.now() < *until && mode >= *from);
             match known {
+                // A copy goes on to its next snapshot without a recall.
+                _ if self.io.container().may_be_copy() => return None,
                 _ if is_denied || self.is_over() || self.eternal.is_some() => return None,
                 Some(lease) if lease.is_asked.get() => self.changed.notified().await,
                 Some(lease) if lease.state.get() != State::Held => return None,

@@ -33,8 +33,21 @@ pub(super) fn beside<T: TargetObjects>(object: &Object<T>) -> Result<ObjectAddre
     Ok(ObjectAddress { object: table(), ..object.shard(0)? })
 }
 
+/// The object beside which a key of the table lies. `None` for a width: that depends on the pool, and is kept by whoever writes.
+pub(super) fn owner_of(key: &[u8]) -> Option<ObjectId> {
+    match key {
+        NEXT_NUMBER => Some(counter_home()),
+        _ => ObjectId::from_bytes(key.strip_suffix(b"shape")?),
+    }
+}
+
+/// The object beside which the numbers are counted.
+pub(super) fn counter_home() -> ObjectId {
+    object_id(ObjectType::KeyValue, S1, (0, 0, 0))
+}
+
 /// The value of a key that lies beside an object.
-async fn fetch<T: TargetObjects>(
+pub(super) async fn fetch<T: TargetObjects>(
     object: &Object<T>,
     epoch: Epoch,
     key: &[u8],
@@ -79,7 +92,7 @@ impl ArrayShape {
 impl<E: Env> Container<E> {
     /// Returns the first of `count` consecutive numbers that nobody else gets in this container. Only in timed containers.
     pub async fn allocate_numbers(&self, count: u64) -> Result<u64, DsrError> {
-        let home = Object::open(self, object_id(ObjectType::KeyValue, S1, (0, 0, 0)), ObjectType::KeyValue)?;
+        let home = Object::open(self, counter_home(), ObjectType::KeyValue)?;
         loop {
             let stored = fetch(&home, Epoch::MAX, NEXT_NUMBER).await?;
             let first = stored.as_deref().map_or(Ok([0; 8]), <[u8; 8]>::try_from).map(u64::from_le_bytes);

@@ -9,6 +9,7 @@
 //! * Writes of one epoch to the same place by the same container handle: the last to arrive wins.
 
 mod array;
+mod changes;
 mod container;
 mod document;
 mod epochs;
@@ -17,6 +18,8 @@ mod index;
 mod kv;
 mod listing;
 mod object;
+mod patches;
+mod patching;
 mod room;
 mod splitting;
 mod targets;
@@ -25,6 +28,7 @@ mod transaction;
 pub use daos_dsm::client::{ObjectAddress, StagedWrite};
 
 pub use array::{Array, ReadOutcome};
+pub use changes::{ChangeList, ChangesCursor, Compared};
 pub use container::{Container, placement_of};
 pub use document::{
     Document,
@@ -37,6 +41,8 @@ pub use index::ArrayShape;
 pub use kv::Kv;
 pub use listing::ObjectList;
 pub use object::{Anchor, Page, ShardPlace, places_of};
+pub use patches::{Action, Patch, Patches};
+pub use patching::Patcher;
 pub use targets::{
     ARRAY_BYTES_MAX, Change, Condition, ContainerEpochs, EnumeratePage, Enumeration, Extent, ExtentKind,
     Fetched, Listing, ObjectQuery, Punch, Record, Step, TargetObjects,

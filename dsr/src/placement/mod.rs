@@ -28,7 +28,7 @@ mod tests;
 
 use std::ops::Range;
 
-use daos_dsm::levels::Levels;
+use daos_dsm::{levels::Levels, rpc::history::CONFINED};
 use daos_types::ObjectId;
 
 use crate::class::{Family, Groups, Schema};
@@ -88,6 +88,8 @@ pub struct Placement {
     spans: Vec<Range<u32>>,
     /// The place in `spans` of that of objects whose ID names none.
     own: usize,
+    /// The container was received from another pool, so the spans and targets that its IDs name mean nothing here.
+    is_confined: bool,
     /// The levels that the pool has, each with its ordinals.
     sets: Vec<(u8, Range<u32>)>,
     /// Those of the container.
@@ -99,14 +101,35 @@ impl Placement {
     pub fn new(map_version: u32, targets: Vec<PlacedTarget>) -> Self {
         let had_place = |target: &PlacedTarget| target.standing != Standing::Joining;
         let all = 0..targets.iter().rposition(had_place).map_or(0, |last| last as u32 + 1);
-        Self { map_version, spans: vec![all], own: 0, targets, sets: Vec::new(), levels: None }
+        Self {
+            map_version,
+            spans: vec![all],
+            own: 0,
+            is_confined: false,
+            targets,
+            sets: Vec::new(),
+            levels: None,
+        }
     }
 
     /// The same for a pool that has grown: with these spans of it. Objects whose ID names none are in that of number `own`.
     pub fn with_spans(self, spans: Vec<Range<u32>>, own: u8) -> Self {
         // The container may be newer than this map.
-        let own = usize::from(own);
-        if spans.len() == 1 { Self { own, ..self } } else { Self { spans, own, ..self } }
+        let (own, is_confined) = (usize::from(own & !CONFINED), own & CONFINED != 0);
+        if spans.len() == 1 {
+            Self { own, is_confined, ..self }
+        } else {
+            Self { spans, own, is_confined, ..self }
+        }
+    }
+
+    /// The target that stands for an ordinal which an ID names.
+    pub fn named_target(&self, ordinal: u32) -> u32 {
+        match self.spans.get(self.own).filter(|span| self.is_confined && !span.is_empty()) {
+            Some(span) if !span.contains(&ordinal) => span.start + ordinal % (span.end - span.start),
+            None if self.is_confined => UNKNOWN_TARGET,
+            _ => ordinal,
+        }
     }
 
     /// The same for a container with these `levels`, in a pool that has these `sets` of vpools for levels.
@@ -142,8 +165,8 @@ impl Placement {
     /// The layout of `object`. One that was made with a newer map, or whose level is missing, has one shard, on [`UNKNOWN_TARGET`].
     pub fn layout(&self, object: ObjectId, schema: &Schema) -> Layout {
         let number = match object.span() {
-            0 => self.own,
-            named => usize::from(named) - 1,
+            named @ 1.. if !self.is_confined => usize::from(named) - 1,
+            _ => self.own,
         };
         let span = match self.level_of(schema) {
             0 => self.spans.get(number),

@@ -8,6 +8,7 @@ use daos_xstream_sim::{Loss, Node, Stopped};
 use serde::Serialize;
 
 mod actor;
+pub mod history;
 mod model;
 pub mod scaling;
 mod system;
@@ -61,11 +62,7 @@ struct Client {
 
 /// Runs a seed. With `log` every call and fault is printed.
 pub fn run(seed: u64, planted: Option<Bug>, log: bool) -> Outcome {
-    let system = match seed % 4 {
-        0 => System::new(seed, &[2], 0),
-        1 => System::new(seed, &[2, 1, 1], 1),
-        _ => System::new(seed, &[1, 1, 1], 1),
-    };
+    let system = System::of_seed(seed);
     planted.into_iter().for_each(|bug| system.sim.plant(bug));
     let model = Rc::new(Model::new(log));
     if let Err(stopped) = play(&system, &model) {

@@ -25,6 +25,12 @@ pub enum Promise {
     AppendsOnce,
     /// Two clients never hold one exclusive lock.
     OneLockHolder,
+    /// The changes between two snapshots are those that were made, also after aggregation.
+    ChangesAreComplete,
+    /// After a rollback the tree is that of its snapshot, and stays so.
+    UndoIsExact,
+    /// A copy shows a state that its source has had, and never an older one than before.
+    CopyShowsOneMoment,
     /// No call fails without a reason.
     NoRefusal,
     /// All work ends once faults have stopped.

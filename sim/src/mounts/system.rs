@@ -94,6 +94,12 @@ impl Door {
         )
     }
 
+    /// A client of the library.
+    pub(super) fn client(&self, env: &SimEnv) -> daos::Client<SimEnv> {
+        let endpoint = Endpoint::new(env, EndpointConfig::default());
+        daos::Client::with_engines(endpoint, ClientConfig::new(Identity { uid: 0, gid: 0 }), self.0.clone())
+    }
+
     async fn objects(&self, env: &SimEnv) -> Result<Container<SimEnv>, FsError> {
         let name = |text: &str| text.parse().expect("a name");
         let pool = self.service(env).pool_connect(name("tank"), Capabilities::ALL).await.map_err(failed)?;
@@ -125,6 +131,15 @@ impl System {
         let machines = Machines::new(&engines, Rc::downgrade(&seen));
         (0..engines.len()).for_each(|rank| machines.start(rank));
         Self { sim, engines, cores: cores.to_vec(), machines, owner }
+    }
+
+    /// One engine, or three with a copy.
+    pub(super) fn of_seed(seed: u64) -> Self {
+        match seed % 4 {
+            0 => Self::new(seed, &[2], 0),
+            1 => Self::new(seed, &[2, 1, 1], 1),
+            _ => Self::new(seed, &[1, 1, 1], 1),
+        }
     }
 
     pub(super) fn door(&self) -> Door {

@@ -2,7 +2,7 @@
 
 use std::mem::offset_of;
 
-use daos_types::{Cookie, Epoch, EpochRange};
+use daos_types::{Cookie, Epoch, EpochRange, ObjectClass};
 use daos_umem::Sealed;
 use daos_xstream::Env;
 
@@ -83,6 +83,20 @@ impl<E: Env> Container<E> {
     /// It costs what was changed in the range since it was aggregated last. Only where the range takes in the end of an earlier one besides
     /// the last, because a snapshot has gone, all records of the container are looked at.
     pub async fn aggregate(&self, range: EpochRange) -> Result<Sealed, Error> {
+        self.aggregate_with(range, None).await
+    }
+
+    /// The same, but [`changed_names`](Self::changed_names) still knows afterwards what has changed behind each snapshot. That takes a
+    /// note for each changed key, for as long as a snapshot before it is kept. Objects of the class `unnoted` get none.
+    pub async fn aggregate_noting(&self, range: EpochRange, unnoted: ObjectClass) -> Result<Sealed, Error> {
+        self.aggregate_with(range, Some(unnoted)).await
+    }
+
+    async fn aggregate_with(
+        &self,
+        range: EpochRange,
+        mut noting: Option<ObjectClass>,
+    ) -> Result<Sealed, Error> {
         if range.high == Epoch::MAX {
             return Err(Error::Invalid("an aggregation ends at an epoch that can be written"));
         }
@@ -90,14 +104,19 @@ impl<E: Env> Container<E> {
         let plan = || self.check().and_then(|()| Aggregation::of(&pool.0.store.heap(), self.0.record, range));
         if range.is_empty() {
             return self.check().map(|()| pool.changed());
-        } else if pool.paged_cold(plan).await?.is_none() {
-            return Ok(pool.changed());
+        }
+        let Some(planned) = pool.paged_cold(plan).await? else { return Ok(pool.changed()) };
+        if noting.is_some() && !Box::pin(self.extend_journal(planned.range)).await? {
+            noting = None;
         }
         pool.between_slices().await?;
         let (begun, mut sealed) = self.step(|editor| Aggregation::begin(editor, range)).await?;
         let Some(aggregation) = begun else { return Ok(sealed) };
         // All handles are to know which epochs have gone.
         pool.0.generation.set(pool.0.generation.get() + 1);
+        if let Some(unnoted) = noting {
+            Box::pin(self.note_changes(aggregation.range, unnoted)).await?;
+        }
         let (range, mut at) = (aggregation.range, Next::Change);
         while !matches!(at, Next::End) {
             let slice = |editor: &mut Editor<'_, '_>, size| {

@@ -27,6 +27,11 @@ impl Windows {
         Self { range, length: WINDOW_BYTES }
     }
 
+    /// The same, but the first window is as large as its extents allow.
+    pub fn at_once(range: Range<u64>) -> Self {
+        Self { length: range.end - range.start.min(range.end), range }
+    }
+
     /// Resolves the next window at `epochs`, as [`resolve`](super::resolve) does; gives it, or `None` at the end.
     pub fn next(
         &mut self,

@@ -7,6 +7,7 @@
 
 #![forbid(unsafe_code)]
 
+mod difference;
 mod epoch;
 pub mod input;
 mod key;
@@ -16,6 +17,7 @@ pub mod text;
 mod threshold;
 mod writer;
 
+pub use difference::{Among, ChangedName, Content, Difference, NamesAnchor, Reach, Start};
 pub use epoch::{Epoch, EpochRange};
 pub use key::{KEY_BYTES_MAX, KeyOrder};
 pub use object::{ObjectClass, ObjectId, ObjectType, ParseError};

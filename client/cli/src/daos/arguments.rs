@@ -8,6 +8,7 @@ use clap_complete::Shell;
 use daos::{History, Label, class::class_by_name};
 use daos_types::{ObjectClass, ObjectId, Threshold, parse_size};
 
+use super::past::{ContainerPast, FilePast};
 use crate::{access::AclCommand, system::SystemArguments};
 
 /// Work with DAOS pools, containers, objects and files.
@@ -320,6 +321,8 @@ pub enum ContainerCommand {
         #[arg(long, visible_alias = "epc", conflicts_with = "snap")]
         epoch: Option<u64>,
     },
+    #[command(flatten)]
+    Past(ContainerPast),
 }
 
 #[derive(Debug, Subcommand)]
@@ -440,6 +443,8 @@ pub enum FilesystemCommand {
         /// The second one; now if it is left out.
         to: Option<String>,
     },
+    #[command(flatten)]
+    Past(FilePast),
     /// Read all files of a tree, and list the files and folders that cannot be read.
     ///
     /// Each has a cause. lost: its storage was given up, or has failed. damaged: its bytes fail their checksum. unavailable: an engine

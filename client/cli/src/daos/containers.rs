@@ -13,6 +13,7 @@ use super::{
     Opened,
     arguments::{Classes, ContainerCommand, ContainerPath, Layout, Property},
     attributes::{self, Work},
+    past,
 };
 use crate::{
     access,
@@ -31,7 +32,7 @@ const SET_PROPERTIES: OpenOptions = OpenOptions {
     ..OpenOptions::READ
 };
 
-pub async fn run(client: &Client, command: ContainerCommand) -> Result<Answer, Failure> {
+pub async fn run(client: &Client, command: ContainerCommand, json_wanted: bool) -> Result<Answer, Failure> {
     match command {
         ContainerCommand::Create { pool, label, layout, properties, transactional, classes } => {
             let kind = if transactional { ContainerKind::Transactional } else { ContainerKind::Timed };
@@ -172,6 +173,7 @@ pub async fn run(client: &Client, command: ContainerCommand) -> Result<Answer, F
         ContainerCommand::Snapshots { container, every, keep, off } => {
             snapshots(client, &container, (every, keep), off).await
         }
+        ContainerCommand::Past(command) => past::of_container(client, command, json_wanted).await,
     }
 }
 
@@ -312,5 +314,7 @@ async fn query(opened: &Opened) -> Result<Answer, Failure> {
         reply.handles,
         reply.snapshots
     );
-    Ok(Answer::new(&reply, text))
+    let mut answer = Answer::new(&reply, text);
+    past::describe_copy(&opened.container, &mut answer).await?;
+    Ok(answer)
 }

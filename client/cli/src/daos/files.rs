@@ -11,7 +11,7 @@ use daos_types::text::escape_bytes;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use super::{Opened, arguments::FilesystemCommand, diff, options, streams, tree};
+use super::{Opened, arguments::FilesystemCommand, diff, options, past, streams, tree};
 use crate::{
     moments::utc,
     output::{Answer, Failure, lines, table},
@@ -129,6 +129,7 @@ pub async fn run(client: &Client, command: FilesystemCommand, json_wanted: bool)
             )
             .await
         }
+        FilesystemCommand::Past(command) => past::of_files(client, command, json_wanted).await,
         FilesystemCommand::Verify(_) => unreachable!("it connects by itself"),
         FilesystemCommand::Query { path } => options::query(&path),
         FilesystemCommand::Diff { path, from, to } => {
@@ -214,7 +215,7 @@ pub(super) fn progress_bar(hidden: bool) -> ProgressBar {
     ProgressBar::new_spinner().with_style(style)
 }
 
-fn show(bar: &ProgressBar, progress: &Progress) {
+pub(super) fn show(bar: &ProgressBar, progress: &Progress) {
     let seconds = bar.elapsed().max(Duration::from_millis(1)).as_secs_f64();
     bar.set_message(format!(
         "{} files, {}, {}/s",
@@ -299,14 +300,17 @@ fn long_row(inode: &Inode, name: String) -> Vec<String> {
     ]
 }
 
-fn attributes(inode: &Inode, name: &str) -> serde_json::Value {
-    let file_type = match inode.file_type {
+pub(super) fn type_name(file_type: FileType) -> &'static str {
+    match file_type {
         FileType::File => "file",
         FileType::Directory => "directory",
         FileType::Symlink => "symlink",
-    };
+    }
+}
+
+pub(super) fn attributes(inode: &Inode, name: &str) -> serde_json::Value {
     json!({
-        "name": name, "type": file_type, "mode": format!("{:04o}", inode.permissions), "uid": inode.uid,
+        "name": name, "type": type_name(inode.file_type), "mode": format!("{:04o}", inode.permissions), "uid": inode.uid,
         "gid": inode.gid, "size": inode.size, "atime_ns": inode.accessed, "mtime_ns": inode.modified,
         "ctime_ns": inode.changed, "oid": inode.object,
     })

@@ -9,6 +9,7 @@ mod epochs;
 mod files;
 mod objects;
 mod options;
+mod past;
 mod streams;
 mod tree;
 mod verify;
@@ -19,8 +20,9 @@ use clap::CommandFactory;
 use daos::{Capabilities, Client, Container, OpenOptions, Pool};
 
 use self::{
-    arguments::{Command, ContainerPath, Daos, FilesystemCommand, PoolCommand},
+    arguments::{Command, ContainerCommand, ContainerPath, Daos, FilesystemCommand, PoolCommand},
     attributes::Work,
+    past::ContainerPast,
 };
 use crate::{
     output::{Answer, Failure, completion, finish, parse},
@@ -43,6 +45,12 @@ pub fn main() -> ExitCode {
         let printed = finish("daos", json, outcome.map(|(answer, _)| answer));
         return if is_readable { printed } else { ExitCode::FAILURE };
     }
+    if let Command::Container(ContainerCommand::Past(ContainerPast::Mirror(mirror))) = &arguments.command {
+        return finish("daos", json, past::mirror::run(&arguments.system, mirror));
+    }
+    // Standard output is for the stream.
+    let is_answered = !matches!(&arguments.command, Command::Container(ContainerCommand::Past(ContainerPast::Send(send))) if send.output.is_none());
+    let json = json && is_answered;
     let outcome =
         arguments.system.connect().and_then(|client| client.block_on(run(&client, arguments.command, json)));
     finish("daos", json, outcome)
@@ -63,7 +71,7 @@ async fn run(client: &Client, command: Command, json: bool) -> Result<Answer, Fa
         Command::Pool(PoolCommand::DelAttr { pool, name }) => {
             attributes::of_pool(client, &pool, Work::Delete(name)).await
         }
-        Command::Container(command) => containers::run(client, command).await,
+        Command::Container(command) => containers::run(client, command, json).await,
         Command::Filesystem(command) => files::run(client, command, json).await,
         Command::Kv(command) => objects::kv(client, command, json).await,
         Command::Array(command) => arrays::run(client, command, json).await,

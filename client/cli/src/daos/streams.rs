@@ -24,6 +24,8 @@ use crate::output::{Answer, Failure, print};
 const PIECE_BYTES: usize = 1 << 20;
 /// Pieces of the input that are read ahead.
 const PIECES_AHEAD: usize = 4;
+/// How often a thread is asked whether it has something, or has room.
+pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(1);
 /// How often a file is looked for that others make and remove.
 const ATTEMPTS_MAX: usize = 10;
 
@@ -134,13 +136,21 @@ fn read_ahead(mut source: Box<dyn Read + Send>) -> Result<Receiver<io::Result<Ve
 
 /// The next piece of the input; `None` at its end.
 async fn next(client: &Client, pieces: &Receiver<io::Result<Vec<u8>>>) -> Result<Option<Vec<u8>>, Failure> {
-    const LOOK_INTERVAL: Duration = Duration::from_millis(1);
-    let clock = client.env().clock();
+    Ok(from_thread(client, pieces).await.transpose()?.filter(|piece| !piece.is_empty()))
+}
+
+/// What a thread sends next; `None` once it has ended.
+pub(super) async fn from_thread<T>(client: &Client, receiver: &Receiver<T>) -> Option<T> {
     loop {
-        match pieces.try_recv() {
-            Ok(piece) => return Ok(Some(piece?).filter(|piece| !piece.is_empty())),
-            Err(TryRecvError::Empty) => clock.sleep_until(clock.now() + LOOK_INTERVAL).await,
-            Err(TryRecvError::Disconnected) => return Ok(None),
+        match receiver.try_recv() {
+            Err(TryRecvError::Empty) => pause(client, LOOK_INTERVAL).await,
+            received => return received.ok(),
         }
     }
+}
+
+/// Lets the client work for so long.
+pub(super) async fn pause(client: &Client, time: Duration) {
+    let clock = client.env().clock();
+    clock.sleep_until(clock.now() + time).await;
 }

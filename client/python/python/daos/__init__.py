@@ -19,6 +19,7 @@ Files are reached by `daos://POOL/CONTAINER/PATH` from everything that knows fss
 
 from daos._daos import (
     Array,
+    Changes,
     Client,
     Conflict,
     Container,
@@ -26,6 +27,7 @@ from daos._daos import (
     Document,
     Entry,
     File,
+    FileChange,
     Interrupted,
     Kv,
     Mapped,
@@ -33,12 +35,14 @@ from daos._daos import (
     Mount,
     OptimisticTransaction,
     Pool,
+    RecordChange,
     Transaction,
     connect,
 )
 
 __all__ = [
     "Array",
+    "Changes",
     "Client",
     "Conflict",
     "Container",
@@ -46,6 +50,7 @@ __all__ = [
     "Document",
     "Entry",
     "File",
+    "FileChange",
     "Interrupted",
     "Kv",
     "Mapped",
@@ -53,6 +58,7 @@ __all__ = [
     "Mount",
     "OptimisticTransaction",
     "Pool",
+    "RecordChange",
     "Transaction",
     "connect",
 ]

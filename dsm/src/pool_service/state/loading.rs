@@ -98,6 +98,11 @@ impl<E: Env> PoolState<E> {
             Ok::<(), Refusal>(())
         })
         .await?;
+        rdb.for_each(Table::Main, &of_kind(Kind::Copy), |key, value| {
+            tables.copies.insert(records::uuid_at(key, 0)?, records::decode(value)?);
+            Ok::<(), Refusal>(())
+        })
+        .await?;
         rdb.for_each(Table::Main, &of_kind(Kind::Destroying), |key, _| {
             tables.mark(records::uuid_at(key, 0)?, Destruction { under_way: false, failures: 0, due: now });
             Ok::<(), Refusal>(())

@@ -40,6 +40,7 @@ use crate::{
 mod change;
 mod coordinator;
 mod decisions;
+mod differences;
 mod enumerate;
 mod fetch;
 mod in_use;
@@ -106,6 +107,8 @@ impl<E: Env> Service<E> for ObjectService<E> {
             (object_procedure::UPDATE_STAGED, "update_staged"),
             (object_procedure::WATCH, "watch"),
             (object_procedure::CHECK_WATCHES, "check_watches"),
+            (object_procedure::CHANGED_NAMES, "changed_names"),
+            (object_procedure::DIFFERENCES, "differences"),
         ]
     }
 
@@ -214,6 +217,9 @@ impl<E: Env> ObjectService<E> {
             }
             object_procedure::WATCH | object_procedure::CHECK_WATCHES => {
                 return self.watch(handle, procedure, body, responder);
+            }
+            object_procedure::CHANGED_NAMES | object_procedure::DIFFERENCES => {
+                return self.compare(handle, procedure, body, responder);
             }
             _ => return responder.fail(Status::NO_SUCH_PROCEDURE, ""),
         };

@@ -76,6 +76,11 @@ impl Known {
     }
 }
 
+/// The user's key in one that a shard stores; `None` for what the shard keeps about itself.
+pub(super) fn users_key(stored: &[u8]) -> Option<&[u8]> {
+    position_of(stored).map(|_| key_of(stored))
+}
+
 /// A store that splits, for the time of a call.
 pub(super) struct Splitting<'a, T> {
     object: &'a Object<T>,

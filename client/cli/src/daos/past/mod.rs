@@ -1,0 +1,176 @@
+//! Undo and backup: the commands about the past of files and containers.
+
+mod arguments;
+mod changes;
+pub mod mirror;
+mod transfer;
+mod undo;
+
+use std::time::Duration;
+
+use daos::{Client, Container, DaosError, Epoch, history::Traffic};
+use daos_xstream::{Clock, Env, rpc::Status};
+use indicatif::{HumanBytes, ProgressBar};
+use serde_json::json;
+
+use self::arguments::Moment;
+pub use self::arguments::{ContainerPast, FilePast};
+use super::{files::progress_bar, options::place_of};
+use crate::{
+    moments::{epoch_at, utc},
+    output::{Answer, Failure},
+};
+
+pub async fn of_files(client: &Client, command: FilePast, json_wanted: bool) -> Result<Answer, Failure> {
+    match command {
+        FilePast::Versions { path } => undo::versions(client, &place_of(&path)?).await,
+        FilePast::Restore(restore) => undo::restore(client, &restore, json_wanted).await,
+        FilePast::Changes(changes) => changes::run(client, &changes, json_wanted).await,
+    }
+}
+
+pub async fn of_container(
+    client: &Client,
+    command: ContainerPast,
+    json_wanted: bool,
+) -> Result<Answer, Failure> {
+    match command {
+        ContainerPast::Rollback { container, moment, force, quiet } => {
+            undo::rollback(client, &container, (&moment, force), &Bar::new(quiet || json_wanted)).await
+        }
+        ContainerPast::Send(send) => {
+            transfer::send(client, &send, &Bar::new(send.quiet || json_wanted)).await
+        }
+        ContainerPast::Receive { container, input, quiet } => {
+            transfer::receive(client, &container, input.as_deref(), &Bar::new(quiet || json_wanted)).await
+        }
+        ContainerPast::Promote { container } => transfer::promote(client, &container).await,
+        ContainerPast::Mirror(_) => unreachable!("it connects by itself"),
+    }
+}
+
+/// Adds to the answer of `daos container query` what a copy shows, and how old that is.
+pub async fn describe_copy(container: &Container, answer: &mut Answer) -> Result<(), Failure> {
+    let Some(copy) = container.handle().copy_state().await.map_err(DaosError::from)? else { return Ok(()) };
+    let lag = (container.env().clock().wall().0 / 1_000_000).saturating_sub(copy.taken_ms) / 1000;
+    let is_filled = copy.shown != Epoch::ZERO;
+    answer.text += &match is_filled {
+        true => format!(
+            "\nread-only copy of {}: shows its epoch {} of {}, lag {lag} s",
+            copy.source,
+            copy.source_epoch,
+            utc(copy.taken_ms / 1000)
+        ),
+        false => "\nread-only copy that has not received a whole stream yet".to_owned(),
+    };
+    if copy.every_seconds > 0 {
+        answer.text += &format!(", mirrored every {}", daos::History::Seconds(copy.every_seconds));
+    }
+    answer.response["copy"] = json!({
+        "epoch": is_filled.then_some(copy.shown), "source": is_filled.then_some(copy.source),
+        "source_epoch": is_filled.then_some(copy.source_epoch), "lag_seconds": is_filled.then_some(lag),
+        "every_seconds": (copy.every_seconds > 0).then_some(copy.every_seconds),
+    });
+    Ok(())
+}
+
+impl Moment {
+    async fn epoch(&self, container: &Container) -> Result<Epoch, Failure> {
+        match (&self.snap, self.epoch, &self.at) {
+            (Some(name), ..) => snapshot_named(container, name).await,
+            (_, Some(epoch), _) => Ok(Epoch(epoch)),
+            (.., time) => epoch_at(container, time.as_deref().unwrap_or_default()).await,
+        }
+    }
+}
+
+/// The epoch of the snapshot that has this name or epoch.
+async fn snapshot_named(container: &Container, text: &str) -> Result<Epoch, Failure> {
+    let snapshots = container.snapshot_list().await?;
+    let named =
+        snapshots.iter().find(|snapshot| snapshot.name.as_ref().is_some_and(|name| name.as_str() == text));
+    let found = named.or_else(|| snapshots.iter().find(|snapshot| text.parse() == Ok(snapshot.epoch.0)));
+    let message = || format!("there is no snapshot {text:?}; daos container list-snaps shows all");
+    found.map(|snapshot| snapshot.epoch).ok_or_else(|| Failure::new(Status::NOT_FOUND.0, message()))
+}
+
+/// An epoch, with its time if it is one.
+fn shown(container: &Container, epoch: Epoch) -> String {
+    match container.handle().is_timed() {
+        true => format!("epoch {epoch} ({})", utc(epoch.0 / 1000)),
+        false => format!("epoch {epoch}"),
+    }
+}
+
+/// Says which moments are left, if the failure is about one that is gone.
+async fn explained<T>(container: &Container, outcome: Result<T, Failure>) -> Result<T, Failure> {
+    let is_gone = |failure: &Failure| {
+        failure.status == Status::EPOCH_GONE.0 || failure.message.contains(&Status::EPOCH_GONE.to_string())
+    };
+    match outcome {
+        Err(failure) if is_gone(&failure) => {
+            let space = container
+                .handle()
+                .query_with_space()
+                .await
+                .map_err(DaosError::from)?
+                .space
+                .unwrap_or_default();
+            let oldest = space.oldest.max(container.epochs().await?.container_lre);
+            let snapshots = container.snapshots().await?;
+            let older = match snapshots.first().filter(|first| **first < oldest) {
+                Some(first) => format!(", and snapshots to {}", shown(container, *first)),
+                None => String::new(),
+            };
+            let message = format!(
+                "that moment is not kept any more: history reaches back to {}{older}; to keep more from now on: \
+                 daos container set-prop POOL CONT --properties history:7d",
+                shown(container, oldest)
+            );
+            Err(Failure::new(Status::EPOCH_GONE.0, message))
+        }
+        outcome => outcome,
+    }
+}
+
+/// A progress bar of records and bytes. It is gone when it is dropped.
+struct Bar(ProgressBar);
+
+impl Bar {
+    fn new(is_hidden: bool) -> Self {
+        Self(progress_bar(is_hidden))
+    }
+
+    fn show(&self, traffic: &Traffic) {
+        /// A rollback reports each record.
+        const RECORDS_PER_LOOK: u64 = 64;
+        if !self.0.is_hidden()
+            && (traffic.records >= self.0.position() + RECORDS_PER_LOOK
+                || traffic.bytes > self.0.length().unwrap_or(0) + (1 << 20))
+        {
+            self.0.set_message(self.words(traffic));
+            self.0.set_length(traffic.bytes);
+            self.0.set_position(traffic.records);
+        }
+    }
+
+    fn words(&self, traffic: &Traffic) -> String {
+        let seconds = self.0.elapsed().max(Duration::from_millis(1)).as_secs_f64();
+        let rate = HumanBytes((traffic.bytes as f64 / seconds) as u64);
+        format!("{} records, {} in {seconds:.2} s ({rate}/s)", traffic.records, HumanBytes(traffic.bytes))
+    }
+
+    /// An answer that ends with the traffic.
+    fn answer(&self, mut response: serde_json::Value, text: &str, traffic: &Traffic) -> Answer {
+        response["records"] = traffic.records.into();
+        response["bytes"] = traffic.bytes.into();
+        response["seconds"] = self.0.elapsed().as_secs_f64().into();
+        Answer::new(response, format!("{text}: {}", self.words(traffic)))
+    }
+}
+
+impl Drop for Bar {
+    fn drop(&mut self) {
+        self.0.finish_and_clear();
+    }
+}

@@ -1,0 +1,200 @@
+//! `daos filesystem versions` and `restore`, and `daos container rollback`.
+
+use std::{cell::RefCell, rc::Rc};
+
+use daos::{
+    Client, Container, OpenOptions,
+    copy::{self, Step},
+    history::FileVersion,
+};
+use daos_types::text::escape_bytes;
+use daos_xstream::rpc::Status;
+use indicatif::HumanBytes;
+use serde_json::json;
+
+use super::{
+    Bar,
+    arguments::{Moment, Restore},
+    explained, shown,
+};
+use crate::{
+    daos::{
+        Opened,
+        arguments::ContainerPath,
+        files::{self, Remote, type_name},
+        options::place_of,
+    },
+    moments::utc,
+    output::{Answer, Failure, print, table},
+};
+
+/// Paths that the JSON answer of a restore lists, of those that are made and of those that are replaced.
+const LISTED_MAX: usize = 100_000;
+
+pub async fn versions(client: &Client, place: &Remote) -> Result<Answer, Failure> {
+    let opened = Opened::open(client, &place.pool, &place.container, OpenOptions::READ).await?;
+    let is_timed = opened.container.handle().is_timed();
+    let find = async {
+        let versions = opened.container.versions(&place.path).await?;
+        if versions.is_empty() {
+            let message = format!(
+                "{}: no such file or directory, neither now nor in the history or a snapshot",
+                place.path
+            );
+            return Err(Failure::new(Status::NOT_FOUND.0, message));
+        }
+        Ok((versions, opened.container.snapshot_list().await?))
+    };
+    let outcome = find.await;
+    let (versions, snapshots) = opened.close(outcome).await?;
+    let (mut rows, mut list) =
+        (vec![["Time", "Size", "Epoch", "Snapshots"].map(str::to_owned).to_vec()], Vec::new());
+    for (index, FileVersion { epoch, inode, .. }) in versions.iter().enumerate() {
+        let shows = |snapshot: &&daos::SnapshotEntry| {
+            snapshot.epoch >= *epoch && (index == 0 || snapshot.epoch < versions[index - 1].epoch)
+        };
+        let name = |snapshot: &daos::SnapshotEntry| {
+            snapshot.name.as_ref().map_or_else(|| snapshot.epoch.to_string(), ToString::to_string)
+        };
+        let names = Vec::from_iter(snapshots.iter().filter(shows).map(name));
+        let time = is_timed
+            .then_some(epoch.0 / 1000)
+            .or(inode.as_ref().map(|inode| inode.changed / 1_000_000_000))
+            .map(utc);
+        let size = match inode {
+            Some(inode) if inode.file_type == daos::fs::FileType::File => inode.size.to_string(),
+            Some(inode) => type_name(inode.file_type).to_owned(),
+            None => "removed".to_owned(),
+        };
+        let some_names = match &names[..] {
+            [first, _, _, .., last] => format!("{first} to {last} ({})", names.len()),
+            few => few.join(" "),
+        };
+        rows.push(vec![time.clone().unwrap_or_else(|| "-".to_owned()), size, epoch.to_string(), some_names]);
+        let entry = inode.as_ref().map(|inode| files::attributes(inode, &place.path));
+        list.push(json!({ "epoch": epoch, "time": time, "entry": entry, "snapshots": names }));
+    }
+    Ok(Answer::new(json!({ "versions": list }), table(&rows)))
+}
+
+/// What a restore will do: of paths that are made, and of those that are replaced, the count and the first ones.
+#[derive(Default)]
+struct Plan {
+    steps: [(u64, Vec<String>); 2],
+    unprinted: Option<Failure>,
+}
+
+pub async fn restore(client: &Client, arguments: &Restore, json_wanted: bool) -> Result<Answer, Failure> {
+    let place = place_of(&arguments.path)?;
+    let to = match &arguments.to {
+        // A path on a mount is one of the container, too.
+        Some(to) => match place_of(to) {
+            Ok(to) if (&to.pool, &to.container) == (&place.pool, &place.container) => Some(to.path),
+            Err(_) if to.starts_with('/') => Some(to.clone()),
+            _ => {
+                return Err(Failure::new(
+                    Status::INVALID.0,
+                    "--to takes a path in the same container, such as /old/results",
+                ));
+            }
+        },
+        None => None,
+    };
+    let options = if arguments.dry_run { OpenOptions::READ } else { OpenOptions::WRITE };
+    let opened = Opened::open(client, &place.pool, &place.container, options).await?;
+    let outcome = restore_in(&opened.container, arguments, (&place.path, to.as_deref()), json_wanted).await;
+    let outcome = explained(&opened.container, outcome).await;
+    opened.close(outcome).await
+}
+
+async fn restore_in(
+    container: &Container,
+    arguments: &Restore,
+    (from, to): (&str, Option<&str>),
+    json_wanted: bool,
+) -> Result<Answer, Failure> {
+    let (epoch, dry_run) = (arguments.moment.epoch(container).await?, arguments.dry_run);
+    let restore = copy::Restore::new(container, epoch, from.as_bytes(), to.map(str::as_bytes))
+        .await
+        .map_err(|error| match error {
+            daos::DaosError::Fs(daos::FsError::NotFound(_)) => {
+                let message = format!(
+                    "{from} was not there at {}; daos filesystem versions shows when it was",
+                    shown(container, epoch)
+                );
+                Failure::new(Status::NOT_FOUND.0, message)
+            }
+            error => error.into(),
+        })?;
+    let plan = Rc::new(RefCell::new(Plan::default()));
+    let noted = plan.clone();
+    let planner = move |path: &[u8], step: Step| {
+        let (plan, replaces) = (&mut *noted.borrow_mut(), step == Step::Replace);
+        let (count, paths) = &mut plan.steps[usize::from(replaces)];
+        *count += 1;
+        if json_wanted && paths.len() < LISTED_MAX {
+            paths.push(String::from_utf8_lossy(path).into_owned());
+        } else if !json_wanted && (replaces || dry_run) && plan.unprinted.is_none() {
+            let verb = if replaces { "replace" } else { "make" };
+            plan.unprinted = print(format!("{verb} {}\n", escape_bytes(path)).as_bytes()).err();
+        }
+    };
+    restore.plan(planner).await?;
+    let Plan { steps: [(made, made_paths), (replaced, replaced_paths)], unprinted } = plan.take();
+    unprinted.map_or(Ok(()), Err)?;
+    let mut response = json!({
+        "epoch": epoch, "dry_run": dry_run, "made": made, "replaced": replaced, "made_paths": made_paths, "replaced_paths": replaced_paths,
+    });
+    let planned = format!("{made} to make and {replaced} to replace, from {}", shown(container, epoch));
+    if dry_run {
+        return Ok(Answer::new(response, format!("{planned}; nothing was changed")));
+    }
+    if !json_wanted {
+        print(format!("{planned}\n").as_bytes())?;
+    }
+    let (before, bar) = (container.settle(None).await?, Bar::new(arguments.quiet || json_wanted));
+    let shown = bar.0.clone();
+    let done = restore.run(move |progress| files::show(&shown, progress)).await?;
+    (response["before"], response["bytes"]) = (before.0.into(), done.bytes.into());
+    let mut text = format!(
+        "restored {} files, {} folders, {} links, {}",
+        done.files,
+        done.directories,
+        done.links,
+        HumanBytes(done.bytes)
+    );
+    if replaced > 0 {
+        text += &format!("; what was replaced is in --epoch {before}");
+    }
+    Ok(Answer::new(response, text))
+}
+
+pub async fn rollback(
+    client: &Client,
+    path: &ContainerPath,
+    (moment, force): (&Moment, bool),
+    bar: &Bar,
+) -> Result<Answer, Failure> {
+    let opened = Opened::open_path(client, path, OpenOptions::READ).await?;
+    let container = &opened.container;
+    let roll_back = async {
+        let (epoch, uuid) = (moment.epoch(container).await?, container.handle().container().to_string());
+        let pool = client.pool_connect(&path.pool).await?;
+        let done = pool.container_rollback(&uuid, epoch, force, |traffic| bar.show(traffic)).await;
+        let disconnected = pool.disconnect().await;
+        let done = done?;
+        disconnected?;
+        let before =
+            container.snapshot_list().await?.into_iter().find(|snapshot| snapshot.epoch == done.before);
+        let name = before
+            .and_then(|snapshot| snapshot.name)
+            .map_or_else(|| done.before.to_string(), |name| name.to_string());
+        let response = json!({ "epoch": epoch, "before": done.before, "before_snapshot": name });
+        let mut answer =
+            bar.answer(response, &format!("rolled back to {}", shown(container, epoch)), &done.traffic);
+        answer.text += &format!("\nsnapshot {name} has the state before; destroy it when you are sure");
+        Ok(answer)
+    };
+    let outcome = explained(container, roll_back.await).await;
+    opened.close(outcome).await
+}

@@ -1,0 +1,60 @@
+//! What has changed between two epochs: records of objects, paths, and the versions of one path.
+
+use daos_dsr::client::{ChangeList, Compared, Patch};
+use daos_types::{Among, Difference, Epoch};
+use daos_xstream::Env;
+
+use super::{FileVersion, Hints, PathChanges};
+use crate::{ClientEnv, Container, DaosError};
+
+/// Longer values are named, and not given.
+const VALUE_BYTES_MAX: u32 = 1024;
+
+/// A listing of the records that differ between two epochs. Its memory is bounded, however many they are.
+pub struct ObjectChanges<E: Env = ClientEnv>(ChangeList<E>);
+
+impl<E: Env> ObjectChanges<E> {
+    /// The next differences, in no order: at least one, or none at the end. An error ends the listing.
+    ///
+    /// Bytes and long values that were written again count as changed, even if they are the same.
+    pub async fn next(&mut self) -> Result<Vec<Difference>, DaosError> {
+        while let mut page = self.0.next().await?
+            && !page.is_empty()
+        {
+            page.retain(|difference| !Patch::is_of_index(difference.object));
+            if !page.is_empty() {
+                return Ok(page);
+            }
+        }
+        Ok(Vec::new())
+    }
+}
+
+impl<E: Env> Container<E> {
+    /// An epoch in which nothing changes any more: the given one once that is so, or with `None` the present one. That has every
+    /// change whose call has returned, also on a mount. It stays readable as long as the container's history reaches.
+    pub async fn settle(&self, epoch: Option<Epoch>) -> Result<Epoch, DaosError> {
+        Ok(self.handle().settle(epoch.unwrap_or(Epoch::MAX), true).await?)
+    }
+
+    /// Lists the records that differ between two epochs; 0 is the empty state. The time that it takes depends on what has changed.
+    ///
+    /// Each epoch is a snapshot, or within the history. [`settle`](Self::settle) gives the present one.
+    pub async fn changes(&self, from: Epoch, to: Epoch) -> Result<ObjectChanges<E>, DaosError> {
+        self.settle(Some(from.max(to))).await?;
+        let compared = Compared { from, to, among: Among::All, value_bytes_max: VALUE_BYTES_MAX };
+        Ok(ObjectChanges(ChangeList::new(&self.objects, compared, Default::default())))
+    }
+
+    /// The same for the file system: paths that were made, changed, removed or moved.
+    pub async fn path_changes(&self, from: Epoch, to: Epoch) -> Result<PathChanges<E>, DaosError> {
+        self.settle(Some(from.max(to))).await?;
+        Ok(self.mount_at(from).await?.changes_until(&self.mount_at(to).await?, None, &Hints::default())?)
+    }
+
+    /// The versions of a path that history and snapshots still have, newest first.
+    pub async fn versions(&self, path: impl AsRef<[u8]>) -> Result<Vec<FileVersion>, DaosError> {
+        let (newest, snapshots) = (self.settle(None).await?, self.snapshots().await?);
+        Ok(self.mount_at(newest).await?.versions(path.as_ref(), newest, &snapshots).await?)
+    }
+}

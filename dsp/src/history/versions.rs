@@ -1,0 +1,136 @@
+//! The versions of one path that a container still has.
+
+use daos_dsr::client::{Container, DsrError};
+use daos_types::Epoch;
+use daos_xstream::{Env, rpc::Status};
+
+use crate::{
+    Directory, FileType, Fs, FsError, Inode,
+    inode::ALL,
+    layout::akey,
+    path::{check_name, check_path},
+};
+
+/// What a path was for some time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FileVersion {
+    /// The oldest epoch that shows it.
+    pub epoch: Epoch,
+    /// Its attributes; `None` for a time in which it was removed.
+    pub inode: Option<Inode>,
+}
+
+/// What tells two versions apart. A move and a read do not.
+fn identity(inode: &Option<Inode>) -> Option<impl PartialEq + use<>> {
+    inode.as_ref().map(|inode| {
+        let content =
+            (inode.file_type != FileType::Directory).then(|| (inode.size, inode.modification_time()));
+        (inode.object, inode.permissions, inode.uid, inode.gid, content)
+    })
+}
+
+impl<E: Env> Fs<Container<E>> {
+    /// The versions of a path, newest first, from that of `newest` on. A symbolic link at the end is not followed. `snapshots` are
+    /// those of the container, oldest first.
+    ///
+    /// While a file is being written it has versions only in snapshots, and in `newest`.
+    pub async fn versions(
+        &self,
+        path: &[u8],
+        newest: Epoch,
+        snapshots: &[Epoch],
+    ) -> Result<Vec<FileVersion>, FsError> {
+        check_path(path)?;
+        let snapshot_before =
+            |epoch: Epoch| snapshots.iter().rev().find(|snapshot| **snapshot < epoch).copied();
+        let (mut versions, mut next) = (Vec::<FileVersion>::new(), Some(newest));
+        while let Some(epoch) = next.filter(|epoch| *epoch > Epoch::ZERO) {
+            let (inode, since) = match self.state_of(path, epoch).await {
+                Err(error) if is_gone(&error) && epoch != newest => {
+                    next = snapshot_before(epoch);
+                    continue;
+                }
+                Err(FsError::NotMountable(_)) if epoch != newest => break,
+                state => state?,
+            };
+            let is_open = inode.as_ref().is_some_and(|inode| inode.writing);
+            // The data of a file that is being written changes without its entry.
+            let first = match is_open {
+                true => epoch,
+                false if since == epoch || self.shows(path, since, &inode).await? => since,
+                false => snapshots
+                    .iter()
+                    .copied()
+                    .find(|snapshot| (since..epoch).contains(snapshot))
+                    .unwrap_or(epoch),
+            };
+            next = Some(Epoch(since.0.saturating_sub(1))).max(snapshot_before(first).filter(|_| is_open));
+            match versions.last_mut() {
+                _ if is_open && epoch != newest && !snapshots.contains(&epoch) => {}
+                Some(last) if !is_open && identity(&last.inode) == identity(&inode) => last.epoch = first,
+                _ => versions.push(FileVersion { epoch: first, inode }),
+            }
+        }
+        versions.pop_if(|oldest| oldest.inode.is_none());
+        Ok(versions)
+    }
+
+    async fn shows(&self, path: &[u8], epoch: Epoch, inode: &Option<Inode>) -> Result<bool, FsError> {
+        match self.state_of(path, epoch).await {
+            Err(FsError::NotMountable(_)) => Ok(false),
+            Err(error) if is_gone(&error) => Ok(false),
+            state => Ok(identity(&state?.0) == identity(inode)),
+        }
+    }
+
+    /// What a path is at an epoch, and the last epoch in which one of the entries on its way has changed.
+    async fn state_of(&self, path: &[u8], epoch: Epoch) -> Result<(Option<Inode>, Epoch), FsError> {
+        let (fs, mut since) = (self.at(epoch).await?, Epoch::ZERO);
+        let (mut folder, mut way) = (fs.root(), Vec::new());
+        let mut names =
+            path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")).peekable();
+        while let Some(name) = names.next() {
+            way.extend([b"/", name].concat());
+            let is_last = names.peek().is_none();
+            if name != b".." || is_last {
+                check_name(name)?;
+                let akeys = if is_last { &ALL[..] } else { &[akey::OBJECT] };
+                since = since.max(folder.last_change(name, &[akeys, &[akey::ATTRIBUTES]].concat()).await?);
+            }
+            let found = match is_last {
+                true => folder.stat(name).await.map(Some),
+                false => fs.open_directory(&way).await.map(|inner| folder = inner).map(|()| None),
+            };
+            match found {
+                Err(FsError::NotFound(_) | FsError::NotADirectory(_) | FsError::Loop(_)) => {
+                    return Ok((None, since));
+                }
+                Ok(None) => {}
+                found => return Ok((found?, since)),
+            }
+        }
+        Err(FsError::Invalid("the root folder has no versions; name a path in it".to_owned()))
+    }
+}
+
+impl<E: Env> Directory<Container<E>> {
+    /// The last epoch in which one of these akeys of a name has changed, wherever the name lies or has lain.
+    async fn last_change(&self, name: &[u8], akeys: &[&[u8]]) -> Result<Epoch, FsError> {
+        let (shared, epoch) = (&self.shared, self.read_epoch());
+        let mut places = vec![self.place_of(name)];
+        places.extend(shared.parts_of(&self.document).await?.map(|parts| parts.place_of(name)));
+        let inode = self.inode(epoch, name).await?.filter(Inode::is_in_table);
+        places.extend(inode.map(|inode| shared.linked_place(inode.object)));
+        let mut last = Epoch::ZERO;
+        for place in places {
+            last =
+                last.max(shared.targets.last_change(epoch, place.document.id(), &place.dkey, akeys).await?);
+        }
+        Ok(last)
+    }
+}
+
+fn is_gone(error: &FsError) -> bool {
+    matches!(error, FsError::Storage(DsrError::Target { status, .. }) if Status(*status) == Status::EPOCH_GONE)
+}

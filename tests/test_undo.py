@@ -1,0 +1,140 @@
+"""`daos filesystem versions`, `restore`, `changes` and `diff`, and `daos container rollback`, beside mounts."""
+
+import json
+import os
+import signal
+import subprocess
+
+import pytest
+from cluster import wait_until
+from trees import contents, make_tree
+
+MIB = 1 << 20
+
+
+def url(home, path=""):
+    return f"daos://tank/{home.label}{path}"
+
+
+def snapshot(home, name):
+    return home.engine.json("daos", "container", "create-snap", "tank", home.label, "--snap", name)["epoch"]
+
+
+def test_a_removed_folder_comes_back_without_a_snapshot(home):
+    engine, root = home.engine, home.mount()
+    expected = make_tree(root / "results", folders=2, files=3)
+    (root / "results/paper").write_text("first")
+    first = engine.json("daos", "filesystem", "versions", root / "results/paper")["versions"][0]["epoch"]
+    (root / "results/paper").write_text("the second")
+    versions = engine.json("daos", "filesystem", "versions", url(home, "/results/paper"))["versions"]
+    sizes = [version["entry"]["size"] for version in versions]
+    assert sizes[0] == 10 and sizes[1:].count(5) == 1
+    home.output(root, "rm -r results; mkdir results; echo new >results/paper; echo extra >results/extra")
+
+    restore = ["daos", "filesystem", "restore", url(home, "/results"), "--epoch", str(first)]
+    assert "replace /results/paper\n" in engine.run(*restore, "--dry-run").stdout
+    assert sorted(os.listdir(root / "results")) == ["extra", "paper"]
+    done = engine.json(*restore)
+    assert done["replaced_paths"] == ["/results/paper"]
+    assert contents(root / "results") == expected | {"/paper": b"first", "/extra": b"extra\n"}
+    assert engine.json(*restore)["made"] == 0
+
+    engine.run("daos", "filesystem", "restore", url(home, "/results/paper"), "--epoch", str(done["before"]), "--to", "/undone")
+    assert (root / "undone").read_text() == "new\n"
+    missing = engine.run("daos", "filesystem", "restore", url(home, "/never"), "--epoch", str(first), check=False)
+    assert "filesystem versions" in missing.stderr
+
+
+def test_a_rollback_needs_force_beside_a_mount_which_sees_it_at_once(home):
+    engine, root = home.engine, home.mount()
+    monday = make_tree(root / "tree", folders=2, files=3)
+    snapshot(home, "monday")
+    home.output(root, "mv tree old; mkdir tree; echo new >tree/new; find old -type f | head -2 | xargs rm")
+    tuesday = contents(root)
+    rollback = ["daos", "container", "rollback", "tank", home.label, "--snap"]
+    assert "--force" in engine.run(*rollback, "monday", check=False).stderr
+    done = engine.json(*rollback, "monday", "--force")
+    assert os.listdir(root) == ["tree"] and contents(root / "tree") == monday
+    home.output(root, "echo more >tree/more; rm -r tree")
+    engine.run(*rollback, done["before_snapshot"], "--force")
+    assert contents(root) == tuesday
+
+
+def test_changes_have_a_cursor_and_diff_looks_into_moved_folders(home):
+    engine, root = home.engine, home.mount()
+    home.output(root, "mkdir -p a/b c; ln -s c link; for name in a/b/in c/changed c/gone c/same; do echo 1 >$name; done")
+    snapshot(home, "monday")
+    home.output(root, "mv a moved; echo 2 >>c/changed; rm c/gone; echo 1 >c/made; cat c/same")
+    listed = engine.run("daos", "filesystem", "changes", url(home), "--since", "monday")
+    expected = ["changed /c/changed", "made    /c/made", "moved   /a/ -> /moved/", "removed /c/gone"]
+    assert sorted(listed.stdout.splitlines()) == expected
+    cursor, paths = "monday", []
+    while (page := engine.json("daos", "filesystem", "changes", url(home, "/link"), "--since", cursor, "--limit", "1"))["changes"]:
+        cursor = page["cursor"]
+        paths += [change["path"] for change in page["changes"]]
+    assert sorted(paths) == ["/c/changed", "/c/gone", "/c/made"]
+    assert not page["more"]
+
+    def diff(path):
+        return engine.run("daos", "filesystem", "diff", url(home, path), "monday").stdout.splitlines()
+
+    assert diff("/link") == ["~ /link/changed", "- /link/gone", "+ /link/made"]
+    assert diff("/moved") == ["+ /moved/b", "+ /moved/b/in"]
+    assert diff("/") == ["- /a", "- /a/b", "- /a/b/in", "~ /c/changed", "- /c/gone", "+ /c/made", "+ /moved", *diff("/moved")]
+
+
+def test_a_follower_hears_of_new_files(home):
+    engine, root = home.engine, home.mount()
+    command = ["daos", "-j", "filesystem", "changes", url(home), "--since", str(snapshot(home, "begin")), "--follow"]
+    with subprocess.Popen(["timeout", "60", *command], env=engine.environment, stdout=subprocess.PIPE, text=True) as follower:
+        try:
+            for name in ("one", "two"):
+                (root / name).mkdir()
+                changes = json.loads(follower.stdout.readline())["response"]["changes"]
+                assert changes == [{"change": "made", "path": f"/{name}", "from": None, "type": "directory"}]
+        finally:
+            follower.terminate()
+
+
+@pytest.mark.parametrize("command", ["restore", "rollback"])
+def test_an_undo_that_was_killed_is_finished_by_running_it_again(engine, folder, command):
+    expected = make_tree(folder / "tree", folders=16, files=16)
+    engine.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
+    engine.run("daos", "filesystem", "copy", folder / "tree", "daos://tank/home/tree")
+    engine.run("daos", "container", "create-snap", "tank", "home", "--snap", "whole")
+    engine.run("daos", "filesystem", "remove", "-r", "daos://tank/home/tree")
+    undo = {
+        "restore": ["daos", "filesystem", "restore", "daos://tank/home/tree", "--snap", "whole"],
+        "rollback": ["daos", "container", "rollback", "tank", "home", "--snap", "whole"],
+    }[command]
+
+    def kept() -> int:
+        space = engine.json("daos", "container", "query", "tank", "home")["space"]
+        return space["data_bytes"]
+
+    before = kept()
+    with subprocess.Popen(undo, env=engine.environment) as process:
+        wait_until("the first bytes", lambda: kept() > before + MIB or process.poll() is not None)
+        process.send_signal(signal.SIGKILL)
+    if command == "restore":
+        engine.run("daos", "filesystem", "copy", "daos://tank/home/tree", folder / "part")
+        assert contents(folder / "part").items() <= expected.items()
+    engine.run(*undo)
+    engine.run("daos", "filesystem", "copy", "daos://tank/home/tree", folder / "out")
+    assert contents(folder / "out") == expected
+
+
+def test_a_moment_that_is_gone_is_told_with_the_oldest_one(engine):
+    engine.run("daos", "container", "create", "tank", "home", "--type", "POSIX", "--properties", "history:none")
+    engine.run("daos", "filesystem", "put", "daos://tank/home/file", input="one")
+    old = str(engine.json("daos", "filesystem", "versions", "daos://tank/home/file")["versions"][0]["epoch"])
+    engine.run("daos", "filesystem", "put", "daos://tank/home/file", input="second")
+    commands = [
+        ["filesystem", "restore", "daos://tank/home/file", "--dry-run", "--epoch", old],
+        ["filesystem", "changes", "daos://tank/home", "--since", old],
+        ["container", "rollback", "tank", "home", "--epoch", old],
+    ]
+    wait_until("aggregation", lambda: engine.run("daos", *commands[0], check=False).returncode)
+    for command in commands:
+        assert "history reaches back to epoch" in engine.run("daos", *command, check=False).stderr
+    assert engine.run("daos", "filesystem", "cat", "daos://tank/home/file").stdout == "second"
