@@ -67,6 +67,7 @@ DEFAULT = [
     step("30-sim", Lane.COMPUTES, "canaries"),
     step("30-sim", Lane.COMPUTES, "engine"),
     step("30-sim", Lane.COMPUTES, "mounts"),
+    step("30-sim", Lane.COMPUTES, "history"),
 ]
 FULL = [
     step("41-packages", Lane.WAITS),

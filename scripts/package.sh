@@ -116,16 +116,16 @@ pack daos-server "libfabric1, passwd, daos-client (= $version)" "DAOS storage en
  It serves pools, containers, objects and files from this machine's memory and disks."
 
 programs daos-client daos dmg dfuse
-document daos-client docs/files.md docs/scripting.md docs/c-interface.md docs/glossary.md
+document daos-client docs/files.md docs/backup.md docs/scripting.md docs/c-interface.md docs/glossary.md
 install -D -m 644 "$built/libdaos_capi.so" "$folder/daos-client/$libraries/libdaos.so.2"
 strip --strip-debug "$folder/daos-client/$libraries/libdaos.so.2"
-install -D -m 644 -t "$folder/daos-client/lib/systemd/system" engine/package/dfuse@.service
+install -D -m 644 -t "$folder/daos-client/lib/systemd/system" engine/package/dfuse@.service engine/package/daos-mirror@.service
 install -D -m 755 /dev/stdin "$folder/daos-client/DEBIAN/prerm" <<'SCRIPT'
 #!/bin/sh
 set -e
 if [ "$1" = remove ] && [ -d /run/systemd/system ]; then
-    systemctl stop 'dfuse@*' || true
-    systemctl disable dfuse@.service || true
+    systemctl stop 'dfuse@*' 'daos-mirror@*' || true
+    systemctl disable dfuse@.service daos-mirror@.service || true
 fi
 SCRIPT
 pack daos-client "libfabric1, fuse3" "programs and library for DAOS storage

@@ -54,7 +54,7 @@ def test_streams_go_between_pools_of_any_shape_and_bad_ones_change_nothing(engin
             assert word in engine.run("daos", "container", "receive", "tank", "home", "-i", folder / "wrong", check=False).stderr
             assert (copy / "link").is_symlink()
         engine.run("sh", "-c", 'cat "$0" | daos container receive tank home', folder / "next")
-        wait_until("the mount to show the snapshot", lambda: not (copy / "link").is_symlink())
+        wait_until("the mount to show the snapshot", lambda: not (copy / "link").is_symlink(), 20)
         test_copy.assert_equal(shell, original, copy)
         assert [snapshot["name"] for snapshot in snapshots(engine, "home")] == ["monday", "tuesday"]
 

@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import subprocess
+import time
 
 import pytest
 from cluster import wait_until
@@ -138,3 +139,18 @@ def test_a_moment_that_is_gone_is_told_with_the_oldest_one(engine):
     for command in commands:
         assert "history reaches back to epoch" in engine.run("daos", *command, check=False).stderr
     assert engine.run("daos", "filesystem", "cat", "daos://tank/home/file").stdout == "second"
+
+
+def test_a_time_means_the_same_moment_when_a_failed_restore_is_run_again(engine, folder):
+    engine.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
+    (folder / "file").write_bytes(os.urandom(8 * MIB))
+    engine.run("daos", "filesystem", "copy", folder / "file", "daos://tank/home/")
+    time.sleep(6)
+    engine.run("daos", "container", "set-prop", "tank", "home", "--properties", "quota:9MiB")
+    restore = ["daos", "filesystem", "restore", "daos://tank/home/file", "--to", "/back", "--at", "5s ago"]
+    assert "quota" in engine.run(*restore, check=False).stderr
+    [pin] = engine.json("daos", "container", "list-snaps", "tank", "home")["snapshots"]
+    engine.run("daos", "container", "set-prop", "tank", "home", "--properties", "quota:none")
+    assert engine.json(*restore)["epoch"] == pin["epoch"]
+    assert engine.json("daos", "container", "list-snaps", "tank", "home")["snapshots"] == []
+    assert engine.json("daos", "filesystem", "stat", "daos://tank/home/back")["size"] == 8 * MIB

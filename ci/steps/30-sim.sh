@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | mounts | more | canaries]  (all if left out)
+# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | mounts | history | more | canaries]  (all if left out)
 #
-# Seeds 0 to 200 must break no rule, nor 200 seeds with several engines, nor 300 more, nor 100 with mounts. The same seed must give the same
-# hash twice. Planted bugs must be found.
+# Seeds 0 to 200 must break no rule, nor 200 seeds with several engines, nor 300 more, nor 100 with mounts, nor 24 with undo and mirrors.
+# The same seed must give the same hash twice. Planted bugs must be found.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 programs=$(scripts/build.sh dev)
@@ -23,7 +23,7 @@ check_every_fault() {
         }'
 }
 
-for part in ${1:-engine cluster mounts more canaries}; do
+for part in ${1:-engine cluster mounts history more canaries}; do
     case $part in
     engine)
         sim --first 0 --seeds 201
@@ -47,9 +47,14 @@ for part in ${1:-engine cluster mounts more canaries}; do
         sim --mounts --seeds 4 --twice
         sim --mounts --seeds 300 --canary
         ;;
+    history)
+        sim --history --seeds 24
+        sim --history --seeds 2 --twice
+        sim --history --seeds 100 --canary
+        ;;
     more) for first in 200 275 350 425; do sim --cluster --first "$first" --seeds 75; done | check_every_fault ;;
     # A canary that stays silent means that the checkers see nothing.
     canaries) sim --seeds 1000 --canary ;;
-    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | mounts | more | canaries]" >&2 && exit 2 ;;
+    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | mounts | history | more | canaries]" >&2 && exit 2 ;;
     esac
 done

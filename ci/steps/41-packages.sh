@@ -78,6 +78,12 @@ inside systemctl enable --now daos-engine
 until inside dmg pool list >/dev/null 2>&1; do sleep 0.1; done
 inside daos filesystem copy --src daos://tank/home/etc --dst /root/etc >/dev/null
 inside diff -r --no-dereference /etc /root/etc
+# The unit of a mirror.
+inside sh -c 'mkdir /etc/daos/mirror && echo TO=tank/copy >/etc/daos/mirror/tank-home.env'
+inside systemctl start daos-mirror@tank-home
+until inside daos filesystem cat daos://tank/copy/greeting >/dev/null 2>&1; do inside systemctl is-active --quiet daos-mirror@tank-home; done
+inside systemctl stop daos-mirror@tank-home
+inside rm -r /etc/daos/mirror
 inside systemctl disable --now daos-engine
 echo "upgraded, and the tree is there"
 inside apt-get purge -y -qq daos-server daos-client daos-dev >>"$folder/apt.log" 2>&1

@@ -69,3 +69,10 @@ groups:
     annotations:
       summary: '{{ $labels.instance }} has a missing or faulty drive'
       description: dmg storage query list-devices names it, and dmg storage replace takes a new one in.
+  - alert: DaosMirrorLags
+    expr: engine_mirror_lag_seconds > 3 * engine_mirror_interval_seconds + 300
+    for: 5m
+    labels: { severity: ticket }
+    annotations:
+      summary: 'The copy {{ $labels.container }} is {{ $value | humanizeDuration }} behind its source'
+      description: See whether its mirror runs, and what it prints. If the source is lost, daos container promote makes the copy writable.

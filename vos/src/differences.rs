@@ -12,7 +12,7 @@ use daos_types::{Among, Content, Difference, Epoch, ObjectId, ObjectType, Reach,
 
 use crate::{
     ARRAY_BYTES_MAX, Error,
-    extents::{Holder, Scratch, Windows},
+    extents::{EMPTY_GROWTH, Holder, Scratch, Windows},
     keys::{self, dkey_punches, punched_at},
     memory,
     read::View,
@@ -26,6 +26,8 @@ use crate::{
 
 /// Entries that one call looks at. Each may lie on another page, and a call that misses one begins again.
 const LOOKS_MAX: usize = 96;
+/// What a full window of an array counts as.
+const WINDOW_LOOKS: usize = LOOKS_MAX / 2;
 
 /// What is compared, and how much of it one call gives.
 #[derive(Clone, Copy, Debug)]
@@ -242,7 +244,7 @@ impl Walk<'_, '_> {
         name: (ObjectId, &[u8], &[u8]),
         holder: Holder,
         hidden: Hidden,
-        mut offset: u64,
+        offset: u64,
     ) -> Result<(), Error> {
         let heap = self.view.heap;
         let head: u64 = *memory::read(heap, holder.head_place())?;
@@ -253,9 +255,12 @@ impl Walk<'_, '_> {
         // Bytes differ only where an extent lies between both states, unless a punch of all does.
         let floor = if hidden[0] == hidden[1] { self.older().saturating_add(1) } else { 0 };
         let between = (floor, self.asked.epochs[0].max(self.asked.epochs[1]).0);
-        while let Some(window) =
-            Windows::at_once(offset..ARRAY_BYTES_MAX).next(heap, head, between, self.scratch)?
-        {
+        // Most arrays fit into one window. One that did not would fail at that again and again.
+        let (mut windows, mut hoped) = match offset {
+            0 => (Windows::at_once(0..ARRAY_BYTES_MAX), ARRAY_BYTES_MAX),
+            _ => (Windows::new(offset..ARRAY_BYTES_MAX), 0),
+        };
+        while let Some(window) = windows.next(heap, head, between, self.scratch)? {
             let touched = self.scratch.segments.iter().filter(|segment| segment.extent != 0);
             let touched: Vec<Range<u64>> = touched.map(|segment| segment.start..segment.end).collect();
             for mut range in touched {
@@ -266,7 +271,15 @@ impl Walk<'_, '_> {
                     range.start = self.compare_bytes(name, head, hidden, range.clone())?;
                 }
             }
-            offset = window.end;
+            // A window that has not grown as an empty one does was full of extents, if only of other epochs.
+            let length = window.end - window.start;
+            if length < hoped && window.end < ARRAY_BYTES_MAX {
+                self.looks += WINDOW_LOOKS;
+                if self.ends_before(|| start_at(name, window.end)) {
+                    return Ok(());
+                }
+            }
+            hoped = length.saturating_mul(EMPTY_GROWTH);
         }
         Ok(())
     }

@@ -63,7 +63,7 @@ pub(crate) use data::{
 pub use end::EndSearch;
 pub(crate) use end::highest_end;
 pub(crate) use resolve::{Scratch, resolve};
-pub(crate) use windows::Windows;
+pub(crate) use windows::{EMPTY_GROWTH, Windows};
 pub(crate) use write::{NewExtent, Source, abandon_head, forget_note, insert, remove};
 
 /// The smallest block that holds `start..end` (not empty, `end` ≤ 2^63), by its number. Of a damaged extent, some number.

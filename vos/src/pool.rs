@@ -537,10 +537,10 @@ impl<E: Env> Pool<E> {
     /// Destroys a container with all it holds, in slices. What is not there is no error. Once this has begun (its first
     /// slice is durable) the container is gone; a crash does not bring it back.
     pub async fn container_destroy(&self, uuid: Uuid) -> Result<Sealed, Error> {
-        let sealed = self.destroy_records(uuid).await?;
+        let _ = self.destroy_records(uuid).await?;
         // A journal that is damaged keeps its space.
         let _ = Box::pin(crate::container::Journal::of(self, uuid).remove()).await;
-        Ok(sealed)
+        Ok(self.0.store.heap().sealed())
     }
 
     async fn destroy_records(&self, uuid: Uuid) -> Result<Sealed, Error> {

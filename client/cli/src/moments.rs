@@ -45,7 +45,8 @@ pub async fn epoch_at(container: &Container, text: &str) -> Result<Epoch, Failur
     Err(Failure::new(Status::EPOCH_GONE.0, message))
 }
 
-fn epoch_named(container: &Container, text: &str) -> Result<Epoch, Failure> {
+/// The epoch of a container at a time, kept or not.
+pub fn epoch_named(container: &Container, text: &str) -> Result<Epoch, Failure> {
     if !container.handle().is_timed() {
         let message = "epochs of a transactional container are no times: name an epoch or a snapshot";
         return Err(Failure::new(22, message));

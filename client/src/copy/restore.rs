@@ -4,7 +4,6 @@
 //!
 //! * A file gets its name only when it is whole. It is a new file, because the data of a removed one may still be being freed.
 //! * What is as it was is left alone, so a second run does only what the first has left. So is what the past does not have.
-//! * The past is a snapshot from before the first change until after the last.
 
 use std::{cell::RefCell, path::Path, rc::Rc};
 
@@ -36,7 +35,6 @@ pub enum Step {
 /// A file or tree of the past, and the place where it shall be.
 pub struct Restore<E: Env> {
     container: Container<E>,
-    epoch: Epoch,
     past: Fs<Objects<E>>,
     present: Fs<Objects<E>>,
     from: Vec<u8>,
@@ -69,7 +67,7 @@ struct Found<E: Env> {
 
 impl<E: Env> Restore<E> {
     /// Prepares to restore the path `from` as it was at `epoch`, at the same path or at `to`. A file goes into a folder that `to`
-    /// names. Nothing is changed yet.
+    /// names. Nothing is changed yet. A snapshot of the epoch makes sure that history does not end meanwhile.
     pub async fn new(
         container: &Container<E>,
         epoch: Epoch,
@@ -86,7 +84,7 @@ impl<E: Env> Restore<E> {
             }
             to => to.unwrap_or(from).to_vec(),
         };
-        Ok(Self { container: container.clone(), epoch, past, present, from: tidy(from), to: tidy(&to) })
+        Ok(Self { container: container.clone(), past, present, from: tidy(from), to: tidy(&to) })
     }
 
     /// Tells `planner` of each path that a [run](Self::run) would change. Fails where a folder is in the place of a file.
@@ -96,24 +94,17 @@ impl<E: Env> Restore<E> {
         walk.job.finish(walked).await.map(drop)
     }
 
-    /// Restores it, in a container that is open for writing. `report` is called after every file. After a failure the epoch stays
-    /// readable, in a snapshot `restore-…`, until a restore to the same path has succeeded.
+    /// Restores it, in a container that is open for writing. `report` is called after every file. In a transactional container it
+    /// is one commit, and a failure commits nothing.
     pub async fn run(&self, report: impl FnMut(&Progress) + 'static) -> Result<Progress, CopyError> {
-        let prefix = format!("restore-{:08x}-", xxhash_rust::xxh3::xxh3_64(&self.to) as u32);
-        let failed = |error: DaosError| {
-            let error = daos_dsr::client::DsrError::Target {
-                status: error.status(),
-                message: error.to_string(),
-                in_doubt: false,
-            };
-            container(shown(&self.to), error.into())
-        };
-        self.container.keep(self.epoch, &prefix).await.map_err(failed)?;
         let walk = self.walk(None, report);
         let walked = self.start(&walk).await;
-        let restored = commit(&walk.job, walked, shown(&self.to)).await?;
-        self.container.release(&prefix, &[]).await.map_err(failed)?;
-        Ok(restored)
+        if self.present.is_timed() {
+            return commit(&walk.job, walked, shown(&self.to)).await;
+        }
+        // A file that could not be read has taken the place of the present one.
+        walk.job.finish(walked).await?;
+        commit(&walk.job, Ok(()), shown(&self.to)).await
     }
 
     fn walk(&self, planner: Option<Planner>, report: impl FnMut(&Progress) + 'static) -> Rc<Walk<E>> {
@@ -406,7 +397,8 @@ impl<E: Env> Walk<E> {
             None => None,
         };
         // The name is always the same, so the next run removes what a killed one has left.
-        let beside = (replaces && is_timed).then(|| import::name_beside(name, 0));
+        let beside =
+            (replaces && is_timed).then(|| import::name_beside(name, xxhash_rust::xxh3::xxh3_64(name)));
         let first_name = beside.as_deref().unwrap_or(name);
         let make = async || match (&unnamed, original.kind) {
             (Some(made), _) => made.link(parent, first_name).await.map(|()| None),

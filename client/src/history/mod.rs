@@ -72,7 +72,7 @@ impl<E: Env> Container<E> {
     }
 
     /// Keeps a settled epoch readable: in a snapshot named `PREFIX` and the epoch, unless it has one.
-    pub(crate) async fn keep(&self, epoch: Epoch, prefix: &str) -> Result<(), DaosError> {
+    async fn keep(&self, epoch: Epoch, prefix: &str) -> Result<(), DaosError> {
         match self.snapshot_create_named(Some(epoch), &format!("{prefix}{epoch}")).await {
             Err(error) if error.status() == Status::EXISTS.0 && self.snapshots().await?.contains(&epoch) => {
                 Ok(())
@@ -94,7 +94,7 @@ impl<E: Env> Container<E> {
     }
 
     /// Destroys the snapshots whose names begin with `prefix`, except for these.
-    pub(crate) async fn release(&self, prefix: &str, except: &[Epoch]) -> Result<(), DaosError> {
+    async fn release(&self, prefix: &str, except: &[Epoch]) -> Result<(), DaosError> {
         for snapshot in self.snapshot_list().await? {
             if has_prefix(&snapshot, prefix) && !except.contains(&snapshot.epoch) {
                 self.snapshot_destroy(snapshot.epoch).await?;

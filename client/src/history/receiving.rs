@@ -213,7 +213,12 @@ impl<E: Env> Claim<E> {
             self.store().await?;
         }
         let container = &self.container;
+        if container.handle().is_timed() {
+            // A promotion that has failed may have begun to free the data of orphans.
+            container.handle().forget_notes().await?;
+        }
         let from = container.keep_present(CLEANING).await?;
+        container.release(CLEANING, &[from]).await?;
         container.rewind(Rewind { from, to: shown, compares: false }, |_| true, |_| {}).await?;
         self.release_unshown().await?;
         self.kept.is_dirty = false;
@@ -254,19 +259,16 @@ impl<E: Env> Claim<E> {
             ));
         }
         self.clean().await?;
+        self.mark_dirty().await?;
         let (container, shown) = (&self.container, self.state.shown);
-        container.handle().copy_set(None).await?;
+        let quota = Some(self.kept.quota).filter(|quota| *quota > 0);
+        container.handle().properties_set(&PropertiesSet { quota, ..PropertiesSet::default() }).await?;
         if container.is_posix() && container.handle().is_timed() {
             let fs = container.mount().await?;
             fs.release_orphans(shown).await?;
             fs.clear_all_marks(shown, |_| {}).await?;
         }
-        let quota = Some(self.kept.quota).filter(|quota| *quota > 0);
-        let set =
-            container.handle().properties_set(&PropertiesSet { quota, ..PropertiesSet::default() }).await;
-        set.map_err(|error| {
-            refused(error.status(), format!("the container is writable now, but has no quota: {error}"))
-        })
+        Ok(container.handle().copy_set(None).await?)
     }
 }
 

@@ -4,6 +4,7 @@
 //!
 //! * Nothing is changed before both states are snapshots. The one of the state before stays, so a rollback can be undone.
 //! * Targets have stopped freeing the data of removed files before the state that is compared is taken.
+//! * A timed container has the snapshot of a round for as long as it has parts of both states. The next rollback ends that one.
 //! * Locks, the superblock and the count of allocated numbers stay as they are.
 //! * Beside writers a rollback ends only when a comparison finds nothing left to do. A writer may have removed what it had restored.
 
@@ -15,7 +16,10 @@ use daos_dsr::client::{Action, Patch};
 use daos_types::Epoch;
 use daos_xstream::{Bug, Env, rpc::Status};
 
-use super::{Traffic, refused, rewinding::Rewind};
+use super::{
+    Traffic, has_prefix, refused,
+    rewinding::{Rewind, Writing},
+};
 use crate::{Container, DaosError, Pool};
 
 /// Names of the snapshot that stays, and of those that last as long as a rollback.
@@ -31,6 +35,8 @@ const ROUNDS_MAX: usize = 5;
 pub struct RolledBack {
     /// A snapshot of the state before. A rollback to it undoes this one.
     pub before: Epoch,
+    /// The same snapshot of an earlier rollback, if that was not finished: `before` then has parts of two states.
+    pub unfinished: Option<Epoch>,
     /// What was changed.
     pub traffic: Traffic,
 }
@@ -87,36 +93,48 @@ impl<E: Env> Container<E> {
             traffic.add(patch);
             report(&traffic);
         };
-        let before = self.stop_and_keep(BEFORE).await?;
-        self.rewind(Rewind { from: before, to, compares: false }, takes, &mut note).await?;
-        let mut is_done = !(force && is_timed);
-        for _ in 0..ROUNDS_MAX {
-            if !is_done {
-                let from = self.stop_and_keep(ROUND).await?;
-                is_done = !self.rewind(Rewind { from, to, compares: true }, takes, &mut note).await?;
-            }
+        let snapshots = self.snapshot_list().await?;
+        let newest = |prefix| {
+            snapshots.iter().rfind(|snapshot| has_prefix(snapshot, prefix)).map(|snapshot| snapshot.epoch)
+        };
+        let unfinished = newest(ROUND).and(newest(BEFORE));
+        if !is_timed && self.snapshots().await?.contains(&self.epochs().await?.container_hce) {
+            // An epoch has one snapshot, and whoever has taken that may destroy it.
+            Writing::begin(self).await?.end(Ok(())).await?;
         }
-        self.release(ROUND, &[]).await?;
-        if !is_done {
-            let message = "others keep changing the container, so it has parts of both states; stop them, and run this again";
-            return Err(refused(Status::IN_USE, message));
+        let before = self.keep_present(BEFORE).await?;
+        for round in 0.. {
+            if round > ROUNDS_MAX {
+                let message = "others keep changing the container, so it has parts of both states; stop them, and run this again";
+                return Err(refused(Status::IN_USE, message));
+            }
+            let from = if is_timed { self.stop_and_keep().await? } else { before };
+            let has_changed = self.rewind(Rewind { from, to, compares: round > 0 }, takes, &mut note).await?;
+            if !(force && is_timed) || round > 0 && !has_changed {
+                break;
+            }
         }
         if is_posix && is_timed {
             let fs = self.mount().await?;
-            fs.clear_marks(&marked).await?;
+            match newest(ROUND) {
+                Some(_) => fs.clear_all_marks(to, |_| {}).await?,
+                None => fs.clear_marks(&marked).await?,
+            }
             fs.release_orphans(to).await?;
         }
+        self.release(ROUND, &[]).await?;
         self.release(TARGET, &[]).await?;
-        Ok(RolledBack { before, traffic })
+        Ok(RolledBack { before, unfinished, traffic })
     }
 
-    /// Stops the freeing of data, and takes a snapshot.
-    async fn stop_and_keep(&self, prefix: &str) -> Result<Epoch, DaosError> {
-        if self.handle().is_timed() && !self.env().planted(Bug::UnstoppedFreeing) {
+    /// Stops the freeing of data, and takes the snapshot of a round.
+    async fn stop_and_keep(&self) -> Result<Epoch, DaosError> {
+        if !self.env().planted(Bug::UnstoppedFreeing) {
             // What mounts have gathered may remove files, too.
             self.settle(None).await?;
             self.handle().forget_notes().await?;
         }
-        self.keep_present(prefix).await
+        let epoch = self.keep_present(ROUND).await?;
+        self.release(ROUND, &[epoch]).await.map(|()| epoch)
     }
 }

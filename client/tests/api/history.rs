@@ -9,8 +9,15 @@ use daos::{
     class::{class_by_name, object_id},
     history::{Frame, MirrorOptions, Received, StreamReader, StreamWriter},
 };
+use daos_dsm::rpc::{
+    self,
+    control::{self, ContainerOpen},
+};
 use daos_dsr::client::Transaction;
-use daos_xstream::{Clock, Env, Rng, rpc::Status};
+use daos_xstream::{
+    Clock, Env, Rng,
+    rpc::{Call, Opcode, Status},
+};
 use daos_xstream_sim::SimEnv;
 
 use crate::common::Cluster;
@@ -364,6 +371,8 @@ fn a_copy_takes_only_the_next_stream_and_no_writes_until_it_is_promoted() {
         );
 
         pool.container_promote("copy").await.unwrap();
+        assert_eq!(copy.handle().copy_state().await.unwrap(), None);
+        assert!(put(&copy).await.unwrap_err().to_string().contains("open or mount it again"));
         let copy = pool.container_open("copy", OpenOptions::WRITE).await.unwrap();
         put(&copy).await.unwrap();
         let reply = copy.handle().query().await.unwrap();
@@ -377,5 +386,79 @@ fn a_copy_takes_only_the_next_stream_and_no_writes_until_it_is_promoted() {
         assert_eq!(copy.allocate_numbers(1).await.unwrap(), next - 10);
         pool.container_rollback("source", epochs[0], true, |_| {}).await.unwrap();
         assert_eq!(source.allocate_numbers(1).await.unwrap(), next + 1);
+    });
+}
+
+#[test]
+fn a_first_receive_that_was_killed_is_no_obstacle_to_the_next() {
+    for properties in [ContainerProperties::default(), ContainerProperties::transactional()] {
+        let cluster = Cluster::new(8);
+        let (bytes, expected) = cluster.run(|client| async move {
+            let (_, source) = pool_with(&client, properties).await;
+            for _ in 0..20 {
+                change(&source).await.unwrap();
+            }
+            source.sync().await.unwrap();
+            (
+                stream(&source, source.snapshot_create(None).await.unwrap(), None).await,
+                dump(&source, At::Auto).await,
+            )
+        });
+        let mut frames = Vec::from_iter(StreamReader::new(&bytes[..]).map(Result::unwrap)).into_iter();
+        let killed = cluster.start_client(|client| async move {
+            let next = async || match frames.next() {
+                Some(Frame::End) | None => std::future::pending().await,
+                Some(frame) => Ok::<_, DaosError>(frame),
+            };
+            client.pool_connect("tank").await.unwrap().container_receive("copy", next, |_| {}).await.unwrap();
+        });
+        cluster.sim.run_for(std::time::Duration::from_secs(2)).unwrap();
+        killed.kill(daos_xstream_sim::Loss::Process);
+        cluster.sim.run_for(std::time::Duration::from_secs(1)).unwrap();
+        cluster.run(|client| async move {
+            let pool = client.pool_connect("tank").await.unwrap();
+            assert_eq!(pool.container_promote("copy").await.unwrap_err().status(), Status::INVALID.0);
+            receive(&pool, "copy", &bytes).await.unwrap();
+            assert_same(&dump_of(&pool, "copy").await, &expected, "received");
+        });
+    }
+}
+
+#[test]
+fn the_state_before_a_rollback_has_a_snapshot_of_its_own() {
+    Cluster::new(9).run(|client| async move {
+        let (pool, source) = pool_with(&client, ContainerProperties::transactional()).await;
+        let mut epochs = Vec::new();
+        for value in [b"old", b"new"] {
+            source.kv(id(ObjectType::KeyValue, "SX")).unwrap().put(At::Auto, b"key", value).await.unwrap();
+            source.sync().await.unwrap();
+            epochs.push(source.snapshot_create(None).await.unwrap());
+        }
+        source.close().await.unwrap();
+        assert!(
+            pool.container_rollback("source", epochs[0], false, |_| {}).await.unwrap().before > epochs[1]
+        );
+    });
+}
+
+#[test]
+fn a_reader_cannot_claim_a_container() {
+    let cluster = Cluster::new(10);
+    let address = cluster.engine.address(0);
+    cluster.run(|client| async move {
+        let (pool, _) = pool_with(&client, ContainerProperties::default()).await;
+        let (pool_handle, container, capabilities) =
+            (pool.handle().handle(), "source".parse().unwrap(), daos::Capabilities::READ);
+        let open = control::encode(&(
+            ContainerOpen { pool_handle, container, capabilities, hold: false, shared: false },
+            true,
+        ));
+        let opcode = Opcode::new(rpc::module::CONTAINER, rpc::container::OPEN_CLAIMED);
+        let (endpoint, call) = (
+            client.caller().endpoint(),
+            Call { opcode, handle: daos::random_uuid(&client), ..Call::default() },
+        );
+        let answer = endpoint.call(endpoint.connect(&address).await.unwrap(), &call, &[&open]).await;
+        assert!(answer.is_err_and(|error| error.to_string().contains("only a writer")));
     });
 }

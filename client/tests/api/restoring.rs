@@ -253,3 +253,25 @@ fn a_rollback_and_a_promoted_copy_take_over_no_locks_marks_or_orphans() {
         }
     });
 }
+
+#[test]
+fn files_whose_long_names_begin_alike_get_their_own_bytes_back() {
+    Cluster::new(8).run(|client| async move {
+        let (_, container) = pool_with(&client, posix(ContainerKind::Timed)).await;
+        let (fs, paths) = (
+            container.mount().await.unwrap(),
+            Vec::from_iter((0..8).map(|number| format!("/{number:0250}"))),
+        );
+        for path in &paths {
+            put(&fs, path, 0, path.as_bytes()).await;
+        }
+        let epoch = container.settle(None).await.unwrap();
+        for path in &paths {
+            put(&fs, path, 0, b"changed").await;
+        }
+        Restore::new(&container, epoch, b"/", None).await.unwrap().run(|_| {}).await.unwrap();
+        for path in &paths {
+            assert_eq!(fs.read_file(path).await.unwrap(), path.as_bytes());
+        }
+    });
+}

@@ -227,6 +227,9 @@ impl<E: Env> PoolService<E> {
         if ask.handle.is_nil() {
             return Err(Refusal::new(Status::INVALID, "a handle needs a UUID"));
         }
+        if force.is_some() && !request.capabilities.permits(Capabilities::WRITE) {
+            return Err(Refusal::new(Status::NOT_PERMITTED, "only a writer can claim a container"));
+        }
         unless_reserved(&request.container)?;
         let named = pool.tables.borrow().container_named(&request.container);
         pool.tables.borrow().pool_handle(request.pool_handle, Capabilities::READ)?;

@@ -53,7 +53,7 @@ impl Tables {
     pub fn unless_shown(&self, container: Uuid, epoch: Epoch) -> Result<(), Refusal> {
         let message =
             "the copy shows this snapshot, and the next stream is based on it; receive a newer one first";
-        match self.copies.get(&container).is_some_and(|copy| copy.shown == epoch) {
+        match self.copies.get(&container).is_some_and(|copy| copy.shown == epoch && epoch != Epoch::ZERO) {
             true => Err(Refusal::new(Status::IN_USE, message)),
             false => Ok(()),
         }

@@ -293,7 +293,7 @@ impl<E: Env> Target<E> {
         }
     }
 
-    /// Forgets the notes of a container, for a rollback. Returns when that is on media, and nothing is being removed any more.
+    /// Forgets the notes of a container, for a rollback, and returns when that is on media. Refuses until what nobody uses is removed.
     pub(super) async fn forget_notes(&self, pool: Uuid, container: Uuid) -> Result<(), Refusal> {
         self.check_serves()?;
         self.transactions(pool)?.check_serving()?;
@@ -303,7 +303,9 @@ impl<E: Env> Target<E> {
         let noted: Vec<Key> = users.0.borrow().objects.iter().filter_map(has_note).collect();
         for key in noted {
             let forget = || {
-                if users.0.borrow().objects.get(&key).is_some_and(|object| object.ending) {
+                if users.is_leaving(&key)
+                    || users.0.borrow().objects.get(&key).is_some_and(|object| object.ending)
+                {
                     return Err(Refusal::new(Status::TRY_AGAIN, "the data of a file is being freed").into());
                 }
                 let store = vpool.container_open(container)?;

@@ -79,7 +79,7 @@ impl<E: Env> Patcher<E> {
     }
 
     /// Takes a patch, once there is room for it. An error may be that of an earlier one.
-    pub async fn apply(&mut self, patch: Patch) -> Result<(), DsrError> {
+    pub async fn apply(&mut self, mut patch: Patch) -> Result<(), DsrError> {
         let is_compared = self.compares_values && patch.object.object_type() == ObjectType::Document;
         let short_bytes = if is_compared { COMPARED_BYTES_MAX } else { LONG_BYTES - 1 };
         let removes = match &patch.action {
@@ -90,6 +90,10 @@ impl<E: Env> Patcher<E> {
                 return self.start(bytes, async move { shared.apply_alone(patch).await }).await;
             }
         };
+        if let Action::Set(value) = &mut patch.action {
+            // It may be a slice of a large frame, and waits here.
+            *value = bytes::Bytes::copy_from_slice(value);
+        }
         let container = &self.shared.container;
         let place = if splits(container, patch.object) {
             Err(patch.object)

@@ -240,5 +240,8 @@ pub(super) fn decode(kind: u32, body: Bytes) -> Result<Frame, Flaw> {
         END => Frame::End,
         _ => return Err("there is no such kind of frame"),
     };
+    if matches!(&frame, Frame::Attribute(name, _) if name.is_empty()) {
+        return Err("an attribute has no name");
+    }
     if rest.0.is_empty() { Ok(frame) } else { Err("it is longer than its fields") }
 }

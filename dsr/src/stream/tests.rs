@@ -105,7 +105,11 @@ fn frames_that_no_sender_writes_are_refused() {
         let stream = written(&[header(), Frame::Patches(vec![wrong.clone()]), Frame::End]);
         assert!(matches!(read(&stream), Err(StreamError::Damaged(..))), "{wrong:?}");
     }
-    for wrong in [&[Frame::End][..], &[header(), header(), Frame::End]] {
+    for wrong in [
+        &[Frame::End][..],
+        &[header(), header(), Frame::End],
+        &[header(), Frame::Attribute(String::new(), Vec::new()), Frame::End],
+    ] {
         assert!(matches!(read(&written(wrong)), Err(StreamError::Damaged(..))));
     }
 }

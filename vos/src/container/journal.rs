@@ -28,8 +28,8 @@ use uuid::Uuid;
 
 use super::Container;
 use crate::{
-    Anchor, BOOKMARKS, Conflict, Data, Error, FetchRequest, Fetched, KeyUpdate, Pool, Update, Value,
-    ValueRef,
+    Anchor, BOOKMARKS, Conflict, DAMAGED_PAGE, Data, Error, FetchRequest, Fetched, KeyUpdate, Pool, Update,
+    Value, ValueRef,
     bookmarks::{EPOCH, WRITER},
     groups::Place,
     keys, memory,
@@ -109,9 +109,12 @@ impl<'a, E: Env> Journal<'a, E> {
         })
     }
 
-    /// `from` and `to` of the span. A damaged one is none.
+    /// `from` and `to` of the span. A damaged one is none, unless a replica may bring it back.
     fn span(&self) -> Result<Option<[Epoch; 2]>, Error> {
         match self.get(SPAN) {
+            Err(error @ Error::BadChecksum { place: DAMAGED_PAGE, .. }) if !self.pool.is_lost(&error) => {
+                Err(error)
+            }
             Err(Error::BadChecksum { .. } | Error::Corrupt { .. }) => Ok(None),
             stored => Ok(stored?.and_then(|bytes| match bytes.as_chunks() {
                 (&[from, to], []) => Some([from, to].map(|word| Epoch(u64::from_le_bytes(word)))),

@@ -14,6 +14,8 @@ use crate::{Error, records::ArrayHead};
 const WINDOW: Limit = Limit { looked_at: 8192, candidates: 1024 };
 /// Bytes of the first window.
 const WINDOW_BYTES: u64 = 64 << 10;
+/// A window without extents is followed by one that is so many times as long.
+pub(crate) const EMPTY_GROWTH: u64 = 1024;
 
 /// What is left of a range of an array.
 #[derive(Clone, Debug)]
@@ -48,7 +50,7 @@ impl Windows {
                 continue;
             }
             self.length = match scratch.candidates.len() {
-                0 => self.length.saturating_mul(1024),
+                0 => self.length.saturating_mul(EMPTY_GROWTH),
                 few if few < WINDOW.candidates / 8 => self.length.saturating_mul(8),
                 _ => self.length,
             };

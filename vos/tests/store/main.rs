@@ -7,6 +7,7 @@ mod crash;
 mod crash_points;
 mod damaged_pages;
 mod destroy;
+mod differences;
 mod dropped;
 mod gathering;
 mod golden;

@@ -37,6 +37,8 @@ pub async fn run(client: &Client, place: &Remote, from: &str, to: Option<&str>) 
             // Engines of release 0.1.0, and an epoch that is yet to come.
             Err(failure)
                 if [Status::NO_SUCH_PROCEDURE, Status::BAD_EPOCH].contains(&Status(failure.status)) => {}
+            // Without history the present epoch is soon gone.
+            Err(failure) if to.is_none() && super::past::is_gone(&failure) => {}
             Ok(None) => {}
             found => return found.map(Option::unwrap_or_default),
         }

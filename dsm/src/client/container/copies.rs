@@ -26,6 +26,8 @@ pub(super) enum View {
     Present,
     /// This snapshot of a copy, until it has asked again at that time.
     Copy(Epoch, Time),
+    /// The newest one, of a copy that was promoted while the handle was open. Targets may still know that as a reader.
+    Promoted,
 }
 
 impl View {
@@ -51,7 +53,8 @@ impl<E: Env> ContainerHandle<E> {
         let state: Option<CopyState> = self.call(container::COPY_GET, &()).await?;
         self.0.view.update(|view| match (view, &state) {
             (View::Copy(known, _), Some(state)) => View::Copy(known.max(state.shown), asked + SHOWN_FOR),
-            _ => View::Present,
+            (View::Copy(_, Time(0)) | View::Present, _) => View::Present,
+            _ => View::Promoted,
         });
         Ok(state)
     }
@@ -89,6 +92,11 @@ impl<E: Env> ContainerHandle<E> {
         match self.shown().await? {
             Some(_) if changes => {
                 Err(DsmError::Refused { status: Status::READ_ONLY, message: IS_COPY.to_owned() })
+            }
+            None if changes && self.0.view.get() == View::Promoted => {
+                let message = "the container was a read-only copy when it was opened; open or mount it again"
+                    .to_owned();
+                Err(DsmError::Refused { status: Status::READ_ONLY, message })
             }
             shown => Ok(shown),
         }

@@ -171,7 +171,8 @@ pub async fn promote(client: &Client, path: &ContainerPath) -> Result<Answer, Fa
     disconnected?;
     let (epoch, time): (Epoch, _) = (copy.shown, utc(copy.taken_ms / 1000));
     let text = format!(
-        "container {} is writable, with the state that its source had at {time}; mount it again to write",
+        "container {} is writable, with the state that its source had at {time}; mount it again to write. If a mirror has kept it, \
+         destroy the source's snapshot mirror-…",
         path.container
     );
     Ok(Answer::new(json!({ "epoch": epoch, "source_epoch": copy.source_epoch, "time": time }), text))

@@ -1,9 +1,12 @@
 //! `daos filesystem versions` and `restore`, and `daos container rollback`.
 
-use std::{cell::RefCell, rc::Rc};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+};
 
 use daos::{
-    Client, Container, OpenOptions,
+    Client, Container, Epoch, OpenOptions,
     copy::{self, Step},
     history::FileVersion,
 };
@@ -15,7 +18,9 @@ use serde_json::json;
 use super::{
     Bar,
     arguments::{Moment, Restore},
-    explained, shown,
+    explained,
+    pins::Pins,
+    shown,
 };
 use crate::{
     daos::{
@@ -102,18 +107,30 @@ pub async fn restore(client: &Client, arguments: &Restore, json_wanted: bool) ->
     };
     let options = if arguments.dry_run { OpenOptions::READ } else { OpenOptions::WRITE };
     let opened = Opened::open(client, &place.pool, &place.container, options).await?;
-    let outcome = restore_in(&opened.container, arguments, (&place.path, to.as_deref()), json_wanted).await;
-    let outcome = explained(&opened.container, outcome).await;
+    let (container, pins, has_begun) =
+        (&opened.container, Pins::of("restore", to.as_ref().unwrap_or(&place.path)), Cell::new(false));
+    let restore = async {
+        let paths = (&place.path[..], to.as_deref());
+        if arguments.dry_run {
+            let epoch = arguments.moment.epoch(container).await?;
+            return restore_in(container, arguments, (epoch, paths), &has_begun, json_wanted).await;
+        }
+        let pin = pins.pin(container, &arguments.moment).await?;
+        let outcome = restore_in(container, arguments, (pin.epoch, paths), &has_begun, json_wanted).await;
+        pins.release(container, &pin, outcome, has_begun.get()).await
+    };
+    let outcome = explained(container, restore.await).await;
     opened.close(outcome).await
 }
 
 async fn restore_in(
     container: &Container,
     arguments: &Restore,
-    (from, to): (&str, Option<&str>),
+    (epoch, (from, to)): (Epoch, (&str, Option<&str>)),
+    has_begun: &Cell<bool>,
     json_wanted: bool,
 ) -> Result<Answer, Failure> {
-    let (epoch, dry_run) = (arguments.moment.epoch(container).await?, arguments.dry_run);
+    let dry_run = arguments.dry_run;
     let restore = copy::Restore::new(container, epoch, from.as_bytes(), to.map(str::as_bytes))
         .await
         .map_err(|error| match error {
@@ -154,6 +171,7 @@ async fn restore_in(
     }
     let (before, bar) = (container.settle(None).await?, Bar::new(arguments.quiet || json_wanted));
     let shown = bar.0.clone();
+    has_begun.set(true);
     let done = restore.run(move |progress| files::show(&shown, progress)).await?;
     (response["before"], response["bytes"]) = (before.0.into(), done.bytes.into());
     let mut text = format!(
@@ -178,21 +196,52 @@ pub async fn rollback(
     let opened = Opened::open_path(client, path, OpenOptions::READ).await?;
     let container = &opened.container;
     let roll_back = async {
-        let (epoch, uuid) = (moment.epoch(container).await?, container.handle().container().to_string());
-        let pool = client.pool_connect(&path.pool).await?;
-        let done = pool.container_rollback(&uuid, epoch, force, |traffic| bar.show(traffic)).await;
+        let (pins, uuid) = (Pins::of("rollback-at", ""), container.handle().container().to_string());
+        // A writer would be in the way of the rollback.
+        let as_writer = async || Opened::open(client, &path.pool, &uuid, OpenOptions::WRITE).await;
+        let mut pin = None;
+        if moment.at.is_some() {
+            let writer = as_writer().await?;
+            let pinned = pins.pin(&writer.container, moment).await;
+            pin = Some(writer.close(pinned).await?);
+        }
+        let epoch = match &pin {
+            Some(pin) => pin.epoch,
+            None => moment.epoch(container).await?,
+        };
+        let (pool, mut has_begun) = (client.pool_connect(&path.pool).await?, false);
+        let report = |traffic: &_| {
+            has_begun = true;
+            bar.show(traffic);
+        };
+        let mut done = pool.container_rollback(&uuid, epoch, force, report).await.map_err(Failure::from);
         let disconnected = pool.disconnect().await;
+        if let Some(pin) = pin.filter(|_| done.is_ok() || !has_begun)
+            && let Ok(writer) = as_writer().await
+        {
+            let released = pins.release(&writer.container, &pin, done, has_begun).await;
+            done = writer.close(released).await;
+        }
         let done = done?;
         disconnected?;
-        let before =
-            container.snapshot_list().await?.into_iter().find(|snapshot| snapshot.epoch == done.before);
-        let name = before
-            .and_then(|snapshot| snapshot.name)
-            .map_or_else(|| done.before.to_string(), |name| name.to_string());
-        let response = json!({ "epoch": epoch, "before": done.before, "before_snapshot": name });
+        let snapshots = container.snapshot_list().await?;
+        let name_of = |epoch: Epoch| {
+            let name = snapshots
+                .iter()
+                .find(|snapshot| snapshot.epoch == epoch)
+                .and_then(|snapshot| snapshot.name.as_ref());
+            name.map_or_else(|| epoch.to_string(), ToString::to_string)
+        };
+        let (name, unfinished) = (name_of(done.before), done.unfinished.map(name_of));
+        let response = json!({ "epoch": epoch, "before": done.before, "before_snapshot": name, "unfinished_snapshot": unfinished });
         let mut answer =
             bar.answer(response, &format!("rolled back to {}", shown(container, epoch)), &done.traffic);
         answer.text += &format!("\nsnapshot {name} has the state before; destroy it when you are sure");
+        if let Some(name) = unfinished {
+            answer.text += &format!(
+                "\nan earlier rollback was not finished; snapshot {name} has the state before that one"
+            );
+        }
         Ok(answer)
     };
     let outcome = explained(container, roll_back.await).await;
