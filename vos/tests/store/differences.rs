@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use daos_types::{
-    Among, ChangedName, Checksum, Content, Difference, Epoch, NamesAnchor, ObjectType, Reach, Start,
+    Among, ChangedName, Checksum, Content, Difference, Epoch, EpochRange, NamesAnchor, ObjectClass,
+    ObjectType, Reach, Start,
 };
 use daos_vos::{Checksums, Comparison, Conflict, Container, ExtentData, ExtentUpdate, Update};
 use daos_xstream_sim::SimEnv;
@@ -11,7 +12,7 @@ use daos_xstream_sim::SimEnv;
 use crate::support::{
     Random,
     arrays::{object, writer},
-    driver::{Readable, objects, operate, verify},
+    driver::{Plan, Readable, change, objects, verify},
     pool,
     reference::{Answer, Reference},
 };
@@ -87,6 +88,44 @@ fn check(container: &Container<SimEnv>, reference: &Reference, epochs: [u64; 2],
     count
 }
 
+/// A change, a discard, or an aggregation: behind a new snapshot, of all, or over a snapshot that has gone.
+async fn operate(
+    random: &mut Random,
+    container: &Container<SimEnv>,
+    (reference, readable): (&mut Reference, &mut Readable),
+) {
+    let aggregate = async |low, high| {
+        let _ = container
+            .aggregate_noting(EpochRange { low: Epoch(low), high: Epoch(high) }, ObjectClass(0))
+            .await
+            .expect("aggregated");
+    };
+    match random.below(100) {
+        0 => {
+            let plan = Plan::discard(random, readable);
+            let _ = plan.run(container).await.expect("discarded");
+            plan.apply(reference, readable);
+        }
+        1..4 => {
+            let (low, high) = (
+                if random.below(8) == 0 { 1 } else { readable.from + 1 },
+                readable.from + 1 + random.below(12),
+            );
+            aggregate(low, high).await;
+            Plan::Aggregate(low, high).apply(reference, readable);
+        }
+        4 if !readable.snapshots.is_empty() => {
+            let gone = Vec::from_iter(readable.snapshots.clone())
+                [random.below(readable.snapshots.len() as u64) as usize];
+            readable.snapshots.remove(&gone);
+            let before = readable.snapshots.range(..gone).next_back().copied().unwrap_or_default();
+            aggregate(before + 1, readable.snapshots.range(gone..).next().copied().unwrap_or(readable.from))
+                .await;
+        }
+        _ => change(random, container, reference, readable),
+    }
+}
+
 #[test]
 fn all_that_differs_is_named_and_listed_beside_discards_and_aggregation() {
     for seed in 0..12 {
@@ -96,7 +135,7 @@ fn all_that_differs_is_named_and_listed_beside_discards_and_aggregation() {
                 (Random::new(seed), Reference::default(), Readable::default());
             let mut differing = 0;
             for step in 0..1200 {
-                operate(&mut random, &container, &mut reference, &mut readable).await;
+                operate(&mut random, &container, (&mut reference, &mut readable)).await;
                 let mut epochs = Vec::from_iter(readable.snapshots.iter().copied());
                 epochs.extend(
                     [readable.from, readable.from + 5, readable.from + 30]
