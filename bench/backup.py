@@ -54,8 +54,16 @@ def make_container(engine: Engine, pool: str, size: str) -> None:
     engine.run("daos", "container", "create", pool, "home", "--type", "POSIX")
 
 
-def snapshot(engine: Engine, pool: str, name: object) -> int:
-    return int(engine.json("daos", "container", "create-snap", pool, "home", "--snap", f"s{name}")["epoch"])
+def snapshot(engine: Engine, pool: str, name: object) -> None:
+    engine.run("daos", "container", "create-snap", pool, "home", "--snap", f"s{name}")
+
+
+def aggregate(engine: Engine, pool: str) -> None:
+    """Returns when aggregation has passed all snapshots."""
+    last = engine.json("daos", "container", "list-snaps", pool, "home")["snapshots"][-1]["epoch"]
+    engine.run("daos", "filesystem", "put", f"daos://{pool}/home/later", input="text")
+    engine.run("daos", "container", "set-prop", pool, "home", "--properties", "history:none")
+    wait_until("aggregation", lambda: engine.json("daos", "container", "query", pool, "home")["space"]["oldest"] > last, 900)
 
 
 def some_paths(trees: int, seed: int) -> list[str]:
@@ -64,7 +72,7 @@ def some_paths(trees: int, seed: int) -> list[str]:
 
 
 def changes(engine: Engine, rounds: int) -> Figures:
-    scratch, sizes, last = engine.folder.parent, {"large": 10, "small": 1}, 0
+    scratch, sizes = engine.folder.parent, {"large": 10, "small": 1}
     tree = make_tree(scratch / "tree", FOLDERS, b"")
     for pool, trees in sizes.items():
         make_container(engine, pool, "4GiB")
@@ -75,7 +83,7 @@ def changes(engine: Engine, rounds: int) -> Figures:
             for day in range(1, 2 * rounds + 1):
                 for path in some_paths(trees, day):
                     (root / path).write_bytes(os.urandom(4096))
-                last = snapshot(engine, pool, day)
+                snapshot(engine, pool, day)
 
     def listed(pool: str, day: int) -> float:
         return milliseconds(engine, "daos", "filesystem", "changes", f"daos://{pool}/home", "--since", f"s{day - 1}", "--until", f"s{day}")
@@ -87,9 +95,9 @@ def changes(engine: Engine, rounds: int) -> Figures:
         yield "changes among 10^6, beside 10^5", listed("large", day), listed("small", day), "ms"
         yield "send among 10^6, beside 10^5", sent("large", day), sent("small", day), "ms"
     for pool in sizes:
-        engine.run("daos", "container", "set-prop", pool, "home", "--properties", "history:none")
-    wait_until("aggregation", lambda: all(engine.json("daos", "container", "query", pool, "home")["space"]["oldest"] > last for pool in sizes), 900)
-    cold = []
+        aggregate(engine, pool)
+    # A heap that fits into the budget would be loaded whole, at the start.
+    engine.arguments, cold = (*engine.arguments, "--memory", "16MiB"), []
     for day in range(1, 2 * rounds, 2):
         engine.stop()
         os.sync()
@@ -125,9 +133,7 @@ def sparse(engine: Engine, rounds: int) -> Figures:
             for day in range(1, rounds + 1):
                 sent = engine.json("daos", "container", "send", "tank", "home", "--snap", f"s{day}", "--since", f"s{day - 1}", "-o", os.devnull)
                 yield f"stream of 4 KiB in 4 GiB, {name}, beside those", sent["stream_bytes"], 4096, "B"
-            engine.run("daos", "container", "set-prop", "tank", "home", "--properties", "history:none")
-            last = sent["epoch"]
-            wait_until("aggregation", lambda last=last: engine.json("daos", "container", "query", "tank", "home")["space"]["oldest"] > last)
+            aggregate(engine, "tank")
 
 
 def full(engine: Engine, rounds: int) -> Figures:

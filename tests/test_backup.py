@@ -135,6 +135,7 @@ def test_a_stream_never_overwrites_a_file_and_a_full_pool_leaves_no_container(en
     engine.run("daos", "container", "create-snap", "tank", "home", "--snap", "monday")
     assert "exists" in engine.run("daos", "container", "send", "tank", "home", "--snap", "monday", "-o", folder / "large", check=False).stderr
     assert "not complete" in engine.run("daos", "container", "send", "tank", "home", "--snap", "monday", "-o", "/dev/full", check=False).stderr
+    assert "--output" in engine.run("daos", "-j", "container", "send", "tank", "home", "--snap", "monday", check=False).stdout
     piped = engine.run("sh", "-c", "daos container send tank home --snap monday | daos container receive small home", check=False)
     assert "no space" in piped.stderr
     assert engine.json("daos", "container", "list", "small")["containers"] == []

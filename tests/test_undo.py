@@ -42,6 +42,10 @@ def test_a_removed_folder_comes_back_without_a_snapshot(home):
 
     engine.run("daos", "filesystem", "restore", url(home, "/results/paper"), "--epoch", str(done["before"]), "--to", "/undone")
     assert (root / "undone").read_text() == "new\n"
+    home.output(root, "rm -r results")
+    engine.run("daos", "filesystem", "restore", root / "results/paper", "--epoch", str(first))
+    assert (root / "results/paper").read_text() == "first"
+    assert engine.run("daos", "filesystem", "restore", root / "results/paper", "--epoch", str(first), "--to", "/none/", check=False).returncode
     missing = engine.run("daos", "filesystem", "restore", url(home, "/never"), "--epoch", str(first), check=False)
     assert "filesystem versions" in missing.stderr
 
@@ -97,10 +101,10 @@ def test_a_follower_hears_of_new_files(home):
             follower.terminate()
 
 
-@pytest.mark.parametrize("command", ["restore", "rollback"])
-def test_an_undo_that_was_killed_is_finished_by_running_it_again(engine, folder, command):
+@pytest.mark.parametrize(("command", "kind"), [("restore", []), ("restore", ["--transactional"]), ("rollback", [])])
+def test_an_undo_that_was_killed_is_finished_by_running_it_again(engine, folder, command, kind):
     expected = make_tree(folder / "tree", folders=16, files=16)
-    engine.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
+    engine.run("daos", "container", "create", "tank", "home", "--type", "POSIX", *kind)
     engine.run("daos", "filesystem", "copy", folder / "tree", "daos://tank/home/tree")
     engine.run("daos", "container", "create-snap", "tank", "home", "--snap", "whole")
     engine.run("daos", "filesystem", "remove", "-r", "daos://tank/home/tree")
@@ -117,7 +121,7 @@ def test_an_undo_that_was_killed_is_finished_by_running_it_again(engine, folder,
     with subprocess.Popen(undo, env=engine.environment) as process:
         wait_until("the first bytes", lambda: kept() > before + MIB or process.poll() is not None)
         process.send_signal(signal.SIGKILL)
-    if command == "restore":
+    if command == "restore" and not kind:
         engine.run("daos", "filesystem", "copy", "daos://tank/home/tree", folder / "part")
         assert contents(folder / "part").items() <= expected.items()
     engine.run(*undo)

@@ -79,12 +79,17 @@ impl<E: Env> Restore<E> {
         let present = if writes { container.mount().await? } else { container.mount_newest().await? };
         let is_folder = past.lstat(from).await?.file_type == FileType::Directory;
         let to = match to {
-            Some(to) if !is_folder && present.open_directory(to).await.is_ok() => {
+            Some(to) if !is_folder && (to.ends_with(b"/") || present.open_directory(to).await.is_ok()) => {
                 [to, b"/", split(from).1].concat()
             }
             to => to.unwrap_or(from).to_vec(),
         };
         Ok(Self { container: container.clone(), past, present, from: tidy(from), to: tidy(&to) })
+    }
+
+    /// The path at which it will be.
+    pub fn path(&self) -> &[u8] {
+        &self.to
     }
 
     /// Tells `planner` of each path that a [run](Self::run) would change. Fails where a folder is in the place of a file.

@@ -120,7 +120,7 @@ impl<E: Env> Claim<E> {
         let no_copy = || match header {
             Some(_) => refused(
                 Status::EXISTS,
-                format!("container {name} is no read-only copy; name a new container"),
+                format!("container {name} is no read-only copy, or was promoted; name a new container"),
             ),
             None => refused(
                 Status::INVALID,

@@ -48,9 +48,6 @@ pub fn main() -> ExitCode {
     if let Command::Container(ContainerCommand::Past(ContainerPast::Mirror(mirror))) = &arguments.command {
         return finish("daos", json, past::mirror::run(&arguments.system, mirror));
     }
-    // Standard output is for the stream.
-    let is_answered = !matches!(&arguments.command, Command::Container(ContainerCommand::Past(ContainerPast::Send(send))) if send.output.is_none());
-    let json = json && is_answered;
     let outcome =
         arguments.system.connect().and_then(|client| client.block_on(run(&client, arguments.command, json)));
     finish("daos", json, outcome)

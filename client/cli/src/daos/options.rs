@@ -89,13 +89,13 @@ fn mount_state(path: &Path) -> Result<serde_json::Value, Failure> {
         .map_err(|_| Failure::new(71, "the mount answers in another way: use programs of one version"))
 }
 
-/// The place that a text names: `daos://POOL/CONT/PATH`, or a path on a mount, of which the last name need not be there.
+/// The place that a text names: `daos://POOL/CONT/PATH`, or a path on a mount, of which the last names need not be there.
 pub fn place_of(text: &str) -> Result<Remote, Failure> {
     let named = text.parse();
     let path = Path::new(text);
-    let whole = path.canonicalize().or_else(|_| {
-        let above = path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        Ok::<_, std::io::Error>(above.canonicalize()?.join(path.file_name().unwrap_or_default()))
+    let whole = std::path::absolute(path).and_then(|path| {
+        let real = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
+        path.ancestors().find_map(real).ok_or(std::io::ErrorKind::NotFound.into())
     });
     let (Err(_), Ok(whole)) = (&named, whole) else { return named };
     for root in whole.ancestors() {

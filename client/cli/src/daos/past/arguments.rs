@@ -53,7 +53,7 @@ pub struct Restore {
     pub path: String,
     #[command(flatten)]
     pub moment: Moment,
-    /// Put it at this path of the same container instead.
+    /// Put it at this path of the same container instead. If a folder is there, a file goes into it, and so does what a folder holds.
     #[arg(long, value_name = "PATH")]
     pub to: Option<String>,
     /// List what would be made and replaced, and change nothing.

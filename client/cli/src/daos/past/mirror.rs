@@ -1,6 +1,8 @@
 //! `daos container mirror`. Each round connects anew, so it finds engines that have come back at other addresses.
 
 use std::{
+    cell::Cell,
+    rc::Rc,
     thread,
     time::{Duration, Instant},
 };
@@ -17,8 +19,8 @@ use crate::{
 
 /// The pause after a failure doubles from the first to the second, and is never longer than `--every`.
 const RETRY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
-/// How long the copy's client is left alone while the source's has nothing to do.
-const LOOK_INTERVAL: Duration = Duration::from_micros(500);
+/// How long the copy's client is left alone while the source's has nothing to do. That doubles while the copy's has nothing either.
+const LOOK_INTERVAL: [Duration; 2] = [Duration::from_micros(400), Duration::from_millis(5)];
 /// Failures that no later round mends.
 const LASTING: [Status; 7] = [
     Status::INVALID,
@@ -62,28 +64,36 @@ pub fn run(system: &SystemArguments, arguments: &Mirror) -> Result<Answer, Failu
 }
 
 fn round(system: &SystemArguments, arguments: &Mirror) -> Result<Answer, Failure> {
+    let other = arguments.to.system.as_deref().map(System::read).transpose()?;
     let here = system.connect()?;
-    let outcome = match &arguments.to.system {
-        Some(path) => System::read(path)
-            .and_then(|other| Client::connect_to(&other, FabricChoice::Nearest))
-            .map_err(Failure::from)
-            .and_then(|there| {
-                let world = there.env().clone();
-                here.env().scheduler().add_progress("the other system", move || world.progress());
-                let look = async {
-                    loop {
-                        pause(&here, LOOK_INTERVAL).await;
-                    }
-                };
-                let (Either::First(outcome) | Either::Second(outcome)) =
-                    here.block_on(race(send(&here, &there, arguments, system.json), look));
-                there.env().clone().end();
-                outcome
-            }),
+    let outcome = match other.map(|other| Client::connect_to(&other, FabricChoice::Nearest)) {
+        Some(Ok(there)) => {
+            let (Either::First(outcome) | Either::Second(outcome)) =
+                here.block_on(race(send(&here, &there, arguments, system.json), drive(&here, &there)));
+            there.env().clone().end();
+            outcome
+        }
+        Some(Err(error)) => Err(error.into()),
         None => here.block_on(send(&here, &here, arguments, system.json)),
     };
     here.env().clone().end();
     outcome
+}
+
+/// Has one client's world run within that of another, for ever.
+async fn drive<T>(here: &Client, there: &Client) -> T {
+    let (world, interval) = (there.env().clone(), Rc::new(Cell::new(LOOK_INTERVAL[0])));
+    let shortened = interval.clone();
+    here.env().scheduler().add_progress("the other system", move || {
+        let done = world.progress();
+        if done > 0 {
+            shortened.set(LOOK_INTERVAL[0]);
+        }
+        done
+    });
+    loop {
+        pause(here, interval.replace((2 * interval.get()).min(LOOK_INTERVAL[1]))).await;
+    }
 }
 
 async fn send(
@@ -105,7 +115,17 @@ async fn send(
             .container
             .mirror_to(&pool, &arguments.to.container, options, |traffic| bar.show(traffic))
             .await;
-        source.close(outcome.map_err(Failure::from)).await
+        let outcome = outcome.map_err(|error| match Status(error.status()) {
+            Status::NO_SPACE => {
+                let message = format!(
+                    "pool {} of the copy: {error}; make room, and the next round goes on from there",
+                    arguments.to.pool
+                );
+                Failure::new(error.status(), message)
+            }
+            _ => error.into(),
+        });
+        source.close(outcome).await
     };
     let outcome = mirror.await;
     let disconnected = pool.disconnect().await;

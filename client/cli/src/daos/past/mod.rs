@@ -39,6 +39,10 @@ pub async fn of_container(
         ContainerPast::Rollback { container, moment, force, quiet } => {
             undo::rollback(client, &container, (&moment, force), &Bar::new(quiet || json_wanted)).await
         }
+        ContainerPast::Send(send) if json_wanted && send.output.is_none() => Err(Failure::new(
+            Status::INVALID.0,
+            "-j needs --output, because standard output cannot have both the stream and the answer",
+        )),
         ContainerPast::Send(send) => {
             transfer::send(client, &send, &Bar::new(send.quiet || json_wanted)).await
         }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use daos::{
-    Client, Container, Epoch, OpenOptions,
+    Client, Container, DaosError, Epoch, OpenOptions,
     copy::{self, Step},
     history::FileVersion,
 };
@@ -94,7 +94,10 @@ pub async fn restore(client: &Client, arguments: &Restore, json_wanted: bool) ->
     let to = match &arguments.to {
         // A path on a mount is one of the container, too.
         Some(to) => match place_of(to) {
-            Ok(to) if (&to.pool, &to.container) == (&place.pool, &place.container) => Some(to.path),
+            Ok(named) if (&named.pool, &named.container) == (&place.pool, &place.container) => Some(
+                named.path.trim_end_matches('/').to_owned()
+                    + if to.ends_with('/') || named.path == "/" { "/" } else { "" },
+            ),
             Err(_) if to.starts_with('/') => Some(to.clone()),
             _ => {
                 return Err(Failure::new(
@@ -105,6 +108,9 @@ pub async fn restore(client: &Client, arguments: &Restore, json_wanted: bool) ->
         },
         None => None,
     };
+    if !arguments.dry_run {
+        prepare_to_write(client, &place).await?;
+    }
     let options = if arguments.dry_run { OpenOptions::READ } else { OpenOptions::WRITE };
     let opened = Opened::open(client, &place.pool, &place.container, options).await?;
     let (container, pins, has_begun) =
@@ -123,6 +129,28 @@ pub async fn restore(client: &Client, arguments: &Restore, json_wanted: bool) ->
     opened.close(outcome).await
 }
 
+/// Refuses a read-only copy. In a transactional container it waits until the epoch of a writer that was killed is given up.
+async fn prepare_to_write(client: &Client, place: &Remote) -> Result<(), Failure> {
+    let opened = Opened::open(client, &place.pool, &place.container, OpenOptions::READ).await?;
+    let handle = opened.container.handle();
+    let prepare = async {
+        if handle.copy_state().await.map_err(DaosError::from)?.is_some() {
+            let message = "the container is a read-only copy; take files from it with daos filesystem copy, or from .snapshots of a mount";
+            return Err(Failure::new(Status::READ_ONLY.0, message));
+        }
+        // A claim waits for such writers, and is refused beside those that live.
+        if !handle.is_timed()
+            && let Ok(name) = place.container.parse()
+            && let Ok(claim) = opened.pool.handle().container_claim(name, false).await
+        {
+            claim.close().await.map_err(DaosError::from)?;
+        }
+        Ok(())
+    };
+    let outcome = prepare.await;
+    opened.close(outcome).await
+}
+
 async fn restore_in(
     container: &Container,
     arguments: &Restore,
@@ -134,7 +162,7 @@ async fn restore_in(
     let restore = copy::Restore::new(container, epoch, from.as_bytes(), to.map(str::as_bytes))
         .await
         .map_err(|error| match error {
-            daos::DaosError::Fs(daos::FsError::NotFound(_)) => {
+            DaosError::Fs(daos::FsError::NotFound(_)) => {
                 let message = format!(
                     "{from} was not there at {}; daos filesystem versions shows when it was",
                     shown(container, epoch)
@@ -162,7 +190,11 @@ async fn restore_in(
     let mut response = json!({
         "epoch": epoch, "dry_run": dry_run, "made": made, "replaced": replaced, "made_paths": made_paths, "replaced_paths": replaced_paths,
     });
-    let planned = format!("{made} to make and {replaced} to replace, from {}", shown(container, epoch));
+    let planned = format!(
+        "{made} to make and {replaced} to replace at {}, from {}",
+        escape_bytes(restore.path()),
+        shown(container, epoch)
+    );
     if dry_run {
         return Ok(Answer::new(response, format!("{planned}; nothing was changed")));
     }
