@@ -86,10 +86,14 @@ def changes(engine: Engine, rounds: int) -> Figures:
                 snapshot(engine, pool, day)
 
     def listed(pool: str, day: int) -> float:
-        return milliseconds(engine, "daos", "filesystem", "changes", f"daos://{pool}/home", "--since", f"s{day - 1}", "--until", f"s{day}")
+        return milliseconds(
+            engine, "daos", "filesystem", "changes", f"daos://{pool}/home", "--since", f"s{day - 1}", "--until", f"s{day}"
+        )
 
     def sent(pool: str, day: int) -> float:
-        return milliseconds(engine, "daos", "container", "send", pool, "home", "--snap", f"s{day}", "--since", f"s{day - 1}", "-o", os.devnull)
+        return milliseconds(
+            engine, "daos", "container", "send", pool, "home", "--snap", f"s{day}", "--since", f"s{day - 1}", "-o", os.devnull
+        )
 
     for day in range(1, rounds + 1):
         yield "changes among 10^6, beside 10^5", listed("large", day), listed("small", day), "ms"
@@ -131,7 +135,9 @@ def sparse(engine: Engine, rounds: int) -> Figures:
             snapshot(engine, "tank", day)
         for name in ("fresh", "aggregated"):
             for day in range(1, rounds + 1):
-                sent = engine.json("daos", "container", "send", "tank", "home", "--snap", f"s{day}", "--since", f"s{day - 1}", "-o", os.devnull)
+                sent = engine.json(
+                    "daos", "container", "send", "tank", "home", "--snap", f"s{day}", "--since", f"s{day - 1}", "-o", os.devnull
+                )
                 yield f"stream of 4 KiB in 4 GiB, {name}, beside those", sent["stream_bytes"], 4096, "B"
             aggregate(engine, "tank")
 
@@ -187,7 +193,9 @@ def writers(engine: Engine, rounds: int) -> Figures:
                     alone = writer_rate(root / f"alone-{name}-{number}")
                     engine.run(*mirror)
                     with tempfile.TemporaryFile() as output:
-                        with subprocess.Popen(["chrt", "--idle", "0", *command], env=engine.environment, stdout=output) as neighbour:
+                        with subprocess.Popen(
+                            ["chrt", "--idle", "0", *command], env=engine.environment, stdout=output
+                        ) as neighbour:
                             beside = writer_rate(root / f"{name}-{number}")
                             neighbour.send_signal(signal.SIGTERM)
                         assert output.tell() > 0, f"the {name} has done nothing"
@@ -221,7 +229,15 @@ def main() -> None:
                 for (name, unit), figures in rounds.items():
                     ours, peer, ratio = (statistics.median(column) for column in zip(*figures, strict=True))
                     low, high = min(each[2] for each in figures), max(each[2] for each in figures)
-                    row = {"case": case, "figure": name, "unit": unit, "ours": ours, "peer": peer, "ratio": ratio, "range": [low, high]}
+                    row = {
+                        "case": case,
+                        "figure": name,
+                        "unit": unit,
+                        "ours": ours,
+                        "peer": peer,
+                        "ratio": ratio,
+                        "range": [low, high],
+                    }
                     text = f"{name:56}{ours:9.0f} {unit}{peer:9.0f} {unit}  {ratio:.3g} × ({low:.3g}-{high:.3g})"
                     print(json.dumps(row) if arguments.json else text, flush=True)
 

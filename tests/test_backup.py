@@ -44,12 +44,19 @@ def test_streams_go_between_pools_of_any_shape_and_bad_ones_change_nothing(engin
 
         with cluster.mounted("tank/home") as root:
             for tree in (original, root):
-                shell.output(tree, "printf %4096d 7 | dd of=large bs=4096 seek=500 conv=notrunc; touch -d @10413792000 large; rm link")
+                shell.output(
+                    tree, "printf %4096d 7 | dd of=large bs=4096 seek=500 conv=notrunc; touch -d @10413792000 large; rm link"
+                )
         cluster.run("daos", "container", "create-snap", "tank", "home", "--snap", "tuesday")
         assert send(cluster, "home", folder / "next", "--snap", "tuesday", "--since", "monday")["stream_bytes"] < 128 << 10
         whole = (folder / "next").read_bytes()
         flipped = whole[:3000] + bytes([whole[3000] ^ 1]) + whole[3001:]
-        for wrong, word in [(whole[:-1], "cut off"), (flipped, "damaged"), (b"text" * 9, "no stream"), ((folder / "full").read_bytes(), "already")]:
+        for wrong, word in [
+            (whole[:-1], "cut off"),
+            (flipped, "damaged"),
+            (b"text" * 9, "no stream"),
+            ((folder / "full").read_bytes(), "already"),
+        ]:
             (folder / "wrong").write_bytes(wrong)
             assert word in engine.run("daos", "container", "receive", "tank", "home", "-i", folder / "wrong", check=False).stderr
             assert (copy / "link").is_symlink()
@@ -110,6 +117,10 @@ def test_a_mirror_outlasts_kills_on_both_sides_and_every_snapshot_is_a_moment(en
         wait_for_a_round()
         copy = cluster.json("daos", "container", "query", "tank", "home")["copy"]
         assert copy["every_seconds"] == 1 and copy["lag_seconds"] < 60
+        wait_until(
+            "the metric",
+            lambda: 'container="tank/home"' in cluster.run("dmg", "telemetry", "metrics", "--filter", "mirror_lag").stdout,
+        )
     finally:
         is_ending.set()
         writer.join()
@@ -133,9 +144,10 @@ def test_a_stream_never_overwrites_a_file_and_a_full_pool_leaves_no_container(en
     (folder / "large").write_bytes(os.urandom(MIB) * 200)
     engine.run("daos", "filesystem", "copy", folder / "large", "daos://tank/home/")
     engine.run("daos", "container", "create-snap", "tank", "home", "--snap", "monday")
-    assert "exists" in engine.run("daos", "container", "send", "tank", "home", "--snap", "monday", "-o", folder / "large", check=False).stderr
-    assert "not complete" in engine.run("daos", "container", "send", "tank", "home", "--snap", "monday", "-o", "/dev/full", check=False).stderr
-    assert "--output" in engine.run("daos", "-j", "container", "send", "tank", "home", "--snap", "monday", check=False).stdout
+    command = ["daos", "container", "send", "tank", "home", "--snap", "monday"]
+    assert "exists" in engine.run(*command, "-o", folder / "large", check=False).stderr
+    assert "not complete" in engine.run(*command, "-o", "/dev/full", check=False).stderr
+    assert "--output" in engine.run(*command, "-j", check=False).stdout
     piped = engine.run("sh", "-c", "daos container send tank home --snap monday | daos container receive small home", check=False)
     assert "no space" in piped.stderr
     assert engine.json("daos", "container", "list", "small")["containers"] == []

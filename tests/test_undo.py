@@ -43,9 +43,10 @@ def test_a_removed_folder_comes_back_without_a_snapshot(home):
     engine.run("daos", "filesystem", "restore", url(home, "/results/paper"), "--epoch", str(done["before"]), "--to", "/undone")
     assert (root / "undone").read_text() == "new\n"
     home.output(root, "rm -r results")
-    engine.run("daos", "filesystem", "restore", root / "results/paper", "--epoch", str(first))
+    restore[3] = root / "results/paper"
+    engine.run(*restore)
     assert (root / "results/paper").read_text() == "first"
-    assert engine.run("daos", "filesystem", "restore", root / "results/paper", "--epoch", str(first), "--to", "/none/", check=False).returncode
+    assert engine.run(*restore, "--to", "/none/", check=False).returncode
     missing = engine.run("daos", "filesystem", "restore", url(home, "/never"), "--epoch", str(first), check=False)
     assert "filesystem versions" in missing.stderr
 
@@ -74,7 +75,8 @@ def test_changes_have_a_cursor_and_diff_looks_into_moved_folders(home):
     expected = ["changed /c/changed", "made    /c/made", "moved   /a/ -> /moved/", "removed /c/gone"]
     assert sorted(listed.stdout.splitlines()) == expected
     cursor, paths = "monday", []
-    while (page := engine.json("daos", "filesystem", "changes", url(home, "/link"), "--since", cursor, "--limit", "1"))["changes"]:
+    one_more = ["daos", "filesystem", "changes", url(home, "/link"), "--limit", "1", "--since"]
+    while (page := engine.json(*one_more, cursor))["changes"]:
         cursor = page["cursor"]
         paths += [change["path"] for change in page["changes"]]
     assert sorted(paths) == ["/c/changed", "/c/gone", "/c/made"]

@@ -103,6 +103,7 @@ fn commands(number: u128) -> Vec<Command> {
         capabilities: Capabilities::WRITE.with(Capabilities::READ),
         flags: HandleFlags::new(false, true),
         cookie: Cookie(7),
+        force: false,
     };
     let label = |name: String| name.parse().ok();
     let attribute = |name: u128, value| (format!("a{name}"), value);
