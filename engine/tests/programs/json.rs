@@ -58,6 +58,7 @@ pub fn every_command() {
     let server_file = engine.scratch().join("written.yml").display().to_string();
     let report = engine.scratch().join("report.tar.gz").display().to_string();
     let back = engine.scratch().join("back").display().to_string();
+    let stream = engine.scratch().join("stream").display().to_string();
     // (program, arguments that work, and how to make them fail by another last argument.)
     let dmg: &[(&[&str], Option<&str>)] = &[
         (&["system", "query"], None),
@@ -138,6 +139,11 @@ pub fn every_command() {
         (&["object", "query", "tank", "box", "12001ff00000000.7.1"], Some("banana")),
         (&["container", "create-snap", "--snap", "first", "tank", "box"], Some("absent")),
         (&["container", "list-snaps", "tank", "box"], Some("absent")),
+        (&["container", "send", "tank", "box", "--output", &stream, "--snap", "first"], Some("absent")),
+        (&["container", "receive", "tank", "copy", "--input", &stream], Some(&source)),
+        (&["container", "mirror", "tank", "box", "--to", "tank/copy"], Some("absent/copy")),
+        (&["container", "promote", "tank", "copy"], Some("copy")),
+        (&["container", "rollback", "tank", "box", "--snap", "first"], Some("absent")),
         (&["container", "destroy-snap", "--snap", "first", "tank", "box"], Some("absent")),
         (&["container", "snapshots", "--every", "1h", "tank", "tree"], Some("absent")),
         (
@@ -159,6 +165,9 @@ pub fn every_command() {
             &["filesystem", "set-attr", "--oclass", "S1", "daos://tank/tree/folder"],
             Some("daos://tank/absent"),
         ),
+        (&["filesystem", "versions", "daos://tank/tree/file"], Some("daos://tank/tree/absent")),
+        (&["filesystem", "restore", "daos://tank/tree/file", "--at", "now"], Some("soon")),
+        (&["filesystem", "changes", "daos://tank/tree/", "--since", "now"], Some("soon")),
         (&["filesystem", "diff", "daos://tank/tree/", "now"], Some("soon")),
         (
             &["filesystem", "move", "daos://tank/tree/put", "daos://tank/tree/folder"],

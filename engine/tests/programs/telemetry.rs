@@ -8,7 +8,7 @@ use std::{
 use daos::{At, Epoch, FabricChoice, ObjectType, OpenOptions};
 use rustix::process::Signal;
 
-use crate::engine::{Engine, wait_for};
+use crate::engine::{Engine, program, wait_for};
 
 /// The metrics as they were at one moment.
 pub struct Metrics(String);
@@ -103,7 +103,13 @@ pub fn page() {
             .is_some_and(|samples| samples.iter().all(|next| next["at_ms"].as_u64() > Some(at)))
     );
     // What is shipped for Prometheus and Grafana asks for metrics that there are.
-    let metrics = get(port, "/metrics");
+    let arguments = ["container", "mirror", "tank", "tree", "--to", "tank/copy", "--every", "1h", "--quiet"];
+    let mut mirror = program("daos").arg("--dir").arg(engine.dir()).args(arguments).spawn().expect("started");
+    let metrics = wait_for("lag of the mirror", || {
+        Some(get(port, "/metrics")).filter(|text| text.contains("engine_mirror_lag"))
+    });
+    mirror.kill().expect("killed");
+    mirror.wait().expect("ended");
     for text in [include_str!("../../package/alerts.yml"), include_str!("../../package/grafana.json")] {
         let words = text.split(|letter: char| !letter.is_ascii_lowercase() && letter != '_');
         let names: Vec<_> = words.filter(|word| word.starts_with("engine_")).collect();

@@ -13,7 +13,7 @@ from typing_extensions import Buffer
 _Name: TypeAlias = str | bytes
 _Result = TypeVar("_Result")
 
-__all__ = ["Array", "Client", "Conflict", "Container", "DaosError", "Document", "Entry", "File", "Interrupted", "Kv", "Mapped", "Memory", "Mount", "OptimisticTransaction", "Pool", "Transaction", "connect", "settle"]
+__all__ = ["Array", "Changes", "Client", "Conflict", "Container", "DaosError", "Document", "Entry", "File", "FileChange", "Interrupted", "Kv", "Mapped", "Memory", "Mount", "OptimisticTransaction", "Pool", "RecordChange", "Transaction", "connect", "settle"]
 
 class DaosError(Exception): ...
 class Interrupted(DaosError): ...
