@@ -160,3 +160,18 @@ def test_a_time_means_the_same_moment_when_a_failed_restore_is_run_again(engine,
     assert engine.json(*restore)["epoch"] == pin["epoch"]
     assert engine.json("daos", "container", "list-snaps", "tank", "home")["snapshots"] == []
     assert engine.json("daos", "filesystem", "stat", "daos://tank/home/back")["size"] == 8 * MIB
+
+
+def test_a_rollback_that_finds_no_room_says_that_it_is_not_finished(engine, folder):
+    engine.run("dmg", "pool", "create", "--size", "160MiB", "small")
+    engine.run("daos", "container", "create", "small", "home", "--type", "POSIX")
+    for name in ("old", "new"):
+        (folder / name).write_bytes(os.urandom(MIB) * 50)
+        engine.run("daos", "filesystem", "copy", folder / name, "daos://small/home/file")
+        engine.run("daos", "container", "create-snap", "small", "home", "--snap", name)
+    rollback = ["daos", "container", "rollback", "small", "home", "--snap", "old"]
+    assert "not finished" in engine.run(*rollback, check=False).stderr
+    engine.run("dmg", "pool", "resize", "small", "--size", "400MiB")
+    assert engine.json(*rollback)["unfinished_snapshot"]
+    engine.run("daos", "filesystem", "copy", "daos://small/home/file", folder / "back")
+    assert (folder / "back").read_bytes() == (folder / "old").read_bytes()

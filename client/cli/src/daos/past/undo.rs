@@ -247,6 +247,13 @@ pub async fn rollback(
             bar.show(traffic);
         };
         let mut done = pool.container_rollback(&uuid, epoch, force, report).await.map_err(Failure::from);
+        if let Err(failure) = &mut done
+            && has_begun
+            && container.handle().is_timed()
+        {
+            failure.message +=
+                ". The rollback is not finished: files may mix both states until it is run again";
+        }
         let disconnected = pool.disconnect().await;
         if let Some(pin) = pin.filter(|_| done.is_ok() || !has_begun)
             && let Ok(writer) = as_writer().await
