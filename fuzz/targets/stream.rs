@@ -1,5 +1,5 @@
-//! Any bytes as a stream of `daos container send`, also with the checksums that a forger would give them: read without a panic, and
-//! what was read says itself again.
+//! Any bytes as a stream of `daos container send`, as they are and with forged checksums. The reader never panics. Frames that it
+//! accepts are the same after another write and read.
 #![no_main]
 
 use daos_dsr::stream::{Frame, MAGIC, StreamReader, StreamWriter, VERSION};

@@ -88,8 +88,8 @@ impl<E: Env> Fs<Container<E>> {
     /// Lists what has changed from this state to a later one, behind the [cursor](PathChanges::cursor) `after`. Both are mounted at
     /// an epoch in which nothing changes any more.
     ///
-    /// It costs what has changed. All entries are scanned only for the names of a changed file that has several, or that was being
-    /// written in both states; and for the paths of folders of a transactional container, or of release 0.1.0.
+    /// It costs what has changed, except in two cases that scan all entries. One is a changed file that has several names, or is being
+    /// written in both states. The other is a folder of a transactional container, or of release 0.1.0.
     pub fn changes_until(
         &self,
         later: &Self,

@@ -5,8 +5,7 @@
 //!
 //! # Invariants
 //!
-//! * The differences are those of the container, whatever its pool is like: keys of a store that splits are the user's, and widths
-//!   of arrays are left out.
+//! * The differences do not depend on the pool's shape. A store that splits gives the user's keys. Widths of arrays are left out.
 //! * Each is given once. An exception is a key of a store that splits: it may come twice if it has moved.
 //! * [`LANES`] targets are read at a time, each with [`NAMES_BYTES_MAX`] of memory at most.
 

@@ -40,7 +40,7 @@ pub struct Header {
     pub taken_ms: u64,
     /// The name of the snapshot, if it has one.
     pub name: Option<Label>,
-    /// Who chooses epochs.
+    /// Whether the container is timed or transactional.
     pub kind: ContainerKind,
     /// Layout of the upper layer, such as `POSIX`.
     pub layout: String,
