@@ -161,6 +161,21 @@ def test_a_replaced_drive_is_not_taken_for_a_new_one(rack):
     assert_tree(node)
 
 
+def test_a_command_waits_for_an_engine_that_has_answered_and_is_still_starting(rack):
+    node = formatted(rack.node(kdev([rack.loop(256 * MIB)])))
+    node.run("dmg", "pool", "create", "--size", "128MiB", "tank")
+    # What a command has read just before the next engine removes the file of the killed one.
+    stale = rack.folder / "stale"
+    stale.mkdir()
+    shutil.copy(node.folder / "daos.json", stale)
+    for _ in range(3):
+        node.stop()
+        node.launch()
+        while node.run("dmg", "--dir", stale, "system", "query", check=False).returncode:
+            assert node.process.poll() is None
+        assert "tank" in node.run("daos", "pool", "list").stdout
+
+
 def test_a_device_with_a_file_system_is_refused_and_unchanged(rack):
     loops = [rack.loop(128 * MIB), rack.loop(128 * MIB)]
     subprocess.check_call(["mkfs.ext4", "-q", loops[1].path])

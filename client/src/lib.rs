@@ -47,6 +47,7 @@ mod key;
 mod objects;
 mod short_id;
 mod siblings;
+mod starting;
 mod system;
 mod transaction;
 pub mod verify;

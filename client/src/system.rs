@@ -10,7 +10,7 @@ use daos_types::input::Limit;
 use daos_xstream::Address;
 use serde::{Deserialize, Serialize};
 
-use crate::DaosError;
+use crate::{DaosError, starting};
 
 /// Version of the protocol that this client speaks.
 pub const PROTOCOL: u32 = daos_xstream::rpc::PROTOCOL_VERSION as u32;
@@ -57,10 +57,15 @@ pub struct RankTarget {
 }
 
 impl System {
-    /// Reads the file; of a folder, its `daos.json`.
+    /// Reads the file; of a folder, its `daos.json`. If the engine of that folder is starting, it waits for the file, 30 s at most.
     pub fn read(path: &Path) -> Result<Self, DaosError> {
         let file: PathBuf = if path.is_dir() { path.join("daos.json") } else { path.to_owned() };
         let wrong = |why: String| DaosError::NoSystem { path: file.clone(), why };
+        if !starting::await_address_file(&file, starting::PATIENCE) {
+            return Err(wrong(
+                "its engine runs, but does not serve yet; its log says what it does".to_owned(),
+            ));
+        }
         let text = File::open(&file).and_then(|source| AGENT_FILE.read_text(source));
         let text = text.map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => wrong("no engine is running there".to_owned()),
@@ -91,7 +96,8 @@ impl System {
         }
         let [given, running, stored] = USUAL.map(PathBuf::from);
         let of_several = (0..ENGINES_MAX).map(|engine| format!("/run/daos-engine-{engine}/daos.json").into());
-        let usual = [given, running].into_iter().chain(of_several).chain([stored]).find(|path| path.exists());
+        let is_there = |path: &PathBuf| path.exists() || starting::has_engine(path);
+        let usual = [given, running].into_iter().chain(of_several).chain([stored]).find(is_there);
         let (server_file, why) = (
             Path::new(SERVER_FILE),
             "its engine does not run: systemctl status daos-engine says why (daos-engine@0 for the first of several). \

@@ -1,0 +1,64 @@
+//! The wait for an engine that is starting: it has its socket, and no address file yet.
+//!
+//! Whoever has read the address file of a killed engine may get an answer from the next one, before that has written its own. So
+//! `dmg system query` can succeed while the file is missing, and the command behind it must not hear that no engine runs.
+
+use std::{path::Path, thread, time::Duration};
+
+use rustix::{
+    io::Errno,
+    net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with},
+};
+
+/// How long a client waits for the address file of an engine that is starting.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+/// Each look takes a place in the socket's queue until the engine accepts it, so looks become rare.
+const FIRST_PAUSE: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// Whether `file` is the address file of an engine that listens at its socket.
+pub(crate) fn has_engine(file: &Path) -> bool {
+    let knock = || {
+        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+        let socket = socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
+        connect(socket, &SocketAddrUnix::new(file.with_file_name("daos.sock"))?)
+    };
+    file.ends_with("daos.json") && matches!(knock(), Ok(()) | Err(Errno::AGAIN))
+}
+
+/// Waits for as long as `file` is missing and its engine is there. False: that still holds after `patience`.
+#[expect(clippy::disallowed_methods, reason = "a client has no scheduler before it has found its system")]
+pub(crate) fn await_address_file(file: &Path, patience: Duration) -> bool {
+    let (mut waited, mut pause) = (Duration::ZERO, FIRST_PAUSE);
+    while matches!(file.try_exists(), Ok(false)) && has_engine(file) {
+        if waited >= patience {
+            return false;
+        }
+        thread::sleep(pause);
+        waited += pause;
+        pause = PAUSE_MAX.min(pause * 2);
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use daos_xstream_local::{LocalOptions, LocalServer};
+
+    use super::*;
+
+    #[test]
+    fn only_the_missing_file_of_an_engine_that_listens_is_waited_for() {
+        let folder = tempfile::tempdir().unwrap();
+        let (file, socket) = (folder.path().join("daos.json"), folder.path().join("daos.sock"));
+        let waits = |file: &Path| !await_address_file(file, Duration::from_millis(20));
+        assert!(!waits(&file), "no socket");
+        drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
+        assert!(!waits(&file), "the socket of a killed engine");
+        let _engine = LocalServer::bind(&socket, 1, LocalOptions::default()).unwrap();
+        assert!(waits(&file));
+        assert!(!waits(&folder.path().join("other.json")));
+        std::fs::write(&file, "").unwrap();
+        assert!(!waits(&file));
+    }
+}
