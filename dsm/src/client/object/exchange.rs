@@ -1,0 +1,237 @@
+//! One request to a target: it is repeated until it is answered, and follows the pool map meanwhile.
+
+use daos_xstream::{
+    Access, Address, Env, IoBuffer, PeerId, RemoteBuffer,
+    rpc::{Call, Opcode, OrderedCall, Reply, RpcError, Status},
+};
+
+use super::{ObjectAddress, ObjectIo};
+use crate::{
+    client::{
+        DsmError,
+        caller::{Patience, Verdict, judge},
+    },
+    rpc::{
+        module,
+        object::{CALL_PLACE, set_call},
+        object_procedure as procedure,
+    },
+};
+
+impl<E: Env> ObjectIo<E> {
+    /// Sends a request until it is answered, and lends `bulk` out for each attempt.
+    pub(super) async fn exchange(
+        &self,
+        mut at: ObjectAddress,
+        procedure: u8,
+        mut bulk: Option<(IoBuffer, Access)>,
+        encode: impl Fn(&mut Vec<u8>, Option<RemoteBuffer>),
+    ) -> (Option<IoBuffer>, Result<Reply, DsmError>) {
+        if self.container.pool().map().targets().len() <= at.ordinal as usize {
+            match Box::pin(self.learn_growth(at)).await {
+                Ok(ordinal) => at.ordinal = ordinal,
+                Err(error) => return (bulk.map(|(buffer, _)| buffer), Err(error)),
+            }
+        }
+        let changes = procedure::changes(procedure);
+        let mut shown = None;
+        if self.container.may_be_copy() {
+            match Box::pin(self.container.epoch_to_read(changes)).await {
+                Ok(epoch) => {
+                    shown = epoch.filter(|_| {
+                        matches!(procedure, procedure::FETCH | procedure::QUERY | procedure::ENUMERATE)
+                    });
+                }
+                Err(error) => return (bulk.map(|(buffer, _)| buffer), Err(error)),
+            }
+        }
+        let ordered =
+            if changes { Some(OrderedCall::begin(self.container.caller().endpoint()).await) } else { None };
+        let mut body = self.shared.scratch.borrow_mut().pop().unwrap_or_default();
+        let mut patience = self.container.caller().patience();
+        // Kept until the call has ended: a repetition has the same number.
+        let call = match (changes && self.container.is_timed()).then(|| self.shared.calls.begin()).transpose()
+        {
+            Ok(call) => call,
+            Err(error) => return (bulk.map(|(buffer, _)| buffer), Err(error)),
+        };
+        let encode = |body: &mut Vec<u8>, remote| {
+            encode(body, remote);
+            if let Some(shown) = shown {
+                crate::rpc::history::limit_epoch(body, shown);
+            }
+            if let Some(call) = &call {
+                let place = if procedure == procedure::TRANSACT { 0 } else { CALL_PLACE };
+                set_call(body, place, call.number());
+            }
+        };
+        // An attempt may have been carried out, or still be.
+        let mut in_doubt = false;
+        let result = loop {
+            let timing = (&patience, ordered.as_ref());
+            let error = match self.attempt(at, procedure, &mut bulk, &encode, &mut body, timing).await {
+                Ok(reply) => break Ok(reply),
+                Err(error) => error,
+            };
+            tracing::debug!(ordinal = at.ordinal, procedure, %error, "an attempt has failed");
+            let verdict = match &error {
+                RpcError::Refused {
+                    status: Status::STALE_MAP | Status::WRONG_RANK | Status::BAD_TARGET,
+                    ..
+                } => {
+                    self.shared.lost.set(true);
+                    patience.hurry();
+                    Verdict::Again
+                }
+                error => judge(error),
+            };
+            match verdict {
+                // Its engine may stand still, and another one serve in its place.
+                Verdict::Again if matches!(error, RpcError::TimedOut) => self.shared.lost.set(true),
+                Verdict::Again if patience.is_time_to_look() => self.shared.lost.set(true),
+                Verdict::Again => {}
+                Verdict::Reconnect => self.forget(at.ordinal),
+                Verdict::Final if self.has_moved(at.ordinal, &error).await => self.forget(at.ordinal),
+                Verdict::Final => break Err(DsmError::from_rpc(error)),
+            }
+            in_doubt |= !error.nothing_changed();
+            // The map is looked at before the next attempt: it may say that the target is out.
+            if self.shared.lost.get() {
+                match self.look_around(at).await {
+                    Ok(()) => {}
+                    // Only a repetition with the same number can tell whether the change was made. It goes to the same target:
+                    // a restart of its engine makes a new map, too.
+                    Err(DsmError::StaleMap { version }) if in_doubt && call.is_some() => {
+                        at.map_version = version
+                    }
+                    Err(error) => break Err(error),
+                }
+            }
+            if let Err(error) = patience.pause(error).await {
+                break Err(error);
+            }
+        };
+        if let Some(ordered) = ordered {
+            if let Err(DsmError::TimedOut { .. }) = result {
+                ordered.expire().await;
+            }
+            ordered.end();
+        }
+        body.clear();
+        self.shared.scratch.borrow_mut().push(body);
+        let result = result.map_err(|error| if in_doubt { error.late() } else { error });
+        (bulk.map(|(buffer, _)| buffer), result)
+    }
+
+    pub(super) async fn attempt(
+        &self,
+        at: ObjectAddress,
+        procedure: u8,
+        bulk: &mut Option<(IoBuffer, Access)>,
+        encode: &impl Fn(&mut Vec<u8>, Option<RemoteBuffer>),
+        body: &mut Vec<u8>,
+        (patience, ordered): (&Patience<'_, E>, Option<&OrderedCall<'_, E>>),
+    ) -> Result<Reply, RpcError> {
+        let (peer, rank, target) = self.target(at.ordinal).await?;
+        let call = Call {
+            opcode: Opcode::new(module::OBJECT, procedure),
+            rank,
+            target,
+            map_version: at.map_version,
+            handle: self.container.handle(),
+            flags: 0,
+            timeout: patience.attempt(),
+        };
+        let endpoint = self.container.caller().endpoint();
+        let _waiting = self.wait_for(at.ordinal);
+        let lent = match bulk.take() {
+            None => None,
+            Some((buffer, access)) => match endpoint.expose(peer, buffer, access) {
+                Ok((exposed, remote)) => Some((exposed, remote, access)),
+                Err((buffer, error)) => {
+                    *bulk = Some((buffer, access));
+                    return Err(error);
+                }
+            },
+        };
+        body.clear();
+        encode(body, lent.as_ref().map(|(_, remote, _)| *remote));
+        let result = match ordered {
+            Some(ordered) => ordered.attempt(peer, &call, &[body], patience.attempt_end()).await,
+            None => endpoint.call(peer, &call, &[body]).await,
+        };
+        *bulk = lent.map(|(exposed, _, access)| (endpoint.withdraw(exposed, result.is_ok()), access));
+        result
+    }
+
+    /// Peer, rank and index of a target.
+    async fn target(&self, ordinal: u32) -> Result<(PeerId, u32, u32), RpcError> {
+        let map = self.follow_map();
+        let Some(target) = map.targets().get(ordinal as usize) else {
+            return Err(RpcError::Refused {
+                status: Status::INVALID,
+                map_version: map.version(),
+                message: format!("the pool has no target of ordinal {ordinal}"),
+            });
+        };
+        if target.is_lost() {
+            return Err(RpcError::Refused {
+                status: Status::MEDIA_FAILED,
+                map_version: map.version(),
+                message: format!("vpool {ordinal} of the pool is lost: its last replica was given up"),
+            });
+        }
+        let peer = match self.shared.ways.peer(ordinal as usize) {
+            Some(peer) => peer,
+            None => {
+                let peer = Box::pin(self.connect(ordinal, target)).await?;
+                self.shared.ways.connected(ordinal as usize, peer);
+                peer
+            }
+        };
+        Ok((peer, target.id.rank, target.id.index))
+    }
+
+    /// Whether a target is elsewhere by now, whose media have failed: another engine may serve what it had.
+    async fn has_moved(&self, ordinal: u32, error: &RpcError) -> bool {
+        if !matches!(error, RpcError::Refused { status: Status::MEDIA_FAILED | Status::READ_ONLY, .. }) {
+            return false;
+        }
+        let place = self.addresses(ordinal);
+        self.container.pool().refresh_map().await.is_ok() && self.addresses(ordinal) != place
+    }
+
+    pub(super) fn addresses(&self, ordinal: u32) -> Option<Vec<Address>> {
+        Some(self.container.pool().map().targets().get(ordinal as usize)?.addresses.clone())
+    }
+
+    fn forget(&self, ordinal: u32) {
+        self.shared.lost.set(true);
+        if let Some(peer) = self.shared.ways.disconnected(ordinal as usize) {
+            self.container.caller().forget(peer);
+        }
+    }
+
+    /// After trouble with a target: tells the service that this handle's owner lives, and looks at the pool map. Trouble
+    /// with the service is left to the next attempt.
+    async fn look_around(&self, at: ObjectAddress) -> Result<(), DsmError> {
+        match self.container.epoch_query().await {
+            Ok(_) => {}
+            Err(error @ DsmError::Refused { .. }) => return Err(error),
+            Err(_) => return Ok(()),
+        }
+        match self.container.pool().refresh_map().await {
+            Ok(map) => {
+                self.shared.lost.set(false);
+                match map.version() > at.map_version && at.map_version != 0 {
+                    true => Err(DsmError::StaleMap { version: map.version() }),
+                    false => Ok(()),
+                }
+            }
+            // Without a map there is no way on. Somebody has to connect again.
+            Err(error) if error.status() == Status::BAD_HANDLE => Err(error),
+            Err(error @ DsmError::BadReply(_)) => Err(error),
+            Err(_) => Ok(()),
+        }
+    }
+}
