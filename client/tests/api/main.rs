@@ -5,6 +5,7 @@ mod conditions;
 mod dynamic;
 mod future_sizes;
 mod history;
+mod interrupted_undos;
 mod reference;
 mod restoring;
 mod shared_bytes;

@@ -16,19 +16,19 @@ use crate::{
     history::{pool_with, receive, stream},
 };
 
-type Files = Fs<Objects<SimEnv>>;
+pub type Files = Fs<Objects<SimEnv>>;
 
-const FAR: u64 = 5 << 20;
+pub const FAR: u64 = 5 << 20;
 
-fn posix(kind: ContainerKind) -> ContainerProperties {
+pub fn posix(kind: ContainerKind) -> ContainerProperties {
     ContainerProperties { layout: "POSIX".to_owned(), kind, ..ContainerProperties::default() }
 }
 
-fn mine() -> Attributes {
+pub fn mine() -> Attributes {
     Attributes::new(0o750, 7, 8)
 }
 
-async fn put(fs: &Files, path: &str, offset: u64, data: &[u8]) {
+pub async fn put(fs: &Files, path: &str, offset: u64, data: &[u8]) {
     let file = match fs.open(path).await {
         Err(FsError::NotFound(_)) => fs.create(path, mine()).await,
         opened => opened,
@@ -38,7 +38,7 @@ async fn put(fs: &Files, path: &str, offset: u64, data: &[u8]) {
     file.close().await.unwrap();
 }
 
-async fn pause(container: &Container<SimEnv>, seconds: u64) {
+pub async fn pause(container: &Container<SimEnv>, seconds: u64) {
     let clock = container.env().clock();
     clock.sleep_until(clock.now() + Duration::from_secs(seconds)).await;
 }

@@ -3,16 +3,19 @@
 use std::collections::BTreeSet;
 
 use daos_types::{
-    Among, ChangedName, Checksum, Content, Difference, Epoch, EpochRange, NamesAnchor, ObjectClass,
-    ObjectType, Reach, Start,
+    Among, ChangedName, Checksum, Content, Difference, Epoch, EpochRange, KeyOrder, NamesAnchor, ObjectClass,
+    ObjectId, ObjectType, Reach, Start,
 };
-use daos_vos::{Checksums, Comparison, Conflict, Container, ExtentData, ExtentUpdate, Update};
+use daos_vos::{
+    Anchor, BOOKMARKS, Checksums, Comparison, Conflict, Container, ExtentData, ExtentUpdate, Pool, Update,
+};
 use daos_xstream_sim::SimEnv;
 
 use crate::support::{
     Random,
     arrays::{object, writer},
     driver::{Plan, Readable, change, objects, verify},
+    paged::{MIB, Open, World},
     pool,
     reference::{Answer, Reference},
 };
@@ -173,5 +176,36 @@ fn an_array_with_many_newer_extents_is_compared_in_slices() {
             [Content::Data(1 << 40..(1 << 40) + 1)]
         );
         assert!((4..200).contains(&calls), "{calls} calls");
+    });
+}
+
+#[test]
+fn the_journal_of_a_destroyed_container_does_not_come_back_after_a_power_cut() {
+    fn has_journal(pool: &Pool<SimEnv>) -> bool {
+        let ((high, low), order) = (pool::CONTAINER.as_u64_pair(), KeyOrder::Lexical);
+        let journal = ObjectId::new(ObjectType::KeyValue, order, order, ObjectClass(1), (1, high, low));
+        let (store, mut found) = (pool.container_open(BOOKMARKS).expect("bookmarks"), false);
+        store
+            .enumerate_keys(journal, Epoch::MAX, &mut Anchor::default(), 1, |_| found = true)
+            .expect("listed");
+        found
+    }
+    let world = World::new(1, None);
+    world.run(async |env| {
+        let open = Open::create(&env, 64 * MIB, 16 * MIB).await;
+        open.fill(0..100).await;
+        for number in 0..100 {
+            open.put(number, 2).await.expect("room");
+        }
+        let behind = EpochRange { low: Epoch(2), high: Epoch(2) };
+        let _ = open.container.aggregate_noting(behind, ObjectClass(0)).await.expect("aggregated");
+        let _ = open.pool.flush().await.expect("durable");
+        assert!(has_journal(&open.pool));
+        let sealed = open.pool.container_destroy(pool::CONTAINER).await.expect("destroyed");
+        let _ = open.pool.persisted(sealed).await.expect("durable");
+    });
+    world.run(async |env| {
+        let pool = Pool::open(&env, "pool").await.expect("it opens");
+        assert!(!pool.paged(|| Ok::<_, daos_vos::Error>(has_journal(&pool))).await.expect("read"));
     });
 }
