@@ -5,9 +5,10 @@ import os
 import shutil
 import signal
 import subprocess
+import time
 
 import pytest
-from cluster import wait_until
+from cluster import TIMEOUT_SECONDS, wait_until
 from drives import MIB, Rack, kdev
 from trees import contents, make_tree
 
@@ -171,8 +172,10 @@ def test_a_command_waits_for_an_engine_that_has_answered_and_is_still_starting(r
     for _ in range(3):
         node.stop()
         node.launch()
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        # Without a pause, which could miss the start.
         while node.run("dmg", "--dir", stale, "system", "query", check=False).returncode:
-            assert node.process.poll() is None
+            assert node.process.poll() is None and time.monotonic() < deadline
         assert "tank" in node.run("daos", "pool", "list").stdout
 
 

@@ -3,7 +3,11 @@
 //! Whoever has read the address file of a killed engine may get an answer from the next one, before that has written its own. So
 //! `dmg system query` can succeed while the file is missing, and the command behind it must not hear that no engine runs.
 
-use std::{path::Path, thread, time::Duration};
+use std::{
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
 
 use rustix::{
     io::Errno,
@@ -11,10 +15,10 @@ use rustix::{
 };
 
 /// How long a client waits for the address file of an engine that is starting.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
-/// Each look takes a place in the socket's queue until the engine accepts it, so looks become rare.
-const FIRST_PAUSE: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(250);
+const PATIENCE: Duration = Duration::from_secs(30);
+const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+/// A knock takes a place in the socket's queue until the engine accepts it, so knocks are rarer than looks for the file.
+const LOOKS_PER_KNOCK: u32 = 100;
 
 /// Whether `file` is the address file of an engine that listens at its socket.
 pub(crate) fn has_engine(file: &Path) -> bool {
@@ -26,17 +30,16 @@ pub(crate) fn has_engine(file: &Path) -> bool {
     file.ends_with("daos.json") && matches!(knock(), Ok(()) | Err(Errno::AGAIN))
 }
 
-/// Waits for as long as `file` is missing and its engine is there. False: that still holds after `patience`.
+/// Waits for as long as `file` is missing and its engine is there. False: it has given up, after [`PATIENCE`] or because `goes_on`
+/// said so.
 #[expect(clippy::disallowed_methods, reason = "a client has no scheduler before it has found its system")]
-pub(crate) fn await_address_file(file: &Path, patience: Duration) -> bool {
-    let (mut waited, mut pause) = (Duration::ZERO, FIRST_PAUSE);
-    while matches!(file.try_exists(), Ok(false)) && has_engine(file) {
-        if waited >= patience {
+pub(crate) fn await_address_file(file: &Path, mut goes_on: impl FnMut() -> bool) -> bool {
+    let (begun, is_missing) = (Instant::now(), || matches!(file.try_exists(), Ok(false)));
+    while is_missing() && has_engine(file) {
+        if begun.elapsed() >= PATIENCE || !goes_on() {
             return false;
         }
-        thread::sleep(pause);
-        waited += pause;
-        pause = PAUSE_MAX.min(pause * 2);
+        (0..LOOKS_PER_KNOCK).take_while(|_| is_missing()).for_each(|_| thread::sleep(LOOK_INTERVAL));
     }
     true
 }
@@ -51,7 +54,7 @@ mod tests {
     fn only_the_missing_file_of_an_engine_that_listens_is_waited_for() {
         let folder = tempfile::tempdir().unwrap();
         let (file, socket) = (folder.path().join("daos.json"), folder.path().join("daos.sock"));
-        let waits = |file: &Path| !await_address_file(file, Duration::from_millis(20));
+        let waits = |file: &Path| !await_address_file(file, || false);
         assert!(!waits(&file), "no socket");
         drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
         assert!(!waits(&file), "the socket of a killed engine");

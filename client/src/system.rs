@@ -59,9 +59,13 @@ pub struct RankTarget {
 impl System {
     /// Reads the file; of a folder, its `daos.json`. If the engine of that folder is starting, it waits for the file, 30 s at most.
     pub fn read(path: &Path) -> Result<Self, DaosError> {
+        Self::read_while(path, || true)
+    }
+
+    fn read_while(path: &Path, goes_on: impl FnMut() -> bool) -> Result<Self, DaosError> {
         let file: PathBuf = if path.is_dir() { path.join("daos.json") } else { path.to_owned() };
         let wrong = |why: String| DaosError::NoSystem { path: file.clone(), why };
-        if !starting::await_address_file(&file, starting::PATIENCE) {
+        if !starting::await_address_file(&file, goes_on) {
             return Err(wrong(
                 "its engine runs, but does not serve yet; its log says what it does".to_owned(),
             ));
@@ -86,25 +90,31 @@ impl System {
 
     /// Finds the system: at `path` if given, else where `DAOS_DIR` or `DAOS_AGENT_FILE` say, else where packages have it.
     pub fn find(path: Option<&Path>) -> Result<Self, DaosError> {
+        Self::find_while(path, || true)
+    }
+
+    /// The same, but it waits for an engine that is starting only while `goes_on` is true. That is asked several times a second.
+    pub fn find_while(path: Option<&Path>, goes_on: impl FnMut() -> bool) -> Result<Self, DaosError> {
         if let Some(path) = path {
-            return Self::read(path);
+            return Self::read_while(path, goes_on);
         }
         for variable in ["DAOS_DIR", "DAOS_AGENT_FILE"] {
             if let Some(path) = env::var_os(variable) {
-                return Self::read(Path::new(&path));
+                return Self::read_while(Path::new(&path), goes_on);
             }
         }
         let [given, running, stored] = USUAL.map(PathBuf::from);
         let of_several = (0..ENGINES_MAX).map(|engine| format!("/run/daos-engine-{engine}/daos.json").into());
-        let is_there = |path: &PathBuf| path.exists() || starting::has_engine(path);
-        let usual = [given, running].into_iter().chain(of_several).chain([stored]).find(is_there);
+        let usual = [given, running].into_iter().chain(of_several).find(|path| path.exists());
+        // Only that one lies beside the engine's socket.
+        let usual = usual.or_else(|| Some(stored).filter(|path| path.exists() || starting::has_engine(path)));
         let (server_file, why) = (
             Path::new(SERVER_FILE),
             "its engine does not run: systemctl status daos-engine says why (daos-engine@0 for the first of several). \
              For an engine that was started by hand, set DAOS_DIR to its folder",
         );
         match usual {
-            Some(path) => Self::read(&path),
+            Some(path) => Self::read_while(&path, goes_on),
             None if server_file.exists() => {
                 Err(DaosError::NoSystem { path: server_file.to_owned(), why: why.to_owned() })
             }

@@ -168,7 +168,7 @@ pub fn start_described(described: System) -> Result<System, Fault> {
     let mut state = lock(&library().state);
     let own = match &state.running {
         Some(running) => Ok(running.system.clone()),
-        None => System::find(None),
+        None => System::find_while(None, || false),
     };
     let system = own.ok().filter(|own| is_same(own, &described)).unwrap_or(described);
     start_for(&mut state, system)

@@ -4,7 +4,6 @@ use std::{
     any::Any,
     cell::{Cell, RefCell},
     collections::BTreeMap,
-    path::PathBuf,
     rc::Rc,
     sync::{
         Arc, Mutex, PoisonError,
@@ -127,8 +126,8 @@ struct Answer<T> {
 }
 
 impl Link {
-    pub fn connect(path: Option<PathBuf>) -> Result<Self, daos::DaosError> {
-        let client = Client::connect_to(&System::find(path.as_deref())?, FabricChoice::Nearest)?;
+    pub fn connect(system: &System) -> Result<Self, daos::DaosError> {
+        let client = Client::connect_to(system, FabricChoice::Nearest)?;
         let (things, last, epochs) = Default::default();
         let world = World { client: client.clone(), things, last, epochs };
         let threads = Threads::new(client, world);

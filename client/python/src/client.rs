@@ -2,7 +2,9 @@
 
 use std::{path::PathBuf, rc::Rc};
 
-use daos::{ContainerKind, ContainerProperties, DaosError, FormatOptions, History, OpenOptions, PoolSpec};
+use daos::{
+    ContainerKind, ContainerProperties, DaosError, FormatOptions, History, OpenOptions, PoolSpec, System,
+};
 use pyo3::{
     exceptions::PyValueError,
     prelude::*,
@@ -28,7 +30,14 @@ fn is_refusal(error: &DaosError) -> bool {
 #[pyfunction]
 #[pyo3(signature = (path = None))]
 pub fn connect(py: Python<'_>, path: Option<PathBuf>) -> PyResult<Client> {
-    let link = py.detach(|| Link::connect(path)).map_err(|error| raised(py, &error))?;
+    let mut signals = Ok(());
+    let goes_on = || {
+        signals = Python::attach(|py| py.check_signals());
+        signals.is_ok()
+    };
+    let link = py.detach(|| Link::connect(&System::find_while(path.as_deref(), goes_on)?));
+    signals?;
+    let link = link.map_err(|error| raised(py, &error))?;
     Ok(Client { link, is_async: false })
 }
 

@@ -7,6 +7,7 @@ import multiprocessing
 import os
 import resource
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -290,6 +291,27 @@ def test_a_fork_begins_anew(container):
     process.join()
     assert process.exitcode == 0
     assert container.kv(1).get("nothing") is None, "the parent goes on"
+
+
+def test_who_waits_for_an_engine_that_is_starting_can_be_interrupted(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("engine")
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
+        listener.bind(str(folder / "daos.sock"))
+        listener.listen()
+
+        def interrupt():
+            listener.accept()[0].close()
+            os.kill(os.getpid(), signal.SIGINT)
+
+        threading.Thread(target=interrupt, daemon=True).start()
+        begun = time.monotonic()
+        try:
+            with pytest.raises(KeyboardInterrupt):
+                daos.connect(folder)
+        finally:
+            signal.signal(signal.SIGINT, before)
+    assert time.monotonic() - begun < 29, "it has waited for as long as without the signal"
 
 
 def test_who_waits_for_an_engine_can_be_interrupted(container):

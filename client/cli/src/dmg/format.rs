@@ -95,13 +95,13 @@ async fn await_service(client: &Client) -> Result<(), Failure> {
 /// Finds an engine that may have been started a moment ago.
 #[allow(clippy::disallowed_methods, reason = "a program that has no client yet, and nothing else to do")]
 fn soon(find: impl Fn() -> Result<System, Failure>) -> Result<System, Failure> {
-    for _ in 1..TIMEOUT.as_millis() / LOOK_INTERVAL.as_millis() {
-        if let Ok(system) = find() {
-            return Ok(system);
+    let begun = std::time::Instant::now();
+    loop {
+        match find() {
+            Err(_) if begun.elapsed() < TIMEOUT => std::thread::sleep(LOOK_INTERVAL),
+            found => return found,
         }
-        std::thread::sleep(LOOK_INTERVAL);
     }
-    find()
 }
 
 /// Says how to empty a stopped engine that [`clear`] does not know.
