@@ -1,5 +1,6 @@
 //! What has changed between two epochs: records of objects, paths, and the versions of one path.
 
+use daos_dsp::history::is_gone;
 use daos_dsr::client::{ChangeList, Compared, Patch};
 use daos_types::{Among, Difference, Epoch};
 use daos_xstream::Env;
@@ -9,6 +10,8 @@ use crate::{ClientEnv, Container, DaosError};
 
 /// Longer values are named, and not given.
 const VALUE_BYTES_MAX: u32 = 1024;
+/// A reader takes no snapshot, so where history is short the present epoch may be gone before it is read.
+const VERSIONS_ATTEMPTS: u32 = 4;
 
 /// A listing of the records that differ between two epochs. Its memory is bounded, however many they are.
 pub struct ObjectChanges<E: Env = ClientEnv>(ChangeList<E>);
@@ -54,7 +57,15 @@ impl<E: Env> Container<E> {
 
     /// The versions of a path that history and snapshots still have, newest first.
     pub async fn versions(&self, path: impl AsRef<[u8]>) -> Result<Vec<FileVersion>, DaosError> {
-        let (newest, snapshots) = (self.settle(None).await?, self.snapshots().await?);
-        Ok(self.mount_at(newest).await?.versions(path.as_ref(), newest, &snapshots).await?)
+        let mut attempts = 1..VERSIONS_ATTEMPTS;
+        loop {
+            let (newest, snapshots) = (self.settle(None).await?, self.snapshots().await?);
+            let list =
+                async { Ok(self.mount_at(newest).await?.versions(path.as_ref(), newest, &snapshots).await?) };
+            match list.await {
+                Err(DaosError::Fs(error)) if is_gone(&error) && attempts.next().is_some() => {}
+                listed => return listed,
+            }
+        }
     }
 }

@@ -1,13 +1,16 @@
-//! Undos and promotions that meet a kill, the freeing of a file, or damage.
+//! Undos, versions and promotions that meet a kill, a stall, the freeing of a file, or damage.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-use daos::{At, Client, ContainerKind, DaosError, Epoch, ObjectId, OpenOptions, Pool, copy::Restore};
+use daos::{
+    At, Client, ContainerKind, ContainerProperties, DaosError, Epoch, History, ObjectId, OpenOptions, Pool,
+    copy::Restore,
+};
 use daos_xstream::{Clock, Env, both, join_all};
 use daos_xstream_sim::{Loss, SimEnv};
 
 use crate::{
-    common::Cluster,
+    common::{Cluster, open},
     history::{pool_with, receive, stream},
     restoring::{FAR, mine, pause, posix, put},
 };
@@ -158,4 +161,37 @@ fn a_transactional_restore_that_meets_damage_commits_nothing() {
             assert!(fs.read_file(path).await.unwrap() == b"new", "{path}");
         }
     });
+}
+
+#[test]
+fn versions_are_listed_by_a_client_that_stalls_beyond_the_history() {
+    for messages in 1.. {
+        let (cluster, has_ended) = (Cluster::new(13), Rc::new(Cell::new(false)));
+        cluster.run(|client| async move {
+            let properties = ContainerProperties { history: History::None, ..posix(ContainerKind::Timed) };
+            let (_, container) = pool_with(&client, properties).await;
+            put(&container.mount().await.unwrap(), "/file", 0, b"data").await;
+            container.close().await.unwrap();
+        });
+        cluster.start_client(|client| async move {
+            let container = open(&client, "source").await;
+            let fs = container.mount().await.unwrap();
+            loop {
+                put(&fs, "/other", 0, b"data").await;
+                pause(&container, 1).await;
+            }
+        });
+        let ends = has_ended.clone();
+        let stalling = cluster.start_client(move |client| async move {
+            assert_eq!(open(&client, "source").await.versions("/file").await.unwrap().len(), 1);
+            ends.set(true);
+        });
+        let is_due = || has_ended.get() || stalling.messages() >= messages;
+        cluster.sim.run_until(Duration::from_secs(60), is_due).unwrap();
+        if has_ended.get() {
+            return;
+        }
+        stalling.freeze(Duration::from_secs(12));
+        cluster.sim.run_until(Duration::from_secs(60), || has_ended.get()).unwrap();
+    }
 }

@@ -12,7 +12,7 @@ use daos_xstream::Env;
 pub use adoption::{MarkedEntry, is_of_clients};
 pub use locating::Hints;
 pub use paths::{ChangeKind, PathChange, PathChanges};
-pub use versions::FileVersion;
+pub use versions::{FileVersion, is_gone};
 
 use crate::{Fs, FsError, Inode, Options, directory::Place, folder::OWN_DKEY, fs::Shared, layout};
 

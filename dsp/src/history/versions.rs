@@ -131,6 +131,7 @@ impl<E: Env> Directory<Container<E>> {
     }
 }
 
-fn is_gone(error: &FsError) -> bool {
+/// Whether a call has failed because aggregation has taken its epoch.
+pub fn is_gone(error: &FsError) -> bool {
     matches!(error, FsError::Storage(DsrError::Target { status, .. }) if Status(*status) == Status::EPOCH_GONE)
 }
