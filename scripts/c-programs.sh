@@ -114,11 +114,14 @@ for mount in "$folder"/mount{1,2}; do
     dfuse tank/home "$mount"
 done
 "$folder/stories" tank home "$folder"/mount{1,2}
-"$folder/stories" tank home "$folder"/mount{1,2} killed &
+# A program may begin between two engines, when their folder has no address file.
+mkdir "$folder/agent"
+cp "$DAOS_DIR/daos.json" "$folder/agent"
+DAOS_DIR=$folder/agent "$folder/stories" tank home "$folder"/mount{1,2} killed &
 stories=$!
-"$folder/transactions" tank killed &
+DAOS_DIR=$folder/agent "$folder/transactions" tank killed &
 transactions=$!
-(for program in objects arrays objects arrays; do "$folder/$program" tank; done) &
+(for program in objects arrays objects arrays; do DAOS_DIR=$folder/agent "$folder/$program" tank; done) &
 objects=$!
 for _ in 1 2 3; do
     sleep 1.5
@@ -129,6 +132,6 @@ done
 for program in "$stories" "$transactions" "$objects"; do wait "$program"; done
 umount "$folder"/mount{1,2}
 # A process was killed, and the engine after it: that does not know yet.
-daos container destroy --force tank home
+DAOS_DIR=$folder/agent daos container destroy --force tank home
 left=$(daos -j container list tank)
 [ "$(jq '[.. | .uuid? // empty] | length' <<<"$left")" = 0 ] || { echo "containers are left: $left" >&2 && false; }

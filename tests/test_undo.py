@@ -24,6 +24,8 @@ def snapshot(home, name):
 def test_a_removed_folder_comes_back_without_a_snapshot(home):
     engine, root = home.engine, home.mount()
     expected = make_tree(root / "results", folders=2, files=3)
+    # All of the tree is older than the first version of the paper, also on a mount that gathers changes.
+    engine.run("daos", "filesystem", "versions", url(home, "/results"))
     (root / "results/paper").write_text("first")
     first = engine.json("daos", "filesystem", "versions", root / "results/paper")["versions"][0]["epoch"]
     (root / "results/paper").write_text("the second")
@@ -132,10 +134,11 @@ def test_an_undo_that_was_killed_is_finished_by_running_it_again(engine, folder,
 
 
 def test_a_moment_that_is_gone_is_told_with_the_oldest_one(engine):
-    engine.run("daos", "container", "create", "tank", "home", "--type", "POSIX", "--properties", "history:none")
+    engine.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
     engine.run("daos", "filesystem", "put", "daos://tank/home/file", input="one")
     old = str(engine.json("daos", "filesystem", "versions", "daos://tank/home/file")["versions"][0]["epoch"])
     engine.run("daos", "filesystem", "put", "daos://tank/home/file", input="second")
+    engine.run("daos", "container", "set-prop", "tank", "home", "--properties", "history:none")
     commands = [
         ["filesystem", "restore", "daos://tank/home/file", "--dry-run", "--epoch", old],
         ["filesystem", "changes", "daos://tank/home", "--since", old],
@@ -149,17 +152,17 @@ def test_a_moment_that_is_gone_is_told_with_the_oldest_one(engine):
 
 def test_a_time_means_the_same_moment_when_a_failed_restore_is_run_again(engine, folder):
     engine.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
-    (folder / "file").write_bytes(os.urandom(8 * MIB))
+    (folder / "file").write_bytes(os.urandom(MIB) * 32)
     engine.run("daos", "filesystem", "copy", folder / "file", "daos://tank/home/")
     time.sleep(6)
-    engine.run("daos", "container", "set-prop", "tank", "home", "--properties", "quota:9MiB")
+    engine.run("daos", "container", "set-prop", "tank", "home", "--properties", "quota:33MiB")
     restore = ["daos", "filesystem", "restore", "daos://tank/home/file", "--to", "/back", "--at", "5s ago"]
     assert "quota" in engine.run(*restore, check=False).stderr
     [pin] = engine.json("daos", "container", "list-snaps", "tank", "home")["snapshots"]
     engine.run("daos", "container", "set-prop", "tank", "home", "--properties", "quota:none")
     assert engine.json(*restore)["epoch"] == pin["epoch"]
     assert engine.json("daos", "container", "list-snaps", "tank", "home")["snapshots"] == []
-    assert engine.json("daos", "filesystem", "stat", "daos://tank/home/back")["size"] == 8 * MIB
+    assert engine.json("daos", "filesystem", "stat", "daos://tank/home/back")["size"] == 32 * MIB
 
 
 def test_a_rollback_that_finds_no_room_says_that_it_is_not_finished(engine, folder):

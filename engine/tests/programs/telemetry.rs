@@ -58,10 +58,13 @@ fn port_of(engine: &Engine) -> u16 {
 
 /// What an engine answers over HTTP.
 fn get(port: u16, path: &str) -> String {
-    let mut connection = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("connected");
-    write!(connection, "GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("asked");
-    let mut answer = String::new();
-    connection.read_to_string(&mut answer).expect("answered");
+    let ask = || {
+        let (mut connection, mut answer) = (TcpStream::connect((Ipv4Addr::LOCALHOST, port))?, String::new());
+        write!(connection, "GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
+        connection.read_to_string(&mut answer).map(|_| answer)
+    };
+    // The engine drops a connection on which a busy machine has let this process be silent.
+    let answer = wait_for("answer over HTTP", || ask().ok().filter(|answer| !answer.is_empty()));
     let (head, text) = answer.split_once("\r\n\r\n").expect("a head and a body");
     assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
     text.to_owned()
@@ -106,7 +109,8 @@ pub fn page() {
     let arguments = ["container", "mirror", "tank", "tree", "--to", "tank/copy", "--every", "1h", "--quiet"];
     let mut mirror = program("daos").arg("--dir").arg(engine.dir()).args(arguments).spawn().expect("started");
     let metrics = wait_for("lag of the mirror", || {
-        Some(get(port, "/metrics")).filter(|text| text.contains("engine_mirror_lag"))
+        Some(get(port, "/metrics"))
+            .filter(|text| text.contains("engine_mirror_lag") && text.contains("engine_mirror_interval"))
     });
     mirror.kill().expect("killed");
     mirror.wait().expect("ended");
