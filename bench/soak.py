@@ -168,7 +168,7 @@ class Worker(threading.Thread):
                 return
             # Either name has it, and never both.
             there = self.names()
-            if (name in there) == (to in there) and to not in self.files:
+            if (name in there) == (to in there) and to not in self.files and not self.soak.faults:
                 self.soak.fault(f"worker {self.number}: after mv {name} {to} there is {sorted(there)}")
             if name not in there:
                 self.files[to] = self.files.pop(name)

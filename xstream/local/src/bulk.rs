@@ -247,13 +247,7 @@ impl Area {
 
     /// Takes the key back and copies what the engine wrote to `bytes`.
     pub fn withdraw(&mut self, region: &Region, piece: Piece, key: u64, bytes: Option<&mut [u8]>) {
-        let revoked = revoke(region, piece, key);
-        if let Some(bytes) = bytes
-            && key & KEY_WRITE != 0
-        {
-            copy_written(region, piece, bytes);
-        }
-        if revoked { self.give_back(piece) } else { self.zombies.push(piece) }
+        if take_back(region, piece, key, bytes) { self.give_back(piece) } else { self.zombies.push(piece) }
     }
 
     /// Frees the pieces that the engine has let go since.
@@ -269,6 +263,17 @@ impl Area {
     pub fn is_unused(&self) -> bool {
         self.zombies.is_empty() && self.free == BTreeMap::from([(0, self.pages)])
     }
+}
+
+/// The part of a withdrawal that needs no [`Area`]. False: the engine is at the piece just now.
+pub(crate) fn take_back(region: &Region, piece: Piece, key: u64, bytes: Option<&mut [u8]>) -> bool {
+    let revoked = revoke(region, piece, key);
+    if let Some(bytes) = bytes
+        && key & KEY_WRITE != 0
+    {
+        copy_written(region, piece, bytes);
+    }
+    revoked
 }
 
 /// Clears the key unless the engine is at the piece just now.

@@ -19,11 +19,12 @@ use zerocopy::IntoBytes;
 
 use crate::{
     LocalCounters, LocalOptions, MESSAGE_BYTES_MAX,
-    bulk::{Piece, engine_read, engine_write},
+    bulk::{Piece, engine_read, engine_write, take_back},
     connect::Attempt,
     groups::peer_groups,
     handshake::Place,
     peer::{Peer, Role, State},
+    region::Region,
     ring::{Lie, PushError},
     server::{Acceptor, Seat},
     words::WORD_BYTES,
@@ -96,6 +97,7 @@ const GENERATION_MAX: u32 = (1 << 31) - 1;
 pub struct Exposed {
     fabric: Rc<Inner>,
     peer: PeerId,
+    region: Rc<Region>,
     piece: Piece,
     remote: RemoteBuffer,
     access: Access,
@@ -505,14 +507,22 @@ impl Fabric for LocalFabric {
             self.0.with_peer(peer, |peer| match &peer.role {
                 Role::Engine => Err(FabricError::Failed("an engine never exposes memory".to_owned())),
                 Role::Client { area, .. } => {
-                    area.borrow_mut().expose(&peer.region, random, buffer.as_slice(), access)
+                    let exposed =
+                        area.borrow_mut().expose(&peer.region, random, buffer.as_slice(), access)?;
+                    Ok((exposed, peer.region.clone()))
                 }
             })?
         });
         match taken {
-            Ok((piece, remote)) => {
-                Ok(Exposed { fabric: self.0.clone(), peer, piece, remote, access, buffer: Some(buffer) })
-            }
+            Ok(((piece, remote), region)) => Ok(Exposed {
+                fabric: self.0.clone(),
+                peer,
+                region,
+                piece,
+                remote,
+                access,
+                buffer: Some(buffer),
+            }),
             Err(error) => Err((buffer, error)),
         }
     }
@@ -572,13 +582,14 @@ impl Fabric for LocalFabric {
 
 impl Exposed {
     fn revoke(&self, buffer: Option<&mut IoBuffer>) {
-        // With the peer, its area is gone, and with it the exposure.
-        let _ = self.fabric.with_peer(self.peer, |peer| {
-            if let Role::Client { area, .. } = &peer.role {
-                let bytes = buffer.filter(|_| self.access == Access::Write).map(IoBuffer::as_mut_slice);
-                area.borrow_mut().withdraw(&peer.region, self.piece, self.remote.key, bytes);
+        let bytes = buffer.filter(|_| self.access == Access::Write).map(IoBuffer::as_mut_slice);
+        match self.fabric.with_peer(self.peer, Rc::clone).as_ref().map(|peer| &peer.role) {
+            Ok(Role::Client { area, .. }) => {
+                area.borrow_mut().withdraw(&self.region, self.piece, self.remote.key, bytes);
             }
-        });
+            // The engine may have answered before it went, so what it has written counts. Nobody needs the piece again.
+            _ => _ = take_back(&self.region, self.piece, self.remote.key, bytes),
+        }
     }
 }
 

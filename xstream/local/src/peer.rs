@@ -3,6 +3,7 @@
 use std::{
     cell::{Cell, RefCell},
     os::fd::OwnedFd,
+    rc::Rc,
     time::Instant,
 };
 
@@ -50,7 +51,8 @@ pub(crate) struct Peer {
     pub id: PeerId,
     pub role: Role,
     pub socket: OwnedFd,
-    pub region: Region,
+    /// Exposures keep it beyond the end of the connection.
+    pub region: Rc<Region>,
     pub credentials: Credentials,
     pub state: Cell<State>,
     /// Whether a message has come since the last sweep.
@@ -76,7 +78,7 @@ impl Peer {
             id,
             role,
             socket,
-            region,
+            region: Rc::new(region),
             credentials,
             state: Cell::new(State::Awake),
             busy: Cell::new(true),

@@ -321,3 +321,28 @@ fn an_exposure_outlives_neither_its_owner_nor_its_peer() {
     let refused = engine.expose(received.closed[0], IoBuffer::zeroed(1), Access::Read).err().unwrap().1;
     assert_eq!(refused, FabricError::PeerGone);
 }
+
+/// One poll hands out the last answer of an engine and forgets the engine. Its caller comes for the data after that.
+#[test]
+fn what_an_engine_has_written_and_answered_before_its_end_arrives() {
+    let Setup { engine, clients, .. } = setup(1);
+    let (client, peer) = &clients[0];
+    let exposed = client.expose(*peer, IoBuffer::copy_of(b"--------"), Access::Write).unwrap();
+    client.send(*peer, &[b"request"]).unwrap();
+    let mut received = Received::default();
+    while received.count() == 0 {
+        engine.poll(8, &mut received);
+    }
+    let caller = *received.messages.keys().next().unwrap();
+    let writing = pin!(engine.write(caller, client.remote(&exposed), 2, IoBuffer::copy_of(b"data")));
+    assert!(matches!(writing.poll(&mut Context::from_waker(Waker::noop())), Poll::Ready((_, Ok(())))));
+    engine.send(caller, &[b"answer"]).unwrap();
+    engine.disconnect(caller);
+
+    let mut received = Received::default();
+    while received.closed.is_empty() {
+        client.poll(8, &mut received);
+    }
+    assert_eq!(received.messages[peer], [b"answer"]);
+    assert_eq!(client.withdraw(exposed).as_slice(), b"--data--");
+}
