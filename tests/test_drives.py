@@ -297,9 +297,12 @@ def test_drives_that_fill_before_their_pool_refuse_writes_and_keep_the_rest(rack
         return pool["block_bytes"] - pool["block_bytes_free"]
 
     wait_until("the pool has its space back", lambda: block_bytes_used() < 12 * MIB)
-    assert "no space" in node.refused("daos", "filesystem", "copy", rack.folder / "small", "daos://tank/home/small")
-    # Before the kill, which may free clusters that were not synced.
-    free = node.drives()[0]["free_bytes"]
+    # Empty clusters go back to the drive in the background, which may be after the first refusal.
+    for attempt in range(5):
+        assert "no space" in node.refused("daos", "filesystem", "copy", rack.folder / "small", f"daos://tank/home/small{attempt}")
+        # Before the kill, which may free clusters that were not synced.
+        if (free := node.drives()[0]["free_bytes"]) < 8 * MIB:
+            break
     assert free < 8 * MIB
     node.stop()
     node.start()
