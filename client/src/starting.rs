@@ -1,7 +1,7 @@
 //! The wait for an engine that is starting: it has its socket, and no address file yet.
 //!
-//! Whoever has read the address file of a killed engine may get an answer from the next one, before that has written its own. So
-//! `dmg system query` can succeed while the file is missing, and the command behind it must not hear that no engine runs.
+//! A client that has read the address file of a killed engine may get an answer from the next engine, before the new file is written.
+//! So `dmg system query` can succeed while the file is missing, and the next command must not hear that no engine runs.
 
 use std::{
     path::Path,

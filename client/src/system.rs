@@ -106,7 +106,7 @@ impl System {
         let [given, running, stored] = USUAL.map(PathBuf::from);
         let of_several = (0..ENGINES_MAX).map(|engine| format!("/run/daos-engine-{engine}/daos.json").into());
         let usual = [given, running].into_iter().chain(of_several).find(|path| path.exists());
-        // Only that one lies beside the engine's socket.
+        // Of these files, only `stored` lies beside an engine's socket.
         let usual = usual.or_else(|| Some(stored).filter(|path| path.exists() || starting::has_engine(path)));
         let (server_file, why) = (
             Path::new(SERVER_FILE),

@@ -168,6 +168,7 @@ pub fn start_described(described: System) -> Result<System, Fault> {
     let mut state = lock(&library().state);
     let own = match &state.running {
         Some(running) => Ok(running.system.clone()),
+        // The described system serves as well, so a local engine that is starting is not waited for.
         None => System::find_while(None, || false),
     };
     let system = own.ok().filter(|own| is_same(own, &described)).unwrap_or(described);

@@ -587,7 +587,7 @@ impl Exposed {
             Ok(Role::Client { area, .. }) => {
                 area.borrow_mut().withdraw(&self.region, self.piece, self.remote.key, bytes);
             }
-            // The engine may have answered before it went, so what it has written counts. Nobody needs the piece again.
+            // The engine may have answered before it went, so what it has written counts. The area has gone with the peer.
             _ => _ = take_back(&self.region, self.piece, self.remote.key, bytes),
         }
     }

@@ -74,7 +74,7 @@ impl Uses {
     }
 }
 
-/// Who uses the objects of a pool on one target.
+/// The handles that use the objects of a pool on one target, and the notes about those objects.
 pub(in crate::target) struct Users(pub(super) RefCell<State>);
 
 #[derive(Default)]
