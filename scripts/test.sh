@@ -5,7 +5,7 @@
 #   --full    also the long checks: soak, chaos, packages, the guide, programs on a mount, fuzzing, sanitizers
 #   NAME      only the checks whose name contains it, such as sim, python or dsm/tests
 #
-# It needs root, for mounts, namespaces and other users. docs/testing.md says what is tested.
+# It needs root, for mounts, namespaces and other users. docs/dev/testing.md says what is tested.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

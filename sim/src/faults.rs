@@ -282,7 +282,7 @@ impl Cluster {
 
     /// One bit of a heap's file, or of the first half of its log, flips while the engine is down. It finds that out, or the
     /// bit did not matter. If it did not write that block again, the bit flips back, and nothing must be lost. (Damage to the newest
-    /// frame of the log looks like a torn write, as `docs/format.md` says.)
+    /// frame of the log looks like a torn write, as `docs/dev/format.md` says.)
     fn heap_is_tampered_with(&self, loss: Loss) -> Result<(), Stopped> {
         let disk = self.engine().disk();
         let (kind, part) = if self.sim.choose(3) == 0 { ("/heap", 1) } else { ("/log", 2) };

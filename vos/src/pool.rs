@@ -225,7 +225,7 @@ impl<E: Env> Pool<E> {
         Ok(found)
     }
 
-    /// The version of the format in which the pool is written (that of part II of `docs/format.md`).
+    /// The version of the format in which the pool is written (that of part II of `docs/dev/format.md`).
     pub fn format_version(&self) -> Result<u64, Error> {
         Ok(memory::read::<PoolRoot>(&self.0.store.heap(), self.0.root)?.version)
     }

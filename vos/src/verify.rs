@@ -1,4 +1,4 @@
-//! Verification of a pool: every checksum, and every invariant of `docs/format.md`, part II.
+//! Verification of a pool: every checksum, and every invariant of `docs/dev/format.md`, part II.
 //!
 //! A fault does not end the walk: what hangs on the damaged part is left out, everything else is looked at. So one fault in
 //! a tree is followed by others that it explains (blocks that nothing refers to, counts that are wrong).

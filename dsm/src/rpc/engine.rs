@@ -198,7 +198,7 @@ pub struct Joined {
 
 /// Counts the releases that add messages between engines, or stored formats. An engine also works at the feature level before its own.
 ///
-/// `docs/protocol.md` has the rules for a release that raises it.
+/// `docs/dev/protocol.md` has the rules for a release that raises it.
 pub const FEATURE_LEVEL: u32 = 1;
 
 /// Revocations in an answer, at most.

@@ -7,7 +7,7 @@
 //! * Bodies of control procedures ([`control`]) are postcard; lists in them are bounded by the size of a message.
 //! * What services and targets tell each other ([`target`]) is plain data too: no closure, no pointer. So it travels between engines
 //!   ([`engine`]).
-//! * A number that means something on the wire is never given another meaning; see `docs/protocol.md`.
+//! * A number that means something on the wire is never given another meaning; see `docs/dev/protocol.md`.
 
 pub mod cells;
 pub mod control;

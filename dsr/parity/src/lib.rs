@@ -16,7 +16,7 @@
 //! * Whatever a holder is told stays right for ever. So it may come late, twice, or from an engine whose term has ended.
 //! * New regions lie on the engines of their pool. Other engines are borrowed only for repairs, while the pool has too few.
 //!
-//! The reasons are in `docs/decisions/parity.md`.
+//! The reasons are in `docs/dev/decisions/parity.md`.
 
 #![deny(unsafe_code)]
 

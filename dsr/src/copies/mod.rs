@@ -17,7 +17,7 @@
 //! * Bytes travel with a checksum. A holder refuses those that arrive damaged, and the sender repeats them.
 //! * A holder takes changes of one session only. It has forgotten the session when it has restarted: it may lack what it had not flushed.
 //!
-//! The reasons are in `docs/decisions/copies.md`.
+//! The reasons are in `docs/dev/decisions/copies.md`.
 
 mod adoption;
 mod doubts;

@@ -1,7 +1,7 @@
 //! The redundancy of pools that have their own: where the replicas of each vpool lie, and which of them serves.
 //!
 //! All of it is pure. [`states`] says how a row may change. The placer compares a pool with what it should be, and proposes such
-//! changes: failover, return, repair, drain, rebalance and a rolling restart are all that. The reasons are in `docs/decisions/vpools.md`.
+//! changes: failover, return, repair, drain, rebalance and a rolling restart are all that. The reasons are in `docs/dev/decisions/vpools.md`.
 
 use std::rc::Rc;
 

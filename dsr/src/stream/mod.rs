@@ -1,4 +1,4 @@
-//! The stream of `daos container send`: a snapshot, or what it has changed since an older one. `docs/format.md` has its bytes.
+//! The stream of `daos container send`: a snapshot, or what it has changed since an older one. `docs/dev/format.md` has its bytes.
 //!
 //! # Invariants
 //!

@@ -1,4 +1,4 @@
-//! The position of a walk over all records, as bytes that outlive a restart. `docs/format.md` has the layout.
+//! The position of a walk over all records, as bytes that outlive a restart. `docs/dev/format.md` has the layout.
 
 use daos_types::{EpochRange, ObjectId};
 

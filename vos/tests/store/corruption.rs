@@ -1,5 +1,5 @@
 //! A flipped bit anywhere on media is found, with its place, or is harmless: never wrong data. Which of the two is known
-//! before, for every byte of the files, from `docs/format.md` and from what the store says it has recorded.
+//! before, for every byte of the files, from `docs/dev/format.md` and from what the store says it has recorded.
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
@@ -61,7 +61,7 @@ enum Part {
     UnwrittenPage,
     /// `log`: a frame that opening applies, with another after it, or which the super-block promises.
     Frame,
-    /// `log`: the last one, if nothing promises it: damaged, it is what a torn write leaves (`docs/format.md`).
+    /// `log`: the last one, if nothing promises it: damaged, it is what a torn write leaves (`docs/dev/format.md`).
     NewestFrame,
     /// `log`: zeros after the payload of such a frame.
     FramePadding,
@@ -89,7 +89,7 @@ impl Part {
 const BLOCK: usize = 4096;
 
 fn heap_parts(heap: &[u8]) -> Vec<Part> {
-    // docs/format.md, "`heap`: checkpoint of the arena".
+    // docs/dev/format.md, "`heap`: checkpoint of the arena".
     let blocks = heap.len() / BLOCK;
     let batch = (blocks / 32).clamp(16, 1000);
     let header = (64 + 16 * batch).div_ceil(BLOCK);

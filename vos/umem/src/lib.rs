@@ -13,7 +13,7 @@
 //! * In steady state a transaction on resident pages makes no memory allocation and no system call.
 //! * A heap behind a log may be larger than its memory: see [`PageCache`].
 //!
-//! The media format is described in `docs/format.md`.
+//! The media format is described in `docs/dev/format.md`.
 
 mod allocator;
 mod arena;

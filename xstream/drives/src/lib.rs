@@ -1,4 +1,4 @@
-//! Files on the drives of one engine. `docs/format.md` has the layout, and `docs/decisions/drives.md` the reasons.
+//! Files on the drives of one engine. `docs/dev/format.md` has the layout, and `docs/dev/decisions/drives.md` the reasons.
 //!
 //! A file is a name, a size and a sparse list of clusters. One file table names them all, and every drive has a copy of it.
 //! The first xstream changes the table. Each xstream reads and writes data by itself.

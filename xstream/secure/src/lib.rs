@@ -17,7 +17,7 @@
 //! * Who is not welcome any more is disconnected within [`LOOK_INTERVAL`].
 //! * Bulk data is not encrypted. Its place, its random key and its checksum are, because they travel in messages.
 //!
-//! Why not certificates: `docs/decisions/README.md`.
+//! Why not certificates: `docs/dev/decisions/README.md`.
 
 #![forbid(unsafe_code)]
 

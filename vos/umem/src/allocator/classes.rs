@@ -64,9 +64,9 @@ mod tests {
 
     #[test]
     fn the_format_document_lists_the_classes() {
-        let document = include_str!("../../../../docs/format.md");
+        let document = include_str!("../../../../docs/dev/format.md");
         let list = CLASS_BYTES.map(|bytes| bytes.to_string()).join(", ");
-        assert!(document.lines().any(|line| line == list), "docs/format.md has no line {list:?}");
+        assert!(document.lines().any(|line| line == list), "docs/dev/format.md has no line {list:?}");
     }
 
     #[test]

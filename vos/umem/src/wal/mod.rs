@@ -7,7 +7,7 @@
 //! * At most one frame is on its way to the log. So a crash damages the newest frame only, and a whole frame beyond a
 //!   damaged one means that media lost what it had promised to keep.
 //!
-//! `docs/format.md` has the format and the argument why recovery is right.
+//! `docs/dev/format.md` has the format and the argument why recovery is right.
 
 mod buffer;
 mod checkpoint;

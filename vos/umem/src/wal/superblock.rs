@@ -58,7 +58,7 @@ pub(crate) struct SuperBlock {
 const _: () = {
     use std::mem::offset_of;
     assert!(size_of::<SuperBlock>() == 144);
-    // `docs/format.md` says so.
+    // `docs/dev/format.md` says so.
     assert!(offset_of!(SuperBlock, checksum) == 12 && offset_of!(SuperBlock, uuid) == 16);
     assert!(offset_of!(SuperBlock, log_bytes) == 72 && offset_of!(SuperBlock, replay_position) == 104);
 };

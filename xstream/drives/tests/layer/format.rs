@@ -1,4 +1,4 @@
-//! A drive of format 1, laid out by `docs/format.md` without the layer's code. It has to open for ever.
+//! A drive of format 1, laid out by `docs/dev/format.md` without the layer's code. It has to open for ever.
 
 use super::*;
 
