@@ -65,7 +65,8 @@ CONTROL
 
 server=$folder/daos-server
 programs daos-server daos_engine ddb
-document daos-server docs/{operations,hardware,drives,spdk,cluster,redundancy,access,space,monitoring,failures,recovery,limits,format}.md
+document daos-server docs/{operations,hardware,drives,spdk,cluster,redundancy,access,space,monitoring,failures,recovery,limits,production,upgrading}.md
+install -D -m 644 -t "$server/usr/share/doc/daos-server/dev" docs/dev/format.md
 install -D -m 644 -t "$server/lib/systemd/system" engine/package/daos-engine{,@}.service
 install -D -m 644 -t "$server/usr/share/doc/daos-server" engine/package/{alerts.yml,grafana.json}
 mkdir "$server/DEBIAN"
