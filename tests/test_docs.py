@@ -15,6 +15,14 @@ LINK = re.compile(r"\]\(([^)\s]+)[^)]*\)|^\[[^\]]+\]: (\S+)", re.MULTILINE)
 FENCED = re.compile(r"^ *```.*?^ *```", re.MULTILINE | re.DOTALL)
 PAGE = re.compile(r"(?<![\w/.-])(?:\.\./)*(docs/[\w/-]+\.(?:md|svg|png))(?:#([\w-]+))?")
 BARE_PAGE = re.compile(r"`([\w/-]+\.md)`")
+# A version of three numbers that is no part of an IP address, a commit, or the same in words.
+RELEASE = re.compile(
+    r"(?<![\w.])0\.\d+\.\d+(?!\.?\d)|\b(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,40}\b|\b4756812\b"
+    r"|\b(?:old|older|earlier|previous|last)\s+releases?\b|\bolder\s+versions?\b|\breleases?\s+\d",
+    re.IGNORECASE,
+)
+USER_PAGES = sorted((ROOT / "docs").glob("*.md"))
+USER_BYTES_MAX = 150_000
 
 
 def without_examples(text):
@@ -97,8 +105,31 @@ def test_the_docs_are_tidy():
 
 
 def test_every_page_can_be_found_from_the_readme():
-    linked = set(re.findall(r"\(docs/([\w-]+\.md)", (ROOT / "README.md").read_text()))
-    assert {page.name for page in (ROOT / "docs").glob("*.md")} - linked == {"SUMMARY.md"}
+    linked = set(re.findall(r"\((docs/[\w/-]+\.md)", (ROOT / "README.md").read_text()))
+    pages = [*USER_PAGES, *(ROOT / "docs/dev").glob("*.md")]
+    assert {str(page.relative_to(ROOT)) for page in pages} - linked == {"docs/SUMMARY.md"}
+
+
+def test_the_pages_for_users_are_short():
+    size = sum(page.stat().st_size for page in USER_PAGES)
+    assert 0 < size <= USER_BYTES_MAX, "Remove repetition from docs/*.md. What only developers need belongs in docs/dev."
+
+
+def test_only_the_upgrade_page_mentions_older_releases():
+    mentions = {page.name: found for page in USER_PAGES if (found := RELEASE.findall(page.read_text()))}
+    assert mentions.pop("upgrading.md")
+    assert not mentions, "Describe today's product, and move the rest to docs/upgrading.md."
+
+
+@pytest.mark.parametrize(
+    "text", ["Pools of 0.1.0.", "since release 0.2", "beside `b1f01b69`", "Older\nreleases", "an older version"]
+)
+def test_a_mention_of_a_release_is_noticed(text):
+    assert RELEASE.search(text)
+
+
+def test_other_numbers_are_no_releases():
+    assert not RELEASE.search("127.0.0.1, 0.0.0.0 and 192.0.2.7 take 0.25 s for 1048576 bytes on Linux 5.15, with --release.")
 
 
 def broken_rules(root, name, text):
