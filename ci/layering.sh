@@ -30,7 +30,7 @@ done
 # Only the homes of raw memory may contain unsafe code; everyone else says so to the compiler.
 while read -r root; do
     case $root in
-    */vos/umem/* | */dsr/parity/* | */xstream/ofi/* | */xstream/local/* | */xstream/libfabric-sys/* | */xstream/uring/* | */xstream/devices/* | */client/threads/* | */client/map/* | */client/capi/* | */client/python/*) ;;
+    */vos/umem/* | */dsr/code/* | */xstream/ofi/* | */xstream/local/* | */xstream/libfabric-sys/* | */xstream/uring/* | */xstream/devices/* | */client/threads/* | */client/map/* | */client/capi/* | */client/python/*) ;;
     *)
         if ! grep -q '^#!\[forbid(unsafe_code)\]' "$root"; then
             echo "layering: ${root#"$PWD"/} must forbid unsafe code" >&2
@@ -39,6 +39,20 @@ while read -r root; do
         ;;
     esac
 done < <(jq -r '.packages[].targets[] | select(.kind[] | . == "lib" or . == "bin") | .src_path' <<<"$metadata")
+
+# A change of a service rebuilds no client: only these crates may reach one, by whatever way.
+servers=$(sed -n 's/^# servers: //p' ci/layering.txt | tr ' ' '\n')
+for crate in $(grep -vxF "$servers" <<<"$members"); do
+    if server=$(allowed "$crate" | tr ' ' '\n' | grep -m 1 -xF "$servers"); then
+        echo "layering: $crate is not among the servers of ci/layering.txt, and must not depend on $server" >&2
+        wrong=1
+    fi
+done
+
+if [ "$(sed -n '/^pub enum Bug {/,/^}/p' xstream/src/bug.rs | grep -c '^    [A-Z]')" != 106 ]; then
+    echo "layering: Bug keeps its 106 released variants; declare a Defect in the crate that plants it" >&2
+    wrong=1
+fi
 
 [ "$wrong" = 0 ] && echo "layering: $(wc -w <<<"$members") crates, every edge points down"
 exit "$wrong"

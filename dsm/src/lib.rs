@@ -8,7 +8,8 @@
 //! * Sans-IO cores, usable without any world: [`pool_map`], [`epochs`], [`access`].
 //! * [`client`]: pools, containers and objects as callers see them.
 //! * [`rpc`]: what travels between the halves, parsed so that what exists is valid.
-//! * `service` (feature `service`): the service half.
+//!
+//! The service half is the crate `daos-dsm-service`.
 //!
 //! # Invariants
 //!
@@ -27,28 +28,6 @@ pub mod epochs;
 pub mod levels;
 pub mod pool_map;
 pub mod rpc;
-#[cfg(feature = "service")]
-pub mod service;
-#[cfg(feature = "service")]
-pub mod table;
-
-#[cfg(feature = "service")]
-mod engines;
-#[cfg(feature = "service")]
-mod mirroring;
-#[cfg(feature = "service")]
-mod pool_service;
-#[cfg(feature = "service")]
-mod rdb;
-#[cfg(feature = "service")]
-mod refusal;
-#[cfg(feature = "service")]
-mod system;
-#[cfg(feature = "service")]
-mod target;
-
-#[cfg(feature = "service")]
-pub use engines::Engines;
 
 #[cfg(test)]
 mod golden;

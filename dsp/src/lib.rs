@@ -1,7 +1,7 @@
 //! POSIX namespace in a container: directories are document objects, small files live in their directory entry, large
 //! ones in an array object.
 //!
-//! [`mount`] adds caches and write-back, under leases that the module `service` grants on the engines.
+//! [`mount`] adds caches and write-back, under leases that the crate `daos-dsp-service` grants on the engines.
 //!
 //! In a **timed** container (the usual kind) many processes change one tree; see [`mod@timed`]. In a **transactional** one the
 //! tree belongs to one client at a time, or to a job whose processes co-operate: what follows is about that.
@@ -46,8 +46,6 @@ mod parents;
 mod path;
 mod removal;
 mod rename;
-#[cfg(feature = "service")]
-pub mod service;
 mod spread;
 mod stored;
 mod stored_bytes;
@@ -69,6 +67,8 @@ pub use gaps::Seek;
 pub use inode::{Attributes, FileType, Inode, SetAttributes};
 pub use kind::{Kind, Timestamp};
 pub use layout::FileOptions;
+#[doc(hidden)]
+pub use lease::wire as lease_wire;
 pub use links::LINKS_MAX;
 pub use moving::RenameMode;
 pub use opened::{FilePlace, Opened};

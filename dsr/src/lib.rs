@@ -7,12 +7,8 @@
 
 pub mod class;
 pub mod client;
-#[cfg(feature = "service")]
-pub mod copies;
 #[cfg(any(test, feature = "memory"))]
 pub mod memory;
 pub mod placement;
-#[cfg(feature = "service")]
-pub mod replicas;
 pub mod stream;
 pub mod striping;

@@ -15,7 +15,7 @@ use std::{
     path::PathBuf,
 };
 
-use daos_dsm::service::ScrubConfig;
+use daos_dsm_service::ScrubConfig;
 use daos_types::show_size;
 
 pub(crate) use self::report::{Report, wrong};

@@ -17,16 +17,19 @@ const NETWORK: &[&str] = &["daos_xstream::rpc", "daos_xstream_local", "daos_xstr
 /// DAOS's facilities, and the modules that do their work here.
 const FACILITIES: [(&[&str], &[&str]); 16] = [
     (&["server"], &["daos_engine"]),
-    (&["mgmt"], &["daos_dsm::system"]),
-    (&["swim"], &["daos_dsm::system::members"]),
-    (&["rdb", "rsvc"], &["daos_dsm::rdb"]),
-    (&["pool", "container"], &["daos_dsm::pool_service"]),
-    (&["object"], &["daos_dsm::target::object"]),
-    (&["dtx"], &["daos_dsm::target::object::decisions", "daos_dsm::target::object::transact"]),
-    (&["vos"], &["daos_vos", "daos_umem", "daos_dsm::target"]),
-    (&["csum"], &["daos_dsm::target::scrub"]),
+    (&["mgmt"], &["daos_dsm_service::system"]),
+    (&["swim"], &["daos_dsm_service::system::members"]),
+    (&["rdb", "rsvc"], &["daos_dsm_service::rdb"]),
+    (&["pool", "container"], &["daos_dsm_service::pool_service"]),
+    (&["object"], &["daos_dsm_service::target::object"]),
+    (
+        &["dtx"],
+        &["daos_dsm_service::target::object::decisions", "daos_dsm_service::target::object::transact"],
+    ),
+    (&["vos"], &["daos_vos", "daos_umem", "daos_dsm_service::target"]),
+    (&["csum"], &["daos_dsm_service::target::scrub"]),
     (&["bio"], &["daos_xstream::media", "daos_xstream_uring::media"]),
-    (&["rebuild"], &["daos_dsr::copies", "daos_parity"]),
+    (&["rebuild"], &["daos_dsr_service::copies", "daos_parity"]),
     (&["security"], &["daos_xstream_secure"]),
     (&["client"], &["daos_dsm::client"]),
     (&["telem"], &["daos_engine::http"]),
@@ -62,11 +65,14 @@ const FACILITIES: [(&[&str], &[&str]); 16] = [
 ];
 
 /// The crates of an engine that a mask can name.
-const CRATES: [&str; 15] = [
+const CRATES: [&str; 18] = [
     "daos",
     "daos_dsm",
+    "daos_dsm_service",
     "daos_dsp",
+    "daos_dsp_service",
     "daos_dsr",
+    "daos_dsr_service",
     "daos_engine",
     "daos_parity",
     "daos_types",
@@ -78,6 +84,19 @@ const CRATES: [&str; 15] = [
     "daos_xstream_secure",
     "daos_xstream_uring",
     "glommio",
+];
+
+/// Modules as masks for releases up to 0.2.0 name them, and their names now. The first match counts.
+const MOVED: [(&str, &str); 9] = [
+    ("daos_dsm::engines", "daos_dsm_service::engines"),
+    ("daos_dsm::pool_service", "daos_dsm_service::pool_service"),
+    ("daos_dsm::rdb", "daos_dsm_service::rdb"),
+    ("daos_dsm::refusal", "daos_dsm_service::refusal"),
+    ("daos_dsm::system", "daos_dsm_service::system"),
+    ("daos_dsm::target", "daos_dsm_service::target"),
+    ("daos_dsp::service", "daos_dsp_service::leases"),
+    ("daos_dsr::copies", "daos_dsr_service::copies"),
+    ("daos_dsr::replicas", "daos_dsr_service::replicas"),
 ];
 
 /// Why a mask is refused.
@@ -105,7 +124,7 @@ pub fn to_filter(mask: &str) -> Result<String, BadMask> {
             None => (part, "trace"),
         };
         let (name, span) = selector.split_at(selector.find('[').unwrap_or(selector.len()));
-        let lowercase = name.trim().to_ascii_lowercase();
+        let lowercase = current_name(name.trim().to_ascii_lowercase());
         let is_alone = selector == part;
         let facility = FACILITIES.iter().find(|(names, _)| names.contains(&&*lowercase));
         let modules = match facility {
@@ -128,6 +147,10 @@ pub fn to_filter(mask: &str) -> Result<String, BadMask> {
 
 const EXAMPLES: &str = "a mask such as INFO or ERR,rdb=DEBUG";
 
+fn current_name(module: String) -> String {
+    MOVED.iter().find_map(|(old, new)| Some(format!("{new}{}", module.strip_prefix(old)?))).unwrap_or(module)
+}
+
 fn level_of(word: &str) -> Option<&'static str> {
     match word.parse::<usize>() {
         // `tracing` counts from 0 for off to 5 for trace.
@@ -137,7 +160,7 @@ fn level_of(word: &str) -> Option<&'static str> {
     .map(|(level, _)| *level)
 }
 
-/// Whether the name selects anything. `tracing` compares prefixes, so `daos_ds` selects three crates.
+/// Whether the name selects anything. `tracing` compares prefixes, so `daos_ds` selects six crates.
 fn is_module(name: &str) -> bool {
     match name.split_once("::") {
         Some((first, _)) => CRATES.contains(&first),
@@ -172,9 +195,14 @@ mod tests {
             (&["NOTE", "notice", "WARN"], "warn"),
             (&["DBUG", "debug", "4", "DEBUG,MEM=ERR"], "debug"),
             (&["DISABLED", "off", "0"], "off"),
-            (&["ERR,RDB=DEBUG", " err , rdb = dbug ,", "rdb=debug"], "error,daos_dsm::rdb=debug"),
+            (&["ERR,RDB=DEBUG", " err , rdb = dbug ,", "rdb=debug"], "error,daos_dsm_service::rdb=debug"),
             (&["daos_vos=debug,warn", "WARN,DAOS_VOS=DEBUG"], "warn,daos_vos=debug"),
-            (&["daos_dsm::system", "daos_dsm::system="], "error,daos_dsm::system=trace"),
+            (&["daos_dsr::copies::sender=info"], "error,daos_dsr_service::copies::sender=info"),
+            (&["daos_dsm::client=info"], "error,daos_dsm::client=info"),
+            (
+                &["daos_dsm_service::system", "daos_dsm::system", "daos_dsm::system="],
+                "error,daos_dsm_service::system=trace",
+            ),
             (&["info,daos_ds=off"], "info,daos_ds=off"),
             (&["[{pool}]=DBUG"], "error,[{pool}]=debug"),
             (&["daos[{rank=1}]"], "error,daos[{rank=1}]=trace"),

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use daos_dsm::service::{MirrorLag, ScrubUsage, SystemUsage, Target};
+use daos_dsm_service::{MirrorLag, ScrubUsage, SystemUsage, Target};
 use daos_vos::CacheUsage;
 use daos_xstream::{
     Class, Clock, CoreId, CounterKind, Env, Fabric, Spawn,

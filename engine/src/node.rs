@@ -259,15 +259,15 @@ impl Node {
             drives::reports::out_gauge(&scope).set(0);
         }
         if config.membership.is_some() {
-            env.media().copy_to(daos_dsr::replicas::start(&endpoint, rank));
+            env.media().copy_to(daos_dsr_service::replicas::start(&endpoint, rank));
             daos_parity::start(&endpoint, daos_parity::SiteConfig { rank, storage: superblock.uuid });
         }
         if env.core() == CoreId(0) {
             let (node, own) = (self.clone(), env.clone());
             env.scheduler().spawn(Class::Service, "await an order to stop", async move {
-                daos_dsm::service::stop_ordered(&own).await;
+                daos_dsm_service::stop_ordered(&own).await;
                 tracing::info!("an administrator stops this engine");
-                own.clock().sleep_until(own.clock().now() + daos_dsm::service::STOP_GRACE).await;
+                own.clock().sleep_until(own.clock().now() + daos_dsm_service::STOP_GRACE).await;
                 node.0.shutdown.request();
             });
         }

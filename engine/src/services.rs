@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use daos_dsm::{
-    access::Revocations,
-    service::{self, ServiceConfig, SystemConfig},
-};
+use daos_dsm::access::Revocations;
+use daos_dsm_service as service;
+use daos_dsm_service::{ServiceConfig, SystemConfig};
 use daos_types::show_size;
 use daos_xstream::{
     Either, Env, race,
@@ -103,7 +102,7 @@ pub async fn start(
         system: system(config, revocations)?,
         ..ServiceConfig::default()
     };
-    daos_dsp::service::offer(env);
+    daos_dsp_service::offer(env);
     Ok(service::start(env, endpoint, config).await?)
 }
 

@@ -16,8 +16,8 @@ use daos_dsm::{
         redundancy::Redundancy,
         sizes::PoolSize,
     },
-    service::{Limits, OpenFileLimits, Refusal, ScrubConfig, ServiceConfig, SystemConfig, Target},
 };
+use daos_dsm_service::{Limits, OpenFileLimits, Refusal, ScrubConfig, ServiceConfig, SystemConfig, Target};
 use daos_vos::{MediaKind, ScrubRate};
 use daos_xstream::{
     Env,

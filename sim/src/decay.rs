@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm::service::{Target, is_block_tier, is_heap};
+use daos_dsm_service::{Target, is_block_tier, is_heap};
 use daos_xstream::{BLOCK_BYTES, Env};
 use daos_xstream_sim::{Loss, SimEnv, Stopped};
 

@@ -9,12 +9,9 @@ use std::{
 };
 
 use daos_drives::{Manager, simulated::SimDrive};
-use daos_dsm::{
-    pool_map::TargetId,
-    rpc::hosting::VpoolName,
-    service::{Mirror, MirrorNews, Refusal, Replicas, Replication, ServiceConfig, Work},
-};
-use daos_dsr::replicas;
+use daos_dsm::{pool_map::TargetId, rpc::hosting::VpoolName};
+use daos_dsm_service::{Mirror, MirrorNews, Refusal, Replicas, Replication, ServiceConfig, Work};
+use daos_dsr_service::replicas;
 use daos_parity::SiteConfig;
 use daos_xstream::{CoreId, Env, rpc::Endpoint};
 use daos_xstream_sim::{Node, SimEnv};

@@ -6,7 +6,6 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsm::{
-    Engines,
     access::{Capabilities, Identity},
     client::{Caller, ClientConfig, OpenOptions, PoolSpec, Service as Services},
     pool_map::{TargetId, TargetState},
@@ -19,8 +18,8 @@ use daos_dsm::{
         sizes::PoolSize,
         target::{Answer, Held, Order, Space},
     },
-    service::ServiceConfig,
 };
+use daos_dsm_service::{Engines, ServiceConfig};
 use daos_types::Epoch;
 use daos_xstream::{
     Address, Class, Clock, CoreId, Env, Rng, Spawn,
@@ -225,7 +224,7 @@ impl System {
             let config = daos_sim_engine::member(&nodes[..REPLICAS], rank, &ServiceConfig::default());
             nodes[rank].start(|env| {
                 let prepare = move |endpoint: &Endpoint<SimEnv>| {
-                    endpoint.env().media().copy_to(daos_dsr::replicas::start(endpoint, rank as u32));
+                    endpoint.env().media().copy_to(daos_dsr_service::replicas::start(endpoint, rank as u32));
                 };
                 let started = daos_sim_engine::serve_with(env, config.clone(), Box::new(prepare));
                 async move { started.await.expect("the services start") }

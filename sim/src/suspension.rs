@@ -2,10 +2,8 @@
 
 use std::{rc::Rc, time::Duration};
 
-use daos_dsm::{
-    rpc::target::Order,
-    service::{Refusal, Target},
-};
+use daos_dsm::rpc::target::Order;
+use daos_dsm_service::{Refusal, Target};
 use daos_xstream::{Clock, Env};
 use daos_xstream_sim::SimEnv;
 

@@ -17,7 +17,7 @@
 
 mod absent;
 mod buffer;
-pub mod collective;
+mod bug;
 mod combine;
 #[cfg(feature = "conformance")]
 pub mod conformance;
@@ -44,10 +44,11 @@ mod volume;
 
 pub use absent::{NoFabric, NoFile, NoMailbox, NoMedia};
 pub use buffer::{BLOCK_BYTES, IoBuffer, is_zero};
+pub use bug::{Bug, Defect};
 pub use combine::{Either, Elapsed, both, join_all, race, spawn_joined, submit_to, timeout};
 pub use copied::{Bytes, Change, Copied, CopiedFile, Copier, Doing, Mending};
 pub use crowding::Crowding;
-pub use env::{Bug, Env};
+pub use env::Env;
 pub use fabric::{Access, Address, Credentials, Fabric, FabricError, PeerId, RemoteBuffer, Sink};
 pub use fabric_counters::{FabricCounters, Kind as CounterKind};
 pub use groups::{GROUPS_MAX, Groups, TooManyGroups};

@@ -261,8 +261,7 @@ impl<E: Env> Caller<E> {
     }
 
     /// Ends the connection to whoever is at one of `addresses`. The next call makes a new one.
-    #[cfg(feature = "service")]
-    pub(crate) fn hang_up(&self, addresses: &[Address]) {
+    pub fn hang_up(&self, addresses: &[Address]) {
         let known = |address: &Address| self.0.peers.borrow().get(address).copied();
         if let Some(peer) = addresses.iter().find_map(known) {
             self.forget(peer);
@@ -270,8 +269,7 @@ impl<E: Env> Caller<E> {
     }
 
     /// The same in the background, unless it answers within `time`.
-    #[cfg(feature = "service")]
-    pub(crate) fn hang_up_if_silent(&self, addresses: &[Address], time: Duration) {
+    pub fn hang_up_if_silent(&self, addresses: &[Address], time: Duration) {
         use daos_xstream::{Class, Spawn};
         let known = |address: &Address| self.0.peers.borrow().get(address).copied();
         if let Some(peer) = addresses.iter().find_map(known) {
@@ -322,8 +320,7 @@ impl<E: Env> Caller<E> {
     }
 
     /// Whether anybody answers at one of `addresses`, whatever he says.
-    #[cfg(feature = "service")]
-    pub(crate) async fn is_answered(&self, addresses: &[Address], call: Call) -> bool {
+    pub async fn is_answered(&self, addresses: &[Address], call: Call) -> bool {
         let answer = self.attempt(addresses, &call, &[&control::encode(&())]).await;
         matches!(answer, Ok(_) | Err(RpcError::Refused { .. }))
     }
@@ -402,13 +399,12 @@ impl<E: Env> Caller<E> {
     }
 
     /// Who has answered last, of the engines that are asked; or who is asked next, if he was silent.
-    #[cfg(feature = "service")]
-    pub(crate) fn leader(&self) -> usize {
+    pub fn leader(&self) -> usize {
         self.0.leader.get()
     }
 
     /// Calls a control procedure, until it is answered. One of `engines` leads the services.
-    pub(crate) async fn control<Request: Serialize, Answer: DeserializeOwned>(
+    pub async fn control<Request: Serialize, Answer: DeserializeOwned>(
         &self,
         engines: &[Vec<Address>],
         call: Call,

@@ -105,5 +105,4 @@ pub fn limit_epoch(body: &mut [u8], newest: Epoch) {
 }
 
 /// Why a copy takes no change.
-pub(crate) const IS_COPY: &str =
-    "the container is a copy of another one; daos container promote makes it writable";
+pub const IS_COPY: &str = "the container is a copy of another one; daos container promote makes it writable";

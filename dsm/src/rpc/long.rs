@@ -14,7 +14,6 @@ use zerocopy::IntoBytes;
 
 use super::transit;
 
-#[cfg(feature = "service")]
 pub use receiving::{Room, body, fill, room};
 
 /// Set where the body names the sender's memory, and the checksum of its content.
@@ -77,7 +76,6 @@ pub async fn call_with_room<E: Env>(
     }
 }
 
-#[cfg(feature = "service")]
 mod receiving {
     use daos_xstream::{
         Env, IoBuffer, RemoteBuffer,

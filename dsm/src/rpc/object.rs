@@ -189,8 +189,7 @@ impl RecordKind {
     }
 
     /// Whether it is a condition of what is stored.
-    #[cfg(feature = "service")]
-    pub(crate) fn is_about_data(self) -> bool {
+    pub fn is_about_data(self) -> bool {
         self.is_condition() && !matches!(self, Self::Unused | Self::Used)
     }
 

@@ -63,7 +63,7 @@ pub enum PoolProperty {
 }
 
 /// The properties of a pool.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PoolProperties {
     /// See [`Redundancy::rd_fac`].

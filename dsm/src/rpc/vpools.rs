@@ -49,6 +49,14 @@ pub struct VpoolEntry {
     pub rd_fac: u8,
 }
 
+impl VpoolEntry {
+    /// An entry without replicas or figures.
+    pub fn new(ordinal: u32, state: VpoolState) -> Self {
+        let (replicas, in_sync) = (Vec::new(), Vec::new());
+        Self { ordinal, bytes: None, primary: None, replicas, in_sync, state, resync: None, rd_fac: 0 }
+    }
+}
+
 /// The state of a vpool, from the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -25,7 +25,8 @@ use daos_types::ObjectId;
 use daos_xstream::{Class, Clock, Env, Spawn, Time, sync::Notify};
 
 mod session;
-pub(crate) mod wire;
+#[doc(hidden)]
+pub mod wire;
 
 use session::Session;
 pub(crate) use wire::Mode;

@@ -5,16 +5,15 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 /// How long leases hold after the mount has sent a request that renews them.
-pub(crate) const TERM: Duration = Duration::from_millis(1500);
+pub const TERM: Duration = Duration::from_millis(1500);
 /// How long the service keeps a poll waiting if it has nothing to recall.
-#[cfg_attr(not(feature = "service"), expect(dead_code, reason = "both halves state their times here"))]
-pub(crate) const POLL: Duration = Duration::from_millis(400);
+pub const POLL: Duration = Duration::from_millis(400);
 /// Leases of one mount. The service allows as many in each vpool.
-pub(crate) const LEASES_MAX: usize = 16_384;
+pub const LEASES_MAX: usize = 16_384;
 
 /// What a lease allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Mode {
+pub enum Mode {
     /// No other handle changes the key.
     Read,
     /// No other handle reads it either.
@@ -23,29 +22,29 @@ pub(crate) enum Mode {
 
 /// What a lease covers: one dkey of a document, or without one the whole document.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Key {
-    pub(crate) object: [u8; 24],
-    pub(crate) dkey: Option<Vec<u8>>,
+pub struct Key {
+    pub object: [u8; 24],
+    pub dkey: Option<Vec<u8>>,
 }
 
 /// A lease, with the number that its holder has chosen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Claim {
-    pub(crate) id: u64,
-    pub(crate) key: Key,
-    pub(crate) mode: Mode,
+pub struct Claim {
+    pub id: u64,
+    pub key: Key,
+    pub mode: Mode,
 }
 
 /// A request within a session. The sessions of a handle have rising numbers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Request {
-    pub(crate) session: u64,
-    pub(crate) verb: Verb,
+pub struct Request {
+    pub session: u64,
+    pub verb: Verb,
 }
 
 /// `opening` names one opening of the vpool, as its last reply has said.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Verb {
+pub enum Verb {
     /// Begins the session, in place of the handle's earlier ones.
     Open,
     /// Asks for a lease, or for a stronger mode of one. It never waits for another holder.
@@ -68,7 +67,7 @@ pub(crate) enum Verb {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Reply {
+pub enum Reply {
     Done {
         opening: u64,
     },

@@ -11,8 +11,8 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm::service::Refusal;
-use daos_dsr::copies::Pace;
+use daos_dsm_service::Refusal;
+use daos_dsr_service::copies::Pace;
 use daos_types::ObjectId;
 use daos_vos::{Container, Error, FarBlocks, Movable, MoveAnchor};
 use daos_xstream::{BLOCK_BYTES, Env, Time, join_all, rpc::Status};

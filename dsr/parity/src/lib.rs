@@ -18,12 +18,10 @@
 //!
 //! The reasons are in `docs/dev/decisions/parity.md`.
 
-#![deny(unsafe_code)]
+#![forbid(unsafe_code)]
 
-mod code;
 mod encoding;
 mod holders;
-mod isal;
 mod probing;
 mod reading;
 mod region;
@@ -35,8 +33,7 @@ mod tier;
 mod watch;
 mod writing;
 
-pub use code::{CELL_BYTES, Code, Recipe};
+pub use daos_code::{CELL_BYTES, Code, Recipe};
 pub use holders::Holders;
-pub use isal::Tables;
 pub use shelf::FOLDER;
 pub use site::{SiteConfig, start};

@@ -1,6 +1,6 @@
 //! An engine has lost a drive. Each primary asks it which columns lay there, so that those which nobody reads are repaired too.
 
-use daos_dsm::service::Refusal;
+use daos_dsm_service::Refusal;
 use daos_xstream::{Bug, Env, rpc::Status};
 use uuid::Uuid;
 

@@ -8,12 +8,12 @@
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
+use daos_code::cell;
 use daos_vos::{Error, FarPlace, Purpose};
 use daos_xstream::{Bug, Env, IoBuffer, Time, join_all, rpc::Status, timeout};
 
 use crate::{
     CELL_BYTES,
-    code::cell,
     holders::Standing,
     region::{Column, Region, runs},
     shelf::Step,

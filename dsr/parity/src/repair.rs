@@ -8,8 +8,9 @@
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
-use daos_dsm::{client::new_uuid, service::Refusal};
-use daos_dsr::copies::Pace;
+use daos_dsm::client::new_uuid;
+use daos_dsm_service::Refusal;
+use daos_dsr_service::copies::Pace;
 use daos_vos::Error;
 use daos_xstream::{Bug, Env, join_all, rpc::Status};
 use uuid::Uuid;

@@ -8,8 +8,9 @@
 
 use std::{cell::RefCell, collections::BTreeMap};
 
-use daos_dsm::{client::new_uuid, service::Refusal};
-use daos_dsr::copies::Pace;
+use daos_dsm::client::new_uuid;
+use daos_dsm_service::Refusal;
+use daos_dsr_service::copies::Pace;
 use daos_xstream::{Bug, Env, rpc::Status};
 
 use crate::{

@@ -12,10 +12,9 @@ use std::{
     rc::Rc,
 };
 
-use daos_dsm::{
-    rpc::{control, transit},
-    service::Refusal,
-};
+use daos_code::cell;
+use daos_dsm::rpc::{control, transit};
+use daos_dsm_service::Refusal;
 use daos_xstream::{
     Bug, Class, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, RemoteBuffer, Spawn,
     rpc::{Request, Responder, Service, Status, module},
@@ -25,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use zerocopy::FromBytes;
 
-use crate::{CELL_BYTES, code::cell, region::Column};
+use crate::{CELL_BYTES, region::Column};
 
 /// The folder with all cells that an engine holds.
 pub const FOLDER: &str = "cells";

@@ -15,8 +15,8 @@ use std::{
 use daos_dsm::{
     pool_map::{PoolMap, TargetId},
     rpc::{control, transit},
-    service::{Refusal, Target, Tender, Tending},
 };
+use daos_dsm_service::{Refusal, Target, Tender, Tending};
 use daos_vos::{Error, Pool};
 use daos_xstream::{
     Access, Class, Clock, CoreId, Either, Env, IoBuffer, PeerId, RemoteBuffer, Spawn, Time, race,

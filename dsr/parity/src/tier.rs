@@ -18,8 +18,8 @@ use daos_dsm::{
         cells::{CellState, Primaries},
         control,
     },
-    service::{Refusal, Target},
 };
+use daos_dsm_service::{Refusal, Target};
 use daos_types::{ObjectId, ObjectType};
 use daos_vos::{Error, FarBlocks, FarPlace, FarTier, FarWork, Pool, Purpose};
 use daos_xstream::{Bug, Env, IoBuffer, Rng, Time, sync::Semaphore};

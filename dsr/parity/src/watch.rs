@@ -6,10 +6,8 @@
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
-use daos_dsm::{
-    rpc::cells::{self, CellCount, HoldersAsked},
-    service::{Refusal, ask_for_holders},
-};
+use daos_dsm::rpc::cells::{self, CellCount, HoldersAsked};
+use daos_dsm_service::{Refusal, ask_for_holders};
 use daos_xstream::{Class, CoreId, Env, Mailbox, Media, Spawn, join_all, race, rpc::Status, submit_to};
 use uuid::Uuid;
 

@@ -6,13 +6,14 @@
 
 use std::{cell::Cell, rc::Rc};
 
-use daos_dsm::{rpc::control, service::Refusal};
-use daos_vos::{FarBlocks, FarPlace};
+use daos_code::cell;
+use daos_dsm::rpc::control;
+use daos_dsm_service::Refusal;
+use daos_vos::{FarBlocks, FarPlace, RegionShape};
 use daos_xstream::{BLOCK_BYTES, Env, IoBuffer, join_all, rpc::Status};
 
 use crate::{
     CELL_BYTES, Code,
-    code::cell,
     holders::Standing,
     region::{Claim, Column, Note, Region},
     shelf::{ROWS_MAX, Step},
@@ -45,7 +46,7 @@ impl<E: Env> Tier<E> {
     /// Brings bytes and their parity to media.
     pub async fn write(&self, code: Code, bytes: &[u8]) -> Result<FarBlocks, Refusal> {
         let count = bytes.len().div_ceil(code.row_bytes()) as u32;
-        let price = u64::from(count * code.shape(count, self.copies()).price) * BLOCK_BYTES as u64;
+        let price = u64::from(count * shape(code, count, self.copies()).price) * BLOCK_BYTES as u64;
         if count > ROWS_MAX || !self.vpool.has_room_for_far(price / BLOCK_BYTES as u64)? {
             return Err(Status::NO_SPACE.into());
         }
@@ -122,7 +123,7 @@ impl<E: Env> Tier<E> {
         if note.columns.len() < code.width() {
             return Err(Refusal::new(Status::TRY_AGAIN, "too few engines are there"));
         }
-        let number = self.vpool.region_create(code.shape(rows, self.copies()), &control::encode(&note))?;
+        let number = self.vpool.region_create(shape(code, rows, self.copies()), &control::encode(&note))?;
         let region = Region::new(number, rows, note);
         self.regions.borrow_mut().insert(number, region.clone());
         let claim = region.claim(claimed, &self.due).expect("it was made for them");
@@ -133,4 +134,11 @@ impl<E: Env> Tier<E> {
         self.newest.borrow_mut().insert(code, region);
         Ok(claim)
     }
+}
+
+/// A region of so many rows. A block of the block tier lies on one device more than there are `copies`: that gives the price.
+fn shape(code: Code, rows: u32, copies: u8) -> RegionShape {
+    let (cell_blocks, width) = ((CELL_BYTES / BLOCK_BYTES) as u32, code.width() as u32);
+    let price = (width * cell_blocks).div_ceil(1 + u32::from(copies));
+    RegionShape { rows, row_blocks: code.data as u32 * cell_blocks, width, price }
 }

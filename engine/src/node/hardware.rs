@@ -2,10 +2,8 @@
 
 use std::future::ready;
 
-use daos_dsm::{
-    rpc::node::{DriveEntry, DriveRoles, DriveState, LinkFigures},
-    service::{Hardware, Refusal, Work, offer_hardware},
-};
+use daos_dsm::rpc::node::{DriveEntry, DriveRoles, DriveState, LinkFigures};
+use daos_dsm_service::{Hardware, Refusal, Work, offer_hardware};
 use daos_xstream::{
     Address, CoreId, Env,
     rpc::{Endpoint, Status},

@@ -6,7 +6,8 @@
 
 use std::{cell::Cell, pin::Pin, rc::Rc, time::Duration};
 
-use daos_dsm::service::{self, Refusal, ServiceConfig, SystemConfig};
+use daos_dsm_service as service;
+use daos_dsm_service::{Refusal, ServiceConfig, SystemConfig};
 use daos_xstream::{
     Env,
     rpc::{Endpoint, EndpointConfig},
@@ -37,7 +38,7 @@ pub fn serve_with(
             ending.unregister_all();
             ending.env().media().forget_copier();
         });
-        daos_dsp::service::offer(&env);
+        daos_dsp_service::offer(&env);
         prepare(&endpoint);
         service::start(&env, &endpoint, config).await
     })

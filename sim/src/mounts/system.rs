@@ -6,8 +6,8 @@ use daos_dsm::{
     access::{Capabilities, Identity},
     client::{Caller, ClientConfig, DsmError, OpenOptions, PoolSpec, Service},
     rpc::{control::ContainerProperties, hosting::VpoolName},
-    service::{Refusal, ServiceConfig, SystemConfig},
 };
+use daos_dsm_service::{Refusal, ServiceConfig, SystemConfig};
 use daos_dsp::{
     Attributes, FormatOptions, Fs, FsError, Options,
     mount::{Mount, MountOptions},

@@ -6,8 +6,8 @@ use daos_dsm::{
         members::{Drain, MemberEntry, Rebuild},
         properties::SystemProperty,
     },
-    service::{STOP_GRACE, Target, stop_ordered},
 };
+use daos_dsm_service::{STOP_GRACE, Target, stop_ordered};
 use daos_xstream::{CoreId, sync::Notify};
 
 use super::*;

@@ -37,8 +37,8 @@ use daos_dsm::{
         object::EPOCH_NOW,
         vpools::{VpoolEntry, VpoolState},
     },
-    service::{Refusal, ScrubConfig, ServiceConfig, SystemConfig},
 };
+use daos_dsm_service::{Refusal, ScrubConfig, ServiceConfig, SystemConfig};
 use daos_dsr::{
     class::SX,
     client::{Array, Change, Container, DsrError, Kv, ObjectAddress, Step, TargetObjects},

@@ -8,8 +8,8 @@ use daos_dsm::{
         members::{Drain, MemberEntry, Rebuild},
         redundancy::PoolProperty,
     },
-    service::{Target, ask_for_holders},
 };
+use daos_dsm_service::{Target, ask_for_holders};
 use daos_dsr::class::class_by_name;
 use daos_sim::columns_on;
 use daos_types::{Epoch, EpochRange};

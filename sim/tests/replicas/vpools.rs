@@ -4,8 +4,8 @@ use daos_dsm::{
     client::ContainerHandle,
     pool_map::PoolMap,
     rpc::target::{Answer, IfHeld, Order, TransactShare},
-    service::Target,
 };
+use daos_dsm_service::Target;
 use daos_dsr::client::{Condition, ContainerEpochs};
 use daos_types::Epoch;
 use daos_xstream::{CoreId, Rng, Spawn, submit_to};

@@ -8,7 +8,8 @@ use std::{
 };
 
 use daos_xstream::{
-    Bug, Class, Clock, Copied, CoreId, Env, Locals, Mailbox, MailboxError, Rng, Spawn, Time, WallTime, Work,
+    Class, Clock, Copied, CoreId, Defect, Env, Locals, Mailbox, MailboxError, Rng, Spawn, Time, WallTime,
+    Work,
     sync::{Permit, Semaphore},
 };
 
@@ -103,8 +104,8 @@ impl Env for SimEnv {
         self.0.core
     }
 
-    fn planted(&self, bug: Bug) -> bool {
-        self.0.clock.world.planted.get() == Some(bug)
+    fn has_defect(&self, defect: Defect) -> bool {
+        self.0.clock.world.planted.get() == Some(defect)
     }
 }
 

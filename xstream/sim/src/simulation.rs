@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, future::Future, rc::Rc, time::Duration};
 
-use daos_xstream::Bug;
+use daos_xstream::Defect;
 
 use crate::{
     core::Core,
@@ -123,9 +123,13 @@ impl Simulation {
     }
 
     /// Plants a bug: from now on code that asks is told so.
-    pub fn plant(&self, bug: Bug) {
-        self.world.planted.set(Some(bug));
-        self.record(7, bug as u64);
+    pub fn plant(&self, bug: impl Into<Defect>) {
+        let defect = bug.into();
+        self.world.planted.set(Some(defect));
+        match defect {
+            Defect::Listed(bug) => self.record(7, bug as u64),
+            Defect::Named(name) => name.bytes().for_each(|byte| self.record(7, byte.into())),
+        }
     }
 
     /// Runs until `done` says so, at most for `limit` of virtual time.

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use daos_xstream::Bug;
+use daos_xstream::Defect;
 
 use crate::{
     core::{Core, Working},
@@ -139,7 +139,7 @@ pub(crate) struct World {
     /// Nothing is lost at random any more.
     pub calm: Cell<bool>,
     /// A bug on purpose.
-    pub planted: Cell<Option<Bug>>,
+    pub planted: Cell<Option<Defect>>,
     pub schedule: Random,
     pub weather: Random,
     pub decay: Random,

@@ -6,7 +6,7 @@ use daos_bench::{
     limits::nanoseconds,
     report::{Row, latencies},
 };
-use daos_parity::{Code, Tables};
+use daos_code::{Code, Tables};
 use daos_xstream::IoBuffer;
 
 use crate::Bench;

@@ -8,8 +8,8 @@ use daos_dsm::{
     access::{Capabilities, Identity},
     client::{Caller, ClientConfig, ContainerHandle, OpenOptions, PoolSpec, Service},
     rpc::control::{ContainerProperties, Label, Name},
-    service::{OpenFileLimits, ServiceConfig},
 };
+use daos_dsm_service::{OpenFileLimits, ServiceConfig};
 use daos_dsp::{Attributes, FileType, FormatOptions, Fs, Options};
 use daos_dsr::client::{Anchor, Container, Epochs};
 use daos_types::{Epoch, ObjectId};

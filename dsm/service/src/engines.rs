@@ -1,0 +1,337 @@
+//! The other engines of a system, as one xstream reaches them.
+//!
+//! # Invariants
+//!
+//! * An order says who leads, by its term, and for which start of the engine it is meant. So what comes late does nothing.
+//! * An order has a number, so that its target does it once, and not when it comes late.
+//! * Who is being taken in gets orders about that, and no others.
+//! * Whoever does not answer is asked again for a while. Then the caller hears so, and knows nothing about what was done.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    time::Duration,
+};
+
+use daos_dsm::{
+    access::Identity,
+    client::{Caller, ClientConfig, DsmError},
+    pool_map::TargetId,
+    rpc::{
+        engine::{LEASE_WAITED, OrderNumber, TimeTold, Told, procedure},
+        hosting::VpoolName,
+        module,
+        target::{Answer, Order},
+    },
+};
+use daos_xstream::{
+    Address, Clock, Either, Env, Time, join_all, race,
+    rpc::{Call, Endpoint, Opcode, Status},
+    sync::Notify,
+};
+use serde::{Serialize, de::DeserializeOwned};
+use uuid::Uuid;
+
+use crate::refusal::Refusal;
+
+mod relay;
+mod unreached;
+
+use relay::Gathered;
+use unreached::Unreached;
+
+/// How long an engine may be silent before who waits for it hears so.
+const PATIENCE: Duration = Duration::from_secs(10);
+const ATTEMPT: Duration = Duration::from_secs(5);
+/// The same for an engine that says that it is there. It has to find the next leader before its lease ends.
+const HASTE: Duration = Duration::from_millis(300);
+
+/// What is known of an engine.
+#[derive(Clone, Debug)]
+struct Known {
+    life: Uuid,
+    targets: Vec<Vec<Address>>,
+    /// It has been taken in.
+    is_in: bool,
+}
+
+/// The other engines.
+pub struct Engines<E: Env> {
+    caller: Caller<E>,
+    /// For [`HASTE`].
+    hasty: Caller<E>,
+    /// Where replicas of the metadata are: one of them leads.
+    replicas: Vec<Vec<Address>>,
+    known: RefCell<BTreeMap<u32, Known>>,
+    /// The term in which this engine leads, or has led last, and since when.
+    term: Cell<u64>,
+    since: Cell<Time>,
+    /// Told when an engine is taken for gone, and when one has started again.
+    changed: Notify,
+    unreached: Unreached,
+    gathered: Gathered,
+    /// Orders of this term, by target.
+    orders: RefCell<BTreeMap<TargetId, Orders>>,
+}
+
+/// Orders that a target gets.
+#[derive(Default)]
+struct Orders {
+    last: u64,
+    /// They have no answer yet.
+    under_way: BTreeSet<u64>,
+}
+
+/// An order that has no answer yet, and was not given up. That ends when this is dropped.
+pub struct Numbered<'a, E: Env> {
+    engines: &'a Engines<E>,
+    target: TargetId,
+    number: OrderNumber,
+}
+
+impl<E: Env> Numbered<'_, E> {
+    /// Its number.
+    pub fn number(&self) -> OrderNumber {
+        self.number
+    }
+}
+
+impl<E: Env> Drop for Numbered<'_, E> {
+    fn drop(&mut self) {
+        if self.number.term == self.engines.term()
+            && let Some(orders) = self.engines.orders.borrow_mut().get_mut(&self.target)
+        {
+            orders.under_way.remove(&self.number.number);
+        }
+    }
+}
+
+impl<E: Env> Engines<E> {
+    /// Engines that are reached through `endpoint`.
+    pub fn new(endpoint: &Endpoint<E>, replicas: Vec<Vec<Address>>) -> Rc<Self> {
+        let config = ClientConfig {
+            attempt_timeout: ATTEMPT,
+            call_timeout: PATIENCE,
+            ..ClientConfig::new(Identity { uid: 0, gid: 0 })
+        };
+        let hasty = ClientConfig { attempt_timeout: HASTE, call_timeout: 3 * HASTE, ..config.clone() };
+        Rc::new(Self {
+            caller: Caller::new(endpoint.clone(), config),
+            hasty: Caller::new(endpoint.clone(), hasty),
+            replicas,
+            known: RefCell::default(),
+            term: Cell::new(0),
+            since: Cell::new(Time::NEVER),
+            changed: Notify::new(),
+            unreached: Unreached::default(),
+            gathered: Gathered::default(),
+            orders: RefCell::default(),
+        })
+    }
+
+    /// Leads from now on, in this term. Nothing is known of any engine.
+    pub fn lead(&self, term: u64) {
+        self.term.set(term);
+        self.since.set(self.caller.env().clock().now());
+        self.known.borrow_mut().clear();
+        self.orders.borrow_mut().clear();
+    }
+
+    /// Gives the next order to a target its number.
+    pub fn number(&self, target: TargetId) -> Numbered<'_, E> {
+        let mut all = self.orders.borrow_mut();
+        let orders = all.entry(target).or_default();
+        orders.last += 1;
+        orders.under_way.insert(orders.last);
+        let oldest = orders.under_way.first().copied().unwrap_or(orders.last);
+        let number = OrderNumber { term: self.term(), number: orders.last, oldest };
+        Numbered { engines: self, target, number }
+    }
+
+    /// Takes an engine for gone.
+    pub fn lose(&self, rank: u32) {
+        self.known.borrow_mut().remove(&rank);
+        self.changed.notify_all();
+    }
+
+    /// Completes when an engine is taken for gone.
+    pub async fn until_lost(&self, rank: u32) {
+        while !self.is_lost(rank) {
+            self.changed.notified().await;
+        }
+    }
+
+    /// Completes when an engine has begun another life than this one: what it was asked before will not be answered.
+    async fn until_another_life(&self, rank: u32, life: Uuid) {
+        while self.known.borrow().get(&rank).is_none_or(|known| known.life == life) {
+            self.changed.notified().await;
+        }
+    }
+
+    /// Whether an engine surely serves nobody: this engine has led for longer than any lease, and has not taken it in.
+    pub fn is_out(&self, rank: u32) -> bool {
+        !self.is_in(rank) && self.is_settled()
+    }
+
+    /// The same of one that is not even about to be taken in.
+    pub fn is_lost(&self, rank: u32) -> bool {
+        !self.known.borrow().contains_key(&rank) && self.is_settled()
+    }
+
+    /// Whether an engine has been taken in.
+    pub fn is_in(&self, rank: u32) -> bool {
+        self.known.borrow().get(&rank).is_some_and(|known| known.is_in)
+    }
+
+    /// An engine has been taken in.
+    pub fn admit(&self, rank: u32) {
+        if let Some(known) = self.known.borrow_mut().get_mut(&rank) {
+            known.is_in = true;
+        }
+    }
+
+    /// Whether this engine has led for longer than any lease: who is there has been heard.
+    pub fn is_settled(&self) -> bool {
+        self.caller.env().clock().now().since(self.since.get()) > LEASE_WAITED
+    }
+
+    /// The term in which this engine leads, or has led last.
+    pub fn term(&self) -> u64 {
+        self.term.get()
+    }
+
+    /// Notes where an engine is that is to be taken in.
+    pub fn learn(&self, rank: u32, life: Uuid, targets: Vec<Vec<Address>>) {
+        let before =
+            self.known.borrow_mut().insert(rank, Known { life, targets: targets.clone(), is_in: false });
+        if before.is_none_or(|before| before.life != life) {
+            targets.iter().for_each(|addresses| self.check_connection(addresses));
+            self.changed.notify_all();
+        }
+    }
+
+    /// Ends the connection to an xstream unless it answers soon. An engine that has started again is silent on it.
+    pub fn check_connection(&self, addresses: &[Address]) {
+        self.caller.hang_up_if_silent(addresses, HASTE);
+    }
+
+    /// Gives an order to a target of another engine, and returns its answer.
+    pub async fn ask(self: &Rc<Self>, target: TargetId, order: Order) -> Result<Answer, Refusal> {
+        let silent = || Refusal::new(Status::TRY_AGAIN, format!("engine {} is not there", target.rank));
+        let known = self.known.borrow().get(&target.rank).cloned().ok_or_else(silent)?;
+        let addresses = known.targets.get(target.index as usize).cloned().unwrap_or_default();
+        let numbered = self.number(target);
+        let told = Told { number: numbered.number(), life: known.life, order };
+        let place = std::slice::from_ref(&addresses);
+        let answer = async {
+            if let Some(answer) = self.ask_through_relay(target, &addresses, &told).await {
+                return Ok(answer);
+            }
+            let answer = self.call(&self.caller, Some(target), place, procedure::ORDER, &told);
+            self.patiently(&addresses, answer).await
+        };
+        match race(self.until_another_life(target.rank, known.life), answer).await {
+            Either::First(()) => {
+                Err(Refusal::new(Status::TRY_AGAIN, format!("engine {} has started again", target.rank)))
+            }
+            Either::Second(answer) => answer,
+        }
+    }
+
+    /// Tells a target of another engine something about a transaction of both.
+    pub async fn ask_target(
+        self: &Rc<Self>,
+        target: TargetId,
+        addresses: Vec<Address>,
+        order: Order,
+    ) -> Result<Answer, Refusal> {
+        let place = std::slice::from_ref(&addresses);
+        let answer = self.call(&self.caller, Some(target), place, procedure::PEER, &order);
+        self.patiently(&addresses, answer).await
+    }
+
+    /// The same to the primary of a vpool.
+    pub async fn ask_vpool(
+        self: &Rc<Self>,
+        vpool: VpoolName,
+        addresses: Vec<Address>,
+        order: Order,
+    ) -> Result<Answer, Refusal> {
+        let (place, request) = (std::slice::from_ref(&addresses), (vpool, order));
+        let answer = self.call(&self.caller, None, place, procedure::HOSTED_PEER, &request);
+        self.patiently(&addresses, answer).await
+    }
+
+    /// Where the leader of the services is, as far as this engine knows.
+    pub fn leader(&self) -> Option<&Address> {
+        let place = self.hasty.leader().checked_rem(self.replicas.len())?;
+        self.replicas[place].iter().find(|address| address.fabric() != "local")
+    }
+
+    /// Asks whoever leads the services.
+    pub async fn ask_leader<Request: Serialize, Reply: DeserializeOwned>(
+        &self,
+        procedure: u8,
+        request: &Request,
+    ) -> Result<Reply, Refusal> {
+        let is_hasty = {
+            use procedure::{HOLDERS, JOIN, LEAVE};
+            matches!(procedure, HOLDERS | JOIN | LEAVE)
+        };
+        let caller = if is_hasty { &self.hasty } else { &self.caller };
+        self.call(caller, None, &self.replicas, procedure, request).await
+    }
+
+    /// The same, but soon gives up on a leader that is silent.
+    pub async fn ask_leader_hastily<Request: Serialize, Reply: DeserializeOwned>(
+        &self,
+        procedure: u8,
+        request: &Request,
+    ) -> Result<Reply, Refusal> {
+        self.call(&self.hasty, None, &self.replicas, procedure, request).await
+    }
+
+    /// How far ahead of this engine's clock epochs are for the other engines that have replicas, in milliseconds; 0 for who does not know.
+    /// By rank. Left out is who does not answer within `way`.
+    pub async fn times(&self, way: Duration) -> BTreeMap<u32, u64> {
+        let clock = self.caller.env().clock();
+        let asked = self.replicas.iter().map(async |addresses| {
+            let asked = clock.now();
+            let told =
+                self.call(&self.hasty, None, std::slice::from_ref(addresses), procedure::TIME, &()).await;
+            let TimeTold { rank, epoch_us } = told.ok()?;
+            let (now, took) = (clock.now(), clock.now().since(asked));
+            let then_us = now.0 / 1000 - took.as_micros() as u64 / 2;
+            (took <= way).then(|| (rank, epoch_us.saturating_sub(then_us) / 1000))
+        });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    async fn call<Request: Serialize, Reply: DeserializeOwned>(
+        &self,
+        caller: &Caller<E>,
+        target: Option<TargetId>,
+        engines: &[Vec<Address>],
+        procedure: u8,
+        request: &Request,
+    ) -> Result<Reply, Refusal> {
+        let mut call = Call { opcode: Opcode::new(module::ENGINE, procedure), ..Call::default() };
+        if let Some(target) = target {
+            // Whoever else answers at that address refuses: engines know each other by one key.
+            (call.rank, call.target) = (target.rank, target.index);
+        }
+        let engines: Vec<_> = engines.iter().map(|addresses| over_network(addresses)).collect();
+        let reply = caller.control(&engines, call, request).await;
+        reply.map_err(|error| match error {
+            DsmError::Refused { status, message } if !message.is_empty() => Refusal::new(status, message),
+            error => Refusal::new(error.status(), error.to_string()),
+        })
+    }
+}
+
+/// Other engines are reached over the network. On shared memory nothing tells an engine from a user, and the same address leads to another
+/// engine on every node.
+pub fn over_network(addresses: &[Address]) -> Vec<Address> {
+    addresses.iter().filter(|address| address.fabric() != "local").cloned().collect()
+}

@@ -1,0 +1,44 @@
+//! The service half of DSM. Its parts, from below:
+//!
+//! ```text
+//! target/        objects, handles, history of one target; knows no service
+//! rdb/           the metadata store of a pool, and replicas that agree on it
+//! engines.rs     the way to other engines
+//! pool_service/  pools and containers: commands, and orders to targets that follow from them
+//! system/        pools made and destroyed; requests of clients; start
+//! ```
+//!
+//! # Invariants
+//!
+//! * Before a client hears that something was opened, closed, committed or made, it is stored for good and every target
+//!   has been told of it.
+//! * A pool exists from the moment its marker file is there: what a crash left without one is removed at the next start.
+//! * Everything here is bounded by what pools hold; requests in progress are bounded by the endpoint.
+
+#![forbid(unsafe_code)]
+
+mod engines;
+mod mirroring;
+mod pool_service;
+mod rdb;
+mod refusal;
+mod system;
+pub mod table;
+mod target;
+
+pub use crate::{
+    engines::Engines,
+    mirroring::{Mirror, MirrorNews, Replicas, Replication, Work},
+    pool_service::{Limits, MirrorLag, ServiceConfig, SystemConfig},
+    rdb::{
+        Batch, Rdb, Room, Table,
+        group::{Carrier, Founding, Group, MemberChange, Session, open as open_replica},
+    },
+    refusal::Refusal,
+    system::{STOP_GRACE, SystemUsage, ask_for_holders, enrol, start, stop, stop_ordered, take_over},
+    target::{
+        Access, AgingUsage, Caps, Gate, GateHost, GateRecord, Gates, Handle, Hardware, OpenFileLimits,
+        ScrubConfig, ScrubUsage, TICK_MS, Target, TargetUsage, Tender, Tending, is_block_tier, is_heap,
+        is_log, offer_hardware,
+    },
+};

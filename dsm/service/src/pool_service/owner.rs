@@ -1,0 +1,46 @@
+//! Changing the owner of a container: by a user with permission `o`, or by an administrator.
+
+use daos_dsm::{
+    access::{Capabilities, Identity},
+    rpc::control::{ContainerSetOwner, SetOwner},
+};
+use daos_xstream::Env;
+use uuid::Uuid;
+
+use super::{Ask, PoolService, command::Command, container::no_container, state::PoolState};
+use crate::refusal::Refusal;
+
+impl<E: Env> PoolService<E> {
+    /// For the user of a container handle. Returns the new owner.
+    pub(super) async fn set_owner(&self, ask: &Ask<E>) -> Result<Identity, Refusal> {
+        let (pool, container) = self.open_container(ask, Capabilities::NONE)?;
+        self.change_owner(&pool, container, Some(ask.handle), ask.body()?).await
+    }
+
+    /// For a caller that was verified to be an administrator: no list is consulted. Returns the new owner.
+    pub async fn set_owner_as_administrator(&self, request: &ContainerSetOwner) -> Result<Identity, Refusal> {
+        let pool = self.pool_named(&request.pool)?;
+        self.unless_busy(pool.uuid)?;
+        let named = pool.tables.borrow().container_named(&request.container);
+        let Some(container) = named else {
+            // The container's destruction may not be settled yet.
+            pool.rdb.settled().await?;
+            return Err(no_container(&request.container));
+        };
+        self.change_owner(&pool, container, None, request.set).await
+    }
+
+    async fn change_owner(
+        &self,
+        pool: &PoolState<E>,
+        container: Uuid,
+        asking: Option<Uuid>,
+        SetOwner { uid, gid, request }: SetOwner,
+    ) -> Result<Identity, Refusal> {
+        // A repetition must not be checked again: the first attempt may have taken the caller's `o` away.
+        self.apply_once(pool, request, &Command::Owner { container, asking, uid, gid })?;
+        let owner = pool.tables.borrow_mut().container(container)?.record.ownership.owner;
+        pool.rdb.settled().await?;
+        Ok(owner)
+    }
+}

@@ -1,0 +1,198 @@
+//! Quotas of containers, shared among their targets.
+//!
+//! A target takes as many bytes as it was allowed, and asks then. The service counts what all targets hold, and shares the rest anew. The
+//! target that has asked gets most. So questions are rare until the container is nearly full.
+//!
+//! # Invariants
+//!
+//! * Nothing of this is stored but the quota. Each sharing begins with a count, so no error adds up.
+//! * History gives way before a writer is refused, the oldest first. Snapshots stay.
+//! * A container has one sharing at a time. Who has asked meanwhile gets its outcome.
+
+use std::{cell::Cell, rc::Rc, time::Duration};
+
+use daos_dsm::{
+    pool_map::TargetId,
+    rpc::target::{Answer, Order},
+};
+use daos_types::show_size;
+use daos_xstream::{Clock, Env, Time, rpc::Status, sync::Semaphore};
+use uuid::Uuid;
+
+use super::{PoolService, state::PoolState};
+use crate::{refusal::Refusal, target::TICK_MS};
+
+/// Each step keeps this part of the history.
+const KEPT_PART: u64 = 4;
+/// What was removed counts as history so much later.
+const YOUNG_FOR: Duration = Duration::from_millis(3 * TICK_MS);
+
+/// How the quota of a container was shared last.
+pub struct Sharing {
+    one_at_a_time: Rc<Semaphore>,
+    /// Sharings that have begun.
+    begun: Cell<u64>,
+    /// The last one that has found room, and the last one that has found none.
+    granted: Cell<u64>,
+    refused: Cell<u64>,
+    keep_ms_max: Cell<u64>,
+    /// When all history has gone last that could.
+    exhausted: Cell<Option<Time>>,
+}
+
+impl Default for Sharing {
+    fn default() -> Self {
+        let (begun, granted, refused, exhausted) = Default::default();
+        Self {
+            one_at_a_time: Semaphore::new(1),
+            begun,
+            granted,
+            refused,
+            exhausted,
+            keep_ms_max: Cell::new(u64::MAX),
+        }
+    }
+}
+
+impl Sharing {
+    /// How much of the past the quota has room for at the moment, in milliseconds.
+    pub fn keep_ms_max(&self) -> u64 {
+        self.keep_ms_max.get()
+    }
+}
+
+impl<E: Env> PoolService<E> {
+    /// Refuses a quota that the container has passed already. It may be a typing error, and the next write would cost all history.
+    pub(super) async fn check_quota(
+        &self,
+        pool: &PoolState<E>,
+        container: Uuid,
+        quota: u64,
+    ) -> Result<(), Refusal> {
+        let space = pool.targets_for(container).held(pool.uuid, container).await?;
+        let (used, before) = (
+            space.data_bytes - space.history_bytes,
+            pool.tables.borrow_mut().container(container)?.settings.quota,
+        );
+        if quota == 0 || quota == before || used <= quota {
+            return Ok(());
+        }
+        let text = format!(
+            "the container holds {}, more than a quota of {}; remove something first",
+            show_size(used),
+            show_size(quota)
+        );
+        Err(Refusal::new(Status::INVALID, text))
+    }
+
+    /// A quota has changed: each target asks before it takes more.
+    pub(super) async fn take_back_allowances(
+        &self,
+        pool: &PoolState<E>,
+        container: Uuid,
+    ) -> Result<(), Refusal> {
+        let sharing = pool.tables.borrow_mut().container(container)?.sharing.clone();
+        let _alone = sharing.one_at_a_time.acquire().await;
+        pool.targets_for(container)
+            .tell(Order::Allow { pool: pool.uuid, container, bytes: 0, favoured: (0, 0) })
+            .await
+    }
+
+    /// Gives all targets of a container new allowances. Refuses if it is full.
+    pub(super) async fn renew_allowances(
+        &self,
+        pool: &PoolState<E>,
+        container: Uuid,
+        asker: u32,
+    ) -> Result<(), Refusal> {
+        let sharing = pool.tables.borrow_mut().container(container)?.sharing.clone();
+        let (begun_before, granted_before) = (sharing.begun.get(), sharing.granted.get());
+        let _alone = sharing.one_at_a_time.acquire().await;
+        let quota = pool.tables.borrow_mut().container(container)?.settings.quota;
+        if sharing.granted.get() > granted_before {
+            return Ok(());
+        }
+        // One that had begun before may have missed what the asker has just removed.
+        if quota > 0 && sharing.refused.get() > begun_before {
+            return Err(reached(quota));
+        }
+        sharing.begun.update(|begun| begun + 1);
+        pool.rdb.settled().await?;
+        let (bytes, more) = match quota {
+            0 => (u64::MAX, 0),
+            _ => {
+                let left = self.make_room(pool, container, quota, &sharing).await;
+                sharing.keep_ms_max.set(u64::MAX);
+                let left = left?;
+                (left.div_ceil(2 * pool.targets_for(container).ids.len() as u64), left / 2)
+            }
+        };
+        pool.targets_for(container)
+            .tell(Order::Allow { pool: pool.uuid, container, bytes, favoured: (asker, more) })
+            .await?;
+        if bytes == 0 {
+            sharing.refused.set(sharing.begun.get());
+            return Err(reached(quota));
+        }
+        sharing.granted.set(sharing.begun.get());
+        Ok(())
+    }
+
+    /// Has history give way if the quota is used up. Returns how many bytes are left then.
+    async fn make_room(
+        &self,
+        pool: &PoolState<E>,
+        container: Uuid,
+        quota: u64,
+        sharing: &Sharing,
+    ) -> Result<u64, Refusal> {
+        let left = quota.saturating_sub(count(pool, container).await?);
+        let kept = pool.tables.borrow_mut().container(container)?.settings.history.kept();
+        let (0, Some(kept)) = (left, kept) else { return Ok(left) };
+        // Nobody uses up an old allowance meanwhile.
+        pool.targets_for(container)
+            .tell(Order::Allow { pool: pool.uuid, container, bytes: 0, favoured: (0, 0) })
+            .await?;
+        let (clock, mut keep_ms) = (self.env.clock(), u64::try_from(kept.as_millis()).unwrap_or(u64::MAX));
+        if let Some(exhausted) = sharing.exhausted.get() {
+            keep_ms = keep_ms.min(clock.now().since(exhausted).as_millis() as u64);
+        }
+        let is_old_from = clock.now() + YOUNG_FOR;
+        loop {
+            if keep_ms < TICK_MS {
+                keep_ms = 0;
+                clock.sleep_until(is_old_from).await;
+            }
+            sharing.keep_ms_max.set(keep_ms);
+            pool.targets_for(container).tell(Order::Age { pool: pool.uuid, container }).await?;
+            let left = quota.saturating_sub(count(pool, container).await?);
+            if keep_ms == 0 {
+                sharing.exhausted.set(Some(clock.now()));
+            }
+            if keep_ms == 0 || left > 0 {
+                return Ok(left);
+            }
+            keep_ms /= KEPT_PART;
+        }
+    }
+}
+
+/// Bytes that a container holds. What lies on an engine that is away does not count: a guess could cost history.
+async fn count<E: Env>(pool: &PoolState<E>, container: Uuid) -> Result<u64, Refusal> {
+    let targets = pool.targets_for(container);
+    let answers = targets.ask_those_there(Order::ContainerSpace { pool: pool.uuid, container }).await?;
+    let bytes = |(answer, id): (_, &TargetId)| match answer {
+        Some(Answer::Held(held)) => Ok(held.data_bytes),
+        _ if pool.rd_fac().max(id.level()) == 0 => Ok(0),
+        _ => Err(Refusal::new(Status::TRY_AGAIN, "a vpool of the pool has no primary yet")),
+    };
+    answers.into_iter().zip(&targets.ids).map(bytes).sum()
+}
+
+fn reached(quota: u64) -> Refusal {
+    let text = format!(
+        "the container has reached its quota of {}; what snapshots and history:all keep counts too. Remove something, or raise it: daos container set-prop POOL CONTAINER --properties quota:SIZE",
+        show_size(quota)
+    );
+    Refusal::new(Status::NO_SPACE, text)
+}

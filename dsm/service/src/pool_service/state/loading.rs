@@ -1,0 +1,180 @@
+//! A pool's state from the records of the metadata store.
+
+use std::{collections::BTreeMap, rc::Rc};
+
+use daos_dsm::{
+    epochs::{ContainerEpochs, ContainerHce},
+    rpc::control::Schedule,
+};
+use daos_types::Epoch;
+use daos_xstream::{Env, Time};
+use uuid::Uuid;
+
+use super::{ContainerState, Destruction, OpenHandle, Owner, PoolState, Tables, incomplete};
+use crate::{
+    pool_service::{Reach, caching::WAITED_FOR, calls::Calls, map_records},
+    rdb::{
+        Batch, Rdb, Table, is_reserved,
+        records::{self, ContainerRecord, ContainerSettings, HandleRecord, Kind, SnapshotRecord},
+    },
+    refusal::Refusal,
+    table::Replica,
+};
+
+impl<E: Env> PoolState<E> {
+    /// Loads what the metadata store holds, in one pass over it. Every handle counts as unused since `now`.
+    pub async fn load(uuid: Uuid, rdb: Rdb<E>, reach: Reach<E>, now: Time) -> Result<Rc<Self>, Refusal> {
+        let record = records::decode_grown(&rdb.get(Table::Main, records::POOL)?.ok_or_else(incomplete)?)?;
+        let map = map_records::load(&rdb).await?;
+        let mut tables = Tables::new(record, map);
+        let unused = Owner { peer: None, verified: false, gone_since: Some(now) };
+        let of_kind = |kind| records::key(kind, &[]);
+        tables.redundancy =
+            rdb.get(Table::Main, records::TABLE)?.map(|bytes| records::decode(&bytes)).transpose()?;
+        rdb.for_each(Table::Main, &of_kind(Kind::Row), |_, value| {
+            tables.rows.extend(tables.redundancy.map(|_| records::decode(value)).transpose()?);
+            Ok::<(), Refusal>(())
+        })
+        .await?;
+        if tables.redundancy.is_some() && tables.rows.len() != tables.map.targets().len() {
+            return Err(incomplete());
+        }
+        rdb.for_each(Table::Main, &of_kind(Kind::Stray), |_, value| {
+            let (ordinal, stray): (u32, Replica) = records::decode(value)?;
+            tables.strays.insert((ordinal, stray.engine), stray);
+            Ok::<(), Refusal>(())
+        })
+        .await?;
+        rdb.for_each(Table::Main, &of_kind(Kind::PoolHandle), |key, value| {
+            let handle = records::uuid_at(key, 0)?;
+            tables.handles.insert(handle, records::decode_grown(value)?);
+            tables.owners.insert(handle, unused);
+            Ok::<(), Refusal>(())
+        })
+        .await?;
+        let mut found: BTreeMap<Uuid, Found> = BTreeMap::new();
+        rdb.for_each(Table::Main, &of_kind(Kind::Container), |key, value| {
+            found.insert(records::uuid_at(key, 0)?, Found::new(records::decode(value)?));
+            Ok::<(), Refusal>(())
+        })
+        .await?;
+        if let Some(container) = found.keys().copied().find(|container| is_reserved(*container)) {
+            rdb.submit(records_of_reserved(&rdb, container)?)?;
+            found.remove(&container);
+        }
+        for key in rdb.keys(Table::Main, &of_kind(Kind::Lost))? {
+            tables.lost.extend(key.last_chunk().map(|rank| u32::from_be_bytes(*rank)));
+        }
+        rdb.for_each(Table::Main, &of_kind(Kind::Hce), |key, value| {
+            if let Some(container) = found.get_mut(&records::uuid_at(key, 0)?) {
+                container.hce = Some(records::decode(value)?);
+            }
+            Ok::<(), Refusal>(())
+        })
+        .await?;
+        rdb.for_each(Table::Main, &of_kind(Kind::Settings), |key, value| {
+            if let Some(container) = found.get_mut(&records::uuid_at(key, 0)?) {
+                container.settings = Some(ContainerSettings::decode(value)?);
+            }
+            Ok::<(), Refusal>(())
+        })
+        .await?;
+        rdb.for_each(Table::Main, &of_kind(Kind::Handle), |key, value| {
+            if let Some(container) = found.get_mut(&records::uuid_at(key, 0)?) {
+                container.handles.push((records::uuid_at(key, 1)?, records::decode(value)?));
+            }
+            Ok::<(), Refusal>(())
+        })
+        .await?;
+        rdb.for_each(Table::Main, &of_kind(Kind::Snapshot), |key, value| {
+            if let Some(container) = found.get_mut(&records::uuid_at(key, 0)?) {
+                container.snapshots.insert(records::epoch_of(key)?, SnapshotRecord::decode(value)?);
+            }
+            Ok::<(), Refusal>(())
+        })
+        .await?;
+        rdb.for_each(Table::Main, &of_kind(Kind::Schedule), |key, value| {
+            if let Some(container) = found.get_mut(&records::uuid_at(key, 0)?) {
+                container.schedule = Some(records::decode(value)?);
+            }
+            Ok::<(), Refusal>(())
+        })
+        .await?;
+        rdb.for_each(Table::Main, &of_kind(Kind::Copy), |key, value| {
+            tables.copies.insert(records::uuid_at(key, 0)?, records::decode(value)?);
+            Ok::<(), Refusal>(())
+        })
+        .await?;
+        rdb.for_each(Table::Main, &of_kind(Kind::Destroying), |key, _| {
+            tables.mark(records::uuid_at(key, 0)?, Destruction { under_way: false, failures: 0, due: now });
+            Ok::<(), Refusal>(())
+        })
+        .await?;
+        let mut calls = Calls::new(of_kind(Kind::Request), now);
+        rdb.for_each(Table::Main, &of_kind(Kind::Request), |key, value| calls.load(key, value)).await?;
+        for (uuid, found) in found {
+            for (handle, record) in &found.handles {
+                tables.add_open(*handle, uuid, record.pool_handle);
+                tables.owners.insert(*handle, unused);
+            }
+            // Whoever has it open may have been lent the right to believe what he has read.
+            let cached_until = if found.handles.is_empty() { Time(0) } else { now + WAITED_FOR };
+            tables.add_container(uuid, ContainerState { cached_until, ..found.state()? });
+        }
+        Ok(Self::with(uuid, (rdb, reach), tables, calls))
+    }
+}
+
+/// What the records say of a container.
+struct Found {
+    record: ContainerRecord,
+    settings: Option<ContainerSettings>,
+    hce: Option<ContainerHce>,
+    handles: Vec<(Uuid, HandleRecord)>,
+    snapshots: BTreeMap<Epoch, SnapshotRecord>,
+    schedule: Option<Schedule>,
+}
+
+impl Found {
+    fn new(record: ContainerRecord) -> Self {
+        let (handles, snapshots) = (Vec::new(), BTreeMap::new());
+        Self { record, settings: None, hce: None, handles, snapshots, schedule: None }
+    }
+
+    fn state(self) -> Result<ContainerState, Refusal> {
+        let hce = self.hce.ok_or_else(incomplete)?;
+        let epochs = self.handles.iter().map(|(handle, record)| (*handle, record.epochs));
+        let epochs = ContainerEpochs::load(hce, epochs, self.snapshots.keys().copied());
+        let open = |record: HandleRecord| {
+            let HandleRecord { pool_handle, capabilities, flags, .. } = record;
+            OpenHandle::new(pool_handle, capabilities, flags)
+        };
+        let handles = self.handles.into_iter().map(|(handle, record)| (handle, open(record))).collect();
+        let settings = self.settings.unwrap_or(ContainerSettings::BEFORE);
+        let (snapshots, schedule) = (self.snapshots, self.schedule);
+        let state = ContainerState::new(self.record, settings, epochs);
+        Ok(ContainerState { handles, snapshots, schedule, ..state })
+    }
+}
+
+/// Removes what the records say of a container that has the UUID of the pool's own. A client could make one once; nobody
+/// could ever open it, or destroy it. The container itself is the metadata store, and stays.
+fn records_of_reserved<E: Env>(rdb: &Rdb<E>, container: Uuid) -> Result<Batch, Refusal> {
+    tracing::warn!(%container, "forgetting a container that has the UUID of the pool's own");
+    let mut batch = Batch::default();
+    const KINDS: [Kind; 7] = [
+        Kind::Container,
+        Kind::Hce,
+        Kind::Settings,
+        Kind::Schedule,
+        Kind::Handle,
+        Kind::Snapshot,
+        Kind::Destroying,
+    ];
+    for kind in KINDS {
+        for key in rdb.keys(Table::Main, &records::key(kind, &[container.as_bytes()]))? {
+            batch.remove(Table::Main, key);
+        }
+    }
+    Ok(batch)
+}

@@ -1,0 +1,309 @@
+//! Messages between replicas, over RPC.
+//!
+//! # Invariant
+//!
+//! * A reply says that messages have arrived, and not what came of them: the algorithm has answers of its own. One that comes soon goes
+//!   back with the reply, which halves the messages of a change.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    rc::{Rc, Weak},
+    time::Duration,
+};
+
+use daos_dsm::rpc::{
+    control::{decode, encode},
+    long,
+};
+use daos_xstream::{
+    Address, Class, Clock, Env, PeerId, Spawn, join_all,
+    rpc::{Call, Endpoint, Opcode, Reply, Request, Responder, RpcError, Service, Status, module},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Carry, Founding, Group};
+
+/// The module's number.
+const MODULE: u8 = module::REPLICA;
+// 0 and 1 are those of release 0.1.0, whose replicas must neither vote nor lead beside these.
+/// Here are messages.
+const MESSAGES: u8 = 2;
+/// How far is this replica? The reply is a [`Stage`], and the generation.
+const STAGE: u8 = 3;
+/// How often those are asked who are not as far.
+const STAGE_INTERVAL: Duration = Duration::from_millis(20);
+/// How often those who may have gone on without this replica are asked.
+const LATER_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a replica has to take messages.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// For how long a reply waits for what the replica has to say. Meanwhile no other messages come from there.
+const HELD_MAX: Duration = Duration::from_millis(100);
+/// The same for a whole state.
+const TIMEOUT_LONG: Duration = Duration::from_secs(60);
+
+/// How far a founder of the group is. Each stage is on media before anybody hears of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Stage {
+    /// There is nothing of a replica here.
+    New,
+    /// There is one that has never taken part in anything.
+    Founded,
+    /// It takes part.
+    Runs,
+}
+
+/// Brings messages to other replicas, and takes theirs.
+pub struct Carrier<E: Env> {
+    stage: Cell<Option<Stage>>,
+    /// How often a single replica has taken the metadata over. Messages of another generation are refused.
+    generation: Cell<u64>,
+    endpoint: Endpoint<E>,
+    addresses: RefCell<BTreeMap<u64, Vec<Address>>>,
+    group: RefCell<Weak<Group<E>>>,
+    /// Replies that wait, by the replica that gets them, with the number of each.
+    held: RefCell<BTreeMap<u64, (u64, Responder<E>)>>,
+    last_held: Cell<u64>,
+}
+
+impl<E: Env> Carrier<E> {
+    /// The carrier of an endpoint.
+    pub fn new(endpoint: &Endpoint<E>) -> Rc<Self> {
+        let carrier = Rc::new(Self {
+            stage: Cell::new(None),
+            generation: Cell::new(0),
+            endpoint: endpoint.clone(),
+            addresses: RefCell::default(),
+            group: RefCell::default(),
+            held: RefCell::default(),
+            last_held: Cell::new(0),
+        });
+        endpoint.register(Rc::new(Messages(carrier.clone())));
+        carrier
+    }
+
+    /// Notes where a replica is.
+    pub fn set_addresses(&self, replica: u64, addresses: Vec<Address>) {
+        self.addresses.borrow_mut().insert(replica, addresses);
+    }
+
+    /// This replica takes part in everything from now on.
+    pub fn run(&self, generation: u64) {
+        self.generation.set(generation);
+        self.stage.set(Some(Stage::Runs));
+    }
+
+    /// Whether the engine of another founder answers, whatever it says.
+    pub async fn is_anybody_there(&self, founding: &Founding) -> bool {
+        let others = founding.voters.iter().filter(|other| **other != founding.replica);
+        let answers = join_all(others.map(|other| self.ask_stage(*other))).await;
+        answers.iter().any(|answer| matches!(answer, Ok(_) | Err(RpcError::Refused { .. })))
+    }
+
+    /// Whether somebody takes part in a later generation than this one.
+    pub async fn is_later_there(&self, founding: &Founding, own: u64) -> bool {
+        let others = founding.voters.iter().filter(|other| **other != founding.replica);
+        let stages = join_all(others.map(|other| self.stage_of(*other))).await;
+        stages.into_iter().flatten().any(|(stage, theirs)| stage == Stage::Runs && theirs > own)
+    }
+
+    /// Returns when that is so.
+    pub async fn wait_for_later(&self, founding: &Founding, own: u64) {
+        let clock = self.endpoint.env().clock();
+        while !self.is_later_there(founding, own).await {
+            clock.sleep_until(clock.now() + LATER_INTERVAL).await;
+        }
+    }
+
+    /// Others have gone on without this replica.
+    pub fn leave_behind(&self) {
+        self.stage.set(None);
+        if let Some(group) = self.group.borrow().upgrade() {
+            group.leave_behind();
+        }
+    }
+
+    /// Says how far this founder is, and returns when all of them are as far: true.
+    ///
+    /// A founder takes part when all have founded. So one that has nothing, and finds another that takes part, has lost what it had, and
+    /// must not vote again under the same number: false.
+    pub async fn wait_for_founders(&self, founding: &Founding, stage: Stage) -> bool {
+        self.stage.set(Some(stage));
+        let clock = self.endpoint.env().clock();
+        loop {
+            let others = founding.voters.iter().filter(|other| **other != founding.replica);
+            let stages = join_all(others.map(|other| self.stage_of(*other))).await;
+            if stage == Stage::New && stages.iter().flatten().any(|(theirs, _)| *theirs == Stage::Runs) {
+                return false;
+            }
+            if stages.iter().all(|theirs| theirs.is_some_and(|(theirs, _)| theirs >= stage)) {
+                return true;
+            }
+            clock.sleep_until(clock.now() + STAGE_INTERVAL).await;
+        }
+    }
+
+    /// Where a replica is. One that has taken the place of another is where that one was: their numbers differ by a multiple of all.
+    fn addresses_of(&self, replica: u64) -> Vec<Address> {
+        let addresses = self.addresses.borrow();
+        let founder = || replica.checked_sub(1)?.checked_rem(addresses.len() as u64).map(|place| place + 1);
+        let known = addresses.get(&replica).or_else(|| addresses.get(&founder()?));
+        known.cloned().unwrap_or_default()
+    }
+
+    async fn stage_of(&self, replica: u64) -> Option<(Stage, u64)> {
+        decode(self.ask_stage(replica).await.ok()?.body()).ok()
+    }
+
+    async fn ask_stage(&self, replica: u64) -> Result<Reply, RpcError> {
+        let addresses = self.addresses_of(replica);
+        for address in &addresses {
+            let Ok(peer) = self.endpoint.connect(address).await else { continue };
+            let call = Call { opcode: Opcode::new(MODULE, STAGE), timeout: TIMEOUT, ..Call::default() };
+            match self.endpoint.call(peer, &call, &[]).await {
+                Err(RpcError::TimedOut | RpcError::Fabric(_)) => self.endpoint.disconnect(peer),
+                answer => return answer,
+            }
+        }
+        Err(RpcError::TimedOut)
+    }
+
+    /// Gives what arrives to this replica.
+    pub fn serve(&self, group: &Rc<Group<E>>) {
+        *self.group.borrow_mut() = Rc::downgrade(group);
+    }
+
+    /// The way to the others, for the replica.
+    pub fn carry(self: &Rc<Self>) -> Carry {
+        let carrier = self.clone();
+        Rc::new(move |to, messages| {
+            let carrier = carrier.clone();
+            let bytes = encode(&(carrier.generation.get(), messages));
+            Box::pin(async move { carrier.go_back(to, &bytes) || carrier.bring(to, &bytes).await })
+        })
+    }
+
+    /// Sends messages with a reply that waits for them, if there is one.
+    fn go_back(&self, to: u64, bytes: &[u8]) -> bool {
+        let Some((_, responder)) = self.held.borrow_mut().remove(&to) else { return false };
+        let fits = responder.is_wanted() && bytes.len() <= responder.body_bytes_max();
+        responder.reply(&[if fits { bytes } else { &[] }]);
+        fits
+    }
+
+    async fn bring(&self, to: u64, bytes: &[u8]) -> bool {
+        let addresses = self.addresses_of(to);
+        for address in &addresses {
+            let Ok(peer) = self.endpoint.connect(address).await else { continue };
+            match self.bring_to(peer, bytes).await {
+                Ok(()) => return true,
+                // Somebody is there, and others use that connection, too.
+                Err(RpcError::Refused { .. }) => return false,
+                Err(_) => self.endpoint.disconnect(peer),
+            }
+        }
+        false
+    }
+
+    async fn bring_to(&self, peer: PeerId, bytes: &[u8]) -> Result<(), RpcError> {
+        let timeout = if bytes.len() <= self.endpoint.body_bytes_max() { TIMEOUT } else { TIMEOUT_LONG };
+        let call = Call { opcode: Opcode::new(MODULE, MESSAGES), timeout, ..Call::default() };
+        match long::call(&self.endpoint, peer, &call, bytes).await {
+            Ok(reply) => {
+                if !reply.body().is_empty() {
+                    // What makes no sense does not matter: it is asked for again.
+                    let _ = self.take(reply.body());
+                }
+                Ok(())
+            }
+            Err(RpcError::Refused { status: Status::NOT_PERMITTED, .. }) => {
+                self.leave_behind();
+                Ok(())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Hands messages to the replica, if there is one. Returns who waits for an answer.
+    fn take(&self, bytes: &[u8]) -> Result<Option<u64>, (Status, &'static str)> {
+        let group = self.group.borrow().upgrade();
+        let group = group.ok_or((Status::TRY_AGAIN, "there is no replica of the metadata here"))?;
+        let (generation, messages): (u64, Vec<Vec<u8>>) =
+            decode(bytes).map_err(|_| (Status::INVALID, "these are no messages"))?;
+        if generation < self.generation.get() {
+            return Err((Status::NOT_PERMITTED, "the system has gone on without this copy of the metadata"));
+        }
+        if generation != self.generation.get() {
+            return Ok(None);
+        }
+        // All of them have to be taken.
+        Ok(messages.iter().fold(None, |waits, message| group.receive(message).or(waits)))
+    }
+
+    fn answer(self: &Rc<Self>, bytes: &[u8], responder: Responder<E>) {
+        match self.take(bytes) {
+            Ok(Some(from)) => self.hold(from, responder),
+            Ok(None) => responder.reply(&[]),
+            Err((status, text)) => responder.fail(status, text),
+        }
+    }
+
+    /// Keeps a reply for what this replica is about to say.
+    fn hold(self: &Rc<Self>, to: u64, responder: Responder<E>) {
+        let number = self.last_held.get() + 1;
+        self.last_held.set(number);
+        let earlier = self.held.borrow_mut().insert(to, (number, responder));
+        if let Some((_, earlier)) = earlier {
+            earlier.reply(&[]);
+        }
+        let (carrier, env) = (self.clone(), self.endpoint.env().clone());
+        self.endpoint.env().scheduler().spawn(Class::Service, "held reply", async move {
+            env.clock().sleep_until(env.clock().now() + HELD_MAX).await;
+            let is_it = carrier.held.borrow().get(&to).is_some_and(|held| held.0 == number);
+            let late = is_it.then(|| carrier.held.borrow_mut().remove(&to)).flatten();
+            if let Some((_, responder)) = late {
+                responder.reply(&[]);
+            }
+        });
+    }
+}
+
+struct Messages<E: Env>(Rc<Carrier<E>>);
+
+impl<E: Env> Service<E> for Messages<E> {
+    fn module(&self) -> u8 {
+        MODULE
+    }
+
+    fn name(&self) -> &'static str {
+        "replica"
+    }
+
+    fn procedures(&self) -> &'static [(u8, &'static str)] {
+        &[(MESSAGES, "messages"), (STAGE, "stage")]
+    }
+
+    fn call(&self, request: Request<'_>, responder: Responder<E>) {
+        if !responder.credentials().is_some_and(|who| who.is_engine) {
+            return responder.fail(Status::ACCESS_DENIED, "only engines of this system may ask this");
+        }
+        match (request.procedure(), self.0.stage.get()) {
+            (MESSAGES, _) => {}
+            (STAGE, Some(stage)) => {
+                return responder.reply(&[&encode(&(stage, self.0.generation.get()))]);
+            }
+            (STAGE, None) => return responder.fail(Status::TRY_AGAIN, "the engine is starting"),
+            _ => return responder.fail(Status::NO_SUCH_PROCEDURE, ""),
+        }
+        let (carrier, flags, bytes) = (self.0.clone(), request.flags(), request.body.to_vec());
+        if flags == 0 {
+            return carrier.answer(&bytes, responder);
+        }
+        self.0.endpoint.env().scheduler().spawn(Class::Service, "long messages", async move {
+            match long::body(carrier.endpoint.env(), flags, bytes, &responder).await {
+                Ok(bytes) => carrier.answer(&bytes, responder),
+                Err(status) => responder.fail(status, "the messages could not be read"),
+            }
+        });
+    }
+}

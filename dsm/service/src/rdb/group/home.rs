@@ -1,0 +1,212 @@
+//! Where a replica lives: in a vpool of its own, beside the pools.
+//!
+//! # Invariant
+//!
+//! * A replica is there from the moment its marker file is, and says nothing before. What a crash has left without one is made anew.
+//! * Founders take part when all have founded ([`Carrier::wait_for_founders`]). A second marker says that this is so.
+//! * A replica that goes on alone begins a new generation. Members of former ones are heard by nobody: they could agree on something else.
+//! * A replica whose storage is lost never comes back. Another one takes its place, under a number of its own: it could vote twice otherwise.
+
+use std::rc::Rc;
+
+use daos_vos::{MediaKind, Pool, PoolOptions};
+use daos_xstream::{BLOCK_BYTES, Class, Env, Media, OpenOptions, Spawn, rpc::Status};
+use uuid::Uuid;
+
+use super::{Carrier, Founding, Group, NUMBERS, carrier::Stage, log::Log};
+use crate::refusal::Refusal;
+
+const FOLDER: &str = "system";
+const MARKER: &str = "ready";
+const RUNS: &str = "runs";
+/// The system has gone on without this replica.
+const OBSOLETE: &str = "obsolete";
+/// With the number of the generation behind it; without such a file it is 0.
+const GENERATION: &str = "generation-";
+/// Generations of different founders differ, so that two which take over know who was later. More than there can be founders.
+const PLACES: u64 = 16;
+/// Added to the term of a replica that takes over, times the generation, so that targets obey it, whatever a former leader has told them.
+const TERMS: u64 = 1 << 20;
+/// The file has holes where nothing was written yet.
+const HEAP_BYTES: u64 = 256 << 20;
+const LOG_BYTES: u64 = 16 << 20;
+
+/// Where a new replica lies, and the bytes of its log if they are not the usual ones.
+type Storage = (MediaKind, Option<u64>);
+
+/// Opens the replica of this engine, or makes it, and connects it with the others.
+pub async fn open<E: Env>(
+    env: &E,
+    founding: &Founding,
+    media: MediaKind,
+    carrier: &Rc<Carrier<E>>,
+) -> Result<Rc<Group<E>>, Refusal> {
+    open_or_succeed(env, founding, (media, None), carrier, async || {
+        let text = "this storage is new, but the system is not: its copy of the metadata is lost";
+        Err(Refusal::new(Status::EXISTS, text))
+    })
+    .await
+}
+
+/// The same. If the others are at work and there is nothing here, the replica is a new one, with the number that `succeed` gives.
+pub async fn open_or_succeed<E: Env>(
+    env: &E,
+    founding: &Founding,
+    storage: Storage,
+    carrier: &Rc<Carrier<E>>,
+    succeed: impl AsyncFnOnce() -> Result<u64, Refusal>,
+) -> Result<Rc<Group<E>>, Refusal> {
+    let mut files = env.media().list(FOLDER).await?;
+    if !files.iter().any(|file| file == MARKER || file == OBSOLETE) {
+        // A crash may have left some.
+        files.clear();
+    }
+    let own = generation(&files);
+    let has = |marker: &str| files.iter().any(|file| file == marker);
+    let is_obsolete = has(OBSOLETE) || own > 0 && carrier.is_later_there(founding, own).await;
+    let has = |marker: &str| !is_obsolete && has(marker);
+    if is_obsolete {
+        // Until that is there this copy stays: it may be the only one after all.
+        tracing::warn!(
+            "the system has gone on without this engine's copy of the metadata; waiting for those who have a newer one"
+        );
+        carrier.wait_for_later(founding, own).await;
+    }
+    let pool = match has(MARKER) {
+        true => Pool::open(env, FOLDER).await?,
+        false if !is_obsolete && carrier.wait_for_founders(founding, Stage::New).await => {
+            check_no_data(env).await?;
+            make(env, founding, storage).await?
+        }
+        false => {
+            let successor = Founding { replica: succeed().await?, voters: Vec::new() };
+            make(env, &successor, storage).await?
+        }
+    };
+    let replica = pool.uuid().as_u128() as u64;
+    if !has(RUNS) {
+        if founding.voters.contains(&replica) {
+            carrier.wait_for_founders(founding, Stage::Founded).await;
+        }
+        mark(env, RUNS).await?;
+    }
+    let own = if is_obsolete { 0 } else { own };
+    let generation = own.max(generation_of(replica, founding));
+    carrier.run(generation);
+    let group = Group::start(env, &pool, (replica, generation), carrier.carry()).await?;
+    carrier.serve(&group);
+    if own > 0 {
+        // Somebody else may have taken over, too.
+        let (carrier, founding) = (carrier.clone(), founding.clone());
+        env.scheduler().spawn(Class::Service, "later generations", async move {
+            carrier.wait_for_later(&founding, own).await;
+            carrier.leave_behind();
+        });
+    }
+    Ok(group)
+}
+
+/// A new system knows no pool, and would remove the replicas and cells that it finds.
+async fn check_no_data<E: Env>(env: &E) -> Result<(), Refusal> {
+    if holds_data(env).await? {
+        let text = "this engine holds pools, and no engine has the system's metadata; restore system/ from a backup, \
+                    or lose all data: daos_engine --config SERVER_FILE --clear";
+        return Err(Refusal::new(Status::EXISTS, text));
+    }
+    Ok(())
+}
+
+/// Whether this engine has replicas or cells.
+pub(crate) async fn holds_data<E: Env>(env: &E) -> Result<bool, Refusal> {
+    for folder in [daos_dsm::rpc::hosting::FOLDER, "cells"] {
+        if !env.media().list(folder).await?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Has the replica of this engine go on alone, because most of the others are lost for good. To be called while it does not run. Returns
+/// with which term and entry its copy ends.
+pub async fn take_over<E: Env>(
+    env: &E,
+    founding: &Founding,
+    carrier: &Rc<Carrier<E>>,
+) -> Result<(u64, u64), Refusal> {
+    let files = env.media().list(FOLDER).await?;
+    let has = |marker: &str| files.iter().any(|file| file == marker);
+    let nothing = || {
+        let text = "this engine has no copy of the metadata that it could go on with";
+        Refusal::new(Status::NOT_FOUND, text)
+    };
+    if !has(RUNS) {
+        return Err(nothing());
+    }
+    let pool = Pool::open(env, FOLDER).await?;
+    let log = Log::open(&pool)?;
+    let (term, last) = (log.head().term, log.head().last);
+    if last == 0 {
+        // It was about to get one.
+        return Err(nothing());
+    }
+    if carrier.is_anybody_there(founding).await {
+        let text = format!(
+            "another engine of mgmt_svc_replicas answers; stop all of them first, or go on with the one whose copy is newer: here it ends \
+             with change {last} of term {term}"
+        );
+        return Err(Refusal::new(Status::IN_USE, text));
+    }
+    // From now on it hears nobody of the former group, whatever comes next.
+    let replica = pool.uuid().as_u128() as u64;
+    let known = generation(&files).max(generation_of(replica, founding));
+    let later = known / PLACES + if has(OBSOLETE) { 2 } else { 1 };
+    mark(env, &format!("{GENERATION}{}", later * PLACES + founding.replica % PLACES)).await?;
+    let changed = log.leave_alone(replica, TERMS * later);
+    let sealed = log.write(&changed)?;
+    let _ = pool.persisted(sealed).await?;
+    pool.close().await?;
+    if has(OBSOLETE) {
+        env.media().remove(&format!("{FOLDER}/{OBSOLETE}")).await?;
+    }
+    Ok((term, last))
+}
+
+/// Notes that the system has gone on without the replica of this engine.
+pub async fn mark_obsolete<E: Env>(env: &E) -> Result<(), Refusal> {
+    mark(env, OBSOLETE).await
+}
+
+/// The generation in which a replica has joined.
+fn generation_of(replica: u64, founding: &Founding) -> u64 {
+    (replica - 1) / (founding.voters.len().max(1) as u64 * NUMBERS)
+}
+
+/// In which this one has taken over.
+fn generation(files: &[String]) -> u64 {
+    let numbers = files.iter().filter_map(|file| file.strip_prefix(GENERATION)?.parse().ok());
+    numbers.max().unwrap_or(0)
+}
+
+async fn make<E: Env>(env: &E, founding: &Founding, (media, log_bytes): Storage) -> Result<Pool<E>, Refusal> {
+    // Without its marker nothing else of it counts.
+    env.media().remove(&format!("{FOLDER}/{MARKER}")).await?;
+    env.media().remove(FOLDER).await?;
+    let uuid = Uuid::from_u128(u128::from(founding.replica));
+    let log_bytes = log_bytes.unwrap_or(LOG_BYTES);
+    let options = PoolOptions { uuid, media, heap_bytes: HEAP_BYTES, log_bytes, block_bytes: 0 };
+    let pool = Pool::create(env, FOLDER, options).await?;
+    Group::found(&pool, founding).await?;
+    mark(env, MARKER).await?;
+    Ok(pool)
+}
+
+async fn mark<E: Env>(env: &E, marker: &str) -> Result<(), Refusal> {
+    let options = OpenOptions {
+        create_new: true,
+        size: BLOCK_BYTES as u64,
+        preallocate: false,
+        ..OpenOptions::default()
+    };
+    env.media().open(&format!("{FOLDER}/{marker}"), options).await?;
+    Ok(())
+}

@@ -1,0 +1,236 @@
+//! Where requests for the services arrive, on the first xstream of every engine.
+
+use std::{cell::RefCell, rc::Rc};
+
+use daos_dsm::rpc::{
+    container, long, management as procedures, module, pool,
+    repeat::{FLAG_REPEAT, Repeat},
+    target::{Advice, Question},
+};
+use daos_xstream::{
+    Class, Env, PeerId, Spawn,
+    rpc::{Endpoint, Request, Responder, Service, Status},
+    sync::Notify,
+};
+use zerocopy::FromBytes;
+
+use super::System;
+use crate::{engines::Engines, pool_service::Ask, refusal::Refusal};
+
+/// Hands requests to the services, while this engine has them.
+pub struct Desk<E: Env> {
+    env: E,
+    system: RefCell<Option<Rc<System<E>>>>,
+    changed: Notify,
+    /// The other engines, if there are some: one of them leads otherwise.
+    engines: Option<Rc<Engines<E>>>,
+}
+
+impl<E: Env> Desk<E> {
+    /// Makes the desk of an endpoint and leaves it in the xstream's locals.
+    pub fn open(endpoint: &Endpoint<E>, engines: Option<Rc<Engines<E>>>) -> Rc<Self> {
+        let env = endpoint.env().clone();
+        let desk = Rc::new(Self {
+            env: env.clone(),
+            system: RefCell::default(),
+            changed: Notify::default(),
+            engines,
+        });
+        env.locals().insert(desk.clone());
+        let ending = desk.clone();
+        env.locals().at_end(move || ending.set(None));
+        for module in [module::MANAGEMENT, module::POOL, module::CONTAINER] {
+            endpoint.register(Rc::new(Requests { desk: desk.clone(), module }));
+        }
+        desk
+    }
+
+    /// The services, if this engine has them.
+    pub fn system(&self) -> Option<Rc<System<E>>> {
+        self.system.borrow().clone()
+    }
+
+    /// Serves with these services from now on, or no more.
+    pub fn set(&self, system: Option<Rc<System<E>>>) {
+        *self.system.borrow_mut() = system;
+        self.changed.notify_all();
+    }
+
+    /// The services, as soon as this engine has them.
+    pub async fn await_system(&self) -> Rc<System<E>> {
+        loop {
+            match self.system() {
+                Some(system) => return system,
+                None => self.changed.notified().await,
+            }
+        }
+    }
+
+    /// Why nobody is served. The last word says where the leader is: clients ask there next.
+    pub fn refusal(&self) -> Refusal {
+        match self.engines.as_ref().map(|engines| engines.leader()) {
+            None => Refusal::new(Status::TRY_AGAIN, "the engine is starting or stopping"),
+            Some(None) => Refusal::new(Status::NOT_LEADER, "another engine leads the services"),
+            Some(Some(leader)) => {
+                Refusal::new(Status::NOT_LEADER, format!("the services are led by the engine at {leader}"))
+            }
+        }
+    }
+
+    /// Answers a target.
+    pub async fn advise(&self, question: Question) -> Result<Advice, Refusal> {
+        match self.system() {
+            Some(system) => system.service.advise(question).await,
+            None => Err(self.refusal()),
+        }
+    }
+}
+
+/// One of the three modules.
+struct Requests<E: Env> {
+    desk: Rc<Desk<E>>,
+    module: u8,
+}
+
+impl<E: Env> Service<E> for Requests<E> {
+    fn module(&self) -> u8 {
+        self.module
+    }
+
+    fn name(&self) -> &'static str {
+        match self.module {
+            module::MANAGEMENT => "management",
+            module::POOL => "pool",
+            _ => "container",
+        }
+    }
+
+    fn procedures(&self) -> &'static [(u8, &'static str)] {
+        match self.module {
+            module::MANAGEMENT => &[
+                (procedures::POOL_CREATE, "pool_create"),
+                (procedures::POOL_DESTROY, "pool_destroy"),
+                (procedures::POOL_LIST, "pool_list"),
+                (procedures::STORAGE_QUERY, "storage_query"),
+                (procedures::POOL_LOOKUP, "pool_lookup"),
+                (procedures::MEMBERS, "members"),
+                (procedures::MEMBERS_EXCLUDE, "members_exclude"),
+                (procedures::EVENTS, "events"),
+                (procedures::MEMBERS_REPLACE, "members_replace"),
+                (procedures::USER_ADD, "user_add"),
+                (procedures::USER_LIST, "user_list"),
+                (procedures::USER_REVOKE, "user_revoke"),
+                (procedures::POOL_QUERY, "pool_query"),
+                (procedures::POOL_EXTEND, "pool_extend"),
+                (procedures::MEMBERS_REBUILD, "members_rebuild"),
+                (procedures::CONTAINER_SET_OWNER, "container_set_owner"),
+                (procedures::POOL_RESIZE, "pool_resize"),
+                (procedures::POOL_TIERS, "pool_tiers"),
+                (procedures::CACHE_QUERY, "cache_query"),
+                (procedures::POOL_VPOOLS, "pool_vpools"),
+                (procedures::MEMBERS_STOP, "members_stop"),
+                (procedures::SYSTEM_PROPERTIES, "system_properties"),
+                (procedures::POOL_CREATE_REDUNDANT, "pool_create_redundant"),
+                (procedures::POOL_PROPERTIES, "pool_properties"),
+                (procedures::NODE, "node"),
+            ],
+            module::POOL => &[
+                (pool::CONNECT, "connect"),
+                (pool::DISCONNECT, "disconnect"),
+                (pool::QUERY, "query"),
+                (pool::LIST_CONTAINERS, "list_containers"),
+                (pool::EVICT, "evict"),
+                (pool::SET_ACL, "set_acl"),
+                (pool::ATTRIBUTES_SET, "attributes_set"),
+                (pool::ATTRIBUTES_GET, "attributes_get"),
+                (pool::GET_ACL, "get_acl"),
+            ],
+            _ => &[
+                (container::CREATE, "create"),
+                (container::DESTROY, "destroy"),
+                (container::OPEN, "open"),
+                (container::CLOSE, "close"),
+                (container::QUERY, "query"),
+                (container::EPOCH_QUERY, "epoch_query"),
+                (container::EPOCH_HOLD, "epoch_hold"),
+                (container::EPOCH_SLIP, "epoch_slip"),
+                (container::EPOCH_FLUSH, "epoch_flush"),
+                (container::EPOCH_DISCARD, "epoch_discard"),
+                (container::EPOCH_COMMIT, "epoch_commit"),
+                (container::EPOCH_WAIT, "epoch_wait"),
+                (container::SNAPSHOT_CREATE, "snapshot_create"),
+                (container::SNAPSHOT_LIST, "snapshot_list"),
+                (container::SNAPSHOT_DESTROY, "snapshot_destroy"),
+                (container::ATTRIBUTES_SET, "attributes_set"),
+                (container::ATTRIBUTES_GET, "attributes_get"),
+                (container::LOOKUP, "lookup"),
+                (container::PROPERTIES_SET, "properties_set"),
+                (container::HANDLES_CLOSED, "handles_closed"),
+                (container::RIGHT_TO_CACHE, "right_to_cache"),
+                (container::CLOSE_OTHERS, "close_others"),
+                (container::GET_ACL, "get_acl"),
+                (container::SET_ACL, "set_acl"),
+                (container::SET_OWNER, "set_owner"),
+                (container::CREATE_LEVELLED, "create_levelled"),
+                (container::OPEN_LEVELLED, "open_levelled"),
+                (container::LEVEL_MAKE, "level_make"),
+                (container::SETTLE, "settle"),
+                (container::OPEN_CLAIMED, "open_claimed"),
+                (container::CREATE_COPY, "create_copy"),
+                (container::COPY_GET, "copy_get"),
+                (container::COPY_SET, "copy_set"),
+                (container::FORGET_NOTES, "forget_notes"),
+            ],
+        }
+    }
+
+    fn call(&self, request: Request<'_>, responder: Responder<E>) {
+        let Some(system) = self.desk.system() else {
+            let refusal = self.desk.refusal();
+            return responder.fail(refusal.status, &refusal.message);
+        };
+        let module = self.module;
+        let (procedure, handle) = (request.procedure(), request.handle());
+        let (room, body) = match long::room(request.flags(), request.body) {
+            Ok(parts) => parts,
+            Err(status) => {
+                return responder.fail(status, "the request does not say where its answer belongs");
+            }
+        };
+        let (repeat, body) = match Repeat::read_from_prefix(body) {
+            _ if request.flags() & FLAG_REPEAT == 0 => (None, body),
+            Ok((repeat, body)) => (Some(repeat), body),
+            Err(_) => return responder.fail(Status::INVALID, "the request is too short to hold its number"),
+        };
+        let ask = Ask { procedure, handle, repeat, body: body.to_vec(), responder };
+        self.desk.env.scheduler().spawn(Class::Service, self.name(), async move {
+            // Before there is an answer: it is in memory until it has been fetched.
+            let _room = match room {
+                Some(room) => Some(ask.responder.bulk_room(room.remote.length).await),
+                None => None,
+            };
+            let result = match (system.service.admit(&ask), module) {
+                (Err(refusal), _) => Err(refusal),
+                (Ok(()), module::MANAGEMENT) => system.management(&ask).await,
+                (Ok(()), module::POOL) => system.service.pool(&ask).await,
+                (Ok(()), _) => system.provisioner.container_request(&ask).await,
+            };
+            match result {
+                Ok(body) => long::fill(ask.responder, room, &body).await,
+                Err(refusal) => {
+                    let refusal = system.service.confirmed(refusal).await;
+                    ask.responder.fail(refusal.status, &refusal.message);
+                }
+            }
+        });
+    }
+
+    fn closed(&self, peer: PeerId) {
+        // All three modules hear of it; one is enough.
+        if self.module == module::CONTAINER
+            && let Some(system) = self.desk.system()
+        {
+            system.service.peer_closed(peer);
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! The services of a system: who runs them, which pools there are, how they are made and destroyed.
+//!
+//! | | a development engine ([`alone`]) | a system of several engines ([`several`]) |
+//! |---|---|---|
+//! | who runs the services | the only engine | the one whose replica of the metadata leads |
+//! | metadata of a pool | in the pool's own vpool | in records that replicas agree on |
+//! | which pools there are | folders with a marker file | records, too |
+
+use std::rc::Rc;
+
+use daos_dsm::rpc::{
+    engine::Asked,
+    target::{Advice, Question},
+};
+use daos_xstream::{
+    Class, CoreId, Env, Spawn, race,
+    rpc::{Endpoint, Status},
+    submit_to,
+};
+
+use self::{
+    accounts::Accounts,
+    cells::Cells,
+    desk::Desk,
+    joining::Membership,
+    maintenance::Maintenance,
+    maps::Maps,
+    pools::Provisioner,
+    register::Register,
+    roster::{Member, Roster},
+    table::Steering,
+    users::Keys,
+};
+use crate::{
+    pool_service::{PoolService, ServiceConfig},
+    refusal::Refusal,
+    target::{self, Ask as AskServices, ObjectService, Target},
+};
+
+mod accounts;
+mod alone;
+mod apart;
+mod caches;
+mod cells;
+mod desk;
+mod features;
+mod joining;
+mod leaving;
+mod maintenance;
+mod management;
+mod maps;
+mod members;
+mod nodes;
+mod pools;
+mod properties;
+mod register;
+mod resize;
+mod roster;
+mod several;
+mod shares;
+mod stopping;
+mod table;
+mod users;
+mod vpools;
+mod wishes;
+
+pub use cells::ask_for_holders;
+pub use members::SystemUsage;
+pub use several::{enrol, take_over};
+pub use stopping::{STOP_GRACE, stop_ordered};
+
+/// Engines that are told something at a time, if that is not urgent.
+const ENGINES_AT_ONCE: usize = 64;
+
+/// The services while this engine has them. It hands each request to one of its parts, and each part uses only those before it.
+struct System<E: Env> {
+    service: Rc<PoolService<E>>,
+    register: Rc<Register<E>>,
+    roster: Rc<Roster<E>>,
+    keys: Rc<Keys<E>>,
+    maps: Rc<Maps<E>>,
+    accounts: Rc<Accounts<E>>,
+    cells: Rc<Cells<E>>,
+    steering: Rc<Steering<E>>,
+    provisioner: Provisioner<E>,
+    membership: Membership<E>,
+    maintenance: Maintenance<E>,
+}
+
+/// Starts what runs on one xstream. To be called once on every xstream of the engine, at the same time. On the service xstream (core 0)
+/// it returns once the pools can be used.
+pub async fn start<E: Env>(env: &E, endpoint: &Endpoint<E>, config: ServiceConfig) -> Result<(), Refusal> {
+    let several = config.system.as_ref().map(|system| several::Links::open(endpoint, &config, system));
+    let ask = several.as_ref().map_or_else(|| to_services(env), several::Links::to_leader);
+    let target =
+        Target::start(env, config.rank, config.media.clone(), config.memory_bytes, config.open_files, ask);
+    if let Some(links) = &several {
+        target.set_links(links.engines());
+    }
+    endpoint.register(ObjectService::new(env, target.clone()));
+    target::start_background(env, &target, config.scrub, std::future::pending);
+    if let Some(links) = several {
+        return links.start(config).await;
+    }
+    if env.core() != CoreId(0) {
+        return Ok(());
+    }
+    let desk = Desk::open(endpoint, None);
+    alone::start(env, config, &desk).await
+}
+
+/// Ends what [`start`] began on one xstream: nothing is served any more, and nothing is left for the next start to replay.
+pub async fn stop<E: Env>(env: &E) -> Result<(), Refusal> {
+    if let Some(links) = env.locals().get::<several::Links<E>>() {
+        links.hand_vpools_over().await;
+    }
+    if let Some(endpoint) = Endpoint::of(env) {
+        endpoint.stop();
+    }
+    if let Some(links) = env.locals().get::<several::Links<E>>() {
+        links.leave().await;
+    }
+    if let Some(desk) = env.locals().get::<Desk<E>>() {
+        desk.set(None);
+    }
+    match env.locals().get::<Target<E>>() {
+        Some(target) => target.close().await,
+        None => Ok(()),
+    }
+}
+
+/// How a target asks the services of its own engine: they are on core 0.
+fn to_services<E: Env>(env: &E) -> AskServices {
+    let env = env.clone();
+    Rc::new(move |question: Question| {
+        let env = env.clone();
+        Box::pin(async move {
+            let asked = submit_to(&env, CoreId(0), move |env: &E| {
+                let desk = env.locals().get::<Desk<E>>();
+                async move {
+                    match desk {
+                        Some(desk) => desk.advise(question).await,
+                        None => Err(Status::TRY_AGAIN.into()),
+                    }
+                }
+            });
+            asked.await?
+        })
+    })
+}
+
+impl<E: Env> System<E> {
+    fn new(service: Rc<PoolService<E>>, register: Register<E>) -> Rc<Self> {
+        let register = Rc::new(register);
+        let roster = Roster::new(&service, &register);
+        let keys = Keys::new(&service, &register, &roster);
+        let maps = Maps::new(&service, &roster);
+        let accounts = Accounts::new(&service, &register, &roster);
+        let cells = Cells::new(&service, &register, &roster);
+        let steering = Steering::new(&service, &register, &roster, &accounts, &cells);
+        let provisioner = Provisioner {
+            service: service.clone(),
+            register: register.clone(),
+            roster: roster.clone(),
+            maps: maps.clone(),
+            accounts: accounts.clone(),
+            steering: steering.clone(),
+        };
+        let membership = Membership::new(&service, &register, &roster, &keys, &maps, &steering);
+        let maintenance = Maintenance {
+            service: service.clone(),
+            register: register.clone(),
+            roster: roster.clone(),
+            maps: maps.clone(),
+            cells: cells.clone(),
+            steering: steering.clone(),
+        };
+        Rc::new(Self {
+            service,
+            register,
+            roster,
+            keys,
+            maps,
+            accounts,
+            cells,
+            steering,
+            provisioner,
+            membership,
+            maintenance,
+        })
+    }
+
+    /// What the services do by themselves, for as long as this engine has them.
+    fn work_in_background(self: &Rc<Self>) {
+        let scheduler = self.service.env.scheduler();
+        let system = self.clone();
+        scheduler.spawn(Class::Service, "evict unused handles", async move {
+            let _ = race(system.service.over(), system.service.evict_unused_handles()).await;
+        });
+        let system = self.clone();
+        scheduler.spawn(Class::Service, "scheduled snapshots", async move {
+            let _ = race(system.service.over(), system.service.take_scheduled_snapshots()).await;
+        });
+        let system = self.clone();
+        scheduler.spawn(Class::Service, "destroy containers", async move {
+            let _ = race(system.service.over(), system.service.finish_destroying()).await;
+        });
+    }
+
+    /// Answers a target of an engine that is in.
+    pub async fn advise_engine(&self, asked: Asked) -> Result<Advice, Refusal> {
+        let is_in = |member: &Member| member.is_in && member.join.life == asked.life;
+        match self.roster.engines.borrow().get(&asked.rank).is_some_and(is_in) {
+            true => {}
+            false => return Err(Refusal::new(Status::TRY_AGAIN, "the engine has not joined")),
+        }
+        let advice = match asked.question {
+            Question::Report(report) => self.steering.hear_primary(report).map(|()| Advice::Granted),
+            Question::Map { vpool, version } => {
+                self.steering.send_map(vpool, version).await.map(|()| Advice::Granted)
+            }
+            Question::Stop => self.steering.let_stop(asked.rank, asked.life).await.map(|()| Advice::Granted),
+            question => self.service.advise(question).await,
+        };
+        match advice {
+            Err(refusal) => Err(self.service.confirmed(refusal).await),
+            advice => advice,
+        }
+    }
+}

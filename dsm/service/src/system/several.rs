@@ -1,0 +1,570 @@
+//! A system of several engines.
+//!
+//! Every engine tells the leader again and again that it is there. The leader opens its pools, and then it is in.
+//!
+//! # Invariants
+//!
+//! * The services run where the leading replica of the metadata is, and end with its session. Until then nobody else has them.
+//! * A target does nothing that an older leader says, once a newer one has said something. A leader tells every target something
+//!   before it counts on it. So the orders of two leaders never mix.
+//! * An engine serves only while it has a lease, which the leader renews. The leader goes on without an engine whose lease has surely
+//!   ended. When that one is back it begins a new life: it asks again for all that it knew of handles.
+//! * An engine serves nobody before it has the time of the leader, and has finished what it had decided before it stopped.
+
+use std::{
+    cell::{Cell, RefCell},
+    convert::Infallible,
+    rc::Rc,
+    time::Duration,
+};
+
+use daos_dsm::{
+    access::Revocations,
+    client::new_uuid,
+    rpc::{
+        control::{decode, encode},
+        engine::{
+            Asked, Join, Joined, LEASE, LEASE_WAITED, Present, REVOCATIONS_AT_ONCE, Successor, TimeTold,
+            Told, procedure,
+        },
+        long, module,
+        target::{Advice, Order, Question},
+    },
+};
+use daos_types::Epoch;
+use daos_xstream::{
+    Bug, Class, Clock, CoreId, Either, Env, Media, Spawn, Time, race,
+    rpc::{Endpoint, Request, Responder, Service, Status},
+    sync::Notify,
+};
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::{System, alone::describe, desk::Desk, features::MISFIT, register::Register, stopping};
+use crate::{
+    engines::Engines,
+    pool_service::{PoolService, Reach, ServiceConfig, SystemConfig, state::PoolState},
+    rdb::group::{self, Carrier, Founding, Group, Session, open_or_succeed},
+    refusal::Refusal,
+    target::{Ask, Target, ahead_for},
+};
+
+/// How often an engine says that it is there.
+pub const JOIN_INTERVAL: Duration = Duration::from_millis(250);
+/// How soon it tries again if nobody has heard it.
+const JOIN_AGAIN: Duration = Duration::from_millis(20);
+/// The longest way to the leader and back by which an engine sets its clock.
+const CLOCK_ERROR: Duration = Duration::from_millis(2);
+/// How soon the services are started again if the metadata could not be loaded, and how often what is left of pools is looked for.
+pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often an engine that is not taken in says why.
+const COMPLAINT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Asks the system for the rank of a storage that has none yet. Waits for a leader as long as `system` needs to find one.
+pub async fn enrol<E: Env>(
+    endpoint: &Endpoint<E>,
+    system: &SystemConfig,
+    storage: Uuid,
+) -> Result<u32, Refusal> {
+    Engines::new(endpoint, system.replicas.clone()).ask_leader(procedure::ENROL, &storage).await
+}
+
+/// The way to the other replicas, for the one at `own` place in the list.
+fn others<E: Env>(endpoint: &Endpoint<E>, system: &SystemConfig, own: usize) -> (Rc<Carrier<E>>, Founding) {
+    let carrier = Carrier::new(endpoint);
+    for (replica, addresses) in (1..).zip(system.replicas.iter()) {
+        carrier.set_addresses(replica, addresses.clone());
+    }
+    let voters = (1..=system.replicas.len() as u64).collect();
+    (carrier, Founding { replica: own as u64 + 1, voters })
+}
+
+/// Has this engine go on with its copy of the metadata, because most of the others are lost for good. To be called instead of
+/// [`start`](super::start). Returns with which term and change the copy ends.
+pub async fn take_over<E: Env>(endpoint: &Endpoint<E>, system: &SystemConfig) -> Result<(u64, u64), Refusal> {
+    let own = system.own.ok_or_else(|| {
+        Refusal::new(
+            Status::NOT_FOUND,
+            "this engine has no copy of the metadata: mgmt_svc_replicas does not name it",
+        )
+    })?;
+    let (carrier, founding) = others(endpoint, system, own);
+    group::take_over(endpoint.env(), &founding, &carrier).await
+}
+
+/// The ways of one xstream to the other engines, and theirs to it.
+pub struct Links<E: Env> {
+    env: E,
+    endpoint: Endpoint<E>,
+    engines: Rc<Engines<E>>,
+    rank: u32,
+    revocations: Revocations,
+    /// The engine is stopping: it does not join any more.
+    pub is_leaving: Cell<bool>,
+    /// It was elected, and has found that its release does not fit the system.
+    misfit: RefCell<Option<Refusal>>,
+}
+
+impl<E: Env> Links<E> {
+    /// Opens them.
+    pub fn open(endpoint: &Endpoint<E>, config: &ServiceConfig, system: &SystemConfig) -> Rc<Self> {
+        let env = endpoint.env().clone();
+        let others = system.replicas.iter().enumerate();
+        // The first xstream does not call itself.
+        let others = others.filter(|(index, _)| env.core() != CoreId(0) || Some(*index) != system.own);
+        let engines = Engines::new(endpoint, others.map(|(_, addresses)| addresses.clone()).collect());
+        let is_leaving = Cell::new(false);
+        let (endpoint, revocations) = (endpoint.clone(), system.revocations.clone());
+        let rank = config.rank;
+        let misfit = RefCell::default();
+        let links = Rc::new(Self { env, endpoint, engines, rank, revocations, is_leaving, misfit });
+        links.env.locals().insert(links.clone());
+        links.endpoint.register(Rc::new(Incoming(links.clone())));
+        links
+    }
+
+    /// The way to the other engines.
+    pub fn engines(&self) -> Rc<Engines<E>> {
+        self.engines.clone()
+    }
+
+    /// How the target of this xstream asks the services.
+    pub fn to_leader(self: &Rc<Self>) -> Ask {
+        let links = self.clone();
+        Rc::new(move |question: Question| {
+            let links = links.clone();
+            Box::pin(async move { links.ask(question).await })
+        })
+    }
+
+    pub(super) async fn ask(&self, question: Question) -> Result<Advice, Refusal> {
+        let target = Target::of(&self.env).await;
+        let life = target.life();
+        let asked = Asked { rank: self.rank, life, question };
+        let advice = match self.system() {
+            Some(system) => system.advise_engine(asked).await,
+            // Calls of clients wait for these, and they are asked again anyway.
+            None if matches!(asked.question, Question::Map { .. } | Question::Report(_)) => {
+                self.engines.ask_leader_hastily(procedure::QUESTION, &asked).await
+            }
+            None => match race(self.engines.ask_leader(procedure::QUESTION, &asked), self.await_lead()).await
+            {
+                Either::First(advice) => advice,
+                // The first xstream does not call itself: it would ask the others until its time is over.
+                Either::Second(system) => system.advise_engine(asked).await,
+            },
+        };
+        match target.life() == life {
+            true => advice,
+            // What it says may have changed while this engine was not there.
+            false => Err(Refusal::new(Status::TRY_AGAIN, "the engine was cut off from its system")),
+        }
+    }
+
+    /// The world of this xstream.
+    pub fn env(&self) -> &E {
+        &self.env
+    }
+
+    /// The services, if they are on this xstream.
+    pub fn system(&self) -> Option<Rc<System<E>>> {
+        self.env.locals().get::<Desk<E>>()?.system()
+    }
+
+    /// The services, as soon as they are on this xstream.
+    async fn await_lead(&self) -> Rc<System<E>> {
+        match self.env.locals().get::<Desk<E>>() {
+            Some(desk) => desk.await_system().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Takes part in the system: with a replica of the metadata if this engine shall have one. On the first xstream returns once the
+    /// engine is in.
+    pub async fn start(self: &Rc<Self>, config: ServiceConfig) -> Result<(), Refusal> {
+        if self.env.core() != CoreId(0) {
+            return Ok(());
+        }
+        // Before anything takes time: whoever asks meanwhile must not hear that there is no such service.
+        let desk = Desk::open(&self.endpoint, Some(self.engines()));
+        let join = Join { life: new_uuid(&self.env), ..describe(&self.env, &config).await? };
+        Reach::new(&self.env, self.rank, None).own().tell(Order::Live { life: join.life }).await?;
+        let system = config.system.clone().unwrap_or_default();
+        if let Some(own) = system.own {
+            let (carrier, founding) = others(&self.endpoint, &system, own);
+            let successor = Successor { rank: self.rank, storage: join.storage, life: join.life };
+            // Most of the others may be away for longer than one question waits.
+            let succeed = async || loop {
+                let refusal = match self.engines.ask_leader(procedure::SUCCEED, &successor).await {
+                    Err(refusal) if refusal.status.retry_helps() => refusal,
+                    answer => return answer,
+                };
+                tracing::warn!(
+                    error = refusal.message,
+                    "this engine has no copy of the metadata, and nobody gives it one; it tries again"
+                );
+                self.env.clock().sleep_until(self.env.clock().now() + RETRY_INTERVAL).await;
+            };
+            let storage = (config.media.clone(), system.log_bytes);
+            let group = open_or_succeed(&self.env, &founding, storage, &carrier, succeed).await?;
+            let links = self.clone();
+            self.env.scheduler().spawn(Class::Service, "lead the services", async move {
+                links.lead(&group, &config, &desk).await;
+            });
+        }
+        let (decided, outcome) = (Rc::new(Notify::new()), Rc::new(RefCell::new(Ok(()))));
+        let (links, told, result) = (self.clone(), decided.clone(), outcome.clone());
+        self.env.scheduler().spawn(Class::Service, "join", async move {
+            let Err(refusal) = links.stay(join, &told).await;
+            *result.borrow_mut() = Err(refusal);
+            told.notify_one();
+        });
+        decided.notified().await;
+        outcome.replace(Ok(()))
+    }
+
+    /// Has the services whenever the replica of this engine leads.
+    async fn lead(&self, group: &Rc<Group<E>>, config: &ServiceConfig, desk: &Desk<E>) {
+        loop {
+            let Some(session) = group.session() else {
+                group.changed().await;
+                continue;
+            };
+            self.engines.lead(session.term());
+            match System::load(&self.env, config, &self.engines, &session).await {
+                Ok(system) => {
+                    desk.set(Some(system.clone()));
+                    system.work_in_background();
+                    system.steering.steer_soon();
+                    let watching = system.clone();
+                    self.env.scheduler().spawn(Class::Service, "watch engines", async move {
+                        let _ = race(watching.service.over(), watching.membership.watch_engines()).await;
+                    });
+                    let _ = race(system.service.over(), system.provisioner.remove_what_is_left()).await;
+                    desk.set(None);
+                    system.service.pools.borrow().values().for_each(|pool| pool.committed.notify_all());
+                }
+                Err(refusal) if refusal.status == MISFIT => return drop(self.misfit.replace(Some(refusal))),
+                Err(_) if session.is_over() => {}
+                Err(refusal) => {
+                    tracing::error!(error = refusal.message, "the services cannot start; they try again");
+                    self.env.clock().sleep_until(self.env.clock().now() + RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    /// Serves nobody any more, and says so: the others need not wait until they miss this engine.
+    pub async fn leave(&self) {
+        let target = Target::of(&self.env).await;
+        self.is_leaving.set(true);
+        target.end_lease();
+        if self.env.core() != CoreId(0) || target.life().is_nil() {
+            return;
+        }
+        let own = Reach::new(&self.env, self.rank, None).own();
+        let told = own.tell(Order::Clock { ahead: 0, until: 0 }).await;
+        // Who leads himself is missed by the next leader.
+        if told.is_ok() && self.system().is_none() {
+            let left = self.engines.ask_leader::<_, ()>(procedure::LEAVE, &(self.rank, target.life())).await;
+            if let Err(refusal) = left {
+                tracing::info!(
+                    error = refusal.message,
+                    "the system will notice that this engine has stopped"
+                );
+            }
+        }
+    }
+
+    /// Says for ever that this engine is there. Ends if it is not the one that it takes itself for.
+    async fn stay(&self, mut join: Join, is_in: &Notify) -> Result<Infallible, Refusal> {
+        let (own, clock) = (Reach::new(&self.env, self.rank, None).own(), self.env.clock());
+        let target = Target::of(&self.env).await;
+        let (mut serves, mut next_complaint) = (false, clock.now() + COMPLAINT_INTERVAL);
+        // Until when this engine may serve.
+        let mut lease: Option<Time> = None;
+        let mut held_data = None;
+        loop {
+            if held_data.is_none() {
+                held_data = group::holds_data(&self.env).await.ok();
+            }
+            let faults = join.drive_faults;
+            if !self.env.planted(Bug::UnreportedDrive) {
+                join = join.with_capacity(self.env.media().capacity());
+            }
+            if join.drive_faults != faults {
+                // Each replica here is resumed or resynced then, an idle one too. That finds those on the drive.
+                tracing::warn!("this engine has lost a drive, and joins its system again");
+                join.life = new_uuid(&self.env);
+                own.tell(Order::Live { life: join.life }).await?;
+                lease = None;
+            }
+            let mut asked = clock.now();
+            let joined = match own.unreached().await {
+                Ok(unreached) => {
+                    asked = clock.now();
+                    let (epoch_us, revoked_us) = (target.time_us(), self.revocations.newest_us());
+                    let may_hold_data = held_data != Some(false) || serves;
+                    self.join(&Present { join: join.clone(), epoch_us, revoked_us, unreached, may_hold_data })
+                        .await
+                }
+                // It says nothing, and is missed.
+                Err(refusal) => Err(refusal),
+            };
+            let now = clock.now();
+            if self.is_leaving.get() {
+                return std::future::pending().await;
+            }
+            let is_replaced = joined.as_ref().is_err_and(|refusal| refusal.status == Status::STALE_HANDLE);
+            if (is_replaced || lease.is_some_and(|end| now >= end)) && !self.env.planted(Bug::ForgottenLease)
+            {
+                // The others have gone on without it. An answer does not change that: it may be an old one.
+                tracing::warn!("this engine was cut off from its system, and joins it again");
+                join.life = new_uuid(&self.env);
+                own.tell(Order::Live { life: join.life }).await?;
+                lease = None;
+                continue;
+            }
+            let pause = match joined {
+                Ok(Joined { epoch_us, held_us, revocations, has_to_stop }) => {
+                    if has_to_stop {
+                        stopping::take_order(&self.env);
+                    }
+                    // Before it has a lease, or has it for longer.
+                    self.revocations.learn(&revocations);
+                    if revocations.len() == REVOCATIONS_AT_ONCE {
+                        continue;
+                    }
+                    let way = now.since(asked).saturating_sub(Duration::from_micros(held_us));
+                    let is_precise = way <= CLOCK_ERROR;
+                    let epoch_ms = (epoch_us + way.as_micros() as u64 / 2) / 1000;
+                    let ahead = epoch_ms.saturating_sub(now.0 / 1_000_000).max(1);
+                    let until = asked + LEASE;
+                    if now < until && (is_precise || serves) {
+                        let ahead = if is_precise { ahead } else { 0 };
+                        own.tell(Order::Clock { ahead, until: until.0 }).await?;
+                        lease = Some(until);
+                        if !serves {
+                            serves = self.serve().await;
+                            if serves {
+                                is_in.notify_one();
+                            }
+                        }
+                    } else if now >= next_complaint {
+                        tracing::warn!(
+                            ?way,
+                            "the way to the leader is too long to set the clock by; this engine tries again"
+                        );
+                        next_complaint = now + COMPLAINT_INTERVAL;
+                    }
+                    // It had to open pools, for instance, or somebody was slow.
+                    if lease.is_some() { JOIN_INTERVAL } else { Duration::ZERO }
+                }
+                Err(refusal) if matches!(refusal.status, Status::EXISTS | MISFIT) => {
+                    tracing::error!(error = refusal.message, "the system does not take this engine");
+                    return Err(refusal);
+                }
+                Err(refusal) => {
+                    let is_unwanted = matches!(refusal.status, Status::NOT_PERMITTED | Status::MEDIA_FAILED);
+                    if now >= next_complaint {
+                        let error = refusal.message;
+                        tracing::warn!(error, "this engine cannot join its system; it tries again");
+                        next_complaint = now + COMPLAINT_INTERVAL;
+                    }
+                    if is_unwanted { JOIN_INTERVAL } else { JOIN_AGAIN }
+                }
+            };
+            clock.sleep_until(clock.now() + pause).await;
+        }
+    }
+
+    /// Tells the leader that this engine is there.
+    async fn join(&self, present: &Present) -> Result<Joined, Refusal> {
+        self.misfit.borrow().clone().map_or(Ok(()), Err)?;
+        match self.system() {
+            Some(system) => system.membership.join(present).await,
+            None => self.engines.ask_leader(procedure::JOIN, present).await.map_err(|refusal| {
+                let text = "other engines run release 0.1.0; stop and upgrade all of them";
+                match refusal.status {
+                    Status::NO_SUCH_PROCEDURE => Refusal::new(Status::NOT_PERMITTED, text),
+                    _ => refusal,
+                }
+            }),
+        }
+    }
+
+    /// Finishes what this engine had decided before it stopped, then serves.
+    async fn serve(&self) -> bool {
+        let own = Reach::new(&self.env, self.rank, None).own();
+        for pool in Target::of(&self.env).await.pools() {
+            if let Err(refusal) = own.tell(Order::Recover { pool }).await {
+                tracing::error!(%pool, error = refusal.message, "a transaction cannot be finished yet; nobody is served");
+                return false;
+            }
+        }
+        own.tell(Order::Serve).await.is_ok()
+    }
+}
+
+impl<E: Env> System<E> {
+    /// Loads what was agreed on. No engine is in yet.
+    async fn load(
+        env: &E,
+        config: &ServiceConfig,
+        engines: &Rc<Engines<E>>,
+        session: &Session<E>,
+    ) -> Result<Rc<Self>, Refusal> {
+        let reach = Reach::new(env, config.rank, Some(engines.clone()));
+        let register = Register::Records(session.clone(), RefCell::default());
+        let system =
+            Self::new(PoolService::new(env, config.clone(), reach.clone(), Some(session.clone())), register);
+        system.roster.begin_features()?;
+        system.register.check_replicas(system.roster.replica_count())?;
+        system.roster.load_chronicle()?;
+        system.keys.load_revocations()?;
+        reach.engine_count.set(system.register.engines()?.len());
+        system.service.ahead.set(system.time_of_the_last_leader(engines, session).await?);
+        let now = env.clock().now();
+        for uuid in system.register.pools().await?.0 {
+            let rdb = system.register.open(uuid).await?;
+            let pool = PoolState::load(uuid, rdb, reach.clone(), now).await?;
+            system.service.pools.borrow_mut().insert(uuid, pool);
+        }
+        system.provisioner.upgrade_pools()?;
+        Ok(system)
+    }
+
+    /// How far ahead of this engine's clock epochs are. The time of the last leader goes on: engines may serve by it still.
+    async fn time_of_the_last_leader(
+        &self,
+        engines: &Engines<E>,
+        session: &Session<E>,
+    ) -> Result<u64, Refusal> {
+        let (clock, target) = (self.service.env.clock(), Target::of(&self.service.env).await);
+        let begun = clock.now();
+        if self.service.env.planted(Bug::ForgottenTime) {
+            return Ok(ahead_for(begun, clock.wall().0 / 1_000_000, Epoch::ZERO));
+        }
+        while target.ahead() == 0 {
+            let told = engines.times(CLOCK_ERROR).await;
+            if let Some(ahead) = told.values().copied().max().filter(|ahead| *ahead > 0) {
+                return Ok(ahead);
+            }
+            let (all, now) = (self.register.engines()?, clock.now());
+            // Then nobody serves: all have started since.
+            let is_forgotten =
+                all.keys().all(|rank| *rank == self.service.config.rank || told.contains_key(rank));
+            if is_forgotten || now.since(begun) > LEASE_WAITED {
+                return Ok(ahead_for(now, clock.wall().0 / 1_000_000, Epoch::ZERO));
+            }
+            let _ = race(session.over(), clock.sleep_until(now + JOIN_AGAIN)).await;
+            session.settled().await?;
+        }
+        Ok(target.ahead())
+    }
+}
+
+/// What other engines ask of this xstream.
+struct Incoming<E: Env>(Rc<Links<E>>);
+
+impl<E: Env> Service<E> for Incoming<E> {
+    fn module(&self) -> u8 {
+        module::ENGINE
+    }
+
+    fn name(&self) -> &'static str {
+        "engine"
+    }
+
+    fn procedures(&self) -> &'static [(u8, &'static str)] {
+        &[
+            (procedure::ORDER, "order"),
+            (procedure::QUESTION, "question"),
+            (procedure::JOIN, "join"),
+            (procedure::OLD_JOIN, "old_join"),
+            (procedure::PEER, "peer"),
+            (procedure::ENROL, "enrol"),
+            (procedure::LEAVE, "leave"),
+            (procedure::TIME, "time"),
+            (procedure::SUCCEED, "succeed"),
+            (procedure::HOLDERS, "holders"),
+            (procedure::HOSTED_PEER, "hosted_peer"),
+            (procedure::RELAY, "relay"),
+        ]
+    }
+
+    fn call(&self, request: Request<'_>, responder: Responder<E>) {
+        if !responder.credentials().is_some_and(|who| who.is_engine) {
+            return responder.fail(Status::ACCESS_DENIED, "only engines of this system may ask this");
+        }
+        let is_for_target = matches!(request.procedure(), procedure::ORDER | procedure::PEER);
+        if is_for_target && request.target() != self.0.env.core().0 {
+            return responder.fail(Status::BAD_TARGET, "this xstream serves another target");
+        }
+        let (links, procedure) = (self.0.clone(), request.procedure());
+        let (flags, body) = (request.flags(), request.body.to_vec());
+        self.0.env.scheduler().spawn(Class::Service, "engine", async move {
+            let answer = match long::body(&links.env, flags, body, &responder).await {
+                Ok(body) => links.answer(procedure, &body).await,
+                Err(status) => Err(status.into()),
+            };
+            match answer {
+                Ok(body) => responder.reply(&[&body]),
+                Err(refusal) => responder.fail(refusal.status, &refusal.message),
+            }
+        });
+    }
+}
+
+impl<E: Env> Links<E> {
+    async fn answer(&self, procedure: u8, body: &[u8]) -> Result<Vec<u8>, Refusal> {
+        fn bytes<T: Serialize>(answer: T) -> Vec<u8> {
+            encode(&answer)
+        }
+        let leader = || {
+            let not_here = || Refusal::new(Status::NOT_LEADER, "another engine leads the services");
+            self.system().ok_or_else(not_here)
+        };
+        match procedure {
+            procedure::ORDER => {
+                let Told { number, life, order } = decode(body)?;
+                let target = Target::of(&self.env).await;
+                if life != target.life() {
+                    return Err(Refusal::new(Status::TRY_AGAIN, "the engine has started again since"));
+                }
+                Ok(bytes(target.obey_leader(number, order).await?))
+            }
+            procedure::QUESTION => Ok(bytes(leader()?.advise_engine(decode(body)?).await?)),
+            procedure::JOIN => Ok(bytes(leader()?.membership.join(&decode(body)?).await?)),
+            procedure::OLD_JOIN => Err(Refusal::new(
+                Status::NOT_PERMITTED,
+                "the system runs a newer release than this engine; upgrade this one, too",
+            )),
+            procedure::LEAVE => {
+                let (rank, life) = decode(body)?;
+                leader()?.membership.engine_left(rank, life);
+                Ok(bytes(()))
+            }
+            procedure::ENROL => {
+                let system = leader()?;
+                Ok(bytes(system.register.enrol(decode(body)?, system.roster.replica_count()).await?))
+            }
+            procedure::HOLDERS => Ok(bytes(leader()?.cells.cell_holders(&decode(body)?).await?)),
+            procedure::SUCCEED => {
+                let system = leader()?;
+                Ok(bytes(system.register.succeed(&decode(body)?, system.roster.replica_count()).await?))
+            }
+            procedure::TIME => {
+                let epoch_us = Target::of(&self.env).await.time_us();
+                Ok(bytes(TimeTold { rank: self.rank, epoch_us }))
+            }
+            procedure::PEER => Ok(bytes(Target::of(&self.env).await.obey_peer(decode(body)?).await?)),
+            procedure::RELAY => Ok(bytes(self.engines.relay(&decode::<Vec<_>>(body)?).await)),
+            procedure::HOSTED_PEER => {
+                let (vpool, order) = decode(body)?;
+                Ok(bytes(Target::of(&self.env).await.obey_hosted_peer(vpool, order).await?))
+            }
+            _ => Err(Status::NO_SUCH_PROCEDURE.into()),
+        }
+    }
+}

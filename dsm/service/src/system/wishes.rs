@@ -1,0 +1,94 @@
+//! What administrators want of engines: that they are drained, and that rebuilds are stopped or started.
+//!
+//! A wish is a record of the metadata, and no task. The planner of whoever leads takes the next step. So the work goes on after any crash.
+
+use std::collections::BTreeSet;
+
+use daos_dsm::rpc::{
+    control::Name,
+    members::{Drain, EventKind, Rebuild},
+};
+use daos_xstream::{Env, rpc::Status};
+
+use super::{maintenance::Maintenance, roster::Wish};
+use crate::{pool_service::state::PoolState, refusal::Refusal};
+
+impl<E: Env> Maintenance<E> {
+    /// Takes a wish of an administrator. Returns when replicas have agreed on it.
+    pub async fn rebuild(&self, wish: &Rebuild, number: u64) -> Result<(), Refusal> {
+        let Some(session) = &self.service.session else {
+            let text = "this engine is alone, and nobody can take over its storage; that takes a system of several engines";
+            return Err(Refusal::new(Status::INVALID, text));
+        };
+        self.service.change_system_once(number, || match wish {
+            Rebuild::Drain(ranks) => self.set_drained(ranks, true),
+            Rebuild::Reintegrate(ranks) => self.set_drained(ranks, false),
+            Rebuild::Stop(pool) => self.set_stopped(pool, true),
+            Rebuild::Start(pool) => self.set_stopped(pool, false),
+        })?;
+        session.settled().await
+    }
+
+    fn set_drained(&self, ranks: &[u32], is_drained: bool) -> Result<(), Refusal> {
+        self.roster.check_known(ranks)?;
+        if is_drained && ranks.iter().any(|rank| !self.roster.wishes.of(*rank).is_drained) {
+            self.check_dispensable(ranks)?;
+        }
+        for &rank in ranks.iter().filter(|rank| self.roster.wishes.of(**rank).is_drained != is_drained) {
+            self.roster.wish(rank, |wish| Wish { is_drained, ..wish })?;
+            self.roster.note(if is_drained { EventKind::Drained } else { EventKind::Reintegrated }, rank);
+        }
+        Ok(())
+    }
+
+    fn set_stopped(&self, pool: &Name, is_stopped: bool) -> Result<(), Refusal> {
+        let ranks: BTreeSet<u32> =
+            self.service.pool_named(pool)?.targets().ids.iter().map(|id| id.rank).collect();
+        if is_stopped {
+            return ranks
+                .into_iter()
+                .try_for_each(|rank| self.roster.wish(rank, |wish| Wish { is_stopped, ..wish }));
+        }
+        // All go on: the pool for which one was stopped may be gone. And any engine may hold cells of this one.
+        self.register.engines()?.keys().try_for_each(|&rank| {
+            let is_away = self.service.reach.is_out(rank);
+            self.roster.wish(rank, |wish| Wish {
+                is_stopped,
+                is_unawaited: wish.is_unawaited || is_away,
+                ..wish
+            })
+        })
+    }
+
+    /// Refuses to drain engines without which there would be too few replicas.
+    fn check_dispensable(&self, ranks: &[u32]) -> Result<(), Refusal> {
+        let has_share = |pool: &PoolState<E>, rank: u32| {
+            !pool.has_table() && pool.tables.borrow().map.targets_of(rank).next().is_some()
+        };
+        for pool in self.service.pools.borrow().values() {
+            if let Some(rank) = ranks.iter().find(|rank| has_share(pool, **rank)) {
+                let name = pool.name();
+                let text = format!(
+                    "the share that engine {rank} has of pool {name} is not copied, and cannot move; dmg pool set-prop {name} rd_fac:1 gives it copies, and rd_fac:0 lets it move without"
+                );
+                return Err(Refusal::new(Status::INVALID, text));
+            }
+        }
+        let engines = self.register.engines()?;
+        let mut staying =
+            engines.keys().filter(|rank| !ranks.contains(rank) && !self.roster.wishes.of(**rank).is_drained);
+        if let Some(rank) = staying.find(|rank| self.service.reach.is_out(**rank)) {
+            return Err(Refusal::new(
+                Status::INVALID,
+                format!("engine {rank} is away; start it first, or drain it too"),
+            ));
+        }
+        self.steering.check_enough_left(ranks)
+    }
+
+    /// How far an engine is drained.
+    pub fn drain_of(&self, rank: u32) -> Option<Drain> {
+        let drain = self.roster.wishes.of(rank).is_drained.then(|| self.steering.drain_of_replicas(rank))?;
+        Some(if self.cells.is_released(rank) { drain } else { Drain::UnderWay })
+    }
+}

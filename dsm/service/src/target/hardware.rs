@@ -1,0 +1,86 @@
+//! The seam to an engine's drives and network, which only the program around the services knows.
+
+use std::{cell::RefCell, collections::VecDeque, rc::Rc};
+
+use daos_dsm::rpc::{
+    control::page,
+    node::{DriveEntry, LinkFigures, NodeReply, NodeRequest},
+};
+use daos_xstream::{Address, Env, rpc::Status, sync::Semaphore};
+use uuid::Uuid;
+
+use crate::{mirroring::Work, refusal::Refusal};
+
+/// A page of drives fits into a message of every fabric.
+const PAGE_BYTES: usize = 3000;
+/// Additions whose outcome is kept for their retries.
+const ADDITIONS_KEPT: usize = 16;
+
+/// The hardware of an engine. Its first xstream calls this.
+pub trait Hardware {
+    /// All drives, in an order that stays.
+    fn drives(&self) -> Work<Result<Vec<DriveEntry>, Refusal>>;
+
+    /// Takes in the new drives of the server file, and returns their UUIDs. Forgets the missing or faulty drive `replaces`.
+    ///
+    /// Calls do not overlap, and a request that has succeeded is not repeated.
+    fn add_drives(&self, force: bool, replaces: Option<Uuid>) -> Work<Result<Vec<Uuid>, Refusal>>;
+
+    /// Moves data to engine `rank` at `address` and back, and compares it. Ends within a few seconds.
+    fn test_link(&self, rank: u32, address: Address) -> Work<Result<LinkFigures, Refusal>>;
+}
+
+struct Offered {
+    hardware: Box<dyn Hardware>,
+    adding: Rc<Semaphore>,
+    /// The drives that the last requests have added, by their numbers.
+    additions: RefCell<VecDeque<(u64, Vec<Uuid>)>>,
+}
+
+/// Has `hardware` answer for this engine. To be called on the first xstream, before the services start.
+pub fn offer_hardware<E: Env>(env: &E, hardware: Box<dyn Hardware>) {
+    env.locals().insert(Rc::new(Offered {
+        hardware,
+        adding: Semaphore::new(1),
+        additions: RefCell::default(),
+    }));
+}
+
+/// Carries out a request. `peer` is the other end of a link test.
+pub(super) async fn answer<E: Env>(
+    env: &E,
+    request: NodeRequest,
+    peer: Option<Address>,
+) -> Result<NodeReply, Refusal> {
+    let unknown = || Refusal::new(Status::NO_SUCH_PROCEDURE, "this engine does not know its hardware");
+    let offered = env.locals().get::<Offered>().ok_or_else(unknown)?;
+    Ok(match request {
+        NodeRequest::Drives { skip } => {
+            let (drives, more) =
+                page(offered.hardware.drives().await?.into_iter().skip(skip as usize), PAGE_BYTES);
+            NodeReply::Drives { drives, more }
+        }
+        NodeRequest::AddDrives { number, force, replaces } => {
+            NodeReply::AddDrives(offered.add_once(number, force, replaces).await?)
+        }
+        NodeRequest::TestLink { to } => NodeReply::TestLink(match peer {
+            Some(address) => Some(offered.hardware.test_link(to, address).await?),
+            None => None,
+        }),
+    })
+}
+
+impl Offered {
+    /// Formatting may take longer than one attempt of the caller waits.
+    async fn add_once(&self, number: u64, force: bool, replaces: Option<Uuid>) -> Result<Vec<Uuid>, Refusal> {
+        let _alone = self.adding.acquire().await;
+        if let Some((_, added)) = self.additions.borrow().iter().find(|(known, _)| *known == number) {
+            return Ok(added.clone());
+        }
+        let added = self.hardware.add_drives(force, replaces).await?;
+        let mut additions = self.additions.borrow_mut();
+        additions.push_front((number, added.clone()));
+        additions.truncate(ADDITIONS_KEPT);
+        Ok(added)
+    }
+}

@@ -1,0 +1,201 @@
+//! The coordinator of a transaction over several vpools: it prepares them, has the transaction decided, and releases them.
+//!
+//! # Invariants
+//!
+//! * A round that prepares all vpools at once waits for no key. A round that waits goes through them in ascending order.
+//! * Each round has an ID of its own, because participants refuse a transaction that has ended.
+//! * The coordinator answers that a round is under way from before its first message until after its last.
+
+use std::collections::BTreeMap;
+
+use daos_dsm::rpc::{
+    object::{CallNumber, TransactPart},
+    target::{IfHeld, TransactShare},
+};
+use daos_types::Epoch;
+use daos_xstream::{
+    Env, Rng, join_all,
+    rpc::{Responder, Status},
+};
+use uuid::Uuid;
+
+use super::{
+    Handle, Target,
+    decisions::Undone,
+    transact::{Prepared, Role, removes},
+};
+use crate::{
+    refusal::Refusal,
+    target::{Peers, once},
+};
+
+/// One attempt to prepare and commit a transaction.
+struct Round {
+    transaction: Uuid,
+    /// By ordinal.
+    shares: BTreeMap<u32, TransactShare>,
+    /// The coordinator's own ordinal and role.
+    own: (u32, Role),
+    /// Whether vpools of this engine give promises, too.
+    wants_promises: bool,
+    /// Ordinals that were asked to prepare.
+    asked: Vec<u32>,
+}
+
+impl Round {
+    /// Takes the shares for the decision. Those that were promised lose their parts: their vpools have stored them.
+    fn take_shares(&mut self) -> BTreeMap<u32, TransactShare> {
+        let mut shares = std::mem::take(&mut self.shares);
+        for (_, share) in
+            shares.iter_mut().filter(|(ordinal, _)| self.wants_promises && **ordinal != self.own.0)
+        {
+            share.parts = Vec::new();
+        }
+        shares
+    }
+}
+
+/// A refusal that follows a decision must not say that nothing has changed.
+fn in_doubt(refusal: Refusal) -> Refusal {
+    match refusal.status {
+        status if !status.nothing_changed() => refusal,
+        status if status.retry_helps() => Refusal::new(Status::TIMED_OUT, refusal.message),
+        _ => Refusal::new(Status::MEDIA_FAILED, refusal.message),
+    }
+}
+
+impl<E: Env> Target<E> {
+    /// Coordinates a transaction over several vpools, until its end or until this vpool closes.
+    pub(super) async fn transact_across(
+        &self,
+        handle: &Handle<E>,
+        call: CallNumber,
+        parts: &[TransactPart<'_>],
+        responder: &Responder<E>,
+    ) -> Result<(), Refusal> {
+        handle.transactions.run(self.coordinate(handle, call, parts, responder)).await
+    }
+
+    async fn coordinate(
+        &self,
+        handle: &Handle<E>,
+        call: CallNumber,
+        parts: &[TransactPart<'_>],
+        responder: &Responder<E>,
+    ) -> Result<(), Refusal> {
+        if parts.iter().any(|part| part.uses().next().is_some()) {
+            return Err(Refusal::new(Status::INVALID, "a use begins with a transaction of one target only"));
+        }
+        if once::is_done(&handle.container, handle.uuid, call)? {
+            return self.done_before(handle).await;
+        }
+        let mut round = self.begin_round(handle, parts)?;
+        let mut prepared = Ok(Prepared::Busy);
+        // Promises wait for media, and several of them can do that together.
+        if round.wants_promises && round.shares.keys().filter(|ordinal| **ordinal != round.own.0).count() > 1
+        {
+            prepared = self.prepare_at_once(handle, &mut round).await;
+            if matches!(prepared, Ok(Prepared::Busy)) {
+                self.end_round(handle, &round).await;
+                round = self.begin_round(handle, parts)?;
+            }
+        }
+        if matches!(prepared, Ok(Prepared::Busy)) {
+            prepared = self.prepare_in_order(handle, &mut round).await;
+        }
+        let prepared = match prepared {
+            // Its epoch must not lie before a change of the same keys, whoever's clock that had.
+            Ok(Prepared::Since(newest)) => self.reach(newest).await,
+            Ok(Prepared::Busy) => {
+                Err(Refusal::new(Status::TRY_AGAIN, "another transaction or a lease holds some of the keys"))
+            }
+            Err(refusal) => Err(refusal),
+        };
+        let outcome = match prepared {
+            Ok(()) if round.own.1 == Role::Alone => self.transact_alone(handle, call, parts, responder).await,
+            Ok(()) => {
+                match self.decide_and_do(handle, call, round.take_shares(), removes(parts), responder).await {
+                    // The keys stay held, so that nobody sees it half done. The next opening of the vpool finishes it.
+                    Err(Undone::Stuck(refusal)) => {
+                        let transaction = round.transaction;
+                        tracing::error!(%transaction, error = refusal.message, "a transaction is decided and cannot be done");
+                        return Err(in_doubt(refusal));
+                    }
+                    Err(Undone::Refused(refusal)) => Err(refusal),
+                    Ok(()) => Ok(()),
+                }
+            }
+            refused => refused,
+        };
+        self.end_round(handle, &round).await;
+        // An earlier attempt may have held the keys until it was done.
+        match outcome {
+            Err(_) if once::is_done(&handle.container, handle.uuid, call)? => self.done_before(handle).await,
+            outcome => outcome,
+        }
+    }
+
+    fn begin_round(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) -> Result<Round, Refusal> {
+        let (pool, rng) = (handle.pool, self.env.rng());
+        let transaction = Uuid::from_u64_pair(rng.next_u64(), rng.next_u64());
+        let (at, is_there) = ((pool, handle.container_uuid()), |ordinal| self.has_target(pool, ordinal));
+        let shares = Peers::new(&self.env).shares_of(parts, transaction, at, is_there)?;
+        let (here, wants_promises) = (self.ordinal(pool), self.wants_promises(pool));
+        // If nobody else changes anything the others only have their say, and hold still meanwhile.
+        let is_alone = parts.iter().all(|part| part.target == here || !part.changes());
+        handle.transactions.leading.borrow_mut().insert(transaction);
+        if !wants_promises {
+            handle.transactions.unpromised.borrow_mut().insert(transaction);
+        }
+        let own = (here, if is_alone { Role::Alone } else { Role::Leads });
+        Ok(Round { transaction, shares, own, wants_promises, asked: Vec::new() })
+    }
+
+    async fn prepare_one(
+        &self,
+        handle: &Handle<E>,
+        round: &Round,
+        ordinal: u32,
+        if_held: IfHeld,
+    ) -> Result<Prepared, Refusal> {
+        let (share, (here, role)) = ((&round.shares[&ordinal], handle.uuid), round.own);
+        match ordinal == here {
+            true => self.prepare(&handle.transactions, share, (role, if_held)).await,
+            false => self.prepare_at(ordinal, share, round.wants_promises.then_some(if_held)).await,
+        }
+    }
+
+    async fn prepare_at_once(&self, handle: &Handle<E>, round: &mut Round) -> Result<Prepared, Refusal> {
+        round.asked = round.shares.keys().copied().collect();
+        let asked =
+            round.asked.iter().map(|ordinal| self.prepare_one(handle, round, *ordinal, IfHeld::Yield));
+        let mut newest = Epoch::ZERO;
+        // The first obstacle in ascending order counts, as it does in the other kind of round.
+        for prepared in join_all(asked).await {
+            let Prepared::Since(epoch) = prepared? else { return Ok(Prepared::Busy) };
+            newest = newest.max(epoch);
+        }
+        Ok(Prepared::Since(newest))
+    }
+
+    async fn prepare_in_order(&self, handle: &Handle<E>, round: &mut Round) -> Result<Prepared, Refusal> {
+        let (ordinals, mut newest): (Vec<u32>, _) = (round.shares.keys().copied().collect(), Epoch::ZERO);
+        for ordinal in ordinals {
+            round.asked.push(ordinal);
+            let prepared = self.prepare_one(handle, round, ordinal, IfHeld::Wait).await?;
+            let Prepared::Since(epoch) = prepared else { return Ok(Prepared::Busy) };
+            newest = newest.max(epoch);
+        }
+        Ok(Prepared::Since(newest))
+    }
+
+    async fn end_round(&self, handle: &Handle<E>, round: &Round) {
+        let others = round.asked.iter().filter(|ordinal| **ordinal != round.own.0);
+        let release =
+            |ordinal: &u32| self.release_at((handle.pool, *ordinal), round.transaction, round.wants_promises);
+        handle.transactions.holds.release(round.transaction);
+        join_all(others.map(release)).await;
+        handle.transactions.release(round.transaction);
+        handle.transactions.leading.borrow_mut().remove(&round.transaction);
+    }
+}

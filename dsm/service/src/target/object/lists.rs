@@ -1,0 +1,179 @@
+//! Questions and lists of which very much may have to be looked at: in slices, with others having their turn in between.
+
+use std::rc::Rc;
+
+use daos_dsm::{
+    access::Capabilities,
+    rpc::{
+        object::{Enumerate, ObjectRequest, Procedure, QueryReply},
+        object_procedure,
+    },
+};
+use daos_vos::Anchor;
+use daos_xstream::{Class, Env, Spawn, rpc::Responder};
+use zerocopy::IntoBytes;
+
+use super::enumerate::{COLD_ENTRIES_MAX, ENTRIES_MAX};
+use super::{
+    Access, Handle, ObjectService, Part, Reading, Waiting, check, check_awaited, check_permitted, enumerate,
+    fail, hold_key,
+};
+use crate::refusal::Refusal;
+
+impl<E: Env> ObjectService<E> {
+    /// Answers a question about an object: at once, but for one of which very much has to be looked at.
+    pub(super) fn query(
+        &self,
+        handle: &Rc<Handle<E>>,
+        request: &ObjectRequest<'_>,
+        body: &[u8],
+        responder: Responder<E>,
+    ) {
+        let mut course = enumerate::Course::default();
+        let Ok(answer) =
+            handle.container.pool().attempt(|| enumerate::query(&handle.container, request, &mut course))
+        else {
+            let waiting = Waiting { procedure: object_procedure::QUERY, body: body.to_vec(), responder };
+            return self.wait_for_pages(handle.clone(), waiting, |handle, body| {
+                if let Ok(request) = ObjectRequest::parse(Procedure::Query, body) {
+                    let _ = enumerate::query(&handle.container, &request, &mut enumerate::Course::default());
+                }
+            });
+        };
+        match answer {
+            Ok(Some(reply)) => {
+                let newest =
+                    || handle.settling.newest(handle.container_uuid(), request.object(), Part::Object);
+                Reading::new(handle, newest, responder).reply(&[reply.as_bytes()]);
+            }
+            Err(error) => fail(responder, &error),
+            Ok(None) => {
+                let (handle, body, env) = (handle.clone(), body.to_vec(), self.env.clone());
+                self.env.scheduler().spawn(Class::Foreground, "look for a visible key", async move {
+                    match query_in_slices(&env, &handle, &body, course, &responder).await {
+                        Ok(reply) => {
+                            let newest = || handle.container.pool().changed();
+                            Reading::new(&handle, newest, responder).reply(&[reply.as_bytes()]);
+                        }
+                        Err(refusal) => responder.fail(refusal.status, &refusal.message),
+                    }
+                });
+            }
+        }
+    }
+
+    /// Answers a request for a list: at once, but where very much below one entry has to be looked at.
+    pub(super) fn enumerate(&self, handle: &Rc<Handle<E>>, body: &[u8], responder: Responder<E>) {
+        if handle.is_timed()
+            && let Ok(Enumerate { object: Some(object), dkey, .. }) = Enumerate::parse(body)
+        {
+            let (procedure, container) = (object_procedure::ENUMERATE, handle.container_uuid());
+            let (holds, key) = (&handle.transactions.holds, hold_key(container, object, Part::Object));
+            if !holds.are_none() && holds.is_held(&key) {
+                return self.wait_for(
+                    handle.clone(),
+                    vec![key],
+                    Waiting { procedure, body: body.to_vec(), responder },
+                );
+            }
+            if !self
+                .target
+                .admits(handle.pool, &Access { container, handle: handle.uuid, object, dkey, changes: false })
+            {
+                return self
+                    .wait_at_gate(handle.clone(), Waiting { procedure, body: body.to_vec(), responder });
+            }
+        }
+        let room = responder.body_bytes_max();
+        let page = move |handle: &Handle<E>, body: &[u8], entries_max, anchor: &mut Option<Anchor>| {
+            let request = Enumerate::parse(body)?;
+            let start = anchor.insert(enumerate::start(&request)?);
+            let page = enumerate::enumerate(&handle.container, &request, start, (room, entries_max))?;
+            Ok::<_, Refusal>(page.map(|page| (page, request.object)))
+        };
+        if let Err(refusal) = check_permitted(handle, &responder, Capabilities::READ) {
+            return responder.fail(refusal.status, &refusal.message);
+        }
+        let mut anchor = None;
+        let mut attempt = |most| handle.container.pool().attempt(|| page(handle, body, most, &mut anchor));
+        let Ok(answer) = attempt(ENTRIES_MAX).or_else(|_| attempt(COLD_ENTRIES_MAX)) else {
+            let waiting = Waiting { procedure: object_procedure::ENUMERATE, body: body.to_vec(), responder };
+            let rehearse =
+                move |handle: &Handle<E>, body: &[u8]| drop(page(handle, body, COLD_ENTRIES_MAX, &mut None));
+            return self.wait_for_pages(handle.clone(), waiting, rehearse);
+        };
+        match answer {
+            Ok(Some((reply, object))) => {
+                let newest = || match object {
+                    Some(object) => handle.settling.newest(handle.container_uuid(), object, Part::Object),
+                    None => handle.container.pool().changed(),
+                };
+                Reading::new(handle, newest, responder).reply(&[&reply]);
+            }
+            Err(refusal) => responder.fail(refusal.status, &refusal.message),
+            Ok(None) => {
+                let (handle, body, env) = (handle.clone(), body.to_vec(), self.env.clone());
+                let anchor = anchor.unwrap_or_default();
+                self.env.scheduler().spawn(Class::Foreground, "look below an entry", async move {
+                    match enumerate_in_slices(&env, &handle, &body, anchor, &responder).await {
+                        Ok(reply) => {
+                            let newest = || handle.container.pool().changed();
+                            Reading::new(&handle, newest, responder).reply(&[&reply]);
+                        }
+                        Err(refusal) => responder.fail(refusal.status, &refusal.message),
+                    }
+                });
+            }
+        }
+    }
+}
+
+/// Goes on with a query from `anchor`, and lets others have their turn again and again.
+async fn query_in_slices<E: Env>(
+    env: &E,
+    handle: &Handle<E>,
+    body: &[u8],
+    mut course: enumerate::Course,
+    responder: &Responder<E>,
+) -> Result<QueryReply, Refusal> {
+    let request = ObjectRequest::parse(Procedure::Query, body)?;
+    loop {
+        env.scheduler().yield_now().await;
+        let slice = || {
+            check_awaited(env, responder)?;
+            check(handle, responder, &request, false)?;
+            let mut next = course.clone();
+            Ok::<_, Refusal>((enumerate::query(&handle.container, &request, &mut next)?, next))
+        };
+        let answer;
+        (answer, course) = handle.container.pool().paged(slice).await?;
+        if let Some(reply) = answer {
+            return Ok(reply);
+        }
+    }
+}
+
+/// Goes on with a list from `anchor`, and lets others have their turn again and again.
+async fn enumerate_in_slices<E: Env>(
+    env: &E,
+    handle: &Handle<E>,
+    body: &[u8],
+    mut anchor: Anchor,
+    responder: &Responder<E>,
+) -> Result<Vec<u8>, Refusal> {
+    let request = Enumerate::parse(body)?;
+    loop {
+        env.scheduler().yield_now().await;
+        let slice = || {
+            check_awaited(env, responder)?;
+            check_permitted(handle, responder, Capabilities::READ)?;
+            let (mut next, limits) = (anchor.clone(), (responder.body_bytes_max(), COLD_ENTRIES_MAX));
+            Ok::<_, Refusal>((enumerate::enumerate(&handle.container, &request, &mut next, limits)?, next))
+        };
+        let page;
+        (page, anchor) = handle.container.pool().paged(slice).await?;
+        if let Some(reply) = page {
+            return Ok(reply);
+        }
+    }
+}

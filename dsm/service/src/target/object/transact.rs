@@ -1,0 +1,603 @@
+//! Transactions: several changes of one container, on any targets, of which all are made or none.
+//!
+//! # Invariants
+//!
+//! * On one target a transaction is one of the store.
+//! * Over several, the target that was asked leads. All hold the keys and see that the conditions hold. Then the leader
+//!   writes the decision down, with all that is to be done and its one epoch. Then all do it. Then the decision is removed,
+//!   and the keys are free.
+//! * What conditions rest on is on media before anything is decided.
+
+use std::{collections::BTreeSet, rc::Rc, time::Duration};
+
+use daos_dsm::{
+    access::Capabilities,
+    rpc::{
+        Malformed,
+        object::{CallNumber, Procedure, RecordKind, RecordRef, Transact, TransactPart, flags, parse_parts},
+        target::{IfHeld, TransactShare},
+        transit,
+    },
+};
+use daos_types::{Cookie, Epoch, ObjectType, Writer, WriterKind};
+use daos_vos::{Anchor, Batch, Container, Error, Pool, Sealed};
+use daos_xstream::{
+    Class, Clock, Env, IoBuffer, Spawn,
+    rpc::{Responder, Status},
+};
+use uuid::Uuid;
+
+use super::{
+    Failed, Handle, ObjectService, Target, access_of,
+    change::answer,
+    check_awaited, check_permitted, check_unheld, note_change,
+    update::{self, Pulled},
+};
+use crate::{
+    refusal::Refusal,
+    target::{
+        aging::Patience,
+        allowance::cost_of_all,
+        holds::HoldKey,
+        notes::put_note,
+        once::{self, Turn},
+        settling::Settling,
+        transactions::Transactions,
+    },
+};
+
+/// Bytes of an array from which a part of a transaction goes to the block tier.
+const LONG_BYTES: u64 = 16 << 10;
+/// Room that a target must have for its part, besides the part itself.
+const ROOM_BYTES: u64 = 256 << 10;
+/// The same for a removal that rests on the reserve: a new chunk for each size of record that it writes.
+const RESERVE_ROOM_BYTES: u64 = 1 << 20;
+/// How long a change waits before it looks again at a page that is being repaired.
+const REPAIR_PAUSE: Duration = Duration::from_millis(5);
+/// The writer of what targets keep for themselves, and of all in timed containers.
+const WRITER: Writer = Writer { cookie: Cookie(1), map_version: 0, kind: WriterKind::Application };
+
+/// Whether a part has extents that belong on the block tier: it writes many bytes of an array, or the arena fills.
+fn is_long<E: Env>(vpool: &Pool<E>, part: &TransactPart<'_>) -> bool {
+    let is_long = |record: RecordRef<'_>| record.kind == RecordKind::Extent && record.length >= LONG_BYTES;
+    let is_array = part.request.object().object_type() == ObjectType::Array;
+    is_array && part.request.records().any(is_long) || update::wants_blocks(vpool, &part.request)
+}
+
+/// How much of the log a part takes, at most.
+fn log_bytes_max(part: &TransactPart<'_>) -> u64 {
+    const RECORD_BYTES_MAX: u64 = 600;
+    part.bytes.len() as u64 + RECORD_BYTES_MAX * part.request.record_count() as u64
+}
+
+/// What a target is in a transaction over several.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::target) enum Role {
+    /// It does its part.
+    Follows,
+    /// It writes the decision down.
+    Leads,
+    /// No other one changes anything.
+    Alone,
+}
+
+/// How a vpool has taken the keys of a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::target) enum Prepared {
+    /// It holds them. No change of them is later than this epoch.
+    Since(Epoch),
+    /// Another transaction holds one, and this one has yielded; or the gate holds it up.
+    Busy,
+}
+
+/// How a change went that is made to see whether it can be, and is always taken back.
+enum Rehearsed {
+    Well,
+    Badly(Failed),
+}
+
+impl<F: Into<Failed>> From<F> for Rehearsed {
+    fn from(failed: F) -> Self {
+        Self::Badly(failed.into())
+    }
+}
+
+/// The keys that a change is about.
+fn keys_held(container: Uuid, part: &TransactPart<'_>) -> Vec<HoldKey> {
+    super::keys_held(container, part.procedure, &part.request)
+}
+
+/// Makes the changes of some parts within one transaction of the store. `oldest` is the oldest epoch that can be written.
+/// `stored` has what is on the block tier already, by part; it is empty if nothing is.
+fn make(
+    tx: &mut Batch<'_, '_, '_>,
+    (epoch, oldest): (Epoch, Epoch),
+    parts: &[TransactPart<'_>],
+    stored: &[Pulled],
+) -> Result<(), Error> {
+    let inline = Pulled::default();
+    for (index, part) in parts.iter().enumerate().filter(|(_, part)| part.changes()) {
+        match part.procedure {
+            Procedure::Punch => update::punch_part(tx, epoch, WRITER, &part.request)?,
+            Procedure::Note => put_note(tx, oldest, part.request.object(), part.note())?,
+            _ => update::update_in(tx, epoch, WRITER, &part.request, stored.get(index).unwrap_or(&inline))?,
+        }
+    }
+    Ok(())
+}
+
+fn settle(vpool: (&Settling, &Transactions), container: Uuid, parts: &[TransactPart<'_>], sealed: Sealed) {
+    for part in parts.iter().filter(|part| part.changes()) {
+        note_change(vpool, container, &part.request, sealed);
+    }
+}
+
+impl<E: Env> ObjectService<E> {
+    /// Makes a transaction: at once if it is about this target only and there is room, else in a task.
+    #[inline(never)]
+    pub(super) fn transact(&self, handle: &Rc<Handle<E>>, body: &[u8], responder: Responder<E>) {
+        let begun = check_permitted(handle, &responder, Capabilities::WRITE)
+            .and_then(|()| unless_transactional(handle))
+            .and_then(|()| self.target.check_mapped(handle.pool))
+            .and_then(|()| Ok(Transact::parse(body)?));
+        let transact = match begun {
+            Ok(transact) => transact,
+            Err(refusal) => return responder.fail(refusal.status, &refusal.message),
+        };
+        if transact.remote.is_none() {
+            let parts = match parse_parts(transact.parts) {
+                Ok(parts) => parts,
+                Err(Malformed(text)) => return responder.fail(Status::INVALID, text),
+            };
+            if self.is_free_here(handle, &parts)
+                && !parts.iter().any(|part| is_long(handle.container.pool(), part))
+                && handle.allowance.take(|| cost_of_all(&parts))
+                && let Ok(Ok(sealed)) = handle
+                    .container
+                    .pool()
+                    .attempt(|| self.target.transact_here(handle, transact.call, &parts, &[], false))
+            {
+                let vpool = handle.container.pool().clone();
+                self.env.scheduler().spawn(Class::Foreground, "transaction", async move {
+                    match vpool.persisted(sealed).await {
+                        Ok(_) => responder.reply(&[]),
+                        Err(error) => super::fail(responder, &error),
+                    }
+                });
+                return;
+            }
+        }
+        let (service, handle, body) = (self.clone(), handle.clone(), body.to_vec());
+        self.env.scheduler().spawn(Class::Foreground, "transaction", async move {
+            let done = service.transact_in_task(&handle, &body, &responder).await;
+            answer(responder, done);
+        });
+    }
+
+    /// Whether all parts are about this target, and nobody holds any of their keys.
+    fn is_free_here(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) -> bool {
+        let here = self.target.ordinal(handle.pool);
+        let container = handle.container_uuid();
+        let free = |part: &TransactPart<'_>| {
+            handle.transactions.holds.are_none()
+                || !keys_held(container, part).iter().any(|key| handle.transactions.holds.is_held(key))
+        };
+        parts.iter().all(|part| part.target == here && free(part))
+    }
+
+    async fn transact_in_task(
+        &self,
+        handle: &Rc<Handle<E>>,
+        body: &[u8],
+        responder: &Responder<E>,
+    ) -> Result<(), Refusal> {
+        let transact = Transact::parse(body)?;
+        // Held until the answer: the parts are in memory for that long.
+        let _room = responder.bulk_room(transact.length as u64).await;
+        let pulled;
+        let parts = match transact.remote {
+            None => transact.parts,
+            Some(remote) => {
+                let (buffer, result) =
+                    responder.pull(remote, 0, IoBuffer::for_overwrite(transact.length)).await;
+                result?;
+                if transact
+                    .checksum
+                    .is_some_and(|sent| !transit::is_intact(&self.env, buffer.as_slice(), sent))
+                {
+                    return Err(Refusal::new(transit::DAMAGED, transit::DAMAGED_TEXT));
+                }
+                pulled = buffer;
+                pulled.as_slice()
+            }
+        };
+        let parts = parse_parts(parts)?;
+        self.target.charge(handle, Some(transact.call), cost_of_all(&parts), responder).await?;
+        let here = self.target.ordinal(handle.pool);
+        if parts.iter().any(|part| part.target != here) {
+            return self.target.transact_across(handle, transact.call, &parts, responder).await;
+        }
+        let vpool = handle.container.pool();
+        let keys: Vec<HoldKey> =
+            parts.iter().flat_map(|part| keys_held(handle.container_uuid(), part)).collect();
+        let stored = self.target.store_long(vpool, handle.pool, &parts).await?;
+        let patience = Patience::default();
+        loop {
+            vpool.turn().await;
+            handle.transactions.holds.wait_as(&self.env, responder, &keys).await;
+            check_awaited(&self.env, responder)?;
+            check_permitted(handle, responder, Capabilities::WRITE)?;
+            let change = || {
+                check_awaited(&self.env, responder)?;
+                check_permitted(handle, responder, Capabilities::WRITE)?;
+                check_unheld(handle, &keys)?;
+                self.target.transact_here(handle, transact.call, &parts, &stored, false)
+            };
+            match vpool.paged(change).await {
+                Ok(sealed) => return Ok(vpool.persisted(sealed).await.map(drop)?),
+                // While the keys are held there is time to look.
+                Err(Failed::Long) => {
+                    return self.target.transact_across(handle, transact.call, &parts, responder).await;
+                }
+                Err(failed) => self.target.room_after(vpool, (handle.pool, &patience), failed).await?,
+            }
+        }
+    }
+}
+
+/// Refuses what only timed containers have.
+pub(super) fn unless_transactional<E: Env>(handle: &Handle<E>) -> Result<(), Refusal> {
+    match handle.is_timed() {
+        true => Ok(()),
+        false => Err(Refusal::new(
+            Status::BAD_EPOCH,
+            "the container is transactional: write in an epoch, and commit it",
+        )),
+    }
+}
+
+/// Whether a transaction gives space back, and so may use the reserve.
+pub(super) fn removes(parts: &[TransactPart<'_>]) -> bool {
+    parts.iter().any(|part| part.procedure == Procedure::Punch)
+        && !parts.iter().any(|part| part.request.has(flags::ADDS))
+}
+
+/// Whether the reserve can store a promise or decision of `bytes`, and then the change itself, which must not fail.
+pub(super) fn fits_reserve<E: Env>(vpool: &Pool<E>, bytes: usize) -> Result<bool, Error> {
+    Ok(vpool.room_with_reserve()? >= RESERVE_ROOM_BYTES + 2 * bytes as u64)
+}
+
+impl<E: Env> Target<E> {
+    /// Waits for what a change has lacked; refuses it, once that is settled, if it must not be made.
+    pub(in crate::target) async fn room_after(
+        &self,
+        vpool: &Pool<E>,
+        (pool, patience): (Uuid, &Patience),
+        failed: Failed,
+    ) -> Result<(), Refusal> {
+        match failed {
+            Failed::Store(Error::LogFull) => Ok(vpool.log_space().await?),
+            Failed::Store(error @ Error::NoSpace(_)) => match self.make_room(pool, patience).await {
+                true => Ok(()),
+                false => Err(error.into()),
+            },
+            Failed::Store(Error::Repairing) => {
+                self.env.clock().sleep_until(self.env.clock().now() + REPAIR_PAUSE).await;
+                // A pool that was closed repairs nothing.
+                Ok(vpool.log_space().await?)
+            }
+            Failed::Store(error) => Err(error.into()),
+            Failed::Long => Err(failed.into()),
+            Failed::Again => Ok(()),
+            Failed::Gated => {
+                self.wait_at_gate(pool).await;
+                Ok(())
+            }
+            Failed::Early => {
+                let clock = self.env.clock();
+                clock.sleep_until(self.shared.clock.early_until(clock.now()).unwrap_or_default()).await;
+                Ok(())
+            }
+            Failed::Refused(refusal) => {
+                // What it was refused for may not be on media yet, and a crash could take it back.
+                let _ = vpool.flush().await?;
+                Err(refusal)
+            }
+        }
+    }
+
+    /// Refuses a transaction that the gate holds up. The gate hears of all its parts, so that it can clear the way for them at once.
+    fn check_gate(
+        &self,
+        (pool, container): (Uuid, Uuid),
+        handle: Uuid,
+        parts: &[TransactPart<'_>],
+    ) -> Result<(), Failed> {
+        let is_held_up = |part: &&TransactPart<'_>| {
+            !self.admits(pool, &access_of(container, handle, &part.request, part.changes()))
+        };
+        if parts.iter().filter(is_held_up).count() == 0 { Ok(()) } else { Err(Failed::Gated) }
+    }
+
+    fn check_conditions(
+        &self,
+        container: (Uuid, Uuid),
+        tx: &Batch<'_, '_, '_>,
+        parts: &[TransactPart<'_>],
+        seen_empty: bool,
+    ) -> Result<(), Failed> {
+        parts.iter().try_for_each(|part| {
+            update::check_conditions(tx, &part.request, seen_empty)?;
+            self.check_watch(container, &part.request)?;
+            self.check_note(container, part)?;
+            self.check_unused(container, &part.request)
+        })
+    }
+
+    /// Makes a transaction whose parts are all about this target. `seen_empty`: see [`update::check_conditions`].
+    fn transact_here(
+        &self,
+        handle: &Handle<E>,
+        call: CallNumber,
+        parts: &[TransactPart<'_>],
+        stored: &[Pulled],
+        seen_empty: bool,
+    ) -> Result<Sealed, Failed> {
+        let (epoch, container) = (self.epoch_of_change()?, &handle.container);
+        let (oldest, at) = (container.oldest_readable()?, (handle.pool, handle.container_uuid()));
+        // With its keys held, it has passed the gate already.
+        if !seen_empty {
+            self.check_gate(at, handle.uuid, parts)?;
+        }
+        let work = |tx: &mut Batch<'_, '_, '_>| {
+            let turn = once::begin(tx, oldest, handle.uuid, call)?;
+            if turn == Turn::New {
+                self.check_conditions(at, tx, parts, seen_empty)?;
+                drop(self.reserve_notes(at, parts)?);
+                parts.iter().flat_map(TransactPart::uses).try_for_each(|of| self.check_use(handle, of))?;
+                make(tx, (epoch, oldest), parts, stored)?;
+            }
+            Ok::<_, Failed>(turn)
+        };
+        let (turn, sealed) = match removes(parts) {
+            true => container.reserved_transaction(work)?,
+            false => container.transaction(work)?,
+        };
+        if turn == Turn::New {
+            handle.traffic.written.add(parts.iter().map(|part| part.request.data_length()).sum());
+            settle((&handle.settling, &handle.transactions), handle.container_uuid(), parts, sealed);
+            self.take_notes(at, parts);
+        }
+        for of in parts.iter().flat_map(TransactPart::uses) {
+            // A call that is repeated may be about what others have removed since. Its user finds that out.
+            let _ = self.begin_use(handle, of);
+        }
+        Ok(sealed)
+    }
+
+    /// Makes the parts of a transaction that are about this target. The keys are held.
+    pub(super) async fn transact_alone(
+        &self,
+        handle: &Handle<E>,
+        call: CallNumber,
+        parts: &[TransactPart<'_>],
+        responder: &Responder<E>,
+    ) -> Result<(), Refusal> {
+        let (here, vpool) = (self.ordinal(handle.pool), handle.container.pool());
+        let own: Vec<TransactPart<'_>> = parts.iter().filter(|part| part.target == here).copied().collect();
+        let stored = self.store_long(vpool, handle.pool, &own).await?;
+        let transact = || {
+            // Time has passed since the client asked.
+            check_awaited(&self.env, responder)?;
+            check_permitted(handle, responder, Capabilities::WRITE)?;
+            self.transact_here(handle, call, &own, &stored, true)
+        };
+        let sealed = self.with_room(vpool, handle.pool, transact).await?;
+        Ok(vpool.persisted(sealed).await.map(drop)?)
+    }
+
+    /// Holds what a transaction is about here, and sees whether its conditions hold and its changes can be made. What conditions
+    /// rest on is on media then, or comes there before the decision, if both are in the log of this target.
+    pub(in crate::target) async fn prepare(
+        &self,
+        own: &Transactions,
+        (share, handle): (&TransactShare, Uuid),
+        (role, if_held): (Role, IfHeld),
+    ) -> Result<Prepared, Refusal> {
+        let parts = parse_parts(&share.parts)?;
+        let keys: BTreeSet<HoldKey> =
+            parts.iter().flat_map(|part| keys_held(share.container, part)).collect();
+        if if_held == IfHeld::Yield && keys.iter().any(|key| own.holds.is_held(key)) {
+            return Ok(Prepared::Busy);
+        }
+        own.holds.take_in_time(&self.env, share.transaction, keys).await?;
+        // No refusal: another engine would repeat its order, and hold its own keys meanwhile.
+        if self.check_gate((share.pool, share.container), handle, &parts).is_err() {
+            return Ok(Prepared::Busy);
+        }
+        let since = self.epoch_now()?;
+        own.holds.begin(share.transaction, (share.container, since));
+        let vpool = self.vpool(share.pool)?;
+        let container = vpool.paged(|| self.open_or_make(&vpool, share)).await?;
+        self.see_empty(&container, &parts).await?;
+        if role == Role::Alone {
+            return Ok(Prepared::Since(since));
+        }
+        // Once it is decided it must not fail.
+        if parts.iter().any(|part| log_bytes_max(part) > vpool.log_usage().bytes / 8) {
+            return Err(Refusal::new(
+                Status::TOO_LARGE,
+                "a part of a transaction that is too large for the log",
+            ));
+        }
+        let patience = Patience::default();
+        let changes = parts.iter().any(TransactPart::changes);
+        while changes && vpool.usage()?.arena_bytes_free < ROOM_BYTES + 2 * share.parts.len() as u64 {
+            if removes(&parts) && fits_reserve(&vpool, share.parts.len())? {
+                break;
+            }
+            if !self.make_room(share.pool, &patience).await {
+                return Err(vpool
+                    .name_full_space(Error::NoSpace("memory tier (names and small values)"))
+                    .into());
+            }
+        }
+        let rehearse = || {
+            let (epoch, oldest) = (self.epoch_now()?, container.oldest_readable()?);
+            let rehearsed: Result<((), Sealed), Rehearsed> = container.reserved_transaction(|tx| {
+                self.check_conditions((share.pool, share.container), tx, &parts, true)?;
+                make(tx, (epoch, oldest), &parts, &[])?;
+                Err(Rehearsed::Well)
+            });
+            match rehearsed {
+                Err(Rehearsed::Badly(failed)) => Err(failed),
+                _ => Ok(()),
+            }
+        };
+        self.with_room(&vpool, share.pool, rehearse).await?;
+        own.holds.reserve(share.transaction, self.reserve_notes((share.pool, share.container), &parts)?);
+        let rests =
+            |part: &TransactPart<'_>| part.request.records().any(|record| record.kind.is_about_data());
+        if role == Role::Follows && parts.iter().any(rests) {
+            let _ = vpool.flush().await?;
+        }
+        Ok(Prepared::Since(since))
+    }
+
+    /// Writes long extents to the block tier, by part: a file that grows by appends must not fill the memory tier.
+    async fn store_long(
+        &self,
+        vpool: &Pool<E>,
+        pool: Uuid,
+        parts: &[TransactPart<'_>],
+    ) -> Result<Vec<Pulled>, Refusal> {
+        if !parts.iter().any(|part| is_long(vpool, part)) {
+            return Ok(Vec::new());
+        }
+        let patience = Patience::default();
+        let room = async || self.make_room(pool, &patience).await;
+        let mut stored = Vec::with_capacity(parts.len());
+        for part in parts {
+            stored.push(match is_long(vpool, part) {
+                true => {
+                    let data = IoBuffer::copy_of(part.request.data());
+                    update::store_large(vpool, &part.request, data, &room).await?
+                }
+                false => Pulled::default(),
+            });
+        }
+        Ok(stored)
+    }
+
+    /// The store of a container; this may be the first that the target hears of it.
+    pub(in crate::target) fn open_or_make(
+        &self,
+        vpool: &Pool<E>,
+        share: &TransactShare,
+    ) -> Result<Container<E>, Refusal> {
+        let TransactShare { pool, container, .. } = *share;
+        if self.destroyed.borrow().contains(&(pool, container)) {
+            return Err(Refusal::new(Status::NOT_FOUND, "the container was destroyed"));
+        }
+        match vpool.container_open(container) {
+            Err(Error::NotFound(_)) => {
+                let _ = vpool.container_create(container)?;
+                Ok(vpool.container_open(container)?)
+            }
+            opened => Ok(opened?),
+        }
+    }
+
+    /// Sees that documents are empty that have to be. They are held, so they stay so.
+    async fn see_empty(&self, container: &Container<E>, parts: &[TransactPart<'_>]) -> Result<(), Refusal> {
+        let is_wanted =
+            |part: &&TransactPart<'_>| part.request.records().any(|record| record.kind == RecordKind::Empty);
+        for part in parts.iter().filter(is_wanted) {
+            let (object, but) = (part.request.object(), part.request.dkey());
+            let (mut anchor, mut found) = (Anchor::default(), false);
+            while !anchor.at_end() {
+                let list = || {
+                    let mut next = anchor.clone();
+                    container
+                        .enumerate_keys(object, Epoch::MAX, &mut next, 2, |key| found |= key != but)
+                        .map(|()| next)
+                };
+                anchor = container.pool().paged(list).await?;
+                if found {
+                    // What was found may not be on media yet, and a crash could take it back.
+                    let _ = container.pool().flush().await?;
+                    return Err(update::not_empty());
+                }
+                if self.env.scheduler().should_yield() {
+                    self.env.scheduler().yield_now().await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes this target's part of a decided transaction. Returns when it is on media.
+    pub(in crate::target) async fn carry(&self, share: &TransactShare, epoch: Epoch) -> Result<(), Refusal> {
+        let carried = async {
+            let sealed = self.make_part(share, epoch).await?;
+            Ok(self.vpool(share.pool)?.persisted(sealed).await.map(drop)?)
+        };
+        self.unless_destroyed(share, carried.await)
+    }
+
+    /// The same without the wait for media.
+    pub(in crate::target) async fn make_part(
+        &self,
+        share: &TransactShare,
+        epoch: Epoch,
+    ) -> Result<Sealed, Refusal> {
+        let parts = parse_parts(&share.parts)?;
+        let vpool = self.vpool(share.pool)?;
+        let container = vpool.paged(|| self.open_or_make(&vpool, share)).await?;
+        let stored = match self.store_long(&vpool, share.pool, &parts).await {
+            // It was rehearsed without the block tier.
+            Err(refusal) if matches!(refusal.status, Status::NO_SPACE | Status::TRY_AGAIN) => Vec::new(),
+            stored => stored?,
+        };
+        let make = || {
+            let mut at = (epoch, container.oldest_readable()?);
+            // What a note wants removed holds no keys, and has yet to pass the gate. It comes after what the gate has waited for.
+            if share.transaction.is_nil() {
+                self.check_gate((share.pool, share.container), Uuid::nil(), &parts)?;
+                at.0 = epoch.max(self.epoch_of_change()?);
+            }
+            match container.reserved_transaction(|tx| make(tx, at, &parts, &stored)) {
+                // It is decided, and nobody sees the keys: one part may come after the other.
+                Err(Error::TooLarge) => {
+                    let mut done = ((), Sealed::START);
+                    for (index, part) in parts.iter().enumerate() {
+                        let (part, stored) = (std::slice::from_ref(part), stored.get(index..=index));
+                        let stored = stored.unwrap_or_default();
+                        done = container.reserved_transaction(|tx| make(tx, at, part, stored))?;
+                    }
+                    Ok(done)
+                }
+                made => Ok(made?),
+            }
+        };
+        let ((), sealed) = self.with_room(&vpool, share.pool, make).await?;
+        if let Some(pool) = self.pools.borrow().get(&share.pool) {
+            settle((&pool.settling, &pool.transactions), share.container, &parts, sealed);
+        }
+        self.take_notes((share.pool, share.container), &parts);
+        Ok(sealed)
+    }
+
+    /// Holds again what a share is about, after a restart. Nobody else holds anything yet.
+    pub(in crate::target) async fn hold_again(
+        &self,
+        own: &Transactions,
+        share: &TransactShare,
+    ) -> Result<(), Refusal> {
+        let parts = parse_parts(&share.parts)?;
+        let keys = parts.iter().flat_map(|part| keys_held(share.container, part)).collect();
+        own.holds.take(share.transaction, keys).await;
+        own.holds.begin(share.transaction, (share.container, Epoch(1)));
+        Ok(())
+    }
+}

@@ -1,0 +1,424 @@
+//! Who uses which object, and what is to be done once nobody does.
+//!
+//! A client says that it uses an object for as long as it has, for example, a file open. Others may remove or move what the
+//! object belongs to. They leave a note then: it tells the users where to go on, and the target what to remove when the last
+//! one has gone.
+//!
+//! # Invariants
+//!
+//! * A use lasts until its client ends it, or its handle is closed. It survives a restart of the engine.
+//! * A transaction that must not touch an object in use is refused, or the use begins after it.
+//! * Uses and notes count against the limits of the [ledger](super::ledger).
+//! * What a note wants removed is removed once, after the last use, also if the engine ends in between.
+//! * Its parts in documents go first, and pass the [gate](super::gate). So whoever finds an entry, or holds its lease, has its data.
+//!
+//! Files are opened all the time, mostly for a moment. So a use is written down only when it has lasted for a while, and a crash
+//! forgets younger ones. Who then finds that the file was removed hears that it is gone.
+
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    rc::Rc,
+    time::Duration,
+};
+
+use daos_dsm::rpc::{
+    object::{ObjectRequest, RecordKind, TransactPart, UseOf, parse_parts},
+    target::{Advice, Question},
+};
+use daos_types::ObjectType;
+use daos_vos::{Container, Error, Pool};
+use daos_xstream::{Bug, Class, Clock, Either, Env, Spawn, join_all, race, rpc::Status};
+use uuid::Uuid;
+
+use super::{
+    Failed, Handle, Peers, Target, aging::Patience, holds::hold_key, ledger::Resource, misunderstood,
+    notes::put_note, once::put_own, settling::Part,
+};
+use crate::refusal::Refusal;
+
+mod table;
+
+pub(super) use table::Users;
+use table::{InUse, Key, Uses, key_of_use, uses};
+
+/// A use is written down when it has lasted for one to two of these.
+const WRITTEN_AFTER: Duration = Duration::from_millis(400);
+/// How long the last ones may take when a pool is closed.
+const LAST_WRITTEN_MAX: Duration = Duration::from_secs(2);
+/// Handles that the services are asked about at a time.
+const HANDLES_AT_ONCE: usize = 64;
+
+impl<E: Env> Target<E> {
+    /// Forgets the uses of a container that is being destroyed.
+    pub(super) fn forget_uses(&self, pool: Uuid, container: Uuid) {
+        if let Ok(users) = self.users_of(pool) {
+            users.forget_container(container);
+        }
+    }
+
+    /// Forgets the notes of a container, for a rollback, and returns when that is on media. Refuses until what nobody uses is removed.
+    pub(super) async fn forget_notes(&self, pool: Uuid, container: Uuid) -> Result<(), Refusal> {
+        self.check_serves()?;
+        self.transactions(pool)?.check_serving()?;
+        let (users, vpool) = (self.users_of(pool)?, self.vpool(pool)?);
+        let has_note =
+            |(key, object): (&Key, &InUse)| (key.0 == container && object.note.is_some()).then_some(*key);
+        let noted: Vec<Key> = users.0.borrow().objects.iter().filter_map(has_note).collect();
+        for key in noted {
+            let forget = || {
+                if users.is_leaving(&key)
+                    || users.0.borrow().objects.get(&key).is_some_and(|object| object.ending)
+                {
+                    return Err(Refusal::new(Status::TRY_AGAIN, "the data of a file is being freed").into());
+                }
+                let store = vpool.container_open(container)?;
+                let oldest = store.oldest_readable()?;
+                let _ = store.reserved_transaction(|tx| put_note(tx, oldest, key.1, None))?;
+                if let Entry::Occupied(mut object) = users.0.borrow_mut().objects.entry(key) {
+                    object.get_mut().note = None;
+                    if object.get().users.is_empty() {
+                        object.remove();
+                    }
+                }
+                Ok(())
+            };
+            self.with_room(&vpool, pool, forget).await?;
+        }
+        Ok(vpool.flush().await.map(drop)?)
+    }
+
+    pub(super) fn users_of(&self, pool: Uuid) -> Result<Rc<Users>, Refusal> {
+        let users = self.pools.borrow().get(&pool).map(|pool| pool.users.clone());
+        users.ok_or_else(|| Refusal::new(Status::SHUTTING_DOWN, "the pool is being closed"))
+    }
+
+    /// Refuses a change that must not touch an object in use.
+    pub(super) fn check_unused(
+        &self,
+        (pool, container): (Uuid, Uuid),
+        request: &ObjectRequest<'_>,
+    ) -> Result<(), Failed> {
+        for record in request.records().filter(|record| record.kind == RecordKind::Unused) {
+            let (users, key, but) = (self.users_of(pool)?, (container, request.object()), record.offset);
+            // A note must not grow old, even if nobody is there to read it at the moment.
+            let is_used = users.is_used(&key, but) || but == 0 && users.has_note(&key);
+            if is_used && !self.env.planted(Bug::ForgottenUser) {
+                return Err(Refusal::new(Status::IN_USE, "somebody uses the object").into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a new note for an object that is being removed. It would keep a name, and lose its data.
+    pub(super) fn check_note(
+        &self,
+        (pool, container): (Uuid, Uuid),
+        part: &TransactPart<'_>,
+    ) -> Result<(), Refusal> {
+        match part.note().is_some() && self.users_of(pool)?.is_leaving(&(container, part.request.object())) {
+            true => Err(Refusal::new(Status::CHANGED, "the object is being removed")),
+            false => Ok(()),
+        }
+    }
+
+    /// Takes in the notes of a transaction that was made.
+    pub(super) fn take_notes(&self, (pool, container): (Uuid, Uuid), parts: &[TransactPart<'_>]) {
+        for part in parts {
+            let (Some(note), Ok(users)) = (part.note(), self.users_of(pool)) else { continue };
+            let key = (container, part.request.object());
+            let bytes = [note.told(), note.removal()].concat();
+            users.0.borrow_mut().keep_note(key, note.told().len(), bytes);
+            if !users.is_used(&key, 0) {
+                self.end_soon(pool, key);
+            }
+        }
+    }
+
+    /// Refuses a use that cannot begin.
+    pub(super) fn check_use(&self, handle: &Handle<E>, of: UseOf) -> Result<(), Refusal> {
+        let users = self.users_of(handle.pool)?;
+        let key = (handle.container_uuid(), of.object);
+        if users.is_leaving(&key) {
+            return Err(Refusal::new(Status::NOT_FOUND, "the object is being removed"));
+        }
+        if users.slot_of(&key, handle.uuid, of.user).is_some() || self.env.planted(Bug::ForgottenRoom) {
+            return Ok(());
+        }
+        self.shared.ledger.check((handle.uuid, handle.uid), Resource::Files, 1)?;
+        self.shared.ledger.check((handle.uuid, handle.uid), Resource::NoteBytes, users.unpaid(&key))
+    }
+
+    /// Counts what a handle holds against its user.
+    pub(super) fn identify(&self, handle: &Handle<E>) {
+        if let Some(uid) = handle.uid {
+            self.shared.ledger.identify(handle.uuid, uid);
+        }
+    }
+
+    /// Begins a use. Returns what a note tells the users of the object.
+    pub(super) fn begin_use(&self, handle: &Handle<E>, of: UseOf) -> Result<Vec<u8>, Refusal> {
+        self.check_use(handle, of)?;
+        let users = self.users_of(handle.pool)?;
+        let (container, key) = (handle.container_uuid(), (handle.container_uuid(), of.object));
+        if users.slot_of(&key, handle.uuid, of.user).is_none() {
+            let state = &mut *users.0.borrow_mut();
+            let slot = state.handles.get(&handle.uuid).map_or(0, Uses::next);
+            state.begin((container, handle.uuid), slot, of);
+            state.young[1].push((handle.uuid, slot, of));
+            self.identify(handle);
+        }
+        Ok(users.told(&key))
+    }
+
+    /// Ends a use; there may be none.
+    pub(super) fn end_use(&self, handle: &Handle<E>, of: UseOf) -> Result<(), Failed> {
+        let key = (handle.container_uuid(), of.object);
+        match self.users_of(handle.pool)?.slot_of(&key, handle.uuid, of.user) {
+            Some(slot) => self.end_slot(handle.pool, &handle.container, (key.0, handle.uuid), slot),
+            None => Ok(()),
+        }
+    }
+
+    fn end_slot(
+        &self,
+        pool: Uuid,
+        store: &Container<E>,
+        (container, handle): (Uuid, Uuid),
+        slot: u32,
+    ) -> Result<(), Failed> {
+        let users = self.users_of(pool)?;
+        let is_written =
+            users.0.borrow().handles.get(&handle).is_some_and(|uses| uses.written.contains(&slot));
+        if is_written {
+            let (oldest, key) = (store.oldest_readable()?, key_of_use(handle, slot));
+            let _ = store.reserved_transaction(|tx| put_own(tx, uses(), oldest, &key, None))?;
+            users.0.borrow_mut().set_written(handle, slot, false);
+        }
+        let state = &mut *users.0.borrow_mut();
+        let object = state.handles.get(&handle).and_then(|uses| uses.by_slot.get(&slot)).map(|of| of.object);
+        if let (true, Some(object)) = (state.end((container, handle), slot), object) {
+            self.end_soon(pool, (container, object));
+        }
+        Ok(())
+    }
+
+    /// Writes down the uses of a pool that have lasted since the last round.
+    async fn write_uses(&self, pool: Uuid) -> Result<(), Refusal> {
+        let (users, vpool) = (self.users_of(pool)?, self.vpool(pool)?);
+        loop {
+            let Some((handle, slot, of)) = users.0.borrow().young[0].last().copied() else { break };
+            let write = || {
+                let container = match users.0.borrow().handles.get(&handle) {
+                    Some(uses) if uses.by_slot.get(&slot) == Some(&of) => uses.container,
+                    _ => return Ok(()),
+                };
+                let store = vpool.container_open(container)?;
+                let (oldest, key) = (store.oldest_readable()?, key_of_use(handle, slot));
+                let value = [&of.object.to_bytes()[..], &of.user.to_le_bytes()].concat();
+                match store.transaction(|tx| put_own(tx, uses(), oldest, &key, Some(&value))) {
+                    Ok(_) => users.0.borrow_mut().set_written(handle, slot, true),
+                    // Files of a full pool can be open. A restart forgets who has them so.
+                    Err(Error::NoSpace(_)) => {}
+                    Err(error) => return Err(error.into()),
+                }
+                Ok(())
+            };
+            self.with_room(&vpool, pool, write).await?;
+            // Not before: the pool may be closed meanwhile, and whoever does that writes down what is left.
+            users.0.borrow_mut().young[0].pop_if(|young| *young == (handle, slot, of));
+            if self.env.scheduler().should_yield() {
+                self.env.scheduler().yield_now().await;
+            }
+        }
+        let young = &mut users.0.borrow_mut().young;
+        young[0] = std::mem::take(&mut young[1]);
+        Ok(())
+    }
+
+    /// Writes down all uses of a pool that is being closed: the next start knows them. Media that fail, or are full, do not keep it open.
+    pub(super) async fn write_last_uses(&self, pool: Uuid) {
+        if self.env.planted(Bug::UnstoredUse) {
+            return;
+        }
+        let clock = self.env.clock();
+        let write = async {
+            // Those of the last round, and then the newest.
+            self.write_uses(pool).await?;
+            self.write_uses(pool).await
+        };
+        let written = race(write, clock.sleep_until(clock.now() + LAST_WRITTEN_MAX)).await;
+        // A pool that was closed before has nothing to write.
+        if !matches!(written, Either::First(Ok(()))) && self.vpool(pool).is_ok() {
+            tracing::warn!(%pool, "the next start may not know of all files that are open");
+        }
+    }
+
+    /// Ends all uses of a handle that was closed, in the background.
+    pub(super) fn end_uses_soon(&self, handle: Uuid) {
+        let is_user = |pool: &super::TargetPool<E>| pool.users.0.borrow().handles.contains_key(&handle);
+        if !self.pools.borrow().values().any(is_user) {
+            return;
+        }
+        let target = self.this();
+        self.env.scheduler().spawn(Class::Background, "end uses", async move {
+            let pools: Vec<Uuid> = target.pools.borrow().keys().copied().collect();
+            for pool in pools {
+                if let Err(refusal) = target.end_uses(pool, handle).await {
+                    tracing::debug!(%handle, error = refusal.message, "uses were not ended; another round will");
+                }
+            }
+        });
+    }
+
+    async fn end_uses(&self, pool: Uuid, handle: Uuid) -> Result<(), Refusal> {
+        let Some((container, slots)) = self.users_of(pool)?.slots_of(handle) else { return Ok(()) };
+        let vpool = self.vpool(pool)?;
+        let store = vpool.container_open(container)?;
+        for slot in slots {
+            let end = || self.end_slot(pool, &store, (container, handle), slot);
+            self.with_room(&vpool, pool, end).await?;
+            if self.env.scheduler().should_yield() {
+                self.env.scheduler().yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Does something that may lack room, as often as it takes.
+    pub(super) async fn with_room<R>(
+        &self,
+        vpool: &Pool<E>,
+        pool: Uuid,
+        mut work: impl FnMut() -> Result<R, Failed>,
+    ) -> Result<R, Refusal> {
+        let patience = Patience::default();
+        loop {
+            match vpool.paged(&mut work).await {
+                Ok(done) => return Ok(done),
+                Err(failed) => self.room_after(vpool, (pool, &patience), failed).await?,
+            }
+        }
+    }
+
+    /// Nobody uses an object any more that has a note.
+    fn end_soon(&self, pool: Uuid, key: Key) {
+        let target = self.this();
+        self.env.scheduler().spawn(Class::Background, "remove what was in use", async move {
+            target.end_object(pool, key).await;
+        });
+    }
+
+    async fn end_object(&self, pool: Uuid, key: Key) {
+        let (Ok(users), Ok(transactions)) = (self.users_of(pool), self.transactions(pool)) else { return };
+        // The transaction that has left the note may not be done everywhere.
+        transactions.holds.wait(&[hold_key(key.0, key.1, Part::Object)]).await;
+        if !users.set_ending(&key, true) {
+            return;
+        }
+        let removed = match users.removal(&key) {
+            Some(removal) => transactions.run(self.remove_unused(pool, key, &removal)).await,
+            None => Ok(()),
+        };
+        users.set_ending(&key, false);
+        if let Err(refusal) = removed {
+            let (container, object) = key;
+            tracing::debug!(%container, ?object, error = refusal.message, "not removed yet; another round will");
+        }
+    }
+
+    /// Removes what a note wants removed, then the note. Nobody else changes these things any more, so a part may be made twice.
+    async fn remove_unused(
+        &self,
+        pool: Uuid,
+        (container, object): Key,
+        removal: &[u8],
+    ) -> Result<(), Refusal> {
+        let parts = if removal.is_empty() { Vec::new() } else { parse_parts(removal)? };
+        let is_document =
+            |part: &TransactPart<'_>| part.request.object().object_type() == ObjectType::Document;
+        let (documents, data): (Vec<_>, Vec<_>) = parts.iter().copied().partition(is_document);
+        for (parts, is_data) in [(documents, false), (data, true)] {
+            if parts.is_empty() {
+                continue;
+            }
+            let (epoch, own) = (self.epoch_now()?, self.transactions(pool)?);
+            // Snapshots would wait at the gate, too.
+            let _turn = is_data.then(|| own.under_way.begin(epoch));
+            let is_there = |ordinal| self.has_target(pool, ordinal);
+            let shares = Peers::new(&self.env).shares_of(&parts, Uuid::nil(), (pool, container), is_there)?;
+            let carry = |(ordinal, share)| self.carry_at(ordinal, share, epoch);
+            for outcome in join_all(shares.into_iter().map(carry)).await {
+                outcome?;
+            }
+        }
+        let vpool = self.vpool(pool)?;
+        let store = vpool.container_open(container)?;
+        let (users, key) = (self.users_of(pool)?, (container, object));
+        let forget = || {
+            // Somebody may use the object again, if it was only moved; or move it again.
+            if users.removal(&key).as_deref() == Some(removal) {
+                let oldest = store.oldest_readable()?;
+                let _ = store.reserved_transaction(|tx| put_note(tx, oldest, object, None))?;
+                users.0.borrow_mut().objects.remove(&key);
+            }
+            Ok(())
+        };
+        self.with_room(&vpool, pool, forget).await
+    }
+
+    /// Looks after uses whose handles were closed while the engine was not there, and after what is left to remove.
+    pub(super) async fn look_after_uses(&self, pool: Uuid) -> Result<(), Refusal> {
+        let users = self.users_of(pool)?;
+        let mut unknown: BTreeMap<Uuid, Vec<Uuid>> = BTreeMap::new();
+        for (handle, uses) in &users.0.borrow().handles {
+            if self.handle(*handle).is_none() {
+                unknown.entry(uses.container).or_default().push(*handle);
+            }
+        }
+        for (container, handles) in unknown {
+            for handles in handles.chunks(HANDLES_AT_ONCE) {
+                let question = Question::Closed { pool, container, handles: handles.to_vec() };
+                let closed = match self.ask(question).await {
+                    Err(refusal) if refusal.status == Status::NOT_FOUND => {
+                        users.forget_container(container);
+                        break;
+                    }
+                    Ok(Advice::Closed(closed)) => closed,
+                    other => return Err(misunderstood(&other?)),
+                };
+                for handle in closed {
+                    self.end_uses(pool, handle).await?;
+                }
+            }
+        }
+        let is_left = |object: &InUse| object.users.is_empty() && object.note.is_some();
+        let left: Vec<Key> = users
+            .0
+            .borrow()
+            .objects
+            .iter()
+            .filter(|(_, object)| is_left(object))
+            .map(|(key, _)| *key)
+            .collect();
+        left.into_iter().for_each(|key| self.end_soon(pool, key));
+        Ok(())
+    }
+}
+
+/// Writes down, for ever, what is in use for longer than a moment.
+pub(super) async fn run<E: Env>(env: E, target: Rc<Target<E>>) {
+    loop {
+        env.clock().sleep_until(env.clock().now() + WRITTEN_AFTER).await;
+        let has_young =
+            |pool: &super::TargetPool<E>| pool.users.0.borrow().young.iter().any(|young| !young.is_empty());
+        let pools: Vec<Uuid> = {
+            let pools = target.pools.borrow();
+            pools.iter().filter(|(_, pool)| has_young(pool)).map(|(uuid, _)| *uuid).collect()
+        };
+        for pool in pools {
+            if let Err(refusal) = target.write_uses(pool).await {
+                tracing::debug!(%pool, error = refusal.message, "uses were not written down");
+            }
+        }
+    }
+}

@@ -1,0 +1,280 @@
+//! DSP's service module: on every xstream, each vpool grants the leases of the folders, files and locks whose records lie in it.
+//!
+//! # Invariants
+//!
+//! * Leases live in memory. A session is on media before it gets its first lease, and says so there before its first write lease.
+//!   So the next opening of the vpool knows which mounts to wait for.
+//! * A mount hears that its session has ended only when that is on media. Otherwise the next opening would wait for it in vain.
+
+use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
+
+use daos_dsm::access::Capabilities;
+use daos_dsm_service::{Access, Gate, GateHost, GateRecord, Gates, Handle, Refusal, Work};
+use daos_dsp::{
+    NAME_BYTES_MAX,
+    lease_wire::{Claim, Mode, POLL, Reply, Request, Verb},
+};
+use daos_xstream::{
+    Bug, Class, Clock, Env, Rng, Spawn, Time,
+    rpc::{Responder, Status},
+    sync::Notify,
+    timeout,
+};
+use uuid::Uuid;
+
+mod table;
+
+use table::{Action, Holder, Table};
+
+/// How often the table is looked at while a lease or a session is waited for, and otherwise.
+const TICK_BUSY: Duration = Duration::from_millis(20);
+const TICK_IDLE: Duration = Duration::from_secs(1);
+
+/// Has every vpool of this xstream grant leases. To be called before its services start.
+pub fn offer<E: Env>(env: &E) {
+    env.locals().insert(Rc::new(Gates::<E>(Leases::start)));
+}
+
+/// The leases of one opening of one vpool.
+struct Leases<E: Env> {
+    host: GateHost<E>,
+    /// Names this opening.
+    opening: u64,
+    table: RefCell<Table>,
+    /// Sessions whose record on media allows write leases.
+    writers: RefCell<BTreeSet<(Holder, u64)>>,
+    /// A lease was recalled, or a session has begun.
+    news: Notify,
+    /// A lease or a session has ended, or a mount has reclaimed.
+    opened: Notify,
+}
+
+impl<E: Env> Leases<E> {
+    fn start(host: GateHost<E>, records: Vec<GateRecord>) -> Rc<dyn Gate<E>> {
+        let (env, mut table) = (host.env().clone(), Table::default());
+        for GateRecord { container, handle, value } in
+            records.into_iter().filter(|_| !env.planted(Bug::UnstoredSession))
+        {
+            // A record that makes no sense is waited for as that of a writer.
+            table.restore(
+                (container, handle),
+                postcard::from_bytes(&value).unwrap_or((0, true)),
+                env.clock().now(),
+            );
+        }
+        let (opening, (writers, news, opened)) = (env.rng().next_u64(), Default::default());
+        let leases = Rc::new(Self { host, opening, table: RefCell::new(table), writers, news, opened });
+        leases.spawn("end leases", |leases| async move { leases.tend().await });
+        leases
+    }
+
+    /// Starts a task that ends with the vpool.
+    fn spawn<F: Future<Output = ()> + 'static>(
+        self: &Rc<Self>,
+        name: &'static str,
+        task: impl FnOnce(Rc<Self>) -> F,
+    ) {
+        let (leases, task) = (self.clone(), task(self.clone()));
+        self.host.env().scheduler().spawn(Class::Service, name, async move {
+            let work = async {
+                task.await;
+                Ok(())
+            };
+            let _ = leases.host.run(work).await;
+        });
+    }
+
+    fn now(&self) -> Time {
+        self.host.env().clock().now()
+    }
+
+    async fn tend(self: &Rc<Self>) {
+        let (clock, mut has_served) = (self.host.env().clock(), false);
+        loop {
+            while self.table.borrow().is_empty() {
+                self.news.notified().await;
+            }
+            let serves = self.host.is_in_service();
+            if !std::mem::replace(&mut has_served, serves) || !serves {
+                self.table.borrow_mut().restart_clocks(self.now());
+            }
+            let (actions, is_busy) = self.table.borrow_mut().tick(self.now());
+            self.opened.notify_all();
+            for action in actions {
+                self.spawn("end a lease session", |leases| async move { leases.carry_out(action).await });
+            }
+            if serves && !is_busy {
+                let _ = timeout(clock, clock.now() + TICK_IDLE, self.news.notified()).await;
+            }
+            clock.sleep_until(clock.now() + TICK_BUSY).await;
+        }
+    }
+
+    async fn carry_out(&self, action: Action) {
+        match action {
+            // A record that stays makes the next opening wait for a moment, and is removed then.
+            Action::Store(holder) => drop(self.store(holder).await),
+            Action::Ask { holder, evict } => {
+                let is_closed = match evict && self.host.env().planted(Bug::UnrevokedLease) {
+                    true => Ok(true),
+                    false => self.host.is_closed(holder, evict).await,
+                };
+                if let Err(refusal) = &is_closed {
+                    tracing::debug!(handle = %holder.1, error = refusal.message, "a silent mount keeps its leases for now");
+                }
+                self.table.borrow_mut().note_closed(holder, is_closed.unwrap_or(false), self.now());
+            }
+        }
+    }
+
+    /// Brings the record of a handle up to date.
+    async fn store(&self, holder: Holder) -> Result<(), Refusal> {
+        let record = || self.table.borrow().record(holder);
+        let current = record().map(|(number, _)| number);
+        self.writers.borrow_mut().retain(|(other, number)| *other != holder || Some(*number) == current);
+        self.host
+            .store(holder, || record().map(|record| postcard::to_stdvec(&record).expect("plain data")))
+            .await
+    }
+
+    async fn answer(
+        &self,
+        holder: Holder,
+        may_write: bool,
+        Request { session, verb }: Request,
+    ) -> Result<Reply, Refusal> {
+        let done = Reply::Done { opening: self.opening };
+        let refusal = self.table.borrow().refusal(holder, session, self.opening);
+        match (verb, refusal) {
+            (Verb::Open, _) => {
+                if !self.table.borrow_mut().open(holder, session, self.now()) {
+                    return Ok(Reply::Denied);
+                }
+                self.news.notify_all();
+                self.store(holder).await?;
+            }
+            (Verb::Close, refusal) => {
+                if refusal != Some(Reply::Unknown) {
+                    self.table.borrow_mut().end(holder);
+                    self.opened.notify_all();
+                }
+                self.store(holder).await?;
+            }
+            (_, Some(Reply::Unknown)) => return Ok(Reply::Unknown),
+            (Verb::Release(id), _) => {
+                self.table.borrow_mut().release(holder, id);
+                self.opened.notify_all();
+            }
+            (Verb::Reclaim { opening, claims, is_last }, _) if opening == self.opening => {
+                claims.iter().try_for_each(|claim| check(claim, may_write))?;
+                self.table.borrow_mut().reclaim(holder, claims, is_last, self.now());
+                self.opened.notify_all();
+            }
+            (_, Some(refusal)) => return Ok(refusal),
+            (Verb::Acquire(claim), None) => {
+                check(&claim, may_write)?;
+                return self.acquire(holder, session, claim).await;
+            }
+            (Verb::Poll { opening, seen, waits }, None) if opening == self.opening => {
+                return self.poll(holder, session, seen, waits).await;
+            }
+            // It has come late, from before the mount reclaimed.
+            (Verb::Poll { .. } | Verb::Reclaim { .. }, None) => return Ok(Reply::Denied),
+        }
+        Ok(done)
+    }
+
+    async fn acquire(&self, holder: Holder, session: u64, claim: Claim) -> Result<Reply, Refusal> {
+        if claim.mode == Mode::Write && !self.writers.borrow().contains(&(holder, session)) {
+            self.table.borrow_mut().allow_writes(holder);
+            self.store(holder).await?;
+            if let Some(refusal) = self.table.borrow().refusal(holder, session, self.opening) {
+                return Ok(refusal);
+            }
+            self.writers.borrow_mut().insert((holder, session));
+        }
+        let object = daos_types::ObjectId::from_bytes(&claim.key.object).ok_or(Status::INVALID)?;
+        // A transaction that holds a key has passed the gate already.
+        let is_free = !self.host.is_held(holder.0, object, claim.key.dkey.as_deref());
+        Ok(match is_free && self.table.borrow_mut().grant(holder, claim, self.now()) {
+            true => Reply::Done { opening: self.opening },
+            false => Reply::Denied,
+        })
+    }
+
+    async fn poll(&self, holder: Holder, session: u64, seen: u64, waits: bool) -> Result<Reply, Refusal> {
+        self.table.borrow_mut().hear(holder, seen, self.now());
+        let until_recalled = async {
+            while waits && !self.table.borrow().has_recalls(holder) {
+                self.news.notified().await;
+            }
+        };
+        let _ = timeout(self.host.env().clock(), self.now() + POLL, until_recalled).await;
+        let table = self.table.borrow();
+        Ok(table.refusal(holder, session, self.opening).unwrap_or_else(|| table.recalls(holder)))
+    }
+}
+
+fn check(claim: &Claim, may_write: bool) -> Result<(), Refusal> {
+    if claim.key.dkey.as_ref().is_some_and(|dkey| dkey.is_empty() || dkey.len() > NAME_BYTES_MAX) {
+        return Err(Refusal::new(Status::INVALID, "a lease of a key that is no name"));
+    }
+    match claim.mode == Mode::Read || may_write {
+        true => Ok(()),
+        false => Err(Refusal::new(Status::NOT_PERMITTED, "the handle was opened for reading only")),
+    }
+}
+
+impl<E: Env> Gate<E> for Leases<E> {
+    fn admits(&self, access: &Access<'_>) -> bool {
+        let mut table = self.table.borrow_mut();
+        if table.is_empty() || table.admits(access, self.host.env().planted(Bug::UnrecalledLease), self.now())
+        {
+            return true;
+        }
+        self.news.notify_all();
+        false
+    }
+
+    fn opened(&self) -> &Notify {
+        &self.opened
+    }
+
+    fn call(self: Rc<Self>, handle: &Handle<E>, body: &[u8], responder: Responder<E>) {
+        let Ok(request) = postcard::from_bytes::<Request>(body) else {
+            return responder.fail(Status::INVALID, "no request about leases");
+        };
+        let (holder, may_write) =
+            ((handle.container_uuid(), handle.uuid), handle.capabilities.permits(Capabilities::WRITE));
+        self.host.env().clone().scheduler().spawn(Class::Foreground, "leases", async move {
+            let answer = async {
+                match self.host.is_in_service() {
+                    true => self.answer(holder, may_write, request).await,
+                    false => Err(Refusal::new(Status::TRY_AGAIN, "the vpool does not serve at the moment")),
+                }
+            };
+            match self.host.run(answer).await {
+                Ok(reply) => responder.reply(&[&postcard::to_stdvec(&reply).expect("plain data")]),
+                Err(refusal) => responder.fail(refusal.status, &refusal.message),
+            }
+        });
+    }
+
+    fn drain(self: Rc<Self>, container: Uuid) -> Work<()> {
+        Box::pin(async move {
+            let recalled = loop {
+                let recalled = self.table.borrow_mut().recall_writers(container, self.now());
+                self.news.notify_all();
+                match recalled {
+                    Some(recalled) => break recalled,
+                    None => self.opened.notified().await,
+                }
+            };
+            for (holder, id) in recalled {
+                while self.table.borrow().has_lease(holder, id) {
+                    self.opened.notified().await;
+                }
+            }
+        })
+    }
+}

@@ -1,0 +1,325 @@
+//! Making a copy equal, while the storage changes.
+
+use std::{ops::Range, time::Duration};
+
+use daos_dsm_service::{is_block_tier, is_heap, is_log};
+use daos_xstream::{
+    BLOCK_BYTES, Bug, Clock, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, Spawn, is_zero,
+    join_all,
+};
+
+use super::{
+    Step, Vpools,
+    doubts::{Doubts, PIECE_BYTES},
+    hash_of,
+    line::Part,
+    pace::{PIECES_AT_ONCE, SLICE_BYTES},
+    sender::Inner,
+    session::{Session, State},
+};
+
+/// How often what has come to both storages is settled.
+const SETTLE_INTERVAL: Duration = Duration::from_secs(3);
+/// How often it is looked whether the engine is in.
+const LEASE_LOOK: Duration = Duration::from_millis(20);
+
+/// Who waits for a file to be equal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Haste {
+    /// Nobody: applications come first.
+    GivesWay,
+    /// The pool that is being opened.
+    Urgent,
+}
+
+/// Brings what is on the media here already.
+fn bring(offset: u64, length: u64) -> Step {
+    Step::Write { offset, length, durable: false, is_change: false }
+}
+
+impl<E: Env> Inner<E> {
+    /// Brings the copy whatever it may lack: what is in `doubts`, and what changes from now on.
+    pub async fn fill(&self, session: &Session<E>, doubts: &Doubts) -> Result<(), MediaError> {
+        self.copied.set((0, self.bytes().await?));
+        let mut last = String::new();
+        loop {
+            // A file that is being made is there before anybody looks, or after all have been copied.
+            let closed = self.line.close(Part::all(&self.vpool.folder())).await;
+            let next = self.file_after(&last).await?;
+            let follows = Step::Follows { next: next.clone() };
+            session.copy(last.clone(), follows, None).await?;
+            let Some(next) = next else {
+                self.line.end();
+                let whole = Step::Whole { life: self.life.get(), doubts: Doubts::default() };
+                return session.copy(String::new(), whole, None).await.map(drop);
+            };
+            // What is made before it from now on is made at the copy, too.
+            self.line.advance(&next, false);
+            drop(closed);
+            match self.fill_file(session, &next, doubts, Haste::GivesWay).await {
+                // It was removed meanwhile, here and there.
+                Err(MediaError::NotFound(_)) => {}
+                result => result?,
+            }
+            last = next;
+        }
+    }
+
+    /// All files of the vpool.
+    pub async fn files(&self) -> Result<Vec<String>, MediaError> {
+        let mut files: Vec<String> = Vec::new();
+        while let Some(next) = self.file_after(files.last().map_or("", |last| last)).await? {
+            files.push(next);
+        }
+        Ok(files)
+    }
+
+    /// Bytes of all files of the vpool.
+    async fn bytes(&self) -> Result<u64, MediaError> {
+        let mut bytes = 0;
+        for path in self.files().await? {
+            match self.endpoint.env().media().open(&path, OpenOptions::default()).await {
+                Ok(file) => bytes += file.size(),
+                Err(MediaError::NotFound(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// The first file of the vpool whose path is greater.
+    async fn file_after(&self, last: &str) -> Result<Option<String>, MediaError> {
+        let folder = self.vpool.folder();
+        let names = self.endpoint.env().media().list(&folder).await?;
+        Ok(names.into_iter().map(|name| format!("{folder}/{name}")).find(|path| path.as_str() > last))
+    }
+
+    /// Makes a file of the copy equal, where it is in `doubts` or has changed without the copy.
+    pub async fn fill_file(
+        &self,
+        session: &Session<E>,
+        path: &str,
+        doubts: &Doubts,
+        haste: Haste,
+    ) -> Result<(), MediaError> {
+        let closed = self.line.close(Part::all(path)).await;
+        let open = async || self.endpoint.env().media().open(path, OpenOptions::default()).await;
+        let size = open().await?.size();
+        let is_new = session.copy(path.to_owned(), Step::Fill { bytes: size }, None).await?;
+        let missed =
+            if self.line.has_passed(path) { Doubts::default() } else { self.doubts.borrow().clone() };
+        self.line.advance(path, true);
+        drop(closed);
+        let (clock, scheduler) = (self.endpoint.env().clock(), self.endpoint.env().scheduler());
+        let piece_at = |start: u64| start..size.min((start + 1).next_multiple_of(PIECE_BYTES));
+        let is_in_doubt = |start: &u64| is_new || doubts.has(path, *start) || missed.has(path, *start);
+        // A copy that only catches up goes on: otherwise each restart would leave data in one place.
+        let is_stopped = || self.pace.is_stopped() && doubts.count().is_none();
+        // A pool that is being opened has verified its heap by itself.
+        if !is_new && haste == Haste::GivesWay {
+            // What has decayed here must not cover what the copy has.
+            self.mend_blocks(path, size, is_in_doubt, is_stopped).await;
+        }
+        let mut file = open().await?;
+        let (mut offset, mut worked) = (0, Duration::ZERO);
+        while offset < size {
+            if is_stopped() {
+                // Its pool may be destroyed meanwhile.
+                drop(file);
+                self.pace.started().await;
+                file = open().await?;
+            }
+            let mut end = piece_at(offset).end;
+            // What is written into a hole from now on goes to the copy, too.
+            if is_in_doubt(&offset) && !(is_new && file.is_hole(offset..end)) {
+                let count = match haste {
+                    Haste::GivesWay => self.pace.next(&self.endpoint, worked).await,
+                    Haste::Urgent => PIECES_AT_ONCE,
+                };
+                let further = (end..size).step_by(PIECE_BYTES as usize).take(count - 1);
+                end = further.take_while(is_in_doubt).last().map_or(end, |last| piece_at(last).end);
+                if count == 1 {
+                    end = end.min(offset + SLICE_BYTES);
+                }
+                let _closed = self.line.close(Part { path: path.to_owned(), bytes: offset..end }).await;
+                let (begun, first) = (clock.now(), offset..end.min(piece_at(offset).end));
+                let pieces = [first.clone()]
+                    .into_iter()
+                    .chain((first.end..end).step_by(PIECE_BYTES as usize).map(piece_at));
+                let filled =
+                    join_all(pieces.map(|piece| self.fill_piece(session, path, &file, piece, is_new)));
+                filled.await.into_iter().collect::<Result<(), _>>()?;
+                worked = clock.now().since(begun);
+            }
+            self.copied.update(|(done, all)| (done + end - offset, all));
+            offset = end;
+            if scheduler.should_yield() {
+                scheduler.yield_now().await;
+            }
+        }
+        // Here, too: what was compared may not have been on media yet. But a flush is a change, and would wait for who is urgent.
+        if haste == Haste::GivesWay {
+            file.flush().await?;
+        }
+        drop(file);
+        let may_replace = (is_new || doubts.count().is_none()) && self.copy_count() > 1;
+        if haste == Haste::GivesWay && (may_replace || is_log(path)) {
+            // Something may have decayed just before it was copied, and the copy that has it may go once this one is whole (seed 14250).
+            self.mend_blocks(path, size, is_in_doubt, is_stopped).await;
+        }
+        session.copy(path.to_owned(), Step::Flush, None).await.map(drop)
+    }
+
+    /// How many copies get the changes of these files.
+    fn copy_count(&self) -> usize {
+        let env = self.endpoint.env();
+        let senders = env.locals().get::<Vpools<E>>().and_then(|all| all.senders(&self.vpool.folder()));
+        senders.map_or(0, |senders| senders.iter().filter(|sender| sender.has_copy()).count())
+    }
+
+    /// Has the store read the blocks that are in doubt, if this is a file of a block tier or a heap. What has decayed here is taken from a copy, and brought to all.
+    /// A damaged log gets a checkpoint instead.
+    async fn mend_blocks(
+        &self,
+        path: &str,
+        size: u64,
+        is_in_doubt: impl Fn(&u64) -> bool,
+        is_stopped: impl Fn() -> bool,
+    ) {
+        let env = self.endpoint.env();
+        let wanted = |bytes: Range<u64>| {
+            (bytes.start / PIECE_BYTES..bytes.end.div_ceil(PIECE_BYTES))
+                .any(|piece| is_in_doubt(&(piece * PIECE_BYTES)))
+        };
+        let rest = async |worked| {
+            if is_stopped() {
+                self.pace.started().await;
+            }
+            self.pace.next(&self.endpoint, worked).await;
+        };
+        if let Some(target) = self.target()
+            && (is_block_tier(path) && !env.planted(Bug::SpreadDecay)
+                || is_heap(path) && !env.planted(Bug::SpreadPage)
+                || is_log(path) && !env.planted(Bug::SpreadLog))
+            && wanted(0..size)
+        {
+            // The store is open while the primary serves. One that closes must not go on unmended.
+            while target.check_lease().is_err() || !target.mend_file((path, size), &wanted, &rest).await {
+                env.clock().sleep_until(env.clock().now() + LEASE_LOOK).await;
+            }
+        }
+    }
+
+    async fn fill_piece(
+        &self,
+        session: &Session<E>,
+        path: &str,
+        file: &impl MediaFile,
+        bytes: Range<u64>,
+        is_new: bool,
+    ) -> Result<(), MediaError> {
+        let (offset, length) = (bytes.start, bytes.end - bytes.start);
+        if is_new && file.is_hole(bytes.clone()) {
+            return Ok(());
+        }
+        let (piece, read) = file.read(offset, IoBuffer::for_overwrite(length as usize)).await;
+        if let Err(error) = read {
+            tracing::error!(path, offset, %error, "what can be read of this is copied; check the device");
+            for offset in bytes.clone().step_by(BLOCK_BYTES) {
+                match file.read(offset, IoBuffer::for_overwrite(BLOCK_BYTES)).await {
+                    (block, Ok(())) => {
+                        session.copy(path.to_owned(), bring(offset, BLOCK_BYTES as u64), Some(block)).await?;
+                    }
+                    // The whole drive is gone. A replica that is made from nothing must not count as complete.
+                    (_, Err(error @ MediaError::Lost(_))) => return Err(error),
+                    (_, Err(_)) => {}
+                }
+            }
+            return Ok(());
+        }
+        let is_there = match is_new {
+            true => is_zero(piece.as_slice()),
+            false => {
+                let hash = hash_of(self.endpoint.env(), piece.as_slice()).await;
+                session
+                    .copy(path.to_owned(), Step::Compare { offset, length, hash, may_be_gone: true }, None)
+                    .await?
+            }
+        };
+        if !is_there {
+            session.copy(path.to_owned(), bring(offset, length), Some(piece)).await?;
+        }
+        Ok(())
+    }
+
+    /// Settles again and again what has come to both storages.
+    pub async fn keep_settling(&self) {
+        let clock = self.endpoint.env().clock();
+        while !self.rests.get() {
+            clock.sleep_until(clock.now() + SETTLE_INTERVAL).await;
+            if let Err(error) = self.settle().await {
+                tracing::warn!(%error, "it stays in doubt what has come to the copy");
+            }
+        }
+    }
+
+    /// Makes the copy equal again where it may have what this storage has refused.
+    async fn take_back(&self, session: &Session<E>, part: &Part) -> Result<(), MediaError> {
+        let _closed = self.line.close(part.clone()).await;
+        let file = match self.endpoint.env().media().open(&part.path, OpenOptions::default()).await {
+            Err(MediaError::NotFound(_)) => {
+                return session.copy(part.path.clone(), Step::Remove, None).await.map(drop);
+            }
+            file => file?,
+        };
+        let end = part.bytes.end.min(file.size());
+        for start in (part.bytes.start..end).step_by(PIECE_BYTES as usize) {
+            self.fill_piece(session, &part.path, &file, start..end.min(start + PIECE_BYTES), false).await?;
+        }
+        Ok(())
+    }
+
+    /// Has both storages flush what they have, and forget that it was in doubt.
+    pub async fn settle(&self) -> Result<(), MediaError> {
+        let _alone = self.settling.acquire().await;
+        let session = self.session.borrow().clone();
+        let is_whole = |session: &Session<E>| {
+            session.state() == State::Copying && self.whole_in.get() == Some(session.number)
+        };
+        let Some(session) = session.filter(|session| is_whole(session)) else { return Ok(()) };
+        if !self.level_the_rest(&session).await? || self.doubts.borrow().is_none() || self.has_failed.get() {
+            return Ok(());
+        }
+        loop {
+            let Some(refused) = self.refused.borrow().front().cloned() else { break };
+            self.take_back(&session, &refused).await?;
+            self.refused.borrow_mut().pop_front();
+        }
+        let paths = self.doubts.borrow().paths().map(|paths| paths.cloned().collect());
+        let paths: Vec<String> = match paths {
+            Some(paths) => paths,
+            None => self.files().await?,
+        };
+        // Who changes something from now on tells the holder first, though that one may know of the place.
+        let change = self.line.next_number();
+        let before = session.forget(change);
+        self.line.until_ended(change).await;
+        for path in paths {
+            match self.endpoint.env().media().open(&path, OpenOptions::default()).await {
+                Ok(file) => file.flush().await?,
+                // It is gone, or a folder: names are always compared.
+                Err(MediaError::NotFound(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let is_equal = || is_whole(&session) && !self.has_failed.get() && self.refused.borrow().is_empty();
+        if is_equal() {
+            session.copy(String::new(), Step::Settled { before }, None).await?;
+        }
+        if is_equal() {
+            self.has_settled.set(true);
+            self.doubts.borrow_mut().settle(change);
+        }
+        Ok(())
+    }
+}

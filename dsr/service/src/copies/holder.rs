@@ -1,0 +1,525 @@
+//! The secondaries of vpools on one xstream.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    ops::RangeInclusive,
+    rc::Rc,
+};
+
+use daos_dsm::rpc::{control, hosting::VpoolName, transit};
+use daos_dsm_service::Target;
+use daos_xstream::{
+    Bug, Class, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, RemoteBuffer, Spawn,
+    open_alone,
+    rpc::{Endpoint, Request, Responder, Service, Status, module},
+    sync::Semaphore,
+};
+use uuid::Uuid;
+use zerocopy::FromBytes;
+
+use super::{
+    Asked, FLAG_REMOTE, Step, Told,
+    doubts::Doubts,
+    drives, hash_of,
+    line::Part,
+    once::Once,
+    procedure,
+    stamp::{Copied, Stamp},
+};
+
+/// What is noted on media as in doubt is noted in parts of this size, so that it is seldom news.
+const REGION_BYTES: u64 = 128 << 20;
+/// So many pieces may be noted there before it is looked which are still in doubt.
+const KEPT_MAX: usize = 4096;
+/// The longest write that is taken.
+const WRITE_BYTES_MAX: u64 = 64 << 20;
+
+type File<E> = <<E as Env>::Media as Media>::File;
+type Refused = (Status, String);
+
+/// Keeps copies at one xstream. A cheap handle.
+pub struct Holder<E: Env>(Rc<Inner<E>>);
+
+impl<E: Env> Clone for Holder<E> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+struct Inner<E: Env> {
+    env: E,
+    sessions: RefCell<BTreeMap<VpoolName, Rc<Session<E>>>>,
+    /// Earlier terms and sessions of these vpools have ended, and of all vpools of these pools.
+    terms: RefCell<BTreeMap<VpoolName, u64>>,
+    closed: RefCell<BTreeMap<Uuid, u64>>,
+    answer_bytes_max: usize,
+}
+
+struct Session<E: Env> {
+    env: E,
+    number: u64,
+    vpool: VpoolName,
+    /// Open files, by their paths.
+    files: RefCell<BTreeMap<String, File<E>>>,
+    opening: Rc<Semaphore>,
+    once: Once,
+    /// Some of its changes may be under way.
+    earlier: RefCell<Option<Rc<Session<E>>>>,
+    /// What the copy was before.
+    found: RefCell<Option<Stamp>>,
+    /// The life of the engine whose changes these are, once the copy has everything.
+    whole: Cell<Option<Uuid>>,
+    /// Where the original may differ since then.
+    doubts: RefCell<Doubts>,
+    /// The same as it is on media: at least that.
+    kept: RefCell<Doubts>,
+    keeping: Rc<Semaphore>,
+    /// A change has failed. No later term may resume this replica: each would end at its first write.
+    has_failed: Cell<bool>,
+}
+
+/// What whoever copies hears of the copy. If that is too long, all has to be compared.
+fn answer(stamp: Option<Stamp>, bytes_max: usize) -> Vec<u8> {
+    let answer = control::encode(&stamp);
+    if answer.len() > bytes_max { control::encode(&None::<Stamp>) } else { answer }
+}
+
+fn failed(error: MediaError) -> Refused {
+    (Status::MEDIA_FAILED, error.to_string())
+}
+
+impl<E: Env> Holder<E> {
+    /// Has an xstream keep whatever primaries bring.
+    pub fn start(endpoint: &Endpoint<E>) -> Self {
+        let env = endpoint.env().clone();
+        let (sessions, terms, closed) = Default::default();
+        let inner = Inner { env, sessions, terms, closed, answer_bytes_max: endpoint.body_bytes_max() };
+        let holder = Self(Rc::new(inner));
+        endpoint.register(Rc::new(holder.clone()));
+        holder
+    }
+
+    /// Takes nothing more of a vpool from sessions before `term`, and returns when its files are closed. False: it has seen a later number.
+    pub async fn end(&self, vpool: VpoolName, term: u64) -> bool {
+        if term < self.0.turn(vpool)
+            || self.0.sessions.borrow().get(&vpool).is_some_and(|known| known.number > term)
+        {
+            return false;
+        }
+        self.0.terms.borrow_mut().insert(vpool, term);
+        self.0.end_sessions(vpool..=vpool, term, true).await;
+        true
+    }
+
+    /// Removes the replica of a vpool, unless it has seen a term or session after `number`.
+    pub(super) async fn remove(&self, vpool: VpoolName, number: u64) -> Result<(), Refused> {
+        let media = self.0.env.media();
+        // Each attempt is a session of its own: one that has failed must not speak for the next.
+        let repeated = self.0.sessions.borrow().get(&vpool).filter(|known| known.number == number).cloned();
+        if let Some(earlier) = repeated {
+            earlier.end().await;
+            self.0.forget(&earlier);
+        }
+        match self.0.begin(vpool, number, None).await {
+            Err((Status::STALE_HANDLE, _)) => return Ok(()),
+            begun => begun?,
+        };
+        let Ok(nothing) = self.0.session(vpool, number) else { return Ok(()) };
+        let removed =
+            nothing.once.carry_out(1, 0, async || media.remove(&vpool.folder()).await.map(|()| false));
+        removed.await.map(drop).map_err(failed)
+    }
+
+    /// Takes nothing more for the vpools of a pool from sessions before `number`. Returns when their files are closed.
+    pub(super) async fn close_pool(&self, pool: Uuid, number: u64) {
+        let vpool = |ordinal| VpoolName { pool, ordinal };
+        let all = vpool(0)..=vpool(u32::MAX);
+        let newest = self.0.sessions.borrow().range(all.clone()).map(|(_, session)| session.number).max();
+        let number = number.max(newest.map_or(0, |newest| newest + 1)).max(self.0.turn(vpool(0)));
+        self.0.closed.borrow_mut().insert(pool, number);
+        self.0.terms.borrow_mut().retain(|vpool, term| vpool.pool != pool || *term > number);
+        self.0.end_sessions(all, number, false).await;
+    }
+}
+
+impl<E: Env> Inner<E> {
+    /// Sessions before this one have ended.
+    fn turn(&self, vpool: VpoolName) -> u64 {
+        self.terms
+            .borrow()
+            .get(&vpool)
+            .copied()
+            .max(self.closed.borrow().get(&vpool.pool).copied())
+            .unwrap_or_default()
+    }
+
+    /// Returns when the sessions of these vpools before `turn` have closed their files.
+    async fn end_sessions(&self, vpools: RangeInclusive<VpoolName>, turn: u64, is_stamped: bool) {
+        let all: Vec<_> = self.sessions.borrow().range(vpools).map(|(_, session)| session.clone()).collect();
+        for session in all.into_iter().filter(|session| session.number < turn) {
+            session.end().await;
+            if let Some(stamp) = session.stamp(&session.doubts).filter(|_| is_stamped)
+                && let Err(error) = stamp.write(self.env.media(), session.vpool).await
+            {
+                tracing::warn!(%error, "it is forgotten where a copy may differ");
+            }
+            self.forget(&session);
+        }
+    }
+
+    fn forget(&self, session: &Rc<Session<E>>) {
+        let mut sessions = self.sessions.borrow_mut();
+        if sessions.get(&session.vpool).is_some_and(|known| Rc::ptr_eq(known, session)) {
+            sessions.remove(&session.vpool);
+        }
+    }
+
+    /// Answers a call that begins or resumes a session.
+    async fn greet(&self, vpool: VpoolName, procedure: u8, body: &[u8]) -> Result<Vec<u8>, Refused> {
+        let malformed = || (Status::INVALID, "this begins no session".to_owned());
+        let (number, life, resumer): (u64, Uuid, _) = match procedure {
+            procedure::BEGIN => control::decode(body).map(|(number, life)| (number, life, None)),
+            _ => control::decode(body).map(|(number, life, resumer)| (number, life, Some(resumer))),
+        }
+        .map_err(|_| malformed())?;
+        if let Some(host) = self.env.locals().get::<Target<E>>() {
+            if host.life() != life {
+                return Err((Status::STALE_HANDLE, "the engine has started again since".to_owned()));
+            }
+            host.vacate(vpool, number).await.map_err(|refusal| (refusal.status, refusal.message))?;
+        }
+        self.begin(vpool, number, resumer).await.map(|stamp| answer(stamp, self.answer_bytes_max))
+    }
+
+    /// Takes changes from this session on. Returns when nothing of an earlier one is written any more, and what the copy was until then.
+    ///
+    /// `resumer`: see [`procedure::RESUME`].
+    async fn begin(
+        &self,
+        vpool: VpoolName,
+        number: u64,
+        resumer: Option<Uuid>,
+    ) -> Result<Option<Stamp>, Refused> {
+        let known = self.sessions.borrow().get(&vpool).map_or(0, |known| known.number);
+        let turn = self.turn(vpool);
+        if number > known && number >= turn {
+            let mut sessions = self.sessions.borrow_mut();
+            let earlier = sessions.remove(&vpool);
+            let session = Session {
+                env: self.env.clone(),
+                number,
+                vpool,
+                files: RefCell::default(),
+                opening: Semaphore::new(1),
+                once: Once::default(),
+                earlier: RefCell::new(earlier),
+                found: RefCell::default(),
+                whole: Cell::default(),
+                doubts: RefCell::default(),
+                kept: RefCell::default(),
+                keeping: Semaphore::new(1),
+                has_failed: Cell::new(false),
+            };
+            sessions.insert(vpool, Rc::new(session));
+        }
+        // The request may come again, or late.
+        let session = self.session(vpool, number)?;
+        if session.once.has_begun() {
+            // It is another one's: this one's changes would be taken for those.
+            return Err((Status::STALE_HANDLE, "this session has begun before".to_owned()));
+        }
+        let begun = session.once.carry_out(0, 0, async || {
+            let (earlier, media) = (session.earlier.take(), self.env.media());
+            let mut stamp = Stamp::of(media, vpool).await;
+            if let Some(earlier) = earlier {
+                earlier.end().await;
+                // It has not forgotten where the copy may differ.
+                stamp = earlier.stamp(&earlier.doubts).filter(|_| !earlier.has_failed.get());
+            }
+            let is_lost = drives::check(&self.env, vpool).await.is_err();
+            session.found.replace(stamp.filter(|_| !is_lost));
+            if resumer.is_some() {
+                session.whole.set(resumer);
+                return Ok(false);
+            }
+            Stamp::remove(media, session.vpool).await?;
+            // Only now that another replica serves: a missing drive may come back with the last sound one.
+            if is_lost {
+                media.remove(&vpool.folder()).await?;
+            }
+            Ok(false)
+        });
+        begun.await.map_err(failed)?;
+        Ok(session.found.borrow().clone())
+    }
+
+    async fn read(&self, vpool: VpoolName, procedure: u8, body: &[u8]) -> Result<Vec<u8>, Refused> {
+        let asked: Asked = control::decode(body).map_err(|error| (Status::INVALID, error.to_string()))?;
+        let Asked { session, path, offset, length } = asked;
+        let is_inside =
+            path.starts_with(&format!("{}/", vpool.folder())) && !path.split('/').any(|part| part == "..");
+        if !is_inside || length > WRITE_BYTES_MAX {
+            return Err((Status::INVALID, "this is no part of a copy".to_owned()));
+        }
+        let buffer = IoBuffer::for_overwrite(length as usize);
+        let (buffer, read) = if procedure == procedure::PEEK {
+            let file = self.env.media().open(&path, OpenOptions::default()).await.map_err(failed)?;
+            file.read(offset, buffer).await
+        } else {
+            self.session(vpool, session)?.file(&path).await.map_err(failed)?.read(offset, buffer).await
+        };
+        read.map(|()| buffer.as_slice().to_vec()).map_err(failed)
+    }
+
+    fn session(&self, vpool: VpoolName, session: u64) -> Result<Rc<Session<E>>, Refused> {
+        let turn = self.turn(vpool);
+        let is_it = |known: &&Rc<Session<E>>| known.number == session && session >= turn;
+        let known = self.sessions.borrow().get(&vpool).filter(is_it).cloned();
+        known.ok_or_else(|| (Status::STALE_HANDLE, "this copy is not up to date any more".to_owned()))
+    }
+
+    async fn change(
+        &self,
+        vpool: VpoolName,
+        flags: u16,
+        body: &[u8],
+        responder: &Responder<E>,
+    ) -> Result<bool, Refused> {
+        let malformed = || (Status::INVALID, "this is no change of a copy".to_owned());
+        let (length, rest) = body.split_first_chunk().ok_or_else(malformed)?;
+        let told = rest.split_at_checked(usize::from(u16::from_le_bytes(*length))).ok_or_else(malformed)?;
+        let (told, bytes): (Told, _) = (control::decode(told.0).map_err(|_| malformed())?, told.1);
+        if told.path.split('/').any(|part| part == "..") {
+            return Err(malformed());
+        }
+        let session = self.session(vpool, told.session)?;
+        let bytes = match (&told.step, flags & FLAG_REMOTE != 0) {
+            (Step::Write { length, .. }, true) => {
+                let (remote, checksum) = RemoteBuffer::read_from_prefix(bytes).map_err(|_| malformed())?;
+                let checksum = checksum.try_into().map_err(|_| malformed())?;
+                if *length != remote.length || *length > WRITE_BYTES_MAX {
+                    return Err(malformed());
+                }
+                let _room = match self.env.planted(Bug::ForgottenRoom) {
+                    false => responder.bulk_room_for_copy(*length).await,
+                    true => responder.bulk_room(*length).await,
+                };
+                let (bytes, read) =
+                    responder.pull(remote, 0, IoBuffer::for_overwrite(*length as usize)).await;
+                read.map_err(|error| (Status::BULK_FAILED, error.to_string()))?;
+                if !transit::is_intact(&self.env, bytes.as_slice(), checksum) {
+                    return Err((Status::BAD_CHECKSUM, transit::DAMAGED_TEXT.to_owned()));
+                }
+                bytes
+            }
+            (Step::Write { length, .. }, false) if *length != bytes.len() as u64 => return Err(malformed()),
+            _ => IoBuffer::copy_of(bytes),
+        };
+        // A new session may have begun while the bytes came.
+        let _ = self.session(vpool, told.session)?;
+        let Told { number, oldest, path, step, .. } = told;
+        let outcome = session.once.carry_out(number, oldest, async || {
+            let touched = step.announces(&path);
+            session.doubts.borrow_mut().touch(&touched, number);
+            session.keep(&touched).await?;
+            let may_be_gone = matches!(
+                step,
+                Step::Compare { may_be_gone: true, .. } | Step::Write { is_change: false, .. } | Step::Flush
+            );
+            match session.apply(&path, step, bytes).await {
+                Err(MediaError::NotFound(_)) if may_be_gone => Ok(true),
+                outcome => outcome,
+            }
+        });
+        outcome.await.inspect_err(|_| session.has_failed.set(true)).map_err(failed)
+    }
+}
+
+impl<E: Env> Session<E> {
+    /// What the copy is, if it has had everything.
+    fn stamp(&self, doubts: &RefCell<Doubts>) -> Option<Stamp> {
+        if self.whole.get().is_some() && !self.once.has_begun() {
+            return self.found.borrow().clone();
+        }
+        let copied = Copied { session: self.number, doubts: doubts.borrow().clone() };
+        Some(Stamp { life: self.whole.get()?, copied: Some(copied) })
+    }
+
+    /// Notes on media that the original may differ there, unless they say so.
+    async fn keep(&self, part: &Part) -> Result<(), MediaError> {
+        let is_noted = |kept: &Doubts| kept.count().is_none() || kept.names(part);
+        let is_kept = || self.whole.get().is_none() || is_noted(&self.kept.borrow());
+        if is_kept() {
+            return Ok(());
+        }
+        let _alone = self.keeping.acquire().await;
+        if is_kept() {
+            return Ok(());
+        }
+        let mut kept = self.kept.borrow().clone();
+        kept.touch(&part.around(REGION_BYTES), 0);
+        self.write_stamp(kept).await
+    }
+
+    async fn write_stamp(&self, kept: Doubts) -> Result<(), MediaError> {
+        let kept = RefCell::new(kept);
+        if let Some(stamp) = self.stamp(&kept) {
+            stamp.write(self.env.media(), self.vpool).await?;
+        }
+        // Not before: whoever changes something relies on it.
+        self.kept.swap(&kept);
+        Ok(())
+    }
+
+    /// Returns when nothing is written any more.
+    async fn end(&self) {
+        self.once.idle().await;
+        self.files.take();
+    }
+
+    /// Removes the files that lie behind `last`, up to `next`: their original is gone.
+    async fn remove_between(&self, last: &str, next: Option<&str>) -> Result<(), MediaError> {
+        let (media, folder) = (self.env.media(), self.vpool.folder());
+        for path in media.list(&folder).await?.iter().map(|name| format!("{folder}/{name}")) {
+            if path.as_str() > last && next.is_none_or(|next| path.as_str() < next) {
+                self.close(&path);
+                media.remove(&path).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the file is new.
+    async fn fill(&self, path: &str, bytes: u64) -> Result<bool, MediaError> {
+        match self.file(path).await {
+            Ok(file) if file.size() == bytes => return Ok(false),
+            Ok(_) => {
+                self.close(path);
+                self.env.media().remove(path).await?;
+            }
+            Err(MediaError::NotFound(_)) => {}
+            Err(error) => return Err(error),
+        }
+        self.make(path, bytes).await?;
+        Ok(true)
+    }
+
+    async fn make(&self, path: &str, bytes: u64) -> Result<(), MediaError> {
+        let options = OpenOptions { create_new: true, size: bytes, ..OpenOptions::default() };
+        self.env.media().open(path, options).await.map(drop)
+    }
+
+    async fn file(&self, path: &str) -> Result<File<E>, MediaError> {
+        let known = || self.files.borrow().get(path).cloned();
+        if let Some(file) = known() {
+            return Ok(file);
+        }
+        // Who comes second would wait for the first one to close it.
+        let _alone = self.opening.acquire().await;
+        if let Some(file) = known() {
+            return Ok(file);
+        }
+        let file = open_alone(&self.env, path).await?;
+        Ok(self.files.borrow_mut().entry(path.to_owned()).or_insert(file).clone())
+    }
+
+    /// Forgets a file, or those in a folder.
+    fn close(&self, path: &str) {
+        let is_below =
+            |name: &str| name.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        self.files.borrow_mut().retain(|name, _| !is_below(name));
+    }
+
+    async fn apply(&self, path: &str, step: Step, buffer: IoBuffer) -> Result<bool, MediaError> {
+        let media = self.env.media();
+        match step {
+            Step::Follows { next } => self.remove_between(path, next.as_deref()).await?,
+            Step::Fill { bytes } => return self.fill(path, bytes).await,
+            Step::Compare { offset, length, hash, .. } => {
+                let piece = IoBuffer::for_overwrite(length.min(WRITE_BYTES_MAX) as usize);
+                let (piece, read) = self.file(path).await?.read(offset, piece).await;
+                if self.env.planted(Bug::ForgottenDifference) {
+                    return Ok(true);
+                }
+                // What cannot be read is written anew.
+                return Ok(read.is_ok() && hash_of(&self.env, piece.as_slice()).await == hash);
+            }
+            Step::Make { bytes } => self.make(path, bytes).await?,
+            Step::Write { offset, durable, .. } => {
+                let durability = if durable { Durability::Durable } else { Durability::Volatile };
+                self.file(path).await?.write(offset, buffer, durability).await.1?;
+            }
+            Step::Flush => self.file(path).await?.flush().await?,
+            Step::Discard { offset, length } => self.file(path).await?.discard(offset, length).await?,
+            Step::Remove => {
+                self.close(path);
+                match media.remove(path).await {
+                    // It was refused here, too.
+                    Err(MediaError::NotFound(_)) => {}
+                    removed => removed?,
+                }
+            }
+            Step::Rename { to } => {
+                self.close(path);
+                media.rename(path, &to).await?;
+            }
+            Step::Close => self.close(path),
+            Step::Whole { life, doubts } => {
+                self.doubts.replace_with(|known| std::mem::take(known).and(doubts.anew()));
+                let _alone = self.keeping.acquire().await;
+                self.whole.set(Some(life));
+                let kept = self.doubts.borrow().around(REGION_BYTES);
+                self.write_stamp(kept).await?;
+            }
+            Step::Settled { before } => {
+                self.doubts.borrow_mut().settle(before);
+                if self.kept.borrow().count().is_none_or(|count| count > KEPT_MAX) {
+                    let _alone = self.keeping.acquire().await;
+                    // Changes wait until it is known again what is noted.
+                    self.kept.take();
+                    let kept = self.doubts.borrow().around(REGION_BYTES);
+                    self.write_stamp(kept).await?;
+                }
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl<E: Env> Service<E> for Holder<E> {
+    fn module(&self) -> u8 {
+        module::COPY
+    }
+
+    fn name(&self) -> &'static str {
+        "copy"
+    }
+
+    fn procedures(&self) -> &'static [(u8, &'static str)] {
+        &[(procedure::CHANGE, "change")]
+    }
+
+    fn call(&self, request: Request<'_>, responder: Responder<E>) {
+        if !responder.credentials().is_some_and(|who| who.is_engine) {
+            return responder.fail(Status::ACCESS_DENIED, "only engines of this system may ask this");
+        }
+        let (holder, body) = (self.0.clone(), request.body.to_vec());
+        let (procedure, flags) = (request.procedure(), request.flags());
+        let vpool = VpoolName { pool: request.handle(), ordinal: request.target() };
+        self.0.env.scheduler().spawn(Class::Foreground, "copy", async move {
+            let done = match procedure {
+                procedure::BEGIN | procedure::RESUME => holder.greet(vpool, procedure, &body).await,
+                procedure::CHANGE => {
+                    holder.change(vpool, flags, &body, &responder).await.map(|said| vec![said.into()])
+                }
+                procedure::READ | procedure::PEEK => holder.read(vpool, procedure, &body).await,
+                _ => Err((Status::NO_SUCH_PROCEDURE, String::new())),
+            };
+            match done {
+                Ok(answer) => responder.reply(&[&answer]),
+                Err((status, text)) => responder.fail(status, &text),
+            }
+        });
+    }
+}
