@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Builds programs for a script: scripts/build.sh PROFILE PACKAGE ...   prints the folder that they are in
+# Builds programs for a script: scripts/build.sh PROFILE PACKAGE ... [--bin=PROGRAM ...]   prints the folder that they are in
 #
+# With --bin only those programs of the packages are built.
 # With profile dev everything is built, tests included. So the checks of scripts/test.sh share one build: a choice of packages
 # would select other features of their libraries, and build most of these anew.
 # If DAOS_PROGRAMS names a folder of programs, nothing is built, and that folder is printed.
@@ -14,6 +15,7 @@ if [ "$profile" = dev ]; then
     cargo build --quiet --workspace --lib --bins --tests >&2
     echo "$target/debug"
 else
-    cargo build --quiet --profile "$profile" "${@/#/--package=}" >&2
+    choice=("${@/#/--package=}")
+    cargo build --quiet --profile "$profile" "${choice[@]/#--package=--/--}" >&2
     echo "$target/$profile"
 fi

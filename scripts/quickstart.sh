@@ -4,7 +4,7 @@
 # Installs what is missing, builds, and starts an engine. Copies DIR (default: /usr/share/doc) into a POSIX container. Kills the
 # engine with SIGKILL and starts it again. Copies the tree back and compares every byte, mode, time and symlink. Prints rates and
 # latencies beside the limits of this machine. Then it stops the engine and leaves nothing behind.
-# QUICKSTART_PROFILE=dev builds without optimisation across crates. It is ready sooner, and its figures mean little.
+# QUICKSTART_PROFILE=dev uses the build of the tests, whose figures mean little.
 set -euo pipefail
 if [ "${1:-}" = "-h" ] || [ "${1:-}" = "--help" ]; then
     sed -n '2,7s/^# \{0,1\}//p' "$0"
@@ -20,7 +20,8 @@ scripts/install.sh fuse3
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
 profile=${QUICKSTART_PROFILE:-release}
 echo "building (the first time takes some minutes)"
-programs=$(scripts/build.sh "$profile" daos-engine daos-cli daos-bench dfuse)
+# dfuse is for the next step of the README.
+programs=$(scripts/build.sh "$profile" daos-engine daos-cli daos-bench dfuse --bin={daos_engine,daos,dmg,daos_perf,dfuse})
 PATH="$programs:$PATH"
 
 # Everything of this run, and the peer that `cp` is, on one disk.

@@ -22,7 +22,7 @@ use daos_dsm::{
 };
 use daos_dsp::{Attributes, FormatOptions, Fs};
 use daos_xstream::{
-    Address, Clock, Env, Pair,
+    Address, Clock, Env, Pair, boxed,
     rpc::{Call, Endpoint, EndpointConfig, Opcode, Status},
 };
 use daos_xstream_local::LocalFabric;
@@ -198,6 +198,7 @@ impl<E: Env> Client<E> {
     }
 
     /// The properties of a pool that has its own redundancy. `None` for any other, as are all pools of release 0.1.0.
+    #[boxed]
     pub async fn pool_redundancy(&self, pool: &str) -> Result<Option<PoolProperties>, DaosError> {
         match self.pool_properties(pool).await {
             Err(error) if error.status() == Status::NO_SUCH_PROCEDURE.0 => Ok(None),
@@ -340,6 +341,7 @@ impl<E: Env> Client<E> {
     ///
     /// Permission `r` on the pool is enough to open containers, also for writing: their own lists decide that.
     /// [`pool_connect_as`](Self::pool_connect_as) insists on given permissions.
+    #[boxed]
     pub async fn pool_connect(&self, pool: &str) -> Result<Pool<E>, DaosError> {
         match self.pool_connect_as(pool, Capabilities::READ.with(Capabilities::WRITE)).await {
             Err(error) if error.status() == Status::ACCESS_DENIED.0 => {
@@ -390,6 +392,7 @@ impl<E: Env> Client<E> {
     }
 
     /// The same, of one of the system's engines.
+    #[boxed]
     pub async fn system_call_to(
         &self,
         engine: usize,
@@ -455,6 +458,7 @@ impl<E: Env> Pool<E> {
     }
 
     /// How many vpools the pool has for each target. 1 for a caller who may no longer read the pool.
+    #[boxed]
     pub async fn vpools_per_target(&self) -> Result<u32, DaosError> {
         let mut map = self.handle.map();
         while map.targets().iter().any(|target| target.id.index > 0) {
@@ -484,6 +488,7 @@ impl<E: Env> Pool<E> {
     }
 
     /// Makes a container. Returns its UUID.
+    #[boxed]
     pub async fn container_create(
         &self,
         label: Option<&str>,
@@ -505,6 +510,7 @@ impl<E: Env> Pool<E> {
     }
 
     /// The same, with properties of the caller's choice.
+    #[boxed]
     pub async fn container_create_posix_with(
         &self,
         label: Option<&str>,
@@ -541,6 +547,7 @@ impl<E: Env> Pool<E> {
     }
 
     /// Opens a container by label or UUID.
+    #[boxed]
     pub async fn container_open(
         &self,
         container: &str,

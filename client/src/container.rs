@@ -17,7 +17,7 @@ use daos_dsr::{
     client::{Container as Objects, Epochs, ObjectList, ShardPlace, Ticket, places_of},
 };
 use daos_types::{Epoch, EpochRange, ObjectClass, ObjectId, ObjectType};
-use daos_xstream::{Clock, Env, Rng};
+use daos_xstream::{Clock, Env, Rng, boxed};
 
 use crate::{Array, Client, ClientEnv, DaosError, Document, Identity, Kv};
 
@@ -201,6 +201,7 @@ impl<E: Env> Container<E> {
 
     /// Mounts the container's file system for reading the newest state that counts: that of now, and of a transactional
     /// container the one that was committed last. Of a read-only copy it is the snapshot that the copy shows now.
+    #[boxed]
     pub async fn mount_newest(&self) -> Result<Fs<Objects<E>>, DaosError> {
         if let Some(shown) = self.handle.shown().await? {
             return self.mount_at(shown).await;
@@ -236,6 +237,7 @@ impl<E: Env> Container<E> {
     /// Holds `epoch`, or the first that can be held if that is later, and returns it: the first epoch to write in. If an
     /// earlier one was held, what was written below `epoch` and not committed is given up; file systems that were mounted
     /// before must be mounted again then.
+    #[boxed]
     pub async fn hold(&self, epoch: Epoch) -> Result<Epoch, DaosError> {
         let giving_up = match self.handle.held() < epoch {
             true => Some(self.automatic.give_up().await),
@@ -251,6 +253,7 @@ impl<E: Env> Container<E> {
 
     /// Returns once everything written up to `epoch` survives any crash. Waits for the automatic writes that are under way
     /// there, so that a [`commit`](Self::commit) takes none of them by half; later ones go beyond it.
+    #[boxed]
     pub async fn flush(&self, epoch: Epoch) -> Result<(), DaosError> {
         self.close_epochs(epoch).await;
         self.handle.flush(epoch).await?;
@@ -258,6 +261,7 @@ impl<E: Env> Container<E> {
     }
 
     /// Commits everything up to `epoch`, which was flushed; the epochs after it stay held.
+    #[boxed]
     pub async fn commit(&self, epoch: Epoch) -> Result<(), DaosError> {
         self.close_epochs(epoch).await;
         self.automatic.check_whole(epoch)?;
@@ -356,6 +360,7 @@ impl<E: Env> Container<E> {
     }
 
     /// Lets automatic writes go where they may, after a target has refused one: somebody else has committed that epoch.
+    #[boxed]
     pub(crate) async fn overtaken(&self) -> Result<(), DaosError> {
         let mut held = self.handle.epoch_query().await?.lhe;
         if held == Epoch::MAX {

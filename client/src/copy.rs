@@ -23,7 +23,7 @@ use std::{
 
 use daos_dsp::{Fs, FsError, Options, Store};
 use daos_dsr::client::DsrError;
-use daos_xstream::{Env, rpc::Status};
+use daos_xstream::{Env, boxed, rpc::Status};
 
 use crate::{Container, error::shown};
 use job::Job;
@@ -151,6 +151,7 @@ pub async fn import<E: Env, T: Store>(
 }
 
 /// Ends a copy into a container.
+#[boxed]
 async fn commit<E: Env, T: Store>(
     job: &Rc<Job<E, T>>,
     walked: Result<(), CopyError>,

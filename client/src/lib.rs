@@ -33,6 +33,8 @@
 #![forbid(unsafe_code)]
 
 mod client;
+#[doc(hidden)]
+pub mod compiled;
 mod container;
 pub mod copy;
 

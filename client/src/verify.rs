@@ -14,7 +14,7 @@ use std::{
 
 use daos_dsp::{Directory, File, FileType, Fs, FsError, Options};
 use daos_dsr::client::{Anchor, DsrError};
-use daos_xstream::{Class, Env, IoBuffer, Spawn, rpc::Status, sync::Notify};
+use daos_xstream::{Class, Env, IoBuffer, Spawn, boxed, rpc::Status, sync::Notify};
 use serde::Serialize;
 
 use self::guard::Guard;
@@ -172,6 +172,7 @@ struct Walk<E: Env> {
 }
 
 impl<E: Env> Walk<E> {
+    #[boxed]
     async fn start(&self, fs: &Fs<Targets<E>>, path: &[u8]) {
         match fs.open_directory(path).await {
             Ok(directory) => self.enter(directory, path.into()),
@@ -187,6 +188,7 @@ impl<E: Env> Walk<E> {
         }
     }
 
+    #[boxed]
     async fn run(self: &Rc<Self>, env: &E, depth: usize) {
         loop {
             let may_start = self.running.get() < depth && self.failed.borrow().is_none();

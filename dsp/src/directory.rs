@@ -4,7 +4,7 @@ use std::{cell::Cell, rc::Rc};
 
 use daos_dsr::client::{Anchor, Array, Change, Document, ObjectAddress, Page, Record, TargetObjects};
 use daos_types::{Epoch, ObjectId};
-use daos_xstream::{both, join_all};
+use daos_xstream::{both, boxed, join_all};
 
 use crate::{
     ExtendedAttributes, File, FileType, FsError, Inode,
@@ -142,6 +142,7 @@ impl<T: Store> Directory<T> {
     }
 
     /// Attributes of the directory itself.
+    #[boxed]
     pub async fn own_inode(&self) -> Result<Inode, FsError> {
         let (object, akeys) = (Some(self.object()), akeys_without_data());
         let inode = self.shared.read_existing(&self.place, object, self.read_epoch(), akeys).await?.inode;
@@ -162,30 +163,35 @@ impl<T: Store> Directory<T> {
     }
 
     /// Attributes of an entry; links are not followed.
+    #[boxed]
     pub async fn stat(&self, name: &[u8]) -> Result<Inode, FsError> {
         check_name(name)?;
         self.exact(self.existing(self.read_epoch(), name).await?).await
     }
 
     /// The same in one request, but the size of a file that is being written may be more, and a directory's times later.
+    #[boxed]
     pub async fn peek(&self, name: &[u8]) -> Result<Inode, FsError> {
         check_name(name)?;
         self.existing(self.read_epoch(), name).await
     }
 
     /// Opens a directory in this one.
+    #[boxed]
     pub async fn open_directory(&self, name: &[u8]) -> Result<Self, FsError> {
         check_name(name)?;
         self.child(name, &self.existing(self.read_epoch(), name).await?)
     }
 
     /// Opens a file in this directory.
+    #[boxed]
     pub async fn open(&self, name: &[u8]) -> Result<File<T>, FsError> {
         check_name(name)?;
         self.open_found(name, self.existing(self.read_epoch(), name).await?).await
     }
 
     /// Opens a file that was found under this name. Others may remove or replace it meanwhile.
+    #[boxed]
     pub(crate) async fn open_found(&self, name: &[u8], mut inode: Inode) -> Result<File<T>, FsError> {
         loop {
             let file = File::open(self, name, &inode)?;
@@ -198,12 +204,14 @@ impl<T: Store> Directory<T> {
 
     /// Attributes and first block of an entry, in one request. If a file has more than that it comes open, so that the rest
     /// belongs to the same file whatever others do to its name.
+    #[boxed]
     pub async fn open_and_read(&self, name: &[u8]) -> Result<(Inode, Vec<u8>, Option<File<T>>), FsError> {
         let (inode, first, _) = self.read_entry(name, AKEYS).await?;
         self.open_rest(name, inode, first).await
     }
 
     /// The same, with the extended attributes.
+    #[boxed]
     pub async fn open_and_read_all(
         &self,
         name: &[u8],
@@ -263,6 +271,7 @@ impl<T: Store> Directory<T> {
     }
 
     /// The bytes of a file of at most [`WHOLE_FILE_BYTES_MAX`]: one request if it is small.
+    #[boxed]
     pub async fn read_file(&self, name: &[u8]) -> Result<Vec<u8>, FsError> {
         let (inode, mut data, file) = self.open_and_read(name).await?;
         match inode.file_type {
@@ -283,6 +292,7 @@ impl<T: Store> Directory<T> {
     }
 
     /// Removes a file or link. Who has the file open works on in it. In a transactional container that ends with this call.
+    #[boxed]
     pub async fn unlink(&self, name: &[u8]) -> Result<(), FsError> {
         check_name(name)?;
         if self.shared.is_timed() {
@@ -333,6 +343,7 @@ impl<T: Store> Directory<T> {
     }
 
     /// Removes an empty directory.
+    #[boxed]
     pub async fn rmdir(&self, name: &[u8]) -> Result<(), FsError> {
         check_name(name)?;
         if self.shared.is_timed() {
@@ -388,6 +399,7 @@ impl<T: Store> Directory<T> {
     }
 
     /// Lists names in lexical order (a directory over several shards: shard after shard), at most `names_max` at once.
+    #[boxed]
     pub async fn list(&self, anchor: &Anchor, names_max: u32) -> Result<Page<Vec<u8>>, FsError> {
         let mut page = self.list_keys(anchor, names_max).await?;
         // What a directory keeps of itself is no entry.
@@ -396,6 +408,7 @@ impl<T: Store> Directory<T> {
     }
 
     /// Lists entries with their attributes, which takes a request for each, all at once.
+    #[boxed]
     pub async fn list_with_attributes(
         &self,
         anchor: &Anchor,

@@ -8,7 +8,7 @@ use std::{
 
 use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Extent, ExtentKind};
 use daos_types::{Epoch, ObjectId};
-use daos_xstream::{IoBuffer, both, sync::Semaphore};
+use daos_xstream::{IoBuffer, both, boxed, sync::Semaphore};
 
 use crate::{
     Changes, Directory, FileType, Fs, FsError, Inode, Kind, SetAttributes,
@@ -183,6 +183,7 @@ impl<T: Store> File<T> {
     }
 
     /// Attributes of the file, wherever others have moved it.
+    #[boxed]
     pub async fn stat(&self) -> Result<Inode, FsError> {
         let file = &self.0;
         let look = async |place: &Place<T>| {
@@ -202,11 +203,13 @@ impl<T: Store> File<T> {
     }
 
     /// Changes attributes of the file, wherever others have moved it.
+    #[boxed]
     pub async fn set_attributes(&self, set: SetAttributes) -> Result<(), FsError> {
         self.apply(&set.into()).await
     }
 
     /// The same for any attributes.
+    #[boxed]
     pub async fn apply(&self, changes: &Changes) -> Result<(), FsError> {
         let file = &self.0;
         let change = async |place: &Place<T>| {
@@ -216,6 +219,7 @@ impl<T: Store> File<T> {
     }
 
     /// Stores how far the file reaches and when it has changed, and makes it last.
+    #[boxed]
     pub async fn sync(&self) -> Result<(), FsError> {
         match self.0.shared.is_timed() {
             true => self.0.store_size(false).await,
@@ -224,6 +228,7 @@ impl<T: Store> File<T> {
     }
 
     /// Bytes of the file, as written so far.
+    #[boxed]
     pub async fn size(&self) -> Result<u64, FsError> {
         let content = self.0.content_now(self.0.shared.read_epoch(), akeys_without_data()).await?;
         let size = self.0.exact_size(&content).await?;
@@ -232,6 +237,7 @@ impl<T: Store> File<T> {
 
     /// Fills the buffer's bytes in use from `offset`; returns how many of them lie within the file. Bytes that do not, and
     /// gaps, become zero.
+    #[boxed]
     pub async fn read(&self, offset: u64, room: IoBuffer) -> (IoBuffer, Result<usize, FsError>) {
         let (room, seen) = self.0.look(offset, room, EntryRead::Beside).await;
         match seen {
@@ -250,6 +256,7 @@ impl<T: Store> File<T> {
 
     /// Fills the buffer from `offset`, a place beyond the first block that the caller knows to lie within the file: one
     /// request per cell, and nothing is asked about the size. In a timed container the entry is read too, so that a mount stores what it has gathered.
+    #[boxed]
     pub async fn read_chunk(&self, offset: u64, room: IoBuffer) -> (IoBuffer, Result<(), FsError>) {
         debug_assert!(offset >= self.0.shared.first_block(), "the first block is not in the array");
         let (file, epoch) = (&self.0, self.0.shared.read_epoch());
@@ -279,6 +286,7 @@ impl<T: Store> File<T> {
 
     /// Writes the buffer's bytes in use at `offset` and gives the buffer back. A write that a full pool refuses may leave a prefix of its data,
     /// and no gap. The error then says how long that is; [`write_some`](Self::write_some) returns the number.
+    #[boxed]
     pub async fn write(&self, offset: u64, data: IoBuffer) -> (IoBuffer, Result<(), FsError>) {
         let (data, written, result) = self.write_prefix(offset, data).await;
         let result = result.map_err(|error| error.after_prefix(written, offset));
@@ -286,6 +294,7 @@ impl<T: Store> File<T> {
     }
 
     /// Writes like POSIX's `pwrite`: returns how many bytes from the start were written, and fails only if none was.
+    #[boxed]
     pub async fn write_some(&self, offset: u64, data: IoBuffer) -> (IoBuffer, Result<usize, FsError>) {
         match self.write_prefix(offset, data).await {
             (data, 0, Err(error)) => (data, Err(error)),
@@ -294,6 +303,7 @@ impl<T: Store> File<T> {
     }
 
     /// Writes bytes at `offset`.
+    #[boxed]
     pub async fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), FsError> {
         self.write(offset, IoBuffer::copy_of(data)).await.1
     }
@@ -327,6 +337,7 @@ impl<T: Store> File<T> {
     /// Writes the buffer's bytes in use where the file ends, gives the buffer back, and tells where they are. No two appends write
     /// to the same place, whoever makes them. In a timed container more than [`APPEND_BYTES_MAX`] are not written at once: the
     /// range says how many were, and the next append goes on.
+    #[boxed]
     pub async fn append(&self, data: IoBuffer) -> (IoBuffer, Result<Range<u64>, FsError>) {
         let _one = self.0.appending.acquire().await;
         if self.0.shared.is_timed() {
@@ -350,6 +361,7 @@ impl<T: Store> File<T> {
     }
 
     /// Writes beyond the first block of a file that was made with its final size: nothing is noted about the size.
+    #[boxed]
     pub async fn write_chunk(&self, offset: u64, data: IoBuffer) -> (IoBuffer, Result<(), FsError>) {
         debug_assert!(offset >= self.0.shared.first_block(), "the first block is not in the array");
         let _write = ArrayWrite::begin(&self.0.writes);
@@ -371,6 +383,7 @@ impl<T: Store> File<T> {
     }
 
     /// Stores the size that the file has reached, so that others see it without asking the array.
+    #[boxed]
     pub async fn close(self) -> Result<(), FsError> {
         let last = Rc::strong_count(&self.0) == 1;
         let (file, shared) = (self.0.clone(), self.0.shared.clone());

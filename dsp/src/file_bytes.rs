@@ -1,12 +1,13 @@
 //! Reads and writes of a file with [`Bytes`].
 
 use bytes::Bytes;
-use daos_xstream::IoBuffer;
+use daos_xstream::{IoBuffer, boxed};
 
 use crate::{File, FsError, fs::Store};
 
 impl<T: Store> File<T> {
     /// Writes `data` at `offset`. Large data is not copied: the fabric takes it from the caller's memory.
+    #[boxed]
     pub async fn write_bytes(&self, offset: u64, data: Bytes) -> Result<(), FsError> {
         self.write(offset, data.into()).await.1
     }
@@ -15,6 +16,7 @@ impl<T: Store> File<T> {
     ///
     /// The result is the memory that the fabric has filled. A range that spans several cells, or begins in the first block, is
     /// assembled with one copy.
+    #[boxed]
     pub async fn read_bytes(&self, offset: u64, length: usize) -> Result<Bytes, FsError> {
         let (mut room, within) = self.read(offset, IoBuffer::for_overwrite(length)).await;
         room.set_len(within?);

@@ -11,6 +11,7 @@ use std::rc::Rc;
 
 use daos_dsr::client::{Change, Condition, Document, Fetched, Punch};
 use daos_types::{Epoch, ObjectId};
+use daos_xstream::boxed;
 use zerocopy::{
     FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned,
     little_endian::{U32, U64, U128},
@@ -192,16 +193,19 @@ pub(crate) fn encode(locks: &[Held]) -> Vec<u8> {
 impl<T: Store> File<T> {
     /// Takes a lock, in place of what its owner has of these bytes. If another one is in the way, says which; nothing has changed
     /// then. It is a lock as `fcntl` takes them.
+    #[boxed]
     pub async fn lock(&self, lock: FileLock) -> Result<Option<FileLock>, FsError> {
         self.change_locks(LockCall::Lock, lock).await
     }
 
     /// Says which lock would be in the way.
+    #[boxed]
     pub async fn test_lock(&self, lock: FileLock) -> Result<Option<FileLock>, FsError> {
         self.change_locks(LockCall::Test, lock).await
     }
 
     /// Gives up what an owner has locked of some bytes.
+    #[boxed]
     pub async fn unlock(&self, owner: u64, first: u64, last: u64) -> Result<(), FsError> {
         let gone = FileLock { owner, process: 0, first, last, exclusive: false };
         self.change_locks(LockCall::Unlock, gone).await.map(drop)

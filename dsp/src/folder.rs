@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use daos_dsr::client::{Anchor, Change, Condition, Document, Punch, Record};
 use daos_types::ObjectId;
-use daos_xstream::join_all;
+use daos_xstream::{boxed, join_all};
 
 use crate::{
     Directory, FileType, FsError, Inode,
@@ -203,6 +203,7 @@ impl<T: Store> Shared<T> {
 
 impl<T: Store> Directory<T> {
     /// `st_nlink` of the directory: 2, and one for each subfolder. It is 1 where they are too many to count, as on ext4.
+    #[boxed]
     pub async fn links(&self) -> Result<u32, FsError> {
         let shared = &self.shared;
         let own = if shared.is_timed() { shared.count_indexed(&self.document).await? } else { None };

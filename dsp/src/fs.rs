@@ -11,6 +11,7 @@ use daos_dsr::{
     client::{Anchor, Array, ContainerEpochs, Document, Epochs, Page, TargetObjects, Ticket},
 };
 use daos_types::{Epoch, ObjectClass, ObjectId};
+use daos_xstream::boxed;
 
 use crate::{
     Attributes, Directory, Entry, File, FileType, FsError, Inode, Kind, NewEntry, RenameMode, SetAttributes,
@@ -199,6 +200,7 @@ impl<T> Clone for Fs<T> {
 impl<T: Store> Fs<T> {
     /// Makes an empty file system in a container that holds none, and commits it. `root` are the attributes of its root
     /// directory.
+    #[boxed]
     pub async fn format(
         targets: &T,
         mut format: FormatOptions,
@@ -238,6 +240,7 @@ impl<T: Store> Fs<T> {
     }
 
     /// Mounts the file system that a container holds. For writing, the next epoch is held unless one is.
+    #[boxed]
     pub async fn mount(targets: &T, options: Options) -> Result<Self, FsError> {
         let given_up = options.epochs.given_up();
         let epoch = match options.read_at {
@@ -318,6 +321,7 @@ impl<T: Store> Fs<T> {
     /// Makes every change that was complete before the call last: waits for the operations under way, flushes and commits
     /// their epoch. New operations go on meanwhile, in the next epoch. Returns the committed epoch. What else was written
     /// through the container handle without choosing an epoch is committed with it.
+    #[boxed]
     pub async fn sync(&self) -> Result<Epoch, FsError> {
         self.0.check_writable()?;
         let mut open: Vec<_> = self.0.open_files.borrow().values().cloned().collect();

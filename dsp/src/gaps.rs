@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use daos_dsr::client::{ARRAY_BYTES_MAX, Record};
 use daos_types::Epoch;
+use daos_xstream::boxed;
 
 use crate::{
     File, FsError,
@@ -30,6 +31,7 @@ pub enum Seek {
 
 impl<T: Store> File<T> {
     /// The first place from `from` on where there is such a thing; `None` if there is none before the end of the file.
+    #[boxed]
     pub async fn seek(&self, from: u64, wanted: Seek) -> Result<Option<u64>, FsError> {
         let (file, epoch) = (&self.0, self.0.shared.read_epoch());
         let content = file.content_now(epoch, AKEYS).await?;
@@ -73,6 +75,7 @@ impl<T: Store> File<T> {
 
     /// Removes the bytes of a range, which read as zeros then, and makes the file at least `size_min` bytes long. An end of the range
     /// beyond the end of the file does not make it longer.
+    #[boxed]
     pub async fn punch(&self, range: Range<u64>, size_min: u64) -> Result<(), FsError> {
         let file = &self.0;
         file.check_writable()?;

@@ -10,6 +10,7 @@
 use bumpalo::Bump;
 use daos_dsr::client::Change;
 use daos_types::{Epoch, ObjectId};
+use daos_xstream::boxed;
 
 use crate::{
     Directory, File, FileType, Fs, FsError, Inode, Kind, NewEntry,
@@ -133,12 +134,14 @@ impl<T: Store> Directory<T> {
     }
 
     /// Gives the entry `from_name` of `from` a further name in this directory: a hard link. Symbolic links are not followed.
+    #[boxed]
     pub async fn link(&self, name: &[u8], (from, from_name): (&Self, &[u8])) -> Result<(), FsError> {
         check_name(from_name)?;
         self.link_place(name, &from.place_of(from_name), None).await
     }
 
     /// Makes a file without a name, as `O_TMPFILE` does. It ends with its last use, unless [`File::link`] names it.
+    #[boxed]
     pub async fn create_unnamed(&self, new: &NewEntry) -> Result<(File<T>, Inode), FsError> {
         let shared = &self.shared;
         check_timed(shared)?;
@@ -166,6 +169,7 @@ impl<T: Store> Directory<T> {
 
 impl<T: Store> File<T> {
     /// Gives the file a further name, or its first one.
+    #[boxed]
     pub async fn link(&self, directory: &Directory<T>, name: &[u8]) -> Result<(), FsError> {
         self.0.wherever(async |place| directory.link_place(name, place, Some(self.object())).await).await
     }

@@ -8,6 +8,7 @@
 use bumpalo::Bump;
 use daos_dsr::client::{Change, Condition, Document, Fetched};
 use daos_types::{Epoch, ObjectId};
+use daos_xstream::boxed;
 
 use crate::{
     Attributes, Directory, FileType, Fs, FsError, Kind, NewEntry,
@@ -80,6 +81,7 @@ impl Manner {
 }
 
 /// How many moves of directories there have been.
+#[boxed]
 pub(crate) async fn moves<T: Store>(shared: &Shared<T>) -> Result<Option<Vec<u8>>, FsError> {
     let fetched = shared.superblock_document.fetch(Epoch::MAX, layout::SUPERBLOCK_DKEY, &[MOVES]).await?;
     Ok(fetched.into_iter().next().and_then(Fetched::value))
@@ -154,6 +156,7 @@ impl<T: Store> Shared<T> {
 }
 
 /// Moves an entry. `moves` was read before the paths were followed.
+#[boxed]
 pub(crate) async fn rename<T: Store>(
     from: &End<'_, T>,
     to: &End<'_, T>,
@@ -261,6 +264,7 @@ pub(crate) type Named<'a, T> = (&'a Directory<T>, &'a [u8], Option<&'a [u8]>);
 impl<T: Store> Fs<T> {
     /// Moves an entry between open directories. A path is followed only if a directory is to move there.
     /// False if the names are not those of the expected inodes.
+    #[boxed]
     pub(crate) async fn rename_named(
         &self,
         from: Named<'_, T>,

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use daos_dsr::client::Document;
 use daos_types::ObjectId;
+use daos_xstream::boxed;
 
 use crate::{
     Directory, File, FileType, Fs, FsError, Inode,
@@ -36,12 +37,14 @@ pub struct FilePlace {
 
 impl<T: Store> Directory<T> {
     /// Opens what has a name, whatever it is; links are not followed. Also returns its attributes.
+    #[boxed]
     pub async fn open_any(&self, name: &[u8]) -> Result<(Opened<T>, Inode), FsError> {
         check_name(name)?;
         let inode = self.existing(self.read_epoch(), name).await?;
         self.open_as(name, inode).await
     }
 
+    #[boxed]
     async fn open_as(&self, name: &[u8], inode: Inode) -> Result<(Opened<T>, Inode), FsError> {
         let opened = match inode.file_type {
             FileType::Directory => Opened::Directory(self.child(name, &inode)?),
@@ -75,6 +78,7 @@ impl<T: Store> Fs<T> {
     }
 
     /// Opens the file that another process has open.
+    #[boxed]
     pub async fn open_placed(&self, place: &FilePlace) -> Result<File<T>, FsError> {
         let document = Rc::new(Document::open(&self.0.targets, place.directory)?);
         // Where that directory is itself is not known, and not needed.

@@ -1,5 +1,7 @@
 //! Making a directory together with its missing parents.
 
+use daos_xstream::boxed;
+
 use crate::{
     Attributes, Directory, Fs, FsError,
     fs::Store,
@@ -49,6 +51,7 @@ impl<T: Store> Fs<T> {
 }
 
 /// The directory of this name, and whether it is new.
+#[boxed]
 async fn open_or_make<T: Store>(
     parent: &Directory<T>,
     name: &[u8],

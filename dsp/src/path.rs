@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use daos_xstream::boxed;
+
 use crate::{Directory, FileType, FsError, Inode, error::shown, fs::Store};
 
 /// Longest name, in bytes.
@@ -66,6 +68,7 @@ fn components(path: &[u8]) -> impl DoubleEndedIterator<Item = Vec<u8>> + '_ {
 }
 
 /// Follows `path` from the root, and links on the way; a link at the end as `at_end` says.
+#[boxed]
 pub(crate) async fn walk<T: Store>(
     root: Directory<T>,
     path: &[u8],

@@ -7,7 +7,7 @@
 use std::{iter::successors, rc::Rc};
 
 use daos_dsr::client::Anchor;
-use daos_xstream::join_all;
+use daos_xstream::{boxed, join_all};
 
 use crate::{
     Directory, FileType, Fs, FsError,
@@ -62,6 +62,7 @@ impl<T: Store> Level<T> {
 
 impl<T: Store> Directory<T> {
     /// Removes a directory with everything in it; returns how many names that were. It may end half-way, and can be repeated.
+    #[boxed]
     pub async fn remove_tree(&self, name: &[u8]) -> Result<u64, FsError> {
         let mut removed = 0;
         let mut pending = vec![Step::Empty(self.clone(), name.to_vec(), None)];

@@ -7,6 +7,7 @@
 
 use daos_dsr::client::{Anchor, DsrError, Fetched, Record};
 use daos_types::Epoch;
+use daos_xstream::boxed;
 
 use crate::{
     Directory, FileType, FsError, Inode,
@@ -18,6 +19,7 @@ use crate::{
 
 /// Moves what `from` found to where `to` leads. False if a directory has moved since the paths were followed, so that they
 /// have to be followed again; nothing has changed then.
+#[boxed]
 pub(crate) async fn rename<T: Store>(from: Walked<T>, to: Walked<T>) -> Result<bool, FsError> {
     let invalid = |what: &str| FsError::Invalid(what.to_owned());
     let (Some(from_name), Some(to_name)) = (&from.name, &to.name) else {

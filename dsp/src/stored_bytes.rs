@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use daos_dsr::{class::CELL_BYTES, client::Array};
-use daos_xstream::join_all;
+use daos_xstream::{boxed, join_all};
 
 use crate::{
     File, FsError, Inode, Kind,
@@ -82,6 +82,7 @@ impl<T: Store> Shared<T> {
 impl<T: Store> File<T> {
     /// The bytes that the file takes without its holes, rounded up to 4 KiB. A file whose holes eight probes miss counts as dense, and a
     /// sparse file beyond 1 GiB is estimated from a sample.
+    #[boxed]
     pub async fn stored_bytes(&self) -> Result<u64, FsError> {
         let (inode, file) = (self.stat().await?, &self.0);
         let content = file.content_now(file.shared.read_epoch(), crate::inode::AKEYS).await?;

@@ -14,7 +14,7 @@ use std::{
 
 use daos_dsr::client::{Array, Change, Condition, DsrError, ObjectAddress, Step};
 use daos_types::ObjectId;
-use daos_xstream::sync::Notify;
+use daos_xstream::{boxed, sync::Notify};
 
 use crate::{
     FsError,
@@ -40,6 +40,7 @@ impl InUse {
     }
 
     /// Tells the target of it.
+    #[boxed]
     pub(crate) async fn tell<T: Store>(&self, shared: &Shared<T>) -> Result<Vec<u8>, FsError> {
         loop {
             match shared.targets.begin_use(shared.home_of(self.object)?, self.number).await {

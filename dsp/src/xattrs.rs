@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use daos_types::ObjectId;
+use daos_xstream::boxed;
 
 use crate::{
     Changes, Directory, File, FsError,
@@ -113,6 +114,7 @@ impl<T: Store> Shared<T> {
 
 impl<T: Store> Directory<T> {
     /// Extended attributes of the entry of this name, if it still is `object`.
+    #[boxed]
     pub async fn extended_attributes_of(
         &self,
         name: &[u8],
@@ -123,6 +125,7 @@ impl<T: Store> Directory<T> {
     }
 
     /// Sets an extended attribute of the entry of this name, if it still is `object`; `None` removes it.
+    #[boxed]
     pub async fn set_extended_attribute_of(
         &self,
         name: &[u8],
@@ -135,11 +138,13 @@ impl<T: Store> Directory<T> {
     }
 
     /// Extended attributes of the directory itself.
+    #[boxed]
     pub async fn extended_attributes(&self) -> Result<ExtendedAttributes, FsError> {
         self.shared.extended_attributes(&self.place, self.object()).await
     }
 
     /// Sets an extended attribute of the directory itself; `None` removes it.
+    #[boxed]
     pub async fn set_extended_attribute(
         &self,
         attribute: (&[u8], Option<&[u8]>),
@@ -151,12 +156,14 @@ impl<T: Store> Directory<T> {
 
 impl<T: Store> File<T> {
     /// Extended attributes of the file, wherever others have moved it.
+    #[boxed]
     pub async fn extended_attributes(&self) -> Result<ExtendedAttributes, FsError> {
         let file = &self.0;
         file.wherever(async |place| file.shared.extended_attributes(place, file.object()).await).await
     }
 
     /// Sets an extended attribute of the file, wherever others have moved it; `None` removes it.
+    #[boxed]
     pub async fn set_extended_attribute(
         &self,
         attribute: (&[u8], Option<&[u8]>),

@@ -1,6 +1,9 @@
 //! Bugs that are planted, to see that the checks notice them.
 
-use daos_xstream::Bug;
+use daos_xstream::{
+    Bug,
+    Defect::{self, Listed},
+};
 
 use crate::violation::Rule;
 
@@ -10,7 +13,7 @@ pub struct Canary {
     /// Its name on the command line.
     pub name: &'static str,
     /// The bug.
-    pub bug: Bug,
+    pub bug: Defect,
     /// The rule.
     pub rule: Rule,
     /// It takes several engines.
@@ -20,25 +23,50 @@ pub struct Canary {
 /// All of them. Where each is planted: look for `planted(Bug::` in `dsm`, `dsr`, `vos` and here. Those of copies are in
 /// `sim/tests/replicas/`: it takes two faults within a moment to see them.
 pub const CANARIES: [Canary; 16] = [
-    Canary { name: "early-flush", bug: Bug::EarlyFlush, rule: Rule::Durability, cluster: false },
-    Canary { name: "skipped-discard", bug: Bug::SkippedDiscard, rule: Rule::Discard, cluster: false },
-    Canary { name: "read-beyond-epoch", bug: Bug::ReadBeyondEpoch, rule: Rule::ReadEpoch, cluster: false },
+    Canary { name: "early-flush", bug: Listed(Bug::EarlyFlush), rule: Rule::Durability, cluster: false },
+    Canary { name: "skipped-discard", bug: Listed(Bug::SkippedDiscard), rule: Rule::Discard, cluster: false },
+    Canary {
+        name: "read-beyond-epoch",
+        bug: Listed(Bug::ReadBeyondEpoch),
+        rule: Rule::ReadEpoch,
+        cluster: false,
+    },
     Canary {
         name: "aggregated-in-use",
-        bug: Bug::AggregatedInUse,
+        bug: Listed(Bug::AggregatedInUse),
         rule: Rule::CommittedEpochs,
         cluster: false,
     },
-    Canary { name: "unsettled-read", bug: Bug::UnsettledRead, rule: Rule::Settled, cluster: false },
-    Canary { name: "forgotten-call", bug: Bug::ForgottenCall, rule: Rule::Once, cluster: false },
-    Canary { name: "forgotten-decision", bug: Bug::ForgottenDecision, rule: Rule::Whole, cluster: false },
-    Canary { name: "forgotten-user", bug: Bug::ForgottenUser, rule: Rule::OpenFiles, cluster: false },
-    Canary { name: "forgotten-right", bug: Bug::ForgottenRight, rule: Rule::Caching, cluster: false },
-    Canary { name: "skipped-checksum", bug: Bug::SkippedChecksum, rule: Rule::Checksum, cluster: false },
-    Canary { name: "forgotten-split", bug: Bug::ForgottenSplit, rule: Rule::Growth, cluster: false },
-    Canary { name: "forgotten-width", bug: Bug::ForgottenWidth, rule: Rule::Growth, cluster: false },
-    Canary { name: "forgotten-limit", bug: Bug::ForgottenLimit, rule: Rule::Quota, cluster: false },
-    Canary { name: "unchecked-commit", bug: Bug::UncheckedCommit, rule: Rule::Serializable, cluster: false },
-    Canary { name: "unchecked-read", bug: Bug::UncheckedRead, rule: Rule::Serializable, cluster: false },
-    Canary { name: "forgotten-time", bug: Bug::ForgottenTime, rule: Rule::Settled, cluster: true },
+    Canary { name: "unsettled-read", bug: Listed(Bug::UnsettledRead), rule: Rule::Settled, cluster: false },
+    Canary { name: "forgotten-call", bug: Listed(Bug::ForgottenCall), rule: Rule::Once, cluster: false },
+    Canary {
+        name: "forgotten-decision",
+        bug: Listed(Bug::ForgottenDecision),
+        rule: Rule::Whole,
+        cluster: false,
+    },
+    Canary { name: "forgotten-user", bug: Listed(Bug::ForgottenUser), rule: Rule::OpenFiles, cluster: false },
+    Canary { name: "forgotten-right", bug: Listed(Bug::ForgottenRight), rule: Rule::Caching, cluster: false },
+    Canary {
+        name: "skipped-checksum",
+        bug: Listed(Bug::SkippedChecksum),
+        rule: Rule::Checksum,
+        cluster: false,
+    },
+    Canary { name: "forgotten-split", bug: Listed(Bug::ForgottenSplit), rule: Rule::Growth, cluster: false },
+    Canary { name: "forgotten-width", bug: Listed(Bug::ForgottenWidth), rule: Rule::Growth, cluster: false },
+    Canary { name: "forgotten-limit", bug: Listed(Bug::ForgottenLimit), rule: Rule::Quota, cluster: false },
+    Canary {
+        name: "unchecked-commit",
+        bug: Listed(Bug::UncheckedCommit),
+        rule: Rule::Serializable,
+        cluster: false,
+    },
+    Canary {
+        name: "unchecked-read",
+        bug: Listed(Bug::UncheckedRead),
+        rule: Rule::Serializable,
+        cluster: false,
+    },
+    Canary { name: "forgotten-time", bug: Listed(Bug::ForgottenTime), rule: Rule::Settled, cluster: true },
 ];

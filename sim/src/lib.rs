@@ -12,6 +12,8 @@
 
 #![forbid(unsafe_code)]
 
+use daos_sim_client as _;
+
 mod administrator;
 mod aggregation;
 mod audit;

@@ -11,15 +11,15 @@ use std::{
 };
 
 use daos_sim::mounts::{self, Outcome, Promise, history, scaling};
-use daos_xstream::Bug;
+use daos_xstream::Defect;
 
 use crate::Arguments;
 
 /// A simulation of file systems.
 pub struct World {
     flag: &'static str,
-    run: fn(u64, Option<Bug>, bool) -> Outcome,
-    pub canaries: &'static [(&'static str, Bug, Promise)],
+    run: fn(u64, Option<Defect>, bool) -> Outcome,
+    pub canaries: &'static [(&'static str, Defect, Promise)],
 }
 
 pub static WORLDS: [World; 2] = [
@@ -35,7 +35,7 @@ pub fn run(world: &World, arguments: &Arguments) -> bool {
         Some(wanted) => {
             let chosen: Vec<_> =
                 world.canaries.iter().filter(|(name, ..)| wanted == "all" || wanted == name).collect();
-            let is_noticed = |(name, bug, promise): &&&(&str, Bug, Promise)| {
+            let is_noticed = |(name, bug, promise): &&&(&str, Defect, Promise)| {
                 let breaks = |outcome: &Outcome| {
                     outcome.breach.as_ref().is_some_and(|breach| breach.promise == *promise)
                 };
@@ -84,7 +84,7 @@ fn is_flawless(world: &World, arguments: &Arguments) -> bool {
 fn each_seed(
     world: &World,
     arguments: &Arguments,
-    planted: Option<Bug>,
+    planted: Option<Defect>,
     is_enough: impl Fn(&Outcome) -> bool + Sync,
 ) -> Vec<Outcome> {
     let (seeds, jobs) = arguments.seeds_and_jobs();

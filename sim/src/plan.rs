@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use daos_dsr::class::class_by_name;
 use daos_types::ObjectClass;
-use daos_xstream::{Bug, SplitMix64};
+use daos_xstream::{
+    Bug,
+    Defect::{self, Listed},
+    SplitMix64,
+};
 use daos_xstream_sim::Config;
 
 /// What happens to the engine's media, beside crashes.
@@ -98,27 +102,29 @@ pub enum Helper {
 
 impl Plan {
     /// The same for longer, with what it takes to see a planted bug.
-    pub fn that_provokes(self, bug: Bug) -> Self {
-        let storage = if bug == Bug::SkippedChecksum { Storage::Decaying } else { self.storage };
-        let aggregates = self.aggregates || bug == Bug::AggregatedInUse;
+    pub fn that_provokes(self, bug: Defect) -> Self {
+        let storage = if bug == Listed(Bug::SkippedChecksum) { Storage::Decaying } else { self.storage };
+        let aggregates = self.aggregates || bug == Listed(Bug::AggregatedInUse);
         let helper = match bug {
-            Bug::UnsettledRead | Bug::ForgottenCall | Bug::ForgottenDecision => Some(Helper::Crowd),
+            Listed(Bug::UnsettledRead) | Listed(Bug::ForgottenCall) | Listed(Bug::ForgottenDecision) => {
+                Some(Helper::Crowd)
+            }
             _ => self.helper,
         };
         let mut world = self.world;
         let mut think_us_max = self.think_us_max;
-        if bug == Bug::UnsettledRead {
+        if bug == Listed(Bug::UnsettledRead) {
             // So that there is time to read between a change and its place on media.
             (world.write_latency_ns, world.flush_latency_ns) = (SLOW_DISK_NS.0, (100_000_000, 500_000_000));
             think_us_max = 1_000;
         }
         let (rounds, faults) = (self.rounds * 3, self.faults * 3);
-        let has_dynamic = matches!(bug, Bug::ForgottenSplit | Bug::ForgottenWidth);
-        let has_quota = bug == Bug::ForgottenLimit;
+        let has_dynamic = matches!(bug, Listed(Bug::ForgottenSplit) | Listed(Bug::ForgottenWidth));
+        let has_quota = bug == Listed(Bug::ForgottenLimit);
         Self {
             world,
             has_dynamic,
-            has_transfers: matches!(bug, Bug::UncheckedCommit | Bug::UncheckedRead),
+            has_transfers: matches!(bug, Listed(Bug::UncheckedCommit) | Listed(Bug::UncheckedRead)),
             has_quota,
             rounds,
             faults,

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use daos_xstream::Bug;
+use daos_xstream::Defect;
 use daos_xstream_sim::{Loss, Node, Stopped};
 use serde::Serialize;
 
@@ -32,7 +32,7 @@ pub struct Options {
     /// Print every operation.
     pub log: bool,
     /// Plant a bug.
-    pub planted: Option<Bug>,
+    pub planted: Option<Defect>,
     /// Several engines, which are one system.
     pub cluster: bool,
 }

@@ -19,6 +19,7 @@ mod absent;
 mod buffer;
 mod bug;
 mod combine;
+pub mod compiled;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 mod copied;
@@ -48,6 +49,7 @@ pub use bug::{Bug, Defect};
 pub use combine::{Either, Elapsed, both, join_all, race, spawn_joined, submit_to, timeout};
 pub use copied::{Bytes, Change, Copied, CopiedFile, Copier, Doing, Mending};
 pub use crowding::Crowding;
+pub use daos_xstream_macros::boxed;
 pub use env::Env;
 pub use fabric::{Access, Address, Credentials, Fabric, FabricError, PeerId, RemoteBuffer, Sink};
 pub use fabric_counters::{FabricCounters, Kind as CounterKind};

@@ -22,6 +22,8 @@ use crate::{
     world::World,
 };
 
+mod old_clients;
+
 /// All kinds of properties that a pool of DAOS has.
 const ALL: RangeInclusive<u32> = kind::POOL_LABEL..=27;
 
@@ -252,19 +254,6 @@ impl Answer {
         }
         Ok(())
     }
-}
-
-/// For programs of release 0.1.0: their info is shorter, they get all engines, and they ask for no properties.
-#[unsafe(no_mangle)]
-unsafe extern "C" fn daos_pool_query(
-    pool: u64,
-    ranks: *mut *mut Ranks,
-    info: *mut Info,
-    _properties: *mut Properties,
-    event: *mut Event,
-) -> c_int {
-    // SAFETY: C says what they are.
-    unsafe { begin(Style::Daos, event, || Ok(Answer::of_query(info, ranks).ask(pool))) }
 }
 
 #[unsafe(no_mangle)]

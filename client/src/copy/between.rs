@@ -5,7 +5,7 @@ use std::{cell::RefCell, ffi::OsStr, os::unix::ffi::OsStrExt, path::Path, rc::Rc
 use daos_dsp::{Directory, File, FileType, Fs, FsError, Kind, Options, Store};
 use daos_dsr::client::{Anchor, DsrError};
 use daos_types::ObjectId;
-use daos_xstream::{Env, IoBuffer, join_all, rpc::Status};
+use daos_xstream::{Env, IoBuffer, boxed, join_all, rpc::Status};
 
 use super::{
     ATTEMPTS_MAX, CopyError, CopyOptions, Progress, commit, container, import,
@@ -76,6 +76,7 @@ async fn copy<E: Env, T: Store>(
     commit(&job, walked, shown(to)).await
 }
 
+#[boxed]
 async fn start<E: Env, T: Store>(
     job: &Rc<Job<E, T>>,
     source: &Fs<T>,

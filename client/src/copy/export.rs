@@ -14,7 +14,7 @@ use std::{
 
 use daos_dsp::{Directory, File, FileType, FsError, Inode, Kind, NewEntry, Store};
 use daos_dsr::client::Anchor;
-use daos_xstream::{Env, Rng, join_all};
+use daos_xstream::{Env, Rng, boxed, join_all};
 
 use super::{
     CopyError, container,
@@ -23,6 +23,7 @@ use super::{
     local, originals,
 };
 
+#[boxed]
 pub(super) async fn start<E: Env, T: Store>(
     job: &Rc<Job<E, T>>,
     from: &[u8],

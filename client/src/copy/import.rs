@@ -12,7 +12,7 @@ use std::{
 };
 
 use daos_dsp::{Changes, Directory, File, FsError, Kind, NAME_BYTES_MAX, NewEntry, Store};
-use daos_xstream::{Env, Rng, join_all};
+use daos_xstream::{Env, Rng, boxed, join_all};
 
 use super::{
     CopyError, container,
@@ -24,6 +24,7 @@ use super::{
 /// How often an entry is replaced that somebody else makes again and again.
 const REPLACE_ATTEMPTS: u32 = 100;
 
+#[boxed]
 pub(super) async fn start<E: Env, T: Store>(
     job: &Rc<Job<E, T>>,
     from: &Path,

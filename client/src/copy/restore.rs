@@ -10,7 +10,7 @@ use std::{cell::RefCell, path::Path, rc::Rc};
 use daos_dsp::{Changes, Directory, File, FileType, Fs, FsError, Inode, Kind, NewEntry, Presence};
 use daos_dsr::client::Anchor;
 use daos_types::{Epoch, ObjectId};
-use daos_xstream::{Env, IoBuffer, both, join_all};
+use daos_xstream::{Env, IoBuffer, both, boxed, join_all};
 
 use super::{
     CopyError, CopyOptions, Progress,
@@ -68,6 +68,7 @@ struct Found<E: Env> {
 impl<E: Env> Restore<E> {
     /// Prepares to restore the path `from` as it was at `epoch`, at the same path or at `to`. A file goes into a folder that `to`
     /// names. Nothing is changed yet. A snapshot of the epoch makes sure that history does not end meanwhile.
+    #[boxed]
     pub async fn new(
         container: &Container<E>,
         epoch: Epoch,
@@ -117,6 +118,7 @@ impl<E: Env> Restore<E> {
         Rc::new(Walk { job, planner: planner.map(RefCell::new), found: RefCell::default() })
     }
 
+    #[boxed]
     async fn start(&self, walk: &Rc<Walk<E>>) -> Result<(), CopyError> {
         let failed = |error| container(shown(&self.to), error);
         let ((from_parent, from_name), (to_parent, name)) = (split(&self.from), split(&self.to));

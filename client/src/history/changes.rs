@@ -3,7 +3,7 @@
 use daos_dsp::history::is_gone;
 use daos_dsr::client::{ChangeList, Compared, Patch};
 use daos_types::{Among, Difference, Epoch};
-use daos_xstream::Env;
+use daos_xstream::{Env, boxed};
 
 use super::{FileVersion, Hints, PathChanges};
 use crate::{ClientEnv, Container, DaosError};
@@ -20,6 +20,7 @@ impl<E: Env> ObjectChanges<E> {
     /// The next differences, in no order: at least one, or none at the end. An error ends the listing.
     ///
     /// Bytes and long values that were written again count as changed, even if they are the same.
+    #[boxed]
     pub async fn next(&mut self) -> Result<Vec<Difference>, DaosError> {
         while let mut page = self.0.next().await?
             && !page.is_empty()
@@ -43,6 +44,7 @@ impl<E: Env> Container<E> {
     /// Lists the records that differ between two epochs; 0 is the empty state. The time that it takes depends on what has changed.
     ///
     /// Each epoch is a snapshot, or within the history. [`settle`](Self::settle) gives the present one.
+    #[boxed]
     pub async fn changes(&self, from: Epoch, to: Epoch) -> Result<ObjectChanges<E>, DaosError> {
         self.settle(Some(from.max(to))).await?;
         let compared = Compared { from, to, among: Among::All, value_bytes_max: VALUE_BYTES_MAX };

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use daos_types::Epoch;
-use daos_xstream::{Clock, Env, rpc::Status};
+use daos_xstream::{Clock, Env, boxed, rpc::Status};
 
 use super::{
     Frame, Received, Traffic, has_prefix,
@@ -44,7 +44,7 @@ impl<E: Env> Container<E> {
         pool: &Pool<E>,
         label: &str,
         options: MirrorOptions,
-        report: impl FnMut(&Traffic),
+        mut report: impl FnMut(&Traffic),
     ) -> Result<Received, DaosError> {
         if self.handle().copy_state().await?.is_some() {
             return Err(refused(
@@ -54,15 +54,16 @@ impl<E: Env> Container<E> {
         }
         let described = self.header(Epoch::ZERO, Epoch::ZERO).await?;
         let mut claim = Claim::of(pool, label, Some(&described)).await?;
-        let outcome = self.round(&mut claim, options, report).await;
+        let outcome = self.round(&mut claim, options, &mut report).await;
         claim.container.close_after(outcome).await
     }
 
+    #[boxed]
     async fn round(
         &self,
         claim: &mut Claim<E>,
         options: MirrorOptions,
-        report: impl FnMut(&Traffic),
+        report: &mut dyn FnMut(&Traffic),
     ) -> Result<Received, DaosError> {
         let prefix = format!("mirror-{:.12}-", claim.container.handle().container().simple().to_string());
         let base = claim.state.source_epoch;

@@ -14,7 +14,7 @@ use daos_dsm::rpc::control::{self, ContainerProperties, LABEL_BYTES_MAX, Label, 
 use daos_dsp::history::is_of_clients;
 use daos_dsr::client::ChangesCursor;
 use daos_types::Epoch;
-use daos_xstream::{Bug, Env, rpc::Status};
+use daos_xstream::{Bug, Env, boxed, rpc::Status};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -107,6 +107,7 @@ impl<E: Env> Pool<E> {
     }
 
     /// Makes a read-only copy writable, in the state that it shows. It takes no streams afterwards. Returns what it has shown.
+    #[boxed]
     pub async fn container_promote(&self, container: &str) -> Result<CopyState, DaosError> {
         let mut claim = Claim::of(self, container, None).await?;
         let outcome = claim.promote().await;
@@ -116,6 +117,7 @@ impl<E: Env> Pool<E> {
 
 impl<E: Env> Claim<E> {
     /// Claims the copy of a name. With the header of a full stream it is made, if it is not there.
+    #[boxed]
     pub(super) async fn of(pool: &Pool<E>, name: &str, header: Option<&Header>) -> Result<Self, DaosError> {
         let no_copy = || match header {
             Some(_) => refused(
@@ -204,6 +206,7 @@ impl<E: Env> Claim<E> {
     }
 
     /// Takes back what a stream has left that was not complete.
+    #[boxed]
     pub(super) async fn clean(&mut self) -> Result<(), DaosError> {
         let (container, shown) = (&self.container, self.state.shown);
         if !self.kept.is_dirty || container.env().planted(Bug::DirtyCopy) {
@@ -278,6 +281,7 @@ impl<E: Env> Receiving<E> {
     }
 
     /// Takes a frame between the header and the end.
+    #[boxed]
     pub(super) async fn take(&mut self, claim: &mut Claim<E>, frame: Frame) -> Result<(), DaosError> {
         match frame {
             Frame::Attribute(name, value) if self.attributes.len() < ATTRIBUTES_MAX => {
@@ -317,6 +321,7 @@ impl<E: Env> Receiving<E> {
     }
 
     /// Returns when no patch is under way any more.
+    #[boxed]
     pub(super) async fn abandon(&mut self) {
         if let Some(writing) = self.writing.take() {
             let _ = writing.end(Err(refused(Status::CANCELED, ""))).await;
@@ -324,6 +329,7 @@ impl<E: Env> Receiving<E> {
     }
 
     /// Has the copy show the stream's snapshot.
+    #[boxed]
     pub(super) async fn finish(&mut self, claim: &mut Claim<E>) -> Result<Received, DaosError> {
         // Also a stream without patches gets an epoch of its own.
         self.writing(claim).await?;

@@ -14,7 +14,7 @@ use daos_dsp::{
 };
 use daos_dsr::client::{Action, Patch};
 use daos_types::Epoch;
-use daos_xstream::{Bug, Env, rpc::Status};
+use daos_xstream::{Bug, Env, boxed, rpc::Status};
 
 use super::{
     Traffic, has_prefix, refused,
@@ -52,20 +52,21 @@ impl<E: Env> Pool<E> {
         container: &str,
         epoch: Epoch,
         force: bool,
-        report: impl FnMut(&Traffic),
+        mut report: impl FnMut(&Traffic),
     ) -> Result<RolledBack, DaosError> {
         let container = self.container_claim(container, force).await?;
-        let outcome = container.roll_back(epoch, force, report).await;
+        let outcome = container.roll_back(epoch, force, &mut report).await;
         container.close_after(outcome).await
     }
 }
 
 impl<E: Env> Container<E> {
+    #[boxed]
     async fn roll_back(
         &self,
         to: Epoch,
         force: bool,
-        mut report: impl FnMut(&Traffic),
+        report: &mut dyn FnMut(&Traffic),
     ) -> Result<RolledBack, DaosError> {
         if self.handle().copy_state().await?.is_some() {
             let message = "the container is a copy of another one; daos container promote makes it writable";

@@ -5,7 +5,7 @@ use std::vec;
 use daos_dsp::history::is_of_clients;
 use daos_dsr::client::{ChangesCursor, Compared, Patches};
 use daos_types::{Among, Epoch};
-use daos_xstream::{Clock, Env, rpc::Status};
+use daos_xstream::{Clock, Env, boxed, rpc::Status};
 
 use super::{Frame, Header, LISTED_BYTES_MAX, refused};
 use crate::{ClientEnv, Container, DaosError};
@@ -21,6 +21,7 @@ pub struct Sending<E: Env = ClientEnv> {
 impl<E: Env> Container<E> {
     /// Begins the stream of an epoch: all of it, or what has changed `since` an older one. Both should be snapshots, because history
     /// may end while the stream is made. Attributes and properties are those of now.
+    #[boxed]
     pub async fn send(&self, epoch: Epoch, since: Option<Epoch>) -> Result<Sending<E>, DaosError> {
         if since.is_some_and(|since| since >= epoch) {
             return Err(refused(
@@ -79,6 +80,7 @@ impl<E: Env> Container<E> {
 
 impl<E: Env> Sending<E> {
     /// The next frame. The last one is [`Frame::End`]. An error ends the stream.
+    #[boxed]
     pub async fn next(&mut self) -> Result<Frame, DaosError> {
         if let Some(frame) = self.first.next() {
             return Ok(frame);

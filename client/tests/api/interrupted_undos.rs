@@ -7,7 +7,7 @@ use daos::{
     copy::Restore,
 };
 use daos_xstream::{Clock, Env, both, join_all};
-use daos_xstream_sim::{Loss, SimEnv};
+use daos_xstream_sim::{Loss, SimEnv, seeds_of};
 
 use crate::{
     common::{Cluster, open},
@@ -88,7 +88,7 @@ fn a_promotion_that_was_killed_anywhere_leaves_no_marks_or_orphans_to_the_next()
 
 #[test]
 fn files_whose_data_is_being_freed_come_back_whole_with_a_rollback() {
-    for seed in 0..6 {
+    for seed in seeds_of(0..6) {
         Cluster::new(seed).run(move |client| async move {
             let (pool, container) = pool_with(&client, posix(ContainerKind::Timed)).await;
             let (fs, clock) = (container.mount().await.unwrap(), client.env().clock());

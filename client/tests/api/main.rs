@@ -1,5 +1,7 @@
 //! The client's calls, from many processes, on an engine in the simulator. One program, because each one takes long to compile.
 
+use daos_sim_client as _;
+
 mod common;
 mod conditions;
 mod dynamic;

@@ -10,7 +10,7 @@ use daos::{
 };
 use daos_dsr::{client::Epochs, memory::MemoryTargets};
 use daos_xstream::{Clock, Env, Rng, both};
-use daos_xstream_sim::{Config, Simulation};
+use daos_xstream_sim::{Config, Simulation, seeds_of};
 
 #[test]
 fn objects_are_written_in_epochs_and_read_at_any_of_them() {
@@ -79,7 +79,7 @@ fn a_sync_commits_no_half_of_a_write_that_is_under_way() {
     // What is lost on its way is noticed late, and sent again: long after what went to the other target.
     let network =
         Config { connection_loss_ppm: 50_000, break_notice_ns: (1_000_000, 20_000_000), ..Config::default() };
-    for seed in 0..20 {
+    for seed in seeds_of(0..20) {
         let cluster = Cluster::with(seed, network.clone());
         cluster.make();
         cluster.run(move |client| async move {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use daos_xstream::{
-    Address, Clock, Either, Env, FabricError, PeerId, Rng, Time, race,
+    Address, Clock, Either, Env, FabricError, PeerId, Rng, Time, boxed, race,
     rpc::{Call, Endpoint, Opcode, OrderedCall, Reply, RpcError, Status, system},
     timeout,
 };
@@ -297,6 +297,7 @@ impl<E: Env> Caller<E> {
     }
 
     /// Forgets a peer unless it answers within `time`. One that does may serve other calls, or lead the services.
+    #[boxed]
     pub(super) async fn forget_if_silent(&self, peer: PeerId, time: Duration) {
         // The question would wait behind calls that may take long for good reasons.
         if !self.endpoint().has_credit(peer) {
@@ -410,7 +411,7 @@ impl<E: Env> Caller<E> {
         call: Call,
         request: &Request,
     ) -> Result<Answer, DsmError> {
-        Box::pin(self.repeat(engines, call, &control::encode(request), None)).await
+        Ok(control::decode(&self.repeat(engines, call, &control::encode(request), None).await?)?)
     }
 
     /// A number for a request that must be applied once, however often it is repeated.
@@ -426,9 +427,19 @@ impl<E: Env> Caller<E> {
         number: u64,
         request: &Request,
     ) -> Result<Answer, DsmError> {
+        Ok(control::decode(&self.repeat_in_order(engines, call, number, &control::encode(request)).await?)?)
+    }
+
+    #[boxed]
+    async fn repeat_in_order(
+        &self,
+        engines: &[Vec<Address>],
+        call: Call,
+        number: u64,
+        body: &[u8],
+    ) -> Result<Vec<u8>, DsmError> {
         let ordered = OrderedCall::begin(self.endpoint()).await;
-        let result =
-            Box::pin(self.repeat(engines, call, &control::encode(request), Some((number, &ordered)))).await;
+        let result = self.repeat(engines, call, body, Some((number, &ordered))).await;
         if let Err(DsmError::TimedOut { .. }) = result {
             ordered.expire().await;
         }
@@ -436,14 +447,15 @@ impl<E: Env> Caller<E> {
         result
     }
 
-    /// Callers box this future. It has several kilobytes, each enclosing `race` doubles that, and futures are moved by copying.
-    async fn repeat<Answer: DeserializeOwned>(
+    /// Returns the encoded answer, so that one copy of this code serves all procedures.
+    #[boxed]
+    async fn repeat(
         &self,
         engines: &[Vec<Address>],
         call: Call,
         body: &[u8],
         change: Option<(u64, &OrderedCall<'_, E>)>,
-    ) -> Result<Answer, DsmError> {
+    ) -> Result<Vec<u8>, DsmError> {
         let (mut patience, mut silent) = (self.patience(), None);
         let mut unformatted = BTreeSet::new();
         // When the first attempt began that may have been applied.
@@ -472,12 +484,12 @@ impl<E: Env> Caller<E> {
                 Either::Second(refusal) => Err(refusal),
             };
             let error = match answer {
-                Ok(reply) => return Ok(control::decode(reply.body())?),
+                Ok(reply) => return Ok(reply.body().to_vec()),
                 Err(RpcError::Refused { status: Status::TOO_LONG, .. })
                     if call.opcode.module() != module::ENGINE && change.is_none() =>
                 {
                     match self.attempt_with_room(addresses, &call, body).await {
-                        Ok(answer) => return Ok(control::decode(&answer)?),
+                        Ok(answer) => return Ok(answer),
                         Err(error) => error,
                     }
                 }

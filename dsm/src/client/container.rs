@@ -1,9 +1,9 @@
 //! An open container: its epochs, snapshots and attributes.
 
-use std::{cell::Cell, rc::Rc, time::Duration};
+use std::{cell::Cell, rc::Rc};
 
 use daos_types::{Epoch, EpochRange};
-use daos_xstream::{Class, Env, Spawn, rpc::Status};
+use daos_xstream::{Class, Env, Spawn, boxed, rpc::Status};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
@@ -17,14 +17,15 @@ use crate::{
         control::{
             self, AttributesGet, AttributesReply, AttributesSet, ContainerKind, ContainerOpen,
             ContainerOpened, ContainerProperties, ContainerQuery, ContainerQueryReply, EpochCommit,
-            EpochDiscard, EpochRequest, HandlesClosed, Label, Name, PropertiesSet, RightToCache, SetAcl,
-            SetOwner, SnapshotCreate, SnapshotEntry, SnapshotList, SnapshotListRequest,
+            EpochDiscard, EpochRequest, HandlesClosed, Label, Name, PropertiesSet, SetAcl, SetOwner,
+            SnapshotCreate, SnapshotEntry, SnapshotList, SnapshotListRequest,
         },
         module,
     },
 };
 
 mod copies;
+mod old_clients;
 
 use copies::View;
 
@@ -288,6 +289,7 @@ impl<E: Env> ContainerHandle<E> {
     }
 
     /// Commits on several handles of containers of one pool: all or none.
+    #[boxed]
     pub async fn commit_all(
         pool: &PoolHandle<E>,
         commits: &[(&Self, Epoch)],
@@ -355,13 +357,6 @@ impl<E: Env> ContainerHandle<E> {
     pub async fn closed(&self, handles: Vec<Uuid>) -> Result<Vec<Uuid>, DsmError> {
         let reply: HandlesClosed = self.call(container::HANDLES_CLOSED, &HandlesClosed { handles }).await?;
         Ok(reply.handles)
-    }
-
-    /// Asks for the right to believe what is read from now on, without reading it again. Nobody else can write for so long, counted
-    /// from before this call. Zero: somebody can, or the container is transactional.
-    pub async fn right_to_cache(&self) -> Result<Duration, DsmError> {
-        let right: RightToCache = self.call(container::RIGHT_TO_CACHE, &()).await?;
-        Ok(Duration::from_millis(right.milliseconds))
     }
 
     /// Owner and access control list.
@@ -456,7 +451,7 @@ impl<E: Env> ContainerHandle<E> {
         let losses = self.caller().losses();
         if self.0.losses.as_ref().is_some_and(|known| known.replace(losses) != losses) {
             // Who needs the pool next hears of any trouble.
-            drop(Box::pin(self.0.pool.refresh_map()).await);
+            drop(self.0.pool.refresh_map().await);
         }
     }
 }

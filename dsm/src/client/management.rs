@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use daos_xstream::{
-    Address, Env,
+    Address, Env, boxed,
     rpc::{Call, Opcode, Status},
 };
 
@@ -328,6 +328,7 @@ impl<E: Env> Service<E> {
     }
 
     /// Connects to a pool.
+    #[boxed]
     pub async fn pool_connect(
         &self,
         pool: Name,

@@ -3,7 +3,7 @@
 use std::{cell::RefCell, rc::Rc};
 
 use daos_xstream::{
-    Address, Env,
+    Address, Env, boxed,
     rpc::{Call, Opcode, Status},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -106,12 +106,14 @@ impl<E: Env> PoolHandle<E> {
     }
 
     /// Fetches what is new in the pool map. Returns the map.
+    #[boxed]
     pub async fn refresh_map(&self) -> Result<Rc<PoolMap>, DsmError> {
         self.query(false).await?;
         Ok(self.map())
     }
 
     /// The pool's state, and the space of its targets if asked for.
+    #[boxed]
     pub async fn query(&self, space: bool) -> Result<PoolQueryReply, DsmError> {
         let request = PoolQuery { map_version: self.map().version(), space };
         let reply: PoolQueryReply = self.call(module::POOL, pool::QUERY, &request).await?;
@@ -164,6 +166,7 @@ impl<E: Env> PoolHandle<E> {
     }
 
     /// Makes a container. Returns its UUID.
+    #[boxed]
     pub async fn container_create(
         &self,
         label: Option<Label>,
@@ -197,6 +200,7 @@ impl<E: Env> PoolHandle<E> {
     }
 
     /// Opens a container.
+    #[boxed]
     pub async fn container_open(
         &self,
         container: Name,
@@ -207,6 +211,7 @@ impl<E: Env> PoolHandle<E> {
 
     /// Opens a container to roll it back, or to receive into it. It has one such handle at a time, and gets no new writer meanwhile.
     /// Refused while others have it open for writing, unless forced.
+    #[boxed]
     pub async fn container_claim(
         &self,
         container: Name,

@@ -4,7 +4,6 @@
 //! answer before.
 
 use daos_types::{Epoch, EpochRange};
-use daos_xstream::Address;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
@@ -649,15 +648,6 @@ pub struct HandlesClosed {
 pub struct RightToCache {
     /// Nobody but the caller can write for so long, counted from before he asked. 0: somebody can.
     pub milliseconds: u64,
-}
-
-/// Where an engine's targets can be reached: what a client has before it knows a pool map.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EngineAddresses {
-    /// Rank.
-    pub rank: u32,
-    /// Addresses of each target's xstream, by index; those of index 0 reach the services.
-    pub targets: Vec<Vec<Address>>,
 }
 
 #[cfg(test)]

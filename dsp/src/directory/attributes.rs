@@ -1,6 +1,7 @@
 //! Changing attributes of a directory and of its entries.
 
 use daos_types::ObjectId;
+use daos_xstream::boxed;
 
 use super::{Directory, Place};
 use crate::{
@@ -15,17 +16,20 @@ use crate::{
 
 impl<T: Store> Directory<T> {
     /// Changes attributes of an entry; links are not followed.
+    #[boxed]
     pub async fn set_attributes(&self, name: &[u8], set: SetAttributes) -> Result<(), FsError> {
         self.apply(name, &set.into()).await
     }
 
     /// The same for any attributes.
+    #[boxed]
     pub async fn apply(&self, name: &[u8], changes: &Changes) -> Result<(), FsError> {
         check_name(name)?;
         self.change_attributes(name, None, changes).await
     }
 
     /// As [`set_attributes`](Self::set_attributes), but only if the entry still is this one.
+    #[boxed]
     pub async fn set_attributes_of(
         &self,
         name: &[u8],
@@ -51,11 +55,13 @@ impl<T: Store> Directory<T> {
     }
 
     /// Changes attributes of the directory itself.
+    #[boxed]
     pub async fn set_own_attributes(&self, set: SetAttributes) -> Result<(), FsError> {
         self.apply_own(&set.into()).await
     }
 
     /// The same for any attributes.
+    #[boxed]
     pub async fn apply_own(&self, changes: &Changes) -> Result<(), FsError> {
         let (shared, place, object) = (&self.shared, &self.place, Some(self.object()));
         shared.check_class(changes.options.unwrap_or_default())?;

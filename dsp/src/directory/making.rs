@@ -1,6 +1,7 @@
 //! Making entries of every kind.
 
 use daos_dsr::client::Record;
+use daos_xstream::boxed;
 
 use super::{Directory, Place};
 use crate::{
@@ -17,11 +18,13 @@ use crate::{
 
 impl<T: Store> Directory<T> {
     /// Makes an empty file; there must be nothing of this name.
+    #[boxed]
     pub async fn create(&self, name: &[u8], attributes: Attributes) -> Result<File<T>, FsError> {
         Ok(self.create_and_stat(name, attributes).await?.0)
     }
 
     /// The same; also returns what there is to know of the file.
+    #[boxed]
     pub async fn create_and_stat(
         &self,
         name: &[u8],
@@ -35,6 +38,7 @@ impl<T: Store> Directory<T> {
     /// it has just made the directory, and saves the request that asks.
     ///
     /// A file that is complete with that is not in use: if another process removes it, this handle finds nothing any more.
+    #[boxed]
     pub async fn create_with(
         &self,
         name: &[u8],
@@ -47,6 +51,7 @@ impl<T: Store> Directory<T> {
     }
 
     /// The same for a regular file with any attributes.
+    #[boxed]
     pub async fn create_from(
         &self,
         name: &[u8],
@@ -82,17 +87,20 @@ impl<T: Store> Directory<T> {
     }
 
     /// Makes a directory.
+    #[boxed]
     pub async fn mkdir(&self, name: &[u8], attributes: Attributes) -> Result<Self, FsError> {
         let inode = self.mkdir_and_stat(name, attributes).await?;
         self.child(name, &inode)
     }
 
     /// The same, but returns what there is to know of the new directory.
+    #[boxed]
     pub async fn mkdir_and_stat(&self, name: &[u8], attributes: Attributes) -> Result<Inode, FsError> {
         self.make(name, &NewEntry::new(Kind::Directory, attributes)).await
     }
 
     /// Makes a symbolic link that says `target`. Returns what there is to know of it.
+    #[boxed]
     pub async fn symlink(
         &self,
         name: &[u8],
@@ -104,12 +112,14 @@ impl<T: Store> Directory<T> {
     }
 
     /// What a symbolic link says.
+    #[boxed]
     pub async fn readlink(&self, name: &[u8]) -> Result<Vec<u8>, FsError> {
         let inode = self.stat(name).await?;
         inode.link.ok_or_else(|| FsError::Invalid(format!("{}: not a symbolic link", shown(name))))
     }
 
     /// Makes an entry of any kind; there must be nothing of this name.
+    #[boxed]
     pub async fn make(&self, name: &[u8], new: &NewEntry) -> Result<Inode, FsError> {
         let (xattrs, inode) = (xattrs::encode_new(&new.xattrs)?, self.new_inode(name, new).await?);
         self.insert(name, &inode, (&[], &xattrs), (false, None)).await?;

@@ -5,7 +5,7 @@
 use bumpalo::Bump;
 use daos_dsr::client::{Anchor, ChangeList, Compared, Container, Document};
 use daos_types::{Among, Content, Epoch, ObjectId, ObjectType};
-use daos_xstream::{Env, join_all};
+use daos_xstream::{Env, boxed, join_all};
 
 use super::Spot;
 use crate::{
@@ -42,6 +42,7 @@ impl MarkedEntry {
 
 impl<E: Env> Fs<Container<E>> {
     /// Stores the sizes of marked files, and removes their marks. A file that somebody has open keeps its mark.
+    #[boxed]
     pub async fn clear_marks(&self, entries: &[MarkedEntry]) -> Result<(), FsError> {
         let shared = &self.0;
         let clear = async |MarkedEntry(spot): &MarkedEntry| {
@@ -78,6 +79,7 @@ impl<E: Env> Fs<Container<E>> {
     }
 
     /// Has the orphans of `epoch` removed, as far as they are there. One that somebody has open stays until it is closed.
+    #[boxed]
     pub async fn release_orphans(&self, epoch: Epoch) -> Result<(), FsError> {
         let shared = &self.0;
         let orphans = Document::open(

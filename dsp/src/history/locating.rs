@@ -15,7 +15,7 @@ use std::{
 
 use daos_dsr::client::{ChangeList, Compared, Container, Document, Fetched};
 use daos_types::{Among, Content, Difference, Epoch, ObjectId, ObjectType};
-use daos_xstream::{Env, join_all};
+use daos_xstream::{Env, boxed, join_all};
 
 use super::{Spot, is_entry};
 use crate::{
@@ -84,6 +84,7 @@ impl<E: Env> Locator<E> {
     }
 
     /// The paths of documents, without a slash at the end. Those that no path leads to are left out.
+    #[boxed]
     pub async fn paths_of(
         &self,
         mut wanted: BTreeSet<ObjectId>,
@@ -162,6 +163,7 @@ impl<E: Env> Locator<E> {
     }
 
     /// All names of some files. A file that has none is left out.
+    #[boxed]
     pub async fn names_of(
         &self,
         files: BTreeSet<ObjectId>,

@@ -7,7 +7,7 @@ mod versions;
 
 use daos_dsr::client::Container;
 use daos_types::{Epoch, ObjectId, ObjectType};
-use daos_xstream::Env;
+use daos_xstream::{Env, boxed};
 
 pub use adoption::{MarkedEntry, is_of_clients};
 pub use locating::Hints;
@@ -35,11 +35,13 @@ impl<E: Env> Shared<Container<E>> {
 
 impl<E: Env> Fs<Container<E>> {
     /// The same file system as it was at an epoch, for reading.
+    #[boxed]
     pub async fn at(&self, epoch: Epoch) -> Result<Self, FsError> {
         Self::mount(&self.0.targets, Options { read_at: Some(epoch), ..self.0.options.clone() }).await
     }
 
     /// The attributes of a path in which no symbolic link is followed; `None` if nothing is there.
+    #[boxed]
     pub async fn lookup(&self, path: &[u8]) -> Result<Option<Inode>, FsError> {
         let mut names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
         let (mut folder, last) = (self.root(), names.next_back());

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use daos_dsr::client::{ChangeList, Compared, Container};
 use daos_types::{Among, Content, Difference, ObjectId, ObjectType};
-use daos_xstream::{Env, both, join_all};
+use daos_xstream::{Env, both, boxed, join_all};
 
 use super::{Hints, Spot, is_entry, locating::Locator};
 use crate::{
@@ -111,6 +111,7 @@ impl<E: Env> Fs<Container<E>> {
     }
 
     /// The path of a folder, without symbolic links and without a slash at the end; `None` if it has none.
+    #[boxed]
     pub async fn path_of_folder(&self, folder: ObjectId, hints: &Hints) -> Result<Option<Vec<u8>>, FsError> {
         Ok(Locator::new(self.clone(), hints).paths_of([folder].into()).await?.remove(&folder))
     }
@@ -130,6 +131,7 @@ impl<E: Env> PathChanges<E> {
 
     /// The next changes, sorted by path: those of `inodes_max` inodes at most. There is at least one, or none at the end. An error
     /// ends the listing.
+    #[boxed]
     pub async fn next(&mut self, inodes_max: usize) -> Result<Vec<PathChange>, FsError> {
         loop {
             if self.touched.is_empty() && self.needs_pass {

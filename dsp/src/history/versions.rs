@@ -2,7 +2,7 @@
 
 use daos_dsr::client::{Container, DsrError};
 use daos_types::Epoch;
-use daos_xstream::{Env, rpc::Status};
+use daos_xstream::{Env, boxed, rpc::Status};
 
 use crate::{
     Directory, FileType, Fs, FsError, Inode,
@@ -35,6 +35,7 @@ impl<E: Env> Fs<Container<E>> {
     /// those of the container, oldest first.
     ///
     /// While a file is being written it has versions only in snapshots, and in `newest`.
+    #[boxed]
     pub async fn versions(
         &self,
         path: &[u8],

@@ -3,7 +3,7 @@
 use std::{rc::Rc, time::Duration};
 
 use bytes::Bytes;
-use daos_xstream::{Env, both};
+use daos_xstream::{Env, both, boxed};
 
 use super::{
     Inner, Mount, Node, Seen,
@@ -40,6 +40,7 @@ impl<E: Env> Drop for Through<'_, E> {
 
 impl<E: Env> Mount<E> {
     /// The attributes of a node.
+    #[boxed]
     pub async fn stat(&self, node: &Node<E>) -> Result<Seen, FsError> {
         // So that the time of the last change is the same before and after the file is closed. If that fails, there is still a lot to tell.
         let _ = self.0.sync_shared(node).await;
@@ -47,12 +48,14 @@ impl<E: Env> Mount<E> {
     }
 
     /// The extended attributes of a node.
+    #[boxed]
     pub async fn xattrs(&self, node: &Node<E>) -> Result<ExtendedAttributes, FsError> {
         let (contents, _) = self.0.contents(node).await?;
         xattrs::parse(&node.0.name.borrow().1, &contents.xattrs)
     }
 
     /// Changes attributes of a node in one step, and returns all of them.
+    #[boxed]
     pub async fn change(&self, node: &Node<E>, changes: Changes) -> Result<Seen, FsError> {
         let inner = &self.0;
         inner.shared.check_writable()?;

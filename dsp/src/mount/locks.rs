@@ -8,7 +8,7 @@ use std::{cell::RefCell, rc::Rc};
 
 use daos_dsr::client::{Change, ContainerEpochs, Punch};
 use daos_types::ObjectId;
-use daos_xstream::{Env, sync::Semaphore};
+use daos_xstream::{Env, boxed, sync::Semaphore};
 
 use super::{Inner, Mount, Node, storing::Reach};
 use crate::{
@@ -32,6 +32,7 @@ struct Kept {
 
 impl<E: Env> Mount<E> {
     /// See [`File::lock`](crate::File::lock). Locks of different kinds are never in each other's way.
+    #[boxed]
     pub async fn lock(
         &self,
         node: &Node<E>,
@@ -42,6 +43,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// Says which lock would be in the way.
+    #[boxed]
     pub async fn test_lock(
         &self,
         node: &Node<E>,
@@ -52,6 +54,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// Gives up what an owner has locked between two bytes, both included. What the file has gathered is stored first.
+    #[boxed]
     pub async fn unlock(
         &self,
         node: &Node<E>,

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use daos_dsr::client::{Anchor, Container, Page};
 use daos_types::ObjectId;
-use daos_xstream::{Env, Time};
+use daos_xstream::{Env, Time, boxed};
 
 use super::{
     Inner, Mount, Node, Seen,
@@ -35,6 +35,7 @@ pub(super) type Known = (Contents, Option<Rc<Lease>>);
 
 impl<E: Env> Mount<E> {
     /// What has a name in a folder. Also tells until when no other client changes that.
+    #[boxed]
     pub async fn lookup(
         &self,
         parent: &Node<E>,
@@ -50,6 +51,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// Lists the names of a folder, as [`Directory::list`] does.
+    #[boxed]
     pub async fn list(&self, node: &Node<E>, anchor: &Anchor) -> Result<Page<Vec<u8>>, FsError> {
         self.0.list(node, anchor).await
     }

@@ -27,7 +27,7 @@ use std::{
 use daos_dsr::client::{Container, TargetObjects};
 use daos_types::ObjectId;
 use daos_xstream::{
-    Clock, Env, Time,
+    Clock, Env, Time, boxed,
     sync::{Budget, Notify, Semaphore},
 };
 
@@ -193,18 +193,21 @@ impl<E: Env> Mount<E> {
     }
 
     /// Stores all that was gathered until now. What fails is left for a sync to report.
+    #[boxed]
     pub async fn store_all(&self) {
         let dirty: Vec<_> = self.0.dirty.borrow().values().map(|(node, _)| node.clone()).collect();
         self.0.store_each(&dirty, storing::Reach::All).await;
     }
 
     /// The same, but fails if anything was lost since the last such call.
+    #[boxed]
     pub async fn sync_all(&self) -> Result<(), FsError> {
         self.store_all().await;
         self.0.unreported.take().map_or(Ok(()), Err)
     }
 
     /// Stores all that was gathered, and gives all leases back.
+    #[boxed]
     pub async fn end(&self) -> Result<(), FsError> {
         let synced = self.sync_all().await;
         self.0.leases.end().await;

@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use daos_types::ObjectId;
-use daos_xstream::{Bug, Env, Time};
+use daos_xstream::{Bug, Env, Time, boxed};
 
 use super::{
     Inner, Mount, Node, Seen,
@@ -81,6 +81,7 @@ impl<E: Env> Drop for Naming<'_, E> {
 
 impl<E: Env> Mount<E> {
     /// Makes an entry of any kind. Also tells until when no other client changes the name.
+    #[boxed]
     pub async fn make(
         &self,
         parent: &Node<E>,
@@ -91,6 +92,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// Makes a regular file, and opens it.
+    #[boxed]
     pub async fn create(
         &self,
         parent: &Node<E>,
@@ -101,6 +103,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// Makes a regular file without a name, and opens it.
+    #[boxed]
     pub async fn create_unnamed(&self, parent: &Node<E>, new: NewEntry) -> Result<(Node<E>, Seen), FsError> {
         self.0.store_way(parent).await;
         let (file, inode) = parent.directory()?.create_unnamed(&new).await?;
@@ -112,6 +115,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// Gives a node a further name, or its first one.
+    #[boxed]
     pub async fn link(&self, node: &Node<E>, parent: &Node<E>, name: &[u8]) -> Result<(Seen, Time), FsError> {
         let inner = &self.0;
         {
@@ -138,6 +142,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// Removes a name of anything but a directory.
+    #[boxed]
     pub async fn unlink(&self, parent: &Node<E>, name: &[u8]) -> Result<(), FsError> {
         let inner = &self.0;
         inner.shared.check_writable()?;
@@ -153,6 +158,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// Removes an empty directory.
+    #[boxed]
     pub async fn rmdir(&self, parent: &Node<E>, name: &[u8]) -> Result<(), FsError> {
         let (inner, directory) = (&self.0, parent.directory()?);
         inner.shared.check_writable()?;
@@ -164,6 +170,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// Moves an entry. With `whiteout` its old name becomes a character device of number 0 with these attributes.
+    #[boxed]
     pub async fn rename(
         &self,
         (from, name): (&Node<E>, &[u8]),

@@ -3,13 +3,14 @@
 use std::rc::Rc;
 
 use daos_dsr::client::Container;
-use daos_xstream::{Bug, Env};
+use daos_xstream::{Bug, Env, boxed};
 
 use super::{Inner, Mount, Node, Seen, storing::Reach};
 use crate::{File, FsError, lease::Mode};
 
 impl<E: Env> Mount<E> {
     /// Opens a regular file. It lasts until it is closed as often as it was opened, whatever becomes of its names.
+    #[boxed]
     pub async fn open(&self, node: &Node<E>) -> Result<Seen, FsError> {
         node.0.data.opens.update(|opens| opens + 1);
         let opened = self.0.open(node).await;
@@ -20,6 +21,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// Closes a file once.
+    #[boxed]
     pub async fn close(&self, node: &Node<E>) -> Result<(), FsError> {
         let (inner, data) = (&self.0, &node.0.data);
         let flushed = self.flush(node).await;
@@ -45,6 +47,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// A descriptor of a file is being closed. Without write-back its size and time are stored.
+    #[boxed]
     pub async fn flush(&self, node: &Node<E>) -> Result<(), FsError> {
         let failures = node.failures();
         if !self.0.options.write_back {
@@ -54,6 +57,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// Returns when all changes of a file are on media; with `data_only`, what is needed to read its bytes.
+    #[boxed]
     pub async fn sync(&self, node: &Node<E>, data_only: bool) -> Result<(), FsError> {
         let failures = node.failures();
         if !self.0.env.planted(Bug::UnflushedSync) {

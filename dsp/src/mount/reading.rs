@@ -4,13 +4,14 @@ use std::{ops::Range, rc::Rc};
 
 use bytes::Bytes;
 use daos_dsr::client::Container;
-use daos_xstream::{Class, Env, IoBuffer, Spawn};
+use daos_xstream::{Class, Env, IoBuffer, Spawn, boxed};
 
 use super::{Inner, Mount, Node, storing::Reach};
 use crate::{File, FsError, Seek, file::FILE_BYTES_MAX, lease::Mode};
 
 impl<E: Env> Mount<E> {
     /// Reads up to `length` bytes of an open file, and fewer at its end.
+    #[boxed]
     pub async fn read(&self, node: &Node<E>, offset: u64, length: usize) -> Result<Bytes, FsError> {
         let inner = &self.0;
         if let Some(bytes) = inner.read_leased(node, offset..offset.saturating_add(length as u64)).await? {
@@ -20,6 +21,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// See [`File::seek`].
+    #[boxed]
     pub async fn seek(&self, node: &Node<E>, from: u64, wanted: Seek) -> Result<Option<u64>, FsError> {
         let known = node.under(Mode::Read, self.0.now(), |cached| cached.now.inode.clone());
         match known.filter(|inode| inode.is_dense) {

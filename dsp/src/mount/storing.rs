@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, rc::Rc, time::Duration};
 use bytes::Bytes;
 use daos_dsr::client::{Array, Change, DsrError, TargetObjects};
 use daos_types::Epoch;
-use daos_xstream::{Clock, Env, IoBuffer, join_all, rpc::Status};
+use daos_xstream::{Clock, Env, IoBuffer, boxed, join_all, rpc::Status};
 
 use super::{
     Inner, Node, STORES_AT_ONCE,
@@ -348,6 +348,7 @@ impl<E: Env> Inner<E> {
     }
 
     /// Makes ready to give a lease back.
+    #[boxed]
     pub(super) async fn settle(self: &Rc<Self>, lease: &Rc<Lease>) {
         let under = |nodes: &BTreeMap<_, (Node<E>, _)>| -> Vec<Node<E>> {
             nodes.values().map(|(node, _)| node).filter(|node| node.is_under(lease)).cloned().collect()

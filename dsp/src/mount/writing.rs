@@ -5,7 +5,7 @@ use std::{ops::Range, rc::Rc};
 use bytes::Bytes;
 use daos_dsr::class::CELL_BYTES;
 use daos_types::Epoch;
-use daos_xstream::{Env, IoBuffer};
+use daos_xstream::{Env, IoBuffer, boxed};
 
 use super::{Inner, Mount, Node, node::Cached, storing::Reach};
 use crate::{FsError, error::shown, file::FILE_BYTES_MAX, stored_bytes::rounded};
@@ -22,17 +22,20 @@ impl<E: Env> Drop for Write<'_, E> {
 
 impl<E: Env> Mount<E> {
     /// Writes to an open file. Returns how many bytes from the start were written, and fails only if none was.
+    #[boxed]
     pub async fn write(&self, node: &Node<E>, offset: u64, data: &[u8]) -> Result<usize, FsError> {
         self.0.write(node, Some(offset), data).await
     }
 
     /// The same where the file ends. No two appends write to the same place, whoever makes them.
+    #[boxed]
     pub async fn append(&self, node: &Node<E>, data: &[u8]) -> Result<usize, FsError> {
         let _one = node.0.data.appending.acquire().await;
         self.0.write(node, None, data).await
     }
 
     /// See [`File::punch`](crate::File::punch).
+    #[boxed]
     pub async fn punch(&self, node: &Node<E>, range: Range<u64>, size_min: u64) -> Result<(), FsError> {
         let _through = self.0.through(node).await?;
         self.0.handle_of(node)?.punch(range, size_min).await

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ops::Range};
 
 use daos_types::{Epoch, ObjectId, ObjectType};
-use daos_xstream::{Env, IoBuffer};
+use daos_xstream::{Env, IoBuffer, boxed};
 
 use super::{
     ARRAY_BYTES_MAX, ArrayShape, Change, Container, DsrError, Extent, ExtentKind, ObjectAddress, Punch, Step,
@@ -37,6 +37,7 @@ impl ReadOutcome {
 
 impl<E: Env> Array<Container<E>> {
     /// The epochs in which the `length` bytes at `offset` were last written or removed.
+    #[boxed]
     pub async fn versions(&self, offset: u64, length: u64) -> Result<BTreeSet<Epoch>, DsrError> {
         let range = offset..end_of(offset, length)?;
         let look = async || {
@@ -64,6 +65,7 @@ impl<T: TargetObjects> Array<T> {
     }
 
     /// Its shape, if one is stored.
+    #[boxed]
     pub async fn shape(&self, epoch: Epoch) -> Result<Option<ArrayShape>, DsrError> {
         ArrayShape::of(&self.0, epoch).await
     }
@@ -171,6 +173,7 @@ impl<T: TargetObjects> Array<T> {
 
     /// Removes the bytes of a range (an end beyond the last offset is the last offset); they read as zeros from this epoch
     /// on.
+    #[boxed]
     pub async fn punch_range(&self, epoch: Epoch, start: u64, end: u64) -> Result<(), DsrError> {
         self.0
             .repeat(async || {
@@ -190,6 +193,7 @@ impl<T: TargetObjects> Array<T> {
     }
 
     /// The steps of a transaction that write bytes at `offset`.
+    #[boxed]
     pub async fn steps_to_write<'a>(&self, offset: u64, data: &'a [u8]) -> Result<Vec<Step<'a>>, DsrError> {
         let pieces = self.pieces_to_write(offset, data.len() as u64).await?;
         let step = |(piece, at): (Piece, ObjectAddress)| {
@@ -206,6 +210,7 @@ impl<T: TargetObjects> Array<T> {
     }
 
     /// The steps of a transaction that remove the bytes of a range. They are refused if the array gets wider meanwhile.
+    #[boxed]
     pub async fn steps_to_punch(&self, range: Range<u64>) -> Result<Vec<Step<'_>>, DsrError> {
         let width = self.1.width(&self.0, Epoch::MAX, range.end).await?;
         let shards = self.0.striping().shards_of(range.clone(), width);
@@ -215,6 +220,7 @@ impl<T: TargetObjects> Array<T> {
     }
 
     /// Where there is data at `epoch`, from the beginning of a range up to where the answer ends. Neighbours are joined.
+    #[boxed]
     pub async fn places(&self, epoch: Epoch, range: Range<u64>) -> Result<(Vec<Range<u64>>, u64), DsrError> {
         self.0
             .repeat(async || {
@@ -245,6 +251,7 @@ impl<T: TargetObjects> Array<T> {
     /// The steps of a transaction that remove the array for good: nobody writes to it again. They are refused if it gets wider meanwhile.
     ///
     /// Without `has_bytes` there are none, unless it has been wide once.
+    #[boxed]
     pub async fn steps_to_remove(&self, has_bytes: bool) -> Result<Vec<Step<'_>>, DsrError> {
         let width = if has_bytes || self.0.grows() { self.width(Epoch::MAX).await? } else { 1 };
         if !has_bytes && width == 1 {
@@ -271,11 +278,13 @@ impl<T: TargetObjects> Array<T> {
     }
 
     /// How many shards it uses at `epoch`, at most. They are the first ones of its layout.
+    #[boxed]
     pub async fn width(&self, epoch: Epoch) -> Result<u32, DsrError> {
         self.1.width(&self.0, epoch, ARRAY_BYTES_MAX).await
     }
 
     /// One more than the highest offset that holds data at `epoch`: the maximum over the shards.
+    #[boxed]
     pub async fn size(&self, epoch: Epoch) -> Result<u64, DsrError> {
         self.0
             .repeat(async || {
@@ -291,6 +300,7 @@ impl<T: TargetObjects> Array<T> {
     }
 
     /// Removes all bytes. Earlier epochs keep them.
+    #[boxed]
     pub async fn punch(&self, epoch: Epoch) -> Result<(), DsrError> {
         self.0.repeat(async || self.0.punch_shards(epoch, self.width(epoch).await?).await).await
     }
@@ -307,7 +317,7 @@ impl<T: TargetObjects> Array<T> {
     ) -> Result<Vec<(Piece, ObjectAddress)>, DsrError> {
         if length > 0 && self.0.grows() {
             // Boxed: the futures of other writes stay small.
-            Box::pin(self.1.widen(&self.0, end_of(offset, length)?)).await?;
+            self.1.widen(&self.0, end_of(offset, length)?).await?;
         }
         self.pieces(offset, length)
     }

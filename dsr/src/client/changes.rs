@@ -15,7 +15,7 @@ use daos_dsm::client::DsmError;
 use daos_types::{
     Among, ChangedName, Content, Difference, Epoch, NamesAnchor, ObjectId, ObjectType, Reach, Start,
 };
-use daos_xstream::{Env, rpc::Status};
+use daos_xstream::{Env, boxed, rpc::Status};
 
 use super::{Container, DsrError, Kv, ObjectAddress, TargetObjects, all, index, splitting::users_key};
 use crate::{
@@ -85,6 +85,7 @@ impl<E: Env> ChangeList<E> {
     }
 
     /// The next differences, in no order: at least one, or none at the end. An error ends the listing.
+    #[boxed]
     pub async fn next(&mut self) -> Result<Vec<Difference>, DsrError> {
         if !std::mem::replace(&mut self.has_begun, true) {
             // New targets may have objects before this client has heard of them.

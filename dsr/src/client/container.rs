@@ -1,6 +1,11 @@
 //! Objects of single targets through DSM's client half: the [`TargetObjects`] of the real system and of the simulator.
 
-use std::{cell::RefCell, collections::BTreeSet, ops::Range, rc::Rc};
+use std::{
+    cell::RefCell,
+    collections::BTreeSet,
+    ops::{Deref, Range},
+    rc::Rc,
+};
 
 use bytes::Bytes;
 use daos_dsm::{
@@ -9,7 +14,7 @@ use daos_dsm::{
     rpc::object::{EnumerateKind, Enumerated, Outcome, PieceKind, ReadRecord, UpdateRecord, flags},
 };
 use daos_types::{Epoch, KeyOrder, ObjectClass, ObjectId, ObjectType};
-use daos_xstream::{Bug, Class, Env, IoBuffer, Spawn};
+use daos_xstream::{Bug, Class, Env, IoBuffer, Spawn, boxed};
 use uuid::Uuid;
 
 use super::{
@@ -51,6 +56,7 @@ impl<E: Env> Container<E> {
     }
 
     /// Asks where the pool has room for new objects. Without this the first ones may go to full targets.
+    #[boxed]
     pub async fn learn_room(&self) {
         if self.placement().targets().len() > 1 {
             self.room.learn(self.objects.env(), self.handle().pool()).await;
@@ -109,6 +115,7 @@ impl<E: Env> Container<E> {
     }
 
     /// The epoch of an object's newest change, but at most `epoch`; 0 if nothing is left of the object.
+    #[boxed]
     pub async fn newest_change(&self, epoch: Epoch, id: ObjectId) -> Result<Epoch, DsrError> {
         let object = Object::open(self, id, id.object_type())?;
         let ask = async || {
@@ -131,6 +138,32 @@ impl<E: Env> Container<E> {
     /// The container handle.
     pub fn handle(&self) -> &ContainerHandle<E> {
         self.objects.container()
+    }
+}
+
+/// The records of a request. A single one needs no allocation.
+enum Mapped<R> {
+    One([R; 1]),
+    Many(Vec<R>),
+}
+
+impl<R> Mapped<R> {
+    fn of<T: Copy>(items: &[T], record: impl Fn(T) -> R) -> Self {
+        match items {
+            [item] => Self::One([record(*item)]),
+            _ => Self::Many(items.iter().copied().map(record).collect()),
+        }
+    }
+}
+
+impl<R> Deref for Mapped<R> {
+    type Target = [R];
+
+    fn deref(&self) -> &[R] {
+        match self {
+            Self::One(record) => record,
+            Self::Many(records) => records,
+        }
     }
 }
 
@@ -306,8 +339,7 @@ impl<E: Env> TargetObjects for Container<E> {
         dkey: Option<&[u8]>,
         records: &[Record<'_>],
     ) -> Result<(), DsrError> {
-        let records: Vec<UpdateRecord<'_>> =
-            records.iter().map(|(key, value)| UpdateRecord::Value { key, value }).collect();
+        let records = Mapped::of(records, |(key, value)| UpdateRecord::Value { key, value });
         let dkey = dkey.unwrap_or_default();
         Ok(self.objects.update(at, epoch, self.flags, dkey, &records).await?)
     }
@@ -322,8 +354,7 @@ impl<E: Env> TargetObjects for Container<E> {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
-        let records: Vec<ReadRecord<'_>> =
-            keys.iter().map(|key| ReadRecord::Value { key, room: 0 }).collect();
+        let records = Mapped::of(keys, |key| ReadRecord::Value { key, room: 0 });
         let fetched = self.objects.fetch(at, epoch, dkey.unwrap_or_default(), &records).await?;
         Ok(fetched
             .records()

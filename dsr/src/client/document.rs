@@ -1,6 +1,7 @@
 //! Document objects.
 
 use daos_types::{Epoch, ObjectId, ObjectType};
+use daos_xstream::boxed;
 
 use super::{
     Anchor, Change, Condition, DsrError, Fetched, Listing, ObjectAddress, Page, Punch, Record, Step,
@@ -40,6 +41,7 @@ impl<T: TargetObjects> Document<T> {
     }
 
     /// Removes akeys of one dkey.
+    #[boxed]
     pub async fn remove(&self, epoch: Epoch, dkey: &[u8], akeys: &[&[u8]]) -> Result<(), DsrError> {
         self.0
             .repeat(async || {
@@ -49,6 +51,7 @@ impl<T: TargetObjects> Document<T> {
     }
 
     /// Removes a dkey with all that it holds.
+    #[boxed]
     pub async fn remove_dkey(&self, epoch: Epoch, dkey: &[u8]) -> Result<(), DsrError> {
         self.0
             .repeat(async || self.0.targets().punch(self.shard(dkey)?, epoch, Punch::Dkey(dkey)).await)
@@ -57,6 +60,7 @@ impl<T: TargetObjects> Document<T> {
 
     /// Makes a change below one dkey if all conditions hold. False if one does not: nothing was changed then. Only in timed
     /// containers.
+    #[boxed]
     pub async fn change_if(
         &self,
         dkey: &[u8],
@@ -82,6 +86,7 @@ impl<T: TargetObjects> Document<T> {
     }
 
     /// Lists dkeys, at most `keys_max` at once: shard after shard, within a shard in the object's dkey order.
+    #[boxed]
     pub async fn list_dkeys(
         &self,
         epoch: Epoch,
@@ -92,6 +97,7 @@ impl<T: TargetObjects> Document<T> {
     }
 
     /// Lists the akeys of one dkey, in the object's akey order.
+    #[boxed]
     pub async fn list_akeys(
         &self,
         epoch: Epoch,
@@ -110,6 +116,7 @@ impl<T: TargetObjects> Document<T> {
     }
 
     /// Removes everything. Earlier epochs keep it.
+    #[boxed]
     pub async fn punch(&self, epoch: Epoch) -> Result<(), DsrError> {
         self.0.punch(epoch).await
     }

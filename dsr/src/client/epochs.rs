@@ -25,6 +25,7 @@ use std::{
 use daos_dsm::{epochs::EPOCH_LAST, rpc::object::EPOCH_NOW};
 use daos_types::Epoch;
 use daos_xstream::{
+    boxed,
     rpc::Status,
     sync::{Notify, Permit, Semaphore},
 };
@@ -175,6 +176,7 @@ impl Epochs {
 
     /// Makes every call that was complete before this one last: waits for those under way, flushes and commits. New calls go
     /// on meanwhile, in the next epoch. Returns the committed epoch.
+    #[boxed]
     pub async fn sync(&self, handle: &impl ContainerEpochs) -> Result<Epoch, DsrError> {
         if self.timed {
             return handle.committed().await;

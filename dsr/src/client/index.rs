@@ -12,7 +12,7 @@
 use std::cell::Cell;
 
 use daos_types::{Epoch, ObjectId, ObjectType};
-use daos_xstream::{Bug, Env};
+use daos_xstream::{Bug, Env, boxed};
 
 use super::{
     Change, Condition, Container, DsrError, Fetched, ObjectAddress, Punch, Step, TargetObjects, held,
@@ -91,6 +91,7 @@ impl ArrayShape {
 
 impl<E: Env> Container<E> {
     /// Returns the first of `count` consecutive numbers that nobody else gets in this container. Only in timed containers.
+    #[boxed]
     pub async fn allocate_numbers(&self, count: u64) -> Result<u64, DsrError> {
         let home = Object::open(self, counter_home(), ObjectType::KeyValue)?;
         loop {
@@ -152,6 +153,7 @@ impl Entry {
     }
 
     /// Returns once the bytes before `end` may be written.
+    #[boxed]
     pub async fn widen<T: TargetObjects>(&self, array: &Object<T>, end: u64) -> Result<(), DsrError> {
         if array.targets().planted(Bug::ForgottenWidth) {
             return Ok(());

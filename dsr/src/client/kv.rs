@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, pin::Pin};
 
 use bytes::Bytes;
 use daos_types::{Epoch, ObjectId, ObjectType};
-use daos_xstream::Env;
+use daos_xstream::{Env, boxed};
 
 use super::{
     Anchor, Change, Condition, Container, DsrError, Fetched, Listing, Page, Punch, Record, TargetObjects,
@@ -28,6 +28,7 @@ impl<E: Env> Kv<Container<E>> {
     /// The epoch in which a key was last written or removed, if the store knows one.
     ///
     /// A store that splits moves only values, so it reports no removals. A value that has moved has the epoch of the move.
+    #[boxed]
     pub async fn version(&self, key: &[u8]) -> Result<Option<Epoch>, DsrError> {
         let (object, targets) = (&self.object, self.object.targets());
         let look = async || match self.split(async |store| store.locate(key).await) {
@@ -107,6 +108,7 @@ impl<T: TargetObjects> Kv<T> {
     }
 
     /// Writes many values. Those of one shard are written in one atomic step.
+    #[boxed]
     pub async fn put_all(&self, epoch: Epoch, records: &[Record<'_>]) -> Result<(), DsrError> {
         if let Some(call) = self.split_change(epoch, async |store| store.put_all(records).await) {
             return call.await;
@@ -152,6 +154,7 @@ impl<T: TargetObjects> Kv<T> {
     }
 
     /// Removes keys. Those that are not there are no error.
+    #[boxed]
     pub async fn remove(&self, epoch: Epoch, keys: &[&[u8]]) -> Result<(), DsrError> {
         if let Some(call) = self.split_change(epoch, async |store| store.remove(keys).await) {
             return call.await;
@@ -174,6 +177,7 @@ impl<T: TargetObjects> Kv<T> {
 
     /// Gives a key the value `new` if it has `old`; `None` is no value. False if it has not: nothing was changed then. Only in timed
     /// containers.
+    #[boxed]
     pub async fn swap(&self, key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) -> Result<bool, DsrError> {
         if let Some(call) = self.split(async |store| store.swap(key, old, new).await) {
             return call.await;
@@ -185,6 +189,7 @@ impl<T: TargetObjects> Kv<T> {
     }
 
     /// Lists keys, at most `keys_max` at once: shard after shard, within a shard in the object's key order. A dynamic class has no order.
+    #[boxed]
     pub async fn list(
         &self,
         epoch: Epoch,
@@ -198,6 +203,7 @@ impl<T: TargetObjects> Kv<T> {
     }
 
     /// Removes all keys. Earlier epochs keep them.
+    #[boxed]
     pub async fn punch(&self, epoch: Epoch) -> Result<(), DsrError> {
         match self.split_change(epoch, async |store| store.punch().await) {
             Some(call) => call.await,
@@ -206,6 +212,7 @@ impl<T: TargetObjects> Kv<T> {
     }
 
     /// The shards that it uses at `epoch`, in order.
+    #[boxed]
     pub async fn shards(&self, epoch: Epoch) -> Result<Vec<u32>, DsrError> {
         match self.split(async |store| store.shards(epoch).await) {
             Some(call) => call.await,

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use daos_dsm::rpc::object::{anchor_after, last_of_anchor};
 use daos_types::{Epoch, ObjectId};
+use daos_xstream::boxed;
 
 use super::{DsrError, TargetObjects, all, index};
 use crate::placement::Standing;
@@ -68,6 +69,7 @@ impl<T: TargetObjects> ObjectList<T> {
     }
 
     /// The next objects: at least one and at most `objects_max`, or none at the end. After an error it may be called again.
+    #[boxed]
     pub async fn next(&mut self, objects_max: usize) -> Result<Vec<ObjectId>, DsrError> {
         if self.known == 0 {
             // New targets may have objects before the old ones have heard of them.
@@ -91,6 +93,7 @@ impl<T: TargetObjects> ObjectList<T> {
     }
 
     /// All that are left.
+    #[boxed]
     pub async fn rest(mut self) -> Result<Vec<ObjectId>, DsrError> {
         let mut objects = Vec::new();
         while let page @ [_, ..] = &self.next(usize::MAX).await?[..] {

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, ops::Range};
 
 use bytes::Bytes;
 use daos_types::{Content, Difference, Epoch, ObjectId, ObjectType};
-use daos_xstream::{Env, IoBuffer};
+use daos_xstream::{Env, IoBuffer, boxed};
 
 use super::{
     Array, ChangeList, ChangesCursor, Compared, Container, Document, DsrError, Fetched, Kv, all, index,
@@ -83,6 +83,7 @@ impl<E: Env> Patches<E> {
     }
 
     /// The next patches: at least one, or none at the end. An error ends the listing.
+    #[boxed]
     pub async fn next(&mut self) -> Result<Vec<Patch>, DsrError> {
         if self.unread.is_empty() {
             self.unread = self.list.next().await?.into();
@@ -186,6 +187,7 @@ impl<E: Env> Container<E> {
     }
 
     /// Whether a patch would change nothing in the state of `epoch`, although it is listed: the same bytes were written again.
+    #[boxed]
     pub async fn has_patch(&self, epoch: Epoch, patch: &Patch) -> Result<bool, DsrError> {
         let name = (patch.object, &patch.dkey[..], &patch.akey[..]);
         Ok(match &patch.action {
@@ -200,6 +202,7 @@ impl<E: Env> Container<E> {
     }
 
     /// The newest epoch up to `epoch` in which one of these akeys of a document was set or removed; 0 if none is known.
+    #[boxed]
     pub async fn last_change(
         &self,
         epoch: Epoch,

@@ -14,7 +14,7 @@ use daos_dsm::{
     rpc::object::{UpdateRecord, flags},
 };
 use daos_types::{Epoch, ObjectId, ObjectType};
-use daos_xstream::{Env, join_all, sync::Semaphore};
+use daos_xstream::{Env, boxed, join_all, sync::Semaphore};
 
 use super::{
     Action, Array, Container, DsrError, Kv, ObjectAddress, Patch, TargetObjects, all, changes::splits, index,
@@ -79,6 +79,7 @@ impl<E: Env> Patcher<E> {
     }
 
     /// Takes a patch, once there is room for it. An error may be that of an earlier one.
+    #[boxed]
     pub async fn apply(&mut self, mut patch: Patch) -> Result<(), DsrError> {
         let is_compared = self.compares_values && patch.object.object_type() == ObjectType::Document;
         let short_bytes = if is_compared { COMPARED_BYTES_MAX } else { LONG_BYTES - 1 };
@@ -121,6 +122,7 @@ impl<E: Env> Patcher<E> {
     }
 
     /// Returns when all patches so far are applied, or after an error when none is under way any more.
+    #[boxed]
     pub async fn flush(&mut self) -> Result<(), DsrError> {
         let sent = self.send_all().await;
         drop(join_all((0..REQUESTS_MAX).map(|_| self.requests.acquire())).await);

@@ -12,7 +12,7 @@ use daos_dsm::{
     rpc::control::TargetSpace,
 };
 use daos_types::ObjectId;
-use daos_xstream::{Class, Clock, Env, Rng, Spawn, Time};
+use daos_xstream::{Class, Clock, Env, Rng, Spawn, Time, boxed};
 
 use crate::{
     class::{Family, Schema},
@@ -32,6 +32,7 @@ pub(super) struct Room {
 
 impl Room {
     /// Asks the pool. Without an answer it stays as it was.
+    #[boxed]
     pub(super) async fn learn<E: Env>(&self, env: &E, pool: &PoolHandle<E>) {
         self.asked.set(Some((env.clock().now(), pool.map().targets().len())));
         let Ok(reply) = pool.query(true).await else { return };

@@ -20,11 +20,6 @@ use crate::{
 const PORTS_PER_ENGINE: u16 = 100;
 
 impl Config {
-    /// Reads a server file with one engine.
-    pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
-        Self::of_engine(path, None)
-    }
-
     /// Reads the engine `number` of a server file, or its only one.
     pub fn of_engine(path: &Path, number: Option<usize>) -> Result<Self, ConfigError> {
         let mut all = engines(&read(path)?, path, number)?;

@@ -3,7 +3,10 @@
 
 use std::{rc::Rc, time::Duration};
 
-use daos_xstream::Bug;
+use daos_xstream::{
+    Bug,
+    Defect::{self, Listed},
+};
 use daos_xstream_sim::{Loss, Node, Stopped};
 use serde::Serialize;
 
@@ -29,12 +32,12 @@ const EVICTING: Duration = Duration::from_secs(14);
 const LIVENESS_MAX: Duration = Duration::from_secs(120);
 
 /// Each planted bug, its name on the command line, and the promise that it must be seen to break.
-pub const CANARIES: [(&str, Bug, Promise); 5] = [
-    ("unrecalled-lease", Bug::UnrecalledLease, Promise::NoStaleRead),
-    ("unstored-session", Bug::UnstoredSession, Promise::NoStaleRead),
-    ("unflushed-sync", Bug::UnflushedSync, Promise::SyncedStays),
-    ("unrevoked-lease", Bug::UnrevokedLease, Promise::NoLateWrite),
-    ("early-rename", Bug::EarlyRename, Promise::RenamedIsWhole),
+pub const CANARIES: [(&str, Defect, Promise); 5] = [
+    ("unrecalled-lease", Listed(Bug::UnrecalledLease), Promise::NoStaleRead),
+    ("unstored-session", Listed(Bug::UnstoredSession), Promise::NoStaleRead),
+    ("unflushed-sync", Listed(Bug::UnflushedSync), Promise::SyncedStays),
+    ("unrevoked-lease", Listed(Bug::UnrevokedLease), Promise::NoLateWrite),
+    ("early-rename", Listed(Bug::EarlyRename), Promise::RenamedIsWhole),
 ];
 
 /// What came of a seed.
@@ -61,7 +64,7 @@ struct Client {
 }
 
 /// Runs a seed. With `log` every call and fault is printed.
-pub fn run(seed: u64, planted: Option<Bug>, log: bool) -> Outcome {
+pub fn run(seed: u64, planted: Option<Defect>, log: bool) -> Outcome {
     let system = System::of_seed(seed);
     planted.into_iter().for_each(|bug| system.sim.plant(bug));
     let model = Rc::new(Model::new(log));

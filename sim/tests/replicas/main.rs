@@ -49,7 +49,7 @@ use daos_xstream::{
     Bug, Clock, Env, IoBuffer, Media,
     rpc::{Endpoint, EndpointConfig, Status},
 };
-use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
+use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation, seeds_of};
 use uuid::Uuid;
 
 use admin::ordinal_of;
@@ -373,7 +373,7 @@ fn lose_one(seed: u64, engines: usize) -> (System, Rc<Told>, usize) {
 
 #[test]
 fn a_lost_engine_is_served_from_its_copy() {
-    for seed in 0..6 {
+    for seed in seeds_of(0..6) {
         let (system, told, lost) = lose_one(seed, ENGINES);
         system.run(Duration::from_secs(12));
         assert!(system.primaries().iter().all(|primary| primary.is_some_and(|rank| rank != lost)));
@@ -384,7 +384,7 @@ fn a_lost_engine_is_served_from_its_copy() {
 /// Each engine is lost in turn, and comes back. Then it has what was written meanwhile, and serves again.
 #[test]
 fn an_engine_that_returns_gets_what_it_has_missed() {
-    for seed in 0..6 {
+    for seed in seeds_of(0..6) {
         println!("seed {seed}");
         let system = System::new(seed, ENGINES);
         let told = begin_writing(&system);
@@ -413,7 +413,7 @@ fn an_engine_that_returns_gets_what_it_has_missed() {
 /// An engine stands still until another storage is about to serve. What it cannot write any more is no failure of its media.
 #[test]
 fn who_has_lost_his_turn_refuses_nobody_for_good() {
-    for seed in 0..8 {
+    for seed in seeds_of(0..8) {
         println!("seed {seed}");
         let system = System::new(seed, ENGINES);
         let told = begin_writing(&system);
@@ -431,7 +431,7 @@ fn who_has_lost_his_turn_refuses_nobody_for_good() {
 /// With two copies two engines may be lost, at once or one after the other. Those that hold the copies of one are the worst.
 #[test]
 fn two_copies_survive_two_losses() {
-    for seed in 0..4 {
+    for seed in seeds_of(0..4) {
         println!("seed {seed}");
         let system = System::with_copies(seed, 5, 2);
         let told = begin_writing(&system);
@@ -458,7 +458,7 @@ fn two_copies_survive_two_losses() {
 /// An administrator gives up an engine while another one is about to serve what it had.
 #[test]
 fn what_is_copied_is_never_given_up() {
-    for seed in 0..6 {
+    for seed in seeds_of(0..6) {
         let (system, told, lost) = lose_one(seed, ENGINES);
         assert_eq!(system.give_up(lost), 0);
         system.run(Duration::from_secs(10));
@@ -470,7 +470,7 @@ fn what_is_copied_is_never_given_up() {
 /// the copy.
 #[test]
 fn an_empty_disk_is_no_copy() {
-    for seed in 0..4 {
+    for seed in seeds_of(0..4) {
         println!("seed {seed}");
         let system = System::new(seed, 5);
         let told = begin_writing(&system);
@@ -492,7 +492,7 @@ fn an_empty_disk_is_no_copy() {
 /// An engine is lost, and one that has taken over from it starts again. It has the only complete replica of some vpools.
 #[test]
 fn the_last_complete_replica_serves_again_after_a_restart() {
-    for seed in 0..4 {
+    for seed in seeds_of(0..4) {
         let (system, told, first) = lose_one(seed, 5);
         system.run(Duration::from_secs(12));
         let second = system.primaries()[first * CORES as usize].expect("another replica serves");
@@ -518,7 +518,7 @@ fn failed_over(seed: u64) -> (System, Rc<Told>, usize, usize) {
 /// An engine is lost, and then one that has taken over from it. What only that one had is gone, and an administrator hears it. Both begin anew.
 #[test]
 fn engines_that_are_lost_with_all_replicas_of_a_vpool_begin_anew() {
-    for seed in 0..4 {
+    for seed in seeds_of(0..4) {
         let (system, told, first, second) = failed_over(seed);
         system.run(Duration::from_secs(1));
         println!("engine {second} is lost, too");
@@ -606,7 +606,7 @@ fn files_of(system: &System, ranks: Range<usize>, role: Role, end: &str) -> Vec<
 #[test]
 fn what_decays_is_mended_from_the_copy() {
     const BYTES: usize = 3 << 20;
-    for seed in 0..4 {
+    for seed in seeds_of(0..4) {
         let system = System::new(seed, ENGINES);
         system.do_task(|_, service| make(service));
         let bytes: Vec<u8> = (0..BYTES).map(|at| (at * at / 999) as u8).collect();
@@ -688,7 +688,7 @@ fn survives_decay(seed: u64, files: &[&str], bug: Option<Bug>) -> bool {
 
 #[test]
 fn what_decays_in_a_copy_is_found_before_it_serves() {
-    assert!((0..4).all(|seed| survives_decay(seed, &["/blocks", "/heap"], None)));
+    assert!(seeds_of(0..4).all(|seed| survives_decay(seed, &["/blocks", "/heap"], None)));
     let noticed = (0..10).find(|seed| !survives_decay(*seed, &["/blocks"], Some(Bug::ForgottenDecay)));
     assert!(noticed.is_some(), "nobody notices copies that have decayed");
 }
@@ -696,7 +696,7 @@ fn what_decays_in_a_copy_is_found_before_it_serves() {
 /// An engine is lost, and does not return. After a while another one has a copy, too. Then the one that has taken over may be lost.
 #[test]
 fn who_does_not_return_is_copied_elsewhere() {
-    for seed in 0..2 {
+    for seed in seeds_of(0..2) {
         let (system, told, _, second) = failed_over(seed);
         system.run(Duration::from_secs(630));
         println!("engine {second} is lost, too");
@@ -709,7 +709,7 @@ fn who_does_not_return_is_copied_elsewhere() {
 /// An engine cannot open what it has stored. Its copy serves until that is mended.
 #[test]
 fn a_damaged_storage_is_served_from_its_copy() {
-    for seed in 0..4 {
+    for seed in seeds_of(0..4) {
         println!("seed {seed}");
         let system = System::new(seed, ENGINES);
         let told = begin_writing(&system);
@@ -742,7 +742,7 @@ fn lost_within_a_moment(seed: u64, bug: Option<Bug>, faults: impl Fn(&System, us
 
 /// The faults as they are survived, and with a planted bug, which must be noticed: something is lost, or cannot be served.
 fn check_rule(bug: Bug, faults: impl Fn(&System, usize, usize)) {
-    assert!((0..4).all(|seed| lost_within_a_moment(seed, None, &faults) == 0), "nothing is lost");
+    assert!(seeds_of(0..4).all(|seed| lost_within_a_moment(seed, None, &faults) == 0), "nothing is lost");
     let is_survived = |seed: &u64| {
         let lost = AssertUnwindSafe(|| lost_within_a_moment(*seed, Some(bug), &faults));
         catch_unwind(lost).is_ok_and(|lost| lost == 0)

@@ -1,6 +1,7 @@
 //! An administrator stops engines, sets the repair delay, and watches the vpools.
 
 use daos_xstream::both;
+use daos_xstream_sim::seeds_of;
 
 use super::{parity::Coded, *};
 
@@ -21,7 +22,7 @@ fn with_pool(engines: usize, copies: u8) -> System {
 /// The administrator tries the next engine as soon as the last one is started. Only the leader's refusals keep the data available.
 #[test]
 fn engines_restart_one_by_one_while_clients_write() {
-    for seed in 0..2 {
+    for seed in seeds_of(0..2) {
         let system = System::new(seed, ENGINES);
         let (told, mut refusals) = (begin_writing(&system), 0);
         for rank in 0..ENGINES {

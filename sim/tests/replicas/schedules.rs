@@ -31,7 +31,7 @@ fn an_engine_that_is_away_keeps_its_place() {
 /// Schedule 9. One engine is lost, and later all others lose power. The first one returns with them, and lacks what came meanwhile.
 #[test]
 fn after_a_loss_of_all_power_who_left_last_has_everything() {
-    for seed in 0..3 {
+    for seed in seeds_of(0..3) {
         let (system, told, first, _) = failed_over(seed);
         system.run(Duration::from_secs(1));
         assert!(system.vpools().iter().all(|vpool| !vpool.in_sync.contains(&(first as u32))));
@@ -47,7 +47,7 @@ fn after_a_loss_of_all_power_who_left_last_has_everything() {
 #[test]
 fn a_snapshot_has_no_effect_without_its_cause() {
     const CHAIN: u64 = 1000;
-    for seed in 0..4 {
+    for seed in seeds_of(0..4) {
         let system = System::new(seed, ENGINES);
         system.do_task(|_, service| make(service));
         system.do_task(async |_, service| {

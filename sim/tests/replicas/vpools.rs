@@ -9,6 +9,7 @@ use daos_dsm_service::Target;
 use daos_dsr::client::{Condition, ContainerEpochs};
 use daos_types::Epoch;
 use daos_xstream::{CoreId, Rng, Spawn, submit_to};
+use daos_xstream_sim::seeds_of;
 
 use super::{table::check_with_canary, *};
 
@@ -219,7 +220,7 @@ fn only_the_participant_says_that_its_part_was_applied() {
 
 #[test]
 fn transfers_stay_whole_while_vpools_stop_at_random() {
-    for seed in 0..6 {
+    for seed in seeds_of(0..6) {
         let (system, bank) = bank(seed, None);
         let (stops, made) = (Rc::new(Cell::new(false)), Rc::new(Cell::new(0)));
         for _ in 0..4 {

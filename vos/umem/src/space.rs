@@ -186,11 +186,6 @@ impl SpaceMap {
         Ok(heap.get(self.root)?.used)
     }
 
-    /// Blocks freed by transactions that are not durable yet.
-    pub fn settling_blocks(&self) -> u64 {
-        self.settling.iter().map(|(_, extent)| extent.count).sum()
-    }
-
     /// The first position whose persistence would give blocks back, if any are waiting for one.
     pub fn settles_at(&self) -> Option<Sealed> {
         self.settling.front().map(|&(sealed, _)| sealed)

@@ -52,9 +52,4 @@ impl LocalOptions {
                 ))
             })
     }
-
-    /// Bytes of shared memory that one client can make the engine hold.
-    pub fn client_bytes_max(&self) -> Result<u64, FabricError> {
-        Ok(self.layout()?.bytes())
-    }
 }

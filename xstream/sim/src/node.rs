@@ -154,18 +154,6 @@ impl Node {
         life.cores[core as usize].spawn(&self.world, Class::Service, "main", task);
     }
 
-    /// Adds a process to this node's machine, with a network address of its own. It sees this folder of the disk, and nothing else of it. It
-    /// dies with this one.
-    pub fn add_process(&self, cores: u32, folder: &str) -> Self {
-        let number = self.world.nodes.borrow().len() as u32;
-        let state = Rc::new(NodeState::beside(&self.state, number, cores, folder));
-        self.state.guests.borrow_mut().push(state.clone());
-        self.world.nodes.borrow_mut().push(state.clone());
-        let node = Self { world: self.world.clone(), state };
-        node.restart();
-        node
-    }
-
     /// Kills the node, now. Nothing of it runs again until [`restart`](Self::restart).
     pub fn kill(&self, loss: Loss) {
         self.state.kill(&self.world, loss);

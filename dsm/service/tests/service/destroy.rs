@@ -26,7 +26,7 @@ use daos_xstream::{
     rpc::{Endpoint, EndpointConfig, Status},
     submit_to,
 };
-use daos_xstream_sim::{Config, Loss, SimEnv};
+use daos_xstream_sim::{Config, Loss, SimEnv, seeds_of};
 
 const KEYS: u32 = 200;
 const TARGETS: u32 = 2;
@@ -349,7 +349,7 @@ fn hasty(client: &crate::common::Client) -> Caller<SimEnv> {
 /// no such container"; and if somebody had made another one of that label, it destroyed that.
 #[test]
 fn a_repeated_destruction_by_label_means_the_same_container() {
-    for seed in 0..12 {
+    for seed in seeds_of(0..12) {
         let cluster = Cluster::with(seed, slow());
         let anew = seed % 2 == 0;
         cluster.run(&cluster.client(), move |client| async move {
@@ -387,7 +387,7 @@ fn a_repeated_destruction_by_label_means_the_same_container() {
 /// The same, of pools.
 #[test]
 fn a_repeated_destruction_of_a_pool_by_label_means_the_same_pool() {
-    for seed in 0..12 {
+    for seed in seeds_of(0..12) {
         let cluster = Cluster::with(seed, slow());
         let anew = seed % 2 == 0;
         cluster.run(&cluster.client(), move |client| async move {

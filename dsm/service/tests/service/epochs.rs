@@ -6,7 +6,7 @@ use crate::common::{Cluster, get, put};
 use daos_dsm::client::{ContainerHandle, DsmError, OpenOptions};
 use daos_types::{Epoch, EpochRange};
 use daos_xstream::{Clock, Either, Env, join_all, race, rpc::Status};
-use daos_xstream_sim::{Config, Loss};
+use daos_xstream_sim::{Config, Loss, seeds_of};
 
 fn status<T>(result: Result<T, DsmError>) -> Option<Status> {
     result.err().map(|error| error.status())
@@ -251,7 +251,7 @@ fn conflicting_epochs_are_refused_and_several_containers_commit_together() {
 /// Connections break all the time: every call is repeated until it succeeds, and nothing is done twice or half.
 #[test]
 fn work_goes_on_over_a_network_that_loses_connections() {
-    for seed in 0..6 {
+    for seed in seeds_of(0..6) {
         let cluster = Cluster::with(seed, Config { connection_loss_ppm: 10_000, ..Config::default() });
         cluster.run(&cluster.client(), |client| async move {
             client.make().await;

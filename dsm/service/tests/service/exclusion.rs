@@ -8,7 +8,7 @@ use daos_dsm::{
 };
 use daos_types::Epoch;
 use daos_xstream::{Bug, Clock, Env};
-use daos_xstream_sim::Loss;
+use daos_xstream_sim::{Loss, seeds_of};
 
 use crate::{
     common::{label, name},
@@ -21,7 +21,7 @@ const LEASE_OVER: Duration = Duration::from_secs(3);
 /// An engine dies. The others go on within a few seconds, and what it has to know waits for its return.
 #[test]
 fn an_engine_that_is_gone_holds_up_nobody() {
-    for seed in 0..8 {
+    for seed in seeds_of(0..8) {
         let system = Engines::new(seed);
         let client = system.sim.add_node(1);
         let service = system.client(&client.env(0));
@@ -80,7 +80,7 @@ fn an_engine_that_is_gone_holds_up_nobody() {
 /// An engine dies while the leader asks it, and is back at once. Nobody waits for what its former life would have answered.
 #[test]
 fn an_engine_that_is_back_at_once_holds_up_nobody() {
-    for seed in 0..8 {
+    for seed in seeds_of(0..8) {
         let system = Engines::new(seed);
         let client = system.sim.add_node(1);
         let service = system.client(&client.env(0));
@@ -192,7 +192,7 @@ fn served_after_the_end(seed: u64, bug: Option<Bug>) -> bool {
 /// A handle was closed, and an engine could not be told. It serves nobody by then.
 #[test]
 fn nobody_serves_after_his_lease() {
-    for seed in 0..6 {
+    for seed in seeds_of(0..6) {
         assert!(!served_after_the_end(seed, None), "seed {seed}");
         assert!(served_after_the_end(seed, Some(Bug::ForgottenLease)), "seed {seed}: the check sees nothing");
     }
@@ -201,7 +201,7 @@ fn nobody_serves_after_his_lease() {
 /// A whole engine stands still for longer than its lease, and goes on as if nothing had been. Its clients do, too.
 #[test]
 fn a_frozen_engine_comes_back() {
-    for seed in 0..6 {
+    for seed in seeds_of(0..6) {
         let system = Engines::new(seed);
         let client = system.sim.add_node(1);
         let service = system.client(&client.env(0));
@@ -229,7 +229,7 @@ fn a_frozen_engine_comes_back() {
 /// The leader dies while it closes a handle, and whoever asked for that dies with it. The handle's user lives, and has been told that it is closed.
 #[test]
 fn a_close_that_a_leader_began_is_finished_by_the_next() {
-    for seed in 0..6 {
+    for seed in seeds_of(0..6) {
         let system = Engines::new(seed);
         let [user, admin, witness] = [(); 3].map(|()| system.sim.add_node(1));
         let service = system.client(&user.env(0));

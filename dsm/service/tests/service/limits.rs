@@ -8,7 +8,7 @@ use daos_dsm::{
 use daos_dsm_service::Limits;
 use daos_types::Epoch;
 use daos_xstream::{both, join_all, rpc::Status};
-use daos_xstream_sim::Loss;
+use daos_xstream_sim::{Loss, seeds_of};
 
 fn refused<T>(result: Result<T, DsmError>) -> bool {
     matches!(result, Err(DsmError::Refused { status: Status::LIMIT_REACHED, .. }))
@@ -70,7 +70,7 @@ fn a_pool_holds_so_much_of_each_kind_and_no_more() {
 /// there are.
 #[test]
 fn pools_that_are_being_made_have_their_label_and_bytes() {
-    for seed in 0..12 {
+    for seed in seeds_of(0..12) {
         let mut cluster = Cluster::new(seed);
         cluster.config.bytes = 3 * POOL_BYTES;
         cluster.restart(Loss::Process);

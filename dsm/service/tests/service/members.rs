@@ -17,7 +17,7 @@ use daos_xstream::{
     Clock, Env, Media,
     rpc::{Endpoint, EndpointConfig, Status},
 };
-use daos_xstream_sim::{Loss, SimEnv};
+use daos_xstream_sim::{Loss, SimEnv, seeds_of};
 use uuid::Uuid;
 
 use crate::common::{at, kv, label};
@@ -46,7 +46,7 @@ async fn wait(env: &SimEnv, time: Duration) {
 /// Whom an administrator has excluded stays out, whoever leads and however often it starts. Then it comes back with what it holds.
 #[test]
 fn an_excluded_engine_stays_out_until_it_is_wanted() {
-    for seed in 0..6 {
+    for seed in seeds_of(0..6) {
         let system = Engines::new(seed);
         let client = system.sim.add_node(1);
         let service = system.client(&client.env(0));
@@ -112,7 +112,7 @@ fn an_excluded_engine_stays_out_until_it_is_wanted() {
 /// The storage of an engine is lost. An empty one takes its rank, and its part in the metadata.
 #[test]
 fn an_empty_engine_takes_the_place_of_a_lost_one() {
-    for seed in 0..6 {
+    for seed in seeds_of(0..6) {
         let system = Engines::new(seed);
         let client = system.sim.add_node(1);
         let lost = system.followers()[0];
@@ -181,7 +181,7 @@ async fn get_or_error(io: &ObjectIo<SimEnv>, ordinal: u32) -> Result<(), DsmErro
 /// The maps say who is missing. Clients that know an older one go on.
 #[test]
 fn maps_say_who_is_missing() {
-    for seed in 0..6 {
+    for seed in seeds_of(0..6) {
         let system = Engines::new(seed);
         let client = system.sim.add_node(1);
         let service = system.client(&client.env(0));
@@ -215,7 +215,7 @@ fn maps_say_who_is_missing() {
 /// A revocation is told when all engines know it. One that was not there knows it before it serves.
 #[test]
 fn whose_keys_are_revoked_is_known_wherever_somebody_serves() {
-    for seed in 0..6 {
+    for seed in seeds_of(0..6) {
         let system = Engines::new(seed);
         let client = system.sim.add_node(1);
         let away = system.followers()[0];
@@ -251,7 +251,7 @@ fn whose_keys_are_revoked_is_known_wherever_somebody_serves() {
 /// all, they agree on nothing of their own any more, and get new copies.
 #[test]
 fn one_that_is_left_goes_on_alone() {
-    for seed in 0..8 {
+    for seed in seeds_of(0..8) {
         let system = Engines::new(seed);
         let client = system.sim.add_node(1);
         let service = system.client(&client.env(0));

@@ -10,7 +10,7 @@ use daos_dsm::{
 };
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Clock, Env, IoBuffer, rpc::Status};
-use daos_xstream_sim::{Config, Loss, SimEnv};
+use daos_xstream_sim::{Config, Loss, SimEnv, seeds_of};
 
 fn pattern(length: usize, seed: u8) -> Vec<u8> {
     (0..length).map(|index| (index as u32).wrapping_mul(2_654_435_761).to_be_bytes()[0] ^ seed).collect()
@@ -252,7 +252,7 @@ fn what_cannot_be_is_refused_with_a_reason() {
 /// Bulk data over connections that break, with a power failure after the flush: every byte is there.
 #[test]
 fn flushed_bulk_data_survives() {
-    for seed in 0..4 {
+    for seed in seeds_of(0..4) {
         let cluster = Cluster::with(seed, Config { connection_loss_ppm: 5_000, ..Config::default() });
         let client = cluster.client();
         cluster.run(&client, |client| async move {

@@ -10,7 +10,7 @@ use daos_dsm::{
     },
 };
 use daos_xstream::{Bug, Clock, Env, IoBuffer, join_all, rpc::Status};
-use daos_xstream_sim::{Loss, SimEnv};
+use daos_xstream_sim::{Loss, SimEnv, seeds_of};
 
 use crate::{
     common::{Client, Cluster, array, at, document, kv},
@@ -44,7 +44,7 @@ async fn fill(io: &ObjectIo<SimEnv>, target: u32, object: u64) -> u64 {
 
 #[test]
 fn writers_get_the_quota_and_little_more() {
-    for seed in 0..12 {
+    for seed in seeds_of(0..12) {
         let (cluster, writers) = (Cluster::new(seed), 1 + seed % 4);
         cluster.run(&cluster.client(), move |client| async move {
             make_limited(&client).await;

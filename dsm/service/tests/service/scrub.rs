@@ -11,7 +11,7 @@ use daos_dsm_service::{ScrubConfig, ScrubUsage, ServiceConfig, Target};
 use daos_types::Epoch;
 use daos_vos::ScrubRate;
 use daos_xstream::{Bug, Clock, Env, WallTime};
-use daos_xstream_sim::{Config, Loss, SimEnv, Simulation};
+use daos_xstream_sim::{Config, Loss, SimEnv, Simulation, seeds_of};
 
 const TARGETS: u32 = 2;
 const VALUES: u32 = 24;
@@ -62,7 +62,7 @@ fn start_when_due(cluster: &Cluster) {
 /// A byte of a value changed on a disk that stood still, and nobody was to know before the value was read.
 #[test]
 fn damage_is_found_while_others_are_served() {
-    for seed in 0..8 {
+    for seed in seeds_of(0..8) {
         let cluster = cluster(seed, RATE);
         let client = cluster.client();
         let epoch = cluster.run(&client, |client| async move { fill(&client).await });
@@ -193,7 +193,7 @@ fn the_rate_is_kept_and_used() {
 /// access fails, and a pool that is made later is scrubbed.
 #[test]
 fn a_pass_is_given_up_when_its_pool_goes() {
-    for seed in 0..8 {
+    for seed in seeds_of(0..8) {
         let cluster = cluster(seed, 200);
         let client = cluster.client();
         cluster.run(&client, |client| async move { fill(&client).await });

@@ -21,7 +21,7 @@ use daos_xstream::{
     Bug, Clock, Either, Env, race,
     rpc::{Call, Opcode, Status},
 };
-use daos_xstream_sim::{Config, Loss};
+use daos_xstream_sim::{Config, Loss, seeds_of};
 use uuid::Uuid;
 
 /// A disk so slow that whoever asks meanwhile is answered before something is durable, if he is answered too early.
@@ -41,7 +41,7 @@ fn status<T>(result: Result<T, DsmError>) -> Option<Status> {
 /// After a loss of power the handle was open again, with its hold, and its user thought it closed.
 #[test]
 fn a_repeated_close_is_answered_when_the_first_is_settled() {
-    for seed in 0..30 {
+    for seed in seeds_of(0..30) {
         let cluster = Cluster::with(seed, slow());
         let client = cluster.client();
         let packed = cluster.run(&client, |client| async move {
@@ -82,7 +82,7 @@ fn a_repeated_close_is_answered_when_the_first_is_settled() {
 /// A container was listed while its making was still being written to the log; after a loss of power it was not there.
 #[test]
 fn what_is_listed_is_there_for_good() {
-    for seed in 0..12 {
+    for seed in seeds_of(0..12) {
         let cluster = Cluster::with(seed, slow());
         let client = cluster.client();
         let maker = cluster.client();
@@ -158,7 +158,7 @@ fn a_repeated_close_asks_no_other_pool() {
 /// being removed: after a loss of power the pool was back.
 #[test]
 fn a_pool_that_is_not_listed_any_more_is_gone_for_good() {
-    for seed in 0..12 {
+    for seed in seeds_of(0..12) {
         let cluster = Cluster::with(seed, slow());
         let client = cluster.client();
         cluster.run(&client, move |client| async move {
@@ -190,7 +190,7 @@ fn a_pool_that_is_not_listed_any_more_is_gone_for_good() {
 /// it, durably, belonged to nobody after a loss of power. It was never discarded, and a later commit made it visible.
 #[test]
 fn a_target_hears_of_a_handle_when_it_is_settled() {
-    for seed in 0..30 {
+    for seed in seeds_of(0..30) {
         let cluster = Cluster::with(seed, slow());
         let client = cluster.client();
         cluster.run(&client, |client| async move {

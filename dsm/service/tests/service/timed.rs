@@ -12,7 +12,7 @@ use daos_dsm::{
 };
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Clock, Env, IoBuffer, rpc::Status};
-use daos_xstream_sim::{Loss, SimEnv};
+use daos_xstream_sim::{Loss, SimEnv, seeds_of};
 
 pub async fn make(client: &Client, properties: ContainerProperties) {
     client.make().await;
@@ -118,7 +118,7 @@ fn writers_send_no_epochs_and_commit_nothing() {
 /// A lock file with `O_EXCL`: the answer was lost, the repetition heard "exists", and nobody ever had the lock.
 #[test]
 fn a_repeated_change_gets_the_answer_of_the_first_time() {
-    for seed in 0..30 {
+    for seed in seeds_of(0..30) {
         let cluster = Cluster::new(seed);
         let client = cluster.client();
         cluster.run(&client, |client| async move { make(&client, ContainerProperties::default()).await });
@@ -183,7 +183,7 @@ fn conditions_are_checked_in_the_step_of_the_change() {
 /// Moves a token between two targets again and again while the engine dies: it is always in one place.
 #[test]
 fn a_transaction_over_two_targets_is_never_seen_by_half() {
-    for seed in 0..40 {
+    for seed in seeds_of(0..40) {
         let cluster = Cluster::new(seed);
         let (mover, reader) = (cluster.client(), cluster.client());
         cluster.run(&mover, |client| async move {

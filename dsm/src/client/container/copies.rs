@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use daos_types::Epoch;
-use daos_xstream::{Bug, Clock, Env, Time, rpc::Status};
+use daos_xstream::{Bug, Clock, Env, Time, boxed, rpc::Status};
 
 use super::{ContainerHandle, DsmError};
 use crate::rpc::{
@@ -88,6 +88,7 @@ impl<E: Env> ContainerHandle<E> {
     }
 
     /// The same for a request about an object. Refuses one that `changes` a copy.
+    #[boxed]
     pub(in crate::client) async fn epoch_to_read(&self, changes: bool) -> Result<Option<Epoch>, DsmError> {
         match self.shown().await? {
             Some(_) if changes => {

@@ -29,7 +29,7 @@ impl<E: Env> ObjectIo<E> {
     ) -> Result<NamesPage, DsmError> {
         let request = encode(&NamesRequest { epochs, anchor });
         let encode = |body: &mut Vec<u8>, _| body.extend_from_slice(&request);
-        Ok(decode(self.exchange(at, procedure::CHANGED_NAMES, None, encode).await.1?.body())?)
+        Ok(decode(self.exchange(at, procedure::CHANGED_NAMES, None, &encode).await.1?.body())?)
     }
 
     /// The next records that differ between two epochs on the target of `at`. What is done is taken from `parts`. Values that are
@@ -50,7 +50,7 @@ impl<E: Env> ObjectIo<E> {
         let request = encode(&DifferencesRequest { epochs, among, value_bytes_max, parts: asked });
         let encode = |body: &mut Vec<u8>, _| body.extend_from_slice(&request);
         let page: DifferencesPage =
-            decode(self.exchange(at, procedure::DIFFERENCES, None, encode).await.1?.body())?;
+            decode(self.exchange(at, procedure::DIFFERENCES, None, &encode).await.1?.body())?;
         let resumed = match page.resume {
             Resume::Unchanged => None,
             Resume::BehindLast => page.differences.last().map(Difference::end),

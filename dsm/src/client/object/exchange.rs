@@ -1,7 +1,7 @@
 //! One request to a target: it is repeated until it is answered, and follows the pool map meanwhile.
 
 use daos_xstream::{
-    Access, Address, Env, IoBuffer, PeerId, RemoteBuffer,
+    Access, Address, Env, IoBuffer, PeerId, RemoteBuffer, boxed,
     rpc::{Call, Opcode, OrderedCall, Reply, RpcError, Status},
 };
 
@@ -25,10 +25,10 @@ impl<E: Env> ObjectIo<E> {
         mut at: ObjectAddress,
         procedure: u8,
         mut bulk: Option<(IoBuffer, Access)>,
-        encode: impl Fn(&mut Vec<u8>, Option<RemoteBuffer>),
+        encode: &dyn Fn(&mut Vec<u8>, Option<RemoteBuffer>),
     ) -> (Option<IoBuffer>, Result<Reply, DsmError>) {
         if self.container.pool().map().targets().len() <= at.ordinal as usize {
-            match Box::pin(self.learn_growth(at)).await {
+            match self.learn_growth(at).await {
                 Ok(ordinal) => at.ordinal = ordinal,
                 Err(error) => return (bulk.map(|(buffer, _)| buffer), Err(error)),
             }
@@ -36,7 +36,7 @@ impl<E: Env> ObjectIo<E> {
         let changes = procedure::changes(procedure);
         let mut shown = None;
         if self.container.may_be_copy() {
-            match Box::pin(self.container.epoch_to_read(changes)).await {
+            match self.container.epoch_to_read(changes).await {
                 Ok(epoch) => {
                     shown = epoch.filter(|_| {
                         matches!(procedure, procedure::FETCH | procedure::QUERY | procedure::ENUMERATE)
@@ -184,7 +184,7 @@ impl<E: Env> ObjectIo<E> {
         let peer = match self.shared.ways.peer(ordinal as usize) {
             Some(peer) => peer,
             None => {
-                let peer = Box::pin(self.connect(ordinal, target)).await?;
+                let peer = self.connect(ordinal, target).await?;
                 self.shared.ways.connected(ordinal as usize, peer);
                 peer
             }
@@ -193,6 +193,7 @@ impl<E: Env> ObjectIo<E> {
     }
 
     /// Whether a target is elsewhere by now, whose media have failed: another engine may serve what it had.
+    #[boxed]
     async fn has_moved(&self, ordinal: u32, error: &RpcError) -> bool {
         if !matches!(error, RpcError::Refused { status: Status::MEDIA_FAILED | Status::READ_ONLY, .. }) {
             return false;
@@ -214,6 +215,7 @@ impl<E: Env> ObjectIo<E> {
 
     /// After trouble with a target: tells the service that this handle's owner lives, and looks at the pool map. Trouble
     /// with the service is left to the next attempt.
+    #[boxed]
     async fn look_around(&self, at: ObjectAddress) -> Result<(), DsmError> {
         match self.container.epoch_query().await {
             Ok(_) => {}

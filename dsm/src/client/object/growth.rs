@@ -1,7 +1,7 @@
 //! Objects whose vpools are not in this client's map: the pool has grown, or it lacks their [level](crate::levels).
 
 use daos_types::ObjectId;
-use daos_xstream::Env;
+use daos_xstream::{Env, boxed};
 
 use super::{DsmError, ObjectAddress, ObjectIo};
 use crate::access::Capabilities;
@@ -15,6 +15,7 @@ impl<E: Env> ObjectIo<E> {
     /// Gets the map that has the vpools of an object, and says that the caller's is stale. A writer has their level made if need be.
     ///
     /// For a reader, nothing of a missing level was ever written. It gets the ordinal of another vpool, which says just that.
+    #[boxed]
     pub(super) async fn learn_growth(&self, at: ObjectAddress) -> Result<u32, DsmError> {
         let (pool, level) = (self.container.pool(), self.container.level_of((self.failures)(at.object)));
         let mut map = pool.refresh_map().await?;

@@ -57,7 +57,7 @@ impl<E: Env> ObjectIo<E> {
     pub async fn write_staged(&self, staged: StagedWrite) -> Result<(), DsmError> {
         let StagedWrite { at, epoch, body, data } = staged;
         self.check_held(epoch)?;
-        self.exchange(at, procedure::UPDATE_STAGED, Some((data, Access::Read)), encode(&body))
+        self.exchange(at, procedure::UPDATE_STAGED, Some((data, Access::Read)), &encode(&body))
             .await
             .1
             .map(drop)

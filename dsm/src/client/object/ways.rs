@@ -13,7 +13,9 @@ use std::{
     time::Duration,
 };
 
-use daos_xstream::{Bug, Class, Clock, Either, Env, FabricError, PeerId, Spawn, Time, race, rpc::RpcError};
+use daos_xstream::{
+    Bug, Class, Clock, Either, Env, FabricError, PeerId, Spawn, Time, boxed, race, rpc::RpcError,
+};
 
 use super::ObjectIo;
 use crate::pool_map::{PoolMap, Target};
@@ -127,6 +129,7 @@ impl<E: Env> ObjectIo<E> {
     }
 
     /// Connects to a target. Fails as soon as it is elsewhere: where an engine has ended nobody says so.
+    #[boxed]
     pub(super) async fn connect(&self, ordinal: u32, target: &Target) -> Result<PeerId, RpcError> {
         let (caller, clock) = (self.container.caller(), self.env().clock());
         let addresses = caller.usable(target.id.rank, &target.addresses);
@@ -170,6 +173,7 @@ impl<E: Env> ObjectIo<E> {
     }
 
     /// Ends calls to targets that say nothing and are served elsewhere by now. Returns once nobody waits.
+    #[boxed]
     async fn watch(&self) {
         let (ways, clock) = (&self.shared.ways, self.env().clock());
         let (mut before, mut silent_since): (Vec<(usize, u32)>, _) = Default::default();

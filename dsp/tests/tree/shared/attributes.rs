@@ -3,6 +3,7 @@
 use daos_dsp::{FileOptions, FsError, Presence, Seek, SetAttributes, errno};
 use daos_dsr::class::{S1, S2};
 use daos_xstream::IoBuffer;
+use daos_xstream_sim::seeds_of;
 
 use super::cluster::{Cluster, attributes};
 
@@ -86,7 +87,7 @@ fn a_directory_hands_on_what_it_was_given() {
 #[test]
 fn gaps_are_found_where_they_are() {
     const BYTES_MAX: usize = 3 << 20;
-    for seed in 0..12 {
+    for seed in seeds_of(0..12) {
         let cluster = Cluster::formatted(seed, 3, seed % 3 > 0);
         cluster.run(&cluster.client(), move |tree| async move {
             let file = tree.fs.create("/f", attributes()).await.expect("made");

@@ -4,7 +4,7 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsp::FileLock;
 use daos_xstream::Bug;
-use daos_xstream_sim::Loss;
+use daos_xstream_sim::{Loss, seeds_of};
 
 use super::cluster::{Cluster, attributes};
 
@@ -17,7 +17,7 @@ fn lock(owner: u64, (first, last): (u64, u64), exclusive: bool) -> FileLock {
 /// A lock keeps others out while its holder lives, also over a restart of the engine, and no longer.
 #[test]
 fn a_lock_ends_with_its_holder_and_not_with_the_engine() {
-    for seed in 0..6 {
+    for seed in seeds_of(0..6) {
         let cluster = Cluster::new(seed, 2);
         cluster.run(&cluster.client(), |tree| async move {
             tree.fs.create("/f", attributes()).await.expect("made").close().await.expect("closed");

@@ -21,7 +21,7 @@ use cluster::{Cluster, attributes, names};
 use daos_dsp::{FileType, FsError, SetAttributes, errno};
 use daos_types::Epoch;
 use daos_xstream::IoBuffer;
-use daos_xstream_sim::Loss;
+use daos_xstream_sim::{Loss, seeds_of};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -212,7 +212,7 @@ fn a_directory_knows_when_it_has_changed() {
 /// Directories move into each other, files are made in them, and they are removed, all at the same time.
 #[test]
 fn the_tree_stays_a_tree() {
-    for seed in 0..12 {
+    for seed in seeds_of(0..12) {
         let cluster = Cluster::formatted(seed, 2, seed % 2 == 0);
         cluster.run(&cluster.client(), |tree| async move {
             for name in ["/a", "/b", "/c", "/d"] {
@@ -269,7 +269,7 @@ fn the_tree_stays_a_tree() {
 /// Everybody works in a folder of his own and in a common one, and the power fails again and again.
 #[test]
 fn acknowledged_calls_survive_and_none_is_there_by_half() {
-    for seed in 20..30 {
+    for seed in seeds_of(20..30) {
         let cluster = Cluster::formatted(seed, 2, seed % 2 == 0);
         let clients: Vec<_> = (0..3).map(|_| cluster.client()).collect();
         let done = Rc::new(Cell::new(0));

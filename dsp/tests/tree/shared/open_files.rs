@@ -6,7 +6,7 @@ use daos_dsp::{FsError, SetAttributes, errno, layout};
 use daos_dsr::client::{Anchor, Container, Document, ObjectList};
 use daos_types::{Epoch, ObjectType};
 use daos_xstream::IoBuffer;
-use daos_xstream_sim::{Loss, Node};
+use daos_xstream_sim::{Loss, Node, seeds_of};
 
 use super::cluster::{Cluster, Tree, attributes};
 
@@ -164,7 +164,7 @@ fn who_has_a_file_open_works_on_in_it() {
 /// A crash may forget what was opened a moment ago. A clean stop must not: stand-ins stop so when the engine is back.
 #[test]
 fn a_clean_stop_forgets_no_open_file() {
-    for seed in 120..128 {
+    for seed in seeds_of(120..128) {
         let cluster = Cluster::new(seed, 2);
         cluster.run(&cluster.client(), |tree| async move {
             tree.fs.create("/f", attributes()).await.expect("made").close().await.expect("closed");
@@ -248,7 +248,7 @@ fn a_file_without_a_name_lasts_until_it_is_closed() {
 /// Some open and close a file all the time while it is moved to and fro, and removed in the end.
 #[test]
 fn a_file_that_moves_is_found() {
-    for seed in 100..108 {
+    for seed in seeds_of(100..108) {
         let cluster = Cluster::new(seed, 2);
         cluster.run(&cluster.client(), |tree| async move {
             let file = tree.fs.create("/a", attributes()).await.expect("made");

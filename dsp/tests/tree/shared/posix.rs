@@ -6,7 +6,7 @@ use daos_dsp::{Changes, FileType, Kind, NewEntry, RenameMode, Timestamp, errno};
 use daos_dsr::client::{Anchor, Array, Container};
 use daos_types::Epoch;
 use daos_xstream::join_all;
-use daos_xstream_sim::Loss;
+use daos_xstream_sim::{Loss, seeds_of};
 
 use super::cluster::{Cluster, Tree, attributes};
 
@@ -159,7 +159,7 @@ fn holes_take_no_space() {
 /// The unlink changes one vpool, which frees the data afterwards.
 #[test]
 fn the_data_of_a_removed_file_is_freed_although_engines_and_client_die_at_once() {
-    for seed in 2..6 {
+    for seed in seeds_of(2..6) {
         let cluster = Cluster::new(seed, 3);
         let client = cluster.client();
         let object = cluster.run(&client, |tree| async move {

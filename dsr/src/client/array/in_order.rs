@@ -9,7 +9,7 @@
 use std::ops::Range;
 
 use daos_types::Epoch;
-use daos_xstream::{Bug, IoBuffer, both};
+use daos_xstream::{Bug, IoBuffer, both, boxed};
 
 use super::{Array, DsrError, TargetObjects, all, end_of};
 use crate::client::StagedWrite;
@@ -23,6 +23,7 @@ type Cell = (Range<u64>, Option<StagedWrite>);
 impl<T: TargetObjects> Array<T> {
     /// Like [`write`](Self::write), but also returns how many bytes from the start were written. After an error the other bytes are unchanged,
     /// if the error says that [nothing changed](DsrError::nothing_changed).
+    #[boxed]
     pub async fn write_in_order(
         &self,
         epoch: Epoch,

@@ -2,6 +2,7 @@
 
 use daos_dsm::rpc::object::anchor_after;
 use daos_types::{Epoch, KeyOrder};
+use daos_xstream::boxed;
 
 use super::Document;
 use crate::client::{Anchor, DsrError, Enumeration, Listing, Page, TargetObjects, all};
@@ -37,12 +38,14 @@ impl KeysOf<'_> {
 
 impl<T: TargetObjects> Document<T> {
     /// How many shards it has, and which of them holds a dkey.
+    #[boxed]
     pub async fn shards_and_place_of(&self, dkey: &[u8]) -> Result<(u32, u32), DsrError> {
         self.0.learn_layout().await?;
         Ok((self.0.striping().shards(), self.0.striping().shard_of_key(dkey)))
     }
 
     /// Lists keys of one shard, at most `keys_max` at once. Only the last page is empty.
+    #[boxed]
     pub async fn list_shard(
         &self,
         epoch: Epoch,
@@ -74,6 +77,7 @@ impl<T: TargetObjects> Document<T> {
     }
 
     /// The integer dkey, or with `dkey` its akey, that is nearest to one end. With `beyond` only those count that are further from it.
+    #[boxed]
     pub async fn outermost(
         &self,
         epoch: Epoch,

@@ -16,7 +16,7 @@ use daos_dsm::{
     },
 };
 use daos_types::Epoch;
-use daos_xstream::{Env, IoBuffer, rpc::Status};
+use daos_xstream::{Env, IoBuffer, boxed, rpc::Status};
 
 use super::Document;
 use crate::client::{ARRAY_BYTES_MAX, Container, DsrError, ObjectAddress};
@@ -165,6 +165,7 @@ fn is_data(piece: &ReadPiece) -> bool {
 
 impl<E: Env> Document<Container<E>> {
     /// Reads values and records of one dkey; one answer for each, in order. They are of one moment if one request can carry them.
+    #[boxed]
     pub async fn read(
         &self,
         epoch: Epoch,
@@ -256,11 +257,13 @@ impl<E: Env> Document<Container<E>> {
     }
 
     /// The size of the records of an akey; `None` if it holds no array.
+    #[boxed]
     pub async fn record_size(&self, epoch: Epoch, dkey: &[u8], akey: &[u8]) -> Result<Option<u64>, DsrError> {
         Ok(self.read(epoch, dkey, &[Wanted::RecordSize(akey)]).await?[0].record_size())
     }
 
     /// Where an akey has records; `None` if it holds no array.
+    #[boxed]
     pub async fn record_map(
         &self,
         epoch: Epoch,

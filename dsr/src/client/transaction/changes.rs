@@ -12,7 +12,7 @@ use daos_dsm::{
     },
 };
 use daos_types::{Epoch, KEY_BYTES_MAX, ObjectId, ObjectType};
-use daos_xstream::{Env, IoBuffer};
+use daos_xstream::{Env, IoBuffer, boxed};
 
 use super::{ReadScope, Transaction, TransactionState, too_large};
 use crate::{
@@ -230,6 +230,7 @@ impl<E: Env> Transaction<E> {
     }
 
     /// Writes bytes of an array.
+    #[boxed]
     pub async fn write(&self, array: ObjectId, offset: u64, data: &[u8]) -> Result<(), DsrError> {
         let parts = async {
             if data.len() as u64 > REQUEST_DATA_BYTES_MAX {
@@ -256,6 +257,7 @@ impl<E: Env> Transaction<E> {
     }
 
     /// Cuts an array at `size`, or extends it to that with a zero.
+    #[boxed]
     pub async fn set_size(&self, id: ObjectId, size: u64) -> Result<(), DsrError> {
         let changing = self.changing();
         if let Some(last) = size.checked_sub(1) {
@@ -290,6 +292,7 @@ impl<E: Env> Transaction<E> {
     }
 
     /// Changes attribute keys of one distribution key, in order. Refuses records of another size than their array has.
+    #[boxed]
     pub async fn edit(&self, id: ObjectId, dkey: &[u8], edits: &[Edit<'_>]) -> Result<(), DsrError> {
         let parts = async {
             let sizes = Box::pin(self.record_sizes(id, dkey, edits)).await?;

@@ -19,7 +19,7 @@ use std::{
 
 use daos_dsm::rpc::object::{TRANSACT_BYTES_MAX, TRANSACT_PARTS_MAX, Watch, Watched};
 use daos_types::{ObjectId, ObjectType};
-use daos_xstream::{Bug, Clock, Env, Rng, rpc::Status};
+use daos_xstream::{Bug, Clock, Env, Rng, boxed, rpc::Status};
 
 use self::changes::Pending;
 use super::{Container, DsrError, ObjectAddress, TargetObjects, all, index, object::Object};
@@ -150,6 +150,7 @@ impl<E: Env> Transaction<E> {
     }
 
     /// Gives this attempt up, and returns the next one. A random pause comes first, so that rivals do not meet again.
+    #[boxed]
     pub async fn restarted(&self) -> Self {
         self.abort();
         let env = self.targets.io().env();
@@ -239,12 +240,13 @@ impl<E: Env> Transaction<E> {
         scope: ReadScope<'_>,
         read: impl Future<Output = Result<R, X>>,
     ) -> Result<R, X> {
-        Box::pin(self.watch(object, &|object| shards_of(object, &scope))).await?;
+        self.watch(object, &|object| shards_of(object, &scope)).await?;
         let found = read.await?;
-        Box::pin(self.check_watches()).await?;
+        self.check_watches().await?;
         Ok(found)
     }
 
+    #[boxed]
     async fn watch(
         &self,
         id: ObjectId,
@@ -278,6 +280,7 @@ impl<E: Env> Transaction<E> {
         object.repeat(watch_all).await
     }
 
+    #[boxed]
     async fn check_watches(&self) -> Result<(), DsrError> {
         if self.targets.planted(Bug::UncheckedRead) {
             return Ok(());
@@ -297,6 +300,7 @@ impl<E: Env> Transaction<E> {
     }
 
     /// Makes all its changes, or fails with [`DsrError::Conflict`] and makes none. After other errors either may have happened.
+    #[boxed]
     pub async fn commit(&self) -> Result<(), DsrError> {
         self.check_open()?;
         if self.changing.get() > 0 {

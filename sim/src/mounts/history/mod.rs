@@ -14,17 +14,21 @@ use std::{
 };
 
 use daos::{ContainerProperties, DaosError, Epoch, FormatOptions, History, Pool};
-use daos_xstream::{Bug, Clock, Env, Rng};
+use daos_xstream::{
+    Bug, Clock,
+    Defect::{self, Listed},
+    Env, Rng,
+};
 use daos_xstream_sim::{Loss, Node, SimEnv, Stopped};
 
 use super::{FAULTS, HARMLESS_MAX, LIVENESS_MAX, Outcome, Promise, model::Model, system::System};
 
 /// Each planted bug, its name on the command line, and the promise that it must be seen to break.
-pub const CANARIES: [(&str, Bug, Promise); 4] = [
-    ("unnoted-change", Bug::UnnotedChange, Promise::ChangesAreComplete),
-    ("unstopped-freeing", Bug::UnstoppedFreeing, Promise::UndoIsExact),
-    ("unpinned-copy", Bug::UnpinnedCopy, Promise::CopyShowsOneMoment),
-    ("dirty-copy", Bug::DirtyCopy, Promise::CopyShowsOneMoment),
+pub const CANARIES: [(&str, Defect, Promise); 4] = [
+    ("unnoted-change", Listed(Bug::UnnotedChange), Promise::ChangesAreComplete),
+    ("unstopped-freeing", Listed(Bug::UnstoppedFreeing), Promise::UndoIsExact),
+    ("unpinned-copy", Listed(Bug::UnpinnedCopy), Promise::CopyShowsOneMoment),
+    ("dirty-copy", Listed(Bug::DirtyCopy), Promise::CopyShowsOneMoment),
 ];
 
 const SOURCE: &str = "source";
@@ -49,7 +53,7 @@ async fn pause(env: &SimEnv, milliseconds: usize) {
 }
 
 /// Runs a seed. With `log` every call and fault is printed.
-pub fn run(seed: u64, planted: Option<Bug>, log: bool) -> Outcome {
+pub fn run(seed: u64, planted: Option<Defect>, log: bool) -> Outcome {
     let system = System::of_seed(seed);
     planted.into_iter().for_each(|bug| system.sim.plant(bug));
     let (states, mixed, last) = Default::default();

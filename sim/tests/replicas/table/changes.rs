@@ -13,7 +13,7 @@ fn set_rd_fac(system: &System, rd_fac: u8, force: bool) -> Result<(), Status> {
 
 #[test]
 fn a_pool_without_copies_gets_two_and_loses_them_again() {
-    for seed in 0..2 {
+    for seed in seeds_of(0..2) {
         let system = System::with_copies(seed, 5, 0);
         let told = begin_writing(&system);
         system.run(Duration::from_secs(1));

@@ -18,7 +18,7 @@ fn longest_wait(seed: u64, fault: impl Fn(&System)) -> Duration {
 
 #[test]
 fn calls_wait_for_a_killed_engine_no_longer_than_three_seconds() {
-    for seed in 0..3 {
+    for seed in seeds_of(0..3) {
         let wait = longest_wait(seed, |system| system.engines[system.followers()[0]].kill(Loss::Power));
         assert!(wait <= Duration::from_secs(3), "{wait:?}");
     }
@@ -26,7 +26,7 @@ fn calls_wait_for_a_killed_engine_no_longer_than_three_seconds() {
 
 #[test]
 fn calls_hardly_wait_for_an_orderly_stop_or_a_return() {
-    for seed in 0..3 {
+    for seed in seeds_of(0..3) {
         let wait = longest_wait(seed, |system| {
             let rank = system.followers()[0];
             system.stop_in_order(rank);
@@ -153,7 +153,7 @@ fn a_secondary_that_was_dropped_does_not_take_over() {
 /// Vpools leave an engine and come back at once, so that orders to remove them come late. Then all power fails within a move.
 #[test]
 fn moves_that_are_undone_or_cut_short_leave_the_right_replicas() {
-    for seed in 0..3 {
+    for seed in seeds_of(0..3) {
         let system = System::new(seed, 4);
         let told = begin_writing(&system);
         let rank = vec![system.followers()[0] as u32];

@@ -44,12 +44,7 @@ pub struct Usage {
     pub classes: Vec<ClassUsage>,
 }
 
-impl Usage {
-    /// The part of the free space that only blocks of certain sizes can use, 0.0 to 1.0.
-    pub fn fragmentation(&self) -> f64 {
-        if self.free_bytes == 0 { 0.0 } else { 1.0 - self.free_chunk_bytes as f64 / self.free_bytes as f64 }
-    }
-}
+impl Usage {}
 
 /// The summaries of all zones. Those on a damaged page are derived from the tables again.
 pub(super) fn summaries(ledger: &Ledger) -> Result<Vec<Zone>, HeapError> {

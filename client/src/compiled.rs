@@ -1,0 +1,106 @@
+//! Compiles the client stack here, once, for all programs. `daos_xstream::compiled` explains the mechanism.
+//!
+//! A boxed function that nothing here reaches still works, but each program compiles it again. `tests/test_build.py` notices that.
+
+use std::{hint::black_box, path::Path};
+
+use daos_dsm::client as dsm;
+use daos_dsr::client as dsr;
+use daos_xstream::{Env, compiled::compile};
+
+use crate::{
+    At, Client, ClientEnv, Container, DaosError, Epoch, Fs, Kv, Objects, Pool, Transaction, copy, fs,
+    history, verify,
+};
+
+macro_rules! compile_methods {
+    ($($owner:ty: $($method:ident)+;)+) => {
+        $($(compile(<$owner>::$method);)+)+
+    };
+}
+
+/// Compiles the stack for the real world. No program calls it, so the linker keeps only what a program uses.
+#[inline(never)]
+pub fn real_stack() {
+    stack::<ClientEnv>();
+}
+
+/// Has the calling crate compile the stack for a world.
+pub fn stack<E: Env>() {
+    compile_methods! {
+        dsm::ContainerHandle<E>: commit_all;
+        dsm::Service<E>: pool_connect;
+        dsm::PoolHandle<E>: container_claim container_create container_open query refresh_map;
+        dsr::Array<Objects<E>>: places punch punch_range shape size steps_to_punch steps_to_remove
+            steps_to_write versions width write_in_order;
+        dsr::ChangeList<E>: next;
+        dsr::Container<E>: allocate_numbers has_patch last_change learn_room newest_change;
+        dsr::Document<Objects<E>>: change_if list_akeys list_dkeys list_shard outermost punch read record_map
+            record_size remove remove_dkey shards_and_place_of;
+        dsr::Kv<Objects<E>>: list punch put_all remove shards swap version;
+        dsr::ObjectList<Objects<E>>: next rest;
+        dsr::Patches<E>: next;
+        dsr::Patcher<E>: apply flush;
+        dsr::Transaction<E>: commit edit restarted set_size write;
+        fs::Directory<Objects<E>>: apply apply_own create create_and_stat create_from create_unnamed
+            create_with extended_attributes extended_attributes_of link links list list_with_attributes make
+            mkdir mkdir_and_stat open open_and_read open_and_read_all open_any open_directory own_inode peek
+            read_file readlink remove_tree rmdir set_attributes set_attributes_of set_extended_attribute
+            set_extended_attribute_of set_own_attributes stat symlink unlink;
+        fs::File<Objects<E>>: append apply close extended_attributes link lock punch read read_bytes
+            read_chunk seek set_attributes set_extended_attribute size stat stored_bytes sync test_lock unlock
+            write write_at write_bytes write_chunk write_some;
+        fs::Fs<Objects<E>>: at clear_marks format lookup mount open_placed path_of_folder release_orphans sync
+            versions;
+        history::PathChanges<E>: next;
+        fs::mount::Mount<E>: append change close create create_unnamed end flush link list lock lookup make
+            open punch read rename rmdir seek stat store_all sync sync_all test_lock unlink unlock write
+            xattrs;
+        Client<E>: pool_connect pool_redundancy system_call_to;
+        Pool<E>: container_create container_create_posix_with container_open container_promote
+            vpools_per_target;
+        Container<E>: changes commit flush hold mount_newest send;
+        copy::Restore<E>: new;
+        history::ObjectChanges<E>: next;
+        history::Sending<E>: next;
+    }
+    compile(generic_calls::<E>);
+    compile(copies::<E>);
+    black_box(fs::mount::Mount::<E>::new as *const ());
+}
+
+/// Reaches the boxed functions below calls that are generic over their arguments.
+async fn generic_calls<E: Env>(
+    pool: &Pool<E>,
+    container: &Container<E>,
+    kv: &Kv<E>,
+    transaction: &Transaction<E>,
+    files: &Fs<Objects<E>>,
+    attributes: fs::Attributes,
+    options: history::MirrorOptions,
+) {
+    let _ = kv.put(At::Auto, b"", b"").await;
+    let _ = kv.get(At::Auto, b"").await;
+    let _ = transaction.get(kv, b"").await;
+    let _ = files.open("").await;
+    let _ = files.rename("", "").await;
+    let _ = files.mkdir_all("", attributes).await;
+    let _ = verify::tree(container, b"", 0, |_| {}).await;
+    let _ = container.mirror_to(pool, "", options, |_| {}).await;
+    let _ = pool.container_rollback("", Epoch::ZERO, false, |_| {}).await;
+    let _ = pool.container_receive::<DaosError>("", std::future::pending, |_| {}).await;
+}
+
+/// The same for copies of trees.
+async fn copies<E: Env>(
+    container: &Container<E>,
+    files: &Fs<Objects<E>>,
+    restore: &copy::Restore<E>,
+    path: &Path,
+    options: copy::CopyOptions,
+) {
+    let _ = copy::into_container(container, path, b"", options, |_| {}).await;
+    let _ = copy::export(container.env(), files, b"", path, options, |_| {}).await;
+    let _ = copy::between(container, b"", container, b"", options, |_| {}).await;
+    let _ = restore.run(|_| {}).await;
+}
