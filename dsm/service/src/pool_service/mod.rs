@@ -38,7 +38,6 @@ use crate::{
     target::{ScrubConfig, epoch_at},
 };
 
-mod caching;
 mod calls;
 pub(crate) mod command;
 mod container;
@@ -50,6 +49,7 @@ mod history;
 mod levels;
 mod limits;
 pub(crate) mod map_records;
+mod old_clients;
 mod once;
 pub(crate) mod opening;
 mod owner;

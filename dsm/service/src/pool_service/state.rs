@@ -127,7 +127,7 @@ pub struct ContainerState {
     pub ages: Ages,
     /// How its quota was shared last. Volatile.
     pub sharing: Rc<Sharing>,
-    /// Until when somebody may believe what he has read, see [`super::caching`]. Volatile.
+    /// Until when somebody may believe what he has read, see [`super::old_clients`]. Volatile.
     pub cached_until: Time,
     /// From when on that may be lent again. Volatile.
     pub lent_from: Time,

@@ -18,7 +18,7 @@ use daos_xstream::{BLOCK_BYTES, Env, Media, OpenOptions, rpc::Status};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
-use super::{roster::Wish, table::Storages};
+use super::roster::Wish;
 use crate::{
     rdb::{
         Batch, Rdb, Table,
@@ -41,8 +41,8 @@ const GIVEN_UP: &[u8] = b"g ";
 const REPLICA: &[u8] = b"r ";
 /// The same of engines that an administrator has excluded.
 const EXCLUDED: &[u8] = b"x ";
-/// The same of the [`Storages`] of release 0.1.0.
-const STORAGES: &[u8] = b"s ";
+/// The same of the storages of release 0.1.0. Only `table/migration.rs` reads them.
+pub(super) const STORAGES: &[u8] = b"s ";
 /// The same of what an administrator wants of an engine.
 const WISH: &[u8] = b"w ";
 /// The same of the fault domains in which an engine has served last.
@@ -381,19 +381,6 @@ impl<E: Env> Register<E> {
         session.submit(Uuid::nil(), batch)
     }
 
-    /// Where release 0.1.0 has kept the storages of engines.
-    pub fn storages(&self) -> Result<BTreeMap<u32, Storages>, Refusal> {
-        self.by_rank(STORAGES)
-    }
-
-    /// Removes these records, once the pools have tables. The session settles it.
-    pub fn forget_storages(&self, ranks: impl ExactSizeIterator<Item = u32>) -> Result<(), Refusal> {
-        let (Self::Records(session, _), 1..) = (self, ranks.len()) else { return Ok(()) };
-        let mut batch = Batch::default();
-        ranks.for_each(|rank| batch.remove(Table::Main, [STORAGES, &rank.to_be_bytes()].concat()));
-        session.submit(Uuid::nil(), batch)
-    }
-
     /// What administrators want of engines.
     pub fn wishes(&self) -> Result<BTreeMap<u32, Wish>, Refusal> {
         self.by_rank(WISH)
@@ -477,7 +464,7 @@ impl<E: Env> Register<E> {
         session.submit(Uuid::nil(), batch)
     }
 
-    fn by_rank<T: DeserializeOwned>(&self, kind: &[u8]) -> Result<BTreeMap<u32, T>, Refusal> {
+    pub(super) fn by_rank<T: DeserializeOwned>(&self, kind: &[u8]) -> Result<BTreeMap<u32, T>, Refusal> {
         let Self::Records(session, _) = self else { return Ok(BTreeMap::new()) };
         let mut records = BTreeMap::new();
         for key in session.keys(Uuid::nil(), Table::Main, kind)? {

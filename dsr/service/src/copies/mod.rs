@@ -26,6 +26,7 @@ mod filling;
 mod holder;
 mod levelling;
 mod line;
+mod migration;
 mod mirror;
 mod once;
 mod pace;

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::{ContainerState, Destruction, OpenHandle, Owner, PoolState, Tables, incomplete};
 use crate::{
-    pool_service::{Reach, caching::WAITED_FOR, calls::Calls, map_records},
+    pool_service::{Reach, calls::Calls, map_records, old_clients::WAITED_FOR},
     rdb::{
         Batch, Rdb, Table, is_reserved,
         records::{self, ContainerRecord, ContainerSettings, HandleRecord, Kind, SnapshotRecord},

@@ -37,6 +37,7 @@ use crate::{
 mod engines;
 mod levels;
 mod making;
+mod migration;
 mod planner;
 mod properties;
 mod questions;
@@ -47,7 +48,6 @@ mod terms;
 mod upgrade;
 
 pub(super) use space::reserved_by;
-pub(super) use upgrade::Storages;
 
 /// How long the failures of a replica count.
 const SETBACKS_COUNT: Duration = Duration::from_secs(600);

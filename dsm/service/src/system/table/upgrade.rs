@@ -1,15 +1,13 @@
-//! Gives a table to pools that have none: to those whose engines were copied as a whole, and to those that get an `rd_fac`.
+//! Gives a table to pools that have none, when they get their first `rd_fac` or are [migrated](super::migration).
 //!
-//! # Invariants
+//! # Invariant
 //!
 //! * A pool has its table, or none, from one change of the metadata on. Files move only after that, and each move can be repeated.
-//! * A replica is complete in the table only if its storage had all that was acknowledged.
 
 use std::{collections::BTreeMap, rc::Rc};
 
 use daos_dsm::{pool_map::TargetId, rpc::target::Order};
 use daos_xstream::{Clock, Env, rpc::Status};
-use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
@@ -20,93 +18,25 @@ use crate::{
     table::{Replica, Row, State},
 };
 
-/// The record that release 0.1.0 keeps of the storage of an engine and its copies.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Storages {
-    serves: Place,
-    others: Vec<Other>,
-    /// So many others there shall be.
-    wanted: u8,
-    last_session: u64,
-    turn: u64,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-enum Place {
-    /// With the engine of its rank.
-    #[default]
-    Own,
-    /// With the engine of this rank, as a copy.
-    At(u32),
-}
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Other {
-    place: Place,
-    content: Content,
-    session: u64,
-}
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-enum Content {
-    Unknown,
-    /// Maybe all that was acknowledged, but its engine could not open it.
-    Damaged,
-    /// All that was acknowledged until another one took over, which has acknowledged nothing.
-    Former,
-    Behind,
-    Whole,
-}
-
-impl Storages {
-    fn is_copied(&self) -> bool {
-        self.wanted > 0 || self.serves != Place::Own
-    }
-
-    /// The replicas of the vpool of a target, without numbers.
-    fn row(&self, id: TargetId) -> Row {
-        let replica = |place: Place, state: State| {
-            let engine = if let Place::At(holder) = place { holder } else { id.rank };
-            Replica { engine, core: id.index, state, number: 0, life: Uuid::nil(), is_retiring: false }
-        };
-        let others = self.others.iter().map(|other| match other.content {
-            Content::Whole | Content::Former => replica(other.place, State::Former),
-            Content::Damaged => replica(other.place, State::Damaged),
-            Content::Behind | Content::Unknown => replica(other.place, State::Stale),
-        });
-        Row {
-            revision: 0,
-            replicas: [replica(self.serves, State::Former)].into_iter().chain(others).collect(),
-        }
-    }
+/// A replica of a target's vpool, without a number.
+pub(super) fn replica_on(engine: u32, id: TargetId, state: State) -> Replica {
+    Replica { engine, core: id.index, state, number: 0, life: Uuid::nil(), is_retiring: false }
 }
 
 impl<E: Env> Provisioner<E> {
-    /// Gives a table to each pool whose engines had copies. For a new leader, before it serves.
-    pub fn upgrade_pools(&self) -> Result<(), Refusal> {
-        let storages = self.register.storages()?;
-        for pool in self.service.pools.borrow().values().filter(|pool| !pool.has_table()) {
-            let copied = pool
-                .targets()
-                .ranks()
-                .into_iter()
-                .filter_map(|rank| storages.get(&rank).filter(|own| own.is_copied()));
-            if let Some(rd_fac) = copied.map(|storages| storages.wanted).max() {
-                tracing::info!(pool = %pool.uuid, rd_fac, "a pool gets a table of its vpools");
-                self.give_table(pool, &storages, rd_fac)?;
-            }
-        }
-        self.register.forget_storages(storages.into_keys())
-    }
-
-    fn give_table(
+    /// Gives a pool its table. `copied` has the row of each target that has copies already.
+    pub(super) fn give_table(
         &self,
         pool: &PoolState<E>,
-        storages: &BTreeMap<u32, Storages>,
+        copied: &dyn Fn(TargetId) -> Option<Row>,
         rd_fac: u8,
     ) -> Result<(), Refusal> {
         let (mut map, lost) = (pool.tables.borrow().map.clone(), pool.tables.borrow().lost.clone());
-        let (mut rows, alone) = (Vec::new(), Storages::default());
+        let alone = |id: TargetId| Row {
+            revision: 0,
+            replicas: [replica_on(id.rank, id, State::Former)].into_iter().collect(),
+        };
+        let mut rows = Vec::new();
         for id in map.targets().iter().map(|target| target.id).collect::<Vec<_>>() {
             if lost.contains(&id.rank) {
                 map.change(id, daos_dsm::pool_map::StateChange::Exclude)?;
@@ -115,7 +45,7 @@ impl<E: Env> Provisioner<E> {
             rows.push(if lost.contains(&id.rank) {
                 Row::default()
             } else {
-                storages.get(&id.rank).unwrap_or(&alone).row(id)
+                copied(id).unwrap_or_else(|| alone(id))
             });
         }
         self.number(&mut rows);
@@ -138,7 +68,7 @@ impl<E: Env> Provisioner<E> {
             // From here on no target answers for its share, and none takes it for lost.
             targets.tell(Order::PoolVacate { pool: pool.uuid }).await?;
             match lives() == before {
-                true => self.give_table(pool, &BTreeMap::new(), rd_fac),
+                true => self.give_table(pool, &|_| None, rd_fac),
                 false => Err(Refusal::new(Status::TRY_AGAIN, "an engine has started again meanwhile")),
             }
         };
@@ -172,22 +102,5 @@ impl<E: Env> Provisioner<E> {
                 .sleep_until(self.service.env.clock().now() + crate::system::several::JOIN_INTERVAL)
                 .await;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::rdb::records::decode;
-
-    /// Engine 4 stands in for engine 2, whose own storage is being resynced. Engine 5 has a whole copy.
-    #[test]
-    fn only_storages_that_had_everything_become_complete_replicas() {
-        let stored = [1, 4, 2, 0, 0, 8, 1, 5, 4, 9, 2, 9, 7];
-        let row =
-            decode::<Storages>(&stored).expect("a record of the release").row(TargetId { rank: 2, index: 1 });
-        let replicas: Vec<_> =
-            row.replicas.iter().map(|replica| (replica.engine, replica.core, replica.state)).collect();
-        assert_eq!(replicas, [(4, 1, State::Former), (2, 1, State::Stale), (5, 1, State::Former)]);
     }
 }

@@ -1,3 +1,5 @@
+//! Clients of release 0.1.0, whose mounts cache under a right instead of leases.
+//!
 //! The right to believe what was read, without asking again: for who is sure that nobody else writes.
 //!
 //! # Invariants
