@@ -37,6 +37,7 @@ mod aging;
 mod allowance;
 mod disk_watch;
 mod epoch_clock;
+#[path = "transaction/participant.rs"]
 mod far;
 mod gate;
 mod handle;

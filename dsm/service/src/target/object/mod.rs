@@ -46,6 +46,7 @@ mod fetch;
 mod in_use;
 mod lists;
 mod reading;
+#[path = "../hosting/routing.rs"]
 mod routing;
 mod staging;
 mod transact;
