@@ -21,12 +21,16 @@ const FACILITIES: [(&[&str], &[&str]); 16] = [
     (&["swim"], &["daos_dsm_service::system::members"]),
     (&["rdb", "rsvc"], &["daos_dsm_service::rdb"]),
     (&["pool", "container"], &["daos_dsm_service::pool_service"]),
-    (&["object"], &["daos_dsm_service::target::object"]),
+    (&["object"], &["daos_dsm_service::target::object", "daos_dsm_service::target::transaction"]),
     (
         &["dtx"],
-        &["daos_dsm_service::target::object::decisions", "daos_dsm_service::target::object::transact"],
+        &[
+            "daos_dsm_service::target::transaction::coordinator",
+            "daos_dsm_service::target::transaction::decisions",
+            "daos_dsm_service::target::transaction::participant",
+        ],
     ),
-    (&["vos"], &["daos_vos", "daos_umem", "daos_dsm_service::target"]),
+    (&["vos"], &["daos_vos", "daos_umem", "daos_dsm_service::target", "daos_dsp_service::open_files"]),
     (&["csum"], &["daos_dsm_service::target::scrub"]),
     (&["bio"], &["daos_xstream::media", "daos_xstream_uring::media"]),
     (&["rebuild"], &["daos_dsr_service::copies", "daos_parity"]),
@@ -87,12 +91,17 @@ const CRATES: [&str; 18] = [
 ];
 
 /// Modules as masks for releases up to 0.2.0 name them, and their names now. The first match counts.
-const MOVED: [(&str, &str); 9] = [
+const MOVED: [(&str, &str); 14] = [
     ("daos_dsm::engines", "daos_dsm_service::engines"),
     ("daos_dsm::pool_service", "daos_dsm_service::pool_service"),
     ("daos_dsm::rdb", "daos_dsm_service::rdb"),
     ("daos_dsm::refusal", "daos_dsm_service::refusal"),
+    ("daos_dsm::system::table::upgrade", "daos_dsm_service::system::table::migration"),
     ("daos_dsm::system", "daos_dsm_service::system"),
+    ("daos_dsm::target::far", "daos_dsm_service::target::transaction::participant"),
+    ("daos_dsm::target::object::coordinator", "daos_dsm_service::target::transaction::coordinator"),
+    ("daos_dsm::target::object::decisions", "daos_dsm_service::target::transaction::decisions"),
+    ("daos_dsm::target::users", "daos_dsp_service::open_files::users"),
     ("daos_dsm::target", "daos_dsm_service::target"),
     ("daos_dsp::service", "daos_dsp_service::leases"),
     ("daos_dsr::copies", "daos_dsr_service::copies"),

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use daos_dsm_service::{MirrorLag, ScrubUsage, SystemUsage, Target};
+use daos_dsm_service::{Host, MirrorLag, ScrubUsage, SystemUsage};
 use daos_vos::CacheUsage;
 use daos_xstream::{
     Class, Clock, CoreId, CounterKind, Env, Fabric, Spawn,
@@ -31,8 +31,8 @@ pub fn publish(env: &NodeEnv, endpoint: &Endpoint<NodeEnv>, metrics: &Metrics, h
             published.copy(&env, &endpoint);
             published.copy_fabrics(&env);
             history.add_slow(slow_calls(&env, &endpoint));
-            if let Some(target) = env.locals().get::<Target<NodeEnv>>() {
-                published.copy_target(&target);
+            if let Some(host) = env.locals().get::<Host<NodeEnv>>() {
+                published.copy_target(&host);
             }
             if env.core() == CoreId(0) {
                 let now =
@@ -114,8 +114,8 @@ impl Published {
         });
     }
 
-    fn copy_target(&mut self, target: &Target<NodeEnv>) {
-        let usage = target.usage();
+    fn copy_target(&mut self, host: &Host<NodeEnv>) {
+        let usage = host.usage();
         self.gauge("engine_pools", "Pools that the target has a share of.", usage.pools);
         self.gauge("engine_container_handles", "Container handles that the target knows.", usage.handles);
         let log = (usage.log.bytes, usage.log.bytes.saturating_sub(usage.log.bytes_used));

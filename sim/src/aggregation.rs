@@ -7,7 +7,7 @@
 
 use std::{cell::Cell, rc::Weak, time::Duration};
 
-use daos_dsm_service::Target;
+use daos_dsm_service::Host;
 use daos_types::{Epoch, EpochRange};
 use daos_vos::Error;
 use daos_xstream::{Bug, Clock, Env, Rng};
@@ -38,14 +38,15 @@ pub struct State {
 
 /// Aggregates on one target as long as the engine lives.
 pub async fn live(env: SimEnv, shared: Weak<Shared>) {
-    let host = Target::of(&env).await;
+    let host = Host::of(&env).await;
     loop {
         let pause = Duration::from_micros(env.rng().next_u64() % PAUSE_US_MAX);
         env.clock().sleep_until(env.clock().now() + pause).await;
         let Some(shared) = shared.upgrade() else { return };
         let mut targets = host.all_hosted();
         targets.retain(|target| shared.aggregation.pool.get().is_some_and(|pool| target.vpool(pool).is_ok()));
-        let target = targets.get(env.rng().next_u64() as usize % targets.len().max(1)).unwrap_or(&host);
+        let target =
+            targets.get(env.rng().next_u64() as usize % targets.len().max(1)).unwrap_or(host.target());
         // Who is away may hold what a handle has not committed that is closed meanwhile.
         if !target.is_in_service() {
             continue;

@@ -17,7 +17,7 @@ use daos_dsm::{
         sizes::PoolSize,
     },
 };
-use daos_dsm_service::{Limits, OpenFileLimits, Refusal, ScrubConfig, ServiceConfig, SystemConfig, Target};
+use daos_dsm_service::{Host, Limits, OpenFileLimits, Refusal, ScrubConfig, ServiceConfig, SystemConfig};
 use daos_vos::{MediaKind, ScrubRate};
 use daos_xstream::{
     Env,
@@ -378,17 +378,14 @@ impl Cluster {
         self.shared.model.borrow_mut().crashed();
     }
 
-    /// The targets of the engines that live, and of their primaries, by rank and xstream.
-    fn targets(&self) -> impl Iterator<Item = (usize, u32, Rc<Target<SimEnv>>)> {
+    /// The hosts of the engines that live, by rank and xstream.
+    fn hosts(&self) -> impl Iterator<Item = (usize, u32, Rc<Host<SimEnv>>)> {
         let engines = self.engines.iter().enumerate().filter(|(_, engine)| engine.is_alive());
         let all = engines.flat_map(|(rank, engine)| {
             (0..self.shared.plan.targets_of_each()).map(move |core| (rank, core, engine))
         });
-        let hosts = all.filter_map(|(rank, core, engine)| {
-            Some((rank, core, engine.env(core).locals().get::<Target<SimEnv>>()?))
-        });
-        hosts.flat_map(|(rank, core, host)| {
-            host.all_hosted().into_iter().chain([host]).map(move |target| (rank, core, target))
+        all.filter_map(|(rank, core, engine)| {
+            Some((rank, core, engine.env(core).locals().get::<Host<SimEnv>>()?))
         })
     }
 
@@ -400,7 +397,10 @@ impl Cluster {
 
     fn slices_waiting_on(&self, engine: usize) -> (u64, u64) {
         let mut sum = (0, 0);
-        for (_, _, target) in self.targets().filter(|(rank, ..)| *rank == engine) {
+        let hosts = self.hosts().filter(|(rank, ..)| *rank == engine);
+        for target in
+            hosts.flat_map(|(.., host)| host.all_hosted().into_iter().chain([host.target().clone()]))
+        {
             if let Some(pool) = self.shared.aggregation.pool.get()
                 && let Ok(pool) = target.vpool(pool)
             {
@@ -416,8 +416,8 @@ impl Cluster {
         let mut model = self.shared.model.borrow_mut();
         let has_decayed = model.damaged || !self.shared.decay.bytes.borrow().is_empty();
         // A host counts what its primaries have found.
-        for (rank, core, target) in self.targets().filter(|(.., target)| target.rd_fac().is_none()) {
-            let found = target.usage().scrub;
+        for (rank, core, host) in self.hosts() {
+            let found = host.usage().scrub;
             model.scrub_passes += found.passes;
             if found.faults + found.passes_failed > 0 && !has_decayed && !model.may_be_sick() {
                 let story = format!(

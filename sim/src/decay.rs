@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm_service::{Target, is_block_tier, is_heap};
+use daos_dsm_service::{Host, is_block_tier, is_heap};
 use daos_xstream::{BLOCK_BYTES, Env};
 use daos_xstream_sim::{Loss, SimEnv, Stopped};
 
@@ -63,7 +63,7 @@ impl Cluster {
             return Ok(true);
         }
         let xstreams = (0..self.shared.plan.targets_of_each()).map(|core| self.engines[engine].env(core));
-        let hosts = xstreams.filter_map(|env| env.locals().get::<Target<SimEnv>>());
+        let hosts = xstreams.filter_map(|env| env.locals().get::<Host<SimEnv>>());
         let terms = hosts.flat_map(|host| host.all_hosted()).filter_map(|primary| primary.term());
         let logs: Vec<String> = terms.map(|(vpool, _)| format!("{}/log", vpool.folder())).collect();
         self.crash(engine, Loss::Process);

@@ -3,7 +3,7 @@
 use std::{rc::Rc, time::Duration};
 
 use daos_dsm::rpc::target::Order;
-use daos_dsm_service::{Refusal, Target};
+use daos_dsm_service::{Host, Refusal};
 use daos_xstream::{Clock, Env};
 use daos_xstream_sim::SimEnv;
 
@@ -39,7 +39,7 @@ impl Cluster {
 }
 
 async fn suspend(env: &SimEnv, shared: &Rc<Shared>, rank: u32, away: Duration) -> Result<(), Refusal> {
-    let (target, clock) = (Target::of(env).await, env.clock());
+    let (target, clock) = (Host::of(env).await.target().clone(), env.clock());
     let map = shared.aggregation.pool.get().and_then(|pool| target.map(pool));
     let Some(map) = map.filter(|_| target.is_in_service() && !shared.calm.get()) else { return Ok(()) };
     let (pool, version) = (map.pool(), map.version());

@@ -1,7 +1,7 @@
 //! The service half of DSM. Its parts, from below:
 //!
 //! ```text
-//! target/        objects, handles, history of one target; knows no service
+//! target/        the host of an xstream, and its targets: objects, handles, history; knows no service
 //! rdb/           the metadata store of a pool, and replicas that agree on it
 //! engines.rs     the way to other engines
 //! pool_service/  pools and containers: commands, and orders to targets that follow from them
@@ -33,12 +33,14 @@ pub use crate::{
     rdb::{
         Batch, Rdb, Room, Table,
         group::{Carrier, Founding, Group, MemberChange, Session, open as open_replica},
+        is_reserved,
     },
     refusal::Refusal,
     system::{STOP_GRACE, SystemUsage, ask_for_holders, enrol, start, stop, stop_ordered, take_over},
     target::{
-        Access, AgingUsage, Caps, Gate, GateHost, GateRecord, Gates, Handle, Hardware, OpenFileLimits,
-        ScrubConfig, ScrubUsage, TICK_MS, Target, TargetUsage, Tender, Tending, is_block_tier, is_heap,
-        is_log, offer_hardware,
+        Access, AgingUsage, Caps, Chore, Failed, Gate, GateHost, GateRecord, Gates, Handle, Hardware, Host,
+        OpenFileLimits, OpenVpool, Reservation, ScrubConfig, ScrubUsage, Target, TargetUsage, Tender,
+        Tending, UseHost, UseModule, UseTable, Uses, is_block_tier, is_heap, is_log, offer_hardware,
+        own_object, own_values, put_own,
     },
 };

@@ -1,7 +1,16 @@
-//! The service half of DSP: the leases under which mounts cache.
+//! The service half of DSP: the leases under which mounts cache, and the files that are open.
 
 #![forbid(unsafe_code)]
 
-mod leases;
+use daos_xstream::Env;
 
-pub use leases::offer;
+mod leases;
+mod open_files;
+
+pub use open_files::UNREAD_NOTES;
+
+/// Has every vpool of this xstream grant leases and keep track of open files. To be called before its services start.
+pub fn offer<E: Env>(env: &E) {
+    leases::offer(env);
+    open_files::offer(env);
+}

@@ -33,7 +33,7 @@ mod tier;
 mod watch;
 mod writing;
 
-pub use daos_code::{CELL_BYTES, Code, Recipe};
+pub use daos_code::{CELL_BYTES, Code};
 pub use holders::Holders;
 pub use shelf::FOLDER;
 pub use site::{SiteConfig, start};

@@ -16,7 +16,7 @@ use daos_dsm::{
     pool_map::{PoolMap, TargetId},
     rpc::{control, transit},
 };
-use daos_dsm_service::{Refusal, Target, Tender, Tending};
+use daos_dsm_service::{Host, Refusal, Target, Tender, Tending};
 use daos_vos::{Error, Pool};
 use daos_xstream::{
     Access, Class, Clock, CoreId, Either, Env, IoBuffer, PeerId, RemoteBuffer, Spawn, Time, race,
@@ -129,11 +129,11 @@ impl<E: Env> Site<E> {
         }
     }
 
-    /// Returns the target of the xstream when the engine serves.
-    pub async fn in_service(&self) -> Rc<Target<E>> {
-        let target = Target::of(self.env()).await;
-        self.until_serving(&target).await;
-        target
+    /// Returns the host of the xstream when the engine serves.
+    pub async fn in_service(&self) -> Rc<Host<E>> {
+        let host = Host::of(self.env()).await;
+        self.until_serving(host.target()).await;
+        host
     }
 
     async fn wake_watch(&self) {

@@ -44,8 +44,8 @@ pub async fn run<E: Env>(site: Rc<Site<E>>) {
 
 /// Asks the leader, tells all xstreams, and notes what is to be said next. Returns how long that may wait.
 async fn exchange<E: Env>(site: &Site<E>, asked: &mut HoldersAsked) -> Result<Duration, Refusal> {
-    let (env, target) = (site.env(), site.in_service().await);
-    asked.life = target.life();
+    let (env, host) = (site.env(), site.in_service().await);
+    asked.life = host.life();
     let mut list = ask_for_holders(env, asked).await?;
     while list.more {
         let next =
@@ -75,7 +75,7 @@ async fn exchange<E: Env>(site: &Site<E>, asked: &mut HoldersAsked) -> Result<Du
     let needed = at_most(NEEDED_MAX, all.needed.into_iter());
     let count = CellCount { primaries: all.primaries, state: all.state, used, needed, held };
     // An engine that stops has closed some pools by now.
-    (asked.edition, asked.count) = (list.edition, target.is_in_service().then_some(count));
+    (asked.edition, asked.count) = (list.edition, host.is_in_service().then_some(count));
     Ok(if is_idle { IDLE_INTERVAL } else { INTERVAL })
 }
 

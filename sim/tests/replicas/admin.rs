@@ -7,7 +7,7 @@ use daos_dsm::{
         properties::SystemProperty,
     },
 };
-use daos_dsm_service::{STOP_GRACE, Target, stop_ordered};
+use daos_dsm_service::{Host, STOP_GRACE, Target, stop_ordered};
 use daos_xstream::{CoreId, sync::Notify};
 
 use super::*;
@@ -96,7 +96,7 @@ impl System {
     pub fn hosted(&self, rank: usize) -> Vec<Rc<Target<SimEnv>>> {
         let xstreams = (0..self.cores[rank]).map(|core| self.engines[rank].env(core));
         xstreams
-            .filter_map(|env| env.locals().get::<Target<SimEnv>>())
+            .filter_map(|env| env.locals().get::<Host<SimEnv>>())
             .flat_map(|host| host.all_hosted())
             .collect()
     }

@@ -9,7 +9,7 @@ use daos_dsm::{
         redundancy::PoolProperty,
     },
 };
-use daos_dsm_service::{Target, ask_for_holders};
+use daos_dsm_service::{Host, ask_for_holders};
 use daos_dsr::class::class_by_name;
 use daos_sim::columns_on;
 use daos_types::{Epoch, EpochRange};
@@ -464,7 +464,7 @@ fn cells_leave_an_engine_whose_disk_keeps_failing() {
         coded.after(48);
         let is_leaving = |env: SimEnv| async move {
             let asked =
-                HoldersAsked { rank: 0, life: Target::of(&env).await.life(), ..HoldersAsked::default() };
+                HoldersAsked { rank: 0, life: Host::of(&env).await.life(), ..HoldersAsked::default() };
             ask_for_holders(&env, &asked).await.expect("a list").holders[failing].is_leaving
         };
         let is_leaving = system.sim.block_on(&system.engines[0], is_leaving).expect("it ends");

@@ -5,7 +5,7 @@ use daos_dsm::{
     pool_map::PoolMap,
     rpc::target::{Answer, IfHeld, Order, TransactShare},
 };
-use daos_dsm_service::Target;
+use daos_dsm_service::Host;
 use daos_dsr::client::{Condition, ContainerEpochs};
 use daos_types::Epoch;
 use daos_xstream::{CoreId, Rng, Spawn, submit_to};
@@ -127,7 +127,7 @@ impl Bank {
     fn order(&self, system: &System, ordinal: u32, order: Order) -> Result<Answer, Refusal> {
         let obey = move |env: &SimEnv| {
             let env = env.clone();
-            async move { Target::of(&env).await.obey(order).await }
+            async move { Host::of(&env).await.obey(order).await }
         };
         let ask =
             async move |env: SimEnv| submit_to(&env, CoreId(ordinal % CORES), obey).await.expect("it runs");

@@ -34,7 +34,7 @@ use self::{
 use crate::{
     pool_service::{PoolService, ServiceConfig},
     refusal::Refusal,
-    target::{self, Ask as AskServices, ObjectService, Target},
+    target::{self, Ask as AskServices, Host, Router},
 };
 
 mod accounts;
@@ -92,13 +92,20 @@ struct System<E: Env> {
 pub async fn start<E: Env>(env: &E, endpoint: &Endpoint<E>, config: ServiceConfig) -> Result<(), Refusal> {
     let several = config.system.as_ref().map(|system| several::Links::open(endpoint, &config, system));
     let ask = several.as_ref().map_or_else(|| to_services(env), several::Links::to_leader);
-    let target =
-        Target::start(env, config.rank, config.media.clone(), config.memory_bytes, config.open_files, ask);
+    let host = Host::start(
+        env,
+        config.rank,
+        config.media.clone(),
+        config.memory_bytes,
+        config.open_files,
+        config.scrub,
+        ask,
+    )?;
     if let Some(links) = &several {
-        target.set_links(links.engines());
+        host.set_links(links.engines());
     }
-    endpoint.register(ObjectService::new(env, target.clone()));
-    target::start_background(env, &target, config.scrub, std::future::pending);
+    endpoint.register(Rc::new(Router::new(&host)));
+    target::start_background(env, host.target(), config.scrub, std::future::pending);
     if let Some(links) = several {
         return links.start(config).await;
     }
@@ -123,8 +130,8 @@ pub async fn stop<E: Env>(env: &E) -> Result<(), Refusal> {
     if let Some(desk) = env.locals().get::<Desk<E>>() {
         desk.set(None);
     }
-    match env.locals().get::<Target<E>>() {
-        Some(target) => target.close().await,
+    match env.locals().get::<Host<E>>() {
+        Some(host) => host.close().await,
         None => Ok(()),
     }
 }

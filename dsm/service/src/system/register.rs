@@ -26,7 +26,7 @@ use crate::{
         records::{decode, encode},
     },
     refusal::Refusal,
-    target::{Target, pool_directory},
+    target::{Host, pool_directory},
 };
 
 /// Name of the file that says that a pool is complete, in its folder.
@@ -145,7 +145,7 @@ impl<E: Env> Register<E> {
     /// Opens the metadata of a pool. A folder has it in the vpool of the first target, which must be open.
     pub async fn open(&self, pool: Uuid) -> Result<Rdb<E>, Refusal> {
         match self {
-            Self::Folders(env) => Rdb::open(&Target::of(env).await.vpool(pool)?),
+            Self::Folders(env) => Rdb::open(&Host::of(env).await.target().vpool(pool)?),
             Self::Records(session, _) => Ok(Rdb::agreed(session.clone(), pool)),
         }
     }
@@ -153,7 +153,7 @@ impl<E: Env> Register<E> {
     /// Makes the metadata of a new pool, empty.
     pub async fn create(&self, pool: Uuid) -> Result<Rdb<E>, Refusal> {
         match self {
-            Self::Folders(env) => Rdb::create(&Target::of(env).await.vpool(pool)?),
+            Self::Folders(env) => Rdb::create(&Host::of(env).await.target().vpool(pool)?),
             Self::Records(session, _) => {
                 // An attempt to make it may have left some.
                 session.clear(pool)?;

@@ -46,7 +46,7 @@ use crate::{
     pool_service::{PoolService, Reach, ServiceConfig, SystemConfig, state::PoolState},
     rdb::group::{self, Carrier, Founding, Group, Session, open_or_succeed},
     refusal::Refusal,
-    target::{Ask, Target, ahead_for},
+    target::{Ask, Host, ahead_for},
 };
 
 /// How often an engine says that it is there.
@@ -138,8 +138,8 @@ impl<E: Env> Links<E> {
     }
 
     pub(super) async fn ask(&self, question: Question) -> Result<Advice, Refusal> {
-        let target = Target::of(&self.env).await;
-        let life = target.life();
+        let host = Host::of(&self.env).await;
+        let life = host.life();
         let asked = Asked { rank: self.rank, life, question };
         let advice = match self.system() {
             Some(system) => system.advise_engine(asked).await,
@@ -154,7 +154,7 @@ impl<E: Env> Links<E> {
                 Either::Second(system) => system.advise_engine(asked).await,
             },
         };
-        match target.life() == life {
+        match host.life() == life {
             true => advice,
             // What it says may have changed while this engine was not there.
             false => Err(Refusal::new(Status::TRY_AGAIN, "the engine was cut off from its system")),
@@ -256,17 +256,17 @@ impl<E: Env> Links<E> {
 
     /// Serves nobody any more, and says so: the others need not wait until they miss this engine.
     pub async fn leave(&self) {
-        let target = Target::of(&self.env).await;
+        let host = Host::of(&self.env).await;
         self.is_leaving.set(true);
-        target.end_lease();
-        if self.env.core() != CoreId(0) || target.life().is_nil() {
+        host.end_lease();
+        if self.env.core() != CoreId(0) || host.life().is_nil() {
             return;
         }
         let own = Reach::new(&self.env, self.rank, None).own();
         let told = own.tell(Order::Clock { ahead: 0, until: 0 }).await;
         // Who leads himself is missed by the next leader.
         if told.is_ok() && self.system().is_none() {
-            let left = self.engines.ask_leader::<_, ()>(procedure::LEAVE, &(self.rank, target.life())).await;
+            let left = self.engines.ask_leader::<_, ()>(procedure::LEAVE, &(self.rank, host.life())).await;
             if let Err(refusal) = left {
                 tracing::info!(
                     error = refusal.message,
@@ -279,7 +279,7 @@ impl<E: Env> Links<E> {
     /// Says for ever that this engine is there. Ends if it is not the one that it takes itself for.
     async fn stay(&self, mut join: Join, is_in: &Notify) -> Result<Infallible, Refusal> {
         let (own, clock) = (Reach::new(&self.env, self.rank, None).own(), self.env.clock());
-        let target = Target::of(&self.env).await;
+        let host = Host::of(&self.env).await;
         let (mut serves, mut next_complaint) = (false, clock.now() + COMPLAINT_INTERVAL);
         // Until when this engine may serve.
         let mut lease: Option<Time> = None;
@@ -303,7 +303,7 @@ impl<E: Env> Links<E> {
             let joined = match own.unreached().await {
                 Ok(unreached) => {
                     asked = clock.now();
-                    let (epoch_us, revoked_us) = (target.time_us(), self.revocations.newest_us());
+                    let (epoch_us, revoked_us) = (host.time_us(), self.revocations.newest_us());
                     let may_hold_data = held_data != Some(false) || serves;
                     self.join(&Present { join: join.clone(), epoch_us, revoked_us, unreached, may_hold_data })
                         .await
@@ -396,7 +396,7 @@ impl<E: Env> Links<E> {
     /// Finishes what this engine had decided before it stopped, then serves.
     async fn serve(&self) -> bool {
         let own = Reach::new(&self.env, self.rank, None).own();
-        for pool in Target::of(&self.env).await.pools() {
+        for pool in Host::of(&self.env).await.target().pools() {
             if let Err(refusal) = own.tell(Order::Recover { pool }).await {
                 tracing::error!(%pool, error = refusal.message, "a transaction cannot be finished yet; nobody is served");
                 return false;
@@ -440,12 +440,12 @@ impl<E: Env> System<E> {
         engines: &Engines<E>,
         session: &Session<E>,
     ) -> Result<u64, Refusal> {
-        let (clock, target) = (self.service.env.clock(), Target::of(&self.service.env).await);
+        let (clock, host) = (self.service.env.clock(), Host::of(&self.service.env).await);
         let begun = clock.now();
         if self.service.env.planted(Bug::ForgottenTime) {
             return Ok(ahead_for(begun, clock.wall().0 / 1_000_000, Epoch::ZERO));
         }
-        while target.ahead() == 0 {
+        while host.ahead() == 0 {
             let told = engines.times(CLOCK_ERROR).await;
             if let Some(ahead) = told.values().copied().max().filter(|ahead| *ahead > 0) {
                 return Ok(ahead);
@@ -460,7 +460,7 @@ impl<E: Env> System<E> {
             let _ = race(session.over(), clock.sleep_until(now + JOIN_AGAIN)).await;
             session.settled().await?;
         }
-        Ok(target.ahead())
+        Ok(host.ahead())
     }
 }
 
@@ -528,11 +528,11 @@ impl<E: Env> Links<E> {
         match procedure {
             procedure::ORDER => {
                 let Told { number, life, order } = decode(body)?;
-                let target = Target::of(&self.env).await;
-                if life != target.life() {
+                let host = Host::of(&self.env).await;
+                if life != host.life() {
                     return Err(Refusal::new(Status::TRY_AGAIN, "the engine has started again since"));
                 }
-                Ok(bytes(target.obey_leader(number, order).await?))
+                Ok(bytes(host.obey_leader(number, order).await?))
             }
             procedure::QUESTION => Ok(bytes(leader()?.advise_engine(decode(body)?).await?)),
             procedure::JOIN => Ok(bytes(leader()?.membership.join(&decode(body)?).await?)),
@@ -555,14 +555,14 @@ impl<E: Env> Links<E> {
                 Ok(bytes(system.register.succeed(&decode(body)?, system.roster.replica_count()).await?))
             }
             procedure::TIME => {
-                let epoch_us = Target::of(&self.env).await.time_us();
+                let epoch_us = Host::of(&self.env).await.time_us();
                 Ok(bytes(TimeTold { rank: self.rank, epoch_us }))
             }
-            procedure::PEER => Ok(bytes(Target::of(&self.env).await.obey_peer(decode(body)?).await?)),
+            procedure::PEER => Ok(bytes(Host::of(&self.env).await.target().obey_peer(decode(body)?).await?)),
             procedure::RELAY => Ok(bytes(self.engines.relay(&decode::<Vec<_>>(body)?).await)),
             procedure::HOSTED_PEER => {
                 let (vpool, order) = decode(body)?;
-                Ok(bytes(Target::of(&self.env).await.obey_hosted_peer(vpool, order).await?))
+                Ok(bytes(Host::of(&self.env).await.obey_hosted_peer(vpool, order).await?))
             }
             _ => Err(Status::NO_SUCH_PROCEDURE.into()),
         }

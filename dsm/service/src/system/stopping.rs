@@ -17,7 +17,7 @@ use daos_dsm::rpc::{
 use daos_xstream::{Bug, Clock, Env, Media, race, rpc::Status, sync::Notify, timeout};
 
 use super::{maintenance::Maintenance, several::Links};
-use crate::{refusal::Refusal, target::Target};
+use crate::{refusal::Refusal, target::Host};
 
 /// How often the leader looks whether all engines have reported.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
@@ -50,7 +50,7 @@ pub async fn stop_ordered<E: Env>(env: &E) {
 impl<E: Env> Links<E> {
     /// Before a stop: has other engines take the primaries of this one, and go on without its secondaries. Each xstream waits for that.
     pub(super) async fn hand_vpools_over(&self) {
-        let (env, clock, target) = (self.env(), self.env().clock(), Target::of(self.env()).await);
+        let (env, clock, host) = (self.env(), self.env().clock(), Host::of(self.env()).await);
         let hand_over = async {
             if env.media().list(hosting::FOLDER).await.is_ok_and(|pools| pools.is_empty()) {
                 return;
@@ -65,7 +65,7 @@ impl<E: Env> Links<E> {
             }
         };
         let out_of_service = async {
-            while target.is_in_service() {
+            while host.is_in_service() {
                 clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
             }
         };

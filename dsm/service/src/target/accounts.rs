@@ -22,7 +22,7 @@ use daos_xstream::{Bug, Clock, Env, Time, WallTime, rpc::Status};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Target, misunderstood, once, visit::Visit};
+use super::{Uses, misunderstood, once, shared::Shared, visit::Visit, vpool_table::VpoolTable};
 use crate::{rdb::is_reserved, refusal::Refusal};
 
 /// From the end of one round over all pools to the next. Half of it after a question about a container's space, such as of `df`.
@@ -115,46 +115,12 @@ pub(super) fn history_bytes(accounts: &Accounts) -> u64 {
     accounts.by_container.values().map(|account| account.history_bytes).sum()
 }
 
-impl<E: Env> Target<E> {
-    /// What the target holds of a container.
-    pub(super) fn held(&self, pool: Uuid, container: Uuid) -> Result<Held, Refusal> {
-        self.counting.is_asked.set(true);
-        let store = match self.vpool(pool)?.container_open(container) {
-            // Nothing was ever written here.
-            Err(Error::NotFound(_)) => return Ok(Held::default()),
-            store => store?,
-        };
-        let pools = self.pools.borrow();
-        let account =
-            pools.get(&pool).and_then(|pool| pool.accounts.borrow().by_container.get(&container).copied());
-        let data_bytes = store.usage()?.data_bytes;
-        let history_bytes = account.map_or(0, |account| account.history_bytes).min(data_bytes);
-        Ok(Held { data_bytes, history_bytes, oldest: store.oldest_readable()? })
-    }
-}
-
-/// Looks at all pools for ever.
-pub(super) async fn run<E: Env>(env: E, target: Rc<Target<E>>) {
-    loop {
-        env.clock().sleep_until(env.clock().now() + PERIOD / 2).await;
-        if !target.counting.is_asked.take() {
-            env.clock().sleep_until(env.clock().now() + PERIOD / 2).await;
-        }
-        // The pool that has had the last turn of a large container comes last.
-        let mut pools = target.pools();
-        pools.sort_by_key(|pool| *pool <= target.counting.last_pool.get());
-        for pool in pools {
-            let look = async |vpool: &Pool<E>| look_at_pool(&target, pool, vpool).await;
-            if let Some(Err(refusal)) = target.counting.visit.of(&target, pool, look).await {
-                tracing::debug!(%pool, target = env.core().0, error = refusal.message, "history was not counted");
-            }
-        }
-    }
-}
-
 /// The counting of one target.
-#[derive(Default)]
-pub(super) struct Counting {
+pub(super) struct Counting<E: Env> {
+    env: E,
+    shared: Rc<Shared<E>>,
+    pools: Rc<VpoolTable<E>>,
+    uses: Rc<dyn Uses<E>>,
     pub visit: Visit,
     /// Counts that have come to their end.
     pub censuses: Cell<u64>,
@@ -166,34 +132,154 @@ pub(super) struct Counting {
     last_pool: Cell<Uuid>,
 }
 
-async fn look_at_pool<E: Env>(target: &Rc<Target<E>>, pool: Uuid, vpool: &Pool<E>) -> Result<(), Refusal> {
-    let accounts = match target.pools.borrow().get(&pool) {
-        Some(pool) => pool.accounts.clone(),
-        None => return Ok(()),
-    };
-    if !accounts.borrow().is_loaded {
-        let by_container = load(vpool).await;
-        accounts.replace(Accounts { by_container, is_loaded: true, is_dirty: false });
+impl<E: Env> Counting<E> {
+    pub fn new(
+        env: &E,
+        shared: &Rc<Shared<E>>,
+        pools: &Rc<VpoolTable<E>>,
+        uses: &Rc<dyn Uses<E>>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            env: env.clone(),
+            shared: shared.clone(),
+            pools: pools.clone(),
+            uses: uses.clone(),
+            visit: Visit::default(),
+            censuses: Cell::default(),
+            is_asked: Cell::default(),
+            rests_until: Cell::default(),
+            last_pool: Cell::default(),
+        })
     }
-    let mut containers = vpool.paged(|| vpool.containers()).await?;
-    {
-        let Accounts { by_container, is_dirty, .. } = &mut *accounts.borrow_mut();
-        for (_, gone) in by_container.extract_if(.., |uuid, _| containers.binary_search(uuid).is_err()) {
-            *is_dirty |= gone.seen.is_large();
+
+    /// What the target holds of a container.
+    pub fn held(&self, pool: Uuid, container: Uuid) -> Result<Held, Refusal> {
+        self.is_asked.set(true);
+        let store = match self.pools.vpool(pool)?.container_open(container) {
+            // Nothing was ever written here.
+            Err(Error::NotFound(_)) => return Ok(Held::default()),
+            store => store?,
+        };
+        let pools = self.pools.open.borrow();
+        let account =
+            pools.get(&pool).and_then(|pool| pool.accounts.borrow().by_container.get(&container).copied());
+        let data_bytes = store.usage()?.data_bytes;
+        let history_bytes = account.map_or(0, |account| account.history_bytes).min(data_bytes);
+        Ok(Held { data_bytes, history_bytes, oldest: store.oldest_readable()? })
+    }
+
+    /// Looks at all pools for ever.
+    pub async fn run(self: Rc<Self>) {
+        loop {
+            self.env.clock().sleep_until(self.env.clock().now() + PERIOD / 2).await;
+            if !self.is_asked.take() {
+                self.env.clock().sleep_until(self.env.clock().now() + PERIOD / 2).await;
+            }
+            // The pool that has had the last turn of a large container comes last.
+            let mut pools = self.pools.uuids();
+            pools.sort_by_key(|pool| *pool <= self.last_pool.get());
+            for pool in pools {
+                let look = async |vpool: &Pool<E>| self.look_at_pool(pool, vpool).await;
+                if let Some(Err(refusal)) = self.visit.of(&self.pools, pool, look).await {
+                    tracing::debug!(%pool, target = self.env.core().0, error = refusal.message, "history was not counted");
+                }
+            }
         }
     }
-    // The oldest count first: a container that always changes must not take every turn.
-    containers.sort_by_key(|uuid| accounts.borrow().by_container.get(uuid).map(|account| account.counted_at));
-    for container in containers.into_iter().filter(|container| !is_reserved(*container)) {
-        match look_at(target, (pool, container), vpool, &accounts).await {
-            Err(refusal) if refusal.status == Status::NOT_FOUND => {}
-            // Damage in one container must not hold up the others.
-            Err(refusal) if matches!(refusal.status, Status::BAD_CHECKSUM | Status::CORRUPT) => {}
-            looked => looked?,
+
+    async fn look_at_pool(&self, pool: Uuid, vpool: &Pool<E>) -> Result<(), Refusal> {
+        let accounts = match self.pools.open.borrow().get(&pool) {
+            Some(pool) => pool.accounts.clone(),
+            None => return Ok(()),
+        };
+        if !accounts.borrow().is_loaded {
+            let by_container = load(vpool).await;
+            accounts.replace(Accounts { by_container, is_loaded: true, is_dirty: false });
+        }
+        let mut containers = vpool.paged(|| vpool.containers()).await?;
+        {
+            let Accounts { by_container, is_dirty, .. } = &mut *accounts.borrow_mut();
+            for (_, gone) in by_container.extract_if(.., |uuid, _| containers.binary_search(uuid).is_err()) {
+                *is_dirty |= gone.seen.is_large();
+            }
+        }
+        // The oldest count first: a container that always changes must not take every turn.
+        containers
+            .sort_by_key(|uuid| accounts.borrow().by_container.get(uuid).map(|account| account.counted_at));
+        for container in containers.into_iter().filter(|container| !is_reserved(*container)) {
+            match self.look_at((pool, container), vpool, &accounts).await {
+                Err(refusal) if refusal.status == Status::NOT_FOUND => {}
+                // Damage in one container must not hold up the others.
+                Err(refusal) if matches!(refusal.status, Status::BAD_CHECKSUM | Status::CORRUPT) => {}
+                looked => looked?,
+            }
+        }
+        self.uses.look_after(pool).await?;
+        Ok(store(vpool, &accounts).await?)
+    }
+
+    async fn look_at(
+        &self,
+        (pool, container): (Uuid, Uuid),
+        vpool: &Pool<E>,
+        accounts: &RefCell<Accounts>,
+    ) -> Result<(), Refusal> {
+        let clock = self.env.clock();
+        let store = vpool.paged(|| vpool.container_open(container)).await?;
+        let totals = vpool.paged(|| Totals::of(&store)).await?;
+        let before = accounts.borrow().by_container.get(&container).copied();
+        let was_large = before.is_some_and(|account| account.seen.is_large());
+        if before.is_none_or(|account| account.seen != totals) {
+            self.forget_closed((pool, container), &store).await?;
+        }
+        if let Some(mut account) = before {
+            account.follow(totals);
+            accounts.borrow_mut().by_container.insert(container, account);
+            if !account.is_stale(clock.wall()) {
+                return Ok(());
+            }
+        }
+        let began = clock.now();
+        if totals.is_large() && began < self.rests_until.get() {
+            return Ok(());
+        }
+        let census = store.census(RATE).await;
+        if totals.is_large() {
+            self.rests_until.set(clock.now() + clock.now().since(began) * REST_FACTOR);
+            self.last_pool.set(pool);
+        }
+        // Changes that came during the walk count towards the next one.
+        let (history_bytes, counted_at) = (census?.history_bytes(), clock.wall().0);
+        let mut accounts = accounts.borrow_mut();
+        accounts
+            .by_container
+            .insert(container, Account { seen: totals, history_bytes, counted_at, changed: None });
+        accounts.is_dirty |= was_large || totals.is_large();
+        self.censuses.update(|censuses| censuses + 1);
+        Ok(())
+    }
+
+    /// Removes the numbers of calls of handles that were closed.
+    async fn forget_closed(
+        &self,
+        (pool, container): (Uuid, Uuid),
+        store: &Container<E>,
+    ) -> Result<(), Refusal> {
+        let mut from = Uuid::nil();
+        loop {
+            let handles = store.pool().paged(|| once::handles(store, from)).await?;
+            let Some(last) = handles.last().copied() else { return Ok(()) };
+            let closed = match self.shared.ask(Question::Closed { pool, container, handles }).await? {
+                Advice::Closed(closed) => closed,
+                other => return Err(misunderstood(&other)),
+            };
+            for handle in closed {
+                // A restart of this step finds only the keys that are left.
+                store.pool().paged(|| once::forget(store, handle)).await?;
+            }
+            from = last;
         }
     }
-    target.look_after_uses(pool).await?;
-    Ok(store(vpool, &accounts).await?)
 }
 
 /// The stored accounts. What cannot be read is counted again.
@@ -215,69 +301,6 @@ async fn store<E: Env>(vpool: &Pool<E>, accounts: &RefCell<Accounts>) -> Result<
     vpool.set_bookmark(BOOKMARK, &postcard::to_stdvec(&large).expect("plain numbers")).await?;
     accounts.borrow_mut().is_dirty = false;
     Ok(())
-}
-
-async fn look_at<E: Env>(
-    target: &Rc<Target<E>>,
-    (pool, container): (Uuid, Uuid),
-    vpool: &Pool<E>,
-    accounts: &RefCell<Accounts>,
-) -> Result<(), Refusal> {
-    let (clock, counting) = (target.env.clock(), &target.counting);
-    let store = vpool.paged(|| vpool.container_open(container)).await?;
-    let totals = vpool.paged(|| Totals::of(&store)).await?;
-    let before = accounts.borrow().by_container.get(&container).copied();
-    let was_large = before.is_some_and(|account| account.seen.is_large());
-    if before.is_none_or(|account| account.seen != totals) {
-        forget_closed(target, (pool, container), &store).await?;
-    }
-    if let Some(mut account) = before {
-        account.follow(totals);
-        accounts.borrow_mut().by_container.insert(container, account);
-        if !account.is_stale(clock.wall()) {
-            return Ok(());
-        }
-    }
-    let began = clock.now();
-    if totals.is_large() && began < counting.rests_until.get() {
-        return Ok(());
-    }
-    let census = store.census(RATE).await;
-    if totals.is_large() {
-        counting.rests_until.set(clock.now() + clock.now().since(began) * REST_FACTOR);
-        counting.last_pool.set(pool);
-    }
-    // Changes that came during the walk count towards the next one.
-    let (history_bytes, counted_at) = (census?.history_bytes(), clock.wall().0);
-    let mut accounts = accounts.borrow_mut();
-    accounts
-        .by_container
-        .insert(container, Account { seen: totals, history_bytes, counted_at, changed: None });
-    accounts.is_dirty |= was_large || totals.is_large();
-    counting.censuses.update(|censuses| censuses + 1);
-    Ok(())
-}
-
-/// Removes the numbers of calls of handles that were closed.
-async fn forget_closed<E: Env>(
-    target: &Rc<Target<E>>,
-    (pool, container): (Uuid, Uuid),
-    store: &Container<E>,
-) -> Result<(), Refusal> {
-    let mut from = Uuid::nil();
-    loop {
-        let handles = store.pool().paged(|| once::handles(store, from)).await?;
-        let Some(last) = handles.last().copied() else { return Ok(()) };
-        let closed = match target.ask(Question::Closed { pool, container, handles }).await? {
-            Advice::Closed(closed) => closed,
-            other => return Err(misunderstood(&other)),
-        };
-        for handle in closed {
-            // A restart of this step finds only the keys that are left.
-            store.pool().paged(|| once::forget(store, handle)).await?;
-        }
-        from = last;
-    }
 }
 
 #[cfg(test)]

@@ -26,7 +26,10 @@ use daos_vos::{Error, Pool, Usage};
 use daos_xstream::{Clock, Env, Spawn, race, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
-use super::{TICK_MS, Target, misunderstood, transactions::Phase, under_way::UnderWay, visit::Visit};
+use super::{
+    TICK_MS, handle_table::HandleTable, lease::Lease, misunderstood, shared::Shared, transaction::Phase,
+    under_way::UnderWay, visit::Visit, vpool_table::VpoolTable,
+};
 use crate::{rdb::is_reserved, refusal::Refusal};
 
 /// From one pass to the next, while there is room.
@@ -184,14 +187,37 @@ impl AgingUsage {
 }
 
 /// The aging of one target.
-#[derive(Default)]
-pub(super) struct Aging {
+pub(super) struct Aging<E: Env> {
+    env: E,
+    shared: Rc<Shared<E>>,
+    lease: Rc<Lease<E>>,
+    pools: Rc<VpoolTable<E>>,
+    handles: Rc<HandleTable<E>>,
     usage: Cell<AgingUsage>,
     changed: Notify,
     visit: Visit,
 }
 
-impl Aging {
+impl<E: Env> Aging<E> {
+    pub fn new(
+        env: &E,
+        shared: &Rc<Shared<E>>,
+        lease: &Rc<Lease<E>>,
+        pools: &Rc<VpoolTable<E>>,
+        handles: &Rc<HandleTable<E>>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            env: env.clone(),
+            shared: shared.clone(),
+            lease: lease.clone(),
+            pools: pools.clone(),
+            handles: handles.clone(),
+            usage: Cell::default(),
+            changed: Notify::default(),
+            visit: Visit::default(),
+        })
+    }
+
     /// Pools have come, or somebody needs space.
     pub fn pools_changed(&self) {
         self.changed.notify_one();
@@ -212,35 +238,33 @@ impl Aging {
         change(&mut usage);
         self.usage.set(usage);
     }
-}
 
-impl<E: Env> Target<E> {
     fn history_of(&self, pool: Uuid) -> Option<Rc<History>> {
-        self.pools.borrow().get(&pool).map(|pool| pool.history.clone())
+        self.pools.open.borrow().get(&pool).map(|pool| pool.history.clone())
     }
 
     /// Looks again at a container of which less is to be kept.
-    pub(super) fn age_again(&self, pool: Uuid, container: Uuid) {
+    pub fn age_again(&self, pool: Uuid, container: Uuid) {
         if let Some(history) = self.history_of(pool) {
             history.look_again(container);
         }
     }
 
     /// Returns when no aggregation of a container is to come that the services have permitted so far.
-    pub(super) async fn follow_advice(&self, pool: Uuid, container: Uuid) -> Result<(), Refusal> {
+    pub async fn follow_advice(&self, pool: Uuid, container: Uuid) -> Result<(), Refusal> {
         if let Some(history) = self.history_of(pool).filter(|history| history.advised.0.get() == container) {
-            history.advised.1.wait(self.epoch_now()?).await;
+            history.advised.1.wait(self.shared.epoch_now()?).await;
         }
         Ok(())
     }
 
     /// Returns when a pass has ended that began after this call.
-    pub(super) async fn age_now(&self, pool: Uuid, container: Uuid) -> Result<(), Refusal> {
+    pub async fn age_now(&self, pool: Uuid, container: Uuid) -> Result<(), Refusal> {
         // One may be under way.
         for _ in 0..2 {
             let Some(history) = self.history_of(pool) else { break };
             history.look_again(container);
-            self.aging.pools_changed();
+            self.pools_changed();
             history.passed.notified().await;
             if history.has_failed.get() {
                 return Err(Refusal::new(Status::TRY_AGAIN, "history could not be aggregated"));
@@ -250,11 +274,11 @@ impl<E: Env> Target<E> {
     }
 
     /// Waits until more history is gone, after a change has found no space. False: there is none left to give back.
-    pub(super) async fn make_room(&self, pool: Uuid, patience: &Patience) -> bool {
-        if self.drop_staged(pool) {
+    pub async fn make_room(&self, pool: Uuid, patience: &Patience) -> bool {
+        if self.handles.drop_staged(pool) {
             return true;
         }
-        let (Some(history), Ok(now)) = (self.history_of(pool), self.epoch_now()) else { return false };
+        let (Some(history), Ok(now)) = (self.history_of(pool), self.shared.epoch_now()) else { return false };
         let since = patience.0.get().unwrap_or(now);
         let has_waited = patience.0.replace(Some(since)).is_some();
         if history.exhausted.get() >= since {
@@ -269,9 +293,138 @@ impl<E: Env> Target<E> {
                 return false;
             }
         }
-        self.aging.pools_changed();
+        self.pools_changed();
         history.passed.notified().await;
         !history.is_alone.get()
+    }
+
+    /// Ages the pools of a target for ever.
+    pub async fn run(self: Rc<Self>) {
+        loop {
+            let mut next = PERIOD;
+            for pool in self.pools.uuids() {
+                let Some(history) = self.history_of(pool) else { continue };
+                let work = async |vpool: &Pool<E>| self.pass((pool, vpool), &history).await;
+                let passed = self.visit.of(&self.pools, pool, work).await;
+                let is_alone = |refusal: &Refusal| refusal.status == Status::TRY_AGAIN;
+                history.is_alone.set(matches!(&passed, Some(Err(refusal)) if is_alone(refusal)));
+                history.has_failed.set(matches!(passed, Some(Err(_))));
+                if let Some(Ok(room)) = passed {
+                    history.report(pool, self.env.core().0, room);
+                }
+                match passed {
+                    None | Some(Ok(Room::Plenty)) => {}
+                    Some(Ok(_)) => next = PERIOD_SHORT,
+                    Some(Err(refusal)) => {
+                        self.count(|usage| usage.failures += 1);
+                        tracing::debug!(%pool, target = self.env.core().0, error = refusal.message, "history was not aggregated");
+                    }
+                }
+                history.passed.notify_all();
+            }
+            let until = self.env.clock().now() + next;
+            let _ = race(self.changed.notified(), self.env.clock().sleep_until(until)).await;
+        }
+    }
+
+    /// Moves the small extents that aggregation has kept to the block tier, for ever.
+    pub async fn gather(self: Rc<Self>) {
+        loop {
+            self.env.clock().sleep_until(self.env.clock().now() + GATHER_PERIOD).await;
+            for pool in self.pools.uuids().into_iter().filter(|_| self.lease.is_in_service()) {
+                match self.visit.of(&self.pools, pool, async |vpool| vpool.gather().await).await {
+                    None => {}
+                    Some(Ok(bytes)) => self.count(|usage| usage.gathered_bytes += bytes),
+                    Some(Err(error)) => {
+                        tracing::debug!(%pool, target = self.env.core().0, %error, "small extents stay in the heap for now");
+                    }
+                }
+            }
+        }
+    }
+
+    /// Gives back what may go of one pool. Returns how much room there is then.
+    async fn pass(&self, (pool, vpool): (Uuid, &Pool<E>), history: &History) -> Result<Room, Refusal> {
+        let begun = self.shared.epoch_now()?;
+        let room_before = room_of(vpool).await?;
+        let wanted = if history.waiting.get() > 0 { Room::Short } else { room_before };
+        let keep_ms_max = next_bound(history.keep_ms_max.get(), wanted);
+        history.keep_ms_max.set(keep_ms_max);
+        for container in vpool.paged(|| vpool.containers()).await? {
+            if self.env.scheduler().should_yield() {
+                self.env.scheduler().yield_now().await;
+            }
+            if is_reserved(container) {
+                continue;
+            }
+            match self.age((pool, vpool, container), history, keep_ms_max).await {
+                Ok(()) => {}
+                // It was destroyed meanwhile.
+                Err(refusal) if refusal.status == Status::NOT_FOUND => {}
+                // Its damage must not keep the history of the others.
+                Err(refusal) if matches!(refusal.status, Status::BAD_CHECKSUM | Status::CORRUPT) => {}
+                Err(refusal) => return Err(refusal),
+            }
+        }
+        let damaged = vpool.damaged_pages();
+        if damaged.len() > history.damaged_pages.replace(damaged.len()) {
+            let (target, pages, first) = (self.env.core().0, damaged.len(), damaged[0]);
+            tracing::error!(%pool, target, pages, first, "pages of the heap cannot be read, and no copy has them; check the device, and see \"A damaged page\" in docs/recovery.md");
+        }
+        // What was freed on the block tier can be used again once that is on media.
+        let _ = vpool.flush().await?;
+        vpool.give_back().await?;
+        if keep_ms_max == 0 {
+            // What is younger than two ticks stays in any case.
+            history.exhausted.set(Epoch(begun.0.saturating_sub(3 * TICK_MS)));
+        }
+        room_of(vpool).await
+    }
+
+    async fn age(
+        &self,
+        (pool, vpool, container): (Uuid, &Pool<E>, Uuid),
+        history: &History,
+        keep_ms_max: u64,
+    ) -> Result<(), Refusal> {
+        let transactions = self.pools.transactions(pool)?;
+        let store = vpool.paged(|| vpool.container_open(container)).await?;
+        let newest = vpool.paged(|| store.newest()).await?;
+        if newest == Epoch::ZERO || history.done.borrow().get(&container) == Some(&newest) {
+            return Ok(());
+        }
+        let now = self.shared.epoch_now()?;
+        history.advised.0.set(container);
+        let _advised = history.advised.1.begin(now);
+        let ranges = match self.shared.ask(Question::History { pool, container, keep_ms_max, now }).await? {
+            Advice::Aggregate(ranges) => ranges,
+            other => return Err(misunderstood(&other)),
+        };
+        let mut is_whole = true;
+        for range in &ranges {
+            // The next opening of the vpool has other holds.
+            if transactions.phase() == Phase::Closed {
+                return Ok(());
+            }
+            // A transaction that holds keys gets an epoch of this time or later, and has to find it.
+            let high = match transactions.holds.oldest(container) {
+                Some(oldest) if oldest <= range.high => Epoch(oldest.0 - 1),
+                _ => range.high,
+            };
+            if high < range.low {
+                return Ok(());
+            }
+            is_whole &= high == range.high;
+            match store.aggregate_noting(EpochRange { low: range.low, high }, OWN_CLASS).await {
+                Ok(_) => self.count(|usage| usage.aggregations += 1),
+                Err(Error::NotFound(_)) => return Ok(()),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        if is_whole && ranges.last().is_some_and(|range| range.high >= newest) {
+            history.done.borrow_mut().insert(container, newest);
+        }
+        Ok(())
     }
 }
 
@@ -293,141 +446,6 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         self.0.waiting.set(self.0.waiting.get() - 1);
     }
-}
-
-/// Ages the pools of a target for ever.
-pub(super) async fn run<E: Env>(env: E, target: Rc<Target<E>>) {
-    loop {
-        let mut next = PERIOD;
-        let pools: Vec<Uuid> = target.pools.borrow().keys().copied().collect();
-        for pool in pools {
-            let Some(history) = target.history_of(pool) else { continue };
-            let work = async |vpool: &Pool<E>| pass(&env, &target, (pool, vpool), &history).await;
-            let passed = target.aging.visit.of(&target, pool, work).await;
-            let is_alone = |refusal: &Refusal| refusal.status == Status::TRY_AGAIN;
-            history.is_alone.set(matches!(&passed, Some(Err(refusal)) if is_alone(refusal)));
-            history.has_failed.set(matches!(passed, Some(Err(_))));
-            if let Some(Ok(room)) = passed {
-                history.report(pool, env.core().0, room);
-            }
-            match passed {
-                None | Some(Ok(Room::Plenty)) => {}
-                Some(Ok(_)) => next = PERIOD_SHORT,
-                Some(Err(refusal)) => {
-                    target.aging.count(|usage| usage.failures += 1);
-                    tracing::debug!(%pool, target = env.core().0, error = refusal.message, "history was not aggregated");
-                }
-            }
-            history.passed.notify_all();
-        }
-        let until = env.clock().now() + next;
-        let _ = race(target.aging.changed.notified(), env.clock().sleep_until(until)).await;
-    }
-}
-
-/// Moves the small extents that aggregation has kept to the block tier, for ever.
-pub(super) async fn gather<E: Env>(env: E, target: Rc<Target<E>>) {
-    loop {
-        env.clock().sleep_until(env.clock().now() + GATHER_PERIOD).await;
-        for pool in target.pools().into_iter().filter(|_| target.is_in_service()) {
-            match target.aging.visit.of(&target, pool, async |vpool| vpool.gather().await).await {
-                None => {}
-                Some(Ok(bytes)) => target.aging.count(|usage| usage.gathered_bytes += bytes),
-                Some(Err(error)) => {
-                    tracing::debug!(%pool, target = env.core().0, %error, "small extents stay in the heap for now");
-                }
-            }
-        }
-    }
-}
-
-/// Gives back what may go of one pool. Returns how much room there is then.
-async fn pass<E: Env>(
-    env: &E,
-    target: &Rc<Target<E>>,
-    (pool, vpool): (Uuid, &Pool<E>),
-    history: &History,
-) -> Result<Room, Refusal> {
-    let begun = target.epoch_now()?;
-    let room_before = room_of(vpool).await?;
-    let wanted = if history.waiting.get() > 0 { Room::Short } else { room_before };
-    let keep_ms_max = next_bound(history.keep_ms_max.get(), wanted);
-    history.keep_ms_max.set(keep_ms_max);
-    for container in vpool.paged(|| vpool.containers()).await? {
-        if env.scheduler().should_yield() {
-            env.scheduler().yield_now().await;
-        }
-        if is_reserved(container) {
-            continue;
-        }
-        match age(target, (pool, vpool, container), history, keep_ms_max).await {
-            Ok(()) => {}
-            // It was destroyed meanwhile.
-            Err(refusal) if refusal.status == Status::NOT_FOUND => {}
-            // Its damage must not keep the history of the others.
-            Err(refusal) if matches!(refusal.status, Status::BAD_CHECKSUM | Status::CORRUPT) => {}
-            Err(refusal) => return Err(refusal),
-        }
-    }
-    let damaged = vpool.damaged_pages();
-    if damaged.len() > history.damaged_pages.replace(damaged.len()) {
-        let (target, pages, first) = (env.core().0, damaged.len(), damaged[0]);
-        tracing::error!(%pool, target, pages, first, "pages of the heap cannot be read, and no copy has them; check the device, and see \"A damaged page\" in docs/recovery.md");
-    }
-    // What was freed on the block tier can be used again once that is on media.
-    let _ = vpool.flush().await?;
-    vpool.give_back().await?;
-    if keep_ms_max == 0 {
-        // What is younger than two ticks stays in any case.
-        history.exhausted.set(Epoch(begun.0.saturating_sub(3 * TICK_MS)));
-    }
-    room_of(vpool).await
-}
-
-async fn age<E: Env>(
-    target: &Rc<Target<E>>,
-    (pool, vpool, container): (Uuid, &Pool<E>, Uuid),
-    history: &History,
-    keep_ms_max: u64,
-) -> Result<(), Refusal> {
-    let transactions = target.transactions(pool)?;
-    let store = vpool.paged(|| vpool.container_open(container)).await?;
-    let newest = vpool.paged(|| store.newest()).await?;
-    if newest == Epoch::ZERO || history.done.borrow().get(&container) == Some(&newest) {
-        return Ok(());
-    }
-    let now = target.epoch_now()?;
-    history.advised.0.set(container);
-    let _advised = history.advised.1.begin(now);
-    let ranges = match target.ask(Question::History { pool, container, keep_ms_max, now }).await? {
-        Advice::Aggregate(ranges) => ranges,
-        other => return Err(misunderstood(&other)),
-    };
-    let mut is_whole = true;
-    for range in &ranges {
-        // The next opening of the vpool has other holds.
-        if transactions.phase() == Phase::Closed {
-            return Ok(());
-        }
-        // A transaction that holds keys gets an epoch of this time or later, and has to find it.
-        let high = match transactions.holds.oldest(container) {
-            Some(oldest) if oldest <= range.high => Epoch(oldest.0 - 1),
-            _ => range.high,
-        };
-        if high < range.low {
-            return Ok(());
-        }
-        is_whole &= high == range.high;
-        match store.aggregate_noting(EpochRange { low: range.low, high }, OWN_CLASS).await {
-            Ok(_) => target.aging.count(|usage| usage.aggregations += 1),
-            Err(Error::NotFound(_)) => return Ok(()),
-            Err(error) => return Err(error.into()),
-        }
-    }
-    if is_whole && ranges.last().is_some_and(|range| range.high >= newest) {
-        history.done.borrow_mut().insert(container, newest);
-    }
-    Ok(())
 }
 
 /// How much room a pool has.

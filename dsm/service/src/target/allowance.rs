@@ -21,7 +21,7 @@ use daos_types::ObjectType;
 use daos_xstream::{Env, rpc::Responder};
 use uuid::Uuid;
 
-use super::{Handle, Target, object::check_awaited, once};
+use super::{Handle, check_awaited, object::ObjectService, once};
 use crate::refusal::Refusal;
 
 const UNLIMITED: u64 = u64::MAX;
@@ -87,7 +87,7 @@ impl Allowances {
     }
 }
 
-impl<E: Env> Target<E> {
+impl<E: Env> ObjectService<E> {
     /// Charges a request, and asks the services for more as often as that takes.
     pub(super) async fn charge(
         &self,
@@ -98,7 +98,11 @@ impl<E: Env> Target<E> {
     ) -> Result<(), Refusal> {
         let (pool, container) = (handle.pool, handle.container_uuid);
         while !handle.allowance.take(|| cost) {
-            let asked = self.ask(Question::Allowance { pool, container, asker: self.ordinal(pool) }).await;
+            let asked = self
+                .target
+                .shared
+                .ask(Question::Allowance { pool, container, asker: self.target.siblings.ordinal(pool) })
+                .await;
             check_awaited(&self.env, responder)?;
             handle.check_open().map_err(|(status, text)| Refusal::new(status, text))?;
             if let Some(call) = call

@@ -81,6 +81,7 @@ pub fn time_us(now: Time, ahead: u64) -> u64 {
 }
 
 /// The epoch at `now`, on a clock that is so many milliseconds behind.
+#[inline]
 pub fn epoch_at(now: Time, ahead: u64) -> Epoch {
     Epoch((now.0 / 1_000_000 + ahead) / TICK_MS * TICK_MS)
 }

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! * A read passes the gate when it is served, and a change in the step that makes it. A transaction over several vpools passes in the
-//!   step that takes its keys. What a [note](super::users) wants removed passes like the change of a client.
+//!   step that takes its keys. What a [note](super::uses) wants removed passes like the change of a client.
 //! * No transaction waits at a gate while it holds a key. It is refused, and its client repeats it.
 //! * A gate belongs to one opening of one vpool. It has its records before the vpool serves.
 
@@ -24,9 +24,8 @@ use daos_xstream::{
 use uuid::Uuid;
 
 use super::{
-    Handle, Target, misunderstood,
-    once::{own_object, own_values, put_own},
-    transactions::Transactions,
+    Handle, Target, misunderstood, own_object, own_values, put_own, transaction::Transactions,
+    vpool_table::VpoolTable,
 };
 use crate::{mirroring::Work, refusal::Refusal};
 
@@ -135,7 +134,8 @@ impl<E: Env> GateHost<E> {
     /// Whether the vpool is the one that serves its clients now.
     pub fn is_in_service(&self) -> bool {
         let is_serving = self.transactions.upgrade().is_some_and(|own| own.check_serving().is_ok());
-        is_serving && self.target().is_ok_and(|target| target.is_in_service() && target.takes_requests())
+        is_serving
+            && self.target().is_ok_and(|target| target.lease.is_in_service() && target.takes_requests())
     }
 
     /// Whether a transaction holds a dkey of a document, or with `None` any part of it.
@@ -158,7 +158,7 @@ impl<E: Env> GateHost<E> {
         value: impl Fn() -> Option<Vec<u8>>,
     ) -> Result<(), Refusal> {
         let target = self.target()?;
-        let vpool = target.vpool(self.pool)?;
+        let vpool = target.pools.vpool(self.pool)?;
         let put = || {
             let store = vpool.container_open(container)?;
             let (oldest, value) = (store.oldest_readable()?, value());
@@ -166,7 +166,7 @@ impl<E: Env> GateHost<E> {
                 put_own(tx, records(), oldest, handle.as_bytes(), value.as_deref())
             })?)
         };
-        let ((), sealed) = target.with_room(&vpool, self.pool, put).await?;
+        let ((), sealed) = target.retries.with_room(&vpool, self.pool, put).await?;
         Ok(vpool.persisted(sealed).await.map(drop)?)
     }
 
@@ -176,12 +176,32 @@ impl<E: Env> GateHost<E> {
             true => Question::Evict { pool: self.pool, handle },
             false => Question::Closed { pool: self.pool, container, handles: vec![handle] },
         };
-        match self.target()?.ask(question).await {
+        match self.target()?.shared.ask(question).await {
             Ok(Advice::Granted) => Ok(true),
             Ok(Advice::Closed(closed)) => Ok(!closed.is_empty()),
             // The container was destroyed.
             Err(refusal) if refusal.status == Status::NOT_FOUND => Ok(true),
             other => Err(misunderstood(&other?)),
+        }
+    }
+}
+
+impl<E: Env> VpoolTable<E> {
+    pub fn gate(&self, pool: Uuid) -> Option<Rc<dyn Gate<E>>> {
+        self.open.borrow().get(&pool)?.gate.clone()
+    }
+
+    /// Whether the gate of a vpool admits an access.
+    #[inline]
+    pub fn admits(&self, pool: Uuid, access: &Access<'_>) -> bool {
+        access.object.object_type() != ObjectType::Document
+            || self.gate(pool).is_none_or(|gate| gate.admits(access))
+    }
+
+    /// Returns when an access that was held up is worth another try.
+    pub async fn wait_at_gate(&self, pool: Uuid) {
+        if let (Some(gate), clock) = (self.gate(pool), self.env.clock()) {
+            let _ = timeout(clock, clock.now() + CALLER_CHECK, gate.opened().notified()).await;
         }
     }
 }
@@ -199,29 +219,11 @@ impl<E: Env> Target<E> {
         self.env.locals().get::<Gates<E>>().map(|gates| (gates.0)(host, records))
     }
 
-    pub(super) fn gate(&self, pool: Uuid) -> Option<Rc<dyn Gate<E>>> {
-        self.pools.borrow().get(&pool)?.gate.clone()
-    }
-
-    /// Whether the gate of a vpool admits an access.
-    #[inline]
-    pub(super) fn admits(&self, pool: Uuid, access: &Access<'_>) -> bool {
-        access.object.object_type() != ObjectType::Document
-            || self.gate(pool).is_none_or(|gate| gate.admits(access))
-    }
-
-    /// Returns when an access that was held up is worth another try.
-    pub(super) async fn wait_at_gate(&self, pool: Uuid) {
-        if let (Some(gate), clock) = (self.gate(pool), self.env.clock()) {
-            let _ = timeout(clock, clock.now() + CALLER_CHECK, gate.opened().notified()).await;
-        }
-    }
-
     /// Has clients store what they keep back of a container.
     pub(super) async fn drain_gate(&self, pool: Uuid, container: Uuid) -> Result<(), Refusal> {
-        self.check_serves()?;
-        let (own, clock) = (self.transactions(pool)?, self.env.clock());
-        let Some(gate) = self.gate(pool) else { return Ok(()) };
+        self.lease.check_serves()?;
+        let (own, clock) = (self.pools.transactions(pool)?, self.env.clock());
+        let Some(gate) = self.pools.gate(pool) else { return Ok(()) };
         let drained = timeout(clock, clock.now() + DRAIN_MAX, gate.drain(container));
         let late = |_| Refusal::new(Status::TRY_AGAIN, "a mount has not stored its changes yet");
         own.run(async { drained.await.map_err(late) }).await

@@ -12,7 +12,8 @@ use daos_xstream::{Env, PeerId, Time, rpc::Status};
 use uuid::Uuid;
 
 use super::{
-    STOPPING, Traffic, allowance::Allowance, object::Staging, settling::Settling, transactions::Transactions,
+    STOPPING, allowance::Allowance, object::Staging, settling::Settling, shared::Traffic,
+    transaction::Transactions,
 };
 use crate::refusal::Refusal;
 
@@ -51,8 +52,9 @@ pub struct Handle<E: Env> {
     /// When something that it has written was last given up here, and all epochs that this was ever done to.
     discarded: Cell<Option<(Time, EpochRange)>>,
     /// The user who has opened it.
-    pub(super) uid: Option<u32>,
-    pub(super) pool: Uuid,
+    pub uid: Option<u32>,
+    /// The pool.
+    pub pool: Uuid,
     pub(super) container_uuid: Uuid,
     map_version: Rc<Cell<u32>>,
     /// Why nothing is written through it any more; success while that is not so.

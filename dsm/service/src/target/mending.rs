@@ -45,7 +45,7 @@ impl<E: Env> Target<E> {
     ) -> bool {
         let is_there =
             |pool: &Uuid| path.rsplit_once('/').is_some_and(|(folder, _)| folder == self.directory(*pool));
-        let Some(pool) = self.pools().into_iter().find(is_there) else { return true };
+        let Some(pool) = self.pools.uuids().into_iter().find(is_there) else { return true };
         let mend = async |vpool: &Pool<E>| {
             if let Some(start) = index_in(path, "blocks").and_then(|file| vpool.block_file_start(file)) {
                 let is_here = |bytes: &Range<u64>| (start..start + size).contains(&bytes.start);
@@ -70,7 +70,7 @@ impl<E: Env> Target<E> {
                 }
             }
         };
-        self.scrubber.visit.of(self, pool, mend).await.is_some()
+        self.scrubber.visit.of(&self.pools, pool, mend).await.is_some()
     }
 }
 

@@ -36,14 +36,14 @@ pub(crate) enum Turn {
     Repeated,
 }
 
-/// An object of a target's own.
-pub(crate) fn own_object(object_type: ObjectType, number: u64) -> ObjectId {
+/// An object of a target's own. Stored numbers: 1 calls, 2 decisions, 3 uses, 4 notes, 5 promises, 6 records of the gate.
+pub fn own_object(object_type: ObjectType, number: u64) -> ObjectId {
     ObjectId::new(object_type, KeyOrder::Lexical, KeyOrder::Lexical, OWN_CLASS, (0, 0, number))
 }
 
 /// Writes a value of a target's own, or removes it. `oldest` is the oldest epoch that can be written: values are overwritten
 /// there, so that no history of them grows.
-pub(super) fn put_own(
+pub fn put_own(
     tx: &mut Batch<'_, '_, '_>,
     object: ObjectId,
     oldest: Epoch,
@@ -61,10 +61,7 @@ type KeyValue = (Vec<u8>, Vec<u8>);
 /// All keys and values of an object of a target's own.
 ///
 /// Without a replica, what lies on a damaged page is lost for good. It is left out, so that the rest of the pool can be used.
-pub(super) async fn own_values<E: Env>(
-    container: &Container<E>,
-    object: ObjectId,
-) -> Result<Vec<KeyValue>, Error> {
+pub async fn own_values<E: Env>(container: &Container<E>, object: ObjectId) -> Result<Vec<KeyValue>, Error> {
     let (mut found, mut anchor, vpool) = (Vec::new(), Anchor::default(), container.pool());
     while !anchor.at_end() {
         let list = || {

@@ -1,25 +1,16 @@
 //! What a target does when the services say so.
 
-use std::{rc::Rc, time::Duration};
+use std::time::Duration;
 
-use daos_dsm::{
-    pool_map::{PoolMap, PoolMapChanges},
-    rpc::{
-        engine::OrderNumber,
-        hosting,
-        sizes::TargetCache,
-        target::{Answer, IfHeld, Order, TransactShare},
-    },
-};
+use daos_dsm::rpc::target::{Answer, IfHeld, Order, TransactShare};
 use daos_types::{Cookie, Epoch, EpochRange};
 use daos_vos::Error;
-use daos_xstream::{Bug, Clock, CoreId, Env, Media, Spawn, Time, rpc::Status, timeout};
+use daos_xstream::{Bug, Clock, Env, Spawn, rpc::Status, timeout};
 use uuid::Uuid;
 
 use super::{
-    LOST, Target, hardware,
-    object::{Prepared, Role},
-    pool_directory,
+    LOST, Target,
+    transaction::executor::{Prepared, Role},
 };
 use crate::{
     rdb::is_reserved,
@@ -32,29 +23,11 @@ const QUIESCE_MAX: Duration = Duration::from_secs(30);
 const SETTLE_MAX: Duration = Duration::from_secs(10);
 
 impl<E: Env> Target<E> {
-    /// Does what a leader of the services says, unless a later one has said something.
-    pub async fn obey_leader(self: &Rc<Self>, number: OrderNumber, order: Order) -> Result<Answer, Refusal> {
-        let work = async |order| match self.obey(order).await {
-            Err(refusal) if refusal.status == Status::NOT_FOUND && !self.serves.get() => {
-                Err(Refusal::new(Status::TRY_AGAIN, "the engine has not opened its pools yet"))
-            }
-            answer => answer,
-        };
-        if self.env.planted(Bug::AbsentVpool)
-            && let Order::Discard { pool, .. } | Order::Drain { pool, .. } | Order::Settle { pool, .. } =
-                &order
-            && self.suspended.borrow().contains(pool)
-        {
-            return Ok(Answer::Done);
-        }
-        self.obeyed.once(number, order, work).await
-    }
-
     /// Does what another vpool says, of whatever engine. That can only be about a transaction of both.
-    pub async fn obey_peer(self: &Rc<Self>, order: Order) -> Result<Answer, Refusal> {
+    pub(crate) async fn obey_peer(&self, order: Order) -> Result<Answer, Refusal> {
         // Before that a promise may be there and not be known: it would be taken for one that was kept.
-        self.check_serves()?;
-        self.check_lease()?;
+        self.lease.check_serves()?;
+        self.lease.check()?;
         let (pool, is_question) = match &order {
             Order::Promise { share: TransactShare { pool, .. }, .. } | Order::Outcome { pool, .. } => {
                 (*pool, true)
@@ -69,7 +42,7 @@ impl<E: Env> Target<E> {
                 ));
             }
         };
-        if self.has_lost(pool) {
+        if self.pools.has_lost(pool) {
             // There is nothing left to change.
             return if is_question {
                 Err(Refusal::new(Status::MEDIA_FAILED, LOST))
@@ -77,7 +50,7 @@ impl<E: Env> Target<E> {
                 Ok(Answer::Done)
             };
         }
-        match (self.transactions(pool), &order) {
+        match (self.pools.transactions(pool), &order) {
             (Err(_), Order::Outcome { .. }) if self.env.planted(Bug::FormerCoordinator) => {
                 return Ok(Answer::UnderWay(false));
             }
@@ -87,13 +60,13 @@ impl<E: Env> Target<E> {
             (transactions, _) => transactions?.check_serving()?,
         }
         if let Order::Carry { epoch, .. } = order {
-            self.reach(epoch).await?;
+            self.shared.reach(epoch).await?;
         }
         self.obey(order).await
     }
 
     /// Does what an order says; returns when it is done.
-    pub async fn obey(self: &Rc<Self>, order: Order) -> Result<Answer, Refusal> {
+    pub async fn obey(&self, order: Order) -> Result<Answer, Refusal> {
         // Making and opening a pool are boxed, so that the tasks of frequent orders stay small.
         match order {
             Order::PoolCreate { pool, share } => Box::pin(self.pool_create(pool, share)).await?,
@@ -101,25 +74,10 @@ impl<E: Env> Target<E> {
                 Box::pin(self.pool_create_shared(pool, bytes, log_bytes)).await?
             }
             Order::PoolResize { pool, bytes } => self.pool_resize(pool, bytes).await?,
-            Order::Cache => {
-                let (usage, mut cache) = (self.shared.cache.usage(), TargetCache::default());
-                cache.budget_bytes = usage.budget_bytes;
-                cache.resident_bytes = usage.resident_bytes;
-                cache.lookups = usage.lookups;
-                cache.misses = usage.misses;
-                cache.damaged_pages = usage.damaged_pages;
-                return Ok(Answer::Cache(cache));
-            }
-            Order::Node { request, peer } => {
-                return Box::pin(hardware::answer(&self.env, request, peer)).await.map(Answer::Node);
-            }
             Order::PoolOpen { pool } => Box::pin(self.pool_open(pool)).await?,
-            Order::PoolClose { pool } => {
-                self.close_replicas(pool).await;
-                self.pool_close(pool).await?;
-            }
+            Order::PoolClose { pool } => self.pool_close(pool).await?,
             Order::PoolVacate { pool } => {
-                if self.transactions(pool).is_ok_and(|own| !own.unpromised.borrow().is_empty()) {
+                if self.pools.transactions(pool).is_ok_and(|own| !own.unpromised.borrow().is_empty()) {
                     return Err(Refusal::new(
                         Status::TRY_AGAIN,
                         "a transaction without promises is under way",
@@ -127,67 +85,33 @@ impl<E: Env> Target<E> {
                 }
                 self.pool_vacate(pool).await?;
             }
-            Order::SharesRemove { pool } => self.replicas()?.remove_shares(pool).await?,
-            Order::Hosted { vpool, term, order } => return self.obey_as_host(vpool, term, order).await,
             Order::VpoolSuspend { pool } => self.vpool_suspend(pool).await?,
-            Order::PoolRemove { pool } => {
-                if self.env.core() == CoreId(0) {
-                    self.env.media().remove(&pool_directory(pool)).await?;
-                    if let Ok(replicas) = self.replicas() {
-                        self.env.media().remove(&format!("{}/{pool}", hosting::FOLDER)).await?;
-                        replicas.remove_shares(pool).await?;
-                    }
-                }
-            }
-            Order::Live { life } => self.live(life),
-            Order::Serve => self.serves.set(true),
             Order::PoolSpace { pool } => return Ok(Answer::Space(self.space(pool)?)),
             Order::ContainerSpace { pool, container } => {
-                return Ok(Answer::Held(self.held(pool, container)?));
+                return Ok(Answer::Held(self.counting.held(pool, container)?));
             }
             Order::MapVersion { pool, version, first, map, lost } => {
                 if let Some(changes) = map {
-                    let pools = self.pools.borrow();
-                    let pool = pools.get(&pool).ok_or_else(|| self.absence(pool))?;
-                    // What is lost stays so: the longer list is the newer one.
-                    if lost.len() > pool.lost.borrow().len() {
-                        *pool.lost.borrow_mut() = lost;
-                    }
-                    learn_map(&mut pool.map.borrow_mut(), &changes)?;
-                    self.maps_changed.notify_all();
+                    self.pools.take_map(pool, &changes, lost)?;
                 }
-                self.set_map_version(pool, version, first);
+                self.pools.set_map_version(pool, version, first);
                 // An engine has its vpools recover before it serves. One that has opened later needed only the map.
-                if self.serves.get() && self.vpool(pool).is_ok() {
-                    self.recover(pool).await?;
+                if self.lease.serves.get() && self.pools.vpool(pool).is_ok() {
+                    self.decisions.recover(pool).await?;
                 }
-            }
-            Order::Clock { ahead, until } => {
-                // It is leaving. Pools that it closes are not gone.
-                self.stopping.set(self.stopping.get() || until == 0);
-                self.shared.clock.set(ahead);
-                self.renew_lease(Time(until));
-            }
-            Order::Report => {
-                let checked = self.disk.check(self.env.media().progress(), self.env.clock().now());
-                if !self.env.planted(Bug::ForgottenDisk) {
-                    checked?;
-                }
-                let links = self.links.borrow().clone();
-                return Ok(Answer::Unreached(links.map(|links| links.unreached()).unwrap_or_default()));
             }
             Order::Newest { pool, containers } => {
                 return Ok(Answer::Epoch(self.newest(pool, &containers).await?));
             }
-            Order::EpochNow => return Ok(Answer::Epoch(self.epoch_now()?)),
+            Order::EpochNow => return Ok(Answer::Epoch(self.shared.epoch_now()?)),
             Order::Settle { pool, epoch } => self.settle(pool, epoch).await?,
             Order::Drain { pool, container } => self.drain_gate(pool, container).await?,
-            Order::ForgetNotes { pool, container } => Box::pin(self.forget_notes(pool, container)).await?,
+            Order::ForgetNotes { pool, container } => self.uses.roll_back(pool, container).await?,
             Order::Quiesce { pool, container } => {
-                self.destroyed.borrow_mut().insert((pool, container));
-                self.forget_uses(pool, container);
+                self.pools.destroyed.borrow_mut().insert((pool, container));
+                self.uses.container_destroyed(pool, container);
                 let text = "a transaction of the container does not end";
-                match self.await_decided(pool, self.epoch_now()?, (QUIESCE_MAX, text)).await {
+                match self.await_decided(pool, self.shared.epoch_now()?, (QUIESCE_MAX, text)).await {
                     Err(refusal) if refusal.status == Status::NOT_FOUND => {}
                     ended => ended?,
                 }
@@ -195,30 +119,30 @@ impl<E: Env> Target<E> {
             Order::Readable { pool, container, epoch } => {
                 // It has to stay so. Later advice knows of the snapshot.
                 if !self.env.planted(Bug::HastySnapshot) {
-                    self.follow_advice(pool, container).await?;
+                    self.aging.follow_advice(pool, container).await?;
                 }
                 self.check_readable(pool, container, epoch)?;
             }
-            Order::HistoryChanged { pool, container } => self.age_again(pool, container),
-            Order::Age { pool, container } => self.age_now(pool, container).await?,
+            Order::HistoryChanged { pool, container } => self.aging.age_again(pool, container),
+            Order::Age { pool, container } => self.aging.age_now(pool, container).await?,
             Order::Allow { pool, container, bytes, favoured: (ordinal, more) } => {
-                let more = if ordinal == self.ordinal(pool) { more } else { 0 };
+                let more = if ordinal == self.siblings.ordinal(pool) { more } else { 0 };
                 self.allowances.set((pool, container), bytes.saturating_add(more));
             }
             Order::ContainerDestroy { pool, container } => self.container_destroy(pool, container).await?,
             Order::HandleInstall(info) => drop(self.install(&info)?),
             Order::InUse { handle } => {
                 return Ok(Answer::InUse(
-                    self.handle(handle).is_some_and(|known| known.user.get().is_some()),
+                    self.handles.get(handle).is_some_and(|known| known.user.get().is_some()),
                 ));
             }
             Order::Revoked { mut handles } => {
-                handles.retain(|handle| self.revoked.has(*handle));
+                handles.retain(|handle| self.handles.is_revoked(*handle));
                 return Ok(Answer::Revoked(handles));
             }
             Order::HandleRevoke { handle } => {
-                self.revoke(handle);
-                self.end_uses_soon(handle);
+                self.handles.revoke(handle);
+                self.uses.handle_revoked(handle);
             }
             Order::Flush { handle, epoch } => {
                 // Commits tell targets nothing; what they have raised since is told on the way.
@@ -228,41 +152,52 @@ impl<E: Env> Target<E> {
                 self.flush(handle.pool).await?;
             }
             Order::Prepare { share, handle } => {
-                let own = self.transactions(share.pool)?;
+                let own = self.pools.transactions(share.pool)?;
                 own.check_serving()?;
                 own.unpromised.borrow_mut().insert(share.transaction);
                 return match own
-                    .run(self.prepare(&own, (&share, handle), (Role::Follows, IfHeld::Wait)))
+                    .run(self.executor.prepare(&own, (&share, handle), (Role::Follows, IfHeld::Wait)))
                     .await?
                 {
-                    Prepared::Since(_) => Ok(Answer::Epoch(self.epoch_now()?)),
+                    Prepared::Since(_) => Ok(Answer::Epoch(self.shared.epoch_now()?)),
                     Prepared::Busy => Ok(Answer::Busy),
                 };
             }
             Order::Promise { share, handle, leader, if_held } => {
-                let own = self.transactions(share.pool)?;
-                return own.run(self.promise(&own, (share, handle), (leader, if_held))).await;
+                let own = self.pools.transactions(share.pool)?;
+                return own.run(self.participant.promise(&own, (share, handle), (leader, if_held))).await;
             }
             Order::Keep { pool, transaction, epoch } => {
-                let own = self.transactions(pool)?;
-                own.run(self.keep_promise(&own, transaction, epoch)).await?;
+                let own = self.pools.transactions(pool)?;
+                own.run(self.participant.keep_promise(&own, transaction, epoch)).await?;
             }
             Order::Break { pool, transaction } => {
-                let own = self.transactions(pool)?;
-                own.run(self.break_named(&own, transaction)).await?;
+                let own = self.pools.transactions(pool)?;
+                own.run(self.participant.break_named(&own, transaction)).await?;
             }
             Order::Outcome { pool, transaction } => {
                 return Ok(Answer::UnderWay(
-                    self.transactions(pool)?.leading.borrow().contains(&transaction),
+                    self.pools.transactions(pool)?.leading.borrow().contains(&transaction),
                 ));
             }
             Order::Carry { share, epoch } => {
-                self.transactions(share.pool)?.run(self.carry(&share, epoch)).await?
+                self.pools.transactions(share.pool)?.run(self.executor.carry(&share, epoch)).await?
             }
-            Order::Release { pool, transaction } => self.transactions(pool)?.release(transaction),
-            Order::Recover { pool } => self.recover(pool).await?,
+            Order::Release { pool, transaction } => self.pools.transactions(pool)?.release(transaction),
+            Order::Recover { pool } => self.decisions.recover(pool).await?,
             Order::Discard { pool, container, cookie, range } => {
                 self.discard(pool, container, cookie, range).await?;
+            }
+            Order::Cache
+            | Order::Node { .. }
+            | Order::SharesRemove { .. }
+            | Order::Hosted { .. }
+            | Order::PoolRemove { .. }
+            | Order::Live { .. }
+            | Order::Serve
+            | Order::Clock { .. }
+            | Order::Report => {
+                return Err(Refusal::new(Status::INVALID, "an order for an xstream was given to a vpool"));
             }
         }
         Ok(Answer::Done)
@@ -273,13 +208,13 @@ impl<E: Env> Target<E> {
         if self.env.planted(Bug::EarlyFlush) {
             return Ok(());
         }
-        let _ = self.vpool(pool)?.flush().await?;
+        let _ = self.pools.vpool(pool)?.flush().await?;
         Ok(())
     }
 
     /// The newest epoch that any of the containers has ever held.
     async fn newest(&self, pool: Uuid, containers: &[Uuid]) -> Result<Epoch, Refusal> {
-        let vpool = self.vpool(pool)?;
+        let vpool = self.pools.vpool(pool)?;
         let mut newest = Epoch::ZERO;
         for container in containers {
             let read = || {
@@ -303,9 +238,9 @@ impl<E: Env> Target<E> {
 
     /// Returns once no change gets `epoch` or an earlier one any more, and all that have one are on media.
     async fn settle(&self, pool: Uuid, epoch: Epoch) -> Result<(), Refusal> {
-        self.check_serves()?;
+        self.lease.check_serves()?;
         // The clock of this engine may be behind that of the one who asks.
-        while self.epoch_now()? <= epoch {
+        while self.shared.epoch_now()? <= epoch {
             self.env.clock().sleep_until(self.shared.clock.end_of(epoch)).await;
         }
         let text = "a transaction of that time waits for an engine that is not there";
@@ -320,14 +255,14 @@ impl<E: Env> Target<E> {
         epoch: Epoch,
         (patience, text): (Duration, &str),
     ) -> Result<(), Refusal> {
-        let (own, clock) = (self.transactions(pool)?, self.env.clock());
+        let (own, clock) = (self.pools.transactions(pool)?, self.env.clock());
         own.check_serving()?;
         let wait = timeout(clock, clock.now() + patience, own.under_way.wait(epoch));
         own.run(async { wait.await.map_err(|_| Refusal::new(Status::TRY_AGAIN, text)) }).await
     }
 
     fn check_readable(&self, pool: Uuid, container: Uuid, epoch: Epoch) -> Result<(), Refusal> {
-        match self.vpool(pool)?.container_open(container) {
+        match self.pools.vpool(pool)?.container_open(container) {
             Ok(store) => Ok(store.check_readable(epoch)?),
             // Nothing was ever written here.
             Err(Error::NotFound(_)) => Ok(()),
@@ -343,8 +278,8 @@ impl<E: Env> Target<E> {
         cookie: Cookie,
         range: EpochRange,
     ) -> Result<(), Refusal> {
-        let vpool = self.vpool(pool)?;
-        self.note_discarded((pool, container), cookie, range);
+        let vpool = self.pools.vpool(pool)?;
+        self.handles.note_discarded((pool, container), cookie, range);
         let discarded = match vpool.container_open(container) {
             // Nothing was ever written here.
             Err(Error::NotFound(_)) => return Ok(()),
@@ -359,19 +294,9 @@ impl<E: Env> Target<E> {
             }
             sealed => sealed?,
         };
-        self.note_discarded((pool, container), cookie, range);
+        self.handles.note_discarded((pool, container), cookie, range);
         let _ = vpool.persisted(sealed).await?;
         Ok(())
-    }
-
-    /// What has arrived until now and waits is not written without being asked for again.
-    fn note_discarded(&self, container: (Uuid, Uuid), cookie: Cookie, range: EpochRange) {
-        let now = self.env.clock().now();
-        for handle in self.handles.borrow().values() {
-            if (handle.pool, handle.container_uuid) == container && handle.cookie == cookie {
-                handle.note_discarded(now, range);
-            }
-        }
     }
 
     /// Destroys a container's store, after revoking what is left of its handles; durable on return.
@@ -379,30 +304,15 @@ impl<E: Env> Target<E> {
         if is_reserved(container) {
             return Err(reserved());
         }
-        let handles = self.handles_where(|handle| handle.pool == pool && handle.container_uuid == container);
-        handles.into_iter().for_each(|handle| self.revoke(handle));
+        let handles =
+            self.handles.matching(|handle| handle.pool == pool && handle.container_uuid == container);
+        handles.into_iter().for_each(|handle| self.handles.revoke(handle));
         self.allowances.forget(|of| of == (pool, container));
-        let vpool = self.vpool(pool)?;
+        let vpool = self.pools.vpool(pool)?;
         let sealed = vpool.container_destroy(container).await?;
         let _ = vpool.persisted(sealed).await?;
         // What was decided before may have left notes meanwhile.
-        self.forget_uses(pool, container);
+        self.uses.container_destroyed(pool, container);
         Ok(())
     }
-}
-
-/// Brings a map up to date. One that was sent earlier may come later, and changes nothing then.
-fn learn_map(known: &mut Option<Rc<PoolMap>>, changes: &PoolMapChanges) -> Result<(), Refusal> {
-    let learnt = match known {
-        Some(known) if known.version() >= changes.version => return Ok(()),
-        Some(known) => {
-            let mut map = (**known).clone();
-            map.apply(changes).map(|()| map)
-        }
-        None => PoolMap::from_changes(changes),
-    };
-    // Whoever has sent them sends the whole map next.
-    let map = learnt.map_err(|error| Refusal::new(Status::STALE_MAP, error.to_string()))?;
-    *known = Some(Rc::new(map));
-    Ok(())
 }

@@ -10,7 +10,7 @@ use daos_dsm::rpc::{
 use daos_xstream::{Bug, CoreId, Env, Mailbox, rpc::Status, submit_to};
 use uuid::Uuid;
 
-use super::Target;
+use super::Host;
 use crate::refusal::Refusal;
 
 /// The targets of this engine.
@@ -63,7 +63,7 @@ impl<E: Env> Peers<E> {
     pub async fn ask(&self, index: u32, order: Order) -> Result<Answer, Refusal> {
         let answer = submit_to(&self.env, CoreId(index), move |env: &E| {
             let env = env.clone();
-            async move { Target::of(&env).await.obey(order).await }
+            async move { Host::of(&env).await.obey(order).await }
         });
         answer.await?
     }
@@ -72,7 +72,7 @@ impl<E: Env> Peers<E> {
     pub async fn ask_as_peer(&self, index: u32, order: Order) -> Result<Answer, Refusal> {
         let answer = submit_to(&self.env, CoreId(index), move |env: &E| {
             let env = env.clone();
-            async move { Target::of(&env).await.obey_peer(order).await }
+            async move { Host::of(&env).await.target().obey_peer(order).await }
         });
         answer.await?
     }
@@ -81,7 +81,7 @@ impl<E: Env> Peers<E> {
     pub async fn ask_led(&self, index: u32, number: OrderNumber, order: Order) -> Result<Answer, Refusal> {
         let answer = submit_to(&self.env, CoreId(index), move |env: &E| {
             let env = env.clone();
-            async move { Target::of(&env).await.obey_leader(number, order).await }
+            async move { Host::of(&env).await.obey_leader(number, order).await }
         });
         answer.await?
     }

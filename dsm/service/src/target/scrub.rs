@@ -17,7 +17,7 @@ use daos_xstream::{Bug, Clock, Env, Time, WallTime, race, sync::Notify};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Target, visit::Visit};
+use super::{shared::Shared, visit::Visit, vpool_table::VpoolTable};
 
 /// Faults of one pass that are logged one by one.
 const FAULTS_LOGGED: u64 = 20;
@@ -132,15 +132,29 @@ pub struct ScrubUsage {
 }
 
 /// The scrubber of one target.
-#[derive(Default)]
-pub(super) struct Scrubber {
+pub(super) struct Scrubber<E: Env> {
+    env: E,
+    shared: Rc<Shared<E>>,
+    pools: Rc<VpoolTable<E>>,
     counters: ScrubCounters,
     last: Cell<ScrubUsage>,
     changed: Notify,
     pub visit: Visit,
 }
 
-impl Scrubber {
+impl<E: Env> Scrubber<E> {
+    pub fn new(env: &E, shared: &Rc<Shared<E>>, pools: &Rc<VpoolTable<E>>) -> Rc<Self> {
+        Rc::new(Self {
+            env: env.clone(),
+            shared: shared.clone(),
+            pools: pools.clone(),
+            counters: ScrubCounters::default(),
+            last: Cell::default(),
+            changed: Notify::default(),
+            visit: Visit::default(),
+        })
+    }
+
     /// Pools have come.
     pub fn pools_changed(&self) {
         self.changed.notify_all();
@@ -161,117 +175,131 @@ impl Scrubber {
             ..self.last.get()
         }
     }
-}
 
-/// Scrubs the pools of a target for ever.
-pub(super) async fn run<E: Env>(env: E, target: Rc<Target<E>>, config: ScrubConfig) {
-    let changed = &target.scrubber.changed;
-    loop {
-        let now = env.clock().now();
-        match target.next_to_scrub() {
-            Some((pool, due)) if due <= now => {
-                let _turn = target.shared.scrubbing.acquire().await;
-                pass(&env, &target, pool, config).await;
-            }
-            next => {
-                let due = next.map_or(Time::NEVER, |(_, due)| due);
-                let _ = race(changed.notified(), env.clock().sleep_until(due)).await;
-            }
-        }
+    /// The pool that is to be scrubbed next, and when.
+    fn next_to_scrub(&self) -> Option<(Uuid, Time)> {
+        let pools = self.pools.open.borrow();
+        pools.iter().map(|(uuid, pool)| (*uuid, pool.health.due())).min_by_key(|(_, due)| *due)
     }
-}
 
-/// Reads what the scrubber has stored in a pool that has just been opened.
-async fn recall<E: Env>(target: &Target<E>, pool: Uuid, health: &Health, period: Duration) {
-    let (scrubber, clock) = (&target.scrubber, target.env.clock());
-    let stored = scrubber.visit.of(target, pool, Progress::load).await.flatten();
-    health.progress.replace(Some(stored.clone().unwrap_or_default()));
-    let Some(progress) = stored else { return };
-    match progress.under_way {
-        Some((_, found)) => health.faults.set(progress.last_faults.max(found)),
-        None => {
-            health.faults.set(progress.last_faults);
-            health.due.set(clock.now() + period.saturating_sub(progress.age(clock.wall())));
-        }
+    /// What the scrubber knows of a pool, if the target has it.
+    fn health_of(&self, pool: Uuid) -> Option<Rc<Health>> {
+        self.pools.open.borrow().get(&pool).map(|pool| pool.health.clone())
     }
-    if progress.last_end > scrubber.last.get().last_pass_end.0 {
-        let (last_pass, last_pass_end) =
-            (Duration::from_nanos(progress.last_took), WallTime(progress.last_end));
-        scrubber.last.set(ScrubUsage { last_pass, last_pass_end, ..scrubber.last.get() });
-    }
-}
 
-/// Scrubs one pool, or the rest of it, unless it is closed meanwhile.
-async fn pass<E: Env>(env: &E, target: &Rc<Target<E>>, pool: Uuid, config: ScrubConfig) {
-    let (scrubber, clock) = (&target.scrubber, env.clock());
-    let Some(health) = target.health_of(pool) else { return };
-    let Some(mut progress) = health.progress.take() else {
-        return recall(target, pool, &health, config.period).await;
-    };
-    let resumed = progress.under_way.take();
-    let resumed = resumed.and_then(|(position, found)| Some((ScrubPosition::from_bytes(&position)?, found)));
-    if resumed.is_none() {
-        progress.began = clock.wall().0;
-    }
-    let (began, earlier) = (clock.now(), progress.age(clock.wall()));
-    health.due.set(began + config.period.saturating_sub(earlier));
-    let (position, found) = resumed.unwrap_or_default();
-    let found = Cell::new(found);
-    let tell = |fault: &Fault| {
-        found.set(found.get() + 1);
-        health.faults.set(health.faults.get().max(found.get()));
-        if found.get() <= FAULTS_LOGGED {
-            tracing::error!(
-                %pool,
-                target = env.core().0,
-                "the scrubber found damage: {}: {}; reads of it fail: restore it from elsewhere, and check the device",
-                fault.place,
-                fault.what
-            );
-        }
-    };
-    let renewed = scrubber.counters.renewed.get();
-    let work = async |vpool: &Pool<E>| {
-        let mut stored = began;
-        let store = async |position: &ScrubPosition| {
-            if clock.now().since(stored) < STORE_INTERVAL {
-                return;
-            }
-            let position = position.to_bytes();
-            if position.len() <= POSITION_BYTES_MAX {
-                Progress { under_way: Some((position, found.get())), ..progress }.store(vpool).await;
-                stored = clock.now();
-            }
-        };
-        vpool.scrub_from(position, config.rate, &scrubber.counters, tell, store).await
-    };
-    let outcome = scrubber.visit.of(target, pool, work).await;
-    let renewed = scrubber.counters.renewed.get() - renewed;
-    if renewed > 0 {
-        tracing::warn!(%pool, target = env.core().0, pages = renewed, "metadata had decayed on media, and is written anew; check the device");
-    }
-    match outcome {
-        None => {}
-        Some(Ok(())) => {
-            health.faults.set(found.get());
-            let (last_pass, last_pass_end) = (earlier + clock.now().since(began), clock.wall());
-            scrubber.last.set(ScrubUsage { last_pass, last_pass_end, ..scrubber.last.get() });
-            match found.get() {
-                0 => tracing::debug!(%pool, target = env.core().0, ?last_pass, "scrubbed: no damage"),
-                faults => {
-                    tracing::error!(%pool, target = env.core().0, faults, ?last_pass, "scrubbed: damage");
+    /// Scrubs the pools of a target for ever.
+    pub async fn run(self: Rc<Self>, config: ScrubConfig) {
+        let changed = &self.changed;
+        loop {
+            let now = self.env.clock().now();
+            match self.next_to_scrub() {
+                Some((pool, due)) if due <= now => {
+                    let _turn = self.shared.scrubbing.acquire().await;
+                    self.pass(pool, config).await;
+                }
+                next => {
+                    let due = next.map_or(Time::NEVER, |(_, due)| due);
+                    let _ = race(changed.notified(), self.env.clock().sleep_until(due)).await;
                 }
             }
-            let (last_end, last_took) = (last_pass_end.0, last_pass.as_nanos() as u64);
-            progress = Progress { last_end, last_took, last_faults: found.get(), ..progress };
-            scrubber.visit.of(target, pool, async |vpool| progress.store(vpool).await).await;
-        }
-        Some(Err(error)) => {
-            let last = scrubber.last.get();
-            scrubber.last.set(ScrubUsage { passes_failed: last.passes_failed + 1, ..last });
-            health.due.set(env.clock().now() + RETRY_INTERVAL.min(config.period));
-            tracing::warn!(%pool, target = env.core().0, %error, "scrubbing was cut short; it will be tried again");
         }
     }
-    health.progress.replace(Some(progress));
+
+    /// Reads what the scrubber has stored in a pool that has just been opened.
+    async fn recall(&self, pool: Uuid, health: &Health, period: Duration) {
+        let clock = self.env.clock();
+        let stored = self.visit.of(&self.pools, pool, Progress::load).await.flatten();
+        health.progress.replace(Some(stored.clone().unwrap_or_default()));
+        let Some(progress) = stored else { return };
+        match progress.under_way {
+            Some((_, found)) => health.faults.set(progress.last_faults.max(found)),
+            None => {
+                health.faults.set(progress.last_faults);
+                health.due.set(clock.now() + period.saturating_sub(progress.age(clock.wall())));
+            }
+        }
+        if progress.last_end > self.last.get().last_pass_end.0 {
+            let (last_pass, last_pass_end) =
+                (Duration::from_nanos(progress.last_took), WallTime(progress.last_end));
+            self.last.set(ScrubUsage { last_pass, last_pass_end, ..self.last.get() });
+        }
+    }
+
+    /// Scrubs one pool, or the rest of it, unless it is closed meanwhile.
+    async fn pass(&self, pool: Uuid, config: ScrubConfig) {
+        let clock = self.env.clock();
+        let Some(health) = self.health_of(pool) else { return };
+        let Some(mut progress) = health.progress.take() else {
+            return self.recall(pool, &health, config.period).await;
+        };
+        let resumed = progress.under_way.take();
+        let resumed =
+            resumed.and_then(|(position, found)| Some((ScrubPosition::from_bytes(&position)?, found)));
+        if resumed.is_none() {
+            progress.began = clock.wall().0;
+        }
+        let (began, earlier) = (clock.now(), progress.age(clock.wall()));
+        health.due.set(began + config.period.saturating_sub(earlier));
+        let (position, found) = resumed.unwrap_or_default();
+        let found = Cell::new(found);
+        let tell = |fault: &Fault| {
+            found.set(found.get() + 1);
+            health.faults.set(health.faults.get().max(found.get()));
+            if found.get() <= FAULTS_LOGGED {
+                tracing::error!(
+                    %pool,
+                    target = self.env.core().0,
+                    "the scrubber found damage: {}: {}; reads of it fail: restore it from elsewhere, and check the device",
+                    fault.place,
+                    fault.what
+                );
+            }
+        };
+        let renewed = self.counters.renewed.get();
+        let work = async |vpool: &Pool<E>| {
+            let mut stored = began;
+            let store = async |position: &ScrubPosition| {
+                if clock.now().since(stored) < STORE_INTERVAL {
+                    return;
+                }
+                let position = position.to_bytes();
+                if position.len() <= POSITION_BYTES_MAX {
+                    Progress { under_way: Some((position, found.get())), ..progress }.store(vpool).await;
+                    stored = clock.now();
+                }
+            };
+            vpool.scrub_from(position, config.rate, &self.counters, tell, store).await
+        };
+        let outcome = self.visit.of(&self.pools, pool, work).await;
+        let renewed = self.counters.renewed.get() - renewed;
+        if renewed > 0 {
+            tracing::warn!(%pool, target = self.env.core().0, pages = renewed, "metadata had decayed on media, and is written anew; check the device");
+        }
+        match outcome {
+            None => {}
+            Some(Ok(())) => {
+                health.faults.set(found.get());
+                let (last_pass, last_pass_end) = (earlier + clock.now().since(began), clock.wall());
+                self.last.set(ScrubUsage { last_pass, last_pass_end, ..self.last.get() });
+                match found.get() {
+                    0 => {
+                        tracing::debug!(%pool, target = self.env.core().0, ?last_pass, "scrubbed: no damage")
+                    }
+                    faults => {
+                        tracing::error!(%pool, target = self.env.core().0, faults, ?last_pass, "scrubbed: damage");
+                    }
+                }
+                let (last_end, last_took) = (last_pass_end.0, last_pass.as_nanos() as u64);
+                progress = Progress { last_end, last_took, last_faults: found.get(), ..progress };
+                self.visit.of(&self.pools, pool, async |vpool| progress.store(vpool).await).await;
+            }
+            Some(Err(error)) => {
+                let last = self.last.get();
+                self.last.set(ScrubUsage { passes_failed: last.passes_failed + 1, ..last });
+                health.due.set(self.env.clock().now() + RETRY_INTERVAL.min(config.period));
+                tracing::warn!(%pool, target = self.env.core().0, %error, "scrubbing was cut short; it will be tried again");
+            }
+        }
+        health.progress.replace(Some(progress));
+    }
 }

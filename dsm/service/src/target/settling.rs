@@ -43,6 +43,7 @@ impl Default for Settling {
 
 impl Settling {
     /// Notes a change.
+    #[inline]
     pub fn changed(&self, container: Uuid, object: ObjectId, part: Part<'_>, sealed: Sealed) {
         let place = place_of(container, object);
         raise(&self.objects[place % PLACES], sealed);
@@ -53,6 +54,7 @@ impl Settling {
     }
 
     /// The newest change that a read of this may see.
+    #[inline]
     pub fn newest(&self, container: Uuid, object: ObjectId, part: Part<'_>) -> Sealed {
         let place = place_of(container, object);
         match part {
@@ -62,10 +64,12 @@ impl Settling {
     }
 }
 
+#[inline]
 fn raise(place: &Cell<Sealed>, sealed: Sealed) {
     place.set(place.get().max(sealed));
 }
 
+#[inline]
 fn place_of(container: Uuid, object: ObjectId) -> usize {
     let (high, middle, low) = object.to_parts();
     let (first, second) = container.as_u64_pair();
@@ -74,6 +78,7 @@ fn place_of(container: Uuid, object: ObjectId) -> usize {
     (mixed >> 32) as usize
 }
 
+#[inline]
 fn place_below(object: usize, key: &[u8]) -> usize {
     (object ^ crc32c::crc32c(key) as usize) % PLACES
 }

@@ -11,7 +11,7 @@ use daos_vos::{Pool, PoolOptions, Usage};
 use daos_xstream::{Bug, Env};
 use uuid::Uuid;
 
-use super::{Target, Users, accounts, identity::heap_uuid};
+use super::{Target, accounts, identity::heap_uuid};
 use crate::refusal::Refusal;
 
 const MIB: u64 = 1 << 20;
@@ -48,14 +48,9 @@ impl<E: Env> Target<E> {
     /// Makes a share with two fixed tiers.
     pub(super) async fn pool_create(&self, uuid: Uuid, share: Share) -> Result<(), Refusal> {
         let make = async {
-            self.keep(
-                uuid,
-                self.new_vpool(uuid, share).await?,
-                Users::new(&self.shared.ledger),
-                Default::default(),
-            )
+            self.keep(uuid, self.new_vpool(uuid, share).await?, self.uses.new_table(), Default::default())
         };
-        self.one_at_a_time(uuid, make).await
+        self.pools.one_at_a_time(uuid, make).await
     }
 
     /// Makes a share of `bytes` whose tiers take from one space. Its first files are small, so the time does not depend on the size.
@@ -75,9 +70,9 @@ impl<E: Env> Target<E> {
                 let _ = vpool.close().await;
                 return Err(error.into());
             }
-            self.keep(uuid, vpool, Users::new(&self.shared.ledger), Default::default())
+            self.keep(uuid, vpool, self.uses.new_table(), Default::default())
         };
-        self.one_at_a_time(uuid, make).await
+        self.pools.one_at_a_time(uuid, make).await
     }
 
     async fn new_vpool(&self, uuid: Uuid, share: Share) -> Result<Pool<E>, Refusal> {
@@ -92,7 +87,7 @@ impl<E: Env> Target<E> {
     pub(super) async fn pool_resize(&self, uuid: Uuid, bytes: u64) -> Result<(), Refusal> {
         // The pool is not closed meanwhile, and a repeated order waits until the first one is durable.
         let _alone = self.closing.acquire().await;
-        let vpool = self.vpool(uuid)?;
+        let vpool = self.pools.vpool(uuid)?;
         let bytes = without_log(bytes, vpool.log_usage().bytes);
         if vpool.usage()?.shared_bytes < bytes {
             vpool.resize(bytes).await?;
@@ -102,9 +97,13 @@ impl<E: Env> Target<E> {
 
     /// Space of a pool on this target.
     pub(super) fn space(&self, pool: Uuid) -> Result<Space, Refusal> {
-        let (scm, block) = tiers(&self.vpool(pool)?.usage()?);
-        let history =
-            self.pools.borrow().get(&pool).map_or(0, |pool| accounts::history_bytes(&pool.accounts.borrow()));
+        let (scm, block) = tiers(&self.pools.vpool(pool)?.usage()?);
+        let history = self
+            .pools
+            .open
+            .borrow()
+            .get(&pool)
+            .map_or(0, |pool| accounts::history_bytes(&pool.accounts.borrow()));
         // It was counted a while ago, and some may have gone since.
         let used = scm.0 - scm.1 + block.0 - block.1;
         Ok(Space { scm, block, history: history.min(used) })

@@ -63,10 +63,10 @@ impl TargetUsage {
 }
 
 impl<E: Env> Target<E> {
-    /// How the target's shares of all pools are used, and the primaries that it hosts.
+    /// How the target's shares of all pools are used.
     pub fn usage(&self) -> TargetUsage {
-        let pools = self.pools.borrow();
-        let handles = self.handles.borrow().len() as u64;
+        let pools = self.pools.open.borrow();
+        let handles = self.handles.count() as u64;
         let mut usage = TargetUsage { pools: pools.len() as u64, handles, ..TargetUsage::default() };
         usage.log = self.past_logs.get();
         usage.scrub = self.scrubber.usage();
@@ -88,8 +88,7 @@ impl<E: Env> Target<E> {
                 *history += accounts::history_bytes(&pool.accounts.borrow());
             }
         }
-        let guests = self.hosting.guests();
-        guests.iter().fold(usage.and(&self.hosting.past()), |sum, guest| sum.and(&guest.usage()))
+        usage
     }
 }
 

@@ -10,7 +10,7 @@ use daos_vos::Pool;
 use daos_xstream::{Either, Env, race, sync::Notify};
 use uuid::Uuid;
 
-use super::Target;
+use super::vpool_table::VpoolTable;
 
 /// The pools that somebody works on in the background.
 #[derive(Default)]
@@ -34,15 +34,15 @@ impl Visit {
     /// Works on a pool until that ends. `None`: the target has given the pool up.
     pub async fn of<E: Env, T>(
         &self,
-        target: &Target<E>,
+        pools: &VpoolTable<E>,
         pool: Uuid,
         work: impl AsyncFnOnce(&Pool<E>) -> T,
     ) -> Option<T> {
         self.at.borrow_mut().push(pool);
         let _visitor = Visitor(self, pool);
-        let vpool = target.vpool(pool).ok()?;
+        let vpool = pools.vpool(pool).ok()?;
         let closed = async {
-            while target.pools.borrow().contains_key(&pool) {
+            while pools.open.borrow().contains_key(&pool) {
                 self.closing.notified().await;
             }
         };

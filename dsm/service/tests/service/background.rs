@@ -10,12 +10,12 @@ use daos_dsm::rpc::{
     control::{ContainerProperties, History},
     object::{EPOCH_NOW, UpdateRecord, flags},
 };
-use daos_dsm_service::{Target, TargetUsage};
+use daos_dsm_service::{Host, TargetUsage};
 use daos_xstream::{Bug, Env, IoBuffer};
 use daos_xstream_sim::{Loss, SimEnv};
 
 fn usage(cluster: &Cluster) -> TargetUsage {
-    cluster.engine.env(1).locals().get::<Target<SimEnv>>().expect("a target").usage()
+    cluster.engine.env(1).locals().get::<Host<SimEnv>>().expect("a target").usage()
 }
 
 fn wait(cluster: &Cluster, seconds: u64) {

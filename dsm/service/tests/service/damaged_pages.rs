@@ -6,7 +6,7 @@ use daos_dsm::{
     client::OpenOptions,
     rpc::control::{ContainerProperties, History},
 };
-use daos_dsm_service::Target;
+use daos_dsm_service::Host;
 use daos_xstream::{Env, is_zero};
 use daos_xstream_sim::{Loss, SimEnv};
 
@@ -82,9 +82,8 @@ fn the_engine_starts_and_damaged_containers_can_be_destroyed() {
         cluster.engine.disk().flip_bit(&heap, block * 4096 * 8 + 9);
         cluster.start();
         wait(&cluster, 15);
-        let failures = || {
-            cluster.engine.env(1).locals().get::<Target<SimEnv>>().expect("a target").usage().aging.failures
-        };
+        let failures =
+            || cluster.engine.env(1).locals().get::<Host<SimEnv>>().expect("a target").usage().aging.failures;
         let before = failures();
         wait(&cluster, 30);
         let stuck = (failures() > before).then(|| "no container is aggregated".to_owned());

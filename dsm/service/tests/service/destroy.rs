@@ -19,7 +19,7 @@ use daos_dsm::{
         object::{ReadRecord, UpdateRecord},
     },
 };
-use daos_dsm_service::Target;
+use daos_dsm_service::Host;
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{
     Clock, CoreId, Env, Media, both, join_all,
@@ -425,7 +425,7 @@ fn stored(cluster: &Cluster) -> usize {
             let counted = submit_to(&env, CoreId(core), move |env: &SimEnv| {
                 let env = env.clone();
                 async move {
-                    let vpool = Target::of(&env).await.vpool(pool).expect("the vpool");
+                    let vpool = Host::of(&env).await.target().vpool(pool).expect("the vpool");
                     vpool.containers().expect("listed").len()
                 }
             });

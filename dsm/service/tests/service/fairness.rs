@@ -16,7 +16,7 @@ use daos_dsm::{
         target::{Order, TransactShare},
     },
 };
-use daos_dsm_service::{Caps, OpenFileLimits, Target};
+use daos_dsm_service::{Caps, Host, OpenFileLimits};
 use daos_types::Epoch;
 use daos_xstream::{
     Bug, Clock, Env, RemoteBuffer, join_all,
@@ -198,7 +198,7 @@ fn requests_that_wait_for_a_held_key_end_with_their_caller() {
         });
         let share = TransactShare { transaction: Uuid::from_u128(7), pool, container, parts };
         let held = cluster.sim.block_on(&cluster.engine, async |env| {
-            Target::of(&env).await.obey(Order::Prepare { share, handle: Uuid::nil() }).await
+            Host::of(&env).await.obey(Order::Prepare { share, handle: Uuid::nil() }).await
         });
         held.expect("it ends").expect("the key is held");
         cluster.begin(&node, |client| async move {

@@ -16,7 +16,7 @@ use daos_dsm::{
         pool,
     },
 };
-use daos_dsm_service::Target;
+use daos_dsm_service::Host;
 use daos_types::Epoch;
 use daos_xstream::{
     Access, Class, Clock, Env, IoBuffer, PeerId, RemoteBuffer, Spawn, join_all,
@@ -381,12 +381,12 @@ fn a_fetch_that_waited_is_refused_when_the_pool_map_has_changed() {
         encode_fetch(&mut body, kv(1), handle.held(), b"", &wanted, Some(remote));
         let opcode = Opcode::new(rpc::module::OBJECT, rpc::object_procedure::FETCH);
         let call = Call { opcode, handle: handle.handle(), map_version: version, ..Call::default() };
-        let target = Target::of(&engine).await;
+        let host = Host::of(&engine).await;
         let (pool, parts): (_, [&[u8]; 1]) = (handle.pool().pool(), [&body]);
         let fetch = async |_: usize| {
             let result = hostile.endpoint.call(hostile.peer, &call, &parts).await;
             // The map changes when the first is answered.
-            target.set_map_version(pool, version + 1, 0);
+            host.target().set_map_version(pool, version + 1, 0);
             result
         };
         let results = join_all((0..REQUESTS).map(fetch)).await;

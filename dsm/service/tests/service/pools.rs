@@ -8,7 +8,7 @@ use daos_dsm::{
     client::{DsmError, OpenOptions, PoolSpec},
     rpc::control::ContainerProperties,
 };
-use daos_dsm_service::{Batch, Rdb, Table, Target};
+use daos_dsm_service::{Batch, Host, Rdb, Table};
 use daos_types::Epoch;
 use daos_xstream::{Clock, Env, rpc::Status};
 use daos_xstream_sim::{Config, Loss};
@@ -238,7 +238,7 @@ fn a_container_with_the_reserved_uuid_is_forgotten_at_the_next_start() {
         (handle.pool().pool(), handle.container())
     });
     let planted = cluster.sim.block_on(&cluster.engine, move |env| async move {
-        let vpool = Target::of(&env).await.vpool(pool).expect("the vpool");
+        let vpool = Host::of(&env).await.target().vpool(pool).expect("the vpool");
         let rdb = Rdb::open(&vpool).expect("the records");
         let mut batch = Batch::default();
         let key = |letter: &[u8], uuid: Uuid| [letter, uuid.as_bytes()].concat();

@@ -7,7 +7,7 @@ use daos_dsm::rpc::{
     members::MemberState,
     object::ReadRecord,
 };
-use daos_dsm_service::Target;
+use daos_dsm_service::Host;
 use daos_types::Epoch;
 use daos_xstream::{Bug, Clock, Env, join_all, rpc::Status};
 use daos_xstream_sim::Loss;
@@ -82,7 +82,7 @@ fn stays_open(seed: u64, bug: Option<Bug>) -> bool {
     });
     destroyed.expect("it ends");
     system.sim.run_for(Duration::from_secs(3)).expect("it goes on");
-    let pools = system.sim.block_on(&system.engines[rank], async |env| Target::of(&env).await.pools());
+    let pools = system.sim.block_on(&system.engines[rank], async |env| Host::of(&env).await.target().pools());
     !pools.expect("it ends").is_empty()
 }
 

@@ -7,7 +7,7 @@ use daos_dsm::{
     client::{OpenOptions, PoolSpec},
     rpc::object::{Outcome, ReadRecord, UpdateRecord},
 };
-use daos_dsm_service::{ScrubConfig, ScrubUsage, ServiceConfig, Target};
+use daos_dsm_service::{Host, ScrubConfig, ScrubUsage, ServiceConfig};
 use daos_types::Epoch;
 use daos_vos::ScrubRate;
 use daos_xstream::{Bug, Clock, Env, WallTime};
@@ -48,7 +48,7 @@ async fn fill(client: &Client) -> Epoch {
 }
 
 fn scrubbed(cluster: &Cluster, target: u32) -> ScrubUsage {
-    let target = cluster.engine.env(target).locals().get::<Target<SimEnv>>();
+    let target = cluster.engine.env(target).locals().get::<Host<SimEnv>>();
     target.map(|target| target.usage().scrub).unwrap_or_default()
 }
 
@@ -79,8 +79,8 @@ fn damage_is_found_while_others_are_served() {
         let (refused, rounds) = cluster.run(&client, move |client| async move {
             let handle = client.open(OpenOptions::READ).await;
             let (mut refused, mut rounds) = (0, 0);
-            let target = Target::of(&engine).await;
-            while target.usage().scrub.passes == 0 {
+            let host = Host::of(&engine).await;
+            while host.usage().scrub.passes == 0 {
                 rounds += 1;
                 for number in 0..VALUES * TARGETS {
                     let key = number.to_le_bytes();
@@ -222,7 +222,7 @@ fn a_pass_is_given_up_when_its_pool_goes() {
         for target in 0..TARGETS {
             let env = cluster.engine.env(target);
             let closed = cluster.sim.block_on(&client, move |_| async move {
-                env.locals().get::<Target<SimEnv>>().expect("a target").close().await
+                env.locals().get::<Host<SimEnv>>().expect("a target").close().await
             });
             closed.expect("it ends").expect("closed cleanly");
         }

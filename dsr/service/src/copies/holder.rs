@@ -8,7 +8,7 @@ use std::{
 };
 
 use daos_dsm::rpc::{control, hosting::VpoolName, transit};
-use daos_dsm_service::Target;
+use daos_dsm_service::Host;
 use daos_xstream::{
     Bug, Class, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, RemoteBuffer, Spawn,
     open_alone,
@@ -183,7 +183,7 @@ impl<E: Env> Inner<E> {
             _ => control::decode(body).map(|(number, life, resumer)| (number, life, Some(resumer))),
         }
         .map_err(|_| malformed())?;
-        if let Some(host) = self.env.locals().get::<Target<E>>() {
+        if let Some(host) = self.env.locals().get::<Host<E>>() {
             if host.life() != life {
                 return Err((Status::STALE_HANDLE, "the engine has started again since".to_owned()));
             }

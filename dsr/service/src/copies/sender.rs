@@ -8,7 +8,7 @@ use std::{
 };
 
 use daos_dsm::rpc::{control, hosting::VpoolName};
-use daos_dsm_service::{Target, is_heap};
+use daos_dsm_service::{Host, Target, is_heap};
 use daos_xstream::{
     Bug, Bytes, Change, Choose, Class, Copier, Doing, Durability, Either, Env, IoBuffer, MediaError, Mending,
     Spawn, both, race,
@@ -444,7 +444,7 @@ fn step(change: Change) -> (Step, Option<Bytes>) {
 impl<E: Env> Inner<E> {
     /// The target that has the store open.
     pub fn target(&self) -> Option<Rc<Target<E>>> {
-        self.endpoint.env().locals().get::<Target<E>>()?.hosted(self.vpool)
+        self.endpoint.env().locals().get::<Host<E>>()?.hosted(self.vpool)
     }
 
     /// Where a storage with this stamp may differ from this one, but for what has changed here in this life.

@@ -1,7 +1,7 @@
 //! Moves and repairs that meet a late order, a loss of all power, a small engine, or a corrupt log.
 
 use daos_dsm::rpc::{hosting::HostOrder, target::Order};
-use daos_dsm_service::Target;
+use daos_dsm_service::Host;
 
 use super::*;
 
@@ -40,7 +40,7 @@ fn a_late_removal_spares_a_replica_that_has_returned() {
         let remove = async move |env: SimEnv| {
             for (vpool, term) in terms {
                 let order = Order::Hosted { vpool, term, order: HostOrder::Remove };
-                Target::of(&env).await.obey(order).await.expect("an answer");
+                Host::of(&env).await.obey(order).await.expect("an answer");
             }
         };
         system.sim.block_on(&system.engines[0], remove).expect("it ends");

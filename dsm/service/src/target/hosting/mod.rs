@@ -1,7 +1,7 @@
-//! The primaries that an xstream hosts for pools with their own redundancy.
+//! The [`Host`] of an xstream's targets: one for the pools without a table, and the primaries of pools with their own redundancy.
 //!
-//! Each primary is a [`Target`] of its own, with one vpool, for one term. It shares the clock, the page cache and the limits of the
-//! xstream's target, its *host*. So a failover is what a restart is for other pools: nothing in memory is left of the term before.
+//! Each primary is a [`Target`] of its own, with one vpool, for one term. It shares the clock, the page cache and the limits of its
+//! host. So a failover is what a restart is for other pools: nothing in memory is left of the term before.
 //!
 //! # Invariants
 //!
@@ -25,7 +25,8 @@ use daos_dsm::{
 use daos_xstream::{Bug, Env, join_all, rpc::Status};
 use uuid::Uuid;
 
-use super::{ScrubConfig, Target, TargetUsage};
+use self::primary::{Closing, Primary};
+use super::{Target, TargetUsage};
 use crate::{
     mirroring::{Replicas, Replication},
     refusal::Refusal,
@@ -33,15 +34,18 @@ use crate::{
 
 mod backlog;
 mod guest;
+mod host;
 mod primary;
+mod routing;
 
 pub(super) use guest::Guest;
-use primary::{Closing, Primary};
+pub use host::Host;
+pub(crate) use routing::Router;
 
 type Guests<E> = BTreeMap<(TargetId, Uuid), Rc<Target<E>>>;
 
 /// What a host knows of its primaries.
-pub(super) struct Hosting<E: Env> {
+struct Hosting<E: Env> {
     /// Until they have ended.
     primaries: RefCell<BTreeMap<VpoolName, Rc<Primary<E>>>>,
     /// Their targets, by the name that clients use and by pool.
@@ -50,13 +54,12 @@ pub(super) struct Hosting<E: Env> {
     terms: RefCell<BTreeMap<VpoolName, (u64, bool)>>,
     /// The counts of the primaries that have ended.
     past: Cell<TargetUsage>,
-    pub scrub: Cell<Option<ScrubConfig>>,
 }
 
 impl<E: Env> Default for Hosting<E> {
     fn default() -> Self {
-        let (primaries, guests, terms, past, scrub) = Default::default();
-        Self { primaries, guests, terms, past, scrub }
+        let (primaries, guests, terms, past) = Default::default();
+        Self { primaries, guests, terms, past }
     }
 }
 
@@ -137,14 +140,14 @@ impl<E: Env> Hosting<E> {
     }
 }
 
-impl<E: Env> Target<E> {
+impl<E: Env> Host<E> {
     /// The target of a vpool whose primary is on this xstream.
-    pub fn hosted(&self, vpool: VpoolName) -> Option<Rc<Self>> {
+    pub fn hosted(&self, vpool: VpoolName) -> Option<Rc<Target<E>>> {
         self.hosting.primary(vpool).map(|primary| primary.target.clone())
     }
 
     /// The targets of all primaries on this xstream.
-    pub fn all_hosted(&self) -> Vec<Rc<Self>> {
+    pub fn all_hosted(&self) -> Vec<Rc<Target<E>>> {
         self.hosting.guests()
     }
 
@@ -160,13 +163,13 @@ impl<E: Env> Target<E> {
         Ok(())
     }
 
-    pub(super) fn replicas(&self) -> Result<Rc<dyn Replicas>, Refusal> {
+    fn replicas(&self) -> Result<Rc<dyn Replicas>, Refusal> {
         let missing = || Refusal::new(Status::NO_SUCH_PROCEDURE, "this engine keeps no replicas of vpools");
         Ok(self.env.locals().get::<Replication>().ok_or_else(missing)?.replicas.clone())
     }
 
     /// Does what the leader says about a term of a vpool.
-    pub(super) async fn obey_as_host(
+    async fn obey_as_host(
         self: &Rc<Self>,
         vpool: VpoolName,
         term: u64,
@@ -189,10 +192,10 @@ impl<E: Env> Target<E> {
             HostOrder::Mirror(mirroring) => self.hosting.in_term(vpool, term)?.mirror(&mirroring),
             HostOrder::Close { in_order } => return Ok(self.close_primary(vpool, term, in_order).await),
             HostOrder::Adopt(id) => {
-                if id == self.id && self.vpool(vpool.pool).is_ok() {
-                    self.pool_vacate(vpool.pool).await?;
+                if id == self.target.id && self.target.pools.vpool(vpool.pool).is_ok() {
+                    self.target.pool_vacate(vpool.pool).await?;
                 }
-                let _alone = self.closing.acquire().await;
+                let _alone = self.target.closing.acquire().await;
                 self.replicas()?.adopt(id, vpool).await?;
             }
             HostOrder::Remove => {
@@ -217,7 +220,7 @@ impl<E: Env> Target<E> {
             Ok(primary) => primary,
             Err(refusal) => {
                 let is_over = self.hosting.terms.borrow().get(&vpool).is_some_and(|(last, _)| *last >= term);
-                if self.stopping.get() || (is_over && !self.env.planted(Bug::ReopenedTerm)) {
+                if self.target.pools.stopping.get() || (is_over && !self.env.planted(Bug::ReopenedTerm)) {
                     return Err(refusal);
                 }
                 let primary = Primary::begin(self, self.replicas()?, vpool, term, opening);
@@ -241,7 +244,7 @@ impl<E: Env> Target<E> {
     }
 
     /// Lets go of all replicas of a pool that is being destroyed.
-    pub(super) async fn close_replicas(&self, pool: Uuid) {
+    async fn close_replicas(&self, pool: Uuid) {
         let Ok(replicas) = self.replicas() else { return };
         self.hosting.abort_pool(pool).await;
         // The numbers of a new pool begin with the time, and grow slower than that.
@@ -251,7 +254,7 @@ impl<E: Env> Target<E> {
     }
 
     /// Gives a primary what another vpool says about a transaction of both.
-    pub async fn obey_hosted_peer(&self, vpool: VpoolName, order: Order) -> Result<Answer, Refusal> {
+    pub(crate) async fn obey_hosted_peer(&self, vpool: VpoolName, order: Order) -> Result<Answer, Refusal> {
         self.hosting.primary(vpool).ok_or_else(ended)?.obey_peer(order).await
     }
 }

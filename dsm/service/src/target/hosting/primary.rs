@@ -24,11 +24,11 @@ use daos_dsm::rpc::{
 };
 use daos_xstream::{Bug, Class, Clock, Either, Env, Media, Spawn, race, rpc::Status, sync::Notify, timeout};
 
-use super::ended;
+use super::{Guest, ended};
 use crate::{
     mirroring::{Mirror, MirrorNews, Replicas},
     refusal::Refusal,
-    target::{Target, start_background},
+    target::{Host, Target, start_background},
 };
 
 /// How long transactions may take to end before the vpool closes. The next primary finishes the others.
@@ -69,7 +69,7 @@ pub(super) struct Primary<E: Env> {
     pub vpool: VpoolName,
     pub term: u64,
     pub target: Rc<Target<E>>,
-    host: Weak<Target<E>>,
+    host: Weak<Host<E>>,
     phase: Cell<Phase>,
     closing: Cell<Option<Closing>>,
     mirror: OnceCell<Rc<dyn Mirror>>,
@@ -86,16 +86,19 @@ pub(super) struct Primary<E: Env> {
 impl<E: Env> Primary<E> {
     /// Begins to open the vpool.
     pub fn begin(
-        host: &Rc<Target<E>>,
+        host: &Rc<Host<E>>,
         replicas: Rc<dyn Replicas>,
         vpool: VpoolName,
         term: u64,
         opening: Opening,
     ) -> Rc<Self> {
+        let guest = Guest::new(vpool, term, opening.rd_fac);
+        let target = Target::new(&host.env, opening.id, &host.shared, Some(guest), opening.siblings.clone());
+        target.lease.end();
         let primary = Rc::new(Self {
             vpool,
             term,
-            target: host.new_guest(vpool, term, &opening),
+            target,
             host: Rc::downgrade(host),
             phase: Cell::new(Phase::Opening),
             closing: Cell::new(None),
@@ -113,14 +116,25 @@ impl<E: Env> Primary<E> {
         primary
     }
 
+    fn guest(&self) -> &Guest {
+        self.target.guest.as_ref().expect("the target of a primary is a guest")
+    }
+
     fn enter(&self, phase: Phase) {
         self.phase.set(self.phase.get().max(phase));
         if phase >= Phase::Draining {
-            self.target.stop_taking_requests();
+            self.guest().stop_taking_requests();
         }
         if phase >= Phase::Closing {
-            self.target.withdraw();
+            self.guest().is_withdrawn.set(true);
+            self.target.lease.serves.set(false);
+            self.target.lease.end();
         }
+        let now = self.phase.get();
+        assert!(
+            now == Phase::Serving || !self.guest().takes_requests(),
+            "a primary takes requests while {now:?}"
+        );
         self.changed.notify_all();
     }
 
@@ -163,6 +177,10 @@ impl<E: Env> Primary<E> {
     /// Carries out an order of the leader. What meets the close is repeated at the next primary.
     pub async fn obey(&self, order: Order) -> Result<Answer, Refusal> {
         self.check_open()?;
+        // A pool whose destruction has failed half-way is closed through its primaries.
+        if let (Order::PoolClose { pool }, Some(host)) = (&order, self.host.upgrade()) {
+            host.replicas()?.close_pool(*pool, host.time_us()).await;
+        }
         let answer = Box::pin(self.target.obey(order)).await;
         self.check_open().and(answer)
     }
@@ -182,26 +200,27 @@ impl<E: Env> Primary<E> {
         self.check_open()?;
         let (host, clock) = (self.host.upgrade().ok_or_else(ended)?, self.target.env.clock());
         let deadline = clock.now() + LEASE_MAX;
-        while host.check_lease().is_err() && clock.now() < deadline {
+        while host.target.lease.check().is_err() && clock.now() < deadline {
             clock.sleep_until(clock.now() + LEASE_INTERVAL).await;
         }
         if !self.has_background.replace(true) {
             let primary = self.clone();
-            start_background(&host.env, &self.target, host.hosting.scrub.get(), move || {
+            start_background(&host.env, &self.target, host.scrub, move || {
                 let primary = primary.clone();
                 async move { primary.until_ended().await }
             });
         }
-        let recovered = self.target.recover(self.vpool.pool).await;
+        let recovered = self.target.decisions.recover(self.vpool.pool).await;
         // A former leader may have ordered the close. This answer is all that the new one hears of it.
         if self.closing.get() == Some(Closing::InOrder) {
             self.until_ended().await;
         }
         self.check_open().and(recovered)?;
         // An engine that has never had a lease does not notice that the leader has gone on without it.
-        host.check_lease()?;
+        host.target.lease.check()?;
         if self.phase.get() == Phase::Open {
-            self.target.begin_serving(&host);
+            self.target.lease.begin_like(&host.target.lease);
+            self.guest().begin_taking_requests();
             self.enter(Phase::Serving);
         }
         Ok(())
@@ -211,7 +230,7 @@ impl<E: Env> Primary<E> {
     pub fn mirror(&self, told: &Mirroring) {
         let Some(mirror) = self.mirror.get().filter(|_| told.revision >= self.revision.get()) else { return };
         self.revision.set(told.revision);
-        self.target.set_rd_fac(told.rd_fac);
+        self.guest().set_rd_fac(told.rd_fac);
         mirror.set(&told.sessions, told.is_paused);
         if self.phase.get() >= Phase::Draining {
             mirror.cancel_resyncs();
@@ -300,12 +319,12 @@ impl<E: Env> Primary<E> {
         if let Some(mirror) = self.mirror.get().filter(|_| is_in_order()) {
             mirror.cancel_resyncs();
             // While it serves, so that little is left to write when clients wait.
-            if let Ok(store) = self.target.vpool(self.vpool.pool) {
+            if let Ok(store) = self.target.pools.vpool(self.vpool.pool) {
                 let _ = timeout(clock, clock.now() + CLOSE_MAX, store.checkpoint()).await;
             }
             self.enter(Phase::Draining);
             let deadline = clock.now() + DRAIN_MAX;
-            while self.target.has_transactions(self.vpool.pool) && clock.now() < deadline {
+            while self.target.pools.has_transactions(self.vpool.pool) && clock.now() < deadline {
                 clock.sleep_until(clock.now() + DRAIN_INTERVAL).await;
             }
         }
@@ -338,7 +357,7 @@ impl<E: Env> Primary<E> {
         let has_failed = self.phase.get() == Phase::Ended;
         let report =
             PrimaryReport { vpool: self.vpool, term: self.term, sessions: self.sessions(), has_failed };
-        self.target.ask(Question::Report(report)).await.map(drop)
+        self.target.shared.ask(Question::Report(report)).await.map(drop)
     }
 
     async fn keep_reporting(&self) -> std::convert::Infallible {

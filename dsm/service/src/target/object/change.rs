@@ -28,7 +28,7 @@ use crate::{
 
 /// Why a change was not made.
 #[derive(Debug)]
-pub(crate) enum Failed {
+pub enum Failed {
     /// The store could not; it may later if there is no space or the log is full.
     Store(Error),
     /// It must not be.
@@ -84,12 +84,13 @@ fn make<E: Env>(
     writer: Writer,
 ) -> Result<Sealed, Failed> {
     if handle.is_timed()
-        && !target.admits(handle.pool, &access_of(handle.container_uuid, handle.uuid, request, true))
+        && !target.pools.admits(handle.pool, &access_of(handle.container_uuid, handle.uuid, request, true))
     {
         return Err(Failed::Gated);
     }
     let is_chosen = target.env.planted(Bug::ChosenEpoch) && request.epoch() != EPOCH_NOW;
-    let epoch = if handle.is_timed() && !is_chosen { target.epoch_of_change()? } else { request.epoch() };
+    let epoch =
+        if handle.is_timed() && !is_chosen { target.shared.epoch_of_change()? } else { request.epoch() };
     let container = &handle.container;
     let sealed = if request.call().is_none() && !request.has_conditions() {
         match procedure {
@@ -109,8 +110,8 @@ fn make<E: Env>(
                 return Err(Refusal::from(Malformed("a use begins with a transaction")).into());
             }
             update::check_conditions(tx, request, false)?;
-            target.check_watch((handle.pool, handle.container_uuid()), request)?;
-            target.check_unused((handle.pool, handle.container_uuid()), request)?;
+            target.executor.check_watch((handle.pool, handle.container_uuid()), request)?;
+            target.uses.check((handle.pool, handle.container_uuid()), request, false)?;
             match procedure {
                 Procedure::Punch => Ok(update::punch_in(tx, epoch, writer, request)?),
                 _ => Ok(update::update_in(tx, epoch, writer, request, data)?),
@@ -168,14 +169,13 @@ impl<E: Env> ObjectService<E> {
                         let request = ObjectRequest::parse(procedure, &body)?;
                         if !is_charged {
                             service
-                                .target
                                 .charge(&handle, request.call(), cost(procedure, &request), &responder)
                                 .await?;
                         }
                         let data = match update::wants_blocks(handle.container.pool(), &request) {
                             true => {
                                 let data = IoBuffer::copy_of(request.data());
-                                service.target.store(&handle, &request, data).await?
+                                service.store(&handle, &request, data).await?
                             }
                             false => Pulled::default(),
                         };
@@ -202,7 +202,6 @@ impl<E: Env> ObjectService<E> {
             let pull_and_change = async {
                 let request = ObjectRequest::parse(Procedure::Update, &body)?;
                 service
-                    .target
                     .charge(&handle, request.call(), cost(Procedure::Update, &request), &responder)
                     .await?;
                 let staged =
@@ -214,7 +213,7 @@ impl<E: Env> ObjectService<E> {
                         let room = service.target.room_to_write(&responder, request.data_length()).await;
                         let buffer = service.pull(&handle, &request, &responder).await?;
                         let queued = service.target.queue_write(request.data_length());
-                        (service.target.store(&handle, &request, buffer).await?, Some((room, queued)))
+                        (service.store(&handle, &request, buffer).await?, Some((room, queued)))
                     }
                 };
                 let call = (Procedure::Update, &request);
@@ -245,9 +244,7 @@ impl<E: Env> ObjectService<E> {
         pulled?;
         Ok(buffer)
     }
-}
 
-impl<E: Env> Target<E> {
     /// Writes what is large to the block tier, and makes room there if it must.
     async fn store(
         &self,
@@ -256,7 +253,7 @@ impl<E: Env> Target<E> {
         data: IoBuffer,
     ) -> Result<Pulled, Refusal> {
         let patience = Patience::default();
-        let room = async || self.make_room(handle.pool, &patience).await;
+        let room = async || self.target.aging.make_room(handle.pool, &patience).await;
         Ok(update::store_large(handle.container.pool(), request, data, room).await?)
     }
 }
@@ -289,7 +286,7 @@ async fn change_with_room<E: Env>(
         check_awaited(vpool.env(), responder)?;
         check(handle, responder, request, true)?;
         if handle.is_flushed(request.epoch()) {
-            target.announce(handle, request.epoch()).await?;
+            target.shared.announce(handle, request.epoch()).await?;
             continue;
         }
         let change = || {
@@ -303,7 +300,7 @@ async fn change_with_room<E: Env>(
             make(target, handle, (procedure, request), &data, writer)
         };
         match vpool.paged(change).await {
-            Err(failed) => target.room_after(vpool, (handle.pool, &patience), failed).await?,
+            Err(failed) => target.retries.room_after(vpool, (handle.pool, &patience), failed).await?,
             Ok(sealed) => {
                 if handle.is_timed() || request.has(flags::DURABLE) {
                     let _ = vpool.persisted(sealed).await?;

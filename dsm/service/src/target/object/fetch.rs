@@ -18,7 +18,7 @@ use daos_xstream::{
 };
 use zerocopy::IntoBytes;
 
-use super::{Handle, ObjectService, Procedure, Reading, check, check_awaited, held_by};
+use super::{Handle, ObjectService, Procedure, check, check_awaited, held_by, reading::Reading};
 use crate::refusal::{Refusal, vos_status};
 
 const HEADER_BYTES: usize = size_of::<FetchHeader>();

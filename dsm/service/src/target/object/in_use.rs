@@ -1,39 +1,22 @@
-//! Requests that begin or end the use of an object.
+//! Requests that begin or end the use of an object. They wait here for keys, pages and room; the [module](crate::target::uses) does the rest.
 
 use std::rc::Rc;
 
-use daos_dsm::{
-    access::Capabilities,
-    rpc::{Malformed, object::UseOf, object_procedure},
-};
+use daos_dsm::{access::Capabilities, rpc::object::UseOf};
 use daos_xstream::{Class, Env, Spawn, rpc::Responder};
 use smallvec::SmallVec;
 
 use super::{
-    Failed, Handle, ObjectService, Part, Reading, Target, Waiting, check_awaited, check_permitted,
-    check_unheld, hold_key, transact::unless_transactional,
+    Failed, Handle, ObjectService, Part, Waiting, check_awaited, check_permitted, check_unheld, hold_key,
+    reading::Reading, transacting::unless_transactional,
 };
 use crate::{
     refusal::Refusal,
-    target::{aging::Patience, holds::HoldKey},
+    target::{aging::Patience, transaction::holds::HoldKey},
 };
 
 /// Uses that a request is about.
 type Uses = SmallVec<[UseOf; 1]>;
-
-/// Begins a use, or ends some. Returns what the user is to know.
-fn change<E: Env>(
-    target: &Target<E>,
-    handle: &Handle<E>,
-    procedure: u8,
-    uses: &[UseOf],
-) -> Result<Vec<u8>, Failed> {
-    match (procedure, uses) {
-        (object_procedure::BEGIN_USE, [of]) => Ok(target.begin_use(handle, *of)?),
-        (object_procedure::BEGIN_USE, _) => Err(Refusal::from(Malformed("more than one use")).into()),
-        _ => uses.iter().try_for_each(|of| target.end_use(handle, *of)).map(|()| Vec::new()),
-    }
-}
 
 impl<E: Env> ObjectService<E> {
     /// Begins a use, or ends some: at once, unless a transaction is about to decide over an object, or there is no room.
@@ -61,7 +44,7 @@ impl<E: Env> ObjectService<E> {
             let waiting = Waiting { procedure, body: body.to_vec(), responder };
             return self.wait_for(handle.clone(), keys(&uses), waiting);
         }
-        let changed = handle.container.pool().attempt(|| change(&self.target, handle, procedure, &uses));
+        let changed = handle.container.pool().attempt(|| self.target.uses.change(handle, procedure, &uses));
         match changed.unwrap_or(Err(Failed::Again)) {
             Ok(told) => tell(handle, &uses, &told, responder),
             Err(Failed::Store(_) | Failed::Again) => {
@@ -75,11 +58,13 @@ impl<E: Env> ObjectService<E> {
                             check_awaited(&service.env, &responder)?;
                             check_permitted(&handle, &responder, Capabilities::READ)?;
                             check_unheld(&handle, &keys(&uses))?;
-                            change(target, &handle, procedure, &uses)
+                            target.uses.change(&handle, procedure, &uses)
                         });
                         let waited = match changed.await {
                             Ok(told) => return tell(&handle, &uses, &told, responder),
-                            Err(failed) => target.room_after(vpool, (handle.pool, &patience), failed).await,
+                            Err(failed) => {
+                                target.retries.room_after(vpool, (handle.pool, &patience), failed).await
+                            }
                         };
                         if let Err(refusal) = waited {
                             break refusal;

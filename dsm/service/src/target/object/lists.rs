@@ -13,10 +13,11 @@ use daos_vos::Anchor;
 use daos_xstream::{Class, Env, Spawn, rpc::Responder};
 use zerocopy::IntoBytes;
 
-use super::enumerate::{COLD_ENTRIES_MAX, ENTRIES_MAX};
 use super::{
-    Access, Handle, ObjectService, Part, Reading, Waiting, check, check_awaited, check_permitted, enumerate,
+    Access, Handle, ObjectService, Part, Waiting, check, check_awaited, check_permitted,
+    enumerate::{self, COLD_ENTRIES_MAX, ENTRIES_MAX},
     fail, hold_key,
+    reading::Reading,
 };
 use crate::refusal::Refusal;
 
@@ -78,6 +79,7 @@ impl<E: Env> ObjectService<E> {
             }
             if !self
                 .target
+                .pools
                 .admits(handle.pool, &Access { container, handle: handle.uuid, object, dkey, changes: false })
             {
                 return self

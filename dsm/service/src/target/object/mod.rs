@@ -15,7 +15,7 @@ use std::rc::Rc;
 use daos_dsm::{
     access::Capabilities,
     rpc::{
-        Malformed, module,
+        Malformed,
         object::{EPOCH_NOW, ObjectRequest, Procedure, RecordKind, flags},
         object_procedure,
     },
@@ -23,45 +23,42 @@ use daos_dsm::{
 use daos_types::Epoch;
 use daos_vos::{Error, Sealed};
 use daos_xstream::{
-    Bug, Class, Clock, Env, PeerId, Spawn,
-    rpc::{Request, Responder, Service, Status},
+    Bug, Class, Clock, Env, Spawn,
+    rpc::{Responder, Status},
 };
 use uuid::Uuid;
 
 use super::{
     Access, Handle, Target,
-    holds::{HoldKey, hold_key},
     settling::{Part, Settling},
-    transactions::Transactions,
-    watches::to_hold,
+    transaction::{
+        Transactions,
+        holds::{HoldKey, hold_key},
+        watches::to_hold,
+    },
 };
 use crate::refusal::{Refusal, vos_status};
 
 mod change;
-mod coordinator;
-mod decisions;
 mod differences;
 mod enumerate;
 mod fetch;
 mod in_use;
 mod lists;
 mod reading;
-#[path = "../hosting/routing.rs"]
-mod routing;
 mod staging;
-mod transact;
-mod update;
+mod transacting;
+pub(super) mod update;
 mod watching;
 
-pub(crate) use change::Failed;
-use reading::Reading;
+pub use change::Failed;
 pub(super) use staging::Staging;
-pub(super) use transact::{Prepared, Role};
+pub(super) use watching::watch_of;
 
-/// The module of object I/O of one xstream.
-pub(crate) struct ObjectService<E: Env> {
-    env: E,
-    target: Rc<Target<E>>,
+/// The object I/O of one target.
+pub(super) struct ObjectService<E: Env> {
+    pub env: E,
+    pub target: Rc<Target<E>>,
 }
 
 impl<E: Env> Clone for ObjectService<E> {
@@ -73,63 +70,10 @@ impl<E: Env> Clone for ObjectService<E> {
 const NOT_HELD: &str = "the handle does not hold that epoch";
 
 /// A request that has to wait for something, with a copy of its body.
-struct Waiting<E: Env> {
-    procedure: u8,
-    body: Vec<u8>,
-    responder: Responder<E>,
-}
-
-impl<E: Env> ObjectService<E> {
-    pub fn new(env: &E, target: Rc<Target<E>>) -> Rc<Self> {
-        Rc::new(Self { env: env.clone(), target })
-    }
-}
-
-impl<E: Env> Service<E> for ObjectService<E> {
-    fn module(&self) -> u8 {
-        module::OBJECT
-    }
-
-    fn name(&self) -> &'static str {
-        "object"
-    }
-
-    fn procedures(&self) -> &'static [(u8, &'static str)] {
-        &[
-            (object_procedure::UPDATE, "update"),
-            (object_procedure::FETCH, "fetch"),
-            (object_procedure::PUNCH, "punch"),
-            (object_procedure::ENUMERATE, "enumerate"),
-            (object_procedure::QUERY, "query"),
-            (object_procedure::TRANSACT, "transact"),
-            (object_procedure::BEGIN_USE, "begin_use"),
-            (object_procedure::END_USE, "end_use"),
-            (object_procedure::STAGE, "stage"),
-            (object_procedure::UPDATE_STAGED, "update_staged"),
-            (object_procedure::WATCH, "watch"),
-            (object_procedure::CHECK_WATCHES, "check_watches"),
-            (object_procedure::CHANGED_NAMES, "changed_names"),
-            (object_procedure::DIFFERENCES, "differences"),
-        ]
-    }
-
-    fn serves_other_ranks(&self) -> bool {
-        self.target.links.borrow().is_some()
-    }
-
-    fn call(&self, request: Request<'_>, responder: Responder<E>) {
-        self.route(request, responder);
-    }
-
-    fn closed(&self, peer: PeerId) {
-        for target in self.target.hosting.guests().iter().chain([&self.target]) {
-            for handle in target.handles.borrow().values() {
-                if handle.user.get() == Some(peer) {
-                    handle.user.set(None);
-                }
-            }
-        }
-    }
+pub(super) struct Waiting<E: Env> {
+    pub procedure: u8,
+    pub body: Vec<u8>,
+    pub responder: Responder<E>,
 }
 
 impl<E: Env> ObjectService<E> {
@@ -138,7 +82,7 @@ impl<E: Env> ObjectService<E> {
         let service = self.clone();
         self.env.scheduler().spawn(Class::Foreground, "write after a flush", async move {
             let Waiting { procedure, body, responder } = waiting;
-            let announced = service.target.announce(&handle, epoch).await;
+            let announced = service.target.shared.announce(&handle, epoch).await;
             match announced.and_then(|()| check_awaited(&service.env, &responder)) {
                 Ok(()) => service.serve(&handle, procedure, &body, responder),
                 Err(refusal) => responder.fail(refusal.status, &refusal.message),
@@ -151,7 +95,7 @@ impl<E: Env> ObjectService<E> {
         let service = self.clone();
         self.env.scheduler().spawn(Class::Service, "ask for a hold", async move {
             let Waiting { procedure, body, responder } = waiting;
-            match service.target.handle_wanted(handle, &responder).await {
+            match service.handle_wanted(handle, &responder).await {
                 Ok(known) if known.holds(epoch) => service.serve(&known, procedure, &body, responder),
                 Ok(_) => responder.fail(Status::BAD_EPOCH, NOT_HELD),
                 Err(refusal) => responder.fail(refusal.status, &refusal.message),
@@ -177,8 +121,8 @@ impl<E: Env> ObjectService<E> {
         let service = self.clone();
         self.env.scheduler().spawn(Class::Foreground, "wait at the gate", async move {
             let Waiting { procedure, body, responder } = waiting;
-            service.target.wait_at_gate(handle.pool).await;
-            match check_awaited(&service.env, &responder).and_then(|()| service.target.check_lease()) {
+            service.target.pools.wait_at_gate(handle.pool).await;
+            match check_awaited(&service.env, &responder).and_then(|()| service.target.lease.check()) {
                 Ok(()) => service.serve(&handle, procedure, &body, responder),
                 Err(refusal) => responder.fail(refusal.status, &refusal.message),
             }
@@ -188,15 +132,16 @@ impl<E: Env> ObjectService<E> {
     /// Hands a request to the gate of the vpool.
     fn call_gate(&self, handle: &Handle<E>, body: &[u8], responder: Responder<E>) {
         let checked = check_permitted(handle, &responder, Capabilities::READ)
-            .and_then(|()| transact::unless_transactional(handle));
-        match (checked, self.target.gate(handle.pool)) {
+            .and_then(|()| transacting::unless_transactional(handle));
+        match (checked, self.target.pools.gate(handle.pool)) {
             (Err(refusal), _) => responder.fail(refusal.status, &refusal.message),
             (Ok(()), Some(gate)) => gate.call(handle, body, responder),
             (Ok(()), None) => responder.fail(Status::NO_SUCH_PROCEDURE, ""),
         }
     }
 
-    fn serve(&self, handle: &Rc<Handle<E>>, procedure: u8, body: &[u8], responder: Responder<E>) {
+    /// Serves a request whose handle the target knows.
+    pub fn serve(&self, handle: &Rc<Handle<E>>, procedure: u8, body: &[u8], responder: Responder<E>) {
         let (mut proper, mut ticket) = (body, None);
         let kind = match procedure {
             object_procedure::UPDATE => Procedure::Update,
@@ -229,7 +174,7 @@ impl<E: Env> ObjectService<E> {
             Err(Malformed(text)) => return responder.fail(Status::INVALID, text),
         };
         let changes = matches!(kind, Procedure::Update | Procedure::Punch);
-        if changes && !handle.holds(request.epoch()) && self.target.links.borrow().is_some() {
+        if changes && !handle.holds(request.epoch()) && self.target.shared.links.borrow().is_some() {
             let waiting = Waiting { procedure, body: body.to_vec(), responder };
             return self.doubt_hold(handle.uuid, request.epoch(), waiting);
         }
@@ -251,6 +196,7 @@ impl<E: Env> ObjectService<E> {
             && handle.is_timed()
             && !self
                 .target
+                .pools
                 .admits(handle.pool, &access_of(handle.container_uuid, handle.uuid, &request, false))
         {
             return self.wait_at_gate(handle.clone(), Waiting { procedure, body: body.to_vec(), responder });
@@ -313,6 +259,13 @@ impl<E: Env> ObjectService<E> {
             }
         });
     }
+
+    /// A handle that a request names and this target does not know: asked for, and kept. Refused once nobody waits for it.
+    async fn handle_wanted(&self, handle: Uuid, responder: &Responder<E>) -> Result<Rc<Handle<E>>, Refusal> {
+        let info = self.target.shared.handle_asked(handle).await?;
+        check_awaited(&self.env, responder)?;
+        self.target.install(&info)
+    }
 }
 
 /// Has a change begin again if a transaction has taken one of its keys while it waited for pages.
@@ -321,19 +274,6 @@ fn check_unheld<E: Env>(handle: &Handle<E>, keys: &[HoldKey]) -> Result<(), Fail
     match !holds.are_none() && keys.iter().any(|key| holds.is_held(key)) {
         true => Err(Failed::Again),
         false => Ok(()),
-    }
-}
-
-impl<E: Env> Target<E> {
-    /// A handle that a request names and this target does not know: asked for, and kept. Refused once nobody waits for it.
-    pub(crate) async fn handle_wanted(
-        &self,
-        handle: Uuid,
-        responder: &Responder<E>,
-    ) -> Result<Rc<Handle<E>>, Refusal> {
-        let info = self.handle_asked(handle).await?;
-        check_awaited(&self.env, responder)?;
-        self.install(&info)
     }
 }
 
@@ -403,7 +343,12 @@ pub(crate) fn check_permitted<E: Env>(
 
 /// What a request is about, as the gate sees it.
 #[inline]
-fn access_of<'a>(container: Uuid, handle: Uuid, request: &ObjectRequest<'a>, changes: bool) -> Access<'a> {
+pub(super) fn access_of<'a>(
+    container: Uuid,
+    handle: Uuid,
+    request: &ObjectRequest<'a>,
+    changes: bool,
+) -> Access<'a> {
     Access { container, handle, object: request.object(), dkey: request.dkey(), changes }
 }
 
@@ -413,14 +358,13 @@ fn held_by<E: Env>(handle: &Handle<E>, procedure: Procedure, request: &ObjectReq
 }
 
 /// The same without a handle.
-fn keys_held(container: Uuid, procedure: Procedure, request: &ObjectRequest<'_>) -> Vec<HoldKey> {
+pub(super) fn keys_held(container: Uuid, procedure: Procedure, request: &ObjectRequest<'_>) -> Vec<HoldKey> {
     let hold = |part| hold_key(container, request.object(), part);
     match procedure == Procedure::Query || request.records().any(|record| record.kind == RecordKind::Empty) {
         true => vec![hold(Part::Object)],
-        false => parts_of(request)
-            .map(hold)
-            .chain(watching::watch_of(container, request).as_ref().map(to_hold))
-            .collect(),
+        false => {
+            parts_of(request).map(hold).chain(watch_of(container, request).as_ref().map(to_hold)).collect()
+        }
     }
 }
 
@@ -437,7 +381,7 @@ fn parts_of<'a>(request: &ObjectRequest<'a>) -> impl Iterator<Item = Part<'a>> +
 
 /// To be called in the step of every change of a timed container: reads wait for it to be on media, and watches break.
 #[inline]
-fn note_change(
+pub(super) fn note_change(
     (settling, transactions): (&Settling, &Transactions),
     container: Uuid,
     request: &ObjectRequest<'_>,

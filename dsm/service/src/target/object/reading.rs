@@ -71,6 +71,7 @@ impl<E: Env> Reading<E> {
 }
 
 /// The keys of a request, as the table of what settles knows them.
+#[inline]
 pub(super) fn keys_of<'a>(request: &ObjectRequest<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let (dkey, by_record) =
         (request.dkey(), request.object().object_type() == daos_types::ObjectType::KeyValue);

@@ -21,10 +21,9 @@ use daos_xstream::{
     Class, Clock, Env, PeerId, Spawn, Time,
     rpc::{Responder, Status},
 };
-use uuid::Uuid;
 
 use super::{
-    Handle, ObjectService, Target,
+    Handle, ObjectService,
     change::answer,
     check_awaited,
     update::{self, Pulled},
@@ -119,14 +118,6 @@ impl<E: Env> ObjectService<E> {
             self.env.scheduler().spawn(Class::Service, "drop staged extents", sweeping);
         }
         Ok(())
-    }
-}
-
-impl<E: Env> Target<E> {
-    /// Frees the blocks of a pool's staged extents. Returns whether there were any.
-    pub(in crate::target) fn drop_staged(&self, pool: Uuid) -> bool {
-        let handles = self.handles.borrow();
-        handles.values().filter(|handle| handle.pool == pool && handle.staging.clear()).count() > 0
     }
 }
 

@@ -23,13 +23,14 @@ const FEW: usize = 8;
 
 type Few<T> = SmallVec<[T; FEW]>;
 
+#[inline]
 fn conflict(request: &ObjectRequest<'_>) -> Conflict {
     if request.has(flags::LAST_WINS) { Conflict::LastWins } else { Conflict::Refuse }
 }
 
 /// The data of an update, as far as it did not come with the request.
 #[derive(Default)]
-pub(super) struct Pulled {
+pub struct Pulled {
     /// All of it, in memory; `None` if the request carries it, or if it was moved to the block tier.
     pub bytes: Option<IoBuffer>,
     /// What has been written to the block tier, by record; empty if nothing was.
@@ -37,10 +38,12 @@ pub(super) struct Pulled {
 }
 
 impl Pulled {
+    #[inline]
     fn stored(&self, index: usize) -> Option<&StoredExtent> {
         self.stored.get(index).and_then(Option::as_ref)
     }
 
+    #[inline]
     fn bytes<'a>(&'a self, record: &RecordRef<'a>) -> Result<&'a [u8], Error> {
         if record.length as usize > INLINE_BYTES_MAX {
             return Err(Error::Invalid("a value or extent too long for a pool without block tier"));
@@ -52,6 +55,7 @@ impl Pulled {
         })
     }
 
+    #[inline]
     fn value<'a>(&'a self, index: usize, record: &RecordRef<'a>, sum: Checksum) -> Result<Value<'a>, Error> {
         match self.stored(index) {
             Some(stored) => Ok(Value::Stored(stored)),
@@ -59,6 +63,7 @@ impl Pulled {
         }
     }
 
+    #[inline]
     fn extent<'a>(
         &'a self,
         index: usize,
@@ -75,7 +80,7 @@ impl Pulled {
 
 /// Whether extents that came with their request should go to the block tier: the arena is half full, or has an eighth of one space.
 /// What is left of it is for what can lie nowhere else.
-pub(super) fn wants_blocks<E: Env>(vpool: &Pool<E>, request: &ObjectRequest<'_>) -> bool {
+pub fn wants_blocks<E: Env>(vpool: &Pool<E>, request: &ObjectRequest<'_>) -> bool {
     request.records().any(|record| is_large(request, &record))
         && vpool.usage().is_ok_and(|usage| {
             let plenty = if usage.shared_bytes > 0 { usage.shared_bytes / 8 } else { usage.arena_bytes / 2 };
@@ -84,6 +89,7 @@ pub(super) fn wants_blocks<E: Env>(vpool: &Pool<E>, request: &ObjectRequest<'_>)
 }
 
 /// Values stay where they are compared, unless they are too long for a message.
+#[inline]
 fn is_large(request: &ObjectRequest<'_>, record: &RecordRef<'_>) -> bool {
     let may_move = match record.kind {
         RecordKind::Extent => true,
@@ -95,7 +101,7 @@ fn is_large(request: &ObjectRequest<'_>, record: &RecordRef<'_>) -> bool {
 
 /// Writes what is large to the block tier, if the pool has one. Done before the change, so that the change itself waits
 /// for nothing. Where there is no space, `room` is asked for some, and says whether to try again.
-pub(super) async fn store_large<E: Env>(
+pub async fn store_large<E: Env>(
     vpool: &Pool<E>,
     request: &ObjectRequest<'_>,
     buffer: IoBuffer,
@@ -152,7 +158,7 @@ pub(super) fn update<E: Env>(
 }
 
 /// The same, as a part of a transaction.
-pub(super) fn update_in(
+pub fn update_in(
     tx: &mut Batch<'_, '_, '_>,
     epoch: Epoch,
     writer: Writer,
@@ -178,7 +184,7 @@ pub(super) fn transaction<E: Env>(
 
 /// Refuses a change unless its keys hold what the request expects, in the newest state. `seen_empty`: documents that must be
 /// empty were looked at, and are held.
-pub(super) fn check_conditions(
+pub fn check_conditions(
     tx: &Batch<'_, '_, '_>,
     request: &ObjectRequest<'_>,
     seen_empty: bool,
@@ -238,7 +244,7 @@ fn check_empty(tx: &Batch<'_, '_, '_>, object: ObjectId, but: &[u8]) -> Result<(
     Err(Failed::Long)
 }
 
-pub(super) fn not_empty() -> Refusal {
+pub fn not_empty() -> Refusal {
     Refusal::new(Status::NOT_EMPTY, "the document holds something")
 }
 
@@ -331,7 +337,7 @@ pub(super) fn punch_in(
 
 /// The same, but akeys that hold nothing are left alone. A punch would make one for single values, and a later part of a decided
 /// transaction could not write its array.
-pub(super) fn punch_part(
+pub fn punch_part(
     tx: &mut Batch<'_, '_, '_>,
     epoch: Epoch,
     writer: Writer,

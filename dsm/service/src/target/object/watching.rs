@@ -1,4 +1,4 @@
-//! Requests that begin and check [watches](crate::target::watches).
+//! Requests that begin and check [watches](crate::target::transaction::watches).
 //!
 //! # Invariant
 //!
@@ -9,25 +9,24 @@ use std::rc::Rc;
 use daos_dsm::{
     access::Capabilities,
     rpc::{
-        Malformed,
         object::{HEAD_BYTES, ObjectRequest, RecordKind, RecordRef, flags, parse_stamps, parse_watch},
         object_procedure,
     },
 };
-use daos_xstream::{Bug, Env, rpc::Responder};
+use daos_xstream::{Env, rpc::Responder};
 use uuid::Uuid;
 
-use super::{Handle, ObjectService, Target, Waiting, check_permitted, transact::unless_transactional};
+use super::{Handle, ObjectService, Waiting, check_permitted, transacting::unless_transactional};
 use crate::{
     refusal::Refusal,
-    target::{
+    target::transaction::{
         holds::HoldKey,
         watches::{WatchKey, to_hold},
     },
 };
 
 /// The watch that a change has as a condition.
-pub(super) fn watch_of(container: Uuid, request: &ObjectRequest<'_>) -> Option<WatchKey> {
+pub fn watch_of(container: Uuid, request: &ObjectRequest<'_>) -> Option<WatchKey> {
     request.watch().map(|watch| (container, request.object(), watch.watched()))
 }
 
@@ -83,23 +82,5 @@ impl<E: Env> ObjectService<E> {
             }
         }
         Ok(Outcome::Intact)
-    }
-}
-
-impl<E: Env> Target<E> {
-    /// Refuses a change whose watch is broken.
-    pub(super) fn check_watch(
-        &self,
-        (pool, container): (Uuid, Uuid),
-        request: &ObjectRequest<'_>,
-    ) -> Result<(), Refusal> {
-        let Some(watch) = request.watch().filter(|_| !self.env.planted(Bug::UncheckedCommit)) else {
-            return Ok(());
-        };
-        let key = self.transactions(pool)?.watches.key_of(container, watch.stamp)?;
-        match Some(key) == watch_of(container, request) {
-            true => Ok(()),
-            false => Err(Malformed("the stamp of another key's watch").into()),
-        }
     }
 }

@@ -10,7 +10,7 @@
 //! * A transaction that must not touch an object in use is refused, or the use begins after it.
 //! * Uses and notes count against the limits of the [ledger](super::ledger).
 //! * What a note wants removed is removed once, after the last use, also if the engine ends in between.
-//! * Its parts in documents go first, and pass the [gate](super::gate). So whoever finds an entry, or holds its lease, has its data.
+//! * Its parts in documents go first, and pass the [gate](daos_dsm_service::Gate). So whoever finds an entry, or holds its lease, has its data.
 //!
 //! Files are opened all the time, mostly for a moment. So a use is written down only when it has lasted for a while, and a crash
 //! forgets younger ones. Who then finds that the file was removed hears that it is gone.
@@ -21,25 +21,19 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm::rpc::{
-    object::{ObjectRequest, RecordKind, TransactPart, UseOf, parse_parts},
-    target::{Advice, Question},
-};
-use daos_types::ObjectType;
-use daos_vos::{Container, Error, Pool};
-use daos_xstream::{Bug, Class, Clock, Either, Env, Spawn, join_all, race, rpc::Status};
+use daos_dsm::rpc::object::{ObjectRequest, RecordKind, TransactPart, UseOf, parse_parts};
+use daos_dsm_service::{Failed, Handle, Refusal, put_own};
+use daos_types::{ObjectId, ObjectType};
+use daos_vos::{Container, Error};
+use daos_xstream::{Bug, Class, Clock, Either, Env, Spawn, race, rpc::Status};
 use uuid::Uuid;
 
 use super::{
-    Failed, Handle, Peers, Target, aging::Patience, holds::hold_key, ledger::Resource, misunderstood,
-    notes::put_note, once::put_own, settling::Part,
+    OpenFiles,
+    ledger::Resource,
+    notes::put_note,
+    table::{InUse, Key, State, Users, Uses, key_of_use, uses},
 };
-use crate::refusal::Refusal;
-
-mod table;
-
-pub(super) use table::Users;
-use table::{InUse, Key, Uses, key_of_use, uses};
 
 /// A use is written down when it has lasted for one to two of these.
 const WRITTEN_AFTER: Duration = Duration::from_millis(400);
@@ -48,7 +42,7 @@ const LAST_WRITTEN_MAX: Duration = Duration::from_secs(2);
 /// Handles that the services are asked about at a time.
 const HANDLES_AT_ONCE: usize = 64;
 
-impl<E: Env> Target<E> {
+impl<E: Env> OpenFiles<E> {
     /// Forgets the uses of a container that is being destroyed.
     pub(super) fn forget_uses(&self, pool: Uuid, container: Uuid) {
         if let Ok(users) = self.users_of(pool) {
@@ -58,9 +52,8 @@ impl<E: Env> Target<E> {
 
     /// Forgets the notes of a container, for a rollback, and returns when that is on media. Refuses until what nobody uses is removed.
     pub(super) async fn forget_notes(&self, pool: Uuid, container: Uuid) -> Result<(), Refusal> {
-        self.check_serves()?;
-        self.transactions(pool)?.check_serving()?;
-        let (users, vpool) = (self.users_of(pool)?, self.vpool(pool)?);
+        self.host.check_serving(pool)?;
+        let (users, vpool) = (self.users_of(pool)?, self.host.vpool(pool)?);
         let has_note =
             |(key, object): (&Key, &InUse)| (key.0 == container && object.note.is_some()).then_some(*key);
         let noted: Vec<Key> = users.0.borrow().objects.iter().filter_map(has_note).collect();
@@ -82,17 +75,25 @@ impl<E: Env> Target<E> {
                 }
                 Ok(())
             };
-            self.with_room(&vpool, pool, forget).await?;
+            self.host.with_room(&vpool, pool, &forget).await?;
         }
         Ok(vpool.flush().await.map(drop)?)
     }
 
     pub(super) fn users_of(&self, pool: Uuid) -> Result<Rc<Users>, Refusal> {
-        let users = self.pools.borrow().get(&pool).map(|pool| pool.users.clone());
+        let users = self.host.table(pool).map(|table| table.downcast().expect("this module has made it"));
         users.ok_or_else(|| Refusal::new(Status::SHUTTING_DOWN, "the pool is being closed"))
     }
 
+    /// The open pools whose tables are `wanted`.
+    fn pools_where(&self, wanted: &dyn Fn(&State) -> bool) -> Vec<Uuid> {
+        let mut pools = self.host.pools();
+        pools.retain(|pool| self.users_of(*pool).is_ok_and(|users| wanted(&users.0.borrow())));
+        pools
+    }
+
     /// Refuses a change that must not touch an object in use.
+    #[inline]
     pub(super) fn check_unused(
         &self,
         (pool, container): (Uuid, Uuid),
@@ -113,9 +114,9 @@ impl<E: Env> Target<E> {
     pub(super) fn check_note(
         &self,
         (pool, container): (Uuid, Uuid),
-        part: &TransactPart<'_>,
+        object: ObjectId,
     ) -> Result<(), Refusal> {
-        match part.note().is_some() && self.users_of(pool)?.is_leaving(&(container, part.request.object())) {
+        match self.users_of(pool)?.is_leaving(&(container, object)) {
             true => Err(Refusal::new(Status::CHANGED, "the object is being removed")),
             false => Ok(()),
         }
@@ -144,14 +145,14 @@ impl<E: Env> Target<E> {
         if users.slot_of(&key, handle.uuid, of.user).is_some() || self.env.planted(Bug::ForgottenRoom) {
             return Ok(());
         }
-        self.shared.ledger.check((handle.uuid, handle.uid), Resource::Files, 1)?;
-        self.shared.ledger.check((handle.uuid, handle.uid), Resource::NoteBytes, users.unpaid(&key))
+        self.ledger.check((handle.uuid, handle.uid), Resource::Files, 1)?;
+        self.ledger.check((handle.uuid, handle.uid), Resource::NoteBytes, users.unpaid(&key))
     }
 
     /// Counts what a handle holds against its user.
     pub(super) fn identify(&self, handle: &Handle<E>) {
         if let Some(uid) = handle.uid {
-            self.shared.ledger.identify(handle.uuid, uid);
+            self.ledger.identify(handle.uuid, uid);
         }
     }
 
@@ -204,7 +205,7 @@ impl<E: Env> Target<E> {
 
     /// Writes down the uses of a pool that have lasted since the last round.
     async fn write_uses(&self, pool: Uuid) -> Result<(), Refusal> {
-        let (users, vpool) = (self.users_of(pool)?, self.vpool(pool)?);
+        let (users, vpool) = (self.users_of(pool)?, self.host.vpool(pool)?);
         loop {
             let Some((handle, slot, of)) = users.0.borrow().young[0].last().copied() else { break };
             let write = || {
@@ -223,7 +224,7 @@ impl<E: Env> Target<E> {
                 }
                 Ok(())
             };
-            self.with_room(&vpool, pool, write).await?;
+            self.host.with_room(&vpool, pool, &write).await?;
             // Not before: the pool may be closed meanwhile, and whoever does that writes down what is left.
             users.0.borrow_mut().young[0].pop_if(|young| *young == (handle, slot, of));
             if self.env.scheduler().should_yield() {
@@ -248,22 +249,20 @@ impl<E: Env> Target<E> {
         };
         let written = race(write, clock.sleep_until(clock.now() + LAST_WRITTEN_MAX)).await;
         // A pool that was closed before has nothing to write.
-        if !matches!(written, Either::First(Ok(()))) && self.vpool(pool).is_ok() {
+        if !matches!(written, Either::First(Ok(()))) && self.host.vpool(pool).is_ok() {
             tracing::warn!(%pool, "the next start may not know of all files that are open");
         }
     }
 
     /// Ends all uses of a handle that was closed, in the background.
     pub(super) fn end_uses_soon(&self, handle: Uuid) {
-        let is_user = |pool: &super::TargetPool<E>| pool.users.0.borrow().handles.contains_key(&handle);
-        if !self.pools.borrow().values().any(is_user) {
+        if self.pools_where(&|state| state.handles.contains_key(&handle)).is_empty() {
             return;
         }
-        let target = self.this();
+        let files = self.clone();
         self.env.scheduler().spawn(Class::Background, "end uses", async move {
-            let pools: Vec<Uuid> = target.pools.borrow().keys().copied().collect();
-            for pool in pools {
-                if let Err(refusal) = target.end_uses(pool, handle).await {
+            for pool in files.host.pools() {
+                if let Err(refusal) = files.end_uses(pool, handle).await {
                     tracing::debug!(%handle, error = refusal.message, "uses were not ended; another round will");
                 }
             }
@@ -272,11 +271,11 @@ impl<E: Env> Target<E> {
 
     async fn end_uses(&self, pool: Uuid, handle: Uuid) -> Result<(), Refusal> {
         let Some((container, slots)) = self.users_of(pool)?.slots_of(handle) else { return Ok(()) };
-        let vpool = self.vpool(pool)?;
+        let vpool = self.host.vpool(pool)?;
         let store = vpool.container_open(container)?;
         for slot in slots {
             let end = || self.end_slot(pool, &store, (container, handle), slot);
-            self.with_room(&vpool, pool, end).await?;
+            self.host.with_room(&vpool, pool, &end).await?;
             if self.env.scheduler().should_yield() {
                 self.env.scheduler().yield_now().await;
             }
@@ -284,39 +283,23 @@ impl<E: Env> Target<E> {
         Ok(())
     }
 
-    /// Does something that may lack room, as often as it takes.
-    pub(super) async fn with_room<R>(
-        &self,
-        vpool: &Pool<E>,
-        pool: Uuid,
-        mut work: impl FnMut() -> Result<R, Failed>,
-    ) -> Result<R, Refusal> {
-        let patience = Patience::default();
-        loop {
-            match vpool.paged(&mut work).await {
-                Ok(done) => return Ok(done),
-                Err(failed) => self.room_after(vpool, (pool, &patience), failed).await?,
-            }
-        }
-    }
-
     /// Nobody uses an object any more that has a note.
     fn end_soon(&self, pool: Uuid, key: Key) {
-        let target = self.this();
+        let files = self.clone();
         self.env.scheduler().spawn(Class::Background, "remove what was in use", async move {
-            target.end_object(pool, key).await;
+            files.end_object(pool, key).await;
         });
     }
 
     async fn end_object(&self, pool: Uuid, key: Key) {
-        let (Ok(users), Ok(transactions)) = (self.users_of(pool), self.transactions(pool)) else { return };
+        let (Ok(users), Ok(opening)) = (self.users_of(pool), self.host.opening(pool)) else { return };
         // The transaction that has left the note may not be done everywhere.
-        transactions.holds.wait(&[hold_key(key.0, key.1, Part::Object)]).await;
+        opening.until_unheld(key.0, key.1).await;
         if !users.set_ending(&key, true) {
             return;
         }
         let removed = match users.removal(&key) {
-            Some(removal) => transactions.run(self.remove_unused(pool, key, &removal)).await,
+            Some(removal) => opening.run(self.remove_unused(pool, key, &removal)).await,
             None => Ok(()),
         };
         users.set_ending(&key, false);
@@ -341,17 +324,10 @@ impl<E: Env> Target<E> {
             if parts.is_empty() {
                 continue;
             }
-            let (epoch, own) = (self.epoch_now()?, self.transactions(pool)?);
-            // Snapshots would wait at the gate, too.
-            let _turn = is_data.then(|| own.under_way.begin(epoch));
-            let is_there = |ordinal| self.has_target(pool, ordinal);
-            let shares = Peers::new(&self.env).shares_of(&parts, Uuid::nil(), (pool, container), is_there)?;
-            let carry = |(ordinal, share)| self.carry_at(ordinal, share, epoch);
-            for outcome in join_all(shares.into_iter().map(carry)).await {
-                outcome?;
-            }
+            // Snapshots would wait at the gate, too, if they waited for documents.
+            self.host.carry((pool, container), &parts, is_data).await?;
         }
-        let vpool = self.vpool(pool)?;
+        let vpool = self.host.vpool(pool)?;
         let store = vpool.container_open(container)?;
         let (users, key) = (self.users_of(pool)?, (container, object));
         let forget = || {
@@ -363,7 +339,7 @@ impl<E: Env> Target<E> {
             }
             Ok(())
         };
-        self.with_room(&vpool, pool, forget).await
+        self.host.with_room(&vpool, pool, &forget).await
     }
 
     /// Looks after uses whose handles were closed while the engine was not there, and after what is left to remove.
@@ -371,20 +347,18 @@ impl<E: Env> Target<E> {
         let users = self.users_of(pool)?;
         let mut unknown: BTreeMap<Uuid, Vec<Uuid>> = BTreeMap::new();
         for (handle, uses) in &users.0.borrow().handles {
-            if self.handle(*handle).is_none() {
+            if !self.host.knows(*handle) {
                 unknown.entry(uses.container).or_default().push(*handle);
             }
         }
         for (container, handles) in unknown {
             for handles in handles.chunks(HANDLES_AT_ONCE) {
-                let question = Question::Closed { pool, container, handles: handles.to_vec() };
-                let closed = match self.ask(question).await {
+                let closed = match self.host.closed_among((pool, container), handles.to_vec()).await {
                     Err(refusal) if refusal.status == Status::NOT_FOUND => {
                         users.forget_container(container);
                         break;
                     }
-                    Ok(Advice::Closed(closed)) => closed,
-                    other => return Err(misunderstood(&other?)),
+                    closed => closed?,
                 };
                 for handle in closed {
                     self.end_uses(pool, handle).await?;
@@ -403,21 +377,15 @@ impl<E: Env> Target<E> {
         left.into_iter().for_each(|key| self.end_soon(pool, key));
         Ok(())
     }
-}
 
-/// Writes down, for ever, what is in use for longer than a moment.
-pub(super) async fn run<E: Env>(env: E, target: Rc<Target<E>>) {
-    loop {
-        env.clock().sleep_until(env.clock().now() + WRITTEN_AFTER).await;
-        let has_young =
-            |pool: &super::TargetPool<E>| pool.users.0.borrow().young.iter().any(|young| !young.is_empty());
-        let pools: Vec<Uuid> = {
-            let pools = target.pools.borrow();
-            pools.iter().filter(|(_, pool)| has_young(pool)).map(|(uuid, _)| *uuid).collect()
-        };
-        for pool in pools {
-            if let Err(refusal) = target.write_uses(pool).await {
-                tracing::debug!(%pool, error = refusal.message, "uses were not written down");
+    /// Writes down, for ever, what is in use for longer than a moment.
+    pub(super) async fn keep_writing(&self) {
+        loop {
+            self.env.clock().sleep_until(self.env.clock().now() + WRITTEN_AFTER).await;
+            for pool in self.pools_where(&|state| state.young.iter().any(|young| !young.is_empty())) {
+                if let Err(refusal) = self.write_uses(pool).await {
+                    tracing::debug!(%pool, error = refusal.message, "uses were not written down");
+                }
             }
         }
     }

@@ -8,41 +8,45 @@
 //!   and the keys are free.
 //! * What conditions rest on is on media before anything is decided.
 
-use std::{collections::BTreeSet, rc::Rc, time::Duration};
+use std::{collections::BTreeSet, rc::Rc};
 
 use daos_dsm::{
     access::Capabilities,
     rpc::{
         Malformed,
-        object::{CallNumber, Procedure, RecordKind, RecordRef, Transact, TransactPart, flags, parse_parts},
+        object::{
+            CallNumber, ObjectRequest, Procedure, RecordKind, RecordRef, TransactPart, flags, parse_parts,
+        },
         target::{IfHeld, TransactShare},
-        transit,
     },
 };
 use daos_types::{Cookie, Epoch, ObjectType, Writer, WriterKind};
 use daos_vos::{Anchor, Batch, Container, Error, Pool, Sealed};
 use daos_xstream::{
-    Class, Clock, Env, IoBuffer, Spawn,
+    Bug, Env, IoBuffer, Spawn,
     rpc::{Responder, Status},
 };
 use uuid::Uuid;
 
-use super::{
-    Failed, Handle, ObjectService, Target, access_of,
-    change::answer,
-    check_awaited, check_permitted, check_unheld, note_change,
-    update::{self, Pulled},
-};
+use super::{Transactions, holds::HoldKey};
 use crate::{
     refusal::Refusal,
     target::{
-        aging::Patience,
-        allowance::cost_of_all,
-        holds::HoldKey,
-        notes::put_note,
+        Failed, Handle, Uses,
+        aging::{Aging, Patience},
+        check_awaited,
+        object::{
+            self, access_of, check_permitted, note_change,
+            update::{self, Pulled},
+            watch_of,
+        },
         once::{self, Turn},
+        retries::Retries,
         settling::Settling,
-        transactions::Transactions,
+        shared::Shared,
+        siblings::Siblings,
+        uses::PutNote,
+        vpool_table::VpoolTable,
     },
 };
 
@@ -52,13 +56,11 @@ const LONG_BYTES: u64 = 16 << 10;
 const ROOM_BYTES: u64 = 256 << 10;
 /// The same for a removal that rests on the reserve: a new chunk for each size of record that it writes.
 const RESERVE_ROOM_BYTES: u64 = 1 << 20;
-/// How long a change waits before it looks again at a page that is being repaired.
-const REPAIR_PAUSE: Duration = Duration::from_millis(5);
 /// The writer of what targets keep for themselves, and of all in timed containers.
 const WRITER: Writer = Writer { cookie: Cookie(1), map_version: 0, kind: WriterKind::Application };
 
 /// Whether a part has extents that belong on the block tier: it writes many bytes of an array, or the arena fills.
-fn is_long<E: Env>(vpool: &Pool<E>, part: &TransactPart<'_>) -> bool {
+pub fn is_long<E: Env>(vpool: &Pool<E>, part: &TransactPart<'_>) -> bool {
     let is_long = |record: RecordRef<'_>| record.kind == RecordKind::Extent && record.length >= LONG_BYTES;
     let is_array = part.request.object().object_type() == ObjectType::Array;
     is_array && part.request.records().any(is_long) || update::wants_blocks(vpool, &part.request)
@@ -103,8 +105,8 @@ impl<F: Into<Failed>> From<F> for Rehearsed {
 }
 
 /// The keys that a change is about.
-fn keys_held(container: Uuid, part: &TransactPart<'_>) -> Vec<HoldKey> {
-    super::keys_held(container, part.procedure, &part.request)
+pub fn keys_held(container: Uuid, part: &TransactPart<'_>) -> Vec<HoldKey> {
+    object::keys_held(container, part.procedure, &part.request)
 }
 
 /// Makes the changes of some parts within one transaction of the store. `oldest` is the oldest epoch that can be written.
@@ -114,6 +116,7 @@ fn make(
     (epoch, oldest): (Epoch, Epoch),
     parts: &[TransactPart<'_>],
     stored: &[Pulled],
+    put_note: PutNote,
 ) -> Result<(), Error> {
     let inline = Pulled::default();
     for (index, part) in parts.iter().enumerate().filter(|(_, part)| part.changes()) {
@@ -132,130 +135,6 @@ fn settle(vpool: (&Settling, &Transactions), container: Uuid, parts: &[TransactP
     }
 }
 
-impl<E: Env> ObjectService<E> {
-    /// Makes a transaction: at once if it is about this target only and there is room, else in a task.
-    #[inline(never)]
-    pub(super) fn transact(&self, handle: &Rc<Handle<E>>, body: &[u8], responder: Responder<E>) {
-        let begun = check_permitted(handle, &responder, Capabilities::WRITE)
-            .and_then(|()| unless_transactional(handle))
-            .and_then(|()| self.target.check_mapped(handle.pool))
-            .and_then(|()| Ok(Transact::parse(body)?));
-        let transact = match begun {
-            Ok(transact) => transact,
-            Err(refusal) => return responder.fail(refusal.status, &refusal.message),
-        };
-        if transact.remote.is_none() {
-            let parts = match parse_parts(transact.parts) {
-                Ok(parts) => parts,
-                Err(Malformed(text)) => return responder.fail(Status::INVALID, text),
-            };
-            if self.is_free_here(handle, &parts)
-                && !parts.iter().any(|part| is_long(handle.container.pool(), part))
-                && handle.allowance.take(|| cost_of_all(&parts))
-                && let Ok(Ok(sealed)) = handle
-                    .container
-                    .pool()
-                    .attempt(|| self.target.transact_here(handle, transact.call, &parts, &[], false))
-            {
-                let vpool = handle.container.pool().clone();
-                self.env.scheduler().spawn(Class::Foreground, "transaction", async move {
-                    match vpool.persisted(sealed).await {
-                        Ok(_) => responder.reply(&[]),
-                        Err(error) => super::fail(responder, &error),
-                    }
-                });
-                return;
-            }
-        }
-        let (service, handle, body) = (self.clone(), handle.clone(), body.to_vec());
-        self.env.scheduler().spawn(Class::Foreground, "transaction", async move {
-            let done = service.transact_in_task(&handle, &body, &responder).await;
-            answer(responder, done);
-        });
-    }
-
-    /// Whether all parts are about this target, and nobody holds any of their keys.
-    fn is_free_here(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) -> bool {
-        let here = self.target.ordinal(handle.pool);
-        let container = handle.container_uuid();
-        let free = |part: &TransactPart<'_>| {
-            handle.transactions.holds.are_none()
-                || !keys_held(container, part).iter().any(|key| handle.transactions.holds.is_held(key))
-        };
-        parts.iter().all(|part| part.target == here && free(part))
-    }
-
-    async fn transact_in_task(
-        &self,
-        handle: &Rc<Handle<E>>,
-        body: &[u8],
-        responder: &Responder<E>,
-    ) -> Result<(), Refusal> {
-        let transact = Transact::parse(body)?;
-        // Held until the answer: the parts are in memory for that long.
-        let _room = responder.bulk_room(transact.length as u64).await;
-        let pulled;
-        let parts = match transact.remote {
-            None => transact.parts,
-            Some(remote) => {
-                let (buffer, result) =
-                    responder.pull(remote, 0, IoBuffer::for_overwrite(transact.length)).await;
-                result?;
-                if transact
-                    .checksum
-                    .is_some_and(|sent| !transit::is_intact(&self.env, buffer.as_slice(), sent))
-                {
-                    return Err(Refusal::new(transit::DAMAGED, transit::DAMAGED_TEXT));
-                }
-                pulled = buffer;
-                pulled.as_slice()
-            }
-        };
-        let parts = parse_parts(parts)?;
-        self.target.charge(handle, Some(transact.call), cost_of_all(&parts), responder).await?;
-        let here = self.target.ordinal(handle.pool);
-        if parts.iter().any(|part| part.target != here) {
-            return self.target.transact_across(handle, transact.call, &parts, responder).await;
-        }
-        let vpool = handle.container.pool();
-        let keys: Vec<HoldKey> =
-            parts.iter().flat_map(|part| keys_held(handle.container_uuid(), part)).collect();
-        let stored = self.target.store_long(vpool, handle.pool, &parts).await?;
-        let patience = Patience::default();
-        loop {
-            vpool.turn().await;
-            handle.transactions.holds.wait_as(&self.env, responder, &keys).await;
-            check_awaited(&self.env, responder)?;
-            check_permitted(handle, responder, Capabilities::WRITE)?;
-            let change = || {
-                check_awaited(&self.env, responder)?;
-                check_permitted(handle, responder, Capabilities::WRITE)?;
-                check_unheld(handle, &keys)?;
-                self.target.transact_here(handle, transact.call, &parts, &stored, false)
-            };
-            match vpool.paged(change).await {
-                Ok(sealed) => return Ok(vpool.persisted(sealed).await.map(drop)?),
-                // While the keys are held there is time to look.
-                Err(Failed::Long) => {
-                    return self.target.transact_across(handle, transact.call, &parts, responder).await;
-                }
-                Err(failed) => self.target.room_after(vpool, (handle.pool, &patience), failed).await?,
-            }
-        }
-    }
-}
-
-/// Refuses what only timed containers have.
-pub(super) fn unless_transactional<E: Env>(handle: &Handle<E>) -> Result<(), Refusal> {
-    match handle.is_timed() {
-        true => Ok(()),
-        false => Err(Refusal::new(
-            Status::BAD_EPOCH,
-            "the container is transactional: write in an epoch, and commit it",
-        )),
-    }
-}
-
 /// Whether a transaction gives space back, and so may use the reserve.
 pub(super) fn removes(parts: &[TransactPart<'_>]) -> bool {
     parts.iter().any(|part| part.procedure == Procedure::Punch)
@@ -267,43 +146,36 @@ pub(super) fn fits_reserve<E: Env>(vpool: &Pool<E>, bytes: usize) -> Result<bool
     Ok(vpool.room_with_reserve()? >= RESERVE_ROOM_BYTES + 2 * bytes as u64)
 }
 
-impl<E: Env> Target<E> {
-    /// Waits for what a change has lacked; refuses it, once that is settled, if it must not be made.
-    pub(in crate::target) async fn room_after(
-        &self,
-        vpool: &Pool<E>,
-        (pool, patience): (Uuid, &Patience),
-        failed: Failed,
-    ) -> Result<(), Refusal> {
-        match failed {
-            Failed::Store(Error::LogFull) => Ok(vpool.log_space().await?),
-            Failed::Store(error @ Error::NoSpace(_)) => match self.make_room(pool, patience).await {
-                true => Ok(()),
-                false => Err(error.into()),
-            },
-            Failed::Store(Error::Repairing) => {
-                self.env.clock().sleep_until(self.env.clock().now() + REPAIR_PAUSE).await;
-                // A pool that was closed repairs nothing.
-                Ok(vpool.log_space().await?)
-            }
-            Failed::Store(error) => Err(error.into()),
-            Failed::Long => Err(failed.into()),
-            Failed::Again => Ok(()),
-            Failed::Gated => {
-                self.wait_at_gate(pool).await;
-                Ok(())
-            }
-            Failed::Early => {
-                let clock = self.env.clock();
-                clock.sleep_until(self.shared.clock.early_until(clock.now()).unwrap_or_default()).await;
-                Ok(())
-            }
-            Failed::Refused(refusal) => {
-                // What it was refused for may not be on media yet, and a crash could take it back.
-                let _ = vpool.flush().await?;
-                Err(refusal)
-            }
-        }
+/// Checks and makes the parts of transactions that are about one target's own vpools.
+pub(in crate::target) struct Executor<E: Env> {
+    env: E,
+    shared: Rc<Shared<E>>,
+    pools: Rc<VpoolTable<E>>,
+    siblings: Rc<Siblings<E>>,
+    aging: Rc<Aging<E>>,
+    retries: Rc<Retries<E>>,
+    uses: Rc<dyn Uses<E>>,
+}
+
+impl<E: Env> Executor<E> {
+    pub fn new(
+        env: &E,
+        shared: &Rc<Shared<E>>,
+        pools: &Rc<VpoolTable<E>>,
+        siblings: &Rc<Siblings<E>>,
+        aging: &Rc<Aging<E>>,
+        retries: &Rc<Retries<E>>,
+        uses: &Rc<dyn Uses<E>>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            env: env.clone(),
+            shared: shared.clone(),
+            pools: pools.clone(),
+            siblings: siblings.clone(),
+            aging: aging.clone(),
+            retries: retries.clone(),
+            uses: uses.clone(),
+        })
     }
 
     /// Refuses a transaction that the gate holds up. The gate hears of all its parts, so that it can clear the way for them at once.
@@ -314,9 +186,25 @@ impl<E: Env> Target<E> {
         parts: &[TransactPart<'_>],
     ) -> Result<(), Failed> {
         let is_held_up = |part: &&TransactPart<'_>| {
-            !self.admits(pool, &access_of(container, handle, &part.request, part.changes()))
+            !self.pools.admits(pool, &access_of(container, handle, &part.request, part.changes()))
         };
         if parts.iter().filter(is_held_up).count() == 0 { Ok(()) } else { Err(Failed::Gated) }
+    }
+
+    /// Refuses a change whose watch is broken.
+    pub fn check_watch(
+        &self,
+        (pool, container): (Uuid, Uuid),
+        request: &ObjectRequest<'_>,
+    ) -> Result<(), Refusal> {
+        let Some(watch) = request.watch().filter(|_| !self.env.planted(Bug::UncheckedCommit)) else {
+            return Ok(());
+        };
+        let key = self.pools.transactions(pool)?.watches.key_of(container, watch.stamp)?;
+        match Some(key) == watch_of(container, request) {
+            true => Ok(()),
+            false => Err(Malformed("the stamp of another key's watch").into()),
+        }
     }
 
     fn check_conditions(
@@ -329,13 +217,12 @@ impl<E: Env> Target<E> {
         parts.iter().try_for_each(|part| {
             update::check_conditions(tx, &part.request, seen_empty)?;
             self.check_watch(container, &part.request)?;
-            self.check_note(container, part)?;
-            self.check_unused(container, &part.request)
+            self.uses.check(container, &part.request, part.note().is_some())
         })
     }
 
     /// Makes a transaction whose parts are all about this target. `seen_empty`: see [`update::check_conditions`].
-    fn transact_here(
+    pub fn transact_here(
         &self,
         handle: &Handle<E>,
         call: CallNumber,
@@ -343,7 +230,7 @@ impl<E: Env> Target<E> {
         stored: &[Pulled],
         seen_empty: bool,
     ) -> Result<Sealed, Failed> {
-        let (epoch, container) = (self.epoch_of_change()?, &handle.container);
+        let (epoch, container) = (self.shared.epoch_of_change()?, &handle.container);
         let (oldest, at) = (container.oldest_readable()?, (handle.pool, handle.container_uuid()));
         // With its keys held, it has passed the gate already.
         if !seen_empty {
@@ -353,9 +240,8 @@ impl<E: Env> Target<E> {
             let turn = once::begin(tx, oldest, handle.uuid, call)?;
             if turn == Turn::New {
                 self.check_conditions(at, tx, parts, seen_empty)?;
-                drop(self.reserve_notes(at, parts)?);
-                parts.iter().flat_map(TransactPart::uses).try_for_each(|of| self.check_use(handle, of))?;
-                make(tx, (epoch, oldest), parts, stored)?;
+                self.uses.admit(handle, parts)?;
+                make(tx, (epoch, oldest), parts, stored, self.shared.use_module.put_note)?;
             }
             Ok::<_, Failed>(turn)
         };
@@ -366,24 +252,21 @@ impl<E: Env> Target<E> {
         if turn == Turn::New {
             handle.traffic.written.add(parts.iter().map(|part| part.request.data_length()).sum());
             settle((&handle.settling, &handle.transactions), handle.container_uuid(), parts, sealed);
-            self.take_notes(at, parts);
+            self.uses.made(at, parts);
         }
-        for of in parts.iter().flat_map(TransactPart::uses) {
-            // A call that is repeated may be about what others have removed since. Its user finds that out.
-            let _ = self.begin_use(handle, of);
-        }
+        self.uses.begin_uses(handle, parts);
         Ok(sealed)
     }
 
     /// Makes the parts of a transaction that are about this target. The keys are held.
-    pub(super) async fn transact_alone(
+    pub async fn transact_alone(
         &self,
         handle: &Handle<E>,
         call: CallNumber,
         parts: &[TransactPart<'_>],
         responder: &Responder<E>,
     ) -> Result<(), Refusal> {
-        let (here, vpool) = (self.ordinal(handle.pool), handle.container.pool());
+        let (here, vpool) = (self.siblings.ordinal(handle.pool), handle.container.pool());
         let own: Vec<TransactPart<'_>> = parts.iter().filter(|part| part.target == here).copied().collect();
         let stored = self.store_long(vpool, handle.pool, &own).await?;
         let transact = || {
@@ -392,13 +275,13 @@ impl<E: Env> Target<E> {
             check_permitted(handle, responder, Capabilities::WRITE)?;
             self.transact_here(handle, call, &own, &stored, true)
         };
-        let sealed = self.with_room(vpool, handle.pool, transact).await?;
+        let sealed = self.retries.with_room(vpool, handle.pool, transact).await?;
         Ok(vpool.persisted(sealed).await.map(drop)?)
     }
 
     /// Holds what a transaction is about here, and sees whether its conditions hold and its changes can be made. What conditions
     /// rest on is on media then, or comes there before the decision, if both are in the log of this target.
-    pub(in crate::target) async fn prepare(
+    pub async fn prepare(
         &self,
         own: &Transactions,
         (share, handle): (&TransactShare, Uuid),
@@ -415,10 +298,10 @@ impl<E: Env> Target<E> {
         if self.check_gate((share.pool, share.container), handle, &parts).is_err() {
             return Ok(Prepared::Busy);
         }
-        let since = self.epoch_now()?;
+        let since = self.shared.epoch_now()?;
         own.holds.begin(share.transaction, (share.container, since));
-        let vpool = self.vpool(share.pool)?;
-        let container = vpool.paged(|| self.open_or_make(&vpool, share)).await?;
+        let vpool = self.pools.vpool(share.pool)?;
+        let container = vpool.paged(|| self.pools.open_or_make(&vpool, share)).await?;
         self.see_empty(&container, &parts).await?;
         if role == Role::Alone {
             return Ok(Prepared::Since(since));
@@ -436,17 +319,17 @@ impl<E: Env> Target<E> {
             if removes(&parts) && fits_reserve(&vpool, share.parts.len())? {
                 break;
             }
-            if !self.make_room(share.pool, &patience).await {
+            if !self.aging.make_room(share.pool, &patience).await {
                 return Err(vpool
                     .name_full_space(Error::NoSpace("memory tier (names and small values)"))
                     .into());
             }
         }
         let rehearse = || {
-            let (epoch, oldest) = (self.epoch_now()?, container.oldest_readable()?);
+            let (epoch, oldest) = (self.shared.epoch_now()?, container.oldest_readable()?);
             let rehearsed: Result<((), Sealed), Rehearsed> = container.reserved_transaction(|tx| {
                 self.check_conditions((share.pool, share.container), tx, &parts, true)?;
-                make(tx, (epoch, oldest), &parts, &[])?;
+                make(tx, (epoch, oldest), &parts, &[], self.shared.use_module.put_note)?;
                 Err(Rehearsed::Well)
             });
             match rehearsed {
@@ -454,8 +337,8 @@ impl<E: Env> Target<E> {
                 _ => Ok(()),
             }
         };
-        self.with_room(&vpool, share.pool, rehearse).await?;
-        own.holds.reserve(share.transaction, self.reserve_notes((share.pool, share.container), &parts)?);
+        self.retries.with_room(&vpool, share.pool, rehearse).await?;
+        own.holds.reserve(share.transaction, self.uses.reserve((share.pool, share.container), &parts)?);
         let rests =
             |part: &TransactPart<'_>| part.request.records().any(|record| record.kind.is_about_data());
         if role == Role::Follows && parts.iter().any(rests) {
@@ -465,7 +348,7 @@ impl<E: Env> Target<E> {
     }
 
     /// Writes long extents to the block tier, by part: a file that grows by appends must not fill the memory tier.
-    async fn store_long(
+    pub async fn store_long(
         &self,
         vpool: &Pool<E>,
         pool: Uuid,
@@ -475,7 +358,7 @@ impl<E: Env> Target<E> {
             return Ok(Vec::new());
         }
         let patience = Patience::default();
-        let room = async || self.make_room(pool, &patience).await;
+        let room = async || self.aging.make_room(pool, &patience).await;
         let mut stored = Vec::with_capacity(parts.len());
         for part in parts {
             stored.push(match is_long(vpool, part) {
@@ -487,25 +370,6 @@ impl<E: Env> Target<E> {
             });
         }
         Ok(stored)
-    }
-
-    /// The store of a container; this may be the first that the target hears of it.
-    pub(in crate::target) fn open_or_make(
-        &self,
-        vpool: &Pool<E>,
-        share: &TransactShare,
-    ) -> Result<Container<E>, Refusal> {
-        let TransactShare { pool, container, .. } = *share;
-        if self.destroyed.borrow().contains(&(pool, container)) {
-            return Err(Refusal::new(Status::NOT_FOUND, "the container was destroyed"));
-        }
-        match vpool.container_open(container) {
-            Err(Error::NotFound(_)) => {
-                let _ = vpool.container_create(container)?;
-                Ok(vpool.container_open(container)?)
-            }
-            opened => Ok(opened?),
-        }
     }
 
     /// Sees that documents are empty that have to be. They are held, so they stay so.
@@ -537,23 +401,19 @@ impl<E: Env> Target<E> {
     }
 
     /// Makes this target's part of a decided transaction. Returns when it is on media.
-    pub(in crate::target) async fn carry(&self, share: &TransactShare, epoch: Epoch) -> Result<(), Refusal> {
+    pub async fn carry(&self, share: &TransactShare, epoch: Epoch) -> Result<(), Refusal> {
         let carried = async {
             let sealed = self.make_part(share, epoch).await?;
-            Ok(self.vpool(share.pool)?.persisted(sealed).await.map(drop)?)
+            Ok(self.pools.vpool(share.pool)?.persisted(sealed).await.map(drop)?)
         };
-        self.unless_destroyed(share, carried.await)
+        self.pools.unless_destroyed(share, carried.await)
     }
 
     /// The same without the wait for media.
-    pub(in crate::target) async fn make_part(
-        &self,
-        share: &TransactShare,
-        epoch: Epoch,
-    ) -> Result<Sealed, Refusal> {
+    pub async fn make_part(&self, share: &TransactShare, epoch: Epoch) -> Result<Sealed, Refusal> {
         let parts = parse_parts(&share.parts)?;
-        let vpool = self.vpool(share.pool)?;
-        let container = vpool.paged(|| self.open_or_make(&vpool, share)).await?;
+        let vpool = self.pools.vpool(share.pool)?;
+        let container = vpool.paged(|| self.pools.open_or_make(&vpool, share)).await?;
         let stored = match self.store_long(&vpool, share.pool, &parts).await {
             // It was rehearsed without the block tier.
             Err(refusal) if matches!(refusal.status, Status::NO_SPACE | Status::TRY_AGAIN) => Vec::new(),
@@ -564,36 +424,36 @@ impl<E: Env> Target<E> {
             // What a note wants removed holds no keys, and has yet to pass the gate. It comes after what the gate has waited for.
             if share.transaction.is_nil() {
                 self.check_gate((share.pool, share.container), Uuid::nil(), &parts)?;
-                at.0 = epoch.max(self.epoch_of_change()?);
+                at.0 = epoch.max(self.shared.epoch_of_change()?);
             }
-            match container.reserved_transaction(|tx| make(tx, at, &parts, &stored)) {
+            match container
+                .reserved_transaction(|tx| make(tx, at, &parts, &stored, self.shared.use_module.put_note))
+            {
                 // It is decided, and nobody sees the keys: one part may come after the other.
                 Err(Error::TooLarge) => {
                     let mut done = ((), Sealed::START);
                     for (index, part) in parts.iter().enumerate() {
                         let (part, stored) = (std::slice::from_ref(part), stored.get(index..=index));
                         let stored = stored.unwrap_or_default();
-                        done = container.reserved_transaction(|tx| make(tx, at, part, stored))?;
+                        done = container.reserved_transaction(|tx| {
+                            make(tx, at, part, stored, self.shared.use_module.put_note)
+                        })?;
                     }
                     Ok(done)
                 }
                 made => Ok(made?),
             }
         };
-        let ((), sealed) = self.with_room(&vpool, share.pool, make).await?;
-        if let Some(pool) = self.pools.borrow().get(&share.pool) {
+        let ((), sealed) = self.retries.with_room(&vpool, share.pool, make).await?;
+        if let Some(pool) = self.pools.open.borrow().get(&share.pool) {
             settle((&pool.settling, &pool.transactions), share.container, &parts, sealed);
         }
-        self.take_notes((share.pool, share.container), &parts);
+        self.uses.made((share.pool, share.container), &parts);
         Ok(sealed)
     }
 
     /// Holds again what a share is about, after a restart. Nobody else holds anything yet.
-    pub(in crate::target) async fn hold_again(
-        &self,
-        own: &Transactions,
-        share: &TransactShare,
-    ) -> Result<(), Refusal> {
+    pub async fn hold_again(&self, own: &Transactions, share: &TransactShare) -> Result<(), Refusal> {
         let parts = parse_parts(&share.parts)?;
         let keys = parts.iter().flat_map(|part| keys_held(share.container, part)).collect();
         own.holds.take(share.transaction, keys).await;

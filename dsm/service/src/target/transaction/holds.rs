@@ -23,8 +23,10 @@ use daos_xstream::{
 };
 use uuid::Uuid;
 
-use super::{ledger::Charge, settling::Part};
-use crate::refusal::Refusal;
+use crate::{
+    refusal::Refusal,
+    target::{Reservation, settling::Part},
+};
 
 /// How long a transaction waits for its keys.
 const TAKE_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -32,22 +34,22 @@ const TAKE_WAIT_MAX: Duration = Duration::from_secs(60);
 const CALLER_CHECK: Duration = Duration::from_secs(1);
 
 /// A key of an object of a container; without a key, the whole object.
-pub(super) type HoldKey = (Uuid, ObjectId, Option<Vec<u8>>);
+pub(in crate::target) type HoldKey = (Uuid, ObjectId, Option<Vec<u8>>);
 
 /// The held keys of one vpool.
 #[derive(Default)]
-pub(super) struct Holds {
+pub(in crate::target) struct Holds {
     held: RefCell<BTreeMap<HoldKey, Uuid>>,
     /// The container of each transaction, and when it has taken its keys.
     since: RefCell<BTreeMap<Uuid, (Uuid, Epoch)>>,
     /// Room for the notes that each transaction will leave.
-    reserved: RefCell<BTreeMap<Uuid, Vec<Charge>>>,
+    reserved: RefCell<BTreeMap<Uuid, Reservation>>,
     count: Cell<usize>,
     released: Notify,
 }
 
 /// The key to hold for a part of an object.
-pub(super) fn hold_key(container: Uuid, object: ObjectId, part: Part<'_>) -> HoldKey {
+pub(in crate::target) fn hold_key(container: Uuid, object: ObjectId, part: Part<'_>) -> HoldKey {
     match part {
         Part::Key(key) => (container, object, Some(key.to_vec())),
         Part::Object => (container, object, None),
@@ -103,10 +105,12 @@ impl Holds {
     }
 
     /// Keeps room for a transaction's notes until its keys are released: once decided, it cannot be refused.
-    pub fn reserve(&self, transaction: Uuid, charges: Vec<Charge>) {
+    pub fn reserve(&self, transaction: Uuid, room: Option<Reservation>) {
         // The transaction may have been released while it was being prepared.
-        if !charges.is_empty() && self.since.borrow().contains_key(&transaction) {
-            self.reserved.borrow_mut().insert(transaction, charges);
+        if let Some(room) = room
+            && self.since.borrow().contains_key(&transaction)
+        {
+            self.reserved.borrow_mut().insert(transaction, room);
         }
     }
 

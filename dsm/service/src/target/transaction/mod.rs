@@ -1,4 +1,12 @@
-//! What one vpool keeps in memory about transactions over several vpools.
+//! Transactions. Each part uses only those before it:
+//!
+//! | Part | Job |
+//! |---|---|
+//! | [`Transactions`] | what one vpool keeps in memory, such as its [`holds`] and [`watches`] |
+//! | [`executor`] | checks and makes the changes within one vpool |
+//! | [`participant`] | gives and keeps promises to other vpools |
+//! | [`decisions`] | stores what was decided, and has it carried out |
+//! | [`coordinator`] | leads a client's transaction through both phases |
 //!
 //! # Invariants
 //!
@@ -16,8 +24,16 @@ use std::{
 use daos_xstream::{Either, race, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
-use super::{far::Promised, holds::Holds, recent::Recent, under_way::UnderWay, watches::Watches};
+use self::{holds::Holds, participant::Promised, watches::Watches};
+use super::{recent::Recent, under_way::UnderWay};
 use crate::refusal::Refusal;
+
+pub mod coordinator;
+pub mod decisions;
+pub mod executor;
+pub mod holds;
+pub mod participant;
+pub mod watches;
 
 /// The phases follow each other in this order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,17 +6,16 @@
 use std::rc::Rc;
 
 use daos_dsm::rpc::object::{Note, TransactPart};
+use daos_dsm_service::{Refusal, own_object, put_own};
 use daos_types::{Epoch, ObjectId, ObjectType};
 use daos_vos::{Batch, Error};
 use daos_xstream::{Bug, Env, rpc::Status};
 use uuid::Uuid;
 
 use super::{
-    Target,
+    OpenFiles,
     ledger::{Charge, Ledger, Resource},
-    once::{own_object, put_own},
 };
-use crate::refusal::Refusal;
 
 /// The account of notes about objects that nobody uses. Such notes are on their way out.
 pub(super) const NOBODY: Uuid = Uuid::nil();
@@ -90,7 +89,7 @@ impl KeptNote {
     }
 }
 
-impl<E: Env> Target<E> {
+impl<E: Env> OpenFiles<E> {
     /// Takes the room that the notes of a transaction need, or refuses the transaction.
     pub(super) fn reserve_notes(
         &self,
@@ -102,13 +101,11 @@ impl<E: Env> Target<E> {
             let Some(note) = part.note().filter(|_| !self.env.planted(Bug::ForgottenRoom)) else { continue };
             let (payer, replaced) = self.users_of(pool)?.payer_of(&(container, part.request.object()));
             let growth = weight(note.told().len() + note.removal().len()).saturating_sub(replaced);
-            self.shared.ledger.check((payer, None), Resource::NoteBytes, growth).map_err(|refusal| {
-                match payer {
-                    NOBODY => Refusal::new(Status::TRY_AGAIN, refusal.message),
-                    _ => refusal,
-                }
+            self.ledger.check((payer, None), Resource::NoteBytes, growth).map_err(|refusal| match payer {
+                NOBODY => Refusal::new(Status::TRY_AGAIN, refusal.message),
+                _ => refusal,
             })?;
-            charges.push(self.shared.ledger.charge(payer, Resource::NoteBytes, growth));
+            charges.push(self.ledger.charge(payer, Resource::NoteBytes, growth));
         }
         Ok(charges)
     }

@@ -3,30 +3,43 @@
 //! # Invariants
 //!
 //! * A decision says all that is to be done and was not promised, with its one epoch. It is removed when everybody has done his part.
-//! * One that a crash has left is carried out before anybody is served ([`Target::recover`]). It may be carried out again: nobody else
+//! * One that a crash has left is carried out before anybody is served ([`Decisions::recover`]). It may be carried out again: nobody else
 //!   could change those keys meanwhile.
 
 use std::{collections::BTreeMap, rc::Rc};
 
 use daos_dsm::{
     access::Capabilities,
-    rpc::{object::CallNumber, target::TransactShare},
+    rpc::{
+        object::CallNumber,
+        target::{Order, TransactShare},
+    },
 };
 use daos_types::{Epoch, ObjectId, ObjectType};
 use daos_vos::{Batch, Container, Error, Pool};
 use daos_xstream::{
-    Bug, Class, Env, Spawn, join_all,
+    Bug, Class, Clock, Env, Spawn, join_all,
     rpc::{Responder, Status},
 };
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Failed, Handle, Target, check_awaited, check_permitted, transact::fits_reserve};
+use super::{
+    Phase, Transactions,
+    executor::{Executor, fits_reserve},
+    participant::{AGAIN, Participant},
+};
 use crate::{
     refusal::Refusal,
     target::{
-        once::{self, Turn, own_object, own_values, put_own},
-        transactions::{Phase, Transactions},
+        Failed, Handle, Peers, check_awaited,
+        object::check_permitted,
+        once::{self, Turn},
+        own_object, own_values, put_own,
+        retries::Retries,
+        shared::Shared,
+        siblings::Siblings,
+        vpool_table::VpoolTable,
     },
 };
 
@@ -69,10 +82,41 @@ fn free_place(own: &Transactions) -> u32 {
     (0..).find(|place| !taken.contains(place)).expect("there are few at a time")
 }
 
-impl<E: Env> Target<E> {
+/// The decisions of one target.
+pub(in crate::target) struct Decisions<E: Env> {
+    env: E,
+    shared: Rc<Shared<E>>,
+    pools: Rc<VpoolTable<E>>,
+    siblings: Rc<Siblings<E>>,
+    retries: Rc<Retries<E>>,
+    executor: Rc<Executor<E>>,
+    participant: Rc<Participant<E>>,
+}
+
+impl<E: Env> Decisions<E> {
+    pub fn new(
+        env: &E,
+        shared: &Rc<Shared<E>>,
+        pools: &Rc<VpoolTable<E>>,
+        siblings: &Rc<Siblings<E>>,
+        retries: &Rc<Retries<E>>,
+        executor: &Rc<Executor<E>>,
+        participant: &Rc<Participant<E>>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            env: env.clone(),
+            shared: shared.clone(),
+            pools: pools.clone(),
+            siblings: siblings.clone(),
+            retries: retries.clone(),
+            executor: executor.clone(),
+            participant: participant.clone(),
+        })
+    }
+
     /// Answers the repetition of a transaction that was decided: once it is done.
-    pub(super) async fn done_before(&self, handle: &Handle<E>) -> Result<(), Refusal> {
-        handle.transactions.under_way.wait(self.epoch_now()?).await;
+    pub async fn done_before(&self, handle: &Handle<E>) -> Result<(), Refusal> {
+        handle.transactions.under_way.wait(self.shared.epoch_now()?).await;
         let _ = handle.container.pool().flush().await?;
         Ok(())
     }
@@ -93,7 +137,7 @@ impl<E: Env> Target<E> {
             // Time has passed since the client asked. It may have been evicted, and others were told that it does nothing more.
             check_awaited(&self.env, responder)?;
             check_permitted(handle, responder, Capabilities::WRITE)?;
-            decision.epoch = self.epoch_of_change()?;
+            decision.epoch = self.shared.epoch_of_change()?;
             let (turn, place) = (own.under_way.begin(decision.epoch), free_place(own));
             let bytes = postcard::to_stdvec(&decision).expect("decisions are plain data");
             let oldest = container.oldest_readable()?;
@@ -110,7 +154,7 @@ impl<E: Env> Target<E> {
             };
             Ok(is_new.then_some((place, sealed, turn)))
         };
-        let Some((place, sealed, turn)) = self.with_room(vpool, handle.pool, decide).await? else {
+        let Some((place, sealed, turn)) = self.retries.with_room(vpool, handle.pool, decide).await? else {
             return Ok(self.done_before(handle).await?);
         };
         own.places.borrow_mut().insert(place);
@@ -149,14 +193,45 @@ impl<E: Env> Target<E> {
             let oldest = container.oldest_readable()?;
             Ok(container.reserved_transaction(|tx| put_own(tx, decisions(), oldest, place, None))?)
         };
-        let ((), sealed) = self.with_room(container.pool(), pool, forget).await?;
+        let ((), sealed) = self.retries.with_room(container.pool(), pool, forget).await?;
         Ok(container.pool().persisted(sealed).await.map(drop)?)
+    }
+
+    /// Has a vpool make its part. A share without parts stands for a promise. Whoever does not answer is told again.
+    pub async fn carry_at(&self, ordinal: u32, share: TransactShare, epoch: Epoch) -> Result<(), Refusal> {
+        let TransactShare { pool, transaction, .. } = share;
+        if let Some(index) = self.siblings.index_here(pool, ordinal).filter(|_| !share.parts.is_empty()) {
+            return Peers::new(&self.env).ask(index, Order::Carry { share, epoch }).await.map(drop);
+        }
+        if self.siblings.is_here(pool, ordinal) && !share.parts.is_empty() {
+            return self.pools.transactions(pool)?.run(self.executor.carry(&share, epoch)).await;
+        }
+        let mut is_gone = false;
+        let mut pause = if self.siblings.are_hosted() { AGAIN / 16 } else { AGAIN };
+        // What is lost cannot be changed any more.
+        while !self.pools.is_lost(pool, ordinal) {
+            let order = match transaction.is_nil() || is_gone {
+                // Nobody had to promise anything, and history may be gone there before the target is told.
+                true => Order::Carry { share: share.clone(), epoch: epoch.max(self.shared.epoch_now()?) },
+                // It was decided among the targets of one engine, before their pool had a table.
+                false if !share.parts.is_empty() && self.siblings.are_hosted() => {
+                    Order::Carry { share: share.clone(), epoch }
+                }
+                false => Order::Keep { pool, transaction, epoch },
+            };
+            let Err(refusal) = self.siblings.ask_far(pool, ordinal, order).await else { break };
+            is_gone |= refusal.status == Status::EPOCH_GONE && !share.parts.is_empty();
+            tracing::debug!(%pool, ordinal, error = refusal.message, "a target has not made its part yet");
+            self.env.clock().sleep_until(self.env.clock().now() + pause).await;
+            pause = AGAIN.min(pause * 5 / 4);
+        }
+        Ok(())
     }
 
     /// Finishes a decision of an earlier opening of the vpool. What was not promised is done on return, and nobody looks at it
     /// again. The other participants may take longer, and hold their keys meanwhile.
     async fn finish_again(
-        &self,
+        self: &Rc<Self>,
         own: &Rc<Transactions>,
         pool: Uuid,
         container: &Container<E>,
@@ -166,7 +241,7 @@ impl<E: Env> Target<E> {
         let Decision { epoch, shares } = decision;
         let (here, far): (Vec<_>, Vec<_>) = shares
             .into_iter()
-            .partition(|(ordinal, share)| self.is_here(pool, *ordinal) && !share.parts.is_empty());
+            .partition(|(ordinal, share)| self.siblings.is_here(pool, *ordinal) && !share.parts.is_empty());
         let Some((_, TransactShare { transaction, .. })) = far.first() else {
             return self.finish(pool, container, &place, Decision { epoch, shares: here }).await;
         };
@@ -180,7 +255,7 @@ impl<E: Env> Target<E> {
             let oldest = container.oldest_readable()?;
             Ok(container.reserved_transaction(|tx| put_own(tx, decisions(), oldest, &place, Some(&bytes)))?)
         };
-        let ((), sealed) = self.with_room(container.pool(), pool, put).await?;
+        let ((), sealed) = self.retries.with_room(container.pool(), pool, put).await?;
         let _ = container.pool().persisted(sealed).await?;
         let number = place[..].try_into().map(u32::from_be_bytes).unwrap_or_default();
         own.places.borrow_mut().insert(number);
@@ -188,11 +263,11 @@ impl<E: Env> Target<E> {
         if !own.leading.borrow_mut().insert(transaction) {
             return Ok(());
         }
-        let (target, container, own) = (self.this(), container.clone(), own.clone());
+        let (this, container, own) = (self.clone(), container.clone(), own.clone());
         // From now on, and not from when the task has its turn: who wants a whole state waits for it.
         let turn = own.under_way.begin(epoch);
         self.env.scheduler().spawn(Class::Service, "finish a transaction", async move {
-            match own.run(target.finish(pool, &container, &place, rest)).await {
+            match own.run(this.finish(pool, &container, &place, rest)).await {
                 Ok(()) => {
                     own.places.borrow_mut().remove(&number);
                     own.leading.borrow_mut().remove(&transaction);
@@ -209,14 +284,11 @@ impl<E: Env> Target<E> {
     }
 
     /// The transactions of a vpool that is being opened.
-    pub(in crate::target) async fn load_transactions(
-        &self,
-        vpool: &Pool<E>,
-    ) -> Result<Transactions, Refusal> {
+    pub async fn load_transactions(&self, vpool: &Pool<E>) -> Result<Transactions, Refusal> {
         let (own, mut has_decisions) = (Transactions::new(Phase::Recovering), false);
         for uuid in vpool.containers()? {
             let container = vpool.container_open(uuid)?;
-            self.renew_promises(&own, &container).await?;
+            self.participant.renew_promises(&own, &container).await?;
             if let Some(oldest) = decided(&container).await?.iter().map(|(_, decision)| decision.epoch).min()
             {
                 // Recovery has to find that epoch. Older history may go, so that it finds room, too.
@@ -234,17 +306,17 @@ impl<E: Env> Target<E> {
     }
 
     /// Finishes what a pool's vpool had decided before it stopped, unless that was done: the keys may hold newer changes by now.
-    pub(in crate::target) async fn recover(&self, pool: Uuid) -> Result<(), Refusal> {
-        let own = self.transactions(pool)?;
+    pub async fn recover(self: &Rc<Self>, pool: Uuid) -> Result<(), Refusal> {
+        let own = self.pools.transactions(pool)?;
         if own.phase() != Phase::Recovering {
             return Ok(());
         }
-        self.check_mapped(pool)?;
-        self.one_at_a_time(pool, own.run(self.finish_decided(&own, pool))).await
+        self.pools.check_mapped(pool)?;
+        self.pools.one_at_a_time(pool, own.run(self.finish_decided(&own, pool))).await
     }
 
-    async fn finish_decided(&self, own: &Rc<Transactions>, pool: Uuid) -> Result<(), Refusal> {
-        let vpool = self.vpool(pool)?;
+    async fn finish_decided(self: &Rc<Self>, own: &Rc<Transactions>, pool: Uuid) -> Result<(), Refusal> {
+        let vpool = self.pools.vpool(pool)?;
         for uuid in vpool.containers()? {
             let container = vpool.container_open(uuid)?;
             for (place, decision) in decided(&container).await? {

@@ -6,27 +6,26 @@
 //! * Each round has an ID of its own, because participants refuse a transaction that has ended.
 //! * The coordinator answers that a round is under way from before its first message until after its last.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, rc::Rc};
 
 use daos_dsm::rpc::{
     object::{CallNumber, TransactPart},
-    target::{IfHeld, TransactShare},
+    target::{Answer, IfHeld, Order, TransactShare},
 };
 use daos_types::Epoch;
 use daos_xstream::{
-    Env, Rng, join_all,
+    Bug, Env, Rng, join_all,
     rpc::{Responder, Status},
 };
 use uuid::Uuid;
 
 use super::{
-    Handle, Target,
-    decisions::Undone,
-    transact::{Prepared, Role, removes},
+    decisions::{Decisions, Undone},
+    executor::{Executor, Prepared, Role, removes},
 };
 use crate::{
     refusal::Refusal,
-    target::{Peers, once},
+    target::{Handle, Peers, once, shared::Shared, siblings::Siblings},
 };
 
 /// One attempt to prepare and commit a transaction.
@@ -64,9 +63,34 @@ fn in_doubt(refusal: Refusal) -> Refusal {
     }
 }
 
-impl<E: Env> Target<E> {
+/// Leads the transactions of one target's clients.
+pub(in crate::target) struct Coordinator<E: Env> {
+    env: E,
+    shared: Rc<Shared<E>>,
+    siblings: Rc<Siblings<E>>,
+    executor: Rc<Executor<E>>,
+    decisions: Rc<Decisions<E>>,
+}
+
+impl<E: Env> Coordinator<E> {
+    pub fn new(
+        env: &E,
+        shared: &Rc<Shared<E>>,
+        siblings: &Rc<Siblings<E>>,
+        executor: &Rc<Executor<E>>,
+        decisions: &Rc<Decisions<E>>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            env: env.clone(),
+            shared: shared.clone(),
+            siblings: siblings.clone(),
+            executor: executor.clone(),
+            decisions: decisions.clone(),
+        })
+    }
+
     /// Coordinates a transaction over several vpools, until its end or until this vpool closes.
-    pub(super) async fn transact_across(
+    pub async fn transact_across(
         &self,
         handle: &Handle<E>,
         call: CallNumber,
@@ -87,7 +111,7 @@ impl<E: Env> Target<E> {
             return Err(Refusal::new(Status::INVALID, "a use begins with a transaction of one target only"));
         }
         if once::is_done(&handle.container, handle.uuid, call)? {
-            return self.done_before(handle).await;
+            return self.decisions.done_before(handle).await;
         }
         let mut round = self.begin_round(handle, parts)?;
         let mut prepared = Ok(Prepared::Busy);
@@ -105,16 +129,22 @@ impl<E: Env> Target<E> {
         }
         let prepared = match prepared {
             // Its epoch must not lie before a change of the same keys, whoever's clock that had.
-            Ok(Prepared::Since(newest)) => self.reach(newest).await,
+            Ok(Prepared::Since(newest)) => self.shared.reach(newest).await,
             Ok(Prepared::Busy) => {
                 Err(Refusal::new(Status::TRY_AGAIN, "another transaction or a lease holds some of the keys"))
             }
             Err(refusal) => Err(refusal),
         };
         let outcome = match prepared {
-            Ok(()) if round.own.1 == Role::Alone => self.transact_alone(handle, call, parts, responder).await,
+            Ok(()) if round.own.1 == Role::Alone => {
+                self.executor.transact_alone(handle, call, parts, responder).await
+            }
             Ok(()) => {
-                match self.decide_and_do(handle, call, round.take_shares(), removes(parts), responder).await {
+                match self
+                    .decisions
+                    .decide_and_do(handle, call, round.take_shares(), removes(parts), responder)
+                    .await
+                {
                     // The keys stay held, so that nobody sees it half done. The next opening of the vpool finishes it.
                     Err(Undone::Stuck(refusal)) => {
                         let transaction = round.transaction;
@@ -130,17 +160,25 @@ impl<E: Env> Target<E> {
         self.end_round(handle, &round).await;
         // An earlier attempt may have held the keys until it was done.
         match outcome {
-            Err(_) if once::is_done(&handle.container, handle.uuid, call)? => self.done_before(handle).await,
+            Err(_) if once::is_done(&handle.container, handle.uuid, call)? => {
+                self.decisions.done_before(handle).await
+            }
             outcome => outcome,
         }
+    }
+
+    /// Whether the transactions that begin now need promises, also within this engine.
+    fn wants_promises(&self, pool: Uuid) -> bool {
+        self.siblings.has_other_engines(pool) && !self.env.planted(Bug::UnpromisedSibling)
     }
 
     fn begin_round(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) -> Result<Round, Refusal> {
         let (pool, rng) = (handle.pool, self.env.rng());
         let transaction = Uuid::from_u64_pair(rng.next_u64(), rng.next_u64());
-        let (at, is_there) = ((pool, handle.container_uuid()), |ordinal| self.has_target(pool, ordinal));
+        let (at, is_there) =
+            ((pool, handle.container_uuid()), |ordinal| self.siblings.has_target(pool, ordinal));
         let shares = Peers::new(&self.env).shares_of(parts, transaction, at, is_there)?;
-        let (here, wants_promises) = (self.ordinal(pool), self.wants_promises(pool));
+        let (here, wants_promises) = (self.siblings.ordinal(pool), self.wants_promises(pool));
         // If nobody else changes anything the others only have their say, and hold still meanwhile.
         let is_alone = parts.iter().all(|part| part.target == here || !part.changes());
         handle.transactions.leading.borrow_mut().insert(transaction);
@@ -160,8 +198,32 @@ impl<E: Env> Target<E> {
     ) -> Result<Prepared, Refusal> {
         let (share, (here, role)) = ((&round.shares[&ordinal], handle.uuid), round.own);
         match ordinal == here {
-            true => self.prepare(&handle.transactions, share, (role, if_held)).await,
+            true => self.executor.prepare(&handle.transactions, share, (role, if_held)).await,
             false => self.prepare_at(ordinal, share, round.wants_promises.then_some(if_held)).await,
+        }
+    }
+
+    /// Has another vpool hold what a share is about: by a promise, or without one if `promise` is `None`.
+    async fn prepare_at(
+        &self,
+        ordinal: u32,
+        (share, handle): (&TransactShare, Uuid),
+        promise: Option<IfHeld>,
+    ) -> Result<Prepared, Refusal> {
+        let (pool, share) = (share.pool, share.clone());
+        let answer = match (promise, self.siblings.index_here(pool, ordinal)) {
+            (None, Some(index)) => Peers::new(&self.env).ask(index, Order::Prepare { share, handle }).await?,
+            _ => {
+                let (leader, if_held) = (self.siblings.ordinal(pool), promise.unwrap_or(IfHeld::Wait));
+                self.siblings
+                    .ask_far(pool, ordinal, Order::Promise { share, handle, leader, if_held })
+                    .await?
+            }
+        };
+        match answer {
+            Answer::Epoch(epoch) => Ok(Prepared::Since(epoch)),
+            Answer::Busy => Ok(Prepared::Busy),
+            other => Err(Refusal::new(Status::INTERNAL, format!("a participant answered {other:?}"))),
         }
     }
 
@@ -197,5 +259,17 @@ impl<E: Env> Target<E> {
         join_all(others.map(release)).await;
         handle.transactions.release(round.transaction);
         handle.transactions.leading.borrow_mut().remove(&round.transaction);
+    }
+
+    /// Has a vpool let go of a transaction.
+    async fn release_at(&self, (pool, ordinal): (Uuid, u32), transaction: Uuid, is_promised: bool) {
+        let released = match self.siblings.index_here(pool, ordinal).filter(|_| !is_promised) {
+            Some(index) => Peers::new(&self.env).ask(index, Order::Release { pool, transaction }).await,
+            None => self.siblings.ask_far(pool, ordinal, Order::Break { pool, transaction }).await,
+        };
+        if let Err(refusal) = released {
+            // It will ask.
+            tracing::debug!(%transaction, ordinal, error = refusal.message, "a target was not released");
+        }
     }
 }

@@ -18,11 +18,8 @@ use daos_types::ObjectId;
 use daos_xstream::{Rng, rpc::Status};
 use uuid::Uuid;
 
-use super::{
-    holds::{HoldKey, hold_key},
-    settling::Part,
-};
-use crate::refusal::Refusal;
+use super::holds::{HoldKey, hold_key};
+use crate::{refusal::Refusal, target::settling::Part};
 
 /// Memory for the watches of a vpool. The oldest give way.
 const BYTES_MAX: usize = 4 << 20;
@@ -30,11 +27,11 @@ const BYTES_MAX: usize = 4 << 20;
 const WATCH_BYTES: usize = 200;
 
 /// Container, object, and what is watched there.
-pub(super) type WatchKey = (Uuid, ObjectId, Watched);
+pub(in crate::target) type WatchKey = (Uuid, ObjectId, Watched);
 
 /// The intact watches of one vpool.
 #[derive(Default)]
-pub(super) struct Watches {
+pub(in crate::target) struct Watches {
     stamps: RefCell<BTreeMap<WatchKey, u64>>,
     /// The same, oldest first.
     keys: RefCell<BTreeMap<u64, WatchKey>>,
@@ -47,7 +44,7 @@ fn bytes_of((_, _, watched): &WatchKey) -> usize {
 }
 
 /// What has to be held so that a watch cannot break.
-pub(super) fn to_hold((container, object, watched): &WatchKey) -> HoldKey {
+pub(in crate::target) fn to_hold((container, object, watched): &WatchKey) -> HoldKey {
     hold_key(*container, *object, watched.key().map_or(Part::Object, Part::Key))
 }
 

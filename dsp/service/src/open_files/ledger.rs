@@ -8,39 +8,9 @@
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
+use daos_dsm_service::{OpenFileLimits, Refusal};
 use daos_xstream::rpc::Status;
 use uuid::Uuid;
-
-use crate::refusal::Refusal;
-
-/// The most of one resource that may be held on one target.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Caps {
-    /// By one container handle, which is one process or one mount.
-    pub client: u64,
-    /// By all handles of one user.
-    pub user: u64,
-    /// By everybody.
-    pub total: u64,
-}
-
-/// How much open files may make one target hold, over all its pools.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OpenFileLimits {
-    /// Open files. Each takes some hundred bytes.
-    pub files: Caps,
-    /// Bytes of notes about files that were removed or renamed while open.
-    pub note_bytes: Caps,
-}
-
-impl Default for OpenFileLimits {
-    fn default() -> Self {
-        Self {
-            files: Caps { client: 1 << 16, user: 1 << 20, total: 1 << 21 },
-            note_bytes: Caps { client: 64 << 20, user: 256 << 20, total: 1 << 30 },
-        }
-    }
-}
 
 /// What is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,18 +7,16 @@ use std::{
 };
 
 use daos_dsm::rpc::object::UseOf;
+use daos_dsm_service::{is_reserved, own_object, own_values};
 use daos_types::{ObjectId, ObjectType};
 use daos_vos::{Container, Error, Pool};
 use daos_xstream::{Env, Spawn};
 use uuid::Uuid;
 
-use crate::{
-    rdb::is_reserved,
-    target::{
-        ledger::{Charge, Ledger, Resource},
-        notes::{KeptNote, NOBODY, decode_note, notes},
-        once::{own_object, own_values},
-    },
+use super::{
+    UNREAD_NOTES,
+    ledger::{Charge, Ledger, Resource},
+    notes::{KeptNote, NOBODY, decode_note, notes},
 };
 
 /// Where uses are kept: by handle and slot, so that no history of them grows.
@@ -75,7 +73,7 @@ impl Uses {
 }
 
 /// The handles that use the objects of a pool on one target, and the notes about those objects.
-pub(in crate::target) struct Users(pub(super) RefCell<State>);
+pub(super) struct Users(pub(super) RefCell<State>);
 
 #[derive(Default)]
 pub(super) struct State {
@@ -162,7 +160,7 @@ impl Users {
             state.begin((container, handle), slot, of);
             state.set_written(handle, slot, true);
         }
-        for (key, value) in notes {
+        for (key, value) in notes.into_iter().filter(|_| !store.pool().env().has_defect(UNREAD_NOTES)) {
             let (object, told, bytes) =
                 decode_note(&key, &value).ok_or(Error::Invalid("a stored note that makes no sense"))?;
             state.keep_note((container, object), told, bytes.to_vec());

@@ -1,0 +1,129 @@
+//! What all targets of an xstream share: memory, the clock of epochs, and the ways to the services and to other engines.
+
+use std::{cell::RefCell, pin::Pin, rc::Rc};
+
+use daos_dsm::rpc::target::{Advice, HandleInfo, Question};
+use daos_types::Epoch;
+use daos_vos::{MediaKind, PageCache};
+use daos_xstream::{
+    Clock, Env,
+    rpc::Status,
+    sync::Semaphore,
+    telemetry::{Counter, Metrics},
+};
+use uuid::Uuid;
+
+use super::{Failed, Handle, OpenFileLimits, UseModule, epoch_clock::EpochClock, misunderstood};
+use crate::{engines::Engines, refusal::Refusal};
+
+/// An answer of the services that is under way.
+pub type Asking = Pin<Box<dyn Future<Output = Result<Advice, Refusal>>>>;
+/// How a target asks the services, wherever they are.
+pub type Ask = Rc<dyn Fn(Question) -> Asking>;
+
+/// Bytes of objects that a target has taken and given.
+#[derive(Clone)]
+pub struct Traffic {
+    /// Bytes of updates that were made.
+    pub written: Counter,
+    /// Bytes of what fetches found.
+    pub read: Counter,
+}
+
+impl Traffic {
+    fn new(metrics: &Metrics) -> Self {
+        Self {
+            written: metrics.counter("engine_bytes_written_total", "Bytes of values and extents written."),
+            read: metrics.counter("engine_bytes_read_total", "Bytes of values and extents read."),
+        }
+    }
+}
+
+/// The resources of one xstream.
+pub(super) struct Shared<E: Env> {
+    env: E,
+    pub media: MediaKind,
+    /// Holds the resident pages of all vpools.
+    pub cache: PageCache,
+    ask: Ask,
+    pub clock: EpochClock,
+    pub traffic: Traffic,
+    /// One vpool is scrubbed at a time.
+    pub scrubbing: Rc<Semaphore>,
+    /// The way to other engines, if there are any.
+    pub links: RefCell<Option<Rc<Engines<E>>>>,
+    pub use_module: Rc<UseModule<E>>,
+    pub open_files: OpenFileLimits,
+}
+
+impl<E: Env> Shared<E> {
+    pub fn new(
+        env: &E,
+        media: MediaKind,
+        memory_bytes: u64,
+        open_files: OpenFileLimits,
+        ask: Ask,
+    ) -> Result<Rc<Self>, Refusal> {
+        let missing =
+            || Refusal::new(Status::INTERNAL, "no module for open files was offered before the start");
+        Ok(Rc::new(Self {
+            env: env.clone(),
+            media,
+            cache: PageCache::new(memory_bytes.max(PageCache::BYTES_MIN)),
+            ask,
+            clock: EpochClock::default(),
+            // A world without metrics counts into the void.
+            traffic: Traffic::new(
+                &env.locals().get::<Metrics>().map(|metrics| (*metrics).clone()).unwrap_or_default(),
+            ),
+            scrubbing: Semaphore::new(1),
+            links: RefCell::default(),
+            use_module: env.locals().get().ok_or_else(missing)?,
+            open_files,
+        }))
+    }
+
+    /// Asks the services.
+    pub async fn ask(&self, question: Question) -> Result<Advice, Refusal> {
+        (self.ask)(question).await
+    }
+
+    /// Asks what is known of a handle that a client uses, and keeps it.
+    pub async fn handle_asked(&self, handle: Uuid) -> Result<HandleInfo, Refusal> {
+        match self.ask(Question::Handle(handle)).await? {
+            Advice::Handle(info) => Ok(info),
+            other => Err(misunderstood(&other)),
+        }
+    }
+
+    /// Announces a write at an epoch that a handle has flushed; returns when it may be made, at once.
+    pub async fn announce(&self, handle: &Handle<E>, epoch: Epoch) -> Result<(), Refusal> {
+        let ask = async |handle, epoch| self.ask(Question::Rewrite { handle, epoch }).await.map(drop);
+        handle.announce(epoch, ask).await
+    }
+
+    /// The epoch of a change that is made now in a timed container.
+    #[inline]
+    pub fn epoch_now(&self) -> Result<Epoch, Refusal> {
+        let epoch = self.clock.epoch(self.env.clock().now());
+        epoch.ok_or_else(|| Refusal::new(Status::TRY_AGAIN, "the engine is starting"))
+    }
+
+    /// The epoch of a change that is made now, unless other engines may not have come to it.
+    #[inline]
+    pub fn epoch_of_change(&self) -> Result<Epoch, Failed> {
+        match self.clock.early_until(self.env.clock().now()) {
+            Some(_) => Err(Failed::Early),
+            None => Ok(self.epoch_now()?),
+        }
+    }
+
+    /// Returns once an epoch has begun here.
+    pub async fn reach(&self, epoch: Epoch) -> Result<(), Refusal> {
+        while self.epoch_now()? < epoch {
+            let before = Epoch(epoch.0.saturating_sub(1));
+            self.env.clock().sleep_until(self.clock.end_of(before)).await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,116 @@
+//! Files that stay usable while others remove or move them: their [`users`], the [`notes`] left for those, and the [`ledger`] that limits both.
+
+use std::{cell::OnceCell, rc::Rc};
+
+use daos_dsm::rpc::{
+    Malformed,
+    object::{ObjectRequest, TransactPart, UseOf},
+    object_procedure,
+};
+use daos_dsm_service::{Chore, Failed, Handle, Refusal, Reservation, UseHost, UseModule, UseTable, Uses};
+use daos_vos::{Error, Pool};
+use daos_xstream::{Defect, Env};
+use uuid::Uuid;
+
+use self::{ledger::Ledger, table::Users};
+
+mod ledger;
+mod notes;
+mod table;
+mod users;
+
+/// A vpool opens without its stored notes. Files that were removed while open then keep their space for ever.
+pub const UNREAD_NOTES: Defect = Defect::Named("unread-notes");
+
+/// Has every target of this xstream keep uses and notes.
+pub fn offer<E: Env>(env: &E) {
+    let ledger = OnceCell::new();
+    let attach = move |host: UseHost<E>| -> Rc<dyn Uses<E>> {
+        let ledger = Rc::clone(ledger.get_or_init(|| Ledger::new(host.limits())));
+        Rc::new(OpenFiles { env: host.env().clone(), host: Rc::new(host), ledger })
+    };
+    env.locals().insert(Rc::new(UseModule { attach: Box::new(attach), put_note: notes::put_note }));
+}
+
+/// The open files of one target.
+#[derive(Clone)]
+struct OpenFiles<E: Env> {
+    env: E,
+    host: Rc<UseHost<E>>,
+    /// That of the xstream.
+    ledger: Rc<Ledger>,
+}
+
+impl<E: Env> Uses<E> for OpenFiles<E> {
+    fn new_table(&self) -> UseTable {
+        Rc::new(Users::new(&self.ledger))
+    }
+
+    fn load<'a>(&'a self, vpool: &'a Pool<E>) -> Chore<'a, Result<UseTable, Error>> {
+        Box::pin(async move { Ok(Rc::new(Users::load(vpool, &self.ledger).await?) as UseTable) })
+    }
+
+    fn run(self: Rc<Self>) -> Chore<'static, ()> {
+        Box::pin(async move { self.keep_writing().await })
+    }
+
+    fn close(&self, pool: Uuid) -> Chore<'_, ()> {
+        Box::pin(self.write_last_uses(pool))
+    }
+
+    fn look_after(&self, pool: Uuid) -> Chore<'_, Result<(), Refusal>> {
+        Box::pin(self.look_after_uses(pool))
+    }
+
+    fn roll_back(&self, pool: Uuid, container: Uuid) -> Chore<'_, Result<(), Refusal>> {
+        Box::pin(self.forget_notes(pool, container))
+    }
+
+    fn container_destroyed(&self, pool: Uuid, container: Uuid) {
+        self.forget_uses(pool, container);
+    }
+
+    fn handle_installed(&self, handle: &Handle<E>) {
+        self.identify(handle);
+    }
+
+    fn handle_revoked(&self, handle: Uuid) {
+        self.end_uses_soon(handle);
+    }
+
+    fn change(&self, handle: &Handle<E>, procedure: u8, uses: &[UseOf]) -> Result<Vec<u8>, Failed> {
+        match (procedure, uses) {
+            (object_procedure::BEGIN_USE, [of]) => Ok(self.begin_use(handle, *of)?),
+            (object_procedure::BEGIN_USE, _) => Err(Refusal::from(Malformed("more than one use")).into()),
+            _ => uses.iter().try_for_each(|of| self.end_use(handle, *of)).map(|()| Vec::new()),
+        }
+    }
+
+    fn check(&self, at: (Uuid, Uuid), request: &ObjectRequest<'_>, leaves_note: bool) -> Result<(), Failed> {
+        if leaves_note {
+            self.check_note(at, request.object())?;
+        }
+        self.check_unused(at, request)
+    }
+
+    fn admit(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) -> Result<(), Refusal> {
+        drop(self.reserve_notes((handle.pool, handle.container_uuid()), parts)?);
+        parts.iter().flat_map(TransactPart::uses).try_for_each(|of| self.check_use(handle, of))
+    }
+
+    fn reserve(&self, at: (Uuid, Uuid), parts: &[TransactPart<'_>]) -> Result<Option<Reservation>, Refusal> {
+        let charges = self.reserve_notes(at, parts)?;
+        Ok((!charges.is_empty()).then(|| Box::new(charges) as Reservation))
+    }
+
+    fn made(&self, at: (Uuid, Uuid), parts: &[TransactPart<'_>]) {
+        self.take_notes(at, parts);
+    }
+
+    fn begin_uses(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) {
+        for of in parts.iter().flat_map(TransactPart::uses) {
+            // A call that is repeated may be about what others have removed since. Its user finds that out.
+            let _ = self.begin_use(handle, of);
+        }
+    }
+}
