@@ -3,6 +3,7 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsp::{FsError, SetAttributes, errno, layout};
+use daos_dsp_service::UNREAD_NOTES;
 use daos_dsr::client::{Anchor, Container, Document, ObjectList};
 use daos_types::{Epoch, ObjectType};
 use daos_xstream::IoBuffer;
@@ -158,6 +159,30 @@ fn who_has_a_file_open_works_on_in_it() {
             }
             assert_eq!(left(&tree).await, (usize::from(is_kept), 0), "{case}");
         });
+    }
+}
+
+/// Only its note says that an orphan has to go. So the note must outlast a crash.
+#[test]
+fn a_file_that_was_removed_while_open_is_freed_after_a_crash() {
+    for is_planted in [false, true] {
+        let cluster = Cluster::new(72, 3);
+        if is_planted {
+            cluster.sim.plant(UNREAD_NOTES);
+        }
+        cluster.run(&cluster.client(), |tree| async move {
+            tree.fs.create("/f", attributes()).await.expect("made").close().await.expect("closed");
+        });
+        let writer = Writer::begin(&cluster, "/f");
+        writer.write(&cluster);
+        writer.write(&cluster);
+        cluster.run(&cluster.client(), |tree| async move { make(&tree, Change::Removed).await });
+        cluster.sim.run_for(Duration::from_secs(2)).expect("the target stores the use");
+        cluster.restart(Loss::Power);
+        writer.end(&cluster, true);
+        cluster.sim.run_for(MINUTE).expect("what nobody uses is removed");
+        let kept = cluster.run(&cluster.client(), |tree| async move { left(&tree).await });
+        assert_eq!(kept != (0, 0), is_planted, "arrays and orphans: {kept:?}");
     }
 }
 
