@@ -143,8 +143,8 @@ fn reachable_rows() -> BTreeSet<Row> {
 }
 
 const HEADING: &str = "\
-# Every transition of a replica: dsr/src/replicas/states.rs, over all rows that three engines can reach.
-# The test in dsr/src/replicas/tests/transitions.rs compares it. WRITE_GOLDEN=1 has the test write it.
+# Every transition of a replica: dsr/service/src/replicas/states.rs, over all rows that three engines can reach.
+# The test in dsr/service/src/replicas/tests/transitions.rs compares it. WRITE_GOLDEN=1 has the test write it.
 #
 # Under each event is each state of the replica that the event names. `none`: its engine has no replica.
 # `if ...` says what the primary of the row does, where that matters. `new number`: older orders and reports are refused.
