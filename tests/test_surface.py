@@ -6,6 +6,7 @@ from contextlib import closing
 
 import pytest
 from cluster import REPOSITORY, System, programs
+from drives import Rack
 from surface import c, commands, facts, python, rust, rustdoc, scenarios, server_file
 
 # docs/objects.md offers daos-map to users. daos-threads is internal.
@@ -25,12 +26,12 @@ def test_command_line(program):
     check(f"commands-{program}", commands.CommandLines(programs(), commands.hidden_names(REPOSITORY)).facts(program))
 
 
-@pytest.mark.parametrize("scenario", [scenarios.containers, scenarios.data, scenarios.page])
+@pytest.mark.parametrize("scenario", [scenarios.containers, scenarios.data, scenarios.backup, scenarios.page])
 def test_answers_of_one_engine(engine, scenario):
     check(f"answers-{scenario.__name__}", scenario(engine))
 
 
-@pytest.mark.parametrize("scenario", [scenarios.copies, scenarios.loss])
+@pytest.mark.parametrize("scenario", [scenarios.copies, scenarios.levels, scenarios.loss])
 def test_answers_of_a_cluster(cluster, scenario):
     check(f"answers-{scenario.__name__}", scenario(cluster))
 
@@ -38,6 +39,11 @@ def test_answers_of_a_cluster(cluster, scenario):
 def test_answers_of_a_new_machine(folder):
     with closing(scenarios.Isolated(folder / "engine")) as system:
         check("answers-machine", scenarios.machine(system))
+
+
+def test_answers_about_drives(folder):
+    with Rack(folder) as rack:
+        check("answers-drives", scenarios.drives(rack))
 
 
 def test_every_released_command_has_a_recorded_answer():
@@ -51,6 +57,7 @@ def test_every_released_command_has_a_recorded_answer():
 def test_server_file(folder):
     with closing(scenarios.Isolated(folder / "engine")) as system:
         check("server-file", server_file.ServerFiles(system).facts())
+        check("server-file-drives", server_file.ServerFiles(system, server_file.example_with_drives).facts())
 
 
 def test_c(folder):

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from cluster import TIMEOUT_SECONDS, Argument, Cluster, Engine, System, wait_until
+from drives import Rack
 
 from . import telemetry
 from .answers import Transcript
@@ -70,6 +71,8 @@ def containers(engine: Engine) -> Facts:
         daos -j container get-acl tank box
         daos -j container overwrite-acl --acl-file {here}/acl tank box
         daos -j container delete-acl --principal EVERYONE@ tank box
+        daos -j container set-owner --user root --group root tank box
+        dmg -j container set-owner --user root tank box
         daos -j kv put tank box 1 key value
         daos -j container create-snap --snap first tank box
         daos -j container list-snaps tank box
@@ -96,6 +99,14 @@ def containers(engine: Engine) -> Facts:
         daos_engine --no-such-flag
         daos_engine --config {here}/absent --check
         daos_engine --dev --dir {dir} # in use
+        dmg -j pool resize --size 320MiB second
+        dmg -j pool resize --size 128MiB second # smaller
+        dmg -j pool get-prop tank
+        dmg -j pool query --vpools tank
+        dmg -j system get-prop
+        dmg -j system set-prop repair_delay:1h # only engine
+        dmg -j storage query list-devices
+        dmg -j network test
         dmg -j pool evict tank
         dmg -j pool destroy tank # has containers
         dmg -j pool destroy --force tank
@@ -179,6 +190,7 @@ def mounts(said: Transcript) -> None:
     for case, line in [
         ("present", "dfuse tank/tree {here}/point"),
         ("options", f"dfuse tank/tree {{here}}/point -o {own},{ignored},x-a,x-b=c,comment=d"),
+        ("write-back", "dfuse tank/tree {here}/point -o write-back"),
         ("snapshot", "dfuse {here}/point tank tree -o ro,read-only,at=now,epoch={epoch},snap=first,snapshot=first"),
     ]:
         try:
@@ -218,6 +230,64 @@ def ddb(said: Transcript, engine: Engine) -> None:
     said.ask("ddb {target} no-such-command")
 
 
+def backup(engine: Engine) -> Facts:
+    """Undo, streams and mirrors."""
+    said = Transcript(engine)
+    engine.run("daos", "container", "create", "tank", "tree", "--type", "POSIX", "--properties", "history:all")
+    for name in ["changed", "moved", "removed"]:
+        engine.run("daos", "filesystem", "put", f"daos://tank/tree/{name}", input="old")
+    engine.run("daos", "container", "create-snap", "--snap", "first", "tank", "tree")
+    for name in ["changed", "made"]:
+        engine.run("daos", "filesystem", "put", "--append", f"daos://tank/tree/{name}", input="new")
+    engine.run("daos", "filesystem", "move", "daos://tank/tree/moved", "daos://tank/tree/elsewhere")
+    engine.run("daos", "filesystem", "remove", "daos://tank/tree/removed")
+    engine.run("daos", "container", "create-snap", "--snap", "second", "tank", "tree")
+    said.ask_all("""
+        daos -j filesystem versions daos://tank/tree/changed
+        daos -j filesystem changes --since first daos://tank/tree
+        daos -j filesystem verify daos://tank/tree
+        daos -j filesystem restore --snap first --dry-run daos://tank/tree/changed
+        daos -j filesystem restore --snap first daos://tank/tree/changed
+        daos -j filesystem restore --snap absent daos://tank/tree/changed
+        daos -j container rollback --snap first tank tree
+        daos -j container send --snap first --output {here}/full tank tree
+        daos -j container send --snap first --output {here}/full tank tree # exists
+        daos -j container send --snap second --since first --output {here}/next tank tree
+        daos -j container receive --input {here}/next tank copy # no base
+        daos -j container receive --input {here}/full tank copy
+        daos -j container receive --input {here}/next tank copy
+        daos -j container receive --input {dir}/daos.json tank copy # no stream
+        daos -j container mirror --to {dir}/daos.json:tank/copy tank tree
+        daos -j filesystem mkdir daos://tank/copy/folder # read-only
+    """)
+    said.ask("daos -j container query tank copy", unsettled=(".response.space",))
+    said.ask("daos -j container promote tank copy")
+    said.ask("daos -j container promote tank tree", "no copy")
+    return said.facts
+
+
+def drives(rack: Rack) -> Facts:
+    """An engine gets another drive, and a new one for a lost one."""
+    paths = [rack.folder / "first"]
+    tier = {"class": "file", "bdev_list": paths, "bdev_size": 1}
+    node = rack.node(tier)
+    said = Transcript(node)
+    node.start()
+    said.ask("dmg -j storage format")
+    paths.append(rack.folder / "second")
+    node.configure(tier)
+    [said.names["lost"]] = said.ask("dmg -j storage add")["response"]["added"]
+    said.ask("dmg -j storage query list-devices")
+    node.stop(signal.SIGTERM)
+    (paths[1] / "daos.drive").unlink()
+    paths[1] = rack.folder / "third"
+    node.configure(tier)
+    node.start()
+    said.ask("dmg -j storage query list-devices", "one is lost", until_success=True)
+    said.ask("dmg -j storage replace --old-uuid {lost}")
+    return said.facts
+
+
 class Isolated(System):
     """A system in a network namespace of its own. Its engine may take the usual ports, and serve its page on all addresses."""
 
@@ -242,7 +312,10 @@ def machine(system: Isolated) -> Facts:
     init = (
         "dmg -j system init --yes --address 127.0.0.1 --targets 1 --size 2GiB --memory 1GiB --storage {dir} -o {here}/server.yml"
     )
-    said.ask(init)
+    for line in ["dmg -j storage scan", "dmg -j network scan"]:
+        # What they list depends on the machine.
+        said.ask(line, unsettled=tuple(f".response.{key}" for key in system.json("dmg", *line.split()[2:])))
+    said.ask(init, unsettled=(".response.engines[].numa_node", ".response.engines[].pmem"))
     said.ask(init, "exists")
     (here / "password").write_text("a-password-for-tests\n")
     (here / "password").chmod(0o600)
@@ -349,6 +422,29 @@ def copies(cluster: Cluster) -> Facts:
     events = said.ask("dmg -j system events", unsettled=(".response.events[].kind", ".response.events[].advice"))
     drains = [{"kind": event["kind"]} for event in events["response"]["events"] if event["kind"] in ("Drained", "Reintegrated")]
     said.note("dmg -j system events", {"response": {"events": drains}})
+    return said.facts
+
+
+def levels(cluster: Cluster) -> Facts:
+    """The number of copies of a pool and of a container, and an engine that stops in order."""
+    cluster.start(3)
+    said = Transcript(cluster)
+    said.ask_all("""
+        dmg -j pool create --size 192MiB --properties rd_fac:0,vpools_per_target:1 tank
+        dmg -j system stop --ranks 2 # no copies
+        dmg -j pool set-prop tank rd_fac:1
+        dmg -j pool set-prop tank rd_fac:5 # too few engines
+        dmg -j pool get-prop tank
+        daos -j container create tank box --properties rd_fac:2
+        dmg -j system set-prop repair_delay:2h
+        dmg -j system get-prop
+    """)
+    vpools = cluster.wait_for_vpools(
+        "tank", "all vpools are healthy", lambda vpool: vpool["state"] == "healthy" and vpool["bytes"]
+    )
+    response = {"vpools": vpools, "copies": {"levels": cluster.json("dmg", "pool", "query", "tank")["copies"]["levels"]}}
+    said.note("dmg -j pool query --vpools tank", {"response": response})
+    said.ask("dmg -j system stop --ranks 2", until_success=True)
     return said.facts
 
 

@@ -3,7 +3,7 @@
 import copy
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +15,7 @@ UNKNOWN = "no_such_key"
 
 
 def example(folder: Path) -> dict[str, Any]:
-    """A server file with every key. Its secret and password are written into `folder`."""
+    """A server file of an engine without drives. Its secret and password are written into `folder`."""
     for name in ["secret", "password"]:
         (folder / name).write_text("bm90IGEgcmVhbCBzZWNyZXQsIGJ1dCBsb25nIGVub3VnaA==\n")
         (folder / name).chmod(0o600)
@@ -51,11 +51,20 @@ def example(folder: Path) -> dict[str, Any]:
     }
 
 
+def example_with_drives(folder: Path) -> dict[str, Any]:
+    """A server file with drives, which need not exist. Those of class `nvme` would have to."""
+    tiers = [
+        {"class": "dcpm", "scm_mount": f"{folder}/pmem", "scm_size": 1, "scm_emulated": True},
+        {"class": "kdev", "bdev_list": [f"{folder}/device"], "bdev_roles": ["data"]},
+    ]
+    return {"bdev_exclude": ["ffff:ff:1f.6"], "engines": [{"targets": 1, "pinned_numa_node": 0, "storage": tiers}]}
+
+
 class ServerFiles:
     """Tries variants of a server file. No engine is started."""
 
-    def __init__(self, system: System) -> None:
-        self.system, self.file = system, example(system.folder.parent)
+    def __init__(self, system: System, make_file: Callable[[Path], dict[str, Any]] = example) -> None:
+        self.system, self.file = system, make_file(system.folder.parent)
 
     def facts(self) -> Facts:
         refusal = self._refusal(self.file)
