@@ -20,6 +20,8 @@ const PRESENT: u64 = 2;
 const FIRST_FAR: u64 = 3;
 /// The version in which this software writes a pool with a far tier. Each version up to this one has images.
 const PRESENT_FAR: u64 = 4;
+/// The version of a pool that is one space. Release 0.2.0 wrote its image, whose heap has version 2 and a second file.
+const ONE_SPACE: u64 = 5;
 
 fn image_of(name: &str) -> Vec<(String, Vec<u8>)> {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data");
@@ -42,7 +44,7 @@ fn finish_upgrade<E: Env>(pool: &Pool<E>, version: u64) -> u64 {
         return PRESENT;
     }
     pool.region_set_note(0, &far_sample::note(0)).expect("a note");
-    PRESENT_FAR
+    version.max(PRESENT_FAR)
 }
 
 /// What `examples/make_image.rs` makes an image of, when the format has changed.
@@ -61,15 +63,16 @@ fn the_pool_of_which_images_are_made_can_be_made() {
 
 #[test]
 fn an_image_of_each_format_opens_and_holds_what_it_held() {
-    for version in 1..=PRESENT_FAR {
+    for version in 1..=ONE_SPACE {
         let files = image_of(&format!("format-{version}.image"));
-        assert_eq!(files.len(), 3);
+        let (heap_version, file_count) = if version == ONE_SPACE { (2, 4) } else { (1, 3) };
+        assert_eq!(files.len(), file_count);
         let simulation = Simulation::new(2, Config::default());
         let node = simulation.add_node(1);
         let ended = simulation.block_on(&node, move |env| async move {
             image::write_files(&env, "pool", &files).await;
             let (inspected, inspection) = Pool::inspect(&env, "pool").await.expect("an inspection");
-            assert_eq!(inspection.format_version, 1);
+            assert_eq!(inspection.format_version, heap_version);
             let MediaInspection::Wal(wal) = inspection.media else { panic!("it is on `wal` media") };
             assert!(!wal.frames.is_empty(), "a part of it is in the log only");
             holds_what_it_held(&inspected, version).await;
