@@ -4,6 +4,7 @@
   bench/against.py 4756812                     a commit, which is built in target/against
   bench/against.py /opt/daos/bin --pairs 9     a folder with daos_perf, daos_engine, daos and dmg
   bench/against.py main --only durable         some of the figures
+  bench/against.py main --only instructions    the counts of instructions, which need no quiet machine
 
 Each pair runs both builds right after each other, and they take turns to begin. So a machine whose speed drifts favours neither.
 Nothing else should run meanwhile.
@@ -11,9 +12,7 @@ Nothing else should run meanwhile.
 
 import argparse
 import json
-import os
 import statistics
-import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -22,9 +21,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-REPOSITORY = Path(__file__).resolve().parent.parent
-PROGRAMS = ("daos_perf", "daos_engine", "daos", "dmg")
-PACKAGES = ("daos-engine", "daos-cli", "daos-bench", "dfuse")
+import instructions
+from builds import PACKAGES, REPOSITORY, of_checkout, programs_of, run
+
+# What other benchmarks import from here.
+__all__ = ["PACKAGES", "REPOSITORY", "programs_of", "run", "spread"]
+
 Row = dict[str, Any]
 
 
@@ -63,34 +65,12 @@ FIGURES = (
     Figure("metadata updates, three engines, by 1, /s", "metadata-update", 256, 1, "ops_per_s", fabric="tcp", engines=3),
     Figure("metadata updates, three engines, by 16, /s", "metadata-update", 256, 16, "ops_per_s", fabric="tcp", engines=3),
 )
-
-
-def run(*command: str | Path, folder: Path = REPOSITORY, **variables: str) -> str:
-    """The output of a command. Its errors go to the terminal, and end this program."""
-    done = subprocess.run(command, cwd=folder, env={**os.environ, **variables}, stdout=subprocess.PIPE, text=True, check=False)
-    if done.returncode != 0:
-        sys.exit(f"against: `{' '.join(map(str, command))}` has failed")
-    return done.stdout
-
-
-def programs_of(build: str) -> Path:
-    """The programs in a folder, or the release build of a commit."""
-    if Path(build).is_dir():
-        if missing := [name for name in PROGRAMS if not (Path(build) / name).is_file()]:
-            sys.exit(f"against: {build} lacks {', '.join(missing)}")
-        return Path(build).resolve()
-    parse = ["git", "rev-parse", "--quiet", "--verify", "--end-of-options", f"{build}^{{commit}}"]
-    commit = subprocess.run(parse, cwd=REPOSITORY, capture_output=True, text=True, check=False).stdout.strip()
-    if not commit:
-        sys.exit(f"against: {build!r} is neither a folder nor a commit")
-    tree = REPOSITORY / "target/against" / commit[:12]
-    if not (tree / ".git").exists():
-        run("git", "clone", "--quiet", "--shared", "--no-checkout", REPOSITORY, tree)
-    run("git", "checkout", "--quiet", "--detach", commit, folder=tree)
-    print(f"building {commit[:12]} in {tree} (some minutes, once)", file=sys.stderr)
-    packages = (f"--package={package}" for package in PACKAGES if package != "dfuse")
-    run("cargo", "build", "--quiet", "--release", *packages, folder=tree, CARGO_TARGET_DIR=str(tree / "target"))
-    return tree / "target/release"
+# The name of each count of instructions, with its case and side.
+COUNTS = {
+    f"instructions for {request} of 64 B, {side}": (case, side)
+    for request, case in [("a fetch", "kv-fetch"), ("an update", "kv-update")]
+    for side in instructions.SIDES
+}
 
 
 @contextmanager
@@ -131,20 +111,43 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("other", help="a commit, or a folder of programs")
     parser.add_argument("--this", metavar="BUILD", help="a commit or a folder, instead of the release build of this checkout")
-    parser.add_argument("--pairs", type=int, default=5, help="default: 5")
+    parser.add_argument("--pairs", type=int, default=5, help="of the timed figures; default: 5")
     parser.add_argument("--seconds", type=float, default=0.5, help="of each case; default: 0.5")
     parser.add_argument("--only", metavar="TEXT", action="append", help="figures whose name contains it; may be repeated")
     parser.add_argument("--scratch", type=Path, default=Path("/var/tmp"), help="a folder on the disk that is measured")
     parser.add_argument("-j", "--json", action="store_true", help="one object for each figure, with all its values")
     options = parser.parse_args()
     figures = [figure for figure in FIGURES if not options.only or any(text in figure.name for text in options.only)]
-    if not figures:
-        parser.error(f"no such figure; there are: {'; '.join(figure.name for figure in FIGURES)}")
+    counts = [name for name in COUNTS if not options.only or any(text in name for text in options.only)]
+    if not figures and not counts:
+        parser.error(f"no such figure; there are: {'; '.join([*(figure.name for figure in FIGURES), *COUNTS])}")
     if options.pairs < 1 or options.seconds <= 0:
         parser.error("--pairs and --seconds must be more than 0")
     other = programs_of(options.other)
-    this = programs_of(options.this or run("scripts/build.sh", "release", *PACKAGES).strip())
+    this = programs_of(options.this or of_checkout(*PACKAGES))
+    if figures:
+        compare_times(this, other, figures, options)
+    if counts:
+        compare_instructions(this, other, counts, options)
 
+
+def compare_instructions(this: Path, other: Path, names: list[str], options: argparse.Namespace) -> None:
+    counted = {}
+    for case in sorted({COUNTS[name][0] for name in names}):
+        print(f"counting the instructions of {case}", file=sys.stderr)
+        counted[case] = [instructions.count(programs, case, options.scratch.resolve()) for programs in (this, other)]
+    if not options.json:
+        print("\n| Figure | This build | The other | Instructions, this over the other |\n|---|---|---|---|")
+    for name in names:
+        case, side = COUNTS[name]
+        ours, theirs = (sides[side] for sides in counted[case])
+        if options.json:
+            print(json.dumps({"figure": name, "this": [ours], "other": [theirs], "ratio": [ours / theirs]}))
+        else:
+            print(f"| {name} | {ours:,.0f} | {theirs:,.0f} | {ours / theirs:.3f} |")
+
+
+def compare_times(this: Path, other: Path, figures: list[Figure], options: argparse.Namespace) -> None:
     groups: dict[tuple[int, str], list[Figure]] = {}
     for figure in figures:
         groups.setdefault((figure.engines, figure.fabric), []).append(figure)
