@@ -1,0 +1,214 @@
+"""Upgrades three engines with copies one by one, while a mount of the old release writes. Run it as root.
+
+Before the last one is upgraded, another one goes back once. After each restart, a fresh client of the old release must find
+all that was acknowledged. In the end clients of both releases write and read, and the new engines survive a crash.
+"""
+
+import argparse
+import itertools
+import os
+import random
+import signal
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+from builds import of_checkout, programs_of
+from cluster import Cluster, System, wait_until
+from trees import contents
+
+RELEASE = "b1f01b69"
+PROGRAMS = ("daos_engine", "daos", "dmg", "dfuse")
+RANKS = range(3)
+RESTARTS = [(0, "new"), (1, "new"), (0, "old"), (0, "new"), (2, "new")]
+# The writer keeps to so many names, so that comparisons stay short.
+NAMES = 60
+# Changes that must be acknowledged in each state of the system.
+CHANGES = 20
+
+
+class Writer:
+    """Changes the files of a container through a mount, and remembers what was acknowledged. No call may fail."""
+
+    def __init__(self, container: str) -> None:
+        self.container = f"tank/{container}"
+        self.files: dict[str, bytes] = {}
+        self.random = random.Random(container)
+        self.changes, self.longest_seconds = 0, 0.0
+        self.changing = threading.Lock()
+        self.work: Future[None] = Future()
+
+    @contextmanager
+    def running(self, clients: System) -> Iterator[None]:
+        ending = threading.Event()
+        with clients.mounted(self.container) as root, ThreadPoolExecutor(1) as threads:
+            self.work = threads.submit(self._write, root, ending)
+            try:
+                yield
+            finally:
+                ending.set()
+                self.work.result()
+
+    def wait_for_changes(self) -> None:
+        goal = self.changes + CHANGES
+        wait_until("the mount has written on", lambda: self.changes >= goal or self.work.done())
+        if self.work.done():
+            self.work.result()
+
+    def compare(self, clients: System) -> None:
+        """Reads through a new mount, which has nothing in its caches."""
+        with self.changing, clients.mounted(self.container, "--read-only") as root:
+            found = contents(root)
+            wrong = sorted(name for name in found | self.files if found.get(name) != self.files.get(name))
+            assert found and not wrong, f"these files of {self.container} are not as acknowledged: {wrong}"
+
+    def _write(self, root: Path, ending: threading.Event) -> None:
+        while not ending.wait(0.1):
+            with self.changing:
+                began = time.monotonic()
+                self._change(root)
+                self.longest_seconds = max(self.longest_seconds, time.monotonic() - began)
+                self.changes += 1
+
+    def _change(self, root: Path) -> None:
+        name, other = (f"/{number % 6}/{number}" for number in self.random.sample(range(NAMES), 2))
+        path, kind = root / name[1:], self.random.choice(["write", "write", "rename", "remove"])
+        if name in self.files:
+            # A change must not cover a loss up.
+            assert path.read_bytes() == self.files[name], f"{name} is not as acknowledged"
+        if name in self.files and kind == "remove":
+            path.unlink()
+            del self.files[name]
+        elif name in self.files and kind == "rename" and other not in self.files:
+            (root / other[1:]).parent.mkdir(exist_ok=True)
+            path.rename(root / other[1:])
+            self.files[other] = self.files.pop(name)
+        else:
+            before = self.files.get(name, b"")
+            offset = self.random.randint(0, len(before))
+            [length] = self.random.choices([64, 5000, 70_000, 3 << 20], weights=[8, 8, 8, 1])
+            data = self.random.randbytes(length)
+            path.parent.mkdir(exist_ok=True)
+            with path.open("r+b" if name in self.files else "xb") as file:
+                file.seek(offset)
+                file.write(data)
+                file.flush()
+                os.fsync(file.fileno())
+            self.files[name] = before[:offset] + data + before[offset + length :]
+
+
+class MixedCluster(Cluster):
+    """Engines of two builds, managed with the old `dmg`."""
+
+    def __init__(self, folder: Path, old: Path, new: Path) -> None:
+        super().__init__(folder, old)
+        self.builds = {"old": old, "new": new}
+        self.intended = ["old" for _ in RANKS]
+
+    def stop_engine(self, rank: int) -> None:
+        wait_until(
+            f"engine {rank} may stop", lambda: not self.run("dmg", "system", "stop", "--ranks", rank, check=False).returncode
+        )
+        wait_until(f"engine {rank} has ended", lambda: f"engine {rank}  process -" in self.status())
+
+    def start_engine(self, rank: int, build: str) -> None:
+        # scripts/cluster.sh starts the engine in the folder that this file names.
+        (self.folder / "programs").write_text(f"{self.builds[build]}\n")
+        self.control("start", rank)
+        self.intended[rank] = build
+
+    def wait_until_all_serve(self) -> None:
+        """Each engine is the primary of some data, has its replicas in sync, and runs the intended program."""
+        self.wait_for_vpools("tank", "all vpools are healthy", lambda vpool: vpool["state"] == "healthy")
+        wait_until("each engine is a primary", lambda: {vpool["primary"] for vpool in self.vpools("tank")} == set(RANKS))
+        self.wait_for_copies("tank")
+        for rank, build in enumerate(self.intended):
+            running = Path("/proc", (self.folder / f"{rank}.pid").read_text().strip(), "exe")
+            assert running.samefile(self.builds[build] / "daos_engine"), f"engine {rank} runs {running.readlink()}"
+
+    def feature_level(self) -> int:
+        return int(self.json("dmg", "system", "get-prop")["feature_level"])
+
+
+def upgrade(cluster: MixedCluster) -> None:
+    old, new = (System(cluster.folder, cluster.builds[build]) for build in ("old", "new"))
+    cluster.start(len(RANKS), copies=1, size_gib=4)
+    old.run("dmg", "pool", "create", "--size", "3GiB", "tank")
+    old.run("daos", "container", "create", "tank", "home", "--type", "POSIX", "--file-oclass", "EC_2P1GX")
+    first_level, home = cluster.feature_level(), Writer("home")
+
+    def check() -> None:
+        cluster.wait_until_all_serve()
+        home.wait_for_changes()
+        home.compare(old)
+        level = cluster.feature_level()
+        assert level == first_level or "old" not in cluster.intended, "the feature level has risen beside an old engine"
+        print(f"engines {' '.join(cluster.intended)}: feature level {level}, {home.changes} changes are kept", flush=True)
+
+    with home.running(old):
+        check()
+        for rank, build in RESTARTS:
+            cluster.stop_engine(rank)
+            home.wait_for_changes()
+            cluster.start_engine(rank, build)
+            check()
+        wait_until("no feature level is pending", lambda: not new.json("dmg", "system", "get-prop")["engines_upgraded"])
+        home.wait_for_changes()
+        home.compare(new)
+
+    writers = [home]
+    for label, clients in ("by-old", old), ("by-new", new):
+        clients.run("daos", "container", "create", "tank", label, "--type", "POSIX")
+        writers.append(Writer(label))
+    for writer, (writing, reading) in itertools.product(writers, [(new, old), (old, new)]):
+        with writer.running(writing):
+            writer.wait_for_changes()
+        writer.compare(reading)
+    print("old and new clients read what the others have written", flush=True)
+
+    for rank in RANKS:
+        cluster.control("kill", rank)
+    cluster.control("up", DAOS_PROGRAMS=str(new.programs))
+    cluster.wait_until_all_serve()
+    for writer in writers:
+        writer.compare(new)
+    print(f"passed, also after a crash of all engines; the slowest change took {home.longest_seconds:.1f} s")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        prog="scripts/upgrade-test.sh",
+        description=__doc__,
+        epilog=f"A BUILD is a commit, which is built once in target/against, or a folder with {', '.join(PROGRAMS)}.",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("--old", metavar="BUILD", default=RELEASE, help=f"default: the last release, {RELEASE}")
+    parser.add_argument("--new", metavar="BUILD", help="default: DAOS_PROGRAMS, or the release build of this checkout")
+    options = parser.parse_args()
+    if os.geteuid() != 0:
+        parser.error("the test mounts file systems; run it as root")
+    new = programs_of(options.new or of_checkout("daos-engine", "daos-cli", "dfuse"), PROGRAMS)
+    old = programs_of(options.old, PROGRAMS)
+    if (old / "daos_engine").samefile(new / "daos_engine"):
+        parser.error("the old and the new engine are the same file")
+    print(f"old: {old}\nnew: {new}", flush=True)
+    # Engines and mounts would outlive this process.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with tempfile.TemporaryDirectory(prefix="daos-") as folder:
+        cluster = MixedCluster(Path(folder, "engines"), old, new)
+        try:
+            upgrade(cluster)
+        except Exception:
+            print(cluster.logs(), file=sys.stderr)
+            raise
+        finally:
+            cluster.stop()
+
+
+if __name__ == "__main__":
+    main()
