@@ -202,6 +202,7 @@ impl ClientEnv {
 struct Leave<'a>(&'a Cell<bool>, usize);
 
 impl Drop for Leave<'_> {
+    #[inline]
     fn drop(&mut self) {
         self.0.set(false);
         RUNS.set(self.1);
@@ -250,6 +251,7 @@ impl Bell {
     }
 
     /// The caller has changed before what a sleeper looks at after its announcement.
+    #[inline]
     fn ring(&self) {
         if RUNS.get() == self.address() {
             // It was about to sleep.
@@ -269,6 +271,7 @@ impl Bell {
         fence(Ordering::SeqCst);
     }
 
+    #[inline]
     fn announce_awake(&self) {
         self.is_asleep.store(false, Ordering::Relaxed);
         // Who saw the sleep may ring late, so this is looked at in any case.
@@ -331,6 +334,7 @@ impl Ready {
     }
 
     /// Exchanges the queue for `empty`; both keep their memory. `false`: nothing is ready.
+    #[inline]
     fn take(&self, empty: &mut Vec<usize>) -> bool {
         // A load first: an exchange of a flag that is hardly ever set would cost every idle round.
         if !self.some.load(Ordering::Relaxed) || !self.some.swap(false, Ordering::Acquire) {
@@ -342,6 +346,7 @@ impl Ready {
 }
 
 impl Tasks {
+    #[inline]
     fn run_ready(&self) -> usize {
         // Out of its place while tasks run; nothing else runs meanwhile (`entered`).
         let mut ready = self.running.take();
@@ -367,6 +372,7 @@ impl Tasks {
         count
     }
 
+    #[inline]
     fn ask_sources(&self) -> usize {
         // A source may add a source: they are out of the list while they are asked.
         let mut sources = std::mem::take(&mut *self.sources.borrow_mut());
@@ -379,6 +385,7 @@ impl Tasks {
 }
 
 impl Slots {
+    #[inline]
     fn take(&mut self, slot: usize) -> Option<(Task, Waker)> {
         let (task, waker) = self.slots.get_mut(slot)?;
         Some((task.take()?, waker.clone()))
@@ -432,12 +439,14 @@ struct Timers {
     next_number: Cell<u64>,
 }
 
+#[inline]
 fn nanoseconds(clock: ClockId) -> u64 {
     let reading = clock_gettime(clock);
     (reading.tv_sec as u64).wrapping_mul(1_000_000_000).wrapping_add(reading.tv_nsec as u64)
 }
 
 impl Timers {
+    #[inline]
     fn next(&self) -> Time {
         self.armed.borrow().first_key_value().map_or(Time::NEVER, |((deadline, _), _)| *deadline)
     }
@@ -461,6 +470,7 @@ impl Timers {
 }
 
 impl Clock for ClientClock {
+    #[inline]
     fn now(&self) -> Time {
         Time(nanoseconds(ClockId::Monotonic))
     }

@@ -192,6 +192,7 @@ pub struct Target {
 
 impl Target {
     /// Whether this is a vpool whose last replica was given up. It is down, and has no address.
+    #[inline]
     pub fn is_lost(&self) -> bool {
         self.state == TargetState::Down && self.addresses.is_empty()
     }

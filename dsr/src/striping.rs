@@ -43,6 +43,7 @@ impl Striping {
     /// # Panics
     ///
     /// If there are no shards, or cells are empty.
+    #[inline]
     pub fn new(object: ObjectId, shards: u32, &Schema { family, cell_bytes, .. }: &Schema) -> Self {
         assert!(shards > 0 && cell_bytes > 0, "striping over {shards} shards in cells of {cell_bytes} bytes");
         Self { seed: hash::hash_object(object), shards, family, cell_bytes }
@@ -60,6 +61,7 @@ impl Striping {
     }
 
     /// The shard of a distribution key.
+    #[inline]
     pub fn shard_of_key(&self, key: &[u8]) -> u32 {
         if self.shards == 1 { 0 } else { hash::bucket(self.hash_of_key(key), self.shards) }
     }

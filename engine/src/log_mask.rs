@@ -12,6 +12,8 @@ const LEVELS: [(&str, &[&str]); 6] = [
     ("off", &["OFF", "DISABLED"]),
 ];
 
+const COORDINATOR: &str = "daos_dsm_service::target::transaction::coordinator";
+const DECISIONS: &str = "daos_dsm_service::target::transaction::decisions";
 const NETWORK: &[&str] = &["daos_xstream::rpc", "daos_xstream_local", "daos_xstream_ofi"];
 
 /// DAOS's facilities, and the modules that do their work here.
@@ -21,15 +23,8 @@ const FACILITIES: [(&[&str], &[&str]); 16] = [
     (&["swim"], &["daos_dsm_service::system::members"]),
     (&["rdb", "rsvc"], &["daos_dsm_service::rdb"]),
     (&["pool", "container"], &["daos_dsm_service::pool_service"]),
-    (&["object"], &["daos_dsm_service::target::object", "daos_dsm_service::target::transaction"]),
-    (
-        &["dtx"],
-        &[
-            "daos_dsm_service::target::transaction::coordinator",
-            "daos_dsm_service::target::transaction::decisions",
-            "daos_dsm_service::target::transaction::participant",
-        ],
-    ),
+    (&["object"], &["daos_dsm_service::target::object", COORDINATOR, DECISIONS]),
+    (&["dtx"], &[DECISIONS]),
     (&["vos"], &["daos_vos", "daos_umem", "daos_dsm_service::target", "daos_dsp_service::open_files"]),
     (&["csum"], &["daos_dsm_service::target::scrub"]),
     (&["bio"], &["daos_xstream::media", "daos_xstream_uring::media"]),
@@ -90,22 +85,20 @@ const CRATES: [&str; 18] = [
     "glommio",
 ];
 
-/// Modules as masks for releases up to 0.2.0 name them, and their names now. The first match counts.
-const MOVED: [(&str, &str); 14] = [
-    ("daos_dsm::engines", "daos_dsm_service::engines"),
+/// Modules that log, as masks for releases up to 0.2.0 name them, and their names now. The first match counts.
+const MOVED: [(&str, &str); 12] = [
     ("daos_dsm::pool_service", "daos_dsm_service::pool_service"),
     ("daos_dsm::rdb", "daos_dsm_service::rdb"),
-    ("daos_dsm::refusal", "daos_dsm_service::refusal"),
     ("daos_dsm::system::table::upgrade", "daos_dsm_service::system::table::migration"),
     ("daos_dsm::system", "daos_dsm_service::system"),
     ("daos_dsm::target::far", "daos_dsm_service::target::transaction::participant"),
-    ("daos_dsm::target::object::coordinator", "daos_dsm_service::target::transaction::coordinator"),
-    ("daos_dsm::target::object::decisions", "daos_dsm_service::target::transaction::decisions"),
+    ("daos_dsm::target::object::coordinator", COORDINATOR),
+    ("daos_dsm::target::object::decisions", DECISIONS),
+    ("daos_dsm::target::object", "daos_dsm_service::target::transaction"),
     ("daos_dsm::target::users", "daos_dsp_service::open_files::users"),
     ("daos_dsm::target", "daos_dsm_service::target"),
     ("daos_dsp::service", "daos_dsp_service::leases"),
     ("daos_dsr::copies", "daos_dsr_service::copies"),
-    ("daos_dsr::replicas", "daos_dsr_service::replicas"),
 ];
 
 /// Why a mask is refused.

@@ -54,6 +54,7 @@ pub(crate) struct Editor<'t, 'h> {
 }
 
 impl<'t, 'h> Editor<'t, 'h> {
+    #[inline]
     pub fn new(
         tx: &'t mut Transaction<'h>,
         (container, aggregated_to): (u64, Epoch),
@@ -78,6 +79,7 @@ impl<'t, 'h> Editor<'t, 'h> {
         }
     }
 
+    #[inline]
     pub fn heap(&self) -> &Heap {
         self.tx.heap()
     }
@@ -101,6 +103,7 @@ impl<'t, 'h> Editor<'t, 'h> {
         self.objects += change;
     }
 
+    #[inline]
     pub fn count_record(&mut self, change: i64, data_bytes: i64) {
         self.records += change;
         self.data_bytes += data_bytes;

@@ -73,6 +73,7 @@ impl Entry {
         }
     }
 
+    #[inline]
     fn decode(words: &[u64], position: u64) -> Result<(Self, u16), Error> {
         let corrupt = Error::Corrupt { place: "group entry", position };
         let (word, next) = (words[0], words.get(1).copied());
@@ -144,6 +145,7 @@ fn find_or_make(editor: &mut Editor<'_, '_>, epoch: Epoch, cookie: Cookie) -> Re
 }
 
 /// The oldest entry of a group that was not consumed.
+#[inline]
 pub(crate) fn first(heap: &Heap, group: u64) -> Result<Option<Entry>, Error> {
     let mut found = None;
     visit(heap, group, &mut |entry| {
@@ -154,6 +156,7 @@ pub(crate) fn first(heap: &Heap, group: u64) -> Result<Option<Entry>, Error> {
 }
 
 /// Calls `each` with the entries of a group, oldest first, until it answers false.
+#[inline]
 pub(crate) fn visit(
     heap: &Heap,
     group: u64,
@@ -340,6 +343,7 @@ fn next<C: KeyClass>(heap: &Heap, class: C, root: u64, from: u128) -> Result<Opt
     Ok(found)
 }
 
+#[inline]
 fn in_range(heap: &Heap, group: Option<u64>, range: EpochRange) -> Result<Option<u64>, Error> {
     let Some(group) = group else { return Ok(None) };
     let epoch = Epoch(memory::read::<Group>(heap, group)?.epoch);

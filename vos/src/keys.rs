@@ -67,6 +67,7 @@ pub(crate) fn prune_object(editor: &mut Editor<'_, '_>, object: u64) -> Result<(
 }
 
 /// Checks a key that a caller gave against the order of the tree it is for.
+#[inline]
 pub(crate) fn check_key(key: &[u8], order: KeyOrder) -> Result<(), Error> {
     if key.len() > daos_types::KEY_BYTES_MAX {
         return Err(Error::Invalid("a key is longer than 64 KiB"));

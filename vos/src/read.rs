@@ -47,6 +47,7 @@ pub struct FetchRequest<'a> {
 }
 
 impl<'h> View<'h> {
+    #[inline]
     fn object(&self, id: ObjectId, wanted: ObjectType) -> Result<Option<u64>, Error> {
         if id.object_type() != wanted {
             return Err(Error::WrongType("the object is of another type than the request"));

@@ -245,6 +245,7 @@ impl KeyRecord {
         self.shape = self.shape & !(1 << 26) | u32::from(nested) << 26;
     }
 
+    #[inline]
     pub fn kind(&self) -> Kind {
         match self.shape >> 27 & 7 {
             0 => Kind::Key,
@@ -361,6 +362,7 @@ macro_rules! stamped {
 stamped!(Version, PunchRecord);
 
 /// The parts of an object ID.
+#[inline]
 pub(crate) fn object_id(object: &ObjectRecord, position: u64) -> Result<ObjectId, Error> {
     let word = |index: usize| {
         object.id[index * 8..index * 8 + 8].iter().fold(0, |word, &byte| word << 8 | u64::from(byte))
@@ -443,6 +445,7 @@ impl KeyClass for Keys {
 pub(crate) struct Objects;
 
 /// The tail of an object's key.
+#[inline]
 pub(crate) fn object_tail(id: ObjectId) -> [u8; 24] {
     let (high, middle, low) = id.to_parts();
     let mut bytes = [0; 24];

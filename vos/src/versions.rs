@@ -37,6 +37,7 @@ pub(crate) enum Content<'a> {
 
 impl Content<'_> {
     /// Compares bytes that a caller gave with their checksum.
+    #[inline]
     fn check(&self) -> Result<(), Error> {
         match self {
             Content::Inline(bytes, checksum) if crc32c::crc32c(bytes) != checksum.0 => {
@@ -47,6 +48,7 @@ impl Content<'_> {
     }
 
     /// Bytes of a version with this content.
+    #[inline]
     pub fn version_bytes(&self) -> u64 {
         VERSION_BYTES
             + match self {
@@ -62,6 +64,7 @@ impl Content<'_> {
         if bytes <= NESTED_VERSION_BYTES_MAX { bytes } else { 0 }
     }
 
+    #[inline]
     fn header(&self, epoch: Epoch, writer: Writer) -> Version {
         let (flags, checksum, length) = match *self {
             Content::Punched => (PUNCHED, 0, 0),
@@ -83,6 +86,7 @@ impl Content<'_> {
 
     /// Whether the version at `place` is known to hold the same. What is stored on the block tier is not read for that: equal
     /// checksums tell a repetition, but do not show that a change has nothing to change.
+    #[inline]
     fn is_that_of(&self, heap: &Heap, place: u64, conflict: Conflict) -> Result<bool, Error> {
         let repeats = conflict == Conflict::Refuse;
         let version: &Version = memory::read(heap, place)?;
@@ -209,6 +213,7 @@ pub(crate) fn bytes_of(version: &Version) -> u64 {
         }
 }
 
+#[inline]
 fn write(
     editor: &mut Editor<'_, '_>,
     place: u64,

@@ -37,6 +37,7 @@ pub(crate) struct Terms {
 
 impl Terms {
     /// Refuses epochs that cannot be written. What is written where aggregation ended last changes the one state that is left.
+    #[inline]
     fn check(&self, editor: &Editor<'_, '_>) -> Result<(), Error> {
         let (epoch, oldest) = (self.epoch, editor.aggregated_to);
         if epoch == Epoch::ZERO || epoch == Epoch::MAX {
@@ -76,6 +77,7 @@ pub(crate) fn update(
 }
 
 /// The object, made if need be; checks its punches of the same epoch.
+#[inline]
 fn object_at(editor: &mut Editor<'_, '_>, id: ObjectId, terms: Terms) -> Result<u64, Error> {
     object_and_newest_at(editor, id, terms).map(|(object, _)| object)
 }
@@ -131,6 +133,7 @@ fn update_key(
     put_version(editor, key, terms, &content, update.value.as_ref())
 }
 
+#[inline]
 fn put_version(
     editor: &mut Editor<'_, '_>,
     key: u64,
@@ -147,6 +150,7 @@ fn put_version(
 }
 
 /// What a value that a caller gave is as a version. Its checksum is compared when it is put there.
+#[inline]
 fn content_of<'a>(value: Option<&Value<'a>>) -> Result<Content<'a>, Error> {
     Ok(match value {
         None => Content::Punched,

@@ -57,6 +57,7 @@ pub fn is_zero(bytes: &[u8]) -> bool {
 impl IoBuffer {
     /// A buffer of `length` bytes that the caller overwrites, all of them: until then they hold anything, such as what
     /// passed through an earlier buffer.
+    #[inline]
     pub fn for_overwrite(length: usize) -> Self {
         let wanted = length.div_ceil(BLOCK_BYTES);
         let spare = SPARE.try_with(|spare| {
@@ -150,6 +151,7 @@ impl IoBuffer {
 }
 
 impl Memory {
+    #[inline]
     fn bytes(&self) -> &[u8] {
         match self {
             Self::Own(blocks) => blocks.as_bytes(),

@@ -4,7 +4,7 @@
 //! function that a dependency has compiled with the same types. So a function gets [`#[boxed]`](crate::boxed), and one crate
 //! below all programs names it to [`compile`].
 //!
-//! A boxed call costs one allocation, so the paths of small fetches and updates have none. Boxing does not help a function
+//! A boxed call costs one allocation, so fetches and updates of objects are not boxed. Boxing does not help a function
 //! that is generic over a caller's own type, such as a closure: box the functions that it calls.
 
 use std::{

@@ -43,6 +43,7 @@ impl Crowding {
     }
 
     /// Whether the thread should sleep at once when it has nothing to do.
+    #[inline]
     pub fn is_crowded(&self, now: Time) -> bool {
         now < self.crowded_until.get()
     }

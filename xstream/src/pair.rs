@@ -76,6 +76,7 @@ impl<S: Sink> Sink for Marked<'_, S> {
     }
 }
 
+#[inline]
 fn split(peer: PeerId) -> Either<PeerId, PeerId> {
     if peer.0 & SECOND == 0 { First(peer) } else { Second(PeerId(peer.0 & !SECOND)) }
 }

@@ -24,6 +24,7 @@ struct WaitQueue {
 }
 
 impl WaitQueue {
+    #[inline]
     fn enter(&self, waker: &Waker) -> u64 {
         let ticket = self.tickets.get();
         self.tickets.set(ticket + 1);
@@ -32,6 +33,7 @@ impl WaitQueue {
     }
 
     /// Renews the waker of a ticket that still waits; false if it has been called.
+    #[inline]
     fn renew(&self, ticket: u64, waker: &Waker) -> bool {
         let mut old = None;
         let waits = match self.waiting.borrow_mut().iter_mut().find(|(waiting, _)| *waiting == ticket) {

@@ -63,12 +63,14 @@ struct HistogramCells {
     sum_ns: AtomicU64,
 }
 
+#[inline]
 fn add(cell: &AtomicU64, amount: u64) {
     cell.store(cell.load(Relaxed).wrapping_add(amount), Relaxed);
 }
 
 impl Counter {
     /// Adds `amount`.
+    #[inline]
     pub fn add(&self, amount: u64) {
         add(&self.0, amount);
     }
@@ -98,6 +100,7 @@ impl Gauge {
 
 impl Histogram {
     /// Counts one duration.
+    #[inline]
     pub fn record(&self, duration: Duration) {
         let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         let bucket = (64 - (nanoseconds.saturating_sub(1) / BUCKET_FIRST_NS).leading_zeros() as usize)

@@ -212,6 +212,7 @@ pub mod object_procedure {
     pub const DIFFERENCES: u8 = 15;
 
     /// Whether a procedure changes stored data.
+    #[inline]
     pub fn changes(procedure: u8) -> bool {
         matches!(procedure, UPDATE | UPDATE_STAGED | PUNCH | TRANSACT)
     }

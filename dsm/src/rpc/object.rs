@@ -209,6 +209,7 @@ impl RecordKind {
         }
     }
 
+    #[inline]
     fn from_wire(kind: u8) -> Option<Self> {
         Some(match kind {
             1 => Self::Value,
@@ -478,11 +479,13 @@ impl<'a> ObjectRequest<'a> {
     }
 
     /// The epoch to write in, or to read at.
+    #[inline]
     pub fn epoch(&self) -> Epoch {
         Epoch(self.header.epoch.get())
     }
 
     /// Whether a flag of [`flags`] is set.
+    #[inline]
     pub fn has(&self, flag: u16) -> bool {
         self.header.flags.get() & flag != 0
     }
@@ -493,6 +496,7 @@ impl<'a> ObjectRequest<'a> {
     }
 
     /// Whether the change has conditions.
+    #[inline]
     pub fn has_conditions(&self) -> bool {
         let is_condition =
             |record: &Record| RecordKind::from_wire(record.kind).is_some_and(RecordKind::is_condition);
@@ -505,6 +509,7 @@ impl<'a> ObjectRequest<'a> {
     }
 
     /// Whether data is in the remote buffer, or may be put there.
+    #[inline]
     pub fn is_bulk(&self) -> bool {
         self.has(flags::BULK)
     }
@@ -541,6 +546,7 @@ impl<'a> ObjectRequest<'a> {
     }
 
     /// The records, in order.
+    #[inline]
     pub fn records(&self) -> Records<'a> {
         Records {
             records: self.records.iter(),
@@ -576,6 +582,7 @@ pub struct Records<'a> {
 impl<'a> Iterator for Records<'a> {
     type Item = RecordRef<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<RecordRef<'a>> {
         let record = self.records.next()?;
         let kind = RecordKind::from_wire(record.kind)?;

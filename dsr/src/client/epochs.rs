@@ -278,6 +278,7 @@ impl Ticket {
 }
 
 impl Drop for Ticket {
+    #[inline]
     fn drop(&mut self) {
         let mut under_way = self.epochs.under_way.borrow_mut();
         let place = under_way.binary_search_by_key(&self.epoch, |(epoch, _)| *epoch);

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, pin::Pin};
 
 use bytes::Bytes;
 use daos_types::{Epoch, ObjectId, ObjectType};
-use daos_xstream::{Env, boxed};
+use daos_xstream::{Env, boxed, compiled::on_heap};
 
 use super::{
     Anchor, Change, Condition, Container, DsrError, Fetched, Listing, Page, Punch, Record, TargetObjects,
@@ -68,7 +68,7 @@ impl<T: TargetObjects> Kv<T> {
         call: impl AsyncFnOnce(Splitting<'a, T>) -> Result<R, DsrError> + 'a,
     ) -> Option<Boxed<'a, R>> {
         let known = self.known.as_deref()?;
-        Some(Box::pin(async move { call(Splitting::new(&self.object, known).await?).await }))
+        Some(on_heap(move || async move { call(Splitting::new(&self.object, known).await?).await }))
     }
 
     /// The same for a change, which takes no epoch there.
@@ -86,8 +86,8 @@ impl<T: TargetObjects> Kv<T> {
     /// Writes one value.
     pub async fn put(&self, epoch: Epoch, key: &[u8], value: &[u8]) -> Result<(), DsrError> {
         let (object, records) = (&self.object, [(key, value)]);
-        if self.known.is_some() {
-            return self.put_all(epoch, &records).await;
+        if let Some(call) = self.split_change(epoch, async |store| store.put_all(&records).await) {
+            return call.await;
         }
         object
             .repeat(async || object.targets().update(object.shard_of_key(key)?, epoch, None, &records).await)

@@ -233,6 +233,7 @@ impl Layout {
     /// # Panics
     ///
     /// If there is no such shard.
+    #[inline]
     pub fn ordinal(&self, shard: u32) -> u32 {
         assert!(shard < self.shard_count, "shard {shard} of {}", self.shard_count);
         let place = match self.places {

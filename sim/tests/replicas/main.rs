@@ -688,7 +688,7 @@ fn survives_decay(seed: u64, files: &[&str], bug: Option<Bug>) -> bool {
 
 #[test]
 fn what_decays_in_a_copy_is_found_before_it_serves() {
-    assert!(seeds_of(0..4).all(|seed| survives_decay(seed, &["/blocks", "/heap"], None)));
+    assert!((0..4).all(|seed| survives_decay(seed, &["/blocks", "/heap"], None)));
     let noticed = (0..10).find(|seed| !survives_decay(*seed, &["/blocks"], Some(Bug::ForgottenDecay)));
     assert!(noticed.is_some(), "nobody notices copies that have decayed");
 }
@@ -742,7 +742,7 @@ fn lost_within_a_moment(seed: u64, bug: Option<Bug>, faults: impl Fn(&System, us
 
 /// The faults as they are survived, and with a planted bug, which must be noticed: something is lost, or cannot be served.
 fn check_rule(bug: Bug, faults: impl Fn(&System, usize, usize)) {
-    assert!(seeds_of(0..4).all(|seed| lost_within_a_moment(seed, None, &faults) == 0), "nothing is lost");
+    assert!((0..4).all(|seed| lost_within_a_moment(seed, None, &faults) == 0), "nothing is lost");
     let is_survived = |seed: &u64| {
         let lost = AssertUnwindSafe(|| lost_within_a_moment(*seed, Some(bug), &faults));
         catch_unwind(lost).is_ok_and(|lost| lost == 0)

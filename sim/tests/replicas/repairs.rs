@@ -41,7 +41,7 @@ fn lost_with_heir(seed: u64, bug: Option<Bug>) -> usize {
 /// With two copies the second was struck off when the first took over, until it had caught up. One more loss in that time lost everything.
 #[test]
 fn the_second_copy_can_serve_throughout_a_takeover() {
-    assert!(seeds_of(0..5).all(|seed| lost_with_heir(seed, None) == 0));
+    assert!((0..5).all(|seed| lost_with_heir(seed, None) == 0));
     let is_survived = |seed: &u64| {
         let lost = AssertUnwindSafe(|| lost_with_heir(*seed, Some(Bug::ForgottenLevelling)));
         catch_unwind(lost).is_ok_and(|lost| lost == 0)

@@ -26,6 +26,7 @@ pub struct Batch<'b, 't, 'h> {
 
 impl Batch<'_, '_, '_> {
     /// As [`Container::update`](super::Container::update).
+    #[inline]
     pub fn update(
         &mut self,
         object: ObjectId,

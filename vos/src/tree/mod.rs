@@ -160,6 +160,7 @@ pub(crate) enum Root {
 }
 
 impl Root {
+    #[inline]
     pub fn decode(word: u64) -> Result<Self, Error> {
         match (word & 7, word & !7) {
             (0, 0) => Ok(Root::Empty),
@@ -169,6 +170,7 @@ impl Root {
         }
     }
 
+    #[inline]
     pub fn encode(self) -> u64 {
         match self {
             Root::Empty => 0,
@@ -334,6 +336,7 @@ impl Path {
         Ok(())
     }
 
+    #[inline]
     fn push(&mut self, node: u64, index: usize) -> Result<(), Error> {
         let corrupt = Error::Corrupt { place: "tree", position: node };
         *self.steps.get_mut(self.depth).ok_or(corrupt)? = Step(node << 8 | index as u64);

@@ -130,6 +130,7 @@ const fn bitmap(numbers: &[usize]) -> u64 {
 }
 
 /// The smallest leaf that holds `count` records, as the root or below an inner node.
+#[inline]
 pub(crate) fn capacity_for(narrow: bool, count: usize, is_root: bool) -> usize {
     let sizes = &capacities(narrow)[if is_root { 0 } else { 2 }..];
     sizes.iter().copied().find(|&capacity| capacity >= count).unwrap_or(LEAF_CAPACITY)
@@ -517,6 +518,7 @@ pub(crate) struct Child {
 }
 
 impl Inner {
+    #[inline]
     pub fn new(level: u8, narrow: bool) -> Self {
         Self {
             level,
@@ -559,6 +561,7 @@ impl Inner {
         }
     }
 
+    #[inline]
     pub fn set(&mut self, index: usize, child: Child) {
         self.separators[index] = child.separator;
         self.tails[index] = child.tail;

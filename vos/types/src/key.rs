@@ -19,6 +19,7 @@ pub enum KeyOrder {
 
 impl KeyOrder {
     /// The order with this number in an [`crate::ObjectId`].
+    #[inline]
     pub fn from_bits(bits: u8) -> Option<Self> {
         [Self::Hashed, Self::Integer, Self::Lexical].into_iter().find(|order| order.to_bits() == bits)
     }

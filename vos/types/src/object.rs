@@ -55,6 +55,7 @@ impl ObjectId {
 
     /// The identifier of an object. `caller` is (top 32 bits, middle 64, low 64) of the caller's 160 bits. Orders of
     /// keys that the type does not have (akeys of a KV, any of an array) are stored as hashed.
+    #[inline]
     pub fn new(
         object_type: ObjectType,
         dkey_order: KeyOrder,
@@ -127,6 +128,7 @@ impl ObjectId {
     }
 
     /// What the object holds.
+    #[inline]
     pub fn object_type(self) -> ObjectType {
         match self.high >> TYPE_SHIFT & TYPE_BITS {
             1 => ObjectType::KeyValue,
@@ -145,6 +147,7 @@ impl ObjectId {
     /// # Panics
     ///
     /// If an ID cannot name the span.
+    #[inline]
     pub fn in_span(self, span: u8) -> Self {
         assert!(span < Self::SPANS_MAX, "an ID cannot name span {span}");
         let rest = self.high & ((1 << SPAN_SHIFT) - 1);
@@ -152,6 +155,7 @@ impl ObjectId {
     }
 
     /// The size from which an array gets the parity that its class names.
+    #[inline]
     pub fn threshold(self) -> Threshold {
         match self.object_type() {
             ObjectType::Array => Threshold::from_bits((self.high >> THRESHOLD_SHIFT) as u8),
@@ -160,6 +164,7 @@ impl ObjectId {
     }
 
     /// The same array with another threshold. That is another object. Other types have none, and stay as they are.
+    #[inline]
     pub fn with_threshold(self, threshold: Threshold) -> Self {
         match self.object_type() {
             ObjectType::Array => {
@@ -176,6 +181,7 @@ impl ObjectId {
     }
 
     /// Order of a document's distribution keys, or of a KV's keys.
+    #[inline]
     pub fn dkey_order(self) -> KeyOrder {
         self.order_at(52)
     }
@@ -185,6 +191,7 @@ impl ObjectId {
         self.order_at(48)
     }
 
+    #[inline]
     fn order_at(self, shift: u32) -> KeyOrder {
         match self.object_type() {
             ObjectType::Array => KeyOrder::Hashed,

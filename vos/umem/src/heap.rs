@@ -124,6 +124,7 @@ impl Heap {
     }
 
     /// Bytes that the heap shares with other data of its user, who says with [`Heap::set_limit`] what is left of them. 0: it has a fixed size.
+    #[inline]
     pub fn shared_bytes(&self) -> u64 {
         self.header().shared_bytes
     }
@@ -161,6 +162,7 @@ impl Heap {
         self.allocator.block_at(&self.ledger, off.raw()).map(|(_, bytes)| bytes)
     }
 
+    #[inline]
     pub(crate) fn header(&self) -> &ArenaHeader {
         self.ledger.arena.value(0, HEADER_OFFSET).expect("the header lies in the arena, and stays in memory")
     }

@@ -282,6 +282,7 @@ impl Ledger {
         }
     }
 
+    #[inline]
     fn forget(&mut self) {
         self.notes.clear();
         self.undo.clear();

@@ -16,6 +16,7 @@ pub(crate) struct Signal {
 
 impl Signal {
     /// Raises the flag and wakes the task that waits for it.
+    #[inline]
     pub fn raise(&self) {
         if !self.raised.replace(true)
             && let Some(waker) = self.waker.borrow_mut().take()
@@ -74,11 +75,13 @@ impl Waiters {
     }
 
     /// How many wait.
+    #[inline]
     pub fn count(&self) -> usize {
         self.waiting.borrow().len()
     }
 
     /// Wakes those whose goal is at most `reached`.
+    #[inline]
     pub fn wake(&self, reached: u64) {
         let mut index = 0;
         loop {

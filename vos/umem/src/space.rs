@@ -187,6 +187,7 @@ impl SpaceMap {
     }
 
     /// The first position whose persistence would give blocks back, if any are waiting for one.
+    #[inline]
     pub fn settles_at(&self) -> Option<Sealed> {
         self.settling.front().map(|&(sealed, _)| sealed)
     }

@@ -224,6 +224,7 @@ impl<'h> Transaction<'h> {
 }
 
 impl Drop for Transaction<'_> {
+    #[inline]
     fn drop(&mut self) {
         if !self.sealed {
             let heap = &mut *self.heap;

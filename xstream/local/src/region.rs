@@ -78,19 +78,23 @@ impl Layout {
         CONTROL_BYTES
     }
 
+    #[inline]
     fn table_at(self) -> u64 {
         self.rings_at() + 2 * self.ring_bytes
     }
 
+    #[inline]
     fn table_bytes(self) -> u64 {
         (self.bulk_bytes / PAGE_BYTES * TABLE_ENTRY_BYTES).next_multiple_of(PAGE_BYTES)
     }
 
+    #[inline]
     fn bulk_at(self) -> u64 {
         self.table_at() + self.table_bytes()
     }
 
     /// Bytes of the whole region.
+    #[inline]
     pub fn bytes(self) -> u64 {
         self.bulk_at() + self.bulk_bytes
     }
@@ -155,6 +159,7 @@ impl Region {
         self.layout
     }
 
+    #[inline]
     fn words(&self) -> &[AtomicU64] {
         // SAFETY: the mapping is `bytes()` long (a multiple of 8), page-aligned, readable and writable. It lives until
         // `drop`, which outlives the borrow. Bytes of a fresh mapping are zeros, and any bit pattern is a valid
@@ -163,6 +168,7 @@ impl Region {
         unsafe { std::slice::from_raw_parts(self.base.as_ptr(), self.layout.bytes() as usize / WORD_BYTES) }
     }
 
+    #[inline]
     fn part(&self, start: u64, bytes: u64) -> &[AtomicU64] {
         let start = start as usize / WORD_BYTES;
         &self.words()[start..start + bytes as usize / WORD_BYTES]

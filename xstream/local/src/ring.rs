@@ -99,6 +99,7 @@ pub(crate) struct Producer {
 }
 
 /// Bytes that a message of `length` bytes takes in a ring.
+#[inline]
 fn record_bytes(length: usize) -> u64 {
     (WORD_BYTES + length.next_multiple_of(WORD_BYTES)) as u64
 }
@@ -155,6 +156,7 @@ impl Producer {
 }
 
 /// Steps P2 and P3: whether the other side has announced that it waits. Takes the announcement back.
+#[inline]
 fn announced(flag: &AtomicU64) -> RingDoorbell {
     fence(Ordering::SeqCst);
     RingDoorbell(flag.load(Ordering::Relaxed) != 0 && flag.swap(0, Ordering::AcqRel) != 0)
@@ -197,6 +199,7 @@ impl Consumer {
         self.take(ring, out).map(Some)
     }
 
+    #[inline]
     fn accept_tail(&mut self, ring: RingView<'_>, tail: u64) -> Result<(), Lie> {
         if tail < self.tail_seen || tail - self.head > ring.bytes() || !tail.is_multiple_of(WORD_BYTES as u64)
         {
@@ -228,6 +231,7 @@ impl Consumer {
         Ok(Popped { length, doorbell })
     }
 
+    #[inline]
     fn publish(&mut self, ring: RingView<'_>) -> RingDoorbell {
         self.head_published = self.head;
         ring.head.store(self.head, Ordering::Release);
@@ -235,6 +239,7 @@ impl Consumer {
     }
 
     /// Steps C1 to C3. True: no record is left, and the next one rings the doorbell.
+    #[inline]
     pub fn announce_sleep(&self, ring: RingView<'_>) -> bool {
         ring.asleep.store(1, Ordering::Relaxed);
         fence(Ordering::SeqCst);

@@ -23,8 +23,6 @@ pub struct SimMedia {
     world: Rc<World>,
     disk: Rc<DiskState>,
     core: Rc<Core>,
-    /// The folder that holds all these files.
-    root: Rc<str>,
 }
 
 /// An open file of a simulated node.
@@ -39,14 +37,8 @@ pub struct SimFile {
 }
 
 impl SimMedia {
-    pub(crate) fn new(world: &Rc<World>, disk: &Rc<DiskState>, core: &Rc<Core>, root: Option<&str>) -> Self {
-        let root = root.unwrap_or_default().into();
-        Self { world: world.clone(), disk: disk.clone(), core: core.clone(), root }
-    }
-
-    /// Where something is on the disk.
-    fn at(&self, path: &str) -> String {
-        clean(&format!("{}/{path}", self.root))
+    pub(crate) fn new(world: &Rc<World>, disk: &Rc<DiskState>, core: &Rc<Core>) -> Self {
+        Self { world: world.clone(), disk: disk.clone(), core: core.clone() }
     }
 
     /// Has `work` happen after `delay` and its result returned, unless the node dies before.
@@ -125,7 +117,7 @@ impl Media for SimMedia {
     type File = SimFile;
 
     async fn open(&self, path: &str, options: OpenOptions) -> Result<SimFile, MediaError> {
-        let path = self.at(path);
+        let path = clean(path);
         let name = path.clone();
         let opened = self.change(&path, move |media| {
             let mut names = media.disk.names.borrow_mut();
@@ -158,7 +150,7 @@ impl Media for SimMedia {
     }
 
     async fn remove(&self, path: &str) -> Result<(), MediaError> {
-        let path = self.at(path);
+        let path = clean(path);
         let name = path.clone();
         // Files stay until the node's next life: who has one open may go on.
         let remove = move |media: &SimMedia| {
@@ -169,7 +161,7 @@ impl Media for SimMedia {
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<(), MediaError> {
-        let (path, to) = (self.at(from), self.at(to));
+        let (path, to) = (clean(from), clean(to));
         let from = path.clone();
         let rename = move |media: &SimMedia| {
             let mut names = media.disk.names.borrow_mut();
@@ -192,7 +184,7 @@ impl Media for SimMedia {
         if self.disk.unlistable.get() == Some(path) {
             return Err(MediaError::Failed(format!("{path}: it cannot be listed")));
         }
-        let path = self.at(path);
+        let path = clean(path);
         let names = self.disk.names.borrow();
         let mut below: Vec<String> = names
             .keys()

@@ -35,7 +35,6 @@ enum Incoming {
 /// One endpoint of one life of a node.
 pub(crate) struct EndpointState {
     pub node: u32,
-    machine: u32,
     pub core: Rc<Core>,
     inbox: RefCell<VecDeque<Incoming>>,
     peers: RefCell<BTreeMap<PeerId, Link>>,
@@ -64,7 +63,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub fn machines(&self) -> (u32, u32) {
-        pair(self.ends[0].machine, self.ends[1].machine)
+        pair(self.ends[0].node, self.ends[1].node)
     }
 }
 
@@ -73,10 +72,6 @@ fn pair(one: u32, other: u32) -> (u32, u32) {
 }
 
 /// Where a node runs. One that does not exist is reached by nobody.
-fn machine_of(world: &World, node: u32) -> u32 {
-    world.nodes.borrow().get(node as usize).map_or(node, |state| state.machine)
-}
-
 impl Network {
     pub fn is_cut(&self, machines: (u32, u32)) -> bool {
         self.partitions.borrow().contains_key(&machines)
@@ -217,7 +212,6 @@ impl SimFabric {
     pub(crate) fn new(world: &Rc<World>, core: &Rc<Core>) -> Self {
         let state = Rc::new(EndpointState {
             node: core.node,
-            machine: machine_of(world, core.node),
             core: core.clone(),
             inbox: RefCell::default(),
             peers: RefCell::default(),
@@ -280,7 +274,7 @@ impl Fabric for SimFabric {
         let deadline = world.now.get() + world.config.connect_timeout.as_nanos() as u64;
         let is_there = || world.network.endpoints.borrow().contains_key(&place);
         // Where nobody listens nobody says so: he may be about to start.
-        while !is_there() || world.network.is_cut(pair(self.state.machine, machine_of(world, place.0))) {
+        while !is_there() || world.network.is_cut(pair(self.state.node, place.0)) {
             if world.now.get() >= deadline {
                 return Err(unreachable());
             }

@@ -29,8 +29,6 @@ pub enum Loss {
 
 pub(crate) struct NodeState {
     pub number: u32,
-    /// The node on whose machine it runs: that is where the network is cut.
-    pub machine: u32,
     cores: u32,
     pub disk: Rc<DiskState>,
     pub life: RefCell<Option<Rc<Life>>>,
@@ -45,17 +43,12 @@ pub(crate) struct NodeState {
     pub link: [Speed; 2],
     /// Messages to and from it that have arrived.
     pub messages: Cell<u64>,
-    /// The folder of the disk that it sees, if the disk is another node's.
-    folder: Option<Rc<str>>,
-    /// Nodes on this one's disk.
-    guests: RefCell<Vec<Rc<NodeState>>>,
 }
 
 impl NodeState {
     pub fn new(number: u32, cores: u32) -> Self {
         Self {
             number,
-            machine: number,
             cores,
             disk: Rc::default(),
             life: RefCell::default(),
@@ -65,21 +58,10 @@ impl NodeState {
             transfers_to_damage: Cell::new(0),
             link: Default::default(),
             messages: Cell::new(0),
-            folder: None,
-            guests: RefCell::default(),
         }
-    }
-
-    /// A process beside that of `host`.
-    pub fn beside(host: &Self, number: u32, cores: u32, folder: &str) -> Self {
-        let (machine, disk) = (host.machine, host.disk.clone());
-        Self { machine, disk, folder: Some(folder.into()), ..Self::new(number, cores) }
     }
 
     pub fn kill(&self, world: &Rc<World>, loss: Loss) {
-        for guest in self.guests.borrow().iter() {
-            guest.kill(world, loss);
-        }
         let Some(life) = self.life.borrow_mut().take() else { return };
         world.record(Happening::Kill, u64::from(self.number), loss as u64);
         for core in &life.cores {
@@ -87,9 +69,7 @@ impl NodeState {
         }
         world.network.node_died(world, self.number);
         world.cores.borrow_mut().retain(|_, core| core.node != self.number);
-        if self.folder.is_none() {
-            self.disk.crash(world, loss);
-        }
+        self.disk.crash(world, loss);
         for core in &life.cores {
             core.kill();
         }
@@ -205,7 +185,7 @@ impl Node {
         // Clocks of different lives have nothing to do with each other.
         let origin = world.schedule.below(1 << 50);
         for core in &cores {
-            let media = SimMedia::new(world, &state.disk, core, state.folder.as_deref());
+            let media = SimMedia::new(world, &state.disk, core);
             *core.env.borrow_mut() = Some(SimEnv::new(world, core, &life, media, origin));
         }
         world.cores.borrow_mut().extend(cores.into_iter().map(|core| (core.id, core)));

@@ -101,12 +101,12 @@ impl Simulation {
 
     /// Cuts the network between the machines of two nodes. What is under way waits; connections break if it lasts.
     pub fn partition(&self, one: &Node, other: &Node) {
-        self.world.network.partition(&self.world, one.state.machine, other.state.machine);
+        self.world.network.partition(&self.world, one.state.number, other.state.number);
     }
 
     /// Ends a partition.
     pub fn heal(&self, one: &Node, other: &Node) {
-        self.world.network.heal(&self.world, one.state.machine, other.state.machine);
+        self.world.network.heal(&self.world, one.state.number, other.state.number);
     }
 
     /// Ends every partition.

@@ -112,6 +112,7 @@ impl BufferPool {
         Self { free: RefCell::new(Vec::with_capacity(kept_max)), kept_max }
     }
 
+    #[inline]
     pub fn take(&self) -> Vec<u8> {
         self.free.borrow_mut().pop().unwrap_or_default()
     }
@@ -132,6 +133,7 @@ pub struct Reply {
 }
 
 impl Reply {
+    #[inline]
     pub(super) fn copy_of(pool: &Rc<BufferPool>, message: &[u8]) -> Self {
         let mut buffer = pool.take();
         buffer.extend_from_slice(message);
@@ -156,6 +158,7 @@ impl Reply {
 }
 
 impl Drop for Reply {
+    #[inline]
     fn drop(&mut self) {
         self.pool.put(std::mem::take(&mut self.message));
     }
@@ -240,6 +243,7 @@ impl Calls {
     }
 
     /// Takes a place; the call has its credit already, or waits for one.
+    #[inline]
     pub fn open(&self, peer: &Rc<Peer>, deadline: Time, granted: bool) -> CallId {
         let state = if granted { State::Granted } else { State::Queued };
         let mut slots = self.slots.borrow_mut();
@@ -266,11 +270,13 @@ impl Calls {
     }
 
     /// The call goes out now.
+    #[inline]
     pub fn sent(&self, id: CallId) {
         self.with(id, |slot| slot.state = State::Sent);
     }
 
     /// How far a call is, for the one who waits for it.
+    #[inline]
     pub fn progress(&self, id: CallId, waker: &Waker) -> Progress {
         let old;
         let progress = {

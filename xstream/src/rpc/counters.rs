@@ -65,6 +65,7 @@ counters! {
 }
 
 /// Adds one.
+#[inline]
 pub(super) fn count(counter: &Cell<u64>) {
     counter.set(counter.get() + 1);
 }

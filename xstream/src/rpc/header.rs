@@ -44,6 +44,7 @@ impl Opcode {
     }
 
     /// The module's number.
+    #[inline]
     pub const fn module(self) -> u8 {
         (self.0 >> 8) as u8
     }
@@ -107,6 +108,7 @@ pub(super) struct RequestFields {
 }
 
 impl Header {
+    #[inline]
     pub(super) fn request(fields: &RequestFields, body: &[&[u8]]) -> Self {
         Self {
             magic: U16::new(MAGIC),
@@ -168,6 +170,7 @@ impl Header {
         self
     }
 
+    #[inline]
     fn computed_checksum(&self) -> u32 {
         // Copied to words first: the checksum of aligned memory takes half as long, and there are four per RPC.
         let words: [u64; HEADER_BYTES / 8] = zerocopy::transmute!(*self);
@@ -249,6 +252,7 @@ impl Header {
     }
 
     /// When a request was sent at the earliest: the low 32 bits of the receiver's monotonic clock, in units of 10 µs. 0 if unknown.
+    #[inline]
     pub fn sent_ticks(&self) -> u32 {
         self.status.get().cast_unsigned()
     }

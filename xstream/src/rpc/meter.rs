@@ -75,6 +75,7 @@ impl Meters {
         });
     }
 
+    #[inline]
     fn meter(&self, opcode: Opcode) -> Option<&Meter> {
         self.modules[usize::from(opcode.module())].get()?.get(usize::from(opcode.procedure()))?.as_ref()
     }
@@ -110,6 +111,7 @@ impl Meters {
         }
     }
 
+    #[inline]
     fn record(&self, meter: &Meter, answered: Time, took: Duration) {
         meter.seconds.record(took);
         let Meter { module, operation, .. } = *meter;

@@ -78,6 +78,7 @@ pub(super) struct PeerOrdering {
 
 impl PeerOrdering {
     /// Notes that a change is sent `now`. Returns its [send time](Header::sent_ticks).
+    #[inline]
     pub fn stamp(&self, now: Time, deadline: Time) -> u32 {
         self.changes_until.set(self.changes_until.get().max(deadline));
         self.greeting.get().map_or(0, |greeting| {
@@ -93,6 +94,7 @@ impl PeerOrdering {
 }
 
 /// The earliest time at which a request may have been sent. Its arrival, if it does not say.
+#[inline]
 pub(super) fn sent_at(header: &Header, arrived: Time) -> Time {
     let arrived_ticks = arrived.0 / TICK_NS;
     let travelled = (arrived_ticks as u32).wrapping_sub(header.sent_ticks()).cast_signed();

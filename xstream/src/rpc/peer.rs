@@ -60,6 +60,7 @@ impl Peer {
     }
 
     /// A well-formed message came.
+    #[inline]
     pub fn atone(&self) {
         self.guilt.set(self.guilt.get().saturating_sub(1));
     }
@@ -75,6 +76,7 @@ pub(super) struct Peers {
 
 impl Peers {
     /// The peer's state; made if there is none.
+    #[inline]
     pub fn get(&self, id: PeerId) -> Rc<Peer> {
         let mut last = self.last.borrow_mut();
         if let Some(peer) = &*last

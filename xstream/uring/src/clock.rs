@@ -69,6 +69,7 @@ impl Timers {
     }
 
     /// Wakes whoever waits for a time that has come. Returns how many.
+    #[inline]
     pub(crate) fn fire(&self, now: Time) -> usize {
         let mut fired = 0;
         while self.first.get() <= now {
@@ -95,12 +96,14 @@ impl Timers {
         }
     }
 
+    #[inline]
     fn cancel(&self, deadline: Time, id: u64) {
         let cancelled = self.heap.borrow_mut().remove(&(deadline, id));
         self.remember_first();
         drop(cancelled);
     }
 
+    #[inline]
     fn remember_first(&self) {
         let first = self.heap.borrow().first_key_value().map_or(Time::NEVER, |((deadline, _), _)| *deadline);
         self.first.set(first);

@@ -206,6 +206,7 @@ impl Core {
     }
 
     /// Asks every source once, at a time that was read just before. Returns how many things they did.
+    #[inline]
     pub(crate) fn poll_sources(&self, time: Time) -> usize {
         // A source may add another: the list is not borrowed while they run.
         let mut sources = std::mem::take(&mut *self.sources.borrow_mut());
@@ -287,6 +288,7 @@ impl Drop for FailStop {
 }
 
 /// Marks the running task queue as yielded, which takes effect when the poll under way returns.
+#[inline]
 fn yield_queue_after_this_poll() {
     let executor = glommio::executor();
     let mark = pin!(executor.yield_task_queue_now());
@@ -328,6 +330,7 @@ impl Spawn for UringSpawn {
         yield_queue()
     }
 
+    #[inline]
     fn should_yield(&self) -> bool {
         self.core.timers.now().since(self.core.slice_start.get()) >= SLICE
     }

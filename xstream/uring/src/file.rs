@@ -80,6 +80,7 @@ impl UringFile {
         async move { done.await.1.map(drop) }
     }
 
+    #[inline]
     fn check(&self, offset: u64, length: u64) -> Result<(), MediaError> {
         let (block, size) = (BLOCK_BYTES as u64, self.inner.size);
         let inside = offset.checked_add(length).is_some_and(|end| end <= size);

@@ -60,6 +60,7 @@ impl Shared {
         self.cores.iter().for_each(CoreShared::ring);
     }
 
+    #[inline]
     pub(crate) fn stopping(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
@@ -71,6 +72,7 @@ impl Shared {
         }
     }
 
+    #[inline]
     pub(crate) fn all_ended(&self) -> bool {
         self.running.load(Ordering::Acquire) == 0
     }
@@ -98,11 +100,13 @@ impl CoreShared {
     }
 
     /// The owner says that it is about to look at its rings a last time before it parks.
+    #[inline]
     pub(crate) fn announce_parking(&self) {
         self.parked.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
+    #[inline]
     pub(crate) fn announce_awake(&self) {
         self.parked.store(false, Ordering::Relaxed);
     }

@@ -139,6 +139,7 @@ struct Call {
 }
 
 impl Call {
+    #[inline]
     fn leave(&self, state: u8) {
         if self.state.swap(state, Ordering::SeqCst) == READY {
             self.readiness.ready.fetch_sub(1, Ordering::SeqCst);

@@ -13,7 +13,7 @@ use daos_xstream::{
     Address, Bug, Env, Media,
     rpc::{Endpoint, EndpointConfig},
 };
-use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation, seeds_of};
+use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
 use uuid::Uuid;
 
 use crate::common::seeds;
@@ -274,7 +274,7 @@ fn keeps_its_vote(seed: u64, bug: Option<Bug>) -> bool {
 /// Schedule 23: who forgets his vote could vote again in the same term.
 #[test]
 fn a_vote_outlives_damage_to_the_newest_frame() {
-    assert!(seeds_of(0..6).all(|seed| keeps_its_vote(seed, None)));
+    assert!((0..6).all(|seed| keeps_its_vote(seed, None)));
     assert!((0..6).any(|seed| !keeps_its_vote(seed, Some(Bug::ForgottenVote))), "the check sees nothing");
 }
 

@@ -23,7 +23,7 @@ use daos_xstream::{
     rpc::{Call, Endpoint, EndpointConfig, Opcode, Status},
     timeout,
 };
-use daos_xstream_sim::{Loss, SimEnv, seeds_of};
+use daos_xstream_sim::{Loss, SimEnv};
 use uuid::Uuid;
 
 use crate::{
@@ -220,7 +220,7 @@ fn writes_on(seed: u64, bug: Option<Bug>) -> bool {
 
 #[test]
 fn who_only_writes_is_not_taken_for_dead() {
-    assert!(seeds_of(0..3).all(|seed| writes_on(seed, None)));
+    assert!((0..3).all(|seed| writes_on(seed, None)));
     assert!((0..3).any(|seed| !writes_on(seed, Some(Bug::ForgottenReader))), "the check sees nothing");
 }
 
@@ -355,7 +355,7 @@ fn goes_on_without_a_disk(seed: u64, bug: Option<Bug>) -> bool {
 
 #[test]
 fn nobody_waits_for_a_disk_that_hangs() {
-    assert!(seeds_of(0..4).all(|seed| goes_on_without_a_disk(seed, None)));
+    assert!((0..4).all(|seed| goes_on_without_a_disk(seed, None)));
     assert!(!goes_on_without_a_disk(0, Some(Bug::ForgottenDisk)), "the check sees nothing");
 }
 

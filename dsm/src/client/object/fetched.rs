@@ -46,6 +46,7 @@ pub struct ReadPiece {
 }
 
 impl Fetched {
+    #[inline]
     pub(super) fn new(
         reply: Reply,
         bulk: Option<IoBuffer>,
@@ -134,6 +135,7 @@ fn piece_is_intact(kind: PieceKind, data: &[u8]) -> bool {
 }
 
 /// The data of a record: within `place`, its part of a buffer, or within the reply.
+#[inline]
 fn data_of<'a>(record: &RecordReply<'a>, place: Option<&'a [u8]>) -> FetchedData<'a> {
     let value = match (record.outcome, place) {
         (Outcome::Value { length, .. }, Some(place)) => place.get(..length as usize).unwrap_or_default(),

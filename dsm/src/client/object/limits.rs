@@ -18,6 +18,7 @@ pub(super) fn too_far() -> DsmError {
 }
 
 /// Bytes of an update's body beside the data; an upper bound.
+#[inline]
 pub(super) fn overhead(dkey: &[u8], records: &[UpdateRecord<'_>]) -> usize {
     let per_record = |record: &UpdateRecord<'_>| {
         24 + record.key().len() + 4 * (record.data().len() / CHUNK_BYTES as usize + 2)
@@ -32,6 +33,7 @@ pub(super) fn check_count(records: usize) -> Result<(), DsmError> {
     Ok(())
 }
 
+#[inline]
 pub(super) fn check_keys(dkey: &[u8], records: &[UpdateRecord<'_>]) -> Result<(), DsmError> {
     check_count(records.len())?;
     let longest = records.iter().map(|record| record.key().len()).max().unwrap_or(0).max(dkey.len());
@@ -41,6 +43,7 @@ pub(super) fn check_keys(dkey: &[u8], records: &[UpdateRecord<'_>]) -> Result<()
     Ok(())
 }
 
+#[inline]
 pub(super) fn check_length(bytes: usize) -> Result<(), DsmError> {
     if bytes as u64 > REQUEST_DATA_BYTES_MAX {
         return Err(DsmError::Invalid(format!(

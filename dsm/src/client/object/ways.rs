@@ -68,6 +68,7 @@ pub(super) struct Waiting<'a> {
 }
 
 impl Drop for Waiting<'_> {
+    #[inline]
     fn drop(&mut self) {
         self.ways.change(self.ordinal, |way| {
             way.waiting -= 1;
@@ -78,6 +79,7 @@ impl Drop for Waiting<'_> {
 
 impl Ways {
     /// The peer of a target, if there is a connection.
+    #[inline]
     pub fn peer(&self, ordinal: usize) -> Option<PeerId> {
         self.all.borrow().get(ordinal)?.peer
     }

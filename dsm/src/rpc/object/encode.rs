@@ -79,11 +79,13 @@ pub enum UpdateRecord<'a> {
 
 impl<'a> UpdateRecord<'a> {
     /// The record's key.
+    #[inline]
     pub fn key(&self) -> &'a [u8] {
         self.parts().1
     }
 
     /// The record's data, empty for punches.
+    #[inline]
     pub fn data(&self) -> &'a [u8] {
         match *self {
             Self::Value { value, .. } | Self::Holds { value, .. } => value,
@@ -99,6 +101,7 @@ impl<'a> UpdateRecord<'a> {
         }
     }
 
+    #[inline]
     fn parts(&self) -> (RecordKind, &'a [u8], u64, u64) {
         match *self {
             Self::Value { key, value } => (RecordKind::Value, key, 0, value.len() as u64),
@@ -138,6 +141,7 @@ pub enum ReadRecord<'a> {
 }
 
 /// A read loads whole chunks. So a large write of an array gets chunks of one block, or as small ones as keep its checksums within 2 KiB.
+#[inline]
 fn chunk_bytes_for(object: ObjectId, records: &[UpdateRecord<'_>], is_bulk: bool) -> u32 {
     match records {
         [only] if is_bulk && object.object_type() == ObjectType::Array => {

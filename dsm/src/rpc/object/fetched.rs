@@ -123,6 +123,7 @@ impl FetchedRecord {
         }
     }
 
+    #[inline]
     fn outcome(&self) -> Option<Outcome> {
         let (epoch, length) = (Epoch(self.epoch.get()), self.length.get());
         let outcome = match self.outcome {

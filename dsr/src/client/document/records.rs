@@ -165,7 +165,6 @@ fn is_data(piece: &ReadPiece) -> bool {
 
 impl<E: Env> Document<Container<E>> {
     /// Reads values and records of one dkey; one answer for each, in order. They are of one moment if one request can carry them.
-    #[boxed]
     pub async fn read(
         &self,
         epoch: Epoch,

@@ -29,7 +29,7 @@ use std::{
 
 use daos_dsm::rpc::object::{REQUEST_DATA_BYTES_MAX, anchor_after, last_of_anchor};
 use daos_types::{Epoch, KeyOrder, ObjectId};
-use daos_xstream::{Bug, boxed, sync::Semaphore};
+use daos_xstream::{Bug, sync::Semaphore};
 
 use self::ranges::{Bounds, END, Holder, IN, OUT, before, key_of, position_of, stored};
 use super::{
@@ -101,7 +101,6 @@ impl<'a, T: TargetObjects> Splitting<'a, T> {
     }
 
     /// Reads one value.
-    #[boxed]
     pub async fn get(&self, epoch: Epoch, key: &[u8]) -> Result<Fetched, DsrError> {
         let key = self.key(key)?;
         let read = async |holder| self.bounds_and(holder, epoch, &[&key.stored]).await;
@@ -110,7 +109,6 @@ impl<'a, T: TargetObjects> Splitting<'a, T> {
     }
 
     /// The shard that has a key now, and the form in which that shard stores the key.
-    #[boxed]
     pub async fn locate(&self, key: &[u8]) -> Result<(u32, Vec<u8>), DsrError> {
         let key = self.key(key)?;
         let read = async |holder: Holder| Ok((self.bounds(holder, Epoch::MAX).await?, holder.shard()));
@@ -118,7 +116,6 @@ impl<'a, T: TargetObjects> Splitting<'a, T> {
     }
 
     /// Writes values.
-    #[boxed]
     pub async fn put_all(&self, records: &[Record<'_>]) -> Result<(), DsrError> {
         if let Some(bytes) =
             records.iter().map(|(_, value)| value.len()).find(|bytes| *bytes > VALUE_BYTES_MAX)
@@ -139,7 +136,6 @@ impl<'a, T: TargetObjects> Splitting<'a, T> {
     }
 
     /// Removes keys.
-    #[boxed]
     pub async fn remove(&self, keys: &[&[u8]]) -> Result<(), DsrError> {
         let keys = keys.iter().map(|key| self.key(key)).collect::<Result<Vec<_>, _>>()?;
         let remove = async |holder, lowest, indexes: &[usize]| {
@@ -150,7 +146,6 @@ impl<'a, T: TargetObjects> Splitting<'a, T> {
     }
 
     /// Gives a key the value `new`, if it has `old`. `None` is no value. False if it has not.
-    #[boxed]
     pub async fn swap(&self, key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) -> Result<bool, DsrError> {
         let key = self.key(key)?;
         let (stored, position) = (&key.stored[..], key.position);
@@ -171,7 +166,6 @@ impl<'a, T: TargetObjects> Splitting<'a, T> {
     }
 
     /// Lists keys in the order of their positions. So an anchor stays good, wherever keys move.
-    #[boxed]
     pub async fn list(
         &self,
         epoch: Epoch,
@@ -199,7 +193,6 @@ impl<'a, T: TargetObjects> Splitting<'a, T> {
     }
 
     /// The shards that are in use at `epoch`, in order.
-    #[boxed]
     pub async fn shards(&self, epoch: Epoch) -> Result<Vec<u32>, DsrError> {
         let heirs = async |holder: Holder| Ok(self.bounds(holder, epoch).await?.from);
         let mut shards = self.descend(heirs).await?;

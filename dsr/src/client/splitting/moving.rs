@@ -13,7 +13,7 @@
 
 use daos_dsm::rpc::object::last_of_anchor;
 use daos_types::Epoch;
-use daos_xstream::{boxed, rpc::Status};
+use daos_xstream::rpc::Status;
 
 use super::{
     Key, Splitting,
@@ -228,7 +228,6 @@ impl<T: TargetObjects> Splitting<'_, T> {
     }
 
     /// Removes all keys. Each shard keeps its bounds, and is punched before its heirs: no key moves from behind to where that is over.
-    #[boxed]
     pub async fn punch(&self) -> Result<(), DsrError> {
         let punch = async |holder: Holder| loop {
             let bounds = self.bounds(holder, Epoch::MAX).await?;

@@ -19,7 +19,7 @@ const MIB: u64 = 1 << 20;
 
 /// A scenario passes with some seeds. With the bug planted it fails with one.
 pub fn check_with_canary<B: Copy + std::fmt::Debug>(bug: B, scenario: impl Fn(u64, Option<B>)) {
-    seeds_of(0..2).for_each(|seed| scenario(seed, None));
+    (0..2).for_each(|seed| scenario(seed, None));
     let fails = |seed: &u64| catch_unwind(AssertUnwindSafe(|| scenario(*seed, Some(bug)))).is_err();
     assert!((0..8).any(|seed| fails(&seed)), "nobody notices {bug:?}");
 }

@@ -190,6 +190,7 @@ impl PageCache {
     }
 
     /// Counts more pages, or fewer. Returns whether it has just got too many.
+    #[inline]
     pub(super) fn charge(&self, pages: i64) -> bool {
         self.0.charged.set(self.0.charged.get().wrapping_add_signed(pages));
         pages > 0 && self.is_over()

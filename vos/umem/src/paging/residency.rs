@@ -146,6 +146,7 @@ impl Residency {
         assert!(started.is_ok(), "a heap starts once");
     }
 
+    #[inline]
     pub fn is_resident(&self, page: u64) -> bool {
         self.mode.get() == Mode::Whole || self.with_state(page, |_| ()).is_some()
     }
@@ -236,6 +237,7 @@ impl Residency {
     }
 
     /// Notes that pages before `end` may be in use.
+    #[inline]
     pub fn reach(&self, end: u64) {
         let more = end.saturating_sub(self.end.get());
         self.end.set(self.end.get() + more);
@@ -295,6 +297,7 @@ impl Residency {
         first..first + REGION_PAGES
     }
 
+    #[inline]
     fn charge(&self, pages: i64) {
         self.charged.set(self.charged.get().wrapping_add_signed(pages));
         if self.cache.charge(pages)

@@ -200,6 +200,7 @@ impl LogBuffer {
         bytes
     }
 
+    #[inline]
     fn copy(&mut self, arena: &Arena, bytes: u64) {
         let Self { open, ranges, dirty, .. } = self;
         let end = open.used + TRANSACTION_HEADER_BYTES + bytes as usize;
@@ -242,6 +243,7 @@ impl LogBuffer {
     }
 
     /// How long a change should wait that comes now.
+    #[inline]
     pub fn pause(&self) -> Duration {
         let (used, due) = (self.used(), self.checkpoint_due());
         let for_log = match self.course {
@@ -254,6 +256,7 @@ impl LogBuffer {
     }
 
     /// Ends the open frame, if it has anything, and begins the next. Gives where that begins, and its number.
+    #[inline]
     pub fn close(&mut self) -> (u64, u64) {
         if self.open.transactions > 0 {
             let position = self.open.position + frame_bytes((self.open.used - HEADER_BYTES) as u64);
@@ -310,6 +313,7 @@ impl LogBuffer {
     }
 
     /// Bytes of the log in use, those of the open frame included.
+    #[inline]
     pub fn used(&self) -> u64 {
         let open =
             if self.open.transactions == 0 { 0 } else { (self.open.used as u64).next_multiple_of(BLOCK) };

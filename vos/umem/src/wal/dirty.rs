@@ -29,6 +29,7 @@ impl DirtyPages {
         self.charge(self.held() as i64);
     }
 
+    #[inline]
     fn charge(&self, pages: i64) {
         if let Some(cache) = &self.cache {
             cache.charge_dirty(pages);
@@ -60,6 +61,7 @@ impl DirtyPages {
         }
     }
 
+    #[inline]
     fn insert(&mut self, page: u64) {
         let word = (page / 64) as usize;
         if word >= self.words.len() {
@@ -93,6 +95,7 @@ impl DirtyPages {
     }
 
     /// The first page that is due.
+    #[inline]
     pub fn next_due(&self) -> Option<u64> {
         self.due.last().map(|&(word, bits)| word as u64 * 64 + u64::from(bits.trailing_zeros()))
     }

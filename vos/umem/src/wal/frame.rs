@@ -58,6 +58,7 @@ pub(crate) struct LogIdentity {
 
 impl FrameHeader {
     /// The header of a frame with this payload.
+    #[inline]
     pub fn new(
         identity: &LogIdentity,
         (position, sequence, generation): (u64, u64, u64),
@@ -81,6 +82,7 @@ impl FrameHeader {
     }
 
     /// The header at the beginning of `block`, if it is one of this log, whatever its place.
+    #[inline]
     pub fn parse(identity: &LogIdentity, block: &[u8]) -> Option<Self> {
         let (header, _) = Self::read_from_prefix(block).ok()?;
         let whole = header.magic == MAGIC

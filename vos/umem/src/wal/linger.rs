@@ -26,6 +26,7 @@ pub(crate) struct Linger {
 
 impl Linger {
     /// A frame has been written. `writers` waited at its end, for it or for the next.
+    #[inline]
     pub fn written(&mut self, begun: Time, now: Time, writers: usize) {
         self.expected = (self.skips == 0).then(|| (writers, now + (now.since(begun) / 2).min(WAIT_MAX)));
         self.skips = self.skips.saturating_sub(1);
