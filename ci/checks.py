@@ -16,7 +16,7 @@ import sys
 import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parent.parent
@@ -58,7 +58,7 @@ def step(script: str, lane: Lane, *arguments: str) -> Check:
 
 # Within a lane the longest come first, so that the lanes end together.
 DEFAULT = [
-    Check("tests/", Lane.WAITS, ("scripts/pytest.sh", "--numprocesses=2")),
+    Check("tests/", Lane.WAITS, ("scripts/pytest.sh", "--numprocesses=2", "--durations=0", "-m", "not slow")),
     step("34-copies", Lane.WAITS),
     step("32-python", Lane.WAITS),
     step("39-c-programs", Lane.WAITS),
@@ -70,6 +70,7 @@ DEFAULT = [
     step("30-sim", Lane.COMPUTES, "history"),
 ]
 FULL = [
+    Check("tests/ slow", Lane.WAITS, ("scripts/pytest.sh", "--numprocesses=2", "--durations=0", "-m", "slow")),
     step("41-packages", Lane.WAITS),
     step("37-cluster", Lane.WAITS),
     step("43-guide", Lane.WAITS),
@@ -91,6 +92,25 @@ REAL_TIME = (
 )
 # It takes the memory after two rounds as its baseline. Beside other processes, libfabric's pools fill only later.
 ALONE_TEST = "xstream/ofi/tests/deaths.rs"
+
+
+def without_slow(checks: list[Check]) -> list[Check]:
+    """The same test binaries, which skip the tests of ci/slow.txt."""
+    slow: dict[str, list[str]] = {}
+    for line in (REPOSITORY / "ci/slow.txt").read_text().splitlines():
+        if line and not line.startswith("#"):
+            source, test = line.split()
+            slow.setdefault(source, []).append(test)
+    by_name = {check.name: check for check in checks}
+    for source, tests in slow.items():
+        if source not in by_name:
+            sys.exit(f"checks: ci/slow.txt names {source}, which is no test binary")
+        command = by_name[source].command
+        listed = subprocess.run([*command, "--list"], stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines()
+        if unknown := [test for test in tests if f"{test}: test" not in listed]:
+            sys.exit(f"checks: ci/slow.txt names tests that {source} does not have: {', '.join(unknown)}")
+        by_name[source] = replace(by_name[source], command=(*command, "--exact", *(f"--skip={test}" for test in tests)))
+    return list(by_name.values())
 
 
 def rust_tests() -> list[Check]:
@@ -136,11 +156,14 @@ class Runner:
                 command, cwd=check.folder, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output
             )
             self.running.add(process)
-        passed = process.wait() == 0
+        _, status, usage = os.wait4(process.pid, 0)
+        process.returncode = os.waitstatus_to_exitcode(status)
+        passed = process.returncode == 0
+        times = f"{time.monotonic() - begun:5.0f} s {usage.ru_utime + usage.ru_stime:5.0f} s CPU"
         with self.lock:
             self.running.remove(process)
             self.free_ports.insert(0, ports)
-            print(f"{'ok' if passed else 'FAILED':6} {time.monotonic() - begun:5.0f} s  {check.name}", flush=True)
+            print(f"{'ok' if passed else 'FAILED':6} {times}  {check.name}", flush=True)
             if not passed and not self.interrupted:
                 lines = log.read_text(errors="replace").splitlines()[-LINES_SHOWN:]
                 print(*(f"    {line}" for line in lines), f"    (all of it: {log})", sep="\n", flush=True)
@@ -151,7 +174,9 @@ class Runner:
         with self.lock:
             self.interrupted = True
             for process in self.running:
-                process.terminate()
+                # Not `terminate`, which would reap the process that another thread waits for.
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(process.pid, signal.SIGTERM)
 
 
 def run_all(checks: list[Check]) -> list[str]:
@@ -177,12 +202,14 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     extent = parser.add_mutually_exclusive_group()
     extent.add_argument("--quick", action="store_true", help="only the Rust tests")
-    extent.add_argument("--full", action="store_true", help="also the long checks")
+    extent.add_argument("--full", action="store_true", help="also all seeds, and the long checks")
     parser.add_argument("names", nargs="*", help="only the checks whose name contains one of these")
     options = parser.parse_args()
 
     steps = [] if options.quick else FULL + DEFAULT if options.full else DEFAULT
-    checks = [*steps, *rust_tests(), DOCUMENTATION]
+    if options.full:
+        os.environ["DAOS_ALL_SEEDS"] = "1"
+    checks = [*steps, *(rust_tests() if options.full else without_slow(rust_tests())), DOCUMENTATION]
     for name in options.names:
         if not any(name in check.name for check in checks):
             parser.error(f"no check is called {name!r}; there are: {', '.join(check.name for check in checks)}")

@@ -2,8 +2,8 @@
 # Installs what is missing, builds, and runs the tests: scripts/test.sh [--quick | --full] [NAME ...]
 #
 #   --quick   only format, lints and the Rust tests
-#   --full    also the long checks: soak, chaos, packages, the guide, programs on a mount, fuzzing, sanitizers
-#   NAME      only the checks whose name contains it, such as sim, python or dsm/tests
+#   --full    also all seeds and the long checks: soak, chaos, packages, the guide, programs on a mount, fuzzing, sanitizers
+#   NAME      only the checks whose name contains it, such as sim, python or dsm/service
 #
 # It needs root, for mounts, namespaces and other users. docs/dev/testing.md says what is tested.
 set -euo pipefail
@@ -39,7 +39,7 @@ step() {
 step "format" cargo fmt --all --check
 step "layering" ci/layering.sh
 step "lints of Python and shell" ci/lint.sh
-step "clippy" cargo clippy --workspace --all-targets --quiet -- -D warnings
+step "clippy" cargo clippy --workspace --lib --bins --tests --examples --bench '*' --quiet -- -D warnings
 unset DAOS_PROGRAMS
 step "build" scripts/build.sh dev
 DAOS_PROGRAMS=$(scripts/build.sh dev)

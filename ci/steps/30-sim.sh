@@ -2,11 +2,14 @@
 # Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | mounts | history | more | canaries]  (all if left out)
 #
 # Seeds 0 to 200 must break no rule, nor 200 seeds with several engines, nor 300 more, nor 100 with mounts, nor 24 with undo and mirrors.
+# Without DAOS_ALL_SEEDS, which scripts/test.sh --full sets, only the first ones run.
 # The same seed must give the same hash twice. Planted bugs must be found.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 programs=$(scripts/build.sh dev)
 sim() { "$programs/sim" "$@"; }
+# FEW ALL
+extent() { if [ -n "${DAOS_ALL_SEEDS:-}" ]; then echo "$2"; else echo "$1"; fi; }
 # `sim` asks this of a hundred seeds, which miss the rarest faults now and then. Here it is asked of several runs together.
 check_every_fault() {
     awk '{ print }
@@ -26,13 +29,13 @@ check_every_fault() {
 for part in ${1:-engine cluster mounts history more canaries}; do
     case $part in
     engine)
-        sim --first 0 --seeds 201
-        sim --seeds 20 --twice
+        sim --first 0 --seeds "$(extent 30 201)"
+        sim --seeds "$(extent 4 20)" --twice
         ;;
     cluster)
         # In parts: some 20 MB of a run with several engines are given back only when the program ends.
-        for first in 0 100; do sim --cluster --first "$first" --seeds 100; done
-        sim --cluster --first 0 --seeds 5 --twice
+        for first in $(extent 0 "0 100"); do sim --cluster --first "$first" --seeds "$(extent 16 100)"; done
+        sim --cluster --first 0 --seeds "$(extent 2 5)" --twice
         # A primary thaws, and scrubs rows that the next one has released.
         for seed in 1968 2529; do sim --cluster --seed "$seed"; done
         # A term begins while its pool is being destroyed.
@@ -43,13 +46,13 @@ for part in ${1:-engine cluster mounts history more canaries}; do
         sim --cluster --seed 16075
         ;;
     mounts)
-        sim --mounts --seeds 100
-        sim --mounts --seeds 4 --twice
+        sim --mounts --seeds "$(extent 12 100)"
+        sim --mounts --seeds "$(extent 1 4)" --twice
         sim --mounts --seeds 300 --canary
         ;;
     history)
-        sim --history --seeds 24
-        sim --history --seeds 2 --twice
+        sim --history --seeds "$(extent 4 24)"
+        sim --history --seeds "$(extent 1 2)" --twice
         sim --history --seeds 100 --canary
         ;;
     more) for first in 200 275 350 425; do sim --cluster --first "$first" --seeds 75; done | check_every_fault ;;
