@@ -4,33 +4,29 @@ import pytest
 from cluster import programs
 from images.run import FOLDER, check, images
 
-each_image = pytest.mark.parametrize("image", images(), ids=lambda image: image.name.removesuffix(".tar.xz"))
+SCENARIOS = {
+    "4756812-one-engine": ["upgrade", "crashes", "resize", "canary"],
+    "4756812-five-engines": ["upgrade", "crashes", "resize", "moves"],
+    "e1db693-five-engines": ["upgrade", "crashes"],
+    "b1f01b69-one-engine": ["upgrade", "crashes"],
+    "b1f01b69-drives": ["upgrade", "crashes"],
+    "b1f01b69-five-engines": ["upgrade", "crashes"],
+}
+# One for each release. All others are slow.
+QUICK = [("4756812-one-engine", "upgrade"), ("b1f01b69-one-engine", "upgrade")]
 
 
-def test_no_image_is_missing():
-    assert {"4756812-one-engine.tar.xz", "4756812-five-engines.tar.xz", "e1db693-five-engines.tar.xz"} <= {
-        image.name for image in images()
-    }
+def test_each_image_is_there_and_has_scenarios():
+    assert {image.name.removesuffix(".tar.xz") for image in images()} == set(SCENARIOS)
 
 
-@each_image
-def test_an_image_holds_what_it_held_and_takes_more(image):
-    check(image, "upgrade", programs())
-
-
-@each_image
-def test_crashes_during_the_first_start_lose_nothing(image):
-    check(image, "crashes", programs())
-
-
-@pytest.mark.parametrize("name", ["4756812-one-engine", "4756812-five-engines"])
-def test_a_pool_of_the_release_grows(name: str) -> None:
-    check(FOLDER / f"{name}.tar.xz", "resize", programs())
-
-
-def test_replicas_of_the_release_move_between_engines():
-    check(FOLDER / "4756812-five-engines.tar.xz", "moves", programs())
-
-
-def test_the_comparison_notices_differences_and_damage():
-    check(FOLDER / "4756812-one-engine.tar.xz", "canary", programs())
+@pytest.mark.parametrize(
+    ("image", "scenario"),
+    [
+        pytest.param(image, scenario, marks=() if (image, scenario) in QUICK else pytest.mark.slow)
+        for image, scenarios in SCENARIOS.items()
+        for scenario in scenarios
+    ],
+)
+def test_an_image_holds_what_it_held_and_takes_more(image, scenario):
+    check(FOLDER / f"{image}.tar.xz", scenario, programs())

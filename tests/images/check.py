@@ -17,6 +17,7 @@ from typing import Any
 import daos
 from cluster import TIMEOUT_SECONDS, wait_until
 
+from images import backups
 from images.compare import assert_holds, differences
 from images.engines import ABSENT_RANK, DRAINED_RANK, MANIFEST, ROOT, Engines
 from images.manifest import POOL, PRESENT, SECTOR_BYTES, Manifest, content
@@ -25,18 +26,28 @@ from images.writer import Writer, create_container, writing, writing_files
 MIB = 1 << 20
 # The files that a start writes to: the system's metadata, a single engine's targets, and replicas once they have moved to their vpools.
 METADATA, TARGETS, REPLICAS = "*/system/*", "*/pools/*/*/*", "*/vpools/*/*/*"
+DRIVES = "drive-*/daos.drive"
 
 
 def upgrade(engines: Engines, manifest: Manifest) -> None:
     """The image opens without a command by hand, holds all that it held, takes more, and keeps that over a crash."""
-    assert max(engines.store_formats()) == manifest["store_format"]
+    assert max(engines.store_formats(manifest.get("moving_vpools", [])), default=0) == manifest["store_format"]
     start(engines)
     assert_holds(engines, manifest)
     if manifest["engines"] > 1:
         check_degraded_system(engines)
         check_keys(engines)
-        engines.start(ABSENT_RANK)
+        if "moving_vpools" in manifest:
+            finish_moves(engines, manifest)
+        else:
+            engines.start(ABSENT_RANK)
         engines.wait_for_redundancy()
+    if "drives" in manifest:
+        assert engines.drives_in_use() == manifest["drives"]
+    if "streams" in manifest:
+        backups.receive_streams(engines, manifest)
+    if "mirror_round" in manifest:
+        backups.finish_mirror(engines, manifest)
     write_on(engines, manifest)
     check_quota(engines)
     if manifest["engines"] > 1:
@@ -47,7 +58,7 @@ def upgrade(engines: Engines, manifest: Manifest) -> None:
     assert_holds(engines, manifest)
     engines.kill()
     if manifest["engines"] > 1:
-        assert max(engines.store_formats()) >= 4, "new regions raise the format"
+        assert max(engines.store_formats(manifest.get("moving_vpools", []))) >= 4, "new regions raise the format"
     else:
         for target in engines.folder.glob("0/pools/*/[0-9]*"):
             assert engines.ddb(target, "verify")["sound"]
@@ -83,7 +94,11 @@ def moves(engines: Engines, manifest: Manifest) -> None:
 def crashes(engines: Engines, manifest: Manifest) -> None:
     """The first start is killed at several seeded writes. Nothing is lost."""
     numbers = random.Random(manifest["seeds_used"])
-    patterns = [TARGETS] * 4 if manifest["engines"] == 1 else [METADATA, REPLICAS, REPLICAS, REPLICAS]
+    patterns = (
+        [DRIVES if "drives" in manifest else TARGETS] * 4
+        if manifest["engines"] == 1
+        else [METADATA, REPLICAS, REPLICAS, REPLICAS]
+    )
     seen = [kill_at_write(engines, pattern, numbers.randint(1, 1 + 2 * crash)) for crash, pattern in enumerate(patterns)]
     print("killed after so many writes:", *zip(patterns, seen, strict=True))
     assert all(seen), "a start was killed before it had written"
@@ -168,6 +183,16 @@ def start(engines: Engines, absent: int = ABSENT_RANK) -> None:
         engines.wait_for_failover(absent)
 
 
+def finish_moves(engines: Engines, manifest: Manifest) -> None:
+    """The paused drain is where it was. It ends once the absent engine is back, and rebuilds are resumed."""
+    wait_until("the same vpools are moving", lambda: engines.moving_vpools() == manifest["moving_vpools"])
+    engines.start(ABSENT_RANK)
+    wait_until("it has joined", lambda: engines.json("dmg", "system", "query")["members"][ABSENT_RANK]["state"] == "joined")
+    engines.run("dmg", "pool", "rebuild", "start", POOL)
+    engines.wait_for_vpools("all have moved", lambda vpool: vpool["state"] == "healthy" and DRAINED_RANK not in vpool["replicas"])
+    assert {vpool["rd_fac"] for vpool in engines.vpools()} == {1, 2}
+
+
 def write_on(engines: Engines, manifest: Manifest) -> None:
     """Changes old data of each kind, and adds new data."""
     with writing(engines, manifest, "timed") as writer:
@@ -184,6 +209,19 @@ def write_on(engines: Engines, manifest: Manifest) -> None:
         files.rename("many/3", "empty folder/moved")
         files.unlink("many/4")
         files.set_attributes("docs/notes", 0o640, {"user.large": 100})
+        if "linked" in files.tree:
+            files.link("linked", "third name")
+            files.write("docs/second name", 5000, 30_000)
+            files.unlink("many/2")
+    if "spread" in manifest["containers"]:
+        with writing_files(engines, manifest, "spread") as files:
+            files.write("crowd/upgraded", 0, 10)
+            files.rename("crowd/1", "crowd/renamed")
+            files.unlink("crowd/late 1")
+    for label in sorted({"paged", "level"} & set(manifest["containers"])):
+        with writing(engines, manifest, label) as writer:
+            for oid in writer.state["kvs"]:
+                writer.put(writer.container.kv(oid), {str(number): 3000 for number in range(0, 5000, 250)})
     if "dynamic" in manifest["containers"]:
         with writing(engines, manifest, "dynamic") as writer:
             kv = writer.container.kv(1, oclass="DYN_SX")
@@ -330,6 +368,6 @@ SCENARIOS: dict[str, Callable[[Engines, Manifest], None]] = {
 if __name__ == "__main__":
     stored: Manifest = json.loads(MANIFEST.read_text())
     image = Engines(stored["engines"])
-    if sys.argv[1] in ("crashes", "resize"):
+    if sys.argv[1] in ("crashes", "resize") or "paged" in stored["containers"]:
         image.give_least_memory()
     SCENARIOS[sys.argv[1]](image, stored)

@@ -87,6 +87,12 @@ def _tree(place: str, root: Path, tree: dict[str, Entry]) -> Iterator[str]:
     yield from _names(f"{place}: files", paths, set(tree))
     for path in sorted(paths & set(tree)):
         yield from _entry(f"{place}: {path}", root / path, tree[path])
+        if group := tree[path].get("link_group"):
+            names = {name for name, entry in tree.items() if entry.get("link_group") == group}
+            yield from _response(f"{place}: {path} link count", (root / path).stat().st_nlink, len(names))
+            yield from _names(
+                f"{place}: {path} links", {name for name in names & paths if (root / name).samefile(root / path)}, names
+            )
 
 
 def _entry(place: str, path: Path, entry: Entry) -> Iterator[str]:
@@ -99,8 +105,10 @@ def _entry(place: str, path: Path, entry: Entry) -> Iterator[str]:
         yield from _values(
             f"{place} xattrs", {name: os.getxattr(path, name) for name in os.listxattr(path)}, entry.get("xattrs", {})
         )
-    yield from _response(place, found, {name: value for name, value in entry.items() if name not in ("extents", "xattrs")})
-    if found["type"] == entry["type"] == "file":
+    yield from _response(
+        place, found, {name: value for name, value in entry.items() if name not in ("extents", "xattrs", "link_group")}
+    )
+    if found["type"] == entry["type"] == "file" and entry["size"] > 0:
         with open(path, "rb") as file:
 
             def read(offset: int, length: int) -> bytes:

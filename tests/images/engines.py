@@ -5,7 +5,7 @@ import os
 import re
 import signal
 import subprocess
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -23,19 +23,19 @@ ABSENT_RANK = 1
 
 
 class Engines(System):
-    """A development engine, or the engines that scripts/cluster.sh has configured."""
+    """A development engine, or the engines that have server files."""
 
     def __init__(self, count: int) -> None:
         super().__init__(ROOT / "engines")
         self.ranks = range(count)
         self.budget: list[str] = []
+        self.folder.mkdir(exist_ok=True)
 
     def give_least_memory(self) -> None:
         """Later starts have the least memory budget that an engine accepts."""
         self.budget = ["--memory", "8MiB"]
         for file in self.folder.glob("*.yml"):
             file.write_text(re.sub(r"scm_size: \d+", "scm_size: 0", file.read_text()))
-        self.folder.mkdir(exist_ok=True)
 
     @property
     def environment(self) -> dict[str, str]:
@@ -50,7 +50,8 @@ class Engines(System):
         """Starts engines, and does not wait for them."""
         for rank in ranks:
             development = ["--dev", "--targets", "2", "--size", "2GiB", *self.budget]
-            arguments = ["--config", f"{self.folder}/{rank}.yml"] if len(self.ranks) > 1 else development
+            file = self.folder / f"{rank}.yml"
+            arguments = ["--config", str(file)] if file.exists() else development
             with open(self.folder / f"{rank}.log", "ab") as log:
                 command = ["daos_engine", *arguments]
                 process = subprocess.Popen(command, env=self.environment, stdout=log, stderr=log, start_new_session=True)
@@ -104,13 +105,29 @@ class Engines(System):
         self.wait_for_vpools(f"others serve for engine {rank}", lambda vpool: vpool["primary"] not in (rank, None))
         self.wait_for_pool()
 
+    def moving_vpools(self) -> list[int]:
+        """The vpools that have a replica on the drained engine, and one to replace it that is not in sync yet."""
+        return [
+            vpool["ordinal"]
+            for vpool in self.vpools()
+            if DRAINED_RANK in vpool["in_sync"]
+            and len(vpool["replicas"]) > vpool["rd_fac"] + 1
+            and set(vpool["replicas"]) - set(vpool["in_sync"])
+        ]
+
+    def drives_in_use(self) -> dict[str, list[str]]:
+        """The roles of each sound drive that holds something, by its UUID."""
+        drives = self.json("dmg", "storage", "query", "list-devices")["drives"]
+        used = (drive for drive in drives if drive["state"] == "normal" and drive["free_bytes"] < drive["total_bytes"])
+        return {drive["uuid"]: [role for role, has in drive["roles"].items() if has] for drive in used}
+
     def stores(self) -> list[Path]:
         """The folders of the stopped engines' own targets, and of the replicas in pools with a table."""
         return [path for kind in ("pools", "vpools") for path in self.folder.glob(f"*/{kind}/*/[0-9]*") if path.is_dir()]
 
-    def store_formats(self) -> set[int]:
-        """The versions of the store's format in those folders."""
-        return {self.ddb(target, "superblock")["pool_version"] for target in self.stores()}
+    def store_formats(self, moving: Collection[int] = ()) -> set[int]:
+        """The versions of the store's format in those folders. Vpools that are `moving` have incomplete ones."""
+        return {self.ddb(target, "superblock")["pool_version"] for target in self.stores() if int(target.name) not in moving}
 
     def ddb(self, target: Path, command: str) -> Any:
         return json.loads(self.run("ddb", "-j", target, command).stdout)

@@ -2,11 +2,15 @@
 
 import json
 import os
+import signal
+import subprocess
 import sys
+import time
 
 import daos
 from cluster import Cluster, wait_until
 
+from images import backups
 from images.compare import assert_holds
 from images.engines import ABSENT_RANK, DRAINED_RANK, MANIFEST, ROOT, Engines
 from images.manifest import POOL, Manifest
@@ -79,7 +83,13 @@ def store_tree(engines: Engines, manifest: Manifest) -> None:
         files.set_attributes("docs/notes", 0o4750, {"user.empty": 0, "user.small": 12, "user.large": 9000})
         files.set_attributes("large", 0o600, {})
         files.set_attributes("docs", 0o3775, {"user.folder": 30})
+        files.write("linked", 0, 20 * KIB)
+        files.link("linked", "docs/second name")
+        files.link("linked", "docs/removed name")
         files.writer.snapshot("first")
+        files.unlink("docs/removed name")
+        files.link("many/2", "docs/deep/linked later")
+        files.write("docs/second name", 100, 50)
         files.write("large", MIB - 100, 300 * KIB)
         files.rename("many/5", "docs/deep/moved")
         files.unlink("many/19")
@@ -98,6 +108,70 @@ def store_dynamic(engines: Engines, manifest: Manifest) -> None:
             writer.write(array, offset, 10_000)
         for oid in (kv.id, array.id):
             assert len(engines.json("daos", "object", "query", POOL, "dynamic", oid)["parts"]) > 1, f"{oid} has not split"
+
+
+def store_spread_folder(engines: Engines, manifest: Manifest) -> None:
+    """A folder with names in its own document and in its parts."""
+
+    def documents() -> int:
+        return sum(
+            found["type"].lower() == "document" for found in engines.json("daos", "object", "list", POOL, "spread")["objects"]
+        )
+
+    create_container(engines, manifest, "spread", "--type", "POSIX")
+    with writing_files(engines, manifest, "spread") as files:
+        files.mkdir("crowd")
+        files.write("crowd/early", 0, 100)
+        # An empty file is no object, so each further document is a part of the folder.
+        before, count = documents(), 0
+        while count % 64 or documents() == before:
+            assert count < 10_000, "the folder does not spread"
+            files.touch(f"crowd/{count}")
+            count += 1
+        assert count >= 4096 and documents() > before + 1
+        # The parts stay, and comparisons get quick.
+        for number in range(100, count):
+            files.unlink(f"crowd/{number}")
+        for number in range(40):
+            files.write(f"crowd/late {number}", 0, 10 * number)
+        files.link("crowd/early", "crowd/late name")
+        assert documents() > before + 1
+
+
+def store_beyond_memory(engines: Engines, manifest: Manifest) -> None:
+    """More small values on one target than its memory and the first file of its heap hold."""
+    create_container(engines, manifest, "paged")
+    with writing(engines, manifest, "paged") as writer:
+        # Few different values keep the image small.
+        kv, values = writer.container.kv(1, oclass="S1"), [writer.new_value(3900) for _ in range(7)]
+        for first in range(0, 4000, 50):
+            writer.put_values(kv, {str(number): values[number % len(values)] for number in range(first, first + 50)})
+
+
+def store_level(engines: Engines, manifest: Manifest) -> None:
+    create_container(engines, manifest, "level", "--properties", "rd_fac:2")
+    with writing(engines, manifest, "level") as writer:
+        store_objects(writer)
+    assert {vpool["rd_fac"] for vpool in engines.vpools()} == {1, 2}
+
+
+def begin_drain(engines: Engines) -> None:
+    """Starts a drain, kills an engine while a replica is on its way there, and pauses all moves."""
+    # Zeros take time to move, and no room in the image.
+    oid = engines.json("daos", "object", "new", POOL, "scheduled", "--type", "array", "--oclass", "SX")["oid"]
+    engines.run("sh", "-c", f"head -c 160M /dev/zero | daos array write {POOL} scheduled {oid}")
+    engines.wait_for_vpools("no vpool moves", lambda vpool: vpool["state"] == "healthy")
+    replicas = f"{ABSENT_RANK}/vpools/*/*/"
+    before, pid = set(engines.folder.glob(replicas)), engines.pids()[ABSENT_RANK]
+    # A replica can move before a command returns, so the folder is watched.
+    with subprocess.Popen(["dmg", "system", "drain", "--no-wait", str(DRAINED_RANK)], env=engines.environment):
+        deadline = time.monotonic() + 30
+        while set(engines.folder.glob(replicas)) <= before:
+            assert time.monotonic() < deadline, "no replica is on its way"
+            time.sleep(0.002)
+        os.kill(pid, signal.SIGSTOP)
+        engines.kill(ABSENT_RANK)
+    wait_until("moves are paused", lambda: engines.run("dmg", "pool", "rebuild", "stop", POOL, check=False).returncode == 0)
 
 
 def store_settings(engines: Engines, manifest: Manifest) -> None:
@@ -139,19 +213,55 @@ def record(engines: Engines, manifest: Manifest, *command: str) -> None:
     manifest["answers"].append({"command": list(command), "response": engines.json(*command)})
 
 
+def stop_cleanly(engines: Engines) -> None:
+    """Moves the data so far from the logs of a single engine to their checkpoints."""
+    engines.run("dmg", "system", "stop")
+    os.waitpid(engines.pids()[0], 0)
+
+
 def make_one_engine(engines: Engines, manifest: Manifest) -> None:
+    engines.give_least_memory()
     engines.start(0)
     wait_until("the engine serves", lambda: engines.run("dmg", "pool", "list", check=False).returncode == 0)
     engines.run("dmg", "pool", "create", "--size", "256MiB", POOL)
     store_timed(engines, manifest)
     store_tree(engines, manifest)
-    # A clean stop moves the data so far from the log to the checkpoint.
-    engines.run("dmg", "system", "stop")
-    os.waitpid(engines.pids()[0], 0)
+    store_beyond_memory(engines, manifest)
+    store_spread_folder(engines, manifest)
+    stop_cleanly(engines)
+    [grown] = (heap.parent for heap in engines.folder.glob("0/pools/*/*/heap.1"))
+    assert engines.ddb(grown, "superblock")["format_version"] == 2
     engines.start(0)
     engines.wait_for_pool()
-    for store in (store_transactional, store_dynamic, store_settings):
+    for store in (store_transactional, store_dynamic, store_settings, backups.store_streams, backups.store_mirror):
         store(engines, manifest)
+    assert_holds(engines, manifest)
+    caches = engines.json("dmg", "storage", "query", "usage")["caches"]
+    assert 0 < sum(cache["resident_bytes"] for cache in caches) < 12 * MIB, f"the heaps are not paged: {caches}"
+
+
+def make_drives(engines: Engines, manifest: Manifest) -> None:
+    roles = [["data"], ["data"], ["meta"], ["wal"]]
+    tiers = "".join(
+        f"  - {{class: file, bdev_list: [{engines.folder}/drive-{number}], bdev_size: 1, bdev_roles: [{role}]}}\n"
+        for number, [role] in enumerate(roles)
+    )
+    ram = f"  - {{class: ram, scm_mount: {engines.client_folder}, scm_size: 1}}\n"
+    (engines.folder / "0.yml").write_text(f"engines:\n- targets: 2\n  storage:\n{ram}{tiers}")
+    engines.start(0)
+    wait_until("the engine answers", lambda: engines.run("dmg", "system", "query", check=False).returncode == 0)
+    engines.run("dmg", "storage", "format")
+    engines.run("dmg", "pool", "create", "--size", "256MiB", POOL)
+    store_timed(engines, manifest)
+    store_tree(engines, manifest)
+    stop_cleanly(engines)
+    engines.start(0)
+    engines.wait_for_pool()
+    store_transactional(engines, manifest)
+    store_settings(engines, manifest)
+    manifest["drives"] = engines.drives_in_use()
+    assert sorted(manifest["drives"].values()) == roles and not engines.stores(), manifest["drives"]
+    assert_holds(engines, manifest)
 
 
 def make_five_engines(engines: Engines, manifest: Manifest) -> None:
@@ -164,11 +274,10 @@ def make_five_engines(engines: Engines, manifest: Manifest) -> None:
     create_container(engines, manifest, "grown", "--type", "POSIX", "--file-oclass", "EC_2P1GX")
     with writing_files(engines, manifest, "grown") as files:
         files.write("after growth", 0, 6 * MIB)
-    for store in (store_settings, store_keys):
+    for store in (store_level, store_settings, store_keys):
         store(engines, manifest)
-    engines.run("dmg", "system", "drain", DRAINED_RANK)
     engines.wait_for_redundancy()
-    engines.kill(ABSENT_RANK)
+    begin_drain(engines)
     engines.wait_for_failover(ABSENT_RANK)
     # The absent engine's own storage lacks these changes.
     with writing_files(engines, manifest, "grown") as files:
@@ -176,6 +285,9 @@ def make_five_engines(engines: Engines, manifest: Manifest) -> None:
         files.write("after growth", 512 * KIB, 2 * MIB)
     with writing(engines, manifest, "timed") as writer:
         writer.put(writer.container.kv(1), {f"after a failover {number}": 50 for number in range(30)})
+    assert_holds(engines, manifest)
+    manifest["moving_vpools"] = engines.moving_vpools()
+    assert manifest["moving_vpools"], "the moves have ended too soon; make the image again"
 
 
 def kill_within_transaction(engines: Engines, manifest: Manifest) -> None:
@@ -189,19 +301,20 @@ def kill_within_transaction(engines: Engines, manifest: Manifest) -> None:
     container.array(4).write(0, b"never committed" * 10_000, epoch=epoch)
     container.flush(epoch)
     engines.kill()
-    manifest["store_format"] = max(engines.store_formats())
+    manifest["store_format"] = max(engines.store_formats(manifest.get("moving_vpools", [])), default=0)
     MANIFEST.write_text(json.dumps(manifest))
     # The open container must not try to reach the dead engines.
     os._exit(0)
 
 
-def main(count: int) -> None:
+def main(kind: str) -> None:
+    count, make = {"one-engine": (1, make_one_engine), "drives": (1, make_drives), "five-engines": (5, make_five_engines)}[kind]
     engines = Engines(count)
     manifest: Manifest = {"engines": count, "store_format": 0, "seeds_used": 0, "containers": {}, "answers": []}
-    {1: make_one_engine, 5: make_five_engines}[count](engines, manifest)
-    assert_holds(engines, manifest)
+    make(engines, manifest)
+    assert engines.pool()["is_one_space"]
     kill_within_transaction(engines, manifest)
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]))
+    main(sys.argv[1])

@@ -30,6 +30,8 @@ class Entry(TypedDict):
     atime_ns: NotRequired[int]
     mtime_ns: NotRequired[int]
     xattrs: NotRequired[dict[str, Value]]
+    # The entries with one number are hard links to one file.
+    link_group: NotRequired[int]
 
 
 class State(TypedDict):
@@ -55,11 +57,19 @@ class Answer(TypedDict):
 
 class Manifest(TypedDict):
     engines: int
-    # The highest version of the store's format among the targets.
+    # The highest version of the store's format among the targets. It is 0 on drives, which `ddb` cannot read.
     store_format: int
     seeds_used: int
     containers: dict[str, Container]
     answers: list[Answer]
+    # The snapshots of `home` that the image has as files NAME.stream. Each stream is based on the one before.
+    streams: NotRequired[list[str]]
+    # The epoch of `source` that a mirror was sending when it was killed.
+    mirror_round: NotRequired[int]
+    # The vpools of which a replica was on its way from the drained engine to another one.
+    moving_vpools: NotRequired[list[int]]
+    # The roles of each drive, by its UUID.
+    drives: NotRequired[dict[str, list[str]]]
 
 
 def content(seed: int, length: int) -> bytes:

@@ -25,12 +25,15 @@ def images() -> list[Path]:
     return sorted(FOLDER.glob("*.tar.xz"))
 
 
-def make(image: Path, engines: int, programs_folder: Path) -> None:
+def make(image: Path, kind: str, programs_folder: Path) -> None:
     """Stores data with these programs, and packs the folders of the killed engines."""
     if image.exists():
         raise FileExistsError(f"{image} exists, and an image is never made again; choose another name")
     with tempfile.TemporaryDirectory(prefix="daos-image-") as scratch:
-        _run_isolated(Path(scratch), programs_folder, "images.make", str(engines))
+        _run_isolated(Path(scratch), programs_folder, "images.make", kind)
+        # tar looks for zeros only in files that have holes, and drives are allocated in full.
+        for drive in Path(scratch).glob("engines/*/daos.drive"):
+            subprocess.run(["fallocate", "--dig-holes", drive], check=True)
         pack = ["tar", "--create", "--sparse", "--hole-detection=raw", "--sort=name", "--numeric-owner", "-I", "xz -9"]
         subprocess.run([*pack, *(f"--exclude={name}" for name in LEFT_OUT), "-f", image.resolve(), "."], cwd=scratch, check=True)
 
@@ -63,12 +66,12 @@ def main() -> None:
     commands = parser.add_subparsers(dest="command", required=True)
     making, checking = commands.add_parser("make"), commands.add_parser("check")
     making.add_argument("image", type=Path)
-    making.add_argument("--engines", type=int, choices=[1, 5], required=True)
+    making.add_argument("kind", choices=["one-engine", "drives", "five-engines"])
     checking.add_argument("image", type=Path)
     checking.add_argument("scenario", choices=["upgrade", "moves", "crashes", "resize", "canary"])
     arguments = parser.parse_args()
     if arguments.command == "make":
-        make(arguments.image, arguments.engines, arguments.programs)
+        make(arguments.image, arguments.kind, arguments.programs)
     else:
         check(arguments.image, arguments.scenario, arguments.programs)
 

@@ -26,7 +26,9 @@ class Writer:
         return (self.manifest["seeds_used"], length)
 
     def put(self, kv: daos.Kv, lengths: dict[str, int]) -> None:
-        values = {key: self.new_value(length) for key, length in lengths.items()}
+        self.put_values(kv, {key: self.new_value(length) for key, length in lengths.items()})
+
+    def put_values(self, kv: daos.Kv, values: dict[str, Value]) -> None:
         kv.update({key: content(*value) for key, value in values.items()})
         self.state["kvs"].setdefault(kv.id, {}).update(values)
 
@@ -73,6 +75,11 @@ class TreeWriter:
         self.writer = writer
         self.root = root
         self.tree = writer.state["tree"]
+        # The names of one file share one entry, which JSON has made several.
+        shared: dict[int, Entry] = {}
+        for path, entry in self.tree.items():
+            if "link_group" in entry:
+                self.tree[path] = shared.setdefault(entry["link_group"], entry)
 
     def mkdir(self, path: str) -> None:
         (self.root / path).mkdir()
@@ -82,11 +89,19 @@ class TreeWriter:
         (self.root / path).symlink_to(target)
         self._add(path, {"type": "link", "target": target})
 
+    def touch(self, path: str) -> None:
+        (self.root / path).touch(exist_ok=False)
+        self._add(path, {"type": "file", "size": 0, "extents": []})
+
+    def link(self, path: str, new_path: str) -> None:
+        (self.root / new_path).hardlink_to(self.root / path)
+        self.tree[path].setdefault("link_group", self.writer.new_value(0)[0])
+        self._add(new_path, self.tree[path])
+
     def write(self, path: str, offset: int, length: int) -> None:
         """Writes into a file, and makes it first if it is missing."""
         if path not in self.tree:
-            (self.root / path).touch()
-            self._add(path, {"type": "file", "size": 0, "extents": []})
+            self.touch(path)
         entry, value = self.tree[path], self.writer.new_value(length)
         with open(self.root / path, "r+b") as file:
             file.seek(offset)
