@@ -184,8 +184,9 @@ def start(engines: Engines, absent: int = ABSENT_RANK) -> None:
 
 
 def finish_moves(engines: Engines, manifest: Manifest) -> None:
-    """The paused drain is where it was. It ends once the absent engine is back, and rebuilds are resumed."""
-    wait_until("the same vpools are moving", lambda: engines.moving_vpools() == manifest["moving_vpools"])
+    """The paused drain is still under way. It ends once the absent engine is back, and rebuilds are resumed."""
+    # After the crash, secondaries on the drained engine are out of sync. Their vpools no longer count as moving.
+    wait_until("moves are still under way", lambda: set(engines.moving_vpools()) & set(manifest["moving_vpools"]))
     engines.start(ABSENT_RANK)
     wait_until("it has joined", lambda: engines.json("dmg", "system", "query")["members"][ABSENT_RANK]["state"] == "joined")
     engines.run("dmg", "pool", "rebuild", "start", POOL)
