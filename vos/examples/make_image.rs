@@ -1,5 +1,5 @@
 //! Writes images of the present media format for `tests/store/golden.rs`: for each kind of media, with and without a far tier.
-//! Run it once per format:
+//! One more has one space and a heap of two files. Run it once per format:
 //!
 //! ```sh
 //! PMEM_IS_PMEM_FORCE=1 cargo run -p daos-vos --example make_image -- FOLDER
@@ -7,23 +7,28 @@
 
 use std::{fs, path::Path};
 
-use daos_vos::{MediaKind, Pool};
+use daos_types::{Cookie, Epoch, Writer, WriterKind};
+use daos_vos::{Conflict, Error, KeyUpdate, MediaKind, Pool, Update, Value};
+use daos_xstream::Env;
 use daos_xstream_sim::{Config, Loss, Simulation};
+use uuid::Uuid;
 
 #[path = "../tests/store/support/mod.rs"]
 mod support;
-use support::{far_sample, image, sample};
+use support::{driver::crc, far_sample, image, sample};
 
 fn main() {
     let folder = std::env::args().nth(1).expect("a folder to write the images to");
     let folder = Path::new(&folder);
     for has_far_tier in [false, true] {
-        let (version, files) = on_wal(has_far_tier);
+        let (version, files) = on_wal(has_far_tier, false);
         write(&folder.join(format!("format-{version}.image")), &files);
         let pmem = folder.join("pmem");
         write(&folder.join(format!("format-{version}-pmem.image")), &on_pmem(&pmem, has_far_tier));
         fs::remove_file(pmem).expect("it was made");
     }
+    let (version, files) = on_wal(true, true);
+    write(&folder.join(format!("format-{version}.image")), &files);
 }
 
 fn write(path: &Path, files: &[(String, Vec<u8>)]) {
@@ -33,13 +38,16 @@ fn write(path: &Path, files: &[(String, Vec<u8>)]) {
 }
 
 /// The version of the pool's format, and its files.
-fn on_wal(has_far_tier: bool) -> (u64, Vec<(String, Vec<u8>)>) {
+fn on_wal(has_far_tier: bool, is_one_space: bool) -> (u64, Vec<(String, Vec<u8>)>) {
     let simulation = Simulation::new(1, Config::default());
     let node = simulation.add_node(1);
     let made = simulation.block_on(&node, |env| async move {
         let pool = sample::make(&env, "pool").await.expect("a pool");
         if has_far_tier {
             far_sample::add(&pool).await.expect("regions");
+        }
+        if is_one_space {
+            outgrow_first_file(&pool).await.expect("a larger heap");
         }
     });
     made.expect("the run ends");
@@ -51,6 +59,22 @@ fn on_wal(has_far_tier: bool) -> (u64, Vec<(String, Vec<u8>)>) {
         (pool.format_version().expect("a version"), image::read_files(&env, "pool").await)
     });
     files.expect("the run ends")
+}
+
+/// Makes the pool one space, and fills another container with zeros, which an image leaves out. The last value is in the log only.
+async fn outgrow_first_file<E: Env>(pool: &Pool<E>) -> Result<(), Error> {
+    pool.resize(32 << 20).await?;
+    let (uuid, zeros) = (Uuid::from_u128(0x5eed_00ff), vec![0; 32 << 10]);
+    let _ = pool.container_create(uuid)?;
+    let container = pool.container_open(uuid)?;
+    let writer = Writer { cookie: Cookie(1), map_version: 3, kind: WriterKind::Application };
+    for key in 0..140 {
+        pool.checkpoint().await?;
+        let keys = [KeyUpdate { key: &[key], value: Some(Value::Inline(&zeros, crc(&zeros))) }];
+        let _ =
+            container.update(sample::kv(), Epoch(1), writer, Conflict::Refuse, &Update::KeyValue(&keys))?;
+    }
+    pool.flush().await.map(drop)
 }
 
 /// The file `blocks`, then the arena as `pmem`.
