@@ -20,7 +20,6 @@ scripts/install.sh fuse3
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
 profile=${QUICKSTART_PROFILE:-release}
 echo "building (the first time takes some minutes)"
-# dfuse is for the next step of the README.
 programs=$(scripts/build.sh "$profile" daos-engine daos-cli daos-bench dfuse --bin={daos_engine,daos,dmg,daos_perf,dfuse})
 PATH="$programs:$PATH"
 
@@ -29,6 +28,7 @@ work=$(mktemp -d "${TMPDIR:-/var/tmp}/daos-quickstart.XXXXXX")
 export DAOS_DIR=$work/engine
 engine=
 cleanup() {
+    if mountpoint -q "$work/mount"; then fusermount3 -uz "$work/mount"; fi
     [ -n "$engine" ] && kill -KILL "$engine" 2>/dev/null && wait "$engine" 2>/dev/null
     rm -rf "$work"
 }
@@ -90,6 +90,18 @@ copy_out=$(elapsed "$from")
 diff -r --no-dereference "$source_tree" "$work/back"
 diff <(shape "$source_tree") <(shape "$work/back")
 echo "every byte, mode, time and symlink is as it was"
+
+echo
+echo "== mount, compare"
+mkdir "$work/mount"
+if [ -w /dev/fuse ]; then
+    dfuse --read-only quickstart/tree "$work/mount"
+    diff -r --no-dereference "$source_tree" "$work/mount/copy"
+    fusermount3 -u "$work/mount"
+    echo "a mount shows the same files"
+else
+    echo "no mount: this user cannot open /dev/fuse"
+fi
 
 echo
 echo "== the same by cp, on the same disk"

@@ -19,7 +19,7 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError, TryLockError,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
-    task::Poll,
+    task::{Context, Poll},
     thread::{self, Thread},
     time::{Duration, Instant},
 };
@@ -175,8 +175,8 @@ impl<S: 'static> Threads<S> {
         let is_there = || answer.is_there.load(Ordering::Acquire);
         loop {
             match shared.try_take() {
-                Some(world) => shared.work_until(&world.0, None, is_there),
-                None => shared.wait(None, is_there),
+                Some(world) => shared.work_until(&world.0, None, &is_there),
+                None => shared.wait(None, &is_there),
             }
             if let Some(value) = answer.take() {
                 shared.leave();
@@ -253,7 +253,7 @@ impl<S: 'static> Shared<S> {
     }
 
     /// Works until it is done, or the time is over.
-    fn work_until(&self, world: &World<S>, time: Option<Duration>, is_done: impl Fn() -> bool) {
+    fn work_until(&self, world: &World<S>, time: Option<Duration>, is_done: &dyn Fn() -> bool) {
         let _guard = AbortOnPanic;
         let env: &ClientEnv = world.client.env();
         let mut timer = time.map(|time| Box::pin(env.clock().sleep_until(env.clock().now() + time)));
@@ -274,18 +274,24 @@ impl<S: 'static> Shared<S> {
         if world.has_begun_calls.take() {
             env.progress();
         }
-        let (mut call, mut polls) = (pin!(call(world.state.clone())), 0u64);
-        let value = env.block_on(poll_fn(|context| {
+        let (mut call, mut value) = (pin!(call(world.state.clone())), None);
+        self.drive(world, &mut |context| call.as_mut().poll(context).map(|done| value = Some(done)));
+        value.expect("the call is done")
+    }
+
+    /// Polls a call until it is done. It is not generic over the call, or each call would compile the client's event loop again.
+    fn drive(&self, world: &World<S>, poll: &mut dyn FnMut(&mut Context<'_>) -> Poll<()>) {
+        let (env, mut polls) = (world.client.env(), 0u64);
+        env.block_on(poll_fn(|context| {
             polls += 1;
             self.worker.register(context.waker());
             self.begin_calls(world);
-            call.as_mut().poll(context)
+            poll(context)
         }));
         if polls == 1 {
             // A call that has only sent something off: that leaves now.
             env.progress();
         }
-        value
     }
 
     /// Does the calls for which nobody waits, unless another thread does.
@@ -294,13 +300,13 @@ impl<S: 'static> Shared<S> {
         while !is_done() {
             // Who has it looks once more after he has let go.
             let Some(world) = self.try_take() else { return };
-            self.work_until(&world.0, None, is_done);
+            self.work_until(&world.0, None, &is_done);
         }
         self.pass_on();
     }
 
     /// Waits until somebody wakes this thread: it is done, or is to work.
-    fn wait(&self, time: Option<Duration>, is_done: impl Fn() -> bool) {
+    fn wait(&self, time: Option<Duration>, is_done: &dyn Fn() -> bool) {
         let own = thread::current();
         lock(&self.waiting).push(own.clone());
         // Who worked may have let go before this one was on the list.
