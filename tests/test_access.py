@@ -94,6 +94,7 @@ def test_local_users(cluster, run_as):
     assert cluster.json("daos", "container", "list", "tank")["containers"] == []
 
 
+@pytest.mark.slow
 def test_groups_in_keys(cluster, run_as, folder):
     cluster.start(2)
     cluster.run("dmg", "pool", "create", "--size", "256MiB", "tank")

@@ -6,6 +6,7 @@ import subprocess
 import threading
 from contextlib import ExitStack
 
+import pytest
 import test_copy
 from cluster import wait_until
 from mounts import Home
@@ -27,6 +28,7 @@ def contents_at(system, container, epoch):
         return contents(root)
 
 
+@pytest.mark.slow
 def test_streams_go_between_pools_of_any_shape_and_bad_ones_change_nothing(engine, cluster, folder):
     cluster.start(3, copies=1)
     cluster.run("dmg", "pool", "create", "--size", "1GiB", "tank")
@@ -76,6 +78,7 @@ def test_streams_go_between_pools_of_any_shape_and_bad_ones_change_nothing(engin
             shell.output(root, "head -c 3M /dev/urandom >>large; mv sub moved; rm -r moved image")
 
 
+@pytest.mark.slow
 def test_a_mirror_outlasts_kills_on_both_sides_and_every_snapshot_is_a_moment(engine, cluster, folder):
     cluster.start(1)
     cluster.run("dmg", "pool", "create", "--size", "1GiB", "tank")

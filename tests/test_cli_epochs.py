@@ -76,6 +76,7 @@ def test_a_printed_epoch_keeps_its_value(engine, objects):
         assert f"early-{number}" in keys and int(put(f"late-{number}", "value")) > int(epoch)
 
 
+@pytest.mark.slow
 def test_a_printed_epoch_keeps_its_value_on_several_engines(cluster):
     cluster.start(2)
     cluster.run("dmg", "pool", "create", "--size", "1GiB", "tank")

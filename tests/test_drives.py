@@ -69,6 +69,7 @@ def test_a_tree_survives_a_kill_and_another_order_of_the_devices(rack):
     assert "emulated" in node.logs() and "emulated" in node.run("dmg", "system", "check", check=False).stdout
 
 
+@pytest.mark.slow
 def test_a_wiped_drive_and_a_lost_folder_cost_nothing_with_copies(rack):
     loops = [[rack.loop(), rack.loop()] for _ in range(3)]
     nodes = rack.system([[rack.pmem(), kdev(loops[0])], [kdev(loops[1])], [kdev(loops[2])]])
@@ -104,6 +105,7 @@ def test_a_wiped_drive_and_a_lost_folder_cost_nothing_with_copies(rack):
     wait_until("an engine refuses", lambda: any("no engine has the system's metadata" in node.logs() for node in nodes))
 
 
+@pytest.mark.slow
 def test_the_engine_with_the_only_metadata_loses_its_only_drive(rack):
     loops = [rack.loop() for _ in range(3)]
     first, second, third = rack.system([[kdev([loop])] for loop in loops], replicas=1)
@@ -277,6 +279,7 @@ def test_a_folder_moves_to_drives_and_gets_more_while_it_serves(rack):
     assert "has served" in node.refused(*engine, "--move-to-drives")
 
 
+@pytest.mark.slow
 def test_drives_that_fill_before_their_pool_refuse_writes_and_keep_the_rest(rack):
     """Each cluster keeps a quarter of its data, so the pool has room and the drive has none."""
     node = formatted(rack.node(kdev([rack.loop(64 * MIB)]), targets=1))

@@ -12,8 +12,8 @@ SCENARIOS = {
     "b1f01b69-drives": ["upgrade", "crashes"],
     "b1f01b69-five-engines": ["upgrade", "crashes"],
 }
-# One for each release. All others are slow.
-QUICK = [("4756812-one-engine", "upgrade"), ("b1f01b69-one-engine", "upgrade")]
+# At least one for each release. All others are slow.
+QUICK = [("4756812-one-engine", "upgrade"), ("b1f01b69-one-engine", "upgrade"), ("b1f01b69-drives", "upgrade")]
 
 
 def test_each_image_is_there_and_has_scenarios():

@@ -169,6 +169,7 @@ def test_init_takes_drives_only_if_nothing_else_is_asked_for(machine):
     assert f"keep them with --drives {drive}" in machine.refusal(*init)
 
 
+@pytest.mark.slow
 def test_one_command_formats_stops_or_clears_all_engines(machine):
     write(machine.file.parent, secret=os.urandom(32).hex())
     machine.file.with_name("secret").chmod(0o600)

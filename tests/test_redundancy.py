@@ -75,6 +75,7 @@ def page_of(cluster, rank):
         return json.load(answer)["system"]
 
 
+@pytest.mark.slow
 def test_many_engines_share_a_failover_and_a_repair(cluster, folder):
     cluster.start(6)
     cluster.run("dmg", "system", "set-prop", "repair_delay:1h")
@@ -105,6 +106,7 @@ def test_many_engines_share_a_failover_and_a_repair(cluster, folder):
     read_back()
 
 
+@pytest.mark.slow
 def test_four_engines_grow_to_six(cluster, folder):
     cluster.start(6)
     read_back = fill(cluster, folder, "--ranks", "0,1,2,3")
@@ -133,6 +135,7 @@ def test_four_engines_grow_to_six(cluster, folder):
     wait_until("the page shows them", lambda: engines_on_the_page() == list(range(6)))
 
 
+@pytest.mark.slow
 def test_rd_fac_goes_up_and_down_and_an_engine_is_drained(cluster, folder):
     cluster.start(4)
     # An erasure code keeps its parity when the pool gets more replicas.
@@ -159,6 +162,7 @@ def test_rd_fac_goes_up_and_down_and_an_engine_is_drained(cluster, folder):
     read_back()
 
 
+@pytest.mark.slow
 def test_engines_restart_one_by_one_beside_a_writer(cluster, folder, daos):
     cluster.start(3)
     read_back = fill(cluster, folder)
@@ -232,6 +236,7 @@ def test_an_extension_says_when_it_has_added_nothing(cluster):
     wait_until("it is added", lambda: "new engines" in cluster.run("dmg", "pool", "extend", "tank", check=False).stdout)
 
 
+@pytest.mark.slow
 def test_a_container_and_a_class_get_more_copies_than_their_pool(cluster, folder):
     cluster.start(3, size_gib=4)
     cluster.run("dmg", "pool", "create", "--size", "900MiB", "tank")
@@ -269,6 +274,7 @@ def test_a_pool_without_replicas_gets_them_while_it_serves(cluster, folder):
     read_back()
 
 
+@pytest.mark.slow
 def test_copies_is_the_default_and_ten_engines_give_43_percent(cluster):
     cluster.start(10, copies=1)
     assert cluster.json("dmg", "pool", "create", "tank")["bytes"] >= 0.43 * (10 * 2 << 30)

@@ -143,6 +143,7 @@ def test_scm_size_is_a_budget_and_bdev_size_may_grow(folder: Path) -> None:
     assert (written["memory_gib"], written["blocks_gib"]) == (2, 2)
 
 
+@pytest.mark.slow
 def test_a_cluster_grows_while_an_engine_is_away(cluster: Cluster) -> None:
     cluster.start(3, copies=1, size_gib=2)
     cluster.run("dmg", "pool", "create", "--size", "384MiB", "tank")

@@ -2,7 +2,7 @@
 # Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | mounts | history | more | canaries]  (all if left out)
 #
 # Seeds 0 to 200 must break no rule, nor 200 seeds with several engines, nor 300 more, nor 100 with mounts, nor 24 with undo and mirrors.
-# Without DAOS_ALL_SEEDS, which scripts/test.sh --full sets, only the first ones run.
+# Without DAOS_ALL_SEEDS, which scripts/test.sh --full sets, only the first ones run, and the canaries that take few seeds.
 # The same seed must give the same hash twice. Planted bugs must be found.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -48,7 +48,7 @@ for part in ${1:-engine cluster mounts history more canaries}; do
     mounts)
         sim --mounts --seeds "$(extent 12 100)"
         sim --mounts --seeds "$(extent 1 4)" --twice
-        sim --mounts --seeds 300 --canary
+        for canary in $(extent "unrecalled-lease early-rename" all); do sim --mounts --seeds 300 --canary "$canary"; done
         ;;
     history)
         sim --history --seeds "$(extent 4 24)"
@@ -57,7 +57,10 @@ for part in ${1:-engine cluster mounts history more canaries}; do
         ;;
     more) for first in 200 275 350 425; do sim --cluster --first "$first" --seeds 75; done | check_every_fault ;;
     # A canary that stays silent means that the checkers see nothing.
-    canaries) sim --seeds 1000 --canary ;;
+    canaries)
+        quick="early-flush skipped-discard read-beyond-epoch aggregated-in-use forgotten-user skipped-checksum forgotten-split forgotten-limit unchecked-read"
+        for canary in $(extent "$quick" all); do sim --seeds 1000 --canary "$canary"; done
+        ;;
     *) echo "usage: ci/steps/30-sim.sh [engine | cluster | mounts | history | more | canaries]" >&2 && exit 2 ;;
     esac
 done
