@@ -85,6 +85,15 @@ FULL = [
     step("40-bench", Lane.ALONE),
 ]
 DOCUMENTATION = Check("examples in documentation", Lane.COMPUTES, ("cargo", "test", "--workspace", "--quiet", "--doc"))
+ALL_SEEDS = {"DAOS_ALL_SEEDS": "1"}
+# The store's random tests have their own variables.
+FEW_SEEDS = {
+    "UMEM_CRASH_SEEDS": "5",
+    "VOS_CRASH_RUNS": "3",
+    "VOS_MODEL_RUNS": "24",
+    "VOS_SLICE_RUNS": "4",
+    "VOS_SPACE_ROUNDS": "20",
+}
 # Sources of the test binaries that use the real clock.
 REAL_TIME = (
     *("bench/", "engine/", "client/src/", "client/threads/", "client/dfuse/"),
@@ -207,8 +216,8 @@ def main() -> int:
     options = parser.parse_args()
 
     steps = [] if options.quick else FULL + DEFAULT if options.full else DEFAULT
-    if options.full:
-        os.environ["DAOS_ALL_SEEDS"] = "1"
+    for variable, value in (ALL_SEEDS if options.full else FEW_SEEDS).items():
+        os.environ.setdefault(variable, value)
     checks = [*steps, *(rust_tests() if options.full else without_slow(rust_tests())), DOCUMENTATION]
     for name in options.names:
         if not any(name in check.name for check in checks):
