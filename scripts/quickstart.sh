@@ -2,7 +2,7 @@
 # One storage node, end to end, on real files: scripts/quickstart.sh [DIR]
 #
 # Installs what is missing, builds, and starts an engine. Copies DIR (default: /usr/share/doc) into a POSIX container. Kills the
-# engine with SIGKILL and starts it again. Copies the tree back and compares every byte, mode, time and symlink. Prints rates and
+# engine with SIGKILL and starts it again. Copies the tree back and compares every byte, mode, time and symlink, and reads it on a mount. Prints rates and
 # latencies beside the limits of this machine. Then it stops the engine and leaves nothing behind.
 # QUICKSTART_PROFILE=dev uses the build of the tests, whose figures mean little.
 set -euo pipefail
