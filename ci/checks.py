@@ -86,8 +86,9 @@ FULL = [
 ]
 DOCUMENTATION = Check("examples in documentation", Lane.COMPUTES, ("cargo", "test", "--workspace", "--quiet", "--doc"))
 ALL_SEEDS = {"DAOS_ALL_SEEDS": "1"}
-# The store's random tests have their own variables.
+# Some random tests have their own variables.
 FEW_SEEDS = {
+    "OFI_TEST_KILLS": "100",
     "UMEM_CRASH_SEEDS": "5",
     "VOS_CRASH_RUNS": "3",
     "VOS_MODEL_RUNS": "24",

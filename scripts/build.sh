@@ -12,7 +12,7 @@ profile=$1
 shift
 target=${CARGO_TARGET_DIR:-$PWD/target}
 if [ "$profile" = dev ]; then
-    cargo build --quiet --workspace --lib --bins --tests >&2
+    RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/scripts/rustc-wrapper.sh} cargo build --quiet --workspace --lib --bins --tests >&2
     echo "$target/debug"
 else
     choice=("${@/#/--package=}")

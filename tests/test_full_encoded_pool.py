@@ -2,7 +2,10 @@
 
 import random
 
+import pytest
 
+
+@pytest.mark.slow
 def test_a_full_pool_is_readable_and_can_be_drained(cluster, folder):
     """Cells took the room that is kept for removals. Partial files stayed, their keys were locked, and no cell could move."""
     cluster.start(4, copies=1)

@@ -42,6 +42,7 @@ def test_the_network_of_one_engine(folder, targets, fabric, verdict):
         engine.stop()
 
 
+@pytest.mark.slow
 def test_every_engine_answers_and_a_dead_one_is_named(cluster):
     cluster.start(3)
     drives = cluster.json("dmg", "storage", "query", "usage")["drives"]

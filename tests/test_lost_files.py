@@ -37,6 +37,7 @@ def test_a_sound_tree_is_read_whole(engine, folder, kind):
 
 
 @pytest.mark.parametrize("properties", [(), ("--properties", "rd_fac:0")], ids=["no copies", "rd_fac 0"])
+@pytest.mark.slow
 def test_the_files_of_an_engine_are_listed_when_it_is_away_and_when_it_is_lost(cluster, folder, properties):
     cluster.start(3)
     cluster.run("dmg", "pool", "create", "--size", "1GiB", *properties, "tank")

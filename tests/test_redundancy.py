@@ -217,6 +217,7 @@ def test_what_the_engines_cannot_give_is_refused(cluster):
 
 
 @pytest.mark.parametrize("how", ["kill", "stop"])
+@pytest.mark.slow
 def test_an_engine_that_is_away_has_no_more_room_than_before(cluster, how):
     cluster.start(3)
     cluster.run("dmg", "pool", "create", "--size", "70%", "--properties", "rd_fac:0", "tank")
@@ -226,6 +227,7 @@ def test_an_engine_that_is_away_has_no_more_room_than_before(cluster, how):
     assert "have room for" in refusal(cluster, "dmg", "pool", "set-prop", "tank", "rd_fac:1")
 
 
+@pytest.mark.slow
 def test_an_extension_says_when_it_has_added_nothing(cluster):
     cluster.start(3)
     cluster.run("dmg", "pool", "create", "--size", "512MiB", "--ranks", "0,1", "--properties", "rd_fac:1", "tank")
@@ -264,6 +266,7 @@ def test_a_container_and_a_class_get_more_copies_than_their_pool(cluster, folder
     assert cluster.run("daos", "kv", "get", "tank", "scratch", oid, "key").stdout.strip() == "value"
 
 
+@pytest.mark.slow
 def test_a_pool_without_replicas_gets_them_while_it_serves(cluster, folder):
     cluster.start(3)
     read_back = fill(cluster, folder, rd_fac=None)

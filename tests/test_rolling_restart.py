@@ -1,5 +1,6 @@
 """`dmg system stop --ranks`, the repair delay, and the list of vpools."""
 
+import pytest
 from cluster import wait_until
 
 
@@ -13,6 +14,7 @@ def refusal(system, *command):
     return done.stderr
 
 
+@pytest.mark.slow
 def test_engines_restart_one_by_one(cluster, folder):
     cluster.start(3, copies=1)
     cluster.run("dmg", "pool", "create", "--size", "600MiB", "tank")

@@ -1,6 +1,8 @@
 //! The block tier: what is stored comes back; what nobody names is free; what is freed is not reused too early; what was
 //! damaged is never returned.
 
+use std::sync::OnceLock;
+
 use crate::support::pool::{self, CONTAINER};
 use daos_types::{
     Checksum, Cookie, Epoch, EpochRange, KeyOrder, ObjectClass, ObjectId, ObjectType, Writer, WriterKind,
@@ -20,7 +22,12 @@ fn object(kind: ObjectType) -> ObjectId {
 }
 
 fn bytes(length: usize, seed: u8) -> Vec<u8> {
-    (0..length).map(|index| (index * 7 + index / 251) as u8 ^ seed).collect()
+    // The pattern repeats. Computing each byte of it would take most of the time of these tests.
+    const PERIOD: usize = 251 * 256;
+    static PATTERNS: [OnceLock<Vec<u8>>; 256] = [const { OnceLock::new() }; 256];
+    let pattern = PATTERNS[usize::from(seed)]
+        .get_or_init(|| (0..PERIOD).map(|index| (index * 7 + index / 251) as u8 ^ seed).collect());
+    [&pattern.repeat(length / PERIOD), &pattern[..length % PERIOD]].concat()
 }
 
 fn sums(offset: u64, bytes: &[u8], chunk: u64) -> Vec<Checksum> {
