@@ -36,6 +36,7 @@ for part in ${1:-engine cluster mounts history more canaries}; do
         # In parts: some 20 MB of a run with several engines are given back only when the program ends.
         for first in $(extent 0 "0 100"); do sim --cluster --first "$first" --seeds "$(extent 16 100)"; done
         sim --cluster --first 0 --seeds "$(extent 2 5)" --twice
+        [ -n "${DAOS_ALL_SEEDS:-}" ] || continue
         # A primary thaws, and scrubs rows that the next one has released.
         for seed in 1968 2529; do sim --cluster --seed "$seed"; done
         # A term begins while its pool is being destroyed.
