@@ -13,6 +13,7 @@ use daos_dsm::{
             PropertiesSet, StorageReply,
         },
         members::{Event as SystemEvent, Members, Rebuild},
+        notices::{Finding, Notice},
         properties::{SystemProperties, SystemProperty},
         redundancy::{PoolProperties, PoolProperty, Redundancy},
         sizes::{PoolSize, TargetCache, Tiers},
@@ -335,6 +336,16 @@ impl<E: Env> Client<E> {
     /// What has happened to the engines, oldest first.
     pub async fn events(&self) -> Result<Vec<SystemEvent>, DaosError> {
         Ok(self.service.events().await?)
+    }
+
+    /// The further events, which have a text of their own, oldest first.
+    pub async fn notices(&self) -> Result<Vec<Notice>, DaosError> {
+        Ok(self.service.notices().await?)
+    }
+
+    /// What an administrator should know of the system now, beyond the states of its engines and vpools.
+    pub async fn findings(&self) -> Result<Vec<Finding>, DaosError> {
+        Ok(self.service.findings().await?)
     }
 
     /// Connects to a pool by label or UUID, for reading and, as far as its access list permits, for writing.

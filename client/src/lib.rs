@@ -67,6 +67,7 @@ pub use system::{PROTOCOL, Rank, RankTarget, System};
 pub use transaction::{Object, Transaction};
 
 pub use bytes::Bytes;
+pub use daos_dsm::rpc::notices::{Finding, Notice};
 pub use daos_dsm::{
     access::{AccessError, Acl, Capabilities, Entry, Identity, Ownership},
     client::{ClientConfig, OpenOptions, PoolSpec},

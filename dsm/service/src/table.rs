@@ -167,6 +167,8 @@ pub enum Event {
     Removed(u64),
     /// An administrator has given up the storage of this engine.
     GivenUp(u32),
+    /// An administrator has the vpool go on from the replica on this engine, whatever that lacks.
+    Choose(u32),
 }
 
 /// Whether an engine is there.

@@ -20,7 +20,9 @@ use crate::{
             Event, Events, EventsRequest, Members, MembersExclude, MembersRebuild, MembersReplace,
             MembersRequest, MembersStop, Rebuild,
         },
-        module, pool,
+        module,
+        notices::{Finding, Notice},
+        pool,
         properties::{PropertiesRequest, SystemProperties, SystemProperty},
         redundancy::{PoolProperties, PoolPropertiesRequest, PoolProperty, Redundancy, RedundantPoolCreate},
         sizes::{CacheList, CacheQuery, PoolResize, PoolSize, TargetCache, Tiers},
@@ -317,6 +319,38 @@ impl<E: Env> Service<E> {
             events.extend(some.events);
             if is_last {
                 return Ok(events);
+            }
+        }
+    }
+
+    /// The events that have a text, oldest first.
+    pub async fn notices(&self) -> Result<Vec<Notice>, DsmError> {
+        self.pages(management::NOTICES, |known: &[Notice]| known.last().map(|notice| notice.number)).await
+    }
+
+    /// What an administrator should know of the system now.
+    pub async fn findings(&self) -> Result<Vec<Finding>, DsmError> {
+        self.pages(management::FINDINGS, |known| Some(known.len() as u64)).await
+    }
+
+    /// All pages of a list, which is empty on engines that lack the procedure.
+    async fn pages<T: serde::de::DeserializeOwned>(
+        &self,
+        procedure: u8,
+        after: fn(&[T]) -> Option<u64>,
+    ) -> Result<Vec<T>, DsmError> {
+        let mut all = Vec::new();
+        loop {
+            let request = EventsRequest { identity: self.identity(), after: after(&all) };
+            let (some, more): (Vec<T>, bool) = match self.call(module::MANAGEMENT, procedure, &request).await
+            {
+                Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => return Ok(all),
+                page => page?,
+            };
+            let is_last = !more || some.is_empty();
+            all.extend(some);
+            if is_last {
+                return Ok(all);
             }
         }
     }

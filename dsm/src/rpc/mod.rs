@@ -18,6 +18,7 @@ mod kind;
 pub mod long;
 pub mod members;
 pub mod node;
+pub mod notices;
 pub mod object;
 pub mod properties;
 pub mod redundancy;
@@ -82,6 +83,10 @@ pub mod management {
     pub const POOL_PROPERTIES: u8 = 24;
     /// Ask one engine about its drives or its network.
     pub const NODE: u8 = 25;
+    /// The events that have a text. The body is that of [`EVENTS`]; the reply has some notices, and whether there are more.
+    pub const NOTICES: u8 = 26;
+    /// The same of findings. The request counts those of earlier replies.
+    pub const FINDINGS: u8 = 27;
 }
 
 /// Procedures of [`module::POOL`].

@@ -429,6 +429,13 @@ pub enum Question {
         /// The container handle.
         handle: Uuid,
     },
+    /// Keep a [`Notice`](super::notices::Notice) about this engine. A leader of feature level 1 refuses it.
+    Notice {
+        /// Its kind.
+        kind: String,
+        /// Its text.
+        text: String,
+    },
 }
 
 /// What the services answer to a [`Question`].

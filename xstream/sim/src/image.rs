@@ -44,6 +44,7 @@ pub(crate) fn blocks_of(bytes: &[u8]) -> Vec<Block> {
 }
 
 /// A write of one block that is not durable.
+#[derive(Clone)]
 struct Version {
     write: u64,
     /// Its place in the order of completion; `None` while it is under way.
@@ -53,7 +54,7 @@ struct Version {
     sectors: Sectors,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct FileImage {
     pub size: u64,
     preallocated: bool,

@@ -56,7 +56,7 @@ mod world;
 pub use env::{SimClock, SimEnv, SimMailbox, SimRng, SimSpawn};
 pub use media::{SimFile, SimMedia};
 pub use network::SimFabric;
-pub use node::{Disk, Loss, Node};
+pub use node::{Disk, DiskImage, Loss, Node};
 pub use rma::SimExposed;
 pub use seeds::seeds_of;
 pub use simulation::{Simulation, Stopped};

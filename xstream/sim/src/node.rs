@@ -13,6 +13,7 @@ use crate::{
     core::Core,
     disk::DiskState,
     env::{Life, SimEnv},
+    image::FileImage,
     media::SimMedia,
     speed::Speed,
     world::{Happening, World},
@@ -204,7 +205,36 @@ pub struct Disk {
     state: Rc<DiskState>,
 }
 
+/// The files of a disk at one moment, as a snapshot of a virtual machine has them.
+#[derive(Clone)]
+pub struct DiskImage(Vec<(String, FileImage)>);
+
 impl Disk {
+    /// What a loss of power would leave now. The node runs on.
+    pub fn save(&self) -> DiskImage {
+        let files = self.state.files.borrow();
+        let save = |(name, number): (&String, &u64)| {
+            let mut file = files[number].clone();
+            file.lose_power(&self.world.decay);
+            (name.clone(), file)
+        };
+        DiskImage(self.state.names.borrow().iter().map(save).collect())
+    }
+
+    /// Puts back the files whose paths begin with `prefix`, and removes the newer ones there. The node must be dead.
+    pub fn restore(&self, image: &DiskImage, prefix: &str) {
+        self.record(20);
+        let (mut names, mut files) = (self.state.names.borrow_mut(), self.state.files.borrow_mut());
+        for (_, number) in names.extract_if(.., |name, _| name.starts_with(prefix)) {
+            files.remove(&number);
+        }
+        for (name, file) in image.0.iter().filter(|(name, _)| name.starts_with(prefix)) {
+            let number = self.world.number();
+            names.insert(name.clone(), number);
+            files.insert(number, file.clone());
+        }
+    }
+
     fn record(&self, what: u64) {
         self.world.record(Happening::Fault, what, 0);
     }

@@ -115,6 +115,13 @@ async fn of_system(client: &Client, lines: &mut Vec<String>) {
     }
     match members {
         Ok(members) => {
+            match client.findings().await {
+                Ok(findings) => lines.extend(findings.iter().map(|finding| {
+                    format!("{:7} {}", if finding.is_fault { "wrong" } else { "careful" }, finding.text)
+                })),
+                Err(error) => lines
+                    .push(format!("wrong   the services do not give their findings; check again ({error})")),
+            }
             lines.extend(drives::check(client, &members.members).await);
             let away: Vec<_> =
                 members.members.iter().filter(|member| member.state != MemberState::Joined).collect();

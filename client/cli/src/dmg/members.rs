@@ -259,15 +259,23 @@ async fn events(client: &Client) -> Result<Answer, Failure> {
     for event in client.events().await? {
         let at = utc(event.at_ms / 1000);
         let advice = event.advice();
-        lines.push(match &advice {
+        let line = match &advice {
             Some(advice) => format!("{at}  {event}; {advice}"),
             None => format!("{at}  {event}"),
-        });
+        };
+        lines.push((event.number, line));
         all.push(json!({
             "number": event.number, "at_ms": event.at_ms, "rank": event.rank, "kind": event.kind,
             "text": event.to_string(), "advice": advice,
         }));
     }
+    for daos::Notice { number, at_ms, rank, kind, text, .. } in client.notices().await? {
+        lines.push((number, format!("{}  {text}", utc(at_ms / 1000))));
+        all.push(json!({ "number": number, "at_ms": at_ms, "rank": rank, "kind": kind, "text": text, "advice": null }));
+    }
+    lines.sort();
+    all.sort_by_key(|event| event["number"].as_u64());
+    let lines: Vec<String> = lines.into_iter().map(|(_, line)| line).collect();
     let text =
         if lines.is_empty() { "nothing has happened to the engines".to_owned() } else { lines.join("\n") };
     Ok(Answer::new(json!({ "events": all }), text))

@@ -319,7 +319,7 @@ impl<E: Env> PoolService<E> {
                 tracing::warn!(%handle, pool = %pool.uuid, "evicting a handle whose mount does not give a write lease back");
                 Box::pin(self.close(&pool, handle)).await.map(|()| Advice::Granted)
             }
-            Question::Map { .. } | Question::Report(_) | Question::Stop => {
+            Question::Map { .. } | Question::Report(_) | Question::Stop | Question::Notice { .. } => {
                 Err(Refusal::new(Status::INVALID, "only an engine of a system may ask this"))
             }
         }

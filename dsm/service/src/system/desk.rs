@@ -80,7 +80,7 @@ impl<E: Env> Desk<E> {
     /// Answers a target.
     pub async fn advise(&self, question: Question) -> Result<Advice, Refusal> {
         match self.system() {
-            Some(system) => system.service.advise(question).await,
+            Some(system) => system.advise(system.service.config.rank, question).await,
             None => Err(self.refusal()),
         }
     }
@@ -133,6 +133,8 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::POOL_CREATE_REDUNDANT, "pool_create_redundant"),
                 (procedures::POOL_PROPERTIES, "pool_properties"),
                 (procedures::NODE, "node"),
+                (procedures::NOTICES, "notices"),
+                (procedures::FINDINGS, "findings"),
             ],
             module::POOL => &[
                 (pool::CONNECT, "connect"),

@@ -7,15 +7,29 @@
 
 use daos_dsm::rpc::engine::Join;
 use daos_xstream::{Bug, Env, rpc::Status};
+use uuid::Uuid;
 
-use super::roster::Roster;
-use crate::refusal::Refusal;
+use super::{register::FEATURE_LEVEL, roster::Roster};
+use crate::{
+    pool_service::PoolService,
+    rdb::{Table, records::decode},
+    refusal::Refusal,
+};
 
 /// The refusal of an engine whose release does not fit its system. That engine ends.
 pub(super) const MISFIT: Status = Status::BAD_PROTOCOL;
 
 /// The feature level of a system that has not stored one.
 const FIRST: u32 = 1;
+
+impl<E: Env> PoolService<E> {
+    /// Whether all engines understand the messages and records of a feature level, and none can go back. A lone engine has all.
+    pub fn has_feature_level(&self, level: u32) -> Result<bool, Refusal> {
+        let Some(session) = &self.session else { return Ok(true) };
+        let stored = session.get(Uuid::nil(), Table::Main, FEATURE_LEVEL)?;
+        Ok(stored.map_or(Ok(FIRST), |bytes| decode(&bytes))? >= level)
+    }
+}
 
 impl<E: Env> Roster<E> {
     /// The feature level at which the system works.

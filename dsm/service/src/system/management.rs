@@ -175,6 +175,17 @@ impl<E: Env> System<E> {
                 self.administrator(ask, request.identity)?;
                 answer(&self.roster.events(&request, ask.responder.body_bytes_max()))
             }
+            management::NOTICES => {
+                let request: EventsRequest = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.roster.notices(request.after, ask.responder.body_bytes_max()))
+            }
+            management::FINDINGS => {
+                let request: EventsRequest = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                let rest = self.findings().await?.into_iter().skip(request.after.unwrap_or(0) as usize);
+                answer(&page(rest, ask.responder.body_bytes_max()))
+            }
             management::USER_ADD => {
                 let request: UserAdd = ask.body()?;
                 self.administrator(ask, request.identity)?;

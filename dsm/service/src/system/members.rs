@@ -56,7 +56,7 @@ impl<E: Env> System<E> {
             joined: self.roster.engines.borrow().values().filter(|member| member.is_in).count() as u64,
             missing: chronicle.gone.len() as u64,
             excluded: self.service.reach.excluded.borrow().len() as u64,
-            events: chronicle.events.back().map_or(0, |event| event.number),
+            events: chronicle.next_number() - 1,
             cells: CellState::of_all(
                 self.roster.engines.borrow().keys().map(|rank| cells.get(rank).copied()),
             ),

@@ -51,6 +51,7 @@ mod management;
 mod maps;
 mod members;
 mod nodes;
+mod notices;
 mod pools;
 mod properties;
 mod register;
@@ -214,6 +215,13 @@ impl<E: Env> System<E> {
         });
     }
 
+    /// Answers what the targets of a lone engine ask, too.
+    async fn advise(&self, rank: u32, question: Question) -> Result<Advice, Refusal> {
+        let Question::Notice { kind, text } = question else { return self.service.advise(question).await };
+        self.roster.notify(rank, &kind, &text);
+        self.service.leads_still().await.map(|()| Advice::Granted)
+    }
+
     /// Answers a target of an engine that is in.
     pub async fn advise_engine(&self, asked: Asked) -> Result<Advice, Refusal> {
         let is_in = |member: &Member| member.is_in && member.join.life == asked.life;
@@ -227,7 +235,7 @@ impl<E: Env> System<E> {
                 self.steering.send_map(vpool, version).await.map(|()| Advice::Granted)
             }
             Question::Stop => self.steering.let_stop(asked.rank, asked.life).await.map(|()| Advice::Granted),
-            question => self.service.advise(question).await,
+            question => self.advise(asked.rank, question).await,
         };
         match advice {
             Err(refusal) => Err(self.service.confirmed(refusal).await),

@@ -83,7 +83,7 @@ const REPLICAS: &[u8] = b"replicas";
 const REPAIR_DELAY: &[u8] = b"property repair_delay";
 
 /// Key of the feature level at which the system works.
-const FEATURE_LEVEL: &[u8] = b"level";
+pub(super) const FEATURE_LEVEL: &[u8] = b"level";
 
 /// A replica of the metadata that has taken the place of a lost one.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -12,6 +12,7 @@ use daos_dsm::{
         control::page,
         engine::Join,
         members::{Event, EventKind, Events, EventsRequest, ReplicaState},
+        notices::Notice,
     },
 };
 use daos_xstream::{Clock, Env, Time, rpc::Status};
@@ -36,9 +37,16 @@ pub struct Chronicle {
     /// They and others do not reach each other, so they have to stay out.
     pub apart: BTreeSet<u32>,
     pub events: VecDeque<Event>,
+    pub notices: VecDeque<Notice>,
 }
 
 impl Chronicle {
+    /// The number of the next event or notice.
+    pub fn next_number(&self) -> u64 {
+        let (event, notice) = (self.events.back(), self.notices.back());
+        1 + event.map_or(0, |event| event.number).max(notice.map_or(0, |notice| notice.number))
+    }
+
     /// Whether the last that was heard of an engine is that it has gone.
     pub fn is_last_heard_gone(&self, rank: u32) -> bool {
         let of_it = |event: &&Event| event.rank == rank && event.kind != EventKind::Leads;
@@ -123,7 +131,9 @@ impl<E: Env> Roster<E> {
         let newest: BTreeMap<u32, EventKind> = of_engines.map(|event| (event.rank, event.kind)).collect();
         let is_apart = |(rank, kind): (u32, EventKind)| (kind == EventKind::Apart).then_some(rank);
         let apart = newest.into_iter().filter_map(is_apart).collect();
-        *self.chronicle.borrow_mut() = Chronicle { events: events.into(), apart, ..Chronicle::default() };
+        let notices = self.stored_notices()?.into();
+        *self.chronicle.borrow_mut() =
+            Chronicle { events: events.into(), notices, apart, ..Chronicle::default() };
         if leader != Some(self.service.config.rank) {
             self.note(EventKind::Leads, self.service.config.rank);
         }
@@ -133,8 +143,8 @@ impl<E: Env> Roster<E> {
     /// Notes what has happened to an engine. It stays known if the next leader hears of it.
     pub fn note(&self, kind: EventKind, rank: u32) {
         let at_ms = self.service.env.clock().wall().0 / 1_000_000;
+        let number = self.chronicle.borrow().next_number();
         let events = &mut self.chronicle.borrow_mut().events;
-        let number = events.back().map_or(1, |event| event.number + 1);
         let event = Event { number, at_ms, rank, kind };
         events.push_back(event);
         let forgotten = (events.len() > EVENTS_MAX).then(|| events.pop_front()).flatten();

@@ -90,6 +90,18 @@ pub fn apply(before: &Row, event: &Event) -> Option<Row> {
                 numbered(&mut row, removal).filter(|replica| replica.state == State::Leaving)?.engine;
             row.replicas.retain(|replica| replica.engine != engine);
         }
+        Event::Choose(engine) => {
+            let may_be_chosen =
+                |replica: &&Replica| matches!(replica.state, State::Former | State::Damaged | State::Stale);
+            before.on(engine).filter(may_be_chosen).filter(|_| before.primary().is_none())?;
+            for replica in &mut row.replicas {
+                if replica.engine == engine {
+                    replica.state = State::Former;
+                } else if replica.state.is_complete() {
+                    replica.state = State::Stale;
+                }
+            }
+        }
         Event::GivenUp(engine) => {
             if before.on(engine)?.state.is_primary() {
                 end_term(&mut row, false);

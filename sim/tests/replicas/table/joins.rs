@@ -35,7 +35,7 @@ fn report_of(system: &System, rank: usize) -> Vec<u8> {
         bytes: 0,
         targets: (0..CORES).map(|core| vec![node.address(core)]).collect(),
         copies: 1,
-        feature_level: 1,
+        feature_level: daos_dsm::rpc::engine::FEATURE_LEVEL,
     };
     encode(&Present { join, epoch_us: 0, revoked_us: 0, unreached: Vec::new(), may_hold_data: false })
 }

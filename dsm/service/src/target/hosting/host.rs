@@ -8,11 +8,11 @@ use daos_dsm::{
         engine::OrderNumber,
         hosting,
         sizes::TargetCache,
-        target::{Answer, Order},
+        target::{Answer, Order, Question},
     },
 };
 use daos_vos::MediaKind;
-use daos_xstream::{Bug, Clock, CoreId, Env, Media, Time, rpc::Status};
+use daos_xstream::{Bug, Class, Clock, CoreId, Env, Media, Spawn, Time, rpc::Status};
 use uuid::Uuid;
 
 use super::Hosting;
@@ -27,6 +27,8 @@ use crate::{
 
 /// How long to wait before looking again whether another xstream's host is ready.
 const START_INTERVAL: Duration = Duration::from_millis(1);
+/// How soon a notice is repeated that has not arrived.
+const NOTICE_AGAIN: Duration = Duration::from_millis(500);
 
 /// The host of the targets of one xstream. It serves no vpool itself.
 pub struct Host<E: Env> {
@@ -98,6 +100,20 @@ impl<E: Env> Host<E> {
     /// The target of the pools without a table.
     pub fn target(&self) -> &Rc<Target<E>> {
         &self.target
+    }
+
+    /// Adds a line about this engine to its log, and to `dmg system events` as soon as the services answer.
+    pub fn notify(&self, kind: &str, text: String) {
+        tracing::warn!(kind, "{text}");
+        let (env, shared, notice) =
+            (self.env.clone(), self.shared.clone(), Question::Notice { kind: kind.to_owned(), text });
+        self.env.scheduler().spawn(Class::Service, "notice", async move {
+            let may_pass =
+                |refusal: Refusal| refusal.status.retry_helps() || refusal.status == Status::NOT_LEADER;
+            while shared.ask(notice.clone()).await.is_err_and(may_pass) {
+                env.clock().sleep_until(env.clock().now() + NOTICE_AGAIN).await;
+            }
+        });
     }
 
     /// Whether the engine serves clients.

@@ -1,0 +1,81 @@
+//! Events with a text, and the findings of all parts of the services.
+
+use daos_dsm::rpc::{
+    control::page,
+    notices::{Finding, Notice},
+};
+use daos_xstream::{Clock, Env};
+use uuid::Uuid;
+
+use super::{System, roster::Roster};
+use crate::{
+    rdb::{
+        Batch, Table,
+        records::{decode, encode},
+    },
+    refusal::Refusal,
+};
+
+/// What the keys of notices begin with, among the records of the system. Their numbers follow, highest byte first.
+const NOTICE: &[u8] = b"n ";
+/// Notices that are kept.
+const NOTICES_MAX: usize = 1000;
+/// The same notice within this time is a repeated message.
+const REPEAT_MS: u64 = 10_000;
+
+fn key(notice: &Notice) -> Vec<u8> {
+    [NOTICE, &notice.number.to_be_bytes()].concat()
+}
+
+impl<E: Env> Roster<E> {
+    /// The notices that earlier leaders have kept, oldest first.
+    pub(super) fn stored_notices(&self) -> Result<Vec<Notice>, Refusal> {
+        let Some(session) = &self.service.session else { return Ok(Vec::new()) };
+        let mut notices = Vec::new();
+        for key in session.keys(Uuid::nil(), Table::Main, NOTICE)? {
+            if let Some(bytes) = session.get(Uuid::nil(), Table::Main, &key)? {
+                notices.push(decode(&bytes)?);
+            }
+        }
+        Ok(notices)
+    }
+
+    /// Adds a line to `dmg system events`, and to the log. The session settles it.
+    pub fn notify(&self, rank: u32, kind: &str, text: &str) {
+        let (at_ms, mut chronicle) =
+            (self.service.env.clock().wall().0 / 1_000_000, self.chronicle.borrow_mut());
+        let notice = Notice::new(chronicle.next_number(), at_ms, rank, kind, text);
+        let mut recent =
+            chronicle.notices.iter().rev().take_while(|old| old.at_ms.abs_diff(at_ms) < REPEAT_MS);
+        if recent.any(|old| (old.rank, &old.text) == (rank, &notice.text)) {
+            return;
+        }
+        tracing::warn!(rank, kind, "{text}");
+        let mut batch = Batch::default();
+        batch.put(Table::Main, key(&notice), encode(&notice));
+        chronicle.notices.push_back(notice);
+        if chronicle.notices.len() > NOTICES_MAX
+            && let Some(oldest) = chronicle.notices.pop_front()
+        {
+            batch.remove(Table::Main, key(&oldest));
+        }
+        if let Some(session) = &self.service.session {
+            // This fails only with the session, and so does the change that the notice is about.
+            let _ = session.submit(Uuid::nil(), batch);
+        }
+    }
+
+    /// The notices after a number, and whether there are more.
+    pub(super) fn notices(&self, after: Option<u64>, bytes_max: usize) -> (Vec<Notice>, bool) {
+        let notices = &self.chronicle.borrow().notices;
+        page(notices.iter().filter(|notice| Some(notice.number) > after).cloned(), bytes_max)
+    }
+}
+
+impl<E: Env> System<E> {
+    /// All that `dmg system check` has to say beyond the states of engines and vpools.
+    pub(super) async fn findings(&self) -> Result<Vec<Finding>, Refusal> {
+        let findings = Vec::new();
+        Ok(findings)
+    }
+}
