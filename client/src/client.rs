@@ -240,6 +240,12 @@ impl<E: Env> Client<E> {
         Ok(self.service.cache_query().await?)
     }
 
+    /// Gives up the acknowledged writes that vpools of a pool lack after a disk has gone back, and returns how many vpools that are.
+    /// They go on from the state on engine `keep`; without it, from the one that serves, or else the newest that runs.
+    pub async fn pool_accept_loss(&self, pool: &str, keep: Option<u32>) -> Result<u32, DaosError> {
+        Ok(self.service.pool_accept_loss(name(pool)?, keep).await?)
+    }
+
     /// The vpools of a pool and their replicas, by ordinal, for administrators.
     pub async fn pool_vpools(&self, pool: &str) -> Result<Vec<VpoolEntry>, DaosError> {
         Ok(self.service.pool_vpools(name(pool)?).await?)

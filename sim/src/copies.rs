@@ -187,6 +187,21 @@ impl Cluster {
         })
     }
 
+    /// No disk goes back in these runs, so nothing may say that one has.
+    pub(crate) fn audit_alarms(&self) -> Result<(), Stopped> {
+        if self.is_broken() {
+            return Ok(());
+        }
+        let shared = self.shared.clone();
+        self.sim.block_on(&self.admin, |env| async move {
+            let story = match shared.service(&env).notices().await {
+                Ok(notices) if notices.is_empty() => return,
+                other => format!("a false alarm: {other:?}"),
+            };
+            shared.model.borrow_mut().violate(Rule::Copies, story);
+        })
+    }
+
     /// When all is over each engine has a copy, and that is equal.
     pub(crate) fn audit_copies(&self) -> Result<(), Stopped> {
         if self.is_broken() || !self.shared.plan.has_table() {

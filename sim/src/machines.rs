@@ -54,6 +54,11 @@ impl Machines {
         Self { engines: engines.to_vec(), owner, terms: Terms::default() }
     }
 
+    /// Lets terms begin again: all disks have gone back together.
+    pub fn forget_terms(&self) {
+        self.terms.take();
+    }
+
     /// Starts the engine of this rank, with all that a real one has.
     pub fn start(&self, rank: usize) {
         let Some(config) = self.owner.upgrade().map(|owner| owner.config(rank)) else { return };
@@ -118,6 +123,10 @@ impl Replicas for Watched {
         assert!(self.terms.borrow_mut().insert((vpool, term)), "term {term} of {vpool} begins twice");
         self.owner.upgrade().inspect(|owner| owner.takes_over(self.rank, vpool));
         self.replicas.begin(vpool, term, secondaries, listener)
+    }
+
+    fn last_term(&self, vpool: VpoolName, number: u64) -> Work<Result<u64, Refusal>> {
+        self.replicas.last_term(vpool, number)
     }
 
     fn remove(&self, vpool: VpoolName, number: u64) -> Work<Result<(), Refusal>> {

@@ -182,6 +182,7 @@ fn drive(cluster: &Cluster, options: Options) -> Result<(), Stopped> {
     cluster.check_scrubbers();
     cluster.shared.registers.check(&cluster.shared);
     cluster.audit_copies()?;
+    cluster.audit_alarms()?;
     cluster.audit_encoded()?;
     cluster.audit_files()
 }

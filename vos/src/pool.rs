@@ -10,7 +10,8 @@ use std::{
 
 use daos_types::{Checksum, ObjectId};
 use daos_umem::{
-    Heap, Inspection, MediaKind, Off, PageCache, Persisted, Sealed, Series, Store, StoreOptions, Transaction,
+    Heap, Inspection, LogMark, MediaKind, Off, PageCache, Persisted, Sealed, Series, Store, StoreOptions,
+    Transaction,
     space::{SpaceMap, SpaceRoot},
 };
 use daos_xstream::{BLOCK_BYTES, Bug, Env, IoBuffer, Media, OpenOptions, Rng, Spawn, sync::Semaphore};
@@ -170,6 +171,16 @@ impl<E: Env> Pool<E> {
     /// The UUID of the heap in `directory`. Opens no pool, and writes nothing.
     pub async fn read_heap_uuid(env: &E, directory: &str) -> Result<Uuid, Error> {
         Store::read_uuid(env, directory).await.map_err(from_store)
+    }
+
+    /// How far the pool in `directory` has come. Opens no pool, and writes nothing.
+    pub async fn read_mark(env: &E, directory: &str) -> Result<LogMark, Error> {
+        Store::read_mark(env, directory).await.map_err(from_store)
+    }
+
+    /// What was found on media when the pool was opened, and what is durable now.
+    pub fn marks(&self) -> [LogMark; 2] {
+        self.0.store.marks()
     }
 
     /// Reads the pool in `directory` as opening it would find it, and writes nothing to media; for tools. What a crash

@@ -18,6 +18,7 @@
 #![forbid(unsafe_code)]
 
 mod engines;
+mod floor;
 mod mirroring;
 mod pool_service;
 mod rdb;
@@ -36,11 +37,14 @@ pub use crate::{
         is_reserved,
     },
     refusal::Refusal,
-    system::{STOP_GRACE, SystemUsage, ask_for_holders, enrol, start, stop, stop_ordered, take_over},
+    system::{
+        BELIEVED_ROW, OVERWRITTEN_FORK, STOP_GRACE, SystemUsage, ask_for_holders, enrol, start, stop,
+        stop_ordered, take_over,
+    },
     target::{
         Access, AgingUsage, Caps, Chore, Failed, Gate, GateHost, GateRecord, Gates, Handle, Hardware, Host,
         OpenFileLimits, OpenVpool, Reservation, ScrubConfig, ScrubUsage, Target, TargetUsage, Tender,
         Tending, UseHost, UseModule, UseTable, Uses, is_block_tier, is_heap, is_log, offer_hardware,
-        own_object, own_values, put_own,
+        own_object, own_values, put_own, read_mark,
     },
 };

@@ -35,6 +35,9 @@ pub trait Replicas {
         listener: Box<dyn Fn(MirrorNews)>,
     ) -> Work<Result<Rc<dyn Mirror>, Refusal>>;
 
+    /// Has a replica refuse sessions before `number`. Returns the last term that has written to it; 0 if it does not say.
+    fn last_term(&self, vpool: VpoolName, number: u64) -> Work<Result<u64, Refusal>>;
+
     /// Removes a replica, unless it has seen a term or session after `number`.
     fn remove(&self, vpool: VpoolName, number: u64) -> Work<Result<(), Refusal>>;
 

@@ -226,6 +226,8 @@ pub struct Hints {
     pub resting: BTreeSet<u32>,
     /// Engines whose replica fails again and again.
     pub unfit: BTreeSet<u32>,
+    /// Engines whose replica may have gone back, or may be newer than the others. It is neither appointed, nor resynced, nor removed.
+    pub held: BTreeSet<u32>,
 }
 
 /// A pool, as the policy sees it.

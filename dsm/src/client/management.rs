@@ -16,6 +16,7 @@ use crate::{
             PoolExtend, PoolList, PoolListRequest, PoolLookup, PoolSummary, SetOwner, StorageReply,
         },
         management,
+        marks::AcceptLoss,
         members::{
             Event, Events, EventsRequest, Members, MembersExclude, MembersRebuild, MembersReplace,
             MembersRequest, MembersStop, Rebuild,
@@ -154,6 +155,12 @@ impl<E: Env> Service<E> {
             }
             from = list.next;
         }
+    }
+
+    /// Has the vpools of a pool go on that have gone back, or have forked. Returns how many do.
+    pub async fn pool_accept_loss(&self, pool: Name, keep: Option<u32>) -> Result<u32, DsmError> {
+        let request = AcceptLoss { pool, identity: self.identity(), keep };
+        self.change(module::MANAGEMENT, management::POOL_ACCEPT_LOSS, &request).await
     }
 
     /// The vpools of a pool, by ordinal.

@@ -60,6 +60,15 @@ pub enum HostOrder {
     Remove,
     /// Move the files of this target from where they lay before the pool had a table, if they are still there.
     Adopt(TargetId),
+    /// Carry out this order, and add the primary's mark to the answer if it has one: [`Answer::Marked`](super::target::Answer::Marked).
+    Marked(Box<HostOrder>),
+    /// Take no more writes of earlier terms and sessions, and answer with [`Answer::Inspected`](super::target::Answer::Inspected).
+    Inspect {
+        /// The vpool's name in the pool map.
+        id: TargetId,
+        /// The incarnation in which the replica was in sync last.
+        life: Uuid,
+    },
 }
 
 /// What a primary has to know to begin.
@@ -105,7 +114,7 @@ pub struct SessionTo {
     pub life: Uuid,
     /// Addresses of the secondary's xstream. None: the session goes on if it has begun.
     pub addresses: Vec<Address>,
-    /// The secondary had all acknowledged writes when this term began.
+    /// The secondary had all acknowledged writes when this term began. In an [`Opening`]: its disk may have gone back since.
     pub is_behind: bool,
 }
 

@@ -16,6 +16,7 @@ pub mod history;
 pub mod hosting;
 mod kind;
 pub mod long;
+pub mod marks;
 pub mod members;
 pub mod node;
 pub mod notices;
@@ -87,6 +88,8 @@ pub mod management {
     pub const NOTICES: u8 = 26;
     /// The same of findings. The request counts those of earlier replies.
     pub const FINDINGS: u8 = 27;
+    /// Have the vpools of a pool go on that have gone back, or have forked.
+    pub const POOL_ACCEPT_LOSS: u8 = 28;
 }
 
 /// Procedures of [`module::POOL`].

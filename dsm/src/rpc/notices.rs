@@ -36,17 +36,24 @@ pub struct Finding {
     pub is_fault: bool,
     /// What is wrong, and what to do.
     pub text: String,
+    /// The pool that it is about, if any.
+    pub pool: Option<uuid::Uuid>,
 }
 
 impl Finding {
+    /// The same about a pool.
+    pub fn about(self, pool: uuid::Uuid) -> Self {
+        Self { pool: Some(pool), ..self }
+    }
+
     /// One that makes `dmg system check` fail.
     pub fn fault(text: &str) -> Self {
-        Self { is_fault: true, text: cut(text) }
+        Self { is_fault: true, text: cut(text), pool: None }
     }
 
     /// One that does not.
     pub fn warning(text: &str) -> Self {
-        Self { is_fault: false, text: cut(text) }
+        Self { is_fault: false, text: cut(text), pool: None }
     }
 }
 

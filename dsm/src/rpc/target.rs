@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::{
     control::ContainerKind,
     hosting::{HostOrder, PrimaryReport, VpoolName},
+    marks::Mark,
     node::{NodeReply, NodeRequest},
     sizes::TargetCache,
 };
@@ -312,6 +313,16 @@ pub enum Order {
         /// The container.
         container: Uuid,
     },
+    /// Tell how far the vpool has come, open or not. The answer is [`Answer::Marked`].
+    Mark {
+        /// The pool.
+        pool: Uuid,
+    },
+    /// Begin a pass of the scrubber soon.
+    Scrub {
+        /// The pool.
+        pool: Uuid,
+    },
 }
 
 /// What a transaction does that finds one of its keys held.
@@ -368,6 +379,15 @@ pub enum Answer {
     },
     /// About the engine's hardware.
     Node(NodeReply),
+    /// Another answer, and what is durable on all replicas in sync.
+    Marked(Box<Answer>, Mark),
+    /// About the files of a replica.
+    Inspected {
+        /// How far they have come.
+        mark: Mark,
+        /// The process of its engine has had the incarnation that was named.
+        has_run: bool,
+    },
 }
 
 /// What a target asks the services.

@@ -2,6 +2,7 @@
 
 mod admin;
 mod drives;
+mod going_back;
 mod growth;
 mod moves;
 mod paging;
@@ -145,7 +146,6 @@ impl System {
     }
 
     /// An engine for each of these numbers of cores.
-    #[allow(dead_code)]
     fn with_cores(seed: u64, cores: &[u32], copies: u8) -> Self {
         Self::build(seed, cores, copies, ScrubConfig::default())
     }
@@ -733,7 +733,7 @@ fn lost_within_a_moment(seed: u64, bug: Option<Bug>, faults: impl Fn(&System, us
     let one = system.sim.choose(ENGINES as u64) as usize;
     let holder = system.partner(one);
     if let Some(bug) = bug {
-        system.sim.plant(bug);
+        system.plant_in_table(bug);
     }
     faults(&system, one, holder);
     system.run(Duration::from_secs(12));
@@ -753,6 +753,13 @@ fn check_rule(bug: Bug, faults: impl Fn(&System, usize, usize)) {
 }
 
 impl System {
+    /// Plants a bug that makes the table wrong. The marks of the replicas would make up for it, so they are not compared.
+    fn plant_in_table(&self, bug: Bug) {
+        self.sim.plant(bug);
+        self.sim.plant(daos_dsm_service::BELIEVED_ROW);
+        self.sim.plant(daos_dsr_service::copies::BELIEVED_REGIONS);
+    }
+
     fn run_a_moment(&self) {
         self.run(Duration::from_millis(self.sim.choose(500)));
     }

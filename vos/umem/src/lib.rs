@@ -45,4 +45,4 @@ pub use position::{Persisted, Sealed};
 pub use series::Series;
 pub use store::{Counters, MediaKind, Store, StoreError, StoreOptions, Verified};
 pub use transaction::Transaction;
-pub use wal::FORMAT_VERSION;
+pub use wal::{FORMAT_VERSION, LogMark};

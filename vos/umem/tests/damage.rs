@@ -3,6 +3,7 @@
 
 mod support;
 
+use daos_xstream::{Clock, Env};
 use daos_umem::{FORMAT_VERSION, HeapError, MediaKind, Off, Store, StoreError, StoreOptions};
 use support::{
     Random, World,
@@ -212,6 +213,23 @@ fn the_newest_frame_may_be_torn_and_no_other() {
             }
         }
     }
+}
+
+/// The newest frame of a log that had been idle for hours was taken for a torn write.
+#[test]
+fn damage_of_the_last_change_of_an_idle_log_is_an_error() {
+    let media = TestMedia::default();
+    let world = World::new(1, media.clone());
+    let store = create(&world, options());
+    let _ = step(&store, 1, 0).expect("sealed");
+    flush(&world, &store).expect("durable");
+    let idle = world.clone();
+    world.run(async move { idle.clock().sleep_until(idle.clock().now() + std::time::Duration::from_secs(1)).await });
+    assert_eq!(store.counters().log_writes, 2, "one empty frame follows");
+    drop(store);
+    world.kill();
+    media.with_file("pool/log", |log| log[70] ^= 1);
+    assert!(matches!(open(&media), Err(StoreError::Damaged { offset: 0, .. })));
 }
 
 /// A frame that a crash has torn lies where the log then ends. It could become whole in two ways. A later write there

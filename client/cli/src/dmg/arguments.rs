@@ -337,6 +337,17 @@ pub enum PoolCommand {
         #[command(flatten)]
         moving: Moving,
     },
+    /// Go on without acknowledged writes, after dmg system check has said DATA WENT BACK or DATA FORKED.
+    ///
+    /// This cannot be undone. First start all engines that are away, and look for newer disks. Vpools that have gone back
+    /// go on from their newest replica. Forked ones keep what is served now.
+    AcceptLoss {
+        /// Label or UUID of the pool.
+        pool: String,
+        /// Go on from the state on this engine instead, and overwrite the other replicas.
+        #[arg(long, value_name = "RANK")]
+        keep: Option<u32>,
+    },
     /// Repairs after a failure, and moves of replicas.
     #[command(subcommand)]
     Rebuild(RebuildCommand),

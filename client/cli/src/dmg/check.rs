@@ -44,6 +44,18 @@ pub fn run(arguments: &SystemArguments, config: &Path) -> (Answer, bool) {
     (Answer::new(response, lines.join("\n")), is_fit)
 }
 
+/// The findings about one pool that need an administrator. Other users are told none.
+pub async fn faults_of_pool(client: &Client, name: &str) -> Vec<String> {
+    let mut faults = client.findings().await.unwrap_or_default();
+    faults.retain(|finding| finding.is_fault && finding.pool.is_some());
+    if !faults.is_empty() {
+        let pools = client.pool_list().await.unwrap_or_default();
+        let uuid = pools.iter().find(|pool| health::name_of(pool) == name).map(|pool| pool.uuid);
+        faults.retain(|finding| finding.pool == uuid.or(name.parse().ok()));
+    }
+    faults.into_iter().map(|finding| finding.text).collect()
+}
+
 /// What the engine's program says of the machine.
 pub fn of_machine(config: &Path) -> Vec<String> {
     match Command::new("daos_engine").arg("--config").arg(config).arg("--check").output() {

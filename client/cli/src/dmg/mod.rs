@@ -108,6 +108,13 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
         }
         Command::Pool(PoolCommand::Extend { ranks, pool }) => pool_extend(client, &pool, &ranks).await,
         Command::Pool(PoolCommand::Resize { size, pool }) => pool_resize(client, &pool, size).await,
+        Command::Pool(PoolCommand::AcceptLoss { pool, keep }) => {
+            let vpools = client.pool_accept_loss(&pool, keep).await?;
+            let text = format!(
+                "{vpools} vpools of pool {pool} go on without some writes; files of that time may be missing, old or incomplete. Mount them again, and compare them with a backup"
+            );
+            Ok(Answer::new(json!({ "vpools": vpools }), text))
+        }
         Command::Pool(PoolCommand::Rebuild(command)) => rebuild::run(client, command).await,
         Command::Pool(PoolCommand::Drain { pool, moving }) => {
             client.pool_summary(&pool).await?;
@@ -261,7 +268,7 @@ async fn pool_query(client: &Client, name: &str, lists_vpools: bool) -> Result<A
         }
         None => Vec::new(),
     };
-    let alarms = health::alarms(name, &vpools);
+    let alarms = [check::faults_of_pool(client, name).await, health::alarms(name, &vpools)].concat();
     let mut answer = queried.map_err(|mut failure| {
         failure.message.extend(alarms.iter().map(|alarm| format!("; {alarm}")));
         failure

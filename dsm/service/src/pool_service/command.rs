@@ -34,6 +34,7 @@ use super::{
     state::{ContainerState, Destruction, OpenHandle, PoolState, Removal, Tables},
 };
 use crate::{
+    floor::Floor,
     rdb::{
         Batch, Room, Table,
         records::{
@@ -53,7 +54,7 @@ pub enum Command {
     /// The pool has grown: this is its map now, and it has so many bytes. If it has a table, that gets these rows.
     Grow { map: PoolMap, bytes: u64, rows: Vec<Row> },
     /// Vpools have these rows, and the pool this map if that changes with them.
-    Rows { rows: Vec<(u32, Row)>, map: Option<PoolMap> },
+    Rows { rows: Vec<(u32, Row)>, floors: Vec<(u32, Floor)>, map: Option<PoolMap> },
     /// Vpools without a row get these replicas, each with its ordinal, and lose those of these ordinals and ranks.
     Strays { added: Vec<(u32, Replica)>, removed: Vec<(u32, u32)> },
     /// A pool that has its own redundancy has another one.
@@ -182,12 +183,20 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 tables.strays.extend(added.iter().map(|stray| (place(stray), stray.1)));
                 tables.strays.retain(|place, _| !removed.contains(place));
             }
-            Command::Rows { rows, map } => {
+            Command::Rows { rows, floors, map } => {
                 let changed = map.as_ref().map(|map| self.changed_parts(tables, map)).transpose()?;
                 self.store(|batch| {
                     changed.into_iter().flatten().for_each(|part| batch.add(part));
                     put_rows(rows.iter().map(|(ordinal, row)| (*ordinal, row)), batch);
+                    for floor in floors {
+                        batch.put(
+                            Table::Main,
+                            records::key(Kind::Floor, &[&floor.0.to_be_bytes()]),
+                            records::encode(floor),
+                        );
+                    }
                 })?;
+                tables.floors.extend(floors.iter().cloned());
                 rows.iter().for_each(|(ordinal, row)| tables.rows[*ordinal as usize].clone_from(row));
                 map.iter().for_each(|map| tables.map.clone_from(map));
             }

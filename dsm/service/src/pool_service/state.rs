@@ -27,6 +27,7 @@ use uuid::Uuid;
 
 use super::{Reach, Routes, Targets, calls::Calls, command::put_rows, history::Ages, quota::Sharing};
 use crate::{
+    floor::Floor,
     rdb::{
         Batch, Rdb, Table, is_reserved,
         records::{
@@ -84,6 +85,8 @@ pub struct Tables {
     pub rows: Vec<Row>,
     /// Replicas of vpools that have no row, by ordinal and rank: a growth is making them, or was cut short.
     pub strays: BTreeMap<(u32, u32), Replica>,
+    /// How far the vpools have come, by ordinal.
+    pub floors: BTreeMap<u32, Floor>,
     /// Open pool handles.
     pub handles: BTreeMap<Uuid, PoolHandleRecord>,
     /// Pool handles that are being closed: nothing is opened with them any more.
@@ -180,6 +183,11 @@ pub struct Owner {
 }
 
 impl<E: Env> PoolState<E> {
+    /// How far a vpool is known to have come.
+    pub fn floor(&self, ordinal: u32) -> Floor {
+        self.tables.borrow().floors.get(&ordinal).cloned().unwrap_or_default()
+    }
+
     /// The state of a new pool; nothing is stored yet.
     pub fn new(
         uuid: Uuid,
@@ -357,6 +365,7 @@ impl Tables {
             redundancy: None,
             rows: Vec::new(),
             strays: BTreeMap::new(),
+            floors: BTreeMap::new(),
             handles: BTreeMap::new(),
             leaving: BTreeSet::new(),
             containers: BTreeMap::new(),

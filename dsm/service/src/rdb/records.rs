@@ -5,6 +5,7 @@
 //!             map                        PoolMapChanges since version 0
 //!             table                      TableRecord, in pools with their own redundancy
 //!             v ORDINAL                  Row of a vpool, in the same
+//!             f ORDINAL                  ordinal and Floor of a vpool, in systems of several engines
 //!             x ORDINAL RANK             ordinal and Replica of a vpool that has no row yet, in the same
 //!             m PART                     a part of the map, in pools with many targets
 //!             p HANDLE                   PoolHandleRecord; without groups in older pools
@@ -265,6 +266,8 @@ pub enum Kind {
     MapPart,
     /// The [`Row`](crate::table::Row) of a vpool.
     Row,
+    /// The [`Floor`](crate::floor::Floor) of a vpool.
+    Floor,
     /// A [`Replica`](crate::table::Replica) of a vpool that has no row.
     Stray,
     /// [`CopyState`](daos_dsm::rpc::history::CopyState).
@@ -286,6 +289,7 @@ pub fn key(kind: Kind, parts: &[&[u8]]) -> Vec<u8> {
         Kind::Request => b'r',
         Kind::MapPart => b'm',
         Kind::Row => b'v',
+        Kind::Floor => b'f',
         Kind::Stray => b'x',
         Kind::Copy => b'y',
     };

@@ -135,6 +135,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::NODE, "node"),
                 (procedures::NOTICES, "notices"),
                 (procedures::FINDINGS, "findings"),
+                (procedures::POOL_ACCEPT_LOSS, "pool_accept_loss"),
             ],
             module::POOL => &[
                 (pool::CONNECT, "connect"),

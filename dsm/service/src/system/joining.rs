@@ -304,6 +304,7 @@ impl<E: Env> Membership<E> {
                 let here = pool.targets().ids.into_iter().filter(|id| id.rank == *rank);
                 let there = reach.to(here.collect());
                 if known.is_none() {
+                    self.steering.check_share(pool, *rank, &there).await?;
                     there.tell(Order::PoolOpen { pool: pool.uuid }).await?;
                 }
                 self.service.discard_missed(pool, &there, &missed).await?;

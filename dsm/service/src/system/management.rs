@@ -14,6 +14,7 @@ use daos_dsm::{
             PoolExtend, PoolList, PoolListRequest, PoolLookup, PoolSummary, StorageReply, TargetSpace, page,
         },
         management,
+        marks::AcceptLoss,
         members::{
             EventsRequest, MembersExclude, MembersRebuild, MembersReplace, MembersRequest, MembersStop,
         },
@@ -89,6 +90,11 @@ impl<E: Env> System<E> {
                 let request: PoolResize = ask.body()?;
                 self.administrator(ask, request.identity)?;
                 answer(&self.provisioner.pool_resize(&request).await?)
+            }
+            management::POOL_ACCEPT_LOSS => {
+                let request: AcceptLoss = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.steering.accept_loss(&request, ask.request()).await?)
             }
             management::POOL_TIERS => answer(&self.pool_tiers(ask)?),
             management::CACHE_QUERY => {

@@ -69,6 +69,7 @@ pub use cells::ask_for_holders;
 pub use members::SystemUsage;
 pub use several::{enrol, take_over};
 pub use stopping::{STOP_GRACE, stop_ordered};
+pub use table::{BELIEVED_ROW, OVERWRITTEN_FORK};
 
 /// Engines that are told something at a time, if that is not urgent.
 const ENGINES_AT_ONCE: usize = 64;
@@ -213,6 +214,12 @@ impl<E: Env> System<E> {
         scheduler.spawn(Class::Service, "destroy containers", async move {
             let _ = race(system.service.over(), system.service.finish_destroying()).await;
         });
+        if self.service.session.is_some() {
+            let system = self.clone();
+            scheduler.spawn(Class::Service, "keep floors", async move {
+                let _ = race(system.service.over(), system.steering.keep_floors()).await;
+            });
+        }
     }
 
     /// Answers what the targets of a lone engine ask, too.

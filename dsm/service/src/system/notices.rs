@@ -40,15 +40,15 @@ impl<E: Env> Roster<E> {
         Ok(notices)
     }
 
-    /// Adds a line to `dmg system events`, and to the log. The session settles it.
-    pub fn notify(&self, rank: u32, kind: &str, text: &str) {
+    /// Adds a line to `dmg system events`, and to the log. The session settles it. False: it has just been said.
+    pub fn notify(&self, rank: u32, kind: &str, text: &str) -> bool {
         let (at_ms, mut chronicle) =
             (self.service.env.clock().wall().0 / 1_000_000, self.chronicle.borrow_mut());
         let notice = Notice::new(chronicle.next_number(), at_ms, rank, kind, text);
         let mut recent =
             chronicle.notices.iter().rev().take_while(|old| old.at_ms.abs_diff(at_ms) < REPEAT_MS);
         if recent.any(|old| (old.rank, &old.text) == (rank, &notice.text)) {
-            return;
+            return false;
         }
         tracing::warn!(rank, kind, "{text}");
         let mut batch = Batch::default();
@@ -63,6 +63,7 @@ impl<E: Env> Roster<E> {
             // This fails only with the session, and so does the change that the notice is about.
             let _ = session.submit(Uuid::nil(), batch);
         }
+        true
     }
 
     /// The notices after a number, and whether there are more.
@@ -75,7 +76,7 @@ impl<E: Env> Roster<E> {
 impl<E: Env> System<E> {
     /// All that `dmg system check` has to say beyond the states of engines and vpools.
     pub(super) async fn findings(&self) -> Result<Vec<Finding>, Refusal> {
-        let findings = Vec::new();
+        let findings = self.steering.findings();
         Ok(findings)
     }
 }

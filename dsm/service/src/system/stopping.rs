@@ -25,6 +25,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 pub const STOP_GRACE: Duration = Duration::from_secs(1);
 /// How long an engine that stops waits until others have its vpools, and until another one leads.
 const HAND_OVER_MAX: Duration = Duration::from_secs(10);
+/// The same for an engine that has nothing to hand over.
+const LAST_WORD_MAX: Duration = Duration::from_millis(200);
 const RESIGN_MAX: Duration = Duration::from_millis(300);
 /// Ranks that one refusal names.
 const RANKS_NAMED: usize = 8;
@@ -53,6 +55,8 @@ impl<E: Env> Links<E> {
         let (env, clock, host) = (self.env(), self.env().clock(), Host::of(self.env()).await);
         let hand_over = async {
             if env.media().list(hosting::FOLDER).await.is_ok_and(|pools| pools.is_empty()) {
+                // The leader notes how far pools without a table have come, unless it stops, too.
+                let _ = timeout(clock, clock.now() + LAST_WORD_MAX, self.ask(Question::Stop)).await;
                 return;
             }
             while self.ask(Question::Stop).await.is_err() {

@@ -103,6 +103,10 @@ impl<E: Env> Target<E> {
             Order::Newest { pool, containers } => {
                 return Ok(Answer::Epoch(self.newest(pool, &containers).await?));
             }
+            Order::Mark { pool } => {
+                return Ok(Answer::Marked(Box::new(Answer::Done), Box::pin(self.mark(pool)).await?));
+            }
+            Order::Scrub { pool } => Box::pin(self.scrubber.hasten(pool)).await,
             Order::EpochNow => return Ok(Answer::Epoch(self.shared.epoch_now()?)),
             Order::Settle { pool, epoch } => self.settle(pool, epoch).await?,
             Order::Drain { pool, container } => self.drain_gate(pool, container).await?,

@@ -160,6 +160,17 @@ impl<E: Env> Scrubber<E> {
         self.changed.notify_all();
     }
 
+    /// Has the next pass over a pool begin as soon as it can, also under the next primary.
+    pub async fn hasten(&self, pool: Uuid) {
+        let store = async |vpool: &Pool<E>| {
+            let last = Progress::load(vpool).await.unwrap_or_default();
+            Progress { began: 0, under_way: None, ..last }.store(vpool).await;
+        };
+        self.visit.of(&self.pools, pool, store).await;
+        self.health_of(pool).inspect(|health| health.due.set(self.env.clock().now()));
+        self.changed.notify_all();
+    }
+
     /// Waits until a pool that the target no longer has is no longer read.
     pub async fn let_go(&self, pool: Uuid) {
         self.visit.let_go(pool).await;

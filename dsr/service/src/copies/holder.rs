@@ -8,7 +8,7 @@ use std::{
 };
 
 use daos_dsm::rpc::{control, hosting::VpoolName, transit};
-use daos_dsm_service::Host;
+use daos_dsm_service::{Host, read_mark};
 use daos_xstream::{
     Bug, Class, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, RemoteBuffer, Spawn,
     open_alone,
@@ -110,6 +110,12 @@ impl<E: Env> Holder<E> {
         self.0.terms.borrow_mut().insert(vpool, term);
         self.0.end_sessions(vpool..=vpool, term, true).await;
         true
+    }
+
+    /// Takes no further change of a vpool from sessions before `number`.
+    pub(super) fn fence(&self, vpool: VpoolName, number: u64) {
+        let turn = self.0.turn(vpool).max(number);
+        self.0.terms.borrow_mut().insert(vpool, turn);
     }
 
     /// Removes the replica of a vpool, unless it has seen a term or session after `number`.
@@ -514,6 +520,10 @@ impl<E: Env> Service<E> for Holder<E> {
                     holder.change(vpool, flags, &body, &responder).await.map(|said| vec![said.into()])
                 }
                 procedure::READ | procedure::PEEK => holder.read(vpool, procedure, &body).await,
+                procedure::MARK => match read_mark(&holder.env, &vpool.folder()).await {
+                    Ok(mark) => Ok(control::encode(&mark)),
+                    Err(refusal) => Err((refusal.status, refusal.message)),
+                },
                 _ => Err((Status::NO_SUCH_PROCEDURE, String::new())),
             };
             match done {

@@ -76,11 +76,12 @@ impl<E: Env> Mirror<E> {
     pub async fn begin(
         all: &Rc<Vpools<E>>,
         vpool: VpoolName,
+        term: u64,
         secondaries: usize,
         listener: Box<dyn Fn(MirrorNews)>,
     ) -> Result<Rc<Self>, MediaError> {
         let endpoint = all.endpoint.clone();
-        let life = new_uuid(endpoint.env());
+        let life = Stamp::life_of(term, new_uuid(endpoint.env()));
         let before = Stamp::replace(endpoint.env().media(), vpool, life).await?;
         let senders: Senders<E> = (0..secondaries.max(1)).map(|_| Sender::new(&endpoint, vpool)).collect();
         senders.iter().for_each(|sender| sender.begin(life, before.clone()));
@@ -209,7 +210,7 @@ impl<E: Env> Mirror<E> {
     async fn resume_one(self: &Rc<Self>, index: usize, to: SessionTo) -> Option<u32> {
         let (sender, env) = (self.senders().get(index)?.clone(), self.endpoint.env());
         self.slots.borrow_mut()[index].engine = Some(to.engine);
-        let asked = sender.differences(destination(&to), to.session);
+        let asked = sender.differences(destination(&to), to.session, to.is_behind);
         let doubts = timeout(env.clock(), env.clock().now() + RESUME_MAX, asked).await.ok()??;
         if self.is_fenced.get() {
             return None;

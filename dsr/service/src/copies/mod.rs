@@ -26,6 +26,7 @@ mod filling;
 mod holder;
 mod levelling;
 mod line;
+mod marks;
 mod migration;
 mod mirror;
 mod once;
@@ -42,6 +43,7 @@ use uuid::Uuid;
 
 pub use doubts::{Doubts, PIECE_BYTES};
 pub use holder::Holder;
+pub use marks::BELIEVED_REGIONS;
 pub use pace::Pace;
 pub use sender::{CopyError, Sender};
 pub use senders::Senders;
@@ -66,6 +68,8 @@ mod procedure {
     pub const RESUME: u8 = 4;
     /// The same as [`READ`], without a session: the copy may be of any age.
     pub const PEEK: u8 = 5;
+    /// Say how far the copy has come. There is no body, and the answer is a [`Mark`](daos_dsm::rpc::marks::Mark) without its term.
+    pub const MARK: u8 = 6;
 }
 
 /// What tells pieces of files apart. A piece that is damaged has another one, too. Zeros, of which new files consist, are told by a glance.

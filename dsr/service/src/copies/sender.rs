@@ -7,7 +7,7 @@ use std::{
     rc::Rc,
 };
 
-use daos_dsm::rpc::{control, hosting::VpoolName};
+use daos_dsm::rpc::{control, hosting::VpoolName, marks::Mark};
 use daos_dsm_service::{Host, Target, is_heap};
 use daos_xstream::{
     Bug, Bytes, Change, Choose, Class, Copier, Doing, Durability, Either, Env, IoBuffer, MediaError, Mending,
@@ -55,6 +55,8 @@ pub struct Inner<E: Env> {
     pub lag: RefCell<Option<Rc<Lag>>>,
     /// The session by which the copy had everything.
     pub whole_in: Cell<Option<u64>>,
+    /// What that copy had for certain when its session ended.
+    pub in_sync_until: Cell<Option<Mark>>,
     /// Something is not in doubt any more for that copy, and may be for another one.
     pub has_settled: Cell<bool>,
     /// Something was changed in one place only. That stays in doubt.
@@ -103,6 +105,7 @@ impl<E: Env> Sender<E> {
             doubts: RefCell::default(),
             lag: RefCell::default(),
             whole_in: Cell::default(),
+            in_sync_until: Cell::default(),
             has_settled: Cell::new(false),
             has_failed: Cell::new(false),
             refused: RefCell::default(),
@@ -152,7 +155,13 @@ impl<E: Env> Sender<E> {
         is_behind: bool,
     ) -> Result<(), CopyError> {
         let session = Rc::new(Session::new(&self.0.endpoint, self.0.vpool, holder, number));
-        let there = session.begin().await?;
+        let mut there = session.begin().await?;
+        let doubts = self.0.doubts_about(there.as_ref(), is_behind);
+        let is_of_this_term = there.as_ref().is_some_and(|there| there.life == self.0.life.get());
+        if doubts.count().is_some() && !self.0.can_catch_up(&session, &doubts, is_of_this_term).await {
+            tracing::warn!(vpool = %self.0.vpool, holder = ?session.place(), "a replica lacks more than its dirty regions; all of it is compared");
+            there = None;
+        }
         if self.0.wish.get() != wish {
             // Another copy is wanted by now.
             return Err(CopyError::Lost);
@@ -177,13 +186,19 @@ impl<E: Env> Sender<E> {
     }
 
     /// Where the storage at a holder may differ from this one, which has not changed in this life. `None`: that is not known. Nothing changes there.
-    pub async fn differences(&self, holder: Destination, number: u64) -> Option<Doubts> {
+    pub async fn differences(
+        &self,
+        holder: Destination,
+        number: u64,
+        may_have_gone_back: bool,
+    ) -> Option<Doubts> {
         let session = Session::new(&self.0.endpoint, self.0.vpool, holder, number);
         let there = session.resume(self.0.life.get()).await.ok()?;
         let doubts = self.0.doubts_about(there.as_ref(), true).anew();
         // They have to travel in one message.
         let fit = doubts.count().is_some()
             && control::encode(&doubts).len() + 256 <= self.0.endpoint.body_bytes_max();
+        let fit = fit && (!may_have_gone_back || self.0.can_resume(&session, &doubts).await);
         (fit && self.0.doubts.borrow().is_none()).then_some(doubts)
     }
 
@@ -474,6 +489,9 @@ impl<E: Env> Inner<E> {
         self.line.start();
         self.lag.take();
         if let Some(session) = self.session.take() {
+            if self.whole_in.get() == Some(session.number) {
+                self.in_sync_until.set(self.marks().map(|[_, now]| now));
+            }
             session.set(why);
         }
     }

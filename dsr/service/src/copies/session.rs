@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm::rpc::{control, hosting::VpoolName, transit};
+use daos_dsm::rpc::{control, hosting::VpoolName, marks::Mark, transit};
 use daos_xstream::{
     Access, Address, BLOCK_BYTES, Clock, Either, Env, IoBuffer, MediaError, PeerId, race,
     rpc::{Call, Endpoint, Opcode, Reply, RpcError, Status, module},
@@ -113,28 +113,34 @@ impl<E: Env> Session<E> {
 
     /// Begins. Returns what the holder has of this storage already.
     pub async fn begin(&self) -> Result<Option<Stamp>, RpcError> {
-        self.greet(procedure::BEGIN, &control::encode(&(self.number, self.holder.life))).await
+        let body = control::encode(&(self.number, self.holder.life));
+        let answer = self.call(self.connect().await?, procedure::BEGIN, 0, &[&body]).await?;
+        // An answer that cannot be read says nothing of it.
+        Ok(control::decode(answer.body()).ok().flatten())
     }
 
     /// The same without touching the copy. If it has all that was acknowledged, changes of this life of the engine may follow.
     pub async fn resume(&self, life: Uuid) -> Result<Option<Stamp>, RpcError> {
-        let (body, clock) =
-            (control::encode(&(self.number, self.holder.life, life)), self.endpoint.env().clock());
-        // There is no later chance.
+        let body = control::encode(&(self.number, self.holder.life, life));
+        Ok(control::decode(self.insist(procedure::RESUME, &body).await?.body()).ok().flatten())
+    }
+
+    /// How far the copy has come. An answer that cannot be read says that it has nothing.
+    pub async fn mark(&self) -> Result<Mark, RpcError> {
+        Ok(control::decode(self.insist(procedure::MARK, &[]).await?.body()).unwrap_or_default())
+    }
+
+    /// A call for which there is no later chance.
+    async fn insist(&self, procedure: u8, body: &[u8]) -> Result<Reply, RpcError> {
+        let clock = self.endpoint.env().clock();
+        let attempt = async || self.call(self.connect().await?, procedure, 0, &[body]).await;
         for _ in 1..RESUME_ATTEMPTS {
-            match self.greet(procedure::RESUME, &body).await {
+            match attempt().await {
                 Err(error) if !is_final(&error) => clock.sleep_until(clock.now() + PAUSE).await,
                 answered => return answered,
             }
         }
-        self.greet(procedure::RESUME, &body).await
-    }
-
-    async fn greet(&self, procedure: u8, body: &[u8]) -> Result<Option<Stamp>, RpcError> {
-        let peer = self.connect().await?;
-        let answer = self.call(peer, procedure, 0, &[body]).await?;
-        // An answer that cannot be read says nothing of it.
-        Ok(control::decode(answer.body()).ok().flatten())
+        attempt().await
     }
 
     /// Where the copy is.

@@ -15,6 +15,8 @@ use super::doubts::Doubts;
 
 /// What lies before the text: its hash and its length.
 const HEAD_BYTES: usize = 32 + 8;
+/// The variant of a UUID that holds the number of a term. No random UUID has it.
+const NUMBERED: u64 = 0b111 << 61;
 
 /// The stamp of one replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +41,17 @@ fn path(vpool: VpoolName) -> String {
 }
 
 impl Stamp {
+    /// A name for a term, from its number and a random UUID. Numbers alone can repeat after the metadata has gone back.
+    pub fn life_of(term: u64, random: Uuid) -> Uuid {
+        Uuid::from_u64_pair(term, random.as_u64_pair().1 | NUMBERED)
+    }
+
+    /// The number of its term; 0 if the name is all random, as at feature level 1.
+    pub fn term(&self) -> u64 {
+        let (term, rest) = self.life.as_u64_pair();
+        if rest & NUMBERED == NUMBERED { term } else { 0 }
+    }
+
     /// Where a storage may differ from the one that served in the same life.
     pub fn doubts(&self) -> Doubts {
         self.copied.as_ref().map(|copied| copied.doubts.clone()).unwrap_or_default()

@@ -21,7 +21,7 @@ use daos_dsm_service::{MirrorNews, Refusal, Replicas, Work};
 use daos_xstream::{Change, Choose, Copier, Doing, Env, IoBuffer, Mending, rpc::Endpoint};
 use uuid::Uuid;
 
-use super::{Holder, Senders, adoption, at_rest, drives, mirror::Mirror};
+use super::{Holder, Senders, Stamp, adoption, at_rest, drives, mirror::Mirror};
 
 /// All of them. It stands between the xstream's stores and its media.
 pub struct Vpools<E: Env> {
@@ -87,9 +87,18 @@ impl<E: Env> Replicas for Vpools<E> {
                 return Err(Refusal::new(ENDED, "the replica has been written in a later term"));
             }
             drives::check(vpools.endpoint.env(), vpool).await?;
-            let mirror = Mirror::begin(&vpools, vpool, secondaries, listener).await?;
+            let mirror = Mirror::begin(&vpools, vpool, term, secondaries, listener).await?;
             vpools.mirrors.borrow_mut().insert(vpool.folder(), mirror.clone());
             Ok(mirror as Rc<dyn service::Mirror>)
+        })
+    }
+
+    fn last_term(&self, vpool: VpoolName, number: u64) -> Work<Result<u64, Refusal>> {
+        self.holder.fence(vpool, number);
+        let env = self.endpoint.env().clone();
+        Box::pin(async move {
+            drives::check(&env, vpool).await?;
+            Ok(Stamp::of(env.media(), vpool).await.map_or(0, |stamp| stamp.term()))
         })
     }
 

@@ -86,6 +86,7 @@ impl Placer {
         }
         let can_serve = |replica: &&Replica| {
             self.is_up(replica.engine)
+                && !hints.held.contains(&replica.engine)
                 && (replica.state == State::Former || !hints.resting.contains(&replica.engine))
         };
         let cost = |replica: &&Replica| {

@@ -82,6 +82,10 @@ impl Placer {
                 )
             };
             let mut all: Vec<Replica> = self.row(ordinal).kept().copied().collect();
+            all.retain(|replica| !self.view.hints[ordinal].held.contains(&replica.engine));
+            if all.len() <= self.wanted(ordinal) {
+                continue;
+            }
             all.sort_by_key(worth);
             // One at a time: the next one may share less then.
             match all[0] {
@@ -111,7 +115,8 @@ impl Placer {
                     self.is_up(rank) && self.engine(rank).resyncs < resyncs_max(self.engine(rank))
                 };
                 let has_to_wait = (self.view.is_paused && replica.state == State::Empty)
-                    || self.view.hints[ordinal].resting.contains(&replica.engine);
+                    || self.view.hints[ordinal].resting.contains(&replica.engine)
+                    || self.view.hints[ordinal].held.contains(&replica.engine);
                 let is_due = (self.stays(ordinal, replica) || !has_enough) && !has_to_wait;
                 // Paused resyncs keep their places, and must not keep a returning engine from catching up.
                 let has_room = self.is_up(replica.engine)

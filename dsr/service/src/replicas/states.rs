@@ -91,9 +91,7 @@ pub fn apply(before: &Row, event: &Event) -> Option<Row> {
             row.replicas.retain(|replica| replica.engine != engine);
         }
         Event::Choose(engine) => {
-            let may_be_chosen =
-                |replica: &&Replica| matches!(replica.state, State::Former | State::Damaged | State::Stale);
-            before.on(engine).filter(may_be_chosen).filter(|_| before.primary().is_none())?;
+            before.on(engine).filter(|_| before.primary().is_none())?;
             for replica in &mut row.replicas {
                 if replica.engine == engine {
                     replica.state = State::Former;
@@ -108,7 +106,8 @@ pub fn apply(before: &Row, event: &Event) -> Option<Row> {
             }
             row.replicas.retain(|replica| replica.engine != engine);
             if row.is_lost() {
-                for replica in &mut row.replicas {
+                // A stale replica is the last of the data.
+                for replica in row.replicas.iter_mut().filter(|replica| replica.state != State::Stale) {
                     row.revision += 1;
                     *replica = Replica {
                         state: State::Leaving,

@@ -66,7 +66,7 @@ fn the_oldest_folder_does_not_serve_because_it_starts_first() {
         system.sim.run_until(Duration::from_secs(10), has_three).expect("the repair begins");
         system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
         system.engines.iter().for_each(|engine| engine.disk().set_speed(4096 * MIB));
-        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        bug.into_iter().for_each(|bug| system.plant_in_table(bug));
         (1..5).for_each(|rank| system.start_again(rank));
         system.run(Duration::from_secs(10));
         let vpool = system.vpools().remove(0);

@@ -135,7 +135,7 @@ fn a_secondary_that_was_dropped_does_not_take_over() {
     check_with_canary(Bug::UnrecordedDrop, |seed, bug| {
         let system = System::new(seed, 5);
         let told = begin_writing(&system);
-        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        bug.into_iter().for_each(|bug| system.plant_in_table(bug));
         let one = system.followers()[0];
         let other = system.partner(one);
         system.engines[other].kill(Loss::Power);
@@ -178,7 +178,7 @@ fn moves_that_are_undone_or_cut_short_leave_the_right_replicas() {
 fn a_half_resynced_replica_does_not_serve_and_other_vpools_do() {
     check_with_canary(Bug::StaleHeir, |seed, bug| {
         let system = System::new(seed, 5);
-        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        bug.into_iter().for_each(|bug| system.plant_in_table(bug));
         system.make_pool(&system.followers());
         let vpool = system.vpools().remove(0);
         let one = vpool.primary.expect("it is served") as usize;

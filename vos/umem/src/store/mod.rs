@@ -148,6 +148,16 @@ impl<E: Env> Store<E> {
         wal::read_uuid(env, directory).await
     }
 
+    /// How far the store in `directory` has come, without opening it.
+    pub async fn read_mark(env: &E, directory: &str) -> Result<wal::LogMark, StoreError> {
+        wal::read_mark(env, directory).await
+    }
+
+    /// What was found on media when it was opened, and what is durable now. Without a log both are zero.
+    pub fn marks(&self) -> [wal::LogMark; 2] {
+        self.0.wal.as_ref().map(|wal| wal.marks()).unwrap_or_default()
+    }
+
     /// The store in `directory` as opening it would find it, without writing to its files. Pages are read when they are used.
     /// Changes to it are changes in memory.
     pub async fn inspect(env: &E, directory: &str) -> Result<(Self, Inspection), StoreError> {

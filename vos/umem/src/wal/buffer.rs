@@ -267,6 +267,21 @@ impl LogBuffer {
         (self.open.position, self.sequence + self.closed.len() as u64)
     }
 
+    /// Adds an empty frame if the log still ends at `position`, and no checkpoint runs or has covered all. Returns the end that
+    /// needs no further one; `None`: not now.
+    pub fn end_at(&mut self, position: u64) -> Option<u64> {
+        if self.open.position != position || !self.is_empty() || self.course.is_some() || !self.has_room() {
+            return None;
+        }
+        if self.used() > 0 {
+            let buffer = IoBuffer::zeroed(BLOCK as usize);
+            self.closed.push_back(Frame { position, buffer, used: HEADER_BYTES, transactions: 0 });
+            self.open.position += BLOCK;
+            self.flush.raise();
+        }
+        Some(self.open.position)
+    }
+
     /// The next frame for media, complete, with its position and its end.
     pub fn take(&mut self) -> Option<(u64, u64, IoBuffer)> {
         if self.closed.is_empty() {

@@ -8,6 +8,24 @@ use crate::wal::{Wal, linger::Linger};
 
 /// A sealed transaction goes to the log after this time even if nobody waits for it.
 const AGE_MAX: Duration = Duration::from_millis(10);
+/// A log that gets no frame between two looks is idle.
+const IDLE_LOOK: Duration = Duration::from_millis(50);
+
+/// Adds an empty frame to a log that has become idle. Damage of the frame before is an error then, and is not taken for a torn write.
+pub(crate) async fn end_when_idle<E: Env>(wal: Rc<Wal<E>>) {
+    let (clock, mut ended) = (wal.env.clock(), wal.persisted.get());
+    while wal.check().is_ok() {
+        let seen = wal.persisted.get();
+        if seen <= ended {
+            wal.written.wait().await;
+            continue;
+        }
+        clock.sleep_until(clock.now() + IDLE_LOOK).await;
+        if wal.check().is_ok() {
+            ended = wal.with_log(|log| log.end_at(seen)).unwrap_or(ended);
+        }
+    }
+}
 
 /// Writes frames until the store closes or the device fails.
 pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>) {
@@ -45,6 +63,8 @@ pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>) {
             wal.with_log(|log| log.recycle(buffer));
             linger.written(begun, wal.env.clock().now(), wal.persisted_waiters.count());
             wal.persisted.set(end);
+            wal.next_frame.update(|frame| frame + 1);
+            wal.written.raise();
             wal.persisted_waiters.wake(end);
             wal.room_waiters.wake(u64::MAX);
             if !is_urgent(&wal) {

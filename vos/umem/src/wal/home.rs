@@ -69,12 +69,23 @@ pub(crate) struct Home<E: Env> {
     hand: Cell<u64>,
     /// Blocks that count instead of what is at home: those of a batch that has not gone there yet.
     pub overlay: RefCell<BTreeMap<u64, Vec<u8>>>,
+    /// Batches and super-blocks that are durable.
+    pub checkpoint_steps: Cell<u64>,
 }
 
 impl<E: Env> Home<E> {
     pub fn new(series: Series<E>, geometry: Geometry, uuid: [u8; 16], cache: &PageCache) -> Rc<Self> {
         let (tables, overlay, cache) = (RefCell::default(), RefCell::default(), cache.clone());
-        Rc::new(Self { series, geometry, cache, uuid, tables, hand: Cell::new(0), overlay })
+        Rc::new(Self {
+            series,
+            geometry,
+            cache,
+            uuid,
+            tables,
+            hand: Cell::new(0),
+            overlay,
+            checkpoint_steps: Cell::new(0),
+        })
     }
 
     /// The checksum of a block at its place in this heap's files; never 0.

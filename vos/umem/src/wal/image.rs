@@ -81,6 +81,21 @@ impl Batch {
 /// A batch that was found in the double-write area: its header, its entries and their blocks.
 type PendingBatch = (BatchHeader, Vec<BatchEntry>, Vec<u8>);
 
+/// The number of the newest batch that has begun in the first file of a heap.
+pub(super) async fn newest_batch(file: &impl MediaFile, head: &SuperBlock) -> Result<u64, StoreError> {
+    let Geometry { double_write, batch_header_blocks, .. } = Geometry::new(head.heap_bytes)?;
+    let room = IoBuffer::zeroed((batch_header_blocks * BLOCK) as usize);
+    let (mut bytes, read) = file.read(double_write * BLOCK, room).await;
+    read?;
+    let (header, _) = BatchHeader::read_from_prefix(bytes.as_slice()).expect("room for the header");
+    // A crash may have torn the entries behind the header, whose checksum covers both.
+    let is_batch = header.magic == BATCH_MAGIC && header.uuid == head.uuid;
+    bytes.as_mut_slice()[8..12].fill(0);
+    let is_torn = header.checksum != crc32c::crc32c(bytes.as_slice());
+    let is_plausible = !is_torn || header.sequence.wrapping_sub(head.batch_sequence) < 1 << 20;
+    Ok(head.batch_sequence.max(if is_batch && is_plausible { header.sequence } else { 0 }))
+}
+
 /// The files of a heap, for writing.
 pub(crate) struct Image<E: Env> {
     pub home: Rc<Home<E>>,
@@ -228,6 +243,7 @@ impl<E: Env> Image<E> {
         half_way();
         self.write_home(&entries, &buffer.as_slice()[header_bytes..]).await?;
         self.super_block.batch_sequence = sequence;
+        self.home.checkpoint_steps.set(self.checkpoint_steps());
         self.spare = Some(buffer);
         Ok(entries.len() as u64)
     }
@@ -268,7 +284,14 @@ impl<E: Env> Image<E> {
 
     /// Writes the next super-block; durable on return.
     pub async fn write_super_block(&mut self) -> Result<(), StoreError> {
-        self.super_block.write_next(&self.file).await
+        self.super_block.write_next(&self.file).await?;
+        self.home.checkpoint_steps.set(self.checkpoint_steps());
+        Ok(())
+    }
+
+    /// Batches and super-blocks that were written.
+    pub fn checkpoint_steps(&self) -> u64 {
+        self.super_block.sequence + self.super_block.batch_sequence
     }
 
     /// The batch in the double-write area, if it is whole and newer than what is at home for certain.

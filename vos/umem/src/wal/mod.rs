@@ -20,6 +20,7 @@ mod image;
 mod linger;
 mod loader;
 mod log_file;
+mod mark;
 mod pace;
 mod recovery;
 mod replay;
@@ -27,6 +28,8 @@ mod scrub;
 mod superblock;
 
 pub(crate) use buffer::LogBuffer;
+pub use mark::LogMark;
+pub(crate) use mark::read as read_mark;
 pub(crate) use pace::pause_for;
 pub(crate) use recovery::{create, inspect, open, read_uuid};
 pub use superblock::FORMAT_VERSION;
@@ -75,6 +78,12 @@ pub(crate) struct Wal<E: Env> {
     pub upkeep: Rc<Signal>,
     /// Everything before this position is durable.
     pub persisted: Cell<u64>,
+    /// What was found on media when the heap was opened.
+    found: LogMark,
+    /// The number of the frame after the last durable one.
+    next_frame: Cell<u64>,
+    /// Raised when a frame is durable.
+    written: Signal,
     /// Somebody waits for this position.
     pub wanted: Cell<u64>,
     pub persisted_waiters: Waiters,
@@ -124,6 +133,7 @@ impl<E: Env> Wal<E> {
         self.upkeep.raise();
         let scheduler = self.env.scheduler();
         scheduler.spawn(Class::Foreground, "umem-log", flusher::run(self.clone()));
+        scheduler.spawn(Class::Background, "umem-log-end", flusher::end_when_idle(self.clone()));
         scheduler.spawn(Class::Background, "umem-checkpoint", checkpoint::run(self.clone(), image));
         scheduler.spawn(Class::Foreground, "umem-evict", loader::upkeep(self.clone()));
     }
@@ -157,6 +167,7 @@ impl<E: Env> Wal<E> {
         self.progress.notify_all();
         self.home.cache.wake();
         self.chores.take();
+        self.written.raise();
         self.flush.raise();
         self.checkpoint.raise();
     }
@@ -174,6 +185,18 @@ impl<E: Env> Wal<E> {
         let mut counters = self.counters.get();
         change(&mut counters);
         self.counters.set(counters);
+    }
+
+    /// See [`Store::marks`](crate::Store::marks).
+    pub fn marks(&self) -> [LogMark; 2] {
+        let now = LogMark {
+            generation: self.found.generation + 1,
+            frame: self.next_frame.get(),
+            log_offset: self.log.place(self.persisted.get()),
+            checkpoint_steps: self.home.checkpoint_steps.get(),
+            has_gaps: false,
+        };
+        [self.found, now]
     }
 
     /// Runs `with` on the log in memory.

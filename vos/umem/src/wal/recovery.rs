@@ -32,7 +32,7 @@ use crate::{
     signal::{Signal, Waiters},
     store::StoreError,
     wal::{
-        BLOCK, File, LogBuffer, Wal,
+        BLOCK, File, LogBuffer, LogMark, Wal,
         buffer::LogStart,
         dirty::DirtyPages,
         frame::LogIdentity,
@@ -291,6 +291,13 @@ pub(crate) async fn open<E: Env>(
     image.recover_batch().await?;
     // A frame may have been whole and yet only in the device's cache. Nothing may build on it before it is durable.
     log.flush().await?;
+    let found = LogMark {
+        generation: image.super_block.generation - 1,
+        frame: sequence,
+        log_offset: log.place(position),
+        checkpoint_steps: image.checkpoint_steps(),
+        has_gaps: false,
+    };
     image.write_super_block().await?;
     let wal = Rc::new(Wal {
         env: env.clone(),
@@ -303,6 +310,9 @@ pub(crate) async fn open<E: Env>(
         upkeep: Rc::default(),
         uuid: Uuid::from_bytes(uuid),
         persisted: Cell::new(position),
+        found,
+        next_frame: Cell::new(sequence),
+        written: Signal::default(),
         wanted: Cell::new(0),
         persisted_waiters: Waiters::default(),
         room_waiters: Waiters::default(),
@@ -358,7 +368,10 @@ pub(crate) async fn read_uuid<E: Env>(env: &E, directory: &str) -> Result<Uuid, 
 }
 
 /// The super-block that counts, and whether the other copy is damaged.
-async fn read_super_block(file: &impl MediaFile, path: &str) -> Result<(SuperBlock, bool), StoreError> {
+pub(super) async fn read_super_block(
+    file: &impl MediaFile,
+    path: &str,
+) -> Result<(SuperBlock, bool), StoreError> {
     if file.size() < 2 * BLOCK {
         return Err(StoreError::NotFormatted(path.to_owned()));
     }
@@ -368,7 +381,11 @@ async fn read_super_block(file: &impl MediaFile, path: &str) -> Result<(SuperBlo
     SuperBlock::choose(path, [first, second])
 }
 
-fn check_log_size<F: MediaFile>(log: &LogFile<F>, path: &str, wanted: u64) -> Result<(), StoreError> {
+pub(super) fn check_log_size<F: MediaFile>(
+    log: &LogFile<F>,
+    path: &str,
+    wanted: u64,
+) -> Result<(), StoreError> {
     if log.bytes() == wanted {
         return Ok(());
     }
@@ -411,10 +428,10 @@ async fn open_image<E: Env>(
     Ok((Image::new(Home::new(series, geometry, super_block.uuid, cache), super_block), other_is_damaged))
 }
 
-fn heap_path(directory: &str) -> String {
+pub(super) fn heap_path(directory: &str) -> String {
     format!("{directory}/heap")
 }
 
-fn log_path(directory: &str) -> String {
+pub(super) fn log_path(directory: &str) -> String {
     format!("{directory}/log")
 }

@@ -70,6 +70,14 @@ impl<F: MediaFile> LogReader<F> {
         Ok(&self.window.as_slice()[(position - self.start) as usize..][..length])
     }
 
+    /// The same, also if bytes behind these cannot be read.
+    pub async fn get_beside_damage(&mut self, position: u64, length: u64) -> Result<&[u8], StoreError> {
+        if self.get(position, length).await.is_err() {
+            self.next = BLOCK as usize;
+        }
+        self.get(position, length).await
+    }
+
     /// Whether the frames from the reader's start up to `end` can be read, and have their checksums.
     pub async fn is_sound(&mut self, identity: &LogIdentity, end: u64) -> bool {
         let mut position = self.start;

@@ -39,6 +39,12 @@ impl<E: Env> PoolState<E> {
         if tables.redundancy.is_some() && tables.rows.len() != tables.map.targets().len() {
             return Err(incomplete());
         }
+        rdb.for_each(Table::Main, &of_kind(Kind::Floor), |_, value| {
+            let (ordinal, floor) = records::decode(value)?;
+            tables.floors.insert(ordinal, floor);
+            Ok::<(), Refusal>(())
+        })
+        .await?;
         rdb.for_each(Table::Main, &of_kind(Kind::Stray), |_, value| {
             let (ordinal, stray): (u32, Replica) = records::decode(value)?;
             tables.strays.insert((ordinal, stray.engine), stray);

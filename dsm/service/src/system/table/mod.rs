@@ -21,7 +21,10 @@ use std::{
 
 use daos_dsm::{
     pool_map::{PoolMap, StateChange, TargetId, TargetState},
-    rpc::hosting::{SessionReport, VpoolName},
+    rpc::{
+        hosting::{SessionReport, VpoolName},
+        marks::Mark,
+    },
 };
 use daos_xstream::{Address, Bug, Clock, Env, Time, rpc::Status, sync::Notify};
 use uuid::Uuid;
@@ -35,7 +38,10 @@ use crate::{
 };
 
 mod engines;
+mod floors;
+mod inspection;
 mod levels;
+mod losses;
 mod making;
 mod migration;
 mod planner;
@@ -47,6 +53,7 @@ mod strays;
 mod terms;
 mod upgrade;
 
+pub use inspection::{BELIEVED_ROW, OVERWRITTEN_FORK};
 pub(super) use space::reserved_by;
 
 /// How long the failures of a replica count.
@@ -69,6 +76,14 @@ struct Progress {
     sessions: Vec<SessionReport>,
     /// By engine.
     setbacks: BTreeMap<u32, Setback>,
+    /// The same.
+    inspections: BTreeMap<u32, inspection::Inspection>,
+    /// When a complete replica first answered, since a term has served.
+    asking_since: Option<Time>,
+    /// The incarnations whose replicas were known to be as far as the primary's when it was appointed.
+    alike: Vec<Uuid>,
+    /// The mark of a primary that has just opened.
+    opened_at: Option<Mark>,
 }
 
 /// Failures of one replica.
@@ -91,6 +106,10 @@ pub(super) struct Steering<E: Env> {
     /// Engines that have asked to stop: their incarnation, and since when.
     stopping: RefCell<BTreeMap<u32, (Uuid, Time)>>,
     away_since: RefCell<BTreeMap<u32, Time>>,
+    /// The system has the feature level for floors.
+    has_floors: Cell<bool>,
+    /// The ordinals that have gone back in pools without a table, by pool and engine.
+    shares_behind: RefCell<BTreeMap<(Uuid, u32), Vec<u32>>>,
     /// The planner has begun.
     is_running: Cell<bool>,
     wake: Notify,
@@ -113,6 +132,8 @@ impl<E: Env> Steering<E> {
             vpools: RefCell::default(),
             stopping: RefCell::default(),
             away_since: RefCell::default(),
+            has_floors: Cell::default(),
+            shares_behind: RefCell::default(),
             is_running: Cell::default(),
             wake: Notify::default(),
         })
@@ -125,6 +146,7 @@ impl<E: Env> Steering<E> {
     /// Forgets a pool that is destroyed.
     pub fn forget(&self, pool: Uuid) {
         self.vpools.borrow_mut().retain(|vpool, _| vpool.pool != pool);
+        self.shares_behind.borrow_mut().retain(|(other, _), _| *other != pool);
     }
 
     fn policy(&self) -> Result<Rc<dyn Policy>, Refusal> {
@@ -210,6 +232,7 @@ impl<E: Env> Steering<E> {
             return Err(Refusal::new(Status::NOT_FOUND, "the pool was destroyed"));
         }
         let (policy, mut changed) = (self.policy()?, BTreeMap::<u32, Row>::new());
+        let mut floors = BTreeMap::new();
         for (ordinal, event) in events {
             let (tables, vpool) = (pool.tables.borrow(), VpoolName { pool: pool.uuid, ordinal });
             let before = changed.get(&ordinal).unwrap_or(&tables.rows[ordinal as usize]);
@@ -235,13 +258,23 @@ impl<E: Env> Steering<E> {
                 }
                 (progress.told, progress.sessions) = (None, Vec::new());
             }
+            self.follow(
+                vpool,
+                floors.entry(ordinal).or_insert_with(|| pool.floor(ordinal)),
+                (before, &row),
+                &event,
+            );
             changed.insert(ordinal, row);
         }
         if changed.is_empty() {
             return Ok(());
         }
         let (map, ordinals) = (self.map_after(pool, &changed)?, changed.keys().copied().collect::<Vec<_>>());
-        pool.apply(&Command::Rows { rows: changed.into_iter().collect(), map }, &self.service.config.limits)?;
+        let floors = floors.into_iter().filter(|(ordinal, floor)| *floor != pool.floor(*ordinal)).collect();
+        pool.apply(
+            &Command::Rows { rows: changed.into_iter().collect(), floors, map },
+            &self.service.config.limits,
+        )?;
         ordinals.into_iter().for_each(|ordinal| self.set_route(pool, ordinal, false));
         self.wake.notify_one();
         Ok(())
@@ -296,6 +329,7 @@ impl<E: Env> Steering<E> {
             Some(_) => Route::Starting,
             None if row.primary().is_some() || !is_planned => Route::Changing,
             None if row.kept().any(|replica| self.roster.is_unknown(replica.engine)) => Route::Changing,
+            None if self.is_deciding(pool, vpool) => Route::Changing,
             None => Route::Unserved,
         };
         pool.routes.set(tables.map.targets()[ordinal as usize].id, route);

@@ -15,7 +15,7 @@ use crate::{
     pool_service::state::PoolState,
     rdb::records::TableRecord,
     refusal::Refusal,
-    table::{Engine, Hints, Presence, Row, Step, View},
+    table::{Engine, Event, Hints, Presence, Row, Step, View},
 };
 
 /// How often the planner looks by itself.
@@ -81,6 +81,7 @@ impl<E: Env> Steering<E> {
 
     /// One round for one pool. Returns whether a row has changed.
     pub(super) fn steer(self: &Rc<Self>, pool: &Rc<PoolState<E>>, totals: &Totals) -> Result<bool, Refusal> {
+        let has_ended = self.end_lost_terms(pool)?;
         let (mut view, mut events) = (self.view(pool, totals)?, Vec::new());
         if self.service.env.planted(Bug::ForgottenRelief)
             && view.engines.values().any(|engine| engine.is_drained)
@@ -94,7 +95,7 @@ impl<E: Env> Steering<E> {
                 Step::HandOver(heir) => self.begin_hand_over(pool, ordinal, heir),
             }
         }
-        let has_changed = !events.is_empty();
+        let has_changed = has_ended || !events.is_empty();
         self.change_rows(pool, events)?;
         for ordinal in 0..count {
             self.set_route(pool, ordinal, true);
@@ -102,6 +103,18 @@ impl<E: Env> Steering<E> {
         }
         self.begin_removing_strays(pool);
         Ok(has_changed)
+    }
+
+    /// Ends the terms of incarnations that have ended. The hints of this round then hold the replicas that may have gone back.
+    fn end_lost_terms(&self, pool: &PoolState<E>) -> Result<bool, Refusal> {
+        let if_lost = |(ordinal, row): (u32, &Row)| {
+            let primary = row.primary().filter(|primary| !self.roster.is_unknown(primary.engine))?;
+            (self.roster.life_of(primary.engine) != Some(primary.life))
+                .then_some((ordinal, Event::Ended { term: primary.number, is_damaged: false }))
+        };
+        let events: Vec<_> = (0..).zip(&pool.tables.borrow().rows).filter_map(if_lost).collect();
+        let has_any = !events.is_empty();
+        self.change_rows(pool, events).map(|()| has_any)
     }
 
     pub(super) fn totals(&self) -> Totals {
@@ -138,7 +151,12 @@ impl<E: Env> Steering<E> {
     ) -> Result<View, Refusal> {
         let tables = pool.tables.borrow();
         let hints = |(ordinal, row): (u32, &Row)| {
-            self.hints(&self.progress(VpoolName { pool: pool.uuid, ordinal }), row)
+            let (progress, floor) =
+                (self.progress(VpoolName { pool: pool.uuid, ordinal }), pool.floor(ordinal));
+            let mut hints = Hints { held: self.held(&progress, row, &floor), ..self.hints(&progress, row) };
+            // Another engine gets a replica in its place.
+            hints.unfit.extend(floor.forks());
+            hints
         };
         let record = TableRecord { rd_fac, ..tables.redundancy.expect("the pool has a table") };
         Ok(View {

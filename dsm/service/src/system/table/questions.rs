@@ -88,6 +88,7 @@ impl<E: Env> Steering<E> {
                 self.steer_soon();
             }
         }
+        self.note_last_floors(rank).await;
         self.service.leads_still().await
     }
 

@@ -42,7 +42,9 @@ impl<E: Env> Steering<E> {
             primary.number != progress.served_term
                 || progress.closing.is_some_and(|(term, _)| term == primary.number)
         });
-        let is_filling = row.kept().filter(is_there).any(|replica| !replica.state.is_complete());
+        let is_fork = |replica: &Replica| pool.floor(ordinal).forks().any(|fork| fork == replica.engine);
+        let is_filling =
+            row.kept().filter(is_there).any(|replica| !replica.state.is_complete() && !is_fork(replica));
         let is_shedding = row
             .replicas
             .iter()

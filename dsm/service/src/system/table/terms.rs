@@ -31,6 +31,8 @@ pub(super) enum Task {
     Mirror(u64),
     Close(u64),
     Remove(u64),
+    /// With the rank of the replica's engine.
+    Inspect(u32),
 }
 
 /// What a primary has heard of its secondaries.
@@ -43,7 +45,7 @@ pub(super) struct Told {
     addressed: usize,
 }
 
-fn row_of<E: Env>(pool: &PoolState<E>, vpool: VpoolName) -> Row {
+pub(super) fn row_of<E: Env>(pool: &PoolState<E>, vpool: VpoolName) -> Row {
     pool.tables.borrow().rows[vpool.ordinal as usize].clone()
 }
 
@@ -87,10 +89,19 @@ impl<E: Env> Steering<E> {
             ];
             due.extend(tasks.into_iter().flatten().map(|task| (task, *primary)));
         }
+        let floor = pool.floor(ordinal);
+        due.extend(
+            self.to_inspect(&progress, row, &floor)
+                .into_iter()
+                .map(|replica| (Task::Inspect(replica.engine), replica)),
+        );
         let is_removable = |replica: &&Replica| {
             let is_let_go =
                 row.primary().is_none() || progress.told.is_some_and(|told| told.revision >= replica.number);
-            replica.state == State::Leaving && is_let_go && self.roster.life_of(replica.engine).is_some()
+            replica.state == State::Leaving
+                && is_let_go
+                && self.roster.life_of(replica.engine).is_some()
+                && !self.held(&progress, row, &floor).contains(&replica.engine)
         };
         due.extend(
             row.replicas.iter().filter(is_removable).map(|replica| (Task::Remove(replica.number), *replica)),
@@ -109,6 +120,7 @@ impl<E: Env> Steering<E> {
             Task::Mirror(_) => self.tell_secondaries(pool, host, is_paused).await,
             Task::Close(_) => self.close_term(pool, host, true, false).await,
             Task::Remove(_) => self.remove_replica(pool, host).await,
+            Task::Inspect(_) => self.inspect(pool, host).await,
         };
         if let Err(refusal) = done {
             tracing::debug!(vpool = %host.vpool, ?task, error = refusal.message, "work on a vpool has to be repeated");
@@ -188,7 +200,11 @@ impl<E: Env> Steering<E> {
         let (Host { vpool, term, .. }, row) = (host, row_of(pool, host.vpool));
         let primary = row.primary().filter(|primary| primary.number == term).ok_or(ENDED)?;
         let id = pool.tables.borrow().map.targets()[vpool.ordinal as usize].id;
-        let opening = self.opening(id, &row, primary, pool.rd_fac());
+        let mut opening = self.opening(id, &row, primary, pool.rd_fac());
+        opening
+            .sessions
+            .iter_mut()
+            .for_each(|to| to.is_behind = !self.progress(vpool).alike.contains(&to.life));
         let lives: Vec<_> = opening.sessions.iter().map(|session| (session.engine, session.life)).collect();
         pool.rdb.settled().await?;
         self.adopt(&self.service.reach, pool, vpool.ordinal, primary).await?;
@@ -196,8 +212,7 @@ impl<E: Env> Steering<E> {
         if self.roster.life_of(primary.engine) != Some(primary.life) {
             return Err(Status::TRY_AGAIN.into());
         }
-        let Answer::Resumed(engines) = self.service.reach.ask_host(host, HostOrder::Open(opening)).await?
-        else {
+        let (Answer::Resumed(engines), mark) = self.ask_marked(host, HostOrder::Open(opening)).await? else {
             return Err(Status::INTERNAL.into());
         };
         let there = self.service.reach.at(host, id);
@@ -207,6 +222,7 @@ impl<E: Env> Steering<E> {
             lives.iter().find(|(other, _)| *other == engine).map(|(_, life)| *life).unwrap_or_default()
         };
         let resumed = engines.into_iter().map(|engine| (engine, life(engine))).collect();
+        self.progress(vpool).opened_at = mark;
         self.change_rows(pool, vec![(vpool.ordinal, Event::Opened { term, resumed })])?;
         row_of(pool, vpool).serving().filter(|primary| primary.number == term).ok_or(ENDED)?;
         let map = map_order(pool, 0);
@@ -249,19 +265,20 @@ impl<E: Env> Steering<E> {
         let told = self.to_tell(&row, rd_fac, is_paused);
         pool.rdb.settled().await?;
         let order = HostOrder::Mirror(Mirroring { revision: row.revision, rd_fac, sessions, is_paused });
-        match self.service.reach.ask_host(host, order).await {
+        let (_, mark) = match self.ask_marked(host, order).await {
             Err(refusal) if refusal.status == ENDED => {
                 return self.close_term(pool, host, false, false).await;
             }
             answer => answer?,
         };
+        self.raise_floors(pool, &[(host.vpool.ordinal, mark)], false)?;
         if row_of(pool, host.vpool).serving().is_some_and(|primary| primary.number == host.term) {
             self.progress(host.vpool).told = Some(told);
         }
         Ok(())
     }
 
-    async fn close_term(
+    pub(super) async fn close_term(
         &self,
         pool: &PoolState<E>,
         host: Host,
@@ -271,7 +288,12 @@ impl<E: Env> Steering<E> {
         // A close in order goes on, whoever else has noticed it.
         let in_order =
             in_order || self.progress(host.vpool).closing.is_some_and(|(term, _)| term == host.term);
-        let answer = self.service.reach.ask_host(host, HostOrder::Close { in_order }).await?;
+        let (answer, mark) = self.ask_marked(host, HostOrder::Close { in_order }).await?;
+        self.raise_floors(
+            pool,
+            &[(host.vpool.ordinal, mark)],
+            matches!(answer, Answer::Closed { is_clean: true }),
+        )?;
         if row_of(pool, host.vpool).primary().is_some_and(|primary| primary.number == host.term) {
             self.progress(host.vpool).has_closed_cleanly =
                 in_order && matches!(answer, Answer::Closed { is_clean: true });
@@ -302,7 +324,7 @@ impl<E: Env> Steering<E> {
     }
 
     /// Has the xstream of a replica move its files to where vpools with a table lie, unless that was done.
-    async fn adopt(
+    pub(super) async fn adopt(
         &self,
         reach: &Reach<E>,
         pool: &PoolState<E>,

@@ -1,6 +1,10 @@
 //! What concerns an xstream as a whole: its start and end, the lease and incarnation of its engine, and the orders of leaders.
 
-use std::{cell::Cell, rc::Rc, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    time::Duration,
+};
 
 use daos_dsm::{
     pool_map::TargetId,
@@ -27,6 +31,7 @@ use crate::{
 
 /// How long to wait before looking again whether another xstream's host is ready.
 const START_INTERVAL: Duration = Duration::from_millis(1);
+const LIVES_KEPT: usize = 16;
 /// How soon a notice is repeated that has not arrived.
 const NOTICE_AGAIN: Duration = Duration::from_millis(500);
 
@@ -42,6 +47,8 @@ pub struct Host<E: Env> {
     obeyed: Obeyed,
     /// Names this start of the engine, in a system of several.
     life: Cell<Uuid>,
+    /// The last incarnations of this process, the newest first.
+    pub(super) lives: RefCell<Vec<Uuid>>,
     disk: DiskWatch,
 }
 
@@ -65,6 +72,7 @@ impl<E: Env> Host<E> {
             scrub,
             obeyed: Obeyed::default(),
             life: Cell::default(),
+            lives: RefCell::default(),
             disk: DiskWatch::default(),
         });
         env.locals().insert(host.clone());
@@ -212,6 +220,8 @@ impl<E: Env> Host<E> {
     /// Begins a new life: the services may have closed handles without a word to this target. It asks for each of them again.
     fn live(&self, life: Uuid) {
         if self.life.replace(life) != life {
+            self.lives.borrow_mut().insert(0, life);
+            self.lives.borrow_mut().truncate(LIVES_KEPT);
             self.target.forget_what_was_said();
             if !self.env.planted(Bug::LingeringPrimary) {
                 self.hosting.abort_all();

@@ -19,6 +19,7 @@ use daos_dsm::{
     pool_map::TargetId,
     rpc::{
         hosting::{ENDED, HostOrder, Opening, VpoolName},
+        marks::Mark,
         target::{Answer, Order},
     },
 };
@@ -26,7 +27,7 @@ use daos_xstream::{Bug, Env, join_all, rpc::Status};
 use uuid::Uuid;
 
 use self::primary::{Closing, Primary};
-use super::{Target, TargetUsage};
+use super::{Target, TargetUsage, marks};
 use crate::{
     mirroring::{Replicas, Replication},
     refusal::Refusal,
@@ -188,6 +189,16 @@ impl<E: Env> Host<E> {
                 };
                 return primary.obey(*order).await;
             }
+            HostOrder::Marked(order) => {
+                let before = self.hosting.in_term(vpool, term);
+                let answer = Box::pin(self.obey_as_host(vpool, term, *order)).await?;
+                let primary = before.or_else(|_| self.hosting.in_term(vpool, term)).ok();
+                return Ok(match primary.and_then(|primary| primary.mark()) {
+                    Some(mark) => Answer::Marked(Box::new(answer), mark),
+                    None => answer,
+                });
+            }
+            HostOrder::Inspect { id, life } => return Box::pin(self.inspect(vpool, term, id, life)).await,
             HostOrder::Serve => self.hosting.in_term(vpool, term)?.serve().await?,
             HostOrder::Mirror(mirroring) => self.hosting.in_term(vpool, term)?.mirror(&mirroring),
             HostOrder::Close { in_order } => return Ok(self.close_primary(vpool, term, in_order).await),
@@ -206,6 +217,19 @@ impl<E: Env> Host<E> {
             }
         }
         Ok(Answer::Done)
+    }
+
+    async fn inspect(
+        &self,
+        vpool: VpoolName,
+        number: u64,
+        id: TargetId,
+        life: Uuid,
+    ) -> Result<Answer, Refusal> {
+        self.vacate(vpool, number).await?;
+        let term = self.replicas()?.last_term(vpool, number).await?;
+        let mark = Mark { term, ..marks::read_mark_of(&self.env, vpool.pool, id, &vpool.folder()).await? };
+        Ok(Answer::Inspected { mark, has_run: self.lives.borrow().contains(&life) })
     }
 
     async fn open_primary(

@@ -20,6 +20,7 @@ use std::{
 use daos_dsm::rpc::{
     engine::CopyState,
     hosting::{Mirroring, Opening, PrimaryReport, SessionReport, VpoolName},
+    marks::Mark,
     target::{Answer, Order, Question},
 };
 use daos_xstream::{Bug, Class, Clock, Either, Env, Media, Spawn, race, rpc::Status, sync::Notify, timeout};
@@ -28,7 +29,7 @@ use super::{Guest, ended};
 use crate::{
     mirroring::{Mirror, MirrorNews, Replicas},
     refusal::Refusal,
-    target::{Host, Target, start_background},
+    target::{Host, Target, marks, start_background},
 };
 
 /// How long transactions may take to end before the vpool closes. The next primary finishes the others.
@@ -77,6 +78,8 @@ pub(super) struct Primary<E: Env> {
     opened: RefCell<Option<Result<Vec<u32>, Refusal>>>,
     /// The newest list of secondaries that it was told.
     revision: Cell<u64>,
+    /// What was durable when the store had closed.
+    last_mark: Cell<Option<Mark>>,
     has_background: Cell<bool>,
     changed: Notify,
     /// There is something to report.
@@ -105,6 +108,7 @@ impl<E: Env> Primary<E> {
             mirror: OnceCell::new(),
             opened: RefCell::default(),
             revision: Cell::new(0),
+            last_mark: Cell::new(None),
             has_background: Cell::new(false),
             changed: Notify::new(),
             news: Notify::new(),
@@ -154,6 +158,11 @@ impl<E: Env> Primary<E> {
         self.until(|primary| primary.opened.borrow().is_some()).await;
         let opened = self.opened.borrow().clone().expect("it was awaited");
         opened.and_then(|resumed| self.check_open().map(|()| resumed))
+    }
+
+    /// What is durable on all replicas in sync, once the store has opened.
+    pub fn mark(&self) -> Option<Mark> {
+        self.last_mark.get().or_else(|| self.target.marks(self.vpool.pool).map(|[_, now]| now))
     }
 
     fn check_open(&self) -> Result<(), Refusal> {
@@ -289,10 +298,11 @@ impl<E: Env> Primary<E> {
             return Err(ended());
         }
         let Some(make) = opening.make else {
-            let resumed = mirror.resume(opening.sessions).await;
+            let resumed = mirror.resume(opening.sessions.clone()).await;
             // An old page must not pass for the answer of a replica in sync, whose own page the resync would then cover.
             if resumed.is_empty() {
-                mirror.consult(&opening.behind);
+                let doubted = opening.sessions.into_iter().filter(|to| to.is_behind);
+                mirror.consult(&doubted.chain(opening.behind).collect::<Vec<_>>());
             }
             let opened = self.target.pool_open(self.vpool.pool).await;
             mirror.consult(&[]);
@@ -333,7 +343,9 @@ impl<E: Env> Primary<E> {
         }
         self.enter(Phase::Closing);
         let close = async {
+            let store = self.target.pools.vpool(self.vpool.pool).ok();
             let closed = self.target.close().await;
+            self.last_mark.set(store.map(|store| marks::in_term(self.term, store.marks()[1])));
             if let Some(mirror) = self.mirror.get().filter(|_| closed.is_ok() && is_in_order()) {
                 mirror.settle().await;
             }

@@ -50,6 +50,7 @@ fn events(engine: u32, number: u64) -> Vec<(&'static str, Event)> {
         ("Remove", Event::Remove(engine)),
         ("Removed", Event::Removed(number)),
         ("GivenUp", Event::GivenUp(engine)),
+        ("Choose", Event::Choose(engine)),
     ];
     let (one, other) = (((engine + 1) % ENGINES, life), ((engine + 2) % ENGINES, life));
     let resumed = [vec![], vec![one], vec![other], vec![one, other]];
@@ -71,6 +72,9 @@ fn files_after((before, mut lacks): World, engine: u32, event: &Event) -> [Lack;
             *own = Lack::Nothing;
         }
         Event::Add { .. } | Event::Remove(_) | Event::Removed(_) | Event::GivenUp(_) => *own = Lack::Anything,
+        Event::Choose(_) => {
+            return [0, 1, 2].map(|other| if other == engine { Lack::Nothing } else { Lack::Anything });
+        }
         _ => {}
     }
     lacks
@@ -98,7 +102,10 @@ fn check_files((row, lacks): &World) {
 /// What holds of each transition, beside what `apply` asserts itself.
 fn check_step(before: &Row, event: &Event, after: &Row) {
     assert!(after.revision > before.revision);
-    assert!(after.is_lost() || !before.is_lost(), "{event:?} revives {before:?}");
+    assert!(
+        after.is_lost() || !before.is_lost() || matches!(event, Event::Choose(_)),
+        "{event:?} revives {before:?}"
+    );
     for replica in &after.replicas {
         let old = before.on(replica.engine);
         let has_begun = old.is_none_or(|old| old.state != replica.state)

@@ -1,0 +1,220 @@
+//! What the metadata knows of how far a vpool has come, and which replicas may serve by that. All of it is pure.
+//!
+//! A row says which replicas were given all acknowledged writes. A disk can go back while its engine is down, so the row is believed
+//! only of an engine that has run since. Other replicas are asked for their [`Mark`]. `docs/dev/replicas.md` has the rules.
+//!
+//! # Invariants
+//!
+//! * Each complete replica has had the floor on its media, but for one frame.
+//! * The floor changes in the same step as its row, and only an administrator lowers it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use daos_dsm::rpc::marks::Mark;
+use serde::{Deserialize, Serialize};
+
+use crate::table::{Event, Replica, Row, State};
+
+/// How long a vpool waits for a replica that may be newer than those that have answered.
+const PATIENCE: Duration = Duration::from_secs(15);
+/// How long it waits for the answers of running engines, if one replica is known to have everything.
+const COURTESY: Duration = Duration::from_secs(1);
+const ATTEMPTS_MAX: usize = 16;
+
+/// The record of one vpool. Stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Floor {
+    /// Of the last term that has served.
+    mark: Mark,
+    /// That term has closed cleanly at this mark.
+    is_final: bool,
+    /// Later terms, which have not served, each with the mark at which it began. `None`: its primary had everything.
+    attempts: Vec<(u64, Option<Mark>)>,
+    /// The replicas that are not complete, and that no resync has touched, by engine.
+    absent: BTreeMap<u32, Absent>,
+    /// An administrator has accepted a loss.
+    pub has_lost: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Absent {
+    /// The floor when it was complete last.
+    had: Mark,
+    /// A term that began from this mark without it, with a primary that may have gone back.
+    unheard: Option<(u64, Mark)>,
+    /// It has writes that this primary lacked.
+    is_forked: bool,
+}
+
+/// What the leader has heard of the files of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Heard {
+    /// Its engine is away, and expected back.
+    Awaited,
+    /// Its engine runs, and has not answered yet.
+    Pending,
+    /// Its files cannot be read, or its engine is not expected back.
+    Nothing,
+    /// Its mark, and whether its engine's process has run since the replica was in sync.
+    Mark(Mark, bool),
+}
+
+impl Heard {
+    pub fn mark(self) -> Option<Mark> {
+        if let Self::Mark(mark, _) = self { Some(mark) } else { None }
+    }
+}
+
+/// Whether a replica lacks more than `slack` frames of what it has had.
+fn is_before(mark: Mark, had: Mark, slack: u64) -> bool {
+    (1..had.term).contains(&mark.term) || mark.frame + slack < had.frame
+}
+
+/// Whether `mark` continues the same log as `base`, by so many frames at least.
+fn is_beyond(mark: Mark, base: Mark, frames: u64) -> bool {
+    mark.term >= base.term.max(1) && mark.generation == base.generation && mark.frame >= base.frame + frames
+}
+
+impl Floor {
+    /// Whether the last term began with a primary that may have gone back, and has not served.
+    pub fn is_in_doubt(&self) -> bool {
+        self.last_base().is_some()
+    }
+
+    fn last_base(&self) -> Option<Mark> {
+        self.attempts.last().and_then(|(_, base)| *base)
+    }
+
+    /// A mark without what terms have written that never served.
+    pub fn served_part(&self, mark: Mark) -> Mark {
+        let base = self.attempts.iter().rfind(|(term, _)| *term <= mark.term).and_then(|(_, base)| *base);
+        base.map_or(mark, |base| Mark { frame: base.frame.min(mark.frame), has_gaps: mark.has_gaps, ..base })
+    }
+
+    /// Whether a complete replica with this mark lacks acknowledged writes.
+    pub fn is_above(&self, mark: Mark) -> bool {
+        is_before(mark, self.mark, u64::from(!self.is_final))
+    }
+
+    /// Whether a replica with this mark has lost what it had.
+    pub fn has_gone_back(&self, replica: &Replica, mark: Mark) -> bool {
+        match self.absent.get(&replica.engine) {
+            Some(absent) => is_before(mark, absent.had, 1),
+            None => replica.state.is_complete() && self.is_above(mark),
+        }
+    }
+
+    /// Takes the mark of a vpool that serves, or has just closed.
+    pub fn raise(&mut self, mark: Mark, is_final: bool) {
+        if mark.frame > self.mark.frame || mark.term > self.mark.term || is_final {
+            (self.mark, self.is_final) = (mark, is_final);
+        }
+    }
+
+    /// Takes the mark of a replica that was inspected.
+    pub fn hear(&mut self, row: &Row, engine: u32, mark: Mark) {
+        if row.primary().is_none() && is_beyond(mark, self.mark, 1) {
+            (self.mark.frame, self.is_final) = (mark.frame, false);
+        }
+        if let Some(absent) = self.absent.get_mut(&engine)
+            && let Some((term, base)) = absent.unheard
+        {
+            // A later term than one without it can only be of a time that the metadata has forgotten.
+            absent.is_forked |= is_beyond(mark, base, 2) || mark.term >= term;
+        }
+    }
+
+    /// The order of marks: the newest is the greatest.
+    pub fn rank(&self, mark: Mark) -> impl Ord + Copy + use<> {
+        let term = if mark.term == 0 { self.mark.term } else { mark.term };
+        (term, mark.frame, mark.term != 0, !mark.has_gaps, mark.checkpoint_steps)
+    }
+
+    /// The engines that may be appointed, when the vpool has waited so long for the answers.
+    pub fn candidates(&self, heard: &[(Replica, Heard)], waited: Duration) -> BTreeSet<u32> {
+        let complete = heard.iter().filter(|(replica, _)| replica.state.is_complete());
+        let fit = complete.clone().filter_map(|(replica, heard)| match *heard {
+            Heard::Mark(mark, has_run) if !self.is_above(mark) => Some((replica, mark, has_run)),
+            _ => None,
+        });
+        let is_proven = fit.clone().any(|(.., has_run)| self.is_final || has_run && !self.is_in_doubt());
+        let is_pending = heard.iter().any(|(_, heard)| *heard == Heard::Pending);
+        let has_to_wait = match is_proven {
+            true => is_pending && waited < COURTESY,
+            false => {
+                (is_pending || complete.clone().any(|(_, heard)| *heard == Heard::Awaited))
+                    && waited < PATIENCE
+            }
+        };
+        // Those that have failed as the primary are all alike, and take turns if there is no other.
+        let worth = |replica: &Replica, mark| (replica.state == State::Former).then(|| self.rank(mark));
+        let best = fit.clone().map(|(replica, mark, _)| worth(replica, mark)).max().filter(|_| !has_to_wait);
+        fit.filter(|(replica, mark, _)| Some(worth(replica, *mark)) == best)
+            .map(|(replica, ..)| replica.engine)
+            .collect()
+    }
+
+    /// Whether a replica that is not complete has to be inspected before its files are changed.
+    pub fn wants_to_hear(&self, engine: u32, has_restarted: bool) -> bool {
+        self.absent.get(&engine).is_some_and(|absent| has_restarted || absent.unheard.is_some())
+    }
+
+    /// The engines whose replicas have writes that the vpool lacks.
+    pub fn forks(&self) -> impl Iterator<Item = u32> {
+        self.absent.iter().filter(|(_, absent)| absent.is_forked).map(|(engine, _)| *engine)
+    }
+
+    /// Lets those replicas be overwritten.
+    pub fn give_up_forks(&mut self) {
+        self.absent.retain(|_, absent| !absent.is_forked);
+        self.has_lost = true;
+    }
+
+    /// Goes on from whatever the next primary has.
+    pub fn lower(&mut self) {
+        *self = Self { absent: std::mem::take(&mut self.absent), has_lost: true, ..Self::default() };
+    }
+
+    /// Follows a change of the row. `mark` is that of the new primary, for `Appoint` and `Opened`, if it was asked.
+    pub fn follow(&mut self, (before, after): (&Row, &Row), event: &Event, mark: Option<Mark>) {
+        if matches!(event, Event::Choose(_)) {
+            self.lower();
+        }
+        let incomplete =
+            after.kept().filter(|replica| replica.state.awaits_resync() && replica.state != State::Empty);
+        for replica in incomplete.clone() {
+            if before.on(replica.engine).is_some_and(|was| was.state.is_complete()) {
+                self.absent.insert(replica.engine, Absent { had: self.mark, ..Absent::default() });
+            }
+        }
+        match *event {
+            Event::Appoint { .. } if self.last_base() != mark => {
+                self.attempts.drain(..self.attempts.len().saturating_sub(ATTEMPTS_MAX));
+                self.attempts.extend(after.primary().map(|primary| (primary.number, mark)));
+            }
+            Event::Opened { term, .. } => {
+                if let Some(base) = self.last_base() {
+                    for replica in incomplete {
+                        self.absent.entry(replica.engine).or_default().unheard.get_or_insert((term, base));
+                    }
+                }
+                (self.mark, self.is_final, self.attempts) = (mark.unwrap_or(self.mark), false, Vec::new());
+            }
+            Event::Sync { engine, .. } => {
+                assert!(self.forks().all(|fork| fork != engine), "a forked replica is resynced: {after:?}");
+            }
+            _ => {}
+        }
+        self.absent.retain(|engine, absent| match after.on(*engine).map(|replica| replica.state) {
+            Some(State::Leaving) => {
+                // Its files may be half removed when it is heard of next.
+                absent.had = Mark::default();
+                absent.unheard.is_some()
+            }
+            state => state.is_some_and(State::awaits_resync),
+        });
+    }
+}

@@ -1,0 +1,206 @@
+//! Vpools that have gone back or have forked: what administrators are told, and `dmg pool accept-loss`.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use daos_dsm::rpc::{hosting::VpoolName, marks::AcceptLoss, notices::Finding, target::Order};
+use daos_xstream::{Class, Clock, Env, Spawn, race, rpc::Status};
+
+use super::{Steering, terms::row_of};
+use crate::{
+    floor::Heard,
+    pool_service::state::PoolState,
+    refusal::Refusal,
+    table::{Event, Replica, State},
+};
+
+/// How often the order to scrub is repeated, and how soon, while some vpool has no primary.
+const SCRUB_ORDERS: (u32, Duration) = (30, Duration::from_secs(2));
+
+fn list(ranks: &BTreeSet<u32>) -> String {
+    ranks.iter().map(u32::to_string).collect::<Vec<_>>().join(", ")
+}
+
+pub(super) fn went_back_text(
+    pool: &str,
+    vpools: usize,
+    behind: &BTreeSet<u32>,
+    others: &BTreeSet<u32>,
+) -> String {
+    let remedy = match others.is_empty() {
+        true => "bring back the newer disks".to_owned(),
+        false => format!("bring back engine {}, which may have them", list(others)),
+    };
+    format!(
+        "DATA WENT BACK: {vpools} vpools of pool {pool} lack acknowledged writes on engine {}, and are not served; {remedy}, or go on without them: dmg pool accept-loss {pool}",
+        list(behind)
+    )
+}
+
+pub(super) fn fork_text(pool: &str, engine: u32) -> String {
+    format!(
+        "DATA FORKED: engine {engine} has acknowledged writes that pool {pool} has gone on without, and keeps its files; dmg pool accept-loss {pool} gives those writes up, and with --keep {engine} it gives up the later ones instead"
+    )
+}
+
+impl<E: Env> Steering<E> {
+    /// Names an engine that has lost acknowledged writes. Its cells may be old as well, which only a scrub finds.
+    pub(super) fn report_going_back(&self, pool: &PoolState<E>, engine: u32) {
+        let text = format!(
+            "engine {engine} lacks writes to pool {} that it had acknowledged; unless its disk was restored on purpose, check that the drive honours flushes",
+            pool.name()
+        );
+        if !self.roster.notify(engine, "WentBack", &text) {
+            return;
+        }
+        for pool in self.service.table_pools() {
+            let service = self.service.clone();
+            self.service.env.scheduler().spawn(Class::Service, "order a scrub", async move {
+                let order = async {
+                    for _ in 0..SCRUB_ORDERS.0 {
+                        service.env.clock().sleep_until(service.env.clock().now() + SCRUB_ORDERS.1).await;
+                        if pool.targets().tell(Order::Scrub { pool: pool.uuid }).await.is_ok() {
+                            break;
+                        }
+                    }
+                };
+                let _ = race(service.over(), order).await;
+            });
+        }
+    }
+
+    /// The replicas of a vpool that has no primary because those that run have gone back.
+    fn if_gone_back(&self, pool: &PoolState<E>, vpool: VpoolName) -> Option<Vec<(Replica, Heard)>> {
+        let row = Some(row_of(pool, vpool)).filter(|row| row.primary().is_none())?;
+        let (floor, progress) = (pool.floor(vpool.ordinal), self.progress(vpool));
+        let heard: Vec<_> = row.kept().map(|replica| (*replica, self.heard(&progress, replica))).collect();
+        let is_behind = |(replica, heard): &(Replica, Heard)| {
+            replica.state.is_complete() && heard.mark().is_some_and(|mark| floor.is_above(mark))
+        };
+        let may_serve = |one: &(Replica, Heard)| {
+            one.0.state == State::Former
+                && matches!(one.1, Heard::Pending | Heard::Mark(..))
+                && !is_behind(one)
+        };
+        (heard.iter().any(is_behind) && !heard.iter().any(may_serve)).then_some(heard)
+    }
+
+    /// The engines whose share of a pool without a table has gone back, with the ordinals.
+    fn shares_gone_back(&self, pool: &PoolState<E>) -> Vec<(u32, Vec<u32>)> {
+        let all = self.shares_behind.borrow();
+        let own = all
+            .range((pool.uuid, 0)..=(pool.uuid, u32::MAX))
+            .map(|((_, rank), behind)| (*rank, behind.clone()));
+        own.filter(|(rank, _)| !pool.tables.borrow().lost.contains(rank)).collect()
+    }
+
+    /// What `dmg system check` says of all that.
+    pub fn findings(&self) -> Vec<Finding> {
+        let mut all = Vec::new();
+        for pool in self.pools_with_floors() {
+            let (name, rows) = (pool.name(), pool.tables.borrow().rows.len() as u32);
+            let (mut count, mut behind, mut others) = (0, BTreeSet::new(), BTreeSet::new());
+            for heard in (0..rows)
+                .filter_map(|ordinal| self.if_gone_back(&pool, VpoolName { pool: pool.uuid, ordinal }))
+            {
+                count += 1;
+                for (replica, heard) in heard.iter().filter(|(replica, _)| replica.state.is_complete()) {
+                    if heard.mark().is_some() { &mut behind } else { &mut others }.insert(replica.engine);
+                }
+            }
+            for (rank, ordinals) in self.shares_gone_back(&pool) {
+                count += ordinals.len();
+                behind.insert(rank);
+            }
+            let floors = &pool.tables.borrow().floors;
+            let forks: BTreeSet<u32> = floors.values().flat_map(|floor| floor.forks()).collect();
+            let went_back = (count > 0).then(|| went_back_text(&name, count, &behind, &others));
+            let faults = went_back.into_iter().chain(forks.iter().map(|engine| fork_text(&name, *engine)));
+            all.extend(faults.map(|text| Finding::fault(&text).about(pool.uuid)));
+            if let lost @ 1.. = floors.values().filter(|floor| floor.has_lost).count() {
+                let text = format!(
+                    "{lost} vpools of pool {name} have lost writes, which was accepted; see \"A disk that has gone back\" in docs/recovery.md"
+                );
+                all.push(Finding::warning(&text).about(pool.uuid));
+            }
+        }
+        all
+    }
+
+    /// Has the vpools of a pool go on without the writes that they lack. Returns how many do. The caller settles it.
+    pub async fn accept_loss(&self, request: &AcceptLoss, number: u64) -> Result<u32, Refusal> {
+        if let Some(count) = self.service.system_outcome(number)? {
+            return Ok(count as u32);
+        }
+        let (pool, keep) = (self.service.pool_named(&request.pool)?, request.keep);
+        let (mut count, rows) = (0, pool.tables.borrow().rows.len() as u32);
+        for ordinal in 0..rows {
+            count +=
+                u32::from(self.accept_loss_of(&pool, VpoolName { pool: pool.uuid, ordinal }, keep).await?);
+        }
+        for (rank, ordinals) in self.shares_gone_back(&pool) {
+            if keep.is_none_or(|keep| keep == rank) {
+                let mut floors: Vec<_> =
+                    ordinals.iter().map(|ordinal| (*ordinal, pool.floor(*ordinal))).collect();
+                floors.iter_mut().for_each(|(_, floor)| floor.lower());
+                self.store_floors(&pool, floors)?;
+                self.shares_behind.borrow_mut().remove(&(pool.uuid, rank));
+                count += ordinals.len() as u32;
+            }
+        }
+        if count == 0 {
+            let place =
+                keep.map(|rank| format!(" and has files on a running engine {rank}")).unwrap_or_default();
+            let text = format!(
+                "pool {} has no vpool that has gone back or forked{place}; dmg system check names such vpools",
+                pool.name()
+            );
+            return Err(Refusal::new(Status::INVALID, text));
+        }
+        let text = format!(
+            "an administrator has accepted that {count} vpools of pool {} lack acknowledged writes",
+            pool.name()
+        );
+        self.roster.notify(keep.unwrap_or(self.service.config.rank), "LossAccepted", &text);
+        // A repeated request may have ended meanwhile.
+        if self.service.system_outcome(number)?.is_none() {
+            self.service.log_system_request(number, count.into())?;
+        }
+        Ok(count)
+    }
+
+    async fn accept_loss_of(
+        &self,
+        pool: &PoolState<E>,
+        vpool: VpoolName,
+        keep: Option<u32>,
+    ) -> Result<bool, Refusal> {
+        let mut floor = pool.floor(vpool.ordinal);
+        let is_fork = |engine: u32| pool.floor(vpool.ordinal).forks().any(|fork| fork == engine);
+        let chosen = match (self.if_gone_back(pool, vpool), keep) {
+            (Some(heard), _) => {
+                // Without a stamp, a replica that is not complete may be half resynced.
+                let usable = heard.iter().filter_map(|(replica, heard)| {
+                    let mark = heard
+                        .mark()
+                        .filter(|mark| mark.frame > 0 && (replica.state.is_complete() || mark.term > 0))?;
+                    keep.is_none_or(|keep| keep == replica.engine).then(|| (floor.rank(mark), replica.engine))
+                });
+                usable.max().map(|(_, engine)| engine)
+            }
+            (None, Some(engine)) if is_fork(engine) && self.roster.life_of(engine).is_some() => {
+                while let Some(primary) = row_of(pool, vpool).primary().copied() {
+                    self.close_term(pool, self.host_of(vpool, &primary), false, false).await?;
+                }
+                is_fork(engine).then_some(engine)
+            }
+            (None, None) if floor.forks().next().is_some() => {
+                floor.give_up_forks();
+                return self.store_floors(pool, vec![(vpool.ordinal, floor)]).map(|()| true);
+            }
+            (None, _) => None,
+        };
+        let Some(engine) = chosen else { return Ok(false) };
+        self.progress(vpool).has_closed_cleanly = false;
+        self.change_rows(pool, vec![(vpool.ordinal, Event::Choose(engine))]).map(|()| true)
+    }
+}

@@ -1,0 +1,68 @@
+"""Folders of engines are put back from a backup."""
+
+import shutil
+
+import pytest
+from cluster import wait_until
+from trees import contents, make_tree
+
+
+def store(cluster, folder, name):
+    make_tree(folder / "tree" / name, folders=4)
+    cluster.run("daos", "filesystem", "copy", folder / "tree" / name, f"daos://tank/home/{name}")
+
+
+def compare(cluster, folder):
+    shutil.rmtree(folder / "back", ignore_errors=True)
+    cluster.run("daos", "filesystem", "copy", "daos://tank/home/", folder / "back")
+    assert contents(folder / "back") == contents(folder / "tree")
+
+
+def heal(cluster):
+    cluster.wait_for_vpools("tank", "the pool is healthy", lambda vpool: vpool["state"] == "healthy")
+
+
+def go_back(cluster, folder, rank, end):
+    """The engine loses the folder "new"."""
+    (folder / "tree").mkdir()
+    cluster.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
+    store(cluster, folder, "old")
+    cluster.control(end, rank)
+    cluster.run("cp", "-a", "--sparse=always", cluster.folder / str(rank), folder / "backup")
+    cluster.control("start", rank)
+    heal(cluster)
+    store(cluster, folder, "new")
+    cluster.control(end, rank)
+    shutil.rmtree(cluster.folder / str(rank))
+    (folder / "backup").rename(cluster.folder / str(rank))
+    cluster.control("start", rank)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("end", ["kill", "stop"])
+def test_an_old_folder_is_resynced_from_the_copies(cluster, folder, end):
+    """Its old state won over the good copies, and its replica of the metadata made it panic."""
+    cluster.start(3, copies=1)
+    cluster.run("dmg", "pool", "create", "--size", "384MiB", "tank")
+    go_back(cluster, folder, 2, end)
+    wait_until("an event names it", lambda: "engine 2 lacks writes to pool tank" in cluster.run("dmg", "system", "events").stdout)
+    heal(cluster)
+    cluster.wait_for_copies("tank")
+    cluster.control("kill", 0)
+    compare(cluster, folder)
+
+
+@pytest.mark.slow
+def test_the_only_replica_is_not_served_until_its_loss_is_accepted(cluster, folder):
+    cluster.start(3)
+    cluster.run("dmg", "pool", "create", "--size", "384MiB", "--ranks", 2, "--properties", "rd_fac:0", "tank")
+    assert "no vpool that has gone back" in cluster.run("dmg", "pool", "accept-loss", "tank", check=False).stderr
+    go_back(cluster, folder, 2, "stop")
+    wait_until("the check tells", lambda: "wrong   DATA WENT BACK" in cluster.run("dmg", "system", "check", check=False).stdout)
+    assert cluster.run("dmg", "pool", "query", "tank").stdout.startswith("DATA WENT BACK")
+    assert cluster.json("dmg", "pool", "accept-loss", "tank")["vpools"] == len(cluster.vpools("tank"))
+    heal(cluster)
+    shutil.rmtree(folder / "tree/new")
+    store(cluster, folder, "later")
+    compare(cluster, folder)
+    assert "have lost writes" in cluster.run("dmg", "system", "check").stdout
