@@ -13,6 +13,7 @@ use daos_xstream::{Clock, Env, boxed, rpc::Status};
 
 use super::{
     Frame, Received, Traffic, has_prefix,
+    lineage::{Lineage, Past, other_past},
     receiving::{Claim, Receiving},
     refused,
 };
@@ -68,9 +69,15 @@ impl<E: Env> Container<E> {
         let prefix = format!("mirror-{:.12}-", claim.container.handle().container().simple().to_string());
         let base = claim.state.source_epoch;
         claim.check_base(&self.header(base, base).await?)?;
+        let identity_of = async |epoch| self.handle().snapshot_identity(epoch, false).await;
+        let past = claim.check_past(identity_of(base).await?).await?;
         claim.state.every_seconds = options.every.as_secs_f64().ceil() as u64;
         let snapshots = self.snapshot_list().await?;
         if base != Epoch::ZERO && snapshots.iter().all(|snapshot| snapshot.epoch != base) {
+            // Every past has that epoch, so only a remembered identity proves its state.
+            if past != Past::Same {
+                return Err(other_past(base));
+            }
             // It is too late if history has ended, too.
             self.keep(base, &prefix).await.map_err(|error| match Status(error.status()) {
                 Status::EPOCH_GONE | Status::BAD_EPOCH => {
@@ -84,17 +91,29 @@ impl<E: Env> Container<E> {
             snapshots.iter().any(|snapshot| snapshot.epoch == epoch && has_prefix(snapshot, &prefix))
         };
         let (epoch, cursor) = match claim.kept.resume.clone().filter(|(epoch, _)| is_own(*epoch)) {
-            Some(resume) => resume,
-            None => {
+            Some((epoch, cursor))
+                if Past::of(claim.kept.identities.resume, identity_of(epoch).await?) != Past::Other =>
+            {
+                (epoch, cursor)
+            }
+            _ => {
                 claim.clean().await?;
                 self.release(&prefix, &[base]).await?;
                 (self.keep_present(&prefix).await?, Default::default())
             }
         };
         let mut header = self.header(epoch, base).await?;
+        // An epoch has one snapshot. If that is another's, it may be gone before the next round.
+        let is_borrowed = header.name.as_ref().is_none_or(|name| !name.as_str().starts_with(&prefix));
+        let sent = self.handle().snapshot_identity(epoch, is_borrowed).await?;
+        // Cleaning takes time. From here on, the end of the stream notices a loss.
+        claim.check_past(identity_of(base).await?).await?;
         header.name = format!("{prefix}{epoch}").parse().ok();
         if epoch == base && claim.state.shown != Epoch::ZERO {
             // A transactional source has committed nothing.
+            if past == Past::Unchecked {
+                claim.kept.identities.source = sent;
+            }
             claim.state.taken_ms = header.taken_ms;
             claim.store().await?;
             return Ok(Received {
@@ -102,6 +121,7 @@ impl<E: Env> Container<E> {
                 name: header.name,
                 source_epoch: base,
                 traffic: Traffic::default(),
+                is_base_unchecked: past == Past::Unchecked,
             });
         }
         if claim.state.shown == Epoch::ZERO {
@@ -109,8 +129,11 @@ impl<E: Env> Container<E> {
             claim.state.taken_ms = header.taken_ms;
         }
         claim.kept.resume = Some((epoch, cursor.clone()));
+        claim.kept.identities.resume = sent;
+        let lineage = Lineage { base: claim.kept.identities.source, sent };
         let (mut sending, mut receiving) =
-            (self.send_from(header.clone(), cursor).await?, Receiving::new(header));
+            (self.send_from(header.clone(), lineage, cursor).await?, Receiving::new(header));
+        (receiving.base, receiving.sent) = (past, sent);
         let outcome = self.transfer(&mut sending, (&mut receiving, claim), options.checkpoint, report).await;
         receiving.abandon().await;
         let received = outcome?;

@@ -13,6 +13,7 @@
 //! files and folders back.
 
 mod changes;
+mod lineage;
 mod mirror;
 mod receiving;
 mod rewinding;

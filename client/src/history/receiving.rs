@@ -6,11 +6,16 @@
 //! # Invariants
 //!
 //! * A copy shows a new snapshot only when all of its stream has arrived and is on media.
+//! * A stream that goes on from another past of the source is refused before anything changes.
 //! * A dirty copy is cleaned before it takes another stream, and before it becomes writable. Only a mirror goes on with the same one.
 
 use std::collections::BTreeMap;
 
-use daos_dsm::rpc::control::{self, ContainerProperties, LABEL_BYTES_MAX, Label, PropertiesSet};
+use daos_dsm::rpc::{
+    Malformed,
+    control::{self, ContainerProperties, LABEL_BYTES_MAX, Label, PropertiesSet},
+    history::SnapshotIdentity,
+};
 use daos_dsp::history::is_of_clients;
 use daos_dsr::client::ChangesCursor;
 use daos_types::Epoch;
@@ -18,7 +23,9 @@ use daos_xstream::{Bug, Env, boxed, rpc::Status};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CopyState, Frame, Header, Traffic, refused,
+    CopyState, Frame, Header, Traffic,
+    lineage::{self, Identities, Lineage, Past, other_past},
+    refused,
     rewinding::{Rewind, Writing},
 };
 use crate::{Container, DaosError, OpenOptions, Pool};
@@ -40,6 +47,8 @@ pub struct Received {
     pub source_epoch: Epoch,
     /// What was changed.
     pub traffic: Traffic,
+    /// The stream is incremental, and only the epoch of its base could be compared: that was no snapshot, or release 0.2.0 took part.
+    pub is_base_unchecked: bool,
 }
 
 /// [`CopyState::kept`], in postcard. Part of the format.
@@ -50,6 +59,23 @@ pub(super) struct Kept {
     is_dirty: bool,
     /// The source's epoch that a mirror is sending, and where that stream goes on.
     pub(super) resume: Option<(Epoch, ChangesCursor)>,
+    /// They follow the other fields, unless all are unknown.
+    #[serde(skip)]
+    pub(super) identities: Identities,
+}
+
+impl Kept {
+    fn encode(&self) -> Vec<u8> {
+        match self.identities == Identities::default() {
+            true => control::encode(self),
+            false => control::encode(&(self, self.identities)),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+        let longer = |_| control::decode(bytes).map(|(kept, identities)| Self { identities, ..kept });
+        control::decode(bytes).or_else(longer)
+    }
 }
 
 /// A copy that this client has claimed.
@@ -64,6 +90,10 @@ pub(super) struct Claim<E: Env> {
 /// A stream on its way into a copy.
 pub(super) struct Receiving<E: Env> {
     header: Header,
+    /// The identity of its snapshot.
+    pub(super) sent: SnapshotIdentity,
+    /// What the check of its base has found.
+    pub(super) base: Past,
     attributes: BTreeMap<String, Vec<u8>>,
     /// `None` until the first patch, and after a checkpoint.
     writing: Option<Writing<E>>,
@@ -86,12 +116,14 @@ impl<E: Env> Pool<E> {
         let mut receiving = Receiving::new(header);
         let receive = async {
             claim.check_base(&receiving.header)?;
+            let mut frame = next().await?;
+            let Lineage { base, sent } = Lineage::of(&receiving.header, &frame);
+            (receiving.base, receiving.sent) = (claim.check_past(base).await?, sent);
             claim.clean().await?;
-            while let frame = next().await?
-                && frame != Frame::End
-            {
+            while frame != Frame::End {
                 receiving.take(&mut claim, frame).await?;
                 report(&receiving.traffic);
+                frame = next().await?;
             }
             Ok::<_, Error>(receiving.finish(&mut claim).await?)
         };
@@ -154,7 +186,7 @@ impl<E: Env> Claim<E> {
         let container = pool.container_claim(&uuid.to_string(), false).await?;
         let read = async {
             let state = container.handle().copy_state().await?.ok_or_else(no_copy)?;
-            let kept = if state.kept.is_empty() { Ok(Kept::default()) } else { control::decode(&state.kept) };
+            let kept = if state.kept.is_empty() { Ok(Kept::default()) } else { Kept::decode(&state.kept) };
             let unknown = |_| {
                 refused(Status::BAD_PROTOCOL, "a newer release has received into the copy; use its programs")
             };
@@ -205,6 +237,23 @@ impl<E: Env> Claim<E> {
         Err(refused(Status::INVALID, message))
     }
 
+    /// Refuses a stream whose `base` has the epoch that the copy shows, and other data.
+    pub(super) async fn check_past(&self, base: SnapshotIdentity) -> Result<Past, DaosError> {
+        // Epoch 0 is empty in every past.
+        if self.state.source_epoch == Epoch::ZERO {
+            return Ok(Past::Same);
+        }
+        let shown = self.container.handle().snapshot_identity(self.state.shown, false).await?;
+        if Past::of(self.kept.identities.shown, shown) == Past::Other {
+            let message = "the copy's pool has lost data since the last stream; mirror or send everything into a new container";
+            return Err(refused(Status::EPOCH_GONE, message));
+        }
+        match Past::of(self.kept.identities.source, base) {
+            Past::Other => Err(other_past(self.state.source_epoch)),
+            past => Ok(past),
+        }
+    }
+
     /// Takes back what a stream has left that was not complete.
     #[boxed]
     pub(super) async fn clean(&mut self) -> Result<(), DaosError> {
@@ -243,7 +292,7 @@ impl<E: Env> Claim<E> {
     }
 
     pub(super) async fn store(&mut self) -> Result<(), DaosError> {
-        self.state.kept = control::encode(&self.kept);
+        self.state.kept = self.kept.encode();
         Ok(self.container.handle().copy_set(Some(self.state.clone())).await?)
     }
 
@@ -277,13 +326,21 @@ impl<E: Env> Claim<E> {
 
 impl<E: Env> Receiving<E> {
     pub(super) fn new(header: Header) -> Self {
-        Self { header, attributes: BTreeMap::new(), writing: None, traffic: Traffic::default() }
+        Self {
+            header,
+            sent: SnapshotIdentity::Unknown,
+            base: Past::Unchecked,
+            attributes: BTreeMap::new(),
+            writing: None,
+            traffic: Traffic::default(),
+        }
     }
 
     /// Takes a frame between the header and the end.
     #[boxed]
     pub(super) async fn take(&mut self, claim: &mut Claim<E>, frame: Frame) -> Result<(), DaosError> {
         match frame {
+            Frame::Attribute(name, _) if name == lineage::ATTRIBUTE => {}
             Frame::Attribute(name, value) if self.attributes.len() < ATTRIBUTES_MAX => {
                 drop(self.attributes.insert(name, value))
             }
@@ -359,11 +416,19 @@ impl<E: Env> Receiving<E> {
             ..PropertiesSet::default()
         };
         container.handle().properties_set(&set).await?;
+        let own = container.handle().snapshot_identity(shown, false).await?;
+        let identities = Identities { source: self.sent, shown: own, ..Identities::default() };
         let Header { source, epoch: source_epoch, taken_ms, quota, .. } = *header;
         claim.state = CopyState { shown, source, source_epoch, taken_ms, ..claim.state.clone() };
-        claim.kept = Kept { quota, ..Kept::default() };
+        claim.kept = Kept { quota, identities, ..Kept::default() };
         claim.store().await?;
-        Ok(Received { epoch: shown, name, source_epoch, traffic: self.traffic })
+        Ok(Received {
+            epoch: shown,
+            name,
+            source_epoch,
+            traffic: self.traffic,
+            is_base_unchecked: self.base == Past::Unchecked,
+        })
     }
 
     async fn set_attributes(&self, container: &Container<E>) -> Result<(), DaosError> {

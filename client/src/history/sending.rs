@@ -2,12 +2,17 @@
 
 use std::vec;
 
+use daos_dsm::{client::ContainerHandle, rpc::history::SnapshotIdentity};
 use daos_dsp::history::is_of_clients;
 use daos_dsr::client::{ChangesCursor, Compared, Patches};
 use daos_types::{Among, Epoch};
 use daos_xstream::{Clock, Env, boxed, rpc::Status};
 
-use super::{Frame, Header, LISTED_BYTES_MAX, refused};
+use super::{
+    Frame, Header, LISTED_BYTES_MAX,
+    lineage::{self, Lineage, Past},
+    refused,
+};
 use crate::{ClientEnv, Container, DaosError};
 
 /// A stream under way.
@@ -16,6 +21,9 @@ pub struct Sending<E: Env = ClientEnv> {
     first: vec::IntoIter<Frame>,
     patches: Patches<E>,
     is_posix: bool,
+    source: ContainerHandle<E>,
+    /// The epoch that is sent, and its identity at the beginning.
+    sent: (Epoch, SnapshotIdentity),
 }
 
 impl<E: Env> Container<E> {
@@ -30,7 +38,10 @@ impl<E: Env> Container<E> {
             ));
         }
         let header = self.header(self.settle(Some(epoch)).await?, since.unwrap_or_default()).await?;
-        self.send_from(header, Default::default()).await
+        // In this order, a loss in between shows in one of both.
+        let sent = self.handle().snapshot_identity(header.epoch, false).await?;
+        let base = self.handle().snapshot_identity(header.base, false).await?;
+        self.send_from(header, Lineage { base, sent }, Default::default()).await
     }
 
     pub(super) async fn header(&self, epoch: Epoch, base: Epoch) -> Result<Header, DaosError> {
@@ -59,6 +70,7 @@ impl<E: Env> Container<E> {
     pub(super) async fn send_from(
         &self,
         header: Header,
+        lineage: Lineage,
         cursor: ChangesCursor,
     ) -> Result<Sending<E>, DaosError> {
         let compared = Compared {
@@ -67,13 +79,18 @@ impl<E: Env> Container<E> {
             among: Among::All,
             value_bytes_max: LISTED_BYTES_MAX,
         };
-        let attributes = self.handle().attributes_get(Vec::new()).await?;
+        let mut attributes = self.handle().attributes_get(Vec::new()).await?;
+        attributes.retain(|(name, _)| name != lineage::ATTRIBUTE);
+        let (second, sent) = (lineage.frame(&header), (header.epoch, lineage.sent));
         let mut first = vec![Frame::Header(header)];
+        first.extend(second);
         first.extend(attributes.into_iter().map(|(name, value)| Frame::Attribute(name, value)));
         Ok(Sending {
             first: first.into_iter(),
             patches: Patches::new(&self.objects, compared, cursor),
             is_posix: self.is_posix(),
+            source: self.handle().clone(),
+            sent,
         })
     }
 }
@@ -87,6 +104,13 @@ impl<E: Env> Sending<E> {
         }
         let mut patches = self.patches.next().await?;
         if patches.is_empty() {
+            let (epoch, before) = self.sent;
+            if Past::of(before, self.source.snapshot_identity(epoch, false).await?) == Past::Other {
+                let message = format!(
+                    "the snapshot of epoch {epoch} was destroyed, or has lost data, while it was sent; send another one"
+                );
+                return Err(refused(Status::CANCELED, message));
+            }
             return Ok(Frame::End);
         }
         patches.retain(|patch| !(self.is_posix && is_of_clients(patch.object)));

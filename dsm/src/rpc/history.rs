@@ -72,6 +72,27 @@ pub struct Settle {
     pub drains: bool,
 }
 
+/// CONTAINER / SNAPSHOT_IDENTITY, with the container handle in the header. The reply is a [`SnapshotIdentity`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdentityRequest {
+    /// The epoch of the snapshot.
+    pub epoch: Epoch,
+    /// The identity shall outlast the snapshot. Only writers may ask for that.
+    pub remembers: bool,
+}
+
+/// Tells apart the states that one epoch has in two pasts, as before and after the restore of a backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotIdentity {
+    /// The system or the sender is too old to say.
+    #[default]
+    Unknown,
+    /// The epoch has no snapshot.
+    Absent,
+    /// A random number.
+    Known(u64),
+}
+
 /// What a read-only copy shows. Also its record in the metadata store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyState {

@@ -184,6 +184,8 @@ pub mod container {
     pub const COPY_SET: u8 = 33;
     /// Have targets forget their notes about objects in use, so that they remove nothing more.
     pub const FORGET_NOTES: u8 = 34;
+    /// The random number that tells a snapshot from one of the same epoch in another past.
+    pub const SNAPSHOT_IDENTITY: u8 = 35;
 }
 
 /// Procedures of [`module::OBJECT`].

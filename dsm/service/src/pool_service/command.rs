@@ -103,13 +103,17 @@ pub enum Command {
     Owner { container: Uuid, asking: Option<Uuid>, uid: Option<u32>, gid: Option<u32> },
     /// A copy shows something else. With `None` it is a copy no more.
     Copy { container: Uuid, state: Option<CopyState> },
+    /// These epochs keep the numbers of their snapshots, also when those are destroyed.
+    Identities { container: Uuid, remembered: Vec<(Epoch, u64)> },
+    /// All snapshots get new identities, from this random number.
+    Past(u64),
 }
 
 impl Command {
     /// What it needs more room for, if it does.
     fn room(&self) -> Option<Room> {
         match self {
-            Self::Create { .. } | Self::Snapshot { .. } => Some(Room::ToAdd),
+            Self::Create { .. } | Self::Snapshot { .. } | Self::Identities { .. } => Some(Room::ToAdd),
             Self::Attributes { attributes, .. } => {
                 attributes.iter().any(|(_, value)| value.is_some()).then_some(Room::ToAdd)
             }
@@ -265,12 +269,13 @@ impl<E: daos_xstream::Env> PoolState<E> {
             }
             Command::Remove { container } => {
                 self.store(|batch| {
-                    const KINDS: [Kind; 6] = [
+                    const KINDS: [Kind; 7] = [
                         Kind::Container,
                         Kind::Hce,
                         Kind::Settings,
                         Kind::Schedule,
                         Kind::Copy,
+                        Kind::Identities,
                         Kind::Destroying,
                     ];
                     for kind in KINDS {
@@ -325,6 +330,13 @@ impl<E: daos_xstream::Env> PoolState<E> {
             Command::Commit { commits } => self.commit(tables, commits)?,
             Command::Snapshot { container, epoch, record } => {
                 self.snapshot(tables, *container, (*epoch, record), limits)?;
+            }
+            Command::Identities { container, remembered } => {
+                let key = records::key(Kind::Identities, &[container.as_bytes()]);
+                self.store(|batch| batch.put(Table::Main, key, records::encode(remembered)))?;
+            }
+            Command::Past(number) => {
+                self.store(|batch| batch.put(Table::Main, records::PAST.to_vec(), records::encode(number)))?;
             }
             Command::Release { container, epoch } => {
                 tables.unless_shown(*container, *epoch)?;

@@ -46,6 +46,7 @@ mod destroy;
 mod epochs;
 mod eviction;
 mod history;
+mod identities;
 mod levels;
 mod limits;
 pub(crate) mod map_records;

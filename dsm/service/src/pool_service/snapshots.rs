@@ -12,7 +12,7 @@ use daos_dsm::{
     },
 };
 use daos_types::Epoch;
-use daos_xstream::{Bug, Clock, Env, Time, race, rpc::Status};
+use daos_xstream::{Bug, Clock, Env, Rng, Time, race, rpc::Status};
 use uuid::Uuid;
 
 use super::{Ask, PoolService, command::Command, state::PoolState};
@@ -121,7 +121,9 @@ impl<E: Env> PoolService<E> {
             pool.targets_for(container).tell(Order::Readable { pool: pool.uuid, container, epoch }).await?;
         }
         ask.map_or(Ok(()), |ask| self.admit(ask))?;
-        self.apply_once(pool, record.request, &Command::Snapshot { container, epoch, record })?;
+        // Nobody repeats a scheduled one, so it takes no place in the log of requests.
+        let request = ask.map_or(0, |_| record.request);
+        self.apply_once(pool, request, &Command::Snapshot { container, epoch, record })?;
         pool.rdb.settled().await
     }
 
@@ -231,7 +233,8 @@ impl<E: Env> PoolService<E> {
             (schedule, is_new && schedule.is_due(last, now))
         };
         if is_due {
-            let record = SnapshotRecord { name: name_at(now), request: 0, scheduled: Some(now) };
+            let request = self.env.rng().next_u64();
+            let record = SnapshotRecord { name: name_at(now), request, scheduled: Some(now) };
             self.snapshot(pool, container, EPOCH_NOW, record, None).await?;
         }
         let too_many: Vec<Epoch> = {

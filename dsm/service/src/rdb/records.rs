@@ -18,6 +18,8 @@
 //!             r PLACE                    a request that was applied: number, time and outcome; a later one has a greater place
 //!             t CONTAINER                Schedule of its snapshots, if it has one
 //!             y CONTAINER                CopyState, while it is a read-only copy
+//!             i CONTAINER                epochs and numbers of snapshots whose identity outlasts them
+//!             past                       the number that renews all identities of snapshots, after a loss
 //! Attributes  NAME                       value
 //! ```
 //!
@@ -40,6 +42,9 @@ use daos_xstream::{Groups, TooManyGroups, rpc::Status};
 pub const POOL: &[u8] = b"pool";
 /// Key of the pool map.
 pub const MAP: &[u8] = b"map";
+
+/// Key of the number that is mixed into the identities of snapshots.
+pub const PAST: &[u8] = b"past";
 
 /// Key of the [`TableRecord`].
 pub const TABLE: &[u8] = b"table";
@@ -158,6 +163,7 @@ pub struct SnapshotRecord {
     /// Its name, which no other snapshot of the container has.
     pub name: Option<Label>,
     /// The number that its maker has chosen: who asks again with the same one is answered with this snapshot.
+    /// It is random, so it also makes the snapshot's identity.
     pub request: u64,
     /// If the container's schedule wanted it: for when, in seconds since 1970.
     pub scheduled: Option<u64>,
@@ -272,6 +278,8 @@ pub enum Kind {
     Stray,
     /// [`CopyState`](daos_dsm::rpc::history::CopyState).
     Copy,
+    /// The identities that outlast their snapshots.
+    Identities,
 }
 
 /// Key of a record of a kind, below one or two names.
@@ -292,6 +300,7 @@ pub fn key(kind: Kind, parts: &[&[u8]]) -> Vec<u8> {
         Kind::Floor => b'f',
         Kind::Stray => b'x',
         Kind::Copy => b'y',
+        Kind::Identities => b'i',
     };
     [&[letter, b' '], parts.concat().as_slice()].concat()
 }

@@ -183,6 +183,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (container::COPY_GET, "copy_get"),
                 (container::COPY_SET, "copy_set"),
                 (container::FORGET_NOTES, "forget_notes"),
+                (container::SNAPSHOT_IDENTITY, "snapshot_identity"),
             ],
         }
     }

@@ -13,7 +13,7 @@ use super::{ContainerHandle, DsmError};
 use crate::rpc::{
     container,
     control::ContainerProperties,
-    history::{CONFINED, CopySet, CopyState, IS_COPY, Settle},
+    history::{CONFINED, CopySet, CopyState, IS_COPY, IdentityRequest, Settle, SnapshotIdentity},
 };
 
 /// How long a reader of a copy stays with a snapshot before it asks for a newer one.
@@ -42,6 +42,18 @@ impl<E: Env> ContainerHandle<E> {
     /// end of a tick at most, and keeps no history. With `drains`, the present one has what mounts had gathered.
     pub async fn settle(&self, epoch: Epoch, drains: bool) -> Result<Epoch, DsmError> {
         self.call(container::SETTLE, &Settle { epoch, drains }).await
+    }
+
+    /// The identity of the snapshot of an epoch. With `remembers`, the epoch keeps it when that snapshot is destroyed.
+    pub async fn snapshot_identity(
+        &self,
+        epoch: Epoch,
+        remembers: bool,
+    ) -> Result<SnapshotIdentity, DsmError> {
+        match self.call(container::SNAPSHOT_IDENTITY, &IdentityRequest { epoch, remembers }).await {
+            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => Ok(SnapshotIdentity::Unknown),
+            answer => answer,
+        }
     }
 
     /// What the container shows, if it is a read-only copy.

@@ -27,7 +27,7 @@ use crate::{
         streams::{LOOK_INTERVAL, from_thread, pause},
     },
     moments::utc,
-    output::{Answer, Failure},
+    output::{Answer, Failure, warn},
 };
 
 /// Frames between the client and the thread: of up to 24 MiB on the way out, and 17 MiB on the way in. Most have 8 MiB, and 1 MiB.
@@ -154,10 +154,15 @@ pub async fn receive(
 }
 
 pub(super) fn received_answer(received: &Received, bar: &Bar) -> Answer {
-    let Received { epoch, name, source_epoch, traffic, .. } = received;
+    let Received { epoch, name, source_epoch, traffic, is_base_unchecked, .. } = received;
+    if *is_base_unchecked {
+        warn(
+            "daos: the stream's base has no identity, as with release 0.2.0; if the source was restored from a backup since, make a new copy",
+        );
+    }
     let shown = name.as_ref().map_or_else(|| format!("of epoch {epoch}"), ToString::to_string);
     bar.answer(
-        json!({ "epoch": epoch, "name": name, "source_epoch": source_epoch }),
+        json!({ "epoch": epoch, "name": name, "source_epoch": source_epoch, "is_base_unchecked": is_base_unchecked }),
         &format!("received snapshot {shown}"),
         traffic,
     )
