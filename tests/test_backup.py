@@ -154,3 +154,13 @@ def test_a_stream_never_overwrites_a_file_and_a_full_pool_leaves_no_container(en
     piped = engine.run("sh", "-c", "daos container send tank home --snap monday | daos container receive small home", check=False)
     assert "no space" in piped.stderr
     assert engine.json("daos", "container", "list", "small")["containers"] == []
+
+
+def test_long_keys_are_listed_and_mirrored(engine):
+    engine.run("daos", "container", "create", "tank", "home")
+    keys = ["k" * length for length in (1, 5000, 9000, 9001, 12000, 15999, 16000)]
+    for key in keys:
+        engine.run("daos", "kv", "put", "tank", "home", 1, key, "v" * 12000)
+    engine.run("daos", "container", "mirror", "tank", "home", "--to", "tank/copy")
+    for container in ("home", "copy"):
+        assert sorted(engine.run("daos", "kv", "list", "tank", container, 1).stdout.split()) == keys

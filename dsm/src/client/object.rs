@@ -25,6 +25,7 @@ mod exchange;
 mod fetched;
 mod growth;
 mod limits;
+mod pieces;
 mod staging;
 mod watches;
 mod ways;
@@ -473,10 +474,20 @@ impl<E: Env> ObjectIo<E> {
         let object = (kind != EnumerateKind::Objects).then_some(at.object);
         let request = Enumerate { object, epoch, kind, entries_max, dkey: keys.0, akey: keys.1, anchor };
         let encode = |body: &mut Vec<u8>, _| encode_enumerate(body, &request);
-        let reply = self.exchange(at, procedure::ENUMERATE, None, &encode).await.1?;
+        let (short, long);
+        let reply = match self.exchange(at, procedure::ENUMERATE, None, &encode).await.1 {
+            Ok(reply) => {
+                short = reply;
+                short.body()
+            }
+            Err(error) => {
+                long = Box::pin(self.list_in_pieces(at, procedure::ENUMERATE, &encode, error)).await?;
+                &long[..]
+            }
+        };
         // Looked at twice, so that nothing of a malformed reply reaches the caller.
-        parse_enumerated(kind, reply.body(), drop)?;
-        Ok(parse_enumerated(kind, reply.body(), visit)?.map(<[u8]>::to_vec))
+        parse_enumerated(kind, reply, drop)?;
+        Ok(parse_enumerated(kind, reply, visit)?.map(<[u8]>::to_vec))
     }
 
     /// The world in which requests are made.

@@ -21,6 +21,7 @@ pub mod members;
 pub mod node;
 pub mod notices;
 pub mod object;
+pub mod pieces;
 pub mod properties;
 pub mod redundancy;
 pub mod repeat;
@@ -220,6 +221,10 @@ pub mod object_procedure {
     pub const CHANGED_NAMES: u8 = 14;
     /// List the records that differ between two epochs.
     pub const DIFFERENCES: u8 = 15;
+    /// A [piece](super::pieces) of the reply to [`ENUMERATE`] or [`DIFFERENCES`], where a key is too long for those.
+    pub const LIST_PIECE: u8 = 16;
+    /// The same, with the request in the client's memory.
+    pub const LIST_PIECE_BULK: u8 = 17;
 
     /// Whether a procedure changes stored data.
     #[inline]

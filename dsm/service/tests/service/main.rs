@@ -12,6 +12,7 @@ mod fairness;
 mod holds;
 mod hostile;
 mod limits;
+mod long_keys;
 mod members;
 mod objects;
 mod once;

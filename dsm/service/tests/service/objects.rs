@@ -23,7 +23,7 @@ async fn open(client: &Client) -> (ContainerHandle<SimEnv>, ObjectIo<SimEnv>) {
     (handle, io)
 }
 
-async fn keys(
+pub async fn keys(
     io: &ObjectIo<SimEnv>,
     object: ObjectId,
     kind: EnumerateKind,

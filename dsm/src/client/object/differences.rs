@@ -49,8 +49,12 @@ impl<E: Env> ObjectIo<E> {
         let count = asked.len();
         let request = encode(&DifferencesRequest { epochs, among, value_bytes_max, parts: asked });
         let encode = |body: &mut Vec<u8>, _| body.extend_from_slice(&request);
-        let page: DifferencesPage =
-            decode(self.exchange(at, procedure::DIFFERENCES, None, &encode).await.1?.body())?;
+        let page: DifferencesPage = match self.exchange(at, procedure::DIFFERENCES, None, &encode).await.1 {
+            Ok(reply) => decode(reply.body())?,
+            Err(error) => {
+                decode(&Box::pin(self.list_in_pieces(at, procedure::DIFFERENCES, &encode, error)).await?)?
+            }
+        };
         let resumed = match page.resume {
             Resume::Unchanged => None,
             Resume::BehindLast => page.differences.last().map(Difference::end),

@@ -61,6 +61,8 @@ impl<E: Env> Service<E> for Router<E> {
             (object_procedure::CHECK_WATCHES, "check_watches"),
             (object_procedure::CHANGED_NAMES, "changed_names"),
             (object_procedure::DIFFERENCES, "differences"),
+            (object_procedure::LIST_PIECE, "list_piece"),
+            (object_procedure::LIST_PIECE_BULK, "list_piece_bulk"),
         ]
     }
 

@@ -23,7 +23,7 @@ use daos_xstream::{
     rpc::{Responder, Status},
 };
 
-use super::{Handle, ObjectService, check_awaited, check_permitted};
+use super::{Handle, ObjectService, Window, check_awaited, check_permitted};
 use crate::refusal::Refusal;
 
 /// Slices of the store that one reply is made of, at most.
@@ -43,6 +43,7 @@ impl<E: Env> ObjectService<E> {
         handle: &Rc<Handle<E>>,
         procedure: u8,
         body: &[u8],
+        window: Window,
         responder: Responder<E>,
     ) {
         let (env, handle, body) = (self.env.clone(), handle.clone(), body.to_vec());
@@ -56,14 +57,14 @@ impl<E: Env> ObjectService<E> {
                     }
                     _ => {
                         let request: DifferencesRequest = decode(&body)?;
-                        (encode(&asked.differences(&request).await?), request.epochs)
+                        (encode(&asked.differences(&request, window).await?), request.epochs)
                     }
                 };
                 // A crash could take the present state back.
                 if epochs.contains(&Epoch::MAX) {
                     let _ = handle.container.pool().flush().await?;
                 }
-                Ok::<_, Refusal>(reply)
+                Ok::<_, Refusal>(window.cut(reply, responder.body_bytes_max()))
             };
             match answer.await {
                 Ok(reply) => responder.reply(&[&reply]),
@@ -123,12 +124,17 @@ impl<E: Env> Asked<'_, E> {
         Ok(page)
     }
 
-    async fn differences(&self, request: &DifferencesRequest) -> Result<DifferencesPage, Refusal> {
-        let mut room = self.responder.body_bytes_max().saturating_sub(FRAME_BYTES);
+    async fn differences(
+        &self,
+        request: &DifferencesRequest,
+        window: Window,
+    ) -> Result<DifferencesPage, Refusal> {
+        let room = self.responder.body_bytes_max().saturating_sub(FRAME_BYTES);
         let value_bytes_max = (request.value_bytes_max as usize).min(room * 3 / 4);
+        let (mut room, entries_max) = window.limits((room, usize::MAX));
         let (mut page, mut data_bytes) = (DifferencesPage::default(), 0u64);
         let mut resumed: Option<Start> = None;
-        for _ in 0..SLICES_MAX {
+        for _ in 0..SLICES_MAX.min(entries_max) {
             let Some((start, reach)) = request.parts.get(page.done as usize) else { break };
             let asked =
                 Comparison { epochs: request.epochs, among: request.among, value_bytes_max, bytes_max: room };
@@ -146,6 +152,9 @@ impl<E: Env> Asked<'_, E> {
                 }
                 (room, page.resume, resumed) = (left, Resume::BehindLast, None);
                 page.differences.push(difference);
+                if page.differences.len() == entries_max {
+                    return Ok(page);
+                }
             }
             if next.is_none() {
                 (page.done, page.resume) = (page.done + 1, Resume::Unchanged);

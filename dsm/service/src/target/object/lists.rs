@@ -14,7 +14,7 @@ use daos_xstream::{Class, Env, Spawn, rpc::Responder};
 use zerocopy::IntoBytes;
 
 use super::{
-    Access, Handle, ObjectService, Part, Waiting, check, check_awaited, check_permitted,
+    Access, Handle, ObjectService, Part, Waiting, Window, check, check_awaited, check_permitted,
     enumerate::{self, COLD_ENTRIES_MAX, ENTRIES_MAX},
     fail, hold_key,
     reading::Reading,
@@ -64,34 +64,36 @@ impl<E: Env> ObjectService<E> {
     }
 
     /// Answers a request for a list: at once, but where very much below one entry has to be looked at.
-    pub(super) fn enumerate(&self, handle: &Rc<Handle<E>>, body: &[u8], responder: Responder<E>) {
+    pub(super) fn enumerate(
+        &self,
+        handle: &Rc<Handle<E>>,
+        body: &[u8],
+        window: Window,
+        responder: Responder<E>,
+    ) {
         if handle.is_timed()
             && let Ok(Enumerate { object: Some(object), dkey, .. }) = Enumerate::parse(body)
         {
-            let (procedure, container) = (object_procedure::ENUMERATE, handle.container_uuid());
+            let container = handle.container_uuid();
             let (holds, key) = (&handle.transactions.holds, hold_key(container, object, Part::Object));
             if !holds.are_none() && holds.is_held(&key) {
-                return self.wait_for(
-                    handle.clone(),
-                    vec![key],
-                    Waiting { procedure, body: body.to_vec(), responder },
-                );
+                return self.wait_for(handle.clone(), vec![key], window.waiting(body, responder));
             }
             if !self
                 .target
                 .pools
                 .admits(handle.pool, &Access { container, handle: handle.uuid, object, dkey, changes: false })
             {
-                return self
-                    .wait_at_gate(handle.clone(), Waiting { procedure, body: body.to_vec(), responder });
+                return self.wait_at_gate(handle.clone(), window.waiting(body, responder));
             }
         }
         let room = responder.body_bytes_max();
         let page = move |handle: &Handle<E>, body: &[u8], entries_max, anchor: &mut Option<Anchor>| {
             let request = Enumerate::parse(body)?;
             let start = anchor.insert(enumerate::start(&request)?);
-            let page = enumerate::enumerate(&handle.container, &request, start, (room, entries_max))?;
-            Ok::<_, Refusal>(page.map(|page| (page, request.object)))
+            let page =
+                enumerate::enumerate(&handle.container, &request, start, window.limits((room, entries_max)))?;
+            Ok::<_, Refusal>(page.map(|page| (window.cut(page, room), request.object)))
         };
         if let Err(refusal) = check_permitted(handle, &responder, Capabilities::READ) {
             return responder.fail(refusal.status, &refusal.message);
@@ -99,9 +101,10 @@ impl<E: Env> ObjectService<E> {
         let mut anchor = None;
         let mut attempt = |most| handle.container.pool().attempt(|| page(handle, body, most, &mut anchor));
         let Ok(answer) = attempt(ENTRIES_MAX).or_else(|_| attempt(COLD_ENTRIES_MAX)) else {
-            let waiting = Waiting { procedure: object_procedure::ENUMERATE, body: body.to_vec(), responder };
+            let waiting = window.waiting(body, responder);
+            let body = body.to_vec();
             let rehearse =
-                move |handle: &Handle<E>, body: &[u8]| drop(page(handle, body, COLD_ENTRIES_MAX, &mut None));
+                move |handle: &Handle<E>, _: &[u8]| drop(page(handle, &body, COLD_ENTRIES_MAX, &mut None));
             return self.wait_for_pages(handle.clone(), waiting, rehearse);
         };
         match answer {
@@ -117,7 +120,7 @@ impl<E: Env> ObjectService<E> {
                 let (handle, body, env) = (handle.clone(), body.to_vec(), self.env.clone());
                 let anchor = anchor.unwrap_or_default();
                 self.env.scheduler().spawn(Class::Foreground, "look below an entry", async move {
-                    match enumerate_in_slices(&env, &handle, &body, anchor, &responder).await {
+                    match enumerate_in_slices(&env, &handle, &body, anchor, window, &responder).await {
                         Ok(reply) => {
                             let newest = || handle.container.pool().changed();
                             Reading::new(&handle, newest, responder).reply(&[&reply]);
@@ -161,6 +164,7 @@ async fn enumerate_in_slices<E: Env>(
     handle: &Handle<E>,
     body: &[u8],
     mut anchor: Anchor,
+    window: Window,
     responder: &Responder<E>,
 ) -> Result<Vec<u8>, Refusal> {
     let request = Enumerate::parse(body)?;
@@ -169,13 +173,14 @@ async fn enumerate_in_slices<E: Env>(
         let slice = || {
             check_awaited(env, responder)?;
             check_permitted(handle, responder, Capabilities::READ)?;
-            let (mut next, limits) = (anchor.clone(), (responder.body_bytes_max(), COLD_ENTRIES_MAX));
+            let (mut next, limits) =
+                (anchor.clone(), window.limits((responder.body_bytes_max(), COLD_ENTRIES_MAX)));
             Ok::<_, Refusal>((enumerate::enumerate(&handle.container, &request, &mut next, limits)?, next))
         };
         let page;
         (page, anchor) = handle.container.pool().paged(slice).await?;
         if let Some(reply) = page {
-            return Ok(reply);
+            return Ok(window.cut(reply, responder.body_bytes_max()));
         }
     }
 }

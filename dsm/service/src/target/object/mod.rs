@@ -45,6 +45,7 @@ mod enumerate;
 mod fetch;
 mod in_use;
 mod lists;
+mod pieces;
 mod reading;
 mod staging;
 mod transacting;
@@ -52,6 +53,7 @@ pub(super) mod update;
 mod watching;
 
 pub use change::Failed;
+use pieces::Window;
 pub(super) use staging::Staging;
 pub(super) use watching::watch_of;
 
@@ -155,7 +157,9 @@ impl<E: Env> ObjectService<E> {
             object_procedure::FETCH => Procedure::Fetch,
             object_procedure::PUNCH => Procedure::Punch,
             object_procedure::QUERY => Procedure::Query,
-            object_procedure::ENUMERATE => return self.enumerate(handle, body, responder),
+            object_procedure::ENUMERATE => return self.enumerate(handle, body, Window::Message, responder),
+            object_procedure::LIST_PIECE => return self.list_piece(handle, body, responder),
+            object_procedure::LIST_PIECE_BULK => return self.pull_list_request(handle, body, responder),
             object_procedure::TRANSACT => return self.transact(handle, body, responder),
             object_procedure::GATE => return self.call_gate(handle, body, responder),
             object_procedure::BEGIN_USE | object_procedure::END_USE => {
@@ -165,7 +169,7 @@ impl<E: Env> ObjectService<E> {
                 return self.watch(handle, procedure, body, responder);
             }
             object_procedure::CHANGED_NAMES | object_procedure::DIFFERENCES => {
-                return self.compare(handle, procedure, body, responder);
+                return self.compare(handle, procedure, body, Window::Message, responder);
             }
             _ => return responder.fail(Status::NO_SUCH_PROCEDURE, ""),
         };
