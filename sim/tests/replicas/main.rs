@@ -525,6 +525,7 @@ fn engines_that_are_lost_with_all_replicas_of_a_vpool_begin_anew() {
         system.engines[second].kill(Loss::Power);
         assert_eq!(system.give_up(second), 1, "pools with losses");
         assert_eq!(system.give_up(first), 0, "it had no complete replica");
+        assert_eq!(system.give_up(second), 1, "a loss stays reported");
         system.replace_disks(&[second, first]);
         system.run(Duration::from_secs(10));
         system.do_task(async |_, service| {

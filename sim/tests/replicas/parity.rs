@@ -371,6 +371,9 @@ fn a_loss_beyond_parity_is_told() {
     [3, 4].into_iter().for_each(|rank| coded.system.engines[rank].kill(Loss::Power));
     assert_eq!([3, 4].map(|rank| coded.system.give_up(rank)), [0, 1]);
     assert_eq!(coded.after(2).unreadable_bytes, 4 << 20);
+    coded.lose_power(3);
+    coded.after(8);
+    assert_eq!([3, 4].map(|rank| coded.system.give_up(rank)), [0, 1], "the next leader says the same");
     assert!(
         matches!(coded.read(), Err(DsrError::Target { status, .. }) if Status(status) == Status::BAD_CHECKSUM)
     );

@@ -1,9 +1,10 @@
 //! Engines that an administrator excludes, or whose storage is given up.
 
-use std::rc::Rc;
+use std::{collections::BTreeSet, rc::Rc};
 
 use daos_dsm::rpc::members::{EventKind, MembersExclude};
 use daos_xstream::{Clock, Env, rpc::Status};
+use uuid::Uuid;
 
 use super::{
     cells::Cells,
@@ -16,6 +17,7 @@ use super::{
 use crate::{
     pool_service::{PoolService, command::Command},
     refusal::Refusal,
+    table::Row,
 };
 
 /// Takes engines out of service for administrators: stops, drains, exclusions and replacements.
@@ -68,6 +70,22 @@ impl<E: Env> Maintenance<E> {
         Ok(())
     }
 
+    /// The pools that have lost something with the storage of a rank, if that is given up already.
+    fn reported_losses(&self, rank: u32) -> Result<BTreeSet<Uuid>, Refusal> {
+        if !self.register.engines()?.get(&rank).is_some_and(Uuid::is_nil) {
+            return Ok(BTreeSet::new());
+        }
+        // Without a record, any lost vpool may have been on it.
+        let with_lost_vpools = || {
+            let pools = self.service.table_pools().into_iter();
+            pools
+                .filter(|pool| pool.tables.borrow().rows.iter().any(Row::is_lost))
+                .map(|pool| pool.uuid)
+                .collect()
+        };
+        Ok(self.register.losses()?.remove(&rank).unwrap_or_else(with_lost_vpools))
+    }
+
     /// Gives up the storage of an engine for lost: an empty one may take its rank. Returns how many pools have lost something.
     pub async fn give_up(&self, rank: u32, number: u64) -> Result<u32, Refusal> {
         let Some(session) = &self.service.session else {
@@ -89,6 +107,7 @@ impl<E: Env> Maintenance<E> {
             return Err(Refusal::new(Status::IN_USE, text));
         }
         let without_cells = self.cells.pools_needing(rank)?;
+        let reported = self.reported_losses(rank)?;
         let mut poorer = Vec::new();
         let pools: Vec<_> = self.service.pools.borrow().values().cloned().collect();
         for pool in pools {
@@ -99,10 +118,11 @@ impl<E: Env> Maintenance<E> {
             if has_lost && !pool.has_table() {
                 pool.apply(&Command::Lose { rank }, &self.service.config.limits)?;
             }
-            if has_lost || without_cells.contains(&pool.uuid) {
+            if has_lost || without_cells.contains(&pool.uuid) || reported.contains(&pool.uuid) {
                 poorer.push(pool);
             }
         }
+        self.register.note_losses(rank, &poorer.iter().map(|pool| pool.uuid).collect())?;
         self.register.give_up(rank)?;
         self.roster.raise_features()?;
         // Whoever takes its place is wanted.

@@ -53,6 +53,8 @@ const OFFER: &[u8] = b"o ";
 const STOP: &[u8] = b"t ";
 /// The same of the feature level with which an engine has joined last.
 const ENGINE_FEATURES: &[u8] = b"f ";
+/// The same of the pools that have lost something with the storage that a rank has given up last.
+const LOSSES: &[u8] = b"losses ";
 /// The same of users with keys: their numbers follow, highest byte first.
 const USER: &[u8] = b"u ";
 /// What the keys of events begin with. Their numbers follow, highest byte first.
@@ -253,6 +255,16 @@ impl<E: Env> Register<E> {
         batch.put(Table::Main, [GIVEN_UP, storage.as_bytes()].concat(), Vec::new());
         self.put_engine(rank, Uuid::nil(), &mut batch);
         session.submit(Uuid::nil(), batch)
+    }
+
+    /// The pools that have lost something with the storage that each rank has given up last. Release 0.2.0 has noted none.
+    pub fn losses(&self) -> Result<BTreeMap<u32, BTreeSet<Uuid>>, Refusal> {
+        self.by_rank(LOSSES)
+    }
+
+    /// Notes those of a rank. The session settles it.
+    pub fn note_losses(&self, rank: u32, pools: &BTreeSet<Uuid>) -> Result<(), Refusal> {
+        self.note_of_rank(LOSSES, rank, pools)
     }
 
     /// The number of a replica that takes the place of a lost one. Another start of its engine gets another one: the one before may have
