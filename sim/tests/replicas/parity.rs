@@ -127,7 +127,7 @@ impl Coded {
     }
 
     /// The engine with the most columns, of those that run.
-    fn holder(&self) -> usize {
+    pub fn holder(&self) -> usize {
         let engines = self.system.engines.iter().enumerate().filter(|(_, engine)| engine.is_alive());
         engines.max_by_key(|(_, engine)| columns_on(engine).count()).expect("one runs").0
     }

@@ -74,6 +74,12 @@ impl<E: Env> Accounts<E> {
         Some(each.collect::<Option<Vec<u64>>>()?.into_iter().min()? * on.len() as u64)
     }
 
+    /// Whether a pool that is being made, grown or destroyed has room on an engine. Its table need not show that.
+    pub fn is_reserving(&self, rank: u32) -> bool {
+        let (busy, growing) = (self.service.busy.borrow(), self.growing.borrow());
+        busy.values().map(|busy| &busy.bytes).chain(growing.values()).any(|bytes| bytes.contains_key(&rank))
+    }
+
     /// Bytes that pools have of each engine, also those that are being made, and those that are being destroyed until that is done.
     pub fn bytes_taken(&self) -> BTreeMap<u32, u64> {
         let (pools, busy, growing) =

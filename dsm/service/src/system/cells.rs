@@ -70,7 +70,8 @@ pub(super) struct Cells<E: Env> {
     /// What each engine has counted last, and by which edition.
     said: RefCell<BTreeMap<u32, (Uuid, CellCount)>>,
     /// Engines that are leaving, and were found to have no cell that anybody needs. Moves of vpools do not change that.
-    released: RefCell<BTreeSet<u32>>,
+    /// With each the other engines that were away then: they may come back with a list by which it still takes cells.
+    released: RefCell<BTreeMap<u32, Vec<u32>>>,
     /// Engines whose replicas fail again and again: in which incarnation, and since when.
     failing: RefCell<BTreeMap<u32, (Uuid, Time)>>,
     /// When each was there last, and in which fault domain.
@@ -114,7 +115,9 @@ impl<E: Env> Cells<E> {
         self.list_cell_holders()?;
         if let Some(count) = &asked.count {
             self.said.borrow_mut().insert(asked.rank, (asked.edition, count.clone()));
-            self.released.borrow_mut().retain(|rank| !count.used.iter().flatten().any(|used| used == rank));
+            self.released
+                .borrow_mut()
+                .retain(|rank, _| !count.used.iter().flatten().any(|used| used == rank));
         }
         let (edition, (holders, more)) = {
             let (edition, list) = &*self.list.borrow();
@@ -166,7 +169,7 @@ impl<E: Env> Cells<E> {
         let list = self.register.engines()?.iter().map(holder).collect::<Result<Vec<_>, Refusal>>()?;
         if list != self.list.borrow().1 {
             let is_leaving = |rank: &u32| list.iter().any(|holder| holder.rank == *rank && holder.is_leaving);
-            self.released.borrow_mut().retain(is_leaving);
+            self.released.borrow_mut().retain(|rank, _| is_leaving(rank));
             self.list.replace((new_uuid(&self.service.env), list));
         }
         Ok(())
@@ -307,7 +310,8 @@ impl<E: Env> Cells<E> {
         if self.list_cell_holders().is_err() || !self.list.borrow().1.iter().any(is_leaving) {
             return false;
         }
-        if self.released.borrow().contains(&holder) {
+        let is_away = |rank: &u32| *rank != holder && self.roster.life_of(*rank).is_none();
+        if self.released.borrow().get(&holder).is_some_and(|unasked| unasked.iter().all(is_away)) {
             return true;
         }
         let (census, edition) = (self.census(), self.list.borrow().0);
@@ -324,7 +328,8 @@ impl<E: Env> Cells<E> {
         let is_released = !census.is_changing
             && census.unavailable.is_empty()
             && self.roster.engines.borrow().keys().all(lets_go);
-        self.released.borrow_mut().extend(is_released.then_some(holder));
+        let unasked = || self.list.borrow().1.iter().map(|listed| listed.rank).filter(is_away).collect();
+        self.released.borrow_mut().extend(is_released.then(|| (holder, unasked())));
         is_released
     }
 }

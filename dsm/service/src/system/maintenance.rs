@@ -7,6 +7,7 @@ use daos_xstream::{Clock, Env, rpc::Status};
 use uuid::Uuid;
 
 use super::{
+    accounts::Accounts,
     cells::Cells,
     leaving::LOOK_INTERVAL,
     maps::Maps,
@@ -26,6 +27,7 @@ pub(super) struct Maintenance<E: Env> {
     pub(super) register: Rc<Register<E>>,
     pub(super) roster: Rc<Roster<E>>,
     pub(super) maps: Rc<Maps<E>>,
+    pub(super) accounts: Rc<Accounts<E>>,
     pub(super) cells: Rc<Cells<E>>,
     pub(super) steering: Rc<Steering<E>>,
 }

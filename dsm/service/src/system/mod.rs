@@ -70,6 +70,7 @@ pub use members::SystemUsage;
 pub use several::{enrol, take_over};
 pub use stopping::{STOP_GRACE, stop_ordered};
 pub use table::{BELIEVED_ROW, OVERWRITTEN_FORK};
+pub use wishes::EARLY_DRAIN;
 
 /// Engines that are told something at a time, if that is not urgent.
 const ENGINES_AT_ONCE: usize = 64;
@@ -181,6 +182,7 @@ impl<E: Env> System<E> {
             register: register.clone(),
             roster: roster.clone(),
             maps: maps.clone(),
+            accounts: accounts.clone(),
             cells: cells.clone(),
             steering: steering.clone(),
         };

@@ -76,7 +76,8 @@ impl<E: Env> Roster<E> {
 impl<E: Env> System<E> {
     /// All that `dmg system check` has to say beyond the states of engines and vpools.
     pub(super) async fn findings(&self) -> Result<Vec<Finding>, Refusal> {
-        let findings = self.steering.findings();
+        let mut findings = self.steering.findings();
+        findings.extend(self.maintenance.stuck_drains()?);
         Ok(findings)
     }
 }

@@ -7,11 +7,15 @@ use std::collections::BTreeSet;
 use daos_dsm::rpc::{
     control::Name,
     members::{Drain, EventKind, Rebuild},
+    notices::Finding,
 };
-use daos_xstream::{Env, rpc::Status};
+use daos_xstream::{Defect, Env, rpc::Status};
 
 use super::{maintenance::Maintenance, roster::Wish};
-use crate::{pool_service::state::PoolState, refusal::Refusal};
+use crate::refusal::Refusal;
+
+/// A drain overlooks the pools that were being made when it began.
+pub const EARLY_DRAIN: Defect = Defect::Named("early-drain");
 
 impl<E: Env> Maintenance<E> {
     /// Takes a wish of an administrator. Returns when replicas have agreed on it.
@@ -62,17 +66,8 @@ impl<E: Env> Maintenance<E> {
 
     /// Refuses to drain engines without which there would be too few replicas.
     fn check_dispensable(&self, ranks: &[u32]) -> Result<(), Refusal> {
-        let has_share = |pool: &PoolState<E>, rank: u32| {
-            !pool.has_table() && pool.tables.borrow().map.targets_of(rank).next().is_some()
-        };
-        for pool in self.service.pools.borrow().values() {
-            if let Some(rank) = ranks.iter().find(|rank| has_share(pool, **rank)) {
-                let name = pool.name();
-                let text = format!(
-                    "the share that engine {rank} has of pool {name} is not copied, and cannot move; dmg pool set-prop {name} rd_fac:1 gives it copies, and rd_fac:0 lets it move without"
-                );
-                return Err(Refusal::new(Status::INVALID, text));
-            }
+        if let Some(text) = ranks.iter().find_map(|rank| self.fixed_share(*rank)) {
+            return Err(Refusal::new(Status::INVALID, text));
         }
         let engines = self.register.engines()?;
         let mut staying =
@@ -86,9 +81,29 @@ impl<E: Env> Maintenance<E> {
         self.steering.check_enough_left(ranks)
     }
 
+    /// Names a pool that cannot leave an engine, and says what to do.
+    fn fixed_share(&self, rank: u32) -> Option<String> {
+        let pools = self.service.pools.borrow();
+        let mut fixed = pools.values().filter(|pool| !pool.has_table());
+        let name = fixed.find(|pool| pool.tables.borrow().map.targets_of(rank).next().is_some())?.name();
+        Some(format!(
+            "the share that engine {rank} has of pool {name} is not copied, and cannot move; dmg pool set-prop {name} rd_fac:1 gives it copies, and rd_fac:0 lets it move without"
+        ))
+    }
+
+    /// The drains that wait for such a pool. It was being made or grown when they began.
+    pub fn stuck_drains(&self) -> Result<Vec<Finding>, Refusal> {
+        let engines = self.register.engines()?;
+        let drained = engines.keys().filter(|rank| self.roster.wishes.of(**rank).is_drained);
+        let reasons = drained.filter_map(|rank| self.fixed_share(*rank));
+        Ok(reasons.map(|reason| Finding::warning(&format!("a drain waits: {reason}"))).collect())
+    }
+
     /// How far an engine is drained.
     pub fn drain_of(&self, rank: u32) -> Option<Drain> {
         let drain = self.roster.wishes.of(rank).is_drained.then(|| self.steering.drain_of_replicas(rank))?;
-        Some(if self.cells.is_released(rank) { drain } else { Drain::UnderWay })
+        let is_needed = self.accounts.is_reserving(rank) || self.fixed_share(rank).is_some();
+        let is_needed = is_needed && !self.service.env.has_defect(EARLY_DRAIN);
+        Some(if !is_needed && self.cells.is_released(rank) { drain } else { Drain::UnderWay })
     }
 }
