@@ -25,6 +25,7 @@
 pub mod access;
 pub mod client;
 pub mod epochs;
+pub mod fault_domains;
 pub mod levels;
 pub mod pool_map;
 pub mod rpc;

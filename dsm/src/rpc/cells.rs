@@ -84,6 +84,30 @@ pub struct HoldersAsked {
     pub pools: Vec<Uuid>,
 }
 
+/// Encoded data that survives less than it seems to: its code has less parity than `rd_fac`, or its cells share fault domains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Weakness {
+    /// So many fault domains may fail now.
+    pub may_fail: u8,
+    /// The pool.
+    pub pool: Uuid,
+    /// Cells of data, and of parity.
+    pub code: (u8, u8),
+    /// That of its vpool.
+    pub rd_fac: u8,
+}
+
+/// What an engine has found in its primaries. It is sent before each count, unless it was empty and still is.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Weaknesses {
+    /// Its rank.
+    pub rank: u32,
+    /// Its incarnation.
+    pub life: Uuid,
+    /// The worst first.
+    pub found: Vec<Weakness>,
+}
+
 /// Who holds cells.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Holders {

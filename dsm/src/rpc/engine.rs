@@ -37,6 +37,8 @@ pub mod procedure {
     pub const HOSTED_PEER: u8 = 12;
     /// The leader has an engine pass orders on. It sends some [`Relayed`](super::Relayed), and gets an answer or none for each.
     pub const RELAY: u8 = 13;
+    /// An engine reports [`Weaknesses`](crate::rpc::cells::Weaknesses). A leader of feature level 1 lacks it.
+    pub const WEAKNESSES: u8 = 32;
 }
 
 /// Names an order among all that a target gets.

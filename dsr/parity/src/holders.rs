@@ -10,7 +10,7 @@
 
 use std::{collections::BTreeMap, rc::Rc};
 
-use daos_dsm::rpc::cells::CellHolder;
+use daos_dsm::{fault_domains::domains_to_spare, rpc::cells::CellHolder};
 use daos_dsr::placement::hash;
 use uuid::Uuid;
 
@@ -96,6 +96,11 @@ impl Holders {
 
     pub(crate) fn is_leaving(&self, rank: u32) -> bool {
         self.all.get(&rank).is_some_and(|holder| holder.is_leaving)
+    }
+
+    /// How many fault domains may fail, whichever they are, if `needed` of the columns on these engines have to stay.
+    pub(crate) fn domains_to_spare(&self, ranks: impl Iterator<Item = u32>, needed: usize) -> usize {
+        domains_to_spare(ranks.map(|rank| self.domains.get(&rank).copied().unwrap_or(rank)), needed)
     }
 
     /// Whether an engine may have a column, beside those of `others`.

@@ -15,7 +15,7 @@ use daos_dsm::{
     client::new_uuid,
     pool_map::TargetId,
     rpc::{
-        cells::{CellState, Primaries},
+        cells::{CellState, Primaries, Weakness},
         control,
     },
 };
@@ -67,6 +67,7 @@ pub struct Survey {
     pub ranks: BTreeSet<u32>,
     /// Engines that are away, and without whose storage a pool would lose data.
     pub needed: BTreeSet<(u32, Uuid)>,
+    pub weaknesses: BTreeSet<Weakness>,
 }
 
 impl std::ops::Add for Survey {
@@ -75,6 +76,7 @@ impl std::ops::Add for Survey {
     fn add(mut self, other: Self) -> Self {
         self.ranks.extend(other.ranks);
         self.needed.extend(other.needed);
+        self.weaknesses.extend(other.weaknesses);
         Self { state: self.state + other.state, primaries: self.primaries.and(other.primaries), ..self }
     }
 }
@@ -260,6 +262,20 @@ impl<E: Env> Tier<E> {
         all
     }
 
+    /// Whether a region survives less than its `rd_fac`, and missing columns are not the only reason.
+    fn weakness(&self, region: &Region, columns: &[Column]) -> Option<Weakness> {
+        let (Code { data, parity }, rd_fac) = (region.code, usize::from(self.copies()));
+        let there = columns.iter().filter(|column| self.standing(region, column) == Standing::There);
+        let by_engines = there.clone().count().saturating_sub(data);
+        let may_fail = self.scope().own.domains_to_spare(there.map(|column| column.rank), data);
+        (parity < rd_fac || may_fail < by_engines.min(rd_fac)).then(|| Weakness {
+            may_fail: may_fail as u8,
+            pool: self.vpool.uuid(),
+            code: (data as u8, parity as u8),
+            rd_fac: rd_fac as u8,
+        })
+    }
+
     fn survey_one(&self, region: &Region) -> Survey {
         let (code, columns) =
             (region.code, region.former.borrow().clone().unwrap_or_else(|| region.columns()));
@@ -285,6 +301,7 @@ impl<E: Env> Tier<E> {
         Survey {
             state,
             needed,
+            weaknesses: self.weakness(region, &columns).filter(|_| rows > 0).into_iter().collect(),
             ranks: columns.iter().chain(&region.columns()).map(|column| column.rank).collect(),
             ..Survey::default()
         }

@@ -6,8 +6,8 @@
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
-use daos_dsm::rpc::cells::{self, CellCount, HoldersAsked};
-use daos_dsm_service::{Refusal, ask_for_holders};
+use daos_dsm::rpc::cells::{self, CellCount, HoldersAsked, Weaknesses};
+use daos_dsm_service::{Refusal, ask_for_holders, report_weaknesses};
 use daos_xstream::{Class, CoreId, Env, Mailbox, Media, Spawn, join_all, race, rpc::Status, submit_to};
 use uuid::Uuid;
 
@@ -22,6 +22,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 const USED_MAX: usize = 128;
 const NEEDED_MAX: usize = 64;
 const HELD_MAX: usize = 64;
+const WEAKNESSES_MAX: usize = 512;
 /// How often cells of destroyed pools are looked for, and about how many pools the leader is asked at once.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 const POOLS_AT_ONCE: usize = 32;
@@ -30,11 +31,13 @@ const POOLS_AT_ONCE: usize = 32;
 pub async fn run<E: Env>(site: Rc<Site<E>>) {
     site.env().scheduler().spawn(Class::Background, "sweep cells", sweep(site.clone()));
     let mut asked = HoldersAsked { rank: site.config.rank, ..HoldersAsked::default() };
+    let mut has_weaknesses = false;
     loop {
         let subject =
             |asked: &HoldersAsked| (asked.edition, asked.count.as_ref().map(|count| count.primaries));
         let known = subject(&asked);
-        let pause = exchange(&site, &mut asked).await.ok().filter(|_| subject(&asked) == known);
+        let pause =
+            exchange(&site, &mut asked, &mut has_weaknesses).await.ok().filter(|_| subject(&asked) == known);
         site.sleep(AGAIN).await;
         if let Some(pause) = pause {
             let _ = race(site.has_news.notified(), site.sleep(pause - AGAIN)).await;
@@ -43,7 +46,12 @@ pub async fn run<E: Env>(site: Rc<Site<E>>) {
 }
 
 /// Asks the leader, tells all xstreams, and notes what is to be said next. Returns how long that may wait.
-async fn exchange<E: Env>(site: &Site<E>, asked: &mut HoldersAsked) -> Result<Duration, Refusal> {
+/// `has_weaknesses`: the leader may know of some.
+async fn exchange<E: Env>(
+    site: &Site<E>,
+    asked: &mut HoldersAsked,
+    has_weaknesses: &mut bool,
+) -> Result<Duration, Refusal> {
     let (env, host) = (site.env(), site.in_service().await);
     asked.life = host.life();
     let mut list = ask_for_holders(env, asked).await?;
@@ -67,6 +75,12 @@ async fn exchange<E: Env>(site: &Site<E>, asked: &mut HoldersAsked) -> Result<Du
     });
     let all =
         join_all(told).await.into_iter().try_fold(Survey::default(), |all, one| one.map(|one| all + one))?;
+    *has_weaknesses |= !all.weaknesses.is_empty();
+    if *has_weaknesses {
+        let found = all.weaknesses.iter().copied().take(WEAKNESSES_MAX).collect();
+        report_weaknesses(env, Weaknesses { rank: asked.rank, life: asked.life, found }).await?;
+        *has_weaknesses = !all.weaknesses.is_empty();
+    }
     let holders = site.holders();
     let leaving = holders.all.values().filter(|holder| holder.is_leaving).map(|holder| holder.rank);
     let used = at_most(USED_MAX, leaving.filter(|rank| all.ranks.contains(rank)));

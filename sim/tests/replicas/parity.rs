@@ -364,6 +364,18 @@ fn cells_stay_for_who_is_about_to_read_them() {
     assert!(survives(None) && !survives(Some(Bug::HastyRelease)));
 }
 
+#[test]
+fn a_class_with_too_little_parity_is_named_while_it_is_so() {
+    let coded = Coded::filled(3, 1, "EC_2P1GX", None);
+    for (rd_fac, count) in [(1, 0), (2, 1), (1, 0)] {
+        coded.set_rd_fac(rd_fac);
+        coded.after(3);
+        let findings = coded.system.do_task(async |_, service| service.findings().await).expect("an answer");
+        assert_eq!(findings.len(), count, "{findings:?}");
+        assert!(findings.iter().all(|finding| finding.text.contains("EC_2P1, which has too little parity")));
+    }
+}
+
 /// The class survives one loss, and the copies two. Whoever gives up the second disk hears what that costs, and readers do not wait.
 #[test]
 fn a_loss_beyond_parity_is_told() {

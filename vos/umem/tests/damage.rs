@@ -3,8 +3,8 @@
 
 mod support;
 
-use daos_xstream::{Clock, Env};
 use daos_umem::{FORMAT_VERSION, HeapError, MediaKind, Off, Store, StoreError, StoreOptions};
+use daos_xstream::{Clock, Env};
 use support::{
     Random, World,
     media::TestMedia,
@@ -224,7 +224,9 @@ fn damage_of_the_last_change_of_an_idle_log_is_an_error() {
     let _ = step(&store, 1, 0).expect("sealed");
     flush(&world, &store).expect("durable");
     let idle = world.clone();
-    world.run(async move { idle.clock().sleep_until(idle.clock().now() + std::time::Duration::from_secs(1)).await });
+    world.run(async move {
+        idle.clock().sleep_until(idle.clock().now() + std::time::Duration::from_secs(1)).await
+    });
     assert_eq!(store.counters().log_writes, 2, "one empty frame follows");
     drop(store);
     world.kill();

@@ -30,6 +30,7 @@ use self::{
     roster::{Member, Roster},
     table::Steering,
     users::Keys,
+    weak_data::WeakData,
 };
 use crate::{
     pool_service::{PoolService, ServiceConfig},
@@ -63,6 +64,7 @@ mod stopping;
 mod table;
 mod users;
 mod vpools;
+mod weak_data;
 mod wishes;
 
 pub use cells::ask_for_holders;
@@ -70,6 +72,7 @@ pub use members::SystemUsage;
 pub use several::{enrol, take_over};
 pub use stopping::{STOP_GRACE, stop_ordered};
 pub use table::{BELIEVED_ROW, OVERWRITTEN_FORK};
+pub use weak_data::report_weaknesses;
 pub use wishes::EARLY_DRAIN;
 
 /// Engines that are told something at a time, if that is not urgent.
@@ -84,6 +87,7 @@ struct System<E: Env> {
     maps: Rc<Maps<E>>,
     accounts: Rc<Accounts<E>>,
     cells: Rc<Cells<E>>,
+    weak_data: WeakData<E>,
     steering: Rc<Steering<E>>,
     provisioner: Provisioner<E>,
     membership: Membership<E>,
@@ -187,6 +191,7 @@ impl<E: Env> System<E> {
             steering: steering.clone(),
         };
         Rc::new(Self {
+            weak_data: WeakData::new(&service, &roster),
             service,
             register,
             roster,

@@ -78,6 +78,7 @@ impl<E: Env> System<E> {
     pub(super) async fn findings(&self) -> Result<Vec<Finding>, Refusal> {
         let mut findings = self.steering.findings();
         findings.extend(self.maintenance.stuck_drains()?);
+        findings.extend(self.weak_data.findings());
         Ok(findings)
     }
 }

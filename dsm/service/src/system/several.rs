@@ -488,6 +488,7 @@ impl<E: Env> Service<E> for Incoming<E> {
             (procedure::TIME, "time"),
             (procedure::SUCCEED, "succeed"),
             (procedure::HOLDERS, "holders"),
+            (procedure::WEAKNESSES, "weaknesses"),
             (procedure::HOSTED_PEER, "hosted_peer"),
             (procedure::RELAY, "relay"),
         ]
@@ -549,6 +550,7 @@ impl<E: Env> Links<E> {
                 let system = leader()?;
                 Ok(bytes(system.register.enrol(decode(body)?, system.roster.replica_count()).await?))
             }
+            procedure::WEAKNESSES => leader()?.weak_data.note(decode(body)?).map(bytes),
             procedure::HOLDERS => Ok(bytes(leader()?.cells.cell_holders(&decode(body)?).await?)),
             procedure::SUCCEED => {
                 let system = leader()?;
