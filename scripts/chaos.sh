@@ -130,7 +130,7 @@ heal() {
     [ "$COPIES" -gt 0 ] || return 0
     local end=$((SECONDS + 120))
     # Moves may go on: the next fault shall meet them.
-    local is_whole=".response.copies | .encoded.degraded_bytes == 0 and .may_fail > 0 and (.states | keys) - [\"healthy\", \"moving\"] == []"
+    local is_whole=".response.copies | .encoded.degraded_bytes == 0 and .data_may_fail > 0 and (.states | keys) - [\"healthy\", \"moving\"] == []"
     until [ "$(dmg -j pool query tank 2>/dev/null | jq "$is_whole")" = true ]; do
         [ $SECONDS -lt $end ] || { dmg pool query tank >&2 || true; echo "the replicas are not in sync after two minutes" >&2 && exit 1; }
         sleep 0.2

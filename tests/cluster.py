@@ -46,6 +46,11 @@ def wait_until(what: str, condition: Callable[[], T], seconds: float = TIMEOUT_S
     return result
 
 
+def data_may_fail(pool: Any) -> int:
+    """What the data survives, by the response of `dmg pool query`. Release 0.2.0 calls that `may_fail`."""
+    return int(pool["copies"].get("data_may_fail", pool["copies"]["may_fail"]))
+
+
 class System:
     """A folder of engines, and the programs that talk to them."""
 
@@ -142,8 +147,8 @@ class Cluster(System):
         return self.run(REPOSITORY / "scripts/cluster.sh", "status", "--dir", self.folder).stdout
 
     def wait_for_copies(self, pool: str, may_fail: int = 1) -> None:
-        """Waits until `pool` would survive the loss of `may_fail` engines."""
-        wait_until("all copies are in sync", lambda: self.json("dmg", "pool", "query", pool)["copies"]["may_fail"] >= may_fail)
+        """Waits until the data of `pool` would survive the loss of `may_fail` engines."""
+        wait_until("all copies are in sync", lambda: data_may_fail(self.json("dmg", "pool", "query", pool)) >= may_fail)
 
     def vpools(self, pool: str) -> list[dict[str, Any]]:
         """The vpools of `pool`, by ordinal."""

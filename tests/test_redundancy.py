@@ -44,7 +44,7 @@ def safety(cluster):
 
 def await_may_fail(cluster, count):
     """Engines count their cells a moment after a change, and until then none may fail."""
-    wait_until(f"{count} engines may fail", lambda: safety(cluster)["may_fail"] == count)
+    wait_until(f"{count} engines may fail", lambda: safety(cluster)["data_may_fail"] == count)
 
 
 def refusal(system, *command):
@@ -256,7 +256,7 @@ def test_a_container_and_a_class_get_more_copies_than_their_pool(cluster, folder
     assert cluster.json("daos", "object", "query", "tank", "scratch", oid)["rd_fac"] == 2
     vpools = cluster.wait_for_vpools("tank", "all are healthy", lambda vpool: vpool["state"] == "healthy")
     assert Counter((vpool["rd_fac"], len(vpool["in_sync"])) for vpool in vpools) == {(0, 1): 3, (1, 2): 3, (2, 3): 3}
-    assert [(level["rd_fac"], level["may_fail"]) for level in safety(cluster)["levels"]] == [(1, 1), (2, 2)]
+    assert [(level["rd_fac"], level["data_may_fail"]) for level in safety(cluster)["levels"]] == [(1, 1), (2, 2)]
     with cluster.mounted("tank/home") as mount:
         assert 800 << 20 < shutil.disk_usage(mount).total <= 900 << 20
 
@@ -313,3 +313,25 @@ def test_wrong_properties_are_explained(engine):
     assert "fixed" in refusal(engine, "dmg", "pool", "set-prop", "tank", "vpools_per_target:2")
     assert "nowhere" in refusal(engine, "dmg", "pool", "get-prop", "nowhere")
     assert [pool["label"] for pool in engine.json("dmg", "pool", "list")["pools"]] == ["tank"]
+
+
+@pytest.mark.slow
+def test_may_fail_counts_the_metadata_and_racks(cluster):
+    def await_counts(*counts):
+        keys = ("may_fail", "data_may_fail", "metadata_may_fail", "engines_may_fail")
+        wait_until(f"the counts are {counts}", lambda: tuple(map(safety(cluster).get, keys)) == counts)
+
+    cluster.start(3)
+    cluster.run("dmg", "pool", "create", "--size", "400MiB", "--properties", "rd_fac:2,vpools_per_target:1", "tank")
+    await_counts(1, 2, 1, 1)
+    assert "mgmt_svc_replicas" in cluster.run("dmg", "pool", "query", "tank").stdout
+
+    for rank in (0, 1):
+        cluster.control("stop", rank)
+        with open(cluster.folder / f"{rank}.yml", "a") as file:
+            file.write(f"fault_path: rack/node{rank}\n")
+        cluster.control("start", rank)
+        healthy(cluster, replicas=3)
+    await_counts(0, 1, 0, 1)
+    assert "no fault domain may fail" in cluster.run("dmg", "pool", "query", "tank").stdout
+    assert "share a fault domain" in cluster.run("dmg", "system", "check", check=False).stdout

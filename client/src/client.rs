@@ -251,6 +251,11 @@ impl<E: Env> Client<E> {
         Ok(self.service.pool_vpools(name(pool)?).await?)
     }
 
+    /// Which engines fail together, as far as a pool is concerned. For administrators.
+    pub async fn pool_fault_domains(&self, pool: &str) -> Result<crate::FaultDomains, DaosError> {
+        Ok(self.service.pool_fault_domains(name(pool)?).await?)
+    }
+
     /// Orders engines to stop. They end within some seconds. Refused if data would become unavailable, unless forced.
     pub async fn members_stop(&self, ranks: &[u32], force: bool) -> Result<(), DaosError> {
         Ok(self.service.members_stop(ranks.to_vec(), force).await?)

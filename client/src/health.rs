@@ -11,6 +11,7 @@ use crate::{CopyProgress, MemberEntry, MemberState, VpoolEntry, VpoolState};
 #[non_exhaustive]
 pub struct PoolHealth {
     /// How many engines may fail now, whichever they are, so that each vpool keeps an in-sync replica.
+    /// [`Tolerance`](crate::Tolerance) also counts racks, parity and the metadata.
     pub may_fail: usize,
     /// How many vpools are in each state that occurs.
     pub states: BTreeMap<VpoolState, usize>,

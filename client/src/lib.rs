@@ -51,11 +51,13 @@ mod short_id;
 mod siblings;
 mod starting;
 mod system;
+mod tolerance;
 mod transaction;
 pub mod verify;
 
 pub use client::{Client, FabricChoice, Pool, random_uuid};
 pub use container::{At, Container};
+pub use daos_dsm::fault_domains::FaultDomains;
 pub use env::{ClientClock, ClientEnv, ClientFabric, ClientRng, Tasks};
 pub use error::DaosError;
 pub use event::{Event, EventQueue};
@@ -64,6 +66,7 @@ pub use health::{EngineLoad, PoolHealth};
 pub use objects::{Array, Document, Kv, VALUE_BYTES_MAX};
 pub use short_id::{ShortId, class_number, class_of_number, parse_object_id};
 pub use system::{PROTOCOL, Rank, RankTarget, System};
+pub use tolerance::Tolerance;
 pub use transaction::{Object, Transaction};
 
 pub use bytes::Bytes;

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from cluster import System, wait_until
+from cluster import System, data_may_fail, wait_until
 
 from images.manifest import POOL
 
@@ -88,7 +88,7 @@ class Engines(System):
 
     def wait_for_redundancy(self) -> None:
         """Waits until any one engine may fail."""
-        wait_until("all copies and cells are in sync", lambda: (pool := self.pool()) and pool["copies"]["may_fail"] >= 1)
+        wait_until("all copies and cells are in sync", lambda: (pool := self.pool()) and data_may_fail(pool) >= 1)
 
     def vpools(self) -> list[dict[str, Any]]:
         """The vpools of the pool; none if the command fails."""

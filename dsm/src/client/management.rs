@@ -10,6 +10,7 @@ use daos_xstream::{
 use super::{Caller, DsmError, PoolHandle, new_uuid};
 use crate::{
     access::{Acl, Capabilities, Identity},
+    fault_domains::FaultDomains,
     rpc::{
         control::{
             ContainerSetOwner, Label, ManagementQuery, Name, PoolCreate, PoolDestroy, PoolEntry, PoolEvict,
@@ -174,6 +175,25 @@ impl<E: Env> Service<E> {
             vpools.extend(list.vpools);
             if is_last {
                 return Ok(vpools);
+            }
+        }
+    }
+
+    /// The fault domains of a pool. With engines that lack the procedure, each engine is one.
+    pub async fn pool_fault_domains(&self, pool: Name) -> Result<FaultDomains, DsmError> {
+        let mut all = FaultDomains::default();
+        loop {
+            let known = all.shared.len();
+            let request = VpoolQuery { pool: pool.clone(), identity: self.identity(), skip: known as u32 };
+            let (page, more): (FaultDomains, bool) =
+                match self.call(module::MANAGEMENT, management::POOL_FAULT_DOMAINS, &request).await {
+                    Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => return Ok(all),
+                    page => page?,
+                };
+            all.shared.extend(page.shared);
+            all.encoded_may_fail = page.encoded_may_fail;
+            if !more || all.shared.len() == known {
+                return Ok(all);
             }
         }
     }

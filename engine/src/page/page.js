@@ -131,10 +131,10 @@ function fractionBar(fraction) {
 }
 
 /** How many vpools are in each state, and how far their resyncs are. */
-function repair({ states, resync: { done, bytes, elapsed_ms: elapsed }, may_fail: mayFail, rd_fac: wanted }) {
+function repair({ states, resync: { done, bytes, elapsed_ms: elapsed }, may_fail: mayFail, counts_domains: isDomain, rd_fac: wanted }) {
   const counts = Object.entries(states).map(([state, count]) => `${number.format(count)} ${state}`);
   const isWell = Object.keys(states).every((state) => state === "healthy" || state === "moving");
-  const safety = wanted === undefined ? "" : `; rd_fac ${wanted}, ${mayFail || "no"} engine${mayFail > 1 ? "s" : ""} may fail now`;
+  const safety = wanted === undefined ? "" : `; rd_fac ${wanted}, ${mayFail || "no"} ${isDomain ? "fault domain" : "engine"}${mayFail > 1 ? "s" : ""} may fail now`;
   const parts = [make("div", isWell ? "state" : "state away", `Vpools: ${counts.join(", ")}${safety}`)];
   if (bytes) {
     const rate = done && elapsed ? ` at ${size(1000 * done / elapsed).join(" ")}/s` : "";

@@ -11,7 +11,7 @@ use std::{
 
 use daos::{
     Client, DaosError, Drain, MemberState, Members, PoolEntry, PoolHealth, PoolProperties, PoolSummary,
-    TargetSpace, Tiers, VpoolState,
+    TargetSpace, Tiers, Tolerance, VpoolState,
 };
 use daos_dsm::rpc::cells::CellState;
 use daos_types::{show_size, text::escape};
@@ -196,6 +196,9 @@ fn name_of(pool: &PoolEntry) -> String {
 /// Balance and repair of a pool.
 struct Replicas {
     health: PoolHealth,
+    may_fail: usize,
+    /// That counts fault domains of several engines.
+    counts_domains: bool,
     /// Only of a pool that has a table.
     properties: Option<PoolProperties>,
 }
@@ -203,7 +206,13 @@ struct Replicas {
 async fn replicas_of(client: &Client, pool: &PoolEntry, members: &Members) -> Option<Replicas> {
     let name = pool.uuid.to_string();
     let (vpools, properties) = both(client.pool_vpools(&name), client.pool_redundancy(&name)).await;
-    Some(Replicas { health: PoolHealth::of(&vpools.ok()?, &members.members), properties: properties.ok()? })
+    let (vpools, domains) = (vpools.ok()?, client.pool_fault_domains(&name).await.ok()?);
+    Some(Replicas {
+        health: PoolHealth::of(&vpools, &members.members),
+        may_fail: Tolerance::of(&vpools, &members.members, &domains).may_fail(),
+        counts_domains: !domains.shared.is_empty(),
+        properties: properties.ok()?,
+    })
 }
 
 impl Replicas {
@@ -211,7 +220,8 @@ impl Replicas {
         let mut shown = json!(self.health);
         if let Some(properties) = self.properties {
             shown["rd_fac"] = properties.rd_fac.into();
-            shown["may_fail"] = self.health.may_fail.min(properties.rd_fac.into()).into();
+            shown["may_fail"] = self.may_fail.into();
+            shown["counts_domains"] = self.counts_domains.into();
         }
         shown
     }

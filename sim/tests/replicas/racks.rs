@@ -75,3 +75,23 @@ fn copies_move_to_a_rack_that_has_come_later() {
     };
     assert!(are_apart(None) && !are_apart(Some(Bug::NewRack)));
 }
+
+/// Two of three cells lie in the first rack, and two racks are too few to spread them. The count said that one may fail.
+#[test]
+fn cells_in_one_rack_let_no_rack_fail() {
+    let coded = Coded::filled(3, 1, "EC_2P1GX", None);
+    let tolerance = || {
+        let domains = coded.system.do_task(async |_, service| service.pool_fault_domains(name("tank")).await);
+        let found = daos::Tolerance::of(
+            &coded.system.vpools(),
+            &coded.system.members(),
+            &domains.expect("an answer"),
+        );
+        (found.replicas, found.data, found.metadata)
+    };
+    assert_eq!(tolerance(), (1, 1, 1));
+    coded.system.owner.racks[2].set('b');
+    coded.lose_power(3);
+    coded.after(20);
+    assert_eq!(tolerance(), (1, 0, 0));
+}

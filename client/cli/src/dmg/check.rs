@@ -166,11 +166,18 @@ async fn of_vpools(client: &Client, pool: &PoolEntry, members: &[MemberEntry]) -
         }
     };
     let mut lines = wrong(health::alarms(&name, &pool.vpools));
+    let tolerance = pool.tolerance(members);
     let (rd_fac, progress) = (pool.properties.rd_fac, pool.progress());
     if pool.health.count(VpoolState::Degraded) + pool.health.count(VpoolState::Repairing) > 0 {
         lines.push(format!(
-            "careful pool {name} lacks replicas: {} of its engines may fail (rd_fac {rd_fac}; {progress}); see dmg pool rebuild status {name}",
-            pool.health.may_fail
+            "careful pool {name} lacks replicas: {} of its {}s may fail (rd_fac {rd_fac}; {progress}); see dmg pool rebuild status {name}",
+            tolerance.may_fail(), pool.unit()
+        ));
+    } else if tolerance.replicas < pool.health.may_fail.min(rd_fac.into()) && !pool.domains.shared.is_empty()
+    {
+        lines.push(format!(
+            "careful pool {name} has replicas that share a fault domain; for rd_fac {rd_fac} it needs room in {} of them",
+            pool.replicas()
         ));
     } else if lines.is_empty() {
         lines.push(format!("ok      pool {name} has the replicas for rd_fac {rd_fac} ({progress})"));

@@ -3,8 +3,8 @@
 use std::{cmp::Reverse, collections::BTreeSet};
 
 use daos::{
-    CellState, Client, MemberEntry, MemberState, PoolEntry, PoolHealth, PoolProperties, VpoolEntry,
-    VpoolState,
+    CellState, Client, FaultDomains, MemberEntry, MemberState, PoolEntry, PoolHealth, PoolProperties,
+    Tolerance, VpoolEntry, VpoolState,
 };
 use daos_types::show_size;
 use daos_xstream::rpc::Status;
@@ -23,8 +23,17 @@ pub struct RedundantPool {
     pub properties: PoolProperties,
     pub vpools: Vec<VpoolEntry>,
     pub health: PoolHealth,
+    pub domains: FaultDomains,
     /// Bytes of one replica when the pool is full.
     pub replica_bytes: u64,
+}
+
+/// The vpools of one `rd_fac` above that of their pool.
+struct Level {
+    rd_fac: u8,
+    vpools: usize,
+    may_fail: usize,
+    data_may_fail: usize,
 }
 
 /// The label of a pool, or else its UUID.
@@ -67,8 +76,9 @@ impl RedundantPool {
         let Some(properties) = client.pool_redundancy(&uuid).await? else { return Ok(None) };
         let vpools = client.pool_vpools(&uuid).await?;
         let health = PoolHealth::of(&vpools, members);
+        let domains = client.pool_fault_domains(&uuid).await?;
         let replica_bytes = pool.bytes / vpools.len().max(1) as u64;
-        Ok(Some(Self { name: name_of(pool), properties, vpools, health, replica_bytes }))
+        Ok(Some(Self { name: name_of(pool), properties, vpools, health, domains, replica_bytes }))
     }
 
     /// Replicas that each vpool should have.
@@ -91,6 +101,26 @@ impl RedundantPool {
         text
     }
 
+    pub fn tolerance(&self, members: &[MemberEntry]) -> Tolerance {
+        Tolerance::of(&self.vpools, members, &self.domains)
+    }
+
+    /// What its tolerance counts.
+    pub fn unit(&self) -> &'static str {
+        if self.domains.shared.is_empty() { "engine" } else { "fault domain" }
+    }
+
+    /// Lines that say why no more may fail.
+    fn limits(&self, tolerance: Tolerance, engines_may_fail: usize) -> String {
+        let (Tolerance { replicas, data, metadata, .. }, unit) = (tolerance, self.unit());
+        let lines = [
+            (data < replicas).then(|| format!("{data} of the {unit}s may fail for encoded data, and {replicas} for all other\n")),
+            (metadata < data).then(|| format!("the data survives the loss of {data} of the {unit}s, but most engines of mgmt_svc_replicas have to run\n")),
+            (tolerance.may_fail() < engines_may_fail).then(|| format!("{engines_may_fail} of the engines may fail, but not whole fault domains\n")),
+        ];
+        lines.into_iter().flatten().collect()
+    }
+
     /// What may fail now and what can be repaired, as JSON and as text.
     pub fn safety(&self, members: &[MemberEntry]) -> (Value, String) {
         let Self { name, properties, health, .. } = self;
@@ -99,25 +129,20 @@ impl RedundantPool {
             .iter()
             .filter(|member| member.cells.is_some() || health.load_of(member.rank).primaries > 0);
         let cells = CellState::of_all(counting.map(|member| member.cells));
-        let by_replicas = health.may_fail.min(properties.rd_fac.into());
-        let may_fail = cells.may_fail.map_or(by_replicas, |by_parity| by_replicas.min(by_parity.into()));
-        let rd_fac = properties.rd_fac;
+        let (tolerance, unit, rd_fac) = (self.tolerance(members), self.unit(), properties.rd_fac);
+        let may_fail = tolerance.may_fail();
         let mut text = match may_fail {
-            _ if may_fail < by_replicas => {
-                format!(
-                    "{may_fail} of the engines may fail for encoded data, and {by_replicas} for all other"
-                )
-            }
-            0 => "no engine may fail now".to_owned(),
-            1 => "any one engine may fail".to_owned(),
-            _ => format!("any {may_fail} engines may fail"),
+            0 => format!("no {unit} may fail now"),
+            1 => format!("any one {unit} may fail"),
+            _ => format!("any {may_fail} {unit}s may fail"),
         };
         text += &format!(" (rd_fac {rd_fac}); {}\n", self.progress());
+        let engines_may_fail = Tolerance::of(&self.vpools, members, &FaultDomains::default()).may_fail();
+        text += &self.limits(tolerance, engines_may_fail);
         let levels = self.levels(members);
-        for (rd_fac, level) in &levels {
-            let (count, may_fail) = (level.vpools(), level.may_fail.min(usize::from(*rd_fac)));
+        for Level { rd_fac, vpools, may_fail, .. } in &levels {
             text += &format!(
-                "{count} of them hold the containers and classes with rd_fac {rd_fac}; for these {may_fail} of the engines may fail\n"
+                "{vpools} of them hold the containers and classes with rd_fac {rd_fac}; for these {may_fail} of the {unit}s may fail\n"
             );
         }
         text += &self.engine_rows(members);
@@ -126,7 +151,6 @@ impl RedundantPool {
         } else if health.count(VpoolState::Degraded) > 0 {
             text += &self.remedy(members);
         }
-        text += &rebuild::metadata_limit(members, may_fail);
         text += &rebuild::encoded(&cells);
         text.extend(rebuild::cell_repair(members).map(|line| line + "\n"));
         let may_repair = self.repairs(members);
@@ -140,9 +164,15 @@ impl RedundantPool {
             engine["is_rebuild_stopped"] = properties.is_rebuild_stopped.into();
             engine
         };
-        let level = |(rd_fac, level): &(u8, PoolHealth)| json!({ "rd_fac": rd_fac, "vpools": level.vpools(), "may_fail": level.may_fail.min(usize::from(*rd_fac)) });
+        let level = |level: &Level| {
+            json!({
+                "rd_fac": level.rd_fac, "vpools": level.vpools, "may_fail": level.may_fail,
+                "data_may_fail": level.data_may_fail,
+            })
+        };
         let response = json!({
             "may_fail": may_fail, "may_repair": may_repair, "engines": members.iter().map(engine).collect::<Vec<_>>(),
+            "data_may_fail": tolerance.data, "metadata_may_fail": tolerance.metadata, "engines_may_fail": engines_may_fail,
             "encoded": cells, "rd_fac": rd_fac, "states": health.states, "resync": health.resync,
             "is_rebuild_stopped": properties.is_rebuild_stopped, "levels": levels.iter().map(level).collect::<Vec<_>>(),
         });
@@ -150,12 +180,14 @@ impl RedundantPool {
     }
 
     /// The health of the vpools that have more replicas than their pool, by their `rd_fac`.
-    fn levels(&self, members: &[MemberEntry]) -> Vec<(u8, PoolHealth)> {
+    fn levels(&self, members: &[MemberEntry]) -> Vec<Level> {
         let above =
             self.vpools.iter().map(|vpool| vpool.rd_fac).filter(|rd_fac| *rd_fac > self.properties.rd_fac);
         let health = |rd_fac: u8| {
             let vpools: Vec<_> = self.vpools.iter().filter(|vpool| vpool.rd_fac == rd_fac).cloned().collect();
-            (rd_fac, PoolHealth::of(&vpools, members))
+            // Cells are not counted by level.
+            let Tolerance { replicas, metadata, .. } = Tolerance::of(&vpools, members, &self.domains);
+            Level { rd_fac, vpools: vpools.len(), may_fail: replicas.min(metadata), data_may_fail: replicas }
         };
         above.collect::<BTreeSet<u8>>().into_iter().map(health).collect()
     }

@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
-use daos::{CellState, Client, Drain, MemberEntry, MemberState, Rebuild, ReplicaState, VpoolState};
+use daos::{CellState, Client, Drain, MemberEntry, MemberState, Rebuild, VpoolState};
 use daos_xstream::{Clock, Env, rpc::Status};
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use serde_json::json;
@@ -191,20 +191,6 @@ pub fn encoded(cells: &CellState) -> String {
     lines.into_iter().flatten().collect()
 }
 
-/// A line, if the metadata survive fewer failures than `may_fail`.
-pub fn metadata_limit(members: &[MemberEntry], may_fail: usize) -> String {
-    let replicas = members.iter().filter(|member| member.replica == ReplicaState::Votes);
-    // One that is drained may be switched off at any time.
-    let (all, running) = (replicas.clone().count(), replicas.filter(|member| health::stays(member)).count());
-    if may_fail > running.saturating_sub(all / 2 + 1) {
-        return format!(
-            "that holds for data only: the system needs {} of the engines that keep its metadata, and has {running}\n",
-            all / 2 + 1
-        );
-    }
-    String::new()
-}
-
 /// A line that says how many failures can be repaired.
 pub fn room_for_repairs(members: &[MemberEntry], may_repair: usize) -> String {
     match may_repair {
@@ -224,7 +210,7 @@ pub fn room_for_repairs(members: &[MemberEntry], may_repair: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use daos::{PoolHealth, VpoolEntry};
+    use daos::{PoolHealth, ReplicaState, VpoolEntry};
 
     use super::*;
 
@@ -250,7 +236,14 @@ mod tests {
         let properties = json!({ "rd_fac": 1, "vpools_per_target": 1, "has_own_redundancy": true, "is_rebuild_stopped": false });
         let properties = serde_json::from_value(properties).expect("properties");
         let health = PoolHealth::of(&vpools, &members);
-        let pool = RedundantPool { name: "tank".to_owned(), properties, vpools, health, replica_bytes: 0 };
+        let pool = RedundantPool {
+            name: "tank".to_owned(),
+            properties,
+            vpools,
+            health,
+            domains: Default::default(),
+            replica_bytes: 0,
+        };
         let text = obstacle(&pool, &members[0], &members).expect("a reason");
         assert!(text.starts_with("engine 1 is away"), "{text}");
     }

@@ -128,6 +128,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::POOL_TIERS, "pool_tiers"),
                 (procedures::CACHE_QUERY, "cache_query"),
                 (procedures::POOL_VPOOLS, "pool_vpools"),
+                (procedures::POOL_FAULT_DOMAINS, "pool_fault_domains"),
                 (procedures::MEMBERS_STOP, "members_stop"),
                 (procedures::SYSTEM_PROPERTIES, "system_properties"),
                 (procedures::POOL_CREATE_REDUNDANT, "pool_create_redundant"),

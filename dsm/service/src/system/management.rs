@@ -112,6 +112,11 @@ impl<E: Env> System<E> {
                 self.administrator(ask, request.identity)?;
                 answer(&self.vpools(&request, ask.responder.body_bytes_max()).await?)
             }
+            management::POOL_FAULT_DOMAINS => {
+                let request: VpoolQuery = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.fault_domains(&request, ask.responder.body_bytes_max())?)
+            }
             management::MEMBERS_STOP => {
                 let request: MembersStop = ask.body()?;
                 self.administrator(ask, request.identity)?;

@@ -44,6 +44,7 @@ mod apart;
 mod caches;
 mod cells;
 mod desk;
+mod fault_domains;
 mod features;
 mod joining;
 mod leaving;
