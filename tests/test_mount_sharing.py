@@ -5,7 +5,10 @@ import mmap
 import os
 import signal
 import struct
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import pytest
 from cluster import wait_until
@@ -61,6 +64,47 @@ def test_a_shared_mapping_is_stored(home, old_kernel):
         assert os.pread(file.fileno(), 4, 5000) == b"text"
         memory.flush()
         assert (two / "file").read_bytes()[5000:5004] == b"text"
+
+
+STORE_FOR_EVER = """
+import mmap, os, sys
+memory = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0)
+memory[-1] = ord("M")
+print(flush=True)
+while True:
+    memory[-1] = ord("M")
+"""
+
+
+@contextmanager
+def stores_into_last_byte(path):
+    with subprocess.Popen([sys.executable, "-c", STORE_FOR_EVER, path], stdout=subprocess.PIPE) as mapper:
+        try:
+            assert mapper.stdout and mapper.stdout.readline()
+            yield
+        finally:
+            mapper.kill()
+
+
+@both_kernels
+def test_a_mapping_keeps_what_is_written_into_its_page(home, old_kernel):
+    """The mapping read the page during a write, and its write-back brought the old bytes back. A long write leaves time for that."""
+    path, length = home.mount(old_kernel=old_kernel) / "file", (3 << 20) + 100
+    with open(path, "wb", buffering=0) as file:
+        file.truncate(length + 1)
+        with stores_into_last_byte(path), open(path, "rb", buffering=0) as reader:
+            for letter in b"a", b"b", b"c":
+                os.pwrite(file.fileno(), letter * length, 0)
+                assert os.pread(reader.fileno(), 101, length - 100) == letter * 100 + b"M"
+
+
+@both_kernels
+def test_a_mapping_keeps_what_is_appended_to_its_page(home, old_kernel):
+    path = home.mount(old_kernel=old_kernel) / "file"
+    path.write_bytes(bytes(4097))
+    with open(path, "ab", buffering=0) as file, stores_into_last_byte(path):
+        file.writelines([b"W"] * 50)
+    assert path.read_bytes()[4096:] == b"M" + b"W" * 50
 
 
 @both_kernels

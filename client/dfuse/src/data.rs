@@ -1,5 +1,7 @@
 //! The bytes of open files: reading, writing, syncing, and holes.
 
+use std::ops::Range;
+
 use daos::{FsError, fs::Seek};
 use rustix::fs::{FallocateFlags, OFlags};
 
@@ -10,15 +12,29 @@ use crate::{
     files::OpenFile,
     flags,
     fuse::abi::{
-        FSYNC_FDATASYNC, FallocateIn, FsyncIn, LseekIn, SizeOut, TransferIn, WRITE_CACHE, WRITE_KILL_SUIDGID,
+        FSYNC_FDATASYNC, FallocateIn, FsyncIn, LseekIn, SizeOut, TRANSFER_LOCKOWNER, TransferIn, WRITE_CACHE,
+        WRITE_KILL_SUIDGID,
     },
+    mappings::Route,
     privileges,
     tree::Tree,
 };
 
+fn bytes_of(asked: &TransferIn) -> Range<u64> {
+    asked.offset..asked.offset.saturating_add(asked.size.into())
+}
+
 pub async fn read(tree: &Tree, call: &Call) -> Outcome {
     let asked: TransferIn = call.arguments().take()?;
     let file = OpenFile::get(tree, asked.handle)?;
+    let _transfer = if asked.transfer_flags & TRANSFER_LOCKOWNER == 0 {
+        file.entry.pages.note_filled();
+        let transfer = tree.transfers.begin(file.entry.number, Route::Cache, bytes_of(&asked)).await;
+        transfer.renew_pages();
+        Some(transfer)
+    } else {
+        None
+    };
     Ok(Reply::bytes(file.fs().read(&file.node, asked.offset, asked.size as usize).await?))
 }
 
@@ -34,17 +50,37 @@ pub async fn write(tree: &Tree, call: &Call) -> Outcome {
         return Err(EPERM);
     }
     privileges::remove(tree, entry, asked.transfer_flags & WRITE_KILL_SUIDGID != 0).await?;
+    let direct = match !is_mapped && asked.transfer_flags & TRANSFER_LOCKOWNER != 0 {
+        true => Some(tree.transfers.begin(entry.number, Route::Direct, bytes_of(&asked)).await),
+        false => None,
+    };
     let written = match appends {
+        false if is_mapped => Box::pin(write_back(tree, &file, &asked, data)).await,
         true => file.fs().append(&file.node, data).await,
         false => file.fs().write(&file.node, asked.offset, data).await,
     };
     entry.pages.distrust();
     let size = written? as u32;
+    if let Some(direct) = direct.filter(|_| size > 0 && entry.pages.may_be_mapped_stale(tree)) {
+        Box::pin(direct.drop_pages(tree, size.into())).await;
+    }
     // `O_SYNC` includes the bit of `O_DSYNC`.
     if flags.intersects(OFlags::SYNC | OFlags::DIRECT) || flags::is_synchronous(entry) {
         Box::pin(file.fs().sync(&file.node, !flags.contains(OFlags::SYNC))).await?;
     }
     Ok(Reply::of(&SizeOut { size, unused: 0 }))
+}
+
+/// Writes pages of a mapping, all or with an error: the kernel takes a short write-back for a complete one.
+async fn write_back(tree: &Tree, file: &OpenFile, asked: &TransferIn, data: &[u8]) -> Result<usize, FsError> {
+    let transfer = tree.transfers.begin(file.entry.number, Route::Cache, bytes_of(asked)).await;
+    for mut part in transfer.current_parts() {
+        while !part.is_empty() {
+            let bytes = &data[(part.start - asked.offset) as usize..(part.end - asked.offset) as usize];
+            part.start += file.fs().write(&file.node, part.start, bytes).await? as u64;
+        }
+    }
+    Ok(data.len())
 }
 
 /// A tree that can only be read has nothing to store.

@@ -23,7 +23,7 @@ use crate::{
 pub struct OpenFile {
     pub entry: Rc<Entry>,
     pub node: Node,
-    writes: bool,
+    flags: OFlags,
     /// Its `FOPEN_*` flags.
     caching: u32,
 }
@@ -104,7 +104,7 @@ async fn open_once(tree: &Tree, call: &Call) -> Outcome {
 pub async fn begin(tree: &Tree, entry: &Rc<Entry>, seen: &Seen, flags: OFlags) -> OpenOut {
     entry.opens.update(|opens| opens + 1);
     let (caching, writes) = (pages::open(tree, entry, seen, flags).await, writes(flags));
-    let handle = tree.files.insert(OpenFile { entry: entry.clone(), node: entry.node(), writes, caching });
+    let handle = tree.files.insert(OpenFile { entry: entry.clone(), node: entry.node(), flags, caching });
     // Closing any descriptor ends the `fcntl` locks of its process, and only `FLUSH` tells of that.
     let needs_flush = writes || tree.features.has(feature::POSIX_LOCKS);
     OpenOut { handle, flags: caching | if needs_flush { 0 } else { FOPEN_NOFLUSH }, unused: 0 }
@@ -115,9 +115,9 @@ pub async fn flush(tree: &Tree, call: &Call) -> Outcome {
     let asked: FlushIn = call.arguments().take()?;
     let file = tree.files.get(asked.handle)?;
     if file.entry.view.is_lost() {
-        return if file.writes { Err(EIO) } else { Ok(Reply::default()) };
+        return if writes(file.flags) { Err(EIO) } else { Ok(Reply::default()) };
     }
-    let flushed = if file.writes { file.fs().flush(&file.node).await } else { Ok(()) };
+    let flushed = if writes(file.flags) { file.fs().flush(&file.node).await } else { Ok(()) };
     let unlocked = locks::end_of_process(tree, &file, asked.lock_owner).await;
     flushed.map_err(Refused::from).and(unlocked).map(|()| Reply::default())
 }
@@ -129,7 +129,7 @@ pub async fn release(tree: &Tree, call: &Call) -> Outcome {
 
 pub async fn close(tree: &Tree, handle: u64) -> Result<(), Refused> {
     let Some(file) = tree.files.remove(handle) else { return Ok(()) };
-    file.entry.pages.close(file.caching);
+    file.entry.pages.close(file.flags, file.caching);
     file.entry.opens.update(|opens| opens - 1);
     let unlocked = locks::end_of_description(tree, &file, handle).await;
     file.fs().close(&file.node).await.map_err(Refused::from).and(unlocked)

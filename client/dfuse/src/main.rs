@@ -28,6 +28,7 @@ mod listing;
 mod locks;
 mod log;
 mod making;
+mod mappings;
 mod names;
 mod nodes;
 mod pages;

@@ -6,7 +6,7 @@
 //! * Pages have no time-out, but a cached read first asks for expired attributes (`AUTO_INVAL_DATA`). So while pages may be stale,
 //!   attributes are valid for no time, and the pages are dropped before that request is answered.
 //! * An invalidation makes the kernel ignore the answer to a `GETATTR` under way. So none is sent while it has a new size to learn.
-//! * Only `OPEN` and `GETATTR` wait for the kernel to drop pages. During `SETATTR` it holds back the writes that this waits for.
+//! * Only `OPEN`, `GETATTR` and a direct `WRITE` wait for the kernel to drop pages. During `SETATTR` it holds back the writes that this waits for.
 
 use std::{cell::Cell, time::Duration};
 
@@ -39,6 +39,10 @@ pub struct Pages {
     cached: Cell<Cached>,
     /// Open descriptions that read through it.
     readers: Cell<u32>,
+    /// Open descriptions that allow a writable shared mapping. A mapping keeps its description open.
+    mappers: Cell<u32>,
+    /// The kernel has read pages since the file was last closed by all.
+    was_filled: Cell<bool>,
     /// The size that the kernel was told last, and since when.
     size: Cell<(u64, Time)>,
     /// The nanoseconds that were last added to the time of modification.
@@ -58,8 +62,18 @@ impl Pages {
         self.cached.set(Cached::Unknown);
     }
 
+    pub fn note_filled(&self) {
+        self.was_filled.set(true);
+    }
+
+    /// Whether a mapping may store into a page that lacks a direct write. Since Linux 6.6 such a write begins by dropping its pages.
+    pub fn may_be_mapped_stale(&self, tree: &Tree) -> bool {
+        self.mappers.get() > 0 && (self.was_filled.get() || !tree.features.has(feature::DIRECT_IO_ALLOW_MMAP))
+    }
+
     /// A description that [`open`] gave these flags is closed.
-    pub fn close(&self, flags: u32) {
+    pub fn close(&self, opened_with: OFlags, flags: u32) {
+        self.mappers.update(|mappers| mappers - u32::from(opened_with.contains(OFlags::RDWR)));
         self.readers.update(|readers| readers - u32::from(flags & FOPEN_DIRECT_IO == 0));
     }
 
@@ -79,6 +93,8 @@ pub async fn open(tree: &Tree, entry: &Entry, seen: &Seen, flags: OFlags) -> u32
     if pages.cached.get() == Cached::Nothing {
         pages.begin(seen);
     }
+    pages.was_filled.update(|was_filled| was_filled && entry.opens.get() > 1);
+    pages.mappers.update(|mappers| mappers + u32::from(flags.contains(OFlags::RDWR)));
     let only_reads = !flags.intersects(OFlags::WRONLY | OFlags::RDWR | OFlags::DIRECT);
     let profits = only_reads && seen.data_version.is_some() && !entry.is_stand_in();
     if profits && !pages.are_current(seen) {

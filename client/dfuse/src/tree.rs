@@ -20,6 +20,7 @@ use crate::{
     listing::Listing,
     locks::Unlocks,
     log::warn,
+    mappings::Transfers,
     nodes::Nodes,
     session::Session,
 };
@@ -35,6 +36,7 @@ pub struct Tree {
     pub nodes: Nodes,
     pub files: Handles<OpenFile>,
     pub listings: Handles<Listing>,
+    pub transfers: Rc<Transfers>,
     pub unlocks: Unlocks,
     pub retries: Retries,
     /// The root, as it was seen last.
@@ -62,6 +64,7 @@ impl Tree {
             nodes: Nodes::new(&session.top),
             files: Handles::default(),
             listings: Handles::default(),
+            transfers: Rc::default(),
             unlocks: Unlocks::default(),
             retries: Retries::default(),
             root_seen: RefCell::default(),

@@ -94,6 +94,8 @@ pub const FOPEN_PARALLEL_DIRECT_WRITES: u32 = 1 << 6;
 pub const GETATTR_FH: u32 = 1 << 0;
 pub const LK_FLOCK: u32 = 1 << 0;
 pub const WRITE_CACHE: u32 = 1 << 0;
+/// `READ_LOCKOWNER` and `WRITE_LOCKOWNER`. Only transfers that pass the page cache by have it.
+pub const TRANSFER_LOCKOWNER: u32 = 1 << 1;
 pub const WRITE_KILL_SUIDGID: u32 = 1 << 2;
 pub const FSYNC_FDATASYNC: u32 = 1 << 0;
 pub const SETXATTR_ACL_KILL_SGID: u32 = 1 << 0;

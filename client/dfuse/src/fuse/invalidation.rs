@@ -5,6 +5,7 @@
 use std::{
     future::poll_fn,
     io,
+    ops::Range,
     os::fd::AsFd,
     sync::{
         Arc,
@@ -25,6 +26,7 @@ use super::{
 };
 
 /// The way to that thread, which ends with it.
+#[derive(Clone)]
 pub struct Invalidator(Sender<Arc<Job>>);
 
 struct Job {
@@ -55,6 +57,12 @@ impl Invalidator {
     /// Returns when the kernel has dropped the attributes and pages of a file.
     pub async fn drop_pages(&self, node: u64) {
         self.run(InvalInode { node, offset: 0, len: 0 }).await;
+    }
+
+    /// The same for the pages that have some of these bytes. Dirty ones are written back first.
+    pub async fn drop_range(&self, node: u64, bytes: Range<u64>) {
+        self.run(InvalInode { node, offset: bytes.start as i64, len: (bytes.end - bytes.start) as i64 })
+            .await;
     }
 
     async fn run(&self, message: InvalInode) {
