@@ -1,4 +1,8 @@
-/* Events, and queues of them. A call without an event waits until it is done. */
+/* Events, and queues of them. A call without an event waits until it is done.
+ *
+ * A call with an event returns 0, and completes the event with its result in ev_error, also if its arguments are refused.
+ * It returns an error itself only before daos_init, if the event is invalid or busy, or if a dfs_ call has no open file or no
+ * d_sg_list_t. Nothing is queued then, and an idle event has that error in ev_error. */
 #ifndef DAOS_EVENT_H
 #define DAOS_EVENT_H
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use crate::{
-    events::{Event, Flight},
+    events::{Event, Flight, note_unlaunched},
     fault::{Fault, Style},
     library,
     world::World,
@@ -43,7 +43,7 @@ async fn caught<T>(future: impl Future<Output = Result<T, Fault>>) -> Result<T, 
 }
 
 /// Makes a call that waits until it is done, or has an event for that. `prepare` looks at the arguments, while they are there;
-/// what it refuses has no event.
+/// what it refuses goes to [`Flight::refuse`].
 ///
 /// # Safety
 ///
@@ -53,29 +53,38 @@ pub unsafe fn begin<C: Call>(
     event: *mut Event,
     prepare: impl FnOnce() -> Result<C, Fault>,
 ) -> c_int {
-    guarded(style, || {
-        let call = prepare()?;
-        let threads = library::threads()?;
+    let code = guarded(style, || {
+        let (call, threads) = match unless_panic(|| Ok((prepare()?, library::threads()?))) {
+            Ok(prepared) => prepared,
+            Err(fault) if event.is_null() => return Err(fault),
+            Err(fault) => {
+                // SAFETY: the caller says so.
+                let flight = unsafe { Flight::begin(event, style, library::threads().ok()) };
+                return flight.map_err(|_| fault)?.refuse(fault);
+            }
+        };
         if event.is_null() {
             return threads.call(|world| caught(async move { call(world).await }));
         }
         // SAFETY: the caller says so.
-        let flight = unsafe { Flight::begin(event, style, &threads) }?;
+        let flight = unsafe { Flight::begin(event, style, Some(threads.clone())) }?;
         threads.call(|world| async move {
             let own = world.clone();
             let mut rest = Box::pin(caught(async move { call(own).await }));
-            // The request leaves now, whenever somebody asks for the answer. What fails before that has no event either.
+            // The request leaves now, whenever somebody asks for the answer.
             match poll_fn(|context| Poll::Ready(rest.as_mut().poll(context))).await {
                 Poll::Ready(Ok(())) => flight.end(Ok(())),
-                Poll::Ready(Err(fault)) => {
-                    flight.take_back();
-                    return Err(fault);
-                }
+                Poll::Ready(Err(fault)) => return flight.refuse(fault),
                 Poll::Pending => world.spawn(async move { flight.end(rest.await) }),
             }
             Ok(())
         })
-    })
+    });
+    if code != 0 {
+        // SAFETY: the caller says so, and this call has not launched the event.
+        unsafe { note_unlaunched(event, code) };
+    }
+    code
 }
 
 /// The same without an event.

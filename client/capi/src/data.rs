@@ -22,6 +22,11 @@ use crate::{
     world::World,
 };
 
+/// Refuses a missing list of memory like a missing file: the call itself returns `EINVAL`, also if it has an event.
+fn needed(memory: *const Pieces) -> Result<*const Pieces, Fault> {
+    if memory.is_null() { Err(Fault::NO_HDL) } else { Ok(memory) }
+}
+
 /// Reads what `transfer` says.
 unsafe fn read(
     (entry, read, event): (u64, *mut u64, *mut Event),
@@ -30,7 +35,7 @@ unsafe fn read(
     let prepare = || {
         let (read, transfer) = (Out::needed(read)?, transfer()?);
         if entry == 0 {
-            return Err(Fault::INVAL);
+            return Err(Fault::NO_HDL);
         }
         Ok(async move |world: Rc<World>| {
             let file = world.get::<Entry>(entry)?.file()?;
@@ -57,7 +62,7 @@ unsafe fn write(
     let prepare = || {
         let transfer = transfer()?;
         if entry == 0 {
-            return Err(Fault::INVAL);
+            return Err(Fault::NO_HDL);
         }
         Ok(async move |world: Rc<World>| {
             let file = world.get::<Entry>(entry)?.file_to_change()?;
@@ -78,7 +83,7 @@ unsafe extern "C" fn dfs_read(
     event: *mut Event,
 ) -> c_int {
     // SAFETY: C says that all of it is there until the call is done.
-    unsafe { read((entry, bytes, event), || Transfer::at(offset, memory)) }
+    unsafe { read((entry, bytes, event), || Transfer::at(offset, needed(memory)?)) }
 }
 
 #[unsafe(no_mangle)]
@@ -91,7 +96,7 @@ unsafe extern "C" fn dfs_readx(
     event: *mut Event,
 ) -> c_int {
     // SAFETY: C says that all of it is there until the call is done.
-    unsafe { read((entry, bytes, event), || Transfer::among(ranges, memory)) }
+    unsafe { read((entry, bytes, event), || Transfer::among(ranges, needed(memory)?)) }
 }
 
 #[unsafe(no_mangle)]
@@ -103,7 +108,7 @@ unsafe extern "C" fn dfs_write(
     event: *mut Event,
 ) -> c_int {
     // SAFETY: C says that all of it is there until the call is done.
-    unsafe { write((entry, event), || Transfer::at(offset, memory)) }
+    unsafe { write((entry, event), || Transfer::at(offset, needed(memory)?)) }
 }
 
 #[unsafe(no_mangle)]
@@ -115,7 +120,7 @@ unsafe extern "C" fn dfs_writex(
     event: *mut Event,
 ) -> c_int {
     // SAFETY: C says that all of it is there until the call is done.
-    unsafe { write((entry, event), || Transfer::among(ranges, memory)) }
+    unsafe { write((entry, event), || Transfer::among(ranges, needed(memory)?)) }
 }
 
 /// The transfer of one buffer, whose length `size` has.

@@ -99,14 +99,19 @@ pub struct Flight {
     style: Style,
     queue: Option<Arc<Queue>>,
     library: &'static Library,
-    threads: Threads<World>,
+    /// `None`: there is no client yet, so no thread waits.
+    threads: Option<Threads<World>>,
 }
 
 impl Flight {
     /// # Safety
     ///
     /// The event is there, and the caller leaves it alone until it is done.
-    pub unsafe fn begin(event: *mut Event, style: Style, threads: &Threads<World>) -> Result<Self, Fault> {
+    pub unsafe fn begin(
+        event: *mut Event,
+        style: Style,
+        threads: Option<Threads<World>>,
+    ) -> Result<Self, Fault> {
         // SAFETY: the caller says so.
         let place = unsafe { Place::of(event) }?;
         let (event, library) = (place.event(), library::library());
@@ -122,11 +127,23 @@ impl Flight {
             queue.lock().under_way += 1;
         }
         library.events.fetch_add(1, Ordering::Relaxed);
-        Ok(Self { place, style, queue, library, threads: threads.clone() })
+        Ok(Self { place, style, queue, library, threads })
+    }
+
+    /// Ends a call that has failed before it had to wait. Returns the result of the call itself.
+    ///
+    /// A call that returns an error queues nothing, because its caller may free the event.
+    pub fn refuse(self, fault: Fault) -> Result<(), Fault> {
+        if matches!((self.style, fault), (_, Fault::UNINIT) | (Style::Posix, Fault::NO_HDL)) {
+            self.take_back();
+            return Err(fault);
+        }
+        self.end(Err(fault));
+        Ok(())
     }
 
     /// The call was refused: the event was never under way.
-    pub fn take_back(self) {
+    fn take_back(self) {
         let mut waiting = self.queue.as_ref().map(|queue| queue.lock());
         self.place.event().state.store(IDLE, Ordering::Release);
         if let Some(waiting) = &mut waiting {
@@ -150,7 +167,22 @@ impl Flight {
         }
         // From here on the caller may have freed the event.
         self.library.events.fetch_sub(1, Ordering::Release);
-        self.threads.wake();
+        if let Some(threads) = &self.threads {
+            threads.wake();
+        }
+    }
+}
+
+/// Gives an idle event the error that its call returns, so that `daos_event_test` shows no success.
+///
+/// # Safety
+///
+/// The event is null, or of the caller.
+pub unsafe fn note_unlaunched(event: *mut Event, error: c_int) {
+    // SAFETY: the caller says so.
+    let Ok(place) = (unsafe { Place::of(event) }) else { return };
+    if place.event().state.load(Ordering::Acquire) == IDLE {
+        place.event().error.store(error, Ordering::Relaxed);
     }
 }
 

@@ -37,6 +37,7 @@ refused_by_the_call(dfs_t *dfs, dfs_obj_t *object)
 	OK(daos_event_init(&event, queue, NULL));
 	EXPECT(dfs_read(dfs, (dfs_obj_t *)dfs, &list, 0, &bytes, &event), EINVAL);
 	EXPECT(dfs_write(dfs, (dfs_obj_t *)&event, &list, 0, &event), EINVAL);
+	EXPECT(event.ev_error, EINVAL);
 	EXPECT(daos_eq_poll(queue, 0, DAOS_EQ_NOWAIT, 1, &done), 0);
 	OK(dfs_write(dfs, object, &list, 0, &event));
 	EXPECT(dfs_write(dfs, object, &list, 0, &event), EBUSY);
@@ -44,6 +45,31 @@ refused_by_the_call(dfs_t *dfs, dfs_obj_t *object)
 	CHECK(done == &event && event.ev_error == 0);
 	OK(daos_event_fini(&event));
 	OK(daos_eq_destroy(queue, 0));
+}
+
+/* A call that was refused early left its event alone: a poll hung, and a test reported success. */
+static void
+refused_by_the_event(dfs_t *dfs, dfs_obj_t *object)
+{
+	daos_handle_t queue;
+	daos_event_t  event, *done;
+	char	      buffer[5] = "";
+	daos_range_t  longer	= {0, 10};
+	bool	      is_done;
+
+	LIST(list, piece, buffer, sizeof(buffer));
+	OK(daos_eq_create(&queue));
+	OK(daos_event_init(&event, queue, NULL));
+	OK(dfs_writex(dfs, object, &(dfs_iod_t){1, &longer}, &list, &event));
+	EXPECT(daos_eq_poll(queue, 0, DAOS_EQ_NOWAIT, 1, &done), 1);
+	CHECK(done == &event && event.ev_error == EINVAL);
+	OK(daos_event_fini(&event));
+	OK(daos_eq_destroy(queue, 0));
+	OK(daos_event_init(&event, DAOS_HDL_INVAL, NULL));
+	OK(daos_cont_close(DAOS_HDL_INVAL, &event));
+	OK(daos_event_test(&event, DAOS_EQ_WAIT, &is_done));
+	CHECK(is_done && event.ev_error == -DER_NO_HDL);
+	OK(daos_event_fini(&event));
 }
 
 static int
@@ -89,6 +115,8 @@ wrong_arguments(void)
 	char	      name[300];
 
 	OK(daos_init());
+	/* There is no client yet. */
+	refused_by_the_event(NULL, NULL);
 	EXPECT(daos_pool_connect(NULL, NULL, DAOS_PC_RW, &handle, NULL, NULL), -DER_INVAL);
 	EXPECT(daos_pool_connect(pool, NULL, 0, &handle, NULL, NULL), -DER_INVAL);
 	EXPECT(daos_pool_connect("no-such-pool", NULL, DAOS_PC_RO, &handle, NULL, NULL), -DER_NONEXIST);
@@ -136,6 +164,7 @@ wrong_arguments(void)
 	EXPECT(daos_oclass_name2id("S1"), 0x01000001);
 	EXPECT(strcmp(d_errstr(-DER_NONEXIST), "DER_NONEXIST"), 0);
 	refused_by_the_call(dfs, object);
+	refused_by_the_event(dfs, object);
 	/* What is still open is closed. */
 	OK(daos_fini());
 	EXPECT(dfs_release(object), EIO);
