@@ -151,7 +151,8 @@ dfs_local2global_all(dfs_t *dfs, d_iov_t *glob);
 int
 dfs_global2local_all(int flags, d_iov_t glob, dfs_t **dfs);
 
-/* Opens what a path from the root leads to. Links are followed, the last one not with O_NOFOLLOW. mode and stbuf may be NULL. */
+/* Opens what a path from the root leads to. Links are followed, the last one not with O_NOFOLLOW. mode and stbuf may be NULL.
+ * O_TRUNC empties a file that is opened for writing. */
 int
 dfs_lookup(dfs_t *dfs, const char *path, int flags, dfs_obj_t **obj, mode_t *mode, struct stat *stbuf);
 

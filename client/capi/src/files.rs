@@ -165,6 +165,33 @@ impl Answer {
     }
 }
 
+/// Empties a file that is opened for writing with `O_TRUNC`.
+async fn truncated((opened, mut inode): Found, flags: c_int) -> Result<Found, Fault> {
+    if let Opened::File(file) = &opened
+        && flags & libc::O_TRUNC != 0
+        && writes(flags)
+    {
+        file.set_attributes(SetAttributes { size: Some(0), ..SetAttributes::default() }).await?;
+        inode.size = 0;
+    }
+    Ok((opened, inode))
+}
+
+/// Applies the flags of a lookup to what it has found.
+async fn looked_up(mount: &Mount, found: Found, flags: c_int) -> Result<Found, Fault> {
+    if writes(flags) {
+        mount.check_writable()?;
+    }
+    match truncated(found, flags).await? {
+        // Its times and blocks have changed, too.
+        (Opened::File(file), _) if flags & libc::O_TRUNC != 0 => {
+            let inode = file.stat().await?;
+            Ok((Opened::File(file), inode))
+        }
+        found => Ok(found),
+    }
+}
+
 #[unsafe(no_mangle)]
 unsafe extern "C" fn dfs_lookup(
     mount: u64,
@@ -189,6 +216,7 @@ unsafe extern "C" fn dfs_lookup(
                 }
                 _ => None,
             };
+            let found = looked_up(&mount, found, flags).await?;
             answer.fill(&world, &mount, found, (path, flags), || link.expect("it is one"))
         })
     })
@@ -215,6 +243,7 @@ unsafe extern "C" fn dfs_lookup_rel(
             if matches!(found.0, Opened::Symlink) && flags & libc::O_NOFOLLOW == 0 {
                 found = folder.mount.fs.open_any(&path, true).await?;
             }
+            let found = looked_up(&folder.mount, found, flags).await?;
             answer.fill(&world, &folder.mount, found, (path, flags), || (folder.directory.clone(), name))
         })
     })
@@ -295,7 +324,7 @@ impl Wanted {
                     made => return Ok(made?),
                 }
             }
-            let (opened, mut inode) = match folder.open_any(name).await {
+            let (opened, inode) = match folder.open_any(name).await {
                 // Somebody has removed it meanwhile.
                 Err(FsError::NotFound(_)) if makes => continue,
                 found => found?,
@@ -303,14 +332,7 @@ impl Wanted {
             if self.file_type.is_some_and(|wanted| inode.file_type != wanted) {
                 return Err(Fault::INVAL);
             }
-            if let Opened::File(file) = &opened
-                && self.flags & libc::O_TRUNC != 0
-                && writes(self.flags)
-            {
-                file.set_attributes(SetAttributes { size: Some(0), ..SetAttributes::default() }).await?;
-                inode.size = 0;
-            }
-            return Ok((opened, inode));
+            return truncated((opened, inode), self.flags).await;
         }
     }
 }

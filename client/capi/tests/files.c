@@ -266,6 +266,30 @@ mount_of_a_reader(void)
 	OK(daos_pool_disconnect(poh, NULL));
 }
 
+/* Lookups ignored O_TRUNC, so a shorter rewrite kept the old tail. */
+static void
+truncating_lookups(dfs_t *dfs)
+{
+	dfs_obj_t  *file = make(dfs, NULL, "cut", S_IFREG, NULL), *found;
+	char	    text[] = "tail";
+	struct stat stat;
+	daos_size_t size;
+
+	LIST(list, piece, text, 4);
+	for (int is_relative = 0; is_relative < 2; is_relative++) {
+		OK(dfs_write(dfs, file, &list, 5000, NULL));
+		OK(dfs_lookup(dfs, "/cut", O_RDONLY | O_TRUNC, &found, NULL, &stat));
+		EXPECT(stat.st_size, 5004);
+		OK(dfs_release(found));
+		OK(is_relative ? dfs_lookup_rel(dfs, NULL, "cut", O_RDWR | O_TRUNC, &found, NULL, &stat)
+			       : dfs_lookup(dfs, "/cut", O_RDWR | O_TRUNC, &found, NULL, &stat));
+		OK(dfs_get_size(dfs, file, &size));
+		CHECK(stat.st_size == 0 && size == 0);
+		OK(dfs_release(found));
+	}
+	OK(dfs_release(file));
+}
+
 static void
 together(void)
 {
@@ -295,6 +319,7 @@ together(void)
 		listings(session.dfs);
 		layouts(session.dfs);
 		moves(session.dfs);
+		truncating_lookups(session.dfs);
 		snapshots_and_owner(session.dfs);
 		EXPECT(dfs_destroy(pool, NULL, "files", 0, NULL), EBUSY);
 	}
