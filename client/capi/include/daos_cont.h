@@ -49,7 +49,7 @@ daos_cont_open(daos_handle_t poh, const char *cont, unsigned int flags, daos_han
 int
 daos_cont_close(daos_handle_t coh, daos_event_t *ev);
 
-/* With force also if others have it open. */
+/* With force also if others have it open. -DER_NO_PERM with a pool handle of DAOS_PC_RO. */
 int
 daos_cont_destroy(daos_handle_t poh, const char *cont, int force, daos_event_t *ev);
 

@@ -140,9 +140,7 @@ unsafe extern "C" fn daos_cont_destroy2(
     let prepare = || {
         // SAFETY: C says that it is a string.
         let name = unsafe { memory::text(container) }?;
-        Ok(async move |world: Rc<World>| {
-            Ok(world.get::<Pool>(pool)?.open.container_destroy(&name, force != 0).await?)
-        })
+        Ok(async move |world: Rc<World>| world.get::<Pool>(pool)?.container_destroy(&name, force != 0).await)
     };
     // SAFETY: the event is the caller's.
     unsafe { begin(Style::Daos, event, prepare) }

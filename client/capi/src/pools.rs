@@ -28,6 +28,15 @@ pub struct Pool {
 }
 
 impl Pool {
+    /// Refuses a handle of `DAOS_PC_RO`. The service cannot: other clients connect for reading if the pool's list allows no more, and
+    /// then destroy containers by the containers' own lists.
+    pub async fn container_destroy(&self, name: &str, force: bool) -> Result<(), Fault> {
+        if !self.is_writable {
+            return Err(Fault::NO_PERM);
+        }
+        Ok(self.open.container_destroy(name, force).await?)
+    }
+
     pub async fn close(&self) -> Result<(), Fault> {
         match self.open.clone().disconnect().await.map_err(Fault::from) {
             // Somebody has evicted it.

@@ -257,6 +257,7 @@ mount_of_a_reader(void)
 	dfs_t	     *dfs;
 
 	OK(daos_pool_connect(pool, NULL, DAOS_PC_RO, &poh, NULL, NULL));
+	EXPECT(daos_cont_destroy(poh, "files", 1, NULL), -DER_NO_PERM);
 	OK(daos_cont_open(poh, "files", DAOS_COO_RO, &coh, NULL, NULL));
 	OK(dfs_mount(poh, coh, O_RDWR, &dfs));
 	OK(dfs_access(dfs, NULL, "shared", F_OK));
