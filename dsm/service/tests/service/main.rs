@@ -25,6 +25,7 @@ mod replicas;
 mod resize;
 mod schedules;
 mod scrub;
+mod secrecy;
 mod settled;
 mod several;
 mod staging;

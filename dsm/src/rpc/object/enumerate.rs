@@ -6,6 +6,7 @@ use zerocopy::{
     little_endian::{U16, U32, U64},
 };
 
+use super::OWN_CLASS;
 use crate::rpc::Malformed;
 
 /// Longest anchor, in bytes: a key and what the store adds to it.
@@ -121,6 +122,9 @@ impl<'a> Enumerate<'a> {
                 Some(object.map_err(|_| Malformed("the object ID is none"))?)
             }
         };
+        if object.is_some_and(|object| object.class() == OWN_CLASS) {
+            return Err(Malformed("an object of the target's own"));
+        }
         let (dkey, rest) = take(rest, header.dkey_length, KEY_BYTES_MAX)?;
         let (akey, rest) = take(rest, header.akey_length, KEY_BYTES_MAX)?;
         let (anchor, rest) = take(rest, header.anchor_length, ANCHOR_BYTES_MAX)?;

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! * A reply gets further than its request, or is an error.
-//! * The target's own objects are never named.
+//! * The target's own objects are never named. No comparison begins or pauses at one of their keys, which hold handles.
 
 use std::rc::Rc;
 
@@ -16,7 +16,7 @@ use daos_dsm::{
         object_procedure,
     },
 };
-use daos_types::{Content, Epoch, NamesAnchor, Start};
+use daos_types::{Content, Epoch, NamesAnchor, ObjectId, Start};
 use daos_vos::Comparison;
 use daos_xstream::{
     Class, Env, Spawn,
@@ -138,7 +138,8 @@ impl<E: Env> Asked<'_, E> {
             let Some((start, reach)) = request.parts.get(page.done as usize) else { break };
             let asked =
                 Comparison { epochs: request.epochs, among: request.among, value_bytes_max, bytes_max: room };
-            let start = resumed.as_ref().unwrap_or(start);
+            let behind = behind_own(start);
+            let start = resumed.as_ref().or(behind.as_ref()).unwrap_or(start);
             let (found, next) =
                 self.slice(|| self.handle.container.differences(asked, start, *reach)).await?;
             for difference in found.into_iter().filter(|difference| difference.object.class() != OWN_CLASS) {
@@ -159,10 +160,17 @@ impl<E: Env> Asked<'_, E> {
             if next.is_none() {
                 (page.done, page.resume) = (page.done + 1, Resume::Unchanged);
             }
-            resumed = next;
+            resumed = next.map(|next| behind_own(&next).unwrap_or(next));
         }
         end(page, resumed, room)
     }
+}
+
+/// For a place in one of the target's own objects: a place behind those, where no object is.
+fn behind_own(place: &Start) -> Option<Start> {
+    let (high, ..) = place.object.filter(|object| object.class() == OWN_CLASS)?.to_parts();
+    let last = ObjectId::from_parts(high, u64::MAX, u64::MAX).expect("only the first word can be invalid");
+    Some(Start { object: Some(last), ..Start::default() })
 }
 
 /// Ends a page. `reached` lies behind all that it has.
