@@ -23,6 +23,7 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
+pub mod alias;
 pub mod client;
 pub mod epochs;
 pub mod fault_domains;

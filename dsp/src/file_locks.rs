@@ -71,7 +71,7 @@ const FLOCK: u32 = 2;
 
 const _: () = assert!(size_of::<Stored>() == 48);
 
-/// A lock, and the container handle of its mount.
+/// A lock, and the public name of its mount's container handle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Held {
     pub(crate) handle: u128,
@@ -213,7 +213,7 @@ impl<T: Store> File<T> {
 
     async fn change_locks(&self, call: LockCall, lock: FileLock) -> Result<Option<FileLock>, FsError> {
         let shared = &self.0.shared;
-        let own = Held { handle: shared.targets.handle_number(), kind: LockKind::Range, lock };
+        let own = Held { handle: shared.targets.public_number().await?, kind: LockKind::Range, lock };
         shared.change_locks(self.object(), call, own).await
     }
 }

@@ -215,6 +215,10 @@ impl<T: Store> ContainerEpochs for Guard<T> {
         self.targets.handle_number()
     }
 
+    async fn public_number(&self) -> Result<u128, DsrError> {
+        self.targets.public_number().await
+    }
+
     async fn closed(&self, handles: &[u128]) -> Result<Vec<u128>, DsrError> {
         self.targets.closed(handles).await
     }

@@ -1,6 +1,9 @@
 //! An open container: its epochs, snapshots and attributes.
 
-use std::{cell::Cell, rc::Rc};
+use std::{
+    cell::{Cell, OnceCell},
+    rc::Rc,
+};
 
 use daos_types::{Epoch, EpochRange};
 use daos_xstream::{Class, Env, Spawn, boxed, rpc::Status};
@@ -10,6 +13,7 @@ use uuid::Uuid;
 use super::{Caller, DsmError, ObjectIo, PoolHandle, new_uuid};
 use crate::{
     access::{Acl, Capabilities, Identity, Ownership},
+    alias::alias_of,
     epochs::EpochState,
     levels::Levels,
     rpc::{
@@ -71,6 +75,7 @@ struct Inner<E: Env> {
     /// Of a handle that another process has opened: the caller's lost connections when its pool handle was used last.
     losses: Option<Cell<u64>>,
     view: Cell<View>,
+    public_name: OnceCell<Uuid>,
 }
 
 impl<E: Env> Clone for ContainerHandle<E> {
@@ -140,6 +145,7 @@ impl<E: Env> ContainerHandle<E> {
             capabilities: opened.capabilities,
             held: Cell::new(opened.epochs.lhe),
             losses: None,
+            public_name: OnceCell::new(),
         })))
     }
 
@@ -176,6 +182,7 @@ impl<E: Env> ContainerHandle<E> {
             held,
             losses,
             view,
+            public_name: OnceCell::new(),
         })))
     }
 
@@ -351,6 +358,18 @@ impl<E: Env> ContainerHandle<E> {
                 return Ok(snapshots);
             }
         }
+    }
+
+    /// Names the handle in records that others read, and to [`closed`](Self::closed). It never changes.
+    ///
+    /// It is the handle's [alias](crate::alias), unless the system still takes aliases for closed handles: then it is the handle.
+    pub async fn public_name(&self) -> Result<Uuid, DsmError> {
+        if let Some(name) = self.0.public_name.get() {
+            return Ok(*name);
+        }
+        let alias = alias_of(self.0.handle);
+        let is_known = Box::pin(self.closed(vec![alias])).await?.is_empty();
+        Ok(*self.0.public_name.get_or_init(|| if is_known { alias } else { self.0.handle }))
     }
 
     /// Which of these handles of the same container are closed. None of those is ever open again.

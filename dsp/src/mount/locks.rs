@@ -88,14 +88,14 @@ impl<E: Env> Inner<E> {
         kind: LockKind,
         lock: FileLock,
     ) -> Result<Option<FileLock>, FsError> {
-        let (local, own) =
-            (self.locks_of(file), Held { handle: self.shared.targets.handle_number(), kind, lock });
+        let local = self.locks_of(file);
         let changed = async {
             let _one = local.turn.acquire().await;
+            let own = Held { handle: self.shared.targets.public_number().await?, kind, lock };
             if let Some(outcome) = self.change_kept(&local, call, own) {
                 return outcome;
             }
-            Box::pin(self.lease_locks(file, &local)).await?;
+            Box::pin(self.lease_locks(file, &local, own.handle)).await?;
             if let Some(outcome) = self.change_kept(&local, call, own) {
                 return outcome;
             }
@@ -124,13 +124,13 @@ impl<E: Env> Inner<E> {
         }))
     }
 
-    async fn lease_locks(&self, file: ObjectId, local: &LocalLocks) -> Result<(), FsError> {
+    async fn lease_locks(&self, file: ObjectId, local: &LocalLocks, own: u128) -> Result<(), FsError> {
         self.store_kept(file, local).await?;
         let at = self.shared.place_of_locks(file)?;
         let Some(lease) = self.leases.acquire(at.address()?, Some(&at.dkey), Mode::Write).await else {
             return Ok(());
         };
-        let (stamp, own) = (self.leases.stamp(), self.shared.targets.handle_number());
+        let stamp = self.leases.stamp();
         let stored = self.shared.read_locks(&at).await?;
         if lease.is_held_since(stamp) && stored.iter().all(|held| held.handle == own) {
             local.kept.replace(Some(Kept { lease, locks: stored.clone(), stored }));

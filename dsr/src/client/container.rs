@@ -292,6 +292,10 @@ impl<E: Env> ContainerEpochs for Container<E> {
         self.handle().handle().as_u128()
     }
 
+    async fn public_number(&self) -> Result<u128, DsrError> {
+        Ok(self.handle().public_name().await?.as_u128())
+    }
+
     async fn closed(&self, handles: &[u128]) -> Result<Vec<u128>, DsrError> {
         let handles = handles.iter().copied().map(Uuid::from_u128).collect();
         Ok(self.handle().closed(handles).await?.iter().map(Uuid::as_u128).collect())

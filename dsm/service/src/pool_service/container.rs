@@ -4,6 +4,7 @@ use std::{ops::Bound, rc::Rc};
 
 use daos_dsm::{
     access::{Acl, Capabilities, Ownership},
+    alias::{alias_of, candidates},
     epochs::EpochState,
     levels::Levels,
     rpc::{
@@ -133,19 +134,27 @@ impl<E: Env> PoolService<E> {
                 self.work_once(&pool, ask.request(), close_all).await?;
                 answer(&self.settled_state(&pool, container, ask.handle).await?)
             }
-            container::HANDLES_CLOSED => {
-                let HandlesClosed { mut handles } = ask.body()?;
-                let (pool, container) = self.open_container(ask, Capabilities::READ)?;
-                let open = |handle: &Uuid| pool.tables.borrow().container_of.get(handle) == Some(&container);
-                handles.retain(|handle| !open(handle));
-                pool.rdb.settled().await?;
-                answer(&HandlesClosed { handles })
-            }
+            container::HANDLES_CLOSED => answer(&self.handles_closed(ask).await?),
             procedure => {
                 let (pool, container) = self.epochs(ask, procedure).await?;
                 answer(&self.settled_state(&pool, container, ask.handle).await?)
             }
         }
+    }
+
+    async fn handles_closed(&self, ask: &Ask<E>) -> Result<HandlesClosed, Refusal> {
+        let HandlesClosed { mut handles } = ask.body()?;
+        let (pool, container) = self.open_container(ask, Capabilities::READ)?;
+        // A client stores its alias once that counts as open. A leader of the last release would then break its locks.
+        let knows_aliases = self.has_feature_level(2)?;
+        handles.retain(|name| {
+            let tables = pool.tables.borrow();
+            !tables.container_of.range(candidates(*name)).any(|(handle, open_for)| {
+                *open_for == container && (handle == name || knows_aliases && alias_of(*handle) == *name)
+            })
+        });
+        pool.rdb.settled().await?;
+        Ok(HandlesClosed { handles })
     }
 
     /// The pool and container of the handle that a request is made with.

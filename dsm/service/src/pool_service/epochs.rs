@@ -4,6 +4,7 @@ use std::{rc::Rc, time::Duration};
 
 use daos_dsm::{
     access::Capabilities,
+    alias::alias_of,
     epochs::EpochState,
     rpc::{
         container,
@@ -195,7 +196,7 @@ impl<E: Env> PoolService<E> {
         pool.tables.borrow_mut().begin_hold(handle);
         // What cannot be told now is told with the next hold or flush.
         if let Err(untold) = self.tell_handle(pool, handle).await {
-            tracing::warn!(%handle, error = untold.message, "a hold that failed could not be taken back everywhere");
+            tracing::warn!(handle = %alias_of(handle), error = untold.message, "a hold that failed could not be taken back everywhere");
         }
         Err(refusal)
     }

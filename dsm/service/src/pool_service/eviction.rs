@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm::rpc::target::{Answer, Order};
+use daos_dsm::{
+    alias::alias_of,
+    rpc::target::{Answer, Order},
+};
 use daos_xstream::{Bug, Clock, Env, Spawn, Time, race};
 use uuid::Uuid;
 
@@ -135,14 +138,14 @@ impl<E: Env> PoolService<E> {
             pool.tables.borrow_mut().owners.entry(handle).and_modify(|owner| *owner = used);
             return;
         }
-        tracing::info!(%handle, pool = %pool.uuid, "evicting a handle that nobody uses");
+        tracing::info!(handle = %alias_of(handle), pool = %pool.uuid, "evicting a handle that nobody uses");
         let is_pool_handle = pool.tables.borrow().handles.contains_key(&handle);
         let result = match is_pool_handle {
             true => self.disconnect(pool, handle).await,
             false => self.close(pool, handle).await,
         };
         if let Err(refusal) = result {
-            tracing::warn!(%handle, error = refusal.message, "a handle could not be evicted; it will be tried again");
+            tracing::warn!(handle = %alias_of(handle), error = refusal.message, "a handle could not be evicted; it will be tried again");
         }
     }
 }

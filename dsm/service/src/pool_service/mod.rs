@@ -16,6 +16,7 @@ use std::{
 
 use daos_dsm::{
     access::{Identity, Revocations},
+    alias::alias_of,
     rpc::{
         control::{self, Label},
         engine::FEATURE_LEVEL,
@@ -317,7 +318,7 @@ impl<E: Env> PoolService<E> {
             }
             Question::Evict { pool, handle } => {
                 let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::TRY_AGAIN)?;
-                tracing::warn!(%handle, pool = %pool.uuid, "evicting a handle whose mount does not give a write lease back");
+                tracing::warn!(handle = %alias_of(handle), pool = %pool.uuid, "evicting a handle whose mount does not give a write lease back");
                 Box::pin(self.close(&pool, handle)).await.map(|()| Advice::Granted)
             }
             Question::Map { .. } | Question::Report(_) | Question::Stop | Question::Notice { .. } => {

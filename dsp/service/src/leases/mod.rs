@@ -8,7 +8,7 @@
 
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
 
-use daos_dsm::access::Capabilities;
+use daos_dsm::{access::Capabilities, alias::alias_of};
 use daos_dsm_service::{Access, Gate, GateHost, GateRecord, Gates, Handle, Refusal, Work};
 use daos_dsp::{
     NAME_BYTES_MAX,
@@ -120,7 +120,7 @@ impl<E: Env> Leases<E> {
                     false => self.host.is_closed(holder, evict).await,
                 };
                 if let Err(refusal) = &is_closed {
-                    tracing::debug!(handle = %holder.1, error = refusal.message, "a silent mount keeps its leases for now");
+                    tracing::debug!(handle = %alias_of(holder.1), error = refusal.message, "a silent mount keeps its leases for now");
                 }
                 self.table.borrow_mut().note_closed(holder, is_closed.unwrap_or(false), self.now());
             }

@@ -21,7 +21,10 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm::rpc::object::{ObjectRequest, RecordKind, TransactPart, UseOf, parse_parts};
+use daos_dsm::{
+    alias::alias_of,
+    rpc::object::{ObjectRequest, RecordKind, TransactPart, UseOf, parse_parts},
+};
 use daos_dsm_service::{Failed, Handle, Refusal, put_own};
 use daos_types::{ObjectId, ObjectType};
 use daos_vos::{Container, Error};
@@ -263,7 +266,7 @@ impl<E: Env> OpenFiles<E> {
         self.env.scheduler().spawn(Class::Background, "end uses", async move {
             for pool in files.host.pools() {
                 if let Err(refusal) = files.end_uses(pool, handle).await {
-                    tracing::debug!(%handle, error = refusal.message, "uses were not ended; another round will");
+                    tracing::debug!(handle = %alias_of(handle), error = refusal.message, "uses were not ended; another round will");
                 }
             }
         });

@@ -2,7 +2,10 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-use daos_dsp::FileLock;
+use daos_dsm::alias::alias_of;
+use daos_dsp::{FileLock, layout::locks_object};
+use daos_dsr::client::{Container, Document, Fetched};
+use daos_types::Epoch;
 use daos_xstream::Bug;
 use daos_xstream_sim::{Loss, seeds_of};
 
@@ -63,6 +66,22 @@ fn a_lock_ends_with_its_holder_and_not_with_the_engine() {
             assert_eq!(file.test_lock(lock(6, (0, 99), true)).await, Ok(None));
         });
     }
+}
+
+/// Every reader can fetch the record of a lock. It had the holder's handle, and so gave its rights away.
+#[test]
+fn a_stored_lock_has_no_handle() {
+    let cluster = Cluster::new(1, 2);
+    cluster.run(&cluster.client(), |tree| async move {
+        let file = tree.fs.create("/f", attributes()).await.expect("made");
+        assert_eq!(file.lock(lock(1, (0, 99), true)).await, Ok(None));
+        let object = locks_object(file.object().class());
+        let locks = Document::open(&Container::new(&tree.container), object).expect("a document");
+        let mut fetched =
+            locks.fetch(Epoch::MAX, &file.object().to_bytes(), &[b"locks"]).await.expect("fetched");
+        let record = fetched.pop().and_then(Fetched::value).expect("a record");
+        assert_eq!(record[..16], alias_of(tree.container.handle()).as_u128().to_le_bytes());
+    });
 }
 
 /// Whoever has the lock reads a number, and writes the next one.
