@@ -33,7 +33,10 @@ pub use crate::{
     pool_service::{Limits, MirrorLag, ServiceConfig, SystemConfig},
     rdb::{
         Batch, Rdb, Room, Table,
-        group::{Carrier, Founding, Group, MemberChange, Session, open as open_replica},
+        group::{
+            Carrier, Founding, Group, MemberChange, News, Session, canaries as metadata_canaries,
+            open as open_replica,
+        },
         is_reserved,
     },
     refusal::Refusal,

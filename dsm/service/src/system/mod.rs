@@ -52,6 +52,7 @@ mod maintenance;
 mod management;
 mod maps;
 mod members;
+mod metadata;
 mod nodes;
 mod notices;
 mod pools;

@@ -79,6 +79,7 @@ impl<E: Env> System<E> {
         let mut findings = self.steering.findings();
         findings.extend(self.maintenance.stuck_drains()?);
         findings.extend(self.weak_data.findings());
+        findings.extend(self.metadata_findings().await);
         Ok(findings)
     }
 }

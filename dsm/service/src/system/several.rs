@@ -40,7 +40,7 @@ use daos_xstream::{
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::{System, alone::describe, desk::Desk, features::MISFIT, register::Register, stopping};
+use super::{System, alone::describe, desk::Desk, features::MISFIT, metadata, register::Register, stopping};
 use crate::{
     engines::Engines,
     pool_service::{PoolService, Reach, ServiceConfig, SystemConfig, state::PoolState},
@@ -193,23 +193,29 @@ impl<E: Env> Links<E> {
         if let Some(own) = system.own {
             let (carrier, founding) = others(&self.endpoint, &system, own);
             let successor = Successor { rank: self.rank, storage: join.storage, life: join.life };
-            // Most of the others may be away for longer than one question waits.
-            let succeed = async || loop {
-                let refusal = match self.engines.ask_leader(procedure::SUCCEED, &successor).await {
-                    Err(refusal) if refusal.status.retry_helps() => refusal,
-                    answer => return answer,
-                };
-                tracing::warn!(
-                    error = refusal.message,
-                    "this engine has no copy of the metadata, and nobody gives it one; it tries again"
-                );
-                self.env.clock().sleep_until(self.env.clock().now() + RETRY_INTERVAL).await;
-            };
+            let succeed = async || self.succeed(&successor).await;
             let storage = (config.media.clone(), system.log_bytes);
-            let group = open_or_succeed(&self.env, &founding, storage, &carrier, succeed).await?;
+            let mut group = open_or_succeed(&self.env, &founding, storage.clone(), &carrier, succeed).await?;
             let links = self.clone();
             self.env.scheduler().spawn(Class::Service, "lead the services", async move {
-                links.lead(&group, &config, &desk).await;
+                loop {
+                    let superseded = async {
+                        metadata::report(&links.env, &group, links.rank).await;
+                        let replica = links.succeed(&successor).await?;
+                        group::renew(&group, replica, &founding, storage.clone(), &carrier).await
+                    };
+                    let ended = race(links.lead(&group, &config, &desk), superseded).await;
+                    match ended {
+                        Either::First(()) => return,
+                        Either::Second(Ok(renewed)) => group = renewed,
+                        Either::Second(Err(Refusal { message: error, .. })) => {
+                            return tracing::error!(
+                                error,
+                                "no new metadata replica can be made; restart the engine"
+                            );
+                        }
+                    }
+                }
             });
         }
         let (decided, outcome) = (Rc::new(Notify::new()), Rc::new(RefCell::new(Ok(()))));
@@ -221,6 +227,22 @@ impl<E: Env> Links<E> {
         });
         decided.notified().await;
         outcome.replace(Ok(()))
+    }
+
+    /// Asks the leader for the number of a new replica.
+    async fn succeed(&self, successor: &Successor) -> Result<u64, Refusal> {
+        // Most of the others may be away for longer than one question waits.
+        loop {
+            let refusal = match self.engines.ask_leader(procedure::SUCCEED, successor).await {
+                Err(refusal) if refusal.status.retry_helps() => refusal,
+                answer => return answer,
+            };
+            tracing::warn!(
+                error = refusal.message,
+                "this engine has no copy of the metadata, and nobody gives it one; it tries again"
+            );
+            self.env.clock().sleep_until(self.env.clock().now() + RETRY_INTERVAL).await;
+        }
     }
 
     /// Has the services whenever the replica of this engine leads.

@@ -9,6 +9,7 @@ mod destroy;
 mod epochs;
 mod exclusion;
 mod fairness;
+mod going_back;
 mod holds;
 mod hostile;
 mod limits;

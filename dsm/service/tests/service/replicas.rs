@@ -93,7 +93,11 @@ impl Replicas {
     }
 
     fn restart(&self, number: usize, loss: Loss) {
-        self.groups.borrow_mut().remove(&(number as u32));
+        let group = self.groups.borrow_mut().remove(&(number as u32));
+        assert!(
+            group.is_none_or(|group| group.news().is_empty()),
+            "replica {number} has raised a false alarm"
+        );
         self.nodes[number].kill(loss);
         self.nodes[number].restart();
         self.start(number);
@@ -210,8 +214,9 @@ fn who_lags_far_behind_or_joins_gets_the_whole_state() {
     replicas.nodes[2].kill(Loss::Power);
     replicas.restart(1, Loss::Power);
     replicas.restart(3, Loss::Power);
-    replicas.sim.run_for(Duration::from_secs(5)).expect("it goes on");
-    assert!(replicas.known.told.borrow().len() > before, "nobody leads any more");
+    // Both have just started, so they wait for the third at first.
+    let counts_on = || replicas.known.told.borrow().len() > before;
+    replicas.sim.run_until(Duration::from_secs(10), counts_on).expect("one of them leads");
 }
 
 /// Its storage was replaced. Under its old number it could vote a second time, and the others might lose what they have agreed on.

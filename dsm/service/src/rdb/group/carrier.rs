@@ -22,7 +22,7 @@ use daos_xstream::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Carry, Founding, Group};
+use super::{Carry, Founding, Group, Inquire, standing::Standing};
 
 /// The module's number.
 const MODULE: u8 = module::REPLICA;
@@ -31,6 +31,8 @@ const MODULE: u8 = module::REPLICA;
 const MESSAGES: u8 = 2;
 /// How far is this replica? The reply is a [`Stage`], and the generation.
 const STAGE: u8 = 3;
+/// What log has this replica? The request is the caller's generation and number, and the reply a [`Standing`].
+const STANDING: u8 = 4;
 /// How often those are asked who are not as far.
 const STAGE_INTERVAL: Duration = Duration::from_millis(20);
 /// How often those who may have gone on without this replica are asked.
@@ -96,7 +98,7 @@ impl<E: Env> Carrier<E> {
     /// Whether the engine of another founder answers, whatever it says.
     pub async fn is_anybody_there(&self, founding: &Founding) -> bool {
         let others = founding.voters.iter().filter(|other| **other != founding.replica);
-        let answers = join_all(others.map(|other| self.ask_stage(*other))).await;
+        let answers = join_all(others.map(|other| self.ask(*other, STAGE, &[]))).await;
         answers.iter().any(|answer| matches!(answer, Ok(_) | Err(RpcError::Refused { .. })))
     }
 
@@ -152,15 +154,47 @@ impl<E: Env> Carrier<E> {
     }
 
     async fn stage_of(&self, replica: u64) -> Option<(Stage, u64)> {
-        decode(self.ask_stage(replica).await.ok()?.body()).ok()
+        decode(self.ask(replica, STAGE, &[]).await.ok()?.body()).ok()
     }
 
-    async fn ask_stage(&self, replica: u64) -> Result<Reply, RpcError> {
+    /// How the replica `own` asks the others for their standing.
+    pub(super) fn inquire(self: &Rc<Self>, own: u64) -> Inquire {
+        let carrier = self.clone();
+        Box::new(move |replica| {
+            let carrier = carrier.clone();
+            Box::pin(async move {
+                if carrier.addresses_of(replica) == carrier.addresses_of(own) {
+                    return Some(Standing::Absent);
+                }
+                match carrier.ask(replica, STANDING, &[&encode(&(carrier.generation.get(), own))]).await {
+                    Ok(reply) => decode(reply.body()).ok(),
+                    Err(RpcError::Refused { status: Status::NO_SUCH_PROCEDURE, .. }) => {
+                        Some(Standing::Untold)
+                    }
+                    Err(_) => None,
+                }
+            })
+        })
+    }
+
+    fn tell_standing(&self, request: &[u8], responder: Responder<E>) {
+        let Ok((generation, caller)) = decode(request) else {
+            return responder.fail(Status::INVALID, "the request names no replica");
+        };
+        let standing = match (self.group.borrow().upgrade(), self.stage.get()) {
+            (Some(group), _) => group.standing(generation, caller),
+            (None, Some(Stage::New | Stage::Founded)) => Standing::Absent,
+            (None, _) => return responder.fail(Status::TRY_AGAIN, "the engine is starting"),
+        };
+        responder.reply(&[&encode(&standing)]);
+    }
+
+    async fn ask(&self, replica: u64, procedure: u8, body: &[&[u8]]) -> Result<Reply, RpcError> {
         let addresses = self.addresses_of(replica);
         for address in &addresses {
             let Ok(peer) = self.endpoint.connect(address).await else { continue };
-            let call = Call { opcode: Opcode::new(MODULE, STAGE), timeout: TIMEOUT, ..Call::default() };
-            match self.endpoint.call(peer, &call, &[]).await {
+            let call = Call { opcode: Opcode::new(MODULE, procedure), timeout: TIMEOUT, ..Call::default() };
+            match self.endpoint.call(peer, &call, body).await {
                 Err(RpcError::TimedOut | RpcError::Fabric(_)) => self.endpoint.disconnect(peer),
                 answer => return answer,
             }
@@ -280,7 +314,7 @@ impl<E: Env> Service<E> for Messages<E> {
     }
 
     fn procedures(&self) -> &'static [(u8, &'static str)] {
-        &[(MESSAGES, "messages"), (STAGE, "stage")]
+        &[(MESSAGES, "messages"), (STAGE, "stage"), (STANDING, "standing")]
     }
 
     fn call(&self, request: Request<'_>, responder: Responder<E>) {
@@ -289,6 +323,7 @@ impl<E: Env> Service<E> for Messages<E> {
         }
         match (request.procedure(), self.0.stage.get()) {
             (MESSAGES, _) => {}
+            (STANDING, _) => return self.0.tell_standing(request.body, responder),
             (STAGE, Some(stage)) => {
                 return responder.reply(&[&encode(&(stage, self.0.generation.get()))]);
             }

@@ -21,6 +21,8 @@ const MARKER: &str = "ready";
 const RUNS: &str = "runs";
 /// The system has gone on without this replica.
 const OBSOLETE: &str = "obsolete";
+/// It has committed entries that the others have lost.
+const FORKED: &str = "forked";
 /// With the number of the generation behind it; without such a file it is 0.
 const GENERATION: &str = "generation-";
 /// Generations of different founders differ, so that two which take over know who was later. More than there can be founders.
@@ -93,8 +95,10 @@ pub async fn open_or_succeed<E: Env>(
     let own = if is_obsolete { 0 } else { own };
     let generation = own.max(generation_of(replica, founding));
     carrier.run(generation);
-    let group = Group::start(env, &pool, (replica, generation), carrier.carry()).await?;
-    carrier.serve(&group);
+    let group = Group::start(env, &pool, (replica, generation), founding, carrier).await?;
+    if has(FORKED) {
+        group.stop_forked();
+    }
     if own > 0 {
         // Somebody else may have taken over, too.
         let (carrier, founding) = (carrier.clone(), founding.clone());
@@ -104,6 +108,27 @@ pub async fn open_or_succeed<E: Env>(
         });
     }
     Ok(group)
+}
+
+/// Replaces a [superseded](super::News::Superseded) replica by an empty one, with a number that the leader has given.
+pub async fn renew<E: Env>(
+    old: &Group<E>,
+    replica: u64,
+    founding: &Founding,
+    storage: Storage,
+    carrier: &Rc<Carrier<E>>,
+) -> Result<Rc<Group<E>>, Refusal> {
+    assert!(old.failure().is_some(), "a place has one replica at a time");
+    while !old.has_ended.get() {
+        old.changed().await;
+    }
+    let (env, pool) = (&old.env, old.state.borrow().store().pool().clone());
+    pool.close().await?;
+    let pool = make(env, &Founding { replica, voters: Vec::new() }, storage).await?;
+    mark(env, RUNS).await?;
+    let generation = generation_of(replica, founding);
+    carrier.run(generation);
+    Group::start(env, &pool, (replica, generation), founding, carrier).await
 }
 
 /// A new system knows no pool, and would remove the replicas and cells that it finds.
@@ -165,8 +190,8 @@ pub async fn take_over<E: Env>(
     let sealed = log.write(&changed)?;
     let _ = pool.persisted(sealed).await?;
     pool.close().await?;
-    if has(OBSOLETE) {
-        env.media().remove(&format!("{FOLDER}/{OBSOLETE}")).await?;
+    for marker in [OBSOLETE, FORKED].into_iter().filter(|marker| has(marker)) {
+        env.media().remove(&format!("{FOLDER}/{marker}")).await?;
     }
     Ok((term, last))
 }
@@ -174,6 +199,12 @@ pub async fn take_over<E: Env>(
 /// Notes that the system has gone on without the replica of this engine.
 pub async fn mark_obsolete<E: Env>(env: &E) -> Result<(), Refusal> {
     mark(env, OBSOLETE).await
+}
+
+/// Notes that the replica of this engine has committed entries that the others have lost.
+pub async fn mark_forked<E: Env>(env: &E) -> Result<(), Refusal> {
+    let is_marked = env.media().list(FOLDER).await?.iter().any(|file| file == FORKED);
+    if is_marked { Ok(()) } else { mark(env, FORKED).await }
 }
 
 /// The generation in which a replica has joined.

@@ -28,6 +28,7 @@ use raft::{
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::{canaries::NO_MILESTONES, standing::Point};
 use crate::{
     rdb::{
         records::{decode, encode},
@@ -40,6 +41,10 @@ const CONTAINER: Uuid = Uuid::from_u128(0xda05_0000_0000_0000_0000_0000_0000_000
 const HEAD: &[u8] = b"head";
 /// Nobody reads it: that it was written shows that the head with the same vote is not the newest frame.
 const VOTE: &[u8] = b"vote";
+/// Entries that have left the log, and at which terms change. Older releases ignore the record, and leave gaps in it.
+const MILESTONES: &[u8] = b"milestones";
+/// So many are kept, two for each term.
+const MILESTONES_MAX: usize = 128;
 /// Places for entries.
 pub const PLACES: u64 = 1024;
 /// Entries that may wait to be agreed on. The rest of the places keeps old ones, for replicas that lag.
@@ -80,6 +85,9 @@ struct Inner<E: Env> {
     /// The whole state as of some entry, for replicas that lag.
     snapshot: RefCell<Option<Snapshot>>,
     snapshot_wanted: Cell<bool>,
+    /// The record [`MILESTONES`], and whether it has to be written.
+    milestones: RefCell<Vec<Point>>,
+    has_new_milestones: Cell<bool>,
 }
 
 /// The log of a replica. A cheap handle.
@@ -102,6 +110,15 @@ fn change(key: Vec<u8>, value: Vec<u8>) -> Change {
 
 fn bytes_of(entry: &Entry) -> u64 {
     entry.data.len() as u64
+}
+
+/// Notes two committed neighbours if their terms differ, and returns whether they do.
+fn note_change(milestones: &mut Vec<Point>, (index, term): (u64, u64), next: &Entry) -> bool {
+    if term != next.term {
+        milestones.extend([Point { term, index }, Point { term: next.term, index: next.index }]);
+        milestones.drain(..milestones.len().saturating_sub(MILESTONES_MAX));
+    }
+    term != next.term
 }
 
 fn place_of(index: u64) -> Vec<u8> {
@@ -151,7 +168,10 @@ impl<E: Env> Log<E> {
     }
 
     fn with(store: Store<E>, head: Head, entries: VecDeque<Entry>) -> Result<Self, Refusal> {
+        let milestones = store.get(object(), MILESTONES)?.map_or(Ok(Vec::new()), |bytes| decode(&bytes))?;
         Ok(Self(Rc::new(Inner {
+            milestones: RefCell::new(milestones),
+            has_new_milestones: Cell::new(false),
             bytes: Cell::new(entries.iter().map(bytes_of).sum()),
             bytes_max: store.pool().usage()?.arena_bytes / PART,
             left: RefCell::default(),
@@ -166,6 +186,25 @@ impl<E: Env> Log<E> {
     /// The head as it is.
     pub fn head(&self) -> Head {
         self.0.head.borrow().clone()
+    }
+
+    /// The last entry.
+    pub fn last(&self) -> Point {
+        let last = self.0.entries.borrow().back().map(|entry| (entry.index, entry.term));
+        let (index, term) = last.unwrap_or(self.0.head.borrow().before);
+        Point { term, index }
+    }
+
+    /// The newest committed entries at which terms change, and the last committed one.
+    pub fn milestones(&self) -> Vec<Point> {
+        let (head, mut milestones) = (self.0.head.borrow(), self.0.milestones.borrow().clone());
+        let mut last = head.before;
+        for entry in self.0.entries.borrow().iter().take_while(|entry| entry.index <= head.agreed) {
+            note_change(&mut milestones, last, entry);
+            last = (entry.index, entry.term);
+        }
+        milestones.push(Point { term: last.1, index: last.0 });
+        milestones
     }
 
     /// Changes the head in memory. It is written with the next entries, or by [`put`](Self::put).
@@ -196,6 +235,11 @@ impl<E: Env> Log<E> {
             }
             assert!(is_applied, "an entry is in use: {} of {}", oldest.index, head.last);
             bytes -= bytes_of(oldest);
+            if !self.0.store.pool().env().has_defect(NO_MILESTONES)
+                && note_change(&mut self.0.milestones.borrow_mut(), head.before, oldest)
+            {
+                self.0.has_new_milestones.set(true);
+            }
             head.before = (oldest.index, oldest.term);
             // Otherwise a new one takes its place at once.
             if has_place {
@@ -245,7 +289,11 @@ impl<E: Env> Log<E> {
         let written = entries.iter().map(|entry| change(place_of(entry.index), entry.encode_to_vec()));
         let mut changes: Vec<Change> = emptied.chain(written).collect();
         changes.push(change(HEAD.to_vec(), encode(&head)));
+        if self.0.has_new_milestones.get() {
+            changes.push(change(MILESTONES.to_vec(), encode(&*self.0.milestones.borrow())));
+        }
         let sealed = self.0.store.write(&changes)?;
+        self.0.has_new_milestones.set(false);
         self.0.left.borrow_mut().clear();
         Ok(sealed)
     }
@@ -254,6 +302,8 @@ impl<E: Env> Log<E> {
     pub fn begin_at(&self, snapshot: &Snapshot, state: u64) {
         let metadata = snapshot.metadata.clone().unwrap_or_default();
         let members = metadata.conf_state.unwrap_or_default();
+        self.0.milestones.replace(self.milestones());
+        self.0.has_new_milestones.set(true);
         let dropped = std::mem::take(&mut *self.0.entries.borrow_mut());
         self.0.left.borrow_mut().extend(dropped.iter().map(|entry| entry.index));
         self.0.bytes.set(0);

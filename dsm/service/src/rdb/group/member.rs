@@ -26,8 +26,9 @@ use raft::{
 use uuid::Uuid;
 
 use super::{
-    Group, MemberChange,
-    log::{ENTRIES_OPEN_MAX, Log, PLACES},
+    Group, MemberChange, News,
+    guard::Guard,
+    log::{ENTRIES_OPEN_MAX, Log},
     state::{Proposal, State},
 };
 use crate::{
@@ -69,6 +70,7 @@ pub struct Member<E: Env> {
     group: Rc<Group<E>>,
     log: Log<E>,
     node: RawNode<Log<E>>,
+    guard: Guard<E>,
     /// Decides how long the replica is patient.
     seed: u64,
     /// That [part](TOGETHER_PART) in bytes.
@@ -108,6 +110,7 @@ impl<E: Env> Member<E> {
             group: group.clone(),
             log,
             node,
+            guard: Guard::new(group),
             seed,
             together_max,
             asked: 0,
@@ -119,13 +122,17 @@ impl<E: Env> Member<E> {
     /// Drives the replica until it fails.
     pub async fn run(mut self) {
         let Err(refusal) = self.drive().await;
-        tracing::error!(
-            error = refusal.message,
-            "this replica of the metadata has stopped; restart the engine"
-        );
+        // These have events, with another remedy.
+        if self.group.news().iter().all(|news| *news == News::WentBack) {
+            tracing::error!(
+                error = refusal.message,
+                "this replica of the metadata has stopped; restart the engine"
+            );
+        }
         *self.group.failure.borrow_mut() = Some(refusal);
         self.group.inbox.borrow_mut().clear();
         self.end_session();
+        self.group.has_ended.set(true);
         self.group.changed.notify_all();
     }
 
@@ -191,14 +198,7 @@ impl<E: Env> Member<E> {
 
     /// Takes in what others have sent, and what became of messages to them.
     fn hear(&mut self) {
-        let messages = std::mem::take(&mut *self.group.inbox.borrow_mut());
-        let last = self.group.state.borrow().applied() + PLACES;
-        for mut message in messages {
-            // There is no place for more until some of them are applied. The leader sends the rest again.
-            message.entries.retain(|entry| entry.index <= last);
-            // What makes no sense at the moment is no trouble: it is old.
-            let _ = self.node.step(message);
-        }
+        self.guard.hear(&mut self.node);
         for (to, with_state, arrived) in std::mem::take(&mut *self.group.reports.borrow_mut()) {
             if !arrived {
                 self.node.report_unreachable(to);
@@ -285,6 +285,7 @@ impl<E: Env> Member<E> {
 
     /// Does what the library wants done: write, send, apply.
     async fn advance(&mut self) -> Result<(), Refusal> {
+        self.guard.annotate(&mut self.node);
         let mut ready = self.node.ready();
         self.group.send(ready.take_messages());
         // Without anything to write: as soon as all before it is on media.
@@ -415,6 +416,7 @@ impl<E: Env> Member<E> {
                 Either::First(packed) => break packed?,
                 Either::Second(()) => {
                     self.node.ping();
+                    self.guard.annotate(&mut self.node);
                     group.send(std::mem::take(&mut self.node.raft.msgs));
                 }
             }

@@ -19,11 +19,15 @@
 //!   no answer rests on what another leader has changed meanwhile.
 //! * What is submitted while the last entry is written goes into the next one together.
 
+pub mod canaries;
 mod carrier;
+mod guard;
 mod home;
 mod log;
 mod member;
+mod standing;
 mod state;
+mod survey;
 
 use std::{
     cell::{Cell, RefCell},
@@ -35,7 +39,7 @@ use std::{
 
 use daos_types::ObjectId;
 use daos_vos::Pool;
-use daos_xstream::{Bug, Class, Env, Spawn, rpc::Status, sync::Notify};
+use daos_xstream::{Bug, Class, Clock, Env, Spawn, Time, rpc::Status, sync::Notify};
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use uuid::Uuid;
@@ -45,10 +49,12 @@ use crate::refusal::Refusal;
 
 pub use carrier::Carrier;
 pub(crate) use home::holds_data;
-pub use home::{open, open_or_succeed, take_over};
+pub use home::{open, open_or_succeed, renew, take_over};
 use log::Log;
 use member::Member;
+use standing::Standing;
 use state::{State, place_of, place_of_key};
+use survey::Survey;
 
 /// Bytes of the longest change that can be agreed on: the log is a store, and takes no longer values.
 const BATCH_BYTES_MAX: usize = 768 << 10;
@@ -67,6 +73,19 @@ type Place = (ObjectId, Vec<u8>);
 type Submitted = (u64, Option<Vec<u8>>);
 /// Brings messages to a replica. True: it has them.
 pub type Carry = Rc<dyn Fn(u64, Vec<Vec<u8>>) -> Pin<Box<dyn Future<Output = bool>>>>;
+/// Asks a replica for its standing. `None`: it does not answer.
+type Inquire = Box<dyn Fn(u64) -> Pin<Box<dyn Future<Output = Option<Standing>>>>>;
+
+/// What a replica has found out about itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum News {
+    /// It has lost entries that it had on media, and catches up.
+    WentBack,
+    /// It is an image of a replica that was replaced since. It has stopped, and needs a new number.
+    Superseded,
+    /// It has committed entries that most others have lost. It has stopped, and keeps its files.
+    Forked,
+}
 
 /// How a replica is named, and whom it begins with.
 #[derive(Clone, Debug)]
@@ -84,6 +103,18 @@ pub struct Group<E: Env> {
     /// How often a single replica has taken over.
     generation: u64,
     carry: Carry,
+    inquire: Inquire,
+    log: Log<E>,
+    survey: RefCell<Survey>,
+    /// Up to which committed entry each other replica has the log on media, by its last heartbeat.
+    stored_by: RefCell<BTreeMap<u64, u64>>,
+    /// When the replica's task has last looked for messages, and whether it has ended.
+    driven: Cell<Time>,
+    has_ended: Cell<bool>,
+    /// How many replicas have founded the group; 0 if that is not known.
+    founders: u64,
+    news: RefCell<Vec<News>>,
+    announced: Notify,
     state: RefCell<Rc<State<E>>>,
     /// Messages that have come.
     inbox: RefCell<VecDeque<Message>>,
@@ -150,7 +181,8 @@ impl<E: Env> Group<E> {
         env: &E,
         pool: &Pool<E>,
         (replica, generation): (u64, u64),
-        carry: Carry,
+        founding: &Founding,
+        carrier: &Rc<Carrier<E>>,
     ) -> Result<Rc<Self>, Refusal> {
         let log = Log::open(pool)?;
         let state = State::open(pool, log.head().state).await?;
@@ -158,7 +190,16 @@ impl<E: Env> Group<E> {
             env: env.clone(),
             replica,
             generation,
-            carry,
+            carry: carrier.carry(),
+            inquire: carrier.inquire(replica),
+            log: log.clone(),
+            survey: RefCell::new(Survey::new(env.clock().now())),
+            stored_by: RefCell::default(),
+            driven: Cell::new(env.clock().now()),
+            has_ended: Cell::new(false),
+            founders: founding.voters.len() as u64,
+            news: RefCell::default(),
+            announced: Notify::new(),
             state: RefCell::new(Rc::new(state)),
             inbox: RefCell::default(),
             reports: RefCell::default(),
@@ -181,14 +222,18 @@ impl<E: Env> Group<E> {
         });
         let member = Member::new(&group, log)?;
         env.scheduler().spawn(Class::Service, "metadata replica", member.run());
+        carrier.serve(&group);
         Ok(group)
     }
 
     /// Takes a message of another replica. Bytes that are none are dropped. Returns who has sent it, if he waits for an answer.
     pub fn receive(&self, message: &[u8]) -> Option<u64> {
         use MessageType::{MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot};
-        let message = Message::decode(message).ok().filter(|message| message.to == self.replica)?;
-        if self.failure.borrow().is_some() {
+        let message = Message::decode(message).ok()?;
+        if message.to > self.replica && (message.to - self.replica).is_multiple_of(self.founders) {
+            self.stop(News::Superseded, "a later replica has taken the place of this one");
+        }
+        if message.to != self.replica || self.failure.borrow().is_some() {
             return None;
         }
         let asks = [MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot];
@@ -225,6 +270,45 @@ impl<E: Env> Group<E> {
     pub async fn pack(&self) -> Result<(u64, Vec<u8>), Refusal> {
         let state = self.state.borrow().clone();
         Ok((state.applied(), state.pack().await?))
+    }
+
+    /// What the replica has found out since its start, oldest first.
+    pub fn news(&self) -> Vec<News> {
+        self.news.borrow().clone()
+    }
+
+    /// Completes when there is more [news](Self::news).
+    pub fn announced(&self) -> impl Future<Output = ()> + '_ {
+        self.announced.notified()
+    }
+
+    fn announce(&self, news: News) {
+        if !self.news.borrow().contains(&news) {
+            self.news.borrow_mut().push(news);
+            self.announced.notify_all();
+        }
+    }
+
+    fn stop(&self, news: News, why: &str) {
+        if self.failure.borrow().is_none() {
+            *self.failure.borrow_mut() = Some(Refusal::new(Status::NOT_PERMITTED, why));
+            self.announce(news);
+            self.wake.notify_one();
+        }
+    }
+
+    /// Stops the replica until an administrator decides. A marker keeps it so when the others no longer remember the fork.
+    fn stop_forked(&self) {
+        self.stop(
+            News::Forked,
+            "it has acknowledged changes that the others have lost; see dmg system check",
+        );
+        let env = self.env.clone();
+        self.env.scheduler().spawn(Class::Service, "forked metadata", async move {
+            if let Err(refusal) = home::mark_forked(&env).await {
+                tracing::warn!(error = refusal.message, "the metadata replica could not be marked as forked");
+            }
+        });
     }
 
     /// Others have gone on without this replica ([`take_over`]). It stops, and its engine makes another one when it starts again.

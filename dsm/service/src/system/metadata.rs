@@ -1,0 +1,52 @@
+//! What administrators hear of metadata replicas that have gone back or forked.
+
+use daos_dsm::rpc::notices::Finding;
+use daos_xstream::Env;
+
+use super::System;
+use crate::{
+    rdb::group::{Group, News},
+    target::Host,
+};
+
+/// Turns the news of this engine's replica into events. Returns when the replica needs a new number.
+pub(super) async fn report<E: Env>(env: &E, group: &Group<E>, rank: u32) {
+    let (host, mut told) = (Host::of(env).await, 0);
+    loop {
+        let Some(&news) = group.news().get(told) else {
+            group.announced().await;
+            continue;
+        };
+        told += 1;
+        match news {
+            News::Forked => host.notify("MetadataForked", forked(rank)),
+            News::WentBack | News::Superseded => host.notify("MetadataWentBack", went_back(rank)),
+        }
+        if news == News::Superseded {
+            return;
+        }
+    }
+}
+
+fn went_back(rank: u32) -> String {
+    format!(
+        "the metadata replica of engine {rank} has gone back to an older state, and catches up from the others; \
+         unless it was restored from a backup, check whether its disk loses flushed writes"
+    )
+}
+
+fn forked(rank: u32) -> String {
+    format!(
+        "the metadata replica of engine {rank} has acknowledged changes that the others have lost; it keeps its files and takes no part. \
+         To give those changes up, stop that engine, move system/ out of its folder, and start it. \
+         To give up the others' changes instead, stop all engines and run daos_engine --take-over there"
+    )
+}
+
+impl<E: Env> System<E> {
+    pub(super) async fn metadata_findings(&self) -> Vec<Finding> {
+        let Some(session) = &self.service.session else { return Vec::new() };
+        let ranks = session.forked_places(self.roster.replica_count()).await;
+        ranks.into_iter().map(|rank| Finding::fault(&forked(rank))).collect()
+    }
+}
