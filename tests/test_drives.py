@@ -312,3 +312,56 @@ def test_drives_that_fill_before_their_pool_refuse_writes_and_keep_the_rest(rack
     assert_tree(node)
     node.run("daos", "filesystem", "rm", "-r", "daos://tank/home/tree")
     wait_until("the drive has the clusters back", lambda: node.drives()[0]["free_bytes"] > free + 16 * MIB)
+
+
+def copy_image(source, to):
+    subprocess.check_call(["cp", "--sparse=always", source, to])
+
+
+def test_an_old_clone_with_the_name_of_its_drive_is_not_served(rack):
+    real, clone = rack.loop(512 * MIB), rack.loop(512 * MIB)
+    node = formatted(rack.node(kdev([real]), targets=1))
+    engine = ("daos_engine", "--config", node.file)
+    node.await_answer("pool", "list")
+    copy_image(real.image, clone.image)
+    store_tree(node, "200MiB")
+    node.stop(signal.SIGTERM)
+    node.configure(kdev([clone]))
+    refusal = node.refused(*engine)
+    assert f"{clone.path} and {real.path} both" in refusal and f"{real.path} is newer" in refusal
+
+    # A second path to the drive is no twin.
+    alias = rack.loop()
+    alias.detach()
+    alias.image = real.image
+    alias.attach()
+    node.configure(kdev([real]))
+    try:
+        node.start()
+    finally:
+        subprocess.check_call(["losetup", "--detach", alias.path])
+        alias.path = ""
+    assert_tree(node)
+    assert f"{clone.path} is older" in node.logs()
+    node.stop()
+
+    real.detach()
+    node.configure(kdev([clone]))
+    assert "--accept-older" in node.refused(*engine)
+    node.run(*engine, "--accept-older")
+    node.start()
+    assert "tank" not in node.run("dmg", "pool", "list").stdout
+
+
+def test_a_drive_that_has_gone_back_to_just_before_a_stop_is_faulty(rack):
+    loops = [rack.loop(), rack.loop()]
+    node = formatted(rack.node(kdev(loops)))
+    node.await_answer("pool", "list")
+    copy_image(loops[1].image, rack.folder / "backup")
+    node.stop(signal.SIGTERM)
+    copy_image(rack.folder / "backup", loops[1].image)
+    node.start()
+    [faulty] = wait_until("the drive is out", lambda: node.drives("faulty"))
+    assert faulty["path"] == loops[1].path and "gone back" in node.refused("dmg", "system", "check")
+    node.run("dmg", "storage", "replace", "--old-uuid", faulty["uuid"], "--force")
+    assert len(node.drives()) == 2

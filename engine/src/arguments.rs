@@ -71,6 +71,9 @@ pub struct Arguments {
     /// Format blank drives for an engine that has lost all its drives and holds the system's only metadata, and end. The metadata stays.
     #[arg(long, requires = "config", conflicts_with_all = ["dev", "take_over", "check", "clear", "move_to_drives", "restore_folder"])]
     pub replace_drives: bool,
+    /// Accept all attached drives as they are, although they were put back to an older state, and end. Later writes to them are lost.
+    #[arg(long, requires = "config", conflicts_with_all = ["dev", "take_over", "check", "clear", "move_to_drives", "restore_folder", "replace_drives"])]
+    pub accept_older: bool,
     /// Go on with this engine's copy of the system's metadata, because most of the others are lost for good. Then the program ends: start the
     /// engine as usual. What others had acknowledged last may be missing (docs/recovery.md, "When most replicas are lost").
     #[arg(long, requires = "config", conflicts_with = "dev")]
@@ -122,6 +125,7 @@ impl Arguments {
             (self.move_to_drives, OfflineWork::MoveToDrives),
             (self.restore_folder, OfflineWork::RestoreFolder),
             (self.replace_drives, OfflineWork::ReplaceDrives),
+            (self.accept_older, OfflineWork::AcceptOlder),
         ]
         .into_iter()
         .find_map(|(is_asked, work)| is_asked.then_some(work));

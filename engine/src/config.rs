@@ -110,6 +110,8 @@ pub enum OfflineWork {
     RestoreFolder,
     /// `--replace-drives`.
     ReplaceDrives,
+    /// `--accept-older`.
+    AcceptOlder,
 }
 
 /// How an engine finds the others of its system.

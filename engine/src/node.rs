@@ -200,6 +200,10 @@ impl Node {
                         locked(&node.0.failure).get_or_insert(format!("{error:#}"));
                         node.0.shutdown.request();
                     }
+                    // Offline work may have been interrupted within a commit.
+                    if !mounting::is_offline(&node.0.config) {
+                        drives::Manager::close(&env).await;
+                    }
                 }
             },
         )?;

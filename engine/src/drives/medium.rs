@@ -74,7 +74,7 @@ pub fn explain(error: &io::Error) -> String {
 }
 
 /// The block device, or the file in the drive's folder.
-fn place(drive: &DriveConfig) -> PathBuf {
+pub fn place(drive: &DriveConfig) -> PathBuf {
     if drive.class == DriveClass::Kdev { drive.path.clone() } else { drive.path.join(DRIVE_FILE) }
 }
 

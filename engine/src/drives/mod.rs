@@ -7,6 +7,7 @@
 
 pub mod adding;
 mod findings;
+mod identity;
 mod medium;
 #[cfg(feature = "spdk")]
 mod nvme;
@@ -35,16 +36,28 @@ pub type Manager = daos_drives::Manager<NodeEnv>;
 
 /// How long a start waits for a drive: the writes of a killed engine keep its claim until they have ended.
 const START_PATIENCE: Duration = Duration::from_secs(60);
-/// The same for a format. udev opens a device for a moment after each change.
+/// The same for a format, and for a clone. udev opens a device for a moment after each change.
 const FORMAT_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Claims the drives that have the label of `engine`, wherever they are today.
+/// Claims the drives that have the label of `engine`, wherever they are today, and their clones. The listed ones come first.
 pub fn find(config: &Config, engine: Uuid) -> Result<Vec<Found>, StorageError> {
-    let (mut found, mut lacks_device) = (Vec::new(), false);
+    let (mut found, mut media) = (Vec::<Found>::new(), Vec::new());
+    let mut take = |drive: &DriveConfig, label: Label| {
+        let medium = identity::of(drive).map(|identity| (label.drive, identity));
+        if medium.as_ref().is_some_and(|medium| media.contains(medium)) {
+            return;
+        }
+        let is_twin = found.iter().any(|known| known.label == label);
+        let patience = if is_twin { FORMAT_PATIENCE } else { START_PATIENCE };
+        if let Some(claimed) = claim_labelled(config, drive, label, patience) {
+            found.push(claimed);
+            media.extend(medium);
+        }
+    };
     for drive in &config.drives {
         let why = match medium::label(config, drive) {
             Ok(Ok(label)) if label.engine == engine => {
-                found.extend(claim_labelled(config, drive, label));
+                take(drive, label);
                 continue;
             }
             Ok(Ok(label)) => format!("it belongs to engine {}", label.engine),
@@ -53,15 +66,14 @@ pub fn find(config: &Config, engine: Uuid) -> Result<Vec<Found>, StorageError> {
             Err(error) => medium::explain(&error),
         };
         tracing::warn!("{} is not used: {why}", drive.path.display());
-        lacks_device |= drive.class == DriveClass::Kdev;
     }
-    // The kernel may name devices differently after each boot.
-    for drive in if lacks_device { unlisted_devices(config) } else { Vec::new() } {
+    // The kernel may name devices differently after each boot, and give a drive's name to its clone.
+    let has_devices = config.drives.iter().any(|drive| drive.class == DriveClass::Kdev);
+    for drive in if has_devices { unlisted_devices(config) } else { Vec::new() } {
         if let Ok(Ok(label)) = medium::label(config, &drive)
             && label.engine == engine
-            && found.iter().all(|known: &Found| known.label != label)
         {
-            found.extend(claim_labelled(config, &drive, label));
+            take(&drive, label);
         }
     }
     Ok(found)
@@ -90,8 +102,8 @@ fn unlisted_devices(config: &Config) -> Vec<DriveConfig> {
 }
 
 /// `None`: the drive counts as missing.
-fn claim_labelled(config: &Config, drive: &DriveConfig, label: Label) -> Option<Found> {
-    let why = match medium::claim(config, drive, START_PATIENCE) {
+fn claim_labelled(config: &Config, drive: &DriveConfig, label: Label, patience: Duration) -> Option<Found> {
+    let why = match medium::claim(config, drive, patience) {
         Ok(medium) if medium.bytes() >= label.bytes() => match ready(drive, medium, label) {
             Ok(found) => return Some(found),
             Err(error) => error.to_string(),

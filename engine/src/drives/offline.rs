@@ -1,4 +1,4 @@
-//! Work on an engine that does not serve: `--move-to-drives`, `--restore-folder` and `--replace-drives`.
+//! Work on an engine that does not serve: `--move-to-drives`, `--restore-folder`, `--accept-older` and `--replace-drives`.
 //!
 //! # Invariant
 //!
@@ -134,6 +134,16 @@ pub async fn restore_folder(env: &NodeEnv, storage: &Storage, config: &Config) -
     Manager::open(env, engine, super::find(config, engine)?).await?;
     storage.write_superblock(&superblock)?;
     println!("The folder belongs to engine {engine} again. Start the engine as usual.");
+    Ok(())
+}
+
+/// Takes the drives as they are, although they have gone back.
+pub async fn accept_older(env: &NodeEnv, storage: &Storage, config: &Config) -> anyhow::Result<()> {
+    let superblock = storage.superblock()?;
+    superblock.check(config)?;
+    ensure!(superblock.has_drives, "this engine has no drives; start it as usual");
+    Manager::accept_older(env, superblock.uuid, super::find(config, superblock.uuid)?).await?;
+    println!("The drives count as they are now. Start the engine as usual.");
     Ok(())
 }
 

@@ -73,6 +73,7 @@ impl Node {
                 Some(OfflineWork::MoveToDrives) => offline::move_to_drives(env, storage, config).await,
                 Some(OfflineWork::RestoreFolder) => offline::restore_folder(env, storage, config).await,
                 Some(OfflineWork::ReplaceDrives) => offline::replace_drives(env, storage, config).await,
+                Some(OfflineWork::AcceptOlder) => offline::accept_older(env, storage, config).await,
                 None => Ok(()),
             }
         };

@@ -132,7 +132,9 @@ impl<E: Env> DriveFile<E> {
             Err(error) => return (buffer, Err(error)),
         };
         if let [Piece { place: Some((drive, at)), .. }] = route.pieces[..] {
-            return self.ports.write(drive, at, buffer, durability).await;
+            let moved = self.ports.write(drive, at, buffer, durability).await;
+            self.ports.set.note_change();
+            return moved;
         }
         let write = |piece: &Piece| {
             let (drive, at) = piece.place.expect("the route has no holes");
@@ -140,6 +142,7 @@ impl<E: Env> DriveFile<E> {
         };
         let written =
             join_all(route.pieces.iter().map(write)).await.into_iter().try_for_each(|(_, written)| written);
+        self.ports.set.note_change();
         (buffer, written)
     }
 

@@ -1,13 +1,14 @@
 //! Frames: whole blocks with a position, a payload and a checksum.
 
 use daos_xstream::{BLOCK_BYTES, IoBuffer};
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 /// Checksum (4 bytes), length of the payload (4), owner (16), generation (8), sequence number (8).
 const HEADER_BYTES: usize = 40;
 
 /// How new a file table is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
     /// Rises at each start, and whenever other drives have the table than before.
     pub generation: u64,

@@ -70,7 +70,7 @@ pub async fn read(device: &dyn Device, label: &Label) -> Option<Stored> {
 /// Writes the table.
 pub struct Journal<E: Env> {
     ports: Rc<Ports<E>>,
-    witness: Witness<E>,
+    witness: Rc<Witness<E>>,
     position: Position,
     /// The drives that have this generation, one bit each.
     drives: u64,
@@ -85,7 +85,7 @@ impl<E: Env> Journal<E> {
     /// Its first commit begins a generation.
     pub fn new(
         ports: Rc<Ports<E>>,
-        witness: Witness<E>,
+        witness: Rc<Witness<E>>,
         position: Position,
         areas: BTreeMap<u8, u64>,
     ) -> Self {
@@ -97,9 +97,11 @@ impl<E: Env> Journal<E> {
     }
 
     /// Makes records durable. `snapshot` encodes the whole table, with them. After an error no drive is in use.
+    /// A durable commit `mark` raises the floors of the witness, in memory.
     pub async fn commit(
         &mut self,
         records: Vec<u8>,
+        mark: Durability,
         snapshot: impl AsyncFn() -> Vec<u8>,
     ) -> Result<(), MediaError> {
         let set = self.ports.set.clone();
@@ -118,7 +120,12 @@ impl<E: Env> Journal<E> {
         if set.live() == 0 {
             return set.check(u64::MAX);
         }
-        self.write_all(&[], Durability::Volatile, |_, _| MARK_OFFSET).await;
+        self.write_all(&[], mark, |_, _| MARK_OFFSET).await;
+        if mark == Durability::Durable {
+            let floors =
+                each(self.drives & set.live()).map(|drive| (set.drive(drive).label.drive, self.position));
+            self.witness.floors.borrow_mut().extend(floors);
+        }
         Ok(())
     }
 

@@ -13,6 +13,7 @@
 #![forbid(unsafe_code)]
 
 mod allocation;
+pub mod canaries;
 mod device;
 mod extents;
 mod file;
@@ -26,6 +27,7 @@ mod membership;
 mod namespace;
 mod placement;
 mod ports;
+mod pulse;
 mod set;
 pub mod simulated;
 mod space;

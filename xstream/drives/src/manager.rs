@@ -14,7 +14,7 @@ use std::{
 };
 
 use daos_xstream::{
-    Class, CoreId, Env, MediaError, Spawn, submit_to,
+    Class, CoreId, Durability, Env, MediaError, Spawn, submit_to,
     sync::{Notify, Semaphore},
 };
 use uuid::Uuid;
@@ -51,6 +51,9 @@ pub struct Manager<E: Env> {
     /// Taken out by the one who holds `committing`.
     journal: RefCell<Option<Journal<E>>>,
     committing: Rc<Semaphore>,
+    witness: Rc<Witness<E>>,
+    /// The drives of which only an older state was found.
+    pub(crate) gone_back: BTreeSet<Uuid>,
     /// Encoded records that no commit has taken yet.
     pending: RefCell<Vec<u8>>,
     /// How many changes were made, and how many of them are durable.
@@ -61,13 +64,31 @@ pub struct Manager<E: Env> {
 impl<E: Env> Manager<E> {
     /// Loads the file table from the drives that were found. Drives that have just got their labels get an empty one.
     pub async fn open(env: &E, engine: Uuid, found: Vec<Found<E>>) -> Result<Rc<Self>, MediaError> {
-        assert_eq!(env.core(), CoreId(0), "the first xstream has the table");
+        let witness = Witness::open(env, engine).await?;
+        let mut loaded = Loaded::read(env, found).await?;
+        loaded.leave_out_images(env, &mut witness.floors.borrow_mut());
+        loaded.check_current(witness.confirmed(), &witness.floors.borrow())?;
+        Self::start(env, Rc::new(witness), loaded).await
+    }
+
+    /// Takes the drives that were found as they are, even if they have gone back. Later starts accept them.
+    pub async fn accept_older(env: &E, engine: Uuid, found: Vec<Found<E>>) -> Result<(), MediaError> {
         let witness = Witness::open(env, engine).await?;
         let loaded = Loaded::read(env, found).await?;
-        loaded.check_current(witness.confirmed())?;
-        let Loaded { mut table, position, areas, found, .. } = loaded;
+        loaded.check_sound()?;
+        loaded.lower(&mut witness.floors.borrow_mut(), witness.next_generation(loaded.position.generation));
+        Self::start(env, Rc::new(witness), loaded).await?.pulse().await
+    }
+
+    async fn start(env: &E, witness: Rc<Witness<E>>, loaded: Loaded<E>) -> Result<Rc<Self>, MediaError> {
+        assert_eq!(env.core(), CoreId(0), "the first xstream has the table");
+        let Loaded { mut table, position, areas, found, gone_back, .. } = loaded;
         let used = table.files.values().fold(0, |all, entry| all | entry.extents.drives());
         table.drives.retain(|drive, member| !member.is_replaced || used >> drive & 1 == 1);
+        witness
+            .floors
+            .borrow_mut()
+            .retain(|drive, _| table.drives.values().any(|member| member.label.drive == *drive));
         let areas = table
             .drives
             .iter()
@@ -75,7 +96,9 @@ impl<E: Env> Manager<E> {
             .collect();
         let (spaces, ports) = (table.free_space().map_err(flawed)?, Ports::of(env, &DriveSet::new()));
         let manager = Rc::new(Self {
-            journal: RefCell::new(Some(Journal::new(ports.clone(), witness, position, areas))),
+            journal: RefCell::new(Some(Journal::new(ports.clone(), witness.clone(), position, areas))),
+            witness,
+            gone_back,
             ports,
             spaces: RefCell::new(spaces),
             last_file: Cell::new(table.files.keys().next_back().copied().unwrap_or(0)),
@@ -98,6 +121,7 @@ impl<E: Env> Manager<E> {
         manager.note_generation().await?;
         manager.reclaim();
         env.scheduler().spawn(Class::Background, "reclaim clusters", manager.clone().keep_reclaiming());
+        env.scheduler().spawn(Class::Service, "pulse", manager.clone().keep_pulsing());
         env.locals().insert(manager.clone());
         Ok(manager)
     }
@@ -149,6 +173,7 @@ impl<E: Env> Manager<E> {
     /// Changes the table in memory. Returns the files that are gone.
     pub(crate) fn record(&self, record: Record) -> Vec<(u64, Entry)> {
         assert!(!self.is_frozen.get(), "a snapshot shows one state of the table");
+        self.set().note_change();
         record.encode(&mut self.pending.borrow_mut());
         self.changes.update(|changes| changes + 1);
         self.table.borrow_mut().apply(record).expect("the manager makes sound records")
@@ -188,9 +213,22 @@ impl<E: Env> Manager<E> {
         if self.durable.get() >= wanted {
             return Ok(());
         }
+        self.commit(Durability::Volatile).await
+    }
+
+    /// Moves the drives in use to a new position, and notes it in the witness. Other commits do not wait for the engine's folder.
+    pub(crate) async fn pulse(&self) -> Result<(), MediaError> {
+        let turn = self.committing.acquire().await;
+        self.commit(Durability::Durable).await?;
+        drop(turn);
+        self.witness.write().await
+    }
+
+    /// For the one who holds `committing`.
+    async fn commit(&self, mark: Durability) -> Result<(), MediaError> {
         let (mut journal, taken) =
             (self.journal.take().expect("a commit runs to its end"), self.changes.get());
-        let committed = journal.commit(self.pending.take(), async || self.snapshot().await).await;
+        let committed = journal.commit(self.pending.take(), mark, async || self.snapshot().await).await;
         self.journal.replace(Some(journal));
         committed.map(|()| self.durable.set(taken))
     }

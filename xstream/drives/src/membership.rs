@@ -15,6 +15,9 @@ use crate::{
 /// How often each drive has to show its label. So an idle drive is missed, too.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
+const GONE_BACK: &str =
+    "it has gone back to an older state; attach the newer one, or reuse it with dmg storage replace --force";
+
 /// How a drive is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
@@ -22,7 +25,7 @@ pub enum State {
     Normal,
     /// It was not found when the engine started.
     Missing,
-    /// It has failed since, for this reason.
+    /// It has failed since, or has gone back, for this reason.
     Faulty(String),
 }
 
@@ -59,7 +62,9 @@ impl<E: Env> Manager<E> {
                 None => {
                     self.set().insert(number, member.label.clone(), member.path.clone(), None);
                     if !member.is_replaced {
-                        self.set().fail(number, "it was not found".to_owned());
+                        let is_old = self.gone_back.contains(&member.label.drive);
+                        self.set()
+                            .fail(number, if is_old { GONE_BACK } else { "it was not found" }.to_owned());
                     }
                 }
             }
@@ -124,11 +129,12 @@ impl<E: Env> Manager<E> {
         self.reclaim();
         let report = |(number, member): (&u8, &Member)| {
             let drive = self.set().drive(*number);
-            let state = match (drive.was_found, drive.fault.get()) {
-                (false, _) => State::Missing,
-                (_, Some(reason)) => State::Faulty(reason.clone()),
-                _ => State::Normal,
-            };
+            let state =
+                match (drive.was_found || self.gone_back.contains(&member.label.drive), drive.fault.get()) {
+                    (false, _) => State::Missing,
+                    (_, Some(reason)) => State::Faulty(reason.clone()),
+                    _ => State::Normal,
+                };
             let traffic = counted
                 .iter()
                 .flatten()

@@ -106,6 +106,7 @@ impl<E: Env> Ports<E> {
         env.locals().get().unwrap_or_else(|| {
             let ports = (0..DRIVES_MAX).map(|_| Port::default()).collect();
             let ports = Rc::new(Self { env: env.clone(), set: set.clone(), ports });
+            set.enter();
             env.locals().insert(ports.clone());
             env.scheduler().spawn(Class::Service, "notice lost drives", ports.clone().notice_faults());
             ports

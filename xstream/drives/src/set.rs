@@ -1,8 +1,8 @@
-//! The drives of an engine, as all its xstreams see them. Transfers only read this.
+//! The drives of an engine, as all its xstreams see them. Transfers write to this once per pulse at most.
 
 use std::sync::{
     Arc, Mutex, MutexGuard, OnceLock, PoisonError,
-    atomic::{AtomicU64, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use daos_xstream::{Capacity, Env, MediaError};
@@ -16,6 +16,10 @@ pub struct DriveSet<E> {
     out: AtomicU64,
     /// See [`daos_xstream::Media::room`].
     room: AtomicU64,
+    /// Data or the table has changed since the last pulse.
+    has_changed: AtomicBool,
+    /// The xstreams that may still write.
+    users: AtomicU64,
 }
 
 pub(crate) struct Drive<E> {
@@ -45,6 +49,8 @@ impl<E: Env> DriveSet<E> {
             drives: std::array::from_fn(|_| OnceLock::new()),
             out: AtomicU64::new(0),
             room: AtomicU64::new(0),
+            has_changed: AtomicBool::new(false),
+            users: AtomicU64::new(0),
         })
     }
 
@@ -78,6 +84,29 @@ impl<E: Env> DriveSet<E> {
 
     pub(crate) fn set_room(&self, bytes: u64) {
         self.room.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn note_change(&self) {
+        // Reading leaves the cache line shared among the cores.
+        if !self.has_changed.load(Ordering::Relaxed) {
+            self.has_changed.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn take_change(&self) -> bool {
+        self.has_changed.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn enter(&self) {
+        self.users.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn leave(&self) {
+        assert!(self.users.fetch_sub(1, Ordering::Release) > 0, "each xstream leaves once");
+    }
+
+    pub(crate) fn is_used(&self) -> bool {
+        self.users.load(Ordering::Acquire) > 0
     }
 
     pub(crate) fn out(&self) -> u64 {

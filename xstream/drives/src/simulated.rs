@@ -48,6 +48,14 @@ impl SimDrive {
         drive
     }
 
+    /// A clone of the drive, as `dd` would make it now.
+    pub fn image(&self) -> Arc<Self> {
+        Arc::new(Self(Mutex::new(DriveState {
+            blocks: self.state().blocks.clone(),
+            ..DriveState::default()
+        })))
+    }
+
     /// For tests to change.
     pub fn state(&self) -> MutexGuard<'_, DriveState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)

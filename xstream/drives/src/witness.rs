@@ -6,10 +6,17 @@
 //!
 //! * A generation is reserved here before any drive has it. So two tables of one generation have one history.
 //! * It is confirmed here before a change in it is acknowledged.
+//! * One of its two copies is sound while the other is written.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    rc::Rc,
+};
 
 use daos_xstream::{
     BLOCK_BYTES, Clock, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, open_alone,
-    timeout,
+    sync::Semaphore, timeout,
 };
 use uuid::Uuid;
 
@@ -22,13 +29,21 @@ use crate::{
 /// Name of the witness.
 pub const WITNESS: &str = "drives.witness";
 
+/// A position that each drive has had durably. A device that is behind it has gone back.
+pub type Floors = BTreeMap<Uuid, Position>;
+
 pub struct Witness<E: Env> {
     file: <E::Media as Media>::File,
     env: E,
     engine: Uuid,
-    reserved: u64,
+    reserved: Cell<u64>,
     /// 0: the witness is new.
-    confirmed: u64,
+    confirmed: Cell<u64>,
+    /// Stored with the next write.
+    pub floors: RefCell<Floors>,
+    /// The copy that is written first: the other one is sound.
+    weaker: Cell<u64>,
+    writing: Rc<Semaphore>,
 }
 
 impl<E: Env> Witness<E> {
@@ -46,33 +61,60 @@ impl<E: Env> Witness<E> {
         };
         let (bytes, read) = file.read(0, IoBuffer::for_overwrite(2 * BLOCK_BYTES)).await;
         read?;
-        let copies = bytes.as_slice().chunks(BLOCK_BYTES).filter_map(|copy| frame::decode(engine, copy));
-        let newest = copies.map(|(position, _)| position).max().unwrap_or_default();
-        Ok(Self { file, env: env.clone(), engine, reserved: newest.generation, confirmed: newest.sequence })
+        let copy = |offset: u64| {
+            let (state, payload) =
+                frame::decode(engine, &bytes.as_slice()[offset as usize..][..BLOCK_BYTES])?;
+            // Release 0.2.0 writes no payload.
+            Some((state, postcard::from_bytes::<Floors>(payload).unwrap_or_default(), offset))
+        };
+        let (newest, floors, offset) = copy(0).max(copy(BLOCK)).unwrap_or_default();
+        Ok(Self {
+            file,
+            env: env.clone(),
+            engine,
+            reserved: Cell::new(newest.generation),
+            confirmed: Cell::new(newest.sequence),
+            floors: RefCell::new(floors),
+            weaker: Cell::new(BLOCK - offset),
+            writing: Semaphore::new(1),
+        })
     }
 
     pub fn confirmed(&self) -> u64 {
-        self.confirmed
+        self.confirmed.get()
     }
 
     /// A generation after `last` that was never used.
-    pub async fn reserve(&mut self, last: u64) -> Result<u64, MediaError> {
-        self.reserved = self.reserved.max(last).saturating_add(1);
-        self.write().await.map(|()| self.reserved)
+    pub fn next_generation(&self, last: u64) -> u64 {
+        self.reserved.get().max(last).saturating_add(1)
+    }
+
+    /// Takes the [next generation](Self::next_generation).
+    pub async fn reserve(&self, last: u64) -> Result<u64, MediaError> {
+        self.reserved.set(self.next_generation(last));
+        self.write_in_time().await.map(|()| self.reserved.get())
     }
 
     /// All drives in use have the reserved generation.
-    pub async fn confirm(&mut self) -> Result<(), MediaError> {
-        self.confirmed = self.reserved;
-        self.write().await
+    pub async fn confirm(&self) -> Result<(), MediaError> {
+        self.confirmed.set(self.reserved.get());
+        self.write_in_time().await
     }
 
-    async fn write(&self) -> Result<(), MediaError> {
-        let state = Position { generation: self.reserved, sequence: self.confirmed };
-        for offset in [0, BLOCK] {
-            let write = self.file.write(offset, frame::encode(self.engine, state, &[]), Durability::Durable);
-            let written = timeout(self.env.clock(), self.env.clock().now() + ANSWER_MAX, write).await;
-            written.map_err(|_| MediaError::Failed(format!("{WITNESS}: the write does not end")))?.1?;
+    async fn write_in_time(&self) -> Result<(), MediaError> {
+        let written = timeout(self.env.clock(), self.env.clock().now() + ANSWER_MAX, self.write()).await;
+        written.map_err(|_| MediaError::Failed(format!("{WITNESS}: the write does not end")))?
+    }
+
+    pub async fn write(&self) -> Result<(), MediaError> {
+        let _turn = self.writing.acquire().await;
+        let state = Position { generation: self.reserved.get(), sequence: self.confirmed.get() };
+        let floors = postcard::to_io(&*self.floors.borrow(), Vec::new()).expect("floors are plain data");
+        assert_eq!(frame::bytes_for(floors.len()), BLOCK, "only the drives of the table have floors");
+        for _ in 0..2 {
+            let copy = frame::encode(self.engine, state, &floors);
+            self.file.write(self.weaker.get(), copy, Durability::Durable).await.1?;
+            self.weaker.update(|offset| BLOCK - offset);
         }
         Ok(())
     }

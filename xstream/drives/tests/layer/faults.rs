@@ -9,7 +9,7 @@ use super::*;
 const PATHS: [&str; 2] = ["vpools/p/0/heap", "vpools/p/1/heap"];
 
 /// Two drives. The file on drive N is the Nth of those returned, and holds sevens.
-fn two_files() -> (Engine, [&'static str; 2]) {
+pub fn two_files() -> (Engine, [&'static str; 2]) {
     let engine = Engine::new(0, &[Roles::ALL; 2]);
     engine.store(PATHS[0], 1, 7).unwrap();
     let first = engine.used()[1] as usize;
@@ -19,7 +19,7 @@ fn two_files() -> (Engine, [&'static str; 2]) {
 }
 
 #[track_caller]
-fn assert_refused(outcome: Result<(), MediaError>, words: &str) {
+pub fn assert_refused(outcome: Result<(), MediaError>, words: &str) {
     assert!(outcome.as_ref().is_err_and(|error| error.to_string().contains(words)), "{outcome:?}");
 }
 

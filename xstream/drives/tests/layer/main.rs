@@ -3,6 +3,7 @@
 mod crashes;
 mod faults;
 mod format;
+mod images;
 mod space;
 
 use std::{future::Future, sync::Arc};
