@@ -22,7 +22,7 @@ def heal(cluster):
     cluster.wait_for_vpools("tank", "the pool is healthy", lambda vpool: vpool["state"] == "healthy")
 
 
-def go_back(cluster, folder, rank, end):
+def go_back(cluster, folder, rank, end, meanwhile=lambda: None):
     """The engine loses the folder "new"."""
     (folder / "tree").mkdir()
     cluster.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
@@ -32,6 +32,7 @@ def go_back(cluster, folder, rank, end):
     cluster.control("start", rank)
     heal(cluster)
     store(cluster, folder, "new")
+    meanwhile()
     cluster.control(end, rank)
     shutil.rmtree(cluster.folder / str(rank))
     (folder / "backup").rename(cluster.folder / str(rank))
@@ -57,7 +58,9 @@ def test_the_only_replica_is_not_served_until_its_loss_is_accepted(cluster, fold
     cluster.start(3)
     cluster.run("dmg", "pool", "create", "--size", "384MiB", "--ranks", 2, "--properties", "rd_fac:0", "tank")
     assert "no vpool that has gone back" in cluster.run("dmg", "pool", "accept-loss", "tank", check=False).stderr
-    go_back(cluster, folder, 2, "stop")
+    cluster.run("dmg", "pool", "create", "--size", "256MiB", "--ranks", 0, "vault")
+    mirror = ("daos", "container", "mirror", "tank", "home", "--to", f"{cluster.folder}:vault/home")
+    go_back(cluster, folder, 2, "stop", lambda: cluster.run(*mirror))
     wait_until("the check tells", lambda: "wrong   DATA WENT BACK" in cluster.run("dmg", "system", "check", check=False).stdout)
     assert cluster.run("dmg", "pool", "query", "tank").stdout.startswith("DATA WENT BACK")
     assert cluster.json("dmg", "pool", "accept-loss", "tank")["vpools"] == len(cluster.vpools("tank"))
@@ -65,4 +68,5 @@ def test_the_only_replica_is_not_served_until_its_loss_is_accepted(cluster, fold
     shutil.rmtree(folder / "tree/new")
     store(cluster, folder, "later")
     compare(cluster, folder)
+    assert "promote" in cluster.run(*mirror, check=False).stderr, "the copy has the lost files, and must keep them"
     assert "have lost writes" in cluster.run("dmg", "system", "check").stdout

@@ -105,7 +105,7 @@ impl Env for SimEnv {
     }
 
     fn has_defect(&self, defect: Defect) -> bool {
-        self.0.clock.world.planted.get() == Some(defect)
+        self.0.clock.world.planted.borrow().contains(&defect)
     }
 }
 

@@ -125,7 +125,7 @@ impl Simulation {
     /// Plants a bug: from now on code that asks is told so.
     pub fn plant(&self, bug: impl Into<Defect>) {
         let defect = bug.into();
-        self.world.planted.set(Some(defect));
+        self.world.planted.borrow_mut().push(defect);
         match defect {
             Defect::Listed(bug) => self.record(7, bug as u64),
             Defect::Named(name) => name.bytes().for_each(|byte| self.record(7, byte.into())),

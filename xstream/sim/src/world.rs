@@ -139,7 +139,7 @@ pub(crate) struct World {
     /// Nothing is lost at random any more.
     pub calm: Cell<bool>,
     /// A bug on purpose.
-    pub planted: Cell<Option<Defect>>,
+    pub planted: RefCell<Vec<Defect>>,
     pub schedule: Random,
     pub weather: Random,
     pub decay: Random,
@@ -165,7 +165,7 @@ impl World {
             steps: Cell::new(0),
             messages: Cell::default(),
             calm: Cell::new(false),
-            planted: Cell::new(None),
+            planted: RefCell::default(),
             schedule: Random::new(seed, 1),
             weather: Random::new(seed, 2),
             decay: Random::new(seed, 3),

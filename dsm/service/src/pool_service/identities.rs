@@ -57,7 +57,6 @@ impl<E: Env> PoolService<E> {
 
     /// Gives all snapshots of a pool new identities, so that no stream goes on from one of them, and no copy in the pool takes one.
     /// To be called before a pool serves data that has gone back. The pool's store settles it.
-    #[expect(dead_code, reason = "for the command that accepts a loss")]
     pub fn renew_snapshot_identities(&self, pool: &PoolState<E>) -> Result<(), Refusal> {
         self.apply(pool, &Command::Past(self.env.rng().next_u64())).map(drop)
     }

@@ -142,6 +142,7 @@ impl<E: Env> Steering<E> {
                 let mut floors: Vec<_> =
                     ordinals.iter().map(|ordinal| (*ordinal, pool.floor(*ordinal))).collect();
                 floors.iter_mut().for_each(|(_, floor)| floor.lower());
+                self.service.renew_snapshot_identities(&pool)?;
                 self.store_floors(&pool, floors)?;
                 self.shares_behind.borrow_mut().remove(&(pool.uuid, rank));
                 count += ordinals.len() as u32;
@@ -195,11 +196,13 @@ impl<E: Env> Steering<E> {
             }
             (None, None) if floor.forks().next().is_some() => {
                 floor.give_up_forks();
+                self.service.renew_snapshot_identities(pool)?;
                 return self.store_floors(pool, vec![(vpool.ordinal, floor)]).map(|()| true);
             }
             (None, _) => None,
         };
         let Some(engine) = chosen else { return Ok(false) };
+        self.service.renew_snapshot_identities(pool)?;
         self.progress(vpool).has_closed_cleanly = false;
         self.change_rows(pool, vec![(vpool.ordinal, Event::Choose(engine))]).map(|()| true)
     }
