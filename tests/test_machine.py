@@ -202,6 +202,7 @@ def test_one_command_formats_stops_or_clears_all_engines(machine):
     assert not list(machine.folder.glob("lib/*/superblock.json"))
 
 
+@pytest.mark.slow
 def test_from_blank_drives_to_an_engine_on_each_numa_node(machine):
     drives = [machine.drive(0), machine.drive(1)]
     answer = machine.json("dmg", "system", "init")

@@ -6,6 +6,7 @@ import re
 import signal
 from pathlib import Path
 
+import pytest
 from cluster import Engine, wait_until
 
 FILES, FILE_BYTES = 6000, 3901
@@ -27,6 +28,7 @@ def make_tree(tree: Path) -> dict[str, bytes]:
     return files
 
 
+@pytest.mark.slow
 def test_files_beyond_the_budget_survive_a_kill_and_a_damaged_page_costs_one(folder: Path) -> None:
     files = make_tree(folder / "tree")
     engine = start(folder)

@@ -69,6 +69,7 @@ def test_a_full_pool_grows_under_its_mount(folder: Path) -> None:
         print(engine.logs())
 
 
+@pytest.mark.slow
 def test_dmg_the_metrics_and_the_page_show_the_cache(folder: Path, daos: Any) -> None:
     engine = Engine(folder / "engine", "--targets", "2", "--size", "1GiB", "--memory", "8MiB")
     values = {str(number): os.urandom(3000) for number in range(5000)}

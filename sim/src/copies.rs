@@ -195,7 +195,7 @@ impl Cluster {
         let shared = self.shared.clone();
         self.sim.block_on(&self.admin, |env| async move {
             let story = match shared.service(&env).notices().await {
-                Ok(notices) if notices.is_empty() => return,
+                Ok(notices) if notices.iter().all(|notice| notice.kind == "Unread") => return,
                 other => format!("a false alarm: {other:?}"),
             };
             shared.model.borrow_mut().violate(Rule::Copies, story);

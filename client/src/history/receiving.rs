@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use daos_dsm::rpc::{
     Malformed,
     control::{self, ContainerProperties, LABEL_BYTES_MAX, Label, PropertiesSet},
-    history::SnapshotIdentity,
+    history::{SnapshotIdentity, split_appendix, with_appendix},
 };
 use daos_dsp::history::is_of_clients;
 use daos_dsr::client::ChangesCursor;
@@ -68,13 +68,17 @@ impl Kept {
     fn encode(&self) -> Vec<u8> {
         match self.identities == Identities::default() {
             true => control::encode(self),
-            false => control::encode(&(self, self.identities)),
+            false => with_appendix(&control::encode(self), &control::encode(&self.identities)),
         }
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let longer = |_| control::decode(bytes).map(|(kept, identities)| Self { identities, ..kept });
-        control::decode(bytes).or_else(longer)
+        match split_appendix(bytes) {
+            (kept, []) => control::decode(kept),
+            (kept, identities) => {
+                Ok(Self { identities: control::decode(identities)?, ..control::decode(kept)? })
+            }
+        }
     }
 }
 
@@ -292,7 +296,10 @@ impl<E: Env> Claim<E> {
     }
 
     pub(super) async fn store(&mut self) -> Result<(), DaosError> {
-        self.state.kept = self.kept.encode();
+        // A system of feature level 1 would give the appendix to clients that refuse it.
+        let own = self.container.handle().snapshot_identity(self.state.shown, false).await?;
+        self.state.kept =
+            if own == SnapshotIdentity::Unknown { control::encode(&self.kept) } else { self.kept.encode() };
         Ok(self.container.handle().copy_set(Some(self.state.clone())).await?)
     }
 

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::table::{Event, Replica, Row, State};
 
 /// How long a vpool waits for a replica that may be newer than those that have answered.
-const PATIENCE: Duration = Duration::from_secs(15);
+pub const PATIENCE: Duration = Duration::from_secs(15);
 /// How long it waits for the answers of running engines, if one replica is known to have everything.
 const COURTESY: Duration = Duration::from_secs(1);
 const ATTEMPTS_MAX: usize = 16;
@@ -73,9 +73,14 @@ fn is_before(mark: Mark, had: Mark, slack: u64) -> bool {
     (1..had.term).contains(&mark.term) || mark.frame + slack < had.frame
 }
 
-/// Whether `mark` continues the same log as `base`, by so many frames at least.
-fn is_beyond(mark: Mark, base: Mark, frames: u64) -> bool {
-    mark.term >= base.term.max(1) && mark.generation == base.generation && mark.frame >= base.frame + frames
+/// How many frames `mark` has beyond `base`, of the same opening of the store.
+fn lead(mark: Mark, base: Mark) -> u64 {
+    match mark.generation.checked_sub(base.generation) {
+        _ if mark.term < base.term.max(1) || base.generation == 0 => 0,
+        Some(0) => mark.frame.saturating_sub(base.frame),
+        Some(1) => mark.earlier_frame.saturating_sub(base.frame),
+        _ => 0,
+    }
 }
 
 impl Floor {
@@ -116,14 +121,16 @@ impl Floor {
 
     /// Takes the mark of a replica that was inspected.
     pub fn hear(&mut self, row: &Row, engine: u32, mark: Mark) {
-        if row.primary().is_none() && is_beyond(mark, self.mark, 1) {
-            (self.mark.frame, self.is_final) = (mark.frame, false);
+        if row.primary().is_none()
+            && let frames @ 1.. = lead(mark, self.mark)
+        {
+            (self.mark.frame, self.is_final) = (self.mark.frame + frames, false);
         }
         if let Some(absent) = self.absent.get_mut(&engine)
             && let Some((term, base)) = absent.unheard
         {
             // A later term than one without it can only be of a time that the metadata has forgotten.
-            absent.is_forked |= is_beyond(mark, base, 2) || mark.term >= term;
+            absent.is_forked |= lead(mark, base) >= 2 || mark.term >= term;
         }
     }
 
@@ -216,5 +223,34 @@ impl Floor {
             }
             state => state.is_some_and(State::awaits_resync),
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mark(term: u64, generation: u64, frame: u64) -> Mark {
+        Mark { term, generation, frame, ..Mark::default() }
+    }
+
+    #[test]
+    fn the_discards_of_a_term_that_never_served_do_not_make_an_old_replica_new() {
+        let mut floor =
+            Floor { mark: mark(1, 5, 80), attempts: vec![(7, Some(mark(1, 5, 90)))], ..Floor::default() };
+        let old = floor.served_part(mark(7, 6, 110));
+        assert!(!floor.is_above(old));
+        floor.hear(&Row::default(), 2, floor.served_part(mark(1, 5, 100)));
+        assert!(floor.is_above(old));
+    }
+
+    #[test]
+    fn a_replica_that_has_opened_once_more_is_forked_by_its_earlier_frames_only() {
+        for (earlier_frame, forks) in [(91, 0), (92, 1)] {
+            let absent = Absent { unheard: Some((9, mark(1, 5, 90))), ..Absent::default() };
+            let mut floor = Floor { mark: mark(9, 6, 95), absent: [(2, absent)].into(), ..Floor::default() };
+            floor.hear(&Row::default(), 2, Mark { earlier_frame, ..mark(7, 6, 120) });
+            assert_eq!(floor.forks().count(), forks);
+        }
     }
 }

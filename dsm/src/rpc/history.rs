@@ -110,6 +110,23 @@ pub struct CopyState {
     pub kept: Vec<u8>,
 }
 
+/// Ends a [`CopyState::kept`] that has an appendix. The byte before it is the length of that.
+const APPENDIX: &[u8] = b"\xffappendix\xff";
+
+/// A [`CopyState::kept`] with up to 255 further bytes. Clients of feature level 1 would refuse those, and do not get them.
+pub fn with_appendix(kept: &[u8], appendix: &[u8]) -> Vec<u8> {
+    [kept, appendix, &[u8::try_from(appendix.len()).expect("an appendix is short")], APPENDIX].concat()
+}
+
+/// The two parts again. The second may be empty.
+pub fn split_appendix(kept: &[u8]) -> (&[u8], &[u8]) {
+    let split = || {
+        let (length, both) = kept.strip_suffix(APPENDIX)?.split_last()?;
+        both.split_at_checked(both.len().checked_sub(usize::from(*length))?)
+    };
+    split().unwrap_or((kept, &[]))
+}
+
 /// CONTAINER / COPY_SET, with a claimed handle in the header. The reply is empty.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopySet {

@@ -18,6 +18,8 @@ pub struct Mark {
     pub frame: u64,
     /// Where that frame goes in the log's file.
     pub log_offset: u64,
+    /// The number of the next frame before the last opening; 0 if the log does not show it.
+    pub earlier_frame: u64,
     /// Batches and super-blocks that checkpoints have written.
     pub checkpoint_steps: u64,
     /// Frames before the end of the log are damaged or missing.

@@ -189,6 +189,8 @@ pub mod container {
     pub const FORGET_NOTES: u8 = 34;
     /// The random number that tells a snapshot from one of the same epoch in another past.
     pub const SNAPSHOT_IDENTITY: u8 = 35;
+    /// As [`COPY_GET`], with the appendix of what the receiver keeps.
+    pub const COPY_GET_WHOLE: u8 = 36;
 }
 
 /// Procedures of [`module::OBJECT`].

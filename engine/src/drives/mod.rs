@@ -54,9 +54,11 @@ pub fn find(config: &Config, engine: Uuid) -> Result<Vec<Found>, StorageError> {
             media.extend(medium);
         }
     };
+    let mut listed = Vec::new();
     for drive in &config.drives {
         let why = match medium::label(config, drive) {
             Ok(Ok(label)) if label.engine == engine => {
+                listed.push(label.drive);
                 take(drive, label);
                 continue;
             }
@@ -69,14 +71,39 @@ pub fn find(config: &Config, engine: Uuid) -> Result<Vec<Found>, StorageError> {
     }
     // The kernel may name devices differently after each boot, and give a drive's name to its clone.
     let has_devices = config.drives.iter().any(|drive| drive.class == DriveClass::Kdev);
-    for drive in if has_devices { unlisted_devices(config) } else { Vec::new() } {
-        if let Ok(Ok(label)) = medium::label(config, &drive)
-            && label.engine == engine
-        {
+    let lacks_one = listed.len() < config.drives.len();
+    let patience = if lacks_one { START_PATIENCE } else { FORMAT_PATIENCE };
+    for (drive, label) in if has_devices { unlisted_labels(config, patience) } else { Vec::new() } {
+        // A drive that was taken off the list stays out.
+        if label.engine == engine && (lacks_one || listed.contains(&label.drive)) {
             take(&drive, label);
         }
     }
     Ok(found)
+}
+
+/// The other devices that have a label. One that hangs is passed over: it may have nothing to do with this engine.
+#[allow(clippy::disallowed_methods, reason = "these threads touch no service")]
+fn unlisted_labels(config: &Config, patience: Duration) -> Vec<(DriveConfig, Label)> {
+    let ((sender, answers), mut silent) = (std::sync::mpsc::channel(), unlisted_devices(config));
+    for drive in silent.clone() {
+        let (sender, config) = (sender.clone(), config.clone());
+        std::thread::spawn(move || {
+            let label = medium::label(&config, &drive).ok().and_then(Result::ok);
+            let _ = sender.send((drive, label));
+        });
+    }
+    drop(sender);
+    let mut labelled = Vec::new();
+    while let Ok((drive, label)) = answers.recv_timeout(patience) {
+        silent.retain(|other| *other != drive);
+        labelled.extend(label.map(|label| (drive, label)));
+    }
+    for drive in silent {
+        tracing::warn!("{} does not answer, and is taken for no drive of this engine", drive.path.display());
+    }
+    labelled.sort_by(|(one, _), (other, _)| one.path.cmp(&other.path));
+    labelled
 }
 
 fn unlisted_devices(config: &Config) -> Vec<DriveConfig> {

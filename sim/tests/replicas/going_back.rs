@@ -185,6 +185,8 @@ fn below_the_floor_a_vpool_waits_for_its_newer_replica() {
         system.await_fault("bring back engine 2");
         system.run(Duration::from_secs(20));
         assert!(system.primaries().iter().all(Option::is_none));
+        let refusal = system.order_stop(&[0], false).expect_err("the metadata needs it");
+        assert_eq!(refusal.status(), Status::IN_USE, "the leader must not wait for a primary: {refusal}");
         system.start_again(2);
         system.heal();
         assert!(system.has_round("new") && system.fault_texts().is_empty());

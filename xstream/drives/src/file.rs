@@ -133,7 +133,9 @@ impl<E: Env> DriveFile<E> {
         };
         if let [Piece { place: Some((drive, at)), .. }] = route.pieces[..] {
             let moved = self.ports.write(drive, at, buffer, durability).await;
-            self.ports.set.note_change();
+            if moved.1.is_ok() {
+                self.ports.set.note_change();
+            }
             return moved;
         }
         let write = |piece: &Piece| {
@@ -142,8 +144,7 @@ impl<E: Env> DriveFile<E> {
         };
         let written =
             join_all(route.pieces.iter().map(write)).await.into_iter().try_for_each(|(_, written)| written);
-        self.ports.set.note_change();
-        (buffer, written)
+        (buffer, written.inspect(|()| self.ports.set.note_change()))
     }
 
     async fn route_without_holes(&self, offset: u64, length: u64) -> Result<Route, MediaError> {

@@ -10,7 +10,10 @@ use std::rc::Rc;
 
 use daos_dsm::{
     access::Capabilities,
-    rpc::history::{CopySet, CopyState, KEPT_BYTES_MAX},
+    rpc::{
+        container::COPY_GET,
+        history::{CopySet, CopyState, KEPT_BYTES_MAX, split_appendix},
+    },
 };
 use daos_types::Epoch;
 use daos_xstream::{Env, rpc::Status};
@@ -139,7 +142,10 @@ impl<E: Env> PoolService<E> {
 
     pub(super) async fn copy_get(&self, ask: &Ask<E>) -> Result<Option<CopyState>, Refusal> {
         let (pool, container) = self.open_container(ask, Capabilities::NONE)?;
-        let state = pool.tables.borrow().copies.get(&container).cloned();
+        let mut state = pool.tables.borrow().copies.get(&container).cloned();
+        if let Some(state) = state.as_mut().filter(|_| ask.procedure == COPY_GET) {
+            state.kept.truncate(split_appendix(&state.kept).0.len());
+        }
         pool.rdb.settled().await?;
         Ok(state)
     }

@@ -30,7 +30,7 @@ use uuid::Uuid;
 use super::{register::Register, roster::Roster, several::Links};
 use crate::{
     engines::over_network,
-    pool_service::PoolService,
+    pool_service::{PoolService, Route},
     refusal::Refusal,
     table::{Row, State},
 };
@@ -200,12 +200,15 @@ impl<E: Env> Cells<E> {
             for (ordinal, row) in (0..).zip(&pool.tables.borrow().rows).filter(|(_, row)| !row.is_lost()) {
                 let vpool = VpoolName { pool: pool.uuid, ordinal };
                 let primary = row.primary().filter(|primary| self.roster.life_of(primary.engine).is_some());
+                let is_held = || {
+                    pool.routes.of(pool.tables.borrow().map.targets()[ordinal as usize].id) == Route::Unserved
+                };
                 match primary {
                     Some(primary) => {
                         let there = census.primaries.entry(primary.engine).or_default();
                         *there = there.and(Primaries::one(vpool, primary.number));
                     }
-                    None if self.roster.available(row).is_empty() => is_unavailable = true,
+                    None if self.roster.available(row).is_empty() || is_held() => is_unavailable = true,
                     None => census.is_changing = true,
                 }
             }

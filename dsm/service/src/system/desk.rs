@@ -185,6 +185,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (container::COPY_SET, "copy_set"),
                 (container::FORGET_NOTES, "forget_notes"),
                 (container::SNAPSHOT_IDENTITY, "snapshot_identity"),
+                (container::COPY_GET_WHOLE, "copy_get_whole"),
             ],
         }
     }

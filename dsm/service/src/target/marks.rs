@@ -9,8 +9,8 @@ use super::{Target, identity};
 use crate::refusal::Refusal;
 
 pub(super) fn in_term(term: u64, mark: LogMark) -> Mark {
-    let LogMark { generation, frame, log_offset, checkpoint_steps, has_gaps } = mark;
-    Mark { term, generation, frame, log_offset, checkpoint_steps, has_gaps }
+    let LogMark { generation, frame, log_offset, earlier_frame, checkpoint_steps, has_gaps } = mark;
+    Mark { term, generation, frame, log_offset, earlier_frame, checkpoint_steps, has_gaps }
 }
 
 /// The mark of the store in `directory`, without its term.

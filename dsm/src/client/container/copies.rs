@@ -62,7 +62,12 @@ impl<E: Env> ContainerHandle<E> {
             return Ok(None);
         }
         let asked = self.caller().env().clock().now();
-        let state: Option<CopyState> = self.call(container::COPY_GET, &()).await?;
+        let state: Option<CopyState> = match self.call(container::COPY_GET_WHOLE, &()).await {
+            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => {
+                self.call(container::COPY_GET, &()).await?
+            }
+            state => state?,
+        };
         self.0.view.update(|view| match (view, &state) {
             (View::Copy(known, _), Some(state)) => View::Copy(known.max(state.shown), asked + SHOWN_FOR),
             (View::Copy(_, Time(0)) | View::Present, _) => View::Present,

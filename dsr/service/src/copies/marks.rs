@@ -49,7 +49,11 @@ impl<E: Env> Inner<E> {
         let had =
             if is_of_this_term { self.in_sync_until.get() } else { self.marks().map(|[found, _]| found) };
         let Some(had) = had else { return true };
-        self.judge(session.mark().await, |there| !there.has_gaps && self.explain(doubts, there, had))
+        self.judge(session.mark().await, |there| {
+            !there.has_gaps
+                && self.explain(doubts, there, had)
+                && (is_of_this_term || there.frame <= had.frame + 1)
+        })
     }
 
     /// See [`Target::marks`](daos_dsm_service::Target::marks).

@@ -28,6 +28,8 @@ pub struct LogMark {
     pub frame: u64,
     /// Where that frame goes in the log's file.
     pub log_offset: u64,
+    /// The number of the next frame before the last opening; 0 if the log does not show it.
+    pub earlier_frame: u64,
     /// Batches and super-blocks that were written.
     pub checkpoint_steps: u64,
     /// Frames before the end of the log are damaged or missing.
@@ -54,6 +56,9 @@ pub(crate) async fn read<E: Env>(env: &E, directory: &str) -> Result<LogMark, St
             Ok(Some(header)) => {
                 mark.has_gaps |= position > end;
                 (mark.frame, end) = (header.sequence + 1, position + header.frame_bytes());
+                if header.generation < head.generation {
+                    mark.earlier_frame = mark.frame;
+                }
                 position = end;
                 unreadable.clear();
             }

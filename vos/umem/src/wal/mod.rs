@@ -194,7 +194,7 @@ impl<E: Env> Wal<E> {
             frame: self.next_frame.get(),
             log_offset: self.log.place(self.persisted.get()),
             checkpoint_steps: self.home.checkpoint_steps.get(),
-            has_gaps: false,
+            ..LogMark::default()
         };
         [self.found, now]
     }

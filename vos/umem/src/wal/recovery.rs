@@ -296,7 +296,7 @@ pub(crate) async fn open<E: Env>(
         frame: sequence,
         log_offset: log.place(position),
         checkpoint_steps: image.checkpoint_steps(),
-        has_gaps: false,
+        ..LogMark::default()
     };
     image.write_super_block().await?;
     let wal = Rc::new(Wal {

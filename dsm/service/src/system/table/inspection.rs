@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::{Progress, Steering, terms::row_of};
 use crate::{
-    floor::{Floor, Heard},
+    floor::{Floor, Heard, PATIENCE},
     pool_service::{Host, command::Command, state::PoolState},
     refusal::Refusal,
     table::{Event, Presence, Replica, Row, State},
@@ -34,6 +34,8 @@ const REVISION_MARGIN: u64 = 1 << 16;
 #[derive(Clone, Copy)]
 pub(super) struct Inspection {
     life: Uuid,
+    /// When this incarnation has answered first, and last.
+    since: Time,
     at: Time,
     heard: Heard,
     is_reported: bool,
@@ -53,7 +55,7 @@ impl<E: Env> Steering<E> {
         if running.clone().any(can_serve) && !self.service.env.has_defect(BELIEVED_ROW) {
             return Some(running.map(|replica| replica.engine).collect());
         }
-        let is_new = *floor == Floor::default() && complete.clone().all(|replica| replica.life.is_nil());
+        let is_new = *floor == Floor::default() && complete.clone().any(|replica| replica.life.is_nil());
         (is_new || running.count() == complete.clone().count() || !self.keeps_floors())
             .then(|| complete.map(|replica| replica.engine).collect())
     }
@@ -77,12 +79,22 @@ impl<E: Env> Steering<E> {
         })
     }
 
+    /// Whether a replica that may be newer than its primary cannot be read, and is tried again before it is overwritten.
+    fn is_spared(&self, progress: &Progress, floor: &Floor, replica: &Replica) -> bool {
+        let is_tried = |answer: &Inspection| answer.heard == Heard::Nothing && !answer.is_reported;
+        floor.wants_to_hear(replica.engine, false)
+            && progress.inspections.get(&replica.engine).is_some_and(is_tried)
+    }
+
     /// Those of them that have to be asked.
     pub(super) fn to_inspect(&self, progress: &Progress, row: &Row, floor: &Floor) -> Vec<Replica> {
         let is_due = |replica: &&Replica| match self.heard(progress, replica) {
             // A primary that opens may be resuming it.
             _ if row.primary() != row.serving() => false,
-            Heard::Nothing if row.primary().is_none() && self.roster.life_of(replica.engine).is_some() => {
+            Heard::Nothing
+                if (row.primary().is_none() || self.is_spared(progress, floor, replica))
+                    && self.roster.life_of(replica.engine).is_some() =>
+            {
                 self.service.env.clock().now().since(progress.inspections[&replica.engine].at)
                     > UNREADABLE_AGAIN
             }
@@ -95,7 +107,9 @@ impl<E: Env> Steering<E> {
     pub(super) fn held(&self, progress: &Progress, row: &Row, floor: &Floor) -> BTreeSet<u32> {
         let heard: Vec<_> =
             self.in_question(row, floor).map(|replica| (*replica, self.heard(progress, replica))).collect();
-        let pending = heard.iter().filter(|(_, heard)| *heard == Heard::Pending);
+        let pending = heard
+            .iter()
+            .filter(|(replica, heard)| *heard == Heard::Pending || self.is_spared(progress, floor, replica));
         let mut held: BTreeSet<u32> =
             pending.map(|(replica, _)| replica.engine).chain(floor.forks()).collect();
         // It may be dropped in this round, and is asked in the next.
@@ -156,12 +170,21 @@ impl<E: Env> Steering<E> {
             None => Heard::Nothing,
         };
         let (at, mut progress) = (self.service.env.clock().now(), self.progress(vpool));
-        progress.inspections.insert(engine, Inspection { life, at, heard, is_reported: false });
+        let (floor, earlier) = (pool.floor(vpool.ordinal), progress.inspections.get(&engine));
+        let since = earlier.filter(|earlier| earlier.life == life).map_or(at, |earlier| earlier.since);
+        let is_given_up = heard == Heard::Nothing && row.primary().is_some() && at.since(since) >= PATIENCE;
+        progress.inspections.insert(engine, Inspection { life, since, at, heard, is_reported: is_given_up });
+        if is_given_up {
+            let text = format!(
+                "replicas of pool {} on engine {engine} cannot be read, and are replaced without having been compared; check its drives",
+                pool.name()
+            );
+            self.roster.notify(engine, "Unread", &text);
+        }
         if replica.state.is_complete() {
             progress.asking_since.get_or_insert(at);
         }
         // This answer may have raised the floor above earlier ones.
-        let floor = pool.floor(vpool.ordinal);
         for (engine, answer) in progress.inspections.iter_mut().filter(|(_, answer)| !answer.is_reported) {
             if row
                 .on(*engine)
@@ -209,6 +232,12 @@ impl<E: Env> Steering<E> {
         let (mut progress, mut mark) = (self.progress(vpool), None);
         match *event {
             Event::Appoint { engine, .. } => {
+                progress.present = rows
+                    .0
+                    .replicas
+                    .iter()
+                    .filter_map(|replica| self.roster.life_of(replica.engine))
+                    .collect();
                 let mark_of = |replica: &Replica| self.heard(&progress, replica).mark();
                 let is_trusted = self.trusted(rows.0, floor).is_some();
                 mark = rows.0.on(engine).and_then(mark_of).filter(|_| !is_trusted);

@@ -56,6 +56,8 @@ mod upgrade;
 pub use inspection::{BELIEVED_ROW, OVERWRITTEN_FORK};
 pub(super) use space::reserved_by;
 
+/// Their rows and floors fit into one change of the metadata.
+const EVENTS_AT_ONCE: usize = 512;
 /// How long the failures of a replica count.
 const SETBACKS_COUNT: Duration = Duration::from_secs(600);
 
@@ -82,6 +84,8 @@ struct Progress {
     asking_since: Option<Time>,
     /// The incarnations whose replicas were known to be as far as the primary's when it was appointed.
     alike: Vec<Uuid>,
+    /// All incarnations that ran then.
+    present: Vec<Uuid>,
     /// The mark of a primary that has just opened.
     opened_at: Option<Mark>,
 }
@@ -230,6 +234,9 @@ impl<E: Env> Steering<E> {
     fn change_rows(&self, pool: &PoolState<E>, events: Vec<(u32, Event)>) -> Result<(), Refusal> {
         if !self.service.pools.borrow().contains_key(&pool.uuid) {
             return Err(Refusal::new(Status::NOT_FOUND, "the pool was destroyed"));
+        }
+        if events.len() > EVENTS_AT_ONCE {
+            return events.chunks(EVENTS_AT_ONCE).try_for_each(|some| self.change_rows(pool, some.to_vec()));
         }
         let (policy, mut changed) = (self.policy()?, BTreeMap::<u32, Row>::new());
         let mut floors = BTreeMap::new();

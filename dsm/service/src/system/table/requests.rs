@@ -145,7 +145,7 @@ impl<E: Env> Steering<E> {
             let tables = pool.tables.borrow();
             let is_left =
                 |replica: &Replica| replica.state != State::Leaving || self.roster.life_of(rank).is_some();
-            if tables.rows.iter().any(|row| row.on(rank).is_some_and(is_left)) {
+            if tables.rows.iter().any(|row| !row.is_lost() && row.on(rank).is_some_and(is_left)) {
                 return Drain::UnderWay;
             }
             let mut homeless = tables

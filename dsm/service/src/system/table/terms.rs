@@ -205,7 +205,13 @@ impl<E: Env> Steering<E> {
             .sessions
             .iter_mut()
             .for_each(|to| to.is_behind = !self.progress(vpool).alike.contains(&to.life));
-        let lives: Vec<_> = opening.sessions.iter().map(|session| (session.engine, session.life)).collect();
+        let mut lives: Vec<_> =
+            opening.sessions.iter().map(|session| (session.engine, session.life)).collect();
+        // A repeated order gets the first answer, which says nothing of an incarnation that has begun since.
+        lives.retain(|(engine, life)| {
+            self.progress(vpool).present.contains(life)
+                || row.on(*engine).is_some_and(|replica| replica.life == *life)
+        });
         pool.rdb.settled().await?;
         self.adopt(&self.service.reach, pool, vpool.ordinal, primary).await?;
         // The term belongs to one incarnation, and the order goes to whichever has joined by now.
