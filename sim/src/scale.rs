@@ -144,6 +144,14 @@ fn answer(order: &Order, heard: &Heard) -> Answer {
             Answer::Done
         }
         Order::Hosted { order: HostOrder::Pass(order), .. } => answer(order, heard),
+        Order::Hosted { order: HostOrder::Marked(order), vpool, term } => {
+            answer(&Order::Hosted { order: (**order).clone(), vpool: *vpool, term: *term }, heard)
+        }
+        // The leader asks all the time and at a fixed rate, whatever else happens.
+        Order::Mark { .. } => {
+            heard.heartbeats.update(|count| count + 2);
+            Answer::Done
+        }
         Order::Hosted { order: HostOrder::Open(opening), .. } => {
             Answer::Resumed(opening.sessions.iter().map(|session| session.engine).collect())
         }

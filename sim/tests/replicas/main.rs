@@ -738,6 +738,11 @@ fn lost_within_a_moment(seed: u64, bug: Option<Bug>, faults: impl Fn(&System, us
         system.plant_in_table(bug);
     }
     faults(&system, one, holder);
+    if !system.engines[one].is_alive() {
+        // The holder has restarted, so the metadata and then the vpools wait for the replica that may be newer.
+        system.run(Duration::from_secs(30));
+        assert!(told.longest.take() < Duration::from_secs(30));
+    }
     system.run(Duration::from_secs(12));
     lost_by(&system, &told)
 }

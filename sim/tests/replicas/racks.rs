@@ -32,7 +32,7 @@ fn a_rack_that_is_away_still_counts() {
         coded.after(10);
         coded.write(0..4 * MIB, MIB).expect("written");
         coded.lose_power(3);
-        coded.after(25).bytes
+        coded.after(50).bytes
     };
     assert_eq!([None, Some(Bug::ForgottenRack)].map(encoded), [0, 4 << 20]);
 }
