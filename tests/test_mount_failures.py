@@ -31,6 +31,8 @@ while True:
 def frozen(process):
     process.send_signal(signal.SIGSTOP)
     try:
+        # Its other threads answer on until one of them has taken the signal.
+        os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
         yield
     finally:
         process.send_signal(signal.SIGCONT)
