@@ -27,13 +27,13 @@ begin() { # COPIES CLASS
     COPIES=$1 SIZE=$((4 * gib)) cluster up $((data + parity))
     dmg pool create --size $((3 * gib))GiB tank >/dev/null
     daos container create tank home --type POSIX --file-oclass "$2" >/dev/null
-    await ".may_fail == $1"
+    await ".data_may_fail == $1"
 }
 put() { rate daos filesystem copy --src "$memory/file" --dst daos://tank/home/file; }
 get() { rate daos filesystem copy --src daos://tank/home/file --dst "$memory/back" && cmp "$memory/file" "$memory/back" && rm "$memory/back"; }
 cp "$memory/file" "$folder/file" && sync "$folder/file"
 lose_disk() {
-    await ".may_fail == $parity"
+    await ".data_may_fail == $parity"
     dmg pool rebuild stop tank >/dev/null
     cluster wipe 1
     cluster start 1

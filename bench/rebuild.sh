@@ -22,7 +22,7 @@ daos filesystem copy --src "$folder/file" --dst daos://tank/home/file >/dev/null
 
 now() { echo "${EPOCHREALTIME/./}"; }
 is_repaired() { dmg -j pool rebuild status tank | jq -e '.response | .states == { healthy: .engines[1].vpools }' >/dev/null; }
-heal() { until [ "$(dmg -j pool rebuild status tank | jq .response.may_fail)" = 1 ]; do sleep 0.2; done; }
+heal() { until [ "$(dmg -j pool rebuild status tank | jq .response.data_may_fail)" = 1 ]; do sleep 0.2; done; }
 took() { # COMMAND. Prints the microseconds.
     local begun=$(now)
     "$@" >/dev/null || exit

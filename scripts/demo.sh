@@ -22,7 +22,7 @@ daos container create tank home --type POSIX --properties rd_fac:1
 # Until every vpool is in two places: how far that is, in one line.
 heal() {
     local text done bar='##############################..............................'
-    until [ "$(dmg -j pool query tank | jq .response.copies.may_fail)" = 1 ]; do
+    until [ "$(dmg -j pool query tank | jq .response.copies.data_may_fail)" = 1 ]; do
         read -r done text < <(dmg -j pool query tank | jq -r '.response.copies.states | "\(30 * ((.healthy // 0) + (.moving // 0)) / add | floor) \(.healthy // 0) of \(add) vpools are healthy"')
         [ -t 2 ] && printf '\r\033[K[%s] %.45s' "${bar:30-done:30}" "$text" >&2
         sleep 0.3

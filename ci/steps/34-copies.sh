@@ -26,7 +26,7 @@ compare() {
     rm -r "$folder/back"
 }
 # Until every vpool is in two places.
-heal() { until [ "$(dmg -j pool query tank | jq .response.copies.may_fail)" = 1 ]; do sleep 0.2; done; }
+heal() { until [ "$(dmg -j pool query tank | jq .response.copies.data_may_fail)" = 1 ]; do sleep 0.2; done; }
 
 dmg pool extend tank
 near=$(daos object new tank home --type array --oclass AFF_RP_2G1 --rank 2)

@@ -63,7 +63,7 @@ async fn write(
 fn run(writers: u64, paced: bool) -> (Duration, Duration) {
     // Most draws are near the least.
     let slow = Config { flush_latency_ns: (20_000_000, 60_000_000), ..Config::default() };
-    let sim = Simulation::new(writers, slow);
+    let sim = Simulation::new(writers + 1, slow);
     let node = sim.add_node(1);
     let run = sim.block_on(&node, move |env| async move {
         let options = StoreOptions {

@@ -12,15 +12,19 @@ const AGE_MAX: Duration = Duration::from_millis(10);
 const IDLE_LOOK: Duration = Duration::from_millis(50);
 
 /// Adds an empty frame to a log that has become idle. Damage of the frame before is an error then, and is not taken for a torn write.
-pub(crate) async fn end_when_idle<E: Env>(wal: Rc<Wal<E>>) {
-    let (clock, mut ended) = (wal.env.clock(), wal.persisted.get());
+pub(crate) async fn end_when_idle<E: Env>(mut wal: Rc<Wal<E>>) {
+    let (env, weak, mut ended) = (wal.env.clone(), Rc::downgrade(&wal), wal.persisted.get());
     while wal.check().is_ok() {
         let seen = wal.persisted.get();
         if seen <= ended {
             wal.written.wait().await;
             continue;
         }
-        clock.sleep_until(clock.now() + IDLE_LOOK).await;
+        // A store that closes meanwhile lets go of its files at once: the next primary waits for them.
+        drop(wal);
+        env.clock().sleep_until(env.clock().now() + IDLE_LOOK).await;
+        let Some(alive) = weak.upgrade() else { return };
+        wal = alive;
         if wal.check().is_ok() {
             ended = wal.with_log(|log| log.end_at(seen)).unwrap_or(ended);
         }

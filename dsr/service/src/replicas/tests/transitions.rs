@@ -224,7 +224,7 @@ fn table(rows: &BTreeSet<Row>) -> String {
             writeln!(text, "      others: {state:?} -> {outcome}").unwrap();
         }
     }
-    assert_eq!(entries.len(), 13 * 12, "each event meets each of the eleven states, and no replica");
+    assert_eq!(entries.len(), 14 * 12, "each event meets each of the eleven states, and no replica");
     text
 }
 
