@@ -24,7 +24,7 @@ impl Role {
         match path.rsplit('/').next().and_then(|name| name.split('.').next()) {
             _ if is_column(path) => Self::Data,
             Some("log") => Self::Wal,
-            Some("blocks") => Self::Data,
+            Some("blocks" | "aside") => Self::Data,
             _ => Self::Meta,
         }
     }

@@ -46,9 +46,10 @@ impl SimEnv {
         life: &Rc<Life>,
         media: SimMedia,
         origin: u64,
+        wall_steps: Rc<Cell<i64>>,
     ) -> Self {
         Self(Rc::new(Parts {
-            clock: SimClock { world: world.clone(), core: core.clone(), origin },
+            clock: SimClock { world: world.clone(), core: core.clone(), origin, wall_steps },
             rng: SimRng(Random::new(world.seed, 1000 + core.id)),
             scheduler: SimSpawn { world: world.clone(), core: core.clone() },
             mailbox: SimMailbox { world: world.clone(), life: life.clone(), own: core.number },
@@ -114,6 +115,7 @@ pub struct SimClock {
     world: Rc<World>,
     core: Rc<Core>,
     origin: u64,
+    wall_steps: Rc<Cell<i64>>,
 }
 
 impl Clock for SimClock {
@@ -124,7 +126,7 @@ impl Clock for SimClock {
     fn wall(&self) -> WallTime {
         // The origin is as good as a throw of the dice.
         let error = self.origin % (self.world.config.wall_error.as_nanos() as u64 + 1);
-        WallTime(WALL_START + error + self.world.now.get())
+        WallTime((WALL_START + error + self.world.now.get()).saturating_add_signed(self.wall_steps.get()))
     }
 
     fn sleep_until(&self, deadline: Time) -> impl Future<Output = ()> + 'static {

@@ -44,6 +44,8 @@ pub(crate) struct NodeState {
     pub link: [Speed; 2],
     /// Messages to and from it that have arrived.
     pub messages: Cell<u64>,
+    /// The sum of all steps of its wall clock, in nanoseconds.
+    wall_steps: Rc<Cell<i64>>,
 }
 
 impl NodeState {
@@ -59,6 +61,7 @@ impl NodeState {
             transfers_to_damage: Cell::new(0),
             link: Default::default(),
             messages: Cell::new(0),
+            wall_steps: Rc::default(),
         }
     }
 
@@ -148,6 +151,11 @@ impl Node {
         life.iter().flat_map(|life| &life.cores).for_each(|core| core.busy_until.set(end));
     }
 
+    /// Sets its wall clock ahead, or back. That outlasts restarts.
+    pub fn step_wall_clock(&self, seconds: i64) {
+        self.state.wall_steps.update(|steps| steps + seconds * 1_000_000_000);
+    }
+
     /// Each poll of its cores takes so much longer, until the node is killed.
     pub fn slow_down(&self, extra: Duration) {
         let life = self.state.life.borrow();
@@ -187,7 +195,8 @@ impl Node {
         let origin = world.schedule.below(1 << 50);
         for core in &cores {
             let media = SimMedia::new(world, &state.disk, core);
-            *core.env.borrow_mut() = Some(SimEnv::new(world, core, &life, media, origin));
+            *core.env.borrow_mut() =
+                Some(SimEnv::new(world, core, &life, media, origin, state.wall_steps.clone()));
         }
         world.cores.borrow_mut().extend(cores.into_iter().map(|core| (core.id, core)));
         *state.life.borrow_mut() = Some(life);
