@@ -1,6 +1,7 @@
 """Folders of engines are put back from a backup."""
 
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cluster import wait_until
@@ -70,3 +71,35 @@ def test_the_only_replica_is_not_served_until_its_loss_is_accepted(cluster, fold
     compare(cluster, folder)
     assert "promote" in cluster.run(*mirror, check=False).stderr, "the copy has the lost files, and must keep them"
     assert "have lost writes" in cluster.run("dmg", "system", "check").stdout
+
+
+@pytest.mark.slow
+def test_the_older_state_of_a_copy_comes_back_when_its_primary_is_lost_in_a_resync(cluster, folder):
+    cluster.start(3, copies=1)
+    cluster.run("dmg", "pool", "create", "--size", "768MiB", "--ranks", 2, "--properties", "rd_fac:1,vpools_per_target:1", "tank")
+    cluster.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
+    (folder / "tree").mkdir()
+    store(cluster, folder, "old")
+    (copy,) = set(cluster.vpools("tank")[0]["replicas"]) - {2}
+    cluster.control("kill", copy)
+    (folder / "large").write_bytes(b"new bytes" * (24 << 20))
+    cluster.run("daos", "filesystem", "copy", folder / "large", "daos://tank/home/large")
+    assert "no lost vpool" in cluster.run("dmg", "pool", "revert", "tank", check=False).stderr
+
+    def undo_files():
+        return list(cluster.folder.glob(f"{copy}/vpools/*/0/aside.0"))
+
+    with ThreadPoolExecutor() as threads:
+        started = threads.submit(cluster.control, "start", copy)
+        wait_until("the resync overwrites the copy", undo_files)
+        cluster.control("wipe", 2)
+        started.result()
+    wait_until("engine 2 is given up", lambda: cluster.run("dmg", "system", "replace", 2, check=False).returncode == 0)
+    assert undo_files()
+    assert "dmg pool revert tank" in cluster.run("dmg", "pool", "query", "tank").stdout
+    assert cluster.json("dmg", "pool", "revert", "tank")["vpools"] == 1
+    compare(cluster, folder)
+    cluster.run("daos", "filesystem", "verify", "tank/home")
+    assert "read-only" in cluster.run("daos", "filesystem", "copy", folder / "large", "daos://tank/home/x", check=False).stderr
+    assert "wrong   DATA REVERTED" in cluster.run("dmg", "system", "check", check=False).stdout
+    cluster.run("dmg", "pool", "destroy", "--force", "tank")

@@ -246,6 +246,12 @@ impl<E: Env> Client<E> {
         Ok(self.service.pool_accept_loss(name(pool)?, keep).await?)
     }
 
+    /// Has the lost vpools of a pool go on from the older state of a copy, on the engine `keep` or the newest. Returns how many do.
+    /// The pool is read-only from then on.
+    pub async fn pool_revert(&self, pool: &str, keep: Option<u32>) -> Result<u32, DaosError> {
+        Ok(self.service.pool_revert(name(pool)?, keep).await?)
+    }
+
     /// The vpools of a pool and their replicas, by ordinal, for administrators.
     pub async fn pool_vpools(&self, pool: &str) -> Result<Vec<VpoolEntry>, DaosError> {
         Ok(self.service.pool_vpools(name(pool)?).await?)

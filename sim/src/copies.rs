@@ -195,7 +195,9 @@ impl Cluster {
         let shared = self.shared.clone();
         self.sim.block_on(&self.admin, |env| async move {
             let story = match shared.service(&env).notices().await {
-                Ok(notices) if notices.iter().all(|notice| notice.kind == "Unread") => return,
+                Ok(notices) if notices.iter().all(|notice| ["Unread", "NoUndo"].contains(&&*notice.kind)) => {
+                    return;
+                }
                 other => format!("a false alarm: {other:?}"),
             };
             shared.model.borrow_mut().violate(Rule::Copies, story);

@@ -133,6 +133,10 @@ impl Replicas for Watched {
         self.replicas.remove(vpool, number)
     }
 
+    fn revert(&self, vpool: VpoolName, number: u64) -> Work<Result<bool, Refusal>> {
+        self.replicas.revert(vpool, number)
+    }
+
     fn adopt(&self, id: TargetId, vpool: VpoolName) -> Work<Result<(), Refusal>> {
         self.replicas.adopt(id, vpool)
     }

@@ -21,6 +21,7 @@ use daos_types::Checksum;
 use daos_umem::{
     Heap, Sealed, Series, Store, Transaction,
     space::{Extent, Freed, Reservation as Room, SpaceMap},
+    splice,
 };
 use daos_xstream::{
     BLOCK_BYTES, CLUSTER_BYTES, Durability, Env, IoBuffer, MediaError, MediaFile, sync::Semaphore,
@@ -195,6 +196,26 @@ impl fmt::Debug for BlockRef {
     }
 }
 
+/// Reads block by block, with zeros for those that fail. Returns their offsets in `bytes`.
+async fn salvage(file: &impl MediaFile, place: u64, bytes: &mut [u8]) -> Vec<usize> {
+    /// A failing device may take seconds for each.
+    const FAILURES_MAX: usize = 4;
+    let mut unread = Vec::new();
+    for (block, offset) in bytes.chunks_mut(BLOCK as usize).zip((0..).step_by(BLOCK as usize)) {
+        if file.is_replicated()
+            && unread.len() < FAILURES_MAX
+            && let (found, Ok(())) =
+                file.read(place + offset as u64, IoBuffer::for_overwrite(block.len())).await
+        {
+            block.copy_from_slice(found.as_slice());
+        } else {
+            block.fill(0);
+            unread.push(offset);
+        }
+    }
+    unread
+}
+
 impl BlockRef {
     pub(crate) fn new(
         (pins, seen): (&Rc<Pins>, Sealed),
@@ -315,7 +336,13 @@ impl BlockRef {
         }
         if result.is_err() || damage.is_some() {
             let (chunks, is_read) = (self.clone(), result.is_ok());
-            let choose = move |own: &mut [u8], copy: &[u8]| chunks.choose(first, own, copy, is_read);
+            let unread = if is_read {
+                Vec::new()
+            } else {
+                Box::pin(salvage(&file, place, buffer.as_mut_slice())).await
+            };
+            let is_lost = [0, buffer.len() - BLOCK as usize].map(|block| unread.contains(&block));
+            let choose = move |own: &mut [u8], copy: &[u8]| chunks.choose(first, own, copy, &unread);
             let is_mended;
             (buffer, is_mended) = file.mend(place, buffer, Rc::new(choose)).await;
             if !is_mended {
@@ -326,7 +353,8 @@ impl BlockRef {
             tier.mendings.update(|mendings| mendings + 1);
             // A copy that was made since the damage came has it too. It lacks whole blocks if they could not be read.
             let whole: usize = self.chunks.iter().map(|&(length, _)| length as usize).sum();
-            let right = if is_read { first..first + whole } else { 0..buffer.len() };
+            let right =
+                (if is_lost[0] { 0 } else { first })..(if is_lost[1] { buffer.len() } else { first + whole });
             (buffer, _) = file.compare_copies(place, buffer, right).await;
         }
         Ok((start, buffer))
@@ -343,20 +371,21 @@ impl BlockRef {
         })
     }
 
-    /// Takes from a copy the chunks that are not right here, or everything if it could not be read. Returns whether all are right then.
-    fn choose(&self, first: usize, own: &mut [u8], copy: &[u8], is_read: bool) -> bool {
-        if !is_read {
-            own.copy_from_slice(copy);
-        }
-        let mut at = first;
+    /// Takes from a copy what is not right here. Returns whether all chunks are right then. `unread` has the offsets of blocks that could not be read.
+    fn choose(&self, first: usize, own: &mut [u8], copy: &[u8], unread: &[usize]) -> bool {
+        let (mut at, mut is_right) = (first, true);
         for &(length, checksum) in &self.chunks[..] {
-            let chunk = at..at + length as usize;
-            if crc32c::crc32c(&own[chunk.clone()]) != checksum.0 {
-                own[chunk.clone()].copy_from_slice(&copy[chunk]);
-            }
+            is_right &=
+                splice(own, copy, at..at + length as usize, |bytes| crc32c::crc32c(bytes) == checksum.0);
             at += length as usize;
         }
-        self.damaged_chunk(first, own).is_none()
+        // The first and the last block may hold bytes of others.
+        for others in [0..first, at..own.len()] {
+            if unread.contains(&(others.start / BLOCK as usize * BLOCK as usize)) {
+                own[others.clone()].copy_from_slice(&copy[others]);
+            }
+        }
+        is_right
     }
 
     /// Compares all chunks with their checksums, and with copies elsewhere. What is damaged, here or there, is mended.

@@ -63,8 +63,8 @@ pub use bookmarks::BOOKMARKS;
 pub use container::{ArrayKeys, Batch, Census, Container};
 pub use daos_umem::Pins as PinnedPages;
 pub use daos_umem::{
-    CacheUsage, FrameInfo, Inspection, LogMark, MediaInspection, MediaKind, Missed, PageCache, Persisted,
-    Sealed, WalInspection,
+    CacheUsage, FOREIGN_FRAME, FrameInfo, Inspection, LogCut, LogMark, MediaInspection, MediaKind, Missed,
+    PageCache, Persisted, Sealed, UNASKED_FRAME, WalInspection,
 };
 pub use differences::Comparison;
 pub use error::{DAMAGED_PAGE, Error};

@@ -91,6 +91,11 @@ impl<E: Env> Pool<E> {
         self.0.store.mend_log().await.map_err(from_store)
     }
 
+    /// Ends the log in `directory` before its first damaged frame, which loses all later changes. Unless it `writes`, it only says what would go.
+    pub async fn cut_log(env: &E, directory: &str, writes: bool) -> Result<daos_umem::LogCut, Error> {
+        daos_umem::Store::cut_log(env, directory, writes).await.map_err(from_store)
+    }
+
     /// Where the block tier's file with this index begins among all its bytes.
     pub fn block_file_start(&self, file: usize) -> Option<u64> {
         Some(self.0.blocks.as_ref()?.series.files().get(file)?.0)

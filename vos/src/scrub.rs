@@ -264,6 +264,9 @@ impl<E: Env, F: FnMut(&Fault)> Pass<'_, E, F> {
     /// Verifies some pages of the heap's file. Gives the next page, if there is one.
     async fn pages(&mut self, from: u64) -> Option<u64> {
         let began = self.pace.now();
+        if from == 0 {
+            self.pool.0.store.scrub_log().await.ok()?;
+        }
         // Who cannot write any more cannot renew anything, either.
         let verified = self.pool.0.store.verify_home(from).await.ok()?;
         add(&self.counters.renewed, verified.decayed);
@@ -332,9 +335,15 @@ impl<E: Env> Pool<E> {
     }
 
     /// Reads what lies in the `wanted` bytes of the block tier. So what has decayed there is mended from a copy, if one has it.
+    /// If it `compares`, copies that have other bytes are mended as well.
     ///
     /// `rest` is called between slices, with the time that the last one has read. What cannot be mended is left to the scrubber to tell.
-    pub async fn mend_blocks(&self, wanted: impl Fn(Range<u64>) -> bool, rest: impl AsyncFn(Duration)) {
+    pub async fn mend_blocks(
+        &self,
+        compares: bool,
+        wanted: impl Fn(Range<u64>) -> bool,
+        rest: impl AsyncFn(Duration),
+    ) {
         let (env, mut after) = (&self.0.env, None);
         while let Ok((Some(container), _)) = self.next_container(after).await {
             after = Some(container);
@@ -348,7 +357,11 @@ impl<E: Env> Pool<E> {
                 let began = env.clock().now();
                 loads.retain(|place| !place.is_far() && wanted(place.bytes_of_tier()));
                 for part in loads.iter().flat_map(|place| place.parts(SLICE_BYTES)) {
-                    let _ = self.load(&part).await;
+                    let _ = if compares {
+                        self.verify_stored(&part).await
+                    } else {
+                        self.load(&part).await.map(drop)
+                    };
                 }
                 let has_read = !std::mem::take(&mut loads).is_empty();
                 if has_read {

@@ -37,6 +37,8 @@ pub struct Floor {
     absent: BTreeMap<u32, Absent>,
     /// An administrator has accepted a loss.
     pub has_lost: bool,
+    /// Only in the record of vpool 0: an administrator has reverted vpools of the pool.
+    pub is_pool_read_only: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -166,12 +168,19 @@ impl Floor {
 
     /// Whether a replica that is not complete has to be inspected before its files are changed.
     pub fn wants_to_hear(&self, engine: u32, has_restarted: bool) -> bool {
-        self.absent.get(&engine).is_some_and(|absent| has_restarted || absent.unheard.is_some())
+        self.absent
+            .get(&engine)
+            .is_some_and(|absent| !absent.is_forked && (has_restarted || absent.unheard.is_some()))
     }
 
     /// The engines whose replicas have writes that the vpool lacks.
     pub fn forks(&self) -> impl Iterator<Item = u32> {
         self.absent.iter().filter(|(_, absent)| absent.is_forked).map(|(engine, _)| *engine)
+    }
+
+    /// Counts a replica among those, although its mark is not known.
+    pub fn keep_as_fork(&mut self, engine: u32) {
+        self.absent.entry(engine).or_default().is_forked = true;
     }
 
     /// Lets those replicas be overwritten.
@@ -182,7 +191,12 @@ impl Floor {
 
     /// Goes on from whatever the next primary has.
     pub fn lower(&mut self) {
-        *self = Self { absent: std::mem::take(&mut self.absent), has_lost: true, ..Self::default() };
+        *self = Self {
+            absent: std::mem::take(&mut self.absent),
+            has_lost: true,
+            is_pool_read_only: self.is_pool_read_only,
+            ..Self::default()
+        };
     }
 
     /// Follows a change of the row. `mark` is that of the new primary, for `Appoint` and `Opened`, if it was asked.
@@ -194,7 +208,7 @@ impl Floor {
             after.kept().filter(|replica| replica.state.awaits_resync() && replica.state != State::Empty);
         for replica in incomplete.clone() {
             if before.on(replica.engine).is_some_and(|was| was.state.is_complete()) {
-                self.absent.insert(replica.engine, Absent { had: self.mark, ..Absent::default() });
+                self.absent.entry(replica.engine).or_default().had = self.mark;
             }
         }
         match *event {

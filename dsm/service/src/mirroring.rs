@@ -41,6 +41,9 @@ pub trait Replicas {
     /// Removes a replica, unless it has seen a term or session after `number`.
     fn remove(&self, vpool: VpoolName, number: u64) -> Work<Result<(), Refusal>>;
 
+    /// Undoes the unfinished resync of a replica, unless it has seen a term or session after `number`. False: it has no whole state.
+    fn revert(&self, vpool: VpoolName, number: u64) -> Work<Result<bool, Refusal>>;
+
     /// Moves the files of a target to the folder of its vpool, from where they lay before their pool had a table.
     fn adopt(&self, id: TargetId, vpool: VpoolName) -> Work<Result<(), Refusal>>;
 
@@ -56,7 +59,7 @@ pub trait Mirror {
     /// Goes on with secondaries that have all acknowledged writes, before the first change. Returns the engines with which it does.
     fn resume(&self, sessions: Vec<SessionTo>) -> Work<Vec<u32>>;
 
-    /// From now on also asks these replicas, which have no session, for damaged pages of the heap.
+    /// From now on also asks these replicas, which have no session, for what is damaged here.
     fn consult(&self, replicas: &[SessionTo]);
 
     /// Has these sessions from now on, and no others. New ones begin with a resync.

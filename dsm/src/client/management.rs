@@ -164,6 +164,13 @@ impl<E: Env> Service<E> {
         self.change(module::MANAGEMENT, management::POOL_ACCEPT_LOSS, &request).await
     }
 
+    /// Has the lost vpools of a pool go on from the older state of a copy, on the engine `keep` or the newest. Returns how many do.
+    /// The pool is read-only from then on.
+    pub async fn pool_revert(&self, pool: Name, keep: Option<u32>) -> Result<u32, DsmError> {
+        let request = AcceptLoss { pool, identity: self.identity(), keep };
+        self.change(module::MANAGEMENT, management::POOL_REVERT, &request).await
+    }
+
     /// The vpools of a pool, by ordinal.
     pub async fn pool_vpools(&self, pool: Name) -> Result<Vec<VpoolEntry>, DsmError> {
         let mut vpools = Vec::new();

@@ -69,6 +69,10 @@ pub enum HostOrder {
         /// The incarnation in which the replica was in sync last.
         life: Uuid,
     },
+    /// The same after undoing an unfinished resync. The answer is `Done` if the replica has no whole state.
+    Revert(TargetId),
+    /// As `Mirror`. Also ask these replicas, which have no session, for what is damaged at the primary.
+    MirrorAndConsult(Mirroring, Vec<SessionTo>),
 }
 
 /// What a primary has to know to begin.
@@ -84,7 +88,7 @@ pub struct Opening {
     pub secondaries: u8,
     /// Those of them that have all acknowledged writes, and run.
     pub sessions: Vec<SessionTo>,
-    /// Those that lack writes, and run. They may still have a page that is damaged at the primary.
+    /// Those that lack writes or have failed, and run. They may still have what is damaged at the primary.
     pub behind: Vec<SessionTo>,
     /// The order that makes the vpool, if it is new. Its secondaries are made with it.
     pub make: Option<Box<Order>>,

@@ -26,7 +26,7 @@ pub struct Mark {
     pub has_gaps: bool,
 }
 
-/// MANAGEMENT / POOL_ACCEPT_LOSS. The reply is the number of vpools that go on, as `u32`.
+/// MANAGEMENT / POOL_ACCEPT_LOSS and POOL_REVERT. The reply is the number of vpools that go on, as `u32`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcceptLoss {
     /// The pool.

@@ -91,6 +91,8 @@ pub mod management {
     pub const FINDINGS: u8 = 27;
     /// Have the vpools of a pool go on that have gone back, or have forked.
     pub const POOL_ACCEPT_LOSS: u8 = 28;
+    /// Has lost vpools go on from an older state, and makes their pool read-only.
+    pub const POOL_REVERT: u8 = 31;
     /// Which engines fail together, for a pool. The body is that of [`POOL_VPOOLS`], and counts engines.
     pub const POOL_FAULT_DOMAINS: u8 = 32;
 }

@@ -28,7 +28,7 @@ fn commands(name: &str, of: &[&str]) -> Vec<String> {
 }
 
 /// The engine is formatted already, wants no keys, and has nobody who would go on without it.
-const REFUSED: [&str; 18] = [
+const REFUSED: [&str; 19] = [
     "dmg storage add",
     "dmg storage replace --old-uuid 6f1c0e1a-55b7-4c39-9d0e-2a8f3b7c41d5",
     "dmg storage format",
@@ -45,6 +45,7 @@ const REFUSED: [&str; 18] = [
     "dmg pool drain tank 0",
     "dmg pool reintegrate tank 0",
     "dmg pool accept-loss tank",
+    "dmg pool revert tank",
     "dmg pool rebuild stop tank",
     "dmg pool rebuild start tank",
 ];
@@ -86,6 +87,7 @@ pub fn every_command() {
         (&["pool", "drain", "tank", "0"], None),
         (&["pool", "reintegrate", "tank", "0"], None),
         (&["pool", "accept-loss", "tank"], None),
+        (&["pool", "revert", "tank"], None),
         (&["pool", "rebuild", "stop", "tank"], None),
         (&["pool", "rebuild", "start", "tank"], None),
         (&["pool", "rebuild", "status", "tank"], Some("absent")),

@@ -12,6 +12,7 @@ mod racks;
 mod repairs;
 mod resize;
 mod restarts;
+mod resyncs;
 mod returns;
 mod schedules;
 mod space;

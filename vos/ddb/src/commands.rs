@@ -20,8 +20,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Answer, Failure> {
     let _held = lock::take(&arguments.target)?;
     let _held_too = arguments.blocks.as_deref().map(lock::take).transpose()?;
     let target = Target::find(&arguments.target, arguments.blocks.as_deref())?;
-    if let Command::Upgrade = arguments.command {
-        return Ok(Answer { value: upgrade(&target)?, sound: true });
+    match arguments.command {
+        Command::Upgrade => return Ok(Answer { value: upgrade(&target)?, sound: true }),
+        Command::CutLog { accept_loss } => {
+            return Ok(Answer { value: cut_log(&target, accept_loss)?, sound: true });
+        }
+        _ => {}
     }
     let (pool, inspection) = target.inspect()?;
     let value = match &arguments.command {
@@ -34,9 +38,45 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Answer, Failure> {
             history(&pool, *container, object, (key.as_deref(), akey.as_deref()))?
         }
         Command::Dump { container } => dump(&pool, *container)?,
-        Command::Verify | Command::Upgrade => return verify(&pool),
+        Command::Verify | Command::Upgrade | Command::CutLog { .. } => return verify(&pool),
     };
     Ok(Answer { value, sound: true })
+}
+
+fn remove_stamp(parent: &Path, name: &str) -> Result<(), Failure> {
+    // Without its stamp a replica is compared in full: the others do not have what is changed here.
+    let of_release = parent.ancestors().nth(2).map(|storage| storage.join("copies/stamps").join(name));
+    for stamp in of_release.into_iter().chain([parent.join(format!("{name}.stamp"))]) {
+        match std::fs::remove_file(&stamp) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                return Err(Failure(format!("{}: {error}", stamp.display())));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn cut_log(target: &Target, accepts_loss: bool) -> Result<Value, Failure> {
+    if target.file.is_some() {
+        return Err(Failure("a target on persistent memory has no log".to_owned()));
+    }
+    let (parent, name) = target.place()?;
+    let cut =
+        |world, writes| block_on(Pool::cut_log(&world, name, writes)).map_err(|error| target.failure(error));
+    let found = cut(ToolWorld::new(parent.to_owned()), false)?;
+    let is_damaged = found.frames + found.unreadable_blocks > 0;
+    if is_damaged && !accepts_loss {
+        return Err(Failure(format!(
+            "the cut would lose {} frames and {} unreadable blocks of the log; copy the folder, then repeat this with --accept-loss",
+            found.frames, found.unreadable_blocks
+        )));
+    }
+    if is_damaged {
+        remove_stamp(parent, name)?;
+        cut(ToolWorld::writing(parent.to_owned()), true)?;
+    }
+    Ok(json!({ "changed": is_damaged, "log_end": found.position, "lost_frames": found.frames }))
 }
 
 /// Where a target is. A folder is one on `wal` media, a file one on persistent memory.
@@ -380,16 +420,7 @@ fn upgrade(target: &Target) -> Result<Value, Failure> {
     }
     drop(pool);
     let (parent, name) = target.place()?;
-    // Without its stamp a replica is compared in full: the others do not have what is changed here.
-    let of_release = parent.ancestors().nth(2).map(|storage| storage.join("copies/stamps").join(name));
-    for stamp in of_release.into_iter().chain([parent.join(format!("{name}.stamp"))]) {
-        match std::fs::remove_file(&stamp) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(Failure(format!("{}: {error}", stamp.display())));
-            }
-            _ => {}
-        }
-    }
+    remove_stamp(parent, name)?;
     let world = ToolWorld::writing(parent.to_owned());
     let found = match &target.file {
         None => world.block_on(Pool::upgrade(&world, name)),

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! * No file is ever written but by `upgrade`: the media that the store is given refuses to.
+//! * No file is ever written but by `upgrade` and `cut-log`: the media that the store is given refuses to.
 //! * A target whose engine runs is refused, and no engine starts on it while `ddb` looks.
 
 #![forbid(unsafe_code)]
@@ -30,7 +30,7 @@ pub use world::{Files, ToolWorld, block_on};
         A target is the folder with the files `heap`, `log` and (with a block tier) `blocks`; an engine keeps its\n\
         targets in DIR/pools/POOL/NUMBER, and replicas in DIR/vpools/POOL/NUMBER.\n\
         On persistent memory a target is one file.\n\
-        Nothing but `upgrade` writes, and a target in use\n\
+        Only `upgrade` and `cut-log` write, and a target in use\n\
         is refused. What a crash left half done is shown as opening the target would find it.",
     after_help = "Examples:\n  \
         ddb /var/lib/daos/pools/3f8e…/0 superblock\n  \
@@ -85,10 +85,18 @@ pub enum Command {
         /// Only this container.
         container: Option<Uuid>,
     },
-    /// Brings the target to the media format of this software; the only command that writes
+    /// Brings the target to the media format of this software
     ///
     /// The target is verified first, and left as it is if anything is wrong. Older software cannot use it any more then.
     Upgrade,
+    /// Ends the log before its first damaged frame, so that a target without a copy opens again
+    ///
+    /// That frame and all later ones are lost, although they were acknowledged. Copy the target's folder first.
+    CutLog {
+        /// Cut it. Without this, only say how many frames would be lost.
+        #[arg(long)]
+        accept_loss: bool,
+    },
 }
 
 /// A command that could not be done.

@@ -348,6 +348,17 @@ pub enum PoolCommand {
         #[arg(long, value_name = "RANK")]
         keep: Option<u32>,
     },
+    /// Bring back an older state of lost vpools from their copies, to save files from it. The pool becomes read-only.
+    ///
+    /// This is for a disk that was lost while its only copy was away, or was being resynced. It cannot be undone, and
+    /// all writers lose their handles. Give the lost engine up first, with dmg system replace.
+    Revert {
+        /// Label or UUID of the pool.
+        pool: String,
+        /// Take only the copies on this engine, instead of the newest.
+        #[arg(long, value_name = "RANK")]
+        keep: Option<u32>,
+    },
     /// Repairs after a failure, and moves of replicas.
     #[command(subcommand)]
     Rebuild(RebuildCommand),

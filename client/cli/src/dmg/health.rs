@@ -283,8 +283,12 @@ pub fn alarms(pool: &str, vpools: &[VpoolEntry]) -> Vec<String> {
     let (all, files) = (vpools.len(), format!("daos filesystem verify {pool}/CONTAINER lists the files"));
     let mut lines = Vec::new();
     if lost > 0 {
+        let older = match in_state(VpoolState::Lost).any(|vpool| !vpool.replicas.is_empty()) {
+            true => format!(" that is up to date; dmg pool revert {pool} brings back an older state"),
+            false => String::new(),
+        };
         lines.push(format!(
-            "DATA LOST: {lost} of {all} vpools of pool {pool} have no replica left; {files}; copy the rest into another pool, then destroy this one"
+            "DATA LOST: {lost} of {all} vpools of pool {pool} have no replica left{older}; {files}; copy the rest into another pool, then destroy this one"
         ));
     }
     if unavailable > 0 {

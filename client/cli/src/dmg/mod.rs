@@ -115,6 +115,13 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
             );
             Ok(Answer::new(json!({ "vpools": vpools }), text))
         }
+        Command::Pool(PoolCommand::Revert { pool, keep }) => {
+            let vpools = client.pool_revert(&pool, keep).await?;
+            let text = format!(
+                "{vpools} vpools of pool {pool} have an older state, and the pool is read-only; newer files may be missing, old or incomplete. Save the others: daos filesystem copy daos://{pool}/CONTAINER/ DESTINATION"
+            );
+            Ok(Answer::new(json!({ "vpools": vpools }), text))
+        }
         Command::Pool(PoolCommand::Rebuild(command)) => rebuild::run(client, command).await,
         Command::Pool(PoolCommand::Drain { pool, moving }) => {
             client.pool_summary(&pool).await?;

@@ -207,6 +207,7 @@ impl<E: Env> PoolService<E> {
             return Err(Refusal::new(Status::INVALID, "a container needs a UUID and a short layout"));
         }
         let pool = self.pool_of(ask.handle, &ask.responder)?;
+        pool.tables.borrow().unless_read_only()?;
         let levels = self.levels_of_new(ask, &pool, request.properties.rd_fac)?;
         let owner = pool.tables.borrow().pool_handle(ask.handle, Capabilities::CREATE_CONTAINER)?.identity;
         let acl = request.acl.unwrap_or_else(Acl::initial);
@@ -256,6 +257,9 @@ impl<E: Env> PoolService<E> {
             let text =
                 "the container was made with a newer release; update this client's library and programs";
             return Err(Refusal::new(Status::BAD_PROTOCOL, text));
+        }
+        if request.capabilities.permits(Capabilities::WRITE) {
+            pool.tables.borrow().unless_read_only()?;
         }
         self.unless_taken(ask.handle, pool.uuid, Some(container))?;
         let flags = HandleFlags::new(request.shared, request.hold);

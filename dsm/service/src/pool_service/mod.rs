@@ -58,6 +58,7 @@ mod owner;
 mod permissions;
 mod pool;
 mod quota;
+mod read_only;
 mod routes;
 mod snapshots;
 pub(crate) mod state;
@@ -293,7 +294,7 @@ impl<E: Env> PoolService<E> {
                 let Some(pool) = pool else { return Ok(Advice::Aggregate(Vec::new())) };
                 let ranges = {
                     let mut tables = pool.tables.borrow_mut();
-                    if tables.destroying.contains_key(&container) {
+                    if tables.destroying.contains_key(&container) || tables.is_read_only() {
                         return Ok(Advice::Aggregate(Vec::new()));
                     }
                     let (now, clock) = (self.env.clock().now(), self.epoch_now().min(theirs));

@@ -137,6 +137,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::NOTICES, "notices"),
                 (procedures::FINDINGS, "findings"),
                 (procedures::POOL_ACCEPT_LOSS, "pool_accept_loss"),
+                (procedures::POOL_REVERT, "pool_revert"),
             ],
             module::POOL => &[
                 (pool::CONNECT, "connect"),

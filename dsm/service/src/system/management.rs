@@ -96,6 +96,11 @@ impl<E: Env> System<E> {
                 self.administrator(ask, request.identity)?;
                 answer(&self.steering.accept_loss(&request, ask.request()).await?)
             }
+            management::POOL_REVERT => {
+                let request: AcceptLoss = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.steering.revert(&request, ask.request()).await?)
+            }
             management::POOL_TIERS => answer(&self.pool_tiers(ask)?),
             management::CACHE_QUERY => {
                 let request: CacheQuery = ask.body()?;

@@ -3,7 +3,7 @@
 use std::{ops::Range, time::Duration};
 
 use daos_vos::Pool;
-use daos_xstream::Env;
+use daos_xstream::{Env, MediaError};
 use uuid::Uuid;
 
 use super::Target;
@@ -36,41 +36,41 @@ pub fn is_log(path: &str) -> bool {
 
 impl<E: Env> Target<E> {
     /// Repairs what has decayed in the `wanted` ranges of the file with this path and size, if it belongs to an open pool: see
-    /// [`Pool::mend_blocks`] and [`Pool::mend_heap`]. False: the pool was closed before that was done.
+    /// [`Pool::mend_blocks`] and [`Pool::mend_heap`]. False: the pool was closed before that was done. An error: the file must not be copied.
     pub async fn mend_file(
         &self,
         (path, size): (&str, u64),
+        compares: bool,
         wanted: impl Fn(Range<u64>) -> bool,
         rest: impl AsyncFn(Duration),
-    ) -> bool {
+    ) -> Result<bool, MediaError> {
         let is_there =
             |pool: &Uuid| path.rsplit_once('/').is_some_and(|(folder, _)| folder == self.directory(*pool));
-        let Some(pool) = self.pools.uuids().into_iter().find(is_there) else { return true };
+        let Some(pool) = self.pools.uuids().into_iter().find(is_there) else { return Ok(true) };
         let mend = async |vpool: &Pool<E>| {
             if let Some(start) = index_in(path, "blocks").and_then(|file| vpool.block_file_start(file)) {
                 let is_here = |bytes: &Range<u64>| (start..start + size).contains(&bytes.start);
                 vpool
                     .mend_blocks(
+                        compares,
                         |bytes| is_here(&bytes) && wanted(bytes.start - start..bytes.end - start),
                         &rest,
                     )
                     .await;
             } else if is_log(path) {
-                if let Err(error) = vpool.mend_log().await {
-                    tracing::warn!(path, %error, "a damaged log cannot be repaired; check the device");
-                }
+                vpool.mend_log().await?;
             } else if let Some(file) = index_in(path, "heap") {
                 let pieces =
                     (0..size).step_by(PIECE_BYTES as usize).map(|start| start..size.min(start + PIECE_BYTES));
                 for piece in pieces.filter(|piece| wanted(piece.clone())) {
-                    // A heap that cannot be written any more cannot be repaired either.
-                    if vpool.mend_heap(file, piece, &rest).await.is_err() {
-                        break;
-                    }
+                    vpool.mend_heap(file, piece, &rest).await?;
                 }
             }
+            Ok(())
         };
-        self.scrubber.visit.of(&self.pools, pool, mend).await.is_some()
+        let failed =
+            |error: daos_vos::Error| MediaError::Failed(format!("{path} cannot be repaired: {error}"));
+        Ok(self.scrubber.visit.of(&self.pools, pool, mend).await.transpose().map_err(failed)?.is_some())
     }
 }
 

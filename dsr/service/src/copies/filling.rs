@@ -4,19 +4,23 @@ use std::{ops::Range, time::Duration};
 
 use daos_dsm_service::{is_block_tier, is_heap, is_log};
 use daos_xstream::{
-    BLOCK_BYTES, Bug, Clock, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, Spawn, is_zero,
-    join_all,
+    BLOCK_BYTES, Bug, Clock, Defect, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, Spawn,
+    is_zero, join_all,
 };
 
 use super::{
-    Step, Vpools,
+    Step,
     doubts::{Doubts, PIECE_BYTES},
     hash_of,
     line::Part,
     pace::{PIECES_AT_ONCE, SLICE_BYTES},
     sender::Inner,
     session::{Session, State},
+    undo::is_undo,
 };
+
+/// A resync ends without verifying what it has copied over older bytes.
+pub const UNPROVEN_RESYNC: Defect = Defect::Named("unproven-resync");
 
 /// How often what has come to both storages is settled.
 const SETTLE_INTERVAL: Duration = Duration::from_secs(3);
@@ -91,7 +95,10 @@ impl<E: Env> Inner<E> {
     async fn file_after(&self, last: &str) -> Result<Option<String>, MediaError> {
         let folder = self.vpool.folder();
         let names = self.endpoint.env().media().list(&folder).await?;
-        Ok(names.into_iter().map(|name| format!("{folder}/{name}")).find(|path| path.as_str() > last))
+        Ok(names
+            .into_iter()
+            .map(|name| format!("{folder}/{name}"))
+            .find(|path| path.as_str() > last && !is_undo(path)))
     }
 
     /// Makes a file of the copy equal, where it is in `doubts` or has changed without the copy.
@@ -118,7 +125,7 @@ impl<E: Env> Inner<E> {
         // A pool that is being opened has verified its heap by itself.
         if !is_new && haste == Haste::GivesWay {
             // What has decayed here must not cover what the copy has.
-            self.mend_blocks(path, size, is_in_doubt, is_stopped).await;
+            self.mend_blocks((path, size), false, is_in_doubt, is_stopped).await?;
         }
         let mut file = open().await?;
         let (mut offset, mut worked) = (0, Duration::ZERO);
@@ -163,29 +170,31 @@ impl<E: Env> Inner<E> {
         }
         drop(file);
         let may_replace = (is_new || doubts.count().is_none()) && self.copy_count() > 1;
-        if haste == Haste::GivesWay && (may_replace || is_log(path)) {
-            // Something may have decayed just before it was copied, and the copy that has it may go once this one is whole (seed 14250).
-            self.mend_blocks(path, size, is_in_doubt, is_stopped).await;
+        let has_undo = !is_new
+            && self.whole_in.get() != Some(session.number)
+            && !self.endpoint.env().has_defect(UNPROVEN_RESYNC);
+        if haste == Haste::GivesWay && (may_replace || has_undo || is_log(path)) {
+            // Something may have decayed just before it was copied, and the copy or undo log that has it may go once this one is whole (seed 14250).
+            self.line.advance_beyond(path);
+            self.mend_blocks((path, size), has_undo, is_in_doubt, is_stopped).await?;
         }
         session.copy(path.to_owned(), Step::Flush, None).await.map(drop)
     }
 
-    /// How many copies get the changes of these files.
+    /// How many other replicas can be asked for these files.
     fn copy_count(&self) -> usize {
-        let env = self.endpoint.env();
-        let senders = env.locals().get::<Vpools<E>>().and_then(|all| all.senders(&self.vpool.folder()));
-        senders.map_or(0, |senders| senders.iter().filter(|sender| sender.has_copy()).count())
+        self.senders().map_or(0, |senders| senders.iter().map(|sender| sender.replica_count()).sum())
     }
 
     /// Has the store read the blocks that are in doubt, if this is a file of a block tier or a heap. What has decayed here is taken from a copy, and brought to all.
-    /// A damaged log gets a checkpoint instead.
+    /// A damaged log gets a checkpoint instead. If that fails, so does the resync. If it `compares`, the copies have to show the very bytes that were verified.
     async fn mend_blocks(
         &self,
-        path: &str,
-        size: u64,
+        (path, size): (&str, u64),
+        compares: bool,
         is_in_doubt: impl Fn(&u64) -> bool,
         is_stopped: impl Fn() -> bool,
-    ) {
+    ) -> Result<(), MediaError> {
         let env = self.endpoint.env();
         let wanted = |bytes: Range<u64>| {
             (bytes.start / PIECE_BYTES..bytes.end.div_ceil(PIECE_BYTES))
@@ -204,10 +213,13 @@ impl<E: Env> Inner<E> {
             && wanted(0..size)
         {
             // The store is open while the primary serves. One that closes must not go on unmended.
-            while target.check_lease().is_err() || !target.mend_file((path, size), &wanted, &rest).await {
+            while target.check_lease().is_err()
+                || !target.mend_file((path, size), compares, &wanted, &rest).await?
+            {
                 env.clock().sleep_until(env.clock().now() + LEASE_LOOK).await;
             }
         }
+        Ok(())
     }
 
     async fn fill_piece(

@@ -10,8 +10,8 @@ use std::{
 use daos_dsm::rpc::{control, hosting::VpoolName, transit};
 use daos_dsm_service::{Host, read_mark};
 use daos_xstream::{
-    Bug, Class, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, RemoteBuffer, Spawn,
-    open_alone,
+    BLOCK_BYTES, Bug, Class, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions,
+    RemoteBuffer, Spawn, open_alone,
     rpc::{Endpoint, Request, Responder, Service, Status, module},
     sync::Semaphore,
 };
@@ -23,9 +23,11 @@ use super::{
     doubts::Doubts,
     drives, hash_of,
     line::Part,
+    older_state::{self, OlderState},
     once::Once,
     procedure,
     stamp::{Copied, Stamp},
+    undo::{self, Undo, is_undo},
 };
 
 /// What is noted on media as in doubt is noted in parts of this size, so that it is seldom news.
@@ -54,6 +56,10 @@ struct Inner<E: Env> {
     terms: RefCell<BTreeMap<VpoolName, u64>>,
     closed: RefCell<BTreeMap<Uuid, u64>>,
     answer_bytes_max: usize,
+    /// The undo logs that were loaded only to be read, until the next session.
+    peeked: RefCell<BTreeMap<VpoolName, Rc<Undo<E>>>>,
+    /// Held while a replica is reverted.
+    reverting: Rc<Semaphore>,
 }
 
 struct Session<E: Env> {
@@ -77,6 +83,17 @@ struct Session<E: Env> {
     keeping: Rc<Semaphore>,
     /// A change has failed. No later term may resume this replica: each would end at its first write.
     has_failed: Cell<bool>,
+    older: OlderState<E>,
+}
+
+/// What a session begins for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Resync,
+    /// See [`procedure::RESUME`].
+    Resume(Uuid),
+    Removal,
+    Revert,
 }
 
 /// What whoever copies hears of the copy. If that is too long, all has to be compared.
@@ -94,7 +111,15 @@ impl<E: Env> Holder<E> {
     pub fn start(endpoint: &Endpoint<E>) -> Self {
         let env = endpoint.env().clone();
         let (sessions, terms, closed) = Default::default();
-        let inner = Inner { env, sessions, terms, closed, answer_bytes_max: endpoint.body_bytes_max() };
+        let inner = Inner {
+            env,
+            sessions,
+            terms,
+            closed,
+            answer_bytes_max: endpoint.body_bytes_max(),
+            peeked: RefCell::default(),
+            reverting: Semaphore::new(1),
+        };
         let holder = Self(Rc::new(inner));
         endpoint.register(Rc::new(holder.clone()));
         holder
@@ -127,7 +152,7 @@ impl<E: Env> Holder<E> {
             earlier.end().await;
             self.0.forget(&earlier);
         }
-        match self.0.begin(vpool, number, None).await {
+        match self.0.begin(vpool, number, Purpose::Removal).await {
             Err((Status::STALE_HANDLE, _)) => return Ok(()),
             begun => begun?,
         };
@@ -137,6 +162,15 @@ impl<E: Env> Holder<E> {
         removed.await.map(drop).map_err(failed)
     }
 
+    /// Brings a replica back to its last whole state, unless it has seen a term or session after `number`. False: it has none.
+    pub(super) async fn revert(&self, vpool: VpoolName, number: u64) -> Result<bool, Refused> {
+        let _alone = self.0.reverting.acquire().await;
+        self.0.end_sessions(vpool..=vpool, number + 1, false).await;
+        // As a session, so that a later one waits for it.
+        self.0.begin(vpool, number, Purpose::Revert).await?;
+        Ok(Stamp::of(self.0.env.media(), vpool).await.is_some())
+    }
+
     /// Takes nothing more for the vpools of a pool from sessions before `number`. Returns when their files are closed.
     pub(super) async fn close_pool(&self, pool: Uuid, number: u64) {
         let vpool = |ordinal| VpoolName { pool, ordinal };
@@ -144,6 +178,7 @@ impl<E: Env> Holder<E> {
         let newest = self.0.sessions.borrow().range(all.clone()).map(|(_, session)| session.number).max();
         let number = number.max(newest.map_or(0, |newest| newest + 1)).max(self.0.turn(vpool(0)));
         self.0.closed.borrow_mut().insert(pool, number);
+        self.0.peeked.borrow_mut().retain(|vpool, _| vpool.pool != pool);
         self.0.terms.borrow_mut().retain(|vpool, term| vpool.pool != pool || *term > number);
         self.0.end_sessions(all, number, false).await;
     }
@@ -184,9 +219,11 @@ impl<E: Env> Inner<E> {
     /// Answers a call that begins or resumes a session.
     async fn greet(&self, vpool: VpoolName, procedure: u8, body: &[u8]) -> Result<Vec<u8>, Refused> {
         let malformed = || (Status::INVALID, "this begins no session".to_owned());
-        let (number, life, resumer): (u64, Uuid, _) = match procedure {
-            procedure::BEGIN => control::decode(body).map(|(number, life)| (number, life, None)),
-            _ => control::decode(body).map(|(number, life, resumer)| (number, life, Some(resumer))),
+        let (number, life, purpose): (u64, Uuid, _) = match procedure {
+            procedure::BEGIN => control::decode(body).map(|(number, life)| (number, life, Purpose::Resync)),
+            _ => {
+                control::decode(body).map(|(number, life, resumer)| (number, life, Purpose::Resume(resumer)))
+            }
         }
         .map_err(|_| malformed())?;
         if let Some(host) = self.env.locals().get::<Host<E>>() {
@@ -195,18 +232,11 @@ impl<E: Env> Inner<E> {
             }
             host.vacate(vpool, number).await.map_err(|refusal| (refusal.status, refusal.message))?;
         }
-        self.begin(vpool, number, resumer).await.map(|stamp| answer(stamp, self.answer_bytes_max))
+        self.begin(vpool, number, purpose).await.map(|stamp| answer(stamp, self.answer_bytes_max))
     }
 
     /// Takes changes from this session on. Returns when nothing of an earlier one is written any more, and what the copy was until then.
-    ///
-    /// `resumer`: see [`procedure::RESUME`].
-    async fn begin(
-        &self,
-        vpool: VpoolName,
-        number: u64,
-        resumer: Option<Uuid>,
-    ) -> Result<Option<Stamp>, Refused> {
+    async fn begin(&self, vpool: VpoolName, number: u64, purpose: Purpose) -> Result<Option<Stamp>, Refused> {
         let known = self.sessions.borrow().get(&vpool).map_or(0, |known| known.number);
         let turn = self.turn(vpool);
         if number > known && number >= turn {
@@ -226,6 +256,7 @@ impl<E: Env> Inner<E> {
                 kept: RefCell::default(),
                 keeping: Semaphore::new(1),
                 has_failed: Cell::new(false),
+                older: OlderState::new(&self.env, vpool),
             };
             sessions.insert(vpool, Rc::new(session));
         }
@@ -237,17 +268,26 @@ impl<E: Env> Inner<E> {
         }
         let begun = session.once.carry_out(0, 0, async || {
             let (earlier, media) = (session.earlier.take(), self.env.media());
-            let mut stamp = Stamp::of(media, vpool).await;
+            let (mut stamp, mut undo) = (None, None);
+            self.peeked.borrow_mut().remove(&vpool);
             if let Some(earlier) = earlier {
                 earlier.end().await;
+                undo = earlier.older.undo();
                 // It has not forgotten where the copy may differ.
-                stamp = earlier.stamp(&earlier.doubts).filter(|_| !earlier.has_failed.get());
+                stamp = Some(earlier.stamp(&earlier.doubts).filter(|_| !earlier.has_failed.get()));
             }
+            let stored = Stamp::of(media, vpool).await;
             let is_lost = drives::check(&self.env, vpool).await.is_err();
-            session.found.replace(stamp.filter(|_| !is_lost));
-            if resumer.is_some() {
-                session.whole.set(resumer);
-                return Ok(false);
+            session.found.replace(stamp.unwrap_or_else(|| stored.clone()).filter(|_| !is_lost));
+            match purpose {
+                Purpose::Resume(life) => {
+                    session.whole.set(Some(life));
+                    return Ok(false);
+                }
+                Purpose::Revert => return Box::pin(older_state::revert(&self.env, vpool)).await,
+                Purpose::Resync if !is_lost => Box::pin(session.older.begin(stored.as_ref(), undo)).await?,
+                // A crash must not leave it beside some of the files.
+                Purpose::Resync | Purpose::Removal => undo::remove(media, vpool).await?,
             }
             Stamp::remove(media, session.vpool).await?;
             // Only now that another replica serves: a missing drive may come back with the last sound one.
@@ -265,8 +305,29 @@ impl<E: Env> Inner<E> {
         let Asked { session, path, offset, length } = asked;
         let is_inside =
             path.starts_with(&format!("{}/", vpool.folder())) && !path.split('/').any(|part| part == "..");
-        if !is_inside || length > WRITE_BYTES_MAX {
+        if !is_inside
+            || length > WRITE_BYTES_MAX
+            || offset > u64::MAX - length
+            || !(offset | length).is_multiple_of(BLOCK_BYTES as u64)
+        {
             return Err((Status::INVALID, "this is no part of a copy".to_owned()));
+        }
+        if procedure == procedure::PEEK_UNDO {
+            let known = self.sessions.borrow().get(&vpool).and_then(|session| session.older.undo());
+            let known = known.or_else(|| self.peeked.borrow().get(&vpool).cloned());
+            let keep = |undo: &Rc<Undo<E>>| drop(self.peeked.borrow_mut().insert(vpool, undo.clone()));
+            let undo = match known {
+                None => {
+                    Box::pin(Undo::load(&self.env, vpool)).await.map_err(failed)?.map(Rc::new).inspect(keep)
+                }
+                known => known,
+            };
+            let undo = undo.ok_or_else(|| (Status::NOT_FOUND, "this replica has no undo log".to_owned()))?;
+            return Ok(Box::pin(undo.read(&path, offset..offset + length))
+                .await
+                .map_err(failed)?
+                .as_slice()
+                .to_vec());
         }
         let buffer = IoBuffer::for_overwrite(length as usize);
         let (buffer, read) = if procedure == procedure::PEEK {
@@ -333,7 +394,11 @@ impl<E: Env> Inner<E> {
                 step,
                 Step::Compare { may_be_gone: true, .. } | Step::Write { is_change: false, .. } | Step::Flush
             );
-            match session.apply(&path, step, bytes).await {
+            let applied = match session.older.undo() {
+                Some(_) => Box::pin(session.apply_with_undo(&path, step, bytes)).await,
+                None => session.apply(&path, step, bytes).await,
+            };
+            match applied {
                 Err(MediaError::NotFound(_)) if may_be_gone => Ok(true),
                 outcome => outcome,
             }
@@ -388,7 +453,8 @@ impl<E: Env> Session<E> {
     async fn remove_between(&self, last: &str, next: Option<&str>) -> Result<(), MediaError> {
         let (media, folder) = (self.env.media(), self.vpool.folder());
         for path in media.list(&folder).await?.iter().map(|name| format!("{folder}/{name}")) {
-            if path.as_str() > last && next.is_none_or(|next| path.as_str() < next) {
+            if path.as_str() > last && next.is_none_or(|next| path.as_str() < next) && !is_undo(&path) {
+                self.older.save(&path, 0..u64::MAX, None).await?;
                 self.close(&path);
                 media.remove(&path).await?;
             }
@@ -401,6 +467,7 @@ impl<E: Env> Session<E> {
         match self.file(path).await {
             Ok(file) if file.size() == bytes => return Ok(false),
             Ok(_) => {
+                self.older.save(path, 0..u64::MAX, None).await?;
                 self.close(path);
                 self.env.media().remove(path).await?;
             }
@@ -435,6 +502,32 @@ impl<E: Env> Session<E> {
         let is_below =
             |name: &str| name.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
         self.files.borrow_mut().retain(|name, _| !is_below(name));
+    }
+
+    async fn apply_with_undo(&self, path: &str, step: Step, buffer: IoBuffer) -> Result<bool, MediaError> {
+        match &step {
+            Step::Write { offset, length, .. } | Step::Discard { offset, length } => {
+                // Opening it waits for the writes of a killed process.
+                self.file(path).await?;
+                let new = matches!(step, Step::Write { .. }).then(|| buffer.as_slice());
+                self.older.save(path, *offset..offset.saturating_add(*length), new).await?;
+            }
+            Step::Remove if path == self.vpool.folder() => self.older.end(None).await?,
+            Step::Remove => self.older.save(path, 0..u64::MAX, None).await?,
+            Step::Rename { to } => {
+                self.older.save(path, 0..u64::MAX, None).await?;
+                self.older.save(to, 0..u64::MAX, None).await?;
+            }
+            _ => {}
+        }
+        match self.apply(path, step.clone(), IoBuffer::copy_of(buffer.as_slice())).await {
+            Err(error @ MediaError::Full(_)) => {
+                self.older.end(Some(&error)).await?;
+                self.apply(path, step, buffer).await
+            }
+            Ok(said) if matches!(step, Step::Whole { .. }) => self.older.end(None).await.map(|()| said),
+            applied => applied,
+        }
     }
 
     async fn apply(&self, path: &str, step: Step, buffer: IoBuffer) -> Result<bool, MediaError> {
@@ -519,7 +612,9 @@ impl<E: Env> Service<E> for Holder<E> {
                 procedure::CHANGE => {
                     holder.change(vpool, flags, &body, &responder).await.map(|said| vec![said.into()])
                 }
-                procedure::READ | procedure::PEEK => holder.read(vpool, procedure, &body).await,
+                procedure::READ | procedure::PEEK | procedure::PEEK_UNDO => {
+                    holder.read(vpool, procedure, &body).await
+                }
                 procedure::MARK => match read_mark(&holder.env, &vpool.folder()).await {
                     Ok(mark) => Ok(control::encode(&mark)),
                     Err(refusal) => Err((refusal.status, refusal.message)),

@@ -96,6 +96,11 @@ impl Line {
         }
     }
 
+    /// This file is copied, too.
+    pub fn advance_beyond(&self, path: &str) {
+        self.advance(&format!("{path}\0"), false);
+    }
+
     /// Everything is copied.
     pub fn end(&self) {
         self.place.take();

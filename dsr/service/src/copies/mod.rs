@@ -8,12 +8,12 @@
 //! # Invariants
 //!
 //! * A copy is always something that a crash could have left at the original. So a store opens there as after a crash, with all that was
-//!   acknowledged.
+//!   acknowledged. During a resync it has an undo log, which leads back to the last such state.
 //! * A change is carried out once, however often it comes. None comes after a later change that its sender has waited for.
 //! * Before a piece of a file is changed here, its holder knows that the storages may differ there. So whoever of the two is lost, the other one can say
 //!   what has to be compared. If both have forgotten it, everything is.
-//! * Blocks are compared with their checksums before they cover what a copy has, and before a new copy replaces another. So decay here does not spread,
-//!   unless it comes between that comparison and the copying.
+//! * Bytes are compared with their checksums before they cover what a copy has, and again before its undo log goes or it replaces another copy.
+//!   So decay here does not spread.
 //! * Bytes travel with a checksum. A holder refuses those that arrive damaged, and the sender repeats them.
 //! * A holder takes changes of one session only. It has forgotten the session when it has restarted: it may lack what it had not flushed.
 //!
@@ -27,14 +27,18 @@ mod holder;
 mod levelling;
 mod line;
 mod marks;
+mod mending;
 mod migration;
 mod mirror;
+mod older_state;
 mod once;
 mod pace;
+mod sealed;
 mod sender;
 mod senders;
 mod session;
 mod stamp;
+mod undo;
 mod vpools;
 
 use daos_xstream::{Env, MediaError, Spawn, is_zero};
@@ -42,13 +46,16 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 pub use doubts::{Doubts, PIECE_BYTES};
+pub use filling::UNPROVEN_RESYNC;
 pub use holder::Holder;
 pub use marks::BELIEVED_REGIONS;
+pub use older_state::FORGOTTEN_UNDO;
 pub use pace::Pace;
 pub use sender::{CopyError, Sender};
 pub use senders::Senders;
 pub use session::Destination;
 pub use stamp::Stamp;
+pub use undo::{RESTARTED_UNDO, VOLATILE_UNDO};
 pub(crate) use vpools::Vpools;
 
 use line::Part;
@@ -70,6 +77,8 @@ mod procedure {
     pub const PEEK: u8 = 5;
     /// Say how far the copy has come. There is no body, and the answer is a [`Mark`](daos_dsm::rpc::marks::Mark) without its term.
     pub const MARK: u8 = 6;
+    /// The same as [`PEEK`], of what the copy was before its resync. Refused if it has no undo log.
+    pub const PEEK_UNDO: u8 = 7;
 }
 
 /// What tells pieces of files apart. A piece that is damaged has another one, too. Zeros, of which new files consist, are told by a glance.
@@ -115,7 +124,7 @@ fn at_rest() -> MediaError {
     MediaError::Failed("this replica is the primary no more".to_owned())
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 enum Step {
     /// Of what an earlier session has left nothing else lies behind the file `path`, up to this one; `None`: to the end.
     Follows {

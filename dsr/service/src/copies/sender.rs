@@ -8,7 +8,7 @@ use std::{
 };
 
 use daos_dsm::rpc::{control, hosting::VpoolName, marks::Mark};
-use daos_dsm_service::{Host, Target, is_heap};
+use daos_dsm_service::{Host, Target};
 use daos_xstream::{
     Bug, Bytes, Change, Choose, Class, Copier, Doing, Durability, Either, Env, IoBuffer, MediaError, Mending,
     Spawn, both, race,
@@ -24,6 +24,7 @@ use super::{
     levelling::Lag,
     line::{Line, Part},
     pace::Pace,
+    procedure,
     session::{Destination, Session, State},
     stamp::Stamp,
 };
@@ -37,8 +38,8 @@ pub struct Inner<E: Env> {
     pub line: Line,
     pub pace: Pace,
     pub session: RefCell<Option<Rc<Session<E>>>>,
-    /// Replicas that lack writes, and are asked for damaged pages while the store opens.
-    consulted: RefCell<Vec<Rc<Session<E>>>>,
+    /// Replicas that lack writes, and are asked for what is damaged here.
+    pub consulted: RefCell<Vec<Rc<Session<E>>>>,
     /// Rises whenever another copy is wanted, or none.
     wish: Cell<u64>,
     /// Bytes that were copied, and those of all files.
@@ -118,7 +119,7 @@ impl<E: Env> Sender<E> {
         Self(inner)
     }
 
-    /// From now on also asks these replicas for damaged pages of the heap. They get no session, and are not changed.
+    /// From now on also asks these replicas for what is damaged here. They get no session, and are not changed.
     pub fn consult(&self, replicas: impl Iterator<Item = Destination>) {
         let unbegun = |holder| Rc::new(Session::new(&self.0.endpoint, self.0.vpool, holder, 0));
         self.0.consulted.replace(replicas.map(unbegun).collect());
@@ -234,9 +235,14 @@ impl<E: Env> Sender<E> {
         self.0.pace.stop(is_stopped);
     }
 
-    /// Whether it has a copy, whole or not.
-    pub fn has_copy(&self) -> bool {
-        self.0.session.borrow().is_some()
+    /// Whether its copy has all that is acknowledged.
+    pub fn is_whole(&self) -> bool {
+        self.0.session.borrow().as_ref().is_some_and(|session| self.0.whole_in.get() == Some(session.number))
+    }
+
+    /// How many replicas it can ask, whole or not.
+    pub fn replica_count(&self) -> usize {
+        usize::from(self.0.session.borrow().is_some()) + self.0.consulted.borrow().len()
     }
 
     /// Whether the holder does not take changes any more.
@@ -349,32 +355,12 @@ impl<E: Env> Copier for Sender<E> {
         Box::pin(async move {
             let bytes = offset..offset + damaged.len() as u64;
             let mut mended = damaged;
-            let (session, consulted) = (inner.session.borrow().clone(), inner.consulted.borrow().clone());
-            if session.is_none() && consulted.is_empty() {
+            if inner.session.borrow().is_none() && inner.consulted.borrow().is_empty() {
                 return (mended, false);
             }
             // Nobody changes it meanwhile, here or there.
-            let _closed = inner.line.close(Part { path: path.clone(), bytes: bytes.clone() }).await;
-            // Also a copy that is not whole may have it: checksums tell.
-            let mut is_right = false;
-            if let Some(session) = session
-                && let Ok(copy) = session.read(&path, bytes.clone()).await
-            {
-                is_right = choose(mended.as_mut_slice(), copy.as_slice());
-            }
-            for replica in consulted.iter().filter(|_| is_heap(&path)) {
-                if is_right {
-                    break;
-                }
-                match replica.peek(&path, bytes.clone()).await {
-                    Ok(copy) => is_right = choose(mended.as_mut_slice(), copy.as_slice()),
-                    // Each further page would wait as long.
-                    Err(RpcError::TimedOut) => {
-                        inner.consulted.borrow_mut().retain(|other| !Rc::ptr_eq(other, replica))
-                    }
-                    Err(_) => {}
-                }
-            }
+            let _closed = inner.line.close(Part { path: path.clone(), bytes }).await;
+            let is_right = inner.ask_replicas((&path, offset), mended.as_mut_slice(), &choose).await;
             if is_right && !inner.rests.get() {
                 let written = own(IoBuffer::copy_of(mended.as_slice())).await;
                 tracing::warn!(
@@ -388,9 +374,8 @@ impl<E: Env> Copier for Sender<E> {
         })
     }
 
-    fn is_in_sync(&self, _path: &str) -> bool {
-        let is_whole = |session: &Rc<Session<E>>| self.0.whole_in.get() == Some(session.number);
-        self.0.consulted.borrow().is_empty() && self.0.session.borrow().as_ref().is_none_or(is_whole)
+    fn is_in_sync(&self, path: &str) -> bool {
+        self.0.consulted_for(path).is_empty() && (self.0.session.borrow().is_none() || self.is_whole())
     }
 
     fn awaits_resync(&self, path: &str, bytes: u64) -> Vec<Range<u64>> {
@@ -422,9 +407,13 @@ impl<E: Env> Copier for Sender<E> {
                 // The other bytes of these blocks may have decayed here. The copy keeps its own.
                 if right.len() < bytes.len()
                     && !inner.endpoint.env().planted(Bug::SpreadDecay)
-                    && let Ok(copy) = session.read(&path, offset..offset + length).await
+                    && let Ok(copy) =
+                        session.read_beside_damage(procedure::READ, (&path, offset), bytes.as_slice()).await
                 {
-                    if copy.as_slice()[right.clone()] == bytes.as_slice()[right.clone()] {
+                    // If all is equal, the copy has a block that it cannot read.
+                    if copy.as_slice()[right.clone()] == bytes.as_slice()[right.clone()]
+                        && copy.as_slice() != bytes.as_slice()
+                    {
                         return (bytes, false);
                     }
                     mended = copy;

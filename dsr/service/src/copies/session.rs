@@ -173,29 +173,32 @@ impl<E: Env> Session<E> {
     }
 
     /// What the copy has of a part of a file. An error means that it has nothing, or that the session is over: whoever goes on covers those bytes.
-    pub async fn read(&self, path: &str, bytes: Range<u64>) -> Result<IoBuffer, RpcError> {
-        let clock = self.endpoint.env().clock();
+    pub async fn read(&self, procedure: u8, path: &str, bytes: Range<u64>) -> Result<IoBuffer, RpcError> {
+        let (clock, mut attempts) = (self.endpoint.env().clock(), 0);
+        let begun = clock.now();
         while self.state() == State::Copying {
             match race(
                 self.until(|state| state != State::Copying),
-                self.try_read(procedure::READ, path, bytes.clone()),
+                self.try_read(procedure, path, bytes.clone()),
             )
             .await
             {
                 Either::First(()) => {}
                 Either::Second(Err(RpcError::TimedOut)) => self.set(State::Lost),
-                Either::Second(Err(error)) if !is_final(&error) => {
+                Either::Second(Err(error)) if !is_final(&error) && clock.now().since(begun) > ATTEMPT => {
+                    self.set(State::Lost)
+                }
+                // Nobody ends the session of a replica that is only consulted.
+                Either::Second(Err(error))
+                    if !is_final(&error) && (self.number > 0 || attempts < RESUME_ATTEMPTS) =>
+                {
+                    attempts += 1;
                     clock.sleep_until(clock.now() + PAUSE).await
                 }
                 Either::Second(answered) => return answered,
             }
         }
         Err(RpcError::TimedOut)
-    }
-
-    /// The same of a copy with which no session has begun, in one attempt.
-    pub async fn peek(&self, path: &str, bytes: Range<u64>) -> Result<IoBuffer, RpcError> {
-        self.try_read(procedure::PEEK, path, bytes).await
     }
 
     async fn try_read(&self, procedure: u8, path: &str, bytes: Range<u64>) -> Result<IoBuffer, RpcError> {

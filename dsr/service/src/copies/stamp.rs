@@ -6,15 +6,13 @@
 //!   what is in doubt.
 //! * While a storage is made equal it has no stamp.
 
-use daos_dsm::rpc::{control, hosting::VpoolName};
-use daos_xstream::{BLOCK_BYTES, Durability, IoBuffer, Media, MediaError, MediaFile, OpenOptions};
+use daos_dsm::rpc::hosting::VpoolName;
+use daos_xstream::{Media, MediaError};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::doubts::Doubts;
+use super::{doubts::Doubts, sealed, undo};
 
-/// What lies before the text: its hash and its length.
-const HEAD_BYTES: usize = 32 + 8;
 /// The variant of a UUID that holds the number of a term. No random UUID has it.
 const NUMBERED: u64 = 0b111 << 61;
 
@@ -63,29 +61,15 @@ impl Stamp {
     }
 
     pub(super) async fn read(media: &impl Media, place: &str) -> Option<Self> {
-        let file = media.open(place, OpenOptions::default()).await.ok()?;
-        let (buffer, read) = file.read(0, IoBuffer::for_overwrite(file.size() as usize)).await;
-        read.ok()?;
-        let (hash, rest) = buffer.as_slice().split_first_chunk::<32>()?;
-        let (length, text) = rest.split_first_chunk()?;
-        let text = text.get(..usize::try_from(u64::from_le_bytes(*length)).ok()?)?;
-        (blake3::hash(text) == *hash).then(|| control::decode(text).ok())?
+        sealed::read(media, place).await.ok()?
     }
 
     /// Stamps a storage. It is durable on return.
     pub async fn write(&self, media: &impl Media, vpool: VpoolName) -> Result<(), MediaError> {
-        let text = control::encode(self);
-        let size = (HEAD_BYTES + text.len()).next_multiple_of(BLOCK_BYTES);
-        let mut buffer = IoBuffer::zeroed(size);
-        let (hash, rest) = buffer.as_mut_slice().split_at_mut(32);
-        hash.copy_from_slice(blake3::hash(&text).as_bytes());
-        rest[..8].copy_from_slice(&(text.len() as u64).to_le_bytes());
-        rest[8..][..text.len()].copy_from_slice(&text);
         let place = path(vpool);
         let new = format!("{place}.new");
         media.remove(&new).await?;
-        let options = OpenOptions { create_new: true, size: size as u64, ..OpenOptions::default() };
-        media.open(&new, options).await?.write(0, buffer, Durability::Durable).await.1?;
+        sealed::create(media, &new, self).await?;
         media.rename(&new, &place).await
     }
 
@@ -95,6 +79,8 @@ impl Stamp {
         vpool: VpoolName,
         life: Uuid,
     ) -> Result<Option<Self>, MediaError> {
+        // A crash may have left one beside the stamp.
+        undo::remove(media, vpool).await?;
         let before = Self::of(media, vpool).await;
         if let Err(error) = (Self { life, copied: None }).write(media, vpool).await {
             // There may be no room. Without a stamp everything is compared.

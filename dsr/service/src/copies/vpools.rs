@@ -109,6 +109,13 @@ impl<E: Env> Replicas for Vpools<E> {
         })
     }
 
+    fn revert(&self, vpool: VpoolName, number: u64) -> Work<Result<bool, Refusal>> {
+        let holder = self.holder.clone();
+        Box::pin(async move {
+            holder.revert(vpool, number).await.map_err(|(status, text)| Refusal::new(status, text))
+        })
+    }
+
     fn adopt(&self, id: TargetId, vpool: VpoolName) -> Work<Result<(), Refusal>> {
         let (env, own) = (self.endpoint.env().clone(), self.rank);
         Box::pin(async move { Ok(adoption::adopt(env.media(), own, id, vpool).await?) })

@@ -26,7 +26,7 @@ pub fn check_with_canary<B: Copy + std::fmt::Debug>(bug: B, scenario: impl Fn(u6
 
 impl System {
     /// Makes "tank" with one copy and a vpool for each target of these engines, and "box" in it.
-    fn make_pool(&self, ranks: &[usize]) {
+    pub fn make_pool(&self, ranks: &[usize]) {
         let vpools: u64 = ranks.iter().map(|rank| u64::from(self.cores[*rank])).sum();
         let ranks = ranks.iter().map(|rank| *rank as u32).collect();
         self.do_task(async move |_, service| {

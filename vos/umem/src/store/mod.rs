@@ -148,6 +148,11 @@ impl<E: Env> Store<E> {
         wal::read_uuid(env, directory).await
     }
 
+    /// Ends the log in `directory` before its first damaged frame, which loses all later changes. Unless it `writes`, it only says what would go.
+    pub async fn cut_log(env: &E, directory: &str, writes: bool) -> Result<wal::LogCut, StoreError> {
+        wal::cut_log(env, directory, writes).await
+    }
+
     /// How far the store in `directory` has come, without opening it.
     pub async fn read_mark(env: &E, directory: &str) -> Result<wal::LogMark, StoreError> {
         wal::read_mark(env, directory).await
@@ -329,6 +334,14 @@ impl<E: Env> Store<E> {
     pub async fn checkpoint(&self) -> Result<(), StoreError> {
         match &self.0.wal {
             Some(wal) => wal.checkpoint().await,
+            None => Ok(()),
+        }
+    }
+
+    /// Compares the frames that a replay would need with those of replicas. If they differ, a checkpoint makes them unnecessary.
+    pub async fn scrub_log(&self) -> Result<(), StoreError> {
+        match &self.0.wal {
+            Some(wal) => wal.scrub_log().await,
             None => Ok(()),
         }
     }

@@ -105,6 +105,13 @@ impl FrameHeader {
         alike.into_iter().filter(|&alike| alike).count() >= 3
     }
 
+    /// Whether `block` is what damage has left of this very frame: its checksum is still there, or all else.
+    pub fn has_left(&self, block: &[u8]) -> bool {
+        Self::read_from_prefix(block).is_ok_and(|(found, _)| {
+            found.checksum == self.checksum || Self { checksum: self.checksum, ..found } == *self
+        })
+    }
+
     /// Whether `payload` is what this frame was written with.
     pub fn matches(&self, identity: &LogIdentity, payload: &[u8]) -> bool {
         payload.len() == self.payload_bytes as usize

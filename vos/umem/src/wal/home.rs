@@ -231,6 +231,7 @@ impl<E: Env> Home<E> {
                 for block in self.probes(&table) {
                     is_whole &= is_zero(self.read(block..block + 1).await.0.as_slice());
                 }
+                is_whole = is_whole && !Box::pin(self.would_blank_a_replica(table.block)).await;
             }
             let (checksums, is_proven) = match is_whole {
                 true => (checksums_in(bytes.as_slice()), true),
@@ -294,6 +295,20 @@ impl<E: Env> Home<E> {
         let is_same = move |copy: &[u8]| copy == salvaged || is_empty && is_zero(copy);
         let is_mended = self.take_from_copy(block, own, is_same).await.is_some();
         (checksums, is_proven || is_mended)
+    }
+
+    /// Whether a block of the page table that is zeros here is about to cover a whole one. No checksum vouches for zeros.
+    async fn would_blank_a_replica(self: &Rc<Self>, block: u64) -> bool {
+        let ((file, offset), is_written) = (self.series.locate(block * BLOCK), Rc::new(Cell::new(false)));
+        if file.awaits_resync().iter().any(|bytes| bytes.contains(&offset)) {
+            let (home, found) = (self.clone(), is_written.clone());
+            let look = move |copy: &[u8]| {
+                found.set(found.get() || !is_zero(&copy[8..]) && home.is_whole_table(block, copy));
+                false
+            };
+            self.take_from_copy(block, IoBuffer::zeroed(BLOCK_BYTES), look).await;
+        }
+        is_written.get()
     }
 
     /// Homes that are looked at when their block of the page table is all zeros. If one holds something, that block was lost.

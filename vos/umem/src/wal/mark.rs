@@ -17,7 +17,7 @@ use crate::{
 /// How far behind a whole frame the next one is looked for.
 const GAP_BYTES_MAX: u64 = 4 << 20;
 /// More unreadable blocks behind the last whole frame may hide the end of the log.
-const UNREADABLE_MAX: u32 = 2;
+pub(super) const UNREADABLE_MAX: u32 = 2;
 
 /// How far the files of a heap have come. Frames are written one at a time, and so are the steps of checkpoints.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub(crate) async fn read<E: Env>(env: &E, directory: &str) -> Result<LogMark, St
 }
 
 /// The header of the frame at `position`, if a replay that came there would take it.
-async fn whole_frame(
+pub(super) async fn whole_frame(
     reader: &mut LogReader<impl daos_xstream::MediaFile>,
     head: &SuperBlock,
     position: u64,

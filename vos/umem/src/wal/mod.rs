@@ -11,6 +11,7 @@
 
 mod buffer;
 mod checkpoint;
+mod cut;
 mod dirty;
 mod flusher;
 mod frame;
@@ -23,15 +24,19 @@ mod log_file;
 mod mark;
 mod pace;
 mod recovery;
+mod repair;
 mod replay;
 mod scrub;
 mod superblock;
 
 pub(crate) use buffer::LogBuffer;
+pub use cut::LogCut;
+pub(crate) use cut::cut as cut_log;
 pub use mark::LogMark;
 pub(crate) use mark::read as read_mark;
 pub(crate) use pace::pause_for;
 pub(crate) use recovery::{create, inspect, open, read_uuid};
+pub use repair::{FOREIGN_FRAME, UNASKED_FRAME};
 pub use superblock::FORMAT_VERSION;
 pub(crate) use superblock::{KIND_PMEM, SuperBlock};
 
@@ -272,7 +277,12 @@ impl<E: Env> Wal<E> {
 
     /// Has the first of these pages compared with their checksums.
     pub async fn verify_home(&self, pages: Range<u64>) -> Result<Verified, StoreError> {
-        self.have_done(|done| Chore::Verify(pages, done)).await
+        match self.have_done(|done| Chore::Verify(pages.clone(), done)).await {
+            Err(StoreError::ReadOnly(_)) if self.log.is_replicated() => {
+                Ok(scrub::verify_read_only(self, pages).await)
+            }
+            verified => verified,
+        }
     }
 
     /// Has some free pages given back to the device. Returns whether more are left.
@@ -318,6 +328,15 @@ impl<E: Env> Wal<E> {
         match LogReader::new(self.log.clone(), start).is_sound(&identity, self.persisted.get()).await {
             true => Ok(()),
             false => self.checkpoint().await,
+        }
+    }
+
+    /// See [`Store::scrub_log`](crate::Store::scrub_log).
+    pub async fn scrub_log(&self) -> Result<(), StoreError> {
+        let live = self.with_log(|log| log.replay_start()).1..self.persisted.get();
+        match self.log.is_replicated() && self.log.differs_from_replicas(live).await {
+            true => self.checkpoint().await,
+            false => Ok(()),
         }
     }
 }

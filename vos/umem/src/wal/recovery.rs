@@ -6,7 +6,7 @@
 //!
 //! # Invariant
 //!
-//! * Nothing is written or flushed before the log is found sound, and every page is verified that a replica is about to get. Replicas
+//! * Nothing but repairs is written or flushed before the log is found sound, and every page is verified that a replica is about to get. Replicas
 //!   are resynchronised at the first change.
 
 use std::{
@@ -157,13 +157,12 @@ impl<E: Env> Loaded<E> {
             opened: (image.super_block.valid_position, image.super_block.generation),
             limit: start + log_bytes,
             frames: (pending == Pending::IsOverlaid).then(Vec::new),
+            last: None,
+            unreadable: None,
         };
-        replay.run().await?;
-        if promise_may_be_lost {
-            // First: the log is read forward only.
-            replay.check_remnant().await?;
-        }
-        replay.check_end(batch_valid.max(image.super_block.valid_position)).await?;
+        replay
+            .run_to_end(env, batch_valid.max(image.super_block.valid_position), promise_may_be_lost)
+            .await?;
         let Replay { dirty, lost, position, sequence, generation, frames, .. } = replay;
         let frames = frames.unwrap_or_default();
         image.unwritten = lost.into_values().collect();
@@ -365,6 +364,13 @@ pub(crate) async fn read_uuid<E: Env>(env: &E, directory: &str) -> Result<Uuid, 
     let path = heap_path(directory);
     let file = env.media().open(&path, OpenOptions::default()).await?;
     Ok(Uuid::from_bytes(read_super_block(&file, &path).await?.0.uuid))
+}
+
+/// The super-block of the heap in `directory`, and up to where its pages rely on the log.
+pub(super) async fn read_promise<E: Env>(env: &E, directory: &str) -> Result<(SuperBlock, u64), StoreError> {
+    let (mut image, _) = open_image(env, directory, Pending::IsOverlaid, &PageCache::new(u64::MAX)).await?;
+    let (batch_valid, _) = image.overlay_batch().await?;
+    Ok((image.super_block, batch_valid.max(image.super_block.valid_position)))
 }
 
 /// The super-block that counts, and whether the other copy is damaged.

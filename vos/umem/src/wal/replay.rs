@@ -18,6 +18,7 @@ use crate::{
         home::{Home, LOST, Table},
         loader::Loader,
         log_file::LogFile,
+        mark::UNREADABLE_MAX,
     },
 };
 
@@ -42,7 +43,7 @@ pub(super) fn grow_to_header(arena: &mut Arena, layout: &Layout) -> Result<(), H
 
 /// Reads the log forward.
 pub(super) struct LogReader<F> {
-    log: LogFile<F>,
+    pub log: LogFile<F>,
     /// What was read last, and the position of its first byte.
     window: IoBuffer,
     start: u64,
@@ -138,6 +139,10 @@ pub(super) struct Replay<'a, E: Env> {
     pub limit: u64,
     /// Where applied frames are told of, if anybody asks.
     pub frames: Option<Vec<FrameInfo>>,
+    /// The header of the last frame that is not empty.
+    pub last: Option<FrameHeader>,
+    /// Why the next frame cannot be read, if the device has failed there.
+    pub unreadable: Option<StoreError>,
 }
 
 /// Frames that were read, and are not applied yet.
@@ -150,8 +155,59 @@ struct Window {
 }
 
 impl<E: Env> Replay<'_, E> {
+    /// Applies the whole log, which was durable up to `promised`. Frames that are damaged here are taken from replicas.
+    pub async fn run_to_end(
+        &mut self,
+        env: &E,
+        promised: u64,
+        promise_may_be_lost: bool,
+    ) -> Result<(), StoreError> {
+        let mut repaired = None;
+        loop {
+            self.run().await?;
+            let mut end = self.unreadable.clone().map_or(Ok(()), Err);
+            if end.is_ok() && promise_may_be_lost {
+                // First: the log is read forward only.
+                end = self.check_remnant().await;
+            }
+            if end.is_ok() {
+                end = self.check_end(promised).await;
+            }
+            // A replica that lacks writes may not answer, and cannot have the newest frame alone.
+            let log = self.reader.log.clone();
+            if !log.is_replicated()
+                || end.is_ok() && !log.are_replicas_in_sync()
+                || !Box::pin(self.repair(env)).await
+            {
+                return end;
+            }
+            if repaired.replace(self.position) == Some(self.position) {
+                return Err(self.damaged("a frame is damaged, and the device does not take its repair"));
+            }
+            (self.reader, self.unreadable) = (LogReader::new(log, self.position), None);
+        }
+    }
+
+    /// The header in `block`, if it is that of the next frame.
+    pub fn next_header(&self, block: &[u8]) -> Option<FrameHeader> {
+        FrameHeader::parse(&self.identity, block).filter(|header| {
+            header.position == self.position
+                && header.sequence == self.sequence
+                && header.generation >= self.generation_at(self.position)
+                && header.frame_bytes() <= self.limit - self.position
+        })
+    }
+
+    /// The header of the next frame, which the reader then has in memory.
+    async fn read_header(&mut self) -> Result<Option<FrameHeader>, StoreError> {
+        let block = self.reader.get_beside_damage(self.position, BLOCK).await?;
+        let first: [u8; HEADER_BYTES] = *block.first_chunk().expect("a block");
+        let Some(header) = self.next_header(&first) else { return Ok(None) };
+        self.reader.get_beside_damage(self.position, header.frame_bytes()).await.map(|_| Some(header))
+    }
+
     /// Applies frames until there is none where the next one belongs.
-    pub async fn run(&mut self) -> Result<(), StoreError> {
+    async fn run(&mut self) -> Result<(), StoreError> {
         let mut window = Window::default();
         loop {
             let is_full = self.read_frames(&mut window).await?;
@@ -221,15 +277,11 @@ impl<E: Env> Replay<'_, E> {
             if window.payloads.len() >= WINDOW_BYTES {
                 return Ok(true);
             }
-            let block = self.reader.get(self.position, BLOCK).await?;
-            let Some(header) = FrameHeader::parse(&self.identity, block) else { break };
-            let follows = header.position == self.position
-                && header.sequence == self.sequence
-                && header.generation >= self.generation_at(self.position)
-                && header.frame_bytes() <= self.limit - self.position;
-            if !follows {
-                break;
-            }
+            let header = self.read_header().await.unwrap_or_else(|error| {
+                self.unreadable = Some(error);
+                None
+            });
+            let Some(header) = header else { break };
             let frame = self.reader.get(self.position, header.frame_bytes()).await?;
             let payload = &frame[HEADER_BYTES..][..header.payload_bytes as usize];
             if !header.matches(&self.identity, payload) {
@@ -254,6 +306,7 @@ impl<E: Env> Replay<'_, E> {
             self.position += header.frame_bytes();
             self.sequence += 1;
             self.generation = header.generation;
+            self.last = Some(header).filter(|header| header.payload_bytes > 0).or(self.last);
         }
         Ok(false)
     }
@@ -267,7 +320,7 @@ impl<E: Env> Replay<'_, E> {
 
     /// That no frame begins here that is not whole. A crash leaves one; but where a super-block is damaged that may have vouched for
     /// it, that cannot be told from the loss of what was durable.
-    pub async fn check_remnant(&mut self) -> Result<(), StoreError> {
+    async fn check_remnant(&mut self) -> Result<(), StoreError> {
         if self.position + BLOCK > self.limit {
             return Ok(());
         }
@@ -285,7 +338,7 @@ impl<E: Env> Replay<'_, E> {
 
     /// Whether the log may end here. A crash damages the newest frame only, because it is the only one on its way. So a
     /// frame beyond, or a promise that the log reaches further, means that media lost something.
-    pub async fn check_end(&mut self, valid_position: u64) -> Result<(), StoreError> {
+    async fn check_end(&mut self, valid_position: u64) -> Result<(), StoreError> {
         if self.position < valid_position {
             return Err(
                 self.damaged(&format!("a frame is damaged, and the log was durable up to {valid_position}"))
@@ -294,9 +347,23 @@ impl<E: Env> Replay<'_, E> {
         let scan = SCAN_BYTES_MIN.max((self.limit - self.position) / 4);
         let end = self.limit.min(self.position + scan);
         let mut position = self.position;
+        // Otherwise one bad sector in the unused part of each replica's log would keep them all from opening.
+        let mut tolerated = if self.reader.log.is_replicated() { UNREADABLE_MAX } else { 0 };
         while position + BLOCK <= end {
             let place = self.reader.log.place(position);
-            let block = self.reader.get(position, BLOCK).await?;
+            let block = match self.reader.get_beside_damage(position, BLOCK).await {
+                Err(_) if tolerated > 0 => {
+                    tolerated -= 1;
+                    &[]
+                }
+                block => block?,
+            };
+            // An unreadable block could hide that this frame was acknowledged.
+            if position == self.position
+                && FrameHeader::is_remnant(&self.identity, block, position, self.sequence)
+            {
+                tolerated = 0;
+            }
             if let Some(header) = FrameHeader::parse(&self.identity, block)
                 && self.reader.log.place(header.position) == place
                 && header.position > self.position

@@ -13,7 +13,7 @@ use daos_xstream::{Bug, Env, IoBuffer, MediaFile, is_zero};
 use crate::{
     CHUNK_BYTES, Heap, PAGE_BYTES,
     layout::{ZONE_BYTES, ZONE_CHUNKS},
-    paging::Pins,
+    paging::{Damage, Pins},
     store::{StoreError, Verified},
     wal::{
         BLOCK, Wal,
@@ -58,6 +58,49 @@ pub(super) async fn mend_copies<E: Env>(home: &Home<E>, block: u64, right: IoBuf
     file.compare_copies(offset, right, all).await;
 }
 
+/// The same for pages in a row, but for the damaged ones.
+async fn mend_copies_beside<E: Env>(
+    home: &Home<E>,
+    pages: Range<u64>,
+    bytes: Option<IoBuffer>,
+    damaged: &[u64],
+) {
+    let Some(bytes) = bytes else { return };
+    if damaged.is_empty() {
+        return mend_copies(home, home.geometry.home_of(pages.start), bytes).await;
+    }
+    for (page, right) in
+        pages.zip(bytes.as_slice().chunks(PAGE_BYTES as usize)).filter(|(page, _)| !damaged.contains(page))
+    {
+        mend_copies(home, home.geometry.home_of(page), IoBuffer::copy_of(right)).await;
+    }
+}
+
+/// Takes a page from a replica, and brings it to those that a resync has given the damage.
+async fn recover<E: Env>(home: &Rc<Home<E>>, page: u64, table: &Table) -> Result<(), Damage> {
+    mend_copies(home, home.geometry.home_of(page), home.recover(page, table).await?).await;
+    Ok(())
+}
+
+/// What is left of [`verify`] for a heap that writes no checkpoints any more: its damage does not reach replicas.
+pub(super) async fn verify_read_only<E: Env>(wal: &Wal<E>, pages: Range<u64>) -> Verified {
+    let pages = pages.start..pages.end.min(wal.residency.end());
+    if pages.is_empty() {
+        return Verified::default();
+    }
+    let Checked { table, pages, damaged, bytes } = check(&wal.home, pages).await;
+    mend_copies_beside(&wal.home, pages.clone(), bytes, &damaged).await;
+    for page in damaged {
+        // The checksum may be that of a batch which was never written.
+        let _ = recover(&wal.home, page, &table).await;
+    }
+    Verified {
+        next: Some(pages.end),
+        bytes: BLOCK + (pages.end - pages.start) * PAGE_BYTES,
+        ..Verified::default()
+    }
+}
+
 fn is_free(heap: &Heap, page: u64) -> bool {
     heap.allocator.is_free((page * PAGE_BYTES / CHUNK_BYTES) as u32)
 }
@@ -90,9 +133,7 @@ pub(super) async fn verify<E: Env>(
         }
     }
     verified.bytes += bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);
-    if let Some(bytes) = bytes.filter(|_| damaged.is_empty()) {
-        mend_copies(home, home.geometry.home_of(pages.start), bytes).await;
-    }
+    mend_copies_beside(home, pages, bytes, &damaged).await;
     if table.is_unread.get() {
         // Without their checksums nothing is known of these pages, and none can be written.
         verified.lost = damaged.into_iter().filter(|page| !wal.residency.is_resident(*page)).collect();
@@ -102,7 +143,7 @@ pub(super) async fn verify<E: Env>(
     pins.add(&damaged);
     for page in damaged {
         let is_resident = || wal.residency.is_resident(page) || wal.env.planted(Bug::BlankRenewal);
-        let recovered = if is_resident() { Ok(()) } else { home.recover(page, &table).await.map(drop) };
+        let recovered = if is_resident() { Ok(()) } else { recover(home, page, &table).await };
         match recovered {
             // A checkpoint writes it, here and to copies. Until then a crash would lose it.
             _ if is_resident() => {

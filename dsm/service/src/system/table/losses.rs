@@ -116,7 +116,12 @@ impl<E: Env> Steering<E> {
             let went_back = (count > 0).then(|| went_back_text(&name, count, &behind, &others));
             let faults = went_back.into_iter().chain(forks.iter().map(|engine| fork_text(&name, *engine)));
             all.extend(faults.map(|text| Finding::fault(&text).about(pool.uuid)));
-            if let lost @ 1.. = floors.values().filter(|floor| floor.has_lost).count() {
+            if pool.tables.borrow().is_read_only() {
+                let text = format!(
+                    "DATA REVERTED: pool {name} lacks acknowledged writes, and is read-only; copy its files into another pool, then destroy this one"
+                );
+                all.push(Finding::fault(&text).about(pool.uuid));
+            } else if let lost @ 1.. = floors.values().filter(|floor| floor.has_lost).count() {
                 let text = format!(
                     "{lost} vpools of pool {name} have lost writes, which was accepted; see \"A disk that has gone back\" in docs/recovery.md"
                 );

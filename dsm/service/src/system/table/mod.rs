@@ -26,7 +26,11 @@ use daos_dsm::{
         marks::Mark,
     },
 };
-use daos_xstream::{Address, Bug, Clock, Env, Time, rpc::Status, sync::Notify};
+use daos_xstream::{
+    Address, Bug, Clock, Env, Time,
+    rpc::Status,
+    sync::{Notify, Semaphore},
+};
 use uuid::Uuid;
 
 use super::{accounts::Accounts, cells::Cells, register::Register, roster::Roster};
@@ -48,6 +52,7 @@ mod planner;
 mod properties;
 mod questions;
 mod requests;
+mod reverts;
 mod space;
 mod strays;
 mod terms;
@@ -117,6 +122,8 @@ pub(super) struct Steering<E: Env> {
     /// The planner has begun.
     is_running: Cell<bool>,
     wake: Notify,
+    /// Held by a request to revert a pool. Its repetition waits for the outcome.
+    reverting: Rc<Semaphore>,
 }
 
 impl<E: Env> Steering<E> {
@@ -140,6 +147,7 @@ impl<E: Env> Steering<E> {
             shares_behind: RefCell::default(),
             is_running: Cell::default(),
             wake: Notify::default(),
+            reverting: Semaphore::new(1),
         })
     }
 

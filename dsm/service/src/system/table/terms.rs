@@ -43,6 +43,8 @@ pub(super) struct Told {
     is_paused: bool,
     /// Secondaries whose addresses it has got. A new leader learns them one by one.
     addressed: usize,
+    /// A digest of the incarnations whose replicas it consults.
+    consulted: u128,
 }
 
 pub(super) fn row_of<E: Env>(pool: &PoolState<E>, vpool: VpoolName) -> Row {
@@ -140,7 +142,22 @@ impl<E: Env> Steering<E> {
         };
         let counts = !self.service.env.planted(Bug::UnaddressedResync);
         let addressed = row.replicas.iter().filter(is_addressed).filter(|_| counts).count();
-        Told { revision: row.revision, rd_fac, is_paused, addressed }
+        let consulted = self.to_consult(row).iter().fold(0, |all, to| all ^ to.life.as_u128());
+        Told { revision: row.revision, rd_fac, is_paused, addressed, consulted }
+    }
+
+    fn if_running(&self, replica: &Replica) -> Option<SessionTo> {
+        Some(self.session_to(&Replica { life: self.roster.life_of(replica.engine)?, ..*replica }))
+    }
+
+    /// The replicas that have files and get no writes.
+    fn to_consult(&self, row: &Row) -> Vec<SessionTo> {
+        let idle = row
+            .kept()
+            .filter(|replica| matches!(replica.state, State::Stale | State::Behind | State::Damaged));
+        idle.filter(|_| !self.service.env.planted(Bug::UnaskedReplica))
+            .filter_map(|replica| self.if_running(replica))
+            .collect()
     }
 
     /// The way to a secondary, if its engine is there.
@@ -162,13 +179,6 @@ impl<E: Env> Steering<E> {
             .iter()
             .filter(|replica| replica.state == State::Former && replica.engine != primary.engine)
             .filter(|_| !self.service.env.planted(Bug::ForgottenHeir));
-        let behind = row
-            .kept()
-            .filter(|replica| !replica.state.is_complete() && replica.state != State::Empty)
-            .filter(|_| !self.service.env.planted(Bug::UnaskedReplica));
-        let if_running = |replica: &Replica| {
-            Some(self.session_to(&Replica { life: self.roster.life_of(replica.engine)?, ..*replica }))
-        };
         let siblings =
             self.roster.engines.borrow().get(&primary.engine).map(|member| member.join.targets.clone());
         Opening {
@@ -176,8 +186,8 @@ impl<E: Env> Steering<E> {
             rd_fac,
             siblings: siblings.unwrap_or_default().iter().map(|addresses| over_network(addresses)).collect(),
             secondaries: row.kept().count().saturating_sub(1) as u8,
-            sessions: complete.filter_map(if_running).collect(),
-            behind: behind.filter_map(if_running).collect(),
+            sessions: complete.filter_map(|replica| self.if_running(replica)).collect(),
+            behind: self.to_consult(row),
             make: None,
         }
     }
@@ -268,9 +278,13 @@ impl<E: Env> Steering<E> {
         sessions.retain(|session| {
             !session.addresses.is_empty() || !self.service.env.planted(Bug::UnrecordedDrop)
         });
-        let told = self.to_tell(&row, rd_fac, is_paused);
+        let (told, consulted) = (self.to_tell(&row, rd_fac, is_paused), self.to_consult(&row));
         pool.rdb.settled().await?;
-        let order = HostOrder::Mirror(Mirroring { revision: row.revision, rd_fac, sessions, is_paused });
+        let mirroring = Mirroring { revision: row.revision, rd_fac, sessions, is_paused };
+        let order = match consulted.is_empty() || !self.keeps_floors() {
+            true => HostOrder::Mirror(mirroring),
+            false => HostOrder::MirrorAndConsult(mirroring, consulted),
+        };
         let (_, mark) = match self.ask_marked(host, order).await {
             Err(refusal) if refusal.status == ENDED => {
                 return self.close_term(pool, host, false, false).await;

@@ -200,7 +200,16 @@ impl<E: Env> Host<E> {
             }
             HostOrder::Inspect { id, life } => return Box::pin(self.inspect(vpool, term, id, life)).await,
             HostOrder::Serve => self.hosting.in_term(vpool, term)?.serve().await?,
-            HostOrder::Mirror(mirroring) => self.hosting.in_term(vpool, term)?.mirror(&mirroring),
+            HostOrder::Mirror(mirroring) => self.hosting.in_term(vpool, term)?.mirror(&mirroring, &[]),
+            HostOrder::MirrorAndConsult(mirroring, others) => {
+                self.hosting.in_term(vpool, term)?.mirror(&mirroring, &others)
+            }
+            HostOrder::Revert(id) => {
+                self.vacate(vpool, term).await?;
+                if self.replicas()?.revert(vpool, term).await? {
+                    return Box::pin(self.inspect(vpool, term, id, Uuid::nil())).await;
+                }
+            }
             HostOrder::Close { in_order } => return Ok(self.close_primary(vpool, term, in_order).await),
             HostOrder::Adopt(id) => {
                 if id == self.target.id && self.target.pools.vpool(vpool.pool).is_ok() {

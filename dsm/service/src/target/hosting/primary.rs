@@ -19,7 +19,7 @@ use std::{
 
 use daos_dsm::rpc::{
     engine::CopyState,
-    hosting::{Mirroring, Opening, PrimaryReport, SessionReport, VpoolName},
+    hosting::{Mirroring, Opening, PrimaryReport, SessionReport, SessionTo, VpoolName},
     marks::Mark,
     target::{Answer, Order, Question},
 };
@@ -236,10 +236,11 @@ impl<E: Env> Primary<E> {
     }
 
     /// Takes a list of secondaries, and reports: a new leader knows nothing of the sessions.
-    pub fn mirror(&self, told: &Mirroring) {
+    pub fn mirror(&self, told: &Mirroring, consulted: &[SessionTo]) {
         let Some(mirror) = self.mirror.get().filter(|_| told.revision >= self.revision.get()) else { return };
         self.revision.set(told.revision);
         self.guest().set_rd_fac(told.rd_fac);
+        mirror.consult(consulted);
         mirror.set(&told.sessions, told.is_paused);
         if self.phase.get() >= Phase::Draining {
             mirror.cancel_resyncs();
@@ -301,8 +302,7 @@ impl<E: Env> Primary<E> {
             let resumed = mirror.resume(opening.sessions.clone()).await;
             // An old page must not pass for the answer of a replica in sync, whose own page the resync would then cover.
             if resumed.is_empty() {
-                let doubted = opening.sessions.into_iter().filter(|to| to.is_behind);
-                mirror.consult(&doubted.chain(opening.behind).collect::<Vec<_>>());
+                mirror.consult(&[opening.sessions, opening.behind].concat());
             }
             let opened = self.target.pool_open(self.vpool.pool).await;
             mirror.consult(&[]);
