@@ -5,6 +5,7 @@
 //! * A change is acknowledged when every drive in use has it.
 //! * A snapshot goes to the area of a drive that does not hold its newest table.
 //! * The commit mark of a drive names a position that was durable on all drives. A table that ends before it is damaged, not torn.
+//! * A position has one content. A frame that some drive had no room for is written again before any other.
 
 use std::{cell::Cell, collections::BTreeMap, rc::Rc};
 
@@ -67,6 +68,13 @@ pub async fn read(device: &dyn Device, label: &Label) -> Option<Stored> {
     (!has_failed.get() || mark != Position::default()).then_some(stored)
 }
 
+/// What follows if a drive has no room for a frame, as a sparse file on a full disk.
+#[derive(Clone, Copy, PartialEq)]
+enum IfFull {
+    FailDrive,
+    Abandon,
+}
+
 /// Writes the table.
 pub struct Journal<E: Env> {
     ports: Rc<Ports<E>>,
@@ -79,6 +87,8 @@ pub struct Journal<E: Env> {
     /// Where the next frame begins within an area, and where frames have to end.
     end: u64,
     limit: u64,
+    /// The payload of the present position, until all drives have it.
+    unfinished: Option<Vec<u8>>,
 }
 
 impl<E: Env> Journal<E> {
@@ -89,7 +99,7 @@ impl<E: Env> Journal<E> {
         position: Position,
         areas: BTreeMap<u8, u64>,
     ) -> Self {
-        Self { ports, witness, position, drives: 0, areas, end: 0, limit: 0 }
+        Self { ports, witness, position, drives: 0, areas, end: 0, limit: 0, unfinished: None }
     }
 
     pub fn generation(&self) -> u64 {
@@ -98,6 +108,7 @@ impl<E: Env> Journal<E> {
 
     /// Makes records durable. `snapshot` encodes the whole table, with them. After an error no drive is in use.
     /// A durable commit `mark` raises the floors of the witness, in memory.
+    /// With such a mark and no records it is a pulse, which may also fail with `Full`. Then the drives stay in use.
     pub async fn commit(
         &mut self,
         records: Vec<u8>,
@@ -105,10 +116,13 @@ impl<E: Env> Journal<E> {
         snapshot: impl AsyncFn() -> Vec<u8>,
     ) -> Result<(), MediaError> {
         let set = self.ports.set.clone();
+        let is_pulse = mark == Durability::Durable && records.is_empty() && self.drives == set.live();
+        let if_full = if is_pulse { IfFull::Abandon } else { IfFull::FailDrive };
+        self.finish(if_full).await?;
         if self.drives != 0 && self.drives == set.live() {
             match self.end + frame::bytes_for(records.len()) <= self.limit {
-                true => self.append(&records).await,
-                false => self.restart(&snapshot().await).await,
+                true => self.append(records, if_full).await?,
+                false => self.restart(snapshot().await, if_full).await?,
             }
         }
         while self.drives != set.live() && set.live() != 0 {
@@ -120,7 +134,7 @@ impl<E: Env> Journal<E> {
         if set.live() == 0 {
             return set.check(u64::MAX);
         }
-        self.write_all(&[], mark, |_, _| MARK_OFFSET).await;
+        self.write_all(&[], mark, if_full, |_, _| MARK_OFFSET).await?;
         if mark == Durability::Durable {
             let floors =
                 each(self.drives & set.live()).map(|drive| (set.drive(drive).label.drive, self.position));
@@ -132,13 +146,13 @@ impl<E: Env> Journal<E> {
     async fn begin_generation(&mut self, snapshot: &impl AsyncFn() -> Vec<u8>) -> Result<(), MediaError> {
         self.position.generation = self.witness.reserve(self.position.generation).await?;
         self.drives = self.ports.set.live();
-        self.restart(&snapshot().await).await;
+        self.restart(snapshot().await, IfFull::FailDrive).await?;
         // If no drive has taken it, the next start has to accept the generation before.
         if self.drives & self.ports.set.live() != 0 { self.witness.confirm().await } else { Ok(()) }
     }
 
     /// Writes a snapshot to the other area of each drive.
-    async fn restart(&mut self, snapshot: &[u8]) {
+    async fn restart(&mut self, snapshot: Vec<u8>, if_full: IfFull) -> Result<(), MediaError> {
         let bytes = frame::bytes_for(snapshot.len());
         (self.end, self.limit) = (0, bytes + LOG_BYTES_MIN.max(bytes));
         for drive in each(self.drives) {
@@ -149,33 +163,53 @@ impl<E: Env> Journal<E> {
                 self.ports.set.fail(drive, "it is too small for the file table".to_owned());
             }
         }
-        self.append(snapshot).await;
+        self.append(snapshot, if_full).await
     }
 
-    async fn append(&mut self, payload: &[u8]) {
-        self.position = self.position.next();
-        self.write_all(payload, Durability::Durable, |drive, label| {
+    async fn append(&mut self, payload: Vec<u8>, if_full: IfFull) -> Result<(), MediaError> {
+        assert!(self.unfinished.is_none(), "the table of a drive would have a gap");
+        (self.position, self.unfinished) = (self.position.next(), Some(payload));
+        self.finish(if_full).await
+    }
+
+    /// Brings all drives to the present position.
+    async fn finish(&mut self, if_full: IfFull) -> Result<(), MediaError> {
+        let Some(payload) = &self.unfinished else { return Ok(()) };
+        self.write_all(payload, Durability::Durable, if_full, |drive, label| {
             label.area_offset(self.areas[&drive]) + self.end
         })
-        .await;
+        .await?;
         self.end += frame::bytes_for(payload.len());
+        self.unfinished = None;
+        Ok(())
     }
 
-    /// Writes a frame of the present position to each drive. One that does not take it is out.
-    async fn write_all(&self, payload: &[u8], durability: Durability, offset: impl Fn(u8, &Label) -> u64) {
+    /// Writes a frame of the present position to each drive. One that does not take it is out, unless `if_full` spares it.
+    async fn write_all(
+        &self,
+        payload: &[u8],
+        durability: Durability,
+        if_full: IfFull,
+        offset: impl Fn(u8, &Label) -> u64,
+    ) -> Result<(), MediaError> {
+        let outcome = Cell::new(Ok(()));
         let write = async |drive: &u8| {
             let label = &self.ports.set.drive(*drive).label;
             let frame = frame::encode(label.drive, self.position, payload);
-            self.ports
-                .demand(*drive, async {
-                    self.ports.write(*drive, offset(*drive, label), frame, durability).await.1
-                })
-                .await;
+            let work = async {
+                match self.ports.write(*drive, offset(*drive, label), frame, durability).await.1 {
+                    full @ Err(MediaError::Full(_)) if if_full == IfFull::Abandon => outcome.set(full),
+                    written => written?,
+                }
+                Ok(())
+            };
+            self.ports.demand(*drive, work).await;
         };
         // Each drive gets a frame of its own. So a large snapshot goes to few at once.
         let at_once = (64 << 20) / payload.len().max(BLOCK_BYTES) + 1;
         for some in each(self.drives).collect::<Vec<_>>().chunks(at_once) {
             join_all(some.iter().map(&write)).await;
         }
+        outcome.into_inner()
     }
 }

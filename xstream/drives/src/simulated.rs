@@ -26,6 +26,8 @@ pub struct SimDrive(Mutex<DriveState>);
 pub struct DriveState {
     /// Every call fails.
     pub has_failed: bool,
+    /// Writes find no room, as in a sparse file on a full disk.
+    pub is_full: bool,
     /// Calls that begin now take so much longer.
     pub delay: Duration,
     /// Writes and flushes that begin now never end.
@@ -184,6 +186,9 @@ impl<E: Env> Device for Attached<E> {
     fn write(&self, offset: u64, buffer: IoBuffer, durability: Durability) -> Transfer {
         let this = self.clone();
         Box::pin(async move {
+            if this.drive.state().is_full {
+                return (buffer, Err(MediaError::Full("the simulated drive".to_owned())));
+            }
             let mut written = this.change(buffer.len(), |state| state.store(offset, buffer.as_slice())).await;
             if written.is_ok() && durability == Durability::Durable {
                 written = this.change(0, |state| state.persist(offset..offset + buffer.len() as u64)).await;

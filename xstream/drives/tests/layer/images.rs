@@ -143,3 +143,25 @@ fn a_durable_write_is_one_write_and_idle_drives_get_none() {
     let after = engine.reports()[1].traffic;
     assert_eq!((after.writes.operations, after.flushes), (before.writes.operations + 1, before.flushes));
 }
+
+/// A pulse took a sound drive out when the disk below its sparse file was full.
+#[test]
+fn a_pulse_without_room_fails_no_drive() {
+    for goes_on in [false, true] {
+        let (engine, paths) = two_files();
+        engine.drives[1].state().is_full = true;
+        for _ in 0..2 {
+            engine.rewrite(paths[0]);
+            engine.await_pulse();
+        }
+        assert_eq!(engine.first_byte(paths[1]), Ok(7));
+        engine.drives[1].state().is_full = false;
+        if goes_on {
+            engine.store("pools/later", 1, 9).unwrap();
+            engine.await_pulse();
+        }
+        engine.restart().unwrap();
+        assert_eq!(paths.map(|path| engine.first_byte(path)), [Ok(8), Ok(7)]);
+        assert_eq!(engine.first_byte("pools/later").ok(), goes_on.then_some(9));
+    }
+}
