@@ -231,6 +231,13 @@ pub mod object_procedure {
     pub const LIST_PIECE: u8 = 16;
     /// The same, with the request in the client's memory.
     pub const LIST_PIECE_BULK: u8 = 17;
+    /// A read whose keys are too long for a message. The target fetches the request from the client's memory.
+    pub const LONG_READ: u8 = 18;
+
+    /// Whether [`LONG_READ`] can carry a procedure.
+    pub fn may_be_long(procedure: u8) -> bool {
+        matches!(procedure, FETCH | QUERY | WATCH)
+    }
 
     /// Whether a procedure changes stored data.
     #[inline]

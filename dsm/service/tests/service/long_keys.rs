@@ -6,7 +6,7 @@ use daos_dsm::{
     client::{OpenOptions, Parts},
     rpc::{
         control::ContainerProperties,
-        object::{EnumerateKind, UpdateRecord},
+        object::{EnumerateKind, ReadRecord, UpdateRecord},
     },
 };
 use daos_types::{Among, Epoch, KEY_BYTES_MAX, Reach, Start};
@@ -36,6 +36,9 @@ fn every_key_that_is_accepted_is_listed_and_compared() {
                 let mut parts = Parts::default();
                 parts.update(at(0, object), dkey, &[UpdateRecord::Value { key: akey, value: &[7; 12_000] }]);
                 io.transact(at(0, object), parts).await.expect("stored");
+                let records = [ReadRecord::Value { key: akey, room: 0 }];
+                let found = io.fetch(at(0, object), Epoch::MAX, dkey, &records).await.expect("read");
+                assert_eq!(found.into_value().as_deref(), Some(&[7; 12_000][..]));
                 stored.insert((object, [dkey, akey].concat()));
             }
         }
@@ -48,6 +51,12 @@ fn every_key_that_is_accepted_is_listed_and_compared() {
             found.sort();
             assert!(found == all, "{kind:?}: {:?}", Vec::from_iter(found.iter().map(Vec::len)));
         }
+        let (mut parts, large) = (Parts::default(), vec![8; 40_000]);
+        parts.update(at(0, kv(1)), b"", &[UpdateRecord::Value { key: longest, value: &large }]);
+        io.transact(at(0, kv(1)), parts).await.expect("stored");
+        let found =
+            io.fetch(at(0, kv(1)), Epoch::MAX, b"", &[ReadRecord::Value { key: longest, room: 0 }]).await;
+        assert_eq!(found.expect("read").into_value().as_deref(), Some(&large[..]));
         let mut parts = VecDeque::from([(Start::default(), Reach::Container)]);
         while !parts.is_empty() {
             let asked = ([Epoch::ZERO, Epoch::MAX], Among::All, 16 << 10);

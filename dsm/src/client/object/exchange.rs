@@ -158,6 +158,9 @@ impl<E: Env> ObjectIo<E> {
         encode(body, lent.as_ref().map(|(_, remote, _)| *remote));
         let result = match ordered {
             Some(ordered) => ordered.attempt(peer, &call, &[body], patience.attempt_end()).await,
+            None if !self.fits_message(body.len()) => {
+                Box::pin(self.call_long(peer, &call, procedure, body)).await
+            }
             None => endpoint.call(peer, &call, &[body]).await,
         };
         *bulk = lent.map(|(exposed, _, access)| (endpoint.withdraw(exposed, result.is_ok()), access));

@@ -1,12 +1,16 @@
-//! Fetches the next entry of a listing whose request or reply is too long for a message.
+//! Reads and listings whose request or reply is too long for a message.
 
-use daos_xstream::{Access, Env, IoBuffer, RemoteBuffer, rpc::Status};
+use daos_xstream::{
+    Access, Env, IoBuffer, PeerId, RemoteBuffer,
+    rpc::{Call, Opcode, Reply, RpcError, Status},
+};
 use zerocopy::IntoBytes;
 
 use super::{DsmError, ObjectAddress, ObjectIo, procedure};
 use crate::rpc::{
     Malformed, control,
     history::limit_epoch,
+    module,
     pieces::{BYTES_MAX, Piece, PieceRequest},
     transit,
 };
@@ -15,6 +19,29 @@ use crate::rpc::{
 const ATTEMPTS: usize = 64;
 
 impl<E: Env> ObjectIo<E> {
+    /// One attempt of a request that exceeds a message. It fails as too long unless the target can fetch it.
+    pub(super) async fn call_long(
+        &self,
+        peer: PeerId,
+        call: &Call,
+        procedure: u8,
+        body: &[u8],
+    ) -> Result<Reply, RpcError> {
+        let endpoint = self.container.caller().endpoint();
+        if procedure::may_be_long(procedure) && body.len() <= BYTES_MAX {
+            let (exposed, remote) =
+                endpoint.expose(peer, IoBuffer::copy_of(body), Access::Read).map_err(|(_, error)| error)?;
+            let long = Call { opcode: Opcode::new(module::OBJECT, procedure::LONG_READ), ..*call };
+            let place = [&[procedure][..], remote.as_bytes(), &transit::checksum(body)].concat();
+            let result = endpoint.call(peer, &long, &[&place]).await;
+            drop(endpoint.withdraw(exposed, result.is_ok()));
+            if !matches!(result, Err(RpcError::Refused { status: Status::NO_SUCH_PROCEDURE, .. })) {
+                return result;
+            }
+        }
+        endpoint.call(peer, call, &[body]).await
+    }
+
     /// The reply to a listing that has failed with `error`, if its length was the cause.
     pub(super) async fn list_in_pieces(
         &self,

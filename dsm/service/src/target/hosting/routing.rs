@@ -63,6 +63,7 @@ impl<E: Env> Service<E> for Router<E> {
             (object_procedure::DIFFERENCES, "differences"),
             (object_procedure::LIST_PIECE, "list_piece"),
             (object_procedure::LIST_PIECE_BULK, "list_piece_bulk"),
+            (object_procedure::LONG_READ, "long_read"),
         ]
     }
 

@@ -159,7 +159,10 @@ impl<E: Env> ObjectService<E> {
             object_procedure::QUERY => Procedure::Query,
             object_procedure::ENUMERATE => return self.enumerate(handle, body, Window::Message, responder),
             object_procedure::LIST_PIECE => return self.list_piece(handle, body, responder),
-            object_procedure::LIST_PIECE_BULK => return self.pull_list_request(handle, body, responder),
+            object_procedure::LIST_PIECE_BULK => {
+                return self.pull_request(handle, object_procedure::LIST_PIECE, body, responder);
+            }
+            object_procedure::LONG_READ => return self.long_read(handle, body, responder),
             object_procedure::TRANSACT => return self.transact(handle, body, responder),
             object_procedure::GATE => return self.call_gate(handle, body, responder),
             object_procedure::BEGIN_USE | object_procedure::END_USE => {

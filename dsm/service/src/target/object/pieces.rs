@@ -1,4 +1,4 @@
-//! Serves listings of keys that are too long for a message, [in pieces](daos_dsm::rpc::pieces).
+//! Serves reads of keys that are too long for a message, and lists them [in pieces](daos_dsm::rpc::pieces).
 
 use std::rc::Rc;
 
@@ -74,13 +74,27 @@ impl<E: Env> ObjectService<E> {
         }
     }
 
-    /// The same for a request in the client's memory. `body` has its place and its checksum.
     #[inline(never)]
-    pub(super) fn pull_list_request(&self, handle: &Rc<Handle<E>>, body: &[u8], responder: Responder<E>) {
+    pub(super) fn long_read(&self, handle: &Rc<Handle<E>>, body: &[u8], responder: Responder<E>) {
+        match body.split_first().filter(|(procedure, _)| object_procedure::may_be_long(**procedure)) {
+            Some((procedure, place)) => self.pull_request(handle, *procedure, place, responder),
+            None => responder.fail(Status::INVALID, "only reads may be longer than a message"),
+        }
+    }
+
+    /// Serves a request in the client's memory. `body` has its place and its checksum.
+    #[inline(never)]
+    pub(super) fn pull_request(
+        &self,
+        handle: &Rc<Handle<E>>,
+        procedure: u8,
+        body: &[u8],
+        responder: Responder<E>,
+    ) {
         let (service, handle, body) = (self.clone(), handle.clone(), body.to_vec());
         self.env.scheduler().spawn(Class::Foreground, "fetch long keys", async move {
             match service.pulled(&handle, &body, &responder).await {
-                Ok(request) => service.list_piece(&handle, request.as_slice(), responder),
+                Ok(request) => service.serve(&handle, procedure, request.as_slice(), responder),
                 Err(refusal) => responder.fail(refusal.status, &refusal.message),
             }
         });
@@ -93,7 +107,7 @@ impl<E: Env> ObjectService<E> {
         responder: &Responder<E>,
     ) -> Result<IoBuffer, Refusal> {
         check_permitted(handle, responder, Capabilities::READ)?;
-        let malformed = Malformed("not the place and checksum of a listing's request");
+        let malformed = Malformed("not the place and checksum of a request");
         let (remote, checksum) = RemoteBuffer::read_from_prefix(body).map_err(|_| malformed)?;
         let checksum = transit::Checksum::try_from(checksum).map_err(|_| malformed)?;
         if !(1..=BYTES_MAX as u64).contains(&remote.length) {
