@@ -312,7 +312,7 @@ impl Storage {
         // The superblock goes first: storage that is being cleared must not look whole.
         remove_if_there(&self.directory.join("superblock.json")).map_err(failed)?;
         sync_folder(&self.directory).map_err(failed)?;
-        for folder in ["pools", "vpools", "system", "copies", daos_parity::FOLDER] {
+        for folder in ["pools", "vpools", "system", "copies", "complete", daos_parity::FOLDER] {
             match fs::remove_dir_all(self.directory.join(folder)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
                 _ => {}
@@ -425,7 +425,7 @@ fn make_folder(path: &Path) -> io::Result<()> {
 
 /// Checks that an engine that runs as user `us` may take the folder. Nothing is changed.
 pub fn check_folder(directory: &Path, us: u32) -> Result<(), StorageError> {
-    const OURS: [&str; 17] = [
+    const OURS: [&str; 18] = [
         "engine.lock",
         "superblock.json",
         "superblock.json.new",
@@ -437,6 +437,7 @@ pub fn check_folder(directory: &Path, us: u32) -> Result<(), StorageError> {
         "vpools",
         "system",
         "copies",
+        "complete",
         daos_parity::FOLDER,
         daos_drives::WITNESS,
         "drives.released",

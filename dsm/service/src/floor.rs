@@ -23,6 +23,7 @@ pub const PATIENCE: Duration = Duration::from_secs(15);
 /// How long it waits for the answers of running engines, if one replica is known to have everything.
 const COURTESY: Duration = Duration::from_secs(1);
 const ATTEMPTS_MAX: usize = 16;
+const DEPARTURES_MAX: usize = 16;
 
 /// The record of one vpool. Stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +36,8 @@ pub struct Floor {
     attempts: Vec<(u64, Option<Mark>)>,
     /// The replicas that are not complete, and that no resync has touched, by engine.
     absent: BTreeMap<u32, Absent>,
+    /// The last engines that have left the row, each with the revision then. A restored disk may bring their files back.
+    departures: Vec<(u32, u64)>,
     /// An administrator has accepted a loss.
     pub has_lost: bool,
     /// Only in the record of vpool 0: an administrator has reverted vpools of the pool.
@@ -178,12 +181,17 @@ impl Floor {
         self.absent.iter().filter(|(_, absent)| absent.is_forked).map(|(engine, _)| *engine)
     }
 
-    /// Counts a replica among those, although its mark is not known.
-    pub fn keep_as_fork(&mut self, engine: u32) {
+    /// Adds one of which the table knew nothing, or that cannot be read.
+    pub fn add_fork(&mut self, engine: u32) {
         self.absent.entry(engine).or_default().is_forked = true;
     }
 
-    /// Lets those replicas be overwritten.
+    /// The revision at which an engine has left the row last, or 0.
+    pub fn left_at(&self, engine: u32) -> u64 {
+        self.departures.iter().find(|(other, _)| *other == engine).map_or(0, |(_, revision)| *revision)
+    }
+
+    /// Lets the forked replicas be overwritten.
     pub fn give_up_forks(&mut self) {
         self.absent.retain(|_, absent| !absent.is_forked);
         self.has_lost = true;
@@ -191,18 +199,19 @@ impl Floor {
 
     /// Goes on from whatever the next primary has.
     pub fn lower(&mut self) {
-        *self = Self {
-            absent: std::mem::take(&mut self.absent),
-            has_lost: true,
-            is_pool_read_only: self.is_pool_read_only,
-            ..Self::default()
-        };
+        let Self { absent, departures, is_pool_read_only, .. } = std::mem::take(self);
+        *self = Self { absent, departures, is_pool_read_only, has_lost: true, ..Self::default() };
     }
 
     /// Follows a change of the row. `mark` is that of the new primary, for `Appoint` and `Opened`, if it was asked.
     pub fn follow(&mut self, (before, after): (&Row, &Row), event: &Event, mark: Option<Mark>) {
         if matches!(event, Event::Choose(_)) {
             self.lower();
+        }
+        for gone in before.replicas.iter().filter(|replica| after.on(replica.engine).is_none()) {
+            self.departures.retain(|(engine, _)| *engine != gone.engine);
+            self.departures.insert(0, (gone.engine, after.revision));
+            self.departures.truncate(DEPARTURES_MAX);
         }
         let incomplete =
             after.kept().filter(|replica| replica.state.awaits_resync() && replica.state != State::Empty);

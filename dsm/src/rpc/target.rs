@@ -323,6 +323,8 @@ pub enum Order {
         /// The pool.
         pool: Uuid,
     },
+    /// About the files of the whole engine. From feature level 2 on.
+    Inventory(InventoryOrder),
 }
 
 /// What a transaction does that finds one of its keys held.
@@ -388,6 +390,10 @@ pub enum Answer {
         /// The process of its engine has had the incarnation that was named.
         has_run: bool,
     },
+    /// Pools, in ascending order.
+    Pools(Vec<Uuid>),
+    /// The ordinals of replicas in ascending order, each with the last term that has written to it, or 0.
+    Replicas(Vec<(u32, u64)>),
 }
 
 /// What a target asks the services.
@@ -531,4 +537,24 @@ pub struct Share {
     pub log_bytes: u64,
     /// Bytes of the block tier.
     pub block_bytes: u64,
+}
+
+/// How the leader finds the files that its metadata has forgotten.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum InventoryOrder {
+    /// Name the next pools that have files, after this one: [`Answer::Pools`].
+    Pools(Option<Uuid>),
+    /// Name the next replicas of a pool, from this one on: [`Answer::Replicas`].
+    Replicas(VpoolName),
+    /// Note that the creation of this pool is complete.
+    Complete(Uuid),
+    /// Name this pool if that was noted: [`Answer::Pools`].
+    IfComplete(Uuid),
+    /// Move a replica into the folder of this UUID, which no pool has.
+    SetAside(VpoolName, Uuid),
+}
+
+impl InventoryOrder {
+    /// A list with fewer entries is the last one.
+    pub const PAGE_ENTRIES: usize = 128;
 }

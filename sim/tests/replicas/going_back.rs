@@ -7,6 +7,8 @@ use daos_xstream_sim::DiskImage;
 
 use super::*;
 
+mod forgotten;
+
 const KEYS_OF_A_ROUND: usize = 24;
 /// After this time the metadata knows of all writes, and no region is dirty.
 const AT_REST: Duration = Duration::from_secs(7);

@@ -11,7 +11,7 @@ use daos_dsm::{
     rpc::{
         control::ContainerSpace,
         hosting::HostOrder,
-        target::{Answer, Held, Order, Space},
+        target::{Answer, Held, InventoryOrder, Order, Space},
     },
 };
 use daos_types::Epoch;
@@ -103,6 +103,11 @@ impl<E: Env> Reach<E> {
     /// Gives an order about one term of a vpool to the xstream that has it.
     pub async fn ask_host(&self, host: Host, order: HostOrder) -> Result<Answer, Refusal> {
         self.ask(host.xstream, Order::Hosted { vpool: host.vpool, term: host.term, order }).await
+    }
+
+    /// Gives an order about the files of an engine.
+    pub async fn ask_inventory(&self, rank: u32, order: InventoryOrder) -> Result<Answer, Refusal> {
+        self.ask(TargetId { rank, index: 0 }, Order::Inventory(order)).await
     }
 
     /// The world.

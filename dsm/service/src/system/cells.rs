@@ -108,8 +108,11 @@ impl<E: Env> Cells<E> {
         {
             return Err(Refusal::new(Status::TRY_AGAIN, "the engine has not joined"));
         }
+        let has_tombstones = self.service.has_feature_level(2)?;
         let is_destroyed = |pool: &Uuid| {
-            !self.service.pools.borrow().contains_key(pool) && !self.service.busy.borrow().contains_key(pool)
+            (!has_tombstones || self.register.is_buried(*pool))
+                && !self.service.pools.borrow().contains_key(pool)
+                && !self.service.busy.borrow().contains_key(pool)
         };
         let destroyed: Vec<Uuid> = asked.pools.iter().copied().filter(is_destroyed).collect();
         self.list_cell_holders()?;

@@ -282,6 +282,7 @@ impl<E: Env> Membership<E> {
         self.service.reach.learn(*rank, *life, targets.clone());
         let reach = self.service.reach.taking_in(*rank);
         self.steering.adopt_all(&reach, *rank).await?;
+        self.steering.find_forgotten(&reach, join).await?;
         let is_there = |pool: &Rc<PoolState<E>>| {
             !pool.has_table() && pool.targets().ids.iter().any(|id| id.rank == *rank)
         };

@@ -55,6 +55,7 @@ mod members;
 mod metadata;
 mod nodes;
 mod notices;
+mod orphans;
 mod pools;
 mod properties;
 mod register;
@@ -175,6 +176,7 @@ impl<E: Env> System<E> {
         let cells = Cells::new(&service, &register, &roster);
         let steering = Steering::new(&service, &register, &roster, &accounts, &cells);
         let provisioner = Provisioner {
+            orphans: orphans::Orphans::new(&service, &register, &roster),
             service: service.clone(),
             register: register.clone(),
             roster: roster.clone(),

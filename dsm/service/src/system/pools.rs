@@ -19,6 +19,7 @@ use super::{
     accounts::Accounts,
     management::entry,
     maps::Maps,
+    orphans::Orphans,
     register::Register,
     roster::Roster,
     several::RETRY_INTERVAL,
@@ -43,6 +44,7 @@ pub(super) struct Provisioner<E: Env> {
     pub(super) maps: Rc<Maps<E>>,
     pub(super) accounts: Rc<Accounts<E>>,
     pub(super) steering: Rc<Steering<E>>,
+    pub(super) orphans: Orphans<E>,
 }
 
 impl<E: Env> Provisioner<E> {
@@ -157,6 +159,7 @@ impl<E: Env> Provisioner<E> {
         {
             tracing::info!(pool = %uuid, error = refusal.message, "not everybody has the map of a new pool yet");
         }
+        self.orphans.announce(uuid, targets.ranks()).await;
         Ok(entry)
     }
 
@@ -216,8 +219,10 @@ impl<E: Env> Provisioner<E> {
         }
         self.service.unless_busy(uuid)?;
         self.accounts.unless_growing(uuid)?;
-        // What is not there has been destroyed, by a request whose reply was lost.
-        let Ok(pool) = self.service.pool_named(&Name::Uuid(uuid)) else { return Ok(()) };
+        // What is not there has been destroyed, by a request whose reply was lost, or forgotten.
+        let Ok(pool) = self.service.pool_named(&Name::Uuid(uuid)) else {
+            return self.orphans.destroy(uuid, request.force).await;
+        };
         let (handles, containers, label, bytes) = {
             let tables = pool.tables.borrow();
             let containers = tables.containers.len() - tables.destroying.len();
@@ -301,6 +306,7 @@ impl<E: Env> Provisioner<E> {
     /// Takes a pool off one engine. Only one that has itself closed it removes it: one that is being taken in may have it open (seed 7381).
     async fn remove_from(&self, pool: Uuid, targets: &[TargetId]) -> Result<(), Refusal> {
         let rank = targets[0].rank;
+        self.orphans.check_removal(pool, rank).await?;
         // A pool that has a table may name more vpools than the engine has xstreams.
         let xstreams =
             self.roster.engines.borrow().get(&rank).map_or(usize::MAX, |member| member.join.targets.len());
@@ -332,7 +338,10 @@ impl<E: Env> Provisioner<E> {
         while let Some(session) = self.service.session.as_ref().filter(|session| !session.is_over()) {
             for (pool, targets) in self.register.pools().await.unwrap_or_default().1 {
                 // It may have been made since the list was.
-                if self.service.busy.borrow().contains_key(&pool) || !self.register.is_left_over(pool) {
+                if self.service.busy.borrow().contains_key(&pool)
+                    || !self.register.is_left_over(pool)
+                    || self.orphans.is_disputed(pool)
+                {
                     continue;
                 }
                 self.service.busy.borrow_mut().insert(pool, Reserved::default());

@@ -3,6 +3,7 @@
 //! # Invariant
 //!
 //! * A pool is there from the moment when all of it is, until its destruction begins. Whatever else there is of a pool is removed.
+//! * A destroyed pool leaves a tombstone. Files of a pool without any record are [orphans](super::orphans), and stay.
 
 use std::{
     cell::RefCell,
@@ -33,6 +34,8 @@ use crate::{
 const MARKER: &str = "ready";
 /// What the keys of pools begin with, among the records of the system.
 const POOL: &[u8] = b"q ";
+/// The same of the tombstones of pools.
+const DESTROYED: &[u8] = b"destroyed ";
 /// The same of engines. Their ranks follow, highest byte first.
 const ENGINE: &[u8] = b"e ";
 /// The same of the storages that an administrator has given up, by UUID: none of them comes back.
@@ -109,6 +112,10 @@ fn marker(pool: Uuid) -> String {
 
 fn key(pool: Uuid) -> Vec<u8> {
     [POOL, pool.as_bytes()].concat()
+}
+
+fn tombstone(pool: Uuid) -> Vec<u8> {
+    [DESTROYED, pool.as_bytes()].concat()
 }
 
 fn feature_key(rank: Option<u32>) -> Vec<u8> {
@@ -202,7 +209,9 @@ impl<E: Env> Register<E> {
     pub async fn revoke(&self, map: &PoolMap) -> Result<(), Refusal> {
         match self {
             Self::Folders(_) => self.revoke_folder(map.pool()).await,
-            Self::Records(..) => self.put(map, false).await,
+            Self::Records(..) => {
+                self.bury(map.pool(), map.targets().iter().map(|target| target.id).collect()).await
+            }
         }
     }
 
@@ -210,8 +219,25 @@ impl<E: Env> Register<E> {
     pub async fn revoke_folder(&self, pool: Uuid) -> Result<(), Refusal> {
         match self {
             Self::Folders(env) => Ok(env.media().remove(&marker(pool)).await?),
-            Self::Records(..) => Ok(()),
+            Self::Records(..) => self.bury(pool, Vec::new()).await,
         }
+    }
+
+    /// Notes that an administrator has destroyed a pool, and further targets on which something of it may be.
+    pub async fn bury(&self, pool: Uuid, targets: Vec<TargetId>) -> Result<(), Refusal> {
+        let Self::Records(session, _) = self else { return Ok(()) };
+        let entry = Entry { is_complete: false, targets: self.with_earlier(pool, targets)? };
+        let mut batch = Batch::default();
+        batch.put(Table::Main, key(pool), encode(&entry));
+        batch.put(Table::Main, tombstone(pool), Vec::new());
+        session.submit(Uuid::nil(), batch)?;
+        session.settled().await
+    }
+
+    /// Whether a pool has a tombstone. Release 0.2.0 has left none.
+    pub fn is_buried(&self, pool: Uuid) -> bool {
+        let Self::Records(session, _) = self else { return false };
+        matches!(session.get(Uuid::nil(), Table::Main, &tombstone(pool)), Ok(Some(_)))
     }
 
     /// Forgets a pool of which nothing is left on any target.
@@ -220,6 +246,7 @@ impl<E: Env> Register<E> {
         session.clear(pool)?;
         let mut batch = Batch::default();
         batch.remove(Table::Main, key(pool));
+        batch.put(Table::Main, tombstone(pool), Vec::new());
         session.submit(Uuid::nil(), batch)?;
         session.settled().await
     }
@@ -565,6 +592,10 @@ impl<E: Env> Register<E> {
         let entry = Entry { is_complete, targets: self.with_earlier(map.pool(), targets)? };
         let mut batch = Batch::default();
         batch.put(Table::Main, key(map.pool()), encode(&entry));
+        // An earlier attempt to make it has failed.
+        if self.is_buried(map.pool()) {
+            batch.remove(Table::Main, tombstone(map.pool()));
+        }
         session.submit(Uuid::nil(), batch)?;
         session.settled().await
     }

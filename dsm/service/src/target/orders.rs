@@ -194,6 +194,7 @@ impl<E: Env> Target<E> {
             }
             Order::Cache
             | Order::Node { .. }
+            | Order::Inventory(_)
             | Order::SharesRemove { .. }
             | Order::Hosted { .. }
             | Order::PoolRemove { .. }

@@ -28,7 +28,7 @@ pub const OVERWRITTEN_FORK: Defect = Defect::Named("overwritten-fork");
 /// How soon files are tried again that could not be read.
 const UNREADABLE_AGAIN: Duration = Duration::from_secs(2);
 /// More than the numbers that sessions take in one term.
-const REVISION_MARGIN: u64 = 1 << 16;
+pub(super) const REVISION_MARGIN: u64 = 1 << 16;
 
 /// The answer about one replica.
 #[derive(Clone, Copy)]

@@ -138,6 +138,8 @@ impl<E: Env> Provisioner<E> {
         }
         self.service.busy.borrow_mut().remove(&request.uuid);
         let pool = made?;
+        self.steering.steer_soon();
+        self.orphans.announce(pool.uuid, xstreams.ranks()).await;
         self.until_served(&pool).await;
         Ok(entry(&pool))
     }

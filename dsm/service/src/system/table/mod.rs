@@ -43,6 +43,7 @@ use crate::{
 
 mod engines;
 mod floors;
+mod forgotten;
 mod inspection;
 mod levels;
 mod losses;

@@ -91,7 +91,7 @@ impl<E: Env> Steering<E> {
             replica.state.is_complete() && self.heard(&self.progress(vpool), replica) == Heard::Nothing
         });
         let mut floor = pool.floor(vpool.ordinal);
-        newer.iter().for_each(|replica| floor.keep_as_fork(replica.engine));
+        newer.iter().for_each(|replica| floor.add_fork(replica.engine));
         self.store_floors(pool, vec![(vpool.ordinal, floor)])?;
         self.progress(vpool).has_closed_cleanly = false;
         self.change_rows(pool, vec![(vpool.ordinal, Event::Choose(engine))])

@@ -19,7 +19,7 @@ use daos_vos::MediaKind;
 use daos_xstream::{Bug, Class, Clock, CoreId, Env, Media, Spawn, Time, rpc::Status};
 use uuid::Uuid;
 
-use super::Hosting;
+use super::{Hosting, inventory::COMPLETE};
 use crate::{
     engines::Engines,
     refusal::Refusal,
@@ -185,6 +185,7 @@ impl<E: Env> Host<E> {
                 self.close_replicas(pool).await;
                 self.target.pool_close(pool).await?;
             }
+            Order::Inventory(order) => return Box::pin(self.inventory(order)).await,
             Order::SharesRemove { pool } => self.replicas()?.remove_shares(pool).await?,
             Order::Hosted { vpool, term, order } => return self.obey_as_host(vpool, term, order).await,
             Order::PoolRemove { pool } => {
@@ -193,6 +194,9 @@ impl<E: Env> Host<E> {
                     if let Ok(replicas) = self.replicas() {
                         self.env.media().remove(&format!("{}/{pool}", hosting::FOLDER)).await?;
                         replicas.remove_shares(pool).await?;
+                    }
+                    if !self.life().is_nil() {
+                        self.env.media().remove(&format!("{COMPLETE}/{pool}")).await?;
                     }
                 }
             }

@@ -36,6 +36,7 @@ use crate::{
 mod backlog;
 mod guest;
 mod host;
+mod inventory;
 mod primary;
 mod routing;
 
