@@ -313,3 +313,36 @@ fn a_stale_replica_stays_when_the_last_complete_one_is_given_up() {
         assert!(!system.replica_files(1, vpool.ordinal).is_empty());
     }
 }
+
+/// Cells and blocks may have gone back as well, and only their checksums tell.
+#[test]
+fn pools_are_scrubbed_after_an_engine_has_gone_back_and_not_after_a_restart() {
+    let system = two_of_three(0, 1, None);
+    let image = system.engines[1].disk().save();
+    let passes = || system.hosted(2).iter().map(|target| target.usage().scrub.passes).sum::<u64>();
+    system.put_round("new");
+    system.run(AT_REST);
+    let before = passes();
+    for goes_back in [false, true] {
+        if goes_back {
+            system.put_back(1, &image);
+        }
+        system.restart(1);
+        system.heal();
+        system.run(AT_REST);
+        assert_eq!(passes() > before, goes_back);
+    }
+}
+
+#[test]
+fn a_newer_replica_that_cannot_be_read_at_first_is_asked_again() {
+    let system = forked(1, None);
+    let (log, _) =
+        system.replica_files(2, 0).into_iter().find(|(path, _)| path.ends_with("/log")).expect("a log");
+    system.engines[2].disk().set_unlistable(log.replace("/log", "").leak());
+    system.run(AT_REST);
+    assert_eq!(system.accept_loss(Some(2)), Some(system.vpools().len() as u32 - 1));
+    system.engines[2].disk().set_unlistable("nothing");
+    system.await_fault("DATA FORKED: engine 2");
+    assert!(system.named_as("Unread").is_empty());
+}
