@@ -1,7 +1,7 @@
 //! Keeps the pages of a shared mapping from overwriting direct writes.
 //!
-//! The kernel locks no page during a direct write. So a mapping can read a page just before the write, store into it, and have the
-//! whole page written back afterwards, with old bytes in the place of the write.
+//! The kernel locks no page during a direct write. So a mapping can read a page just before the write, and store into it.
+//! The whole page is then written back, with old bytes in the place of the write.
 //!
 //! # Invariants
 //!
