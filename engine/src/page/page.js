@@ -131,9 +131,9 @@ function fractionBar(fraction) {
 }
 
 /** How many vpools are in each state, and how far their resyncs are. */
-function repair({ states, resync: { done, bytes, elapsed_ms: elapsed }, may_fail: mayFail, counts_domains: isDomain, rd_fac: wanted }) {
+function repair({ states, resync: { done, bytes, elapsed_ms: elapsed }, may_fail: mayFail, counts_domains: isDomain, rd_fac: wanted }, hasFault) {
   const counts = Object.entries(states).map(([state, count]) => `${number.format(count)} ${state}`);
-  const isWell = Object.keys(states).every((state) => state === "healthy" || state === "moving");
+  const isWell = !hasFault && Object.keys(states).every((state) => state === "healthy" || state === "moving");
   const safety = wanted === undefined ? "" : `; rd_fac ${wanted}, ${mayFail || "no"} ${isDomain ? "fault domain" : "engine"}${mayFail > 1 ? "s" : ""} may fail now`;
   const parts = [make("div", isWell ? "state" : "state away", `Vpools: ${counts.join(", ")}${safety}`)];
   if (bytes) {
@@ -164,7 +164,8 @@ function balance(name, { engines }) {
 function poolRow(pool) {
   const facts = make("div", "", make("strong", "", pool.name));
   const space = make("div");
-  const replicas = pool.vpools ? [...repair(pool.vpools), ...balance(pool.name, pool.vpools)] : [];
+  if (pool.has_fault) space.append(make("div", "state away", "Needs an administrator: see the top of this page"));
+  const replicas = pool.vpools ? [...repair(pool.vpools, pool.has_fault), ...balance(pool.name, pool.vpools)] : [];
   if (!pool.memory) {
     space.append(make("div", "quiet", `${size(pool.bytes).join(" ")}; its space is not known now`), ...replicas);
     return make("div", "row", facts, space);

@@ -4,14 +4,15 @@
 //! client would.
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use daos::{
-    Client, DaosError, Drain, MemberState, Members, PoolEntry, PoolHealth, PoolProperties, PoolSummary,
-    TargetSpace, Tiers, Tolerance, VpoolState,
+    Client, DaosError, Drain, Finding, MemberState, Members, PoolEntry, PoolHealth, PoolProperties,
+    PoolSummary, TargetSpace, Tiers, Tolerance, VpoolState,
 };
 use daos_dsm::rpc::cells::CellState;
 use daos_types::{show_size, text::escape};
@@ -122,8 +123,7 @@ async fn overview(client: &Client) -> Result<Value, DaosError> {
     let end = clock.now() + PATIENCE;
     let all = async {
         let members = client.members().await?;
-        let mut events = client.events().await?;
-        events.drain(..events.len().saturating_sub(EVENTS));
+        let events = newest_events(client).await?;
         let pools = client.pool_list().await?;
         let asked = pools.iter().take(POOLS_ASKED).map(|pool| {
             let name = pool.uuid.to_string();
@@ -139,8 +139,16 @@ async fn overview(client: &Client) -> Result<Value, DaosError> {
             .iter()
             .take(POOLS_ASKED)
             .map(async |pool| timeout(clock, end, replicas_of(client, pool, &members)).await.ok()?);
-        let (summaries, replicas) = both(join_all(asked), join_all(healths)).await;
-        let mut problems = problems(&members);
+        let ((summaries, replicas), findings) =
+            both(both(join_all(asked), join_all(healths)), timeout(clock, end, client.findings())).await;
+        let unknown = || vec![Finding::warning("the system's checks do not answer; run dmg system check")];
+        let findings = findings.ok().and_then(Result::ok).unwrap_or_else(unknown);
+        let faulty: Vec<_> = pools
+            .iter()
+            .map(|pool| findings.iter().any(|finding| finding.is_fault && finding.pool == Some(pool.uuid)))
+            .collect();
+        let found = findings.iter().map(|finding| json!({ "text": finding.text, "advice": "" }));
+        let mut problems: Vec<_> = found.chain(problems(&members)).collect();
         for (pool, replicas) in pools.iter().zip(&replicas) {
             problems.extend(replicas.iter().flat_map(|replicas| replicas.problems(&name_of(pool))));
         }
@@ -153,11 +161,11 @@ async fn overview(client: &Client) -> Result<Value, DaosError> {
         for (pool, replicas) in pools.iter_mut().zip(&replicas) {
             pool["vpools"] = replicas.as_ref().map_or(Value::Null, Replicas::shown);
         }
-        let events = events.iter().rev().map(
-            |event| json!({ "at_ms": event.at_ms, "text": event.to_string(), "advice": event.advice() }),
-        );
+        for (pool, has_fault) in pools.iter_mut().zip(faulty) {
+            pool["has_fault"] = has_fault.into();
+        }
         Ok(json!({
-            "engines": engines(&members), "pools": pools, "events": events.collect::<Vec<_>>(),
+            "engines": engines(&members), "pools": pools, "events": events,
             "problems": problems,
         }))
     };
@@ -167,6 +175,22 @@ async fn overview(client: &Client) -> Result<Value, DaosError> {
             json!({ "error": "the services of the system do not answer; its engines may be choosing who leads them" }),
         ),
     }
+}
+
+/// The last lines of `dmg system events`, the newest first.
+async fn newest_events(client: &Client) -> Result<Vec<Value>, DaosError> {
+    let mut all = BTreeMap::new();
+    for event in client.events().await? {
+        let line = json!({ "at_ms": event.at_ms, "text": event.to_string(), "advice": event.advice() });
+        all.insert((event.number, event.at_ms), line);
+    }
+    for notice in client.notices().await? {
+        all.insert(
+            (notice.number, notice.at_ms),
+            json!({ "at_ms": notice.at_ms, "text": notice.text, "advice": null }),
+        );
+    }
+    Ok(all.into_values().rev().take(EVENTS).collect())
 }
 
 fn engines(members: &Members) -> Vec<Value> {
