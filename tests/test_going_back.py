@@ -1,10 +1,12 @@
 """Folders of engines are put back from a backup."""
 
+import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cluster import wait_until
+from test_redundancy import page_of
 from trees import contents, make_tree
 
 
@@ -23,14 +25,15 @@ def heal(cluster):
     cluster.wait_for_vpools("tank", "the pool is healthy", lambda vpool: vpool["state"] == "healthy")
 
 
-def go_back(cluster, folder, rank, end, meanwhile=lambda: None):
-    """The engine loses the folder "new"."""
+def go_back(cluster, folder, rank, end, meanwhile=lambda: None, pause=None):
+    """The engine loses the folder "new". `pause` has the commands before and after its backup."""
+    halt, resume = pause or (end, "start")
     (folder / "tree").mkdir()
     cluster.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
     store(cluster, folder, "old")
-    cluster.control(end, rank)
+    cluster.control(halt, rank)
     cluster.run("cp", "-a", "--sparse=always", cluster.folder / str(rank), folder / "backup")
-    cluster.control("start", rank)
+    cluster.control(resume, rank)
     heal(cluster)
     store(cluster, folder, "new")
     meanwhile()
@@ -55,6 +58,40 @@ def test_an_old_folder_is_resynced_from_the_copies(cluster, folder, end):
 
 
 @pytest.mark.slow
+def test_a_machine_that_is_reverted_and_back_at_once_loses_no_file(cluster, folder):
+    """The image is of a running engine without metadata. Its old state won over the good copies."""
+    cluster.start(4, copies=1)
+    cluster.run("dmg", "pool", "create", "--size", "384MiB", "tank")
+    go_back(cluster, folder, 3, "kill", pause=("freeze", "thaw"))
+    wait_until("an event names it", lambda: "engine 3 lacks writes to pool tank" in cluster.run("dmg", "system", "events").stdout)
+    heal(cluster)
+    compare(cluster, folder)
+
+
+@pytest.mark.slow
+def test_files_that_the_metadata_has_forgotten_stay_until_they_are_destroyed(cluster, folder):
+    cluster.start(2, copies=1)
+    cluster.run("dmg", "pool", "create", "--size", "128MiB", "--ranks", 0, "--properties", "rd_fac:0", "tank")
+    metadata, vpools = cluster.folder / "0/system", cluster.folder / "1/vpools"
+    cluster.control("down")
+    cluster.run("cp", "-a", "--sparse=always", metadata, folder / "backup")
+    cluster.control("up")
+    later = cluster.json("dmg", "pool", "create", "--size", "128MiB", "later")["uuid"]
+    cluster.run("dmg", "pool", "extend", "--ranks", 1, "tank")
+    cluster.control("down")
+    shutil.rmtree(metadata)
+    (folder / "backup").rename(metadata)
+    cluster.control("up")
+    check = cluster.run("dmg", "system", "check", check=False)
+    unknown = re.findall(r"UNKNOWN POOL.*dmg pool destroy --force (\S+)", check.stdout)
+    assert check.returncode == 1 and later in unknown and len(unknown) > 1
+    for pool in unknown:
+        cluster.run("dmg", "pool", "destroy", "--force", pool)
+    wait_until("the files are gone", lambda: not any((vpools / pool).exists() for pool in unknown))
+    assert "UNKNOWN POOL" not in cluster.run("dmg", "system", "check", check=False).stdout
+
+
+@pytest.mark.slow
 def test_the_only_replica_is_not_served_until_its_loss_is_accepted(cluster, folder):
     cluster.start(3)
     cluster.run("dmg", "pool", "create", "--size", "384MiB", "--ranks", 2, "--properties", "rd_fac:0", "tank")
@@ -64,6 +101,9 @@ def test_the_only_replica_is_not_served_until_its_loss_is_accepted(cluster, fold
     go_back(cluster, folder, 2, "stop", lambda: cluster.run(*mirror))
     wait_until("the check tells", lambda: "wrong   DATA WENT BACK" in cluster.run("dmg", "system", "check", check=False).stdout)
     assert cluster.run("dmg", "pool", "query", "tank").stdout.startswith("DATA WENT BACK")
+    page = wait_until("the page tells", lambda: page if "DATA WENT BACK" in str(page := page_of(cluster, 0)) else None)
+    assert {pool["name"]: pool["has_fault"] for pool in page["pools"]} == {"tank": True, "vault": False}
+    assert any("engine 2 lacks writes" in event["text"] for event in page["events"])
     assert cluster.json("dmg", "pool", "accept-loss", "tank")["vpools"] == len(cluster.vpools("tank"))
     heal(cluster)
     shutil.rmtree(folder / "tree/new")
