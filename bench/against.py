@@ -3,7 +3,7 @@
 
   bench/against.py 4756812                     a commit, which is built in target/against
   bench/against.py /opt/daos/bin --pairs 9     a folder with daos_perf, daos_engine, daos and dmg
-  bench/against.py main --only durable         some of the figures
+  bench/against.py main --only "array writes"  some of the figures
   bench/against.py main --only instructions    the counts of instructions, which need no quiet machine
 
 Each pair runs both builds right after each other, and they take turns to begin. So a machine whose speed drifts favours neither.
@@ -65,12 +65,13 @@ FIGURES = (
     Figure("metadata updates, three engines, by 1, /s", "metadata-update", 256, 1, "ops_per_s", fabric="tcp", engines=3),
     Figure("metadata updates, three engines, by 16, /s", "metadata-update", 256, 16, "ops_per_s", fabric="tcp", engines=3),
 )
+COPIES = {"a durable update without a copy": 0, "a durable update with a copy": 1}
 # The name of each count of instructions, with its case and side.
 COUNTS = {
     f"instructions for {request} of 64 B, {side}": (case, side)
     for request, case in [("a fetch", "kv-fetch"), ("an update", "kv-update")]
     for side in instructions.SIDES
-}
+} | {f"instructions of the engines for {case}": (case, "engines") for case in COPIES}
 
 
 @contextmanager
@@ -132,10 +133,15 @@ def main() -> None:
 
 
 def compare_instructions(this: Path, other: Path, names: list[str], options: argparse.Namespace) -> None:
-    counted = {}
+    counted, scratch = {}, options.scratch.resolve()
     for case in sorted({COUNTS[name][0] for name in names}):
         print(f"counting the instructions of {case}", file=sys.stderr)
-        counted[case] = [instructions.count(programs, case, options.scratch.resolve()) for programs in (this, other)]
+        counted[case] = [
+            instructions.count_durable(programs, COPIES[case], scratch)
+            if case in COPIES
+            else instructions.count(programs, case, scratch)
+            for programs in (this, other)
+        ]
     if not options.json:
         print("\n| Figure | This build | The other | Instructions, this over the other |\n|---|---|---|---|")
     for name in names:

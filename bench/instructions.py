@@ -11,7 +11,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from builds import fail, run
-from stepping import Thread
+from stepping import IO_URING_ENTER, SCHED_YIELD, Thread
 
 SIDES = ("client", "engine")
 WARM_UP_REQUESTS, REQUESTS = 5, 48
@@ -21,6 +21,9 @@ LEARNING_STEPS = 20_000
 QUIET_STEPS = 1000
 # No request takes as many.
 STEPS_MAX = 2_000_000
+DURABLE_WARM_UP_REQUESTS, DURABLE_REQUESTS = 3, 4
+# How long a write and its flush may take.
+DISK_SECONDS = 0.03
 
 
 class Poller:
@@ -55,10 +58,91 @@ class Poller:
         fail("client or engine does not return to its polling loop")
 
 
+class Sleeper:
+    """The target of an engine that takes its core for crowded. So it sleeps instead of polling, and each instruction is work."""
+
+    def __init__(self, thread: Thread) -> None:
+        self.thread = thread
+
+    def crowd(self) -> None:
+        """Lets its clock creep, and its yields take long, until it yields no more between its sleeps."""
+        thread, sleeps = self.thread, 0
+        for _ in range(STEPS_MAX):
+            call = thread.next_system_call()
+            if call == IO_URING_ENTER:
+                if thread.enter_ring(0):
+                    continue
+                if (sleeps := sleeps + 1) == 4:
+                    return
+            elif call == SCHED_YIELD:
+                thread.readings[time.CLOCK_MONOTONIC] += 200_000
+                sleeps = 0
+            thread.readings[time.CLOCK_MONOTONIC] += 5
+            thread.step()
+        fail("an engine does not stop polling")
+
+    def turn(self) -> int:
+        """Runs until it sleeps, and nothing wakes it. Returns the instructions."""
+        for steps in range(STEPS_MAX):
+            # The executor shares the core by time. With a clock that stands still, its idle task could run for ever.
+            self.thread.readings[time.CLOCK_MONOTONIC] += 1
+            if self.thread.next_system_call() != IO_URING_ENTER:
+                self.thread.step()
+            elif self.thread.enter_ring(int(DISK_SECONDS * 1e9)):
+                # The disk is done at the same instruction in each run.
+                time.sleep(DISK_SECONDS)
+            else:
+                return steps
+        fail("an engine polls although its core should seem crowded")
+
+
+def count_durable(programs: Path, copies: int, scratch: Path) -> dict[str, float]:
+    """The instructions of all engines together for a durable update of 64 bytes, in a pool with so many copies."""
+    _check_machine()
+    with ExitStack() as stack:
+        folder = stack.enter_context(tempfile.TemporaryDirectory(dir=scratch))
+        stack.callback(run, "scripts/cluster.sh", "down", "--dir", folder, DAOS_PROGRAMS=str(programs))
+        run(
+            "scripts/cluster.sh",
+            "up",
+            str(1 + copies),
+            "--dir",
+            folder,
+            DAOS_PROGRAMS=str(programs),
+            COPIES=str(copies),
+            SIZE="2",
+        )
+        run(programs / "dmg", "pool", "create", "perf", "--size=256MiB", DAOS_DIR=folder)
+        pids = [int(Path(folder, f"{rank}.pid").read_text()) for rank in range(1 + copies)]
+        client = Poller(_hold_client(stack, programs, "kv-update-durable", folder))
+        client.thread.run_until_open(f"/proc/{pids[0]}/")
+        engines = [Sleeper(thread) for thread in _hold_engines(stack, pids)]
+        threads = [client.thread, *(engine.thread for engine in engines)]
+        readings = _read_clocks()
+        for thread in threads:
+            thread.stop_clocks(dict(readings))
+        _share_core(stack, threads)
+        for engine in engines:
+            engine.crowd()
+
+        def serve() -> int:
+            return sum(iter(lambda: sum(engine.turn() for engine in engines), 0))
+
+        for request in range(DURABLE_WARM_UP_REQUESTS):
+            client.settle()
+            serve()
+            if request < 2:
+                client.thread.readings[time.CLOCK_MONOTONIC] += 30_000
+        counts = []
+        for _ in range(DURABLE_REQUESTS):
+            client.turn()
+            counts.append(serve())
+    return {"engines": _typical(counts)}
+
+
 def count(programs: Path, case: str, scratch: Path) -> dict[str, float]:
     """The instructions of each side for a request of `case`, with 64 bytes and over shared memory."""
-    if platform.machine() != "x86_64":
-        fail("instructions are counted on x86-64 only; choose other figures with --only")
+    _check_machine()
     with ExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory(dir=scratch))
         engine = _start(
@@ -76,24 +160,17 @@ def count(programs: Path, case: str, scratch: Path) -> dict[str, float]:
                 fail(f"the engine of {programs} does not start")
             time.sleep(0.05)
         run(programs / "dmg", "pool", "create", "perf", "--size=1GiB", DAOS_DIR=folder)
-        # A millisecond is long enough for a clock that stands still. It keeps the measurement of limits short.
-        options = ["--fabric=local", "--seconds=0.001", f"--scratch={folder}", f"--dir={folder}", "--pool=perf"]
-        client = _hold(stack, _start(stack, programs / "daos_perf", f"--case={case}", *options).pid)
+        client = _hold_client(stack, programs, case, folder)
         # Once connected, daos_perf may run other cases whose names contain this one. It stores the keys of this case, waits for
         # the process of a raw echo, and reads the engine's processor time. Single requests of 64 bytes follow.
-        client.run_until_open(f"{folder}/daos.json")
         client.run_until_wait()
         client.run_until_open(f"/proc/{engine.pid}/")
-        pollers = [Poller(client), Poller(_hold_engine(stack, engine.pid))]
-        readings = {clock: time.clock_gettime_ns(clock) for clock in (time.CLOCK_MONOTONIC, time.CLOCK_REALTIME)}
+        pollers = [Poller(client), Poller(_hold_engines(stack, [engine.pid])[0])]
+        readings = _read_clocks()
         for poller in pollers:
             poller.thread.stop_clocks(readings)
 
-        # A step is much quicker if it wakes no other core.
-        cores = os.sched_getaffinity(0)
-        stack.callback(os.sched_setaffinity, 0, cores)
-        for tid in (0, *(poller.thread.tid for poller in pollers)):
-            os.sched_setaffinity(tid, {max(cores)})
+        _share_core(stack, [poller.thread for poller in pollers])
         for request in range(WARM_UP_REQUESTS):
             for poller in pollers:
                 poller.settle()
@@ -122,16 +199,47 @@ def _hold(stack: ExitStack, tid: int) -> Thread:
     return thread
 
 
-def _hold_engine(stack: ExitStack, pid: int) -> Thread:
-    """Stops the threads of the engine. Returns that of the target, which has worked most."""
+def _check_machine() -> None:
+    if platform.machine() != "x86_64":
+        fail("instructions are counted on x86-64 only; choose other figures with --only")
+
+
+def _read_clocks() -> dict[int, int]:
+    return {clock: time.clock_gettime_ns(clock) for clock in (time.CLOCK_MONOTONIC, time.CLOCK_REALTIME)}
+
+
+def _share_core(stack: ExitStack, threads: list[Thread]) -> None:
+    # A step is much quicker if it wakes no other core.
+    cores = os.sched_getaffinity(0)
+    stack.callback(os.sched_setaffinity, 0, cores)
+    for tid in (0, *(thread.tid for thread in threads)):
+        os.sched_setaffinity(tid, {max(cores)})
+
+
+def _hold_client(stack: ExitStack, programs: Path, case: str, folder: str) -> Thread:
+    """Runs daos_perf until it connects."""
+    # A millisecond is long enough for a clock that stands still. It keeps the measurement of limits short.
+    options = ["--fabric=local", "--seconds=0.001", f"--scratch={folder}", f"--dir={folder}", "--pool=perf"]
+    client = _hold(stack, _start(stack, programs / "daos_perf", f"--case={case}", *options).pid)
+    client.run_until_open(f"{folder}/daos.json")
+    return client
+
+
+def _hold_engines(stack: ExitStack, pids: list[int]) -> list[Thread]:
     # The log of the stored keys is written at full speed meanwhile.
     time.sleep(1)
+    targets = [_hold_engine(stack, pid) for pid in pids]
+    # A thread that has found its core crowded sleeps instead of polling, for 20 ms. Its clock must not stop within those.
+    time.sleep(0.1)
+    return targets
+
+
+def _hold_engine(stack: ExitStack, pid: int) -> Thread:
+    """Stops the threads of the engine. Returns that of the target, which has worked most."""
     threads: dict[Thread, int] = {}
     for task in sorted(Path(f"/proc/{pid}/task").iterdir(), key=lambda task: int(task.name) != pid):
         # The workers of io_uring belong to the kernel, and come and go.
         with suppress(FileNotFoundError, ProcessLookupError):
             if not (task / "comm").read_text().startswith("iou-"):
                 threads[_hold(stack, int(task.name))] = int((task / "schedstat").read_text().split()[0])
-    # A thread that has found its core crowded sleeps instead of polling, for 20 ms. Its clock must not stop within those.
-    time.sleep(0.1)
     return max(threads, key=lambda thread: threads[thread])

@@ -10,8 +10,9 @@ PEEK_USER, POKE_DATA, POKE_USER, CONTINUE, SINGLE_STEP, SYSCALL, SEIZE, INTERRUP
 KILL_WITH_TRACER = 1 << 20
 WAIT_FOR_THREADS = 0x40000000
 # Offsets in `struct user_regs_struct`.
-RAX, RSI, RDI, ORIG_RAX, RIP, RSP = 80, 104, 112, 120, 128, 152
-WAIT4, OPENAT = 61, 257
+R8, RAX, RDX, RSI, RDI, ORIG_RAX, RIP, RSP = 72, 80, 96, 104, 112, 120, 128, 152
+SCHED_YIELD, WAIT4, OPENAT, IO_URING_ENTER = 24, 61, 257, 426
+SYSTEM_CALL = b"\x0f\x05"
 BREAKPOINT = b"\xcc"
 # `rep movsb` and `rep stosb`, with which libc copies and fills large blocks.
 REPEATED_BYTES = (b"\xf3\xa4", b"\xf3\xaa")
@@ -30,6 +31,7 @@ class Thread:
         self.address = 0
         self.clock_gettime = 0
         self.readings: dict[int, int] = {}
+        self.is_system_call = {0: False}
 
     def run_until_open(self, prefix: str) -> None:
         """Runs at full speed, until the thread opens a path that begins with `prefix`."""
@@ -59,6 +61,32 @@ class Thread:
             if self.address == before and self._read(before, 2) in REPEATED_BYTES:
                 self._run_to(before + 2)
         return self.address
+
+    def next_system_call(self) -> int | None:
+        """Its number, if the next instruction is one."""
+        if self.address not in self.is_system_call:
+            self.is_system_call[self.address] = self._read(self.address, 2) == SYSTEM_CALL
+        return self._register(RAX) if self.is_system_call[self.address] else None
+
+    def enter_ring(self, patience_ns: int) -> bool:
+        """Steps through `io_uring_enter`. If that waits in vain, the thread stays before it, and the result is false."""
+        address, arguments = self.address, self._register(R8)
+        if not (self._register(RDX) and arguments):
+            self.step()
+            return True
+        limit = int.from_bytes(self._read(arguments + 16, 8), "little")
+        self._request(POKE_DATA, limit, 0)
+        self._request(POKE_DATA, limit + 8, patience_ns)
+        while True:
+            self.step()
+            if (result := self._register(RAX)) == 0:
+                return True
+            # A call that has submitted entries does not say how its wait has ended.
+            for register, value in (RAX, IO_URING_ENTER), (RSI, 0), (RIP, address):
+                self._request(POKE_USER, register, value)
+            self.address = address
+            if result < 0:
+                return False
 
     def kill(self) -> None:
         """Kills the whole process, and reaps this thread. The main thread must come last."""
