@@ -68,6 +68,7 @@ DEFAULT = [
     step("30-sim", Lane.COMPUTES, "engine"),
     step("30-sim", Lane.COMPUTES, "mounts"),
     step("30-sim", Lane.COMPUTES, "history"),
+    step("30-sim", Lane.COMPUTES, "disks"),
 ]
 FULL = [
     Check("tests/ slow", Lane.WAITS, ("scripts/pytest.sh", "--numprocesses=2", "--durations=0", "-m", "slow")),

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Many seeds of the cluster simulator, as fast as they go: scripts/seeds.sh [--mounts | --history] FIRST COUNT [JOBS]
+# Many seeds of the cluster simulator, as fast as they go: scripts/seeds.sh [--mounts | --history | --disks] FIRST COUNT [JOBS]
 #
 # Builds the simulator with all optimisation and all assertions. Prints each seed that breaks a rule, and a line
 # for each hundred. So a run may be ended at any time, and go on from there. Exit code 0: no rule was broken.
 set -euo pipefail
 kind=--cluster
-if [ "${1:-}" = --mounts ] || [ "${1:-}" = --history ]; then kind=$1 && shift; fi
+case ${1:-} in --mounts | --history | --disks) kind=$1 && shift ;; esac
 if [ $# -lt 2 ]; then sed -n '2,5s/^# \{0,1\}//p' "$0" && exit 2; fi
 first=$1 end=$(($1 + $2)) jobs=${3:-0} failed=0
 cd "$(dirname "$0")/.."

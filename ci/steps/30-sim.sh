@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | mounts | history | more | canaries]  (all if left out)
+# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | mounts | history | disks | more | canaries]  (all if left out)
 #
-# Seeds 0 to 200 must break no rule, nor 200 seeds with several engines, nor 300 more, nor 100 with mounts, nor 24 with undo and mirrors.
+# Seeds 0 to 200 must break no rule, nor 200 seeds with several engines, nor 300 more, nor 100 with mounts, nor 24 with undo and mirrors,
+# nor 500 with disks that go back.
 # Without DAOS_ALL_SEEDS, which scripts/test.sh --full sets, only the first ones run, and the canaries that take few seeds.
 # The same seed must give the same hash twice. Planted bugs must be found.
 set -euo pipefail
@@ -26,7 +27,7 @@ check_every_fault() {
         }'
 }
 
-for part in ${1:-engine cluster mounts history more canaries}; do
+for part in ${1:-engine cluster mounts history disks more canaries}; do
     case $part in
     engine)
         sim --first 0 --seeds "$(extent 30 201)"
@@ -56,12 +57,17 @@ for part in ${1:-engine cluster mounts history more canaries}; do
         sim --history --seeds "$(extent 1 2)" --twice
         sim --history --seeds 100 --canary
         ;;
+    disks)
+        sim --disks --first 0 --seeds "$(extent 32 500)"
+        sim --disks --seeds "$(extent 2 16)" --twice
+        for canary in $(extent "believed-row overwritten-fork" all); do sim --disks --seeds 300 --canary "$canary"; done
+        ;;
     more) for first in 200 275 350 425; do sim --cluster --first "$first" --seeds 75; done | check_every_fault ;;
     # A canary that stays silent means that the checkers see nothing.
     canaries)
         quick="early-flush skipped-discard read-beyond-epoch aggregated-in-use forgotten-user skipped-checksum forgotten-split forgotten-limit unchecked-read"
         for canary in $(extent "$quick" all); do sim --seeds 1000 --canary "$canary"; done
         ;;
-    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | mounts | history | more | canaries]" >&2 && exit 2 ;;
+    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | mounts | history | disks | more | canaries]" >&2 && exit 2 ;;
     esac
 done

@@ -24,6 +24,7 @@ mod cluster;
 mod copies;
 mod crowd;
 mod decay;
+pub mod disks;
 mod dynamic;
 mod encoded;
 mod faults;

@@ -8,7 +8,8 @@ use std::{
     ops::Range,
     process::{self, ExitCode},
     sync::{
-        atomic::{AtomicU64, Ordering},
+        Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
         mpsc,
     },
     thread,
@@ -30,7 +31,8 @@ macro_rules! say {
     };
 }
 
-// After the macro, which it uses.
+// After the macro, which they use.
+mod disk_seeds;
 mod mount_seeds;
 
 /// Simulates an engine or several, and their clients, with faults, and checks what comes of it.
@@ -57,6 +59,12 @@ struct Arguments {
     /// Simulates changes, rollbacks, streams and a mirror beside a writer instead.
     #[arg(long, conflicts_with_all = ["cluster", "mounts", "scale"])]
     history: bool,
+    /// Simulates disks that go back, lie about flushes or are damaged instead.
+    #[arg(long, conflicts_with_all = ["cluster", "mounts", "history", "scale"])]
+    disks: bool,
+    /// With --disks: every seed plays this story.
+    #[arg(long, value_name = "NAME", requires = "disks", value_parser = disk_seeds::story_names())]
+    story: Option<String>,
     /// Runs every seed twice; both must have the same hash.
     #[arg(long)]
     twice: bool,
@@ -93,6 +101,29 @@ impl Arguments {
         };
         (seeds.clone(), jobs.min((seeds.end - seeds.start) as usize).max(1))
     }
+
+    /// Runs the seeds side by side until an outcome `is_enough`. The outcomes are in order.
+    fn run_seeds<T: Send>(
+        &self,
+        run: impl Fn(u64) -> T + Sync,
+        is_enough: impl Fn(&T) -> bool + Sync,
+    ) -> Vec<T> {
+        let (seeds, jobs) = self.seeds_and_jobs();
+        let (next, is_done, outcomes) =
+            (AtomicU64::new(seeds.start), AtomicBool::new(false), Mutex::new(BTreeMap::new()));
+        let work = || {
+            while let seed = next.fetch_add(1, Ordering::Relaxed)
+                && seeds.contains(&seed)
+                && !is_done.load(Ordering::Relaxed)
+            {
+                let outcome = run(seed);
+                is_done.fetch_or(is_enough(&outcome), Ordering::Relaxed);
+                outcomes.lock().expect("no seed has panicked").insert(seed, outcome);
+            }
+        };
+        thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(work))));
+        outcomes.into_inner().expect("no seed has panicked").into_values().collect()
+    }
 }
 
 /// After so many seeds every fault must have hit.
@@ -118,6 +149,7 @@ fn canary_names() -> Vec<&'static str> {
         .iter()
         .map(|canary| canary.name)
         .chain(mount_seeds::WORLDS.iter().flat_map(|world| world.canaries).map(|(name, ..)| *name))
+        .chain(disk_seeds::canaries().map(|(name, _)| name))
         .chain(["all"])
         .collect()
 }
@@ -127,6 +159,9 @@ fn main() -> ExitCode {
     if arguments.log {
         let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "debug".into());
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).without_time().init();
+    }
+    if arguments.disks || disk_seeds::canaries().any(|(name, _)| arguments.canary.as_deref() == Some(name)) {
+        return if disk_seeds::run(&arguments) { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     let is_wanted = |(world, is_named): &(&mount_seeds::World, bool)| {
         *is_named || world.canaries.iter().any(|(name, ..)| arguments.canary.as_deref() == Some(name))

@@ -3,11 +3,6 @@
 use std::{
     io::{self, Write},
     process,
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    thread,
 };
 
 use daos_sim::mounts::{self, Outcome, Promise, history, scaling};
@@ -39,7 +34,8 @@ pub fn run(world: &World, arguments: &Arguments) -> bool {
                 let breaks = |outcome: &Outcome| {
                     outcome.breach.as_ref().is_some_and(|breach| breach.promise == *promise)
                 };
-                let outcomes = each_seed(world, arguments, Some(*bug), breaks);
+                let outcomes =
+                    arguments.run_seeds(|seed| (world.run)(seed, Some(*bug), arguments.log), breaks);
                 let first = outcomes.iter().find(|outcome| breaks(outcome));
                 let how = first
                     .map_or("NOT NOTICED".to_owned(), |outcome| format!("noticed in seed {}", outcome.seed));
@@ -52,7 +48,8 @@ pub fn run(world: &World, arguments: &Arguments) -> bool {
 }
 
 fn is_flawless(world: &World, arguments: &Arguments) -> bool {
-    let (outcomes, mut failures) = (each_seed(world, arguments, None, |_| false), 0);
+    let (outcomes, mut failures) =
+        (arguments.run_seeds(|seed| (world.run)(seed, None, arguments.log), |_| false), 0);
     for Outcome { seed, hash, breach, .. } in &outcomes {
         let differs = arguments.twice && (world.run)(*seed, None, false).hash != *hash;
         match breach {
@@ -78,32 +75,6 @@ fn is_flawless(world: &World, arguments: &Arguments) -> bool {
         say!("{} seeds, {steps} steps, {of_mounts}{failures} failures", outcomes.len());
     }
     failures == 0
-}
-
-/// Runs seeds side by side until one `is_enough`. The outcomes are in order.
-fn each_seed(
-    world: &World,
-    arguments: &Arguments,
-    planted: Option<Defect>,
-    is_enough: impl Fn(&Outcome) -> bool + Sync,
-) -> Vec<Outcome> {
-    let (seeds, jobs) = arguments.seeds_and_jobs();
-    let (next, is_done, outcomes) =
-        (AtomicU64::new(seeds.start), AtomicBool::new(false), Mutex::new(Vec::new()));
-    let work = || {
-        while let seed = next.fetch_add(1, Ordering::Relaxed)
-            && seeds.contains(&seed)
-            && !is_done.load(Ordering::Relaxed)
-        {
-            let outcome = (world.run)(seed, planted, arguments.log);
-            is_done.fetch_or(is_enough(&outcome), Ordering::Relaxed);
-            outcomes.lock().expect("no seed has panicked").push(outcome);
-        }
-    };
-    thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(work))));
-    let mut outcomes = outcomes.into_inner().expect("no seed has panicked");
-    outcomes.sort_by_key(|outcome| outcome.seed);
-    outcomes
 }
 
 fn tell_rates(arguments: &Arguments) -> bool {
