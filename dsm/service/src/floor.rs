@@ -46,7 +46,7 @@ pub struct Floor {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Absent {
-    /// The floor when it was complete last.
+    /// How far the vpool is known to have come while it was complete.
     had: Mark,
     /// A term that began from this mark without it, with a primary that may have gone back.
     unheard: Option<(u64, Mark)>,
@@ -121,6 +121,13 @@ impl Floor {
     pub fn raise(&mut self, mark: Mark, is_final: bool) {
         if mark.frame > self.mark.frame || mark.term > self.mark.term || is_final {
             (self.mark, self.is_final) = (mark, is_final);
+        }
+    }
+
+    /// Takes the mark from which a primary goes on without a secondary that was in sync.
+    pub fn note_drop(&mut self, engine: u32, mark: Mark) {
+        if let Some(absent) = self.absent.get_mut(&engine).filter(|absent| absent.had.term == mark.term) {
+            absent.had = mark;
         }
     }
 
@@ -216,8 +223,12 @@ impl Floor {
         let incomplete =
             after.kept().filter(|replica| replica.state.awaits_resync() && replica.state != State::Empty);
         for replica in incomplete.clone() {
-            if before.on(replica.engine).is_some_and(|was| was.state.is_complete()) {
-                self.absent.entry(replica.engine).or_default().had = self.mark;
+            if let Some(was) = before.on(replica.engine).filter(|was| was.state.is_complete()) {
+                // It was given all that the new primary has found of the last term.
+                let opened_at =
+                    mark.filter(|_| matches!(event, Event::Opened { .. }) && was.state == State::Former);
+                let frame = self.mark.frame + opened_at.map_or(0, |mark| lead(mark, self.mark));
+                self.absent.entry(replica.engine).or_default().had = Mark { frame, ..self.mark };
             }
         }
         match *event {

@@ -142,6 +142,27 @@ fn an_old_image_is_resynced_from_the_replica_that_runs() {
     }
 }
 
+/// The loss lies above the floor. The replica was resynced, but no event named it, and so no scrub followed.
+#[test]
+fn a_primary_or_secondary_that_loses_its_last_writes_is_named() {
+    for rank in [1, 2] {
+        let system = two_of_three(0, 1, None);
+        system.run(Duration::from_millis(200));
+        let image = system.engines[rank].disk().save();
+        system.do_task(async |_, service| {
+            let kv = open(&service).await;
+            for value in 0..4 {
+                kv.put(EPOCH_NOW, b"one vpool", &[value]).await.expect("written");
+            }
+        });
+        system.put_back(rank, &image);
+        system.run(Duration::from_secs(5));
+        system.start_again(rank);
+        system.heal();
+        assert_eq!(system.named_as("WentBack"), [rank as u32]);
+    }
+}
+
 #[test]
 fn after_a_crash_of_all_the_longest_log_wins() {
     seeds_of(0..6).for_each(|seed| assert!(survives_one_old_image(seed, Return::AfterACrashOfAll, None)));

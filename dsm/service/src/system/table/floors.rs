@@ -67,6 +67,20 @@ impl<E: Env> Steering<E> {
         self.store_floors(pool, marks.iter().filter_map(raised).collect())
     }
 
+    /// Stores what these secondaries had: until the primary heard of their drop, its writes waited for them.
+    pub(super) fn note_drops(
+        &self,
+        pool: &PoolState<E>,
+        ordinal: u32,
+        engines: &[u32],
+        mark: Option<Mark>,
+    ) -> Result<(), Refusal> {
+        let Some(mark) = mark else { return Ok(()) };
+        let mut floor = pool.floor(ordinal);
+        engines.iter().for_each(|engine| floor.note_drop(*engine, mark));
+        self.store_floors(pool, Vec::from_iter((floor != pool.floor(ordinal)).then_some((ordinal, floor))))
+    }
+
     pub(super) fn store_floors(&self, pool: &PoolState<E>, floors: Vec<(u32, Floor)>) -> Result<(), Refusal> {
         // A new pool may have the UUID of one that was destroyed meanwhile.
         let exists =

@@ -253,6 +253,13 @@ impl<E: Env> Steering<E> {
                 (mark, progress.asking_since) = (progress.opened_at.take(), None);
                 progress.inspections.clear();
             }
+            Event::Dropped(session) => {
+                let is_dropped =
+                    |replica: &&Replica| (replica.number, replica.state) == (session, State::InSync);
+                progress
+                    .untold_drops
+                    .extend(rows.0.replicas.iter().find(is_dropped).map(|replica| replica.engine));
+            }
             Event::Choose(_) => progress.inspections.clear(),
             Event::Sync { engine, .. } => drop(progress.inspections.remove(&engine)),
             _ => {}

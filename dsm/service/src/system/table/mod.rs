@@ -94,6 +94,8 @@ struct Progress {
     present: Vec<Uuid>,
     /// The mark of a primary that has just opened.
     opened_at: Option<Mark>,
+    /// The engines whose secondaries were in sync and are dropped, while no order has told the primary so.
+    untold_drops: Vec<u32>,
 }
 
 /// Failures of one replica.

@@ -279,6 +279,7 @@ impl<E: Env> Steering<E> {
             !session.addresses.is_empty() || !self.service.env.planted(Bug::UnrecordedDrop)
         });
         let (told, consulted) = (self.to_tell(&row, rd_fac, is_paused), self.to_consult(&row));
+        let dropped = std::mem::take(&mut self.progress(host.vpool).untold_drops);
         pool.rdb.settled().await?;
         let mirroring = Mirroring { revision: row.revision, rd_fac, sessions, is_paused };
         let order = match consulted.is_empty() || !self.keeps_floors() {
@@ -292,6 +293,7 @@ impl<E: Env> Steering<E> {
             answer => answer?,
         };
         self.raise_floors(pool, &[(host.vpool.ordinal, mark)], false)?;
+        self.note_drops(pool, host.vpool.ordinal, &dropped, mark)?;
         if row_of(pool, host.vpool).serving().is_some_and(|primary| primary.number == host.term) {
             self.progress(host.vpool).told = Some(told);
         }

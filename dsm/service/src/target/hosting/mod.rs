@@ -192,9 +192,14 @@ impl<E: Env> Host<E> {
             }
             HostOrder::Marked(order) => {
                 let before = self.hosting.in_term(vpool, term);
+                // The leader takes the mark for what the secondaries had that this list drops.
+                let is_repeated = match (&*order, &before) {
+                    (HostOrder::Mirror(told), Ok(primary)) => primary.knows(told),
+                    _ => false,
+                };
                 let answer = Box::pin(self.obey_as_host(vpool, term, *order)).await?;
                 let primary = before.or_else(|_| self.hosting.in_term(vpool, term)).ok();
-                return Ok(match primary.and_then(|primary| primary.mark()) {
+                return Ok(match primary.and_then(|primary| primary.mark()).filter(|_| !is_repeated) {
                     Some(mark) => Answer::Marked(Box::new(answer), mark),
                     None => answer,
                 });

@@ -162,7 +162,13 @@ impl<E: Env> Primary<E> {
 
     /// What is durable on all replicas in sync, once the store has opened.
     pub fn mark(&self) -> Option<Mark> {
-        self.last_mark.get().or_else(|| self.target.marks(self.vpool.pool).map(|[_, now]| now))
+        let since_opening = |[found, now]: [Mark; 2]| Mark { earlier_frame: found.frame, ..now };
+        self.last_mark.get().or_else(|| self.target.marks(self.vpool.pool).map(since_opening))
+    }
+
+    /// Whether it has taken this list of secondaries before, or a later one.
+    pub fn knows(&self, told: &Mirroring) -> bool {
+        told.revision <= self.revision.get()
     }
 
     fn check_open(&self) -> Result<(), Refusal> {
