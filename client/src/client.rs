@@ -360,6 +360,12 @@ impl<E: Env> Client<E> {
         Ok(self.service.notices().await?)
     }
 
+    /// Takes the engines' clocks for right, which ends the findings about their jumps. Refused unless this machine's clock agrees.
+    /// Returns the system's time in milliseconds since 1970.
+    pub async fn system_set_time(&self) -> Result<u64, DaosError> {
+        Ok(self.service.set_time().await?)
+    }
+
     /// What an administrator should know of the system now, beyond the states of its engines and vpools.
     pub async fn findings(&self) -> Result<Vec<Finding>, DaosError> {
         Ok(self.service.findings().await?)

@@ -326,6 +326,11 @@ impl<E: Env> Container<E> {
         Ok(self.handle.snapshot_create_named(epoch.unwrap_or(EPOCH_NOW), Some(name)).await?)
     }
 
+    /// Converts between the epochs of a timed container and times of day. They differ after a jump of the engines' clocks.
+    pub async fn timeline(&self) -> Result<crate::Timeline, DaosError> {
+        Ok(self.handle.timeline().await?)
+    }
+
     /// The snapshots with their names, oldest first.
     pub async fn snapshot_list(&self) -> Result<Vec<SnapshotEntry>, DaosError> {
         Ok(self.handle.snapshot_list().await?)

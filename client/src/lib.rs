@@ -71,6 +71,7 @@ pub use transaction::{Object, Transaction};
 
 pub use bytes::Bytes;
 pub use daos_dsm::rpc::notices::{Finding, Notice};
+pub use daos_dsm::timeline::Timeline;
 pub use daos_dsm::{
     access::{AccessError, Acl, Capabilities, Entry, Identity, Ownership},
     client::{ClientConfig, OpenOptions, PoolSpec},

@@ -30,6 +30,7 @@ pub mod fault_domains;
 pub mod levels;
 pub mod pool_map;
 pub mod rpc;
+pub mod timeline;
 
 #[cfg(test)]
 mod golden;

@@ -8,7 +8,7 @@
 //! DIR/pools/UUID/N/      target N's share of a pool: heap, log, blocks
 //! DIR/vpools/POOL/N/     replicas of the vpools of pools that have a table
 //! DIR/copies/RANK/       what release 0.1.0 has kept of other engines, until it has moved there
-//! DIR/system/            the metadata of a system of several engines, where this one keeps a copy of it
+//! DIR/system/            the metadata of a system of several engines, where this one keeps a copy of it; a lone engine's `clock`
 //! DIR/drives.*           of an engine with drives, on which pools, vpools, copies and cells then lie
 //! ```
 //!

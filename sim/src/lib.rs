@@ -20,6 +20,7 @@ mod audit;
 mod brief_containers;
 mod brief_pools;
 mod canary;
+pub mod clock_steps;
 mod cluster;
 mod copies;
 mod crowd;

@@ -237,7 +237,7 @@ impl Cluster {
             let pool = rest.and_then(|rest| rest.split('/').next());
             match pool {
                 Some(pool) => !pools.iter().any(|listed| listed.to_string() == pool),
-                None => self.engines.len() == 1,
+                None => self.engines.len() == 1 && path != "system/clock",
             }
         };
         let files_of = |(rank, engine): (usize, &Node)| {

@@ -32,7 +32,7 @@ fn time_of(text: &str, now: &ZonedDateTime) -> Option<u64> {
 
 /// The epoch of a container at a time, if that is still kept.
 pub async fn epoch_at(container: &Container, text: &str) -> Result<Epoch, Failure> {
-    let epoch = epoch_named(container, text)?;
+    let epoch = epoch_named(container, text).await?;
     let oldest = container.epochs().await?.lre;
     if epoch >= oldest || container.snapshots().await?.contains(&epoch) {
         return Ok(epoch);
@@ -40,20 +40,22 @@ pub async fn epoch_at(container: &Container, text: &str) -> Result<Epoch, Failur
     let message = format!(
         "what was there before {} is not kept any more, or the container is younger; to keep more from now on: \
          daos container set-prop POOL CONT --properties history:7d",
-        utc(oldest.0.div_ceil(1000))
+        utc(container.timeline().await?.time_ms(oldest).div_ceil(1000))
     );
     Err(Failure::new(Status::EPOCH_GONE.0, message))
 }
 
 /// The epoch of a container at a time, kept or not.
-pub fn epoch_named(container: &Container, text: &str) -> Result<Epoch, Failure> {
+pub async fn epoch_named(container: &Container, text: &str) -> Result<Epoch, Failure> {
     if !container.handle().is_timed() {
         let message = "epochs of a transactional container are no times: name an epoch or a snapshot";
         return Err(Failure::new(22, message));
     }
     let now = ZonedDateTime::now();
     match time_of(text, &now) {
-        Some(time) if time as i64 <= now.timestamp().as_millisecond() => Ok(Epoch(time)),
+        Some(time) if time as i64 <= now.timestamp().as_millisecond() => {
+            Ok(container.timeline().await?.epoch_at(time))
+        }
         Some(_) => Err(Failure::new(22, format!("{text:?} is yet to come"))),
         None => {
             let message = format!("{text:?} is no time: write '10 minutes ago' or '2026-12-24 18:00'");

@@ -15,7 +15,7 @@ use pyo3::{
 use crate::{
     calls::{There, World, nothing, object, plain},
     changes::Changes,
-    epochs::Opened,
+    epochs::{Opened, refused},
     files::{FileSystem, Mount},
     objects::{Array, Document, Kv},
     optimistic::{Attempts, OptimisticTransaction},
@@ -89,6 +89,13 @@ impl Container {
         call: impl FnOnce(Rc<daos::Container>) -> F + Send + 'static,
     ) -> PyResult<Py<PyAny>> {
         self.0.call(py, |container, _| call(container), nothing)
+    }
+}
+
+async fn timeline(container: &daos::Container) -> Result<daos::Timeline, DaosError> {
+    match container.handle().is_timed() {
+        true => container.timeline().await,
+        false => Err(refused("epochs of a transactional container are no times")),
     }
 }
 
@@ -235,6 +242,24 @@ impl Container {
                 names.set_item(snapshot.epoch.0, snapshot.name.map(|name| name.to_string()))?;
             }
             object(names)
+        })
+    }
+
+    /// The epoch of a timed container at a time, in seconds since 1970.
+    fn epoch_at(&self, py: Python<'_>, time: f64) -> PyResult<Py<PyAny>> {
+        self.epoch_call(py, move |container| async move {
+            if !time.is_finite() || time < 0.0 {
+                return Err(refused("a time is a number of seconds since 1970"));
+            }
+            Ok(timeline(&container).await?.epoch_at((time * 1000.0).round() as u64))
+        })
+    }
+
+    /// The time of an epoch of a timed container, in seconds since 1970.
+    fn time_of(&self, py: Python<'_>, epoch: u64) -> PyResult<Py<PyAny>> {
+        let ask = |container: Rc<daos::Container>, _| async move { timeline(&container).await };
+        self.0.call(py, ask, move |py, times: daos::Timeline| {
+            plain(py, times.time_ms(Epoch(epoch)) as f64 / 1000.0)
         })
     }
 

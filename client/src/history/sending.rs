@@ -49,7 +49,7 @@ impl<E: Env> Container<E> {
         let snapshot = self.snapshot_list().await?.into_iter().find(|snapshot| snapshot.epoch == epoch);
         let taken_ms = match self.handle().copy_state().await? {
             Some(copy) if copy.shown == epoch => copy.taken_ms,
-            _ if self.handle().is_timed() => epoch.0,
+            _ if self.handle().is_timed() => self.timeline().await?.time_ms(epoch),
             _ => self.env().clock().wall().0 / 1_000_000,
         };
         Ok(Header {

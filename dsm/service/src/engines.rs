@@ -24,6 +24,7 @@ use daos_dsm::{
         module,
         target::{Answer, Order},
     },
+    timeline::difference,
 };
 use daos_xstream::{
     Address, Clock, Either, Env, Time, join_all, race,
@@ -304,6 +305,26 @@ impl<E: Env> Engines<E> {
             let (now, took) = (clock.now(), clock.now().since(asked));
             let then_us = now.0 / 1000 - took.as_micros() as u64 / 2;
             (took <= way).then(|| (rank, epoch_us.saturating_sub(then_us) / 1000))
+        });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// By rank, how far the wall clocks of the other engines with replicas are ahead of this engine's monotonic clock, in milliseconds.
+    /// Engines that do not answer soon are left out.
+    pub async fn wall_clocks(&self) -> BTreeMap<u32, i64> {
+        let clock = self.caller.env().clock();
+        let asked = self.replicas.iter().map(async |addresses| {
+            let asked = clock.now();
+            let told =
+                self.call(&self.hasty, None, std::slice::from_ref(addresses), procedure::WALL_CLOCK, &());
+            let Either::First(Ok((rank, wall_ms))) = race(told, clock.sleep_until(asked + HASTE)).await
+            else {
+                return None;
+            };
+            // This engine may have been frozen while the answer waited.
+            let now = clock.now();
+            (now.since(asked) <= HASTE)
+                .then(|| (rank, difference(wall_ms, asked.0.midpoint(now.0) / 1_000_000)))
         });
         join_all(asked).await.into_iter().flatten().collect()
     }

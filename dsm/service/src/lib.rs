@@ -30,7 +30,7 @@ mod target;
 pub use crate::{
     engines::Engines,
     mirroring::{Mirror, MirrorNews, Replicas, Replication, Work},
-    pool_service::{Limits, MirrorLag, ServiceConfig, SystemConfig},
+    pool_service::{Limits, MirrorLag, ServiceConfig, SystemConfig, time_of_day::canaries as clock_canaries},
     rdb::{
         Batch, Rdb, Room, Table,
         group::{

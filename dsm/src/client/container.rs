@@ -30,6 +30,7 @@ use crate::{
 
 mod copies;
 mod old_clients;
+mod times;
 
 use copies::View;
 

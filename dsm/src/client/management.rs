@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use daos_xstream::{
-    Address, Env, boxed,
+    Address, Clock, Env, boxed,
     rpc::{Call, Opcode, Status},
 };
 
@@ -12,6 +12,7 @@ use crate::{
     access::{Acl, Capabilities, Identity},
     fault_domains::FaultDomains,
     rpc::{
+        clocks::SetTime,
         control::{
             ContainerSetOwner, Label, ManagementQuery, Name, PoolCreate, PoolDestroy, PoolEntry, PoolEvict,
             PoolExtend, PoolList, PoolListRequest, PoolLookup, PoolSummary, SetOwner, StorageReply,
@@ -360,6 +361,13 @@ impl<E: Env> Service<E> {
     /// The events that have a text, oldest first.
     pub async fn notices(&self) -> Result<Vec<Notice>, DsmError> {
         self.pages(management::NOTICES, |known: &[Notice]| known.last().map(|notice| notice.number)).await
+    }
+
+    /// Takes the engines' clocks for right after a jump, if this machine's agrees. Returns their time in milliseconds since 1970.
+    pub async fn set_time(&self) -> Result<u64, DsmError> {
+        let request =
+            SetTime { identity: self.identity(), wall_ms: self.caller.env().clock().wall().0 / 1_000_000 };
+        self.call(module::MANAGEMENT, management::SET_TIME, &request).await
     }
 
     /// What an administrator should know of the system now.

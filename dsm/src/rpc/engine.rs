@@ -37,6 +37,8 @@ pub mod procedure {
     pub const HOSTED_PEER: u8 = 12;
     /// The leader has an engine pass orders on. It sends some [`Relayed`](super::Relayed), and gets an answer or none for each.
     pub const RELAY: u8 = 13;
+    /// The leader asks for an engine's rank, and its clock in milliseconds since 1970. An engine of feature level 1 lacks it.
+    pub const WALL_CLOCK: u8 = 15;
     /// An engine reports [`Weaknesses`](crate::rpc::cells::Weaknesses). A leader of feature level 1 lacks it.
     pub const WEAKNESSES: u8 = 32;
 }

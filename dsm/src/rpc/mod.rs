@@ -10,6 +10,7 @@
 //! * A number that means something on the wire is never given another meaning; see `docs/dev/protocol.md`.
 
 pub mod cells;
+pub mod clocks;
 pub mod control;
 pub mod engine;
 pub mod history;
@@ -93,6 +94,8 @@ pub mod management {
     pub const POOL_ACCEPT_LOSS: u8 = 28;
     /// Has lost vpools go on from an older state, and makes their pool read-only.
     pub const POOL_REVERT: u8 = 31;
+    /// Takes the clocks for right after a jump.
+    pub const SET_TIME: u8 = 29;
     /// Which engines fail together, for a pool. The body is that of [`POOL_VPOOLS`], and counts engines.
     pub const POOL_FAULT_DOMAINS: u8 = 32;
 }
@@ -193,6 +196,8 @@ pub mod container {
     pub const SNAPSHOT_IDENTITY: u8 = 35;
     /// As [`COPY_GET`], with the appendix of what the receiver keeps.
     pub const COPY_GET_WHOLE: u8 = 36;
+    /// How epochs and times of day are related.
+    pub const CLOCK_LOG: u8 = 37;
 }
 
 /// Procedures of [`module::OBJECT`].

@@ -66,6 +66,7 @@ pub fn every_command() {
         (&["system", "query"], None),
         (&["system", "leader-query"], None),
         (&["system", "events"], None),
+        (&["system", "set-time"], None),
         (&["system", "check", "--config", "/absent"], None),
         (
             &["system", "init", "--storage", &back, "--yes", "--output", &server_file],

@@ -1,6 +1,7 @@
 //! Engines are lost. Their vpools are served by other replicas, and go back to them when they return.
 
 mod admin;
+mod clocks;
 mod drains;
 mod drives;
 mod going_back;

@@ -133,8 +133,11 @@ impl Clock for UringClock {
         self.timers.recent()
     }
 
+    /// Read through the C library, so that a test can shift it for one process.
+    #[allow(clippy::disallowed_methods, reason = "this is the real world's clock")]
     fn wall(&self) -> WallTime {
-        WallTime(nanoseconds(ClockId::Realtime))
+        let since_1970 = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+        WallTime(since_1970.unwrap_or_default().as_nanos() as u64)
     }
 
     fn sleep_until(&self, deadline: Time) -> impl Future<Output = ()> + 'static {

@@ -136,11 +136,18 @@ pub async fn run(client: &Client, command: ContainerCommand, json_wanted: bool) 
         }
         ContainerCommand::ListSnaps { container } => {
             let opened = Opened::open_path(client, &container, OpenOptions::READ).await?;
-            let outcome = opened.container.snapshot_list().await.map_err(Failure::from);
+            let outcome = async {
+                Ok::<_, Failure>((
+                    opened.container.snapshot_list().await?,
+                    opened.container.timeline().await?,
+                ))
+            }
+            .await;
             let is_timed = opened.container.handle().is_timed();
-            let snapshots = opened.close(outcome).await?;
+            let (snapshots, timeline) = opened.close(outcome).await?;
             let row = |snapshot: &SnapshotEntry| {
-                let time = if is_timed { utc(snapshot.epoch.0 / 1000) } else { "-".to_owned() };
+                let time =
+                    if is_timed { utc(timeline.time_ms(snapshot.epoch) / 1000) } else { "-".to_owned() };
                 vec![snapshot.epoch.to_string(), time, printed(&snapshot.name)]
             };
             let head = ["Epoch", "Time", "Name"].map(str::to_owned).to_vec();
@@ -290,8 +297,9 @@ async fn query(opened: &Opened) -> Result<Answer, Failure> {
     };
     let space = reply.space.unwrap_or_default();
     let timed = reply.properties.kind == ContainerKind::Timed;
+    let timeline = opened.container.timeline().await?;
     let shown = |epoch: Epoch| match timed {
-        true => format!("{epoch} ({})", utc(epoch.0 / 1000)),
+        true => format!("{epoch} ({})", utc(timeline.time_ms(epoch) / 1000)),
         false => epoch.to_string(),
     };
     let quota = match reply.properties.quota {

@@ -104,6 +104,11 @@ pub enum SystemCommand {
         #[arg(value_name = "NAME:VALUE", value_parser = super::properties::parse)]
         property: SystemProperty,
     },
+    /// Confirm that the engines' clocks are right, after dmg system check has named a jump.
+    ///
+    /// The present epoch gets their time of day for good, and the warning ends. It sets no clock, and changes no data.
+    /// It refuses if the clock of this machine disagrees.
+    SetTime,
     /// Which engine leads the services.
     LeaderQuery,
     /// Take engines out of service, until clear-exclude lets them in again.

@@ -35,6 +35,10 @@ pub async fn run(client: &Client, command: SystemCommand) -> Result<Answer, Fail
         SystemCommand::Stop(engines) => stop::run(client, engines).await,
         SystemCommand::GetProp => properties::run(client, None).await,
         SystemCommand::SetProp { property } => properties::run(client, Some(property)).await,
+        SystemCommand::SetTime => {
+            let time = utc(client.system_set_time().await? / 1000);
+            Ok(Answer::new(json!({ "time": time }), format!("the system's time is {time}")))
+        }
         SystemCommand::LeaderQuery => {
             let Members { leader, replicas, .. } = client.members().await?;
             let text = match replicas {

@@ -48,6 +48,7 @@ impl<E: Env> PoolService<E> {
             container::SETTLE => answer(&Box::pin(self.settled_epoch(ask)).await?),
             container::SNAPSHOT_IDENTITY => answer(&self.snapshot_identity(ask).await?),
             container::COPY_GET | container::COPY_GET_WHOLE => answer(&self.copy_get(ask).await?),
+            container::CLOCK_LOG => answer(&self.clock_reply(ask).await?),
             container::COPY_SET => answer(&self.copy_set(ask).await?),
             container::FORGET_NOTES => {
                 let (pool, container) = self.claimed_container(ask)?;

@@ -161,7 +161,7 @@ impl<E: Env> PoolService<E> {
 
     /// The lag of each container that a mirror keeps up to date.
     pub fn mirror_lags(&self) -> Vec<MirrorLag> {
-        let (now_ms, mut lags) = (self.epoch_now().0, Vec::new());
+        let (now_ms, mut lags) = (self.time_of_day_ms(), Vec::new());
         for pool in self.pools.borrow().values() {
             let tables = pool.tables.borrow();
             for (uuid, copy) in tables.copies.iter().filter(|(_, copy)| copy.every_seconds > 0) {

@@ -4,11 +4,12 @@
 //!
 //! * Snapshots stay, also those that are being taken. So do epochs that a handle refers to, if its user chooses epochs.
 //! * What is younger than the container's property says stays, unless a target is short of space, or the container has reached its quota.
+//! * A jump of the clocks makes nothing older.
 //! * The newest state stays always.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use daos_dsm::rpc::control::ContainerKind;
+use daos_dsm::{rpc::control::ContainerKind, timeline::ClockLog};
 use daos_types::{Epoch, EpochRange};
 use daos_xstream::Time;
 
@@ -76,13 +77,19 @@ impl Ages {
 impl ContainerState {
     /// The ranges of epochs of which only the last one is needed, oldest first. `clock` is the present epoch of timed
     /// containers.
-    pub fn history_to_drop(&mut self, now: Time, clock: Epoch, keep_ms_max: u64) -> Vec<EpochRange> {
+    pub fn history_to_drop(
+        &mut self,
+        now: Time,
+        clock: Epoch,
+        log: &ClockLog,
+        keep_ms_max: u64,
+    ) -> Vec<EpochRange> {
         let Some(kept) = self.settings.history.kept() else { return Vec::new() };
         let kept_ms = u64::try_from(kept.as_millis()).unwrap_or(u64::MAX).min(keep_ms_max);
         let kept_ms = kept_ms.min(self.sharing.keep_ms_max());
         let last = match self.settings.kind {
             // Two ticks more: a change may still be on its way to the store in the last one.
-            ContainerKind::Timed => Epoch(clock.0.saturating_sub(kept_ms).saturating_sub(2 * TICK_MS)),
+            ContainerKind::Timed => log.served_before(clock, kept_ms.saturating_add(2 * TICK_MS)),
             ContainerKind::Transactional => {
                 let committed = self.ages.committed_before(now, self.epochs.hce(), kept_ms);
                 let chooses =
@@ -147,7 +154,9 @@ mod tests {
     fn a_timed_container_keeps_its_time_and_its_snapshots() {
         let mut timed = container(ContainerKind::Timed, History::Seconds(60));
         let clock = Epoch(1_000_000);
-        let drop = |state: &mut ContainerState, keep| ends(&state.history_to_drop(Time(0), clock, keep));
+        let drop = |state: &mut ContainerState, keep| {
+            ends(&state.history_to_drop(Time(0), clock, &ClockLog::default(), keep))
+        };
         assert_eq!(drop(&mut timed, u64::MAX), [939_800]);
         timed.epochs.snapshot_keep(Epoch(5000));
         timed.epochs.snapshot_keep(Epoch(999_000));
@@ -175,7 +184,9 @@ mod tests {
             state.epochs.flushed(writer, begun).expect("flushed");
             state.epochs.commit(writer, Epoch(epoch)).expect("committed");
         };
-        let drop = |state: &mut ContainerState, now| ends(&state.history_to_drop(now, Epoch::ZERO, u64::MAX));
+        let drop = |state: &mut ContainerState, now| {
+            ends(&state.history_to_drop(now, Epoch::ZERO, &ClockLog::default(), u64::MAX))
+        };
         commit(&mut state, 10);
         assert!(drop(&mut state, at(0)).is_empty());
         commit(&mut state, 20);

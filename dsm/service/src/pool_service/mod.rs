@@ -23,6 +23,7 @@ use daos_dsm::{
         repeat::Repeat,
         target::{Advice, HandleInfo, Question},
     },
+    timeline::ClockLog,
 };
 use daos_types::Epoch;
 use daos_vos::MediaKind;
@@ -34,6 +35,7 @@ use daos_xstream::{
 use uuid::Uuid;
 
 use crate::{
+    clock_canaries::COUNTED_GAP,
     rdb::group::Session,
     refusal::Refusal,
     target::{ScrubConfig, epoch_at},
@@ -63,6 +65,7 @@ mod routes;
 mod snapshots;
 pub(crate) mod state;
 mod targets;
+pub(crate) mod time_of_day;
 
 pub use copies::MirrorLag;
 pub use limits::Limits;
@@ -183,6 +186,8 @@ pub(crate) struct PoolService<E: Env> {
     pub busy: RefCell<BTreeMap<Uuid, Reserved>>,
     /// How far epochs of timed containers are ahead of the engine's clock, in milliseconds.
     pub ahead: Cell<u64>,
+    /// How those epochs are related to the time of day.
+    pub clock_log: RefCell<ClockLog>,
     /// It has been said in the log that the identity of clients is believed.
     trust_logged: Cell<bool>,
     /// Told when a handle has lost its user, or could not be closed.
@@ -231,6 +236,7 @@ impl<E: Env> PoolService<E> {
             broken: RefCell::default(),
             busy: RefCell::default(),
             ahead: Cell::new(0),
+            clock_log: RefCell::default(),
             trust_logged: Cell::new(false),
             lost: Notify::new(),
             halted: Notify::new(),
@@ -298,7 +304,11 @@ impl<E: Env> PoolService<E> {
                         return Ok(Advice::Aggregate(Vec::new()));
                     }
                     let (now, clock) = (self.env.clock().now(), self.epoch_now().min(theirs));
-                    tables.container(container).map(|state| state.history_to_drop(now, clock, keep_ms_max))
+                    let (log, empty) = (self.clock_log.borrow(), ClockLog::default());
+                    let log = if self.env.has_defect(COUNTED_GAP) { &empty } else { &*log };
+                    tables
+                        .container(container)
+                        .map(|state| state.history_to_drop(now, clock, log, keep_ms_max))
                 };
                 // Who was frozen may lead no more, and know nothing of a snapshot. One that was just destroyed may come back.
                 pool.rdb.settled().await?;

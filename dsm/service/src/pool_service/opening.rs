@@ -44,10 +44,10 @@ impl<E: Env> PoolService<E> {
     /// Returns when it is later than an epoch that an engine has on its media.
     async fn go_beyond(&self, newest: Epoch) {
         let clock = self.env.clock();
+        self.clock_log.borrow_mut().note_served(newest);
         if newest.0 > self.epoch_now().0 + AHEAD_MAX_MS {
             tracing::warn!(%newest, "an engine holds epochs of the future; time goes on from there");
-            let (now, wall_ms) = (clock.now(), clock.wall().0 / 1_000_000);
-            self.ahead.set(ahead_for(now, wall_ms, newest).max(self.ahead.get()));
+            self.ahead.set(ahead_for(clock.now(), 0, newest).max(self.ahead.get()));
         }
         while self.epoch_now() <= newest {
             clock.sleep_until(clock.now() + CLOCK_ERROR).await;

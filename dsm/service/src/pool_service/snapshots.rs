@@ -10,6 +10,7 @@ use daos_dsm::{
         object::EPOCH_NOW,
         target::Order,
     },
+    timeline::JUMP_MS,
 };
 use daos_types::Epoch;
 use daos_xstream::{Bug, Clock, Env, Rng, Time, race, rpc::Status};
@@ -17,6 +18,7 @@ use uuid::Uuid;
 
 use super::{Ask, PoolService, command::Command, state::PoolState};
 use crate::{
+    clock_canaries::STUCK_SCHEDULE,
     rdb::records::SnapshotRecord,
     refusal::Refusal,
     target::{SPREAD_MS, TICK_MS},
@@ -220,21 +222,26 @@ impl<E: Env> PoolService<E> {
 
     /// Does what the schedule of a container wants now. Returns when to look again.
     async fn follow_schedule(&self, pool: &Rc<PoolState<E>>, container: Uuid) -> Result<Duration, Refusal> {
-        let now = self.epoch_now().0 / 1000;
-        let (schedule, is_due) = {
+        let now = self.time_of_day_ms() / 1000;
+        let (schedule, name, is_due) = {
             let mut tables = pool.tables.borrow_mut();
             let state = tables.container(container)?;
             let Some(schedule) = state.schedule else { return Err(Status::NOT_FOUND.into()) };
-            let last = state.snapshots.values().filter_map(|record| record.scheduled).max();
+            let last = state.snapshots.values().rev().find_map(|record| record.scheduled);
+            // After a jump back the schedule begins again, and may come to a time whose name is taken.
+            let last =
+                last.filter(|last| *last < now + JUMP_MS / 1000 || self.env.has_defect(STUCK_SCHEDULE));
+            let name = name_at(now)
+                .filter(|name| state.snapshots.values().all(|record| record.name.as_ref() != Some(name)));
             let is_new = match state.settings.kind {
                 ContainerKind::Timed => true,
                 ContainerKind::Transactional => !state.snapshots.contains_key(&state.epochs.hce()),
             };
-            (schedule, is_new && schedule.is_due(last, now))
+            (schedule, name, is_new && schedule.is_due(last, now))
         };
         if is_due {
             let request = self.env.rng().next_u64();
-            let record = SnapshotRecord { name: name_at(now), request, scheduled: Some(now) };
+            let record = SnapshotRecord { name, request, scheduled: Some(now) };
             self.snapshot(pool, container, EPOCH_NOW, record, None).await?;
         }
         let too_many: Vec<Epoch> = {
@@ -250,7 +257,7 @@ impl<E: Env> PoolService<E> {
             pool.rdb.settled().await?;
             pool.targets().tell(Order::HistoryChanged { pool: pool.uuid, container }).await?;
         }
-        Ok(Duration::from_secs(schedule.next_in(self.epoch_now().0 / 1000)))
+        Ok(Duration::from_secs(schedule.next_in(self.time_of_day_ms() / 1000)))
     }
 
     /// Gives a snapshot up.

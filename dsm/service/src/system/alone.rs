@@ -108,16 +108,12 @@ impl<E: Env> System<E> {
         for pool in pools {
             newest = newest.max(self.service.newest(&pool, &pool.targets()).await?);
         }
-        let (now, wall_ms) = (self.service.env.clock().now(), self.service.env.clock().wall().0 / 1_000_000);
-        if newest.0 > wall_ms + 60_000 {
-            tracing::warn!(
-                ahead_ms = newest.0 - wall_ms,
-                "the time of day lies before what is stored; epochs go on from there, and show a later time"
-            );
+        if self.service.ahead.get() == 0 {
+            self.clocks.begin(None, newest).await?;
         }
         // Like the targets: what was said before is only ever raised. A service that is behind them takes snapshots that lack
         // what was acknowledged.
-        let ahead = ahead_for(now, wall_ms, newest).max(self.service.ahead.get());
+        let ahead = ahead_for(self.service.env.clock().now(), 0, newest).max(self.service.ahead.get());
         self.service.ahead.set(ahead);
         self.service.reach.own().tell(Order::Clock { ahead, until: Time::NEVER.0 }).await
     }

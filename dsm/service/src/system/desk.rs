@@ -138,6 +138,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::FINDINGS, "findings"),
                 (procedures::POOL_ACCEPT_LOSS, "pool_accept_loss"),
                 (procedures::POOL_REVERT, "pool_revert"),
+                (procedures::SET_TIME, "set_time"),
             ],
             module::POOL => &[
                 (pool::CONNECT, "connect"),
@@ -187,6 +188,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (container::FORGET_NOTES, "forget_notes"),
                 (container::SNAPSHOT_IDENTITY, "snapshot_identity"),
                 (container::COPY_GET_WHOLE, "copy_get_whole"),
+                (container::CLOCK_LOG, "clock_log"),
             ],
         }
     }

@@ -9,6 +9,7 @@ use daos_dsm::{
     access::{Capabilities, Identity, User},
     pool_map::TargetId,
     rpc::{
+        clocks::SetTime,
         control::{
             ContainerEntry, ContainerSetOwner, ManagementQuery, PoolCreate, PoolDestroy, PoolEntry,
             PoolExtend, PoolList, PoolListRequest, PoolLookup, PoolSummary, StorageReply, TargetSpace, page,
@@ -201,6 +202,11 @@ impl<E: Env> System<E> {
                 self.administrator(ask, request.identity)?;
                 let rest = self.findings().await?.into_iter().skip(request.after.unwrap_or(0) as usize);
                 answer(&page(rest, ask.responder.body_bytes_max()))
+            }
+            management::SET_TIME => {
+                let request: SetTime = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.clocks.set_time(request.wall_ms).await?)
             }
             management::USER_ADD => {
                 let request: UserAdd = ask.body()?;

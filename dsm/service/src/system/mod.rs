@@ -21,6 +21,7 @@ use daos_xstream::{
 use self::{
     accounts::Accounts,
     cells::Cells,
+    clocks::Clocks,
     desk::Desk,
     joining::Membership,
     maintenance::Maintenance,
@@ -43,6 +44,7 @@ mod alone;
 mod apart;
 mod caches;
 mod cells;
+mod clocks;
 mod desk;
 mod fault_domains;
 mod features;
@@ -86,6 +88,7 @@ struct System<E: Env> {
     service: Rc<PoolService<E>>,
     register: Rc<Register<E>>,
     roster: Rc<Roster<E>>,
+    clocks: Clocks<E>,
     keys: Rc<Keys<E>>,
     maps: Rc<Maps<E>>,
     accounts: Rc<Accounts<E>>,
@@ -195,6 +198,7 @@ impl<E: Env> System<E> {
             steering: steering.clone(),
         };
         Rc::new(Self {
+            clocks: Clocks::new(&service, &roster),
             weak_data: WeakData::new(&service, &roster),
             service,
             register,
@@ -224,6 +228,10 @@ impl<E: Env> System<E> {
         let system = self.clone();
         scheduler.spawn(Class::Service, "destroy containers", async move {
             let _ = race(system.service.over(), system.service.finish_destroying()).await;
+        });
+        let system = self.clone();
+        scheduler.spawn(Class::Service, "watch clocks", async move {
+            let _ = race(system.service.over(), system.clocks.watch()).await;
         });
         if self.service.session.is_some() {
             let system = self.clone();

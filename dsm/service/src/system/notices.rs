@@ -81,6 +81,7 @@ impl<E: Env> System<E> {
         findings.extend(self.maintenance.stuck_drains()?);
         findings.extend(self.weak_data.findings());
         findings.extend(self.metadata_findings().await);
+        findings.extend(self.clocks.findings().await);
         Ok(findings)
     }
 }

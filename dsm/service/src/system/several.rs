@@ -445,7 +445,7 @@ impl<E: Env> System<E> {
         system.roster.load_chronicle()?;
         system.keys.load_revocations()?;
         reach.engine_count.set(system.register.engines()?.len());
-        system.service.ahead.set(system.time_of_the_last_leader(engines, session).await?);
+        system.clocks.begin(system.time_of_the_last_leader(engines, session).await?, Epoch::ZERO).await?;
         let now = env.clock().now();
         for uuid in system.register.pools().await?.0 {
             let rdb = system.register.open(uuid).await?;
@@ -457,32 +457,33 @@ impl<E: Env> System<E> {
     }
 
     /// How far ahead of this engine's clock epochs are. The time of the last leader goes on: engines may serve by it still.
+    /// `None`: no engine has it.
     async fn time_of_the_last_leader(
         &self,
         engines: &Engines<E>,
         session: &Session<E>,
-    ) -> Result<u64, Refusal> {
+    ) -> Result<Option<u64>, Refusal> {
         let (clock, host) = (self.service.env.clock(), Host::of(&self.service.env).await);
         let begun = clock.now();
         if self.service.env.planted(Bug::ForgottenTime) {
-            return Ok(ahead_for(begun, clock.wall().0 / 1_000_000, Epoch::ZERO));
+            return Ok(Some(ahead_for(begun, clock.wall().0 / 1_000_000, Epoch::ZERO)));
         }
         while host.ahead() == 0 {
             let told = engines.times(CLOCK_ERROR).await;
             if let Some(ahead) = told.values().copied().max().filter(|ahead| *ahead > 0) {
-                return Ok(ahead);
+                return Ok(Some(ahead));
             }
             let (all, now) = (self.register.engines()?, clock.now());
             // Then nobody serves: all have started since.
             let is_forgotten =
                 all.keys().all(|rank| *rank == self.service.config.rank || told.contains_key(rank));
             if is_forgotten || now.since(begun) > LEASE_WAITED {
-                return Ok(ahead_for(now, clock.wall().0 / 1_000_000, Epoch::ZERO));
+                return Ok(None);
             }
             let _ = race(session.over(), clock.sleep_until(now + JOIN_AGAIN)).await;
             session.settled().await?;
         }
-        Ok(host.ahead())
+        Ok(Some(host.ahead()))
     }
 }
 
@@ -508,6 +509,7 @@ impl<E: Env> Service<E> for Incoming<E> {
             (procedure::ENROL, "enrol"),
             (procedure::LEAVE, "leave"),
             (procedure::TIME, "time"),
+            (procedure::WALL_CLOCK, "wall_clock"),
             (procedure::SUCCEED, "succeed"),
             (procedure::HOLDERS, "holders"),
             (procedure::WEAKNESSES, "weaknesses"),
@@ -582,6 +584,7 @@ impl<E: Env> Links<E> {
                 let epoch_us = Host::of(&self.env).await.time_us();
                 Ok(bytes(TimeTold { rank: self.rank, epoch_us }))
             }
+            procedure::WALL_CLOCK => Ok(bytes((self.rank, self.env.clock().wall().0 / 1_000_000))),
             procedure::PEER => Ok(bytes(Host::of(&self.env).await.target().obey_peer(decode(body)?).await?)),
             procedure::RELAY => Ok(bytes(self.engines.relay(&decode::<Vec<_>>(body)?).await)),
             procedure::HOSTED_PEER => {

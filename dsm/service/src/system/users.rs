@@ -23,10 +23,13 @@ use daos_dsm::{
 use daos_xstream::{Clock, Env, rpc::Status};
 
 use super::{register::Register, roster::Roster};
-use crate::{pool_service::PoolService, rdb::group::Session, refusal::Refusal};
+use crate::{
+    clock_canaries::LOW_REVOCATION, pool_service::PoolService, rdb::group::Session, refusal::Refusal,
+};
 
-/// Times of day of different engines differ by less. A key may have been given by one that is ahead.
-const CLOCKS_DIFFER_US: u64 = 60_000_000;
+/// How far a revocation reaches ahead: twenty years. The serial number of a key is the time on a clock that may have been wrong. Later keys
+/// get numbers beyond the revocation, whatever the time is.
+const REACH_US: u64 = 20 * 365 * 86_400 * 1_000_000;
 /// How often it is looked whether all engines know of a revocation.
 const LOOK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);
 
@@ -69,7 +72,9 @@ impl<E: Env> Keys<E> {
     pub async fn user_add(&self, request: &UserAdd, number: u64) -> Result<(), Refusal> {
         let Some(session) = &self.service.session else { return Ok(()) };
         let known = self.register.users()?.remove(&request.uid).unwrap_or_default();
-        let given = self.service.env.clock().wall().0 / 1_000_000_000;
+        let now = self.service.env.clock().wall().0 / 1_000_000_000;
+        // Lists tell by the order of both times whether a user has a key.
+        let given = if now < known.revoked { known.revoked + 1 } else { now };
         let user = UserEntry { uid: request.uid, given, expires: request.expires, ..known };
         self.service.change_system_once(number, || self.register.note_user(&user))?;
         session.settled().await
@@ -117,9 +122,13 @@ impl<E: Env> Keys<E> {
         let told = self.roster.engines.borrow().values().map(|member| member.revoked_us).max().unwrap_or(0);
         let known = self.revocations.borrow().last_key_value().map_or(0, |(until_us, _)| *until_us);
         let newest = told.max(known);
-        let until_us = (wall_us + CLOCKS_DIFFER_US).max(newest + 1);
+        let reach_us = match self.service.env.has_defect(LOW_REVOCATION) {
+            true => wall_us,
+            false => wall_us.max(self.service.epoch_ms() * 1000) + REACH_US,
+        };
+        let until_us = reach_us.max(newest + 1);
         let known = users.remove(&request.uid).unwrap_or_default();
-        let (revoked, revoked_until_us) = (wall_us / 1_000_000, until_us);
+        let (revoked, revoked_until_us) = (known.given.max(wall_us / 1_000_000), until_us);
         self.register.note_user(&UserEntry { uid: request.uid, revoked, revoked_until_us, ..known })?;
         {
             let revocations = &mut self.revocations.borrow_mut();

@@ -1,7 +1,8 @@
 //! Which epoch it is: what changes of timed containers get.
 //!
 //! An epoch of a timed container is a time: milliseconds since 1970, at the beginning of a tick. Within a tick the last
-//! change of a key counts, so a container keeps one state of a key for every tick.
+//! change of a key counts, so a container keeps one state of a key for every tick. After a jump of the clocks, epoch and time
+//! of day differ by an offset, of which targets know nothing.
 //!
 //! # Invariants
 //!

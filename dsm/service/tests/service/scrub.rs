@@ -208,7 +208,8 @@ fn a_pass_is_given_up_when_its_pool_goes() {
             env.clock().now().since(began)
         });
         assert!(took < Duration::from_secs(1), "{took:?}");
-        assert!(cluster.engine.disk().files().is_empty(), "{:?}", cluster.engine.disk().files());
+        let files = cluster.engine.disk().files();
+        assert!(files.iter().all(|(path, _)| path == "system/clock"), "{files:?}");
         for target in 0..TARGETS {
             let usage = scrubbed(&cluster, target);
             assert_eq!((usage.passes, usage.passes_failed, usage.faults), (0, 0, 0), "{usage:?}");

@@ -99,11 +99,13 @@ async fn snapshot_named(container: &Container, text: &str) -> Result<Epoch, Fail
     found.map(|snapshot| snapshot.epoch).ok_or_else(|| Failure::new(Status::NOT_FOUND.0, message()))
 }
 
-/// An epoch, with its time if it is one.
-fn shown(container: &Container, epoch: Epoch) -> String {
-    match container.handle().is_timed() {
-        true => format!("epoch {epoch} ({})", utc(epoch.0 / 1000)),
-        false => format!("epoch {epoch}"),
+/// An epoch, with its time if it is one and the system tells it.
+async fn shown(container: &Container, epoch: Epoch) -> String {
+    match container.timeline().await {
+        Ok(timeline) if container.handle().is_timed() => {
+            format!("epoch {epoch} ({})", utc(timeline.time_ms(epoch) / 1000))
+        }
+        _ => format!("epoch {epoch}"),
     }
 }
 
@@ -126,13 +128,13 @@ async fn explained<T>(container: &Container, outcome: Result<T, Failure>) -> Res
             let oldest = space.oldest.max(container.epochs().await?.container_lre);
             let snapshots = container.snapshots().await?;
             let older = match snapshots.first().filter(|first| **first < oldest) {
-                Some(first) => format!(", and snapshots to {}", shown(container, *first)),
+                Some(first) => format!(", and snapshots to {}", shown(container, *first).await),
                 None => String::new(),
             };
             let message = format!(
                 "that moment is not kept any more: history reaches back to {}{older}; to keep more from now on: \
                  daos container set-prop POOL CONT --properties history:7d",
-                shown(container, oldest)
+                shown(container, oldest).await
             );
             Err(Failure::new(Status::EPOCH_GONE.0, message))
         }

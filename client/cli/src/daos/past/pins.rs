@@ -46,8 +46,11 @@ impl Pins {
         let name = format!("{}{:08x}", self.prefix, digest((&moment.snap, moment.epoch, &moment.at)));
         let earlier = container.snapshot_list().await?.into_iter().find(|snapshot| name_of(snapshot) == name);
         if let (Some(SnapshotEntry { epoch, .. }), Some(time)) = (earlier, &moment.at) {
-            if epoch_named(container, time)?.0.abs_diff(epoch.0) < RESUMED_WITHIN_MS {
-                warn(&format!("this command was not finished; it goes on with {}", shown(container, epoch)));
+            if epoch_named(container, time).await?.0.abs_diff(epoch.0) < RESUMED_WITHIN_MS {
+                warn(&format!(
+                    "this command was not finished; it goes on with {}",
+                    shown(container, epoch).await
+                ));
                 return Ok(Pin { epoch, is_new: false });
             }
             container.snapshot_destroy(epoch).await?;

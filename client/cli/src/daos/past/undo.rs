@@ -51,7 +51,9 @@ pub async fn versions(client: &Client, place: &Remote) -> Result<Answer, Failure
         Ok((versions, opened.container.snapshot_list().await?))
     };
     let outcome = find.await;
+    let timeline = opened.container.timeline().await;
     let (versions, snapshots) = opened.close(outcome).await?;
+    let timeline = timeline?;
     let (mut rows, mut list) =
         (vec![["Time", "Size", "Epoch", "Snapshots"].map(str::to_owned).to_vec()], Vec::new());
     for (index, FileVersion { epoch, inode, .. }) in versions.iter().enumerate() {
@@ -63,7 +65,7 @@ pub async fn versions(client: &Client, place: &Remote) -> Result<Answer, Failure
         };
         let names = Vec::from_iter(snapshots.iter().filter(shows).map(name));
         let time = is_timed
-            .then_some(epoch.0 / 1000)
+            .then_some(timeline.time_ms(*epoch) / 1000)
             .or(inode.as_ref().map(|inode| inode.changed / 1_000_000_000))
             .map(utc);
         let size = match inode {
@@ -159,18 +161,16 @@ async fn restore_in(
     json_wanted: bool,
 ) -> Result<Answer, Failure> {
     let dry_run = arguments.dry_run;
-    let restore = copy::Restore::new(container, epoch, from.as_bytes(), to.map(str::as_bytes))
-        .await
-        .map_err(|error| match error {
-            DaosError::Fs(daos::FsError::NotFound(_)) => {
-                let message = format!(
-                    "{from} was not there at {}; daos filesystem versions shows when it was",
-                    shown(container, epoch)
-                );
-                Failure::new(Status::NOT_FOUND.0, message)
-            }
-            error => error.into(),
-        })?;
+    let restore = match copy::Restore::new(container, epoch, from.as_bytes(), to.map(str::as_bytes)).await {
+        Err(DaosError::Fs(daos::FsError::NotFound(_))) => {
+            let message = format!(
+                "{from} was not there at {}; daos filesystem versions shows when it was",
+                shown(container, epoch).await
+            );
+            return Err(Failure::new(Status::NOT_FOUND.0, message));
+        }
+        restore => restore?,
+    };
     let plan = Rc::new(RefCell::new(Plan::default()));
     let noted = plan.clone();
     let planner = move |path: &[u8], step: Step| {
@@ -193,7 +193,7 @@ async fn restore_in(
     let planned = format!(
         "{made} to make and {replaced} to replace at {}, from {}",
         escape_bytes(restore.path()),
-        shown(container, epoch)
+        shown(container, epoch).await
     );
     if dry_run {
         return Ok(Answer::new(response, format!("{planned}; nothing was changed")));
@@ -274,7 +274,7 @@ pub async fn rollback(
         let (name, unfinished) = (name_of(done.before), done.unfinished.map(name_of));
         let response = json!({ "epoch": epoch, "before": done.before, "before_snapshot": name, "unfinished_snapshot": unfinished });
         let mut answer =
-            bar.answer(response, &format!("rolled back to {}", shown(container, epoch)), &done.traffic);
+            bar.answer(response, &format!("rolled back to {}", shown(container, epoch).await), &done.traffic);
         answer.text += &format!("\nsnapshot {name} has the state before; destroy it when you are sure");
         if let Some(name) = unfinished {
             answer.text += &format!(
