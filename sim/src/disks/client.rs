@@ -243,6 +243,23 @@ impl Cluster {
         })
     }
 
+    /// Reverts the lost vpools, and returns how many. The client can only read from then on.
+    pub(super) fn revert(&self) -> Checked<usize> {
+        self.note("the pool is reverted");
+        let (count, is_writable, container) = self.call("reverting the pool", async |service| {
+            let count = service.pool_revert(name(), None).await?;
+            let pool = service.pool_connect(name(), Capabilities::ALL).await?;
+            let is_writable = pool.container_open(name(), OpenOptions::WRITE).await.is_ok();
+            Ok::<_, DsmError>((
+                count,
+                is_writable,
+                Container::new(&pool.container_open(name(), OpenOptions::READ).await?),
+            ))
+        })?;
+        self.client.container.replace(Some(container));
+        super::ensure(!is_writable, || "a reverted pool takes writers".to_owned()).map(|()| count as usize)
+    }
+
     /// Has the weekly pass of the scrubbers begin now, and gives them the time for it.
     pub(super) fn scrub(&self) -> Checked {
         self.note("a scrub is ordered");

@@ -35,6 +35,10 @@ pub enum Promise {
     MetadataCatchesUp,
     /// All that two replicas have held outlives damage at different places.
     DamageIsRepaired,
+    /// A copy whose resync has not ended can be reverted, and has all that it had before.
+    OlderStateIsKept,
+    /// Clocks that jump cost no history, and are named.
+    TimeHolds,
     /// Ordinary failures lose nothing, raise no alarm, and delay no failover.
     NoFalseAlarm,
 }

@@ -74,7 +74,7 @@ fn damage(cluster: &Cluster, Spot { rank, path, offset, held }: &Spot) -> Option
 }
 
 /// Runs to some moment of a resync, which begins by changing which files an engine has.
-fn enter_resync(cluster: &Cluster, rank: usize) -> Checked {
+pub fn enter_resync(cluster: &Cluster, rank: usize) -> Checked {
     let disk = cluster.node(rank).disk();
     let before = disk.files();
     for _ in (0..LOOKS.1).take_while(|_| disk.files() == before) {

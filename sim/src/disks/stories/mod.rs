@@ -6,12 +6,15 @@ mod losses;
 mod metadata;
 mod ordinary;
 mod replicas;
+mod reverts;
 
 use daos_drives::canaries::*;
 use daos_dsm_service::{BELIEVED_ROW, OVERWRITTEN_FORK, metadata_canaries::*};
-use daos_dsr_service::copies::BELIEVED_REGIONS;
+use daos_dsr_service::copies::{BELIEVED_REGIONS, FORGOTTEN_UNDO};
+use daos_vos::UNASKED_FRAME;
 
 use super::{Checked, Cluster, Play, Promise, Story};
+use crate::clock_steps;
 
 /// All stories. Those that wait long have low weights.
 pub static STORIES: &[Story] = &[
@@ -103,8 +106,22 @@ pub static STORIES: &[Story] = &[
         name: "damage",
         weight: 8,
         promise: Promise::DamageIsRepaired,
-        canaries: &[],
+        canaries: &[UNASKED_FRAME],
         play: Play::OnCluster(damage::each_replica),
+    },
+    Story {
+        name: "lost-primary",
+        weight: 3,
+        promise: Promise::OlderStateIsKept,
+        canaries: &[FORGOTTEN_UNDO],
+        play: Play::OnCluster(reverts::lost_primary),
+    },
+    Story {
+        name: "clocks",
+        weight: 4,
+        promise: Promise::TimeHolds,
+        canaries: clock_steps::CANARIES,
+        play: Play::Alone(clock_steps::run),
     },
 ];
 
