@@ -78,13 +78,12 @@ FULL = [
     step("38-programs", Lane.WAITS),
     step("35-soak", Lane.WAITS),
     step("33-examples", Lane.WAITS),
-    step("49-fuzz", Lane.COMPUTES),
-    step("50-asan", Lane.COMPUTES),
-    step("30-sim", Lane.COMPUTES, "more"),
     step("36-chaos", Lane.ALONE),
     step("42-page", Lane.ALONE),
     step("40-bench", Lane.ALONE),
 ]
+# These are long and seldom fail, so the others report first.
+FULL_LAST = [step("49-fuzz", Lane.COMPUTES), step("30-sim", Lane.COMPUTES, "more"), step("50-asan", Lane.COMPUTES)]
 DOCUMENTATION = Check("examples in documentation", Lane.COMPUTES, ("cargo", "test", "--workspace", "--quiet", "--doc"))
 ALL_SEEDS = {"DAOS_ALL_SEEDS": "1"}
 # Some random tests have their own variables.
@@ -221,6 +220,7 @@ def main() -> int:
     for variable, value in (ALL_SEEDS if options.full else FEW_SEEDS).items():
         os.environ.setdefault(variable, value)
     checks = [*steps, *(rust_tests() if options.full else without_slow(rust_tests())), DOCUMENTATION]
+    checks += FULL_LAST if options.full else []
     for name in options.names:
         if not any(name in check.name for check in checks):
             parser.error(f"no check is called {name!r}; there are: {', '.join(check.name for check in checks)}")

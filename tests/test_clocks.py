@@ -186,3 +186,15 @@ def test_mounts_and_python_know_the_time_after_a_start_a_year_behind(lone, shift
         assert abs(container.time_of(epoch) - time.time()) < 30
         assert abs(container.epoch_at(time.time()) - epoch) < 30_000
         container.close()
+
+
+def test_a_record_of_jumps_that_cannot_be_read_is_kept(engine):
+    engine.stop()
+    record, aside = engine.folder / "system/clock", engine.folder.parent / "clock"
+    record.rename(aside)
+    record.symlink_to(record)
+    engine.start()
+    assert "no history is dropped" in engine.run("dmg", "system", "check", check=False).stdout
+    assert record.is_symlink()
+    aside.rename(record)
+    wait_until("it is read", lambda: "no history is dropped" not in engine.run("dmg", "system", "check", check=False).stdout)

@@ -5,7 +5,7 @@
 //! * Epochs never fall, and history survives.
 //! * A time of day names the state of that time.
 //! * A jump is reported until `set_time`, and nothing else is. One wrong clock of three changes no time.
-//! * Schedules go on, and a revocation covers the keys that any clock has dated.
+//! * Schedules go on, and a revocation covers the keys of before a jump.
 
 use std::time::Duration;
 
@@ -88,7 +88,7 @@ struct World {
     client: Node,
     marks: Vec<Mark>,
     story: Vec<Step>,
-    /// The latest time that the clock of an engine has shown.
+    /// The latest time that all clocks have shown.
     latest_us: u64,
 }
 
@@ -226,7 +226,9 @@ impl World {
             Restart::All => self.ranks(None),
         };
         for rank in self.ranks(step.clock) {
-            self.latest_us = self.latest_us.max(self.engines[rank].env(0).clock().wall().0 / 1000);
+            if step.clock.is_none() {
+                self.latest_us = self.latest_us.max(self.engines[rank].env(0).clock().wall().0 / 1000);
+            }
             self.engines[rank].step_wall_clock(step.seconds);
         }
         for rank in &restarted {

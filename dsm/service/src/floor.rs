@@ -40,8 +40,17 @@ pub struct Floor {
     departures: Vec<(u32, u64)>,
     /// An administrator has accepted a loss.
     pub has_lost: bool,
-    /// Only in the record of vpool 0: an administrator has reverted vpools of the pool.
-    pub is_pool_read_only: bool,
+    /// Only in the record of vpool 0.
+    pub pool: PoolFacts,
+}
+
+/// What holds for all vpools of a pool. Stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolFacts {
+    /// Files of earlier terms are of failed attempts to make the pool.
+    pub first_term: u64,
+    /// An administrator has reverted some of its vpools.
+    pub is_read_only: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +98,11 @@ fn lead(mark: Mark, base: Mark) -> u64 {
 }
 
 impl Floor {
+    /// Whether nothing is known of the vpool.
+    pub fn is_blank(&self) -> bool {
+        *self == Self { pool: self.pool, ..Self::default() }
+    }
+
     /// Whether the last term began with a primary that may have gone back, and has not served.
     pub fn is_in_doubt(&self) -> bool {
         self.last_base().is_some()
@@ -206,8 +220,8 @@ impl Floor {
 
     /// Goes on from whatever the next primary has.
     pub fn lower(&mut self) {
-        let Self { absent, departures, is_pool_read_only, .. } = std::mem::take(self);
-        *self = Self { absent, departures, is_pool_read_only, has_lost: true, ..Self::default() };
+        let Self { absent, departures, pool, .. } = std::mem::take(self);
+        *self = Self { absent, departures, pool, has_lost: true, ..Self::default() };
     }
 
     /// Follows a change of the row. `mark` is that of the new primary, for `Appoint` and `Opened`, if it was asked.

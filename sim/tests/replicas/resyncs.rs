@@ -334,7 +334,9 @@ fn a_revert_keeps_a_newer_replica_that_cannot_be_read() {
     let pair = Pair::new(0, None);
     pair.fall_behind();
     pair.system.engines[0].kill(Loss::Power);
-    pair.damage(0, (pair.file(0, "heap").expect("a heap").0, 0), true);
+    for byte in [0, 4096] {
+        pair.damage(0, (pair.file(0, "heap").expect("a heap").0, byte), true);
+    }
     let (log, byte) = pair.find(0, "log", "value new 1.");
     [0, pair.secondary].into_iter().for_each(|rank| pair.system.start_again(rank));
     pair.system.run(Duration::from_secs(8));
@@ -342,4 +344,15 @@ fn a_revert_keeps_a_newer_replica_that_cannot_be_read() {
     pair.system.run(Duration::from_secs(25));
     assert_eq!((pair.count("old"), pair.count("new")), (Some(VALUES), Some(0)));
     assert!(pair.has(0, (&log, byte), "value new 1."));
+}
+
+#[test]
+fn a_vpool_opens_although_each_replica_has_an_unreadable_super_block() {
+    let pair = Pair::new(0, None);
+    pair.system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
+    for (rank, byte) in [(0, 0), (pair.secondary, 4096)] {
+        pair.damage(rank, (pair.file(0, "heap").expect("a heap").0, byte), true);
+    }
+    (0..ENGINES).for_each(|rank| pair.system.start_again(rank));
+    assert!(pair.both_have(&["old"]));
 }

@@ -188,6 +188,8 @@ pub(crate) struct PoolService<E: Env> {
     pub ahead: Cell<u64>,
     /// How those epochs are related to the time of day.
     pub clock_log: RefCell<ClockLog>,
+    /// A lone engine cannot read the stored one. No history ages meanwhile.
+    pub is_clock_log_unread: Cell<bool>,
     /// It has been said in the log that the identity of clients is believed.
     trust_logged: Cell<bool>,
     /// Told when a handle has lost its user, or could not be closed.
@@ -237,6 +239,7 @@ impl<E: Env> PoolService<E> {
             busy: RefCell::default(),
             ahead: Cell::new(0),
             clock_log: RefCell::default(),
+            is_clock_log_unread: Cell::new(false),
             trust_logged: Cell::new(false),
             lost: Notify::new(),
             halted: Notify::new(),
@@ -300,7 +303,10 @@ impl<E: Env> PoolService<E> {
                 let Some(pool) = pool else { return Ok(Advice::Aggregate(Vec::new())) };
                 let ranges = {
                     let mut tables = pool.tables.borrow_mut();
-                    if tables.destroying.contains_key(&container) || tables.is_read_only() {
+                    if tables.destroying.contains_key(&container)
+                        || tables.is_read_only()
+                        || self.is_clock_log_unread.get()
+                    {
                         return Ok(Advice::Aggregate(Vec::new()));
                     }
                     let (now, clock) = (self.env.clock().now(), self.epoch_now().min(theirs));

@@ -13,7 +13,7 @@ use crate::refusal::Refusal;
 
 impl Tables {
     pub fn is_read_only(&self) -> bool {
-        self.floors.get(&0).is_some_and(|floor| floor.is_pool_read_only)
+        self.floors.get(&0).is_some_and(|floor| floor.pool.is_read_only)
     }
 
     pub fn unless_read_only(&self) -> Result<(), Refusal> {

@@ -74,6 +74,10 @@ impl<E: Env> Orphans<E> {
         {
             self.disputed.borrow_mut().extend(complete);
         }
+        self.unless_disputed(pool)
+    }
+
+    pub fn unless_disputed(&self, pool: Uuid) -> Result<(), Refusal> {
         match self.is_disputed(pool) {
             true => {
                 Err(Refusal::new(Status::IN_USE, "it may hold acknowledged writes; see dmg system check"))

@@ -56,9 +56,11 @@ impl<E: Env> Provisioner<E> {
     ) -> Result<PoolEntry, Refusal> {
         let uuid = request.uuid;
         self.service.unless_busy(uuid)?;
-        if let Some(pool) = self.service.pools.borrow().get(&uuid) {
-            // The reply to an earlier request was lost.
-            return Ok(entry(pool));
+        let known = self.service.pools.borrow().get(&uuid).cloned();
+        if let Some(pool) = known {
+            // The reply to an earlier request was lost, perhaps with its leader.
+            self.orphans.announce(uuid, pool.targets().ranks()).await;
+            return Ok(entry(&pool));
         }
         if let Some(why) = self.service.broken.borrow().get(&uuid) {
             // It was made, and what is left of it must not be overwritten.
@@ -294,7 +296,13 @@ impl<E: Env> Provisioner<E> {
             }
             ids.sort_by_key(|id| id.rank);
             let engines = ids.chunk_by(|one, other| one.rank == other.rank);
-            let removals = engines.map(|there| self.remove_from(uuid, there));
+            // One engine that knows the pool as complete speaks for all.
+            let checks =
+                join_all(engines.clone().map(|there| self.orphans.check_removal(uuid, there[0].rank))).await;
+            let removals = engines.zip(checks).map(async |(there, check)| {
+                check.and(self.orphans.unless_disputed(uuid))?;
+                self.remove_from(uuid, there).await
+            });
             join_all(removals).await.into_iter().collect::<Result<(), _>>()?;
             self.register.forget(uuid).await
         };
@@ -306,7 +314,6 @@ impl<E: Env> Provisioner<E> {
     /// Takes a pool off one engine. Only one that has itself closed it removes it: one that is being taken in may have it open (seed 7381).
     async fn remove_from(&self, pool: Uuid, targets: &[TargetId]) -> Result<(), Refusal> {
         let rank = targets[0].rank;
-        self.orphans.check_removal(pool, rank).await?;
         // A pool that has a table may name more vpools than the engine has xstreams.
         let xstreams =
             self.roster.engines.borrow().get(&rank).map_or(usize::MAX, |member| member.join.targets.len());

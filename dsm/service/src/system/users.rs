@@ -27,9 +27,8 @@ use crate::{
     clock_canaries::LOW_REVOCATION, pool_service::PoolService, rdb::group::Session, refusal::Refusal,
 };
 
-/// How far a revocation reaches ahead: twenty years. The serial number of a key is the time on a clock that may have been wrong. Later keys
-/// get numbers beyond the revocation, whatever the time is.
-const REACH_US: u64 = 20 * 365 * 86_400 * 1_000_000;
+/// Times of day of different engines differ by less. A key may have been given by one that is ahead.
+const CLOCKS_DIFFER_US: u64 = 60_000_000;
 /// How often it is looked whether all engines know of a revocation.
 const LOOK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);
 
@@ -122,12 +121,21 @@ impl<E: Env> Keys<E> {
         let told = self.roster.engines.borrow().values().map(|member| member.revoked_us).max().unwrap_or(0);
         let known = self.revocations.borrow().last_key_value().map_or(0, |(until_us, _)| *until_us);
         let newest = told.max(known);
+        let known = users.remove(&request.uid).unwrap_or_default();
+        // The serial number of a key is a time, perhaps of before a jump.
+        let before_jumps_ms = self
+            .service
+            .clock_log
+            .borrow()
+            .jumps()
+            .map(|(entry, by_ms)| entry.time_ms().saturating_add_signed(-by_ms))
+            .max();
+        let latest_ms = self.service.epoch_ms().max(known.given * 1000).max(before_jumps_ms.unwrap_or(0));
         let reach_us = match self.service.env.has_defect(LOW_REVOCATION) {
             true => wall_us,
-            false => wall_us.max(self.service.epoch_ms() * 1000) + REACH_US,
+            false => wall_us.max(latest_ms * 1000) + CLOCKS_DIFFER_US,
         };
         let until_us = reach_us.max(newest + 1);
-        let known = users.remove(&request.uid).unwrap_or_default();
         let (revoked, revoked_until_us) = (known.given.max(wall_us / 1_000_000), until_us);
         self.register.note_user(&UserEntry { uid: request.uid, revoked, revoked_until_us, ..known })?;
         {

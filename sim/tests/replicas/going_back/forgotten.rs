@@ -114,3 +114,20 @@ fn the_vpools_of_a_forgotten_growth_survive_the_next_one() {
     let kept = system.data_paths(0).into_iter().find(|path| path.ends_with(&log) && !path.contains(&pool));
     assert_eq!(system.engines[0].disk().digest(&kept.expect("it was set aside")), digest);
 }
+
+/// An engine died while the pool was made, and the next attempt went without it.
+#[test]
+fn what_a_failed_creation_has_left_is_no_fork() {
+    let system = System::with_cores(0, &[1; 3], 1);
+    let (node, lost) = (system.sim.add_node(1), (system.leader() + 1) % 3);
+    let service = Cell::new(Some(system.client(&node.env(0))));
+    node.start(move |_| make(service.take().expect("one xstream")));
+    let has_stamp = || system.data_paths(lost).iter().any(|path| path.ends_with(".stamp"));
+    system.sim.run_until(AT_REST, has_stamp).expect("it begins");
+    system.engines[lost].kill(Loss::Power);
+    system.run(SWEPT + SWEPT);
+    assert!(system.vpools().iter().all(|vpool| !vpool.replicas.contains(&(lost as u32))));
+    system.start_again(lost);
+    system.run(AT_REST);
+    assert_eq!(system.fault_texts(), "");
+}

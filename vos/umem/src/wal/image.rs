@@ -81,12 +81,35 @@ impl Batch {
 /// A batch that was found in the double-write area: its header, its entries and their blocks.
 type PendingBatch = (BatchHeader, Vec<BatchEntry>, Vec<u8>);
 
+/// Reads super-blocks, or the double-write area. If it `tolerates` that, one unreadable block counts as damaged: both outlive that.
+pub(super) async fn read_head(
+    file: &impl MediaFile,
+    offset: u64,
+    room: IoBuffer,
+    tolerates: bool,
+) -> Result<IoBuffer, StoreError> {
+    let (mut bytes, read) = file.read(offset, room).await;
+    if read.is_ok() || !tolerates {
+        return Ok(read.map(|()| bytes)?);
+    }
+    let mut has_failed = false;
+    for (block, offset) in
+        bytes.as_mut_slice().chunks_mut(BLOCK as usize).zip((offset..).step_by(BLOCK as usize))
+    {
+        match file.read(offset, IoBuffer::for_overwrite(block.len())).await {
+            (found, Ok(())) => block.copy_from_slice(found.as_slice()),
+            (_, Err(error)) if std::mem::replace(&mut has_failed, true) => return Err(error.into()),
+            (_, Err(_)) => block.fill(u8::MAX),
+        }
+    }
+    Ok(bytes)
+}
+
 /// The number of the newest batch that has begun in the first file of a heap.
 pub(super) async fn newest_batch(file: &impl MediaFile, head: &SuperBlock) -> Result<u64, StoreError> {
     let Geometry { double_write, batch_header_blocks, .. } = Geometry::new(head.heap_bytes)?;
     let room = IoBuffer::zeroed((batch_header_blocks * BLOCK) as usize);
-    let (mut bytes, read) = file.read(double_write * BLOCK, room).await;
-    read?;
+    let mut bytes = read_head(file, double_write * BLOCK, room, true).await?;
     let (header, _) = BatchHeader::read_from_prefix(bytes.as_slice()).expect("room for the header");
     // A crash may have torn the entries behind the header, whose checksum covers both.
     let is_batch = header.magic == BATCH_MAGIC && header.uuid == head.uuid;
@@ -298,8 +321,7 @@ impl<E: Env> Image<E> {
     async fn pending_batch(&mut self) -> Result<Option<PendingBatch>, StoreError> {
         let Geometry { double_write, .. } = self.geometry;
         let room = IoBuffer::for_overwrite(self.batch_bytes());
-        let (mut buffer, result) = self.file.read(double_write * BLOCK, room).await;
-        result?;
+        let mut buffer = read_head(&self.file, double_write * BLOCK, room, self.file.is_replicated()).await?;
         let pending = self.whole_batch(buffer.as_mut_slice());
         self.spare = Some(buffer);
         Ok(pending)

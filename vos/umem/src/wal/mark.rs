@@ -40,7 +40,7 @@ pub struct LogMark {
 pub(crate) async fn read<E: Env>(env: &E, directory: &str) -> Result<LogMark, StoreError> {
     let (heap_path, log_path) = (heap_path(directory), log_path(directory));
     let heap = env.media().open(&heap_path, OpenOptions::default()).await?;
-    let (head, _) = read_super_block(&heap, &heap_path).await?;
+    let (head, _) = read_super_block(&heap, &heap_path, true).await?;
     let log = LogFile::new(env.media().open(&log_path, OpenOptions::default()).await?);
     check_log_size(&log, &log_path, head.log_bytes)?;
     let mut mark = LogMark {

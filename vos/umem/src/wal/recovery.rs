@@ -38,7 +38,7 @@ use crate::{
         frame::LogIdentity,
         geometry::Geometry,
         home::Home,
-        image::Image,
+        image::{Image, read_head},
         loader::Loader,
         log_file::LogFile,
         replay::{LogReader, Replay, grow_to_header},
@@ -363,7 +363,7 @@ pub(crate) async fn inspect<E: Env>(env: &E, directory: &str) -> Result<(Heap, I
 pub(crate) async fn read_uuid<E: Env>(env: &E, directory: &str) -> Result<Uuid, StoreError> {
     let path = heap_path(directory);
     let file = env.media().open(&path, OpenOptions::default()).await?;
-    Ok(Uuid::from_bytes(read_super_block(&file, &path).await?.0.uuid))
+    Ok(Uuid::from_bytes(read_super_block(&file, &path, true).await?.0.uuid))
 }
 
 /// The super-block of the heap in `directory`, and up to where its pages rely on the log.
@@ -377,12 +377,12 @@ pub(super) async fn read_promise<E: Env>(env: &E, directory: &str) -> Result<(Su
 pub(super) async fn read_super_block(
     file: &impl MediaFile,
     path: &str,
+    tolerates: bool,
 ) -> Result<(SuperBlock, bool), StoreError> {
     if file.size() < 2 * BLOCK {
         return Err(StoreError::NotFormatted(path.to_owned()));
     }
-    let (copies, result) = file.read(0, IoBuffer::zeroed(2 * BLOCK as usize)).await;
-    result?;
+    let copies = read_head(file, 0, IoBuffer::zeroed(2 * BLOCK as usize), tolerates).await?;
     let (first, second) = copies.as_slice().split_at(BLOCK as usize);
     SuperBlock::choose(path, [first, second])
 }
@@ -419,7 +419,7 @@ async fn open_image<E: Env>(
     let path = heap_path(directory);
     let series = Series::open(env, path.clone(), pending == Pending::GoesHome).await?;
     let (file, _) = series.locate(0);
-    let (super_block, other_is_damaged) = read_super_block(&file, &path).await?;
+    let (super_block, other_is_damaged) = read_super_block(&file, &path, file.is_replicated()).await?;
     let geometry = Geometry::new(super_block.heap_bytes)?;
     let agrees = super_block.media_kind == KIND_WAL
         && super_block.heap_bytes == file.size()

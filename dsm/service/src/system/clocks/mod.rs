@@ -61,10 +61,10 @@ impl<E: Env> Clocks<E> {
 
     /// Sets the epochs of new services. They go on from `running` if engines still have the last leader's, and lie beyond `newest`.
     pub async fn begin(&self, running: Option<u64>, newest: Epoch) -> Result<(), Refusal> {
-        let stored_ms = Record::load(&self.service).await?.map(|Record { seen_ms, log }| {
-            self.service.clock_log.replace(log);
-            seen_ms
-        });
+        let stored_ms = match self.load().await {
+            Err(_) if self.service.session.is_none() => None,
+            loaded => loaded?,
+        };
         self.service.ahead.set(running.unwrap_or(0));
         // A leader may have stored a start, and have ended before any engine heard of it.
         if running.is_none() || Some(self.service.epoch_ms() + SKEW_MS) < stored_ms {
@@ -72,6 +72,16 @@ impl<E: Env> Clocks<E> {
         }
         self.store_or_warn().await;
         Ok(())
+    }
+
+    /// Takes the stored log, and returns the stored epoch.
+    async fn load(&self) -> Result<Option<u64>, Refusal> {
+        let record = Record::load(&self.service).await;
+        self.service.is_clock_log_unread.set(record.is_err());
+        Ok(record?.map(|Record { seen_ms, log }| {
+            self.service.clock_log.replace(log);
+            seen_ms
+        }))
     }
 
     /// Chooses the first epoch after a stop of all engines.
@@ -87,8 +97,10 @@ impl<E: Env> Clocks<E> {
         let (first_ms, entry) = rules::start(seen_ms, ceiling_ms, offset_ms, wall_ms);
         self.service.ahead.set(ahead_for(env.clock().now(), first_ms, newest));
         if let Some(mut entry) = entry {
-            // Without a record, a long pause may be one in which the system was only idle.
-            entry.is_reported &= stored_ms.is_some() || wall_ms < seen_ms;
+            // Without a record, a long pause may be one in which the system was only idle. Leaders of release 0.2.0 keep none.
+            let is_kept =
+                self.service.session.is_none() || self.service.has_feature_level(2).unwrap_or(false);
+            entry.is_reported &= stored_ms.is_some() && is_kept || wall_ms < seen_ms;
             self.note(entry);
         }
     }
@@ -98,6 +110,9 @@ impl<E: Env> Clocks<E> {
         let clock = self.service.env.clock();
         loop {
             clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
+            if self.service.is_clock_log_unread.get() && self.load().await.is_err() {
+                continue;
+            }
             let now_ms = self.service.epoch_ms();
             let is_recent = |(entry, _): (Break, i64)| entry.is_reported && now_ms < entry.from + DAY_MS;
             let is_in_doubt = self.service.clock_log.borrow().jumps().any(is_recent);
@@ -146,7 +161,10 @@ impl<E: Env> Clocks<E> {
         let (now_ms, time_ms) = (self.service.epoch_ms(), self.service.time_of_day_ms());
         let wall_ms = self.agreed_ms(&readings, Some(time_ms));
         let replicas = self.service.config.system.as_ref().map_or(1, |system| system.replicas.len());
-        if readings.len() > replicas / 2 && wall_ms.abs_diff(time_ms) >= SKEW_MS {
+        if readings.len() <= replicas / 2 {
+            return Vec::new();
+        }
+        if wall_ms.abs_diff(time_ms) >= SKEW_MS {
             self.note(Break {
                 from: now_ms / TICK_MS * TICK_MS,
                 offset_ms: rules::offset(wall_ms, now_ms),
@@ -168,6 +186,9 @@ impl<E: Env> Clocks<E> {
     }
 
     async fn store(&self) -> Result<(), Refusal> {
+        if self.service.is_clock_log_unread.get() {
+            return Err(Refusal::new(Status::MEDIA_FAILED, unread_text()));
+        }
         while self.is_storing.replace(true) {
             self.stored.notified().await;
         }
@@ -202,7 +223,11 @@ impl<E: Env> Clocks<E> {
         let log = self.service.clock_log.borrow();
         let jumps = log.jumps().rev().filter(|(entry, _)| entry.is_reported).take(JUMPS_NAMED);
         let remedy = "when the clocks are right, dmg system set-time ends this warning";
-        apart.chain(jumps.map(|jump| Finding::warning(&format!("{}; {remedy}", describe(jump))))).collect()
+        let unread = self.service.is_clock_log_unread.get().then(|| Finding::fault(&unread_text()));
+        apart
+            .chain(unread)
+            .chain(jumps.map(|jump| Finding::warning(&format!("{}; {remedy}", describe(jump)))))
+            .collect()
     }
 
     /// Takes the engines' clocks for right, if the administrator's agrees. Returns the time of day.
@@ -220,6 +245,13 @@ impl<E: Env> Clocks<E> {
         self.service.clock_log.borrow_mut().confirm();
         self.store().await.map(|()| time_ms)
     }
+}
+
+fn unread_text() -> String {
+    format!(
+        "the engine's file {} cannot be read, so no history is dropped; check the disk, or remove the file",
+        record::FILE
+    )
 }
 
 fn describe((entry, by_ms): (Break, i64)) -> String {

@@ -16,7 +16,7 @@ use crate::{
 
 const KEY: &[u8] = b"clock";
 /// Release 0.2.0 refuses unknown names at the top of its folder.
-const FILE: &str = "system/clock";
+pub const FILE: &str = "system/clock";
 /// The file has two copies. They are written in turn, so a crash tears one at most.
 const COPIES: [u64; 2] = [0, BLOCK_BYTES as u64];
 const CHECKSUM_BYTES: usize = 4;
@@ -29,26 +29,27 @@ pub struct Record {
 }
 
 impl Record {
-    /// The stored one. A lone engine starts without it if its file cannot be read.
+    /// The stored one. A lone engine starts without it if its file is damaged.
     pub async fn load<E: Env>(service: &PoolService<E>) -> Result<Option<Self>, Refusal> {
         if let Some(session) = &service.session {
             let Some(bytes) = session.get(Uuid::nil(), Table::Main, KEY)? else { return Ok(None) };
             return Ok(Some(decode(&bytes)?));
         }
-        match service.env.media().open(FILE, OpenOptions::default()).await {
+        let file = match service.env.media().open(FILE, OpenOptions::default()).await {
             Err(MediaError::NotFound(_)) => return Ok(None),
-            Err(_) => {}
-            Ok(file) => {
-                for offset in COPIES {
-                    let (block, read) = file.read(offset, IoBuffer::zeroed(BLOCK_BYTES)).await;
-                    if let Some(record) = read.ok().and_then(|()| Self::parse(block.as_slice())) {
-                        return Ok(Some(record));
-                    }
-                }
+            file => file?,
+        };
+        let mut are_read = Ok(());
+        for offset in COPIES.into_iter().filter(|offset| offset + BLOCK_BYTES as u64 <= file.size()) {
+            let (block, read) = file.read(offset, IoBuffer::zeroed(BLOCK_BYTES)).await;
+            if let Some(record) = Self::parse(block.as_slice()).filter(|_| read.is_ok()) {
+                return Ok(Some(record));
             }
+            are_read = are_read.and(read);
         }
+        are_read?;
         tracing::warn!(
-            "the file {FILE} cannot be read, and is made again; earlier jumps of the clock are forgotten"
+            "the file {FILE} is damaged, and is made again; earlier jumps of the clock are forgotten"
         );
         // If this fails, storing does too, and says so.
         let _ = service.env.media().remove(FILE).await;

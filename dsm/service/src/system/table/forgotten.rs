@@ -33,6 +33,9 @@ impl<E: Env> Steering<E> {
                 if !self.service.pools.borrow().contains_key(&pool.uuid) {
                     break;
                 }
+                if term < pool.floor(0).pool.first_term {
+                    continue;
+                }
                 let vpool = VpoolName { pool: pool.uuid, ordinal };
                 let stray = pool.tables.borrow().strays.get(&(ordinal, rank)).map_or(0, |stray| stray.number);
                 if (ordinal as usize) < pool.tables.borrow().rows.len() {

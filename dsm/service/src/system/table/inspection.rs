@@ -55,7 +55,7 @@ impl<E: Env> Steering<E> {
         if running.clone().any(can_serve) && !self.service.env.has_defect(BELIEVED_ROW) {
             return Some(running.map(|replica| replica.engine).collect());
         }
-        let is_new = *floor == Floor::default() && complete.clone().any(|replica| replica.life.is_nil());
+        let is_new = floor.is_blank() && complete.clone().any(|replica| replica.life.is_nil());
         (is_new || running.count() == complete.clone().count() || !self.keeps_floors())
             .then(|| complete.map(|replica| replica.engine).collect())
     }

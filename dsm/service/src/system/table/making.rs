@@ -125,7 +125,15 @@ impl<E: Env> Provisioner<E> {
             self.number(&mut rows);
             self.make_vpools(&layout.map, &rows, layout.record.rd_fac, make).await?;
             let pool = self.store_pool(&request, asking, &layout.map).await?;
+            let mut floor = pool.floor(0);
+            floor.pool.first_term = rows[0].replicas[0].number;
             pool.store_table(layout.record, rows, layout.map.clone())?;
+            if self.steering.keeps_floors() {
+                pool.apply(
+                    &Command::Rows { rows: Vec::new(), floors: vec![(0, floor)], map: None },
+                    &self.service.config.limits,
+                )?;
+            }
             Ok::<_, Refusal>(pool)
         };
         let made = match made.await {

@@ -80,7 +80,7 @@ impl<E: Env> Steering<E> {
 
     fn set_read_only(&self, pool: &PoolState<E>, is_read_only: bool) -> Result<(), Refusal> {
         let mut floor = pool.floor(0);
-        floor.is_pool_read_only = is_read_only;
+        floor.pool.is_read_only = is_read_only;
         self.store_floors(pool, vec![(0, floor)])
     }
 
