@@ -17,7 +17,7 @@ def test_a_damaged_frame_is_an_error_until_the_log_is_cut(engine, folder):
     assert not json.loads(engine.run(*cut, "--accept-loss").stdout)["changed"]
     damaged = log.read_bytes().replace(b"the newest text", b"the newest teXt", 1)
     log.write_bytes(damaged)
-    assert "a frame is damaged" in engine.run("ddb", log.parent, "verify", check=False).stderr
+    assert "cut-log --help" in engine.run("ddb", log.parent, "verify", check=False).stderr
 
     assert "--accept-loss" in engine.run(*cut, check=False).stderr
     assert log.read_bytes() == damaged

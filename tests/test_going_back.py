@@ -138,6 +138,7 @@ def test_the_older_state_of_a_copy_comes_back_when_its_primary_is_lost_in_a_resy
     assert undo_files()
     assert "dmg pool revert tank" in cluster.run("dmg", "pool", "query", "tank").stdout
     assert cluster.json("dmg", "pool", "revert", "tank")["vpools"] == 1
+    assert "reverted already" in cluster.run("dmg", "pool", "revert", "tank", check=False).stderr
     compare(cluster, folder)
     cluster.run("daos", "filesystem", "verify", "tank/home")
     assert "read-only" in cluster.run("daos", "filesystem", "copy", folder / "large", "daos://tank/home/x", check=False).stderr

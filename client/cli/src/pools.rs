@@ -109,11 +109,8 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
     let warning = fullest(&reply.space, tiers, |id| folding.target_of(id));
     text.extend(warning.iter().map(|warning| format!("{warning}\n")));
     if !lost.is_empty() {
-        let ranks: Vec<_> = lost.iter().map(u32::to_string).collect();
-        text += &format!(
-            "what engine {} had of this pool is lost: copy the rest into another pool, then destroy this one\n",
-            ranks.join(", ")
-        );
+        // The map names a vpool after its first engine, which may be sound and hold an older copy.
+        text += "a part of this pool is lost; see docs/recovery.md\n";
     }
     let response = json!({
         "uuid": reply.uuid, "label": reply.label, "map_version": map.version(),

@@ -68,7 +68,7 @@ fn cut_log(target: &Target, accepts_loss: bool) -> Result<Value, Failure> {
     let is_damaged = found.frames + found.unreadable_blocks > 0;
     if is_damaged && !accepts_loss {
         return Err(Failure(format!(
-            "the cut would lose {} frames and {} unreadable blocks of the log; copy the folder, then repeat this with --accept-loss",
+            "the cut would lose {} frames (batches of acknowledged writes) and {} unreadable blocks; copy the folder, then repeat this with --accept-loss",
             found.frames, found.unreadable_blocks
         )));
     }
@@ -118,7 +118,13 @@ impl Target {
 
     fn failure(&self, error: daos_vos::Error) -> Failure {
         let elsewhere = self.file.is_some() && !self.folder.join("blocks").exists();
-        let hint = if elsewhere { " (if it has a block tier, --blocks FOLDER says where)" } else { "" };
+        let hint = if elsewhere {
+            " (if it has a block tier, --blocks FOLDER says where)"
+        } else if error.to_string().contains("a later one exists") {
+            "; see ddb TARGET cut-log --help"
+        } else {
+            ""
+        };
         Failure(format!("{}: {error}{hint}", self.file.as_ref().unwrap_or(&self.folder).display()))
     }
 

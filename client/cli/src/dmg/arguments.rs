@@ -106,7 +106,7 @@ pub enum SystemCommand {
     },
     /// Confirm that the engines' clocks are right, after dmg system check has named a jump.
     ///
-    /// The present epoch gets their time of day for good, and the warning ends. It sets no clock, and changes no data.
+    /// From now on --at and history go by these clocks, and the warning ends. It sets no clock, and changes no data.
     /// It refuses if the clock of this machine disagrees.
     SetTime,
     /// Which engine leads the services.

@@ -212,12 +212,8 @@ async fn exclude(client: &Client, ranks: &Ranks, is_out: bool) -> Result<Answer,
 fn losses(pools: u32, has_lost_vpool: bool) -> String {
     match (pools, has_lost_vpool) {
         (0, _) => "no pool has lost anything".to_owned(),
-        (1, true) => {
-            "1 pool has lost what it had there; copy the rest into another one, then destroy it".to_owned()
-        }
-        (_, true) => format!(
-            "{pools} pools have lost what they had there; copy the rest into others, then destroy them"
-        ),
+        (1, true) => "1 pool has lost what it had there".to_owned(),
+        (_, true) => format!("{pools} pools have lost what they had there"),
         (_, false) => format!(
             "encoded files of {pools} of the pools may be lost; start all other engines, then run daos filesystem verify"
         ),

@@ -17,7 +17,7 @@ impl Tables {
     }
 
     pub fn unless_read_only(&self) -> Result<(), Refusal> {
-        let text = "the pool was reverted to an older state, and is read-only; open it for reading, and copy its files into another pool";
+        let text = "the pool was reverted to an older state, and is read-only; mount it with --read-only, or copy its files into another pool";
         if self.is_read_only() { Err(Refusal::new(Status::READ_ONLY, text)) } else { Ok(()) }
     }
 }

@@ -117,10 +117,14 @@ impl<E: Env> Steering<E> {
             );
         }
         if chosen.is_empty() {
-            let text = format!(
-                "pool {name} has no lost vpool with an older state{}; if an engine is lost for good, run dmg system replace first",
-                request.keep.map(|rank| format!(" on engine {rank}")).unwrap_or_default()
-            );
+            let remedy = match request.keep {
+                Some(rank) => format!(" on engine {rank}; leave --keep out to take the newest"),
+                None if pool.tables.borrow().is_read_only() => {
+                    "; it is reverted already, so save its files".to_owned()
+                }
+                None => "; if an engine is lost for good, run dmg system replace first".to_owned(),
+            };
+            let text = format!("pool {name} has no lost vpool with an older state{remedy}");
             return Err(Refusal::new(Status::INVALID, text));
         }
         // A missing drive may come back at any moment.
