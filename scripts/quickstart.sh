@@ -29,7 +29,7 @@ export DAOS_DIR=$work/engine
 engine=
 cleanup() {
     if mountpoint -q "$work/mount"; then fusermount3 -uz "$work/mount"; fi
-    [ -n "$engine" ] && kill -KILL "$engine" 2>/dev/null && wait "$engine" 2>/dev/null
+    [ -n "$engine" ] && kill -KILL "$engine" 2>/dev/null && wait "$engine" 2>/dev/null || true
     rm -rf "$work"
 }
 trap cleanup EXIT

@@ -27,3 +27,11 @@ cd - >/dev/null
 
 export QUICKSTART_SECONDS=0.05
 QUICKSTART_PROFILE=${QUICKSTART_PROFILE:-dev} scripts/quickstart.sh "$tree" | grep -v '^$'
+
+# A run that is ended while its engine serves leaves nothing behind.
+mkdir "$tree/scratch"
+TMPDIR=$tree/scratch QUICKSTART_PROFILE=${QUICKSTART_PROFILE:-dev} scripts/quickstart.sh docs >/dev/null &
+until compgen -G "$tree/scratch/*/engine/daos.json" >/dev/null; do kill -0 $! && sleep 0.02 || exit 1; done
+kill $!
+wait $! || true
+rmdir "$tree/scratch"
