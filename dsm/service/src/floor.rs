@@ -61,6 +61,8 @@ struct Absent {
     unheard: Option<(u64, Mark)>,
     /// It has writes that this primary lacked.
     is_forked: bool,
+    /// An administrator has chosen a fork over it, so it is none itself.
+    is_given_up: bool,
 }
 
 /// What the leader has heard of the files of a replica.
@@ -154,6 +156,7 @@ impl Floor {
         }
         if let Some(absent) = self.absent.get_mut(&engine)
             && let Some((term, base)) = absent.unheard
+            && !absent.is_given_up
         {
             // A later term than one without it can only be of a time that the metadata has forgotten.
             absent.is_forked |= lead(mark, base) >= 2 || mark.term >= term;
@@ -229,6 +232,7 @@ impl Floor {
         if matches!(event, Event::Choose(_)) {
             self.lower();
         }
+        let chooses_fork = matches!(*event, Event::Choose(engine) if self.forks().any(|fork| fork == engine));
         for gone in before.replicas.iter().filter(|replica| after.on(replica.engine).is_none()) {
             self.departures.retain(|(engine, _)| *engine != gone.engine);
             self.departures.insert(0, (gone.engine, after.revision));
@@ -242,7 +246,8 @@ impl Floor {
                 let opened_at =
                     mark.filter(|_| matches!(event, Event::Opened { .. }) && was.state == State::Former);
                 let frame = self.mark.frame + opened_at.map_or(0, |mark| lead(mark, self.mark));
-                self.absent.entry(replica.engine).or_default().had = Mark { frame, ..self.mark };
+                let absent = self.absent.entry(replica.engine).or_default();
+                (absent.had, absent.is_given_up) = (Mark { frame, ..self.mark }, chooses_fork);
             }
         }
         match *event {
