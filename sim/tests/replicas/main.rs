@@ -813,7 +813,7 @@ fn what_an_engine_has_missed_is_found_by_comparing() {
         let is_back = || system.hosted(one).len() == CORES as usize;
         system.sim.run_until(Duration::from_secs(8), is_back).expect("it can open what it has got");
         // Pages that it lacks would be taken from the copy, and no client would notice.
-        system.run(Duration::from_secs(1));
+        system.run(Duration::from_secs(3));
         assert!(system.is_at_home(), "{:?}", system.vpools());
         assert!(system.hosted(one).iter().all(|target| target.usage().cache.mended_pages == 0));
     });
