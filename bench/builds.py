@@ -1,5 +1,6 @@
 """The programs of another commit, built from the project's history in target/against/COMMIT."""
 
+import fcntl
 import os
 import subprocess
 import sys
@@ -30,6 +31,16 @@ def of_checkout(*packages: str) -> str:
     return run("scripts/build.sh", "release", *packages).strip()
 
 
+def check_out(commit: str, tree: Path, repository: Path = REPOSITORY) -> None:
+    """Makes `tree` a clone at this commit. Several runs take turns."""
+    tree.parent.mkdir(parents=True, exist_ok=True)
+    with tree.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (tree / ".git").exists():
+            run("git", "clone", "--quiet", "--shared", "--no-checkout", repository, tree)
+        run("git", "checkout", "--quiet", "--detach", commit, folder=tree)
+
+
 def programs_of(build: str, names: Sequence[str] = BENCHMARK_PROGRAMS) -> Path:
     """A folder with these programs. `build` is that folder, or a commit of which only they are built."""
     if Path(build).is_dir():
@@ -41,9 +52,7 @@ def programs_of(build: str, names: Sequence[str] = BENCHMARK_PROGRAMS) -> Path:
     if not commit:
         fail(f"{build!r} is neither a folder nor a commit of this clone")
     tree = REPOSITORY / "target/against" / commit[:12]
-    if not (tree / ".git").exists():
-        run("git", "clone", "--quiet", "--shared", "--no-checkout", REPOSITORY, tree)
-    run("git", "checkout", "--quiet", "--detach", commit, folder=tree)
+    check_out(commit, tree)
     print(f"building {commit[:12]} in {tree} (some minutes, once)", file=sys.stderr)
     chosen = [*(f"--package={package}" for package in PACKAGES), *(f"--bin={name}" for name in names)]
     run("cargo", "build", "--quiet", "--release", *chosen, folder=tree, CARGO_TARGET_DIR=str(tree / "target"))
