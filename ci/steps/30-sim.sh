@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | mounts | history | disks | more | canaries]  (all if left out)
 #
-# Seeds 0 to 200 must break no rule, nor 200 seeds with several engines, nor 300 more, nor 100 with mounts, nor 24 with undo and mirrors,
-# nor 500 with disks that go back.
+# These seeds must break no rule: 201 with one engine, 200 with several and 300 more, 100 with mounts.
+# Neither may 24 with undo and mirrors, or 500 with disks that go back.
 # Without DAOS_ALL_SEEDS, which scripts/test.sh --full sets, only the first ones run, and the canaries that take few seeds.
 # The same seed must give the same hash twice. Planted bugs must be found.
 set -euo pipefail

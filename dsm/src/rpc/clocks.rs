@@ -16,7 +16,7 @@ pub struct ClockReply {
 /// MANAGEMENT / SET_TIME. The reply is the system's time of day, in the same unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetTime {
-    /// Who asks.
+    /// The caller.
     pub identity: Identity,
     /// The caller's clock, in milliseconds since 1970.
     pub wall_ms: u64,
