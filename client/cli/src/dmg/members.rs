@@ -286,10 +286,10 @@ mod tests {
     use super::losses;
 
     #[test]
-    fn only_a_lost_vpool_is_a_reason_to_destroy_a_pool() {
-        assert!(losses(1, true).contains("destroy") && losses(2, true).contains("destroy"));
+    fn only_a_lost_vpool_is_a_certain_loss() {
+        assert!(losses(1, true).contains("has lost") && losses(2, true).contains("have lost"));
         assert!(
-            losses(1, false).contains("start all other engines") && !losses(1, false).contains("destroy")
+            losses(1, false).contains("start all other engines") && losses(1, false).contains("may be lost")
         );
     }
 }
