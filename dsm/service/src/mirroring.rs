@@ -62,6 +62,9 @@ pub trait Mirror {
     /// From now on also asks these replicas, which have no session, for what is damaged here.
     fn consult(&self, replicas: &[SessionTo]);
 
+    /// Begins to verify all files, and to take what is damaged from a replica that is to be removed. Returns whether that is done.
+    fn salvage(&self, replica: &SessionTo) -> bool;
+
     /// Has these sessions from now on, and no others. New ones begin with a resync.
     fn set(&self, sessions: &[SessionTo], is_paused: bool);
 

@@ -73,6 +73,8 @@ pub enum HostOrder {
     Revert(TargetId),
     /// As `Mirror`. Also ask these replicas, which have no session, for what is damaged at the primary.
     MirrorAndConsult(Mirroring, Vec<SessionTo>),
+    /// Verify all files, and take what is damaged from this replica, which is to be removed. The answer is `Unfinished` or `Done`.
+    Salvage(SessionTo),
 }
 
 /// What a primary has to know to begin.

@@ -394,6 +394,8 @@ pub enum Answer {
     Pools(Vec<Uuid>),
     /// The ordinals of replicas in ascending order, each with the last term that has written to it, or 0.
     Replicas(Vec<(u32, u64)>),
+    /// The work goes on in the background. The same order asks again.
+    Unfinished,
 }
 
 /// What a target asks the services.

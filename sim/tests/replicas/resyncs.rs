@@ -1,7 +1,9 @@
 //! A resync destroys no good byte, and damage on one replica is mended from any other.
 
 use daos_dsm::rpc::members::Rebuild;
-use daos_dsr_service::copies::{FORGOTTEN_UNDO, RESTARTED_UNDO, UNPROVEN_RESYNC, VOLATILE_UNDO};
+use daos_dsr_service::copies::{
+    FORGOTTEN_UNDO, LATE_COMPARISON, RESTARTED_UNDO, UNPROVEN_RESYNC, UNREAD_REPLICA, VOLATILE_UNDO,
+};
 use daos_vos::{FOREIGN_FRAME, UNASKED_FRAME};
 use daos_xstream::Defect;
 
@@ -355,4 +357,50 @@ fn a_vpool_opens_although_each_replica_has_an_unreadable_super_block() {
     }
     (0..ENGINES).for_each(|rank| pair.system.start_again(rank));
     assert!(pair.both_have(&["old"]));
+}
+
+#[test]
+fn a_replica_that_was_replaced_while_away_mends_its_primary_before_it_goes() {
+    let survives = |defect| {
+        let pair = Pair::new(0, defect);
+        (0..4).for_each(|_| pair.put("filler"));
+        pair.put("late");
+        pair.fall_behind();
+        let (path, size) = pair.file(0, "blocks").expect("a block tier");
+        for text in ["value old 4.", "value late 22."] {
+            let byte = (0..size).step_by(4096).find(|byte| pair.has(0, (&path, *byte), text));
+            pair.damage(0, (path.clone(), byte.expect("the value")), false);
+        }
+        pair.system.wish(Rebuild::Drain(vec![pair.secondary as u32])).expect("it is replaced");
+        pair.system.run(Duration::from_secs(10));
+        assert!(pair.system.is_healthy() && pair.count("old").is_none());
+        pair.system.engines[0].disk().set_speed(8 << 20);
+        pair.system.start_again(pair.secondary);
+        pair.wait_for(|| pair.file(pair.secondary, "blocks").is_none());
+        pair.both_have(&["old", "late", "new"])
+    };
+    assert!(survives(None) && !survives(Some(UNREAD_REPLICA)));
+}
+
+/// Both replicas stay in sync across a crash, so the secondary has no undo log.
+#[test]
+fn a_block_that_decays_during_the_resync_after_a_failover_covers_nothing() {
+    let survives = |defect| {
+        let pair = Pair::new(0, defect);
+        (0..21).for_each(|_| pair.put("filler"));
+        pair.put("late");
+        pair.system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
+        let (path, size) = pair.file(0, "blocks").expect("a block tier");
+        let byte = (0..size).step_by(4096).find(|byte| pair.has(0, (&path, *byte), "value late 22."));
+        // When this difference is gone, the primary has verified its blocks.
+        let first = pair.find(0, "blocks", "value old 4.");
+        pair.damage(pair.secondary, first.clone(), false);
+        pair.system.engines[pair.secondary].disk().set_speed(64 << 20);
+        (0..ENGINES).for_each(|rank| pair.system.start_again(rank));
+        pair.wait_for(|| pair.has(pair.secondary, (&path, first.1), "value old 4."));
+        assert_eq!((pair.system.primaries()[0], pair.file(pair.secondary, "aside")), (Some(0), None));
+        pair.damage(0, (path, byte.expect("the value")), false);
+        pair.both_have(&["old", "late"])
+    };
+    assert!(survives(None) && !survives(Some(LATE_COMPARISON)));
 }

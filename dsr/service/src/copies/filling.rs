@@ -10,8 +10,8 @@ use daos_xstream::{
 
 use super::{
     Step,
+    differences::{Differences, LATE_COMPARISON},
     doubts::{Doubts, PIECE_BYTES},
-    hash_of,
     line::Part,
     pace::{PIECES_AT_ONCE, SLICE_BYTES},
     sender::Inner,
@@ -37,7 +37,7 @@ pub enum Haste {
 }
 
 /// Brings what is on the media here already.
-fn bring(offset: u64, length: u64) -> Step {
+pub fn bring(offset: u64, length: u64) -> Step {
     Step::Write { offset, length, durable: false, is_change: false }
 }
 
@@ -82,13 +82,17 @@ impl<E: Env> Inner<E> {
     async fn bytes(&self) -> Result<u64, MediaError> {
         let mut bytes = 0;
         for path in self.files().await? {
-            match self.endpoint.env().media().open(&path, OpenOptions::default()).await {
-                Ok(file) => bytes += file.size(),
-                Err(MediaError::NotFound(_)) => {}
-                Err(error) => return Err(error),
-            }
+            bytes += self.size_of(&path).await?;
         }
         Ok(bytes)
+    }
+
+    /// Bytes of a file. One that was removed has none.
+    pub async fn size_of(&self, path: &str) -> Result<u64, MediaError> {
+        match self.endpoint.env().media().open(path, OpenOptions::default()).await {
+            Err(MediaError::NotFound(_)) => Ok(0),
+            file => Ok(file?.size()),
+        }
     }
 
     /// The first file of the vpool whose path is greater.
@@ -123,7 +127,11 @@ impl<E: Env> Inner<E> {
         // A copy that only catches up goes on: otherwise each restart would leave data in one place.
         let is_stopped = || self.pace.is_stopped() && doubts.count().is_none();
         // A pool that is being opened has verified its heap by itself.
-        if !is_new && haste == Haste::GivesWay {
+        let verifies = !is_new && haste == Haste::GivesWay;
+        let is_whole = self.whole_in.get() == Some(session.number);
+        let differences = (verifies && is_whole && !self.endpoint.env().has_defect(LATE_COMPARISON))
+            .then(Differences::default);
+        if verifies && differences.is_none() {
             // What has decayed here must not cover what the copy has.
             self.mend_blocks((path, size), false, is_in_doubt, is_stopped).await?;
         }
@@ -153,8 +161,10 @@ impl<E: Env> Inner<E> {
                 let pieces = [first.clone()]
                     .into_iter()
                     .chain((first.end..end).step_by(PIECE_BYTES as usize).map(piece_at));
-                let filled =
-                    join_all(pieces.map(|piece| self.fill_piece(session, path, &file, piece, is_new)));
+                let filled = join_all(pieces.map(async |piece| match &differences {
+                    Some(found) => self.find_differences(session, (path, &file), piece, found).await,
+                    None => self.fill_piece(session, path, &file, piece, is_new).await,
+                }));
                 filled.await.into_iter().collect::<Result<(), _>>()?;
                 worked = clock.now().since(begun);
             }
@@ -169,10 +179,11 @@ impl<E: Env> Inner<E> {
             file.flush().await?;
         }
         drop(file);
+        if let Some(found) = differences {
+            self.send_differences(session, (path, size), found).await?;
+        }
         let may_replace = (is_new || doubts.count().is_none()) && self.copy_count() > 1;
-        let has_undo = !is_new
-            && self.whole_in.get() != Some(session.number)
-            && !self.endpoint.env().has_defect(UNPROVEN_RESYNC);
+        let has_undo = !is_new && !is_whole && !self.endpoint.env().has_defect(UNPROVEN_RESYNC);
         if haste == Haste::GivesWay && (may_replace || has_undo || is_log(path)) {
             // Something may have decayed just before it was copied, and the copy or undo log that has it may go once this one is whole (seed 14250).
             self.line.advance_beyond(path);
@@ -188,7 +199,7 @@ impl<E: Env> Inner<E> {
 
     /// Has the store read the blocks that are in doubt, if this is a file of a block tier or a heap. What has decayed here is taken from a copy, and brought to all.
     /// A damaged log gets a checkpoint instead. If that fails, so does the resync. If it `compares`, the copies have to show the very bytes that were verified.
-    async fn mend_blocks(
+    pub async fn mend_blocks(
         &self,
         (path, size): (&str, u64),
         compares: bool,
@@ -251,12 +262,7 @@ impl<E: Env> Inner<E> {
         }
         let is_there = match is_new {
             true => is_zero(piece.as_slice()),
-            false => {
-                let hash = hash_of(self.endpoint.env(), piece.as_slice()).await;
-                session
-                    .copy(path.to_owned(), Step::Compare { offset, length, hash, may_be_gone: true }, None)
-                    .await?
-            }
+            false => self.is_at_copy(session, path, offset, &piece).await?,
         };
         if !is_there {
             session.copy(path.to_owned(), bring(offset, length), Some(piece)).await?;

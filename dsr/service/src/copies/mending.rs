@@ -8,7 +8,11 @@ use daos_xstream::{
     rpc::{RpcError, Status},
 };
 
-use super::{Sender, Senders, Vpools, procedure, sender::Inner, session::Session};
+use super::{
+    Sender, Senders, Vpools, procedure,
+    sender::Inner,
+    session::{Session, State},
+};
 
 /// A replica that cannot read more blocks of one range is taken to have nothing of it.
 const UNREADABLE_MAX: u32 = 4;
@@ -50,10 +54,16 @@ impl<E: Env> Inner<E> {
 
     /// The replicas without a session that are asked about a file. An old page must not pass for the answer of a replica in sync.
     pub fn consulted_for(&self, path: &str) -> Vec<Rc<Session<E>>> {
-        match is_heap(path) && self.senders().is_some_and(|all| all.iter().any(Sender::is_whole)) {
-            true => Vec::new(),
-            false => self.consulted.borrow().clone(),
-        }
+        let mut replicas =
+            match is_heap(path) && self.senders().is_some_and(|all| all.iter().any(Sender::is_whole)) {
+                true => Vec::new(),
+                false => self.consulted.borrow().clone(),
+            };
+        let salvages = self.salvages.borrow();
+        replicas.extend(
+            salvages.values().filter(|salvage| salvage.is_at(path)).map(|salvage| salvage.session.clone()),
+        );
+        replicas
     }
 
     /// Shows `choose` each version of these bytes, until it has made them right. Returns whether it has.
@@ -77,7 +87,18 @@ impl<E: Env> Inner<E> {
                 Err(RpcError::TimedOut) => {
                     self.consulted.borrow_mut().retain(|other| !Rc::ptr_eq(other, &replica))
                 }
-                _ => {}
+                Ok(_) | Err(RpcError::Refused { .. }) => {}
+                // It may have had these bytes, so it must not be removed yet.
+                Err(_)
+                    if self
+                        .salvages
+                        .borrow()
+                        .values()
+                        .any(|salvage| Rc::ptr_eq(&salvage.session, &replica)) =>
+                {
+                    replica.set(State::Lost)
+                }
+                Err(_) => {}
             }
         }
         false

@@ -238,6 +238,10 @@ impl<E: Env> service::Mirror for Mirror<E> {
         self.senders()[0].consult(replicas.iter().map(destination));
     }
 
+    fn salvage(&self, replica: &SessionTo) -> bool {
+        self.senders()[0].salvage(replica.session, destination(replica))
+    }
+
     fn set(&self, sessions: &[SessionTo], is_paused: bool) {
         if self.is_fenced.get() {
             return;

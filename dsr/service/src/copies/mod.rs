@@ -20,9 +20,11 @@
 //! The reasons are in `docs/dev/decisions/copies.md`.
 
 mod adoption;
+mod differences;
 mod doubts;
 mod drives;
 mod filling;
+mod held;
 mod holder;
 mod levelling;
 mod line;
@@ -33,6 +35,7 @@ mod mirror;
 mod older_state;
 mod once;
 mod pace;
+mod salvage;
 mod sealed;
 mod sender;
 mod senders;
@@ -45,12 +48,14 @@ use daos_xstream::{Env, MediaError, Spawn, is_zero};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+pub use differences::LATE_COMPARISON;
 pub use doubts::{Doubts, PIECE_BYTES};
 pub use filling::UNPROVEN_RESYNC;
 pub use holder::Holder;
 pub use marks::BELIEVED_REGIONS;
 pub use older_state::FORGOTTEN_UNDO;
 pub use pace::Pace;
+pub use salvage::UNREAD_REPLICA;
 pub use sender::{CopyError, Sender};
 pub use senders::Senders;
 pub use session::Destination;

@@ -2,7 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     ops::Range,
     rc::Rc,
 };
@@ -25,6 +25,7 @@ use super::{
     line::{Line, Part},
     pace::Pace,
     procedure,
+    salvage::Salvage,
     session::{Destination, Session, State},
     stamp::Stamp,
 };
@@ -40,6 +41,8 @@ pub struct Inner<E: Env> {
     pub session: RefCell<Option<Rc<Session<E>>>>,
     /// Replicas that lack writes, and are asked for what is damaged here.
     pub consulted: RefCell<Vec<Rc<Session<E>>>>,
+    /// By the number of their removal.
+    pub salvages: RefCell<BTreeMap<u64, Rc<Salvage<E>>>>,
     /// Rises whenever another copy is wanted, or none.
     wish: Cell<u64>,
     /// Bytes that were copied, and those of all files.
@@ -98,6 +101,7 @@ impl<E: Env> Sender<E> {
             pace: Pace::default(),
             session: RefCell::default(),
             consulted: RefCell::default(),
+            salvages: RefCell::default(),
             wish: Cell::new(0),
             copied: Cell::default(),
             rests: Cell::new(false),
@@ -123,6 +127,11 @@ impl<E: Env> Sender<E> {
     pub fn consult(&self, replicas: impl Iterator<Item = Destination>) {
         let unbegun = |holder| Rc::new(Session::new(&self.0.endpoint, self.0.vpool, holder, 0));
         self.0.consulted.replace(replicas.map(unbegun).collect());
+    }
+
+    /// See [`Mirror::salvage`](daos_dsm_service::Mirror::salvage).
+    pub fn salvage(&self, removal: u64, replica: Destination) -> bool {
+        self.0.salvage(removal, replica)
     }
 
     /// This life of the engine begins to change the storage, which has had this stamp.
@@ -266,6 +275,7 @@ impl<E: Env> Sender<E> {
     /// The term is over. What is written fails from now on: the copy may serve already, without that.
     pub fn fence(&self) {
         self.0.rests.set(true);
+        self.0.salvages.take().values().for_each(|salvage| salvage.session.set(State::GivenUp));
         self.0.leave(State::GivenUp);
     }
 }
@@ -355,7 +365,7 @@ impl<E: Env> Copier for Sender<E> {
         Box::pin(async move {
             let bytes = offset..offset + damaged.len() as u64;
             let mut mended = damaged;
-            if inner.session.borrow().is_none() && inner.consulted.borrow().is_empty() {
+            if inner.session.borrow().is_none() && inner.consulted_for(&path).is_empty() {
                 return (mended, false);
             }
             // Nobody changes it meanwhile, here or there.

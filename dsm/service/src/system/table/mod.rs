@@ -96,6 +96,8 @@ struct Progress {
     opened_at: Option<Mark>,
     /// The engines whose secondaries were in sync and are dropped, while no order has told the primary so.
     untold_drops: Vec<u32>,
+    /// The removals of replicas that have nothing which the primary lacks.
+    salvaged: BTreeSet<u64>,
 }
 
 /// Failures of one replica.
@@ -275,6 +277,15 @@ impl<E: Env> Steering<E> {
                     progress.clean_term = primary.number;
                 }
                 (progress.told, progress.sessions) = (None, Vec::new());
+            }
+            // The resync of the replica that replaces it has had this one to ask, or it never had files.
+            if let Event::Remove(engine) = event
+                && before.on(engine).is_some_and(|replica| {
+                    replica.state == State::InSync
+                        || (replica.state, replica.life) == (State::Empty, Uuid::nil())
+                })
+            {
+                self.progress(vpool).salvaged.extend(row.on(engine).map(|replica| replica.number));
             }
             self.follow(
                 vpool,

@@ -31,6 +31,8 @@ pub(super) enum Task {
     Mirror(u64),
     Close(u64),
     Remove(u64),
+    /// Comes before that, and goes to the primary.
+    Salvage(u64),
     /// With the rank of the replica's engine.
     Inspect(u32),
 }
@@ -105,9 +107,13 @@ impl<E: Env> Steering<E> {
                 && self.roster.life_of(replica.engine).is_some()
                 && !self.held(&progress, row, &floor).contains(&replica.engine)
         };
-        due.extend(
-            row.replicas.iter().filter(is_removable).map(|replica| (Task::Remove(replica.number), *replica)),
-        );
+        for replica in row.replicas.iter().filter(is_removable) {
+            if progress.salvaged.contains(&replica.number) || row.is_lost() || !self.keeps_floors() {
+                due.push((Task::Remove(replica.number), *replica));
+            } else {
+                due.extend(row.serving().map(|primary| (Task::Salvage(replica.number), *primary)));
+            }
+        }
         for (task, replica) in due.into_iter().filter(|(task, _)| progress.tasks.insert(*task)) {
             let (steering, pool, host) = (self.clone(), pool.clone(), self.host_of(vpool, &replica));
             self.service.env.scheduler().spawn(Class::Service, "vpool", async move {
@@ -122,6 +128,7 @@ impl<E: Env> Steering<E> {
             Task::Mirror(_) => self.tell_secondaries(pool, host, is_paused).await,
             Task::Close(_) => self.close_term(pool, host, true, false).await,
             Task::Remove(_) => self.remove_replica(pool, host).await,
+            Task::Salvage(removal) => self.salvage(pool, host, removal).await,
             Task::Inspect(_) => self.inspect(pool, host).await,
         };
         if let Err(refusal) = done {
@@ -323,6 +330,26 @@ impl<E: Env> Steering<E> {
         self.change_rows(pool, vec![(host.vpool.ordinal, Event::Ended { term: host.term, is_damaged })])
     }
 
+    async fn salvage(&self, pool: &PoolState<E>, primary: Host, removal: u64) -> Result<(), Refusal> {
+        let (clock, mut pause) = (self.service.env.clock(), AGAIN.0);
+        let leaving = || {
+            let row = row_of(pool, primary.vpool);
+            self.if_running(row.replicas.iter().find(|replica| replica.number == removal)?)
+        };
+        while let Some(replica) = leaving() {
+            if matches!(
+                self.service.reach.ask_host(primary, HostOrder::Salvage(replica)).await?,
+                Answer::Done
+            ) {
+                self.progress(primary.vpool).salvaged.insert(removal);
+                break;
+            }
+            clock.sleep_until(clock.now() + pause).await;
+            pause = AGAIN.1.min(pause * 2);
+        }
+        Ok(())
+    }
+
     async fn remove_replica(&self, pool: &PoolState<E>, host: Host) -> Result<(), Refusal> {
         pool.rdb.settled().await?;
         // The order is for the engine's present incarnation, which refuses it if the replica comes back meanwhile.
@@ -335,6 +362,7 @@ impl<E: Env> Steering<E> {
             }
             removed?;
         }
+        self.progress(host.vpool).salvaged.remove(&host.term);
         self.change_rows(pool, vec![(host.vpool.ordinal, Event::Removed(host.term))])
     }
 

@@ -194,7 +194,9 @@ impl<E: Env> Host<E> {
                 let before = self.hosting.in_term(vpool, term);
                 // The leader takes the mark for what the secondaries had that this list drops.
                 let is_repeated = match (&*order, &before) {
-                    (HostOrder::Mirror(told), Ok(primary)) => primary.knows(told),
+                    (HostOrder::Mirror(told) | HostOrder::MirrorAndConsult(told, _), Ok(primary)) => {
+                        primary.knows(told)
+                    }
                     _ => false,
                 };
                 let answer = Box::pin(self.obey_as_host(vpool, term, *order)).await?;
@@ -209,6 +211,11 @@ impl<E: Env> Host<E> {
             HostOrder::Mirror(mirroring) => self.hosting.in_term(vpool, term)?.mirror(&mirroring, &[]),
             HostOrder::MirrorAndConsult(mirroring, others) => {
                 self.hosting.in_term(vpool, term)?.mirror(&mirroring, &others)
+            }
+            HostOrder::Salvage(replica) => {
+                if !self.hosting.in_term(vpool, term)?.salvage(&replica) {
+                    return Ok(Answer::Unfinished);
+                }
             }
             HostOrder::Revert(id) => {
                 self.vacate(vpool, term).await?;

@@ -254,6 +254,11 @@ impl<E: Env> Primary<E> {
         self.news.notify_one();
     }
 
+    /// See [`Mirror::salvage`]. A store that closes has verified nothing.
+    pub fn salvage(&self, replica: &SessionTo) -> bool {
+        self.phase.get() == Phase::Serving && self.mirror.get().is_some_and(|mirror| mirror.salvage(replica))
+    }
+
     fn hear(&self, news: MirrorNews) {
         match news {
             // The leader drops no secondary before this store has proved sound.

@@ -1,0 +1,73 @@
+//! A replica that was replaced while it was away may have the last good copy of a block. So the primary verifies its files before that replica is removed.
+
+use std::{cell::RefCell, rc::Rc};
+
+use daos_dsm_service::{is_block_tier, is_heap};
+use daos_xstream::{Class, Defect, Either, Env, MediaError, Spawn, race};
+
+use super::{
+    sender::Inner,
+    session::{Destination, Session, State},
+};
+
+/// A replica that was replaced while it was away is removed unread.
+pub const UNREAD_REPLICA: Defect = Defect::Named("unread-replica");
+
+#[derive(PartialEq, Eq)]
+enum Phase {
+    Listing,
+    /// With the path of a file.
+    Verifying(String),
+    Done,
+}
+
+/// One pass over the primary's files.
+pub struct Salvage<E: Env> {
+    /// With the replica that is to be removed. It is only read.
+    pub session: Rc<Session<E>>,
+    phase: RefCell<Phase>,
+}
+
+impl<E: Env> Salvage<E> {
+    pub fn is_at(&self, path: &str) -> bool {
+        matches!(&*self.phase.borrow(), Phase::Verifying(file) if file == path)
+    }
+}
+
+impl<E: Env> Inner<E> {
+    /// Whether the pass for this removal is complete. Begins it, unless it is under way.
+    pub fn salvage(self: &Rc<Self>, removal: u64, replica: Destination) -> bool {
+        if let Some(known) = self.salvages.borrow().get(&removal) {
+            return *known.phase.borrow() == Phase::Done && !self.rests.get();
+        }
+        if self.rests.get() {
+            return false;
+        }
+        let session = Rc::new(Session::new(&self.endpoint, self.vpool, replica, 0));
+        let (inner, salvage) = (self.clone(), Rc::new(Salvage { session, phase: Phase::Listing.into() }));
+        self.salvages.borrow_mut().insert(removal, salvage.clone());
+        self.endpoint.env().scheduler().spawn(Class::Rebuild, "salvage", async move {
+            let is_lost = salvage.session.until(|state| state != State::Copying);
+            match race(is_lost, inner.verify_all(&salvage)).await {
+                Either::Second(Ok(())) if salvage.session.state() == State::Copying => {
+                    salvage.phase.replace(Phase::Done);
+                }
+                // The leader asks again.
+                _ => drop(inner.salvages.borrow_mut().remove(&removal)),
+            }
+        });
+        self.endpoint.env().has_defect(UNREAD_REPLICA)
+    }
+
+    async fn verify_all(&self, salvage: &Salvage<E>) -> Result<(), MediaError> {
+        let mut files = self.files().await?;
+        files.retain(|path| is_heap(path) || is_block_tier(path));
+        // The heap leads to the blocks.
+        files.sort_by_key(|path| is_block_tier(path));
+        for path in files {
+            salvage.phase.replace(Phase::Verifying(path.clone()));
+            self.mend_blocks((&path, self.size_of(&path).await?), false, |_| true, || false).await?;
+        }
+        Ok(())
+    }
+}
