@@ -1,5 +1,6 @@
 //! All replicas of the metadata go back, and the data does not.
 
+use daos_dsm::rpc::members::Rebuild;
 use daos_xstream::{BLOCK_BYTES, OpenOptions};
 
 use super::*;
@@ -130,4 +131,30 @@ fn what_a_failed_creation_has_left_is_no_fork() {
     system.start_again(lost);
     system.run(AT_REST);
     assert_eq!(system.fault_texts(), "");
+}
+
+/// Only the first replica of each new vpool was kept. The others passed for strays.
+#[test]
+fn metadata_from_the_middle_of_a_growth_removes_only_vpools_that_never_served() {
+    for has_served in [true, false] {
+        let system = two_of_three(0, 1, None);
+        let logs =
+            || (0..3).flat_map(|rank| system.data_paths(rank)).filter(|path| path.ends_with("/log")).count();
+        let (node, before) = (system.sim.add_node(1), logs());
+        system.wish(Rebuild::Stop(name("tank"))).expect("no replica moves");
+        let service = Cell::new(Some(system.client(&node.env(0))));
+        node.start(move |_| {
+            let service = service.take().expect("one xstream");
+            async move { drop(service.pool_extend(name("tank"), vec![0]).await.expect("grown")) }
+        });
+        system.sim.run_until(AT_REST, || logs() > before).expect("it begins");
+        let images = system.all_images();
+        system.run(Duration::from_secs(2));
+        let grown = logs();
+        system.machines.forget_terms();
+        system.revert_all(&images, if has_served { "system" } else { "" });
+        system.run(AT_REST);
+        assert_eq!(logs(), if has_served { grown } else { before });
+        assert_eq!(system.fault_texts().contains("UNKNOWN POOL"), has_served);
+    }
 }

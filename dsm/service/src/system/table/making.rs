@@ -367,7 +367,7 @@ impl<E: Env> Provisioner<E> {
         };
         let storages = self.register.engines()?;
         self.number(&mut rows);
-        self.steering.note_strays(pool, &rows).await?;
+        self.steering.note_strays(pool, &mut rows).await?;
         self.register.note_targets(&map).await?;
         self.make_vpools(&map, &rows, rd_fac, make).await?;
         if replica_counts(&rows)

@@ -3,6 +3,7 @@
 //! # Invariants
 //!
 //! * A replica is recorded before it is made, and until it has a row or its files are removed.
+//! * A term that serves has a higher number than the strays of its vpool. Metadata that has gone back tells them apart by that.
 //! * Strays are removed only by who has marked the pool as growing.
 
 use std::{collections::BTreeMap, rc::Rc};
@@ -19,12 +20,13 @@ use crate::{
 
 impl<E: Env> Steering<E> {
     /// Records the replicas of these rows, which are to follow the pool's last one.
-    pub(super) async fn note_strays(&self, pool: &PoolState<E>, rows: &[Row]) -> Result<(), Refusal> {
+    pub(super) async fn note_strays(&self, pool: &PoolState<E>, rows: &mut [Row]) -> Result<(), Refusal> {
         let (first, mut added) = (pool.tables.borrow().rows.len() as u32, Vec::new());
         for (ordinal, row) in (first..).zip(rows) {
             for (number, replica) in (row.revision..).zip(&row.replicas) {
                 added.push((ordinal, Replica { state: State::Leaving, number, ..*replica }));
             }
+            row.revision += row.replicas.len() as u64;
         }
         pool.apply(&Command::Strays { added, removed: Vec::new() }, &self.service.config.limits)?;
         pool.rdb.settled().await
