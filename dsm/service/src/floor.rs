@@ -160,6 +160,8 @@ impl Floor {
         {
             // A later term than one without it can only be of a time that the metadata has forgotten.
             absent.is_forked |= lead(mark, base) >= 2 || mark.term >= term;
+            // So is a term beyond its own number. The new term is higher still if it was heard before that began.
+            absent.is_forked |= row.on(engine).is_some_and(|own| mark.term > own.number.max(base.term));
         }
     }
 
@@ -233,7 +235,11 @@ impl Floor {
             self.lower();
         }
         let chooses_fork = matches!(*event, Event::Choose(engine) if self.forks().any(|fork| fork == engine));
-        for gone in before.replicas.iter().filter(|replica| after.on(replica.engine).is_none()) {
+        // One that is added again before its removal may still have its files.
+        let has_left = |was: &&Replica| {
+            after.on(was.engine).is_none_or(|now| (was.state, now.state) == (State::Leaving, State::Empty))
+        };
+        for gone in before.replicas.iter().filter(has_left) {
             self.departures.retain(|(engine, _)| *engine != gone.engine);
             self.departures.insert(0, (gone.engine, after.revision));
             self.departures.truncate(DEPARTURES_MAX);

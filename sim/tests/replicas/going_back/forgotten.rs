@@ -158,3 +158,26 @@ fn metadata_from_the_middle_of_a_growth_removes_only_vpools_that_never_served() 
         assert_eq!(system.fault_texts().contains("UNKNOWN POOL"), has_served);
     }
 }
+
+/// The table had some replicas as empty, and their stamps named no new term. So the older primary overwrote them.
+#[test]
+fn a_forgotten_repair_within_one_term_is_a_fork() {
+    let system = two_of_three(0, 1, None);
+    // The vpools that are repaired last are at home on engine 2, so their terms go on.
+    system.engines[1].kill(Loss::Power);
+    system.await_vpools(|vpools| vpools.iter().all(|vpool| vpool.in_sync == [2]));
+    system.run(Duration::from_secs(1));
+    system.wish(Rebuild::Start(name("tank"))).expect("started");
+    system.sim.run_until(AT_REST, || !system.data_paths(0).is_empty()).expect("it begins");
+    let images = system.all_images();
+    system.heal();
+    system.put_round("new");
+    system.put_back(2, &images[2]);
+    system.revert_all(&images, "system");
+    system.await_fault("DATA FORKED: engine 0");
+    system.run(Duration::from_secs(3));
+    assert_eq!(system.accept_loss(Some(0)), Some(system.vpools().len() as u32));
+    system.heal();
+    assert!(system.has_round("new"));
+    assert_eq!(system.fault_texts(), "");
+}

@@ -59,6 +59,8 @@ impl<E: Env> Steering<E> {
         let (mut row, mut floor, engine) = (row_of(pool, vpool), pool.floor(vpool.ordinal), join.rank);
         let (known, core) = match row.on(engine) {
             None => (0, vpool.ordinal % join.targets.len() as u32),
+            // No resync of it has begun. One that is forgotten has left the stamp of a term that may be older than its number.
+            Some(replica) if replica.state == State::Empty && replica.life.is_nil() => (0, replica.core),
             Some(replica) if matches!(replica.state, State::Empty | State::Leaving) => {
                 (replica.number, replica.core)
             }
