@@ -38,17 +38,20 @@ pub(super) struct Orphans<E: Env> {
     listed: RefCell<BTreeMap<u32, (Uuid, Vec<Uuid>)>>,
     /// Pools that are half made for the metadata, and complete for an engine.
     disputed: RefCell<BTreeSet<Uuid>>,
+    /// By pool: the engines that this leader has yet to tell that it is complete.
+    untold: RefCell<BTreeMap<Uuid, BTreeSet<u32>>>,
 }
 
 impl<E: Env> Orphans<E> {
     pub fn new(service: &Rc<PoolService<E>>, register: &Rc<Register<E>>, roster: &Rc<Roster<E>>) -> Self {
-        let (listed, disputed) = Default::default();
+        let (listed, disputed, untold) = Default::default();
         Self {
             service: service.clone(),
             register: register.clone(),
             roster: roster.clone(),
             listed,
             disputed,
+            untold,
         }
     }
 
@@ -59,9 +62,43 @@ impl<E: Env> Orphans<E> {
     /// Tells the engines of a new pool that it is complete. The pool does not depend on their answers.
     pub async fn announce(&self, pool: Uuid, ranks: Vec<u32>) {
         if self.is_on().unwrap_or(false) {
-            let tell = |rank| self.service.reach.ask_inventory(rank, InventoryOrder::Complete(pool));
+            self.untold.borrow_mut().insert(pool, ranks.iter().copied().collect());
+            let tell = |rank| self.tell_complete(pool, rank);
             let clock = self.service.env.clock();
             let _ = timeout(clock, clock.now() + PATIENCE, join_all(ranks.into_iter().map(tell))).await;
+        }
+    }
+
+    /// Tells the engines that may have missed that, because they or an earlier leader have failed.
+    pub async fn announce_again(&self) {
+        if !self.is_on().unwrap_or(false) {
+            return;
+        }
+        let (clock, due) = (self.service.env.clock(), self.due_announcements());
+        let tell = async {
+            for some in due.chunks(ENGINES_AT_ONCE) {
+                join_all(some.iter().map(|(pool, rank)| self.tell_complete(*pool, *rank))).await;
+            }
+        };
+        let _ = timeout(clock, clock.now() + PATIENCE, tell).await;
+    }
+
+    /// The pools, each with a running engine that was not told.
+    fn due_announcements(&self) -> Vec<(Uuid, u32)> {
+        let (pools, mut untold) = (self.service.pools.borrow(), self.untold.borrow_mut());
+        untold.retain(|pool, _| pools.contains_key(pool));
+        for pool in pools.values() {
+            untold.entry(pool.uuid).or_insert_with(|| pool.targets().ranks().into_iter().collect());
+        }
+        let all = untold.iter().flat_map(|(pool, ranks)| ranks.iter().map(|rank| (*pool, *rank)));
+        all.filter(|(_, rank)| self.roster.life_of(*rank).is_some()).collect()
+    }
+
+    async fn tell_complete(&self, pool: Uuid, rank: u32) {
+        if self.service.reach.ask_inventory(rank, InventoryOrder::Complete(pool)).await.is_ok()
+            && let Some(ranks) = self.untold.borrow_mut().get_mut(&pool)
+        {
+            ranks.remove(&rank);
         }
     }
 

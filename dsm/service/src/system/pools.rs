@@ -340,7 +340,7 @@ impl<E: Env> Provisioner<E> {
         there.tell(Order::PoolRemove { pool }).await
     }
 
-    /// Removes pools that are not complete, until this engine has the services no more.
+    /// Removes pools that are not complete, and announces the others, until this engine has the services no more.
     pub async fn remove_what_is_left(&self) {
         while let Some(session) = self.service.session.as_ref().filter(|session| !session.is_over()) {
             for (pool, targets) in self.register.pools().await.unwrap_or_default().1 {
@@ -355,6 +355,7 @@ impl<E: Env> Provisioner<E> {
                 self.pool_remove(pool, &self.service.reach.to(targets)).await;
                 self.service.busy.borrow_mut().remove(&pool);
             }
+            self.orphans.announce_again().await;
             let clock = self.service.env.clock();
             let _ = race(session.over(), clock.sleep_until(clock.now() + RETRY_INTERVAL)).await;
         }

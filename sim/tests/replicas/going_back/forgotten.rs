@@ -181,3 +181,22 @@ fn a_forgotten_repair_within_one_term_is_a_fork() {
     assert!(system.has_round("new"));
     assert_eq!(system.fault_texts(), "");
 }
+
+/// Engines that had failed at the end of the creation never heard that it was complete, and their files were removed.
+#[test]
+fn engines_that_have_missed_the_end_of_a_creation_keep_the_pool() {
+    for (copies, has_new_leader) in [(1, false), (0, true)] {
+        let system = System::with_cores(0, &[1; 3], copies);
+        let fail = |folder| system.engines.iter().for_each(|engine| engine.disk().set_unlistable(folder));
+        fail("complete");
+        let half_made = system.make_observed();
+        assert!(!system.data_paths(1).iter().any(|path| path.starts_with("complete")));
+        fail("nothing");
+        if has_new_leader {
+            system.restart(system.leader());
+        }
+        system.run(AT_REST);
+        system.revert_all(&half_made, "system");
+        system.await_fault("engine 1, 2 keeps files of pool");
+    }
+}

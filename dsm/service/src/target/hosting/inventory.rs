@@ -10,7 +10,7 @@ use daos_xstream::{BLOCK_BYTES, Env, Media, OpenOptions, join_all};
 use uuid::Uuid;
 
 use super::Host;
-use crate::refusal::Refusal;
+use crate::{refusal::Refusal, target::pool_directory};
 
 /// Each of these has a folder for each pool.
 const DATA_FOLDERS: [&str; 3] = ["pools", FOLDER, "cells"];
@@ -29,7 +29,7 @@ impl<E: Env> Host<E> {
                 let is_complete = media.list(COMPLETE).await?.contains(&pool.to_string());
                 return Ok(Answer::Pools(Vec::from_iter(is_complete.then_some(pool))));
             }
-            InventoryOrder::Complete(pool) => self.leave_marker(COMPLETE, pool.to_string()).await?,
+            InventoryOrder::Complete(pool) => self.note_complete(pool).await?,
             InventoryOrder::SetAside(VpoolName { pool, ordinal }, aside) => {
                 // Renaming needs the new folder.
                 self.leave_marker(&format!("{FOLDER}/{aside}"), format!("from-{pool}")).await?;
@@ -44,6 +44,17 @@ impl<E: Env> Host<E> {
             }
         }
         Ok(Answer::Done)
+    }
+
+    /// Leaves no marker without files: the order may meet the removal of its pool, which takes the marker last.
+    async fn note_complete(&self, pool: Uuid) -> Result<(), Refusal> {
+        self.leave_marker(COMPLETE, pool.to_string()).await?;
+        for folder in [pool_directory(pool), format!("{FOLDER}/{pool}")] {
+            if !self.env.media().list(&folder).await?.is_empty() {
+                return Ok(());
+            }
+        }
+        Ok(self.env.media().remove(&format!("{COMPLETE}/{pool}")).await?)
     }
 
     /// Makes a file without content, unless it is there.
