@@ -207,6 +207,11 @@ impl Floor {
         self.absent.iter().filter(|(_, absent)| absent.is_forked).map(|(engine, _)| *engine)
     }
 
+    /// Whether there is one, or a replica may still turn out to be one.
+    pub fn may_have_fork(&self) -> bool {
+        self.absent.values().any(|absent| absent.is_forked || absent.unheard.is_some() && !absent.is_given_up)
+    }
+
     /// Adds one of which the table knew nothing, or that cannot be read.
     pub fn add_fork(&mut self, engine: u32) {
         self.absent.entry(engine).or_default().is_forked = true;

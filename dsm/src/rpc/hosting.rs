@@ -75,6 +75,8 @@ pub enum HostOrder {
     MirrorAndConsult(Mirroring, Vec<SessionTo>),
     /// Verify all files, and take what is damaged from this replica, which is to be removed. The answer is `Unfinished` or `Done`.
     Salvage(SessionTo),
+    /// As `MirrorAndConsult`, while a replica is forked or may be. Until that order or `Mirror` comes, free no cells that it may name.
+    MirrorBesideFork(Mirroring, Vec<SessionTo>),
 }
 
 /// What a primary has to know to begin.

@@ -4,7 +4,7 @@
 //!
 //! * One task does both. So no row is released while it is being repaired.
 //! * A column is replaced when the new one is whole. Each replacement is stored, so a crash or a stop costs one region's work at most.
-//! * Nothing is taken from a holder before the store has settled without it.
+//! * Nothing is taken from a holder before the store has settled without it, or while a forked replica may name it.
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
@@ -37,7 +37,7 @@ impl<E: Env> Tier<E> {
     pub async fn keep_repairing(&self) {
         let (pace, mut known, mut failed, mut retry) =
             (Pace::default(), ((Uuid::nil(), 0, 0), false), BTreeSet::new(), self.site.now());
-        let mut returning = BTreeSet::new();
+        let (mut returning, mut had_fork) = (BTreeSet::new(), false);
         loop {
             let mut due = self.due.take();
             due.append(&mut self.vpool.take_thinned_regions());
@@ -45,6 +45,9 @@ impl<E: Env> Tier<E> {
             if std::mem::replace(&mut known, news) != news {
                 due.extend(self.regions.borrow().keys());
                 self.setbacks.forget();
+            }
+            if std::mem::replace(&mut had_fork, self.target.may_have_fork()) && !had_fork {
+                due.extend(self.regions.borrow().keys());
             }
             if self.site.now() >= retry {
                 due.append(&mut failed);
@@ -62,6 +65,7 @@ impl<E: Env> Tier<E> {
                     self.remove_waste(&region).await,
                     self.spread(&region).await,
                 ];
+                had_fork |= self.target.may_have_fork();
                 if let Some(refusal) = outcomes.into_iter().find_map(Result::err) {
                     tracing::debug!(region = region.number, error = refusal.message, "a region has to wait");
                     failed.insert(region.number);
@@ -109,7 +113,10 @@ impl<E: Env> Tier<E> {
         }
         let dead = runs(&region.dead(&self.vpool.region_use(region.number)?), usize::MAX);
         let count = dead.iter().map(Range::len).sum();
-        if count == region.released.get() || used == 0 {
+        if count == region.released.get()
+            || used == 0
+            || columns.iter().any(|column| self.is_kept_for_fork(column))
+        {
             return Ok(());
         }
         self.settle().await?;
@@ -266,6 +273,7 @@ impl<E: Env> Tier<E> {
         for column in waste {
             match self.site.holders().standing(&column) {
                 Standing::Away => continue,
+                Standing::There if self.is_kept_for_fork(&column) => continue,
                 Standing::Lost => {}
                 Standing::There => {
                     self.settle().await?;

@@ -46,6 +46,8 @@ pub struct Tier<E: Env> {
     pub target: Rc<Target<E>>,
     pub vpool: Pool<E>,
     pub regions: RefCell<BTreeMap<u64, Rc<Region>>>,
+    /// The files of earlier terms. A forked replica knows no others of this primary.
+    inherited: BTreeSet<Uuid>,
     /// Where the next rows go.
     pub newest: RefCell<BTreeMap<Code, Rc<Region>>>,
     pub making: Rc<Semaphore>,
@@ -88,7 +90,7 @@ impl<E: Env> Tier<E> {
         target: Rc<Target<E>>,
         vpool: &Pool<E>,
     ) -> Result<Option<Rc<Self>>, Error> {
-        let mut regions = BTreeMap::new();
+        let (mut regions, mut inherited) = (BTreeMap::new(), BTreeSet::new());
         vpool.regions(|number, shape, note| {
             let fits = |Note { code, columns, .. }: &Note| {
                 let is_code = (1..=16).contains(&code.data) && (1..=3).contains(&code.parity);
@@ -97,6 +99,7 @@ impl<E: Env> Tier<E> {
             let note = Note::decode(note)
                 .filter(fits)
                 .ok_or(Error::Corrupt { place: "note of a region", position: number })?;
+            inherited.extend(note.columns.iter().chain(&note.waste).map(|column| column.file));
             regions.entry(number).or_insert(Region::new(number, shape.rows, note)).close();
             Ok(())
         })?;
@@ -110,6 +113,7 @@ impl<E: Env> Tier<E> {
             target,
             vpool: vpool.clone(),
             regions,
+            inherited,
             newest,
             making,
             due,
@@ -142,6 +146,11 @@ impl<E: Env> Tier<E> {
     /// Returns when its primary serves. Before that, a replica may take over that lacks the last changes of its store.
     pub async fn in_service(&self) {
         self.site.until_serving(&self.target).await;
+    }
+
+    /// Whether a forked replica may name cells of this column, which the store here does not.
+    pub fn is_kept_for_fork(&self, column: &Column) -> bool {
+        self.target.may_have_fork() && self.inherited.contains(&column.file)
     }
 
     pub fn region(&self, number: u64) -> Option<Rc<Region>> {

@@ -7,6 +7,7 @@ use daos_xstream_sim::DiskImage;
 
 use super::*;
 
+mod cells;
 mod forgotten;
 
 const KEYS_OF_A_ROUND: usize = 24;

@@ -161,7 +161,7 @@ impl Coded {
     }
 
     /// The engines that have replicas of an array with one shard. The primary comes first.
-    fn replicas(&self) -> Vec<usize> {
+    pub fn replicas(&self) -> Vec<usize> {
         let has_cells = |member: &MemberEntry| member.cells.is_some_and(|cells| cells.bytes > 0);
         let primary = self.system.members().iter().position(has_cells).expect("an engine has counted them");
         let path = self.paths().pop().expect("a column");

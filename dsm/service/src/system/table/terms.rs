@@ -16,6 +16,7 @@ use daos_xstream::{Bug, Class, Clock, Env, Spawn, race, rpc::Status};
 use super::Steering;
 use crate::{
     engines::over_network,
+    floor::Floor,
     pool_service::{Host, Reach, Targets, state::PoolState},
     refusal::Refusal,
     table::{Event, Replica, Row, State},
@@ -47,6 +48,7 @@ pub(super) struct Told {
     addressed: usize,
     /// A digest of the incarnations whose replicas it consults.
     consulted: u128,
+    may_have_fork: bool,
 }
 
 pub(super) fn row_of<E: Env>(pool: &PoolState<E>, vpool: VpoolName) -> Row {
@@ -80,7 +82,8 @@ impl<E: Env> Steering<E> {
         let vpool = VpoolName { pool: pool.uuid, ordinal };
         let (tables, mut progress) = (pool.tables.borrow(), self.progress(vpool));
         let (row, mut due) = (&tables.rows[ordinal as usize], Vec::new());
-        let told = self.to_tell(row, pool.rd_fac(), is_paused);
+        let floor = pool.floor(ordinal);
+        let told = self.to_tell(row, &floor, pool.rd_fac(), is_paused);
         if let Some(primary) =
             row.primary().filter(|primary| self.roster.life_of(primary.engine) == Some(primary.life))
         {
@@ -93,7 +96,6 @@ impl<E: Env> Steering<E> {
             ];
             due.extend(tasks.into_iter().flatten().map(|task| (task, *primary)));
         }
-        let floor = pool.floor(ordinal);
         due.extend(
             self.to_inspect(&progress, row, &floor)
                 .into_iter()
@@ -143,14 +145,21 @@ impl<E: Env> Steering<E> {
         self.wake.notify_one();
     }
 
-    fn to_tell(&self, row: &Row, rd_fac: u8, is_paused: bool) -> Told {
+    fn to_tell(&self, row: &Row, floor: &Floor, rd_fac: u8, is_paused: bool) -> Told {
         let is_addressed = |replica: &&Replica| {
             replica.state.is_mirrored() && self.roster.life_of(replica.engine) == Some(replica.life)
         };
         let counts = !self.service.env.planted(Bug::UnaddressedResync);
         let addressed = row.replicas.iter().filter(is_addressed).filter(|_| counts).count();
         let consulted = self.to_consult(row).iter().fold(0, |all, to| all ^ to.life.as_u128());
-        Told { revision: row.revision, rd_fac, is_paused, addressed, consulted }
+        Told {
+            revision: row.revision,
+            rd_fac,
+            is_paused,
+            addressed,
+            consulted,
+            may_have_fork: floor.may_have_fork(),
+        }
     }
 
     fn if_running(&self, replica: &Replica) -> Option<SessionTo> {
@@ -285,11 +294,13 @@ impl<E: Env> Steering<E> {
         sessions.retain(|session| {
             !session.addresses.is_empty() || !self.service.env.planted(Bug::UnrecordedDrop)
         });
-        let (told, consulted) = (self.to_tell(&row, rd_fac, is_paused), self.to_consult(&row));
+        let (told, consulted) =
+            (self.to_tell(&row, &pool.floor(host.vpool.ordinal), rd_fac, is_paused), self.to_consult(&row));
         let dropped = std::mem::take(&mut self.progress(host.vpool).untold_drops);
         pool.rdb.settled().await?;
         let mirroring = Mirroring { revision: row.revision, rd_fac, sessions, is_paused };
         let order = match consulted.is_empty() || !self.keeps_floors() {
+            _ if told.may_have_fork => HostOrder::MirrorBesideFork(mirroring, consulted),
             true => HostOrder::Mirror(mirroring),
             false => HostOrder::MirrorAndConsult(mirroring, consulted),
         };

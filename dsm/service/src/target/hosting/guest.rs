@@ -14,6 +14,7 @@ pub(in crate::target) struct Guest {
     term: u64,
     rd_fac: Cell<u8>,
     takes_requests: Cell<bool>,
+    pub(super) may_have_fork: Cell<bool>,
     /// It is closing. Its responders know this flag.
     pub is_withdrawn: Rc<Cell<bool>>,
     pub(super) backlog: Backlog,
@@ -26,6 +27,7 @@ impl Guest {
             term,
             rd_fac: Cell::new(rd_fac),
             takes_requests: Cell::new(false),
+            may_have_fork: Cell::new(true),
             is_withdrawn: Rc::default(),
             backlog: Backlog::default(),
         }
@@ -60,6 +62,11 @@ impl<E: Env> Target<E> {
     /// Its vpool and term, if this is the target of a primary.
     pub fn term(&self) -> Option<(VpoolName, u64)> {
         self.guest.as_ref().map(|guest| (guest.vpool, guest.term))
+    }
+
+    /// Whether another replica may have writes that this primary lacks. That holds until the leader says otherwise.
+    pub fn may_have_fork(&self) -> bool {
+        self.guest.as_ref().is_some_and(|guest| guest.may_have_fork.get())
     }
 
     /// The `rd_fac` of its pool or its level, if this is the target of a primary.

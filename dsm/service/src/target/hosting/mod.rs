@@ -194,9 +194,12 @@ impl<E: Env> Host<E> {
                 let before = self.hosting.in_term(vpool, term);
                 // The leader takes the mark for what the secondaries had that this list drops.
                 let is_repeated = match (&*order, &before) {
-                    (HostOrder::Mirror(told) | HostOrder::MirrorAndConsult(told, _), Ok(primary)) => {
-                        primary.knows(told)
-                    }
+                    (
+                        HostOrder::Mirror(told)
+                        | HostOrder::MirrorAndConsult(told, _)
+                        | HostOrder::MirrorBesideFork(told, _),
+                        Ok(primary),
+                    ) => primary.knows(told),
                     _ => false,
                 };
                 let answer = Box::pin(self.obey_as_host(vpool, term, *order)).await?;
@@ -208,9 +211,12 @@ impl<E: Env> Host<E> {
             }
             HostOrder::Inspect { id, life } => return Box::pin(self.inspect(vpool, term, id, life)).await,
             HostOrder::Serve => self.hosting.in_term(vpool, term)?.serve().await?,
-            HostOrder::Mirror(mirroring) => self.hosting.in_term(vpool, term)?.mirror(&mirroring, &[]),
+            HostOrder::Mirror(mirroring) => self.hosting.in_term(vpool, term)?.mirror(&mirroring, &[], false),
             HostOrder::MirrorAndConsult(mirroring, others) => {
-                self.hosting.in_term(vpool, term)?.mirror(&mirroring, &others)
+                self.hosting.in_term(vpool, term)?.mirror(&mirroring, &others, false)
+            }
+            HostOrder::MirrorBesideFork(mirroring, others) => {
+                self.hosting.in_term(vpool, term)?.mirror(&mirroring, &others, true)
             }
             HostOrder::Salvage(replica) => {
                 if !self.hosting.in_term(vpool, term)?.salvage(&replica) {

@@ -242,10 +242,11 @@ impl<E: Env> Primary<E> {
     }
 
     /// Takes a list of secondaries, and reports: a new leader knows nothing of the sessions.
-    pub fn mirror(&self, told: &Mirroring, consulted: &[SessionTo]) {
+    pub fn mirror(&self, told: &Mirroring, consulted: &[SessionTo], may_have_fork: bool) {
         let Some(mirror) = self.mirror.get().filter(|_| told.revision >= self.revision.get()) else { return };
         self.revision.set(told.revision);
         self.guest().set_rd_fac(told.rd_fac);
+        self.guest().may_have_fork.set(may_have_fork);
         mirror.consult(consulted);
         mirror.set(&told.sessions, told.is_paused);
         if self.phase.get() >= Phase::Draining {
