@@ -38,6 +38,7 @@ impl Cluster {
 
     /// Waits until every vpool has all its replicas in sync.
     pub(super) fn await_health(&self) -> Checked {
+        // A start ends after the join, so the leader judges with all running incarnations.
         self.await_engines()?;
         self.within(WAIT_MAX, || {
             let vpools = self.vpools()?;

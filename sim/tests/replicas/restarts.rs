@@ -190,3 +190,25 @@ fn a_vpool_shows_its_size_and_that_it_is_lost() {
     assert_eq!(last(), Some((5, VpoolState::Lost, None, Vec::new())));
     assert_eq!(system.vpools()[0].state, VpoolState::Healthy);
 }
+
+/// The leader drops such a secondary only after the next heartbeat of its primary. Meanwhile it called the vpool healthy (`old-disk`, seed 5926).
+#[test]
+fn a_vpool_is_not_healthy_until_its_restarted_secondary_is_resynced() {
+    let system = System::with_cores(0, &[1; 3], 1);
+    let leader = system.leader();
+    let [first, second] = [1, 2].map(|step| (leader + step) % 3);
+    system.make_pool(&[first, second]);
+    let vpool = system.primaries().iter().position(|rank| *rank == Some(first)).expect("it serves one");
+    for phase_ms in [0, 80, 160] {
+        system.run(Duration::from_millis(2000 + phase_ms));
+        let starts = system.owner.starts.get();
+        system.restart(second);
+        let has_joined = || system.owner.starts.get() > starts;
+        system.sim.run_until(Duration::from_secs(30), has_joined).expect("it joins");
+        system.await_vpools(|vpools| vpools[vpool].state == VpoolState::Healthy);
+        for _ in 0..60 {
+            assert_eq!(system.vpools()[vpool].state, VpoolState::Healthy);
+            system.run(Duration::from_millis(5));
+        }
+    }
+}

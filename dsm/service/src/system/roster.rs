@@ -274,9 +274,20 @@ impl<E: Env> Roster<E> {
         map.targets().iter().any(|target| target.id.index == 0 && self.wishes.of(target.id.rank).is_stopped)
     }
 
-    /// The engines that could serve a vpool now.
+    /// Whether a secondary's engine has restarted under a running primary. The planner or the next write drops it, and a resync follows.
+    pub fn has_lost_session(&self, row: &Row, replica: &Replica) -> bool {
+        replica.state == State::InSync
+            && self.life_of(replica.engine).is_some_and(|life| life != replica.life)
+            && row.primary().is_some_and(|primary| self.life_of(primary.engine) == Some(primary.life))
+    }
+
+    /// The engines that could serve a vpool now, and after its next write.
     pub fn available(&self, row: &Row) -> Vec<u32> {
-        let is_sound = |replica: &&Replica| replica.state.is_complete() && replica.state != State::Damaged;
+        let is_sound = |replica: &&Replica| {
+            replica.state.is_complete()
+                && replica.state != State::Damaged
+                && !self.has_lost_session(row, replica)
+        };
         ranks(row.replicas.iter().filter(is_sound).filter(|replica| self.life_of(replica.engine).is_some()))
     }
 

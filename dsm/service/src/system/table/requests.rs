@@ -43,8 +43,10 @@ impl<E: Env> Steering<E> {
                 || progress.closing.is_some_and(|(term, _)| term == primary.number)
         });
         let is_fork = |replica: &Replica| pool.floor(ordinal).forks().any(|fork| fork == replica.engine);
+        let needs_resync =
+            |replica: &Replica| !replica.state.is_complete() || self.roster.has_lost_session(row, replica);
         let is_filling =
-            row.kept().filter(is_there).any(|replica| !replica.state.is_complete() && !is_fork(replica));
+            row.kept().filter(is_there).any(|replica| needs_resync(replica) && !is_fork(replica));
         let is_shedding = row
             .replicas
             .iter()
