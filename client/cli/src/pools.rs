@@ -44,15 +44,9 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
     let (scm, scm_free) = (sum(|space| space.scm_bytes), sum(|space| space.scm_bytes_free));
     let (block, block_free) = (sum(|space| space.block_bytes), sum(|space| space.block_bytes_free));
     let history = sum(|space| space.history_bytes);
-    // A target is as well as its worst vpool.
-    let mut states = BTreeMap::new();
-    for vpool in map.targets() {
-        let id = folding.target_of(vpool.id);
-        let state = states.entry((id.rank, id.index)).or_insert(vpool.state);
-        if *state == TargetState::UpIn {
-            *state = vpool.state;
-        }
-    }
+    let states = target_states(
+        map.targets().iter().map(|vpool| (folding.target_of(vpool.id), vpool.state, vpool.is_lost())),
+    );
     let state_of = |space: &TargetSpace| {
         states.get(&(space.rank, space.index)).map_or_else(String::new, ToString::to_string)
     };
@@ -122,6 +116,23 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
     Ok(Answer::new(response, text))
 }
 
+/// The state of each target, by rank and index. Each vpool comes with its target, its state, and whether it is lost.
+///
+/// A target is as well as its worst vpool. A lost one may have moved to other engines before, so it counts only if the target has no other.
+fn target_states(
+    vpools: impl Iterator<Item = (TargetId, TargetState, bool)>,
+) -> BTreeMap<(u32, u32), TargetState> {
+    let (lost, left): (Vec<_>, Vec<_>) = vpools.partition(|(.., is_lost)| *is_lost);
+    let mut states = BTreeMap::new();
+    for (id, state, is_lost) in left.into_iter().chain(lost) {
+        let worst = states.entry((id.rank, id.index)).or_insert(state);
+        if *worst == TargetState::UpIn && !is_lost {
+            *worst = state;
+        }
+    }
+    states
+}
+
 /// The tier of a vpool that is nearly full, if one is. `target_of` names its target.
 pub fn fullest(
     space: &[TargetSpace],
@@ -148,6 +159,18 @@ pub fn fullest(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lost_vpool_does_not_make_a_target_with_others_down() {
+        use TargetState::{Down, UpIn};
+        let of = |vpools: &[(TargetState, bool)]| {
+            let id = TargetId { rank: 1, index: 0 };
+            target_states(vpools.iter().map(|(state, is_lost)| (id, *state, *is_lost)))[&(1, 0)]
+        };
+        let (served, unavailable, lost) = ((UpIn, false), (Down, false), (Down, true));
+        assert_eq!([of(&[lost, served]), of(&[served, lost])], [UpIn; 2]);
+        assert_eq!([of(&[lost]), of(&[served, unavailable, lost])], [Down; 2]);
+    }
 
     #[test]
     fn one_tier_of_one_target_is_enough_for_a_warning() {
