@@ -144,3 +144,27 @@ def test_the_older_state_of_a_copy_comes_back_when_its_primary_is_lost_in_a_resy
     assert "read-only" in cluster.run("daos", "filesystem", "copy", folder / "large", "daos://tank/home/x", check=False).stderr
     assert "wrong   DATA REVERTED" in cluster.run("dmg", "system", "check", check=False).stdout
     cluster.run("dmg", "pool", "destroy", "--force", "tank")
+
+
+@pytest.mark.slow
+def test_a_writing_mount_still_reads_after_a_revert(cluster):
+    cluster.start(3, copies=1)
+    cluster.run("dmg", "pool", "create", "--size", "256MiB", "--ranks", 2, "--properties", "rd_fac:1,vpools_per_target:1", "tank")
+    cluster.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
+    (copy,) = set(cluster.vpools("tank")[0]["replicas"]) - {2}
+    with cluster.mounted("tank/home", "--write-back") as root:
+
+        def shell(script):
+            return cluster.run("sh", "-ec", f"export LC_ALL=C; cd {root}; {script}", check=False)
+
+        assert shell("echo text >old; sync old .").returncode == 0
+        cluster.control("kill", copy)
+        assert shell("echo text >new; sync new .").returncode == 0
+        cluster.control("wipe", 2)
+        cluster.control("start", copy)
+        wait_until("engine 2 is given up", lambda: cluster.run("dmg", "system", "replace", 2, check=False).returncode == 0)
+        cluster.run("dmg", "pool", "revert", "tank")
+        wait_until("the mount shows the older state", lambda: shell("ls; cat old").stdout == "old\ntext\n")
+        for change in ("echo more >>old", "touch new", "mkdir new", "rm old", "mv old new", "chmod 600 old"):
+            assert "Read-only file system" in shell(change).stderr, change
+        assert shell("sync old; cat old").stdout == "text\n"

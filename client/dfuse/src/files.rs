@@ -75,7 +75,7 @@ pub async fn open(tree: &Tree, call: &Call) -> Outcome {
 async fn open_once(tree: &Tree, call: &Call) -> Outcome {
     let (entry, flags) = (tree.nodes.get(call.node())?, OFlags::from_bits_retain(call.arguments().take()?));
     let fs = &entry.view.fs;
-    if writes(flags) && entry.view.epoch.is_some() {
+    if writes(flags) && entry.view.is_read_only {
         return Err(EROFS);
     }
     let open = async || {

@@ -164,7 +164,7 @@ impl Nodes {
     /// The same for a node that is to be changed.
     pub fn changeable(&self, number: u64) -> Result<Rc<Entry>, Refused> {
         let entry = self.get(number)?;
-        if entry.view.epoch.is_some() { Err(EROFS) } else { Ok(entry) }
+        if entry.view.is_read_only { Err(EROFS) } else { Ok(entry) }
     }
 
     /// The entry that was seen last at a place.

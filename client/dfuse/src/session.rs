@@ -17,6 +17,7 @@ use daos_cli::{
 
 use crate::{
     arguments::{Moment, Mount},
+    errors::EROFS,
     log::warn,
     space::Meter,
 };
@@ -39,6 +40,8 @@ pub struct View {
     pub fs: FileSystem,
     /// Set if nothing can change.
     pub epoch: Option<Epoch>,
+    /// The kernel sends changes all the same if the mount began as a writing one.
+    pub is_read_only: bool,
     /// Of a snapshot: the view of the root, whose handle it shares.
     top: Option<Rc<View>>,
 }
@@ -49,22 +52,24 @@ impl View {
         self.top.as_deref().unwrap_or(self).fs.is_lost()
     }
 
+    /// `writer` has the settings of a mount that may change the files.
     fn new(
         fs: Fs<Objects<ClientEnv>>,
-        write_back: bool,
+        writer: Option<&Mount>,
         meter: &Rc<Meter>,
         top: Option<Rc<View>>,
     ) -> Rc<Self> {
         let (epoch, meter) = (fs.root().read_at(), meter.clone());
         let options = MountOptions {
-            write_back,
+            write_back: writer.is_some_and(|mount| mount.writes_back),
             room: Rc::new(move || {
                 let meter = meter.clone();
                 Box::pin(async move { meter.room().await })
             }),
             warn: Rc::new(|message| warn(&format!("dfuse: {message}"))),
         };
-        Rc::new(Self { fs: FileSystem::new(fs, options), epoch, top })
+        let is_read_only = writer.is_none() || epoch.is_some();
+        Rc::new(Self { fs: FileSystem::new(fs, options), epoch, is_read_only, top })
     }
 }
 
@@ -80,6 +85,18 @@ impl Session {
             let _ = pool.disconnect().await;
         }
         session
+    }
+
+    /// The same after an eviction. If the pool has become read-only, so does the mount.
+    pub async fn reopen(client: &Client, mount: &Mount) -> Result<Self, Failure> {
+        match Self::open(client, mount).await {
+            Err(Failure { status, message }) if status == EROFS.number() && !mount.is_read_only => {
+                let session = Self::open(client, &Mount { is_read_only: true, ..mount.clone() }).await?;
+                warn(&format!("dfuse: {} is read-only until it is mounted again: {message}", mount.name()));
+                Ok(session)
+            }
+            opened => opened,
+        }
     }
 
     async fn open_container(pool: &Pool, mount: &Mount) -> Result<Self, Failure> {
@@ -98,7 +115,7 @@ impl Session {
             Some(Moment::Time(time)) => container.mount_at(epoch_at(&container, time).await?).await?,
         };
         let meter = Rc::new(Meter::new(pool.clone(), container.clone()));
-        let top = View::new(fs, mount.writes_back && !mount.is_read_only, &meter, None);
+        let top = View::new(fs, (!mount.is_read_only).then_some(mount), &meter, None);
         Ok(Self { pool: pool.clone(), container, meter, top, snapshots: RefCell::default() })
     }
 
@@ -113,7 +130,7 @@ impl Session {
             return Ok(view);
         }
         let fs = self.container.mount_at(epoch).await?;
-        let view = known().unwrap_or_else(|| View::new(fs, false, &self.meter, Some(self.top.clone())));
+        let view = known().unwrap_or_else(|| View::new(fs, None, &self.meter, Some(self.top.clone())));
         let mut snapshots = self.snapshots.borrow_mut();
         snapshots.retain(|_, view| view.strong_count() > 0);
         snapshots.insert(epoch, Rc::downgrade(&view));

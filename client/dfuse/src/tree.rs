@@ -91,7 +91,7 @@ impl Tree {
         }
         let name = self.settings.name();
         let session =
-            Session::open(&self.client, &self.settings).await.map_err(|Failure { status, message }| {
+            Session::reopen(&self.client, &self.settings).await.map_err(|Failure { status, message }| {
                 warn(&format!("dfuse: {name} was evicted, and cannot be opened again: {message}"));
                 Refused::of_status(status)
             })?;
