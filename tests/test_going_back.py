@@ -110,7 +110,7 @@ def test_the_only_replica_is_not_served_until_its_loss_is_accepted(cluster, fold
     store(cluster, folder, "later")
     compare(cluster, folder)
     assert "promote" in cluster.run(*mirror, check=False).stderr, "the copy has the lost files, and must keep them"
-    assert "have lost writes" in cluster.run("dmg", "system", "check").stdout
+    assert "has lost writes" in cluster.run("dmg", "system", "check").stdout
 
 
 @pytest.mark.slow
@@ -163,7 +163,9 @@ def test_a_writing_mount_still_reads_after_a_revert(cluster):
         cluster.control("wipe", 2)
         cluster.control("start", copy)
         wait_until("engine 2 is given up", lambda: cluster.run("dmg", "system", "replace", 2, check=False).returncode == 0)
-        cluster.run("dmg", "pool", "revert", "tank")
+        assert "1 of 1 vpool of pool tank has no replica" in cluster.run("dmg", "pool", "query", "tank").stdout
+        assert "an older state of 1 vpool, " in cluster.run("dmg", "pool", "revert", "tank").stdout
+        assert "reverted 1 vpool of" in cluster.run("dmg", "system", "events").stdout
         wait_until("the mount shows the older state", lambda: shell("ls; cat old").stdout == "old\ntext\n")
         for change in ("echo more >>old", "touch new", "mkdir new", "rm old", "mv old new", "chmod 600 old"):
             assert "Read-only file system" in shell(change).stderr, change

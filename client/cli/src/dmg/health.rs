@@ -36,6 +36,11 @@ struct Level {
     data_may_fail: usize,
 }
 
+/// "1 vpool", or "2 vpools".
+pub fn vpools_text(count: usize) -> String {
+    if count == 1 { "1 vpool".to_owned() } else { format!("{count} vpools") }
+}
+
 /// The label of a pool, or else its UUID.
 pub fn name_of(pool: &PoolEntry) -> String {
     pool.label.as_ref().map_or_else(|| pool.uuid.to_string(), ToString::to_string)
@@ -94,7 +99,8 @@ impl RedundantPool {
     /// The states of its vpools, and how far their resyncs are.
     pub fn progress(&self) -> String {
         let states = self.health.states.iter().map(|(state, count)| format!("{count} {state}"));
-        let mut text = format!("{} vpools: {}", self.vpools.len(), states.collect::<Vec<_>>().join(", "));
+        let mut text =
+            format!("{}: {}", vpools_text(self.vpools.len()), states.collect::<Vec<_>>().join(", "));
         if self.health.resync.bytes > 0 {
             text += &format!("; running resyncs: {}", vpools::resync(self.health.resync));
         }
@@ -280,15 +286,18 @@ pub fn has_room(engines: &[&MemberEntry], bytes: u128) -> bool {
 pub fn alarms(pool: &str, vpools: &[VpoolEntry]) -> Vec<String> {
     let in_state = |state| vpools.iter().filter(move |vpool| vpool.state == state);
     let (lost, unavailable) = (in_state(VpoolState::Lost).count(), in_state(VpoolState::Unavailable).count());
-    let (all, files) = (vpools.len(), format!("daos filesystem verify {pool}/CONTAINER lists the files"));
+    let (all, files) =
+        (vpools_text(vpools.len()), format!("daos filesystem verify {pool}/CONTAINER lists the files"));
     let mut lines = Vec::new();
+    let have = |count| if count == 1 { "has" } else { "have" };
     if lost > 0 {
         let older = match in_state(VpoolState::Lost).any(|vpool| !vpool.replicas.is_empty()) {
             true => format!(" that is up to date; dmg pool revert {pool} brings back an older state"),
             false => String::new(),
         };
         lines.push(format!(
-            "DATA LOST: {lost} of {all} vpools of pool {pool} have no replica left{older}; {files}; copy the rest into another pool, then destroy this one"
+            "DATA LOST: {lost} of {all} of pool {pool} {} no replica left{older}; {files}; copy the rest into another pool, then destroy this one",
+            have(lost)
         ));
     }
     if unavailable > 0 {
@@ -296,7 +305,8 @@ pub fn alarms(pool: &str, vpools: &[VpoolEntry]) -> Vec<String> {
             in_state(VpoolState::Unavailable).flat_map(|vpool| vpool.in_sync.iter().copied()).collect();
         let holders: Vec<_> = holders.iter().map(u32::to_string).collect();
         lines.push(format!(
-            "DATA UNAVAILABLE: {unavailable} of {all} vpools of pool {pool} have no primary; their in-sync replicas are on engine {}: start those that are away, or look for a failed drive with dmg system check; {files}",
+            "DATA UNAVAILABLE: {unavailable} of {all} of pool {pool} {} no primary; the in-sync replicas are on engine {}: start those that are away, or look for a failed drive with dmg system check; {files}",
+            have(unavailable),
             holders.join(", ")
         ));
     }

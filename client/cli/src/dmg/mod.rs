@@ -111,14 +111,16 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
         Command::Pool(PoolCommand::AcceptLoss { pool, keep }) => {
             let vpools = client.pool_accept_loss(&pool, keep).await?;
             let text = format!(
-                "{vpools} vpools of pool {pool} go on without some writes; files of that time may be missing, old or incomplete. Mount them again, and compare them with a backup"
+                "pool {pool} goes on without some writes to {}; files of that time may be missing, old or incomplete. Mount them again, and compare them with a backup",
+                health::vpools_text(vpools as usize)
             );
             Ok(Answer::new(json!({ "vpools": vpools }), text))
         }
         Command::Pool(PoolCommand::Revert { pool, keep }) => {
             let vpools = client.pool_revert(&pool, keep).await?;
             let text = format!(
-                "{vpools} vpools of pool {pool} have an older state, and the pool is read-only; newer files may be missing, old or incomplete. Save the others: daos filesystem copy daos://{pool}/CONTAINER/ DESTINATION"
+                "pool {pool} has an older state of {}, and is read-only; newer files may be missing, old or incomplete. Save the others: daos filesystem copy daos://{pool}/CONTAINER/ DESTINATION",
+                health::vpools_text(vpools as usize)
             );
             Ok(Answer::new(json!({ "vpools": vpools }), text))
         }

@@ -9,7 +9,7 @@ use crate::disks::{
 
 fn check_nothing_is_served(cluster: &Cluster) -> Checked {
     let vpools = cluster.vpools()?;
-    cluster.await_fault(&format!("DATA WENT BACK: {} vpools", vpools.len()))?;
+    cluster.await_fault(&format!("DATA WENT BACK: {} vpool", vpools.len()))?;
     // Now and then for longer than any wait for a missing replica.
     cluster.pass(if cluster.one_in(10) { 17_000 } else { 500 })?;
     let vpools = cluster.vpools()?;

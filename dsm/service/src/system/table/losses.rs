@@ -20,6 +20,10 @@ fn list(ranks: &BTreeSet<u32>) -> String {
     ranks.iter().map(u32::to_string).collect::<Vec<_>>().join(", ")
 }
 
+pub(super) fn vpools_text(count: usize) -> String {
+    if count == 1 { "1 vpool".to_owned() } else { format!("{count} vpools") }
+}
+
 pub(super) fn went_back_text(
     pool: &str,
     vpools: usize,
@@ -30,8 +34,10 @@ pub(super) fn went_back_text(
         true => "bring back the newer disks".to_owned(),
         false => format!("bring back engine {}, which may have them", list(others)),
     };
+    let (lack, are) = if vpools == 1 { ("lacks", "is") } else { ("lack", "are") };
     format!(
-        "DATA WENT BACK: {vpools} vpools of pool {pool} lack acknowledged writes on engine {}, and are not served; {remedy}, or go on without them: dmg pool accept-loss {pool}",
+        "DATA WENT BACK: {} of pool {pool} {lack} acknowledged writes on engine {}, and {are} not served; {remedy}, or go on without them: dmg pool accept-loss {pool}",
+        vpools_text(vpools),
         list(behind)
     )
 }
@@ -123,7 +129,8 @@ impl<E: Env> Steering<E> {
                 all.push(Finding::fault(&text).about(pool.uuid));
             } else if let lost @ 1.. = floors.values().filter(|floor| floor.has_lost).count() {
                 let text = format!(
-                    "{lost} vpools of pool {name} have lost writes, which was accepted; see \"A disk that has gone back\" in docs/recovery.md"
+                    "pool {name} has lost writes in {}, which was accepted; see \"A disk that has gone back\" in docs/recovery.md",
+                    vpools_text(lost)
                 );
                 all.push(Finding::warning(&text).about(pool.uuid));
             }
@@ -163,7 +170,8 @@ impl<E: Env> Steering<E> {
             return Err(Refusal::new(Status::INVALID, text));
         }
         let text = format!(
-            "an administrator has accepted that {count} vpools of pool {} lack acknowledged writes",
+            "an administrator has accepted the loss of acknowledged writes in {} of pool {}",
+            vpools_text(count as usize),
             pool.name()
         );
         self.roster.notify(keep.unwrap_or(self.service.config.rank), "LossAccepted", &text);
@@ -210,5 +218,17 @@ impl<E: Env> Steering<E> {
         self.service.renew_snapshot_identities(pool)?;
         self.progress(vpool).has_closed_cleanly = false;
         self.change_rows(pool, vec![(vpool.ordinal, Event::Choose(engine))]).map(|()| true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_vpool_is_named_in_the_singular() {
+        let text = |count| went_back_text("tank", count, &[2].into(), &[].into());
+        assert!(text(1).contains("1 vpool of pool tank lacks acknowledged writes on engine 2, and is not"));
+        assert!(text(3).contains("3 vpools of pool tank lack acknowledged writes on engine 2, and are not"));
     }
 }

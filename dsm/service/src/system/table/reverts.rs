@@ -13,7 +13,7 @@ use daos_dsm::rpc::{
 };
 use daos_xstream::{Clock, Env, rpc::Status};
 
-use super::{Steering, terms::row_of};
+use super::{Steering, losses::vpools_text, terms::row_of};
 use crate::{
     floor::Heard,
     pool_service::{Host, state::PoolState},
@@ -143,8 +143,10 @@ impl<E: Env> Steering<E> {
         }
         self.service.renew_snapshot_identities(&pool)?;
         chosen.iter().try_for_each(|(vpool, _, engine)| self.go_on_from(&pool, *vpool, *engine))?;
-        let text =
-            format!("an administrator has reverted {} vpools of pool {name} to an older state", chosen.len());
+        let text = format!(
+            "an administrator has reverted {} of pool {name} to an older state",
+            vpools_text(chosen.len())
+        );
         self.roster.notify(chosen[0].2, "Reverted", &text);
         self.service.log_system_request(number, chosen.len() as u64)?;
         // Until then the pool map calls them lost, and clients do not wait for them.
