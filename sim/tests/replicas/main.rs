@@ -16,6 +16,7 @@ mod restarts;
 mod resyncs;
 mod returns;
 mod schedules;
+mod scrub_orders;
 mod space;
 mod table;
 mod vpools;

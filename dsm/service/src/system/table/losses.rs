@@ -2,8 +2,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use daos_dsm::rpc::{hosting::VpoolName, marks::AcceptLoss, notices::Finding, target::Order};
-use daos_xstream::{Class, Clock, Env, Spawn, race, rpc::Status};
+use daos_dsm::{
+    pool_map::TargetId,
+    rpc::{hosting::VpoolName, marks::AcceptLoss, notices::Finding, target::Order},
+};
+use daos_xstream::{Class, Clock, Env, Spawn, join_all, race, rpc::Status};
 
 use super::{Steering, terms::row_of};
 use crate::{
@@ -13,7 +16,7 @@ use crate::{
     table::{Event, Replica, State},
 };
 
-/// How often the order to scrub is repeated, and how soon, while some vpool has no primary.
+/// How often the order to scrub is repeated, and how soon, while its vpool has no primary.
 const SCRUB_ORDERS: (u32, Duration) = (30, Duration::from_secs(2));
 
 fn list(ranks: &BTreeSet<u32>) -> String {
@@ -48,6 +51,16 @@ pub(super) fn fork_text(pool: &str, engine: u32) -> String {
     )
 }
 
+/// Has one vpool scrubbed. Each order that arrives begins a new pass, so only a failed one is repeated.
+async fn order_scrub<E: Env>(env: &E, pool: &PoolState<E>, id: TargetId) {
+    for _ in 0..SCRUB_ORDERS.0 {
+        env.clock().sleep_until(env.clock().now() + SCRUB_ORDERS.1).await;
+        if pool.some_targets(vec![id]).tell(Order::Scrub { pool: pool.uuid }).await.is_ok() {
+            break;
+        }
+    }
+}
+
 impl<E: Env> Steering<E> {
     /// Names an engine that has lost acknowledged writes. Its cells may be old as well, which only a scrub finds.
     pub(super) fn report_going_back(&self, pool: &PoolState<E>, engine: u32) {
@@ -61,15 +74,8 @@ impl<E: Env> Steering<E> {
         for pool in self.service.table_pools() {
             let service = self.service.clone();
             self.service.env.scheduler().spawn(Class::Service, "order a scrub", async move {
-                let order = async {
-                    for _ in 0..SCRUB_ORDERS.0 {
-                        service.env.clock().sleep_until(service.env.clock().now() + SCRUB_ORDERS.1).await;
-                        if pool.targets().tell(Order::Scrub { pool: pool.uuid }).await.is_ok() {
-                            break;
-                        }
-                    }
-                };
-                let _ = race(service.over(), order).await;
+                let orders = pool.targets().ids.into_iter().map(|id| order_scrub(&service.env, &pool, id));
+                let _ = race(service.over(), join_all(orders)).await;
             });
         }
     }
