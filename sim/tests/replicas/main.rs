@@ -6,6 +6,7 @@ mod drains;
 mod drives;
 mod going_back;
 mod growth;
+mod heap_damage;
 mod moves;
 mod paging;
 mod parity;
