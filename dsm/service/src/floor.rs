@@ -212,6 +212,16 @@ impl Floor {
         self.absent.values().any(|absent| absent.is_forked || absent.unheard.is_some() && !absent.is_given_up)
     }
 
+    /// The engines of such replicas that were replaced, and have not been heard since.
+    pub fn unheard_leavers(&self, row: &Row) -> Vec<u32> {
+        let leaving = row.replicas.iter().filter(|replica| replica.state == State::Leaving);
+        let is_unheard = |absent: &Absent| absent.unheard.is_some() && !absent.is_given_up;
+        leaving
+            .map(|replica| replica.engine)
+            .filter(|engine| self.absent.get(engine).is_some_and(is_unheard))
+            .collect()
+    }
+
     /// Adds one of which the table knew nothing, or that cannot be read.
     pub fn add_fork(&mut self, engine: u32) {
         self.absent.entry(engine).or_default().is_forked = true;

@@ -87,7 +87,8 @@ impl<E: Env> Inner<E> {
                 Err(RpcError::TimedOut) => {
                     self.consulted.borrow_mut().retain(|other| !Rc::ptr_eq(other, &replica))
                 }
-                Ok(_) | Err(RpcError::Refused { .. }) => {}
+                Ok(_) => {}
+                Err(RpcError::Refused { status, .. }) if !status.retry_helps() => {}
                 // It may have had these bytes, so it must not be removed yet.
                 Err(_)
                     if self

@@ -1,9 +1,9 @@
 //! A replica that was replaced while it was away may have the last good copy of a block. So the primary verifies its files before that replica is removed.
 
-use std::{cell::RefCell, rc::Rc};
+use std::{cell::RefCell, rc::Rc, time::Duration};
 
 use daos_dsm_service::{is_block_tier, is_heap};
-use daos_xstream::{Class, Defect, Either, Env, MediaError, Spawn, race};
+use daos_xstream::{Class, Clock, Defect, Either, Env, MediaError, Spawn, race};
 
 use super::{
     sender::Inner,
@@ -13,12 +13,17 @@ use super::{
 /// A replica that was replaced while it was away is removed unread.
 pub const UNREAD_REPLICA: Defect = Defect::Named("unread-replica");
 
+/// A pass that has failed may begin again after this time.
+const AGAIN: Duration = Duration::from_secs(5);
+
 #[derive(PartialEq, Eq)]
 enum Phase {
-    Listing,
-    /// With the path of a file.
+    /// Only the replicas that stay are asked.
+    Preparing,
+    /// The one that goes is asked too, about the file at this path.
     Verifying(String),
     Done,
+    Failed,
 }
 
 /// One pass over the primary's files.
@@ -44,7 +49,7 @@ impl<E: Env> Inner<E> {
             return false;
         }
         let session = Rc::new(Session::new(&self.endpoint, self.vpool, replica, 0));
-        let (inner, salvage) = (self.clone(), Rc::new(Salvage { session, phase: Phase::Listing.into() }));
+        let (inner, salvage) = (self.clone(), Rc::new(Salvage { session, phase: Phase::Preparing.into() }));
         self.salvages.borrow_mut().insert(removal, salvage.clone());
         self.endpoint.env().scheduler().spawn(Class::Rebuild, "salvage", async move {
             let is_lost = salvage.session.until(|state| state != State::Copying);
@@ -52,8 +57,15 @@ impl<E: Env> Inner<E> {
                 Either::Second(Ok(())) if salvage.session.state() == State::Copying => {
                     salvage.phase.replace(Phase::Done);
                 }
-                // The leader asks again.
-                _ => drop(inner.salvages.borrow_mut().remove(&removal)),
+                _ if inner.rests.get() => {}
+                _ => {
+                    let (vpool, place) = (inner.vpool, salvage.session.place());
+                    tracing::warn!(%vpool, ?place, "a replica stays, because damage here could not be taken from it yet; check the network and the device");
+                    salvage.phase.replace(Phase::Failed);
+                    let clock = inner.endpoint.env().clock();
+                    clock.sleep_until(clock.now() + AGAIN).await;
+                    inner.salvages.borrow_mut().remove(&removal);
+                }
             }
         });
         self.endpoint.env().has_defect(UNREAD_REPLICA)
@@ -64,9 +76,17 @@ impl<E: Env> Inner<E> {
         files.retain(|path| is_heap(path) || is_block_tier(path));
         // The heap leads to the blocks.
         files.sort_by_key(|path| is_block_tier(path));
-        for path in files {
+        let verify = async |path: &str| {
+            self.mend_blocks((path, self.size_of(path).await?), false, |_| true, || self.pace.is_stopped())
+                .await
+        };
+        // Replicas vouch for a damaged page table only while all that are asked are in sync.
+        for path in files.iter().filter(|path| is_heap(path)) {
+            verify(path).await?;
+        }
+        for path in &files {
             salvage.phase.replace(Phase::Verifying(path.clone()));
-            self.mend_blocks((&path, self.size_of(&path).await?), false, |_| true, || false).await?;
+            verify(path).await?;
         }
         Ok(())
     }

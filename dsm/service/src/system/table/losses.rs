@@ -128,6 +128,17 @@ impl<E: Env> Steering<E> {
             let went_back = (count > 0).then(|| went_back_text(&name, count, &behind, &others));
             let faults = went_back.into_iter().chain(forks.iter().map(|engine| fork_text(&name, *engine)));
             all.extend(faults.map(|text| Finding::fault(&text).about(pool.uuid)));
+            let rows = &pool.tables.borrow().rows;
+            let unheard =
+                (0..).zip(rows).filter_map(|(ordinal, row)| Some(floors.get(&ordinal)?.unheard_leavers(row)));
+            for rank in
+                unheard.flatten().filter(|rank| self.roster.life_of(*rank).is_none()).collect::<BTreeSet<_>>()
+            {
+                let text = format!(
+                    "pool {name} frees no older encoded data while engine {rank} may have writes that the others lack; start it, or give it up with dmg system replace {rank}"
+                );
+                all.push(Finding::warning(&text).about(pool.uuid));
+            }
             if pool.tables.borrow().is_read_only() {
                 let text = format!(
                     "DATA REVERTED: pool {name} lacks acknowledged writes, and is read-only; copy its files into another pool, then destroy this one"
