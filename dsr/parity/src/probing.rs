@@ -1,10 +1,11 @@
-//! An engine has lost a drive. Each primary asks it which columns lay there, so that those which nobody reads are repaired too.
+//! An engine has lost a drive, or its disk has gone back. Each primary asks it for the end of each column, so that those which nobody reads are repaired too.
 
 use daos_dsm_service::Refusal;
 use daos_xstream::{Bug, Env, rpc::Status};
 use uuid::Uuid;
 
 use crate::{
+    CELL_BYTES,
     holders::Standing,
     region::{Column, Region},
     shelf::Step,
@@ -27,12 +28,31 @@ impl<E: Env> Tier<E> {
     /// Asks for them.
     pub async fn probe(&self, region: &Region) -> Result<(), Refusal> {
         for (column, life) in self.unprobed(region) {
-            match self.tidy(column, Step::Probe).await {
-                Err(refusal) if refusal.status == Status::NOT_FOUND => self.condemn(region, column),
-                answer => answer?,
+            match self.has_its_end(region, column).await {
+                Ok(true) => {}
+                Err(refusal) if !matches!(refusal.status, Status::NOT_FOUND | Status::MEDIA_FAILED) => {
+                    return Err(refusal);
+                }
+                _ => self.condemn(region, column),
             }
             region.probed.borrow_mut().insert(column.rank, life);
         }
         Ok(())
+    }
+
+    /// Rows are written in order, so an old image of a column lacks its last cell. One of zeros would prove nothing.
+    async fn has_its_end(&self, region: &Region, column: Column) -> Result<bool, Refusal> {
+        self.tidy(column, Step::Probe).await?;
+        let Some(index) = region.columns().iter().position(|other| *other == column) else { return Ok(true) };
+        let (used, blank) = (self.vpool.region_use(region.number)?, crc32c::crc32c(&vec![0; CELL_BYTES]));
+        for row in (0..used.len() as u32).rev().filter(|row| used[*row as usize]) {
+            let checksum = self.vpool.region_checksums(region.number, row..row + 1)?[index];
+            if checksum != blank {
+                return Ok(
+                    crc32c::crc32c(self.ask(column, Step::Read(row..row + 1)).await?.as_slice()) == checksum
+                );
+            }
+        }
+        Ok(true)
     }
 }

@@ -118,11 +118,13 @@ impl<E: Env> Tier<E> {
     /// Reads or computes some columns of rows that were written, as far as that can be done.
     pub async fn gather(&self, region: &Region, range: Range<u32>, wanted: Columns) -> Result<Rows, Error> {
         let (code, columns) = (region.code, region.columns());
+        // A scrub wants all columns, and must not pass by a holder that has just failed.
+        let all = set_of(0..code.width());
         let is_fit = |index: &usize| {
             self.standing(region, &columns[*index]) == Standing::There
-                && !self.site.is_shunned(columns[*index].rank)
+                && (wanted == all || !self.site.is_shunned(columns[*index].rank))
         };
-        let (all, fit) = (set_of(0..code.width()), set_of((0..code.width()).filter(is_fit)));
+        let fit = set_of((0..code.width()).filter(is_fit));
         let lacking = if wanted & !fit == 0 {
             0
         } else {

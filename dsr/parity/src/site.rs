@@ -212,6 +212,8 @@ impl<E: Env> Site<E> {
         let refusal = match timeout(self.env().clock(), self.now() + ATTEMPT, race(gone, done)).await {
             Ok(Either::Second(Ok(cells))) => return Ok(cells),
             Ok(Either::First(())) => return Err(Refusal::new(Status::TRY_AGAIN, "the holder is away")),
+            // Its other columns have to be looked at all the more.
+            Ok(Either::Second(Err(refusal))) if refusal.status == Status::NOT_FOUND => return Err(refusal),
             Ok(Either::Second(Err(refusal))) => refusal,
             Err(_) => Refusal::new(Status::TRY_AGAIN, "it does not answer"),
         };

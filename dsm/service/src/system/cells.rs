@@ -142,6 +142,7 @@ impl<E: Env> Cells<E> {
         let (now, engines, mut seen) =
             (self.service.env.clock().now(), self.roster.engines.borrow(), self.seen.borrow_mut());
         let (delay, failing) = (self.roster.repair_delay()?, self.failing_engines());
+        let gone_back = self.roster.lately_gone_back();
         let holder = |(&rank, &storage): (&u32, &Uuid)| {
             let join = engines.get(&rank).map(|member| &member.join);
             let targets = join.map(|join| join.targets.clone());
@@ -166,7 +167,9 @@ impl<E: Env> Cells<E> {
                 targets,
                 is_leaving: wish.is_drained || is_given_up,
                 is_stopped: wish.is_stopped,
-                lacks_drive_in: join.filter(|join| join.drive_faults > Some(0)).map(|join| join.life),
+                lacks_drive_in: join
+                    .filter(|join| join.drive_faults > Some(0) || gone_back.contains(&rank))
+                    .map(|join| join.life),
             })
         };
         let list = self.register.engines()?.iter().map(holder).collect::<Result<Vec<_>, Refusal>>()?;

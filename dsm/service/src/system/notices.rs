@@ -66,6 +66,14 @@ impl<E: Env> Roster<E> {
         true
     }
 
+    /// The engines whose disks have gone back within the last 30 days.
+    pub(super) fn lately_gone_back(&self) -> Vec<u32> {
+        let now_ms = self.service.env.clock().wall().0 / 1_000_000;
+        let is_one =
+            |notice: &&Notice| notice.kind == "WentBack" && notice.at_ms.abs_diff(now_ms) < 30 * 86_400_000;
+        self.chronicle.borrow().notices.iter().filter(is_one).map(|notice| notice.rank).collect()
+    }
+
     /// The notices after a number, and whether there are more.
     pub(super) fn notices(&self, after: Option<u64>, bytes_max: usize) -> (Vec<Notice>, bool) {
         let notices = &self.chronicle.borrow().notices;

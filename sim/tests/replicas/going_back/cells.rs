@@ -1,4 +1,4 @@
-//! Both sides of a fork name the same files of cells.
+//! Cells on disks that go back, and those that both sides of a fork name.
 
 use daos_sim::columns_on;
 
@@ -37,4 +37,29 @@ fn the_cells_of_a_fork_stay_until_an_administrator_chooses() {
             false => assert_ne!(cells(), written, "their room comes back"),
         }
     }
+}
+
+/// The scrub passed most of the engine's columns by, and the pool counted as healthy.
+#[test]
+fn the_cells_that_a_disk_has_lost_are_repaired_without_a_scrub() {
+    let survives = |bug: Option<Bug>| {
+        let scrub =
+            ScrubConfig { rate: daos_vos::ScrubRate { bytes_per_second: 1 }, ..ScrubConfig::default() };
+        let mut coded = Coded::within(System::build(0, &[1; 3], 1, scrub), 0..3, "EC_2P1G1");
+        bug.inspect(|bug| coded.system.sim.plant(*bug));
+        coded.after(1);
+        coded.write(0..MIB, MIB).expect("written");
+        coded.after(2);
+        let [primary, old] = coded.replicas()[..] else { panic!("it has two replicas") };
+        let image = coded.system.engines[old].disk().save();
+        coded.write(MIB..12 * MIB, MIB).expect("written");
+        coded.after(6);
+        coded.system.put_back(old, &image);
+        coded.system.engines[old].disk().restore(&image, "cells");
+        coded.system.start_again(old);
+        assert_eq!(coded.after(20).may_fail, Some(1));
+        coded.system.engines[primary].kill(Loss::Power);
+        coded.read().is_ok()
+    };
+    assert!(survives(None) && !survives(Some(Bug::UncheckedColumn)));
 }
