@@ -63,6 +63,8 @@ struct Absent {
     is_forked: bool,
     /// An administrator has chosen a fork over it, so it is none itself.
     is_given_up: bool,
+    /// A resync may have changed its files. Without a stamp they prove nothing then.
+    is_overwritten: bool,
 }
 
 /// What the leader has heard of the files of a replica.
@@ -128,7 +130,7 @@ impl Floor {
     /// Whether a replica with this mark has lost what it had.
     pub fn has_gone_back(&self, replica: &Replica, mark: Mark) -> bool {
         match self.absent.get(&replica.engine) {
-            Some(absent) => is_before(mark, absent.had, 1),
+            Some(absent) => is_before(mark, absent.had, 1) && (mark.term > 0 || !absent.is_overwritten),
             None => replica.state.is_complete() && self.is_above(mark),
         }
     }
@@ -294,6 +296,11 @@ impl Floor {
                 // Its files may be half removed when it is heard of next.
                 absent.had = Mark::default();
                 absent.unheard.is_some()
+            }
+            // Its disk may go back before that has ended (seed 8947).
+            Some(state) if state.is_resyncing() => {
+                *absent = Absent { had: absent.had, is_overwritten: true, ..Absent::default() };
+                true
             }
             state => state.is_some_and(State::awaits_resync),
         });

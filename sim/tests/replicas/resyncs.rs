@@ -404,3 +404,26 @@ fn a_block_that_decays_during_the_resync_after_a_failover_covers_nothing() {
     };
     assert!(survives(None) && !survives(Some(LATE_COMPARISON)));
 }
+
+/// The beginning of a resync made the leader forget how far the replica had been.
+#[test]
+fn a_disk_that_goes_back_during_its_resync_is_named() {
+    for goes_back in [false, true] {
+        let pair = Pair::new(0, None);
+        let engine = &pair.system.engines[pair.secondary];
+        let image = engine.disk().save();
+        pair.put("second");
+        pair.fall_behind();
+        engine.disk().set_speed(64 << 20);
+        pair.system.start_again(pair.secondary);
+        pair.wait_for(|| pair.file(pair.secondary, "aside.0").is_some());
+        engine.kill(Loss::Power);
+        if goes_back {
+            engine.disk().restore(&image, "vpools");
+        }
+        pair.system.start_again(pair.secondary);
+        pair.system.run(Duration::from_secs(5));
+        assert_eq!(pair.events(), ["WentBack"][..usize::from(goes_back)]);
+        assert!(pair.both_have(&["old", "second", "new"]));
+    }
+}
