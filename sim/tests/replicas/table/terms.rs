@@ -106,7 +106,7 @@ fn a_primary_that_was_replaced_serves_no_old_read() {
         let system = System::new(seed, 3);
         let (one, other) = (system.followers()[0], system.followers()[1]);
         system.make_pool(&[one, other]);
-        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        bug.into_iter().for_each(|bug| system.plant_in_table(bug));
         let kv = async |service: Service<SimEnv>| {
             let container = container(&service).await;
             Kv::open(&container, object_in(&container, ObjectType::KeyValue, 0)).expect("a KV")
