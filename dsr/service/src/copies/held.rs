@@ -156,7 +156,7 @@ impl<E: Env> Session<E> {
         if let Some(file) = known() {
             return Ok(file);
         }
-        // Who comes second would wait for the first one to close it.
+        // A second open would wait until the first is closed.
         let _alone = self.opening.acquire().await;
         if let Some(file) = known() {
             return Ok(file);
