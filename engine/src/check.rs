@@ -195,6 +195,16 @@ fn storage(config: &Config) -> Vec<Finding> {
     let folder = fs::metadata(&config.directory);
     let usable = folder.map_or(Ok(()), |folder| check_folder(&config.directory, folder.uid()));
     match usable.and_then(|()| superblock_in(&config.directory)) {
+        Ok(superblock) if !superblock.is_member && config.is_only_founder() => {
+            let founds =
+                "this engine is alone; its next start makes it rank 0 of a system, which cannot be undone";
+            vec![
+                superblock
+                    .as_member()
+                    .check(config)
+                    .map_or_else(|error| Wrong(error.to_string()), |()| Careful(founds.into())),
+            ]
+        }
         // With drives, the disk of the folder does not limit the capacity.
         Ok(superblock) if !config.drives.is_empty() => {
             Vec::from_iter(superblock.check(config).err().map(|error| Wrong(error.to_string())))

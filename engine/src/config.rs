@@ -91,6 +91,8 @@ pub struct Config {
     pub copies: u8,
     /// The engine only prepares to go on alone with its copy of the metadata.
     pub takes_over: bool,
+    /// The engine is alone, and only makes itself the first member of a system.
+    pub founds: bool,
     /// What the engine does to its storage instead of serving.
     pub offline_work: Option<OfflineWork>,
     /// The server file, and the number of this engine in it.
@@ -158,6 +160,11 @@ pub(crate) fn log_filter(mask: &str, place: &str) -> Result<String, ConfigError>
 }
 
 impl Config {
+    /// Whether `mgmt_svc_replicas` names this engine, and no other.
+    pub fn is_only_founder(&self) -> bool {
+        self.membership.as_ref().is_some_and(|system| system.replicas.len() == 1 && system.own.is_some())
+    }
+
     /// A development engine: everything in one folder, formatted on first use, loopback only.
     pub fn development(
         directory: PathBuf,
@@ -187,6 +194,7 @@ impl Config {
             membership: None,
             copies: 0,
             takes_over: false,
+            founds: false,
             offline_work: None,
             numa_node: None,
             drives: Vec::new(),

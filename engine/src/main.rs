@@ -72,7 +72,15 @@ fn start() -> anyhow::Result<()> {
     for notice in &config.notices {
         log.add_line(format!("daos_engine: server file: {notice}").as_bytes());
     }
-    let outcome = node::serve(config, shutdown, registry);
+    let outcome = match node::found(&config) {
+        Ok(false) => node::serve(config, shutdown, registry),
+        Ok(true) if !shutdown.requested() => {
+            log.finish();
+            let failure = Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec();
+            return Err(failure).context("the engine has founded its system; start it again");
+        }
+        founded => founded.map(drop),
+    };
     log.finish();
     outcome
 }

@@ -48,9 +48,12 @@ use crate::{
     storage::{Storage, StorageError, Superblock},
 };
 
+mod founding;
 mod hardware;
 mod link_test;
 mod mounting;
+
+pub use founding::found;
 
 /// How long the last replies have to leave before the endpoints go.
 const FAREWELL: Duration = Duration::from_millis(20);
@@ -284,6 +287,9 @@ impl Node {
                 Either::First(waited) => return services::stop(env).await.and(waited),
                 Either::Second(started) => started?,
             },
+        }
+        if config.founds {
+            return self.end_founding(env, &superblock).await;
         }
         if env.core() == CoreId(0) {
             // Whoever has an answer of the services finds the address file.

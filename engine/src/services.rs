@@ -99,6 +99,7 @@ pub async fn start(
         grace: HANDLE_GRACE,
         grace_verified: HANDLE_GRACE_VERIFIED,
         scrub: config.scrub,
+        founds: config.founds,
         system: system(config, revocations)?,
         ..ServiceConfig::default()
     };

@@ -166,6 +166,7 @@ impl Shared {
 impl Owner for Shared {
     fn config(&self, rank: usize) -> ServiceConfig {
         let config = ServiceConfig {
+            founds: false,
             rank: 0,
             storage: Uuid::nil(),
             fault_domain: "node0".to_owned(),

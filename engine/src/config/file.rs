@@ -191,6 +191,7 @@ fn engine(file: &ServerFile, number: usize, section: &EngineSection, report: &mu
         membership: None,
         copies: file.copies,
         takes_over: false,
+        founds: false,
         offline_work: None,
         source: None,
         siblings: Vec::new(),

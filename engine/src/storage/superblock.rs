@@ -52,6 +52,11 @@ impl Superblock {
         (self.format_version < format_version).then(|| Self { format_version, ..self.clone() })
     }
 
+    /// The same after the engine has founded a system.
+    pub(crate) fn as_member(&self) -> Self {
+        Self { is_member: true, format_version: self.format_version.max(version_for(true)), ..self.clone() }
+    }
+
     pub(super) fn new(config: &Config, uuid: Uuid, rank: Option<u32>) -> Self {
         let (memory_bytes_per_target, block_bytes_per_target) = tiers(config);
         let superblock = Self {
@@ -136,7 +141,9 @@ impl Superblock {
                 return Err(mismatch("`mgmt_svc_replicas`: it belongs to a system of several engines"));
             }
             Some(_) if !self.is_member => {
-                return Err(mismatch("no `mgmt_svc_replicas`: it belongs to an engine that is alone"));
+                return Err(mismatch(
+                    "no `mgmt_svc_replicas`: it belongs to an engine that is alone, which becomes a system if that list names it and no other",
+                ));
             }
             Some(membership) if membership.own.is_some() && membership.own != self.rank => {
                 let rank = self.rank.map_or("another".to_owned(), |rank| rank.to_string());

@@ -113,6 +113,8 @@ pub struct ServiceConfig {
     pub scrub: Option<ScrubConfig>,
     /// The system that the engine belongs to; `None`: it is alone.
     pub system: Option<SystemConfig>,
+    /// A lone engine serves nobody, and writes the metadata of a system of one. Its next start may be as rank 0 of that.
+    pub founds: bool,
 }
 
 /// A system of several engines, as each of them is told.
@@ -158,6 +160,7 @@ impl Default for ServiceConfig {
             open_files: crate::target::OpenFileLimits::default(),
             scrub: Some(ScrubConfig::default()),
             system: None,
+            founds: false,
         }
     }
 }

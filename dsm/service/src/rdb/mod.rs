@@ -164,6 +164,24 @@ impl<E: Env> Rdb<E> {
         }
     }
 
+    /// All records that lie in the pool's own vpool, each as a batch. Nobody may change them meanwhile.
+    pub async fn export(&self) -> Result<Vec<Batch>, Refusal> {
+        let Kind::Own { store, .. } = &self.0 else { unreachable!("only a lone engine exports") };
+        let mut batches = Vec::new();
+        for object in store.objects()? {
+            let (_, high, low) = object.caller();
+            let tables =
+                [Table::Main, Table::PoolAttributes, Table::Attributes(Uuid::from_u64_pair(high, low))];
+            let Some(table) = tables.into_iter().find(|table| table.object() == object) else { continue };
+            let add = |key: &[u8], value: &[u8]| {
+                batches.push(Batch { changes: vec![(table, key.to_vec(), Some(value.to_vec()))] });
+                Ok::<(), Refusal>(())
+            };
+            store.for_each(object, b"", add).await?;
+        }
+        Ok(batches)
+    }
+
     /// Keys that were looked at since the store was opened, wanted or not: what something costs.
     #[cfg(test)]
     pub fn visited(&self) -> u64 {

@@ -8,7 +8,7 @@ use daos_types::Epoch;
 use daos_xstream::{Class, Clock, CoreId, Env, Fabric, Media, Spawn, Time, submit_to};
 use uuid::Uuid;
 
-use super::{System, desk::Desk, register::Register, roster::Member, several::JOIN_INTERVAL};
+use super::{System, desk::Desk, founding, register::Register, roster::Member, several::JOIN_INTERVAL};
 use crate::{
     pool_service::{PoolService, Reach, ServiceConfig, command::Command, state::PoolState},
     refusal::Refusal,
@@ -17,6 +17,9 @@ use crate::{
 
 /// Opens the pools and serves them. Returns once they can be used.
 pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Result<(), Refusal> {
+    if founding::is_done(env, config.founds).await? {
+        return Ok(());
+    }
     let join = describe(env, &config).await?;
     let member = Member { join, is_in: true, heard: Time::NEVER, joined: Time::NEVER, revoked_us: 0 };
     let reach = Reach::new(env, config.rank, None);
@@ -26,6 +29,9 @@ pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Re
     system.recover().await;
     // What was finished may have later epochs than all that was there.
     system.set_clock().await?;
+    if system.service.config.founds {
+        return Box::pin(system.found()).await;
+    }
     system.service.reach.own().tell(Order::Serve).await?;
     desk.set(Some(system.clone()));
     system.work_in_background();

@@ -48,6 +48,7 @@ mod clocks;
 mod desk;
 mod fault_domains;
 mod features;
+mod founding;
 mod joining;
 mod leaving;
 mod maintenance;
@@ -120,7 +121,9 @@ pub async fn start<E: Env>(env: &E, endpoint: &Endpoint<E>, config: ServiceConfi
     endpoint.register(Rc::new(Router::new(&host)));
     target::start_background(env, host.target(), config.scrub, std::future::pending);
     if let Some(links) = several {
-        return links.start(config).await;
+        let may_have_founded = config.rank == 0 && env.core() == CoreId(0);
+        links.start(config).await?;
+        return if may_have_founded { founding::finish(env).await } else { Ok(()) };
     }
     if env.core() != CoreId(0) {
         return Ok(());

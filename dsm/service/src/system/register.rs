@@ -21,6 +21,7 @@ use uuid::Uuid;
 
 use super::roster::Wish;
 use crate::{
+    pool_service::ServiceConfig,
     rdb::{
         Batch, Rdb, Table,
         group::{NUMBERS, Session},
@@ -116,6 +117,21 @@ fn key(pool: Uuid) -> Vec<u8> {
 
 fn tombstone(pool: Uuid) -> Vec<u8> {
     [DESTROYED, pool.as_bytes()].concat()
+}
+
+/// The records that a system has of the lone engine that it was.
+pub fn founder(config: &ServiceConfig) -> Batch {
+    let mut batch = Batch::default();
+    batch.put(Table::Main, [ENGINE, &config.rank.to_be_bytes()].concat(), encode(&config.storage));
+    batch.put(Table::Main, feature_key(None), encode(&config.feature_level()));
+    batch
+}
+
+/// The same of one of its pools.
+pub fn complete_pool(map: &PoolMap) -> Batch {
+    let (mut batch, targets) = (Batch::default(), map.targets().iter().map(|target| target.id).collect());
+    batch.put(Table::Main, key(map.pool()), encode(&Entry { is_complete: true, targets }));
+    batch
 }
 
 fn feature_key(rank: Option<u32>) -> Vec<u8> {

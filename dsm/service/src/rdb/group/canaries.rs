@@ -16,3 +16,5 @@ pub const FORGOTTEN_TERM: Defect = Defect::Named("forgotten-term");
 pub const REPEATED_TERM: Defect = Defect::Named("repeated-term");
 /// Entries that leave the log leave no milestones, so a snapshot overwrites a forked replica.
 pub const NO_MILESTONES: Defect = Defect::Named("no-milestones");
+/// A lone engine founds with the metadata that an earlier attempt has copied.
+pub const STALE_FOUNDING: Defect = Defect::Named("stale-founding");

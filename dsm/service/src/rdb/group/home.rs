@@ -13,8 +13,11 @@ use daos_vos::{MediaKind, Pool, PoolOptions};
 use daos_xstream::{BLOCK_BYTES, Class, Env, Media, OpenOptions, Spawn, rpc::Status};
 use uuid::Uuid;
 
-use super::{Carrier, Founding, Group, NUMBERS, carrier::Stage, log::Log};
-use crate::refusal::Refusal;
+use super::{Carrier, Founding, Group, NUMBERS, carrier::Stage, log::Log, state::State};
+use crate::{
+    rdb::{Batch, Room},
+    refusal::Refusal,
+};
 
 const FOLDER: &str = "system";
 const MARKER: &str = "ready";
@@ -133,7 +136,7 @@ pub async fn renew<E: Env>(
 
 /// A new system knows no pool, and would remove the replicas and cells that it finds.
 async fn check_no_data<E: Env>(env: &E) -> Result<(), Refusal> {
-    if holds_data(env).await? {
+    if holds_data(env).await? || !env.media().list("pools").await?.is_empty() {
         let text = "this engine holds pools, and no engine has the system's metadata; restore system/ from a backup, \
                     or lose all data: daos_engine --config SERVER_FILE --clear";
         return Err(Refusal::new(Status::EXISTS, text));
@@ -218,16 +221,62 @@ fn generation(files: &[String]) -> u64 {
     numbers.max().unwrap_or(0)
 }
 
-async fn make<E: Env>(env: &E, founding: &Founding, (media, log_bytes): Storage) -> Result<Pool<E>, Refusal> {
+async fn make<E: Env>(env: &E, founding: &Founding, storage: Storage) -> Result<Pool<E>, Refusal> {
     // Without its marker nothing else of it counts.
     env.media().remove(&format!("{FOLDER}/{MARKER}")).await?;
     env.media().remove(FOLDER).await?;
+    let pool = create(env, founding, storage).await?;
+    mark(env, MARKER).await?;
+    Ok(pool)
+}
+
+/// Whether this engine has a replica that has taken part in a group.
+pub(crate) async fn has_run<E: Env>(env: &E) -> Result<bool, Refusal> {
+    Ok(env.media().list(FOLDER).await?.iter().any(|file| file == RUNS))
+}
+
+/// Makes the only replica of a new group, which begins with these records. It replaces what an earlier attempt has left.
+pub(crate) async fn found_with<E: Env>(
+    env: &E,
+    media: MediaKind,
+    batches: &[(Uuid, Batch)],
+) -> Result<(), Refusal> {
+    let earlier = env.media().list(FOLDER).await?;
+    if env.has_defect(super::canaries::STALE_FOUNDING) && earlier.iter().any(|file| file == MARKER) {
+        return Ok(());
+    }
+    // The engine needs its clock file for as long as it may stay alone.
+    for file in [MARKER].into_iter().chain(earlier.iter().map(String::as_str)).filter(|file| *file != "clock")
+    {
+        env.media().remove(&format!("{FOLDER}/{file}")).await?;
+    }
+    let pool = create(env, &Founding { replica: 1, voters: vec![1] }, (media, None)).await?;
+    let state = State::open(&pool, 0).await?;
+    for batch in batches.chunks(1) {
+        state.check_room(Room::ToAdd)?;
+        while let Err(error) = state.apply(batch, state.applied()) {
+            match error {
+                daos_vos::Error::LogFull => pool.log_space().await?,
+                other => return Err(other.into()),
+            }
+        }
+    }
+    drop(state);
+    let _ = pool.flush().await?;
+    pool.close().await?;
+    mark(env, MARKER).await
+}
+
+async fn create<E: Env>(
+    env: &E,
+    founding: &Founding,
+    (media, log_bytes): Storage,
+) -> Result<Pool<E>, Refusal> {
     let uuid = Uuid::from_u128(u128::from(founding.replica));
     let log_bytes = log_bytes.unwrap_or(LOG_BYTES);
     let options = PoolOptions { uuid, media, heap_bytes: HEAP_BYTES, log_bytes, block_bytes: 0 };
     let pool = Pool::create(env, FOLDER, options).await?;
     Group::found(&pool, founding).await?;
-    mark(env, MARKER).await?;
     Ok(pool)
 }
 

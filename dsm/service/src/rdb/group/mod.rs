@@ -48,7 +48,7 @@ use super::{Batch, Room, Table};
 use crate::refusal::Refusal;
 
 pub use carrier::Carrier;
-pub(crate) use home::holds_data;
+pub(crate) use home::{found_with, has_run, holds_data};
 pub use home::{open, open_or_succeed, renew, take_over};
 use log::Log;
 use member::Member;
@@ -476,20 +476,7 @@ impl<E: Env> Session<E> {
     /// Refuses what would make the metadata grow beyond what a replica can hold. One that gets everything anew has it twice for a while,
     /// and the log.
     pub fn check_room(&self, room: Room) -> Result<(), Refusal> {
-        let sixteenths = match room {
-            Room::ToAdd => 6,
-            Room::ToOpen => 7,
-        };
-        let usage = self.group.state.borrow().store().pool().usage()?;
-        let used = usage.arena_bytes - usage.arena_bytes_free;
-        if used <= usage.arena_bytes / 16 * sixteenths {
-            return Ok(());
-        }
-        let text = format!(
-            "the metadata of the system is full ({} MiB): remove containers, snapshots or attributes that nobody needs",
-            used >> 20
-        );
-        Err(Refusal::new(Status::NO_SPACE, text))
+        self.group.state.borrow().check_room(room)
     }
 
     /// Removes every record of a pool.

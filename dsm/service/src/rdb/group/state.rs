@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use crate::{
     rdb::{
-        Batch, Table,
+        Batch, Room, Table,
         records::{decode, encode},
         store::{Change, Store},
     },
@@ -108,6 +108,24 @@ impl<E: Env> State<E> {
         let sealed = self.store.write(&changes)?;
         self.applied.set(applied);
         Ok(sealed)
+    }
+
+    /// See [`Session::check_room`](super::Session::check_room).
+    pub fn check_room(&self, room: Room) -> Result<(), Refusal> {
+        let sixteenths = match room {
+            Room::ToAdd => 6,
+            Room::ToOpen => 7,
+        };
+        let usage = self.store.pool().usage()?;
+        let used = usage.arena_bytes - usage.arena_bytes_free;
+        if used <= usage.arena_bytes / 16 * sixteenths {
+            return Ok(());
+        }
+        let text = format!(
+            "the metadata of the system is full ({} MiB): remove containers, snapshots or attributes that nobody needs",
+            used >> 20
+        );
+        Err(Refusal::new(Status::NO_SPACE, text))
     }
 
     /// The records.

@@ -17,6 +17,7 @@ use daos_dsm::{
 use daos_types::Epoch;
 use daos_xstream::{Clock, Env, rpc::Status, sync::Notify};
 
+pub(super) use self::record::FILE as CLOCK_FILE;
 use self::{
     record::Record,
     rules::{CEILING_MS, DAY_MS, SKEW_MS},
@@ -25,6 +26,7 @@ use super::{roster::Roster, several::Links};
 use crate::{
     clock_canaries::{LEADERS_CLOCK, NO_CEILING},
     pool_service::PoolService,
+    rdb::Batch,
     refusal::Refusal,
     target::{TICK_MS, ahead_for},
 };
@@ -72,6 +74,11 @@ impl<E: Env> Clocks<E> {
         }
         self.store_or_warn().await;
         Ok(())
+    }
+
+    /// The record as a system of several engines has it.
+    pub fn export(&self) -> Batch {
+        Record { seen_ms: self.service.epoch_ms(), log: self.service.clock_log.borrow().clone() }.batch()
     }
 
     /// Takes the stored log, and returns the stored epoch.

@@ -61,14 +61,18 @@ impl Record {
         (checksum == crc32c::crc32c(body).to_le_bytes()).then(|| postcard::from_bytes(body).ok())?
     }
 
+    pub fn batch(&self) -> Batch {
+        let mut batch = Batch::default();
+        batch.put(Table::Main, KEY.to_vec(), encode(self));
+        batch
+    }
+
     /// Stores it. A session settles it before it gives the next lease or answer.
     pub async fn store<E: Env>(&self, service: &PoolService<E>) -> Result<(), Refusal> {
-        let mut body = encode(self);
         if let Some(session) = &service.session {
-            let mut batch = Batch::default();
-            batch.put(Table::Main, KEY.to_vec(), body);
-            return session.submit(Uuid::nil(), batch);
+            return session.submit(Uuid::nil(), self.batch());
         }
+        let mut body = encode(self);
         assert!(body.len() <= BLOCK_BYTES - CHECKSUM_BYTES, "the log of clocks is bounded");
         body.resize(BLOCK_BYTES - CHECKSUM_BYTES, 0);
         let block = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();

@@ -1,0 +1,40 @@
+//! The first start of a lone engine whose server file names it in `mgmt_svc_replicas`.
+//!
+//! It starts alone once more, serves nobody, and copies its metadata. The new superblock is the commit. The process then starts again.
+
+use anyhow::Context;
+use daos_xstream::{CoreId, Env, telemetry::Registry};
+use daos_xstream_uring::Shutdown;
+
+use super::{Node, mounting::is_offline, serve};
+use crate::{
+    config::Config,
+    fabric::NodeEnv,
+    services,
+    storage::{Superblock, superblock_in},
+};
+
+/// Founds a system, if this start has to. Returns whether it has.
+pub fn found(config: &Config) -> anyhow::Result<bool> {
+    let is_alone = || superblock_in(&config.directory).is_ok_and(|superblock| !superblock.is_member);
+    if !config.is_only_founder() || is_offline(config) || config.takes_over || !is_alone() {
+        return Ok(false);
+    }
+    let alone = Config { membership: None, founds: true, telemetry_port: None, ..config.clone() };
+    serve(alone, Shutdown::new(), Registry::default()).context("this engine cannot become a system")?;
+    assert!(!is_alone(), "a founding that succeeds writes the superblock");
+    Ok(true)
+}
+
+impl Node {
+    /// For each xstream, when its services have started.
+    pub(super) async fn end_founding(&self, env: &NodeEnv, superblock: &Superblock) -> anyhow::Result<()> {
+        if env.core() == CoreId(0) {
+            self.0.storage.write_superblock(&superblock.as_member())?;
+            tracing::info!("this engine was alone, and is now rank 0 of a system; other engines can join it");
+            self.0.shutdown.request();
+        }
+        env.stop_requested().await;
+        services::stop(env).await
+    }
+}
