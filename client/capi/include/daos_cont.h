@@ -74,7 +74,7 @@ daos_cont_get_acl(daos_handle_t coh, daos_prop_t **acl_prop, daos_event_t *ev);
 int
 daos_cont_overwrite_acl(daos_handle_t coh, struct daos_acl *acl, daos_event_t *ev);
 
-/* Adds or replaces entries. This call and the next read the list and write it back: of two changes at once, one can be lost. */
+/* Adds or replaces entries. This call and the next keep what others change at the same time. */
 int
 daos_cont_update_acl(daos_handle_t coh, struct daos_acl *acl, daos_event_t *ev);
 

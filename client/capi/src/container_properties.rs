@@ -321,11 +321,17 @@ unsafe extern "C" fn daos_cont_get_acl(
     unsafe { begin(Style::Daos, event, prepare) }
 }
 
-/// Reads the access list and writes it back, in two requests.
-fn edit_acl(container: u64, edit: impl FnOnce(Acl) -> Result<Acl, Fault> + Send + 'static) -> impl Call {
+/// Reads the access list and writes it back, again if another client has changed it in between.
+fn edit_acl(container: u64, edit: impl Fn(Acl) -> Result<Acl, Fault> + Send + 'static) -> impl Call {
     async move |world: Rc<World>| {
         let open = &world.get::<Container>(container)?.open;
-        open.handle().set_acl(edit(stored_acl(open).await?)?.for_system()?).await.map_err(Fault::of)
+        loop {
+            let before = open.handle().get_acl().await.map_err(Fault::of)?.acl;
+            let after = edit(Acl::of_system(&before)?)?.for_system()?;
+            if open.handle().swap_acl(before, after).await.map_err(Fault::of)? {
+                return Ok(());
+            }
+        }
     }
 }
 
@@ -334,7 +340,7 @@ unsafe extern "C" fn daos_cont_update_acl(container: u64, list: *const c_void, e
     let prepare = || {
         // SAFETY: C says that it is a list.
         let entries = Acl::of_system(&unsafe { acl::read(list) }?.for_system()?)?;
-        Ok(edit_acl(container, |acl| acl.updated(entries)))
+        Ok(edit_acl(container, move |acl| acl.updated(entries.clone())))
     };
     // SAFETY: the event is the caller's.
     unsafe { begin(Style::Daos, event, prepare) }

@@ -72,7 +72,7 @@ pub async fn of_pool<Place: Args>(
     let outcome = run(
         work,
         async || handle.get_acl().await.map_err(DaosError::from),
-        async |acl| handle.set_acl(acl).await.map_err(DaosError::from),
+        async |before, acl| handle.swap_acl(before, acl).await.map_err(DaosError::from),
     )
     .await;
     pool.disconnect().await?;
@@ -94,7 +94,7 @@ pub async fn of_container<Place: Args>(
         let outcome = run(
             work,
             async || handle.get_acl().await.map_err(DaosError::from),
-            async |acl| handle.set_acl(acl).await.map_err(DaosError::from),
+            async |before, acl| handle.swap_acl(before, acl).await.map_err(DaosError::from),
         )
         .await;
         container.close().await?;
@@ -108,12 +108,29 @@ pub async fn of_container<Place: Args>(
 async fn run<Place: Args>(
     work: &AclCommand<Place>,
     get: impl AsyncFn() -> Result<Ownership, DaosError>,
-    set: impl AsyncFn(Acl) -> Result<(), DaosError>,
+    swap: impl AsyncFn(Acl, Acl) -> Result<bool, DaosError>,
 ) -> Result<Answer, Failure> {
     let mut ownership = get().await?;
-    let mut entries = ownership.acl.entries().to_vec();
+    if let AclCommand::GetAcl { .. } = work {
+        return Ok(shown(&ownership));
+    }
+    let mut acl = edited(work, &ownership.acl)?;
+    while !swap(ownership.acl.clone(), acl.clone()).await? {
+        ownership = get().await?;
+        // Its file may be a pipe, which can be read only once.
+        if !matches!(work, AclCommand::OverwriteAcl { .. }) {
+            acl = edited(work, &ownership.acl)?;
+        }
+    }
+    ownership.acl = acl;
+    Ok(shown(&ownership))
+}
+
+/// The list that a command makes of another one.
+fn edited<Place: Args>(work: &AclCommand<Place>, acl: &Acl) -> Result<Acl, Failure> {
+    let mut entries = acl.entries().to_vec();
     match work {
-        AclCommand::GetAcl { .. } => return Ok(shown(&ownership)),
+        AclCommand::GetAcl { .. } => {}
         AclCommand::UpdateAcl { entry, .. } => {
             for text in entry {
                 let new = parsed(text)?;
@@ -141,10 +158,7 @@ async fn run<Place: Args>(
             entries = lines.filter(|line| !line.is_empty()).map(parsed).collect::<Result<_, _>>()?;
         }
     }
-    let acl = Acl::try_from(entries).map_err(|error| Failure::new(22, error.to_string()))?;
-    set(acl.clone()).await?;
-    ownership.acl = acl;
-    Ok(shown(&ownership))
+    Acl::try_from(entries).map_err(|error| Failure::new(22, error.to_string()))
 }
 
 fn shown(ownership: &Ownership) -> Answer {

@@ -22,7 +22,7 @@ use crate::{
             self, AttributesGet, AttributesReply, AttributesSet, ContainerKind, ContainerOpen,
             ContainerOpened, ContainerProperties, ContainerQuery, ContainerQueryReply, EpochCommit,
             EpochDiscard, EpochRequest, HandlesClosed, Label, Name, PropertiesSet, SetAcl, SetOwner,
-            SnapshotCreate, SnapshotEntry, SnapshotList, SnapshotListRequest,
+            SnapshotCreate, SnapshotEntry, SnapshotList, SnapshotListRequest, SwapAcl,
         },
         module,
     },
@@ -388,6 +388,18 @@ impl<E: Env> ContainerHandle<E> {
     pub async fn set_acl(&self, acl: Acl) -> Result<(), DsmError> {
         let request = self.0.pool.new_request();
         self.change(container::SET_ACL, request, &SetAcl { acl, request }).await
+    }
+
+    /// The same if the list is still `before`. False: nothing was changed. An engine of release 0.2.0 replaces any list.
+    pub async fn swap_acl(&self, before: Acl, acl: Acl) -> Result<bool, DsmError> {
+        let swap = SwapAcl { before, acl, request: self.0.pool.new_request() };
+        match self.change(container::SWAP_ACL, swap.request, &swap).await {
+            // That release wants permission `w` for every procedure that it does not know.
+            Err(error) if matches!(error.status(), Status::NO_SUCH_PROCEDURE | Status::NOT_PERMITTED) => {
+                self.set_acl(swap.acl).await.map(|()| true)
+            }
+            swapped => swapped,
+        }
     }
 
     /// Changes the owning user, group or both, and returns the new owner. Needs permission `o`.

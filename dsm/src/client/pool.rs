@@ -18,7 +18,7 @@ use crate::{
         control::{
             self, AttributesGet, AttributesSet, ContainerCreate, ContainerDestroy, ContainerEntry,
             ContainerList, ContainerListRequest, ContainerLookup, ContainerProperties, Label, Name,
-            PoolConnect, PoolConnected, PoolQuery, PoolQueryReply, SetAcl,
+            PoolConnect, PoolConnected, PoolQuery, PoolQueryReply, SetAcl, SwapAcl,
         },
         module, pool,
     },
@@ -135,6 +135,17 @@ impl<E: Env> PoolHandle<E> {
     pub async fn set_acl(&self, acl: Acl) -> Result<(), DsmError> {
         let request = self.new_request();
         self.change(self.0.handle, (module::POOL, pool::SET_ACL), request, &SetAcl { acl, request }).await
+    }
+
+    /// The same if the list is still `before`. False: nothing was changed. An engine of release 0.2.0 replaces any list.
+    pub async fn swap_acl(&self, before: Acl, acl: Acl) -> Result<bool, DsmError> {
+        let swap = SwapAcl { before, acl, request: self.new_request() };
+        match self.change(self.0.handle, (module::POOL, pool::SWAP_ACL), swap.request, &swap).await {
+            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => {
+                self.set_acl(swap.acl).await.map(|()| true)
+            }
+            swapped => swapped,
+        }
     }
 
     /// Sets attributes of the pool, or removes those whose value is `None`.

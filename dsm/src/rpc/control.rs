@@ -382,6 +382,17 @@ pub struct SetAcl {
     pub request: u64,
 }
 
+/// POOL or CONTAINER / SWAP_ACL, with the handle in the header. The reply says whether the list was replaced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SwapAcl {
+    /// The list that has to be there.
+    pub before: Acl,
+    /// The new list.
+    pub acl: Acl,
+    /// See [`AttributesSet`].
+    pub request: u64,
+}
+
 /// CONTAINER / SET_OWNER, with the container handle in the header. The reply is the new owner, an [`Identity`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetOwner {

@@ -120,6 +120,8 @@ pub mod pool {
     pub const ATTRIBUTES_GET: u8 = 8;
     /// Owner and access control list.
     pub const GET_ACL: u8 = 9;
+    /// [`SET_ACL`], unless the list has changed since it was read.
+    pub const SWAP_ACL: u8 = 10;
 }
 
 /// Procedures of [`module::CONTAINER`].
@@ -198,6 +200,8 @@ pub mod container {
     pub const COPY_GET_WHOLE: u8 = 36;
     /// How epochs and times of day are related.
     pub const CLOCK_LOG: u8 = 37;
+    /// [`SET_ACL`], unless the list has changed since it was read.
+    pub const SWAP_ACL: u8 = 38;
 }
 
 /// Procedures of [`module::OBJECT`].

@@ -3,7 +3,7 @@
 use std::{ops::Bound, rc::Rc};
 
 use daos_dsm::{
-    access::{Acl, Capabilities, Ownership},
+    access::{Acl, Capabilities, Ownership, Resource},
     alias::{alias_of, candidates},
     epochs::EpochState,
     levels::Levels,
@@ -113,6 +113,10 @@ impl<E: Env> PoolService<E> {
                 let (pool, _) = self.open_container(ask, Capabilities::NONE)?;
                 self.apply_once(&pool, request, &Command::ContainerAcl { asking: ask.handle, acl })?;
                 answer(&pool.rdb.settled().await?)
+            }
+            container::SWAP_ACL => {
+                self.open_container(ask, Capabilities::NONE)?;
+                answer(&self.swap_acl(ask, Resource::Container).await?)
             }
             container::SET_OWNER => answer(&self.set_owner(ask).await?),
             container::ATTRIBUTES_SET => {

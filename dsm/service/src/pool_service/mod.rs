@@ -41,6 +41,7 @@ use crate::{
     target::{ScrubConfig, epoch_at},
 };
 
+mod acl_swap;
 mod calls;
 pub(crate) mod command;
 mod container;

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use daos_dsm::{
-    access::{Capabilities, User},
+    access::{Capabilities, Resource, User},
     rpc::{
         control::{
             ContainerEntry, ContainerList, ContainerListRequest, Name, PoolConnect, PoolConnected, PoolEvict,
@@ -39,6 +39,7 @@ impl<E: Env> PoolService<E> {
                 self.apply_once(&pool, request, &Command::Acl { asking: ask.handle, acl })?;
                 answer(&pool.rdb.settled().await?)
             }
+            pool::SWAP_ACL => answer(&self.swap_acl(ask, Resource::Pool).await?),
             pool::GET_ACL => {
                 let pool = self.pool_of(ask.handle, &ask.responder)?;
                 let ownership = {

@@ -150,6 +150,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (pool::ATTRIBUTES_SET, "attributes_set"),
                 (pool::ATTRIBUTES_GET, "attributes_get"),
                 (pool::GET_ACL, "get_acl"),
+                (pool::SWAP_ACL, "swap_acl"),
             ],
             _ => &[
                 (container::CREATE, "create"),
@@ -189,6 +190,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (container::SNAPSHOT_IDENTITY, "snapshot_identity"),
                 (container::COPY_GET_WHOLE, "copy_get_whole"),
                 (container::CLOCK_LOG, "clock_log"),
+                (container::SWAP_ACL, "swap_acl"),
             ],
         }
     }
