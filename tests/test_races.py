@@ -27,3 +27,20 @@ def test_no_change_of_an_access_list_is_lost(files):
         with ThreadPoolExecutor(len(commands)) as threads:
             list(threads.map(lambda command: files.engine.run(*command), commands))
         assert entries <= set(files.engine.json(program, kind, "get-acl", *place)["entries"])
+
+
+@pytest.mark.parametrize("quota", ["none", pytest.param("12MiB", marks=pytest.mark.slow)])
+def test_fallocate_has_the_room_of_a_file_that_was_just_removed(files, quota):
+    """The removed bytes counted as free only after the next count of the history."""
+    files.engine.run("daos", "container", "set-prop", "tank", files.label, "--properties", f"quota:{quota}")
+    root = files.mount("--write-back")
+    (root / "old").write_bytes(bytes(8 * MIB))
+    space = os.statvfs(root)
+    wanted = space.f_bavail * space.f_frsize + 4 * MIB
+    with open(root / "new", "wb") as new:
+        with pytest.raises(OSError) as refused:
+            os.posix_fallocate(new.fileno(), 0, wanted)
+        assert refused.value.errno == errno.ENOSPC
+        with open(root / "old", "rb"):
+            (root / "old").unlink()
+        os.posix_fallocate(new.fileno(), 0, wanted)

@@ -162,7 +162,7 @@ fn answer(order: &Order, heard: &Heard) -> Answer {
         }
         Order::EpochNow | Order::Newest { .. } => Answer::Epoch(Epoch::ZERO),
         Order::PoolSpace { .. } => Answer::Space(Space::default()),
-        Order::ContainerSpace { .. } => Answer::Held(Held::default()),
+        Order::ContainerSpace { .. } | Order::Recount { .. } => Answer::Held(Held::default()),
         Order::InUse { .. } => Answer::InUse(false),
         _ => Answer::Done,
     }

@@ -1,7 +1,9 @@
 //! Free space: what `df` shows, what `fallocate` may promise, and how much the library may gather.
 
+use std::time::Duration;
+
 use daos::{Container, DaosError, Pool, TargetId, TargetSpace, Tiers};
-use daos_xstream::both;
+use daos_xstream::{Clock, Env, both};
 
 use crate::{
     answers::{Outcome, Reply},
@@ -15,11 +17,28 @@ use crate::{
 const UNIT_BYTES: u32 = 4096;
 /// A tier counts as full when less than one part of so many is free.
 const FULL_SHARE: u64 = 64;
+/// How long the data of a file that was removed while open can outlast its close: a lease is recalled first.
+const FREEING: Duration = Duration::from_millis(250);
+
+/// The bytes that a container takes, and the part of them that is history.
+#[derive(Clone, Copy)]
+struct Held {
+    bytes: u64,
+    history: u64,
+}
 
 #[derive(Clone, Copy)]
 struct Space {
     bytes: u64,
     free: u64,
+}
+
+impl Space {
+    /// That within a quota; `None` for the quota 0. No history counts against it.
+    fn of_quota(bytes: u64, held: Held) -> Option<Self> {
+        (bytes > 0)
+            .then(|| Self { bytes, free: bytes.saturating_sub(held.bytes.saturating_sub(held.history)) })
+    }
 }
 
 /// Asks for the space of a container.
@@ -40,43 +59,55 @@ impl Meter {
         quota.map_or(fullest, |quota| quota.free.min(fullest))
     }
 
+    /// Whether there is room for so many bytes. Targets count history only now and then, so no refusal rests on their last count.
     pub async fn fits(&self, bytes: u64) -> Result<bool, DaosError> {
-        Ok(self.room().await >= bytes || self.space().await?.free >= bytes)
+        if self.room().await >= bytes {
+            return Ok(true);
+        }
+        let held = self.held().await?;
+        if self.space(held).await?.free >= bytes {
+            return Ok(true);
+        }
+        let clock = self.container.env().clock();
+        for pause in [Duration::ZERO, FREEING] {
+            clock.sleep_until(clock.now() + pause).await;
+            // Mounts store the removals that they have gathered, and targets finish theirs.
+            self.container.settle(None).await?;
+            let counted = self.container.handle().recount().await?;
+            let space =
+                self.space(Held { bytes: counted.data_bytes, history: counted.history_bytes }).await?;
+            if space.free >= bytes || space.bytes < bytes {
+                return Ok(space.free >= bytes);
+            }
+        }
+        Ok(false)
     }
 
-    /// History that would give way counts as free.
-    async fn space(&self) -> Result<Space, DaosError> {
-        let (targets, (quota, history)) =
-            both(self.targets(), both(self.quota(), self.yielding_history())).await;
-        let targets = targets?;
+    /// As last counted.
+    async fn held(&self) -> Result<Held, DaosError> {
+        let held = self.container.handle().query_with_space().await?.space.unwrap_or_default();
+        Ok(Held { bytes: held.data_bytes, history: held.history_bytes })
+    }
+
+    /// The container's history counts as free, unless snapshots keep an unknown part of it. The same may hold of other containers, so
+    /// theirs never counts. `held` is read before the free space, so that what is given back in between is not missed.
+    async fn space(&self, held: Held) -> Result<Space, DaosError> {
+        let (targets, container) = both(self.targets(), self.container.handle().query()).await;
+        let (targets, container) = (targets?, container?);
+        let history = if container.snapshots == 0 { held.history } else { 0 };
         let bytes = targets.iter().map(|target| target.bytes).sum();
-        let free = targets.iter().map(|target| target.free).sum::<u64>().saturating_add(history?).min(bytes);
-        Ok(match quota? {
+        let free = targets.iter().map(|target| target.free).sum::<u64>().saturating_add(history).min(bytes);
+        Ok(match Space::of_quota(container.properties.quota, held) {
             None => Space { bytes, free },
             Some(quota) => Space { bytes: quota.bytes.min(bytes), free: quota.free.min(free) },
         })
     }
 
-    /// The container's history, unless snapshots keep an unknown part of it. The same may hold of other containers, so theirs never
-    /// counts.
-    async fn yielding_history(&self) -> Result<u64, DaosError> {
-        let (held, snapshots) =
-            both(self.container.handle().query_with_space(), self.container.snapshots()).await;
-        Ok(if snapshots?.is_empty() { held?.space.unwrap_or_default().history_bytes } else { 0 })
-    }
-
     async fn quota(&self) -> Result<Option<Space>, DaosError> {
-        let handle = self.container.handle();
-        let bytes = handle.query().await?.properties.quota;
-        if bytes == 0 {
-            return Ok(None);
+        match self.container.handle().query().await?.properties.quota {
+            0 => Ok(None),
+            bytes => Ok(Space::of_quota(bytes, self.held().await?)),
         }
-        // No history counts against a quota.
-        let held = handle.query_with_space().await?.space.unwrap_or_default();
-        Ok(Some(Space {
-            bytes,
-            free: bytes.saturating_sub(held.data_bytes.saturating_sub(held.history_bytes)),
-        }))
     }
 
     /// The space for files on each target that the container uses.
@@ -107,7 +138,8 @@ pub async fn statfs(tree: &Tree, call: &Call) -> Outcome {
         // So `df` counts it. `umount` asks this too, and the kernel lets a mount hold up nothing else of an unmount.
         tree.session().top.fs.store_all().await;
     }
-    let space = tree.session().meter.space().await?;
+    let meter = &tree.session().meter;
+    let space = meter.space(meter.held().await?).await?;
     let [blocks, free] = [space.bytes, space.free].map(|bytes| bytes / u64::from(UNIT_BYTES));
     Ok(Reply::of(&StatfsOut {
         blocks,

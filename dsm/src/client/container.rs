@@ -20,9 +20,9 @@ use crate::{
         container,
         control::{
             self, AttributesGet, AttributesReply, AttributesSet, ContainerKind, ContainerOpen,
-            ContainerOpened, ContainerProperties, ContainerQuery, ContainerQueryReply, EpochCommit,
-            EpochDiscard, EpochRequest, HandlesClosed, Label, Name, PropertiesSet, SetAcl, SetOwner,
-            SnapshotCreate, SnapshotEntry, SnapshotList, SnapshotListRequest, SwapAcl,
+            ContainerOpened, ContainerProperties, ContainerQuery, ContainerQueryReply, ContainerSpace,
+            EpochCommit, EpochDiscard, EpochRequest, HandlesClosed, Label, Name, PropertiesSet, SetAcl,
+            SetOwner, SnapshotCreate, SnapshotEntry, SnapshotList, SnapshotListRequest, SwapAcl,
         },
         module,
     },
@@ -256,6 +256,17 @@ impl<E: Env> ContainerHandle<E> {
     /// The same, with the space that the container takes.
     pub async fn query_with_space(&self) -> Result<ContainerQueryReply, DsmError> {
         self.ask(ContainerQuery { space: true }).await
+    }
+
+    /// That space alone, with the history counted now, as far as two seconds allow. Needs permission `w`. With engines of release 0.2.0 it
+    /// has their last count.
+    pub async fn recount(&self) -> Result<ContainerSpace, DsmError> {
+        match self.call(container::RECOUNT, &()).await {
+            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => {
+                Ok(self.query_with_space().await?.space.unwrap_or_default())
+            }
+            space => space,
+        }
     }
 
     async fn ask(&self, query: ContainerQuery) -> Result<ContainerQueryReply, DsmError> {

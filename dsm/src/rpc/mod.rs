@@ -202,6 +202,8 @@ pub mod container {
     pub const CLOCK_LOG: u8 = 37;
     /// [`SET_ACL`], unless the list has changed since it was read.
     pub const SWAP_ACL: u8 = 38;
+    /// The space that a container takes, with its history counted now.
+    pub const RECOUNT: u8 = 39;
 }
 
 /// Procedures of [`module::OBJECT`].

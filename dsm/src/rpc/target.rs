@@ -325,6 +325,13 @@ pub enum Order {
     },
     /// About the files of the whole engine. From feature level 2 on.
     Inventory(InventoryOrder),
+    /// [`Order::ContainerSpace`] after a new count of the history. From feature level 2 on.
+    Recount {
+        /// The pool.
+        pool: Uuid,
+        /// The container.
+        container: Uuid,
+    },
 }
 
 /// What a transaction does that finds one of its keys held.

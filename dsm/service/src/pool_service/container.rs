@@ -64,6 +64,14 @@ impl<E: Env> PoolService<E> {
                 Err(refusal) => Err(refusal),
             },
             container::QUERY => answer(&self.container_query(ask).await?),
+            container::RECOUNT => {
+                let (pool, container) = self.open_container(ask, Capabilities::WRITE)?;
+                let order = match self.has_feature_level(2)? {
+                    true => Order::Recount { pool: pool.uuid, container },
+                    false => Order::ContainerSpace { pool: pool.uuid, container },
+                };
+                answer(&pool.targets_for(container).sum_held(order).await?)
+            }
             container::EPOCH_COMMIT => answer(&self.commit(ask).await?),
             container::SNAPSHOT_LIST => {
                 let request: SnapshotListRequest = ask.body()?;

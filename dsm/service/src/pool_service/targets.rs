@@ -218,7 +218,7 @@ fn answer_without(order: &Order) -> Option<Answer> {
         Order::InUse { .. } => Some(Answer::InUse(true)),
         Order::EpochNow => Some(Answer::Epoch(Epoch::ZERO)),
         Order::PoolSpace { .. } => Some(Answer::Space(Space::default())),
-        Order::ContainerSpace { .. } => Some(Answer::Held(Held::default())),
+        Order::ContainerSpace { .. } | Order::Recount { .. } => Some(Answer::Held(Held::default())),
         _ => None,
     }
 }
@@ -311,8 +311,13 @@ impl<E: Env> Targets<E> {
 
     /// What all targets hold of a container.
     pub async fn held(&self, pool: Uuid, container: Uuid) -> Result<ContainerSpace, Refusal> {
+        self.sum_held(Order::ContainerSpace { pool, container }).await
+    }
+
+    /// Adds up the answers to an order about a container's space.
+    pub async fn sum_held(&self, order: Order) -> Result<ContainerSpace, Refusal> {
         let mut sum = ContainerSpace::default();
-        for answer in self.ask(Order::ContainerSpace { pool, container }).await? {
+        for answer in self.ask(order).await? {
             let Answer::Held(held) = answer else { continue };
             sum.data_bytes += held.data_bytes;
             sum.history_bytes += held.history_bytes;

@@ -191,6 +191,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (container::COPY_GET_WHOLE, "copy_get_whole"),
                 (container::CLOCK_LOG, "clock_log"),
                 (container::SWAP_ACL, "swap_acl"),
+                (container::RECOUNT, "recount"),
             ],
         }
     }

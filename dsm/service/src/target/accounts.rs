@@ -5,7 +5,8 @@
 //! * A container that nobody has changed is not looked at again.
 //! * A small container is counted after every change. A large one is counted again when an eighth of it has changed, or after a day. So
 //!   the cost follows the changes, and not the size.
-//! * Counting large containers takes at most a twentieth of a target's time. Their results are stored, so a restart counts none of them.
+//! * Counting large containers takes at most a twentieth of a target's time, unless a client asks for a [`recount`].
+//!   Their results are stored, so a restart counts none of them.
 //! * The numbers of calls are kept as long as the services know their handle, and no longer.
 
 use std::{
@@ -24,6 +25,8 @@ use uuid::Uuid;
 
 use super::{Uses, misunderstood, once, shared::Shared, visit::Visit, vpool_table::VpoolTable};
 use crate::{rdb::is_reserved, refusal::Refusal};
+
+mod recount;
 
 /// From the end of one round over all pools to the next. Half of it after a question about a container's space, such as of `df`.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -130,6 +133,7 @@ pub(super) struct Counting<E: Env> {
     rests_until: Cell<Time>,
     /// The pool of the large container that was counted last.
     last_pool: Cell<Uuid>,
+    recounts: recount::Recounts,
 }
 
 impl<E: Env> Counting<E> {
@@ -149,6 +153,7 @@ impl<E: Env> Counting<E> {
             is_asked: Cell::default(),
             rests_until: Cell::default(),
             last_pool: Cell::default(),
+            recounts: Default::default(),
         })
     }
 

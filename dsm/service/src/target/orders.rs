@@ -90,6 +90,9 @@ impl<E: Env> Target<E> {
             Order::ContainerSpace { pool, container } => {
                 return Ok(Answer::Held(self.counting.held(pool, container)?));
             }
+            Order::Recount { pool, container } => {
+                return Ok(Answer::Held(Box::pin(self.counting.recount(pool, container)).await?));
+            }
             Order::MapVersion { pool, version, first, map, lost } => {
                 if let Some(changes) = map {
                     self.pools.take_map(pool, &changes, lost)?;
