@@ -58,6 +58,8 @@ pub(crate) struct OpenFile<T> {
     writes: Cell<usize>,
     /// One more than the highest offset written to the array through this handle and not yet stored as size.
     end: Cell<u64>,
+    /// When the last of those writes has ended, in nanoseconds since 1970.
+    written_at: Cell<u64>,
     /// Who appends, does it alone: he must know where the file ends until he has written there.
     appending: Rc<Semaphore>,
     /// Keeps its data from being removed.
@@ -112,6 +114,7 @@ enum EntryRead {
 pub(crate) struct Content {
     pub(crate) size: u64,
     pub(crate) writing: bool,
+    modified: u64,
     changed: u64,
     pub(crate) first: Vec<u8>,
 }
@@ -149,6 +152,7 @@ impl<T: Store> File<T> {
             writing: Cell::new(false),
             writes: Cell::new(0),
             end: Cell::new(0),
+            written_at: Cell::new(0),
             appending: Semaphore::new(1),
             in_use: RefCell::default(),
             may_be_gone: Cell::new(false),
@@ -486,6 +490,12 @@ impl<T: Store> OpenFile<T> {
         self.shared.now()
     }
 
+    /// The time to store for this handle's writes to the array. The `stored` one stays if it is that of a later change.
+    pub(crate) fn time_of_writes(&self, stored: u64) -> u64 {
+        let written_at = self.written_at.get();
+        if (written_at..=self.now()).contains(&stored) { stored } else { written_at }
+    }
+
     pub(crate) fn first_block(&self) -> u64 {
         self.shared.first_block()
     }
@@ -564,8 +574,8 @@ impl<T: Store> OpenFile<T> {
         akeys: &[&'static [u8]],
     ) -> Result<Content, FsError> {
         let found = self.shared.read_existing(place, Some(self.object), epoch, akeys).await?;
-        let Inode { size, writing, changed, .. } = found.inode;
-        Ok(Content { size, writing, changed, first: found.stored.first().to_vec() })
+        let Inode { size, writing, modified, changed, .. } = found.inode;
+        Ok(Content { size, writing, modified, changed, first: found.stored.first().to_vec() })
     }
 
     pub(crate) async fn exact_size(&self, content: &Content) -> Result<u64, FsError> {

@@ -148,11 +148,12 @@ impl<T: Store> OpenFile<T> {
             if !changed && !ends {
                 break;
             }
-            let (now, flags) = (self.now().to_le_bytes(), flags_of(entry.inode.options, false));
-            let later = entry.inode.next_change(self.now()).to_le_bytes();
+            let time = self.time_of_writes(entry.inode.modified);
+            let (modified, flags) = (time.to_le_bytes(), flags_of(entry.inode.options, false));
+            let later = entry.inode.next_change(time).to_le_bytes();
             let mut records: Vec<Record<'_>> = Vec::new();
             if changed {
-                records.extend([(akey::MTIME, &now[..]), (akey::CTIME, &later)]);
+                records.extend([(akey::MTIME, &modified[..]), (akey::CTIME, &later)]);
             }
             let (mut size, mut steps) = ([0; 8], Vec::new());
             if ends {

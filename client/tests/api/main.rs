@@ -11,6 +11,7 @@ mod interrupted_undos;
 mod reference;
 mod restoring;
 mod shared_bytes;
+mod shared_files;
 mod simulated;
 mod transactions;
 mod whole_operations;

@@ -62,6 +62,7 @@ impl<T: Store> OpenFile<T> {
         let (data, written, result) = self.array.write_in_order(epoch, offset, data).await;
         if written > 0 {
             self.end.set(self.end.get().max(offset + written as u64));
+            self.written_at.set(self.now());
         }
         (data, written, result.map_err(FsError::from))
     }
@@ -160,7 +161,7 @@ impl<T: Store> OpenFile<T> {
     }
 
     async fn store_size_in(&self, place: &Place<T>, turn: &Turn) -> Result<(), FsError> {
-        let end = self.end.get();
+        let (end, written_at) = (self.end.get(), self.written_at.get());
         let content = self.content(place, turn.epoch(), akeys_without_data()).await?;
         // Somebody else may have written before this handle was opened, and died.
         // While a write is under way the array's size is not final.
@@ -170,11 +171,16 @@ impl<T: Store> OpenFile<T> {
             content.size
         };
         let size = reached.max(end).to_le_bytes();
-        let now = self.shared.now().to_le_bytes();
-        let records: [Record<'_>; 3] = [(akey::SIZE, &size), (akey::MTIME, &now), (akey::CTIME, &now)];
-        place.document.update(turn.epoch(), &place.dkey, &records).await?;
+        let [modified, changed] =
+            [content.modified, content.changed].map(|stored| self.time_of_writes(stored).to_le_bytes());
+        let records: [Record<'_>; 3] =
+            [(akey::SIZE, &size), (akey::MTIME, &modified), (akey::CTIME, &changed)];
+        place
+            .document
+            .update(turn.epoch(), &place.dkey, if end > 0 { &records } else { &records[..1] })
+            .await?;
         // A write that has ended meanwhile is stored next time.
-        if self.end.get() == end {
+        if (self.end.get(), self.written_at.get()) == (end, written_at) {
             self.end.set(0);
         }
         Ok(())

@@ -1,0 +1,39 @@
+//! Files that another client changes, moves or replaces meanwhile.
+
+use daos::ContainerKind;
+use daos_xstream::{Clock, Env};
+
+use crate::{
+    common::Cluster,
+    history::pool_with,
+    restoring::{FAR, mine, pause, posix, put},
+};
+
+/// It was the time of the next sync, which a mount makes for `stat`.
+#[test]
+fn a_file_has_the_time_of_its_last_write() {
+    for kind in [ContainerKind::Timed, ContainerKind::Transactional] {
+        Cluster::new(1).run(move |client| async move {
+            let (_, container) = pool_with(&client, posix(kind)).await;
+            let (fs, other) = (container.mount().await.unwrap(), container.mount().await.unwrap());
+            let file = fs.create("/file", mine()).await.unwrap();
+            for other_writes_later in [false, true] {
+                pause(&container, 2).await;
+                file.write_at(FAR, b"data").await.unwrap();
+                if other_writes_later {
+                    pause(&container, 2).await;
+                    put(&other, "/file", FAR, b"more").await;
+                }
+                let written = client.env().clock().wall().0;
+                for _ in 0..2 {
+                    pause(&container, 2).await;
+                    file.sync().await.unwrap();
+                    let inode = file.stat().await.unwrap();
+                    let seconds_off =
+                        [inode.modified, inode.changed].map(|time| time.abs_diff(written) / 1_000_000_000);
+                    assert_eq!(seconds_off, [0, 0], "{kind:?}");
+                }
+            }
+        });
+    }
+}
