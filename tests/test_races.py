@@ -44,3 +44,21 @@ def test_fallocate_has_the_room_of_a_file_that_was_just_removed(files, quota):
         with open(root / "old", "rb"):
             (root / "old").unlink()
         os.posix_fallocate(new.fileno(), 0, wanted)
+
+
+def test_put_shows_no_empty_file(files):
+    place, path, before = f"daos://tank/{files.label}/file", files.mount() / "file", None
+    for size in 100_000, 2 * MIB + 5, 50_000, 10, 0:
+        content = os.urandom(size)
+        with subprocess.Popen(["daos", "filesystem", "put", place], env=files.engine.environment, stdin=subprocess.PIPE) as put:
+            assert put.stdin
+            put.stdin.write(content[:5])
+            put.stdin.flush()
+            for _ in range(3):
+                shown = files.engine.json("daos", "filesystem", "list", f"daos://tank/{files.label}")["entries"]
+                assert [entry["size"] for entry in shown] == ([] if before is None else [before])
+            put.communicate(content[5:], TIMEOUT_SECONDS)
+        assert put.returncode == 0 and path.read_bytes() == content
+        # No old bytes lie behind the new end.
+        os.truncate(path, before := size + 200_000)
+        assert path.read_bytes() == content + bytes(200_000)

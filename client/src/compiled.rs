@@ -49,9 +49,9 @@ pub fn stack<E: Env>() {
             set_extended_attribute_of set_own_attributes stat symlink unlink;
         fs::File<Objects<E>>: append apply close extended_attributes link lock punch read read_bytes
             read_chunk seek set_attributes set_extended_attribute size stat stored_bytes sync test_lock unlock
-            write write_at write_bytes write_chunk write_some;
+            refill write write_at write_bytes write_chunk write_some;
         fs::Fs<Objects<E>>: at clear_marks format lookup mount open_placed path_of_folder release_orphans sync
-            versions;
+            create_filled versions;
         history::PathChanges<E>: next;
         fs::mount::Mount<E>: append change close create create_unnamed end flush link list lock lookup make
             open punch read rename rmdir seek stat store_all sync sync_all test_lock unlink unlock write

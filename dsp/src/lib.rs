@@ -19,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod changes;
+mod contents;
 mod directory;
 mod entry;
 mod error;

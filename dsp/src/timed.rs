@@ -82,12 +82,13 @@ impl<T: Store> Directory<T> {
         }
     }
 
-    /// Makes an entry; there must be none of this name. A file may be in use from the beginning. Returns where the entry lies.
+    /// Makes an entry; there must be none of this name. A file may be in use from the beginning, and have `data` behind its first block.
+    /// Returns where the entry lies.
     pub(crate) async fn insert_timed(
         &self,
         name: &[u8],
         inode: &Inode,
-        extra: &[Record<'_>],
+        (extra, data): (&[Record<'_>], &[u8]),
         (mut in_use, touch): (Option<&InUse>, Touch),
     ) -> Result<Place<T>, FsError> {
         let shared = &self.shared;
@@ -107,6 +108,14 @@ impl<T: Store> Directory<T> {
                 let up = up_to(self.object(), name);
                 let own = [NEW_FOLDER, &[(UP, &up[..])]].concat();
                 transaction.add(&document.step(OWN_DKEY, Vec::new(), Change::Set(&own))?);
+            }
+            if !data.is_empty() {
+                let array = Array::open(&shared.targets, inode.object)?;
+                array
+                    .steps_to_write(shared.first_block(), data)
+                    .await?
+                    .iter()
+                    .for_each(|step| transaction.add(step));
             }
             if let Some(begins) = in_use {
                 let step = begins.step(shared)?;

@@ -1,7 +1,7 @@
 //! Files that another client changes, moves or replaces meanwhile.
 
 use daos::ContainerKind;
-use daos_xstream::{Clock, Env};
+use daos_xstream::{Clock, Env, both};
 
 use crate::{
     common::Cluster,
@@ -36,4 +36,28 @@ fn a_file_has_the_time_of_its_last_write() {
             }
         });
     }
+}
+
+#[test]
+fn a_file_that_gets_new_contents_has_no_size_in_between() {
+    const SIZES: [usize; 5] = [100_000, 3, 50_000, 200_000, 5000];
+    Cluster::new(1).run(|client| async move {
+        let (_, container) = pool_with(&client, posix(ContainerKind::Timed)).await;
+        let (fs, other) = (container.mount().await.unwrap(), container.mount().await.unwrap());
+        let fill = async {
+            let (file, _) = fs.create_filled(b"/file", mine(), &vec![1; SIZES[0]]).await.unwrap();
+            for size in SIZES {
+                assert_eq!(file.refill(&vec![size as u8; size]).await, Ok(size));
+                assert!(fs.read_file("/file").await.unwrap() == vec![size as u8; size]);
+            }
+        };
+        let look = async {
+            while let size = other.stat("/file").await.ok().map(|inode| inode.size as usize)
+                && size != Some(SIZES[4])
+            {
+                assert!(size.is_none_or(|size| SIZES.contains(&size)), "{size:?}");
+            }
+        };
+        both(fill, look).await;
+    });
 }

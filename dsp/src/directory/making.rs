@@ -159,7 +159,7 @@ impl<T: Store> Directory<T> {
         check_name(name)?;
         let extra = beside(inode, first, xattrs);
         if self.shared.is_timed() {
-            return self.insert_timed(name, inode, &extra, (in_use, Touch::at(inode.changed))).await;
+            return self.insert_timed(name, inode, (&extra, &[]), (in_use, Touch::at(inode.changed))).await;
         }
         let turn = self.lock_entry(name).await?;
         self.check_alive()?;

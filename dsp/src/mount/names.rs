@@ -395,7 +395,8 @@ impl<E: Env> Inner<E> {
         let in_use = opens.then(|| shared.uses.begin(inode.object, shared.options.random));
         shared.end_uses_soon();
         let (extra, touch) = (beside(inode, &[], &contents.xattrs), Touch::at(inode.changed));
-        let at = parent.directory()?.insert_timed(name, inode, &extra, (in_use.as_deref(), touch)).await?;
+        let at =
+            parent.directory()?.insert_timed(name, inode, (&extra, &[]), (in_use.as_deref(), touch)).await?;
         // A lookup of this mount may have found it already, and a change may have followed.
         let is_new = self.nodes.borrow().get(&inode.object).is_none();
         let node = self.node_of(parent, name, inode, &at)?;

@@ -261,15 +261,16 @@ impl<E: Env> Inner<E> {
         let touch =
             self.with_gathered_names(&parent, |pending| pending.touch).expect("the create is pending");
         let (directory, extra) = (parent.directory()?, beside(&entry.inode, &entry.first, &entry.xattrs));
-        let insert = async || match directory.insert_timed(&name, &entry.inode, &extra, (None, touch)).await {
-            // An earlier attempt has made it.
-            Err(FsError::Exists(_))
-                if directory.existing(Epoch::MAX, &name).await?.object == node.object() =>
-            {
-                Ok(())
-            }
-            inserted => inserted.map(drop),
-        };
+        let insert =
+            async || match directory.insert_timed(&name, &entry.inode, (&extra, &[]), (None, touch)).await {
+                // An earlier attempt has made it.
+                Err(FsError::Exists(_))
+                    if directory.existing(Epoch::MAX, &name).await?.object == node.object() =>
+                {
+                    Ok(())
+                }
+                inserted => inserted.map(drop),
+            };
         self.patiently(insert).await?;
         self.with_gathered_names(&parent, |pending| pending.created.remove(&name));
         Ok(())

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use daos::{Client, FsError, IoBuffer};
+use daos::{Client, ClientEnv, FsError, IoBuffer, Objects};
 use daos_xstream::{Clock, Env};
 use serde_json::json;
 
@@ -28,6 +28,8 @@ const PIECES_AHEAD: usize = 4;
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(1);
 /// How often a file is looked for that others make and remove.
 const ATTEMPTS_MAX: usize = 10;
+
+type OpenFile = daos::File<Objects<ClientEnv>>;
 
 pub async fn cat(client: &Client, place: &Remote, json_wanted: bool) -> Result<Answer, Failure> {
     let printed = place.read(client, async |fs: &FileSystem| {
@@ -70,23 +72,12 @@ pub async fn put(
     };
     let pieces = read_ahead(source)?;
     let written = place.write(client, async |fs: &FileSystem| {
-        let path = &place.path;
-        let mut attempts = 0;
-        let file = loop {
-            attempts += 1;
-            match fs.open(path).await {
-                Err(FsError::NotFound(_)) => match fs.create(path, own_attributes(0o644)).await {
-                    // Somebody else was faster; or it is a link that leads nowhere.
-                    Err(FsError::Exists(_)) if attempts < ATTEMPTS_MAX => {}
-                    made => break made,
-                },
-                Ok(file) if !append => break fs.truncate(path, 0).await.map(|()| file),
-                opened => break opened,
-            }
-        };
-        let file = file.map_err(failure)?;
-        let mut written = 0;
-        while let Some(piece) = next(client, &pieces).await? {
+        let found = find(fs, &place.path).await.map_err(failure)?;
+        // The file stays as it is until there is something to put into it.
+        let mut first = next(client, &pieces).await?.unwrap_or_default();
+        let (file, begun) = begin(fs, (&place.path, found), &first, append).await.map_err(failure)?;
+        let (mut written, mut waiting) = (begun as u64, Some(first.split_off(begun)));
+        while let Some(piece) = waiting {
             let mut rest = &piece[..];
             while !rest.is_empty() {
                 let data = IoBuffer::copy_of(rest);
@@ -98,12 +89,46 @@ pub async fn put(
                 rest = &rest[done..];
                 written += done as u64;
             }
+            waiting = next(client, &pieces).await?;
         }
         file.close().await.map_err(failure)?;
         Ok(written)
     });
     let written = written.await?;
     Ok(Answer::new(json!({ "bytes": written }), ""))
+}
+
+/// Opens the file at a path; `None` if only its folder is there.
+async fn find(fs: &FileSystem, path: &str) -> Result<Option<OpenFile>, FsError> {
+    match fs.open(path).await {
+        Err(FsError::NotFound(_)) => {
+            let folder = path.trim_end_matches('/').trim_end_matches(|letter| letter != '/');
+            fs.open_directory(folder).await.map(|_| None)
+        }
+        opened => opened.map(Some),
+    }
+}
+
+/// Makes the file, or replaces its bytes unless it is appended to. Returns how many bytes of `first` it has got with that.
+async fn begin(
+    fs: &FileSystem,
+    (path, mut found): (&str, Option<OpenFile>),
+    first: &[u8],
+    append: bool,
+) -> Result<(OpenFile, usize), FsError> {
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        match found {
+            Some(file) if append => return Ok((file, 0)),
+            Some(file) => return file.refill(first).await.map(|bytes| (file, bytes)),
+            None => match fs.create_filled(path.as_bytes(), own_attributes(0o644), first).await {
+                // Somebody else was faster; or it is a link that leads nowhere.
+                Err(FsError::Exists(_)) if attempts < ATTEMPTS_MAX => found = find(fs, path).await?,
+                made => return made,
+            },
+        }
+    }
 }
 
 /// In a timed container each piece is stored when it is written, and stays.
