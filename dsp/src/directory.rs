@@ -294,18 +294,31 @@ impl<T: Store> Directory<T> {
     /// Removes a file or link. Who has the file open works on in it. In a transactional container that ends with this call.
     #[boxed]
     pub async fn unlink(&self, name: &[u8]) -> Result<(), FsError> {
+        self.unlink_expected(name, None).await.map(drop)
+    }
+
+    /// The same, but only if the name is still that of `object`. False: another file has it, and stays.
+    #[boxed]
+    pub async fn unlink_of(&self, name: &[u8], object: ObjectId) -> Result<bool, FsError> {
+        self.unlink_expected(name, Some(object)).await
+    }
+
+    async fn unlink_expected(&self, name: &[u8], expected: Option<ObjectId>) -> Result<bool, FsError> {
         check_name(name)?;
         if self.shared.is_timed() {
             self.shared.check_writable()?;
-            return self.unlink_timed(name, Touch::at(self.shared.now()), None).await.map(drop);
+            return self.unlink_timed(name, Touch::at(self.shared.now()), expected).await;
         }
         let turn = self.lock_entry(name).await?;
         let inode = self.existing(turn.epoch(), name).await?;
+        if expected.is_some_and(|object| object != inode.object) {
+            return Ok(false);
+        }
         if inode.file_type == FileType::Directory {
             return Err(FsError::IsADirectory(shown(name)));
         }
         self.change(&turn, self.document.remove_dkey(turn.epoch(), name)).await?;
-        self.remove_content(&turn, name, &inode).await
+        self.remove_content(&turn, name, &inode).await.map(|()| true)
     }
 
     /// Removes the data of something that is no directory, whose entry is gone. A file that is open under that name can be

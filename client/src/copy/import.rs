@@ -177,6 +177,7 @@ pub(super) async fn put_file<E: Env, T: Store>(
         made => (made, None),
     };
     let file = file.map_err(failed)?;
+    let object = file.object();
     let finish = async {
         if !is_whole {
             if !rest(&file).await? {
@@ -195,7 +196,7 @@ pub(super) async fn put_file<E: Env, T: Store>(
     let finished = finish.await;
     if !matches!(finished, Ok(true)) && job.answers(finished.as_ref().err()) {
         // What went wrong first is what people have to know.
-        let _ = parent.unlink(beside.as_deref().unwrap_or(name)).await;
+        let _ = parent.unlink_of(beside.as_deref().unwrap_or(name), object).await;
     }
     match finished {
         // What was there is gone, unless nothing is committed.

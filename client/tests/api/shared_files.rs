@@ -1,6 +1,6 @@
 //! Files that another client changes, moves or replaces meanwhile.
 
-use daos::ContainerKind;
+use daos::{ContainerKind, ContainerProperties, copy};
 use daos_xstream::{Clock, Env, both};
 
 use crate::{
@@ -59,5 +59,26 @@ fn a_file_that_gets_new_contents_has_no_size_in_between() {
             }
         };
         both(fill, look).await;
+    });
+}
+
+#[test]
+fn a_copy_that_fails_removes_only_its_own_file() {
+    Cluster::new(1).run(|client| async move {
+        let properties = ContainerProperties { quota: 4 << 20, ..posix(ContainerKind::Timed) };
+        let (_, container) = pool_with(&client, properties).await;
+        let fs = container.mount().await.unwrap();
+        put(&fs, "/theirs", 0, b"theirs").await;
+        put(&fs, "/large", 0, &vec![1; 3 << 20]).await;
+        let options = copy::CopyOptions { chunks_in_flight: 1, chunk_bytes: 1 << 18, ..Default::default() };
+        let copy = || copy::between(&container, b"/large", &container, b"/copy", options, |_| {});
+        copy().await.unwrap_err();
+        fs.stat("/copy").await.unwrap_err();
+        let replace = async {
+            while fs.stat("/copy").await.is_err() {}
+            fs.rename("/theirs", "/copy").await.unwrap();
+        };
+        both(copy(), replace).await.0.unwrap_err();
+        assert_eq!(fs.read_file("/copy").await.unwrap(), b"theirs");
     });
 }
