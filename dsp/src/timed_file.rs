@@ -89,7 +89,7 @@ impl<T: Store> OpenFile<T> {
         self.begin_use()
             .await?
             .then_some(())
-            .ok_or_else(|| FsError::NotFound("the file was removed".to_owned()))
+            .ok_or_else(|| FsError::NotFound("the file was removed or moved; open it again".to_owned()))
     }
 
     /// Writes data of which `head` bytes replace a part of the first block, and returns how many bytes it has written. Data that
