@@ -62,3 +62,14 @@ def test_put_shows_no_empty_file(files):
         # No old bytes lie behind the new end.
         os.truncate(path, before := size + 200_000)
         assert path.read_bytes() == content + bytes(200_000)
+
+
+@pytest.mark.parametrize("name", ["point", "with space"])
+def test_one_of_several_mounts_gets_a_folder(files, folder, name):
+    (point := folder / name).mkdir()
+    with ThreadPoolExecutor(4) as threads:
+        runs = list(threads.map(lambda _: files.engine.run("dfuse", f"tank/{files.label}", point, check=False), range(4)))
+    for run in runs:
+        if run.returncode == 0:
+            files.engine.run("umount", "--lazy", point)
+    assert ["mounted there already" in run.stderr for run in runs if run.returncode] == [True] * 3

@@ -41,6 +41,9 @@ const HELLO_MAX: Duration = Duration::from_secs(5);
 const FAREWELL: Duration = Duration::from_secs(10);
 /// How often an engine is looked for that does not run yet.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// How often, and after what pause, the lock of the mount point is tried.
+const LOCK_ATTEMPTS: u32 = 500;
+const LOCK_PAUSE: Duration = Duration::from_millis(10);
 /// For tests: with this variable set, files go through the page cache as they do before Linux 6.6.
 const OLD_KERNEL: &str = "DFUSE_OLD_KERNEL";
 
@@ -50,12 +53,11 @@ pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
     let (place, client) = (fs::canonicalize(&mount.mountpoint)?, connect(arguments, mount)?);
     let session = client.block_on(Session::open(&client, mount))?;
     let signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
-    let (device, features, invalidator) = match attach(mount, &place) {
+    let (device, features, invalidator) = match attach_alone(mount, &place) {
         Ok(attached) => attached,
-        Err(error) => {
+        Err(failure) => {
             let _ = client.block_on(session.close());
-            let message = format!("cannot mount at {}: {error}", mount.mountpoint.display());
-            return Err(Failure::new(error.raw_os_error().unwrap_or(5), message));
+            return Err(failure);
         }
     };
     let is_mounted = Arc::new(AtomicBool::new(true));
@@ -87,13 +89,18 @@ fn unless_mounted(place: &Path) -> Result<(), Failure> {
     };
     let above = fs::canonicalize(place).ok().and_then(|path| fs::metadata(path.parent()?).ok());
     let is_mount = above.is_some_and(|above| above.dev() != here.dev());
-    let table = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let here = fs::canonicalize(place).unwrap_or_else(|_| place.to_owned());
+    let table = fs::read("/proc/self/mounts").unwrap_or_default();
+    let table = String::from_utf8_lossy(&table);
+    let mut here = fs::canonicalize(place).unwrap_or_else(|_| place.to_owned()).display().to_string();
+    // As the table writes them.
+    for special in ['\\', ' ', '\t', '\n'] {
+        here = here.replace(special, &format!("\\{:03o}", u32::from(special)));
+    }
     let mut points = table.lines().filter_map(|line| {
         let mut words = line.split(' ').skip(1);
         Some((words.next()?, words.next()?))
     });
-    match points.find(|(point, kind)| Path::new(point) == here && kind.starts_with("fuse")) {
+    match points.find(|(point, kind)| *point == here && kind.starts_with("fuse")) {
         Some(_) if is_mount => {
             Err(wrong("something is mounted there already; unmount it, or take another folder"))
         }
@@ -120,6 +127,24 @@ fn connect(arguments: &Dfuse, mount: &Mount) -> Result<Client, Failure> {
             client => return Ok(client?),
         }
     }
+}
+
+/// Mounts, unless another `dfuse` has done so meanwhile. A lock of the folder makes that one step.
+fn attach_alone(mount: &Mount, place: &Path) -> Result<(Device, Features, Invalidator), Failure> {
+    let folder = fs::File::open(place);
+    // Whoever can read the folder can hold its lock, and must not prevent the mount.
+    for _ in 0..LOCK_ATTEMPTS {
+        if !matches!(folder.as_ref().map(fs::File::try_lock), Ok(Err(fs::TryLockError::WouldBlock))) {
+            break;
+        }
+        #[allow(clippy::disallowed_methods, reason = "nothing else happens here yet")]
+        thread::sleep(LOCK_PAUSE);
+    }
+    unless_mounted(&mount.mountpoint)?;
+    attach(mount, place).map_err(|error| {
+        let message = format!("cannot mount at {}: {error}", mount.mountpoint.display());
+        Failure::new(error.raw_os_error().unwrap_or(5), message)
+    })
 }
 
 /// Mounts, and agrees with the kernel on features.
