@@ -13,5 +13,6 @@ mod restoring;
 mod shared_bytes;
 mod shared_files;
 mod simulated;
+mod starving;
 mod transactions;
 mod whole_operations;

@@ -23,12 +23,12 @@ use daos_dsm::{
 use daos_types::{Cookie, Epoch, ObjectType, Writer, WriterKind};
 use daos_vos::{Anchor, Batch, Container, Error, Pool, Sealed};
 use daos_xstream::{
-    Bug, Env, IoBuffer, Spawn,
+    Bug, Clock, Env, IoBuffer, Spawn,
     rpc::{Responder, Status},
 };
 use uuid::Uuid;
 
-use super::{Transactions, holds::HoldKey};
+use super::{Transactions, holds::HoldKey, precedence::Precedence};
 use crate::{
     refusal::Refusal,
     target::{
@@ -155,6 +155,7 @@ pub(in crate::target) struct Executor<E: Env> {
     aging: Rc<Aging<E>>,
     retries: Rc<Retries<E>>,
     uses: Rc<dyn Uses<E>>,
+    precedence: Precedence,
 }
 
 impl<E: Env> Executor<E> {
@@ -175,6 +176,7 @@ impl<E: Env> Executor<E> {
             aging: aging.clone(),
             retries: retries.clone(),
             uses: uses.clone(),
+            precedence: Precedence::default(),
         })
     }
 
@@ -186,7 +188,10 @@ impl<E: Env> Executor<E> {
         parts: &[TransactPart<'_>],
     ) -> Result<(), Failed> {
         let is_held_up = |part: &&TransactPart<'_>| {
-            !self.pools.admits(pool, &access_of(container, handle, &part.request, part.changes()))
+            let access = access_of(container, handle, &part.request, part.changes());
+            !self.pools.admits(pool, &access)
+                // Without a gate there is no place to wait.
+                || !self.precedence.is_idle() && self.pools.gate(pool).is_some() && self.precedence.holds_up(&access, self.env.clock().now())
         };
         if parts.iter().filter(is_held_up).count() == 0 { Ok(()) } else { Err(Failed::Gated) }
     }
@@ -209,16 +214,31 @@ impl<E: Env> Executor<E> {
 
     fn check_conditions(
         &self,
-        container: (Uuid, Uuid),
+        (container, handle): ((Uuid, Uuid), Uuid),
         tx: &Batch<'_, '_, '_>,
         parts: &[TransactPart<'_>],
         seen_empty: bool,
     ) -> Result<(), Failed> {
-        parts.iter().try_for_each(|part| {
-            update::check_conditions(tx, &part.request, seen_empty)?;
+        for part in parts {
+            let checked = update::check_conditions(tx, &part.request, seen_empty);
+            if matches!(&checked, Err(Failed::Refused(refusal)) if refusal.status == Status::CHANGED)
+                && part.request.object().object_type() == ObjectType::Document
+            {
+                self.precedence
+                    .note_loss(&access_of(container.1, handle, &part.request, true), self.env.clock().now());
+            }
+            checked?;
             self.check_watch(container, &part.request)?;
-            self.uses.check(container, &part.request, part.note().is_some())
-        })
+            self.uses.check(container, &part.request, part.note().is_some())?;
+        }
+        for part in parts.iter().take_while(|_| !self.precedence.is_idle()) {
+            if self.precedence.note_success(&access_of(container.1, handle, &part.request, true))
+                && let Some(gate) = self.pools.gate(container.0)
+            {
+                gate.opened().notify_all();
+            }
+        }
+        Ok(())
     }
 
     /// Makes a transaction whose parts are all about this target. `seen_empty`: see [`update::check_conditions`].
@@ -239,7 +259,7 @@ impl<E: Env> Executor<E> {
         let work = |tx: &mut Batch<'_, '_, '_>| {
             let turn = once::begin(tx, oldest, handle.uuid, call)?;
             if turn == Turn::New {
-                self.check_conditions(at, tx, parts, seen_empty)?;
+                self.check_conditions((at, handle.uuid), tx, parts, seen_empty)?;
                 self.uses.admit(handle, parts)?;
                 make(tx, (epoch, oldest), parts, stored, self.shared.use_module.put_note)?;
             }
@@ -328,7 +348,7 @@ impl<E: Env> Executor<E> {
         let rehearse = || {
             let (epoch, oldest) = (self.shared.epoch_now()?, container.oldest_readable()?);
             let rehearsed: Result<((), Sealed), Rehearsed> = container.reserved_transaction(|tx| {
-                self.check_conditions((share.pool, share.container), tx, &parts, true)?;
+                self.check_conditions(((share.pool, share.container), handle), tx, &parts, true)?;
                 make(tx, (epoch, oldest), &parts, &[], self.shared.use_module.put_note)?;
                 Err(Rehearsed::Well)
             });

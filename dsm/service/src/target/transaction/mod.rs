@@ -33,6 +33,7 @@ pub mod decisions;
 pub mod executor;
 pub mod holds;
 pub mod participant;
+mod precedence;
 pub mod watches;
 
 /// The phases follow each other in this order.
