@@ -36,7 +36,7 @@ pub fn stack<E: Env>() {
         dsr::ChangeList<E>: next;
         dsr::Container<E>: allocate_numbers has_patch last_change learn_room newest_change;
         dsr::Document<Objects<E>>: change_if list_akeys list_dkeys list_shard outermost punch record_map
-            record_size remove remove_dkey shards_and_place_of;
+            record_size remove remove_dkey rewrite shards_and_place_of;
         dsr::Kv<Objects<E>>: list punch put_all remove shards swap version;
         dsr::ObjectList<Objects<E>>: next rest;
         dsr::Patches<E>: next;

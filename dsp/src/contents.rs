@@ -79,6 +79,9 @@ impl<T: Store> OpenFile<T> {
         let (entry, end) = (self.entry().await?, (head.len() + tail.len()) as u64);
         let (inode, now) = (&entry.inode, self.now());
         let mut steps = self.array().steps_to_write(self.first_block(), tail).await?;
+        if head.len() < entry.stored.first().len() {
+            steps.insert(0, entry.at.step_to_clear(&[akey::DATA])?);
+        }
         if entry.has_array(&self.shared) && (inode.writing || inode.size > end) {
             steps.extend(self.array().steps_to_punch(end.max(self.first_block())..ARRAY_BYTES_MAX).await?);
         }

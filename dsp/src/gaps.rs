@@ -126,15 +126,15 @@ impl<T: Store> OpenFile<T> {
                 (akey::CTIME, &changed),
                 (akey::FLAGS, &flags),
             ];
-            let mut same = STATE.to_vec();
+            let (mut same, mut steps) = (STATE.to_vec(), Vec::new());
             if first != entry.stored.first() {
                 records.push((akey::DATA, &first));
                 same.push(akey::DATA);
+                steps.push(entry.at.step_to_clear(&[akey::DATA])?);
             }
-            let steps = match has_array && !beyond.is_empty() {
-                true => self.array().steps_to_punch(beyond.clone()).await?,
-                false => Vec::new(),
-            };
+            if has_array && !beyond.is_empty() {
+                steps.extend(self.array().steps_to_punch(beyond.clone()).await?);
+            }
             if self.try_change(&found, (&same, &records), steps).await? {
                 return Ok(());
             }
@@ -151,7 +151,7 @@ impl<T: Store> OpenFile<T> {
             [(akey::DATA, &first), (akey::SIZE, &size), (akey::MTIME, &now), (akey::CTIME, &now)];
         let beyond = self.in_array(&range);
         let steps = turn.begin_steps(format!("removing a part of {}", shown(&place.dkey)));
-        if let Err(error) = place.document.update(turn.epoch(), &place.dkey, &records).await {
+        if let Err(error) = place.document.rewrite(turn.epoch(), &place.dkey, &records).await {
             if error.nothing_changed() {
                 steps.end();
             }

@@ -47,6 +47,7 @@ mod parents;
 mod path;
 mod removal;
 mod rename;
+mod shrinking;
 mod spread;
 mod stored;
 mod stored_bytes;

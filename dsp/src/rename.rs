@@ -189,7 +189,7 @@ async fn write_over<T: Store>(
     epoch: Epoch,
 ) -> Result<(), Step> {
     let records: Vec<Record<'_>> = entry.iter().map(|(akey, value)| (&akey[..], &value[..])).collect();
-    parent.document.update(epoch, name, &records).await.map_err(Step::First)?;
+    parent.document.rewrite(epoch, name, &records).await.map_err(Step::First)?;
     let stale: Vec<&[u8]> = in_the_way
         .iter()
         .map(Vec::as_slice)

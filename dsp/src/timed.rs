@@ -21,6 +21,7 @@ use crate::{
     in_use::{akeys_to_move, is_in_use},
     inode::{ALL, akeys_without_data, records_of},
     layout::{FileOptions, WRITING, akey},
+    shrinking::shrunk,
     spread::{SPREAD_FROM, is_sampled},
     transaction::Transaction,
     uses::InUse,
@@ -240,6 +241,9 @@ impl<T: Store> Shared<T> {
             }
             let mut transaction = Transaction::new(&arena);
             let (same, written) = entry.stored.change(&same, &records_of(&fields));
+            if let Some(akeys) = shrunk([entry.stored.first(), entry.stored.xattrs()], &written.records()) {
+                transaction.add(&entry.at.step_to_clear(akeys)?);
+            }
             transaction.at(&entry.at, same, Change::Set(&written.records()))?;
             if let Some(size) = changes.size.filter(|_| entry.has_array(self)) {
                 let array = Array::open(&self.targets, after.object)?;

@@ -59,7 +59,9 @@ impl<T: Store> OpenFile<T> {
     ) -> Result<bool, FsError> {
         let (same, written) = entry.stored.change(same, records);
         let records = written.records();
-        steps.insert(0, entry.at.document.step(&entry.at.dkey, same, Change::Set(&records))?);
+        // After the removal of old records of the entry, and before the array's steps.
+        let position = steps.iter().take_while(|step| step.at.object == entry.at.document.id()).count();
+        steps.insert(position, entry.at.document.step(&entry.at.dkey, same, Change::Set(&records))?);
         match self.targets().transact(&steps).await {
             Ok(()) => Ok(true),
             Err(error) if is_outdated(&error) => Ok(false),

@@ -14,5 +14,6 @@ mod shared_bytes;
 mod shared_files;
 mod simulated;
 mod starving;
+mod tidying;
 mod transactions;
 mod whole_operations;

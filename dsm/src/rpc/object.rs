@@ -88,8 +88,10 @@ pub mod flags {
     pub const ADDS: u16 = 256;
     /// Query: tell the epoch of the object's newest change, in place of its end.
     pub const NEWEST: u16 = 512;
+    /// Update of a document: its values take the place of others that are no shorter, so it needs no quota.
+    pub const REPLACES: u16 = 1024;
     /// All of them.
-    pub const ALL: u16 = 1023;
+    pub const ALL: u16 = 2047;
 }
 
 /// The fixed part of update, fetch, punch and query.
@@ -341,6 +343,7 @@ impl<'a> ObjectRequest<'a> {
                     | flags::REBUILD
                     | flags::WATCHED
                     | flags::ADDS
+                    | flags::REPLACES
             }
             Procedure::Fetch => flags::BULK | flags::PLACES,
             Procedure::Punch => {

@@ -12,6 +12,7 @@ use crate::{
     layout::akey,
     locks::Turn,
     path::check_name,
+    shrinking::shrunk,
 };
 
 impl<T: Store> Directory<T> {
@@ -98,6 +99,11 @@ impl<T: Store> Directory<T> {
         if let Some(size) = changes.size {
             crate::file::truncate(self, turn, &place.dkey, &found.inode, size).await?;
         }
-        Ok(place.document.update(turn.epoch(), &place.dkey, &records_of(&fields)).await?)
+        let records = records_of(&fields);
+        match shrunk([&[], found.stored.xattrs()], &records) {
+            Some(_) => place.document.rewrite(turn.epoch(), &place.dkey, &records).await?,
+            None => place.document.update(turn.epoch(), &place.dkey, &records).await?,
+        }
+        Ok(())
     }
 }

@@ -214,7 +214,7 @@ pub(crate) async fn truncate<T: Store>(
     // Writing comes first, because it may find no space; removing may use what is kept in reserve.
     let array = cuts_array.then(|| Array::open(&shared.targets, inode.object)).transpose()?;
     let steps = cuts_array.then(|| turn.begin_steps(format!("truncating {}", shown(name))));
-    if let Err(error) = document.update(turn.epoch(), name, &records).await {
+    if let Err(error) = document.rewrite(turn.epoch(), name, &records).await {
         if let Some(steps) = steps
             && error.nothing_changed()
         {

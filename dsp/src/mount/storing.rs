@@ -22,7 +22,9 @@ use super::{
     new_folders::cause_of,
     node::{Contents, Pending},
 };
-use crate::{FsError, directory::making::beside, error::shown, layout::akey, lease::Lease};
+use crate::{
+    FsError, directory::making::beside, error::shown, layout::akey, lease::Lease, shrinking::shrunk,
+};
 
 /// The pause before a step is repeated whose call has failed.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -243,11 +245,11 @@ impl<E: Env> Inner<E> {
         let records = written.records();
         // As a transaction: values that come by bulk would go to the block tier, where no condition can compare them.
         let put = async || {
-            Ok(self
-                .shared
-                .targets
-                .transact(&[at.document.step(&at.dkey, Vec::new(), Change::Set(&records))?])
-                .await?)
+            let cleared =
+                shrunk([&before.first, &before.xattrs], &records).map(|akeys| at.step_to_clear(akeys));
+            let mut steps = Vec::from_iter(cleared.transpose()?);
+            steps.push(at.document.step(&at.dkey, Vec::new(), Change::Set(&records))?);
+            Ok(self.shared.targets.transact(&steps).await?)
         };
         self.patiently(put).await?;
         node.with_cached(|cached| cached.stored = Some(entry.clone()));

@@ -461,6 +461,10 @@ impl<E: Env> TargetObjects for Container<E> {
         Ok(self.objects.punch(at, epoch, last_wins, dkey, &records).await?)
     }
 
+    fn replacing(&self) -> Self {
+        Self { flags: self.flags | flags::REPLACES, ..self.clone() }
+    }
+
     async fn transact(&self, steps: &[Step<'_>]) -> Result<(), DsrError> {
         let claim = |step: &&Step<'_>| {
             (

@@ -214,6 +214,13 @@ pub trait TargetObjects: Clone + 'static {
         id
     }
 
+    /// The same targets for [`Document::rewrite`](super::Document::rewrite). They take nothing but updates.
+    #[doc(hidden)]
+    #[must_use]
+    fn replacing(&self) -> Self {
+        self.clone()
+    }
+
     /// Writes values in one atomic step: records of a KV, or (with `dkey`) akeys of one dkey of a document.
     fn update(
         &self,

@@ -27,6 +27,8 @@ use crate::refusal::Refusal;
 const UNLIMITED: u64 = u64::MAX;
 /// So many bytes in a document are the attributes of a file, as a rule.
 const ATTRIBUTES_BYTES_MAX: u64 = 512;
+/// No entry of a file has more, with its first block and extended attributes.
+const ENTRY_BYTES_MAX: u64 = 256 << 10;
 
 /// Bytes that a target may still take for one container.
 pub(super) struct Allowance(Cell<u64>);
@@ -50,7 +52,8 @@ pub(super) fn cost(procedure: Procedure, request: &ObjectRequest<'_>) -> u64 {
     let changes =
         request.records().filter(|record| procedure == Procedure::Update && !record.kind.is_condition());
     let bytes = changes.map(|record| record.length).fold(0, u64::saturating_add);
-    let is_free = request.object().object_type() == ObjectType::Document && bytes <= ATTRIBUTES_BYTES_MAX;
+    let free_bytes = if request.has(flags::REPLACES) { ENTRY_BYTES_MAX } else { ATTRIBUTES_BYTES_MAX };
+    let is_free = request.object().object_type() == ObjectType::Document && bytes <= free_bytes;
     if is_free { 0 } else { bytes }
 }
 
