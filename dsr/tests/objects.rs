@@ -168,6 +168,19 @@ fn a_handle_follows_the_map_and_says_what_is_lost() {
     assert!((10..40).contains(&lost), "{lost} of 50 keys lost with one of two targets");
 }
 
+/// A small file that was open could not be removed, because a target that it might grow to was lost.
+#[test]
+fn a_later_removal_leaves_out_lost_shards() {
+    let pool = MemoryTargets::new(2, 1);
+    let place = |target, standing| PlacedTarget { rank: 0, target, standing };
+    pool.set_placement(Placement::new(2, vec![place(0, Standing::Placed), place(1, Standing::Lost)]));
+    for number in 0..8 {
+        let array = Array::open(&pool, object(ObjectType::Array, "DYN_SX", number)).expect("a handle");
+        let steps = array.steps_to_remove_later().expect("steps");
+        assert!(!steps.is_empty() && steps.iter().all(|step| step.at.ordinal == 0));
+    }
+}
+
 /// The last engine of a map came back, and the layout counted fewer targets: old striped files read as holes.
 #[test]
 fn an_engine_that_returns_finds_its_place() {

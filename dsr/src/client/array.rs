@@ -263,10 +263,14 @@ impl<T: TargetObjects> Array<T> {
         Ok(steps)
     }
 
-    /// The same without conditions, however wide it will be by then.
+    /// The same without conditions, however wide it will be by then. A lost shard has nothing to remove.
     pub fn steps_to_remove_later(&self) -> Result<Vec<Step<'_>>, DsrError> {
-        let mut steps = self.0.steps_to_punch(0..self.0.striping().shards(), Punch::Object)?;
-        steps.extend(self.1.step_to_remove(&self.0)?);
+        let is_there = |shard: &u32| !matches!(self.0.shard(*shard), Err(DsrError::ShardLost { .. }));
+        let mut steps =
+            self.0.steps_to_punch((0..self.0.striping().shards()).filter(is_there), Punch::Object)?;
+        if is_there(&0) {
+            steps.extend(self.1.step_to_remove(&self.0)?);
+        }
         Ok(steps)
     }
 
