@@ -8,6 +8,7 @@ mod dynamic;
 mod future_sizes;
 mod history;
 mod interrupted_undos;
+mod long_scans;
 mod reference;
 mod restoring;
 mod shared_bytes;

@@ -106,7 +106,14 @@ pub(super) struct Course {
     /// The end of its array is looked for.
     end: EndSearch,
     /// Something visible is looked for from here on.
-    anchor: Anchor,
+    pub anchor: Anchor,
+}
+
+impl Course {
+    /// That of a list.
+    pub fn at(anchor: Anchor) -> Self {
+        Self { end: EndSearch::default(), anchor }
+    }
 }
 
 /// Whether the object has anything visible, and where its array ends. `None`: what was looked at so far does not tell, go on.

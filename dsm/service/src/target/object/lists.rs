@@ -9,7 +9,6 @@ use daos_dsm::{
         object_procedure,
     },
 };
-use daos_vos::Anchor;
 use daos_xstream::{Class, Env, Spawn, rpc::Responder};
 use zerocopy::IntoBytes;
 
@@ -18,6 +17,7 @@ use super::{
     enumerate::{self, COLD_ENTRIES_MAX, ENTRIES_MAX},
     fail, hold_key,
     reading::Reading,
+    scans::Scan,
 };
 use crate::refusal::Refusal;
 
@@ -49,9 +49,9 @@ impl<E: Env> ObjectService<E> {
             }
             Err(error) => fail(responder, &error),
             Ok(None) => {
-                let (handle, body, env) = (handle.clone(), body.to_vec(), self.env.clone());
+                let (handle, body, service) = (handle.clone(), body.to_vec(), self.clone());
                 self.env.scheduler().spawn(Class::Foreground, "look for a visible key", async move {
-                    match query_in_slices(&env, &handle, &body, course, &responder).await {
+                    match query_in_slices(&service, &handle, &body, &responder).await {
                         Ok(reply) => {
                             let newest = || handle.container.pool().changed();
                             Reading::new(&handle, newest, responder).reply(&[reply.as_bytes()]);
@@ -88,9 +88,9 @@ impl<E: Env> ObjectService<E> {
             }
         }
         let room = responder.body_bytes_max();
-        let page = move |handle: &Handle<E>, body: &[u8], entries_max, anchor: &mut Option<Anchor>| {
+        let page = move |handle: &Handle<E>, body: &[u8], entries_max| {
             let request = Enumerate::parse(body)?;
-            let start = anchor.insert(enumerate::start(&request)?);
+            let start = &mut enumerate::start(&request)?;
             let page =
                 enumerate::enumerate(&handle.container, &request, start, window.limits((room, entries_max)))?;
             Ok::<_, Refusal>(page.map(|page| (window.cut(page, room), request.object)))
@@ -98,13 +98,11 @@ impl<E: Env> ObjectService<E> {
         if let Err(refusal) = check_permitted(handle, &responder, Capabilities::READ) {
             return responder.fail(refusal.status, &refusal.message);
         }
-        let mut anchor = None;
-        let mut attempt = |most| handle.container.pool().attempt(|| page(handle, body, most, &mut anchor));
+        let attempt = |most| handle.container.pool().attempt(|| page(handle, body, most));
         let Ok(answer) = attempt(ENTRIES_MAX).or_else(|_| attempt(COLD_ENTRIES_MAX)) else {
             let waiting = window.waiting(body, responder);
             let body = body.to_vec();
-            let rehearse =
-                move |handle: &Handle<E>, _: &[u8]| drop(page(handle, &body, COLD_ENTRIES_MAX, &mut None));
+            let rehearse = move |handle: &Handle<E>, _: &[u8]| drop(page(handle, &body, COLD_ENTRIES_MAX));
             return self.wait_for_pages(handle.clone(), waiting, rehearse);
         };
         match answer {
@@ -117,10 +115,9 @@ impl<E: Env> ObjectService<E> {
             }
             Err(refusal) => responder.fail(refusal.status, &refusal.message),
             Ok(None) => {
-                let (handle, body, env) = (handle.clone(), body.to_vec(), self.env.clone());
-                let anchor = anchor.unwrap_or_default();
+                let (handle, body, service) = (handle.clone(), body.to_vec(), self.clone());
                 self.env.scheduler().spawn(Class::Foreground, "look below an entry", async move {
-                    match enumerate_in_slices(&env, &handle, &body, anchor, window, &responder).await {
+                    match enumerate_in_slices(&service, &handle, &body, window, &responder).await {
                         Ok(reply) => {
                             let newest = || handle.container.pool().changed();
                             Reading::new(&handle, newest, responder).reply(&[&reply]);
@@ -133,15 +130,17 @@ impl<E: Env> ObjectService<E> {
     }
 }
 
-/// Goes on with a query from `anchor`, and lets others have their turn again and again.
+/// Answers a query from where its last attempt has ended, and lets others have their turn again and again.
 async fn query_in_slices<E: Env>(
-    env: &E,
+    ObjectService { env, target }: &ObjectService<E>,
     handle: &Handle<E>,
     body: &[u8],
-    mut course: enumerate::Course,
     responder: &Responder<E>,
 ) -> Result<QueryReply, Refusal> {
     let request = ObjectRequest::parse(Procedure::Query, body)?;
+    let scan = Scan::of(target, handle, (object_procedure::QUERY, body), Some(request.object())).await?;
+    let scans = &handle.transactions.scans;
+    let mut course = scans.reached(&scan).unwrap_or_default();
     loop {
         env.scheduler().yield_now().await;
         let slice = || {
@@ -153,34 +152,40 @@ async fn query_in_slices<E: Env>(
         let answer;
         (answer, course) = handle.container.pool().paged(slice).await?;
         if let Some(reply) = answer {
+            scans.end(&scan);
             return Ok(reply);
         }
+        scans.advance(&scan, &course);
     }
 }
 
-/// Goes on with a list from `anchor`, and lets others have their turn again and again.
+/// The same for a list.
 async fn enumerate_in_slices<E: Env>(
-    env: &E,
+    ObjectService { env, target }: &ObjectService<E>,
     handle: &Handle<E>,
     body: &[u8],
-    mut anchor: Anchor,
     window: Window,
     responder: &Responder<E>,
 ) -> Result<Vec<u8>, Refusal> {
     let request = Enumerate::parse(body)?;
+    let scan = Scan::of(target, handle, (object_procedure::ENUMERATE, body), request.object).await?;
+    let scans = &handle.transactions.scans;
+    let mut course = scans.reached(&scan).unwrap_or(enumerate::Course::at(enumerate::start(&request)?));
     loop {
         env.scheduler().yield_now().await;
         let slice = || {
             check_awaited(env, responder)?;
             check_permitted(handle, responder, Capabilities::READ)?;
             let (mut next, limits) =
-                (anchor.clone(), window.limits((responder.body_bytes_max(), COLD_ENTRIES_MAX)));
+                (course.anchor.clone(), window.limits((responder.body_bytes_max(), COLD_ENTRIES_MAX)));
             Ok::<_, Refusal>((enumerate::enumerate(&handle.container, &request, &mut next, limits)?, next))
         };
         let page;
-        (page, anchor) = handle.container.pool().paged(slice).await?;
+        (page, course.anchor) = handle.container.pool().paged(slice).await?;
         if let Some(reply) = page {
+            scans.end(&scan);
             return Ok(window.cut(reply, responder.body_bytes_max()));
         }
+        scans.advance(&scan, &course);
     }
 }

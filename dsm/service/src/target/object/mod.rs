@@ -47,6 +47,7 @@ mod in_use;
 mod lists;
 mod pieces;
 mod reading;
+mod scans;
 mod staging;
 mod transacting;
 pub(super) mod update;
@@ -54,6 +55,7 @@ mod watching;
 
 pub use change::Failed;
 use pieces::Window;
+pub(super) use scans::Scans;
 pub(super) use staging::Staging;
 pub(super) use watching::watch_of;
 

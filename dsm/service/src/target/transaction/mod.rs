@@ -25,7 +25,7 @@ use daos_xstream::{Either, race, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
 use self::{holds::Holds, participant::Promised, watches::Watches};
-use super::{recent::Recent, under_way::UnderWay};
+use super::{object::Scans, recent::Recent, under_way::UnderWay};
 use crate::refusal::Refusal;
 
 pub mod coordinator;
@@ -54,6 +54,8 @@ pub(super) struct Transactions {
     pub holds: Holds,
     /// What optimistic transactions have read.
     pub watches: Watches,
+    /// Reads that have outlasted an attempt.
+    pub scans: Scans,
     /// Those that it has decided, by epoch.
     pub under_way: Rc<UnderWay>,
     /// Those that it coordinates.
