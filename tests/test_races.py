@@ -3,7 +3,6 @@
 import errno
 import os
 import subprocess
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -46,6 +45,7 @@ def test_fallocate_has_the_room_of_a_file_that_was_just_removed(files, quota):
         os.posix_fallocate(new.fileno(), 0, wanted)
 
 
+@pytest.mark.slow
 def test_put_shows_no_empty_file(files):
     place, path, before = f"daos://tank/{files.label}/file", files.mount() / "file", None
     for size in 100_000, 2 * MIB + 5, 50_000, 10, 0:
