@@ -85,11 +85,9 @@ impl Client<ClientEnv> {
         Self::connect_to(&System::read(path.as_ref())?, FabricChoice::Nearest)
     }
 
-    /// Connects to a system.
+    /// Connects to a system. The variable `DAOS_TIMEOUT` sets the time limit of its calls, in seconds.
     pub fn connect_to(system: &System, choice: FabricChoice) -> Result<Self, DaosError> {
-        let identity =
-            Identity { uid: rustix::process::getuid().as_raw(), gid: rustix::process::getgid().as_raw() };
-        Self::connect_with(system, choice, ClientConfig::new(identity))
+        Self::connect_with(system, choice, crate::client_config(None)?)
     }
 
     /// Connects to a system, with the caller's patience.
@@ -135,6 +133,7 @@ impl Client<ClientEnv> {
         let config = ClientConfig { near, ..config };
         let client = Self::with_engines(endpoint, config, engines.into_iter().map(usable).collect());
         let ranks = system.ranks.iter().map(|rank| rank.rank).collect();
+        client.caller.send_warnings_to(crate::settings::warn, system.ranks_by_address());
         Ok(Self { ranks, system: Some(Rc::new((system.clone(), choice))), ..client })
     }
 

@@ -37,8 +37,11 @@ pub fn secured(
     let key = match (local.iter().find_map(ask), read(system)) {
         (Some(key), _) => key,
         (None, Err(_)) if !local.is_empty() => {
-            let what = "the engine on this node does not answer, and nobody else here gives keys for the network: look at its process and its log";
-            return Err(FabricError::Unreachable(what.to_owned()).into());
+            let rank = system.ranks_by_address()[&local[0]];
+            let what = format!(
+                "engine {rank} on this node, and nobody else here gives keys for the network: look at its process and its log"
+            );
+            return Err(FabricError::Unreachable(what).into());
         }
         (None, key) => key?,
     };

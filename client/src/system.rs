@@ -1,6 +1,7 @@
 //! Where a system is: the file that an engine writes for its clients.
 
 use std::{
+    collections::BTreeMap,
     env,
     fs::File,
     path::{Path, PathBuf},
@@ -126,6 +127,15 @@ impl System {
     pub fn engines(&self) -> Vec<Vec<Address>> {
         let first = |rank: &Rank| rank.targets.first().map(|target| target.addresses.clone());
         self.ranks.iter().filter_map(first).collect()
+    }
+
+    /// The engine behind each listed address.
+    pub(crate) fn ranks_by_address(&self) -> BTreeMap<Address, u32> {
+        let targets =
+            self.ranks.iter().flat_map(|rank| rank.targets.iter().map(|target| (target, rank.rank)));
+        targets
+            .flat_map(|(target, rank)| target.addresses.iter().map(move |address| (address.clone(), rank)))
+            .collect()
     }
 
     /// Addresses of the first target of the first engine: where the services are, if it is alone.

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
-use daos::{Client, ClientConfig, FabricChoice, Identity, Label, System};
+use daos::{Client, FabricChoice, Label, System};
 
 use crate::output::Failure;
 
@@ -34,9 +34,7 @@ impl SystemArguments {
 
     /// The same, for calls that are given up after `call_timeout`.
     pub fn connect_within(&self, call_timeout: Duration) -> Result<Client, Failure> {
-        let identity =
-            Identity { uid: rustix::process::getuid().as_raw(), gid: rustix::process::getgid().as_raw() };
-        let config = ClientConfig { call_timeout, ..ClientConfig::new(identity) };
+        let config = daos::client_config(Some(call_timeout))?;
         Ok(Client::connect_with(&self.find()?, FabricChoice::Nearest, config)?)
     }
 }

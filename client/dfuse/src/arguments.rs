@@ -45,7 +45,7 @@ pub struct Dfuse {
     #[arg(long, short)]
     pub foreground: bool,
     /// Seconds for which a call waits for an engine that does not answer, before it fails.
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    #[arg(long, env = "DAOS_TIMEOUT", value_name = "SECONDS", default_value_t = 60)]
     timeout: u64,
     /// Seconds for which this node may go by what it knows of names and attributes, although others may change them. It does so
     /// in any case as long as nobody else changes them.

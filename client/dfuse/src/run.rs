@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use daos::{Client, ClientConfig, FabricChoice, Identity, System};
+use daos::{Client, FabricChoice, System};
 use daos_cli::output::Failure;
 use daos_xstream::{Class, Clock, Env, Spawn, join_all, spawn_joined, timeout};
 use signal_hook::{
@@ -110,9 +110,8 @@ fn unless_mounted(place: &Path) -> Result<(), Failure> {
 
 fn connect(arguments: &Dfuse, mount: &Mount) -> Result<Client, Failure> {
     let named = arguments.system.dir.as_deref().or(arguments.system.agent_file.as_deref());
-    let identity =
-        Identity { uid: rustix::process::getuid().as_raw(), gid: rustix::process::getgid().as_raw() };
-    let config = ClientConfig { call_timeout: mount.timeout, ..ClientConfig::new(identity) };
+    daos::set_warning_handler(|text| warn(&format!("dfuse: {text}")));
+    let config = daos::client_config(Some(mount.timeout))?;
     #[allow(clippy::disallowed_methods, reason = "the mount lives in the real world")]
     let begun = Instant::now();
     let may_come = mount.is_from_table && mount.directory.as_ref().is_none_or(|folder| folder.is_dir());

@@ -150,6 +150,11 @@ impl<E: Env> Patience<'_, E> {
         self.deadline.since(self.now).min(self.caller.config().attempt_timeout)
     }
 
+    /// When the call ends at the latest.
+    pub fn deadline(&self) -> Time {
+        self.deadline
+    }
+
     /// When the next attempt ends.
     pub fn attempt_end(&self) -> Time {
         self.now + self.attempt()
@@ -460,10 +465,12 @@ impl<E: Env> Caller<E> {
         let mut unformatted = BTreeSet::new();
         // When the first attempt began that may have been applied.
         let mut in_doubt_since: Option<Time> = None;
+        let wait = self.wait_of(call.opcode);
         loop {
             let call = Call { timeout: patience.attempt(), ..call };
             let engine = self.0.leader.get() % engines.len().max(1);
             let addresses = engines.get(engine).map_or(&[][..], |addresses| addresses);
+            wait.asks(addresses);
             let attempt = async {
                 match (change, call.opcode.module()) {
                     (Some((number, ordered)), _) => {
@@ -495,6 +502,7 @@ impl<E: Env> Caller<E> {
                 }
                 Err(error) => error,
             };
+            wait.failed(&error);
             // Every other refusal may follow the change: a leader can lose its term before the change is settled.
             if !matches!(error, RpcError::Refused { status: Status::BUSY, .. }) {
                 in_doubt_since.get_or_insert(patience.now);
@@ -522,7 +530,9 @@ impl<E: Env> Caller<E> {
                 self.0.leader.set(next.unwrap_or(engine + 1));
             }
             match verdict {
-                Verdict::Again | Verdict::Reconnect => patience.pause(error).await?,
+                Verdict::Again | Verdict::Reconnect => {
+                    patience.pause(error).await.map_err(|error| wait.named(error))?
+                }
                 Verdict::Final => return Err(DsmError::from_rpc(error)),
             }
         }

@@ -14,6 +14,7 @@ mod error;
 mod management;
 mod object;
 mod pool;
+mod waits;
 
 pub use caller::{Caller, ClientConfig};
 pub use container::{ContainerHandle, OpenOptions};

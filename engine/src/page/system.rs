@@ -94,6 +94,8 @@ impl SystemView {
     }
 
     fn answer(&self, client: &mut Option<Client>) -> Value {
+        // The page itself says that the services do not answer.
+        daos::set_warning_handler(|text| tracing::debug!("{text}"));
         let connected = client.take().map_or_else(|| Client::connect(&self.0.directory), Ok);
         let asked = connected.and_then(|connected| {
             let answer = connected.block_on(overview(&connected))?;

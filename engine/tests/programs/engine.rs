@@ -70,7 +70,12 @@ pub fn output(command: &mut Command, input: &[u8]) -> Output {
     let output = process.wait_with_output().expect("it ends");
     writer.join().expect("the writer ends");
     let text = |bytes| String::from_utf8(bytes).expect("text");
-    Output { code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) }
+    // On a busy machine any call may be slow enough for this warning.
+    let stderr = text(output.stderr)
+        .split_inclusive('\n')
+        .filter(|line| !line.contains(": still waiting for "))
+        .collect();
+    Output { code: output.status.code(), stdout: text(output.stdout), stderr }
 }
 
 /// `daos_engine`, without arguments.

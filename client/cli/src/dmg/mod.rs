@@ -55,6 +55,7 @@ pub fn main() -> ExitCode {
     if let Command::Completion { shell } = arguments.command {
         return finish("dmg", false, Ok(completion(shell, &mut Dmg::command(), "dmg")));
     }
+    daos::set_warning_handler(|text| crate::output::warn(&format!("dmg: {text}")));
     let json = arguments.system.json;
     let outcome = match arguments.command {
         // These work without an engine, too.

@@ -1,8 +1,9 @@
 //! One request to a target: it is repeated until it is answered, and follows the pool map meanwhile.
 
 use daos_xstream::{
-    Access, Address, Env, IoBuffer, PeerId, RemoteBuffer, boxed,
+    Access, Address, Env, IoBuffer, PeerId, RemoteBuffer, Time, boxed,
     rpc::{Call, Opcode, OrderedCall, Reply, RpcError, Status},
+    timeout,
 };
 
 use super::{ObjectAddress, ObjectIo};
@@ -67,6 +68,7 @@ impl<E: Env> ObjectIo<E> {
         };
         // An attempt may have been carried out, or still be.
         let mut in_doubt = false;
+        let mut wait = None;
         let result = loop {
             let timing = (&patience, ordered.as_ref());
             let error = match self.attempt(at, procedure, &mut bulk, &encode, &mut body, timing).await {
@@ -74,6 +76,9 @@ impl<E: Env> ObjectIo<E> {
                 Err(error) => error,
             };
             tracing::debug!(ordinal = at.ordinal, procedure, %error, "an attempt has failed");
+            let wait = wait.get_or_insert_with(|| self.container.caller().wait());
+            self.name_target(wait, at.ordinal as usize);
+            wait.failed(&error);
             let verdict = match &error {
                 RpcError::Refused {
                     status: Status::STALE_MAP | Status::WRONG_RANK | Status::BAD_TARGET,
@@ -97,7 +102,7 @@ impl<E: Env> ObjectIo<E> {
             in_doubt |= !error.nothing_changed();
             // The map is looked at before the next attempt: it may say that the target is out.
             if self.shared.lost.get() {
-                match self.look_around(at).await {
+                match self.look_around_until(at, patience.deadline()).await {
                     Ok(()) => {}
                     // Only a repetition with the same number can tell whether the change was made. It goes to the same target:
                     // a restart of its engine makes a new map, too.
@@ -108,7 +113,7 @@ impl<E: Env> ObjectIo<E> {
                 }
             }
             if let Err(error) = patience.pause(error).await {
-                break Err(error);
+                break Err(wait.named(error));
             }
         };
         if let Some(ordered) = ordered {
@@ -132,7 +137,7 @@ impl<E: Env> ObjectIo<E> {
         body: &mut Vec<u8>,
         (patience, ordered): (&Patience<'_, E>, Option<&OrderedCall<'_, E>>),
     ) -> Result<Reply, RpcError> {
-        let (peer, rank, target) = self.target(at.ordinal).await?;
+        let (peer, rank, target) = self.target(at.ordinal, patience.deadline()).await?;
         let call = Call {
             opcode: Opcode::new(module::OBJECT, procedure),
             rank,
@@ -168,7 +173,7 @@ impl<E: Env> ObjectIo<E> {
     }
 
     /// Peer, rank and index of a target.
-    async fn target(&self, ordinal: u32) -> Result<(PeerId, u32, u32), RpcError> {
+    async fn target(&self, ordinal: u32, deadline: Time) -> Result<(PeerId, u32, u32), RpcError> {
         let map = self.follow_map();
         let Some(target) = map.targets().get(ordinal as usize) else {
             return Err(RpcError::Refused {
@@ -187,7 +192,7 @@ impl<E: Env> ObjectIo<E> {
         let peer = match self.shared.ways.peer(ordinal as usize) {
             Some(peer) => peer,
             None => {
-                let peer = self.connect(ordinal, target).await?;
+                let peer = self.connect(ordinal, target, deadline).await?;
                 self.shared.ways.connected(ordinal as usize, peer);
                 peer
             }
@@ -216,9 +221,14 @@ impl<E: Env> ObjectIo<E> {
         }
     }
 
+    /// The calls to the service end with the call that they are made for.
+    #[boxed]
+    async fn look_around_until(&self, at: ObjectAddress, deadline: Time) -> Result<(), DsmError> {
+        timeout(self.env().clock(), deadline, self.look_around(at)).await.unwrap_or(Ok(()))
+    }
+
     /// After trouble with a target: tells the service that this handle's owner lives, and looks at the pool map. Trouble
     /// with the service is left to the next attempt.
-    #[boxed]
     async fn look_around(&self, at: ObjectAddress) -> Result<(), DsmError> {
         match self.container.epoch_query().await {
             Ok(_) => {}

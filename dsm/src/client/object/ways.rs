@@ -8,17 +8,20 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     rc::Rc,
     time::Duration,
 };
 
 use daos_xstream::{
-    Bug, Class, Clock, Either, Env, FabricError, PeerId, Spawn, Time, boxed, race, rpc::RpcError,
+    Bug, Class, Clock, Either, Env, FabricError, PeerId, Spawn, Time, boxed, race, rpc::RpcError, timeout,
 };
 
 use super::ObjectIo;
-use crate::pool_map::{PoolMap, Target};
+use crate::{
+    client::waits::Wait,
+    pool_map::{PoolMap, Target},
+};
 
 /// Who answers nobody between two looks is silent.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -132,9 +135,16 @@ impl<E: Env> ObjectIo<E> {
 
     /// Connects to a target. Fails as soon as it is elsewhere: where an engine has ended nobody says so.
     #[boxed]
-    pub(super) async fn connect(&self, ordinal: u32, target: &Target) -> Result<PeerId, RpcError> {
+    pub(super) async fn connect(
+        &self,
+        ordinal: u32,
+        target: &Target,
+        deadline: Time,
+    ) -> Result<PeerId, RpcError> {
         let (caller, clock) = (self.container.caller(), self.env().clock());
         let addresses = caller.usable(target.id.rank, &target.addresses);
+        let wait = caller.wait();
+        wait.asks_target(target);
         let until_moved = async {
             let (mut pause, begun) = (CONNECT, clock.now());
             loop {
@@ -154,10 +164,18 @@ impl<E: Env> ObjectIo<E> {
         };
         let is_there =
             || self.addresses(ordinal).as_ref() == Some(&target.addresses) || self.env().planted(Bug::OldWay);
-        match race(caller.peer(&addresses), until_moved).await {
+        match timeout(clock, deadline, race(caller.peer(&addresses), until_moved)).await {
             // Another call may have followed a newer map meanwhile. Nobody would forget this way any more (seed 36726).
-            Either::First(peer) if is_there() => peer,
+            Ok(Either::First(peer)) if is_there() => peer,
+            Err(_) => Err(FabricError::Unreachable("no connection was made in time".to_owned()).into()),
             _ => Err(FabricError::Unreachable("the target is elsewhere by now".to_owned()).into()),
+        }
+    }
+
+    /// Says which engine a call to a target waits for.
+    pub(super) fn name_target(&self, wait: &Wait, ordinal: usize) {
+        if let Some(target) = self.container.pool().map().targets().get(ordinal) {
+            wait.asks_target(target);
         }
     }
 
@@ -179,13 +197,18 @@ impl<E: Env> ObjectIo<E> {
     async fn watch(&self) {
         let (ways, clock) = (&self.shared.ways, self.env().clock());
         let (mut before, mut silent_since): (Vec<(usize, u32)>, _) = Default::default();
+        let mut silent = BTreeMap::new();
         loop {
             clock.sleep_until(clock.now() + look_interval(clock.now(), silent_since)).await;
             let now = ways.waited_for();
             if now.is_empty() {
                 return ways.is_watched.set(false);
             }
-            let is_silent = now.iter().any(|way| before.contains(way));
+            silent.retain(|way, _| now.binary_search(way).is_ok());
+            for way in now.iter().filter(|way| before.binary_search(way).is_ok()) {
+                self.name_target(silent.entry(*way).or_insert_with(|| self.container.caller().wait()), way.0);
+            }
+            let is_silent = !silent.is_empty();
             silent_since = silent_since.or(Some(clock.now())).filter(|_| is_silent);
             if is_silent && self.container.pool().refresh_map().await.is_ok() {
                 self.follow_map();

@@ -1,0 +1,47 @@
+"""Clients waited in silence for minutes when their engine was gone, and then named only an address."""
+
+import os
+import signal
+import socket
+
+import pytest
+
+
+def test_a_command_ends_at_its_time_limit_and_names_the_engine(engine):
+    def error(limit):
+        return engine.run(
+            "daos", "pool", "list", check=False, env={**engine.environment, "DAOS_TIMEOUT": limit}, timeout=30
+        ).stderr
+
+    assert all("whole seconds" in error(limit) for limit in ("0", "soon", "-1"))
+    assert error(str(2**64 - 1)) == ""
+    engine.stop(signal.SIGKILL)
+    assert "has waited for engine 0" in error("1")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", [signal.SIGSTOP, signal.SIGKILL])
+def test_a_command_says_that_it_waits(engine, how):
+    engine.process.send_signal(how)
+    done = engine.run("dmg", "pool", "list", check=False, env={**engine.environment, "DAOS_TIMEOUT": "8"}, timeout=30)
+    assert done.stderr.count("dmg: still waiting for engine 0") == 1, done
+
+
+@pytest.mark.slow
+def test_a_mount_names_the_engine_of_its_data(cluster, folder, monkeypatch):
+    cluster.start(4)
+    cluster.run("dmg", "pool", "create", "--size", "256MiB", "--ranks", 3, "tank")
+    cluster.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
+    monkeypatch.setenv("DFUSE_LOG_SOCKET", str(folder / "log"))
+    monkeypatch.setenv("DAOS_TIMEOUT", "10")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as log, cluster.mounted("tank/home") as root:
+        log.bind(str(folder / "log"))
+        log.settimeout(9)
+        (root / "file").write_text("its lease is renewed while the mount is idle")
+        assert os.listdir(root) == ["file"]
+        with pytest.raises(TimeoutError):
+            print(log.recv(1000))
+        cluster.control("freeze", 3)
+        assert cluster.run("mkdir", root / "new", check=False, timeout=40).returncode == 1
+        assert b"still waiting for engine 3" in log.recv(1000)
+        cluster.control("thaw", 3)
