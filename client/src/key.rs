@@ -2,7 +2,7 @@
 //!
 //! An engine on the same node gives a process its key: there the kernel says who asks. On a node without one the user has a file.
 
-use std::{env, fs::File, io::ErrorKind, path::PathBuf, time::Duration};
+use std::{env, fs::File, io::ErrorKind, os::unix::fs::PermissionsExt, path::PathBuf, time::Duration};
 
 use daos_types::input::Limit;
 use daos_xstream::{
@@ -18,6 +18,8 @@ use crate::{
     ClientEnv, DaosError, System,
     client::is_local,
     env::{ClientClock, ClientRng},
+    error::shown,
+    settings::warn,
 };
 
 /// How long an engine on the same node has to answer.
@@ -82,6 +84,13 @@ fn read(system: &System) -> Result<UserKey, DaosError> {
         }
         text => text.ok(),
     };
-    text.and_then(|text| text.parse().ok())
-        .ok_or_else(|| DaosError::NoKey { system: system.system.clone(), path })
+    let key = text.and_then(|text| text.parse().ok());
+    let is_shared = |file: std::fs::Metadata| file.is_file() && file.permissions().mode() & 0o044 != 0;
+    if key.is_some() && path.metadata().is_ok_and(is_shared) {
+        warn(&format!(
+            "other users can read the key file {}, and act in your name; chmod 600 it",
+            shown(&path)
+        ));
+    }
+    key.ok_or_else(|| DaosError::NoKey { system: system.system.clone(), path })
 }

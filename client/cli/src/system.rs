@@ -1,24 +1,63 @@
 //! Where the engine is: the flags that every command of both programs has.
 
-use std::{path::PathBuf, time::Duration};
+use std::{cmp::Ordering, path::PathBuf, time::Duration};
 
-use clap::Args;
+use clap::{ArgMatches, Args, Command, FromArgMatches, error::ErrorKind};
 use daos::{Client, FabricChoice, Label, System};
 
 use crate::output::Failure;
 
 /// How to find the system, and how to answer.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug)]
 pub struct SystemArguments {
+    /// The folder that names the system.
+    pub dir: Option<PathBuf>,
+    /// The file that names it. Never set together with `dir`.
+    pub agent_file: Option<PathBuf>,
+    /// Whether the answer is JSON.
+    pub json: bool,
+}
+
+#[derive(Args)]
+struct Flags {
     /// Folder of a development engine, or of the engines of `scripts/cluster.sh`.
     #[arg(long, env = "DAOS_DIR", global = true, value_name = "DIR")]
-    pub dir: Option<PathBuf>,
+    dir: Option<PathBuf>,
     /// File with the addresses of the system's engines, as an engine writes it (`daos.json`).
-    #[arg(long, env = "DAOS_AGENT_FILE", global = true, value_name = "FILE", conflicts_with = "dir")]
-    pub agent_file: Option<PathBuf>,
+    #[arg(long, env = "DAOS_AGENT_FILE", global = true, value_name = "FILE")]
+    agent_file: Option<PathBuf>,
     /// Answer with one JSON object.
     #[arg(long, short = 'j', global = true)]
-    pub json: bool,
+    json: bool,
+}
+
+impl FromArgMatches for SystemArguments {
+    /// A flag wins over the variable of the other flag. Clap's own conflicts do not tell the two apart.
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let Flags { dir, agent_file, json } = Flags::from_arg_matches(matches)?;
+        match matches.value_source("dir").cmp(&matches.value_source("agent_file")) {
+            Ordering::Less => Ok(Self { dir: None, agent_file, json }),
+            Ordering::Equal if dir.is_some() => Err(clap::Error::raw(
+                ErrorKind::ArgumentConflict,
+                "--dir (DAOS_DIR) cannot be used with --agent-file (DAOS_AGENT_FILE); give one of these flags",
+            )),
+            _ => Ok(Self { dir, agent_file: None, json }),
+        }
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|new| *self = new)
+    }
+}
+
+impl Args for SystemArguments {
+    fn augment_args(command: Command) -> Command {
+        Flags::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Flags::augment_args_for_update(command)
+    }
 }
 
 impl SystemArguments {
