@@ -12,7 +12,7 @@ use std::{
 };
 
 use clap::Parser;
-use daos::{DaosError, copy::CopyError};
+use daos::{DaosError, copy::CopyError, fs::history::is_gone};
 use daos_types::text::{escape, escape_bytes, escape_json, escape_lines, is_command};
 use daos_xstream::rpc::Status;
 use serde::Serialize;
@@ -40,6 +40,8 @@ pub struct Failure {
     pub status: i32,
     /// What happened and what to do, in one line.
     pub message: String,
+    /// It is about a moment that history no longer has. The errno of a call on files does not tell that.
+    pub is_gone: bool,
 }
 
 impl Failure {
@@ -54,21 +56,32 @@ impl Failure {
 
     /// A failure with an errno, or a number of our own, and what to do.
     pub fn new(status: i32, message: impl Into<String>) -> Self {
-        Self { status, message: escape(&message.into()).into_owned() }
+        Self {
+            status,
+            message: escape(&message.into()).into_owned(),
+            is_gone: status == Status::EPOCH_GONE.0,
+        }
     }
 }
 
 impl From<DaosError> for Failure {
     fn from(error: DaosError) -> Self {
-        Self::with_remedy(error.status(), error.to_string())
+        let mut failure = Self::with_remedy(error.status(), error.to_string());
+        failure.is_gone |= matches!(&error, DaosError::Fs(cause) if is_gone(cause));
+        failure
     }
 }
 
 impl From<CopyError> for Failure {
     fn from(error: CopyError) -> Self {
-        match error {
+        match &error {
             // This error lists the missing files, one on each line, and has escaped their names.
-            CopyError::Damaged { .. } => Self { status: error.errno(), message: error.to_string() },
+            CopyError::Damaged { .. } => {
+                Self { status: error.errno(), message: error.to_string(), is_gone: false }
+            }
+            CopyError::Container { error: cause, .. } => {
+                Self { is_gone: is_gone(cause), ..Self::with_remedy(error.errno(), error.to_string()) }
+            }
             _ => Self::with_remedy(error.errno(), error.to_string()),
         }
     }
@@ -197,7 +210,7 @@ pub fn finish(program: &str, json: bool, outcome: Result<Answer, Failure>) -> Ex
         }
         Err(failure) => Err(failure),
     };
-    let Err(Failure { status, message }) = printed else { return ExitCode::SUCCESS };
+    let Err(Failure { status, message, .. }) = printed else { return ExitCode::SUCCESS };
     if status == QUIET && message.is_empty() {
         return ExitCode::from(QUIET_EXIT);
     }

@@ -90,7 +90,7 @@ impl Session {
     /// The same after an eviction. If the pool has become read-only, so does the mount.
     pub async fn reopen(client: &Client, mount: &Mount) -> Result<Self, Failure> {
         match Self::open(client, mount).await {
-            Err(Failure { status, message }) if status == EROFS.number() && !mount.is_read_only => {
+            Err(Failure { status, message, .. }) if status == EROFS.number() && !mount.is_read_only => {
                 let session = Self::open(client, &Mount { is_read_only: true, ..mount.clone() }).await?;
                 warn(&format!("dfuse: {} is read-only until it is mounted again: {message}", mount.name()));
                 Ok(session)

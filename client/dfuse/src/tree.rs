@@ -90,11 +90,12 @@ impl Tree {
             return Ok(());
         }
         let name = self.settings.name();
-        let session =
-            Session::reopen(&self.client, &self.settings).await.map_err(|Failure { status, message }| {
+        let session = Session::reopen(&self.client, &self.settings).await.map_err(
+            |Failure { status, message, .. }| {
                 warn(&format!("dfuse: {name} was evicted, and cannot be opened again: {message}"));
                 Refused::of_status(status)
-            })?;
+            },
+        )?;
         warn(&format!("dfuse: {name} was evicted, and is open again; programs must open their files again"));
         self.nodes.set_root(&session.top);
         let lost = self.session.replace(Rc::new(session));

@@ -120,8 +120,8 @@ impl Target {
         let elsewhere = self.file.is_some() && !self.folder.join("blocks").exists();
         let hint = if elsewhere {
             " (if it has a block tier, --blocks FOLDER says where)"
-        } else if error.to_string().contains("a later one exists") {
-            "; see ddb TARGET cut-log --help"
+        } else if matches!(error, daos_vos::Error::Damaged(_)) {
+            "; for a damaged log, see ddb TARGET cut-log --help"
         } else {
             ""
         };

@@ -38,7 +38,7 @@ pub async fn run(client: &Client, place: &Remote, from: &str, to: Option<&str>) 
             Err(failure)
                 if [Status::NO_SUCH_PROCEDURE, Status::BAD_EPOCH].contains(&Status(failure.status)) => {}
             // Without history the present epoch is soon gone.
-            Err(failure) if to.is_none() && super::past::is_gone(&failure) => {}
+            Err(failure) if to.is_none() && failure.is_gone => {}
             Ok(None) => {}
             found => return found.map(Option::unwrap_or_default),
         }

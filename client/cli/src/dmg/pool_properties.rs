@@ -1,7 +1,6 @@
 //! `dmg pool get-prop` and `set-prop`, and the `--properties` of a new pool.
 
 use daos::{Client, PoolProperties, PoolProperty, Redundancy};
-use daos_xstream::rpc::Status;
 
 use crate::output::{Answer, Failure, table};
 
@@ -81,13 +80,7 @@ pub async fn get(client: &Client, pool: &str) -> Result<Answer, Failure> {
 
 pub async fn set(client: &Client, pool: &str, change: PoolProperty, force: bool) -> Result<Answer, Failure> {
     let before = client.pool_properties(pool).await?;
-    let after = client.pool_set_property(pool, change, force).await.map_err(|error| {
-        let text = error.to_string();
-        match error.status() == Status::IN_USE.0 && !force && !text.contains("--force") {
-            true => Failure::new(error.status(), format!("{text}; --force lowers rd_fac nevertheless")),
-            false => error.into(),
-        }
-    })?;
+    let after = client.pool_set_property(pool, change, force).await?;
     let mut text = rows(after);
     if after.rd_fac != before.rd_fac {
         let work = if after.rd_fac > before.rd_fac { "added" } else { "removed" };

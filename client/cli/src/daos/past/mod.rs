@@ -109,15 +109,10 @@ async fn shown(container: &Container, epoch: Epoch) -> String {
     }
 }
 
-/// Whether a failure is about a moment that is gone. Calls on files have no status for that.
-pub fn is_gone(failure: &Failure) -> bool {
-    failure.status == Status::EPOCH_GONE.0 || failure.message.contains(&Status::EPOCH_GONE.to_string())
-}
-
 /// Says which moments are left, if the failure is about one that is gone.
 async fn explained<T>(container: &Container, outcome: Result<T, Failure>) -> Result<T, Failure> {
     match outcome {
-        Err(failure) if is_gone(&failure) => {
+        Err(failure) if failure.is_gone => {
             let space = container
                 .handle()
                 .query_with_space()
