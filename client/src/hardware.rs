@@ -1,12 +1,20 @@
 //! The drives of engines and the network between them, for administrators.
 
-use daos_dsm::rpc::node::{DriveEntry, LinkFigures};
-use daos_xstream::Env;
+use daos_dsm::rpc::node::{DriveEntry, LinkFigures, Vitals};
+use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
 use crate::{Client, DaosError};
 
 impl<E: Env> Client<E> {
+    /// What an engine that has joined knows of its own health. `None`: it or the leader runs a release before 0.3.0.
+    pub async fn vitals(&self, rank: u32) -> Result<Option<Vitals>, DaosError> {
+        match self.service.vitals(rank).await {
+            Err(error) if matches!(error.status(), Status::NO_SUCH_PROCEDURE | Status::INVALID) => Ok(None),
+            vitals => Ok(Some(vitals?)),
+        }
+    }
+
     /// The drives of an engine that has joined the system. An engine without drives lists its folder.
     pub async fn drives(&self, rank: u32) -> Result<Vec<DriveEntry>, DaosError> {
         Ok(self.service.drives(rank).await?)

@@ -49,6 +49,7 @@ use crate::{
 };
 
 mod founding;
+mod alerts;
 mod hardware;
 mod link_test;
 mod mounting;

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::notices::Finding;
 use crate::access::Identity;
 
 /// The module at which a link test arrives.
@@ -43,6 +44,8 @@ pub enum NodeRequest {
         /// Rank of the other engine. With the engine's own rank the test runs between two of its targets.
         to: u32,
     },
+    /// Report on itself. An engine of feature level 1 lacks it.
+    Vitals,
 }
 
 /// The reply to the [`NodeRequest`] of the same name.
@@ -59,6 +62,24 @@ pub enum NodeReply {
     AddDrives(Vec<Uuid>),
     /// The figures of a link that works. `None`: there are not two network endpoints to test between.
     TestLink(Option<LinkFigures>),
+    /// The engine's report.
+    Vitals(Vitals),
+}
+
+/// What only an engine itself knows of its health.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Vitals {
+    /// Version of its program.
+    pub version: String,
+    /// Number of its targets.
+    pub targets: u32,
+    /// Its clock, in milliseconds since 1970.
+    pub wall_ms: u64,
+    /// Vpools in which a read or the scrubber's last pass has found damage.
+    pub damaged_vpools: u64,
+    /// The other alerts that hold for it. They are few, and fit into one message.
+    pub findings: Vec<Finding>,
 }
 
 /// A drive of an engine.

@@ -1,8 +1,8 @@
 //! What this engine answers about its drives and its network.
 
-use std::future::ready;
+use std::{future::ready, rc::Rc};
 
-use daos_dsm::rpc::node::{DriveEntry, DriveRoles, DriveState, LinkFigures};
+use daos_dsm::rpc::node::{DriveEntry, DriveRoles, DriveState, LinkFigures, Vitals};
 use daos_dsm_service::{Hardware, Refusal, Work, offer_hardware};
 use daos_xstream::{
     Address, CoreId, Env,
@@ -10,7 +10,7 @@ use daos_xstream::{
 };
 use uuid::Uuid;
 
-use super::{Node, link_test};
+use super::{Node, alerts::Alerts, link_test};
 use crate::{
     drives::{Manager, adding, reports},
     fabric::NodeEnv,
@@ -19,20 +19,26 @@ use crate::{
 struct NodeHardware {
     node: Node,
     endpoint: Endpoint<NodeEnv>,
+    alerts: Rc<Alerts>,
 }
 
 /// Lets administrators ask about the hardware. To be called on every xstream, before its services start.
 pub(super) fn start(node: &Node, endpoint: &Endpoint<NodeEnv>) {
     link_test::serve(endpoint, node.0.secret.is_some());
     if endpoint.env().core() == CoreId(0) {
+        let alerts = Alerts::start(endpoint.env(), &node.0.registry);
         offer_hardware(
             endpoint.env(),
-            Box::new(NodeHardware { node: node.clone(), endpoint: endpoint.clone() }),
+            Box::new(NodeHardware { node: node.clone(), endpoint: endpoint.clone(), alerts }),
         );
     }
 }
 
 impl Hardware for NodeHardware {
+    fn vitals(&self) -> Vitals {
+        self.alerts.vitals(self.node.info())
+    }
+
     fn drives(&self) -> Work<Result<Vec<DriveEntry>, Refusal>> {
         let node = self.node.clone();
         match self.endpoint.env().locals().get::<Manager>() {

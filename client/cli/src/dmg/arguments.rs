@@ -77,7 +77,9 @@ pub enum SystemCommand {
         after_help = "Examples:\n  dmg system init\n  dmg system init --drives /dev/sdb,/dev/sdc\n  dmg system init --drives none"
     )]
     Init(Init),
-    /// Look for what stands in the way of a system: clocks, ports, limits, addresses, engines that differ.
+    /// Say whether anything needs an operator: this machine, all engines, drives, clocks, pools and mirrors.
+    ///
+    /// It ends within 15 s, and fails if a line begins with "wrong". What begins with "careful" ends by itself, or may be intended.
     Check {
         /// Server file of this machine's engine, if it has one.
         #[arg(long, default_value = "/etc/daos/server.yml", value_name = "FILE")]

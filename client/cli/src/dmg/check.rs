@@ -1,42 +1,65 @@
-//! `dmg system check`: what users of such systems stumble over.
+//! `dmg system check`: whether anything needs an operator. `docs/dev/check.md` has the rules.
+//!
+//! # Invariants
+//!
+//! * Questions run side by side and have one deadline, so that a silent engine hides no other finding.
+//! * A question without an answer is a finding.
 
-use std::{path::Path, process::Command};
+mod engines;
+mod pools;
 
-use daos::{Client, Drain, Folding, MemberEntry, MemberState, PoolEntry, ReplicaState, TargetId, VpoolState};
-use daos_xstream::{
-    Clock, Env,
-    rpc::{
-        Status,
-        system::{self, SystemInfo},
-    },
+use std::{
+    path::Path,
+    process::Command,
+    sync::mpsc,
+    thread,
+    time::{Duration, Instant},
 };
+
+use daos::{Client, FabricChoice, MemberEntry, MemberState, System};
+use daos_xstream::{Clock, Env, Time, both, rpc::Status, timeout};
 use serde_json::json;
 
-use super::{
-    drives,
-    health::{self, RedundantPool},
-    telemetry,
-};
+use super::{drives, health};
 use crate::{
-    output::Answer,
-    pools,
-    system::{SystemArguments, TIMEOUT},
+    output::{Answer, Failure},
+    system::SystemArguments,
 };
 
-/// Keys and times of history rest on clocks that agree.
-const CLOCKS_APART: u64 = 2_000;
-const CLOCKS_TOO_FAR_APART: u64 = 30_000;
+/// The time of the whole check. The rest of the promised 15 s is for the start and the end of the program.
+const TIME_MAX: Duration = Duration::from_secs(12);
+/// How long an engine that is starting is waited for. After an election all count as that for a moment.
+const STARTING_MAX: Duration = Duration::from_secs(3);
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+/// Engines, or pools, that are asked at a time.
+const AT_ONCE: usize = 64;
 
 /// Looks at this machine, if it has an engine, and at the system, if one is reached. Also says whether nothing is wrong.
+#[expect(clippy::disallowed_methods, reason = "the time begins before there is a client")]
 pub fn run(arguments: &SystemArguments, config: &Path) -> (Answer, bool) {
-    let mut lines = Vec::new();
-    if config.exists() {
-        lines.extend(of_machine(config));
-    }
-    match arguments.connect() {
-        Ok(client) => client.block_on(of_system(&client, &mut lines)),
-        Err(failure) => lines.push(format!("wrong   no engine is reached: {}", failure.message)),
-    }
+    let begun = Instant::now();
+    let left = || TIME_MAX.saturating_sub(begun.elapsed());
+    let ((sender, machine), file) = (mpsc::channel(), config.to_owned());
+    thread::spawn(move || sender.send(if file.exists() { of_machine(&file) } else { Vec::new() }));
+    let named = arguments.dir.as_deref().or(arguments.agent_file.as_deref());
+    let connected = System::find_while(named, || begun.elapsed() < TIME_MAX / 2).and_then(|system| {
+        // Calls end a moment before the check, so that it can show their last error.
+        let limit = left().saturating_sub(Duration::from_secs(1));
+        Client::connect_with(&system, FabricChoice::Nearest, daos::client_config(Some(limit))?)
+    });
+    // The findings say which engine is silent.
+    daos::set_warning_handler(|_| {});
+    let of_system = match &connected {
+        Ok(client) => client.block_on(Check { client, end: client.env().clock().now() + left() }.system()),
+        Err(error) => vec![format!("wrong   no engine is reached: {}", Failure::from(error.clone()).message)],
+    };
+    let mut lines = machine.recv_timeout(left()).unwrap_or_else(|_| {
+        vec![format!(
+            "wrong   {}: daos_engine --check does not end; look for a disk that hangs",
+            config.display()
+        )]
+    });
+    lines.extend(of_system);
     let is_fit = !lines.iter().any(|line| line.starts_with("wrong"));
     let findings: Vec<_> = lines.iter().filter_map(|line| line.split_once(' ')).collect();
     let findings = findings.iter().map(|(level, text)| json!({ "level": level, "text": text.trim_start() }));
@@ -67,142 +90,82 @@ pub fn of_machine(config: &Path) -> Vec<String> {
     }
 }
 
-async fn of_system(client: &Client, lines: &mut Vec<String>) {
-    let members = client.members().await;
-    let all = || members.iter().flat_map(|all| &all.members);
-    let mut engines = Vec::new();
-    for engine in 0..client.engine_count() {
-        let rank = client.rank_of(engine);
-        if all().any(|member| {
-            member.rank == rank
-                && member.replica == ReplicaState::None
-                && matches!(member.drain, Some(Drain::Done { .. }))
-        }) {
-            lines.push(format!("ok      engine {rank} is drained"));
-            continue;
-        }
-        match client.system_call_to(engine, system::QUERY, &[], TIMEOUT).await {
-            Ok(body) => match postcard::from_bytes::<SystemInfo>(&body) {
-                Ok(info) => engines.push((engine, info)),
-                Err(_) => lines.push(format!("wrong   engine {rank} has another version than this program; install the same one everywhere")),
-            },
-            Err(error) => lines.push(format!("wrong   engine {rank} does not answer; look at its node and its log, and start it ({error})")),
+/// A client, and the time at which its questions end.
+#[derive(Clone, Copy)]
+struct Check<'a> {
+    client: &'a Client,
+    end: Time,
+}
+
+impl Check<'_> {
+    async fn ask<T, F: Into<Failure>>(
+        self,
+        question: impl Future<Output = Result<T, F>>,
+    ) -> Result<T, Failure> {
+        match timeout(self.client.env().clock(), self.end, Box::pin(question)).await {
+            Ok(answer) => answer.map_err(Into::into),
+            Err(_) => Err(Failure::new(Status::TIMED_OUT.0, "no answer in time")),
         }
     }
-    let mut differ = |what: &str, of: fn(&SystemInfo) -> String| {
-        let mut kinds: Vec<_> = engines.iter().map(|(_, info)| of(info)).collect();
-        kinds.sort_unstable();
-        kinds.dedup();
-        match &kinds[..] {
-            [] => {}
-            [one] => lines.push(format!("ok      {what}: {one}")),
-            _ => lines.push(format!("careful engines differ in {what}: {}", kinds.join(", "))),
-        }
-    };
-    differ("version", |info| info.version.clone());
-    differ("targets", |info| info.targets.to_string());
-    for (engine, info) in &engines {
-        lines.extend(clock_of(client, *engine, info.rank).await);
+
+    /// The same for questions that get no more than `time` from now.
+    fn within(self, time: Duration) -> Self {
+        Self { end: self.end.min(self.client.env().clock().now() + time), ..self }
     }
-    for pool in client.pool_list().await.unwrap_or_default() {
-        let name = health::name_of(&pool);
-        if let Ok(members) = &members {
-            lines.extend(of_vpools(client, &pool, &members.members).await);
-        }
-        if let (Ok(summary), Ok(tiers)) = (client.pool_summary(&name).await, client.pool_tiers(&name).await) {
-            let per_target =
-                client.pool_redundancy(&name).await.ok().flatten().map_or(1, |own| own.vpools_per_target);
-            let ids = summary.space.iter().map(|space| TargetId { rank: space.rank, index: space.index });
-            let folding = Folding::of(ids, per_target.into());
-            let warning = pools::fullest(&summary.space, tiers, |id| folding.target_of(id));
-            lines.extend(warning.map(|text| format!("careful pool {name}: {text}")));
-        }
-    }
-    for cache in client.cache_query().await.unwrap_or_default().iter().filter(|cache| cache.damaged_pages > 0)
-    {
-        lines.push(format!(
-            "wrong   engine {}, target {}: damaged pages: {}; check the device, and see \"A damaged page\" in docs/recovery.md",
-            cache.rank, cache.index, cache.damaged_pages
-        ));
-    }
-    match members {
-        Ok(members) => {
-            match client.findings().await {
-                Ok(findings) => lines.extend(findings.iter().map(|finding| {
-                    format!("{:7} {}", if finding.is_fault { "wrong" } else { "careful" }, finding.text)
-                })),
-                Err(error) => lines
-                    .push(format!("wrong   the services do not give their findings; check again ({error})")),
+
+    async fn system(self) -> Vec<String> {
+        let through_leader = async {
+            let members = self.members().await?;
+            let rest = both(self.pools(&members), both(self.findings(), self.drives(&members)));
+            let (reports, (pools, (findings, drives))) = both(self.reports(&members), rest).await;
+            Ok::<_, Failure>((members, reports, [pools, findings, drives].concat()))
+        };
+        let (probes, found) = both(self.probes(), through_leader).await;
+        let Failure { status, message, .. } = match found {
+            Ok((members, reports, rest)) => {
+                return [engines::judge(probes, reports, &members), rest].concat();
             }
-            lines.extend(drives::check(client, &members.members).await);
-            let away: Vec<_> =
-                members.members.iter().filter(|member| member.state != MemberState::Joined).collect();
-            if away.is_empty() {
-                lines.push(format!("ok      ranks that are served: {}, all of them", members.members.len()));
-            }
-            lines.extend(away.iter().map(|member| {
-                format!("wrong   engine {}: {}; dmg system events says more", member.rank, member.state)
-            }));
+            Err(failure) => failure,
+        };
+        let mut lines = engines::judge(probes, Vec::new(), &[]);
+        lines.push(match Status(status) {
+            Status::NOT_FORMATTED | Status::NOT_PERMITTED => format!("wrong   {message}"),
+            _ => format!(
+                "wrong   the services do not answer; start most engines of mgmt_svc_replicas ({message})"
+            ),
+        });
+        lines
+    }
+
+    async fn members(self) -> Result<Vec<MemberEntry>, Failure> {
+        let mut members = self.ask(self.client.members()).await?.members;
+        let (clock, end) = (self.client.env().clock(), self.within(STARTING_MAX).end);
+        while members.iter().any(|member| member.state == MemberState::Starting)
+            && clock.now() + LOOK_INTERVAL < end
+        {
+            clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
+            members = self.ask(self.client.members()).await?.members;
         }
-        Err(error) if error.status() == Status::NOT_FORMATTED.0 => lines.push(format!("wrong   {error}")),
-        Err(error) => lines.push(format!(
-            "wrong   the services do not answer; start most engines of mgmt_svc_replicas ({error})"
-        )),
+        Ok(members)
+    }
+
+    async fn findings(self) -> Vec<String> {
+        match self.ask(self.client.findings()).await {
+            Ok(findings) => findings.iter().map(|finding| line(finding.is_fault, &finding.text)).collect(),
+            Err(failure) => vec![unknown("the findings of the services", &failure)],
+        }
+    }
+
+    async fn drives(self, members: &[MemberEntry]) -> Vec<String> {
+        let lines = self.ask(async { Ok::<_, Failure>(drives::check(self.client, members).await) }).await;
+        lines.unwrap_or_else(|failure| vec![unknown("the drives", &failure)])
     }
 }
 
-/// Whether a pool has all its data and, if it has a table, all its replicas.
-async fn of_vpools(client: &Client, pool: &PoolEntry, members: &[MemberEntry]) -> Vec<String> {
-    let name = health::name_of(pool);
-    let wrong =
-        |alarms: Vec<String>| alarms.iter().map(|alarm| format!("wrong   {alarm}")).collect::<Vec<_>>();
-    let pool = match RedundantPool::of(client, pool, members).await {
-        Ok(Some(pool)) => pool,
-        Ok(None) => {
-            return wrong(health::alarms(&name, &client.pool_vpools(&name).await.unwrap_or_default()));
-        }
-        Err(failure) => {
-            return vec![format!("careful pool {name}: its replicas are not known: {}", failure.message)];
-        }
-    };
-    let mut lines = wrong(health::alarms(&name, &pool.vpools));
-    let tolerance = pool.tolerance(members);
-    let (rd_fac, progress) = (pool.properties.rd_fac, pool.progress());
-    if pool.health.count(VpoolState::Degraded) + pool.health.count(VpoolState::Repairing) > 0 {
-        lines.push(format!(
-            "careful pool {name} lacks replicas: {} of its {}s may fail (rd_fac {rd_fac}; {progress}); see dmg pool rebuild status {name}",
-            tolerance.may_fail(), pool.unit()
-        ));
-    } else if tolerance.replicas < pool.health.may_fail.min(rd_fac.into()) && !pool.domains.shared.is_empty()
-    {
-        lines.push(format!(
-            "careful pool {name} has replicas that share a fault domain; for rd_fac {rd_fac} it needs room in {} of them",
-            pool.replicas()
-        ));
-    } else if lines.is_empty() {
-        lines.push(format!("ok      pool {name} has the replicas for rd_fac {rd_fac} ({progress})"));
-    }
-    if pool.properties.is_rebuild_stopped {
-        lines.push(format!(
-            "careful pool {name} is not repaired after a failure; dmg pool rebuild start {name} ends that"
-        ));
-    }
-    lines
+fn line(needs_operator: bool, text: &str) -> String {
+    format!("{:7} {text}", if needs_operator { "wrong" } else { "careful" })
 }
 
-/// How far an engine's clock is from this machine's.
-async fn clock_of(client: &Client, engine: usize, rank: u32) -> Option<String> {
-    let text = telemetry(client, engine).await.ok()?;
-    let theirs = text.lines().find_map(|line| {
-        line.strip_prefix("engine_clock_milliseconds{")?.rsplit_once(' ')?.1.parse::<u64>().ok()
-    })?;
-    let apart = theirs.abs_diff(client.env().clock().wall().0 / 1_000_000);
-    let line = format!("the clock of engine {rank} is {:.1} s from this machine's", apart as f64 / 1000.0);
-    Some(match apart {
-        0..CLOCKS_APART => format!("ok      the clock of engine {rank} agrees with this machine's"),
-        CLOCKS_APART..CLOCKS_TOO_FAR_APART => {
-            format!("careful {line}: let chrony or systemd-timesyncd set both")
-        }
-        _ => format!("wrong   {line}: keys may be refused; let chrony or systemd-timesyncd set both"),
-    })
+fn unknown(what: &str, failure: &Failure) -> String {
+    format!("wrong   {what} cannot be checked: {}", failure.message)
 }

@@ -253,7 +253,7 @@ impl RedundantPool {
     }
 
     /// For how many more lost engines the others have room, one after the other. It counts sums, and loses the largest engine first.
-    fn repairs(&self, members: &[MemberEntry]) -> usize {
+    pub fn repairs(&self, members: &[MemberEntry]) -> usize {
         if self.properties.rd_fac == 0 {
             return 0;
         }

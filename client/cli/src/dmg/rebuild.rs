@@ -20,6 +20,9 @@ const PATIENCE: Duration = Duration::from_secs(4);
 /// A rebalance counts as over when no vpool has moved for so long. No vpool moves between one move and the next, either.
 const QUIET: Duration = Duration::from_secs(3);
 
+pub const STAY_COPIED: &str =
+    "some large files stay copied: their class has more cells than there are engines or fault domains";
+
 pub async fn run(client: &Client, command: RebuildCommand) -> Result<Answer, Failure> {
     let name = |pool: &str| pool.parse().map_err(|error| Failure::new(22, format!("pool {pool:?}: {error}")));
     let (RebuildCommand::Start { pool } | RebuildCommand::Stop { pool } | RebuildCommand::Status { pool }) =
@@ -184,9 +187,20 @@ pub fn cell_repair(members: &[MemberEntry]) -> Option<String> {
 pub fn encoded(cells: &CellState) -> String {
     let CellState { bytes, cell_bytes, unreadable_bytes, lacks_engines, .. } = *cells;
     let lines = [
-        (bytes > 0).then(|| format!("{} of all pools are encoded, and take {} on devices\n", BinaryBytes(bytes), BinaryBytes(cell_bytes))),
-        (unreadable_bytes > 0).then(|| format!("{} of that cannot be read: too many engines are away or lost\n", BinaryBytes(unreadable_bytes))),
-        lacks_engines.then(|| "some large files stay copied: their class has more cells than there are engines or fault domains\n".to_owned()),
+        (bytes > 0).then(|| {
+            format!(
+                "{} of all pools are encoded, and take {} on devices\n",
+                BinaryBytes(bytes),
+                BinaryBytes(cell_bytes)
+            )
+        }),
+        (unreadable_bytes > 0).then(|| {
+            format!(
+                "{} of that cannot be read: too many engines are away or lost\n",
+                BinaryBytes(unreadable_bytes)
+            )
+        }),
+        lacks_engines.then(|| format!("{STAY_COPIED}\n")),
     ];
     lines.into_iter().flatten().collect()
 }

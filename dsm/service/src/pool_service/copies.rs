@@ -164,7 +164,10 @@ impl<E: Env> PoolService<E> {
         let (now_ms, mut lags) = (self.time_of_day_ms(), Vec::new());
         for pool in self.pools.borrow().values() {
             let tables = pool.tables.borrow();
-            for (uuid, copy) in tables.copies.iter().filter(|(_, copy)| copy.every_seconds > 0) {
+            // A copy shows no moment before its first round has ended.
+            for (uuid, copy) in
+                tables.copies.iter().filter(|(_, copy)| copy.every_seconds > 0 && copy.taken_ms > 0)
+            {
                 let label = tables.containers.get(uuid).and_then(|state| state.record.label.as_ref());
                 let name = format!(
                     "{}/{}",

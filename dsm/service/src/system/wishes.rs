@@ -96,7 +96,7 @@ impl<E: Env> Maintenance<E> {
         let engines = self.register.engines()?;
         let drained = engines.keys().filter(|rank| self.roster.wishes.of(**rank).is_drained);
         let reasons = drained.filter_map(|rank| self.fixed_share(*rank));
-        Ok(reasons.map(|reason| Finding::warning(&format!("a drain waits: {reason}"))).collect())
+        Ok(reasons.map(|reason| Finding::fault(&format!("a drain waits: {reason}"))).collect())
     }
 
     /// How far an engine is drained.

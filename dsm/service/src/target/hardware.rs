@@ -4,7 +4,7 @@ use std::{cell::RefCell, collections::VecDeque, rc::Rc};
 
 use daos_dsm::rpc::{
     control::page,
-    node::{DriveEntry, LinkFigures, NodeReply, NodeRequest},
+    node::{DriveEntry, LinkFigures, NodeReply, NodeRequest, Vitals},
 };
 use daos_xstream::{Address, Env, rpc::Status, sync::Semaphore};
 use uuid::Uuid;
@@ -18,6 +18,9 @@ const ADDITIONS_KEPT: usize = 16;
 
 /// The hardware of an engine. Its first xstream calls this.
 pub trait Hardware {
+    /// What the engine knows of its own health.
+    fn vitals(&self) -> Vitals;
+
     /// All drives, in an order that stays.
     fn drives(&self) -> Work<Result<Vec<DriveEntry>, Refusal>>;
 
@@ -55,6 +58,7 @@ pub(super) async fn answer<E: Env>(
     let unknown = || Refusal::new(Status::NO_SUCH_PROCEDURE, "this engine does not know its hardware");
     let offered = env.locals().get::<Offered>().ok_or_else(unknown)?;
     Ok(match request {
+        NodeRequest::Vitals => NodeReply::Vitals(offered.hardware.vitals()),
         NodeRequest::Drives { skip } => {
             let (drives, more) =
                 page(offered.hardware.drives().await?.into_iter().skip(skip as usize), PAGE_BYTES);

@@ -6,7 +6,7 @@ use uuid::Uuid;
 use super::{DsmError, Service};
 use crate::rpc::{
     Malformed, management, module,
-    node::{DriveEntry, LinkFigures, NodeCall, NodeReply, NodeRequest},
+    node::{DriveEntry, LinkFigures, NodeCall, NodeReply, NodeRequest, Vitals},
 };
 
 const MISMATCH: Malformed = Malformed("the reply to another request");
@@ -45,6 +45,14 @@ impl<E: Env> Service<E> {
     pub async fn link_test(&self, from: u32, to: u32) -> Result<Option<LinkFigures>, DsmError> {
         match self.ask_node(from, NodeRequest::TestLink { to }).await? {
             NodeReply::TestLink(figures) => Ok(figures),
+            _ => Err(MISMATCH.into()),
+        }
+    }
+
+    /// What an engine knows of its own health.
+    pub async fn vitals(&self, rank: u32) -> Result<Vitals, DsmError> {
+        match self.ask_node(rank, NodeRequest::Vitals).await? {
+            NodeReply::Vitals(vitals) => Ok(vitals),
             _ => Err(MISMATCH.into()),
         }
     }
