@@ -41,8 +41,8 @@ pub use crate::{
     },
     refusal::Refusal,
     system::{
-        BELIEVED_ROW, EARLY_DRAIN, OVERWRITTEN_FORK, STOP_GRACE, SystemUsage, ask_for_holders, enrol,
-        report_weaknesses, start, stop, stop_ordered, take_over,
+        BELIEVED_ROW, EARLY_DRAIN, OVERWRITTEN_FORK, STOP_GRACE, SystemUsage, ask_for_holders,
+        ask_for_paused_pools, enrol, report_weaknesses, start, stop, stop_ordered, take_over,
     },
     target::{
         Access, AgingUsage, Caps, Chore, Failed, Gate, GateHost, GateRecord, Gates, Handle, Hardware, Host,

@@ -39,6 +39,8 @@ pub mod procedure {
     pub const RELAY: u8 = 13;
     /// The leader asks for an engine's rank, and its clock in milliseconds since 1970. An engine of feature level 1 lacks it.
     pub const WALL_CLOCK: u8 = 15;
+    /// An engine asks which pools are paused. A leader of feature level 1 lacks it.
+    pub const PAUSED_POOLS: u8 = 44;
     /// An engine reports [`Weaknesses`](crate::rpc::cells::Weaknesses). A leader of feature level 1 lacks it.
     pub const WEAKNESSES: u8 = 32;
 }

@@ -8,7 +8,10 @@
 //! * A domain has several columns only if the code still survives as many lost domains as copies do.
 //! * A region that is older than the racks, and cannot spread over them, still gets a column for each that it loses.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
 
 use daos_dsm::{fault_domains::domains_to_spare, rpc::cells::CellHolder};
 use daos_dsr::placement::hash;
@@ -32,6 +35,8 @@ pub struct Holders {
     /// Nil: the leader has said nothing yet.
     pub(crate) edition: Uuid,
     pub(crate) all: Rc<BTreeMap<u32, CellHolder>>,
+    /// The pools to which a stop of their engines applies; `None`: all.
+    pub(crate) paused: Option<BTreeSet<Uuid>>,
     /// Those of `all` that may get new columns, in order.
     ranks: Vec<u32>,
     /// For each engine, the lowest rank in its fault domain.

@@ -154,7 +154,9 @@ impl<E: Env> Site<E> {
         }
         let firsts = targets.iter().filter(|target| target.id.index == 0);
         let engines = firsts.map(|target| target.id.rank).collect();
-        let scope = Rc::new(Scope::new(&self.holders(), engines, targets.len(), copies));
+        let mut scope = Scope::new(&self.holders(), engines, targets.len(), copies);
+        scope.is_stopped &= self.holders().paused.as_ref().is_none_or(|paused| paused.contains(&pool));
+        let scope = Rc::new(scope);
         scopes.insert((pool, copies), scope.clone());
         scope
     }

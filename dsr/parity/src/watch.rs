@@ -4,10 +4,10 @@
 //!
 //! * What it says of cells was found with the edition of the list that it names, and in just the primaries that it names.
 
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
 
 use daos_dsm::rpc::cells::{self, CellCount, HoldersAsked, Weaknesses};
-use daos_dsm_service::{Refusal, ask_for_holders, report_weaknesses};
+use daos_dsm_service::{Refusal, ask_for_holders, ask_for_paused_pools, report_weaknesses};
 use daos_xstream::{Class, CoreId, Env, Mailbox, Media, Spawn, join_all, race, rpc::Status, submit_to};
 use uuid::Uuid;
 
@@ -64,13 +64,15 @@ async fn exchange<E: Env>(
         list.more = next.more;
         list.holders.extend(next.holders);
     }
+    let has_stops = list.holders.iter().any(|holder| holder.is_stopped);
+    let paused = if has_stops { ask_for_paused_pools(env).await? } else { None };
     let list = Arc::new(list);
     let told = (0..env.mailbox().cores()).map(|core| {
-        let list = list.clone();
+        let (list, paused) = (list.clone(), paused.clone());
         submit_to(env, CoreId(core), move |env: &E| {
             let site =
                 env.locals().get::<Site<E>>().expect("all xstreams of an engine that serves have started");
-            async move { learn(&site, &list).await }
+            async move { learn(&site, &list, paused).await }
         })
     });
     let all =
@@ -103,9 +105,11 @@ async fn held_pools<E: Env>(site: &Site<E>) -> Option<Vec<Uuid>> {
     at_most(HELD_MAX, names.iter().filter_map(|name| name.parse().ok()))
 }
 
-async fn learn<E: Env>(site: &Site<E>, list: &cells::Holders) -> Survey {
+async fn learn<E: Env>(site: &Site<E>, list: &cells::Holders, paused: Option<BTreeSet<Uuid>>) -> Survey {
     if list.edition != site.holders().edition {
-        site.set_holders(Holders::new(list.edition, &list.holders, 0));
+        let mut holders = Holders::new(list.edition, &list.holders, 0);
+        holders.paused = paused;
+        site.set_holders(holders);
     }
     site.shelf.close_files();
     let mut all = Survey::default();

@@ -570,6 +570,31 @@ fn cells_lie_outside_of_their_pool_only_while_it_has_too_few_engines() {
     coded.read().expect("read");
 }
 
+/// A stop paused all pools on the same engines, and a start resumed them all.
+#[test]
+fn a_stop_and_a_start_concern_one_pool() {
+    let coded = Coded::filled(4, 1, "EC_2P1GX", None);
+    coded.system.do_task(async |_, service| {
+        let spec = PoolSpec { label: "other".parse().ok(), bytes: 160 << 20, ..PoolSpec::default() };
+        service.pool_create(&spec).await.expect("a pool");
+    });
+    let stopped_after = |wish| {
+        coded.system.wish(wish).expect("taken");
+        ["tank", "other"].map(|pool| {
+            let properties =
+                coded.system.do_task(async move |_, service| service.pool_properties(name(pool)).await);
+            properties.expect("a pool").is_rebuild_stopped
+        })
+    };
+    assert_eq!(stopped_after(Rebuild::Stop(name("other"))), [false, true]);
+    assert_eq!(stopped_after(Rebuild::Stop(name("tank"))), [true, true]);
+    coded.lose_disk(coded.holder());
+    assert!(coded.after(8).degraded_bytes > 0);
+    assert_eq!(stopped_after(Rebuild::Start(name("tank"))), [false, true]);
+    let cells = coded.after(12);
+    assert_eq!((cells.bytes, cells.degraded_bytes), (4 << 20, 0));
+}
+
 #[test]
 fn columns_spread_to_new_engines_unless_that_is_stopped() {
     let mut coded = Coded::on(0, 6, 0..3, 1, "EC_2P1GX");

@@ -137,6 +137,11 @@ impl<E: Env> Cells<E> {
         Ok(Holders { edition, holders, more, has_tables, destroyed })
     }
 
+    /// Has all engines fetch the list again, and the paused pools with it.
+    pub(super) fn begin_edition(&self) {
+        self.list.borrow_mut().0 = new_uuid(&self.service.env);
+    }
+
     /// Brings the list up to date.
     pub(super) fn list_cell_holders(&self) -> Result<(), Refusal> {
         let (now, engines, mut seen) =

@@ -59,6 +59,7 @@ mod metadata;
 mod nodes;
 mod notices;
 mod orphans;
+mod pauses;
 mod pools;
 mod properties;
 mod register;
@@ -75,6 +76,7 @@ mod wishes;
 
 pub use cells::ask_for_holders;
 pub use members::SystemUsage;
+pub use pauses::ask_for_paused_pools;
 pub use several::{enrol, take_over};
 pub use stopping::{STOP_GRACE, stop_ordered};
 pub use table::{BELIEVED_ROW, OVERWRITTEN_FORK};

@@ -78,7 +78,7 @@ pub struct Member {
 pub struct Wish {
     /// It shall have nothing.
     pub is_drained: bool,
-    /// The pools that it has a share of are neither repaired nor rebalanced.
+    /// It has a share of a pool that is [paused](super::pauses).
     pub is_stopped: bool,
     /// It is away, and nobody waits for its return.
     pub is_unawaited: bool,
@@ -272,6 +272,7 @@ impl<E: Env> Roster<E> {
     /// Whether an administrator has stopped the repairs of a pool.
     pub fn is_paused(&self, map: &PoolMap) -> bool {
         map.targets().iter().any(|target| target.id.index == 0 && self.wishes.of(target.id.rank).is_stopped)
+            && self.paused_pools().ok().flatten().is_none_or(|list| list.contains(&map.pool()))
     }
 
     /// Whether a secondary's engine has restarted under a running primary. The planner or the next write drops it, and a resync follows.

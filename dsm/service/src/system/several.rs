@@ -512,6 +512,7 @@ impl<E: Env> Service<E> for Incoming<E> {
             (procedure::WALL_CLOCK, "wall_clock"),
             (procedure::SUCCEED, "succeed"),
             (procedure::HOLDERS, "holders"),
+            (procedure::PAUSED_POOLS, "paused_pools"),
             (procedure::WEAKNESSES, "weaknesses"),
             (procedure::HOSTED_PEER, "hosted_peer"),
             (procedure::RELAY, "relay"),
@@ -575,6 +576,7 @@ impl<E: Env> Links<E> {
                 Ok(bytes(system.register.enrol(decode(body)?, system.roster.replica_count()).await?))
             }
             procedure::WEAKNESSES => leader()?.weak_data.note(decode(body)?).map(bytes),
+            procedure::PAUSED_POOLS => leader()?.roster.paused_pools().map(bytes),
             procedure::HOLDERS => Ok(bytes(leader()?.cells.cell_holders(&decode(body)?).await?)),
             procedure::SUCCEED => {
                 let system = leader()?;

@@ -48,16 +48,17 @@ impl<E: Env> Maintenance<E> {
     fn set_stopped(&self, pool: &Name, is_stopped: bool) -> Result<(), Refusal> {
         let ranks: BTreeSet<u32> =
             self.service.pool_named(pool)?.targets().ids.iter().map(|id| id.rank).collect();
+        let marked = self.list_as_paused(self.service.pool_named(pool)?.uuid, is_stopped)?;
         if is_stopped {
             return ranks
                 .into_iter()
                 .try_for_each(|rank| self.roster.wish(rank, |wish| Wish { is_stopped, ..wish }));
         }
-        // All go on: the pool for which one was stopped may be gone. And any engine may hold cells of this one.
+        // The pool for which an engine was marked may be gone. And any engine may hold cells of this one.
         self.register.engines()?.keys().try_for_each(|&rank| {
             let is_away = self.service.reach.is_out(rank);
             self.roster.wish(rank, |wish| Wish {
-                is_stopped,
+                is_stopped: marked.contains(&rank),
                 is_unawaited: wish.is_unawaited || is_away,
                 ..wish
             })
