@@ -100,7 +100,8 @@ async fn compare(
 ) -> Result<(), DsrError> {
     let (found, read) = array.read(epoch, START, IoBuffer::zeroed(BYTES)).await;
     if let Err(DsrError::Target { status, message, .. }) = &read
-        && matches!(Status(*status), Status::BAD_CHECKSUM | Status::CORRUPT)
+        && (matches!(Status(*status), Status::BAD_CHECKSUM | Status::CORRUPT)
+            || message.contains("encoded data is lost"))
         && !shared.model.borrow().may_be_sick()
         && !shared.model.borrow().damaged
     {

@@ -39,7 +39,7 @@ pub use crate::{
         },
         is_reserved,
     },
-    refusal::Refusal,
+    refusal::{LOST_CELLS, Refusal},
     system::{
         BELIEVED_ROW, EARLY_DRAIN, OVERWRITTEN_FORK, STOP_GRACE, SystemUsage, ask_for_holders,
         ask_for_paused_pools, enrol, report_weaknesses, start, stop, stop_ordered, take_over,

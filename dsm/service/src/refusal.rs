@@ -44,6 +44,20 @@ pub fn reserved() -> Refusal {
     Refusal::new(Status::NOT_PERMITTED, "this container is the pool's own: no client may use its UUID")
 }
 
+/// The place that [`VosError::BadChecksum`] names for encoded data of which too many cells were given up.
+pub const LOST_CELLS: &str = "encoded data whose cells were given up,";
+
+/// What a reader is told of bytes that cannot be loaded. The store treats lost cells as damage, but for a reader they are a loss.
+pub fn unloaded(error: VosError) -> Refusal {
+    match error {
+        VosError::BadChecksum { place: LOST_CELLS, .. } => Refusal::new(
+            Status::MEDIA_FAILED,
+            "this encoded data is lost: more of its cells were given up than it has parity",
+        ),
+        error => error.into(),
+    }
+}
+
 /// The code of an error of the store.
 pub fn vos_status(error: &VosError) -> Status {
     match error {

@@ -9,6 +9,7 @@
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use daos_code::cell;
+use daos_dsm_service::LOST_CELLS;
 use daos_vos::{Error, FarPlace, Purpose};
 use daos_xstream::{Bug, Env, IoBuffer, Time, join_all, rpc::Status, timeout};
 
@@ -100,9 +101,17 @@ impl<E: Env> Tier<E> {
         let wanted = set_of(cells.clone().take(code.data).map(|number| number % code.data));
         let asked = if purpose == Purpose::Scrub { set_of(0..code.width()) } else { wanted };
         let rows = self.gather(&region, first as u32..end as u32, asked).await?;
+        let is_lost = |column: &&Column| self.site.holders().standing(column) == Standing::Lost;
         // The next primary may have released these rows (seed 1968).
         rows.check(&region, wanted).map_err(|error| match self.target.check_lease() {
-            Ok(()) => error,
+            Ok(()) => match error {
+                Error::BadChecksum { position, .. }
+                    if rows.columns.iter().filter(is_lost).count() > code.parity =>
+                {
+                    Error::BadChecksum { place: LOST_CELLS, position }
+                }
+                error => error,
+            },
             Err(_) => Error::Unavailable("the engine does not reach its system"),
         })?;
         let mut data = IoBuffer::for_overwrite(bytes);

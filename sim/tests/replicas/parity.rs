@@ -387,7 +387,7 @@ fn a_loss_beyond_parity_is_told() {
     coded.after(8);
     assert_eq!([3, 4].map(|rank| coded.system.give_up(rank)), [0, 1], "the next leader says the same");
     assert!(
-        matches!(coded.read(), Err(DsrError::Target { status, .. }) if Status(status) == Status::BAD_CHECKSUM)
+        matches!(coded.read(), Err(DsrError::Target { status, .. }) if Status(status) == Status::MEDIA_FAILED)
     );
 }
 

@@ -19,7 +19,7 @@ use daos_xstream::{
 use zerocopy::IntoBytes;
 
 use super::{Handle, ObjectService, Procedure, check, check_awaited, held_by, reading::Reading};
-use crate::refusal::{Refusal, vos_status};
+use crate::refusal::{Refusal, unloaded, vos_status};
 
 const HEADER_BYTES: usize = size_of::<FetchHeader>();
 const RECORD_BYTES: usize = size_of::<FetchedRecord>();
@@ -444,7 +444,7 @@ impl Found {
             let (turn, next) = (Cell::new(0), Notify::default());
             let bring = async |(index, run): (usize, &&[Segment])| -> Result<Option<Checksum>, Refusal> {
                 let loaded = match &run[0].source {
-                    Source::Stored(block) => container.pool().load(block).await,
+                    Source::Stored(block) => container.pool().load(block).await.map_err(unloaded),
                     Source::Arena(at) => {
                         let length: usize = run.iter().map(|segment| segment.length).sum();
                         Ok(IoBuffer::copy_of(&self.data[*at..at + length]))
@@ -468,7 +468,7 @@ impl Found {
                 }
                 let brought = match loaded {
                     Ok(buffer) => responder.push(remote, run[0].place, buffer).await.1.map_err(Refusal::from),
-                    Err(error) => Err(error.into()),
+                    Err(refusal) => Err(refusal),
                 };
                 pass_turn();
                 brought.map(|()| checksum)
@@ -501,7 +501,8 @@ impl Found {
             Source::Arena(_) => Ok(None),
             Source::Stored(block) => container.pool().load(block).await.map(Some),
         });
-        let loaded = join_all(loads).await.into_iter().collect::<Result<Vec<_>, Error>>()?;
+        let loaded =
+            join_all(loads).await.into_iter().collect::<Result<Vec<_>, Error>>().map_err(unloaded)?;
         for (segment, buffer) in segments.iter().zip(&loaded) {
             if let (Source::Stored(block), Some(buffer)) = (&segment.source, buffer) {
                 self.note_checksum(segment, checksum_of(container, block, buffer));
