@@ -40,8 +40,8 @@ pub struct Backlog {
     arrays: RefCell<BTreeMap<ObjectId, (Time, Time)>>,
     /// There are no others.
     is_complete: Cell<bool>,
-    /// Some stay copied until there are more engines.
-    pub lacks_engines: Cell<bool>,
+    /// One of the arrays that stay copied until there are more engines, with its container.
+    pub too_wide: Cell<Option<(Uuid, ObjectId)>>,
 }
 
 impl Backlog {
@@ -78,9 +78,10 @@ impl<E: Env> Tier<E> {
             self.site.sleep(INTERVAL).await;
             self.in_service().await;
             let before = std::mem::replace(&mut known, self.scope().version());
-            if before != known && (backlog.lacks_engines.take() || before.2 != known.2) {
+            if before != known && (backlog.too_wide.take().is_some() || before.2 != known.2) {
                 backlog.look_at_all();
             }
+            self.forget_removed().await;
             let begun = self.site.now();
             let is_thorough = begun >= rests_until && !backlog.is_complete.replace(true);
             if let Err(error) = self.move_arrays(&backlog.take_rested(begun), is_thorough, &pace).await {
@@ -90,6 +91,20 @@ impl<E: Env> Tier<E> {
             if is_thorough {
                 rests_until = self.site.now() + WAITED.min(self.site.now().since(begun) * REST_FACTOR);
             }
+        }
+    }
+
+    /// Has another array that stays copied looked for, if the known one is gone.
+    async fn forget_removed(&self) {
+        let Some((container, array)) = self.backlog.too_wide.get() else { return };
+        let is_gone =
+            match self.vpool.paged(|| self.vpool.container_open(container)?.recorded_end(array)).await {
+                Ok(end) => end < array.threshold().bytes().max(1),
+                Err(error) => matches!(error, Error::NotFound(_)),
+            };
+        if is_gone {
+            self.backlog.too_wide.set(None);
+            self.backlog.look_at_all();
         }
     }
 
@@ -155,10 +170,13 @@ impl<E: Env> Tier<E> {
     ) -> Result<(), Refusal> {
         let code = Code::of(array.class()).expect("no others are noted");
         let (is_large, is_possible) = (
-            self.vpool.paged_cold(|| container.recorded_end(array)).await? >= array.threshold().bytes(),
+            self.vpool.paged_cold(|| container.recorded_end(array)).await?
+                >= array.threshold().bytes().max(1),
             self.scope().encodes(code),
         );
-        self.backlog.lacks_engines.update(|lacks| lacks || (is_large && !is_possible && self.copies() > 0));
+        if is_large && !is_possible && self.copies() > 0 {
+            self.backlog.too_wide.update(|known| known.or(Some((container.uuid(), array))));
+        }
         let is_misplaced = |region: Option<u64>| match region {
             None => is_possible && is_large,
             Some(number) => {

@@ -249,7 +249,7 @@ impl<E: Env> Tier<E> {
         if edition == holders.edition && self.site.now() < until {
             return last;
         }
-        let lacks_engines = self.backlog.lacks_engines.get();
+        let lacks_engines = self.backlog.too_wide.get().is_some();
         let state =
             CellState { repaired_bytes: self.repaired_bytes.get(), lacks_engines, ..CellState::default() };
         let primaries =

@@ -554,6 +554,15 @@ fn a_pool_with_too_few_engines_copies_until_it_grows() {
     coded.read().expect("read");
 }
 
+#[test]
+fn a_removed_array_no_longer_counts_as_copied() {
+    let mut coded = Coded::on(0, 3, 0..2, 1, "EC_2P1GX");
+    coded.write(0..4 * MIB, MIB).expect("written");
+    assert!(coded.after(8).lacks_engines);
+    coded.with_array(async |array| array.punch(EPOCH_NOW).await).expect("removed");
+    assert!(!coded.after(18).lacks_engines);
+}
+
 /// The cells of an upgraded pool may lie on other engines from the start.
 #[test]
 fn cells_lie_outside_of_their_pool_only_while_it_has_too_few_engines() {
