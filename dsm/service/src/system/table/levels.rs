@@ -43,6 +43,8 @@ impl<E: Env> Provisioner<E> {
         self.check_engines_for(pool, level)?;
         if !pool.has_table() {
             self.steering.policy()?;
+            // A refusal must leave the pool as it is.
+            self.vpools_of_level(pool, level)?;
             self.upgrade_pool(pool, 0).await?;
             self.steering.steer_soon();
         }

@@ -337,7 +337,7 @@ impl<E: Env> Provisioner<E> {
         pool: &PoolState<E>,
         new: &[NewTarget],
     ) -> Result<(View, Option<Vec<Row>>), Refusal> {
-        let record = pool.tables.borrow().redundancy.expect("the pool has a table");
+        let record = pool.tables.borrow().redundancy.unwrap_or(super::upgrade::FIRST_TABLE);
         let (map, totals) = (extended(pool, new)?, self.steering.totals());
         let View { rows, hints, rd_fac, replica_bytes, .. } = self.steering.view(pool, &totals)?;
         let view = View {

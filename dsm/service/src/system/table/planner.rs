@@ -10,7 +10,10 @@ use std::{
 use daos_dsm::{pool_map::PoolMap, rpc::hosting::VpoolName};
 use daos_xstream::{Bug, Class, Clock, Env, Spawn, race};
 
-use super::{Progress, SETBACKS_COUNT, Steering};
+use super::{
+    Progress, SETBACKS_COUNT, Steering,
+    upgrade::{FIRST_TABLE, alone},
+};
 use crate::{
     pool_service::state::PoolState,
     rdb::records::TableRecord,
@@ -142,7 +145,7 @@ impl<E: Env> Steering<E> {
         self.view_with(pool, pool.rd_fac(), totals)
     }
 
-    /// The same if the pool had this `rd_fac`.
+    /// The same if the pool had this `rd_fac`. A pool without a table is shown with the one that it would get.
     pub(super) fn view_with(
         &self,
         pool: &PoolState<E>,
@@ -158,7 +161,13 @@ impl<E: Env> Steering<E> {
             hints.unfit.extend(floor.forks());
             hints
         };
-        let record = TableRecord { rd_fac, ..tables.redundancy.expect("the pool has a table") };
+        let record = TableRecord { rd_fac, ..tables.redundancy.unwrap_or(FIRST_TABLE) };
+        if tables.redundancy.is_none() {
+            let rows: Vec<Row> = tables.map.targets().iter().map(|target| alone(target.id)).collect();
+            let (hints, replica_bytes) =
+                (vec![Hints::default(); rows.len()], tables.record.bytes / rows.len() as u64);
+            return Ok(View { hints, replica_bytes, ..self.view_of(&tables.map, record, rows, totals)? });
+        }
         Ok(View {
             hints: (0..).zip(&tables.rows).map(hints).collect(),
             replica_bytes: tables.record.bytes / tables.rows.len() as u64,

@@ -26,6 +26,8 @@ impl<E: Env> Provisioner<E> {
             if !pool.has_table() {
                 self.steering.policy()?;
                 check_rd_fac(rd_fac, self.service.reach.engine_count.get())?;
+                // A refusal must leave the pool as it is.
+                self.check_room_for(&pool, rd_fac)?;
                 self.upgrade_pool(&pool, 0).await?;
                 self.steering.steer_soon();
             }
@@ -41,16 +43,16 @@ impl<E: Env> Provisioner<E> {
         Ok(properties)
     }
 
-    fn set_rd_fac(&self, pool: &PoolState<E>, rd_fac: u8, force: bool) -> Result<(), Refusal> {
-        let before = pool.tables.borrow().redundancy.expect("the pool has a table");
-        self.accounts.unless_growing(pool.uuid)?;
-        let view = self.steering.view_with(pool, rd_fac.max(before.rd_fac), &self.steering.totals())?;
-        let staying = view.engines.values().filter(|engine| !engine.is_drained);
-        if rd_fac > before.rd_fac {
+    /// Refuses a higher `rd_fac` for which there are too few engines, or too little room.
+    fn check_room_for(&self, pool: &PoolState<E>, rd_fac: u8) -> Result<(), Refusal> {
+        let before = pool.rd_fac();
+        if rd_fac > before {
+            let view = self.steering.view_with(pool, rd_fac, &self.steering.totals())?;
+            let staying = view.engines.values().filter(|engine| !engine.is_drained);
             check_rd_fac(rd_fac, staying.clone().count())?;
             let fitting = |bytes: Option<u64>| bytes.map_or(u64::MAX, |bytes| bytes / view.replica_bytes);
             let room = staying.fold(0u64, |sum, engine| sum.saturating_add(fitting(engine.free_bytes)));
-            let more = |home: &TargetId| u64::from(rd_fac.saturating_sub(before.rd_fac.max(home.level())));
+            let more = |home: &TargetId| u64::from(rd_fac.saturating_sub(before.max(home.level())));
             let needed: u64 = view.homes.iter().map(more).sum();
             if needed > room {
                 let text = format!(
@@ -59,6 +61,13 @@ impl<E: Env> Provisioner<E> {
                 return Err(Refusal::new(Status::NO_SPACE, text));
             }
         }
+        Ok(())
+    }
+
+    fn set_rd_fac(&self, pool: &PoolState<E>, rd_fac: u8, force: bool) -> Result<(), Refusal> {
+        let before = pool.tables.borrow().redundancy.expect("the pool has a table");
+        self.accounts.unless_growing(pool.uuid)?;
+        self.check_room_for(pool, rd_fac)?;
         if rd_fac < before.rd_fac && !force && !pool.tables.borrow().containers.is_empty() {
             let text = format!(
                 "the pool's containers and classes may count on rd_fac:{}; --force lowers it all the same",

@@ -23,6 +23,15 @@ pub(super) fn replica_on(engine: u32, id: TargetId, state: State) -> Replica {
     Replica { engine, core: id.index, state, number: 0, life: Uuid::nil(), is_retiring: false }
 }
 
+/// The record of a pool's first table.
+pub(super) const FIRST_TABLE: TableRecord =
+    TableRecord { rd_fac: 0, vpools_per_target: 1, is_upgraded: true };
+
+/// The row of a target that has no copies.
+pub(super) fn alone(id: TargetId) -> Row {
+    Row { revision: 0, replicas: [replica_on(id.rank, id, State::Former)].into_iter().collect() }
+}
+
 impl<E: Env> Provisioner<E> {
     /// Gives a pool its table. `copied` has the row of each target that has copies already.
     pub(super) fn give_table(
@@ -32,10 +41,6 @@ impl<E: Env> Provisioner<E> {
         rd_fac: u8,
     ) -> Result<(), Refusal> {
         let (mut map, lost) = (pool.tables.borrow().map.clone(), pool.tables.borrow().lost.clone());
-        let alone = |id: TargetId| Row {
-            revision: 0,
-            replicas: [replica_on(id.rank, id, State::Former)].into_iter().collect(),
-        };
         let mut rows = Vec::new();
         for id in map.targets().iter().map(|target| target.id).collect::<Vec<_>>() {
             if lost.contains(&id.rank) {
@@ -49,7 +54,7 @@ impl<E: Env> Provisioner<E> {
             });
         }
         self.number(&mut rows);
-        pool.store_table(TableRecord { rd_fac, vpools_per_target: 1, is_upgraded: true }, rows, map)
+        pool.store_table(TableRecord { rd_fac, ..FIRST_TABLE }, rows, map)
     }
 
     /// The same for a pool without copies, while it serves.
