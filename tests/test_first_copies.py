@@ -10,3 +10,15 @@ def test_a_refusal_leaves_the_pool_as_it_was(cluster):
     for command in "dmg pool set-prop tank rd_fac:1", "daos container create tank safe --properties rd_fac:1":
         assert "room" in cluster.run(*command.split(), check=False).stderr
         assert not cluster.json("dmg", "pool", "get-prop", "tank")["has_own_redundancy"]
+
+
+@pytest.mark.slow
+def test_a_full_level_is_shown_and_named(cluster):
+    cluster.start(3)
+    cluster.run("dmg", "pool", "create", "--size", "128MiB", "--ranks", "0,1", "tank")
+    cluster.run("daos", "container", "create", "tank", "safe", "--type", "POSIX", "--properties", "rd_fac:1")
+    [level] = cluster.json("daos", "pool", "query", "tank")["levels"]
+    assert level["rd_fac"] == 1 and 0 < level["bytes_free"] <= level["bytes"]
+    put = cluster.run("daos", "filesystem", "put", "daos://tank/safe/file", input="x" * level["bytes"], check=False)
+    assert "part for rd_fac 1" in put.stderr
+    assert "a vpool for rd_fac 1 is" in cluster.run("dmg", "pool", "query", "tank").stdout

@@ -100,6 +100,14 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
         show_size(history),
         table(&rows)
     );
+    let levels = levels(&reply.space);
+    for Level { rd_fac, bytes, bytes_free } in &levels {
+        text += &format!(
+            "containers and classes with rd_fac {rd_fac} have {} of that, {} free\n",
+            show_size(*bytes),
+            show_size(*bytes_free)
+        );
+    }
     let warning = fullest(&reply.space, tiers, |id| folding.target_of(id));
     text.extend(warning.iter().map(|warning| format!("{warning}\n")));
     if !lost.is_empty() {
@@ -111,7 +119,7 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
         "containers": reply.containers, "handles": reply.handles, "target_states": states,
         "memory_bytes": scm, "memory_bytes_free": scm_free, "block_bytes": block, "block_bytes_free": block_free,
         "history_bytes": history, "is_nearly_full": warning.is_some(), "is_one_space": tiers == Tiers::Shared,
-        "targets": targets, "lost_ranks": lost,
+        "targets": targets, "lost_ranks": lost, "levels": levels,
     });
     Ok(Answer::new(response, text))
 }
@@ -133,6 +141,25 @@ fn target_states(
     states
 }
 
+/// The space of the vpools that have more replicas than their pool.
+#[derive(serde::Serialize)]
+struct Level {
+    rd_fac: u8,
+    bytes: u64,
+    bytes_free: u64,
+}
+
+fn levels(space: &[TargetSpace]) -> Vec<Level> {
+    let mut levels = BTreeMap::new();
+    for vpool in space {
+        let rd_fac = TargetId { rank: vpool.rank, index: vpool.index }.level();
+        let level = levels.entry(rd_fac).or_insert(Level { rd_fac, bytes: 0, bytes_free: 0 });
+        level.bytes += vpool.scm_bytes + vpool.block_bytes;
+        level.bytes_free += vpool.scm_bytes_free + vpool.block_bytes_free;
+    }
+    levels.into_values().filter(|level| level.rd_fac > 0).collect()
+}
+
 /// The tier of a vpool that is nearly full, if one is. `target_of` names its target.
 pub fn fullest(
     space: &[TargetSpace],
@@ -148,10 +175,14 @@ pub fn fullest(
         Some((percent, space.rank, space.index, tier))
     };
     let (percent, rank, index, tier) = tiers.filter_map(used).max()?;
+    let level = TargetId { rank, index }.level();
     let TargetId { rank, index } = target_of(TargetId { rank, index });
     (percent >= FULL_PERCENT).then(|| {
         // In one space the fuller tier is as full as the target.
         let part = if kind == Tiers::Fixed { format!("the {tier} of ") } else { String::new() };
+        if level > 0 {
+            return format!("{part}a vpool for rd_fac {level} is {percent} % full; remove something that has this rd_fac, or run dmg pool resize");
+        }
         format!("{part}target {rank}.{index} is {percent} % full; remove something, run dmg pool resize, or add an engine and run dmg pool extend")
     })
 }

@@ -97,7 +97,7 @@ impl<E: Env> ObjectIo<E> {
                 Verdict::Again => {}
                 Verdict::Reconnect => self.forget(at.ordinal),
                 Verdict::Final if self.has_moved(at.ordinal, &error).await => self.forget(at.ordinal),
-                Verdict::Final => break Err(DsmError::from_rpc(error)),
+                Verdict::Final => break Err(self.refusal(at.ordinal, error)),
             }
             in_doubt |= !error.nothing_changed();
             // The map is looked at before the next attempt: it may say that the target is out.
@@ -208,6 +208,18 @@ impl<E: Env> ObjectIo<E> {
         }
         let place = self.addresses(ordinal);
         self.container.pool().refresh_map().await.is_ok() && self.addresses(ordinal) != place
+    }
+
+    /// A full level is named, because the rest of its pool may have room.
+    #[cold]
+    fn refusal(&self, ordinal: u32, mut error: RpcError) -> DsmError {
+        if let RpcError::Refused { status: Status::NO_SPACE, message, .. } = &mut error
+            && let Some(level @ 1..) =
+                self.container.pool().map().targets().get(ordinal as usize).map(|target| target.id.level())
+        {
+            *message += &format!(" (in the pool's part for rd_fac {level}, which daos pool query shows)");
+        }
+        DsmError::from_rpc(error)
     }
 
     pub(super) fn addresses(&self, ordinal: u32) -> Option<Vec<Address>> {
