@@ -31,7 +31,7 @@ use daos_xstream_ofi::{OfiConfig, OfiFabric};
 use uuid::Uuid;
 
 use crate::{
-    ClientEnv, Container, DaosError, System,
+    ClientEnv, Container, DaosError, ObjectClass, System, class,
     env::{ClientClock, ClientRng},
     key::secured,
 };
@@ -530,7 +530,23 @@ impl<E: Env> Pool<E> {
     ) -> Result<Uuid, DaosError> {
         let label = label.map(str::parse::<Label>).transpose();
         let label = label.map_err(|error| DaosError::Service(error.into()))?;
-        Ok(self.handle.container_create(label, properties, acl).await?)
+        let class = ObjectClass(properties.object_class);
+        let uuid = self.handle.container_create(label, properties, acl).await?;
+        self.warn_if_too_wide(class);
+        Ok(uuid)
+    }
+
+    /// Such a class is allowed, because the pool may grow.
+    fn warn_if_too_wide(&self, class: ObjectClass) {
+        let Ok(schema) = class::Schema::of(class) else { return };
+        let class::Redundancy::Erasure { data, parity } = schema.redundancy else { return };
+        let engines = self.handle.map().targets().iter().filter(|target| target.id.index == 0).count();
+        if usize::from(data + parity) > engines {
+            self.client.caller.warn(&format!(
+                "{schema} needs {} engines, and the pool has {engines}; its data stays copied until dmg pool extend adds more",
+                data + parity
+            ));
+        }
     }
 
     /// Makes a container that holds an empty file system, whose root directory belongs to the caller.
@@ -553,7 +569,11 @@ impl<E: Env> Pool<E> {
         let label = label.map(str::parse::<Label>).transpose();
         let label = label.map_err(|error| DaosError::Service(error.into()))?;
         let properties = ContainerProperties { layout: "POSIX".to_owned(), ..properties };
+        let has_file_class = format.file_class.0 != properties.object_class;
         let uuid = self.container_create(None, properties, None).await?;
+        if has_file_class {
+            self.warn_if_too_wide(format.file_class);
+        }
         let made = self.format(uuid, label, format).await;
         if made.is_err() {
             // Whatever became of it, nobody can know it.
