@@ -90,6 +90,27 @@ impl<E: Env> PoolService<E> {
         })
     }
 
+    /// How many handles an eviction has closed, if it was applied before.
+    pub(super) fn eviction_outcome(&self, pool: &PoolState<E>, request: u64) -> Result<Option<u64>, Refusal> {
+        let stored =
+            pool.calls.borrow().outcome(request).filter(|_| !self.env.planted(Bug::ForgottenRequest));
+        Ok(self.system_outcome(request)?.or(stored))
+    }
+
+    /// Logs an eviction. A lone engine also puts it into the pool's log, which outlasts a restart. The caller settles it.
+    pub(super) fn log_eviction(&self, pool: &PoolState<E>, request: u64, count: u64) -> Result<(), Refusal> {
+        let mut calls = pool.calls.borrow_mut();
+        if self.session.is_none() && request != 0 && calls.outcome(request).is_none() {
+            let now = self.env.clock().now();
+            match calls.store((request, count), now, Batch::default(), |batch| pool.rdb.submit(batch)) {
+                // The handles are closed, so a full pool must not make the eviction fail.
+                Err(refusal) if refusal.status == Status::NO_SPACE => {}
+                stored => stored?,
+            }
+        }
+        self.log_system_request(request, count)
+    }
+
     /// Makes a change of the system that does not suspend, unless this request has made it before.
     pub fn change_system_once(
         &self,

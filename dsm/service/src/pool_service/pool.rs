@@ -200,8 +200,9 @@ impl<E: Env> PoolService<E> {
             (tables.pool_rights(User::new(identity, &groups)), tables.handles.keys().copied().collect())
         };
         rights.require(Capabilities::SET_PROPERTIES)?;
-        if let Some(count) = self.system_outcome(ask.request())? {
+        if let Some(count) = self.eviction_outcome(&pool, ask.request())? {
             // Clients that have connected since then stay.
+            pool.rdb.settled().await?;
             self.leads_still().await?;
             return Ok(count);
         }
@@ -211,7 +212,7 @@ impl<E: Env> PoolService<E> {
         for handle in &handles {
             self.disconnect(&pool, *handle).await?;
         }
-        self.log_system_request(ask.request(), handles.len() as u64)?;
+        self.log_eviction(&pool, ask.request(), handles.len() as u64)?;
         // Those that are gone already may have been closed just now, by a request that was repeated.
         pool.rdb.settled().await?;
         Ok(handles.len() as u64)

@@ -45,6 +45,17 @@ fn repeated<T: 'static, U: 'static>(
     first: impl AsyncFnOnce(Client, Box<dyn Fn()>) -> T + 'static,
     meanwhile: impl AsyncFnOnce(Client) -> U + 'static,
 ) -> (T, U) {
+    repeated_after(cluster, first, || {
+        cluster.run(&cluster.client(), move |client| async move { meanwhile(client).await })
+    })
+}
+
+/// The same after any event.
+fn repeated_after<T: 'static, U>(
+    cluster: &Cluster,
+    first: impl AsyncFnOnce(Client, Box<dyn Fn()>) -> T + 'static,
+    meanwhile: impl FnOnce() -> U,
+) -> (T, U) {
     let (node, is_armed, result) = (cluster.client(), Rc::new(Cell::new(false)), Rc::new(RefCell::new(None)));
     let client = cluster.run(&node, async |client| client);
     let (armed, done, disk) = (is_armed.clone(), result.clone(), cluster.engine.disk());
@@ -60,7 +71,7 @@ fn repeated<T: 'static, U: 'static>(
     cluster.sim.run_for(SECOND / 20).expect("it goes on");
     cluster.sim.partition(&node, &cluster.engine);
     cluster.sim.run_for(2 * SECOND).expect("it goes on");
-    let between = cluster.run(&cluster.client(), move |client| async move { meanwhile(client).await });
+    let between = meanwhile();
     cluster.sim.heal_all();
     cluster.sim.run_until(30 * SECOND, || result.borrow().is_some()).expect("the repeat is answered");
     (result.take().expect("a result"), between)
@@ -149,6 +160,23 @@ fn a_repeat_evicts_nobody_who_has_connected_since() {
     };
     assert_eq!(stays(None), 1);
     assert_eq!(stays(Some(Bug::ForgottenRequest)), 0, "the check sees nothing");
+}
+
+/// A lone engine knew its evictions only in memory.
+#[test]
+fn a_repeat_evicts_nobody_after_a_restart() {
+    let cluster = patient_cluster(config(), None);
+    let first = async |client: Client, arm: Box<dyn Fn()>| {
+        client.connect().await;
+        arm();
+        client.service.pool_evict(name("tank"), None).await.expect("evicted")
+    };
+    repeated_after(&cluster, first, || {
+        cluster.restart(daos_xstream_sim::Loss::Process);
+        cluster.run(&cluster.client(), async |client| drop(client.connect().await));
+    });
+    let summary = async |client: Client| client.service.pool_summary(name("tank")).await.expect("a pool");
+    assert_eq!(cluster.run(&cluster.client(), summary).handles, 1);
 }
 
 #[test]
