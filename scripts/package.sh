@@ -87,6 +87,8 @@ if [ "$1" = configure ]; then
     fi
     if [ -z "$2" ]; then
         echo "Next: dmg system init && systemctl enable --now daos-engine && dmg storage format"
+    elif [ -d /run/systemd/system ] && ! systemctl is-active --quiet daos-engine 'daos-engine@*'; then
+        echo "No engine runs. To start it: systemctl enable --now daos-engine (daos-engine@N for one of several)"
     fi
 fi
 SCRIPT
@@ -94,16 +96,15 @@ cat >"$server/DEBIAN/prerm" <<'SCRIPT'
 #!/bin/sh
 set -e
 if [ "$1" = remove ] && [ -d /run/systemd/system ]; then
-    systemctl disable --now daos-engine || true
-    systemctl stop 'daos-engine@*' || true
-    systemctl disable daos-engine@.service || true
+    # Units stay enabled until a purge, so that a new installation finds them as they were.
+    systemctl stop daos-engine 'daos-engine@*' || true
 fi
 SCRIPT
 cat >"$server/DEBIAN/postrm" <<'SCRIPT'
 #!/bin/sh
 set -e
 if [ "$1" = purge ]; then
-    rm -f /etc/daos/server.yml
+    rm -f /etc/daos/server.yml /etc/systemd/system/*.wants/daos-engine.service /etc/systemd/system/*.wants/daos-engine@*.service
     rmdir --ignore-fail-on-non-empty /etc/daos 2>/dev/null || true
 fi
 if [ "$1" = purge ] && [ -d /var/lib/daos ]; then
@@ -126,7 +127,13 @@ install -D -m 755 /dev/stdin "$folder/daos-client/DEBIAN/prerm" <<'SCRIPT'
 set -e
 if [ "$1" = remove ] && [ -d /run/systemd/system ]; then
     systemctl stop 'dfuse@*' 'daos-mirror@*' || true
-    systemctl disable dfuse@.service daos-mirror@.service || true
+fi
+SCRIPT
+install -m 755 /dev/stdin "$folder/daos-client/DEBIAN/postrm" <<'SCRIPT'
+#!/bin/sh
+set -e
+if [ "$1" = purge ]; then
+    rm -f /etc/systemd/system/*.wants/dfuse@*.service /etc/systemd/system/*.wants/daos-mirror@*.service
 fi
 SCRIPT
 pack daos-client "libfabric1, fuse3" "programs and library for DAOS storage

@@ -84,7 +84,11 @@ inside systemctl start daos-mirror@tank-home
 until inside daos filesystem cat daos://tank/copy/greeting >/dev/null 2>&1; do inside systemctl is-active --quiet daos-mirror@tank-home; done
 inside systemctl stop daos-mirror@tank-home
 inside rm -r /etc/daos/mirror
-inside systemctl disable --now daos-engine
+# A removal keeps the unit enabled, and the purge below does not.
+inside apt-get remove -y -qq daos-server >>"$folder/apt.log" 2>&1
+install_new
+inside systemctl is-enabled --quiet daos-engine
+grep -q 'No engine runs' "$folder/apt.log"
 echo "upgraded, and the tree is there"
 inside apt-get purge -y -qq daos-server daos-client daos-dev >>"$folder/apt.log" 2>&1
 [ -e "$root/var/lib/daos/superblock.json" ]
