@@ -1,8 +1,10 @@
 """Clients waited in silence for minutes when their engine was gone, and then named only an address."""
 
+import errno
 import os
 import signal
 import socket
+import time
 
 import pytest
 
@@ -45,3 +47,19 @@ def test_a_mount_names_the_engine_of_its_data(cluster, folder, monkeypatch):
         assert cluster.run("mkdir", root / "new", check=False, timeout=40).returncode == 1
         assert b"still waiting for engine 3" in log.recv(1000)
         cluster.control("thaw", 3)
+
+
+@pytest.mark.slow
+def test_python_has_a_time_limit_for_objects_too(engine, daos, capfd):
+    with pytest.raises(ValueError, match="above 0"):
+        daos.connect(engine.folder, timeout=0)
+    engine.run("daos", "container", "create", "tank", "box")
+    store = daos.connect(engine.folder, timeout=8).pool("tank").open("box").kv(1)
+    store["key"] = b"value"
+    engine.process.send_signal(signal.SIGSTOP)
+    begun = time.monotonic()
+    with pytest.raises(OSError, match="has waited for engine 0") as raised:
+        store["key"]
+    engine.process.send_signal(signal.SIGCONT)
+    assert time.monotonic() - begun < 15, "the look at the pool map took another time limit"
+    assert raised.value.errno == errno.ETIMEDOUT and "still waiting for engine 0" in capfd.readouterr().err

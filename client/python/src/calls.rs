@@ -126,8 +126,8 @@ struct Answer<T> {
 }
 
 impl Link {
-    pub fn connect(system: &System) -> Result<Self, daos::DaosError> {
-        let client = Client::connect_to(system, FabricChoice::Nearest)?;
+    pub fn connect(system: &System, config: daos::ClientConfig) -> Result<Self, daos::DaosError> {
+        let client = Client::connect_with(system, FabricChoice::Nearest, config)?;
         let (things, last, epochs) = Default::default();
         let world = World { client: client.clone(), things, last, epochs };
         let threads = Threads::new(client, world);

@@ -1,6 +1,6 @@
 //! Systems and pools.
 
-use std::{path::PathBuf, rc::Rc};
+use std::{path::PathBuf, rc::Rc, time::Duration};
 
 use daos::{
     ContainerKind, ContainerProperties, DaosError, FormatOptions, History, OpenOptions, PoolSpec, System,
@@ -27,15 +27,21 @@ fn is_refusal(error: &DaosError) -> bool {
 /// Connects to a system.
 ///
 /// `path` is the folder of a development engine, or a client file (`daos.json`). Without it `DAOS_DIR` or `DAOS_AGENT_FILE` say where the system is.
+/// A call that gets no answer fails after `timeout` seconds. Without it `DAOS_TIMEOUT` says that, or else it is a minute.
 #[pyfunction]
-#[pyo3(signature = (path = None))]
-pub fn connect(py: Python<'_>, path: Option<PathBuf>) -> PyResult<Client> {
+#[pyo3(signature = (path = None, *, timeout = None))]
+pub fn connect(py: Python<'_>, path: Option<PathBuf>, timeout: Option<f64>) -> PyResult<Client> {
+    let limit = |seconds| {
+        let limit = Duration::try_from_secs_f64(seconds).ok().filter(|limit| !limit.is_zero());
+        limit.ok_or_else(|| PyValueError::new_err("timeout is a number of seconds above 0"))
+    };
+    let config = daos::client_config(timeout.map(limit).transpose()?).map_err(|error| raised(py, &error))?;
     let mut signals = Ok(());
     let goes_on = || {
         signals = Python::attach(|py| py.check_signals());
         signals.is_ok()
     };
-    let link = py.detach(|| Link::connect(&System::find_while(path.as_deref(), goes_on)?));
+    let link = py.detach(|| Link::connect(&System::find_while(path.as_deref(), goes_on)?, config));
     signals?;
     let link = link.map_err(|error| raised(py, &error))?;
     Ok(Client { link, is_async: false })
