@@ -38,6 +38,7 @@ pub async fn add(
             ));
         }
     }
+    manager.check_folder().await?;
     // Opening a device may take seconds, and the xstream has to serve meanwhile.
     let work = move || format_new(&config, engine, &members, force, replaces);
     let thread = std::thread::Builder::new().name("format drives".to_owned()).spawn(work);

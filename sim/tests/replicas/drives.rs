@@ -206,3 +206,17 @@ fn bandwidth_grows_with_the_drives() {
         assert!(share >= 0.9);
     }
 }
+
+#[test]
+fn writers_go_on_while_an_engine_cannot_note_the_loss_of_a_drive() {
+    // The last one has no copy of the metadata.
+    let mut coded = Coded::within(System::new(0, 8).with_drives(&[Roles::ALL; 2]), 5..8, "SX");
+    coded.write(0..6 * MIB, MIB).expect("written");
+    coded.system.engines[7].disk().set_failed(true);
+    coded.system.drive(7, 0).state().has_failed = true;
+    coded.after(5);
+    coded.write(6 * MIB..12 * MIB, MIB).expect("other replicas serve");
+    coded.system.engines[7].disk().set_failed(false);
+    coded.system.await_vpools(|all| all.iter().any(|vpool| vpool.primary == Some(7)));
+    coded.read().expect("all is there");
+}

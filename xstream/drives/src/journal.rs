@@ -106,6 +106,11 @@ impl<E: Env> Journal<E> {
         self.position.generation
     }
 
+    /// The drives that have this generation, one bit each.
+    pub fn drives(&self) -> u64 {
+        self.drives
+    }
+
     /// Makes records durable. `snapshot` encodes the whole table, with them. After an error no drive is in use.
     /// A durable commit `mark` raises the floors of the witness, in memory.
     /// With such a mark and no records it is a pulse, which may also fail with `Full`. Then the drives stay in use.

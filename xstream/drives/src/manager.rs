@@ -51,7 +51,7 @@ pub struct Manager<E: Env> {
     /// Taken out by the one who holds `committing`.
     journal: RefCell<Option<Journal<E>>>,
     committing: Rc<Semaphore>,
-    witness: Rc<Witness<E>>,
+    pub(crate) witness: Rc<Witness<E>>,
     /// The drives of which only an older state was found.
     pub(crate) gone_back: BTreeSet<Uuid>,
     /// Encoded records that no commit has taken yet.
@@ -59,6 +59,8 @@ pub struct Manager<E: Env> {
     /// How many changes were made, and how many of them are durable.
     changes: Cell<u64>,
     durable: Cell<u64>,
+    /// The drives of the last commit, one bit each.
+    committed_to: Cell<u64>,
 }
 
 impl<E: Env> Manager<E> {
@@ -113,12 +115,14 @@ impl<E: Env> Manager<E> {
             // What was read may be on one drive only, or in its cache.
             changes: Cell::new(1),
             durable: Cell::new(0),
+            committed_to: Cell::new(0),
         });
         match position == Position::default() {
             true => manager.add(found, None).await?,
             false => manager.take_back(found).await?,
         }
         manager.note_generation().await?;
+        manager.witness.is_patient.set(true);
         manager.reclaim();
         env.scheduler().spawn(Class::Background, "reclaim clusters", manager.clone().keep_reclaiming());
         env.scheduler().spawn(Class::Service, "pulse", manager.clone().keep_pulsing());
@@ -203,14 +207,17 @@ impl<E: Env> Manager<E> {
         }
     }
 
-    /// Returns when all changes so far are durable.
+    /// Returns when all changes so far are durable. The loss of a drive counts as one: an engine whose folder cannot note that opens
+    /// no file, so its replicas fail over instead of hanging at their next cluster.
     pub(crate) async fn settle(&self) -> Result<(), MediaError> {
         let wanted = self.changes.get();
-        if self.durable.get() >= wanted {
+        let is_settled =
+            || self.durable.get() >= wanted && [0, self.committed_to.get()].contains(&self.set().live());
+        if is_settled() {
             return Ok(());
         }
         let _turn = self.committing.acquire().await;
-        if self.durable.get() >= wanted {
+        if is_settled() {
             return Ok(());
         }
         self.commit(Durability::Volatile).await
@@ -224,11 +231,21 @@ impl<E: Env> Manager<E> {
         self.witness.write().await
     }
 
+    /// Refuses if the engine's folder cannot be written. A change of the set of drives would hold up all commits then.
+    pub async fn check_folder(&self) -> Result<(), MediaError> {
+        self.witness.write().await.map_err(|error| {
+            MediaError::Failed(format!(
+                "the engine's folder cannot be written ({error}); make room on its disk, or repair it"
+            ))
+        })
+    }
+
     /// For the one who holds `committing`.
     async fn commit(&self, mark: Durability) -> Result<(), MediaError> {
         let (mut journal, taken) =
             (self.journal.take().expect("a commit runs to its end"), self.changes.get());
         let committed = journal.commit(self.pending.take(), mark, async || self.snapshot().await).await;
+        self.committed_to.set(journal.drives());
         self.journal.replace(Some(journal));
         committed.map(|()| self.durable.set(taken))
     }

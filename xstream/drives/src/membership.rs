@@ -129,12 +129,19 @@ impl<E: Env> Manager<E> {
         self.reclaim();
         let report = |(number, member): (&u8, &Member)| {
             let drive = self.set().drive(*number);
-            let state =
-                match (drive.was_found || self.gone_back.contains(&member.label.drive), drive.fault.get()) {
-                    (false, _) => State::Missing,
-                    (_, Some(reason)) => State::Faulty(reason.clone()),
-                    _ => State::Normal,
-                };
+            let state = match (
+                drive.was_found || self.gone_back.contains(&member.label.drive),
+                drive.fault.get(),
+            ) {
+                (false, _) => State::Missing,
+                (_, Some(reason)) => State::Faulty(match &*self.witness.obstacle.borrow() {
+                    Some(error) => format!(
+                        "{reason}; the other drives wait until the engine's folder can be written: {error}"
+                    ),
+                    None => reason.clone(),
+                }),
+                _ => State::Normal,
+            };
             let traffic = counted
                 .iter()
                 .flatten()

@@ -22,10 +22,14 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(2);
 impl<E: Env> Manager<E> {
     pub(crate) async fn keep_pulsing(self: Rc<Self>) {
         let clock = self.ports.env.clock();
+        let mut has_failed = false;
         while !self.ports.env.has_defect(NO_PULSE) {
             clock.sleep_until(clock.now() + PULSE_INTERVAL).await;
-            if self.set().take_change() {
-                complain(self.pulse().await);
+            if self.set().take_change() || has_failed {
+                let pulsed = self.pulse().await;
+                if !std::mem::replace(&mut has_failed, pulsed.is_err()) {
+                    complain(pulsed);
+                }
             }
         }
     }

@@ -12,6 +12,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     rc::Rc,
+    time::Duration,
 };
 
 use daos_xstream::{
@@ -29,6 +30,8 @@ use crate::{
 /// Name of the witness.
 pub const WITNESS: &str = "drives.witness";
 
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
 /// A position that each drive has had durably. A device that is behind it has gone back.
 pub type Floors = BTreeMap<Uuid, Position>;
 
@@ -44,6 +47,10 @@ pub struct Witness<E: Env> {
     /// The copy that is written first: the other one is sound.
     weaker: Cell<u64>,
     writing: Rc<Semaphore>,
+    /// The engine serves. So a generation waits until the folder can be written, where a start would fail.
+    pub is_patient: Cell<bool>,
+    /// The error for which a generation waits.
+    pub obstacle: RefCell<Option<MediaError>>,
 }
 
 impl<E: Env> Witness<E> {
@@ -77,6 +84,8 @@ impl<E: Env> Witness<E> {
             floors: RefCell::new(floors),
             weaker: Cell::new(BLOCK - offset),
             writing: Semaphore::new(1),
+            is_patient: Cell::new(false),
+            obstacle: RefCell::default(),
         })
     }
 
@@ -92,13 +101,29 @@ impl<E: Env> Witness<E> {
     /// Takes the [next generation](Self::next_generation).
     pub async fn reserve(&self, last: u64) -> Result<u64, MediaError> {
         self.reserved.set(self.next_generation(last));
-        self.write_in_time().await.map(|()| self.reserved.get())
+        self.write_generation().await.map(|()| self.reserved.get())
     }
 
     /// All drives in use have the reserved generation.
     pub async fn confirm(&self) -> Result<(), MediaError> {
         self.confirmed.set(self.reserved.get());
-        self.write_in_time().await
+        self.write_generation().await
+    }
+
+    async fn write_generation(&self) -> Result<(), MediaError> {
+        if !self.is_patient.get() {
+            return self.write_in_time().await;
+        }
+        while let Err(error) = self.write().await {
+            if self.obstacle.replace(Some(error.clone())).is_none() {
+                tracing::error!(%error, "the drives wait until the engine's folder can be written; make room on its disk, or repair it");
+            }
+            self.env.clock().sleep_until(self.env.clock().now() + RETRY_INTERVAL).await;
+        }
+        if self.obstacle.take().is_some() {
+            tracing::info!("the engine's folder can be written again, and the drives go on");
+        }
+        Ok(())
     }
 
     async fn write_in_time(&self) -> Result<(), MediaError> {

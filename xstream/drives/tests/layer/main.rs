@@ -2,6 +2,7 @@
 
 mod crashes;
 mod faults;
+mod folder;
 mod format;
 mod images;
 mod space;
