@@ -117,22 +117,22 @@ class Rack(ExitStack):
         self.callback(node.stop)
         return node
 
-    def network(self, replicas: int) -> tuple[int, dict[str, Any]]:
-        """The first of some free ports, 8 for each engine; and the keys of a system with one copy."""
+    def network(self, replicas: int, copies: int = 1) -> tuple[int, dict[str, Any]]:
+        """The first of some free ports, 8 for each engine; and the keys of a system."""
         ports, secret = Cluster(self.folder / "ports"), self.folder / "secret"
         first = ports._reserve_ports()
         self.callback(ports.stop)
         secret.touch(0o600)
         secret.write_text("c2VjcmV0IG9mIGEgdGVzdCwgYW5kIG5vIG90aGVyIQ==\n")
         return first, {
-            "copies": 1,
+            "copies": copies,
             "secret_file": secret,
             "mgmt_svc_replicas": [f"127.0.0.1:{first + 8 * rank}" for rank in range(replicas)],
         }
 
-    def system(self, layouts: list[list[Tier]], replicas: int = 3) -> list[Node]:
-        """Three engines with one copy, formatted and serving."""
-        first, top = self.network(replicas)
+    def system(self, layouts: list[list[Tier]], replicas: int = 3, copies: int = 1) -> list[Node]:
+        """An engine for each layout, formatted and serving."""
+        first, top = self.network(replicas, copies)
         nodes = [
             self.node(*tiers, top=top, targets=1, first_core=rank % 2, fabric_iface_port=first + 8 * rank)
             for rank, tiers in enumerate(layouts)

@@ -12,7 +12,7 @@ use daos_dsm::{
         target::Order,
     },
 };
-use daos_xstream::{Bug, Clock, Env, Media, join_all, race, rpc::Status};
+use daos_xstream::{Bug, Clock, Env, Media, Time, join_all, race, rpc::Status};
 use uuid::Uuid;
 
 use super::{
@@ -342,6 +342,7 @@ impl<E: Env> Provisioner<E> {
 
     /// Removes pools that are not complete, and announces the others, until this engine has the services no more.
     pub async fn remove_what_is_left(&self) {
+        let mut upgrades_due = Time::default();
         while let Some(session) = self.service.session.as_ref().filter(|session| !session.is_over()) {
             for (pool, targets) in self.register.pools().await.unwrap_or_default().1 {
                 // It may have been made since the list was.
@@ -356,6 +357,7 @@ impl<E: Env> Provisioner<E> {
                 self.service.busy.borrow_mut().remove(&pool);
             }
             self.orphans.announce_again().await;
+            self.upgrade_pools_on_drives(&mut upgrades_due).await;
             let clock = self.service.env.clock();
             let _ = race(session.over(), clock.sleep_until(clock.now() + RETRY_INTERVAL)).await;
         }

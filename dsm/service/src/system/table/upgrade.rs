@@ -1,13 +1,13 @@
-//! Gives a table to pools that have none, when they get their first `rd_fac` or are [migrated](super::migration).
+//! Gives a table to pools that have none, when they get their first `rd_fac`, come to lie on drives, or are [migrated](super::migration).
 //!
 //! # Invariant
 //!
 //! * A pool has its table, or none, from one change of the metadata on. Files move only after that, and each move can be repeated.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
 use daos_dsm::{pool_map::TargetId, rpc::target::Order};
-use daos_xstream::{Clock, Env, rpc::Status};
+use daos_xstream::{Clock, Env, Time, rpc::Status};
 use uuid::Uuid;
 
 use crate::{
@@ -17,6 +17,9 @@ use crate::{
     system::pools::Provisioner,
     table::{Replica, Row, State},
 };
+
+/// The pause after an upgrade that nobody has asked for, and that has failed. Each attempt interrupts its pool.
+const UPGRADE_PAUSE: Duration = Duration::from_secs(60);
 
 /// A replica of a target's vpool, without a number.
 pub(super) fn replica_on(engine: u32, id: TargetId, state: State) -> Replica {
@@ -83,6 +86,32 @@ impl<E: Env> Provisioner<E> {
         }
         self.accounts.growing.borrow_mut().remove(&pool.uuid);
         upgraded
+    }
+
+    /// Gives a table to each pool that has come to lie on drives, unless that is not `due` yet. Without one, a lost drive would keep its
+    /// whole engine out.
+    pub async fn upgrade_pools_on_drives(&self, due: &mut Time) {
+        let clock = self.service.env.clock();
+        if clock.now() < *due || self.steering.policy().is_err() {
+            return;
+        }
+        let has_drives = |rank: &u32| self.roster.engines.borrow()[rank].join.drive_faults.is_some();
+        let pools: Vec<Uuid> = self.service.pools.borrow().keys().copied().collect();
+        for uuid in pools {
+            let pool = self.service.pools.borrow().get(&uuid).filter(|pool| !pool.has_table()).cloned();
+            let Some(pool) = pool else { continue };
+            let ranks = pool.targets().ranks();
+            if ranks.iter().all(|rank| self.roster.life_of(*rank).is_some())
+                && ranks.iter().any(has_drives)
+                && self.service.unless_busy(uuid).and(self.accounts.unless_growing(uuid)).is_ok()
+            {
+                if let Err(refusal) = self.upgrade_pool(&pool, 0).await {
+                    tracing::warn!(pool = %uuid, error = refusal.message, "a pool on drives has not got its table; that is tried again");
+                    *due = clock.now() + UPGRADE_PAUSE;
+                }
+                self.steering.steer_soon();
+            }
+        }
     }
 
     /// Has the engines open a pool again, until they have or this leader's time is over.
