@@ -32,6 +32,10 @@ class Loop:
             wait_until("the device is gone", lambda: not subprocess.check_output(["losetup", "--associated", self.image]))
             self.path = ""
 
+    def enlarge(self, size: int) -> None:
+        subprocess.check_call(["truncate", f"--size={size}", self.image])
+        subprocess.check_call(["losetup", "--set-capacity", self.path])
+
     def wipe(self) -> None:
         """Has all of it read as zeros, also while it is in use."""
         subprocess.check_call(["fallocate", "--punch-hole", f"--length={self.image.stat().st_size}", self.image])

@@ -1,6 +1,6 @@
 //! The drives of engines and the network between them, for administrators.
 
-use daos_dsm::rpc::node::{DriveEntry, LinkFigures, Vitals};
+use daos_dsm::rpc::node::{DriveEntry, DriveRemoval, LinkFigures, Vitals};
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
@@ -30,6 +30,26 @@ impl<E: Env> Client<E> {
         replaces: Option<Uuid>,
     ) -> Result<Vec<Uuid>, DaosError> {
         Ok(self.service.drives_add(rank, force, replaces).await?)
+    }
+
+    /// Has one drive of an engine, or each, use the room by which it was enlarged.
+    pub async fn drives_grow(&self, rank: u32, only: Option<Uuid>) -> Result<(), DaosError> {
+        Ok(self.service.drives_grow(rank, only).await?)
+    }
+
+    /// Has an engine begin to empty a drive, and take it out then. Refused unless its pools fit on the other drives.
+    pub async fn drive_remove(&self, rank: u32, drive: Uuid) -> Result<(), DaosError> {
+        Ok(self.service.drive_remove(rank, drive).await?)
+    }
+
+    /// Cancels the removal of a drive. What has moved stays where it is.
+    pub async fn drive_keep(&self, rank: u32, drive: Uuid) -> Result<(), DaosError> {
+        Ok(self.service.drive_keep(rank, drive).await?)
+    }
+
+    /// How far the removal of a drive has come.
+    pub async fn drive_removal(&self, rank: u32, drive: Uuid) -> Result<DriveRemoval, DaosError> {
+        Ok(self.service.drive_removal(rank, drive).await?)
     }
 
     /// Has one engine move messages and bulk data to another and back. Fails if they do not return unchanged.

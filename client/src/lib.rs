@@ -90,7 +90,7 @@ pub use daos_dsm::{
             CopyEntry, Drain, Event as SystemEvent, MemberEntry, MemberState, Members, Rebuild, ReplicaState,
             Room,
         },
-        node::{DriveEntry, DriveOperations, DriveRoles, DriveState, LinkFigures, Vitals},
+        node::{DriveEntry, DriveOperations, DriveRemoval, DriveRoles, DriveState, LinkFigures, Vitals},
         properties::{SystemProperties, SystemProperty},
         redundancy::{PoolProperties, PoolProperty, Redundancy},
         sizes::{PoolSize, TargetCache, Tiers},

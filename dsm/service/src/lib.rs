@@ -41,7 +41,7 @@ pub use crate::{
     },
     refusal::{LOST_CELLS, Refusal},
     system::{
-        BELIEVED_ROW, EARLY_DRAIN, OVERWRITTEN_FORK, STOP_GRACE, SystemUsage, ask_for_holders,
+        BELIEVED_ROW, EARLY_DRAIN, LATE_OFFER, OVERWRITTEN_FORK, STOP_GRACE, SystemUsage, ask_for_holders,
         ask_for_paused_pools, enrol, report_weaknesses, start, stop, stop_ordered, take_over,
     },
     target::{

@@ -86,6 +86,8 @@ pub mod management {
     pub const POOL_PROPERTIES: u8 = 24;
     /// Ask one engine about its drives or its network.
     pub const NODE: u8 = 25;
+    /// The same for drives that grow or leave, of which release 0.2.0 knows nothing.
+    pub const RESHAPE: u8 = 45;
     /// The events that have a text. The body is that of [`EVENTS`]; the reply has some notices, and whether there are more.
     pub const NOTICES: u8 = 26;
     /// The same of findings. The request counts those of earlier replies.

@@ -46,6 +46,48 @@ pub enum NodeRequest {
     },
     /// Report on itself. An engine of feature level 1 lacks it.
     Vitals,
+    /// Tell the bytes that the drives offer to pools. From feature level 2 on.
+    Offer,
+    /// Have drives grow or leave. From feature level 2 on.
+    Reshape(Reshape),
+}
+
+/// A request about drives that grow or leave. Each is safe to repeat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reshape {
+    /// Have one drive, or each, use all of its device. The reply is `Done`.
+    Grow(Option<Uuid>),
+    /// Refuse a drive that cannot be emptied. The reply is the `Offer` without it.
+    CheckRemoval(Uuid),
+    /// Begin to empty a drive, and take it out then. The reply is `Done`.
+    Remove(Uuid),
+    /// Cease to empty it. The reply is `Done`.
+    Keep(Uuid),
+    /// The reply is its `Removal`.
+    Progress(Uuid),
+}
+
+/// How far the removal of a drive has come.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum DriveRemoval {
+    /// Nobody has asked for it, or it was cancelled.
+    Staying,
+    /// Its data moves to the other drives of its engine.
+    Moving {
+        /// What is still on it.
+        bytes_left: u64,
+    },
+    /// Some data cannot move. The engine keeps trying.
+    Blocked {
+        /// What is still on it.
+        bytes_left: u64,
+        /// Why, and what to do.
+        reason: String,
+    },
+    /// The engine has no such drive.
+    Gone,
 }
 
 /// The reply to the [`NodeRequest`] of the same name.
@@ -64,6 +106,12 @@ pub enum NodeReply {
     TestLink(Option<LinkFigures>),
     /// The engine's report.
     Vitals(Vitals),
+    /// Bytes that pools may take; 0 without drives.
+    Offer(u64),
+    /// The change is durable.
+    Done,
+    /// How far a drive has been emptied.
+    Removal(DriveRemoval),
 }
 
 /// What only an engine itself knows of its health.
@@ -95,7 +143,7 @@ pub struct DriveEntry {
     pub roles: DriveRoles,
     /// Whether it works.
     pub state: DriveState,
-    /// Why it is not in use; empty for a normal drive.
+    /// Why it is not in use. For a normal drive it is empty, unless that is being emptied, or was enlarged.
     pub reason: String,
     /// Its size.
     pub total_bytes: u64,

@@ -39,17 +39,23 @@ pub async fn add(
         }
     }
     manager.check_folder().await?;
-    // Opening a device may take seconds, and the xstream has to serve meanwhile.
-    let work = move || format_new(&config, engine, &members, force, replaces);
-    let thread = std::thread::Builder::new().name("format drives".to_owned()).spawn(work);
+    let new = on_thread(env, move || format_new(&config, engine, &members, force, replaces)).await?;
+    let uuids = new.iter().map(|drive| drive.label.drive).collect();
+    manager.add(new, replaces).await?;
+    Ok(uuids)
+}
+
+/// Opening a device may take seconds, and the xstream has to serve meanwhile.
+pub(super) async fn on_thread<T: Send + 'static>(
+    env: &NodeEnv,
+    work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
+) -> Result<T, Refusal> {
+    let thread = std::thread::Builder::new().name("prepare drives".to_owned()).spawn(work);
     let thread = thread.map_err(|error| Refusal::new(Status::INTERNAL, error.to_string()))?;
     while !thread.is_finished() {
         env.clock().sleep_until(env.clock().now() + LOOK_INTERVAL).await;
     }
-    let new = thread.join().map_err(|_| Status::INTERNAL)??;
-    let uuids = new.iter().map(|drive| drive.label.drive).collect();
-    manager.add(new, replaces).await?;
-    Ok(uuids)
+    thread.join().map_err(|_| Status::INTERNAL)?
 }
 
 fn format_new(

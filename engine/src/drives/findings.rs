@@ -20,7 +20,7 @@ pub fn findings(config: &Config) -> Vec<Finding> {
                 Careful(format!("{path}: persistent memory is emulated, so a reboot loses data"))
             }
             Ok(Ok(label)) if Some(label.engine) == engine => Good(format!(
-                "{path} is drive {} of this engine, with {}",
+                "{path} is drive {} of this engine, formatted with {}",
                 label.drive,
                 show_size(label.bytes())
             )),

@@ -13,6 +13,7 @@ mod medium;
 mod nvme;
 pub mod offline;
 pub mod reports;
+pub mod reshaping;
 
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 

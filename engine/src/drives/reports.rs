@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, path::Path, rc::Rc, time::Duration};
 
 use daos_drives::{Counts, DriveReport, Roles, State, Traffic};
 use daos_dsm::rpc::node::{DriveEntry, DriveOperations, DriveRoles, DriveState};
+use daos_types::show_size;
 use daos_xstream::{
     Class, Clock, Env, Spawn,
     telemetry::{Counter, Gauge, Metrics},
@@ -20,7 +21,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The engine's drives, and those that its server file listed at the start and that it does not use.
 pub async fn entries(manager: &Manager, config: &Config) -> Vec<DriveEntry> {
     let mut entries: Vec<_> = manager.reports().await.into_iter().map(entry).collect();
-    let is_unused = |drive: &&DriveConfig| entries.iter().all(|entry| Path::new(&entry.path) != drive.path);
+    let removed = manager.removed_paths();
+    let is_unused = |drive: &&DriveConfig| {
+        entries.iter().map(|entry| &entry.path).chain(&removed).all(|path| Path::new(path) != drive.path)
+    };
     let new = |drive: &DriveConfig| DriveEntry {
         path: drive.path.display().to_string(),
         class: medium::class_name(drive.class).to_owned(),
@@ -49,6 +53,17 @@ fn entry(report: DriveReport) -> DriveEntry {
             latency_sum_ns: time.as_nanos() as u64,
         });
     let (state, reason) = match report.state {
+        State::Normal if report.is_leaving => (
+            DriveState::Normal,
+            format!("is being emptied: {} left", show_size(report.bytes - report.bytes_free)),
+        ),
+        State::Normal if report.bytes_unused > 0 => {
+            let unused = show_size(report.bytes_unused);
+            (
+                DriveState::Normal,
+                format!("was enlarged, and {unused} of it are unused; dmg storage grow takes them"),
+            )
+        }
         State::Normal => (DriveState::Normal, String::new()),
         State::Missing => (DriveState::Missing, "no device had its label when the engine started".to_owned()),
         State::Faulty(reason) => (DriveState::Faulty, reason),
@@ -82,11 +97,17 @@ pub fn out_gauge(metrics: &Metrics) -> Gauge {
 /// Keeps the metrics of the drives up to date.
 pub fn publish(env: &NodeEnv, manager: Rc<Manager>, metrics: Metrics) {
     let out = out_gauge(&metrics);
-    let (clock, mut published) = (env.clock().clone(), BTreeMap::new());
+    let (clock, mut published) = (env.clock().clone(), BTreeMap::<_, Published>::new());
     env.scheduler().spawn(Class::Background, "publish drives", async move {
         loop {
             let drives: Vec<_> = manager.reports().await.into_iter().map(entry).collect();
             out.set(drives.iter().filter(|drive| drive.state != DriveState::Normal).count() as u64);
+            for (_, gone) in
+                published.extract_if(.., |uuid, _| drives.iter().all(|drive| drive.uuid != *uuid))
+            {
+                gone.bytes.set(0);
+                gone.bytes_free.set(0);
+            }
             for drive in drives {
                 let shown = published.entry(drive.uuid).or_insert_with(|| {
                     let metrics = metrics.with("drive", drive.uuid.to_string());

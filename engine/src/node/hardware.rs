@@ -2,7 +2,7 @@
 
 use std::{future::ready, rc::Rc};
 
-use daos_dsm::rpc::node::{DriveEntry, DriveRoles, DriveState, LinkFigures, Vitals};
+use daos_dsm::rpc::node::{DriveEntry, DriveRoles, DriveState, LinkFigures, NodeReply, Reshape, Vitals};
 use daos_dsm_service::{Hardware, Refusal, Work, offer_hardware};
 use daos_xstream::{
     Address, CoreId, Env,
@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::{Node, alerts::Alerts, link_test};
 use crate::{
-    drives::{Manager, adding, reports},
+    drives::{Manager, adding, reports, reshaping},
     fabric::NodeEnv,
 };
 
@@ -57,6 +57,16 @@ impl Hardware for NodeHardware {
         }
         let text = "this engine keeps its data in one folder; list drives in its server file, stop the engine, and run \
                     daos_engine --config SERVER_FILE --move-to-drives";
+        Box::pin(ready(Err(Refusal::new(Status::INVALID, text))))
+    }
+
+    fn reshape(&self, request: Reshape) -> Work<Result<NodeReply, Refusal>> {
+        let env = self.endpoint.env().clone();
+        if env.locals().get::<Manager>().is_some() {
+            return Box::pin(reshaping::answer(env, self.node.0.config.clone(), request));
+        }
+        let text = "this engine has no drives, and keeps its data in one folder; to enlarge that, raise its bdev_size (--size of a \
+                    development engine) and restart it";
         Box::pin(ready(Err(Refusal::new(Status::INVALID, text))))
     }
 

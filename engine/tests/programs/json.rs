@@ -28,8 +28,10 @@ fn commands(name: &str, of: &[&str]) -> Vec<String> {
 }
 
 /// The engine is formatted already, wants no keys, and has nobody who would go on without it.
-const REFUSED: [&str; 19] = [
+const REFUSED: [&str; 21] = [
     "dmg storage add",
+    "dmg storage grow",
+    "dmg storage remove --uuid 6f1c0e1a-55b7-4c39-9d0e-2a8f3b7c41d5",
     "dmg storage replace --old-uuid 6f1c0e1a-55b7-4c39-9d0e-2a8f3b7c41d5",
     "dmg storage format",
     "dmg user add root",
@@ -99,6 +101,8 @@ pub fn every_command() {
         (&["network", "scan"], None),
         (&["storage", "query", "list-devices", "--rank", "0"], Some("7")),
         (&["storage", "add"], None),
+        (&["storage", "grow"], None),
+        (&["storage", "remove", "--uuid", "6f1c0e1a-55b7-4c39-9d0e-2a8f3b7c41d5"], None),
         (&["storage", "replace", "--old-uuid", "6f1c0e1a-55b7-4c39-9d0e-2a8f3b7c41d5"], None),
         (&["network", "test", "--ranks", "0"], Some("7")),
         (&["telemetry", "metrics"], None),

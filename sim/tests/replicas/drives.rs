@@ -13,7 +13,7 @@ const DATA: Roles = Roles { wal: false, meta: false, data: true };
 
 impl System {
     /// Starts all engines again, each with drives of these roles.
-    fn with_drives(self, roles: &[Roles]) -> Self {
+    pub(super) fn with_drives(self, roles: &[Roles]) -> Self {
         for rank in 0..self.engines.len() {
             roles.iter().for_each(|roles| drop(self.attach(rank, *roles)));
             self.restart(rank);

@@ -18,8 +18,9 @@ use rustix::{
 pub struct Dax {
     address: *mut u8,
     bytes: u64,
-    /// Kept for its lock.
-    _file: File,
+    /// It holds the lock.
+    file: File,
+    is_emulated: bool,
 }
 
 // SAFETY: the mapping belongs to no thread. The layer above gives a cluster to one file, whose owner orders the transfers to it.
@@ -36,7 +37,7 @@ impl Dax {
         let address = unsafe {
             mmap(std::ptr::null_mut(), bytes as usize, ProtFlags::READ | ProtFlags::WRITE, flags, &file, 0)
         }?;
-        Ok(Self { address: address.cast(), bytes, _file: file })
+        Ok(Self { address: address.cast(), bytes, file, is_emulated })
     }
 
     /// The address of `length` mapped bytes.
@@ -59,6 +60,15 @@ impl Drop for Dax {
 impl<E: Env> Source<E> for Dax {
     fn attach(self: Arc<Self>, env: &E) -> Result<Rc<dyn Device>, MediaError> {
         Ok(Rc::new(Attached { dax: self, env: env.clone() }))
+    }
+
+    fn measure(&self) -> Result<u64, MediaError> {
+        self.file.metadata().map(|file| file.len()).map_err(|error| MediaError::Failed(error.to_string()))
+    }
+
+    fn widen(self: Arc<Self>, bytes: u64) -> Result<Arc<dyn Source<E>>, MediaError> {
+        let wider = self.file.try_clone().and_then(|file| Self::map(file, bytes, self.is_emulated));
+        Ok(Arc::new(wider.map_err(|error| MediaError::Failed(format!("it cannot be mapped: {error}")))?))
     }
 }
 

@@ -1,6 +1,13 @@
 //! A block device or a file, through the io_uring of each xstream.
 
-use std::{fs::File, io, ops::Range, os::unix::fs::FileTypeExt, rc::Rc, sync::Arc};
+use std::{
+    fs::File,
+    io::{self, Seek, SeekFrom},
+    ops::Range,
+    os::unix::fs::FileTypeExt,
+    rc::Rc,
+    sync::Arc,
+};
 
 use daos_drives::{Device, Source, write_zeros};
 use daos_xstream::{Copied, Doing, Durability, Env, IoBuffer, MediaError, MediaFile, Transfer};
@@ -20,14 +27,26 @@ impl Kernel {
     pub fn new(file: File, path: String, bytes: u64) -> io::Result<Self> {
         Ok(Self { may_unmap: file.metadata()?.file_type().is_block_device(), file, path, bytes })
     }
+
+    fn failed(&self, error: &io::Error) -> MediaError {
+        MediaError::Failed(format!("{}: {error}", self.path))
+    }
 }
 
 impl<E: Env<Media = Copied<UringMedia>>> Source<E> for Kernel {
     fn attach(self: Arc<Self>, env: &E) -> Result<Rc<dyn Device>, MediaError> {
-        let file =
-            self.file.try_clone().map_err(|error| MediaError::Failed(format!("{}: {error}", self.path)))?;
+        let file = self.file.try_clone().map_err(|error| self.failed(&error))?;
         let file = env.media().own().base().adopt(file.into(), self.path.clone(), self.bytes);
         Ok(Rc::new(Attached { file, may_unmap: self.may_unmap }))
+    }
+
+    fn measure(&self) -> Result<u64, MediaError> {
+        (&self.file).seek(SeekFrom::End(0)).map_err(|error| self.failed(&error))
+    }
+
+    fn widen(self: Arc<Self>, bytes: u64) -> Result<Arc<dyn Source<E>>, MediaError> {
+        let file = self.file.try_clone().map_err(|error| self.failed(&error))?;
+        Ok(Arc::new(Self { file, path: self.path.clone(), bytes, may_unmap: self.may_unmap }))
     }
 }
 

@@ -32,6 +32,8 @@ pub enum Need {
     /// Writes are expected. A drive that is nearly full gives nothing for that.
     Ahead,
     Preallocation,
+    /// They replace clusters of a drive that is being emptied.
+    Move,
 }
 
 /// Clusters whose release is durable.
@@ -49,11 +51,11 @@ impl<E: Env> Manager<E> {
             Offer {
                 drive,
                 roles: label.roles,
-                clusters: label.data_clusters().len() as u32,
+                clusters: self.set().clusters_of(drive) as u32,
                 free: self.spaces.borrow()[&drive].free(),
             }
         };
-        each(self.set().live()).map(offer).collect()
+        each(self.set().staying()).map(offer).collect()
     }
 
     /// Refuses so many more runs for a file if the table would grow too large for the smallest drive.
@@ -67,6 +69,11 @@ impl<E: Env> Manager<E> {
         self.check_table_within(sixteenths, runs)
     }
 
+    /// The same for clusters that move. They leave room for heaps.
+    pub(crate) fn check_table_for_move(&self, runs: usize) -> Result<(), MediaError> {
+        self.check_table_within(11, runs)
+    }
+
     fn check_table_within(&self, sixteenths: u64, runs: usize) -> Result<(), MediaError> {
         match each(self.set().live()).map(|drive| self.set().drive(drive).label.area_bytes()).min() {
             Some(room) if self.table.borrow().bytes() + 32 * runs as u64 <= room / 16 * sixteenths => Ok(()),
@@ -76,7 +83,7 @@ impl<E: Env> Manager<E> {
     }
 
     /// Runs one change of a file's clusters at a time.
-    async fn in_turn<T>(&self, inode: &Inode, change: impl Future<Output = T>) -> T {
+    pub(crate) async fn in_turn<T>(&self, inode: &Inode, change: impl Future<Output = T>) -> T {
         while !self.busy.borrow_mut().insert(inode.file) {
             self.less_busy.notified().await;
         }
@@ -129,11 +136,11 @@ impl<E: Env> Manager<E> {
             .inspect_err(|_| runs.iter().for_each(|&(at, run)| inode.lock().extents.assign(at, run)))
     }
 
-    fn is_linked(&self, inode: &Inode) -> bool {
+    pub(crate) fn is_linked(&self, inode: &Inode) -> bool {
         self.table.borrow().files.contains_key(&inode.file)
     }
 
-    fn reserve(
+    pub(crate) fn reserve(
         &self,
         inode: &Inode,
         clusters: Range<u32>,
@@ -142,10 +149,14 @@ impl<E: Env> Manager<E> {
     ) -> Result<(), MediaError> {
         self.reclaim();
         let extents = &inode.lock().extents;
-        for (mut hole, _) in extents.parts(clusters).filter(|(_, run)| run.is_none()) {
+        let home = self.table.borrow().files.get(&inode.file).map_or(inode.home, |entry| entry.home);
+        for (mut hole, _) in extents.parts(clusters).filter(|(_, run)| run.is_none() || need == Need::Move) {
             while !hole.is_empty() {
-                self.check_table_room(&inode.path, runs.len())?;
-                let offer = placement::next_drive(&self.offers(), inode.role, inode.home, extents.drives());
+                match need {
+                    Need::Move => self.check_table_for_move(runs.len())?,
+                    _ => self.check_table_room(&inode.path, runs.len())?,
+                }
+                let offer = placement::next_drive(&self.offers(), inode.role, home, extents.drives());
                 let offer = offer.filter(|offer| need != Need::Ahead || offer.free > offer.clusters / 8);
                 let offer = offer.ok_or_else(|| MediaError::Full(inode.path.clone()))?;
                 let (drive, count) = (offer.drive, offer.free_for(inode.role).min(hole.len() as u32));
@@ -227,7 +238,7 @@ impl<E: Env> Manager<E> {
         }
     }
 
-    fn free(&self, runs: impl Iterator<Item = Run>) {
+    pub(crate) fn free(&self, runs: impl Iterator<Item = Run>) {
         runs.for_each(|run| {
             self.spaces.borrow_mut().entry(run.drive).or_default().give(run.start..run.end())
         });

@@ -1,4 +1,4 @@
-//! Planted bugs in the handling of drives that have gone back.
+//! Planted bugs in the handling of drives that have gone back, grow, or are emptied.
 
 use daos_xstream::Defect;
 
@@ -8,3 +8,19 @@ pub const NO_PULSE: Defect = Defect::Named("no-pulse");
 pub const ONE_FLOOR: Defect = Defect::Named("one-floor");
 /// A drive with a damaged table is taken for an old image.
 pub const UNREAD_MARK: Defect = Defect::Named("unread-mark");
+/// A device that is shorter than its drive has grown is used.
+pub const SHORT_DEVICE: Defect = Defect::Named("short-device");
+/// Writes go to clusters while those are copied.
+pub const UNHELD_WRITE: Defect = Defect::Named("unheld-write");
+/// Clusters are copied before the writes to them have ended.
+pub const UNAWAITED_WRITE: Defect = Defect::Named("unawaited-write");
+/// A move is recorded before its copy is durable.
+pub const UNFLUSHED_MOVE: Defect = Defect::Named("unflushed-move");
+/// A write keeps its pin while it waits for the manager.
+pub const KEPT_ROUTE: Defect = Defect::Named("kept-route");
+/// A cluster that could not be read is moved all the same.
+pub const UNREAD_SECTOR: Defect = Defect::Named("unread-sector");
+/// A drive is dropped while transfers still use it.
+pub const EARLY_DROP: Defect = Defect::Named("early-drop");
+/// A label is erased while the table still names its drive.
+pub const EARLY_ERASE: Defect = Defect::Named("early-erase");

@@ -24,6 +24,10 @@ pub trait Device {
 pub trait Source<E>: Send + Sync {
     /// The way to it from the xstream of `env`.
     fn attach(self: Arc<Self>, env: &E) -> Result<Rc<dyn Device>, MediaError>;
+    /// The bytes that the device has now, which may be more than this reaches.
+    fn measure(&self) -> Result<u64, MediaError>;
+    /// The same drive, as far as its first `bytes`. It has so many.
+    fn widen(self: Arc<Self>, bytes: u64) -> Result<Arc<dyn Source<E>>, MediaError>;
 }
 
 /// A drive that carries the label of this engine.

@@ -1,4 +1,4 @@
-//! An open file. Its transfers go straight to the drives; only a write into a hole waits for the manager.
+//! An open file. Its transfers go straight to the drives; only a write into a hole, or into clusters that move, waits for the manager.
 
 use std::{
     cell::Cell,
@@ -18,6 +18,7 @@ use smallvec::SmallVec;
 use crate::{
     BLOCK, CLUSTER_BYTES, Manager,
     allocation::Need,
+    canaries::KEPT_ROUTE,
     extents::{Run, clusters_of},
     inode::Inode,
     placement::{Role, is_column},
@@ -48,6 +49,8 @@ struct Piece {
 /// The pieces of a transfer. Their clusters go to no other file while this lives.
 struct Route {
     pieces: SmallVec<[Piece; 2]>,
+    /// Some of them are being copied to another drive.
+    is_moving: bool,
     _pin: Arc<()>,
 }
 
@@ -96,8 +99,10 @@ impl<E: Env> DriveFile<E> {
             let place = run.map(|run| (run.drive, run.bytes().start + from % CLUSTER_BYTES));
             Piece { part: (from - offset) as usize..(to - offset) as usize, place }
         };
+        let clusters = clusters_of(&(offset..end));
         Ok(Route {
-            pieces: mapping.extents.parts(clusters_of(&(offset..end))).map(piece).collect(),
+            is_moving: clusters.start < mapping.moving.end && mapping.moving.start < clusters.end,
+            pieces: mapping.extents.parts(clusters).map(piece).collect(),
             _pin: mapping.pin.clone(),
         })
     }
@@ -152,9 +157,11 @@ impl<E: Env> DriveFile<E> {
             let route = self.route(offset, length)?;
             let clusters = clusters_of(&(offset..offset + length));
             self.allocate_ahead(&(offset..offset + length));
-            if route.pieces.iter().all(|piece| piece.place.is_some()) {
+            if !route.is_moving && route.pieces.iter().all(|piece| piece.place.is_some()) {
                 return Ok(route);
             }
+            // This also waits for a move, and that waits for the route's pin.
+            let _kept = self.ports.env.has_defect(KEPT_ROUTE).then_some(route);
             self.allocate(clusters, Need::Write).await?;
         }
     }
@@ -218,7 +225,13 @@ impl<E: Env> VolumeFile for DriveFile<E> {
     fn flush(self: Rc<Self>) -> Doing {
         let (ports, drives) = (self.ports.clone(), self.inode.lock().extents.drives());
         self.start(async move {
-            join_all(each(drives).map(|drive| ports.flush(drive))).await.into_iter().collect()
+            let flushed = join_all(each(drives).map(|drive| ports.flush(drive))).await;
+            // What lay on a drive that was removed meanwhile is durable elsewhere.
+            let is_excused =
+                |index| each(drives).nth(index).is_some_and(|drive| ports.set.removed() >> drive & 1 == 1);
+            flushed.into_iter().enumerate().try_for_each(|(index, flushed)| {
+                flushed.or_else(|error| is_excused(index).then_some(()).ok_or(error))
+            })
         })
     }
 

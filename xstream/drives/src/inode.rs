@@ -2,7 +2,10 @@
 //!
 //! As a rule one xstream uses a file. The manager takes the lock only to add or remove clusters, so transfers do not contend for it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::{
+    ops::Range,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+};
 
 use crate::{extents::Extents, placement::Role};
 
@@ -11,6 +14,7 @@ pub struct Inode {
     pub path: String,
     pub size: u64,
     pub role: Role,
+    /// Its home when it was opened.
     pub home: u8,
     pub state: Mutex<Mapping>,
 }
@@ -18,6 +22,8 @@ pub struct Inode {
 #[derive(Default)]
 pub struct Mapping {
     pub extents: Extents,
+    /// Clusters that are being copied to another drive. Writes to them wait.
+    pub moving: Range<u32>,
     /// Lives while the file is open alone.
     pub writer: Weak<()>,
     /// Each transfer holds the pin that was current when it looked its clusters up.

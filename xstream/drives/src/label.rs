@@ -45,8 +45,8 @@ pub struct Label {
     pub drive: Uuid,
     /// What may lie on it.
     pub roles: Roles,
-    /// Clusters of the whole drive, and of each of the two areas for the file table.
-    clusters: u32,
+    /// Clusters of the whole drive at its format, and of each of the two areas for the file table.
+    pub(crate) clusters: u32,
     area_clusters: u32,
 }
 
@@ -108,14 +108,23 @@ impl Label {
         IoBuffer::copy_of(&block.repeat(2))
     }
 
-    /// Bytes of the drive that are in use.
+    /// Bytes of the drive at its format.
     pub fn bytes(&self) -> u64 {
         u64::from(self.clusters) * CLUSTER_BYTES
     }
 
     /// Bytes that pools may take. The rest covers clusters that files use in part, or get ahead of time.
     pub fn bytes_offered(&self) -> u64 {
-        if self.roles.data { self.data_clusters().len() as u64 * 15 / 16 * CLUSTER_BYTES } else { 0 }
+        self.bytes_offered_of(self.clusters)
+    }
+
+    /// The same for a drive that has grown to so many clusters.
+    pub(crate) fn bytes_offered_of(&self, clusters: u32) -> u64 {
+        if self.roles.data {
+            self.data_clusters_of(clusters).len() as u64 * 15 / 16 * CLUSTER_BYTES
+        } else {
+            0
+        }
     }
 
     pub(crate) fn area_bytes(&self) -> u64 {
@@ -129,6 +138,11 @@ impl Label {
 
     /// The clusters that files get. The last one stays zero: tools look for signatures there, and a user's bytes must not pass for one.
     pub(crate) fn data_clusters(&self) -> Range<u32> {
-        self.area_clusters.saturating_mul(2).saturating_add(1)..self.clusters.saturating_sub(1)
+        self.data_clusters_of(self.clusters)
+    }
+
+    /// The same for a drive that has grown to so many clusters.
+    pub(crate) fn data_clusters_of(&self, clusters: u32) -> Range<u32> {
+        self.area_clusters.saturating_mul(2).saturating_add(1)..clusters.saturating_sub(1)
     }
 }

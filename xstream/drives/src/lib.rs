@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //!
-//! * A cluster is zeroed and recorded durably before its file may use it.
+//! * A cluster is zeroed or copied, and recorded durably before its file may use it.
 //! * A cluster is used again only when its release is durable and all transfers to it have ended.
 //! * A file with a cluster on a drive that is out is an error, and never absent.
 //! * A drive that is out stays out until the engine starts again.
@@ -18,16 +18,19 @@ mod device;
 mod extents;
 mod file;
 mod frame;
+mod growth;
 mod inode;
 mod journal;
 mod label;
 mod loading;
 mod manager;
 mod membership;
+mod moving;
 mod namespace;
 mod placement;
 mod ports;
 mod pulse;
+mod removal;
 mod set;
 pub mod simulated;
 mod space;
@@ -42,6 +45,7 @@ pub use manager::Manager;
 pub use membership::{DriveReport, State};
 pub use placement::FOLDERS;
 pub use ports::{Counts, Traffic};
+pub use removal::{Removal, Unfit};
 pub use table::check_records;
 pub use witness::WITNESS;
 

@@ -27,6 +27,7 @@ use crate::{
     journal::Journal,
     loading::{Loaded, flawed},
     ports::Ports,
+    removal::Stage,
     set::{DriveSet, each},
     space::Space,
     table::{Entry, Member, Record, Table},
@@ -46,6 +47,10 @@ pub struct Manager<E: Env> {
     /// Files whose clusters are being changed.
     pub(crate) busy: RefCell<BTreeSet<u64>>,
     pub(crate) less_busy: Notify,
+    /// The drives that a task is emptying.
+    pub(crate) removals: RefCell<BTreeMap<u8, Stage>>,
+    /// Held while a drive grows, begins or ceases to leave, or is dropped.
+    pub(crate) reshaping: Rc<Semaphore>,
     /// A snapshot is being encoded.
     is_frozen: Cell<bool>,
     /// Taken out by the one who holds `committing`.
@@ -86,7 +91,7 @@ impl<E: Env> Manager<E> {
         assert_eq!(env.core(), CoreId(0), "the first xstream has the table");
         let Loaded { mut table, position, areas, found, gone_back, .. } = loaded;
         let used = table.files.values().fold(0, |all, entry| all | entry.extents.drives());
-        table.drives.retain(|drive, member| !member.is_replaced || used >> drive & 1 == 1);
+        table.retain_drives(|drive, member| !member.is_replaced || used >> drive & 1 == 1);
         witness
             .floors
             .borrow_mut()
@@ -109,6 +114,8 @@ impl<E: Env> Manager<E> {
             released: RefCell::default(),
             busy: RefCell::default(),
             less_busy: Notify::new(),
+            removals: RefCell::default(),
+            reshaping: Semaphore::new(1),
             is_frozen: Cell::new(false),
             committing: Semaphore::new(1),
             pending: RefCell::default(),
@@ -123,7 +130,7 @@ impl<E: Env> Manager<E> {
         }
         manager.note_generation().await?;
         manager.witness.is_patient.set(true);
-        manager.reclaim();
+        manager.follow_leaving();
         env.scheduler().spawn(Class::Background, "reclaim clusters", manager.clone().keep_reclaiming());
         env.scheduler().spawn(Class::Service, "pulse", manager.clone().keep_pulsing());
         env.locals().insert(manager.clone());
@@ -181,6 +188,14 @@ impl<E: Env> Manager<E> {
         record.encode(&mut self.pending.borrow_mut());
         self.changes.update(|changes| changes + 1);
         self.table.borrow_mut().apply(record).expect("the manager makes sound records")
+    }
+
+    /// Takes an empty drive out of the table, and out of use. So the next commit begins a generation, with a snapshot.
+    pub(crate) fn forget_drive(&self, drive: u8) {
+        assert!(!self.is_frozen.get(), "a snapshot shows one state of the table");
+        self.table.borrow_mut().retain_drives(|other, _| other != drive);
+        self.changes.update(|changes| changes + 1);
+        self.set().remove(drive);
     }
 
     /// Encodes the table, which takes seconds for millions of files. The xstream serves meanwhile, and only changes of the table wait.

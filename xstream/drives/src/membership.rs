@@ -44,6 +44,10 @@ pub struct DriveReport {
     pub bytes: u64,
     /// Bytes that no file has.
     pub bytes_free: u64,
+    /// Bytes by which its device was enlarged, and that it does not use yet.
+    pub bytes_unused: u64,
+    /// Whether it is being emptied.
+    pub is_leaving: bool,
     /// Summed over all xstreams.
     pub traffic: Traffic,
 }
@@ -69,6 +73,7 @@ impl<E: Env> Manager<E> {
                 }
             }
         }
+        self.take_back_growth();
         self.settle().await
     }
 
@@ -87,11 +92,13 @@ impl<E: Env> Manager<E> {
     pub async fn add(&self, new: Vec<Found<E>>, replaces: Option<Uuid>) -> Result<(), MediaError> {
         self.thawed().await;
         let (members, table_bytes) = (self.table.borrow().drives.clone(), self.table.borrow().bytes());
-        let numbers: Vec<u8> =
-            (0..DRIVES_MAX).filter(|number| !members.contains_key(number)).take(new.len()).collect();
+        let numbers: Vec<u8> = (0..DRIVES_MAX)
+            .filter(|number| !members.contains_key(number) && self.set().removed() >> number & 1 == 0)
+            .take(new.len())
+            .collect();
         if numbers.len() < new.len() {
             let text = format!(
-                "an engine knows {DRIVES_MAX} drives at most; restart it, so that it forgets the replaced ones"
+                "an engine knows {DRIVES_MAX} drives at most; restart it, so that it forgets the replaced and removed ones"
             );
             return Err(MediaError::Failed(text));
         }
@@ -148,9 +155,12 @@ impl<E: Env> Manager<E> {
                 .flatten()
                 .fold(Traffic::default(), |sum, core| sum + core[usize::from(*number)]);
             let Member { label, path, class, .. } = member.clone();
-            let bytes = label.data_clusters().len() as u64 * CLUSTER_BYTES;
+            let bytes = self.set().clusters_of(*number) * CLUSTER_BYTES;
             let bytes_free = u64::from(self.spaces.borrow()[number].free()) * CLUSTER_BYTES;
-            DriveReport { label, path, class, state, bytes, bytes_free, traffic }
+            let bytes_unused = u64::from(self.measure(*number).unwrap_or(0).saturating_sub(drive.clusters()))
+                * CLUSTER_BYTES;
+            let is_leaving = self.is_leaving(*number);
+            DriveReport { label, path, class, state, bytes, bytes_free, bytes_unused, is_leaving, traffic }
         };
         self.table.borrow().drives.iter().filter(|(_, member)| !member.is_replaced).map(report).collect()
     }

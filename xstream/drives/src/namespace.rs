@@ -70,10 +70,15 @@ impl<E: Env> Manager<E> {
     }
 
     fn inode(&self, path: &str) -> Result<Arc<Inode>, MediaError> {
-        let (table, mut inodes) = (self.table.borrow(), self.inodes.borrow_mut());
+        let table = self.table.borrow();
         let file = *table.names.get(path).ok_or_else(|| MediaError::NotFound(path.to_owned()))?;
+        self.set().check(table.files[&file].extents.drives()).map(|()| self.inode_of(file, path))
+    }
+
+    /// The inode of a file of the table, even if part of it is lost.
+    pub(crate) fn inode_of(&self, file: u64, path: &str) -> Arc<Inode> {
+        let (table, mut inodes) = (self.table.borrow(), self.inodes.borrow_mut());
         let entry = &table.files[&file];
-        self.set().check(entry.extents.drives())?;
         let inode = inodes.get(&file).and_then(Weak::upgrade).unwrap_or_else(|| {
             let state = Mutex::new(Mapping::new(entry.extents.clone()));
             Arc::new(Inode {
@@ -86,7 +91,7 @@ impl<E: Env> Manager<E> {
             })
         });
         inodes.insert(file, Arc::downgrade(&inode));
-        Ok(inode)
+        inode
     }
 
     pub(crate) async fn remove(&self, path: &str) -> Result<(), MediaError> {

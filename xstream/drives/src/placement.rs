@@ -29,7 +29,7 @@ impl Role {
         }
     }
 
-    fn is_in(self, roles: Roles) -> bool {
+    pub fn is_in(self, roles: Roles) -> bool {
         match self {
             Self::Wal => roles.wal,
             Self::Meta => roles.meta,

@@ -15,7 +15,8 @@ use std::{
 };
 
 use daos_xstream::{
-    Class, Clock, Durability, Either, Env, IoBuffer, MediaError, Spawn, Transfer, race, sync::Notify, timeout,
+    Class, Clock, CoreId, Durability, Either, Env, IoBuffer, Mailbox, MediaError, Spawn, Transfer, join_all,
+    race, submit_to, sync::Notify, timeout,
 };
 
 use crate::{
@@ -161,6 +162,22 @@ impl<E: Env> Ports<E> {
             *known = source.map(|source| source.attach(&self.env)).transpose()?;
         }
         self.set.check(1 << drive).map(|()| known.clone().expect("a drive in use has its source"))
+    }
+
+    /// Has each xstream use the present source of a drive, or let go of a drive that has none. Transfers that are under way go on.
+    pub async fn reattach_everywhere(&self, drive: u8) -> Result<(), MediaError> {
+        let reattach = move |env: &E| {
+            std::future::ready(env.locals().get::<Self>().map_or(Ok(()), |ports| {
+                let source = ports.set.drive(drive).source().clone();
+                let device = source.map(|source| source.attach(env)).transpose();
+                device.map(|device| drop(ports.port(drive).device.replace(device)))
+            }))
+        };
+        let all = (0..self.env.mailbox().cores()).map(|core| submit_to(&self.env, CoreId(core), reattach));
+        join_all(all)
+            .await
+            .into_iter()
+            .try_for_each(|done| done.map_err(|error| MediaError::Failed(error.to_string()))?)
     }
 
     async fn transfer(

@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc, Mutex, MutexGuard, OnceLock, PoisonError,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+    atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
 };
 
 use daos_xstream::{Capacity, Env, MediaError};
@@ -12,8 +12,11 @@ use crate::{Label, Source, table::DRIVES_MAX};
 /// The drives of an engine.
 pub struct DriveSet<E> {
     drives: [OnceLock<Drive<E>>; DRIVES_MAX as usize],
-    /// One bit for each drive that is missing, faulty or replaced.
+    /// One bit for each drive that is missing, faulty, replaced or removed.
     out: AtomicU64,
+    /// The same for those that are being emptied, and for those that were emptied and removed.
+    leaving: AtomicU64,
+    removed: AtomicU64,
     /// See [`daos_xstream::Media::room`].
     room: AtomicU64,
     /// Data or the table has changed since the last pulse.
@@ -26,6 +29,8 @@ pub(crate) struct Drive<E> {
     pub label: Label,
     pub path: String,
     pub was_found: bool,
+    /// Those of its label, unless it has grown.
+    clusters: AtomicU32,
     /// `None` once it is out, so that it can be detached or formatted.
     source: Mutex<Option<Arc<dyn Source<E>>>>,
     /// Why it is out.
@@ -33,6 +38,14 @@ pub(crate) struct Drive<E> {
 }
 
 impl<E> Drive<E> {
+    pub fn clusters(&self) -> u32 {
+        self.clusters.load(Ordering::Relaxed)
+    }
+
+    pub fn grow_to(&self, clusters: u32) {
+        self.clusters.store(clusters, Ordering::Relaxed);
+    }
+
     pub fn source(&self) -> MutexGuard<'_, Option<Arc<dyn Source<E>>>> {
         self.source.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -48,6 +61,8 @@ impl<E: Env> DriveSet<E> {
         Arc::new(Self {
             drives: std::array::from_fn(|_| OnceLock::new()),
             out: AtomicU64::new(0),
+            leaving: AtomicU64::new(0),
+            removed: AtomicU64::new(0),
             room: AtomicU64::new(0),
             has_changed: AtomicBool::new(false),
             users: AtomicU64::new(0),
@@ -57,6 +72,7 @@ impl<E: Env> DriveSet<E> {
     pub(crate) fn insert(&self, number: u8, label: Label, path: String, source: Option<Arc<dyn Source<E>>>) {
         self.out.fetch_or(u64::from(source.is_none()) << number, Ordering::Release);
         let drive = Drive {
+            clusters: AtomicU32::new(label.clusters),
             label,
             path,
             was_found: source.is_some(),
@@ -75,7 +91,7 @@ impl<E: Env> DriveSet<E> {
         self.drives
             .get(usize::from(number))
             .and_then(OnceLock::get)
-            .map_or(0, |drive| drive.label.data_clusters().len() as u64)
+            .map_or(0, |drive| drive.label.data_clusters_of(drive.clusters()).len() as u64)
     }
 
     pub(crate) fn room(&self) -> u64 {
@@ -119,6 +135,26 @@ impl<E: Env> DriveSet<E> {
         known.sum::<u64>() & !self.out()
     }
 
+    /// The drives that give files new clusters.
+    pub(crate) fn staying(&self) -> u64 {
+        self.live() & !self.leaving.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_leaving(&self, drives: u64) {
+        self.leaving.store(drives, Ordering::Relaxed);
+    }
+
+    pub(crate) fn removed(&self) -> u64 {
+        self.removed.load(Ordering::Acquire)
+    }
+
+    /// Takes an empty drive out of use, which is no fault.
+    pub(crate) fn remove(&self, number: u8) {
+        let reason = self.drive(number).fault.get_or_init(|| "it was removed".to_owned());
+        self.removed.fetch_or(1 << number, Ordering::Release);
+        self.fail(number, reason.clone());
+    }
+
     /// Takes a drive out of use.
     pub(crate) fn fail(&self, number: u8, reason: String) {
         let Drive { label, path, fault, .. } = self.drive(number);
@@ -134,7 +170,8 @@ impl<E: Env> DriveSet<E> {
         match drives & self.out() {
             0 => Ok(()),
             out => {
-                let Drive { label, path, fault, .. } = self.drive(out.trailing_zeros() as u8);
+                let first = each(out & !self.removed()).next().unwrap_or(out.trailing_zeros() as u8);
+                let Drive { label, path, fault, .. } = self.drive(first);
                 let reason = fault.get().map_or("it was replaced", String::as_str);
                 Err(MediaError::Lost(format!("drive {} ({path}) is out: {reason}", label.drive)))
             }
@@ -142,7 +179,14 @@ impl<E: Env> DriveSet<E> {
     }
 
     pub(crate) fn capacity(&self) -> Capacity {
-        let bytes: u64 = each(self.live()).map(|number| self.drive(number).label.bytes_offered()).sum();
-        Capacity { bytes: bytes.max(1), faults: self.out().count_ones() }
+        // In this order of reading, a drive that is being removed never counts as a fault.
+        let faults = (self.out() & !self.removed()).count_ones();
+        Capacity { bytes: self.bytes_offered(self.staying()), faults }
+    }
+
+    /// What pools may take of these drives. Never 0, which would mean no limit.
+    pub(crate) fn bytes_offered(&self, drives: u64) -> u64 {
+        let drives = each(drives).map(|number| self.drive(number));
+        drives.map(|drive| drive.label.bytes_offered_of(drive.clusters())).sum::<u64>().max(1)
     }
 }

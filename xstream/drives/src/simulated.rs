@@ -24,6 +24,10 @@ pub struct SimDrive(Mutex<DriveState>);
 /// How it behaves, and what it holds.
 #[derive(Default)]
 pub struct DriveState {
+    /// The size of the device.
+    pub bytes: u64,
+    /// Reads that cover this offset fail.
+    pub bad_sector: Option<u64>,
     /// Every call fails.
     pub has_failed: bool,
     /// Writes find no room, as in a sparse file on a full disk.
@@ -47,13 +51,16 @@ impl SimDrive {
     pub fn new(label: &Label) -> Arc<Self> {
         let drive = Arc::new(Self::default());
         drive.state().overwrite(0, label.to_bytes().as_slice());
+        drive.state().bytes = label.bytes();
         drive
     }
 
     /// A clone of the drive, as `dd` would make it now.
     pub fn image(&self) -> Arc<Self> {
+        let state = self.state();
         Arc::new(Self(Mutex::new(DriveState {
-            blocks: self.state().blocks.clone(),
+            bytes: state.bytes,
+            blocks: state.blocks.clone(),
             ..DriveState::default()
         })))
     }
@@ -105,6 +112,9 @@ impl DriveState {
     /// Reads whole blocks.
     pub fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), MediaError> {
         self.check()?;
+        if self.bad_sector.is_some_and(|bad| (offset..offset + bytes.len() as u64).contains(&bad)) {
+            return Err(MediaError::Failed("a sector cannot be read".to_owned()));
+        }
         for (at, part) in (offset..).step_by(BLOCK_BYTES).zip(bytes.chunks_mut(BLOCK_BYTES)) {
             part.copy_from_slice(self.blocks.get(&at).map_or(&[0; BLOCK_BYTES], |block| block));
         }
@@ -140,6 +150,14 @@ struct Attached<E> {
 impl<E: Env> Source<E> for SimDrive {
     fn attach(self: Arc<Self>, env: &E) -> Result<Rc<dyn Device>, MediaError> {
         Ok(Rc::new(Attached { env: env.clone(), drive: self }))
+    }
+
+    fn measure(&self) -> Result<u64, MediaError> {
+        Ok(self.state().bytes)
+    }
+
+    fn widen(self: Arc<Self>, _: u64) -> Result<Arc<dyn Source<E>>, MediaError> {
+        Ok(self)
     }
 }
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     BLOCK, CLUSTER_BYTES, Label,
     extents::{Extents, Run, clusters_of},
+    set::each,
     space::Space,
 };
 
@@ -61,6 +62,17 @@ pub enum Record {
         from: String,
         to: String,
     },
+    /// A drive has more clusters than its label says. This and the next records need feature level 2.
+    Grown {
+        drive: u8,
+        clusters: u32,
+    },
+    /// The drives that are being emptied, one bit each.
+    Leaving(u64),
+    Home {
+        file: u64,
+        home: u8,
+    },
 }
 
 pub struct Entry {
@@ -75,6 +87,10 @@ pub struct Table {
     /// What the engine wants back if its folder is lost.
     pub identity: Vec<u8>,
     pub drives: BTreeMap<u8, Member>,
+    /// The clusters of the drives that have grown.
+    pub grown: BTreeMap<u8, u32>,
+    /// The drives that are being emptied, one bit each.
+    pub leaving: u64,
     pub names: BTreeMap<String, u64>,
     pub files: BTreeMap<u64, Entry>,
     runs: u64,
@@ -108,6 +124,10 @@ impl Table {
             self.drives
                 .iter()
                 .for_each(|(drive, member)| Record::Drive(*drive, member.clone()).encode(bytes));
+            self.grown.iter().for_each(|(&drive, &clusters)| Record::Grown { drive, clusters }.encode(bytes));
+            if self.leaving != 0 {
+                Record::Leaving(self.leaving).encode(bytes);
+            }
         }
         for (path, &file) in
             self.names.range((last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
@@ -169,6 +189,20 @@ impl Table {
                 extents.release(clusters);
                 Ok(())
             })?,
+            Record::Grown { drive, clusters } => {
+                require(self.drives.contains_key(&drive), "an unknown drive has grown")?;
+                self.grown.insert(drive, clusters);
+            }
+            Record::Leaving(drives) => {
+                require(
+                    each(drives).all(|drive| self.drives.contains_key(&drive)),
+                    "an unknown drive leaves",
+                )?;
+                self.leaving = drives;
+            }
+            Record::Home { file, home } => {
+                self.files.get_mut(&file).ok_or("a record names no file")?.home = home
+            }
             Record::Remove(path) => return Ok(self.remove(&path)),
             Record::Rename { from, to } => {
                 let (moved, replaced) = (self.unlink(&from), self.remove(&to));
@@ -219,12 +253,27 @@ impl Table {
         gone
     }
 
+    /// The clusters of a whole drive.
+    pub fn clusters_of(&self, drive: u8) -> u32 {
+        self.grown.get(&drive).copied().unwrap_or(self.drives[&drive].label.clusters)
+    }
+
+    /// Forgets the other drives, on which no file lies. No record says that: it takes a snapshot.
+    pub fn retain_drives(&mut self, stays: impl Fn(u8, &Member) -> bool) {
+        for (drive, _) in self.drives.extract_if(.., |drive, member| !stays(*drive, member)) {
+            self.grown.remove(&drive);
+            self.leaving &= !(1 << drive);
+        }
+    }
+
     /// The clusters of each drive that no file has.
     pub fn free_space(&self) -> Result<BTreeMap<u8, Space>, Flaw> {
         let mut spaces: BTreeMap<_, _> = self
             .drives
             .iter()
-            .map(|(drive, member)| (*drive, Space::new(member.label.data_clusters())))
+            .map(|(drive, member)| {
+                (*drive, Space::new(member.label.data_clusters_of(self.clusters_of(*drive))))
+            })
             .collect();
         for (_, run) in self.files.values().flat_map(|entry| entry.extents.runs()) {
             let is_free = spaces.get_mut(&run.drive).is_some_and(|space| space.claim(run.start..run.end()));

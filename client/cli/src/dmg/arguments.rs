@@ -309,7 +309,7 @@ pub enum PoolCommand {
     /// Make a pool larger on the targets that it has, while it serves.
     ///
     /// A pool never shrinks. Its two tiers share one space afterwards, also if they were fixed and the size stays. An engine that is away grows
-    /// its shares when it returns. The command is safe to repeat. To give an engine more space, see dmg storage add; without drives,
+    /// its shares when it returns. The command is safe to repeat. To give an engine more space, see dmg storage add and grow; without drives,
     /// raise its bdev_size and restart it.
     #[command(after_help = "Example: dmg pool resize tank --size 2TiB")]
     Resize {

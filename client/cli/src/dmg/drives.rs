@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use daos::{Client, DriveEntry, DriveOperations, DriveState, MemberEntry, MemberState};
+use daos::{Client, DriveEntry, DriveOperations, DriveRemoval, DriveState, MemberEntry, MemberState};
 use daos_types::{show_size, text::escape};
 use daos_xstream::{Clock, Env, join_all, rpc::Status, timeout};
 use serde::Serialize;
@@ -31,6 +31,9 @@ pub struct Listed {
     rank: u32,
     #[serde(flatten)]
     drive: DriveEntry,
+    /// Why it cannot be emptied.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    removal_blocked: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -47,7 +50,7 @@ impl Inventory {
             if member.state != MemberState::Joined {
                 return Err(format!("{}; see dmg system query", member.state));
             }
-            match timeout(clock, clock.now() + PATIENCE, client.drives(member.rank)).await {
+            match timeout(clock, clock.now() + PATIENCE, Listed::of(client, member.rank)).await {
                 Ok(Err(error)) if error.status() == Status::NO_SUCH_PROCEDURE.0 => {
                     Err("it or the leader runs an older release; upgrade them".to_owned())
                 }
@@ -59,7 +62,7 @@ impl Inventory {
         for some in members.chunks(ENGINES_AT_ONCE) {
             for (&MemberEntry { rank, .. }, answer) in some.iter().zip(join_all(some.iter().map(ask)).await) {
                 match answer {
-                    Ok(drives) => all.drives.extend(drives.into_iter().map(|drive| Listed { rank, drive })),
+                    Ok(drives) => all.drives.extend(drives),
                     Err(error) => all.unanswered.push(Unanswered { rank, error }),
                 }
             }
@@ -88,8 +91,23 @@ impl Unanswered {
 }
 
 impl Listed {
+    async fn of(client: &Client, rank: u32) -> Result<Vec<Self>, daos::DaosError> {
+        let mut all = Vec::new();
+        for drive in client.drives(rank).await? {
+            let mut removal_blocked = None;
+            if drive.state == DriveState::Normal
+                && !drive.reason.is_empty()
+                && let Ok(DriveRemoval::Blocked { reason, .. }) = client.drive_removal(rank, drive.uuid).await
+            {
+                removal_blocked = Some(reason);
+            }
+            all.push(Self { rank, drive, removal_blocked });
+        }
+        Ok(all)
+    }
+
     fn cells(&self) -> [String; 12] {
-        let Self { rank, drive } = self;
+        let Self { rank, drive, .. } = self;
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let latency = |operations: DriveOperations| or_dash(operations.latency_mean_ns().map(show_latency));
         [
@@ -111,16 +129,19 @@ impl Listed {
 
     /// Each problem, with its level in `dmg system check`.
     fn findings(&self) -> Vec<(&'static str, String)> {
-        let Self { rank, drive: drive @ DriveEntry { uuid, state, reason, .. } } = self;
+        let Self { rank, drive: drive @ DriveEntry { uuid, state, reason, .. }, removal_blocked } = self;
         let why = if reason.is_empty() { String::new() } else { format!(" ({})", escape(reason)) };
         let of_state = match state {
             DriveState::Normal if drive.errors() == 0 => None,
             DriveState::Normal => {
                 Some(("careful", format!("has had {} errors; see the kernel's log", drive.errors())))
             }
-            DriveState::New => {
-                Some(("careful", format!("is not in use{why}; dmg storage add --rank {rank} takes it in")))
-            }
+            DriveState::New => Some((
+                "careful",
+                format!(
+                    "is not in use{why}; dmg storage add --rank {rank} takes it in. If it was removed, take it out of the server file"
+                ),
+            )),
             _ if drive.class == DriveEntry::FOLDER => {
                 Some(("wrong", format!("is {state}{why}; check its file system")))
             }
@@ -133,8 +154,13 @@ impl Listed {
         };
         let volatile = "is emulated persistent memory, and not durable; use a DAX file system for data that must survive a reboot";
         let of_class = (drive.class == DriveEntry::EMULATED).then(|| ("careful", volatile.to_owned()));
+        let of_change = match removal_blocked {
+            Some(why) => Some(("wrong", format!("cannot be emptied: {}", escape(why)))),
+            None => (*state == DriveState::Normal && !reason.is_empty())
+                .then(|| ("careful", escape(reason).to_string())),
+        };
         let named = |(level, text)| (level, format!("engine {rank}: drive {} {text}", escape(&drive.path)));
-        of_state.into_iter().chain(of_class).map(named).collect()
+        of_state.into_iter().chain(of_change).chain(of_class).map(named).collect()
     }
 }
 
@@ -202,15 +228,19 @@ pub fn with_advice(mut failure: Failure) -> Failure {
     failure
 }
 
-/// `dmg storage add`, and with `replaces` `dmg storage replace`.
-pub async fn add(client: &Client, new: NewDrives, replaces: Option<Uuid>) -> Result<Answer, Failure> {
+/// The engine that a command names: by its rank, by one of its drives, or as the only one.
+pub async fn named_engine(
+    client: &Client,
+    rank: Option<u32>,
+    drive: Option<Uuid>,
+) -> Result<MemberEntry, Failure> {
     // This client waits long enough for a format. A system that is down does not get that time.
     let clock = client.env().clock();
-    let members = timeout(clock, clock.now() + TIMEOUT, engines(client, new.rank.as_slice())).await;
+    let members = timeout(clock, clock.now() + TIMEOUT, engines(client, rank.as_slice())).await;
     let members = members.map_err(|_| {
         Failure::new(Status::TIMED_OUT.0, "the system does not answer; see dmg system query")
     })??;
-    let rank = match (&members[..], replaces) {
+    let rank = match (&members[..], drive) {
         ([only], _) => only.rank,
         (_, Some(uuid)) => owner(client, &members, uuid).await?,
         (_, None) => {
@@ -220,10 +250,16 @@ pub async fn add(client: &Client, new: NewDrives, replaces: Option<Uuid>) -> Res
             ));
         }
     };
+    Ok(members.into_iter().find(|member| member.rank == rank).expect("it is one of them"))
+}
+
+/// `dmg storage add`, and with `replaces` `dmg storage replace`.
+pub async fn add(client: &Client, new: NewDrives, replaces: Option<Uuid>) -> Result<Answer, Failure> {
+    let engine = named_engine(client, new.rank, replaces).await?;
+    let rank = engine.rank;
     let added = client.drives_add(rank, new.force, replaces).await?;
     // The drives are in by now, so a failure to list them is not the command's.
-    let own: Vec<_> = members.into_iter().filter(|member| member.rank == rank).collect();
-    let inventory = Inventory::of(client, &own).await;
+    let inventory = Inventory::of(client, &[engine]).await;
     let mut text = match added.len() {
         0 => format!("engine {rank} has found no new drive in its server file"),
         1 => format!("engine {rank} has taken in 1 drive"),

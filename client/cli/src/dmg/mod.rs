@@ -11,6 +11,7 @@ mod network;
 mod pool_properties;
 mod properties;
 mod rebuild;
+mod reshape;
 mod scan;
 mod stop;
 mod storage;
@@ -72,7 +73,12 @@ pub fn main() -> ExitCode {
         Command::System(SystemCommand::Stop(ref engines)) if engines.ranks.is_empty() => {
             stop::machine(&arguments.system)
         }
-        command @ Command::Storage(StorageCommand::Add(_) | StorageCommand::Replace { .. }) => arguments
+        command @ Command::Storage(
+            StorageCommand::Add(_)
+            | StorageCommand::Replace { .. }
+            | StorageCommand::Grow { .. }
+            | StorageCommand::Remove { .. },
+        ) => arguments
             .system
             .connect_within(format::FORMAT_TIMEOUT)
             .and_then(|client| client.block_on(run(&client, command))),
@@ -89,6 +95,13 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
         Command::Storage(StorageCommand::Add(new)) => drives::add(client, new, None).await,
         Command::Storage(StorageCommand::Replace { old_uuid, new }) => {
             drives::add(client, new, Some(old_uuid)).await
+        }
+        Command::Storage(StorageCommand::Grow { uuid, rank }) => reshape::grow(client, rank, uuid).await,
+        Command::Storage(StorageCommand::Remove { uuid, rank, cancel: true, .. }) => {
+            reshape::keep(client, rank, uuid).await
+        }
+        Command::Storage(StorageCommand::Remove { uuid, rank, no_wait, .. }) => {
+            reshape::remove(client, rank, uuid, !no_wait).await
         }
         Command::Storage(StorageCommand::Query(StorageQuery::ListDevices { rank })) => {
             drives::list(client, rank).await

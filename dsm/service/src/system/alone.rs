@@ -70,6 +70,9 @@ impl<E: Env> System<E> {
         let env = &self.service.env;
         loop {
             env.clock().sleep_until(env.clock().now() + JOIN_INTERVAL).await;
+            if !self.roster.changing_offers.borrow().is_empty() {
+                continue;
+            }
             for member in self.roster.engines.borrow_mut().values_mut() {
                 member.join = member.join.clone().with_capacity(env.media().capacity());
             }

@@ -134,6 +134,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::POOL_CREATE_REDUNDANT, "pool_create_redundant"),
                 (procedures::POOL_PROPERTIES, "pool_properties"),
                 (procedures::NODE, "node"),
+                (procedures::RESHAPE, "reshape"),
                 (procedures::NOTICES, "notices"),
                 (procedures::FINDINGS, "findings"),
                 (procedures::POOL_ACCEPT_LOSS, "pool_accept_loss"),

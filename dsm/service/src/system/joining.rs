@@ -126,13 +126,15 @@ impl<E: Env> Membership<E> {
         Ok(Joined { epoch_us: time_us(now, self.service.ahead.get()), held_us, revocations, has_to_stop })
     }
 
-    /// An engine that is in may get more drives. Returns what it says, with the capacity that counts now: a request may be late.
+    /// An engine that is in may get or give up drives. Returns what it says, with the capacity that counts now: a request may be late.
     fn note_capacity(&self, join: &Join) -> Result<Join, Refusal> {
         let mut engines = self.roster.engines.borrow_mut();
         let Some(member) = engines.get_mut(&join.rank).filter(|member| member.join.life == join.life) else {
             return Ok(join.clone());
         };
-        if member.is_in && join.bytes > member.join.bytes {
+        if member.is_in && join.bytes != member.join.bytes && self.roster.may_offer_less(join)? {
+            self.roster.refresh_offer_soon(join.rank);
+        } else if member.is_in && join.bytes > member.join.bytes {
             self.register.note_offer(join.rank, join.bytes)?;
             member.join.bytes = join.bytes;
         }

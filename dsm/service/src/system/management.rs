@@ -108,10 +108,10 @@ impl<E: Env> System<E> {
                 self.administrator(ask, request.identity)?;
                 answer(&self.caches(&request).await)
             }
-            management::NODE => {
+            management::NODE | management::RESHAPE => {
                 let NodeCall { identity, rank, request } = ask.body()?;
                 self.administrator(ask, identity)?;
-                answer(&self.roster.ask_node(rank, request).await?)
+                answer(&self.node_request(rank, request).await?)
             }
             management::POOL_VPOOLS => {
                 let request: VpoolQuery = ask.body()?;

@@ -58,6 +58,7 @@ mod members;
 mod metadata;
 mod nodes;
 mod notices;
+mod offers;
 mod orphans;
 mod pauses;
 mod pools;
@@ -76,6 +77,7 @@ mod wishes;
 
 pub use cells::ask_for_holders;
 pub use members::SystemUsage;
+pub use offers::LATE_OFFER;
 pub use pauses::ask_for_paused_pools;
 pub use several::{enrol, take_over};
 pub use stopping::{STOP_GRACE, stop_ordered};

@@ -340,7 +340,7 @@ impl<E: Env> Provisioner<E> {
         there.tell(Order::PoolRemove { pool }).await
     }
 
-    /// Removes pools that are not complete, and announces the others, until this engine has the services no more.
+    /// Removes pools that are not complete, announces the others, and upgrades those on drives, until this engine has the services no more.
     pub async fn remove_what_is_left(&self) {
         let mut upgrades_due = Time::default();
         while let Some(session) = self.service.session.as_ref().filter(|session| !session.is_over()) {

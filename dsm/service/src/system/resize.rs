@@ -97,11 +97,11 @@ impl<E: Env> Provisioner<E> {
             && let Some(room) = self.headroom(pool, false)?.filter(|room| bytes > largest(*room))
         {
             let text = format!(
-                "engine {} has room for a pool of {} at most, not {}; use --size 100%, raise its bdev_size (--size of a \
-                 development engine), or add engines with dmg pool extend",
+                "engine {} has room for a pool of {} at most, not {}; use --size 100%, {}, or add engines with dmg pool extend",
                 room.engine,
                 show_size(largest(room)),
-                show_size(bytes)
+                show_size(bytes),
+                self.roster.how_to_enlarge(Some(room.engine))
             );
             return Err(Refusal::new(Status::NO_SPACE, text));
         }

@@ -105,6 +105,8 @@ pub(super) struct Roster<E: Env> {
     pub(super) register: Rc<Register<E>>,
     /// The engines that run, by rank.
     pub engines: RefCell<BTreeMap<u32, Member>>,
+    /// The engines whose offer of space is being changed.
+    pub changing_offers: RefCell<BTreeSet<u32>>,
     pub chronicle: RefCell<Chronicle>,
     pub wishes: Wishes,
 }
@@ -115,6 +117,7 @@ impl<E: Env> Roster<E> {
             service: service.clone(),
             register: register.clone(),
             engines: RefCell::default(),
+            changing_offers: RefCell::default(),
             chronicle: RefCell::default(),
             wishes: Wishes::default(),
         })

@@ -4,9 +4,9 @@ use std::{cell::RefCell, collections::VecDeque, rc::Rc};
 
 use daos_dsm::rpc::{
     control::page,
-    node::{DriveEntry, LinkFigures, NodeReply, NodeRequest, Vitals},
+    node::{DriveEntry, LinkFigures, NodeReply, NodeRequest, Reshape, Vitals},
 };
-use daos_xstream::{Address, Env, rpc::Status, sync::Semaphore};
+use daos_xstream::{Address, Env, Media, rpc::Status, sync::Semaphore};
 use uuid::Uuid;
 
 use crate::{mirroring::Work, refusal::Refusal};
@@ -28,6 +28,9 @@ pub trait Hardware {
     ///
     /// Calls do not overlap, and a request that has succeeded is not repeated.
     fn add_drives(&self, force: bool, replaces: Option<Uuid>) -> Work<Result<Vec<Uuid>, Refusal>>;
+
+    /// Has drives grow or leave.
+    fn reshape(&self, request: Reshape) -> Work<Result<NodeReply, Refusal>>;
 
     /// Moves data to engine `rank` at `address` and back, and compares it. Ends within a few seconds.
     fn test_link(&self, rank: u32, address: Address) -> Work<Result<LinkFigures, Refusal>>;
@@ -56,21 +59,23 @@ pub(super) async fn answer<E: Env>(
     peer: Option<Address>,
 ) -> Result<NodeReply, Refusal> {
     let unknown = || Refusal::new(Status::NO_SUCH_PROCEDURE, "this engine does not know its hardware");
-    let offered = env.locals().get::<Offered>().ok_or_else(unknown)?;
+    let offered = env.locals().get::<Offered>().ok_or_else(unknown);
     Ok(match request {
         NodeRequest::Vitals => NodeReply::Vitals(offered.hardware.vitals()),
         NodeRequest::Drives { skip } => {
             let (drives, more) =
-                page(offered.hardware.drives().await?.into_iter().skip(skip as usize), PAGE_BYTES);
+                page(offered?.hardware.drives().await?.into_iter().skip(skip as usize), PAGE_BYTES);
             NodeReply::Drives { drives, more }
         }
         NodeRequest::AddDrives { number, force, replaces } => {
-            NodeReply::AddDrives(offered.add_once(number, force, replaces).await?)
+            NodeReply::AddDrives(offered?.add_once(number, force, replaces).await?)
         }
         NodeRequest::TestLink { to } => NodeReply::TestLink(match peer {
-            Some(address) => Some(offered.hardware.test_link(to, address).await?),
+            Some(address) => Some(offered?.hardware.test_link(to, address).await?),
             None => None,
         }),
+        NodeRequest::Offer => NodeReply::Offer(env.media().capacity().map_or(0, |capacity| capacity.bytes)),
+        NodeRequest::Reshape(request) => offered?.hardware.reshape(request).await?,
     })
 }
 

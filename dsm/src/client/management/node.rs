@@ -6,7 +6,7 @@ use uuid::Uuid;
 use super::{DsmError, Service};
 use crate::rpc::{
     Malformed, management, module,
-    node::{DriveEntry, LinkFigures, NodeCall, NodeReply, NodeRequest, Vitals},
+    node::{DriveEntry, DriveRemoval, LinkFigures, NodeCall, NodeReply, NodeRequest, Reshape, Vitals},
 };
 
 const MISMATCH: Malformed = Malformed("the reply to another request");
@@ -37,6 +37,42 @@ impl<E: Env> Service<E> {
         let call = NodeCall { identity: self.identity(), rank, request };
         match self.change_as(0, module::MANAGEMENT, management::NODE, &call).await? {
             NodeReply::AddDrives(added) => Ok(added),
+            _ => Err(MISMATCH.into()),
+        }
+    }
+
+    /// Has one drive of an engine, or each, use the room by which it was enlarged.
+    pub async fn drives_grow(&self, rank: u32, only: Option<Uuid>) -> Result<(), DsmError> {
+        self.reshape(rank, Reshape::Grow(only)).await
+    }
+
+    /// Has an engine begin to empty a drive, and take it out then. Refused unless its pools fit on the other drives.
+    pub async fn drive_remove(&self, rank: u32, drive: Uuid) -> Result<(), DsmError> {
+        self.reshape(rank, Reshape::Remove(drive)).await
+    }
+
+    /// Cancels the removal of a drive. What has moved stays where it is.
+    pub async fn drive_keep(&self, rank: u32, drive: Uuid) -> Result<(), DsmError> {
+        self.reshape(rank, Reshape::Keep(drive)).await
+    }
+
+    /// How far the removal of a drive has come.
+    pub async fn drive_removal(&self, rank: u32, drive: Uuid) -> Result<DriveRemoval, DsmError> {
+        let call = NodeCall {
+            identity: self.identity(),
+            rank,
+            request: NodeRequest::Reshape(Reshape::Progress(drive)),
+        };
+        match self.call(module::MANAGEMENT, management::RESHAPE, &call).await? {
+            NodeReply::Removal(removal) => Ok(removal),
+            _ => Err(MISMATCH.into()),
+        }
+    }
+
+    async fn reshape(&self, rank: u32, change: Reshape) -> Result<(), DsmError> {
+        let call = NodeCall { identity: self.identity(), rank, request: NodeRequest::Reshape(change) };
+        match self.change_as(0, module::MANAGEMENT, management::RESHAPE, &call).await? {
+            NodeReply::Done => Ok(()),
             _ => Err(MISMATCH.into()),
         }
     }

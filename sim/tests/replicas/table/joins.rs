@@ -37,6 +37,7 @@ fn report_of(system: &System, rank: usize) -> Vec<u8> {
         copies: 1,
         feature_level: daos_dsm::rpc::engine::FEATURE_LEVEL,
     };
+    let join = join.with_capacity(node.env(0).media().capacity());
     encode(&Present { join, epoch_us: 0, revoked_us: 0, unreached: Vec::new(), may_hold_data: false })
 }
 
@@ -48,6 +49,28 @@ fn a_late_report_does_not_bring_back_an_engine_that_has_stopped() {
     system.stop_in_order(rank);
     let answer = ask_leader(&system, Opcode::new(module::ENGINE, procedure::JOIN), late);
     assert_eq!(answer, Err(Status::STALE_HANDLE));
+}
+
+#[test]
+fn a_late_report_does_not_offer_a_drive_that_has_left() {
+    let system = System::new(0, ENGINES).with_drives(&[daos_drives::Roles::ALL; 2]);
+    let offered = || system.do_task(async |_, service| service.storage_query().await.expect("told").bytes);
+    let rank = system.followers()[0];
+    let (late, before) = (report_of(&system, rank), offered());
+    let begun = system.sim.block_on(&system.engines[rank], async |env| {
+        let manager = env.locals().get::<daos_drives::Manager<SimEnv>>().expect("it has drives");
+        manager.set_leaving(manager.reports().await[0].label.drive, true).await
+    });
+    assert_eq!(begun.expect("it ends"), Ok(()));
+    system.run(Duration::from_secs(1));
+    let after_report = || {
+        ask_leader(&system, Opcode::new(module::ENGINE, procedure::JOIN), late.clone())
+            .expect("the same incarnation");
+        offered()
+    };
+    assert_eq!(after_report(), before / 6 * 5);
+    system.sim.plant(daos_dsm_service::LATE_OFFER);
+    assert_eq!(after_report(), before);
 }
 
 #[test]

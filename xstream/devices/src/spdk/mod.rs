@@ -89,4 +89,13 @@ impl<E: Env> Source<E> for Nvme {
     fn attach(self: Arc<Self>, env: &E) -> Result<Rc<dyn Device>, MediaError> {
         Ok(Attached::of(&self.controller, env)?)
     }
+
+    fn measure(&self) -> Result<u64, MediaError> {
+        // The size is read when the namespace is attached.
+        Ok(self.bytes())
+    }
+
+    fn widen(self: Arc<Self>, _: u64) -> Result<Arc<dyn Source<E>>, MediaError> {
+        Ok(self)
+    }
 }

@@ -4,7 +4,9 @@ mod crashes;
 mod faults;
 mod folder;
 mod format;
+mod growth;
 mod images;
+mod removal;
 mod space;
 
 use std::{future::Future, sync::Arc};
@@ -17,6 +19,7 @@ use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
 use uuid::Uuid;
 
 const ENGINE: Uuid = Uuid::max();
+const FIRST: Uuid = Uuid::from_u128(1);
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
 type File = <<SimEnv as Env>::Media as Media>::File;
@@ -70,6 +73,19 @@ impl Engine {
             .run(async |env| Manager::call(&env, async |manager| Ok(manager.reports().await)).await.unwrap());
         all.sort_by_key(|report| report.label.drive);
         all
+    }
+
+    fn manager(&self) -> std::rc::Rc<Manager<SimEnv>> {
+        self.node.env(0).locals().get().unwrap()
+    }
+
+    /// How often the drives have changed.
+    fn steps(&self) -> u64 {
+        self.drives.iter().map(|drive| drive.state().steps).sum()
+    }
+
+    fn capacity(&self) -> daos_xstream::Capacity {
+        self.node.env(0).media().capacity().unwrap()
     }
 
     /// Clusters in use on each drive.

@@ -42,6 +42,40 @@ pub enum StorageCommand {
         #[command(flatten)]
         new: NewDrives,
     },
+    /// Use the new room of drives that were enlarged, while the engine serves.
+    ///
+    /// Enlarge the device first, for example with lvextend. For the classes file and dcpm, raise bdev_size or scm_size in the engine's server
+    /// file. An engine sees the new size of an nvme drive after a restart. Afterwards dmg pool resize gives the room to a pool.
+    /// A drive never shrinks. The command is safe to repeat.
+    #[command(after_help = "Example: dmg storage grow --rank 2")]
+    Grow {
+        /// Only this drive, as dmg storage query list-devices shows it. It also identifies the engine.
+        #[arg(long)]
+        uuid: Option<Uuid>,
+        /// Rank of the engine, as dmg system query lists it. A system of one engine needs none.
+        #[arg(long, short)]
+        rank: Option<u32>,
+    },
+    /// Empty a sound drive and take it out, while the engine serves.
+    ///
+    /// Its data moves to the other drives of its engine. These need its roles, and room for the engine's pools. The command shows the progress.
+    /// The engine goes on without it, also after a restart; repeat it to watch again. Take the drive out of the server file only when it is
+    /// done. The drive loses its label, but its data is not wiped. For a missing or faulty drive, see dmg storage replace.
+    #[command(after_help = "Example: dmg storage remove --uuid 6f1c0e1a-55b7-4c39-9d0e-2a8f3b7c41d5")]
+    Remove {
+        /// UUID of the drive, as dmg storage query list-devices shows it. It also identifies the engine.
+        #[arg(long)]
+        uuid: Uuid,
+        /// Rank of its engine. Then no other engine is asked.
+        #[arg(long, short)]
+        rank: Option<u32>,
+        /// Return when the engine has begun. dmg storage query list-devices shows what is left.
+        #[arg(long)]
+        no_wait: bool,
+        /// Keep a drive that is being emptied. What has moved stays where it is.
+        #[arg(long, conflicts_with = "no_wait")]
+        cancel: bool,
+    },
 }
 
 /// Which engine takes drives in, and how.

@@ -112,7 +112,7 @@ impl<E: Env> Provisioner<E> {
                 _ if count > 1 => count = count * 3 / 4,
                 (view, _) => {
                     let text = format!(
-                        "rd_fac:{level} is more than the pool has, and takes {} of free room on each of {} engines; an administrator adds engines with dmg pool extend, or raises their bdev_size",
+                        "rd_fac:{level} is more than the pool has, and takes {} of free room on each of {} engines; an administrator adds engines with dmg pool extend, or enlarges them as dmg pool resize --help says",
                         show_size(view.replica_bytes),
                         level.max(view.rd_fac) + 1
                     );

@@ -56,7 +56,8 @@ impl<E: Env> Provisioner<E> {
             let needed: u64 = view.homes.iter().map(more).sum();
             if needed > room {
                 let text = format!(
-                    "rd_fac:{rd_fac} takes {needed} more replicas, and the engines have room for {room}; add engines with dmg pool extend, or raise their bdev_size"
+                    "rd_fac:{rd_fac} takes {needed} more replicas, and the engines have room for {room}; add engines with dmg pool extend, or {}",
+                    self.roster.how_to_enlarge(None)
                 );
                 return Err(Refusal::new(Status::NO_SPACE, text));
             }
