@@ -334,6 +334,16 @@ impl<E: Env> Client<E> {
         Ok(self.service.members_replace(rank).await?)
     }
 
+    /// Takes an engine out of the system for good. It has to be drained or given up, and must have no metadata replica.
+    pub async fn members_remove(&self, rank: u32) -> Result<(), DaosError> {
+        Ok(self.service.members_remove(rank).await?)
+    }
+
+    /// The removed ranks, in order. An older `daos.json` may still name them.
+    pub async fn members_removed(&self) -> Result<Vec<u32>, DaosError> {
+        Ok(self.service.members_removed().await?)
+    }
+
     /// Notes that a user is given a key, good until `expires`: seconds since 1970, or 0 for ever.
     pub async fn user_add(&self, uid: u32, expires: u64) -> Result<(), DaosError> {
         Ok(self.service.user_add(uid, expires).await?)

@@ -132,6 +132,9 @@ impl Engines {
         let Some(members) = if_permitted(world.client.members().await)? else { return Ok(engines) };
         let vpools = world.client.pool_vpools(&pool.handle().pool().to_string()).await?;
         engines.all.extend(vpools.iter().flat_map(|vpool| &vpool.replicas));
+        // The map keeps the ranks of removed engines.
+        engines.all.retain(|rank| members.members.binary_search_by_key(rank, |member| member.rank).is_ok());
+        engines.disabled.retain(|rank| engines.all.contains(rank));
         let away = members.members.iter().filter(|member| member.state != MemberState::Joined);
         engines.disabled.extend(away.map(|member| member.rank).filter(|rank| engines.all.contains(rank)));
         Ok(Self {

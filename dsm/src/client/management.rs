@@ -59,6 +59,17 @@ pub struct Service<E: Env> {
     engines: Rc<[Vec<Address>]>,
 }
 
+/// Says what to do about a leader that lacks a procedure.
+fn if_too_old(error: DsmError) -> DsmError {
+    match error.status() {
+        status @ Status::NO_SUCH_PROCEDURE => DsmError::Refused {
+            status,
+            message: "the leader runs an older release; upgrade all engines first".to_owned(),
+        },
+        _ => error,
+    }
+}
+
 impl<E: Env> Service<E> {
     /// The services at `addresses` (of an engine's first target), nearest first.
     pub fn new(caller: Caller<E>, addresses: Vec<Address>) -> Self {
@@ -314,6 +325,18 @@ impl<E: Env> Service<E> {
     pub async fn members_replace(&self, rank: u32) -> Result<u32, DsmError> {
         let request = MembersReplace { identity: self.identity(), rank };
         self.change(module::MANAGEMENT, management::MEMBERS_REPLACE, &request).await
+    }
+
+    /// Takes an engine out for good that is drained or given up.
+    pub async fn members_remove(&self, rank: u32) -> Result<(), DsmError> {
+        let request = MembersReplace { identity: self.identity(), rank };
+        self.change(module::MANAGEMENT, management::MEMBERS_REMOVE, &request).await.map_err(if_too_old)
+    }
+
+    /// The removed ranks, in order.
+    pub async fn members_removed(&self) -> Result<Vec<u32>, DsmError> {
+        self.pages(management::MEMBERS_REMOVED, |known: &[u32]| known.last().map(|rank| u64::from(*rank)))
+            .await
     }
 
     /// Notes that a user is given a key, good until `expires`: seconds since 1970, or 0 for ever.

@@ -54,6 +54,13 @@ pub struct MemberEntry {
     pub room: Room,
 }
 
+impl MemberEntry {
+    /// Whether it may stay switched off: it is drained, and has no metadata replica.
+    pub fn is_retired(&self) -> bool {
+        self.replica == ReplicaState::None && matches!(self.drain, Some(Drain::Done { .. }))
+    }
+}
+
 /// What counts when replicas have to find other engines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Room {

@@ -54,6 +54,10 @@ pub mod management {
     pub const EVENTS: u8 = 8;
     /// Give up the storage of an engine.
     pub const MEMBERS_REPLACE: u8 = 9;
+    /// Take an engine out for good. The body is that of [`MEMBERS_REPLACE`], and the reply is empty.
+    pub const MEMBERS_REMOVE: u8 = 40;
+    /// The removed ranks, in pages as those of [`NOTICES`].
+    pub const MEMBERS_REMOVED: u8 = 41;
     /// Note that a user is given a key.
     pub const USER_ADD: u8 = 10;
     /// Users who were given keys.

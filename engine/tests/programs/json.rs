@@ -28,7 +28,7 @@ fn commands(name: &str, of: &[&str]) -> Vec<String> {
 }
 
 /// The engine is formatted already, wants no keys, and has nobody who would go on without it.
-const REFUSED: [&str; 21] = [
+const REFUSED: [&str; 22] = [
     "dmg storage add",
     "dmg storage grow",
     "dmg storage remove --uuid 6f1c0e1a-55b7-4c39-9d0e-2a8f3b7c41d5",
@@ -43,6 +43,7 @@ const REFUSED: [&str; 21] = [
     "dmg system set-prop repair_delay:1h",
     "dmg pool set-prop tank rd_fac:1",
     "dmg system drain 0",
+    "dmg system remove 0",
     "dmg system reintegrate 0",
     "dmg pool drain tank 0",
     "dmg pool reintegrate tank 0",
@@ -86,6 +87,7 @@ pub fn every_command() {
         (&["pool", "get-prop", "tank"], Some("absent")),
         (&["pool", "set-prop", "tank", "rd_fac:1"], None),
         (&["system", "drain", "0"], None),
+        (&["system", "remove", "0"], None),
         (&["system", "reintegrate", "0"], None),
         (&["pool", "drain", "tank", "0"], None),
         (&["pool", "reintegrate", "tank", "0"], None),

@@ -12,6 +12,7 @@ mod moves;
 mod paging;
 mod parity;
 mod racks;
+mod removal;
 mod repairs;
 mod resize;
 mod restarts;

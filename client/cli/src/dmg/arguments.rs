@@ -130,6 +130,15 @@ pub enum SystemCommand {
     ///
     /// Programs go on meanwhile. Pools keep their size: the disks of the others need room for what comes.
     Drain(Draining),
+    /// Take an engine out of the system for good.
+    ///
+    /// Drain it first, or give it up with replace if its storage is lost. If it has a metadata replica, move that with set-replicas.
+    /// It may run or be switched off. Its rank is never used again, and its storage has to be cleared before it can join as a new engine.
+    #[command(after_help = "Example:\n  dmg system drain 3\n  dmg system remove 3")]
+    Remove {
+        /// Rank of the engine, as dmg system query lists it.
+        rank: u32,
+    },
     /// Take drained engines back into their pools. Start them first.
     ///
     /// Their cells of encoded files follow in the background: dmg pool rebuild status says how many are left.

@@ -54,6 +54,13 @@ pub async fn run(client: &Client, command: SystemCommand) -> Result<Answer, Fail
         SystemCommand::ClearExclude(ranks) => exclude(client, &ranks, false).await,
         SystemCommand::Replace { rank } => replace(client, rank).await,
         SystemCommand::Drain(moving) => rebuild::drain(client, &moving).await,
+        SystemCommand::Remove { rank } => {
+            client.members_remove(rank).await?;
+            Ok(Answer::new(
+                json!({ "rank": rank }),
+                format!("engine {rank} is removed; switch it off if it still runs"),
+            ))
+        }
         SystemCommand::Reintegrate(moving) => rebuild::reintegrate(client, &moving).await,
         SystemCommand::Events => events(client).await,
         SystemCommand::Init(_) | SystemCommand::Check { .. } => {
@@ -71,6 +78,7 @@ async fn query(client: &Client) -> Result<Answer, Failure> {
     let serves = |body: &Vec<u8>| postcard::from_bytes(body).is_ok_and(|info: SystemInfo| info.serves);
     let has_services = !is_alone || answers.iter().flatten().any(serves);
     let mut known = if has_services { known(client).await } else { BTreeMap::new() };
+    let removed = if known.is_empty() { Vec::new() } else { removed(client).await };
     let has_copies = known.values().any(|known| !known.copies.is_empty());
     let mut head = vec!["Rank", "UUID", "State", "Metadata", "Targets", "PID", "Version"];
     head.extend(has_copies.then_some("Copies"));
@@ -97,6 +105,7 @@ async fn query(client: &Client) -> Result<Answer, Failure> {
     for (engine, answer) in answers.into_iter().enumerate() {
         let body = match answer {
             Ok(body) => body,
+            Err(_) if removed.contains(&client.rank_of(engine)) => continue,
             Err(error) => {
                 let rank = client.rank_of(engine);
                 add(rank.to_string(), None, known.remove(&rank).unwrap_or_else(|| Known::new("no answer")));
@@ -108,6 +117,9 @@ async fn query(client: &Client) -> Result<Answer, Failure> {
             let text = format!("the engine's answer cannot be read: {error}; use programs of its version");
             Failure::new(71, text)
         })?;
+        if info.formatted && removed.contains(&info.rank) {
+            continue;
+        }
         let mut known = known.remove(&info.rank).unwrap_or_else(|| Known::new("joined"));
         if is_alone && info.serves {
             known.metadata = LEADS.to_owned();
@@ -171,10 +183,20 @@ async fn known(client: &Client) -> BTreeMap<u32, Known> {
     members.into_iter().map(known).collect()
 }
 
+/// The removed ranks, which `daos.json` may still name; none if nobody leads.
+pub async fn removed(client: &Client) -> Vec<u32> {
+    let clock = client.env().clock();
+    timeout(clock, clock.now() + SILENT, client.members_removed())
+        .await
+        .ok()
+        .and_then(Result::ok)
+        .unwrap_or_default()
+}
+
 /// Engines of a system that are not there.
 pub async fn missing(client: &Client) -> Vec<String> {
     let members = client.members().await.map(|members| members.members).unwrap_or_default();
-    let missing = members.iter().filter(|member| member.state != MemberState::Joined);
+    let missing = members.iter().filter(|member| member.state != MemberState::Joined && !member.is_retired());
     missing.map(|member| member.rank.to_string()).collect()
 }
 

@@ -148,7 +148,8 @@ fn of_system(arguments: &SystemArguments, folder: &Path, missing: &mut Vec<Strin
             Err(_) => missing.push(format!("{file}: the services do not answer")),
         }
     }
-    for engine in 0..client.engine_count() {
+    let removed = client.block_on(super::members::removed(&client));
+    for engine in (0..client.engine_count()).filter(|engine| !removed.contains(&client.rank_of(*engine))) {
         let rank = client.rank_of(engine);
         match client.block_on(telemetry(&client, engine)) {
             Ok(text) => fs::write(folder.join(format!("metrics-{rank}.txt")), text)?,

@@ -177,7 +177,10 @@ impl<E: Env> Cells<E> {
                     .map(|join| join.life),
             })
         };
-        let list = self.register.engines()?.iter().map(holder).collect::<Result<Vec<_>, Refusal>>()?;
+        // Cells on an engine that is not listed would be waited for.
+        let mut storages = (*self.register.engines()?).clone();
+        storages.extend(self.register.removed()?.map(|rank| (rank, Uuid::nil())));
+        let list = storages.iter().map(holder).collect::<Result<Vec<_>, Refusal>>()?;
         if list != self.list.borrow().1 {
             let is_leaving = |rank: &u32| list.iter().any(|holder| holder.rank == *rank && holder.is_leaving);
             self.released.borrow_mut().retain(|rank, _| is_leaving(rank));

@@ -117,6 +117,8 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::MEMBERS_EXCLUDE, "members_exclude"),
                 (procedures::EVENTS, "events"),
                 (procedures::MEMBERS_REPLACE, "members_replace"),
+                (procedures::MEMBERS_REMOVE, "members_remove"),
+                (procedures::MEMBERS_REMOVED, "members_removed"),
                 (procedures::USER_ADD, "user_add"),
                 (procedures::USER_LIST, "user_list"),
                 (procedures::USER_REVOKE, "user_revoke"),

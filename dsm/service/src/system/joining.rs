@@ -103,6 +103,7 @@ impl<E: Env> Membership<E> {
             if self.roster.engines.borrow().get(&join.rank).is_some_and(is_busy) {
                 return Err(Refusal::new(Status::TRY_AGAIN, "the engine is being taken in"));
             }
+            self.check_not_removed(join.rank).await?;
             self.check_storage(present)?;
             self.begin_anew(join).await?;
         }
@@ -247,6 +248,12 @@ impl<E: Env> Membership<E> {
         self.roster.wish(rank, |wish| Wish { is_unawaited: false, ..wish })?;
         self.service.reach.admit(rank);
         Ok(())
+    }
+
+    /// Refuses a removed engine. It does not ask again, so the removal has to be agreed on.
+    async fn check_not_removed(&self, rank: u32) -> Result<(), Refusal> {
+        let Err(refusal) = self.register.unless_removed(rank) else { return Ok(()) };
+        self.service.leads_still().await.and(Err(refusal))
     }
 
     /// Refuses an engine that an administrator has excluded.

@@ -80,7 +80,11 @@ impl<E: Env> Membership<E> {
             let silent = engines.iter().filter(|(_, member)| is_silent(member)).map(|(rank, _)| *rank);
             let mut silent: Vec<u32> = silent.collect();
             if now.since(begun) > LEASE_WAITED {
-                silent.extend(expected.drain(..).filter(|rank| !engines.contains_key(rank)));
+                silent.extend(
+                    expected
+                        .drain(..)
+                        .filter(|rank| !engines.contains_key(rank) && !self.register.is_removed(*rank)),
+                );
             }
             drop(engines);
             for rank in silent {

@@ -182,6 +182,17 @@ impl<E: Env> System<E> {
                 self.administrator(ask, request.identity)?;
                 answer(&self.maintenance.give_up(request.rank, ask.request()).await?)
             }
+            management::MEMBERS_REMOVE => {
+                let request: MembersReplace = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.maintenance.remove(&request).await?)
+            }
+            management::MEMBERS_REMOVED => {
+                let request: EventsRequest = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                let rest = self.register.removed()?.filter(|rank| Some(u64::from(*rank)) > request.after);
+                answer(&page(rest, ask.responder.body_bytes_max()))
+            }
             management::MEMBERS_REBUILD => {
                 let request: MembersRebuild = ask.body()?;
                 self.administrator(ask, request.identity)?;

@@ -21,7 +21,7 @@ pub struct SystemUsage {
     pub term: u64,
     /// Engines that serve.
     pub joined: u64,
-    /// Engines without which the system goes on: silent ones, and those that were stopped.
+    /// Engines without which the system goes on: silent ones, and those that were stopped. Drained ones count only with a metadata replica.
     pub missing: u64,
     /// Engines that an administrator has excluded.
     pub excluded: u64,
@@ -54,7 +54,7 @@ impl<E: Env> System<E> {
             leads: true,
             term: self.service.session.as_ref().map_or(0, Session::term),
             joined: self.roster.engines.borrow().values().filter(|member| member.is_in).count() as u64,
-            missing: chronicle.gone.len() as u64,
+            missing: chronicle.gone.keys().filter(|rank| !self.maintenance.is_retired(**rank)).count() as u64,
             excluded: self.service.reach.excluded.borrow().len() as u64,
             events: chronicle.next_number() - 1,
             cells: CellState::of_all(

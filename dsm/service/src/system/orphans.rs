@@ -166,6 +166,7 @@ impl<E: Env> Orphans<E> {
                 timeout(clock, clock.now() + PATIENCE, join_all(some.iter().map(|rank| self.list(*rank))))
                     .await;
         }
+        self.listed.borrow_mut().retain(|rank, _| !self.register.is_removed(*rank));
         for (rank, (_, pools)) in self.listed.borrow().iter() {
             pools.iter().for_each(|pool| found.entry(*pool).or_default().push(*rank));
         }

@@ -294,6 +294,7 @@ impl<E: Env> Provisioner<E> {
                 targets.tell(Order::PoolRemove { pool: uuid }).await?;
                 return self.register.forget(uuid).await;
             }
+            ids.retain(|id| !self.register.is_removed(id.rank));
             ids.sort_by_key(|id| id.rank);
             let engines = ids.chunk_by(|one, other| one.rank == other.rank);
             // One engine that knows the pool as complete speaks for all.

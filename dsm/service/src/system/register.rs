@@ -38,7 +38,7 @@ const POOL: &[u8] = b"q ";
 /// The same of the tombstones of pools.
 const DESTROYED: &[u8] = b"destroyed ";
 /// The same of engines. Their ranks follow, highest byte first.
-const ENGINE: &[u8] = b"e ";
+pub(super) const ENGINE: &[u8] = b"e ";
 /// The same of the storages that an administrator has given up, by UUID: none of them comes back.
 const GIVEN_UP: &[u8] = b"g ";
 /// The same of replicas that have taken the place of a lost one: [`Successor`].
@@ -314,6 +314,7 @@ impl<E: Env> Register<E> {
     /// voted.
     pub async fn succeed(&self, asking: &Asking, replicas: u32) -> Result<u64, Refusal> {
         let Asking { rank, storage, life: start } = *asking;
+        self.unless_removed(rank)?;
         let Self::Records(session, _) = self else { return Err(Status::NOT_LEADER.into()) };
         // One whose copy was left behind keeps the rest of its storage.
         if self.engines()?.get(&rank).is_some_and(|owner| !owner.is_nil() && *owner != storage) {
@@ -379,11 +380,11 @@ impl<E: Env> Register<E> {
         let engines = self.engines()?;
         let wishes = self.wishes()?;
         let is_drained = |rank: &u32| wishes.get(rank).is_some_and(|wish| wish.is_drained);
+        let unused = self.first_unused_rank()?;
         let next = || {
             let given_up =
                 engines.range(first..).find(|(rank, storage)| storage.is_nil() && !is_drained(rank));
-            let after_last = || engines.last_key_value().map_or(first, |(last, _)| first.max(last + 1));
-            given_up.map_or_else(after_last, |(rank, _)| *rank)
+            given_up.map_or(first.max(unused), |(rank, _)| *rank)
         };
         let rank = engines.iter().find(|(_, other)| **other == storage).map_or_else(next, |(rank, _)| *rank);
         self.claim(rank, storage).await?;
@@ -394,6 +395,7 @@ impl<E: Env> Register<E> {
     pub async fn claim(&self, rank: u32, storage: Uuid) -> Result<(), Refusal> {
         let Self::Records(session, _) = self else { return Ok(()) };
         let engines = self.engines()?;
+        self.unless_removed(rank)?;
         let refuse = |text: String| Err(Refusal::new(Status::EXISTS, text));
         if session.get(Uuid::nil(), Table::Main, &[GIVEN_UP, storage.as_bytes()].concat())?.is_some() {
             return refuse(format!(

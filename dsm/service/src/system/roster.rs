@@ -275,6 +275,7 @@ impl<E: Env> Roster<E> {
         self.life_of(rank).is_none()
             && !self.service.reach.is_settled()
             && !self.chronicle.borrow().gone.contains_key(&rank)
+            && !self.register.is_removed(rank)
     }
 
     /// Whether an administrator has stopped the repairs of a pool.

@@ -55,7 +55,7 @@ impl<E: Env> Maintenance<E> {
                 .try_for_each(|rank| self.roster.wish(rank, |wish| Wish { is_stopped, ..wish }));
         }
         // The pool for which an engine was marked may be gone. And any engine may hold cells of this one.
-        self.register.engines()?.keys().try_for_each(|&rank| {
+        self.register.engines()?.keys().copied().chain(self.register.removed()?).try_for_each(|rank| {
             let is_away = self.service.reach.is_out(rank);
             self.roster.wish(rank, |wish| Wish {
                 is_stopped: marked.contains(&rank),
@@ -83,7 +83,7 @@ impl<E: Env> Maintenance<E> {
     }
 
     /// Names a pool that cannot leave an engine, and says what to do.
-    fn fixed_share(&self, rank: u32) -> Option<String> {
+    pub(super) fn fixed_share(&self, rank: u32) -> Option<String> {
         let pools = self.service.pools.borrow();
         let mut fixed = pools.values().filter(|pool| !pool.has_table());
         let name = fixed.find(|pool| pool.tables.borrow().map.targets_of(rank).next().is_some())?.name();
