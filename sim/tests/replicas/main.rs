@@ -21,6 +21,7 @@ mod returns;
 mod schedules;
 mod scrub_orders;
 mod space;
+mod stopped_leader;
 mod table;
 mod vpools;
 

@@ -88,8 +88,15 @@ impl<E: Env> Membership<E> {
             }
             drop(engines);
             for rank in silent {
-                tracing::warn!(rank, "an engine is silent: the system goes on without it until it is back");
-                self.go_on_without(rank, false);
+                // It may have said so to an earlier leader, or have been that leader.
+                let has_stopped = self.roster.chronicle.borrow().has_stopped(rank);
+                if !has_stopped {
+                    tracing::warn!(
+                        rank,
+                        "an engine is silent: the system goes on without it until it is back"
+                    );
+                }
+                self.go_on_without(rank, has_stopped);
             }
         }
     }
@@ -101,8 +108,9 @@ impl<E: Env> Membership<E> {
         self.roster.chronicle.borrow_mut().gone.insert(rank, has_stopped);
         let (is_excluded, is_apart) =
             (self.roster.is_excluded(rank), self.roster.chronicle.borrow().apart.contains(&rank));
+        let is_noted = self.roster.chronicle.borrow().has_stopped(rank);
         match (has_stopped, is_apart) {
-            _ if is_excluded => {}
+            _ if is_excluded || is_noted => {}
             (true, _) => self.roster.note(EventKind::Stopped, rank),
             (false, true) => self.roster.note(EventKind::Apart, rank),
             (false, false) => self.roster.note(EventKind::Silent, rank),

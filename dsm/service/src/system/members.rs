@@ -75,6 +75,7 @@ impl<E: Env> System<E> {
                 Some(true) => MemberState::Stopped,
                 Some(false) if chronicle.apart.contains(&rank) => MemberState::Apart,
                 Some(false) => MemberState::Excluded,
+                None if chronicle.has_stopped(rank) => MemberState::Stopped,
                 None => MemberState::Starting,
             },
         };

@@ -47,16 +47,24 @@ impl Chronicle {
         1 + event.map_or(0, |event| event.number).max(notice.map_or(0, |notice| notice.number))
     }
 
+    /// Whether an engine has stopped in order, and has not joined since.
+    pub fn has_stopped(&self, rank: u32) -> bool {
+        use EventKind::{Apart, Joined, Leads, Silent, Stopped};
+        let mut kinds = self.events.iter().rev().filter(|event| event.rank == rank).map(|event| event.kind);
+        kinds.find(|kind| matches!(kind, Apart | Joined | Leads | Silent | Stopped)) == Some(Stopped)
+    }
+
     /// Whether the last that was heard of an engine is that it has gone.
     pub fn is_last_heard_gone(&self, rank: u32) -> bool {
         let of_it = |event: &&Event| event.rank == rank && event.kind != EventKind::Leads;
         let last = self.events.iter().rev().find(of_it);
-        last.is_some_and(|event| {
-            matches!(
-                event.kind,
-                EventKind::Apart | EventKind::Silent | EventKind::Stopped | EventKind::StoodIn
-            )
-        })
+        self.has_stopped(rank)
+            || last.is_some_and(|event| {
+                matches!(
+                    event.kind,
+                    EventKind::Apart | EventKind::Silent | EventKind::Stopped | EventKind::StoodIn
+                )
+            })
     }
 }
 

@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, rc::Rc, time::Duration};
 use daos_dsm::rpc::{
     engine::LEASE_WAITED,
     hosting,
-    members::{MembersStop, ReplicaState},
+    members::{EventKind, MembersStop, ReplicaState},
     target::Question,
 };
 use daos_xstream::{Bug, Clock, Env, Media, race, rpc::Status, sync::Notify, timeout};
@@ -57,11 +57,12 @@ impl<E: Env> Links<E> {
             if env.media().list(hosting::FOLDER).await.is_ok_and(|pools| pools.is_empty()) {
                 // The leader notes how far pools without a table have come, unless it stops, too.
                 let _ = timeout(clock, clock.now() + LAST_WORD_MAX, self.ask(Question::Stop)).await;
-                return;
+                return self.note_own_stop().await;
             }
             while self.ask(Question::Stop).await.is_err() {
                 clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
             }
+            self.note_own_stop().await;
             if let Some(session) = self.system().and_then(|system| system.service.session.clone()) {
                 // Clients need a leader to find the new primaries.
                 session.resign();
@@ -74,6 +75,14 @@ impl<E: Env> Links<E> {
             }
         };
         let _ = timeout(clock, clock.now() + HAND_OVER_MAX, race(out_of_service, hand_over)).await;
+    }
+
+    /// A leader has nobody to take leave of. The next one finds its stop among the events.
+    async fn note_own_stop(&self) {
+        let Some(system) = self.system() else { return };
+        system.roster.note(EventKind::Stopped, system.service.config.rank);
+        let clock = self.env().clock();
+        let _ = timeout(clock, clock.now() + LAST_WORD_MAX, system.service.leads_still()).await;
     }
 }
 
