@@ -68,6 +68,8 @@ pub struct Engines<E: Env> {
     /// The term in which this engine leads, or has led last, and since when.
     term: Cell<u64>,
     since: Cell<Time>,
+    /// For how long of that term the leases of earlier leaders may run.
+    unsettled_for: Cell<Duration>,
     /// Told when an engine is taken for gone, and when one has started again.
     changed: Notify,
     unreached: Unreached,
@@ -124,6 +126,7 @@ impl<E: Env> Engines<E> {
             known: RefCell::default(),
             term: Cell::new(0),
             since: Cell::new(Time::NEVER),
+            unsettled_for: Cell::new(LEASE_WAITED),
             changed: Notify::new(),
             unreached: Unreached::default(),
             gathered: Gathered::default(),
@@ -194,7 +197,12 @@ impl<E: Env> Engines<E> {
 
     /// Whether this engine has led for longer than any lease: who is there has been heard.
     pub fn is_settled(&self) -> bool {
-        self.caller.env().clock().now().since(self.since.get()) > LEASE_WAITED
+        self.caller.env().clock().now().since(self.since.get()) > self.unsettled_for.get()
+    }
+
+    /// Notes for how long of this term the leases of earlier leaders may run.
+    pub fn settle_after(&self, waited: Duration) {
+        self.unsettled_for.set(waited);
     }
 
     /// The term in which this engine leads, or has led last.
@@ -284,6 +292,15 @@ impl<E: Env> Engines<E> {
         self.call(caller, None, &self.replicas, procedure, request).await
     }
 
+    /// The same, but waits for a slow leader until another one leads.
+    pub async fn ask_leader_patiently<Request: Serialize, Reply: DeserializeOwned>(
+        &self,
+        procedure: u8,
+        request: &Request,
+    ) -> Result<Reply, Refusal> {
+        self.call(&self.caller, None, &self.replicas, procedure, request).await
+    }
+
     /// The same, but soon gives up on a leader that is silent.
     pub async fn ask_leader_hastily<Request: Serialize, Reply: DeserializeOwned>(
         &self,
@@ -296,8 +313,13 @@ impl<E: Env> Engines<E> {
     /// How far ahead of this engine's clock epochs are for the other engines that have replicas, in milliseconds; 0 for who does not know.
     /// By rank. Left out is who does not answer within `way`.
     pub async fn times(&self, way: Duration) -> BTreeMap<u32, u64> {
+        self.times_of(&self.replicas, way).await
+    }
+
+    /// The same for the engines at these addresses.
+    pub async fn times_of(&self, engines: &[Vec<Address>], way: Duration) -> BTreeMap<u32, u64> {
         let clock = self.caller.env().clock();
-        let asked = self.replicas.iter().map(async |addresses| {
+        let asked = engines.iter().map(async |addresses| {
             let asked = clock.now();
             let told =
                 self.call(&self.hasty, None, std::slice::from_ref(addresses), procedure::TIME, &()).await;

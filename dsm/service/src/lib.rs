@@ -26,6 +26,7 @@ mod refusal;
 mod system;
 pub mod table;
 mod target;
+pub mod timeout_canaries;
 
 pub use crate::{
     engines::Engines,

@@ -59,6 +59,10 @@ pub struct Service<E: Env> {
     engines: Rc<[Vec<Address>]>,
 }
 
+fn with_timeout((properties, engine_timeout_seconds): (SystemProperties, Option<u64>)) -> SystemProperties {
+    SystemProperties { engine_timeout_seconds, ..properties }
+}
+
 /// Says what to do about a leader that lacks a procedure.
 fn if_too_old(error: DsmError) -> DsmError {
     match error.status() {
@@ -226,13 +230,24 @@ impl<E: Env> Service<E> {
     /// The properties of the system.
     pub async fn system_properties(&self) -> Result<SystemProperties, DsmError> {
         let request = PropertiesRequest { identity: self.identity(), change: None };
-        self.call(module::MANAGEMENT, management::SYSTEM_PROPERTIES, &request).await
+        match self.call(module::MANAGEMENT, management::ALL_PROPERTIES, &request).await {
+            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => {
+                self.call(module::MANAGEMENT, management::SYSTEM_PROPERTIES, &request).await
+            }
+            all => all.map(with_timeout),
+        }
     }
 
     /// Changes a property of the system, and returns all.
     pub async fn system_set_property(&self, change: SystemProperty) -> Result<SystemProperties, DsmError> {
         let request = PropertiesRequest { identity: self.identity(), change: Some(change) };
-        self.change(module::MANAGEMENT, management::SYSTEM_PROPERTIES, &request).await
+        let is_old = matches!(change, SystemProperty::RepairDelaySeconds(_));
+        match self.change(module::MANAGEMENT, management::ALL_PROPERTIES, &request).await {
+            Err(error) if is_old && error.status() == Status::NO_SUCH_PROCEDURE => {
+                self.change(module::MANAGEMENT, management::SYSTEM_PROPERTIES, &request).await
+            }
+            all => all.map(with_timeout).map_err(if_too_old),
+        }
     }
 
     /// Destroys a pool with all it holds; refused while somebody is connected, unless forced.

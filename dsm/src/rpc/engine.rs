@@ -210,7 +210,26 @@ pub const FEATURE_LEVEL: u32 = 2;
 /// Revocations in an answer, at most.
 pub const REVOCATIONS_AT_ONCE: usize = 100;
 
-/// For how long an engine may serve after it has asked the leader, and was answered.
+/// For how long an engine may serve after it has asked the leader, and was answered, unless its [`Grant`] says more.
 pub const LEASE: Duration = Duration::from_secs(2);
 /// How long the leader waits for an engine that is silent. Then its lease has ended, also if its clock is slow.
 pub const LEASE_WAITED: Duration = Duration::from_millis(2200);
+
+/// The same for a lease of any length.
+pub fn lease_waited(lease: Duration) -> Duration {
+    lease + lease / 10
+}
+
+/// The reply to [`procedure::JOIN`]. Without a length it has the bytes of its [`Joined`], so nothing may follow it in a body.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    /// What engines of feature level 1 understand.
+    pub joined: Joined,
+    /// The length of the lease, if the system's `engine_timeout` is set. That takes feature level 2.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "unless_ended")]
+    pub lease_seconds: Option<u64>,
+}
+
+fn unless_ended<'de, D: serde::Deserializer<'de>>(rest: D) -> Result<Option<u64>, D::Error> {
+    Ok(Option::deserialize(rest).unwrap_or_default())
+}

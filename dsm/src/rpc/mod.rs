@@ -84,6 +84,8 @@ pub mod management {
     pub const MEMBERS_STOP: u8 = 21;
     /// Read or change the properties of the system.
     pub const SYSTEM_PROPERTIES: u8 = 22;
+    /// The same, and `engine_timeout` follows in the reply.
+    pub const ALL_PROPERTIES: u8 = 42;
     /// Make a pool that has its own redundancy.
     pub const POOL_CREATE_REDUNDANT: u8 = 23;
     /// Read or change the properties of a pool.

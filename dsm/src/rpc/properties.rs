@@ -21,6 +21,8 @@ pub struct PropertiesRequest {
 pub enum SystemProperty {
     /// See [`SystemProperties::repair_delay_seconds`].
     RepairDelaySeconds(Option<u64>),
+    /// See [`SystemProperties::engine_timeout_seconds`].
+    EngineTimeoutSeconds(Option<u64>),
 }
 
 /// The properties of a system.
@@ -35,9 +37,16 @@ pub struct SystemProperties {
     pub feature_level: u32,
     /// How many engines have such a release already.
     pub engines_upgraded: u32,
+    /// How long an engine may be silent before it counts as dead. Its vpools fail over after 1.1 times that.
+    ///
+    /// `None` is the default: 2 seconds. It is not serialised, because release 0.2.0 reads this type without it.
+    #[serde(skip)]
+    pub engine_timeout_seconds: Option<u64>,
 }
 
 impl SystemProperties {
     /// The delays that can be set. A shorter one would start a repair at every restart of an engine.
     pub const REPAIR_DELAY_SECONDS: RangeInclusive<u64> = 10..=30 * 86_400;
+    /// The timeouts that can be set. With the longest, a failover still ends within the default time limit of a call.
+    pub const ENGINE_TIMEOUT_SECONDS: RangeInclusive<u64> = 2..=30;
 }

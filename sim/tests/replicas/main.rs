@@ -4,6 +4,7 @@ mod admin;
 mod clocks;
 mod drains;
 mod drives;
+mod engine_timeout;
 mod founding;
 mod going_back;
 mod growth;

@@ -98,11 +98,14 @@ pub enum SystemCommand {
     ///
     /// repair_delay: how long an engine may be away before its replicas and cells are repaired on other engines. Raise it before planned work
     /// on a machine. Data has less redundancy for that long. It holds at once, also for engines that are away already.
+    ///
+    /// engine_timeout: how long an engine may be silent before it counts as dead. Raise it if engines on busy hosts lose their leases.
+    /// After a crash, calls wait a little longer than this. A rise holds at once, and a fall when the old time has passed.
     #[command(
-        after_help = "Examples:\n  dmg system set-prop repair_delay:2h\n  dmg system set-prop repair_delay:default"
+        after_help = "Examples:\n  dmg system set-prop repair_delay:2h\n  dmg system set-prop repair_delay:default\n  dmg system set-prop engine_timeout:10s"
     )]
     SetProp {
-        /// repair_delay, and a time from 10s to 30d or default.
+        /// repair_delay (10s to 30d) or engine_timeout (2s to 30s), and a time or default.
         #[arg(value_name = "NAME:VALUE", value_parser = super::properties::parse)]
         property: SystemProperty,
     },

@@ -7,14 +7,20 @@ use crate::output::{Answer, Failure, table};
 /// Parses `NAME:VALUE`, as people type it.
 pub fn parse(text: &str) -> Result<SystemProperty, String> {
     let (name, value) = text.split_once([':', '=']).ok_or("write NAME:VALUE, such as repair_delay:30m")?;
-    if !name.trim().replace('-', "_").eq_ignore_ascii_case("repair_delay") {
-        return Err(format!("a system has no property {name:?}; there is repair_delay"));
-    }
+    let (property, range): (fn(_) -> _, _) = match &*name.trim().replace('-', "_").to_ascii_lowercase() {
+        "repair_delay" => (SystemProperty::RepairDelaySeconds, "10s to 30d, such as 30m or 2h"),
+        "engine_timeout" => (SystemProperty::EngineTimeoutSeconds, "2s to 30s"),
+        _ => {
+            return Err(format!(
+                "a system has no property {name:?}; there are repair_delay and engine_timeout"
+            ));
+        }
+    };
     let value = value.trim().to_ascii_lowercase();
     match value.parse() {
-        _ if value == "default" => Ok(SystemProperty::RepairDelaySeconds(None)),
-        Ok(History::Seconds(seconds)) => Ok(SystemProperty::RepairDelaySeconds(Some(seconds))),
-        _ => Err("write a time from 10s to 30d, such as 30m or 2h, or default".to_owned()),
+        _ if value == "default" => Ok(property(None)),
+        Ok(History::Seconds(seconds)) => Ok(property(Some(seconds))),
+        _ => Err(format!("write a time from {range}, or default")),
     }
 }
 
@@ -27,13 +33,23 @@ pub async fn run(client: &Client, change: Option<SystemProperty>) -> Result<Answ
     let delay = properties
         .repair_delay_seconds
         .map_or_else(|| "default (10m)".to_owned(), |seconds| History::Seconds(seconds).to_string());
+    let timeout = properties
+        .engine_timeout_seconds
+        .map_or_else(|| "default (2s)".to_owned(), |seconds| format!("{seconds}s"));
     let level = match properties.engines_upgraded {
         0 => properties.feature_level.to_string(),
         count => format!("{} (rises when all engines are upgraded; {count} are)", properties.feature_level),
     };
-    let rows = [["Name", "Value"], ["repair_delay", &delay], ["feature_level", &level]];
+    let rows = [
+        ["Name", "Value"],
+        ["repair_delay", &delay],
+        ["engine_timeout", &timeout],
+        ["feature_level", &level],
+    ];
     let rows = rows.map(|row| row.map(str::to_owned).to_vec());
-    Ok(Answer::new(properties, table(&rows)))
+    let mut answer = Answer::new(properties, table(&rows));
+    answer.response["engine_timeout_seconds"] = properties.engine_timeout_seconds.into();
+    Ok(answer)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::BTreeSet,
     rc::Rc,
+    time::Duration,
 };
 
 use daos_dsm::{
@@ -154,6 +155,13 @@ impl<E: Env> Reach<E> {
     /// Whether this way leads to an engine.
     fn leads_to(&self, rank: u32, others: &Engines<E>) -> bool {
         self.taking_in == Some(rank) || others.is_in(rank)
+    }
+
+    /// Notes for how long of this term the leases of earlier leaders may run.
+    pub fn settle_after(&self, waited: Duration) {
+        if let Some(others) = self.led() {
+            others.settle_after(waited);
+        }
     }
 
     /// Whether it is known who is there.

@@ -67,7 +67,7 @@ impl Said {
         if self.pairs.is_empty() {
             return;
         }
-        // Who is silent is out for that reason.
+        // Who is silent is out for that reason, when its lease ends. That may be much later, and nobody goes for it meanwhile.
         let before = self.by_rank.len();
         self.by_rank.retain(|_, said| now.since(said.heard.1) <= LEASE_WAITED);
         if self.by_rank.len() < before {

@@ -133,6 +133,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::POOL_FAULT_DOMAINS, "pool_fault_domains"),
                 (procedures::MEMBERS_STOP, "members_stop"),
                 (procedures::SYSTEM_PROPERTIES, "system_properties"),
+                (procedures::ALL_PROPERTIES, "all_properties"),
                 (procedures::POOL_CREATE_REDUNDANT, "pool_create_redundant"),
                 (procedures::POOL_PROPERTIES, "pool_properties"),
                 (procedures::NODE, "node"),

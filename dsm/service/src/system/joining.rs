@@ -6,15 +6,10 @@
 //! * Only who still leads gives a lease. An engine that an administrator has excluded gets none.
 //! * The time of the system lies beyond every epoch on the media of an engine that is in.
 
-use std::{
-    cell::{Cell, RefCell},
-    collections::BTreeMap,
-    rc::Rc,
-    time::Duration,
-};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use daos_dsm::rpc::{
-    engine::{Join, Joined, LEASE, LEASE_WAITED, Present},
+    engine::{Grant, Join, Joined, Present},
     members::EventKind,
     target::Order,
 };
@@ -23,6 +18,7 @@ use uuid::Uuid;
 
 use super::{
     apart::Said,
+    jump::Jump,
     maps::Maps,
     register::Register,
     roster::{Member, Roster, Wish},
@@ -37,6 +33,7 @@ use crate::{
     },
     refusal::Refusal,
     target::time_us,
+    timeout_canaries::UNASKED_CLOCKS,
 };
 
 /// Leases that are asked for within such a time are given together.
@@ -61,8 +58,7 @@ pub(super) struct Membership<E: Env> {
     pub(super) said: RefCell<Said>,
     /// The last incarnations of each engine that began to join, the newest first.
     lives: RefCell<BTreeMap<u32, Vec<Uuid>>>,
-    /// Until then no engine is taken in: time has jumped, and others may not have heard of it.
-    unsettled_until: Cell<Time>,
+    jump: RefCell<Jump>,
 }
 
 impl<E: Env> Membership<E> {
@@ -83,18 +79,19 @@ impl<E: Env> Membership<E> {
             steering: steering.clone(),
             said: RefCell::default(),
             lives: RefCell::default(),
-            unsettled_until: Cell::default(),
+            jump: RefCell::default(),
         }
     }
 
     /// An engine is there: opens its pools, if it is new.
-    pub async fn join(&self, present: &Present) -> Result<Joined, Refusal> {
+    pub async fn join(&self, present: &Present) -> Result<Grant, Refusal> {
         let Present { join, epoch_us, revoked_us, .. } = present;
         let arrived = self.service.env.clock().now();
         self.check_wanted(join.rank)?;
         self.check_reach(present)?;
         self.hear(join)?;
-        self.follow(*epoch_us);
+        self.follow(*epoch_us)?;
+        self.note_time(present, arrived);
         let join = &self.note_capacity(join)?;
         let is_known = |member: &Member| member.is_in && member.join == *join;
         let known = self.roster.engines.borrow().get(&join.rank).is_some_and(is_known);
@@ -107,8 +104,9 @@ impl<E: Env> Membership<E> {
             self.check_storage(present)?;
             self.begin_anew(join).await?;
         }
-        // Before the session settles: a stop that is noted later may never be agreed on.
+        // Before the session settles: a stop or a timeout that is noted later may never be agreed on.
         let has_to_stop = self.roster.has_to_stop(join.rank, join.life);
+        let lease_seconds = self.roster.timeout.seconds();
         if let Some(session) = &self.service.session {
             // Only who still leads may give a lease: the next leader waits for those that were given before him. The other replicas are asked
             // once for all engines that ask within a moment.
@@ -124,7 +122,9 @@ impl<E: Env> Membership<E> {
         let now = self.service.env.clock().now();
         let held_us = now.since(arrived).as_micros() as u64;
         let revocations = self.keys.revocations_after(*revoked_us);
-        Ok(Joined { epoch_us: time_us(now, self.service.ahead.get()), held_us, revocations, has_to_stop })
+        let joined =
+            Joined { epoch_us: time_us(now, self.service.ahead.get()), held_us, revocations, has_to_stop };
+        Ok(Grant { joined, lease_seconds })
     }
 
     /// An engine that is in may get or give up drives. Returns what it says, with the capacity that counts now: a request may be late.
@@ -144,16 +144,37 @@ impl<E: Env> Membership<E> {
 
     /// No clock goes back. So if that of an engine runs faster, all follow it, and what it writes is not in their future. What an engine
     /// errs when it sets its clock is no reason: time would run away.
-    fn follow(&self, epoch_us: u64) {
+    fn follow(&self, epoch_us: u64) -> Result<(), Refusal> {
         let ahead = epoch_us.saturating_sub(self.service.env.clock().now().0 / 1000) / 1000;
         let known = self.service.ahead.get();
         if ahead <= known + CLOCK_ERROR.as_millis() as u64 || self.service.env.planted(Bug::ForgottenTime) {
-            return;
+            return Ok(());
         }
         if ahead > known + JUMP_MS {
-            self.unsettled_until.set(self.service.env.clock().now() + LEASE_WAITED);
+            let behind = self
+                .register
+                .engines()?
+                .keys()
+                .copied()
+                .filter(|rank| !self.service.reach.is_missed(*rank))
+                .collect();
+            self.jump.replace(Jump::new(
+                self.service.env.clock().now(),
+                self.roster.timeout.waited(),
+                behind,
+            ));
         }
         self.service.ahead.set(ahead);
+        Ok(())
+    }
+
+    /// Notes whether an engine has caught up with the last jump.
+    fn note_time(&self, Present { join, epoch_us, .. }: &Present, now: Time) {
+        let is_behind = *epoch_us != 0
+            && time_us(now, self.service.ahead.get()).saturating_sub(*epoch_us) > JUMP_MS * 1000;
+        if !is_behind && (*epoch_us == 0 || !self.service.env.has_defect(UNASKED_CLOCKS)) {
+            self.jump.borrow_mut().note_current(join.rank);
+        }
     }
 
     /// Keeps an engine waiting for an administrator if its storage and the metadata do not belong together.
@@ -177,7 +198,7 @@ impl<E: Env> Membership<E> {
 
     /// Takes in an engine that has started.
     async fn begin_anew(&self, join: &Join) -> Result<(), Refusal> {
-        if self.service.env.clock().now() < self.unsettled_until.get() {
+        if !self.jump.borrow().admits(join.rank, self.service.env.clock().now()) {
             return Err(Refusal::new(Status::TRY_AGAIN, "the system's time has just changed"));
         }
         self.roster.check_features(join.feature_level)?;
@@ -274,7 +295,10 @@ impl<E: Env> Membership<E> {
         let mut engines = self.roster.engines.borrow_mut();
         match engines.get_mut(&rank) {
             Some(member) if member.join.life == join.life => member.heard = now,
-            Some(member) if member.join.targets != join.targets && now.since(member.heard) < LEASE => {
+            Some(member)
+                if member.join.targets != join.targets
+                    && now.since(member.heard) < self.roster.timeout.bound() =>
+            {
                 let place =
                     member.join.targets.iter().flatten().next().map(ToString::to_string).unwrap_or_default();
                 let text = format!("engine {rank} runs at {place}; stop it, if it is a copy of this one");

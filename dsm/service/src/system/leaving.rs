@@ -10,10 +10,7 @@ use std::time::Duration;
 
 use daos_dsm::{
     pool_map::{StateChange, TargetId, TargetState},
-    rpc::{
-        engine::{Join, LEASE_WAITED},
-        members::EventKind,
-    },
+    rpc::{engine::Join, members::EventKind},
 };
 use daos_xstream::{Clock, Env};
 use uuid::Uuid;
@@ -61,7 +58,8 @@ impl<E: Env> Membership<E> {
     /// Goes on without engines that are silent, for as long as this engine has the services.
     pub async fn watch_engines(&self) {
         let clock = self.service.env.clock();
-        let begun = clock.now();
+        // A later rise does not concern the leases of earlier leaders.
+        let settled = clock.now() + self.roster.timeout.waited();
         // Of them nothing has been heard yet.
         let mut expected: Vec<u32> = self.register.engines().unwrap_or_default().keys().copied().collect();
         loop {
@@ -74,12 +72,14 @@ impl<E: Env> Membership<E> {
                     "the replicas of the metadata are not those that there should be"
                 );
             }
-            let now = clock.now();
-            let is_silent = |member: &Member| member.is_in && now.since(member.heard) > LEASE_WAITED;
+            // After a failure the longer wait stays until the next look.
+            let _ = self.roster.timeout.end_fall();
+            let (now, waited) = (clock.now(), self.roster.timeout.waited());
+            let is_silent = |member: &Member| member.is_in && now.since(member.heard) > waited;
             let engines = self.roster.engines.borrow();
             let silent = engines.iter().filter(|(_, member)| is_silent(member)).map(|(rank, _)| *rank);
             let mut silent: Vec<u32> = silent.collect();
-            if now.since(begun) > LEASE_WAITED {
+            if now > settled {
                 silent.extend(
                     expected
                         .drain(..)

@@ -133,6 +133,14 @@ impl<E: Env> System<E> {
                 self.administrator(ask, request.identity)?;
                 answer(&self.roster.properties(request.change, ask.request())?)
             }
+            management::ALL_PROPERTIES => {
+                let request: PropertiesRequest = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&(
+                    self.roster.properties(request.change, ask.request())?,
+                    self.roster.timeout.seconds(),
+                ))
+            }
             management::CONTAINER_SET_OWNER => {
                 let request: ContainerSetOwner = ask.body()?;
                 self.administrator(ask, request.identity)?;

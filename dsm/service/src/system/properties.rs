@@ -33,6 +33,9 @@ impl<E: Env> Roster<E> {
             }
             self.service.change_system_once(request, || self.register.note_repair_delay(seconds))?;
         }
+        if let Some(SystemProperty::EngineTimeoutSeconds(seconds)) = change {
+            self.service.change_system_once(request, || self.timeout.set(seconds))?;
+        }
         let engines = self.register.engines()?.values().filter(|storage| !storage.is_nil()).count();
         let mut properties = SystemProperties::default();
         properties.repair_delay_seconds = self.register.repair_delay()?;

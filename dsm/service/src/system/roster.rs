@@ -19,7 +19,7 @@ use daos_xstream::{Clock, Env, Time, rpc::Status};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::register::Register;
+use super::{engine_timeout::EngineTimeout, register::Register};
 use crate::{
     pool_service::{PoolService, state::PoolState},
     refusal::Refusal,
@@ -117,6 +117,7 @@ pub(super) struct Roster<E: Env> {
     pub changing_offers: RefCell<BTreeSet<u32>>,
     pub chronicle: RefCell<Chronicle>,
     pub wishes: Wishes,
+    pub timeout: EngineTimeout<E>,
 }
 
 impl<E: Env> Roster<E> {
@@ -128,11 +129,13 @@ impl<E: Env> Roster<E> {
             changing_offers: RefCell::default(),
             chronicle: RefCell::default(),
             wishes: Wishes::default(),
+            timeout: EngineTimeout::new(service),
         })
     }
 
     /// Loads what is known of the engines, for a new leader.
     pub fn load_chronicle(&self) -> Result<(), Refusal> {
+        self.timeout.load()?;
         self.wishes.0.replace(self.register.wishes()?);
         self.service.reach.excluded.replace(self.register.excluded()?);
         let events = self.register.events()?;

@@ -13,6 +13,7 @@
 
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeMap,
     convert::Infallible,
     rc::Rc,
     time::Duration,
@@ -24,8 +25,8 @@ use daos_dsm::{
     rpc::{
         control::{decode, encode},
         engine::{
-            Asked, Join, Joined, LEASE, LEASE_WAITED, Present, REVOCATIONS_AT_ONCE, Successor, TimeTold,
-            Told, procedure,
+            Asked, Grant, Join, Joined, LEASE, LEASE_WAITED, Present, REVOCATIONS_AT_ONCE, Successor,
+            TimeTold, Told, procedure,
         },
         long, module,
         target::{Advice, Order, Question},
@@ -33,9 +34,10 @@ use daos_dsm::{
 };
 use daos_types::Epoch;
 use daos_xstream::{
-    Bug, Class, Clock, CoreId, Either, Env, Media, Spawn, Time, race,
+    Address, Bug, Class, Clock, CoreId, Either, Env, Media, Spawn, Time, race,
     rpc::{Endpoint, Request, Responder, Service, Status},
     sync::Notify,
+    timeout,
 };
 use serde::Serialize;
 use uuid::Uuid;
@@ -47,6 +49,7 @@ use crate::{
     rdb::group::{self, Carrier, Founding, Group, Session, open_or_succeed},
     refusal::Refusal,
     target::{Ask, Host, ahead_for},
+    timeout_canaries::{FIXED_HASTE, UNASKED_CLOCKS},
 };
 
 /// How often an engine says that it is there.
@@ -103,6 +106,8 @@ pub struct Links<E: Env> {
     pub is_leaving: Cell<bool>,
     /// It was elected, and has found that its release does not fit the system.
     misfit: RefCell<Option<Refusal>>,
+    /// Where the engines are that have asked this one for a lease while it had no services, by rank.
+    seeking: RefCell<BTreeMap<u32, Vec<Address>>>,
 }
 
 impl<E: Env> Links<E> {
@@ -116,8 +121,8 @@ impl<E: Env> Links<E> {
         let is_leaving = Cell::new(false);
         let (endpoint, revocations) = (endpoint.clone(), system.revocations.clone());
         let rank = config.rank;
-        let misfit = RefCell::default();
-        let links = Rc::new(Self { env, endpoint, engines, rank, revocations, is_leaving, misfit });
+        let (misfit, seeking) = Default::default();
+        let links = Rc::new(Self { env, endpoint, engines, rank, revocations, is_leaving, misfit, seeking });
         links.env.locals().insert(links.clone());
         links.endpoint.register(Rc::new(Incoming(links.clone())));
         links
@@ -305,6 +310,7 @@ impl<E: Env> Links<E> {
         let (mut serves, mut next_complaint) = (false, clock.now() + COMPLAINT_INTERVAL);
         // Until when this engine may serve.
         let mut lease: Option<Time> = None;
+        let mut length = LEASE;
         let mut held_data = None;
         loop {
             if held_data.is_none() {
@@ -327,8 +333,9 @@ impl<E: Env> Links<E> {
                     asked = clock.now();
                     let (epoch_us, revoked_us) = (host.time_us(), self.revocations.newest_us());
                     let may_hold_data = held_data != Some(false) || serves;
-                    self.join(&Present { join: join.clone(), epoch_us, revoked_us, unreached, may_hold_data })
-                        .await
+                    let present =
+                        Present { join: join.clone(), epoch_us, revoked_us, unreached, may_hold_data };
+                    self.renew(&present, length).await
                 }
                 // It says nothing, and is missed.
                 Err(refusal) => Err(refusal),
@@ -348,7 +355,11 @@ impl<E: Env> Links<E> {
                 continue;
             }
             let pause = match joined {
-                Ok(Joined { epoch_us, held_us, revocations, has_to_stop }) => {
+                Ok(Grant {
+                    joined: Joined { epoch_us, held_us, revocations, has_to_stop },
+                    lease_seconds,
+                }) => {
+                    length = lease_seconds.map_or(LEASE, Duration::from_secs);
                     if has_to_stop {
                         stopping::take_order(&self.env);
                     }
@@ -361,7 +372,7 @@ impl<E: Env> Links<E> {
                     let is_precise = way <= CLOCK_ERROR;
                     let epoch_ms = (epoch_us + way.as_micros() as u64 / 2) / 1000;
                     let ahead = epoch_ms.saturating_sub(now.0 / 1_000_000).max(1);
-                    let until = asked + LEASE;
+                    let until = asked + length;
                     if now < until && (is_precise || serves) {
                         let ahead = if is_precise { ahead } else { 0 };
                         own.tell(Order::Clock { ahead, until: until.0 }).await?;
@@ -400,8 +411,22 @@ impl<E: Env> Links<E> {
         }
     }
 
+    /// Asks for a lease. Half of what the last one had beyond the default may go into waiting for a slow leader.
+    async fn renew(&self, present: &Present, length: Duration) -> Result<Grant, Refusal> {
+        let (hasty, clock) = (self.join(present).await, self.env.clock());
+        let is_slow = hasty.as_ref().is_err_and(|refusal| refusal.status == Status::TIMED_OUT);
+        if !is_slow || length <= LEASE || self.env.has_defect(FIXED_HASTE) {
+            return hasty;
+        }
+        let patient = race(self.await_lead(), self.engines.ask_leader_patiently(procedure::JOIN, present));
+        match timeout(clock, clock.now() + (length - LEASE) / 2, patient).await {
+            Ok(Either::Second(answer)) => answer,
+            _ => hasty,
+        }
+    }
+
     /// Tells the leader that this engine is there.
-    async fn join(&self, present: &Present) -> Result<Joined, Refusal> {
+    async fn join(&self, present: &Present) -> Result<Grant, Refusal> {
         self.misfit.borrow().clone().map_or(Ok(()), Err)?;
         match self.system() {
             Some(system) => system.membership.join(present).await,
@@ -468,8 +493,21 @@ impl<E: Env> System<E> {
         if self.service.env.planted(Bug::ForgottenTime) {
             return Ok(Some(ahead_for(begun, clock.wall().0 / 1_000_000, Epoch::ZERO)));
         }
+        let mut told = BTreeMap::new();
         while host.ahead() == 0 {
-            let told = engines.times(CLOCK_ERROR).await;
+            let is_long = clock.now().since(begun) > LEASE_WAITED
+                && self.roster.timeout.bound() > LEASE
+                && !self.service.env.has_defect(UNASKED_CLOCKS);
+            match self.service.env.locals().get::<Links<E>>().filter(|_| is_long) {
+                // Rather than wait for the end of long leases, it asks the engines without a replica, too.
+                Some(links) => {
+                    let unheard =
+                        links.seeking.take().into_iter().filter(|(rank, _)| !told.contains_key(rank));
+                    let unheard = Vec::from_iter(unheard.map(|(_, addresses)| addresses));
+                    told.extend(engines.times_of(&unheard, CLOCK_ERROR).await);
+                }
+                None => told = engines.times(CLOCK_ERROR).await,
+            }
             if let Some(ahead) = told.values().copied().max().filter(|ahead| *ahead > 0) {
                 return Ok(Some(ahead));
             }
@@ -477,7 +515,7 @@ impl<E: Env> System<E> {
             // Then nobody serves: all have started since.
             let is_forgotten =
                 all.keys().all(|rank| *rank == self.service.config.rank || told.contains_key(rank));
-            if is_forgotten || now.since(begun) > LEASE_WAITED {
+            if is_forgotten || now.since(begun) > self.roster.timeout.waited() {
                 return Ok(None);
             }
             let _ = race(session.over(), clock.sleep_until(now + JOIN_AGAIN)).await;
@@ -561,7 +599,13 @@ impl<E: Env> Links<E> {
                 Ok(bytes(host.obey_leader(number, order).await?))
             }
             procedure::QUESTION => Ok(bytes(leader()?.advise_engine(decode(body)?).await?)),
-            procedure::JOIN => Ok(bytes(leader()?.membership.join(&decode(body)?).await?)),
+            procedure::JOIN => {
+                let present: Present = decode(body)?;
+                if let (None, Some(first)) = (self.system(), present.join.targets.first()) {
+                    self.seeking.borrow_mut().insert(present.join.rank, first.clone());
+                }
+                Ok(bytes(leader()?.membership.join(&present).await?))
+            }
             procedure::OLD_JOIN => Err(Refusal::new(
                 Status::NOT_PERMITTED,
                 "the system runs a newer release than this engine; upgrade this one, too",

@@ -115,10 +115,11 @@ impl<E: Env> Maintenance<E> {
         let begun = clock.now();
         let is_known = |rank: &u32| match self.roster.engines.borrow().get(rank) {
             Some(member) => member.is_in && member.heard >= begun,
-            None => self.service.reach.is_settled(),
+            // It counts as stopped, so its lease does not matter.
+            None => self.service.reach.is_settled() || clock.now().since(begun) > LEASE_WAITED,
         };
         while !self.register.engines().unwrap_or_default().keys().all(is_known)
-            && clock.now().since(begun) < 2 * LEASE_WAITED
+            && clock.now().since(begun) < LEASE_WAITED + self.roster.timeout.waited()
         {
             clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
         }

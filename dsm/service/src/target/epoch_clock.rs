@@ -11,9 +11,11 @@
 //! * Epochs never go back, whatever is done to the time of day. After a restart they go on above everything on media.
 //! * Clocks of different engines differ a little. So a change waits while its tick may not have begun on all of them. Whoever sees it
 //!   gets the same tick for what he does next, or a later one.
+//! * In a long lease a clock may go unset, and drift further. Changes then keep that far from both ends of a tick.
 
 use std::cell::Cell;
 
+use daos_dsm::rpc::engine::LEASE;
 use daos_types::Epoch;
 use daos_xstream::Time;
 
@@ -24,13 +26,28 @@ pub const TICK_MS: u64 = 100;
 /// before the leader follows it.
 pub const SPREAD_MS: u64 = 6;
 
+/// A clock drifts by a millisecond in each second at most. So much is that in the longest lease, beyond what [`SPREAD_MS`] covers.
+const DRIFT_MS_MAX: u64 = 28;
+
+/// How a clock relates to those of other engines.
+#[derive(Clone, Copy, Default)]
+enum Company {
+    #[default]
+    Alone,
+    /// Its lease ends before it has left [`SPREAD_MS`].
+    Close,
+    /// Its lease lasts longer.
+    Drifting,
+}
+
 /// The clock of one target.
 #[derive(Default)]
 pub struct EpochClock {
     /// Milliseconds to add to the engine's clock; 0 until the services have said it.
     ahead: Cell<u64>,
-    /// There are other engines.
-    is_one_of_many: Cell<bool>,
+    company: Cell<Company>,
+    /// When it was last compared with the leader's.
+    compared: Cell<Time>,
 }
 
 impl EpochClock {
@@ -46,17 +63,37 @@ impl EpochClock {
 
     /// There are other engines, with clocks of their own.
     pub fn set_one_of_many(&self) {
-        self.is_one_of_many.set(true);
+        self.company.set(Company::Close);
+    }
+
+    /// The engine has got a lease, with or without the leader's time.
+    pub fn note_lease(&self, now: Time, until: Time, has_time: bool) {
+        if has_time {
+            self.compared.set(now);
+        }
+        if !matches!(self.company.get(), Company::Alone) {
+            self.company.set(if until > now + LEASE { Company::Drifting } else { Company::Close });
+        }
     }
 
     /// When the present tick will have begun on every clock; `None` if it has.
     #[inline]
     pub fn early_until(&self, now: Time) -> Option<Time> {
-        if !self.is_one_of_many.get() {
-            return None;
+        match self.company.get() {
+            Company::Alone => None,
+            Company::Close => self.early_with(0, now),
+            Company::Drifting => {
+                let unset = now.since(self.compared.get()).saturating_sub(LEASE);
+                self.early_with((unset.as_millis() as u64).div_ceil(1000).min(DRIFT_MS_MAX), now)
+            }
         }
+    }
+
+    /// The same if this clock may have drifted so far. Near the end of a tick that is a time in the next one.
+    #[inline]
+    fn early_with(&self, drift_ms: u64, now: Time) -> Option<Time> {
         let time = now.0 / 1_000_000 + self.ahead.get();
-        let sure = time / TICK_MS * TICK_MS + SPREAD_MS;
+        let sure = (time + drift_ms) / TICK_MS * TICK_MS + SPREAD_MS + drift_ms;
         (time < sure).then(|| Time(sure.saturating_sub(self.ahead.get()).saturating_mul(1_000_000)))
     }
 

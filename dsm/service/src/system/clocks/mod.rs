@@ -22,7 +22,7 @@ use self::{
     record::Record,
     rules::{CEILING_MS, DAY_MS, SKEW_MS},
 };
-use super::{roster::Roster, several::Links};
+use super::{engine_timeout::SECONDS_MAX, roster::Roster, several::Links};
 use crate::{
     clock_canaries::{LEADERS_CLOCK, NO_CEILING},
     pool_service::PoolService,
@@ -35,6 +35,8 @@ use crate::{
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the present epoch is stored.
 const STORE_EVERY_MS: u64 = CEILING_MS / 2;
+// An engine serves for a whole lease after the last leader has ended.
+const _: () = assert!(STORE_EVERY_MS + 1100 * SECONDS_MAX + SKEW_MS < CEILING_MS);
 /// The same on the day after a jump. If a restart corrects the clock, the stored epoch dates what was written meanwhile.
 const STORE_IN_DOUBT_MS: u64 = 2000;
 /// The newest jumps that findings name. Events have the others.

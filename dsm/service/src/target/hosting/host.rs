@@ -27,6 +27,7 @@ use crate::{
         Ask, OpenFileLimits, ScrubConfig, Target, TargetUsage, disk_watch::DiskWatch, hardware,
         obeyed::Obeyed, pool_directory, shared::Shared, time_us,
     },
+    timeout_canaries::UNCOUNTED_DRIFT,
 };
 
 /// How long to wait before looking again whether another xstream's host is ready.
@@ -206,6 +207,9 @@ impl<E: Env> Host<E> {
                 // It is leaving. Pools that it closes are not gone.
                 self.target.pools.stopping.set(self.target.pools.stopping.get() || until == 0);
                 self.shared.clock.set(ahead);
+                if !self.env.has_defect(UNCOUNTED_DRIFT) {
+                    self.shared.clock.note_lease(self.env.clock().now(), Time(until), ahead != 0);
+                }
                 self.renew_lease(Time(until));
             }
             Order::Report => {
