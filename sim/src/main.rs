@@ -53,6 +53,9 @@ struct Arguments {
     /// Simulates three to seven engines that are one system, instead of one.
     #[arg(long)]
     cluster: bool,
+    /// With --cluster: an administrator changes the rules of membership beside all faults.
+    #[arg(long, requires = "cluster")]
+    membership: bool,
     /// Simulates mounts with leases instead. With --scale: measures one stream and one folder with so many targets.
     #[arg(long, conflicts_with_all = ["cluster", "rd_fac"])]
     mounts: bool,
@@ -226,6 +229,7 @@ fn is_noticed(arguments: &Arguments, canary: &Canary) -> bool {
         log: arguments.log,
         planted: Some(canary.bug),
         cluster: arguments.cluster || canary.cluster,
+        membership: arguments.membership,
     };
     let _ = each_seed(arguments, options, |outcome| {
         seeds += 1;
@@ -248,7 +252,12 @@ fn is_noticed(arguments: &Arguments, canary: &Canary) -> bool {
 fn is_flawless(arguments: &Arguments) -> bool {
     let begun = Instant::now();
     let mut totals = Totals::default();
-    let options = Options { log: arguments.log, planted: None, cluster: arguments.cluster };
+    let options = Options {
+        log: arguments.log,
+        planted: None,
+        cluster: arguments.cluster,
+        membership: arguments.membership,
+    };
     let complete = each_seed(arguments, options, |outcome| {
         totals.seeds += 1;
         totals.crashes += outcome.crashes;
@@ -351,11 +360,12 @@ fn report(outcome: &Outcome, arguments: &Arguments) {
     }
     if let Some(violation) = &outcome.violation {
         say!(
-            "seed {}: {:?}: {}\n  replay: cargo run -q -p daos-sim --bin sim -- {}--seed {} --log",
+            "seed {}: {:?}: {}\n  replay: cargo run -q -p daos-sim --bin sim -- {}{}--seed {} --log",
             outcome.seed,
             violation.rule,
             violation.story,
             if arguments.cluster { "--cluster " } else { "" },
+            if arguments.membership { "--membership " } else { "" },
             outcome.seed
         );
     } else if arguments.seed.is_some() {

@@ -35,6 +35,8 @@ pub struct Options {
     pub planted: Option<Defect>,
     /// Several engines, which are one system.
     pub cluster: bool,
+    /// An administrator changes the rules of their membership meanwhile.
+    pub membership: bool,
 }
 
 /// How a run ended.
