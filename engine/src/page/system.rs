@@ -314,7 +314,7 @@ fn shown(pool: &PoolEntry, summary: Option<(PoolSummary, Tiers)>) -> Value {
 /// What somebody should look at, with what to do.
 fn problems(members: &Members) -> Vec<Value> {
     let mut problems = Vec::new();
-    for member in &members.members {
+    for member in members.members.iter().filter(|member| !member.is_retired()) {
         let rank = member.rank;
         let (state, advice) = match member.state {
             MemberState::Joined | MemberState::Starting => continue,
