@@ -32,7 +32,7 @@ use crate::{
     machines::{Machines, Owner, Then},
     model::{HandleKey, Model},
     plan::{Helper, Plan},
-    quota, registers, transfers, tree,
+    quota, registers, timeouts, transfers, tree,
     violation::Rule,
     workload::{self, Parked},
 };
@@ -104,6 +104,8 @@ pub struct Shared {
     pub dynamic: dynamic::State,
     /// Optimistic transactions, if there are some.
     pub transfers: transfers::State,
+    /// Changes of the time until an engine counts as dead.
+    pub timeouts: timeouts::State,
     /// A container with a quota, if there is one.
     pub quota: quota::State,
     /// Who has storages move.
@@ -298,6 +300,7 @@ impl Cluster {
             decay: decay::State::default(),
             dynamic: dynamic::State::default(),
             transfers: transfers::State::default(),
+            timeouts: timeouts::State::default(),
             quota: quota::State::default(),
             pools: RefCell::default(),
             orphans: Cell::new(false),

@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, time::Duration};
 
 use daos_dsm::rpc::{
     cells::CellState,
-    engine::LEASE_WAITED,
     members::{Drain, MemberEntry, MemberState, Rebuild, ReplicaState},
     vpools::{VpoolEntry, VpoolState},
 };
@@ -35,7 +34,7 @@ impl Cluster {
         self.engines.iter().for_each(|engine| engine.disk().hang(Duration::ZERO));
         self.start_engine();
         // Until it is known who was away.
-        self.run_for(LEASE_WAITED)?;
+        self.run_for(self.shared.timeouts.waited())?;
         if !self.is_mended()? {
             return Ok(());
         }

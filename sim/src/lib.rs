@@ -40,6 +40,7 @@ mod registers;
 mod run;
 pub mod scale;
 mod suspension;
+mod timeouts;
 mod transfers;
 mod tree;
 mod violation;

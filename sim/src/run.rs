@@ -147,6 +147,9 @@ fn drive(cluster: &Cluster, options: Options) -> Result<(), Stopped> {
         if cluster.shared.plan.suspends {
             cluster.suspend_vpool();
         }
+        if options.membership {
+            cluster.change_timeout();
+        }
         let pause = Duration::from_micros(cluster.sim.choose(600_000));
         cluster.run_for(pause)?;
         if cluster.is_broken() || cluster.is_done() {
