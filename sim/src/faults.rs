@@ -238,6 +238,7 @@ impl Cluster {
             _ => {}
         }
         self.engines[engine].disk().set_failure_rate(0);
+        self.go_on_at_times()?;
         self.recover(engine, loss);
         Ok(())
     }
@@ -252,9 +253,14 @@ impl Cluster {
         disk.set_capacity(disk.used() + room);
         self.run_for(self.some(Duration::from_secs(4)))?;
         disk.set_capacity(u64::MAX);
-        // A heap that could not write its checkpoint stays read-only until then.
+        self.go_on_at_times()?;
         self.recover(engine, loss);
         Ok(())
+    }
+
+    /// Lets an engine go on by itself whose media have recovered. The next crash shows what it has made durable since.
+    fn go_on_at_times(&self) -> Result<(), Stopped> {
+        if self.sim.choose(2) == 0 { self.run_for(self.some(Duration::from_secs(2))) } else { Ok(()) }
     }
 
     fn recover(&self, engine: usize, loss: Loss) {

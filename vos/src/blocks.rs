@@ -19,13 +19,11 @@ use std::{
 
 use daos_types::Checksum;
 use daos_umem::{
-    Heap, Sealed, Series, Store, Transaction,
+    DiskAlarm, Heap, Sealed, Series, Store, Transaction,
     space::{Extent, Freed, Reservation as Room, SpaceMap},
     splice,
 };
-use daos_xstream::{
-    BLOCK_BYTES, CLUSTER_BYTES, Durability, Env, IoBuffer, MediaError, MediaFile, sync::Semaphore,
-};
+use daos_xstream::{BLOCK_BYTES, CLUSTER_BYTES, Durability, Env, IoBuffer, MediaFile, sync::Semaphore};
 
 use crate::{
     Checksums, Error, FarBlocks, FarPlace, FarTier, Purpose,
@@ -42,7 +40,8 @@ const TRIM_BLOCKS: u64 = 16 << 10;
 pub(crate) struct BlockTier<E: Env> {
     pub series: Series<E>,
     pub space: Rc<RefCell<SpaceMap>>,
-    failed: Cell<bool>,
+    /// Counts the writes that have failed.
+    failures: Cell<u64>,
     /// Held while something is mended: chunks share blocks, and each mending writes whole ones.
     mending: Rc<Semaphore>,
     /// Held while the tier grows.
@@ -454,7 +453,7 @@ impl BlockRef {
 impl<E: Env> BlockTier<E> {
     pub fn new(series: Series<E>, space: SpaceMap) -> Self {
         let (space, mending, growing) = (Rc::new(RefCell::new(space)), Semaphore::new(1), Semaphore::new(1));
-        let tier = Self { series, space, failed: Cell::new(false), mending, growing, mendings: Cell::new(0) };
+        let tier = Self { series, space, failures: Cell::new(0), mending, growing, mendings: Cell::new(0) };
         tier.note_files();
         tier
     }
@@ -515,14 +514,11 @@ impl<E: Env> BlockTier<E> {
         }
     }
 
-    /// Whether a write has failed: since then it is unknown which of the blocks that were written lately are durable.
-    pub fn has_failed(&self) -> bool {
-        self.failed.get()
-    }
-
-    /// Writes `buffer` into reserved blocks, durably. Once a write has failed none succeeds, also not one that was under way.
+    /// Writes `buffer` into reserved blocks, durably. A write that fails takes those with it that are under way: its flush may have
+    /// covered their bytes.
     pub async fn write(
         &self,
+        env: &E,
         reservation: Reservation,
         mut buffer: IoBuffer,
         (chunk_bytes, chunk_offset): (u32, u64),
@@ -538,13 +534,21 @@ impl<E: Env> BlockTier<E> {
         buffer.as_mut_slice()[length..].fill(0);
         let under_way = UnderWay(Some(reservation));
         let (file, place) = self.series.locate(position);
+        let failures = self.failures.get();
         let (mut buffer, result) = file.write(place, buffer, Durability::Durable).await;
         let reservation = under_way.ended();
         buffer.set_len(length);
         let length = length as u64;
-        self.failed.set(self.failed.get() || result.as_ref().is_err_and(MediaError::is_failure));
-        if result.is_ok() && self.failed.get() {
-            return (buffer, Err(Error::ReadOnly));
+        match &result {
+            Ok(()) if self.failures.get() != failures => return (buffer, Err(Error::ReadOnly)),
+            Ok(()) => {}
+            Err(error) => {
+                self.failures.update(|failures| failures + u64::from(error.is_failure()));
+                // A mirror also refuses when its term is over. It raises the alarm by itself.
+                if !file.is_replicated() {
+                    DiskAlarm::of(env).raise();
+                }
+            }
         }
         let stored = result
             .map(|()| StoredExtent { position, length, chunk_bytes, chunk_offset, checksums, reservation })

@@ -50,11 +50,11 @@ pub enum Error {
     /// The change is larger than the log takes in one piece. A retry cannot help; smaller steps do.
     #[error("the change is larger than the log takes in one piece")]
     TooLarge,
-    /// The pool's media failed, or it was closed: it can be read only. A retry cannot help.
+    /// The pool's media fail, or it was closed: it can be read only. A retry helps if they recover.
     #[error("the pool is read-only")]
     ReadOnly,
-    /// The pool's media failed before the change was durable: it is visible, and a restart may take it away. A retry
-    /// cannot help before that.
+    /// The pool's media failed before the change was durable: it is visible, and a restart may take it away. It becomes
+    /// durable if they recover.
     #[error("media failed: whether the change survives a restart is unknown")]
     NotDurable,
     /// What the pool's files hold is not what was written there, so it was not opened. Nothing changed.
@@ -101,6 +101,9 @@ pub enum Error {
 /// The place that [`Error::BadChecksum`] names for a page of the heap that is damaged in all copies.
 pub const DAMAGED_PAGE: &str = "a page of the heap";
 
+/// What [`Error::NoSpace`] names if the pool has room, and its device has none.
+pub const FULL_DISK: &str = "disk of an engine (dmg system check names it)";
+
 /// What [`Error::NoSpace`] names for a full heap.
 pub(crate) const MEMORY_TIER: &str = "memory tier (names and small values)";
 
@@ -125,6 +128,7 @@ pub(crate) fn from_heap(error: HeapError) -> Error {
         HeapError::DamagedPage(position) => Error::BadChecksum { place: DAMAGED_PAGE, position },
         HeapError::LogFull => Error::LogFull,
         HeapError::TransactionTooLarge => Error::TooLarge,
+        HeapError::DeviceFull => Error::NoSpace(FULL_DISK),
         HeapError::ReadOnly => Error::ReadOnly,
         other => Error::Heap(other.to_string()),
     }
@@ -135,7 +139,7 @@ pub(crate) fn from_heap(error: HeapError) -> Error {
 pub(crate) fn from_store(error: StoreError) -> Error {
     match error {
         StoreError::Heap(error) => from_heap(error),
-        StoreError::Media(MediaError::Full(_)) => Error::NoSpace("device of the pool's log and heap"),
+        StoreError::Media(MediaError::Full(_)) => Error::NoSpace(FULL_DISK),
         StoreError::ReadOnly(_) | StoreError::Closed => Error::ReadOnly,
         damaged @ (StoreError::Damaged { .. }
         | StoreError::WrongUuid { .. }
@@ -157,7 +161,7 @@ pub(crate) fn not_persisted(error: StoreError) -> Error {
 #[cold]
 pub(crate) fn from_media(error: MediaError) -> Error {
     match error {
-        MediaError::Full(_) => Error::NoSpace("device of the block tier"),
+        MediaError::Full(_) => Error::NoSpace(FULL_DISK),
         other => Error::Heap(format!("block tier: {other}")),
     }
 }

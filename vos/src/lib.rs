@@ -63,11 +63,11 @@ pub use bookmarks::BOOKMARKS;
 pub use container::{ArrayKeys, Batch, Census, Container};
 pub use daos_umem::Pins as PinnedPages;
 pub use daos_umem::{
-    CacheUsage, FOREIGN_FRAME, FrameInfo, Inspection, LogCut, LogMark, MediaInspection, MediaKind, Missed,
-    PageCache, Persisted, Sealed, UNASKED_FRAME, WalInspection,
+    CacheUsage, DiskAlarm, FOREIGN_FRAME, FrameInfo, Inspection, LogCut, LogMark, MediaInspection, MediaKind,
+    Missed, PageCache, Persisted, Sealed, UNASKED_FRAME, WalInspection,
 };
 pub use differences::Comparison;
-pub use error::{DAMAGED_PAGE, Error};
+pub use error::{DAMAGED_PAGE, Error, FULL_DISK};
 pub use extents::EndSearch;
 pub use far::{FarBlocks, FarPlace, FarTier, FarWork, Movable, MoveAnchor, Purpose, RegionShape};
 pub use fetched::{

@@ -360,6 +360,26 @@ impl<E: Env> Pool<E> {
         self.0.store.checkpoint().await.map_err(from_store)
     }
 
+    /// Why the pool takes no ordinary change now: its device is full or fails, or it was closed.
+    pub fn failure(&self) -> Option<Error> {
+        self.0.store.failure().map(from_store)
+    }
+
+    /// See [`Store::set_patient`].
+    pub fn set_patient(&self) {
+        self.0.store.set_patient();
+    }
+
+    /// See [`Store::stalled`].
+    pub async fn stalled(&self) {
+        self.0.store.stalled().await;
+    }
+
+    /// See [`Store::is_blocked`].
+    pub fn is_blocked(&self) -> bool {
+        self.0.store.is_blocked()
+    }
+
     /// Identifies the pool.
     pub fn uuid(&self) -> Uuid {
         self.0.uuid
@@ -473,14 +493,7 @@ impl<E: Env> Pool<E> {
             return (buffer, Err(Error::Invalid("the pool has no block tier")));
         };
         match self.reserve_blocks(blocks, buffer.len().div_ceil(BLOCK_BYTES) as u64).await {
-            Ok(reservation) => {
-                let (buffer, stored) = blocks.write(reservation, buffer, chunk, checksums).await;
-                if blocks.has_failed() {
-                    // A flush may have covered data of others whose own flush then reports success.
-                    self.0.store.fail("the block tier failed");
-                }
-                (buffer, stored)
-            }
+            Ok(reservation) => blocks.write(&self.0.env, reservation, buffer, chunk, checksums).await,
             Err(error) => (buffer, Err(error)),
         }
     }

@@ -281,7 +281,7 @@ fn put(container: &Container<SimEnv>, key: &[u8]) -> Result<(), Error> {
 }
 
 #[test]
-fn a_block_tier_that_fails_makes_the_pool_read_only_and_what_was_durable_stays() {
+fn a_block_tier_that_has_failed_takes_writes_again_and_what_was_durable_stays() {
     let simulation = Simulation::new(11, Config::default());
     let node = simulation.add_node(1);
     let disk = node.disk();
@@ -296,15 +296,10 @@ fn a_block_tier_that_fails_makes_the_pool_read_only_and_what_was_durable_stays()
         disk.set_failed(true);
         let failed = write(&pool, &container, 2, 0, &bytes(50_000, 2)).await;
         assert!(matches!(&failed, Err(Error::Heap(what)) if what.contains("failed")), "{failed:?}");
-        // The device may come back; what it did meanwhile nobody knows.
         disk.set_failed(false);
-        assert_eq!(write(&pool, &container, 3, 0, &bytes(50_000, 3)).await, Err(Error::ReadOnly));
-        assert_eq!(put(&container, b"late"), Err(Error::ReadOnly));
-        let range = EpochRange { low: Epoch(1), high: Epoch(9) };
-        assert_eq!(container.discard(Cookie(1), range).await.err(), Some(Error::ReadOnly));
-        assert_eq!(container.aggregate(range).await.err(), Some(Error::ReadOnly));
         assert!(read(&pool, &container, 0..100_000, 9).await == data, "it is read as before");
         assert_eq!(pool.usage().expect("usage"), before, "nothing was changed");
+        write(&pool, &container, 3, 100_000, &bytes(50_000, 3)).await.expect("the device is back");
     });
     ended.expect("the run ends");
     node.kill(Loss::Power);
@@ -334,7 +329,7 @@ fn a_full_device_of_the_block_tier_changes_nothing() {
         disk.set_capacity(disk.used());
         for _ in 0..3 {
             let full = write(&pool, &container, 2, 0, &bytes(50_000, 2)).await;
-            assert_eq!(full, Err(Error::NoSpace("device of the block tier")));
+            assert_eq!(full, Err(Error::NoSpace(daos_vos::FULL_DISK)));
         }
         assert_eq!(pool.usage().expect("usage"), before, "what was reserved is free again");
         assert!(read(&pool, &container, 0..100_000, 9).await == bytes(100_000, 1));

@@ -23,6 +23,7 @@ mod removed_extents;
 mod scrub;
 mod slices;
 mod space;
+mod stalls;
 mod support;
 mod transactions;
 #[path = "../../umem/tests/support/mod.rs"]

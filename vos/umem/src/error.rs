@@ -29,7 +29,10 @@ pub enum HeapError {
     /// The log is full. The transaction was undone; retry after [`crate::Store::log_space`].
     #[error("the log is full")]
     LogFull,
-    /// A device failed earlier: the heap can be read and not changed. Nothing changed; a retry does not help.
+    /// The device has no room for the heap's files. Nothing changed; a retry helps when it has.
+    #[error("the device of the heap is full")]
+    DeviceFull,
+    /// The device fails: the heap can be read and not changed. Nothing changed; a retry helps if the device recovers.
     #[error("the heap is read-only since its device failed")]
     ReadOnly,
     /// The allocator's tables contradict themselves: a damaged image. Nothing changed; a retry does not help.

@@ -200,13 +200,13 @@ impl Ledger {
     }
 
     /// Makes the transaction's changes part of the heap.
-    pub fn seal(&mut self) -> Result<Sealed, HeapError> {
+    pub fn seal(&mut self, is_reserved: bool) -> Result<Sealed, HeapError> {
         match &mut self.journal {
             Journal::Volatile => self.sealed += u64::from(!self.notes.is_empty()),
             Journal::Wal(log) => {
                 if !self.notes.is_empty() {
                     let changed = self.notes.iter().map(|note| (note.offset, u64::from(note.length)));
-                    let mut append = || log.append(&self.arena, changed.clone());
+                    let mut append = || log.append(&self.arena, changed.clone(), is_reserved);
                     self.sealed = match self.arena.residency() {
                         Some(residency) => residency.commit(append)?,
                         None => append()?,

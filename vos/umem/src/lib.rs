@@ -15,6 +15,7 @@
 //!
 //! The media format is described in `docs/dev/format.md`.
 
+mod alarm;
 mod allocator;
 mod arena;
 mod error;
@@ -34,6 +35,7 @@ mod store;
 mod transaction;
 mod wal;
 
+pub use alarm::DiskAlarm;
 pub use allocator::{ClassUsage, RUN_OF_EACH_CLASS_BYTES, Usage};
 pub use arena::{Arena, PAGE_BYTES};
 pub use error::HeapError;

@@ -15,17 +15,19 @@ use crate::{
 pub struct Transaction<'h> {
     heap: &'h mut Heap,
     sealed: bool,
+    is_reserved: bool,
 }
 
 impl<'h> Transaction<'h> {
     #[inline]
     pub(crate) fn new(heap: &'h mut Heap) -> Self {
-        Self { heap, sealed: false }
+        Self { heap, sealed: false, is_reserved: false }
     }
 
     /// Lets this transaction have what the heap keeps back for those that give space back ([`Heap::set_reserve`]).
     pub fn use_reserve(&mut self) {
         self.heap.allocator.spare_chunks = 0;
+        self.is_reserved = true;
     }
 
     /// The heap as this transaction sees it.
@@ -203,7 +205,7 @@ impl<'h> Transaction<'h> {
             heap.allocator.release(&mut heap.ledger, heap.frees[index])?;
         }
         heap.allocator.store_summaries(&mut heap.ledger)?;
-        let sealed = heap.ledger.seal()?;
+        let sealed = heap.ledger.seal(self.is_reserved)?;
         heap.frees.clear();
         heap.allocator.keep();
         self.sealed = true;

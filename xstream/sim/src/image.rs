@@ -142,6 +142,14 @@ impl FileImage {
         }
     }
 
+    /// A write ends without any effect.
+    pub fn drop_write(&mut self, write: u64) {
+        self.pending.retain(|_, versions| {
+            versions.retain(|version| version.write != write);
+            !versions.is_empty()
+        });
+    }
+
     /// A write completes: reads see it, and if it is durable, it survives.
     pub fn finish_write(&mut self, write: u64, order: u64, offset: u64, data: &[Block], durable: bool) {
         self.newest = Some(offset);

@@ -298,7 +298,8 @@ impl MediaFile for SimFile {
         let alone = self.alone.clone();
         let written = self.media.later(delay, move |media| {
             drop(alone);
-            let result = begun.and_then(|()| media.check_failed(&path)).and_then(|()| {
+            let result = begun.and_then(|()| {
+                let outcome = media.check_failed(&path);
                 media.world.record(
                     Happening::MediaWrite,
                     offset,
@@ -308,8 +309,17 @@ impl MediaFile for SimFile {
                 let file = files.get_mut(&number).ok_or_else(|| MediaError::NotFound(path.to_string()))?;
                 let order = media.disk.order.get() + 1;
                 media.disk.order.set(order);
-                file.finish_write(write, order, offset, &data, durable && !media.disk.lies.get());
-                Ok(())
+                // A write that fails has reached the cache, or never will.
+                match outcome {
+                    Ok(()) => {
+                        file.finish_write(write, order, offset, &data, durable && !media.disk.lies.get())
+                    }
+                    Err(_) if write.is_multiple_of(2) => {
+                        file.finish_write(write, order, offset, &data, false)
+                    }
+                    Err(_) => file.drop_write(write),
+                }
+                outcome
             });
             (buffer, result)
         });

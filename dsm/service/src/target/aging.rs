@@ -275,6 +275,10 @@ impl<E: Env> Aging<E> {
 
     /// Waits until more history is gone, after a change has found no space. False: there is none left to give back.
     pub async fn make_room(&self, pool: Uuid, patience: &Patience) -> bool {
+        // Only its disk can end a stall, and no history must go for it.
+        if self.pools.vpool(pool).is_ok_and(|vpool| vpool.failure().is_some()) {
+            return false;
+        }
         if self.handles.drop_staged(pool) {
             return true;
         }

@@ -33,13 +33,6 @@ impl UnderWay {
     }
 }
 
-impl Turn {
-    /// The transaction can only be finished by the next start of the engine. Until then whoever wants a whole state waits.
-    pub fn keep(self) {
-        std::mem::forget(self);
-    }
-}
-
 impl Drop for Turn {
     fn drop(&mut self) {
         let mut epochs = self.under_way.epochs.borrow_mut();

@@ -30,5 +30,6 @@ mod secrecy;
 mod settled;
 mod several;
 mod staging;
+mod stalls;
 mod timed;
 mod transit;

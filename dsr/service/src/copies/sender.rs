@@ -338,7 +338,12 @@ impl<E: Env> Copier for Sender<E> {
                     match &result {
                         Ok(()) => session.note(&announced, passage.number),
                         Err(MediaError::Failed(_) | MediaError::Lost(_)) => inner.has_failed.set(true),
-                        Err(MediaError::Full(_)) => inner.refused.borrow_mut().push_back(touched),
+                        // A stalled store repeats its writes. The first entry may have been taken back already.
+                        Err(MediaError::Full(_))
+                            if !inner.refused.borrow().iter().skip(1).any(|part| *part == touched) =>
+                        {
+                            inner.refused.borrow_mut().push_back(touched)
+                        }
                         Err(_) => {}
                     }
                     result

@@ -15,7 +15,7 @@ pub enum StoreError {
     #[error(transparent)]
     Media(#[from] MediaError),
     /// The device failed earlier. The heap in memory is as it was and stays readable; nothing sealed since is durable. A
-    /// retry does not help: close the store, mend the device, open it again.
+    /// retry helps if the device recovers.
     #[error("the heap is read-only: {0}")]
     ReadOnly(String),
     /// The files hold no heap, or not one whose creation was completed. Nothing changed.

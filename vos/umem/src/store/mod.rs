@@ -311,7 +311,9 @@ impl<E: Env> Store<E> {
     /// Whether [`Store::log_space`] would complete at once, and the store can be written.
     pub fn has_log_space(&self) -> bool {
         match &self.0.wal {
-            Some(wal) => wal.check().is_ok() && wal.with_log(|log| log.has_room()) && !wal.cache().is_full(),
+            Some(wal) => {
+                wal.check_unstalled().is_ok() && wal.with_log(|log| log.has_room()) && !wal.cache().is_full()
+            }
             None => true,
         }
     }
@@ -387,31 +389,46 @@ impl<E: Env> Store<E> {
 
     /// Makes everything durable, checkpoints, and ends the store's tasks. Afterwards the heap can only be read.
     pub async fn close(&self) -> Result<(), StoreError> {
-        let _ = self.flush().await?;
-        self.checkpoint().await?;
-        if let Some(wal) = &self.0.wal {
-            wal.with_log(|log| log.fail());
-            wal.end();
+        let Some(wal) = &self.0.wal else { return Ok(()) };
+        wal.set_patient(false);
+        let written = match self.flush().await {
+            Ok(_) => self.checkpoint().await,
+            Err(error) => Err(error),
+        };
+        match &written {
+            Ok(()) | Err(StoreError::Closed) => wal.with_log(|log| log.fail()),
+            Err(error) => wal.fail(error),
         }
-        Ok(())
+        wal.end();
+        written
     }
 
-    /// Why the store cannot be written, if it cannot: the device failed, or it was closed.
+    /// Why the store takes no ordinary change now: the device is full or fails, or it was closed.
     pub fn failure(&self) -> Option<StoreError> {
-        self.0.wal.as_ref().and_then(|wal| wal.check().err())
+        self.0.wal.as_ref().and_then(|wal| wal.check_unstalled().err())
+    }
+
+    /// From now on a device that refuses writes is like a slow one: calls wait, and none fails for it.
+    pub fn set_patient(&self) {
+        self.0.wal.iter().for_each(|wal| wal.set_patient(true));
+    }
+
+    /// Returns when a write that the device has refused is being repeated.
+    pub async fn stalled(&self) {
+        match &self.0.wal {
+            Some(wal) => wal.stalled().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Whether the log takes nothing more until such a write has succeeded.
+    pub fn is_blocked(&self) -> bool {
+        self.0.wal.as_ref().is_some_and(|wal| wal.is_blocked())
     }
 
     /// What the media has done.
     pub fn counters(&self) -> Counters {
         self.0.wal.as_ref().map(|wal| wal.counters.get()).unwrap_or_default()
-    }
-
-    /// Makes the heap read-only because media that belong to it, though not to this layer, are in an unknown state: nothing
-    /// that is not durable yet becomes so. Without a log nothing waits to become durable, and this does nothing.
-    pub fn fail(&self, reason: &str) {
-        if let Some(wal) = &self.0.wal {
-            wal.fail(&reason);
-        }
     }
 
     /// (bytes of the log in use, bytes of the log, dirty pages).

@@ -57,6 +57,14 @@ pub(crate) struct LogStart {
     pub sequence: u64,
 }
 
+/// Which transactions the log takes, and the error of the others.
+pub(super) enum Admission {
+    All,
+    /// Those that may use the heap's reserve, while the log has room.
+    Reserved(HeapError),
+    Nothing(HeapError),
+}
+
 /// Sealed transactions on their way to media, and what else a seal must tell the tasks behind it.
 pub(crate) struct LogBuffer {
     identity: LogIdentity,
@@ -69,7 +77,7 @@ pub(crate) struct LogBuffer {
     /// The number of the next frame that goes to media.
     sequence: u64,
     pub dirty: DirtyPages,
-    failed: bool,
+    pub(super) admission: Admission,
     /// The running seal's ranges, as the words that they have in the log.
     ranges: Vec<u64>,
     /// Of the checkpoint that runs.
@@ -97,7 +105,7 @@ impl LogBuffer {
             spare: Vec::new(),
             sequence: start.sequence,
             dirty,
-            failed: false,
+            admission: Admission::All,
             ranges: Vec::with_capacity(64),
             course: None,
             flush,
@@ -129,9 +137,12 @@ impl LogBuffer {
         &mut self,
         arena: &Arena,
         changed: impl Iterator<Item = (u64, u64)>,
+        is_reserved: bool,
     ) -> Result<u64, HeapError> {
-        if self.failed {
-            return Err(HeapError::ReadOnly);
+        match &self.admission {
+            Admission::All => {}
+            Admission::Reserved(_) if is_reserved => {}
+            Admission::Reserved(error) | Admission::Nothing(error) => return Err(error.clone()),
         }
         let bytes = self.gather(changed);
         let whole = bytes + TRANSACTION_HEADER_BYTES as u64;
@@ -146,7 +157,10 @@ impl LogBuffer {
         };
         if (position + used + whole).next_multiple_of(BLOCK) - self.tail > self.log_bytes {
             self.checkpoint.raise();
-            return Err(HeapError::LogFull);
+            return Err(match &self.admission {
+                Admission::Reserved(error) => error.clone(),
+                _ => HeapError::LogFull,
+            });
         }
         if !fits {
             self.close();
@@ -353,7 +367,7 @@ impl LogBuffer {
 
     /// From now on nothing can be sealed.
     pub fn fail(&mut self) {
-        self.failed = true;
+        self.admission = Admission::Nothing(HeapError::ReadOnly);
         // No checkpoint will write them, so other heaps must not wait for one.
         self.dirty.count_in(None);
     }
@@ -383,7 +397,7 @@ mod tests {
     /// What the log holds of changes to these ranges: each range's offset and length.
     fn logged(arena: &Arena, changed: &[(u64, u64)]) -> Vec<(u64, u64)> {
         let mut log = log();
-        log.append(arena, changed.iter().copied()).expect("room");
+        log.append(arena, changed.iter().copied(), false).expect("room");
         let (_, _, frame) = log.take().expect("a frame");
         let used =
             FrameHeader::parse(&log.identity, frame.as_slice()).expect("a frame").payload_bytes as usize;

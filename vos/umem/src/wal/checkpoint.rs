@@ -27,7 +27,7 @@ const IN_LOG_MAX: Duration = Duration::from_secs(3600);
 /// Pages copied before it is asked whether to yield: about 30 µs.
 const PAGES_PER_SLICE: usize = 16;
 
-/// Runs checkpoints when asked to, until the store closes or the device fails.
+/// Runs checkpoints when asked to, until the store closes or its drive is lost.
 pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>, mut image: Image<E>) {
     let clock = wal.env.clock();
     loop {
@@ -92,7 +92,7 @@ async fn pass<E: Env>(wal: &Wal<E>, image: &mut Image<E>) -> Result<(), StoreErr
     let (replay_position, replay_sequence) = wal.with_log(|log| log.begin_checkpoint());
     let mut written = 0;
     loop {
-        let batch = fill(wal, image).await;
+        let batch = fill(wal, image).await?;
         let pages = batch.pages();
         // Of three steps that a batch takes: the log, the double-write area, home.
         let advance = |steps: u64| {
@@ -115,20 +115,20 @@ async fn pass<E: Env>(wal: &Wal<E>, image: &mut Image<E>) -> Result<(), StoreErr
         }
         // Whatever the copies contain was sealed by now.
         let newest = wal.heap.borrow().sealed();
-        wal.persisted(newest.0).await?;
+        wal.logged(newest.0).await?;
         advance(1);
-        let blocks = image.write_batch(batch, newest.0, || advance(2)).await?;
+        let blocks = image.write_batch(wal, batch, newest.0, || advance(2)).await?;
         release(wal);
         advance(3);
         written += pages;
         wal.count(|counters| counters.checkpoint_blocks += blocks);
     }
     // Replay must find its first frame, or the end of the log, exactly there.
-    wal.persisted(replay_position).await?;
+    wal.logged(replay_position).await?;
     image.super_block.replay_position = replay_position;
     image.super_block.replay_sequence = replay_sequence;
     image.super_block.valid_position = wal.persisted.get();
-    image.write_super_block().await?;
+    image.write_super_block(wal).await?;
     wal.with_log(|log| log.trim(replay_position));
     wal.progress.notify_all();
     wal.count(|counters| counters.checkpoints += 1);
@@ -142,12 +142,12 @@ fn release<E: Env>(wal: &Wal<E>) {
 }
 
 /// Copies pages that are due until the batch is full or none is left.
-async fn fill<E: Env>(wal: &Wal<E>, image: &mut Image<E>) -> Batch {
+async fn fill<E: Env>(wal: &Wal<E>, image: &mut Image<E>) -> Result<Batch, StoreError> {
     let mut batch = image.batch();
     let mut in_slice = 0;
     while image.has_room(&batch) {
         let Some(page) = wal.with_log(|log| log.dirty.next_due()) else { break };
-        image.prepare(&mut batch, page).await;
+        image.prepare(wal, &mut batch, page).await?;
         image.add_page(&mut batch, page, wal.heap.borrow_mut().ledger.arena.page(page));
         wal.with_log(|log| log.dirty.copied());
         in_slice += 1;
@@ -158,5 +158,5 @@ async fn fill<E: Env>(wal: &Wal<E>, image: &mut Image<E>) -> Batch {
             }
         }
     }
-    batch
+    Ok(batch)
 }

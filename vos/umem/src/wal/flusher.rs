@@ -1,10 +1,13 @@
 //! Group commit: one write at a time; what gathers meanwhile goes in the next.
 
-use std::{rc::Rc, time::Duration};
+use std::{ops::Range, rc::Rc, time::Duration};
 
-use daos_xstream::{Clock, Env, Spawn};
+use daos_xstream::{Clock, Env, IoBuffer, MediaError, Spawn};
 
-use crate::wal::{Wal, linger::Linger};
+use crate::{
+    StoreError,
+    wal::{Wal, linger::Linger, stall::Writer},
+};
 
 /// A sealed transaction goes to the log after this time even if nobody waits for it.
 const AGE_MAX: Duration = Duration::from_millis(10);
@@ -31,7 +34,7 @@ pub(crate) async fn end_when_idle<E: Env>(mut wal: Rc<Wal<E>>) {
     }
 }
 
-/// Writes frames until the store closes or the device fails.
+/// Writes frames until the store closes or its drive is lost.
 pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>) {
     let mut linger = Linger::default();
     loop {
@@ -56,7 +59,9 @@ pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>) {
             let Some((position, end, buffer)) = wal.with_log(|log| log.take()) else { break };
             let (bytes, begun) = (buffer.len() as u64, wal.env.clock().now());
             let (buffer, result) = wal.log.write(position, buffer).await;
-            if let Err(error) = result {
+            if let Err(error) = result
+                && let Err(error) = Box::pin(write_again(&wal, position..end, &buffer, error)).await
+            {
                 wal.fail(&format_args!("writing the log: {error}"));
                 return;
             }
@@ -80,6 +85,21 @@ pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>) {
             }
         }
     }
+}
+
+/// Repeats the write of the frame at these positions until the device takes it.
+async fn write_again<E: Env>(
+    wal: &Wal<E>,
+    place: Range<u64>,
+    frame: &IoBuffer,
+    error: MediaError,
+) -> Result<(), StoreError> {
+    // Media that are ending give no buffer back.
+    if frame.len() as u64 != place.end - place.start {
+        return Err(error.into());
+    }
+    let write = async || Ok(wal.log.write(place.start, IoBuffer::copy_of(frame.as_slice())).await.1?);
+    wal.repeat(Writer::Log, error.into(), write).await
 }
 
 /// Gives the writers whom the last frame has answered a moment to come back, if that has paid so far.

@@ -10,7 +10,7 @@
 
 use std::{collections::BTreeSet, rc::Rc};
 
-use daos_xstream::{Durability, Env, IoBuffer, MediaFile};
+use daos_xstream::{Durability, Env, IoBuffer, MediaError, MediaFile};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
 use crate::{
@@ -21,6 +21,7 @@ use crate::{
         geometry::{BATCH_ENTRY_BYTES, BATCH_HEADER_BYTES, Geometry},
         home::{Home, Table},
         scrub::mend_copies,
+        stall::Writer,
         superblock::{FORMAT_VERSION_SERIES, SuperBlock},
     },
 };
@@ -175,10 +176,21 @@ impl<E: Env> Image<E> {
     }
 
     /// Has the batch take the block of the page table along that describes `page`. Pages come in ascending order.
-    pub async fn prepare(&self, batch: &mut Batch, page: u64) {
-        if !batch.tables.last().is_some_and(|table| table.pages.contains(&page)) {
-            batch.tables.push(self.home.table(page).await);
+    pub async fn prepare(&self, wal: &Wal<E>, batch: &mut Batch, page: u64) -> Result<(), StoreError> {
+        if batch.tables.last().is_some_and(|table| table.pages.contains(&page)) {
+            return Ok(());
         }
+        let read = async || {
+            let table = self.home.table(page).await;
+            if table.is_unread.get() {
+                let text =
+                    format!("{}: a block of the page table cannot be read", self.home.series.path_of(0));
+                return Err(MediaError::Failed(text).into());
+            }
+            batch.tables.push(table);
+            Ok(())
+        };
+        wal.insist(read).await
     }
 
     /// Copies the page into the batch that it was [prepared](Self::prepare) for.
@@ -194,22 +206,22 @@ impl<E: Env> Image<E> {
         tables: Vec<Rc<Table>>,
     ) -> Result<(), StoreError> {
         let newest = wal.heap.borrow().sealed().0;
-        wal.persisted(newest).await?;
+        wal.logged(newest).await?;
         wal.check()?;
         let batch = Batch { tables, ..self.batch() };
-        self.write_batch(batch, newest, || {}).await.map(drop)
+        self.write_batch(wal, batch, newest, || {}).await.map(drop)
     }
 
     /// Makes the files that reach to this block.
-    async fn extend_to(&mut self, block: u64) -> Result<(), StoreError> {
+    async fn extend_to(&mut self, wal: &Wal<E>, block: u64) -> Result<(), StoreError> {
         if block * BLOCK < self.home.series.bytes() {
             return Ok(());
         }
-        self.home.series.grow_to((block + 1) * BLOCK).await?;
+        wal.insist(async || Ok(self.home.series.grow_to((block + 1) * BLOCK).await?)).await?;
         self.super_block.series_bytes = self.home.series.bytes();
         self.super_block.format_version = FORMAT_VERSION_SERIES;
-        self.write_super_block().await?;
-        self.write_super_block().await
+        self.write_super_block(wal).await?;
+        self.write_super_block(wal).await
     }
 
     fn add_block(&self, batch: &mut Batch, block: u64, bytes: &[u8]) -> u32 {
@@ -224,6 +236,7 @@ impl<E: Env> Image<E> {
     /// durable up to `valid_position`.
     pub async fn write_batch(
         &mut self,
+        wal: &Wal<E>,
         mut batch: Batch,
         valid_position: u64,
         half_way: impl FnOnce(),
@@ -238,9 +251,9 @@ impl<E: Env> Image<E> {
             }
             self.add_block(&mut batch, table.block, &self.home.bytes_of(table));
         }
-        self.extend_to(batch.entries.iter().map(|entry| entry.block).max().unwrap_or(0)).await?;
+        self.extend_to(wal, batch.entries.iter().map(|entry| entry.block).max().unwrap_or(0)).await?;
         let sequence = self.super_block.batch_sequence + 1;
-        let Geometry { batch_header_blocks, double_write, .. } = self.geometry;
+        let Geometry { batch_header_blocks, .. } = self.geometry;
         let header_bytes = (batch_header_blocks * BLOCK) as usize;
         let mut header = BatchHeader {
             magic: BATCH_MAGIC,
@@ -261,14 +274,32 @@ impl<E: Env> Image<E> {
 
         let Batch { mut buffer, entries, .. } = batch;
         buffer.set_len(header_bytes + entries.len() * BLOCK as usize);
-        let (buffer, result) = self.file.write(double_write * BLOCK, buffer, Durability::Durable).await;
-        result?;
+        let buffer = self.write_area(wal, buffer).await?;
         half_way();
-        self.write_home(&entries, &buffer.as_slice()[header_bytes..]).await?;
+        let write_home = async || {
+            let _alone = wal.homes.acquire().await;
+            self.write_home(&entries, &buffer.as_slice()[header_bytes..]).await
+        };
+        wal.insist(write_home).await?;
         self.super_block.batch_sequence = sequence;
         self.home.checkpoint_steps.set(self.checkpoint_steps());
         self.spare = Some(buffer);
         Ok(entries.len() as u64)
+    }
+
+    /// Writes the double-write area; durable on return. Gives the buffer back.
+    async fn write_area(&self, wal: &Wal<E>, buffer: IoBuffer) -> Result<IoBuffer, StoreError> {
+        let write = |bytes| self.file.write(self.geometry.double_write * BLOCK, bytes, Durability::Durable);
+        let (length, (buffer, result)) = (buffer.len(), write(buffer).await);
+        match result {
+            // Media that are ending give no buffer back.
+            Err(error) if buffer.len() == length => {
+                let again = async || Ok(write(IoBuffer::copy_of(buffer.as_slice())).await.1?);
+                Box::pin(wal.repeat(Writer::Checkpoint, error.into(), again)).await?;
+            }
+            result => result?,
+        }
+        Ok(buffer)
     }
 
     /// Writes blocks to where they belong; durable on return.
@@ -306,7 +337,12 @@ impl<E: Env> Image<E> {
     }
 
     /// Writes the next super-block; durable on return.
-    pub async fn write_super_block(&mut self) -> Result<(), StoreError> {
+    pub async fn write_super_block(&mut self, wal: &Wal<E>) -> Result<(), StoreError> {
+        wal.insist(async || self.try_super_block().await).await
+    }
+
+    /// One attempt at that.
+    pub async fn try_super_block(&mut self) -> Result<(), StoreError> {
         self.super_block.write_next(&self.file).await?;
         self.home.checkpoint_steps.set(self.checkpoint_steps());
         Ok(())
@@ -380,7 +416,7 @@ impl<E: Env> Image<E> {
 
     /// Sees that super-blocks and the double-write area can be read, here and in copies elsewhere. No batch is on its way, so it does not matter what
     /// the latter holds.
-    pub async fn verify_head(&mut self) -> Result<(), StoreError> {
+    pub async fn verify_head(&mut self, wal: &Wal<E>) -> Result<(), StoreError> {
         let (blocks, read) = self.file.read(0, IoBuffer::for_overwrite(2 * BLOCK as usize)).await;
         let (first, second) = blocks.as_slice().split_at(BLOCK as usize);
         let newest = SuperBlock::choose(&self.home.series.path_of(0), [first, second]);
@@ -390,14 +426,14 @@ impl<E: Env> Image<E> {
         if read.is_ok() && newest.is_ok_and(is_right) {
             mend_copies(&self.home, 0, blocks).await;
         } else {
-            self.write_super_block().await?;
-            self.write_super_block().await?;
+            self.write_super_block(wal).await?;
+            self.write_super_block(wal).await?;
         }
         let (area, bytes) = (self.geometry.double_write * BLOCK, self.batch_bytes());
         let (batch, read) = self.file.read(area, IoBuffer::for_overwrite(bytes)).await;
         match read {
             Ok(()) => mend_copies(&self.home, area / BLOCK, batch).await,
-            Err(_) => self.file.write(area, IoBuffer::zeroed(bytes), Durability::Durable).await.1?,
+            Err(_) => drop(self.write_area(wal, IoBuffer::zeroed(bytes)).await?),
         }
         Ok(())
     }

@@ -27,6 +27,7 @@ mod recovery;
 mod repair;
 mod replay;
 mod scrub;
+mod stall;
 mod superblock;
 
 pub(crate) use buffer::LogBuffer;
@@ -48,8 +49,8 @@ use std::{
 };
 
 use daos_xstream::{
-    Bug, Class, Clock, Env, Media, Spawn, Time, race,
-    sync::{Notify, Sender, oneshot},
+    Bug, Class, Clock, Either, Env, Media, MediaError, Spawn, Time, race,
+    sync::{Notify, Semaphore, Sender, oneshot},
 };
 
 use crate::{
@@ -102,7 +103,10 @@ pub(crate) struct Wal<E: Env> {
     chores: RefCell<VecDeque<Chore>>,
     /// Tells those who wait for their turn that a checkpoint has got on.
     pub progress: Notify,
-    /// Why the heap is read-only, if it is.
+    stalls: stall::Stalls,
+    /// Held while pages are written at home, or are compared there outside the checkpoint task.
+    homes: Rc<Semaphore>,
+    /// Why the heap is read-only for good, if it is.
     pub failure: RefCell<Option<String>>,
     /// The store was dropped or closed: the tasks end.
     pub closing: Cell<bool>,
@@ -165,12 +169,17 @@ impl<E: Env> Wal<E> {
         self.wake_everybody();
     }
 
-    fn wake_everybody(&self) {
+    fn wake_users(&self) {
         for waiters in [&self.persisted_waiters, &self.room_waiters, &self.checkpoint_waiters] {
             waiters.wake(u64::MAX);
         }
         self.progress.notify_all();
         self.home.cache.wake();
+        self.stalls.changed.notify_all();
+    }
+
+    fn wake_everybody(&self) {
+        self.wake_users();
         self.chores.take();
         self.written.raise();
         self.flush.raise();
@@ -210,14 +219,27 @@ impl<E: Env> Wal<E> {
     }
 
     /// Waits until everything before `position` is durable.
-    pub async fn persisted(&self, position: u64) -> Result<(), StoreError> {
+    pub fn persisted(&self, position: u64) -> impl Future<Output = Result<(), StoreError>> {
+        self.persisted_unless(position, Self::check_log)
+    }
+
+    /// The same for the checkpoint task, which outlasts a stall of the log.
+    async fn logged(&self, position: u64) -> Result<(), StoreError> {
+        self.persisted_unless(position, Self::check).await
+    }
+
+    async fn persisted_unless(
+        &self,
+        position: u64,
+        check: impl Fn(&Self) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
         if self.persisted.get() < position {
             self.wanted.set(self.wanted.get().max(position));
             self.flush.raise();
         }
         self.persisted_waiters
             .wait(position, || {
-                if self.persisted.get() >= position { Some(Ok(())) } else { self.check().err().map(Err) }
+                if self.persisted.get() >= position { Some(Ok(())) } else { check(self).err().map(Err) }
             })
             .await
     }
@@ -241,8 +263,11 @@ impl<E: Env> Wal<E> {
     async fn room_in_log(&self) -> Result<(), StoreError> {
         self.room_waiters
             .wait(0, || {
-                if let Err(error) = self.check() {
-                    return Some(Err(error));
+                match self.check_unstalled() {
+                    Ok(()) => {}
+                    // Aggregation may be what makes room on the device.
+                    Err(StoreError::Media(MediaError::Full(_))) if !self.is_blocked() => {}
+                    refused => return Some(refused),
                 }
                 let (room, empty) = self.with_log(|log| (log.has_room(), log.is_empty()));
                 if room {
@@ -266,7 +291,7 @@ impl<E: Env> Wal<E> {
         loop {
             // What others write meanwhile does not make it later; a checkpoint that gets on makes it sooner.
             due = due.min(begin + self.heap.borrow().ledger.pause());
-            if self.check().is_err() || due <= clock.now() && !self.cache().is_full() {
+            if self.check_unstalled().is_err() || due <= clock.now() && !self.cache().is_full() {
                 return;
             }
             let until = if due <= clock.now() { Time::NEVER } else { due };
@@ -278,7 +303,8 @@ impl<E: Env> Wal<E> {
     /// Has the first of these pages compared with their checksums.
     pub async fn verify_home(&self, pages: Range<u64>) -> Result<Verified, StoreError> {
         match self.have_done(|done| Chore::Verify(pages.clone(), done)).await {
-            Err(StoreError::ReadOnly(_)) if self.log.is_replicated() => {
+            Err(StoreError::ReadOnly(_) | StoreError::Media(_)) if self.log.is_replicated() => {
+                let _alone = self.homes.acquire().await;
                 Ok(scrub::verify_read_only(self, pages).await)
             }
             verified => verified,
@@ -291,11 +317,14 @@ impl<E: Env> Wal<E> {
     }
 
     async fn have_done<R>(&self, chore: impl FnOnce(Sender<R>) -> Chore) -> Result<R, StoreError> {
-        self.check()?;
+        self.check_unstalled()?;
         let (done, result) = oneshot();
         self.chores.borrow_mut().push_back(chore(done));
         self.chore.raise();
-        result.await.map_err(|_| self.check().err().unwrap_or(StoreError::Closed))
+        match race(result, self.until(|| self.check_unstalled().err())).await {
+            Either::First(result) => result.map_err(|_| self.check().err().unwrap_or(StoreError::Closed)),
+            Either::Second(error) => Err(error),
+        }
     }
 
     /// The pages that lie in these bytes of the file with this index, or have their checksums there.
@@ -316,7 +345,7 @@ impl<E: Env> Wal<E> {
                 if self.checkpoints.get().completed >= goal {
                     Some(Ok(()))
                 } else {
-                    self.check().err().map(Err)
+                    self.check_unstalled().err().map(Err)
                 }
             })
             .await

@@ -17,7 +17,7 @@ use std::{
 
 use daos_xstream::{
     Bug, Class, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, Rng, Spawn, open_alone,
-    sync::Notify,
+    sync::{Notify, Semaphore},
 };
 use uuid::Uuid;
 
@@ -43,6 +43,7 @@ use crate::{
         log_file::LogFile,
         replay::{LogReader, Replay, grow_to_header},
         scrub,
+        stall::Stalls,
         superblock::{FORMAT_VERSION, KIND_WAL, SuperBlock},
     },
 };
@@ -297,7 +298,7 @@ pub(crate) async fn open<E: Env>(
         checkpoint_steps: image.checkpoint_steps(),
         ..LogMark::default()
     };
-    image.write_super_block().await?;
+    image.try_super_block().await?;
     let wal = Rc::new(Wal {
         env: env.clone(),
         heap: Rc::new(RefCell::new(heap)),
@@ -320,6 +321,8 @@ pub(crate) async fn open<E: Env>(
         chore: Signal::default(),
         chores: RefCell::default(),
         progress: Notify::new(),
+        stalls: Stalls::default(),
+        homes: Semaphore::new(1),
         failure: RefCell::default(),
         closing: Cell::new(false),
         counters: Cell::default(),

@@ -82,7 +82,7 @@ async fn recover<E: Env>(home: &Rc<Home<E>>, page: u64, table: &Table) -> Result
     Ok(())
 }
 
-/// What is left of [`verify`] for a heap that writes no checkpoints any more: its damage does not reach replicas.
+/// What is left of [`verify`] for a heap that cannot write checkpoints: its damage does not reach replicas.
 pub(super) async fn verify_read_only<E: Env>(wal: &Wal<E>, pages: Range<u64>) -> Verified {
     let pages = pages.start..pages.end.min(wal.residency.end());
     if pages.is_empty() {
@@ -116,7 +116,7 @@ pub(super) async fn verify<E: Env>(
         return Ok(Verified::default());
     }
     if pages.start == 0 {
-        image.verify_head().await?;
+        image.verify_head(wal).await?;
     }
     let Checked { table, pages, damaged, bytes } = check(home, pages).await;
     let mut verified = Verified { next: Some(pages.end), bytes: BLOCK, ..Verified::default() };
@@ -208,7 +208,7 @@ pub(super) async fn give_back<E: Env>(wal: &Wal<E>, image: &mut Image<E>) -> Res
     }
     for run in blank.chunk_by(|one, next| one + 1 == *next && wal.home.share_a_file(*one, *next)) {
         let (file, offset) = wal.home.series.locate(run[0] * BLOCK);
-        file.discard(offset, run.len() as u64 * BLOCK).await?;
+        wal.insist(async || Ok(file.discard(offset, run.len() as u64 * BLOCK).await?)).await?;
     }
     if !has_more {
         image.held_back.drain(..).for_each(|zone| wal.heap.borrow_mut().allocator.freed.insert(zone));

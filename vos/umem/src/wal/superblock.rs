@@ -86,7 +86,9 @@ impl SuperBlock {
     pub async fn write_next(&mut self, file: &impl MediaFile) -> Result<(), StoreError> {
         self.sequence += 1;
         let block = IoBuffer::copy_of(&self.to_block());
-        Ok(file.write(self.sequence % 2 * BLOCK, block, Durability::Durable).await.1?)
+        let written = file.write(self.sequence % 2 * BLOCK, block, Durability::Durable).await.1;
+        // This copy may be torn, so the next attempt has to spare the other one.
+        Ok(written.inspect_err(|_| self.sequence -= 1)?)
     }
 
     /// The super-block of `file` from its two copies, and whether the other copy is damaged: that may have been the newer one.

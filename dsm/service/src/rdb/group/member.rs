@@ -11,7 +11,7 @@
 //! * No step of writing or applying is larger than what the vpool's log takes at once, however much has come together.
 //! * Chance comes from the world's source, so that a simulated run can be repeated.
 
-use std::{collections::VecDeque, future::pending, pin::pin, rc::Rc, time::Duration};
+use std::{cell::Cell, collections::VecDeque, future::pending, pin::pin, rc::Rc, time::Duration};
 
 use daos_vos::{Error, Pool, Sealed};
 use daos_xstream::{Bug, Clock, Either, Env, Rng, SplitMix64, Time, race, rpc::Status};
@@ -29,6 +29,7 @@ use super::{
     Group, MemberChange, News,
     guard::Guard,
     log::{ENTRIES_OPEN_MAX, Log},
+    pause,
     state::{Proposal, State},
 };
 use crate::{
@@ -81,6 +82,8 @@ pub struct Member<E: Env> {
     led: u64,
     /// In the order of the steps.
     writing: VecDeque<Writing>,
+    /// See [`pause`].
+    is_paused: Rc<Cell<bool>>,
 }
 
 impl<E: Env> Member<E> {
@@ -116,12 +119,15 @@ impl<E: Env> Member<E> {
             asked: 0,
             led: 0,
             writing: VecDeque::new(),
+            is_paused: Rc::default(),
         })
     }
 
     /// Drives the replica until it fails.
     pub async fn run(mut self) {
-        let Err(refusal) = self.drive().await;
+        let (group, pool, is_paused) = (self.group.clone(), self.pool(), self.is_paused.clone());
+        pool.set_patient();
+        let Either::First(Err(refusal)) = race(self.drive(), pause::watch(&group, &pool, &is_paused)).await;
         // These have events, with another remedy.
         if self.group.news().iter().all(|news| *news == News::WentBack) {
             tracing::error!(
@@ -146,6 +152,10 @@ impl<E: Env> Member<E> {
         loop {
             if let Some(refusal) = group.failure() {
                 return Err(refusal);
+            }
+            if self.is_paused.get() {
+                self.rest().await?;
+                continue;
             }
             let now = group.env.clock().now();
             let ticks = now >= next_tick;
@@ -174,6 +184,19 @@ impl<E: Env> Member<E> {
             }
             self.tell_written();
         }
+    }
+
+    /// One tick of a pause.
+    async fn rest(&mut self) -> Result<(), Refusal> {
+        self.end_session();
+        self.node.raft.become_follower(self.node.raft.term, raft::INVALID_ID);
+        self.group.env.clock().sleep_until(self.group.env.clock().now() + TICK).await;
+        if !self.pool().is_blocked() {
+            let _ = self.pool().flush().await?;
+            self.tell_written();
+            self.is_paused.set(false);
+        }
+        Ok(())
     }
 
     /// Returns when the oldest entries that are on their way are on media.
@@ -453,7 +476,7 @@ impl<E: Env> Member<E> {
             *self.group.learners.borrow_mut() = head.learners;
         }
         let raft = &self.node.raft;
-        let leads = raft.state == StateRole::Leader;
+        let leads = raft.state == StateRole::Leader && !self.is_paused.get();
         let (term, session) = (raft.term, self.group.session.get());
         if session != 0 && !(leads && term == session) {
             self.end_session();

@@ -25,6 +25,7 @@ mod guard;
 mod home;
 mod log;
 mod member;
+mod pause;
 mod standing;
 mod state;
 mod survey;

@@ -14,13 +14,14 @@ use daos_dsm::rpc::{
 };
 use daos_types::Epoch;
 use daos_xstream::{
-    Bug, Env, Rng, join_all,
+    Bug, Class, Env, Rng, Spawn, join_all,
     rpc::{Responder, Status},
 };
 use uuid::Uuid;
 
 use super::{
-    decisions::{Decisions, Undone},
+    Transactions,
+    decisions::{Decisions, Undone, Unfinished},
     executor::{Executor, Prepared, Role, removes},
 };
 use crate::{
@@ -91,7 +92,7 @@ impl<E: Env> Coordinator<E> {
 
     /// Coordinates a transaction over several vpools, until its end or until this vpool closes.
     pub async fn transact_across(
-        &self,
+        self: &Rc<Self>,
         handle: &Handle<E>,
         call: CallNumber,
         parts: &[TransactPart<'_>],
@@ -101,7 +102,7 @@ impl<E: Env> Coordinator<E> {
     }
 
     async fn coordinate(
-        &self,
+        self: &Rc<Self>,
         handle: &Handle<E>,
         call: CallNumber,
         parts: &[TransactPart<'_>],
@@ -120,7 +121,7 @@ impl<E: Env> Coordinator<E> {
         {
             prepared = self.prepare_at_once(handle, &mut round).await;
             if matches!(prepared, Ok(Prepared::Busy)) {
-                self.end_round(handle, &round).await;
+                self.end_round(&handle.transactions, handle.pool, &round).await;
                 round = self.begin_round(handle, parts)?;
             }
         }
@@ -145,10 +146,11 @@ impl<E: Env> Coordinator<E> {
                     .decide_and_do(handle, call, round.take_shares(), removes(parts), responder)
                     .await
                 {
-                    // The keys stay held, so that nobody sees it half done. The next opening of the vpool finishes it.
-                    Err(Undone::Stuck(refusal)) => {
+                    // The keys stay held, so that nobody sees it half done.
+                    Err(Undone::Stuck(refusal, unfinished)) => {
                         let transaction = round.transaction;
-                        tracing::error!(%transaction, error = refusal.message, "a transaction is decided and cannot be done");
+                        tracing::error!(%transaction, error = refusal.message, "a transaction is decided and cannot be done yet");
+                        self.finish_late(handle, round, unfinished);
                         return Err(in_doubt(refusal));
                     }
                     Err(Undone::Refused(refusal)) => Err(refusal),
@@ -157,7 +159,7 @@ impl<E: Env> Coordinator<E> {
             }
             refused => refused,
         };
-        self.end_round(handle, &round).await;
+        self.end_round(&handle.transactions, handle.pool, &round).await;
         // An earlier attempt may have held the keys until it was done.
         match outcome {
             Err(_) if once::is_done(&handle.container, handle.uuid, call)? => {
@@ -251,14 +253,29 @@ impl<E: Env> Coordinator<E> {
         Ok(Prepared::Since(newest))
     }
 
-    async fn end_round(&self, handle: &Handle<E>, round: &Round) {
+    /// Finishes a decided transaction in the background, as soon as media let it.
+    fn finish_late(self: &Rc<Self>, handle: &Handle<E>, round: Round, unfinished: Unfinished) {
+        let (this, own, pool, container) =
+            (self.clone(), handle.transactions.clone(), handle.pool, handle.container.clone());
+        self.env.scheduler().spawn(Class::Service, "finish a transaction", async move {
+            let finish = async {
+                this.decisions.finish_late(&own, pool, &container, unfinished).await?;
+                this.end_round(&own, pool, &round).await;
+                Ok(())
+            };
+            // If the vpool closes, its next opening goes on.
+            let _ = own.run(finish).await;
+        });
+    }
+
+    async fn end_round(&self, own: &Transactions, pool: Uuid, round: &Round) {
         let others = round.asked.iter().filter(|ordinal| **ordinal != round.own.0);
         let release =
-            |ordinal: &u32| self.release_at((handle.pool, *ordinal), round.transaction, round.wants_promises);
-        handle.transactions.holds.release(round.transaction);
+            |ordinal: &u32| self.release_at((pool, *ordinal), round.transaction, round.wants_promises);
+        own.holds.release(round.transaction);
         join_all(others.map(release)).await;
-        handle.transactions.release(round.transaction);
-        handle.transactions.leading.borrow_mut().remove(&round.transaction);
+        own.release(round.transaction);
+        own.leading.borrow_mut().remove(&round.transaction);
     }
 
     /// Has a vpool let go of a transaction.

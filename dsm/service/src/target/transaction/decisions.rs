@@ -6,7 +6,7 @@
 //! * One that a crash has left is carried out before anybody is served ([`Decisions::recover`]). It may be carried out again: nobody else
 //!   could change those keys meanwhile.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
 use daos_dsm::{
     access::Capabilities,
@@ -39,6 +39,7 @@ use crate::{
         retries::Retries,
         shared::Shared,
         siblings::Siblings,
+        under_way,
         vpool_table::VpoolTable,
     },
 };
@@ -56,8 +57,17 @@ pub(super) enum Undone {
     /// Nothing was changed, or the pool is gone.
     Refused(Refusal),
     /// It is decided, and media or a target have failed.
-    Stuck(Refusal),
+    Stuck(Refusal, Unfinished),
 }
+
+/// A stored decision that [`Decisions::finish_late`] has to finish.
+pub(super) struct Unfinished {
+    place: u32,
+    _turn: under_way::Turn,
+}
+
+/// From one attempt at a step of such a decision to the next.
+const LATE_PAUSE: Duration = Duration::from_millis(500);
 
 impl From<Refusal> for Undone {
     fn from(refusal: Refusal) -> Self {
@@ -165,8 +175,7 @@ impl<E: Env> Decisions<E> {
         match done {
             // The pool or the engine goes. If it comes back it finishes what was decided.
             Err(refusal) if !matches!(refusal.status, Status::NOT_FOUND | Status::SHUTTING_DOWN) => {
-                turn.keep();
-                Err(Undone::Stuck(refusal))
+                Err(Undone::Stuck(refusal, Unfinished { place, _turn: turn }))
             }
             done => {
                 done?;
@@ -189,6 +198,45 @@ impl<E: Env> Decisions<E> {
         for outcome in join_all(done).await {
             outcome?;
         }
+        self.forget(pool, container, place).await
+    }
+
+    /// The same after a failure: each step is repeated until it succeeds. The keys are held. Fails only if the vpool closes.
+    pub(super) async fn finish_late(
+        &self,
+        own: &Transactions,
+        pool: Uuid,
+        container: &Container<E>,
+        unfinished: Unfinished,
+    ) -> Result<(), Refusal> {
+        let place = unfinished.place.to_be_bytes();
+        let finish = async {
+            // No part is made before the decision is durable.
+            let _ = self.insist(async || Ok(container.pool().flush().await?)).await;
+            let stored = self.insist(async || decided(container).await).await;
+            // Otherwise only the wait for its removal has failed.
+            if let Some((_, Decision { epoch, shares })) = stored.into_iter().find(|(key, _)| *key == place) {
+                for (ordinal, share) in shares {
+                    self.insist(async || self.carry_at(ordinal, share.clone(), epoch).await).await;
+                }
+                self.insist(async || self.forget(pool, container, &place).await).await;
+            }
+            own.places.borrow_mut().remove(&unfinished.place);
+            Ok(())
+        };
+        own.run(finish).await
+    }
+
+    async fn insist<T>(&self, step: impl AsyncFn() -> Result<T, Refusal>) -> T {
+        loop {
+            match step().await {
+                Ok(done) => return done,
+                Err(_) => self.env.clock().sleep_until(self.env.clock().now() + LATE_PAUSE).await,
+            }
+        }
+    }
+
+    async fn forget(&self, pool: Uuid, container: &Container<E>, place: &[u8]) -> Result<(), Refusal> {
         let forget = || {
             let oldest = container.oldest_readable()?;
             Ok(container.reserved_transaction(|tx| put_own(tx, decisions(), oldest, place, None))?)
@@ -275,8 +323,10 @@ impl<E: Env> Decisions<E> {
                 // The next opening goes on.
                 Err(_) if own.phase() == Phase::Closed => {}
                 Err(refusal) => {
-                    tracing::warn!(%transaction, error = refusal.message, "a transaction is not finished");
-                    turn.keep();
+                    tracing::warn!(%transaction, error = refusal.message, "a transaction is not finished yet");
+if this.finish_late(&own, pool, &container, Unfinished { place: number, _turn: turn }).await.is_ok() {
+own.leading.borrow_mut().remove(&transaction);
+}
                 }
             }
         });

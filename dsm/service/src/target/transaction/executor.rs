@@ -335,6 +335,9 @@ impl<E: Env> Executor<E> {
         }
         let patience = Patience::default();
         let changes = parts.iter().any(TransactPart::changes);
+        if let Some(error) = vpool.failure().filter(|_| changes && (!removes(&parts) || vpool.is_blocked())) {
+            return Err(error.into());
+        }
         while changes && vpool.usage()?.arena_bytes_free < ROOM_BYTES + 2 * share.parts.len() as u64 {
             if removes(&parts) && fits_reserve(&vpool, share.parts.len())? {
                 break;

@@ -21,6 +21,7 @@ use std::{
     rc::Rc,
 };
 
+use daos_dsm::rpc::target::TransactShare;
 use daos_xstream::{Either, race, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
@@ -64,7 +65,9 @@ pub(super) struct Transactions {
     pub places: RefCell<BTreeSet<u32>>,
     /// Its parts of those that others coordinate.
     pub promised: RefCell<BTreeMap<Uuid, Rc<Promised>>>,
-    /// Those of them that were committed or aborted lately.
+    /// Promises that were refused because media failed. They hold no keys, but their records may be there.
+    pub withdrawn: RefCell<BTreeMap<Uuid, TransactShare>>,
+    /// Promised transactions that were committed or aborted lately.
     pub ended: Recent,
     /// Those that it shares with other vpools of its engine without promises. It cannot close without them meanwhile.
     pub unpromised: RefCell<BTreeSet<Uuid>>,

@@ -131,8 +131,7 @@ impl<E: Env> Participant<E> {
             }
         }
         let bytes = postcard::to_stdvec(&promise).expect("promises are plain data");
-        if let Err(refusal) = self.put_promise(&promise.share, Some(&bytes)).await {
-            // Nothing was stored, or the store takes no more changes. A removal would fail in the same way.
+        if let Err(refusal) = self.store_promise(own, &promise.share, &bytes).await {
             own.promised.borrow_mut().remove(&transaction);
             own.release(transaction);
             return Err(refusal);
@@ -148,6 +147,31 @@ impl<E: Env> Participant<E> {
             return Err(refusal);
         }
         Err(Refusal::new(Status::CANCELED, "the transaction was given up"))
+    }
+
+    async fn store_promise(
+        &self,
+        own: &Transactions,
+        share: &TransactShare,
+        bytes: &[u8],
+    ) -> Result<(), Refusal> {
+        // The next opening could not hold a key for two promises.
+        self.remove_withdrawn(own).await?;
+        let stored = self.put_promise(share, Some(bytes)).await;
+        if stored.as_ref().is_err_and(|refusal| refusal.status == Status::MEDIA_FAILED) {
+            own.ended.note(share.transaction);
+            own.withdrawn.borrow_mut().insert(share.transaction, share.clone());
+        }
+        stored
+    }
+
+    async fn remove_withdrawn(&self, own: &Transactions) -> Result<(), Refusal> {
+        let withdrawn = own.withdrawn.borrow().clone();
+        for (transaction, share) in withdrawn {
+            self.pools.unless_destroyed(&share, self.put_promise(&share, None).await)?;
+            own.withdrawn.borrow_mut().remove(&transaction);
+        }
+        Ok(())
     }
 
     /// Makes the part that was promised, if that was not done before.
@@ -255,6 +279,12 @@ impl<E: Env> Participant<E> {
                 if let Err(refusal) = own.run(self.doubt(&own, &promised)).await {
                     let transaction = promised.promise.share.transaction;
                     tracing::warn!(%transaction, error = refusal.message, "a promise could not be ended");
+                }
+            }
+            for own in self.pools.uuids().into_iter().filter_map(|pool| self.pools.transactions(pool).ok()) {
+                if !own.withdrawn.borrow().is_empty() {
+                    // It fails until media have recovered.
+                    let _ = own.run(self.remove_withdrawn(&own)).await;
                 }
             }
             let next = self.all_promised().iter().map(|(_, promised)| promised.doubtful.get()).min();

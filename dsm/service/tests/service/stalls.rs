@@ -1,0 +1,49 @@
+//! A lone engine goes on without a restart when its disk does.
+
+use std::time::Duration;
+
+use daos_dsm::{
+    client::Parts,
+    rpc::{control::ContainerProperties, object::UpdateRecord},
+};
+use daos_xstream::{Clock, Env, both};
+
+use crate::{
+    common::{Client, Cluster, at, kv},
+    timed::{make, open, put, value},
+};
+
+async fn wait(client: &Client, time: Duration) {
+    let clock = client.caller.env().clock();
+    clock.sleep_until(clock.now() + time).await;
+}
+
+/// The keys of a decided transaction stayed locked until the next start.
+#[test]
+fn a_transaction_is_finished_when_its_disk_recovers() {
+    let cluster = Cluster::new(1);
+    let disk = cluster.engine.disk();
+    cluster.run(&cluster.client(), async move |client| {
+        make(&client, ContainerProperties::default()).await;
+        let ((_handle, io), mut late) = (open(&client).await, 0);
+        for round in 0..20u8 {
+            let mut parts = Parts::default();
+            for target in 0..2 {
+                parts.update(at(target, kv(1)), b"", &[UpdateRecord::Value { key: b"key", value: &[round] }]);
+            }
+            let fail = async {
+                wait(&client, Duration::from_micros(200) * round.into()).await;
+                disk.set_failed(true);
+            };
+            let (done, ()) = both(io.transact(at(0, kv(1)), parts), fail).await;
+            wait(&client, Duration::from_secs(1)).await;
+            disk.set_failed(false);
+            wait(&client, Duration::from_secs(2)).await;
+            let found = value(&io, 0, kv(1), b"", b"key").await;
+            assert_eq!(found, value(&io, 1, kv(1), b"", b"key").await, "round {round}");
+            late += u32::from(done.is_err() && found == Some(vec![round]));
+        }
+        assert!(late > 2, "only {late} were finished late");
+        put(&io, 1, "key", b"free").await.expect("written");
+    });
+}
