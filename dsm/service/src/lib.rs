@@ -28,6 +28,8 @@ pub mod table;
 mod target;
 pub mod timeout_canaries;
 
+pub use daos_vos::DiskAlarm;
+
 pub use crate::{
     engines::Engines,
     mirroring::{Mirror, MirrorNews, Replicas, Replication, Work},

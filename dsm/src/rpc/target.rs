@@ -332,6 +332,8 @@ pub enum Order {
         /// The container.
         container: Uuid,
     },
+    /// Whether the engine's disk takes writes. For its first xstream, from feature level 2 on.
+    Disk,
 }
 
 /// What a transaction does that finds one of its keys held.
@@ -401,6 +403,13 @@ pub enum Answer {
     Pools(Vec<Uuid>),
     /// The ordinals of replicas in ascending order, each with the last term that has written to it, or 0.
     Replicas(Vec<(u32, u64)>),
+    /// About the engine's disk.
+    Disk {
+        /// What is wrong with it, and what to do.
+        fault: Option<String>,
+        /// Milliseconds since its last fault has ended.
+        recovered_ms: Option<u64>,
+    },
     /// The work goes on in the background. The same order asks again.
     Unfinished,
 }

@@ -129,7 +129,10 @@ impl<E: Env> Shelf<E> {
             MediaError::NotFound(_) | MediaError::Lost(_) | MediaError::BadRange { .. } => {
                 Refusal::new(Status::NOT_FOUND, error.to_string())
             }
-            error => error.into(),
+            error => {
+                daos_vos::DiskAlarm::of(&self.env).raise();
+                error.into()
+            }
         })
     }
 

@@ -22,6 +22,7 @@ mod returns;
 mod schedules;
 mod scrub_orders;
 mod space;
+mod stalls;
 mod stopped_leader;
 mod table;
 mod vpools;

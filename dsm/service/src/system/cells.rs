@@ -97,6 +97,11 @@ impl<E: Env> Cells<E> {
         self.failing.borrow_mut().entry(rank).or_insert((life, now));
     }
 
+    /// Notes that its disk takes writes again.
+    pub(super) fn note_recovered(&self, rank: u32) {
+        self.failing.borrow_mut().remove(&rank);
+    }
+
     /// Answers an engine that is in.
     pub(super) async fn cell_holders(&self, asked: &HoldersAsked) -> Result<Holders, Refusal> {
         if !self

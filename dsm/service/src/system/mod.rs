@@ -46,6 +46,7 @@ mod caches;
 mod cells;
 mod clocks;
 mod desk;
+mod disks;
 mod engine_timeout;
 mod fault_domains;
 mod features;

@@ -85,6 +85,7 @@ impl<E: Env> System<E> {
     /// All that `dmg system check` has to say beyond the states of engines and vpools.
     pub(super) async fn findings(&self) -> Result<Vec<Finding>, Refusal> {
         let mut findings = self.steering.findings();
+        findings.extend(self.roster.disk_findings().await);
         findings.extend(self.provisioner.orphans.findings().await?);
         findings.extend(self.maintenance.stuck_drains()?);
         findings.extend(self.weak_data.findings());

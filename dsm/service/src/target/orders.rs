@@ -201,6 +201,7 @@ impl<E: Env> Target<E> {
             | Order::SharesRemove { .. }
             | Order::Hosted { .. }
             | Order::PoolRemove { .. }
+            | Order::Disk
             | Order::Live { .. }
             | Order::Serve
             | Order::Clock { .. }

@@ -385,6 +385,9 @@ impl<E: Env> Service<E> for Holder<E> {
                 },
                 _ => Err((Status::NO_SUCH_PROCEDURE, String::new())),
             };
+            if matches!(done, Err((Status::MEDIA_FAILED, _))) {
+                daos_dsm_service::DiskAlarm::of(&holder.env).raise();
+            }
             match done {
                 Ok(answer) => responder.reply(&[&answer]),
                 Err((status, text)) => responder.fail(status, &text),

@@ -20,7 +20,7 @@ use daos_dsm::{
     },
 };
 use daos_dsm_service as service;
-use daos_dsm_service::{MirrorNews, Work};
+use daos_dsm_service::{DiskAlarm, MirrorNews, Work};
 use daos_xstream::{
     Bug, Change, Class, Clock, Copier, Doing, Env, MediaError, Spawn, Time, join_all,
     rpc::Endpoint,
@@ -115,6 +115,9 @@ impl<E: Env> Mirror<E> {
             Box::pin(async move {
                 let done = doing.await;
                 drop(held);
+                if matches!(done, Err(MediaError::Full(_) | MediaError::Failed(_))) {
+                    DiskAlarm::of(mirror.endpoint.env()).raise();
+                }
                 let has_secondary =
                     || mirror.slots.borrow().iter().any(|slot| slot.state == CopyState::Whole);
                 if done.as_ref().is_err_and(MediaError::is_failure)

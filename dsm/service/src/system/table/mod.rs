@@ -49,6 +49,7 @@ mod levels;
 mod losses;
 mod making;
 mod migration;
+mod pardons;
 mod planner;
 mod properties;
 mod questions;
@@ -106,6 +107,8 @@ struct Setback {
     /// A restart of the engine may have mended the cause.
     life: Uuid,
     count: u32,
+    /// How often the count was cleared because the disk had recovered.
+    pardons: u32,
     last: Time,
 }
 
@@ -236,8 +239,8 @@ impl<E: Env> Steering<E> {
             .setbacks
             .get(&engine)
             .filter(|last| last.life == life && now.since(last.last) < SETBACKS_COUNT);
-        let count = 1 + before.map_or(0, |before| before.count);
-        progress.setbacks.insert(engine, Setback { life, count, last: now });
+        let (count, pardons) = before.map_or((1, 0), |before| (before.count + 1, before.pardons));
+        progress.setbacks.insert(engine, Setback { life, count, pardons, last: now });
         if count >= planner::UNFIT_AFTER {
             self.cells.note_failing(engine, life, now);
         }

@@ -11,7 +11,7 @@ use daos_dsm::{pool_map::PoolMap, rpc::hosting::VpoolName};
 use daos_xstream::{Bug, Class, Clock, Env, Spawn, race};
 
 use super::{
-    Progress, SETBACKS_COUNT, Steering,
+    Progress, Steering,
     upgrade::{FIRST_TABLE, alone},
 };
 use crate::{
@@ -55,7 +55,9 @@ impl<E: Env> Steering<E> {
         if !self.service.table_pools().is_empty() && !self.is_running.replace(true) {
             let steering = self.clone();
             self.service.env.scheduler().spawn(Class::Service, "plan vpools", async move {
-                let _ = race(steering.service.over(), steering.keep_steering()).await;
+                let _ =
+                    race(steering.service.over(), race(steering.keep_steering(), steering.keep_pardoning()))
+                        .await;
             });
         }
     }
@@ -271,7 +273,7 @@ impl<E: Env> Steering<E> {
         hints.heir = progress.closing.and_then(|(term, heir)| heir.filter(|_| term == progress.served_term));
         for (engine, setback) in &progress.setbacks {
             let age = self.service.env.clock().now().since(setback.last);
-            if self.roster.life_of(*engine) == Some(setback.life) && age < SETBACKS_COUNT {
+            if self.counts(*engine, setback) {
                 let rest = REST.0.saturating_mul(1 << (setback.count - 1).min(16)).min(REST.1);
                 hints.resting.extend((age < rest).then_some(*engine));
                 let is_unfit = setback.count >= UNFIT_AFTER && !self.service.env.planted(Bug::EndlessWait);

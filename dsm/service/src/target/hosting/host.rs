@@ -15,7 +15,7 @@ use daos_dsm::{
         target::{Answer, Order, Question},
     },
 };
-use daos_vos::MediaKind;
+use daos_vos::{DiskAlarm, MediaKind};
 use daos_xstream::{Bug, Class, Clock, CoreId, Env, Media, Spawn, Time, rpc::Status};
 use uuid::Uuid;
 
@@ -24,8 +24,8 @@ use crate::{
     engines::Engines,
     refusal::Refusal,
     target::{
-        Ask, OpenFileLimits, ScrubConfig, Target, TargetUsage, disk_watch::DiskWatch, hardware,
-        obeyed::Obeyed, pool_directory, shared::Shared, time_us,
+        Ask, OpenFileLimits, ScrubConfig, Target, TargetUsage, disk_health::DiskHealth,
+        disk_watch::DiskWatch, hardware, obeyed::Obeyed, pool_directory, shared::Shared, time_us,
     },
     timeout_canaries::UNCOUNTED_DRIFT,
 };
@@ -51,6 +51,7 @@ pub struct Host<E: Env> {
     /// The last incarnations of this process, the newest first.
     pub(super) lives: RefCell<Vec<Uuid>>,
     disk: DiskWatch,
+    disk_health: Rc<DiskHealth<E>>,
 }
 
 impl<E: Env> Host<E> {
@@ -75,6 +76,7 @@ impl<E: Env> Host<E> {
             life: Cell::default(),
             lives: RefCell::default(),
             disk: DiskWatch::default(),
+            disk_health: DiskHealth::start(env, rank),
         });
         env.locals().insert(host.clone());
         let ending = host.clone();
@@ -188,7 +190,14 @@ impl<E: Env> Host<E> {
             }
             Order::Inventory(order) => return Box::pin(self.inventory(order)).await,
             Order::SharesRemove { pool } => self.replicas()?.remove_shares(pool).await?,
-            Order::Hosted { vpool, term, order } => return self.obey_as_host(vpool, term, order).await,
+            Order::Hosted { vpool, term, order } => {
+                return self.obey_as_host(vpool, term, order).await.inspect_err(|refusal| {
+                    if matches!(refusal.status, Status::MEDIA_FAILED | Status::NO_SPACE) {
+                        DiskAlarm::of(&self.env).raise();
+                    }
+                });
+            }
+            Order::Disk => return Ok(Box::pin(self.disk_health.report()).await),
             Order::PoolRemove { pool } => {
                 if self.env.core() == CoreId(0) {
                     self.env.media().remove(&pool_directory(pool)).await?;

@@ -1,0 +1,153 @@
+//! Disks are full, or fail, for a while. The system names them, and goes on without a restart when they recover.
+
+use daos_xstream_sim::Disk;
+
+use super::*;
+
+impl System {
+    fn is_named(&self, text: &str) -> bool {
+        let findings = self.do_task(async |_, service| service.findings().await.expect("an answer"));
+        findings.iter().any(|finding| finding.is_fault && finding.text.contains(text))
+    }
+
+    fn pass(&self, seconds: u64) {
+        self.run(Duration::from_secs(seconds));
+    }
+
+    /// Writes small and large values to all vpools. Returns the keys that were acknowledged.
+    fn try_to_put(&self, keys: Range<u8>) -> Vec<u8> {
+        self.do_task(async move |_, service| {
+            let (kv, mut stored) = (open(&service).await, Vec::new());
+            for key in keys {
+                stored.extend(kv.put(EPOCH_NOW, &[key], &value_of(key)).await.ok().map(|_| key));
+            }
+            stored
+        })
+    }
+
+    fn assert_stored(&self, keys: &[u8]) {
+        let keys = keys.to_vec();
+        self.do_task(async move |_, service| {
+            let kv = open(&service).await;
+            for key in keys {
+                let found = kv.get(EPOCH_NOW, &[key]).await.expect("an answer");
+                assert!(found.value().is_some_and(|found| *found == *value_of(key)), "key {key} is lost");
+            }
+        });
+    }
+
+    /// Has each primary of an engine begin a checkpoint.
+    fn begin_checkpoints(&self, rank: usize) {
+        use daos_xstream::{Class, Spawn};
+        for target in self.hosted(rank) {
+            let vpool = target.vpool(target.pools()[0]).expect("its vpool");
+            vpool
+                .env()
+                .clone()
+                .scheduler()
+                .spawn(Class::Service, "checkpoint", async move { drop(vpool.checkpoint().await) });
+        }
+    }
+}
+
+fn value_of(key: u8) -> Vec<u8> {
+    vec![key; [3000, 20_000][usize::from(key % 2)]]
+}
+
+fn set_full(disk: &Disk, is_full: bool) {
+    disk.set_capacity(if is_full { disk.used() } else { u64::MAX });
+}
+
+/// The disk of the leader has a fault for 20 s.
+fn outlasts(seed: u64, copies: u8, set_fault: fn(&Disk, bool), word: &str) {
+    let system = System::with_copies(seed, ENGINES, copies);
+    system.do_task(|_, service| make(service));
+    let (rank, mut stored) = (system.leader(), system.try_to_put(0..30));
+    set_fault(&system.engines[rank].disk(), true);
+    system.begin_checkpoints(rank);
+    stored.extend(system.try_to_put(30..60));
+    system.pass(20);
+    assert!(system.is_named(&format!("engine {rank}: the disk of its folder {word}")));
+    if word == "is full" || copies > 0 {
+        system.assert_stored(&stored);
+    }
+    set_fault(&system.engines[rank].disk(), false);
+    system.pass(2);
+    assert_eq!(system.try_to_put(60..90).len(), 30);
+    stored.extend(60..90);
+    system.pass(10);
+    assert!(!system.is_named("") && system.is_healthy(), "{:#?}", system.vpools());
+    assert!(system.primaries().contains(&Some(rank)), "it stays unfit");
+    // Its metadata replica has to vote, and its copies to serve.
+    let other = (rank + 1) % ENGINES;
+    system.engines[other].kill(Loss::Power);
+    system.pass(5);
+    assert_ne!(system.leader(), other);
+    if copies == 0 {
+        system.start_again(other);
+    }
+    system.assert_stored(&stored);
+}
+
+#[test]
+fn copies_outlast_a_full_disk() {
+    seeds_of(0..2).for_each(|seed| outlasts(seed, 1, set_full, "is full"));
+}
+
+#[test]
+fn copies_outlast_a_failing_disk() {
+    seeds_of(0..2).for_each(|seed| outlasts(seed, 1, Disk::set_failed, "fails"));
+}
+
+#[test]
+fn a_pool_without_copies_outlasts_both() {
+    outlasts(0, 0, set_full, "is full");
+    outlasts(0, 0, Disk::set_failed, "fails");
+}
+
+#[test]
+fn the_only_metadata_replica_leads_again() {
+    let system = System::with_copies(0, 1, 0);
+    system.do_task(|_, service| make(service));
+    let disk = system.engines[0].disk();
+    system.do_task(async move |env, service| {
+        disk.set_failed(true);
+        let repair = async {
+            env.clock().sleep_until(env.clock().now() + Duration::from_secs(5)).await;
+            disk.set_failed(false);
+        };
+        daos_xstream::both(open(&service), repair).await;
+    });
+    assert_eq!(system.try_to_put(0..10).len(), 10);
+}
+
+#[test]
+fn full_drives_are_named_until_they_have_room() {
+    use daos_drives::{Label, Roles};
+    use daos_xstream::{Durability, MediaFile};
+    const FILLER: &str = "pools/filler/heap";
+    let system = System::with_cores(0, &[1], 0);
+    let label = Label::new("sim", system.owner.config(0).storage, Uuid::max(), Roles::ALL, 512 << 20);
+    system.owner.drives[0].borrow_mut().push(SimDrive::new(&label));
+    system.restart(0);
+    system.pass(8);
+    system.do_task(|_, service| make(service));
+    let mut stored = system.try_to_put(0..10);
+    let fill = async |env: SimEnv| {
+        let new = daos_xstream::OpenOptions { create_new: true, size: 1 << 30, ..Default::default() };
+        let (file, mut offset) = (env.media().open(FILLER, new).await.expect("a file"), 0);
+        while file.write(offset, IoBuffer::copy_of(&[1; 4096]), Durability::Volatile).await.1.is_ok() {
+            offset += 1 << 20;
+        }
+    };
+    system.sim.block_on(&system.engines[0], fill).expect("it ends");
+    stored.extend(system.try_to_put(10..240));
+    system.begin_checkpoints(0);
+    system.pass(3);
+    assert!(system.is_named("engine 0: its drives are full"), "{} were stored", stored.len());
+    let removed = system.sim.block_on(&system.engines[0], async |env| env.media().remove(FILLER).await);
+    removed.expect("it ends").expect("removed");
+    system.pass(5);
+    assert!(system.try_to_put(240..250).len() == 10 && !system.is_named(""));
+    system.assert_stored(&stored);
+}
