@@ -151,3 +151,20 @@ fn full_drives_are_named_until_they_have_room() {
     assert!(system.try_to_put(240..250).len() == 10 && !system.is_named(""));
     system.assert_stored(&stored);
 }
+
+#[test]
+fn a_damaged_pool_that_keeps_its_engine_out_is_named() {
+    let system = System::with_copies(0, ENGINES, 0);
+    system.do_task(|_, service| make(service));
+    let disk = system.engines[2].disk();
+    let (heap, _) = disk.files().into_iter().find(|(path, _)| path.ends_with("/1/heap")).expect("a heap");
+    let flip = || [0, 4096].map(|block| disk.flip_bit(&heap, (block + 40) * 8));
+    system.engines[2].kill(Loss::Power);
+    flip();
+    system.start_again(2);
+    system.pass(6);
+    assert!(system.is_named("engine 2 stays out because it cannot open pool tank"));
+    flip();
+    system.pass(2);
+    assert!(system.is_healthy() && !system.is_named(""));
+}

@@ -329,6 +329,10 @@ impl<E: Env> PoolService<E> {
                 self.renew_allowances(&pool, container, asker).await?;
                 Ok(Advice::Granted)
             }
+            // It is being opened again. Its containers must not pass for destroyed.
+            Question::Closed { pool, .. } if self.broken.borrow().contains_key(&pool) => {
+                Err(Status::TRY_AGAIN.into())
+            }
             Question::Closed { pool, container, mut handles } => {
                 let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::NOT_FOUND)?;
                 let sorted = (pool.tables.borrow_mut().container(container))

@@ -42,7 +42,7 @@ impl<E: Env> PoolService<E> {
     }
 
     /// Returns when it is later than an epoch that an engine has on its media.
-    async fn go_beyond(&self, newest: Epoch) {
+    pub async fn go_beyond(&self, newest: Epoch) {
         let clock = self.env.clock();
         self.clock_log.borrow_mut().note_served(newest);
         if newest.0 > self.epoch_now().0 + AHEAD_MAX_MS {
@@ -52,6 +52,14 @@ impl<E: Env> PoolService<E> {
         while self.epoch_now() <= newest {
             clock.sleep_until(clock.now() + CLOCK_ERROR).await;
         }
+    }
+
+    /// Serves a pool that could not be opened before.
+    pub fn add_late(&self, pool: Rc<PoolState<E>>) {
+        self.broken.borrow_mut().remove(&pool.uuid);
+        self.pools.borrow_mut().insert(pool.uuid, pool);
+        self.take_up_what_waits();
+        self.rescheduled.notify_one();
     }
 
     /// Lets go of a pool that could not be opened as a whole, or whose destruction has failed.

@@ -1,5 +1,7 @@
 //! A development engine: it is its whole system.
 
+use std::rc::Rc;
+
 use daos_dsm::{
     pool_map::PoolMap,
     rpc::{engine::Join, target::Order},
@@ -35,6 +37,7 @@ pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Re
     system.service.reach.own().tell(Order::Serve).await?;
     desk.set(Some(system.clone()));
     system.work_in_background();
+    system.reopen_in_background();
     if env.media().capacity().is_some() {
         env.scheduler().spawn(
             Class::Service,
@@ -98,6 +101,13 @@ impl<E: Env> System<E> {
     }
 
     async fn open_pool(&self, uuid: Uuid) -> Result<(), Refusal> {
+        let pool = self.load_pool(uuid).await?;
+        self.service.pools.borrow_mut().insert(uuid, pool);
+        Ok(())
+    }
+
+    /// Opens a pool on all targets. It is not served yet.
+    pub(super) async fn load_pool(&self, uuid: Uuid) -> Result<Rc<PoolState<E>>, Refusal> {
         let reach = &self.service.reach;
         reach.own().tell(Order::PoolOpen { pool: uuid }).await?;
         let rdb = self.register.open(uuid).await?;
@@ -106,8 +116,7 @@ impl<E: Env> System<E> {
         pool.rdb.settled().await?;
         self.service.tell_size(&pool, &reach.own()).await?;
         self.maps.tell_map_version(&pool).await?;
-        self.service.pools.borrow_mut().insert(uuid, pool);
-        Ok(())
+        Ok(pool)
     }
 
     /// Says to every target which epoch it is: the time of day, or later if a container has had later ones.

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     pool_service::{
-        PoolService,
+        PoolService, Targets,
         opening::{CLOCK_ERROR, shared_bytes},
         state::{Missed, PoolState},
     },
@@ -56,6 +56,8 @@ pub(super) struct Membership<E: Env> {
     pub(super) steering: Rc<Steering<E>>,
     /// What engines have said last.
     pub(super) said: RefCell<Said>,
+    /// Why pools without a table have not opened at the last attempt, by rank and pool.
+    pub(super) unopened: RefCell<BTreeMap<(u32, Uuid), Refusal>>,
     /// The last incarnations of each engine that began to join, the newest first.
     lives: RefCell<BTreeMap<u32, Vec<Uuid>>>,
     jump: RefCell<Jump>,
@@ -78,6 +80,7 @@ impl<E: Env> Membership<E> {
             maps: maps.clone(),
             steering: steering.clone(),
             said: RefCell::default(),
+            unopened: RefCell::default(),
             lives: RefCell::default(),
             jump: RefCell::default(),
         }
@@ -309,6 +312,35 @@ impl<E: Env> Membership<E> {
         Ok(())
     }
 
+    /// Has an engine open its part of a pool without a table, and remembers why its files do not let it.
+    async fn open_share(
+        &self,
+        pool: &Rc<PoolState<E>>,
+        rank: u32,
+        there: &Targets<E>,
+    ) -> Result<(), Refusal> {
+        const OF_FILES: [Status; 5] = [
+            Status::MEDIA_FAILED,
+            Status::CORRUPT,
+            Status::BAD_CHECKSUM,
+            Status::NO_SPACE,
+            Status::READ_ONLY,
+        ];
+        let mut opened = self.steering.check_share(pool, rank, there).await;
+        if opened.is_ok() {
+            opened = there.tell(Order::PoolOpen { pool: pool.uuid }).await;
+        }
+        let mut unopened = self.unopened.borrow_mut();
+        match &opened {
+            Err(refusal) if OF_FILES.contains(&refusal.status) => {
+                drop(unopened.insert((rank, pool.uuid), refusal.clone()))
+            }
+            Err(refusal) if refusal.status.retry_helps() => {}
+            _ => drop(unopened.remove(&(rank, pool.uuid))),
+        }
+        opened
+    }
+
     /// Has an engine open its pools, and tells it all that it has to know. On return nothing has changed since it was told.
     async fn take_in(&self, join: &Join) -> Result<(), Refusal> {
         let Join { rank, life, targets, .. } = join;
@@ -338,8 +370,7 @@ impl<E: Env> Membership<E> {
                 let here = pool.targets().ids.into_iter().filter(|id| id.rank == *rank);
                 let there = reach.to(here.collect());
                 if known.is_none() {
-                    self.steering.check_share(pool, *rank, &there).await?;
-                    there.tell(Order::PoolOpen { pool: pool.uuid }).await?;
+                    self.open_share(pool, *rank, &there).await?;
                 }
                 self.service.discard_missed(pool, &there, &missed).await?;
                 if known.is_none() {

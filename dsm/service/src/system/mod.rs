@@ -68,6 +68,7 @@ mod pools;
 mod properties;
 mod register;
 mod removal;
+mod reopening;
 mod resize;
 mod roster;
 mod several;

@@ -86,6 +86,7 @@ impl<E: Env> System<E> {
     pub(super) async fn findings(&self) -> Result<Vec<Finding>, Refusal> {
         let mut findings = self.steering.findings();
         findings.extend(self.roster.disk_findings().await);
+        findings.extend(self.unopened_findings());
         findings.extend(self.provisioner.orphans.findings().await?);
         findings.extend(self.maintenance.stuck_drains()?);
         findings.extend(self.weak_data.findings());

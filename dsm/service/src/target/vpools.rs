@@ -31,6 +31,9 @@ impl<E: Env> Target<E> {
         if self.pools.open.borrow().contains_key(&uuid) && !self.pools.suspended.borrow().contains(&uuid) {
             return Ok(());
         }
+        if self.shared.links.borrow().is_none() && self.pools.stopping.get() {
+            return Err(self.pools.absence(uuid));
+        }
         let open = async {
             let directory = self.directory(uuid);
             identity::check(uuid, self.id, &directory, Pool::read_heap_uuid(&self.env, &directory).await?)?;

@@ -47,3 +47,39 @@ fn a_transaction_is_finished_when_its_disk_recovers() {
         put(&io, 1, "key", b"free").await.expect("written");
     });
 }
+
+/// It stayed closed until the next start, and the check said nothing.
+#[test]
+fn a_pool_opens_when_its_files_can_be_had() {
+    use daos_xstream::Media;
+    let cluster = Cluster::new(2);
+    cluster.run(&cluster.client(), async |client| {
+        make(&client, ContainerProperties::default()).await;
+        put(&open(&client).await.1, 1, "key", b"old").await.expect("written");
+    });
+    let files = cluster.engine.disk().files();
+    let (log, _) = files.into_iter().find(|(path, _)| path.ends_with("/1/log")).expect("a log");
+    let rename = |from: String, to: String| {
+        let renamed =
+            cluster.sim.block_on(&cluster.engine, async move |env| env.media().rename(&from, &to).await);
+        renamed.expect("it ends").expect("renamed");
+    };
+    rename(log.clone(), "away".to_owned());
+    cluster.restart(daos_xstream_sim::Loss::Power);
+    cluster.run(&cluster.client(), async |client| {
+        wait(&client, Duration::from_secs(12)).await;
+        let findings = client.service.findings().await.expect("an answer");
+        assert!(
+            findings.iter().any(|finding| finding.is_fault && finding.text.contains("/1/log")),
+            "{findings:?}"
+        );
+    });
+    rename("away".to_owned(), log);
+    cluster.run(&cluster.client(), async |client| {
+        wait(&client, Duration::from_secs(6)).await;
+        let (_handle, io) = open(&client).await;
+        assert_eq!(value(&io, 1, kv(1), b"", b"key").await, Some(b"old".to_vec()));
+        put(&io, 1, "key", b"new").await.expect("written");
+        assert_eq!(client.service.findings().await.expect("an answer"), []);
+    });
+}
