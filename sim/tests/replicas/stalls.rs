@@ -168,3 +168,32 @@ fn a_damaged_pool_that_keeps_its_engine_out_is_named() {
     system.pass(2);
     assert!(system.is_healthy() && !system.is_named(""));
 }
+
+fn extends(system: &System, ranks: Vec<u32>) -> bool {
+    system.do_task(async move |_, service| service.pool_extend(name("tank"), ranks).await.is_ok())
+}
+
+#[test]
+fn a_failed_extension_leaves_no_shares() {
+    let system = System::with_copies(0, ENGINES, 0);
+    system.do_task(|_, service| make_on(service, vec![0]));
+    let has_share =
+        |rank: usize| system.engines[rank].disk().files().iter().any(|(path, _)| path.starts_with("pools/"));
+    set_full(&system.engines[2].disk(), true);
+    assert!(!extends(&system, vec![1, 2]));
+    system.pass(3);
+    assert_eq!([0, 1, 2].map(has_share), [true, false, false]);
+    assert!(extends(&system, vec![1]));
+    system.pass(3);
+    assert_eq!([0, 1, 2].map(has_share), [true, true, false]);
+}
+
+#[test]
+fn replicas_that_cannot_be_removed_hold_up_no_extension() {
+    let system = System::with_cores(0, &[1; 4], 1);
+    system.make_pool(&[0, 1]);
+    system.engines[2].disk().set_failed(true);
+    assert!(!extends(&system, vec![2]) && extends(&system, vec![3]));
+    system.engines[2].disk().set_failed(false);
+    system.await_healthy();
+}

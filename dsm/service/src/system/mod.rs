@@ -54,6 +54,7 @@ mod founding;
 mod joining;
 mod jump;
 mod leaving;
+mod leftovers;
 mod maintenance;
 mod management;
 mod maps;
@@ -193,6 +194,7 @@ impl<E: Env> System<E> {
         let steering = Steering::new(&service, &register, &roster, &accounts, &cells);
         let provisioner = Provisioner {
             orphans: orphans::Orphans::new(&service, &register, &roster),
+            cleared: Default::default(),
             service: service.clone(),
             register: register.clone(),
             roster: roster.clone(),

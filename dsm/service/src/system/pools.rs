@@ -1,6 +1,6 @@
 //! Pools of the system: made on all targets or on none, and destroyed.
 
-use std::rc::Rc;
+use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
 
 use daos_dsm::{
     access::{Acl, Identity, Ownership},
@@ -45,6 +45,8 @@ pub(super) struct Provisioner<E: Env> {
     pub(super) accounts: Rc<Accounts<E>>,
     pub(super) steering: Rc<Steering<E>>,
     pub(super) orphans: Orphans<E>,
+    /// Pools and ranks whose [leftovers](super::leftovers) this leader has dealt with.
+    pub(super) cleared: RefCell<BTreeSet<(Uuid, u32)>>,
 }
 
 impl<E: Env> Provisioner<E> {
@@ -313,7 +315,7 @@ impl<E: Env> Provisioner<E> {
     }
 
     /// Takes a pool off one engine. Only one that has itself closed it removes it: one that is being taken in may have it open (seed 7381).
-    async fn remove_from(&self, pool: Uuid, targets: &[TargetId]) -> Result<(), Refusal> {
+    pub(super) async fn remove_from(&self, pool: Uuid, targets: &[TargetId]) -> Result<(), Refusal> {
         let rank = targets[0].rank;
         // A pool that has a table may name more vpools than the engine has xstreams.
         let xstreams =
@@ -359,6 +361,7 @@ impl<E: Env> Provisioner<E> {
             }
             self.orphans.announce_again().await;
             self.upgrade_pools_on_drives(&mut upgrades_due).await;
+            self.remove_leftovers().await;
             let clock = self.service.env.clock();
             let _ = race(session.over(), clock.sleep_until(clock.now() + RETRY_INTERVAL)).await;
         }

@@ -3,8 +3,7 @@
 //! # Invariants
 //!
 //! * A pool has equal shares on all of its targets.
-//! * A target is in the map of a pool when it has its share, and not before. What a failed attempt has left there is removed by the next one, or
-//!   with the pool.
+//! * A target is in the map of a pool when it has its share, and not before. What a failed attempt has left there is [removed](super::leftovers).
 //! * No object changes its ordinal when a pool grows: [`PoolMap::spans`].
 
 use std::{collections::BTreeMap, rc::Rc};
@@ -169,6 +168,7 @@ impl<E: Env> Provisioner<E> {
         let create = further_share(pool, each).await?;
         let mut map = before;
         map.extend(&new)?;
+        self.cleared.borrow_mut().retain(|(other, _)| *other != pool.uuid);
         self.register.note_targets(&map).await?;
         let targets = self.service.reach.to(new.iter().map(|target| target.id).collect());
         targets.tell(Order::PoolClose { pool: pool.uuid }).await?;
@@ -189,6 +189,7 @@ impl<E: Env> Provisioner<E> {
             tracing::info!(pool = %pool.uuid, error = refusal.message, "not everybody knows yet that a pool has grown");
             self.maps.tell_soon(vec![pool.clone()]);
         }
+        self.orphans.announce(pool.uuid, targets.ranks()).await;
         Ok(())
     }
 }

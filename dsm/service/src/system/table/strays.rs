@@ -9,7 +9,7 @@
 use std::{collections::BTreeMap, rc::Rc};
 
 use daos_dsm::rpc::hosting::{HostOrder, VpoolName};
-use daos_xstream::{Class, Env, Spawn, join_all, race};
+use daos_xstream::{Class, Env, Spawn, join_all, race, rpc::Status};
 
 use super::Steering;
 use crate::{
@@ -51,11 +51,17 @@ impl<E: Env> Steering<E> {
         strays.map(|((ordinal, _), stray)| (*ordinal, *stray)).collect()
     }
 
-    /// Removes the strays on engines that run.
+    /// Removes the strays on engines that run, as far as their disks let them.
     pub(super) async fn remove_strays(&self, pool: &PoolState<E>) -> Result<(), Refusal> {
         let remove = async |(ordinal, stray): (u32, Replica)| {
             let host = self.host_of(VpoolName { pool: pool.uuid, ordinal }, &stray);
-            self.service.reach.ask_host(host, HostOrder::Remove).await?;
+            match self.service.reach.ask_host(host, HostOrder::Remove).await {
+                // It stays recorded, like one on an engine that is away.
+                Err(refusal) if matches!(refusal.status, Status::MEDIA_FAILED | Status::NO_SPACE) => {
+                    return Ok(());
+                }
+                answer => drop(answer?),
+            }
             let removed = vec![(ordinal, stray.engine)];
             pool.apply(&Command::Strays { added: Vec::new(), removed }, &self.service.config.limits).map(drop)
         };

@@ -1,0 +1,56 @@
+//! Shares that a failed creation or extension has left on engines outside a pool without a table.
+//!
+//! # Invariants
+//!
+//! * The pool counts as growing while one is removed. So the engine gets neither a share nor a replica of it meanwhile.
+//! * A share that its engine knows as complete stays: the metadata may have gone back.
+
+use std::{collections::BTreeMap, rc::Rc};
+
+use daos_dsm::{
+    pool_map::TargetId,
+    rpc::target::{Answer, InventoryOrder},
+};
+use daos_xstream::Env;
+
+use super::pools::Provisioner;
+use crate::{pool_service::state::PoolState, refusal::Refusal};
+
+impl<E: Env> Provisioner<E> {
+    /// Removes those on engines that run. What fails is left for the next call.
+    pub(super) async fn remove_leftovers(&self) {
+        let pools: Vec<_> =
+            self.service.pools.borrow().values().filter(|pool| !pool.has_table()).cloned().collect();
+        for pool in pools {
+            let noted = self.register.with_earlier(pool.uuid, Vec::new()).unwrap_or_default();
+            for there in noted.chunk_by(|one, other| one.rank == other.rank) {
+                if self.is_due(&pool, there[0].rank) {
+                    self.accounts.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
+                    if self.remove_leftover(&pool, there).await.is_ok() {
+                        self.cleared.borrow_mut().insert((pool.uuid, there[0].rank));
+                    }
+                    self.accounts.growing.borrow_mut().remove(&pool.uuid);
+                }
+            }
+        }
+    }
+
+    fn is_due(&self, pool: &Rc<PoolState<E>>, rank: u32) -> bool {
+        pool.tables.borrow().map.targets_of(rank).next().is_none()
+            && !pool.has_table()
+            && !self.cleared.borrow().contains(&(pool.uuid, rank))
+            && self.roster.life_of(rank).is_some()
+            && self.service.pools.borrow().get(&pool.uuid).is_some_and(|served| Rc::ptr_eq(served, pool))
+            && self.service.unless_busy(pool.uuid).and(self.accounts.unless_growing(pool.uuid)).is_ok()
+            && self.service.has_feature_level(2).unwrap_or(false)
+    }
+
+    async fn remove_leftover(&self, pool: &PoolState<E>, there: &[TargetId]) -> Result<(), Refusal> {
+        // A former leader may not know that the pool has grown.
+        pool.rdb.settled().await?;
+        match self.service.reach.ask_inventory(there[0].rank, InventoryOrder::IfComplete(pool.uuid)).await? {
+            Answer::Pools(complete) if complete.is_empty() => self.remove_from(pool.uuid, there).await,
+            _ => Ok(()),
+        }
+    }
+}
