@@ -32,6 +32,8 @@ const BACKLOG_MAX: usize = 1 << 16;
 const BATCH_BYTES: u64 = 1 << 20;
 /// Copies take more room than cells. This part of the block tier is left to applications.
 const SPARED_PART: u64 = 16;
+/// A region whose repair has met a full disk so often is copied instead.
+const REFUSALS_MAX: u32 = 3;
 
 /// Arrays that may have extents in the wrong tier.
 #[derive(Default)]
@@ -42,9 +44,23 @@ pub struct Backlog {
     is_complete: Cell<bool>,
     /// One of the arrays that stay copied until there are more engines, with its container.
     pub too_wide: Cell<Option<(Uuid, ObjectId)>>,
+    /// How often the repair of each region has met a full disk.
+    refusals: RefCell<BTreeMap<u64, u32>>,
 }
 
 impl Backlog {
+    pub fn note_refusal(&self, region: u64) {
+        *self.refusals.borrow_mut().entry(region).or_default() += 1;
+    }
+
+    pub fn forget_refusals(&self, region: u64) {
+        self.refusals.borrow_mut().remove(&region);
+    }
+
+    pub fn lacks_room(&self, region: u64) -> bool {
+        self.refusals.borrow().get(&region).is_some_and(|count| *count >= REFUSALS_MAX)
+    }
+
     pub fn note(&self, array: ObjectId, now: Time) {
         let mut arrays = self.arrays.borrow_mut();
         match arrays.len() < BACKLOG_MAX {
@@ -177,10 +193,27 @@ impl<E: Env> Tier<E> {
         if is_large && !is_possible && self.copies() > 0 {
             self.backlog.too_wide.update(|known| known.or(Some((container.uuid(), array))));
         }
+        if !is_possible || (self.copies() > 0 && !self.backlog.refusals.borrow().is_empty()) {
+            self.move_extents(container, array, None, pace).await?;
+        }
+        if is_possible && is_large {
+            self.move_extents(container, array, Some(code), pace).await?;
+        }
+        Ok(())
+    }
+
+    /// Encodes the copied extents of an array. Without a code, copies those of stranded regions.
+    async fn move_extents(
+        &self,
+        container: &Container<E>,
+        array: ObjectId,
+        code: Option<Code>,
+        pace: &Pace,
+    ) -> Result<(), Refusal> {
         let is_misplaced = |region: Option<u64>| match region {
-            None => is_possible && is_large,
+            None => code.is_some(),
             Some(number) => {
-                !is_possible
+                code.is_none()
                     && !self.scope().is_stopped
                     && self.region(number).is_some_and(|region| self.is_stranded(&region))
             }
@@ -205,9 +238,11 @@ impl<E: Env> Tier<E> {
             if batch.is_empty() {
                 return Ok(());
             }
-            if !is_possible {
+            if code.is_none() {
                 self.move_near(container, &batch).await?;
-            } else if let Some((far, places)) = self.pack(code, &batch).await? {
+            } else if let Some(code) = code
+                && let Some((far, places)) = self.pack(code, &batch).await?
+            {
                 // Aggregation may have merged some meanwhile. The others would leave rows half empty, so all wait for the next look.
                 self.backlog.note(array, self.site.now());
                 if lengths(&next_batch(anchor).await?.0).starts_with(&lengths(&batch)) {

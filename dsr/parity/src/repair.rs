@@ -45,6 +45,8 @@ impl<E: Env> Tier<E> {
             if std::mem::replace(&mut known, news) != news {
                 due.extend(self.regions.borrow().keys());
                 self.setbacks.forget();
+            } else if self.setbacks.expire(self.site.now()) {
+                due.extend(self.regions.borrow().keys());
             }
             if std::mem::replace(&mut had_fork, self.target.may_have_fork()) && !had_fork {
                 due.extend(self.regions.borrow().keys());
@@ -144,6 +146,7 @@ impl<E: Env> Tier<E> {
     async fn repair(&self, region: &Region, pace: &Pace) -> Result<(), Refusal> {
         let ((staying, going), old) = (self.judge(&self.holders_for(region), region), region.columns());
         if going.is_empty() || self.scope().is_stopped {
+            self.backlog.forget_refusals(region.number);
             return Ok(());
         }
         region.close();
@@ -157,6 +160,9 @@ impl<E: Env> Tier<E> {
             return Err(Refusal::new(Status::TRY_AGAIN, "it is being written, or too few engines are there"));
         }
         let replaced = self.replace(region, &new, pace, || false).await;
+        if replaced.as_ref().is_err_and(|refusal| refusal.status == Status::NO_SPACE) {
+            self.backlog.note_refusal(region.number);
+        }
         region.is_unfinished.set(replaced.is_err());
         replaced
     }

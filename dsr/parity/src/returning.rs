@@ -6,12 +6,16 @@
 //! * A move gives up as soon as the list of holders changes. So the repair of a lost disk begins at once.
 //! * A column leaves only an engine that is no home of its region, or no engine of its pool. So no more moves than has to.
 
-use std::{cell::RefCell, collections::BTreeMap};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    time::Duration,
+};
 
 use daos_dsm::client::new_uuid;
 use daos_dsm_service::Refusal;
 use daos_dsr_service::copies::Pace;
-use daos_xstream::{Bug, Env, rpc::Status};
+use daos_xstream::{Bug, Env, Time, rpc::Status};
 
 use crate::{
     holders::Standing,
@@ -19,8 +23,10 @@ use crate::{
     tier::Tier,
 };
 
-/// Who has failed so often in a row is left alone, until the list of holders changes.
+/// Who has failed so often in a row is left alone for a rest, or until the list of holders changes.
 const ATTEMPTS: u8 = 3;
+/// The first rest, and the longest one. The time doubles with each.
+const REST: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
 
 /// Why a column has not got home: an engine with a full disk, say, or a region that cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,22 +37,43 @@ enum Cause {
 
 /// Moves that have failed.
 #[derive(Default)]
-pub struct Setbacks(RefCell<BTreeMap<Cause, u8>>);
+pub struct Setbacks {
+    counts: RefCell<BTreeMap<Cause, u8>>,
+    /// When those that are left alone are tried again, and how often that was done.
+    retry: Cell<(Option<Time>, u32)>,
+}
 
 impl Setbacks {
     pub fn forget(&self) {
-        self.0.take();
+        self.counts.take();
+        self.retry.take();
+    }
+
+    /// Gives those that are left alone one more attempt, if that is due. Returns whether it was.
+    pub fn expire(&self, now: Time) -> bool {
+        let ((due, rounds), mut counts) = (self.retry.get(), self.counts.borrow_mut());
+        if counts.values().all(|count| *count < ATTEMPTS) {
+            return false;
+        }
+        let due = due.unwrap_or(now + REST.1.min(REST.0 * 2u32.saturating_pow(rounds)));
+        if now < due {
+            self.retry.set((Some(due), rounds));
+            return false;
+        }
+        counts.values_mut().for_each(|count| *count = (*count).min(ATTEMPTS - 1));
+        self.retry.set((None, rounds + 1));
+        true
     }
 
     fn add(&self, cause: Cause, refusal: &Refusal) {
-        *self.0.borrow_mut().entry(cause).or_default() += 1;
+        *self.counts.borrow_mut().entry(cause).or_default() += 1;
         if self.are_too_many(cause) {
             tracing::warn!(?cause, error = refusal.message, "cells do not go back to their engine for now");
         }
     }
 
     fn are_too_many(&self, cause: Cause) -> bool {
-        self.0.borrow().get(&cause).is_some_and(|count| *count >= ATTEMPTS)
+        self.counts.borrow().get(&cause).is_some_and(|count| *count >= ATTEMPTS)
     }
 }
 
@@ -115,7 +142,7 @@ impl<E: Env> Tier<E> {
         let column = Column { rank, storage, file: new_uuid(self.site.env()) };
         let moved = self.replace(&region, &[(index, column)], pace, gives_way).await;
         match &moved {
-            Ok(()) => drop(self.setbacks.0.borrow_mut().remove(&Cause::Engine(rank))),
+            Ok(()) => drop(self.setbacks.counts.borrow_mut().remove(&Cause::Engine(rank))),
             Err(_) if gives_way() => {}
             Err(refusal) if self.site.is_shunned(rank) => self.setbacks.add(Cause::Engine(rank), refusal),
             Err(refusal) => self.setbacks.add(Cause::Region(number), refusal),

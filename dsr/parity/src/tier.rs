@@ -228,11 +228,12 @@ impl<E: Env> Tier<E> {
         if self.site.env().planted(Bug::NewRack) { holders } else { holders.for_region(region.code, ranks) }
     }
 
-    /// Whether a region loses a column, and there are too few engines for its code. Its data has to be copied again.
+    /// Whether a region loses a column, and there are too few engines with room for its code. Its data has to be copied again.
     pub fn is_stranded(&self, region: &Region) -> bool {
         let holders = self.holders_for(region);
         let goes = |column: &Column| self.is_gone(region, column) || holders.is_leaving(column.rank);
-        region.columns().iter().any(goes) && !holders.suffice_for(region.code)
+        region.columns().iter().any(goes)
+            && (!holders.suffice_for(region.code) || self.backlog.lacks_room(region.number))
     }
 
     fn is_gone(&self, region: &Region, column: &Column) -> bool {

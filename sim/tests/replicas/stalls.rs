@@ -1,8 +1,10 @@
 //! Disks are full, or fail, for a while. The system names them, and goes on without a restart when they recover.
 
+use daos_dsm::rpc::members::Rebuild;
+use daos_sim::columns_on;
 use daos_xstream_sim::Disk;
 
-use super::*;
+use super::{parity::Coded, *};
 
 impl System {
     fn is_named(&self, text: &str) -> bool {
@@ -196,4 +198,51 @@ fn replicas_that_cannot_be_removed_hold_up_no_extension() {
     assert!(!extends(&system, vec![2]) && extends(&system, vec![3]));
     system.engines[2].disk().set_failed(false);
     system.await_healthy();
+}
+
+/// Its vpools stayed "moving", and its cells waited for the repair delay.
+#[test]
+fn nothing_waits_for_an_engine_whose_disk_keeps_failing() {
+    let coded = Coded::filled(4, 1, "EC_2P1GX", None);
+    let (system, failing) = (&coded.system, coded.holder());
+    system.engines[failing].disk().set_failed(true);
+    system.pass(30);
+    assert!(system.is_healthy(), "{:#?}", system.vpools());
+    system.wish(Rebuild::Start(name("tank"))).expect("started");
+    system.pass(10);
+    system.engines[failing].kill(Loss::Power);
+    assert_eq!(coded.after(6).may_fail, Some(1));
+}
+
+#[test]
+fn data_is_copied_while_the_only_place_for_its_cells_is_full() {
+    let coded = Coded::filled(4, 1, "EC_2P1G1", None);
+    let (system, primary) = (&coded.system, coded.replicas()[0]);
+    let columns = |rank: &usize| columns_on(&system.engines[*rank]).count();
+    let full = (0..4).filter(|rank| *rank != primary).min_by_key(columns).expect("an engine");
+    let lost = (0..4).filter(|rank| ![primary, full].contains(rank)).max_by_key(columns).expect("an engine");
+    set_full(&system.engines[full].disk(), true);
+    system.engines[lost].kill(Loss::Power);
+    system.pass(6);
+    system.wish(Rebuild::Start(name("tank"))).expect("started");
+    let cells = coded.after(30);
+    assert!(cells.degraded_bytes == 0 && cells.bytes < 4 << 20, "{cells:?}");
+    coded.read().expect("read");
+    set_full(&system.engines[full].disk(), false);
+    assert_eq!(coded.after(25).bytes, 4 << 20);
+}
+
+#[test]
+fn cells_go_home_when_their_engine_has_room_again() {
+    let coded = Coded::filled(4, 1, "EC_2P1G1", None);
+    let (system, home) = (&coded.system, coded.holder());
+    let (engine, before) = (&system.engines[home], columns_on(&system.engines[home]).count());
+    system.drain(home);
+    system.pass(3);
+    set_full(&engine.disk(), true);
+    system.wish(Rebuild::Reintegrate(vec![home as u32])).expect("wished");
+    system.pass(18);
+    set_full(&engine.disk(), false);
+    system.pass(25);
+    assert_eq!(columns_on(engine).count(), before);
 }

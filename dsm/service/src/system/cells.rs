@@ -74,6 +74,8 @@ pub(super) struct Cells<E: Env> {
     released: RefCell<BTreeMap<u32, Vec<u32>>>,
     /// Engines whose replicas fail again and again: in which incarnation, and since when.
     failing: RefCell<BTreeMap<u32, (Uuid, Time)>>,
+    /// Those of them whose cells do not wait for the repair delay.
+    unawaited: RefCell<BTreeSet<u32>>,
     /// When each was there last, and in which fault domain.
     seen: RefCell<BTreeMap<u32, (Time, Option<String>)>>,
 }
@@ -88,6 +90,7 @@ impl<E: Env> Cells<E> {
             said: RefCell::default(),
             released: RefCell::default(),
             failing: RefCell::default(),
+            unawaited: RefCell::default(),
             seen: RefCell::default(),
         })
     }
@@ -97,7 +100,12 @@ impl<E: Env> Cells<E> {
         self.failing.borrow_mut().entry(rank).or_insert((life, now));
     }
 
-    /// Notes that its disk takes writes again.
+    /// Has the cells of the engines that are failing now repaired at once.
+    pub(super) fn give_up_failing(&self) {
+        self.unawaited.replace(self.failing_engines().into_keys().collect());
+    }
+
+    /// Notes that the disk of an engine takes writes again.
     pub(super) fn note_recovered(&self, rank: u32) {
         self.failing.borrow_mut().remove(&rank);
     }
@@ -167,8 +175,8 @@ impl<E: Env> Cells<E> {
             *fault_domain = join.map(|join| join.fault_domain.clone()).or(fault_domain.take());
             let wish = self.roster.wishes.of(rank);
             let useless_since = if targets.is_none() { Some(*last) } else { failing.get(&rank).copied() };
-            let is_given_up =
-                useless_since.is_some_and(|since| wish.is_unawaited || now.since(since) >= delay);
+            let is_unawaited = wish.is_unawaited || self.unawaited.borrow().contains(&rank);
+            let is_given_up = useless_since.is_some_and(|since| is_unawaited || now.since(since) >= delay);
             let targets = targets.iter().flatten().map(|addresses| over_network(addresses)).collect();
             Ok(CellHolder {
                 rank,
@@ -209,6 +217,7 @@ impl<E: Env> Cells<E> {
                     .any(|pool| pool.tables.borrow().rows.iter().any(is_sound))
                 && !self.service.env.planted(Bug::EndlessWait)
         });
+        self.unawaited.borrow_mut().retain(|rank| failing.contains_key(rank));
         failing.iter().map(|(rank, (_, since))| (*rank, *since)).collect()
     }
 

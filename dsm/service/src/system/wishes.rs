@@ -54,6 +54,7 @@ impl<E: Env> Maintenance<E> {
                 .into_iter()
                 .try_for_each(|rank| self.roster.wish(rank, |wish| Wish { is_stopped, ..wish }));
         }
+        self.cells.give_up_failing();
         // The pool for which an engine was marked may be gone. And any engine may hold cells of this one.
         self.register.engines()?.keys().copied().chain(self.register.removed()?).try_for_each(|rank| {
             let is_away = self.service.reach.is_out(rank);

@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 
 use daos_xstream::{Clock, Env, join_all};
 
-use super::{SETBACKS_COUNT, Setback, Steering};
+use super::{Progress, SETBACKS_COUNT, Setback, Steering, planner::UNFIT_AFTER};
+use crate::table::{Replica, State};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -29,6 +30,13 @@ impl<E: Env> Steering<E> {
         setback.count > 0
             && self.roster.life_of(rank) == Some(setback.life)
             && self.service.env.clock().now().since(setback.last) < SETBACKS_COUNT
+    }
+
+    /// Whether a replica only waits for its removal from a disk that keeps failing. Nothing waits for that.
+    pub(super) fn is_abandoned(&self, progress: &Progress, replica: &Replica) -> bool {
+        let is_unfit =
+            |setback: &Setback| setback.count >= UNFIT_AFTER && self.counts(replica.engine, setback);
+        replica.state == State::Leaving && progress.setbacks.get(&replica.engine).is_some_and(is_unfit)
     }
 
     async fn pardon(&self, rank: u32) {

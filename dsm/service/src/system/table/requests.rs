@@ -51,6 +51,7 @@ impl<E: Env> Steering<E> {
             .replicas
             .iter()
             .filter(is_there)
+            .filter(|replica| !self.is_abandoned(&progress, replica))
             .any(|replica| replica.is_retiring || replica.state == State::Leaving);
         let rd_fac = pool.rd_fac().max(tables.map.targets()[ordinal as usize].id.level());
         let state = match (primary, self.roster.available(row).len() > usize::from(rd_fac)) {
@@ -147,7 +148,14 @@ impl<E: Env> Steering<E> {
             let tables = pool.tables.borrow();
             let is_left =
                 |replica: &Replica| replica.state != State::Leaving || self.roster.life_of(rank).is_some();
-            if tables.rows.iter().any(|row| !row.is_lost() && row.on(rank).is_some_and(is_left)) {
+            let waits = |(ordinal, row): (u32, &crate::table::Row)| {
+                let progress = self.progress(VpoolName { pool: pool.uuid, ordinal });
+                !row.is_lost()
+                    && row
+                        .on(rank)
+                        .is_some_and(|replica| is_left(replica) && !self.is_abandoned(&progress, replica))
+            };
+            if (0..).zip(&tables.rows).any(waits) {
                 return Drain::UnderWay;
             }
             let mut homeless = tables
