@@ -73,6 +73,8 @@ pub(crate) struct Inner<E: Env> {
     /// What changes of all containers remember, whoever's handle they come through.
     pub cache: RefCell<Cache>,
     pub slices: Slices,
+    /// Passes of the scrubber that were given up since one has come to its end.
+    pub scrubs_given_up: Cell<u32>,
     /// Held while a discard begins. One that waits for pages must not be overtaken by its repetition, and by writes after that.
     pub discarding: Rc<Semaphore>,
     /// The records of containers whose own pages are damaged, or whose discard a damaged page has stopped. They can only be destroyed.
@@ -325,6 +327,7 @@ impl<E: Env> Pool<E> {
             generation: Cell::new(0),
             cache: RefCell::default(),
             slices: Slices::new(),
+            scrubs_given_up: Cell::new(0),
             discarding: Semaphore::new(1),
             unusable: RefCell::default(),
         }));

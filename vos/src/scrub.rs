@@ -74,8 +74,6 @@ pub struct ScrubCounters {
     pub faults: Cell<u64>,
     /// Pages of the memory tier that had decayed on media. They are in memory, and written anew.
     pub renewed: Cell<u64>,
-    /// Passes that were given up since one has come to its end.
-    given_up: Cell<u32>,
 }
 
 /// How far a pass has come. The default is its beginning.
@@ -248,8 +246,8 @@ impl<E: Env, F: FnMut(&Fault)> Pass<'_, E, F> {
             };
             if let Err(error) = outcome {
                 self.count(&within(), &error);
-                if self.unreadable > UNREADABLE_MAX.saturating_pow(1 + counters.given_up.get()) {
-                    counters.given_up.update(|given_up| given_up + 1);
+                if self.unreadable > UNREADABLE_MAX.saturating_pow(1 + self.pool.0.scrubs_given_up.get()) {
+                    self.pool.0.scrubs_given_up.update(|given_up| given_up + 1);
                     return Err(error);
                 }
             }
@@ -330,7 +328,7 @@ impl<E: Env> Pool<E> {
         }
         pass.pace.settle().await;
         add(&counters.passes, 1);
-        counters.given_up.set(0);
+        self.0.scrubs_given_up.set(0);
         Ok(())
     }
 

@@ -80,3 +80,24 @@ fn a_pool_that_was_closed_during_a_stall_writes_nothing_more() {
         );
     });
 }
+
+/// A whole pass over another pool took the patience back that a failed pass had earned. So no pass ever got past a bad place.
+#[test]
+fn the_scrubber_gets_past_a_bad_place_beside_a_sound_pool() {
+    use crate::support::{paged::FAST, pool::wal};
+    let world = World::new(1, None);
+    let disk = world.node.disk();
+    world.run(async move |env| {
+        let (open, counters) = (Open::create(&env, 64 * MIB, MIB).await, daos_vos::ScrubCounters::default());
+        let other = daos_vos::Pool::create(&env, "other", wal(MIB, MIB, MIB)).await.expect("a pool");
+        for number in 0..20 {
+            open.put_large(number, 1).await.expect("room");
+        }
+        for (path, size) in disk.files().into_iter().filter(|(path, _)| path.starts_with("pool/blocks")) {
+            (0..size).step_by(64 << 10).for_each(|offset| assert!(disk.break_sector(&path, offset)));
+        }
+        assert!(open.pool.scrub(FAST, &counters, |_| {}).await.is_err());
+        other.scrub(FAST, &counters, |_| {}).await.expect("scrubbed");
+        open.pool.scrub(FAST, &counters, |_| {}).await.expect("it bears more");
+    });
+}
