@@ -128,7 +128,8 @@ impl<E: Env> Container<E> {
             // The lag of a first round counts from its beginning.
             claim.state.taken_ms = header.taken_ms;
         }
-        claim.kept.resume = Some((epoch, cursor.clone()));
+        let is_resumed =
+            claim.kept.resume.replace((epoch, cursor.clone())).is_some_and(|(before, _)| before == epoch);
         claim.kept.identities.resume = sent;
         let lineage = Lineage { base: claim.kept.identities.source, sent };
         let (mut sending, mut receiving) =
@@ -136,6 +137,10 @@ impl<E: Env> Container<E> {
         (receiving.base, receiving.sent) = (past, sent);
         let outcome = self.transfer(&mut sending, (&mut receiving, claim), options.checkpoint, report).await;
         receiving.abandon().await;
+        if is_resumed && outcome.as_ref().is_err_and(|error| error.status() == Status::NO_SPACE.0) {
+            // If this fails, the next round comes here again.
+            let _ = self.give_up_if_outdated(claim).await;
+        }
         let received = outcome?;
         self.release(&prefix, &[epoch]).await?;
         let mut own = claim.container.snapshot_list().await?;
@@ -144,6 +149,17 @@ impl<E: Env> Container<E> {
             Vec::from_iter(own.iter().rev().take(options.keep.max(1)).map(|snapshot| snapshot.epoch));
         claim.container.release(&prefix, &newest).await?;
         Ok(received)
+    }
+
+    /// Has the next round take a new snapshot if the source has dropped data. That may fit where this one never will.
+    async fn give_up_if_outdated(&self, claim: &mut Claim<E>) -> Result<(), DaosError> {
+        if claim.kept.is_dirty
+            && self.handle().query_with_space().await?.space.is_some_and(|space| space.history_bytes > 0)
+        {
+            claim.kept.resume = None;
+            claim.store().await?;
+        }
+        Ok(())
     }
 
     async fn transfer(

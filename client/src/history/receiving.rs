@@ -56,7 +56,7 @@ pub struct Received {
 pub(super) struct Kept {
     /// That of the source. It holds once the copy is writable.
     quota: u64,
-    is_dirty: bool,
+    pub(super) is_dirty: bool,
     /// The source's epoch that a mirror is sending, and where that stream goes on.
     pub(super) resume: Option<(Epoch, ChangesCursor)>,
     /// They follow the other fields, unless all are unknown.

@@ -118,7 +118,7 @@ async fn send(
         let outcome = outcome.map_err(|error| match Status(error.status()) {
             Status::NO_SPACE => {
                 let message = format!(
-                    "pool {} of the copy: {error}; make room, and the next round goes on from there",
+                    "pool {} of the copy: {error}; make room there or remove data at the source, and the mirror goes on",
                     arguments.to.pool
                 );
                 Failure::new(error.status(), message)
