@@ -132,6 +132,11 @@ impl Client<ClientEnv> {
         let endpoint = Endpoint::new(&env, EndpointConfig::default());
         let config = ClientConfig { near, ..config };
         let client = Self::with_engines(endpoint, config, engines.into_iter().map(usable).collect());
+        client.caller.expect_old_addresses();
+        if choice == FabricChoice::Nearest && !remote {
+            let system = system.clone();
+            client.caller.open_network_with(move || crate::growth::open_network(&env, &system));
+        }
         let ranks = system.ranks.iter().map(|rank| rank.rank).collect();
         client.caller.send_warnings_to(crate::settings::warn, system.ranks_by_address());
         Ok(Self { ranks, system: Some(Rc::new((system.clone(), choice))), ..client })
@@ -264,6 +269,12 @@ impl<E: Env> Client<E> {
     /// Orders engines to stop. They end within some seconds. Refused if data would become unavailable, unless forced.
     pub async fn members_stop(&self, ranks: &[u32], force: bool) -> Result<(), DaosError> {
         Ok(self.service.members_stop(ranks.to_vec(), force).await?)
+    }
+
+    /// Has these 1, 3 or 5 engines keep the system's metadata, and returns when they do. The system serves meanwhile.
+    /// Once begun, the move goes on without the caller.
+    pub async fn system_set_replicas(&self, ranks: &[u32]) -> Result<(), DaosError> {
+        Ok(self.service.set_replicas(ranks).await?)
     }
 
     /// The properties of the system, for administrators.

@@ -9,7 +9,7 @@
 //!   is missed.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     collections::BTreeMap,
     future::Future,
     os::fd::{AsRawFd, OwnedFd},
@@ -66,6 +66,8 @@ struct World {
     watched: RefCell<Option<OwnedFd>>,
     /// Last, so that everything that may use it is gone before.
     fabric: ClientFabric,
+    /// The same with a network that was opened later.
+    widened: OnceCell<Box<ClientFabric>>,
 }
 
 impl ClientEnv {
@@ -80,7 +82,16 @@ impl ClientEnv {
             locals: Locals::default(),
             watched: RefCell::default(),
             fabric,
+            widened: OnceCell::new(),
         }))
+    }
+
+    /// Gives a network to a world that has none.
+    pub(crate) fn add_network(&self, network: Secure<OfiFabric>) {
+        assert!(self.fabric().second().is_none(), "a client has one network");
+        self.0
+            .widened
+            .get_or_init(|| Box::new(Pair::new(self.0.fabric.first().clone(), "local", Some(network))));
     }
 
     /// Moves everything forward once without waiting; returns how many things happened.
@@ -185,7 +196,7 @@ impl ClientEnv {
     }
 
     fn sleep(&self, deadline: Time) {
-        let fabric = &self.0.fabric;
+        let fabric = self.fabric();
         if fabric.prepare_to_park() && self.progress() == 0 {
             let now = self.0.clock.now();
             let wake = deadline.min(self.0.clock.0.next()).min(fabric.wake_at());
@@ -568,8 +579,9 @@ impl Env for ClientEnv {
         &self.0.mailbox
     }
 
+    #[inline]
     fn fabric(&self) -> &ClientFabric {
-        &self.0.fabric
+        self.0.widened.get().map_or(&self.0.fabric, |widened| widened)
     }
 
     fn media(&self) -> &NoMedia {

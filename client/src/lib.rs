@@ -42,6 +42,7 @@ mod env;
 mod error;
 mod event;
 mod folding;
+mod growth;
 mod hardware;
 mod health;
 pub mod history;

@@ -47,12 +47,16 @@ impl System {
 
     /// The folder of the first engine and its file there, if it runs on this machine.
     fn first_engine(&self) -> Option<(PathBuf, Published)> {
-        let socket = self.service_addresses().into_iter().find(is_local)?;
-        let folder = Path::new(socket.rest().rsplit_once('#')?.0).parent()?;
-        let found = published(folder)?;
+        let folder = self.first_folder()?;
+        let found = published(&folder)?;
         // This file may be a copy from another machine, whose engines have the same folders.
-        (found.ranks.first().map(network) == self.ranks.first().map(network))
-            .then(|| (folder.to_owned(), found))
+        (found.ranks.first().map(network) == self.ranks.first().map(network)).then_some((folder, found))
+    }
+
+    /// The folder of the first engine, on its machine.
+    pub(crate) fn first_folder(&self) -> Option<PathBuf> {
+        let socket = self.service_addresses().into_iter().find(is_local)?;
+        Some(Path::new(socket.rest().rsplit_once('#')?.0).parent()?.to_owned())
     }
 
     /// With the addresses of the other running engines of the server file, so that these are reached over shared memory too.

@@ -15,7 +15,7 @@ groups:
     labels: { severity: page }
     annotations:
       summary: No engine leads the services
-      description: Most engines of mgmt_svc_replicas have to run and reach each other. Nothing can be opened until then.
+      description: Most engines that keep the metadata have to run and reach each other. Nothing can be opened until then.
   - alert: DaosDamagedData
     expr: sum by (instance) (engine_scrub_damaged_pools) > 0
     labels: { severity: page }

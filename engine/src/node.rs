@@ -53,6 +53,7 @@ mod alerts;
 mod hardware;
 mod link_test;
 mod mounting;
+mod seats;
 
 pub use founding::found;
 
@@ -83,7 +84,7 @@ struct RankAddresses {
     targets: Vec<TargetAddresses>,
 }
 
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 struct TargetAddresses {
     target: u32,
     addresses: Vec<Address>,
@@ -97,6 +98,7 @@ struct Inner {
     config: Config,
     secret: Option<Secret>,
     revocations: Revocations,
+    seats: seats::Seats,
     shares: Shares,
     storage: Storage,
     registry: Registry,
@@ -149,6 +151,7 @@ pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::
     let node = Node(Arc::new(Inner {
         telemetry_port: telemetry_port.transpose()?.map(|address| address.port()),
         history,
+        seats: seats::Seats::of(superblock.as_ref()),
         superblock: Mutex::new(superblock),
         drives: Mutex::new(drives),
         format_failure: Mutex::default(),
@@ -166,7 +169,7 @@ pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::
         // It may have to wait for others for ever.
         tell_supervisor();
     }
-    let outcome = node.run();
+    let outcome = node.keeping_contacts(|| node.run());
     node.0.storage.withdraw();
     outcome
 }
@@ -242,6 +245,7 @@ impl Node {
             self.announce(env)?;
         }
         let Some(superblock) = self.formatted(env).await else { return Ok(()) };
+        self.find_system(env, &endpoint).await?;
         let Some(rank) = self.ranked(env, &endpoint, &superblock).await? else { return Ok(()) };
         endpoint.set_rank(rank);
         let labels = [("rank", rank.to_string()), ("target", env.core().0.to_string())];
@@ -419,7 +423,7 @@ impl Node {
             if env.core() == CoreId(0) {
                 let enrolled = services::enrol(env, endpoint, &self.0.config, superblock.uuid).await?;
                 let Some(rank) = enrolled else { return Ok(None) };
-                *locked(&self.0.superblock) = Some(self.0.storage.set_rank(superblock, rank)?);
+                self.store_rank(rank)?;
             } else {
                 env.clock().sleep_until(env.clock().now() + LOOK_INTERVAL).await;
             }
@@ -431,6 +435,9 @@ impl Node {
         let Config { membership: Some(membership), fabrics, .. } = &self.0.config else {
             return Ok(Vec::new());
         };
+        if let Some(seats) = self.other_seats() {
+            return Ok(seats);
+        }
         let scheme = fabrics.network.as_ref().map_or("tcp", Network::scheme);
         let others = (0..).zip(&membership.replicas).filter(|(rank, _)| Some(*rank) != membership.own);
         let other = |(rank, host): (u32, &String)| {
@@ -463,6 +470,10 @@ impl Node {
 
     /// Writes the address file.
     fn publish(&self, targets: Vec<TargetAddresses>) -> anyhow::Result<()> {
+        self.write_addresses(locked(&self.0.seats.published).insert(targets).clone())
+    }
+
+    fn write_addresses(&self, targets: Vec<TargetAddresses>) -> anyhow::Result<()> {
         let mut ranks = vec![RankAddresses { rank: self.rank().unwrap_or_default(), targets }];
         ranks.append(&mut self.others()?);
         let (system, secured) = (&self.0.config.system, self.0.secret.is_some());

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use daos_dsm::access::Revocations;
+use daos_dsm::{access::Revocations, rpc::contacts::ContactBook};
 use daos_dsm_service as service;
 use daos_dsm_service::{ServiceConfig, SystemConfig};
 use daos_types::show_size;
@@ -21,7 +21,11 @@ const HANDLE_GRACE: Duration = Duration::from_secs(120);
 const HANDLE_GRACE_VERIFIED: Duration = Duration::from_secs(5);
 
 /// The system that `config` names, as its services are told of it.
-fn system(config: &Config, revocations: &Revocations) -> anyhow::Result<Option<SystemConfig>> {
+pub fn system(
+    env: &NodeEnv,
+    config: &Config,
+    revocations: &Revocations,
+) -> anyhow::Result<Option<SystemConfig>> {
     let (Some(membership), Some(network)) = (&config.membership, &config.fabrics.network) else {
         return Ok(None);
     };
@@ -34,6 +38,12 @@ fn system(config: &Config, revocations: &Revocations) -> anyhow::Result<Option<S
         feature_level: None,
         replicas,
         own,
+        contacts: env
+            .locals()
+            .get::<ContactBook>()
+            .as_deref()
+            .expect("each xstream has the contacts")
+            .clone(),
         copies: config.copies,
         revocations: revocations.clone(),
     }))
@@ -46,7 +56,7 @@ pub async fn enrol(
     config: &Config,
     storage: Uuid,
 ) -> anyhow::Result<Option<u32>> {
-    let system = system(config, &Revocations::default())?.context("only a system gives ranks")?;
+    let system = system(env, config, &Revocations::default())?.context("only a system gives ranks")?;
     loop {
         match race(env.stop_requested(), service::enrol(endpoint, &system, storage)).await {
             Either::First(()) => return Ok(None),
@@ -61,7 +71,7 @@ pub async fn enrol(
 
 /// Prepares this engine to go on alone with its copy of the metadata.
 pub async fn take_over(endpoint: &Endpoint<NodeEnv>, config: &Config) -> anyhow::Result<()> {
-    let system = system(config, &Revocations::default())?;
+    let system = system(endpoint.env(), config, &Revocations::default())?;
     let system = system.context("this engine is alone already: its server file has no mgmt_svc_replicas")?;
     let (term, last) = service::take_over(endpoint, &system).await?;
     println!(
@@ -69,6 +79,9 @@ pub async fn take_over(endpoint: &Endpoint<NodeEnv>, config: &Config) -> anyhow:
          What was acknowledged later may be missing: pools, containers, snapshots, access lists, commits. dmg pool list shows what is there.\n\
          Give up the lost engines with dmg system replace, so that empty ones can take their places."
     );
+    if system.contacts.seated().is_some() {
+        println!("This engine then has the only metadata replica. Add others with dmg system set-replicas.");
+    }
     Ok(())
 }
 
@@ -100,7 +113,7 @@ pub async fn start(
         grace_verified: HANDLE_GRACE_VERIFIED,
         scrub: config.scrub,
         founds: config.founds,
-        system: system(config, revocations)?,
+        system: system(env, config, revocations)?,
         ..ServiceConfig::default()
     };
     daos_dsp_service::offer(env);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! DIR/engine.lock        locked by the running engine; holds the number of its process
-//! DIR/superblock.json    what this storage is; written when it is formatted, gets its rank or grows
+//! DIR/superblock.json    what this storage is; written when it is formatted, gets its rank or new contacts, or grows
 //! DIR/daos.json          where clients reach the running engine; removed when it stops
 //! DIR/daos.sock          socket of the `local` fabric; removed when it stops
 //! DIR/pools/UUID/N/      target N's share of a pool: heap, log, blocks
@@ -44,7 +44,7 @@ pub use released::released_in;
 pub use superblock::{Superblock, superblock_in};
 
 /// Version of the superblock and of the folder's layout.
-const FORMAT_VERSION: u32 = 3;
+const FORMAT_VERSION: u32 = 4;
 /// The one file in the folder of a drive of class `file` or `dcpm`.
 pub(crate) const DRIVE_FILE: &str = "daos.drive";
 const LOCK_FILE: Limit = Limit { what: "a lock file", bytes_max: 4096 };

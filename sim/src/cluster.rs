@@ -108,6 +108,8 @@ pub struct Shared {
     pub timeouts: timeouts::State,
     /// A container with a quota, if there is one.
     pub quota: quota::State,
+    /// Where the metadata is.
+    pub seats: crate::seats::State,
     /// Who has storages move.
     pub administrator: administrator::State,
     /// Aggregation, where there is some.
@@ -193,6 +195,7 @@ impl Owner for Shared {
         let system = config.system.map(|system| SystemConfig {
             log_bytes: self.plan.metadata_log_bytes,
             copies: self.plan.copies,
+            contacts: self.seats.books[rank].borrow().clone(),
             ..system
         });
         ServiceConfig { storage: self.storages[rank].get(), system, ..config }
@@ -293,6 +296,7 @@ impl Cluster {
             hits: RefCell::default(),
             brief_containers: brief_containers::State::default(),
             registers: registers::State::default(),
+            seats: crate::seats::State::new(&plan),
             administrator: administrator::State::default(),
             aggregation: aggregation::State::default(),
             readers: RefCell::default(),

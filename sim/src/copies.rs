@@ -33,6 +33,10 @@ impl Cluster {
         // A disk that hangs is one failure more, and its copies count as whole until somebody writes (seed 29027).
         self.engines.iter().for_each(|engine| engine.disk().hang(Duration::ZERO));
         self.start_engine();
+        self.settle_seats()?;
+        if !self.shared.seats.outlive(ranks) {
+            return Ok(());
+        }
         // Until it is known who was away.
         self.run_for(self.shared.timeouts.waited())?;
         if !self.is_mended()? {
@@ -93,8 +97,7 @@ impl Cluster {
         }
         self.shared.hit(Hit::RepairedElsewhere);
         let next = self.sim.choose(plan.engines as u64) as usize;
-        let replicas = lost.iter().chain([&next]).filter(|rank| **rank < plan.replicas).count();
-        if !lost.contains(&next) && replicas <= plan.replicas / 2 {
+        if !lost.contains(&next) && self.shared.seats.outlive(&[&lost[..], &[next]].concat()) {
             self.lose_disk(next, lost);
             self.run_for(Duration::from_micros(self.sim.choose(8_000_000)))?;
         }
@@ -104,6 +107,7 @@ impl Cluster {
     fn replace_disk(&self, rank: usize) -> Result<(), Stopped> {
         self.engines[rank].restart();
         self.sim.block_on(&self.engines[rank], empty)?;
+        self.shared.seats.books[rank].take();
         self.give_up(rank)?;
         self.shared.storages[rank].set(Uuid::from_u128(u128::from(self.sim.steps()) << 64 | 1));
         Ok(())
@@ -123,7 +127,6 @@ impl Cluster {
     fn are_whole_without(&self, lost: &[usize]) -> Result<bool, Stopped> {
         let (shared, wanted) = (self.shared.clone(), usize::from(self.shared.plan.copies));
         let lost: Vec<u32> = lost.iter().map(|rank| *rank as u32).collect();
-        let replicas = self.shared.plan.replicas as u32;
         self.sim.block_on(&self.admin, |env| async move {
             let (service, clock) = (shared.service(&env), env.clock());
             let end = clock.now() + WHOLE_MAX;
@@ -147,7 +150,8 @@ impl Cluster {
                     // One that has just got an empty disk has its replica of the metadata when it serves (seed 46331).
                     let is_there = |member: &MemberEntry| {
                         let has_metadata = member.replica == ReplicaState::Votes;
-                        member.state == MemberState::Joined && (has_metadata || member.rank >= replicas)
+                        member.state == MemberState::Joined
+                            && (has_metadata || !shared.seats.has(member.rank))
                     };
                     let has_parity =
                         |cells: CellState| cells.may_fail.is_none_or(|count| usize::from(count) == wanted);
@@ -194,7 +198,11 @@ impl Cluster {
         let shared = self.shared.clone();
         self.sim.block_on(&self.admin, |env| async move {
             let story = match shared.service(&env).notices().await {
-                Ok(notices) if notices.iter().all(|notice| ["Unread", "NoUndo"].contains(&&*notice.kind)) => {
+                Ok(notices)
+                    if notices
+                        .iter()
+                        .all(|notice| ["Unread", "NoUndo", "ReplicasSet"].contains(&&*notice.kind)) =>
+                {
                     return;
                 }
                 other => format!("a false alarm: {other:?}"),

@@ -39,6 +39,7 @@ mod quota;
 mod registers;
 mod run;
 pub mod scale;
+mod seats;
 mod suspension;
 mod timeouts;
 mod transfers;

@@ -141,6 +141,9 @@ fn drive(cluster: &Cluster, options: Options) -> Result<(), Stopped> {
     cluster.start_encoded();
     cluster.start_quota();
     for _ in 0..cluster.shared.plan.faults {
+        if options.membership {
+            cluster.move_seats()?;
+        }
         if cluster.shared.plan.is_administered {
             cluster.administer();
         }
@@ -158,6 +161,7 @@ fn drive(cluster: &Cluster, options: Options) -> Result<(), Stopped> {
         if options.cluster { cluster.fault_of_several()? } else { cluster.fault()? }
     }
     cluster.calm()?;
+    cluster.settle_seats()?;
     if cluster.shared.decay.is_recent() && !cluster.is_broken() && !cluster.is_mended()? {
         cluster
             .shared

@@ -19,6 +19,7 @@ use daos_dsm::{
     client::{Caller, ClientConfig, DsmError},
     pool_map::TargetId,
     rpc::{
+        contacts::{ContactBook, Contacts, Directions},
         engine::{LEASE_WAITED, OrderNumber, TimeTold, Told, procedure},
         hosting::VpoolName,
         module,
@@ -34,7 +35,7 @@ use daos_xstream::{
 use serde::{Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
-use crate::refusal::Refusal;
+use crate::{pool_service::SystemConfig, refusal::Refusal};
 
 mod relay;
 mod unreached;
@@ -62,8 +63,12 @@ pub struct Engines<E: Env> {
     caller: Caller<E>,
     /// For [`HASTE`].
     hasty: Caller<E>,
-    /// Where replicas of the metadata are: one of them leads.
-    replicas: Vec<Vec<Address>>,
+    /// The engines of the server file, and those of them that this xstream calls.
+    founders: Contacts,
+    listed: Vec<Vec<Address>>,
+    book: ContactBook,
+    /// The rank of this engine, on its first xstream.
+    own: Option<u32>,
     known: RefCell<BTreeMap<u32, Known>>,
     /// The term in which this engine leads, or has led last, and since when.
     term: Cell<u64>,
@@ -113,6 +118,21 @@ impl<E: Env> Drop for Numbered<'_, E> {
 impl<E: Env> Engines<E> {
     /// Engines that are reached through `endpoint`.
     pub fn new(endpoint: &Endpoint<E>, replicas: Vec<Vec<Address>>) -> Rc<Self> {
+        Self::of(endpoint, &SystemConfig { replicas, ..SystemConfig::default() }, None)
+    }
+
+    /// The engines of a system. The first xstream names its `own` rank, because it does not call itself.
+    pub fn of(endpoint: &Endpoint<E>, system: &SystemConfig, own: Option<u32>) -> Rc<Self> {
+        let caller = |config| {
+            let caller = Caller::new(endpoint.clone(), config);
+            caller.share_contacts(&system.contacts, own);
+            caller
+        };
+        let listed = system
+            .replicas
+            .iter()
+            .enumerate()
+            .filter(|(place, _)| own.is_none() || Some(*place) != system.own);
         let config = ClientConfig {
             attempt_timeout: ATTEMPT,
             call_timeout: PATIENCE,
@@ -120,9 +140,12 @@ impl<E: Env> Engines<E> {
         };
         let hasty = ClientConfig { attempt_timeout: HASTE, call_timeout: 3 * HASTE, ..config.clone() };
         Rc::new(Self {
-            caller: Caller::new(endpoint.clone(), config),
-            hasty: Caller::new(endpoint.clone(), hasty),
-            replicas,
+            caller: caller(config),
+            hasty: caller(hasty),
+            founders: Contacts::of_founders(&system.replicas),
+            listed: listed.map(|(_, addresses)| over_network(addresses)).collect(),
+            book: system.contacts.clone(),
+            own,
             known: RefCell::default(),
             term: Cell::new(0),
             since: Cell::new(Time::NEVER),
@@ -273,9 +296,34 @@ impl<E: Env> Engines<E> {
     }
 
     /// Where the leader of the services is, as far as this engine knows.
-    pub fn leader(&self) -> Option<&Address> {
-        let place = self.hasty.leader().checked_rem(self.replicas.len())?;
-        self.replicas[place].iter().find(|address| address.fabric() != "local")
+    pub fn leader(&self) -> Option<Address> {
+        self.hasty.presumed_leader(&self.listed).into_iter().next()
+    }
+
+    /// What this engine has learned of the metadata's seats.
+    pub fn book(&self) -> &ContactBook {
+        &self.book
+    }
+
+    /// The same, or what its server file says.
+    pub fn contacts(&self) -> Contacts {
+        self.book.get().as_deref().unwrap_or(&self.founders).clone()
+    }
+
+    /// Asks all known engines for their contacts.
+    pub async fn search(&self) -> Vec<Directions> {
+        self.caller.search(&self.listed).await
+    }
+
+    /// The other engines that keep the metadata.
+    fn replicas(&self) -> Vec<Vec<Address>> {
+        let Some(contacts) = self.book.get() else { return self.listed.clone() };
+        contacts
+            .seats
+            .iter()
+            .filter(|seat| Some(seat.rank) != self.own)
+            .map(|seat| seat.addresses.clone())
+            .collect()
     }
 
     /// Asks whoever leads the services.
@@ -289,7 +337,7 @@ impl<E: Env> Engines<E> {
             matches!(procedure, HOLDERS | JOIN | LEAVE)
         };
         let caller = if is_hasty { &self.hasty } else { &self.caller };
-        self.call(caller, None, &self.replicas, procedure, request).await
+        self.call_leader(caller, procedure, request).await
     }
 
     /// The same, but waits for a slow leader until another one leads.
@@ -307,7 +355,7 @@ impl<E: Env> Engines<E> {
         procedure: u8,
         request: &Request,
     ) -> Result<Reply, Refusal> {
-        self.call(&self.hasty, None, &self.replicas, procedure, request).await
+        self.call_leader(&self.hasty, procedure, request).await
     }
 
     /// How far ahead of this engine's clock epochs are for the other engines that have replicas, in milliseconds; 0 for who does not know.
@@ -335,7 +383,8 @@ impl<E: Env> Engines<E> {
     /// Engines that do not answer soon are left out.
     pub async fn wall_clocks(&self) -> BTreeMap<u32, i64> {
         let clock = self.caller.env().clock();
-        let asked = self.replicas.iter().map(async |addresses| {
+        let replicas = self.replicas();
+        let asked = replicas.iter().map(async |addresses| {
             let asked = clock.now();
             let told =
                 self.call(&self.hasty, None, std::slice::from_ref(addresses), procedure::WALL_CLOCK, &());
@@ -349,6 +398,17 @@ impl<E: Env> Engines<E> {
                 .then(|| (rank, difference(wall_ms, asked.0.midpoint(now.0) / 1_000_000)))
         });
         join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    async fn call_leader<Request: Serialize, Reply: DeserializeOwned>(
+        &self,
+        caller: &Caller<E>,
+        procedure: u8,
+        request: &Request,
+    ) -> Result<Reply, Refusal> {
+        let handle = self.book.seated().map_or(Uuid::max(), |contacts| contacts.system);
+        let call = Call { opcode: Opcode::new(module::ENGINE, procedure), handle, ..Call::default() };
+        caller.control(&self.listed, call, request).await.map_err(refusal_of)
     }
 
     async fn call<Request: Serialize, Reply: DeserializeOwned>(
@@ -365,11 +425,14 @@ impl<E: Env> Engines<E> {
             (call.rank, call.target) = (target.rank, target.index);
         }
         let engines: Vec<_> = engines.iter().map(|addresses| over_network(addresses)).collect();
-        let reply = caller.control(&engines, call, request).await;
-        reply.map_err(|error| match error {
-            DsmError::Refused { status, message } if !message.is_empty() => Refusal::new(status, message),
-            error => Refusal::new(error.status(), error.to_string()),
-        })
+        caller.control(&engines, call, request).await.map_err(refusal_of)
+    }
+}
+
+fn refusal_of(error: DsmError) -> Refusal {
+    match error {
+        DsmError::Refused { status, message } if !message.is_empty() => Refusal::new(status, message),
+        error => Refusal::new(error.status(), error.to_string()),
     }
 }
 

@@ -26,6 +26,11 @@ use crate::{
     },
 };
 
+mod routing;
+
+pub use routing::FOREIGN_ANSWER;
+use routing::Routing;
+
 /// How a client behaves.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
@@ -68,6 +73,9 @@ struct Inner<E: Env> {
     peers: RefCell<BTreeMap<Address, PeerId>>,
     /// Which of several engines is asked first: who has answered last.
     leader: Cell<usize>,
+    routing: Routing,
+    /// The longest body for any peer. It can fall when the network is opened.
+    body_bytes_max: Cell<usize>,
     /// How many connections it has given up.
     losses: Cell<u64>,
 }
@@ -198,10 +206,12 @@ impl<E: Env> Caller<E> {
     /// Calls through `endpoint`.
     pub fn new(endpoint: Endpoint<E>, config: ClientConfig) -> Self {
         Self(Rc::new(Inner {
+            body_bytes_max: Cell::new(endpoint.body_bytes_max()),
             endpoint,
             config,
             peers: RefCell::default(),
             leader: Cell::new(0),
+            routing: Routing::default(),
             losses: Cell::new(0),
         }))
     }
@@ -230,7 +240,8 @@ impl<E: Env> Caller<E> {
 
     /// Those of the addresses of a target of engine `rank` that lead there from here.
     pub(super) fn usable(&self, rank: u32, addresses: &[Address]) -> Vec<Address> {
-        let is_near = self.config().near.as_ref().is_none_or(|near| near.contains(&rank));
+        let is_near =
+            self.config().near.as_ref().map_or_else(|| self.may_be_near(rank), |near| near.contains(&rank));
         addresses.iter().filter(|address| is_near || address.fabric() != "local").cloned().collect()
     }
 
@@ -404,9 +415,10 @@ impl<E: Env> Caller<E> {
         result
     }
 
-    /// Who has answered last, of the engines that are asked; or who is asked next, if he was silent.
-    pub fn leader(&self) -> usize {
-        self.0.leader.get()
+    /// The longest body that reaches any peer.
+    #[inline]
+    pub(super) fn body_bytes_max(&self) -> usize {
+        self.0.body_bytes_max.get()
     }
 
     /// Calls a control procedure, until it is answered. One of `engines` leads the services.
@@ -468,7 +480,8 @@ impl<E: Env> Caller<E> {
         let wait = self.wait_of(call.opcode);
         loop {
             let call = Call { timeout: patience.attempt(), ..call };
-            let engine = self.0.leader.get() % engines.len().max(1);
+            let route = self.route(engines, &call);
+            let (engines, engine) = (&route.engines[..], route.next);
             let addresses = engines.get(engine).map_or(&[][..], |addresses| addresses);
             wait.asks(addresses);
             let attempt = async {
@@ -486,8 +499,8 @@ impl<E: Env> Caller<E> {
                     (None, _) => self.attempt(addresses, &call, &[body]).await,
                 }
             };
-            let answer = match race(attempt, self.another_leads(engines, engine, &call)).await {
-                Either::First(answer) => answer,
+            let answer = match race(attempt, self.until_led_elsewhere(&route, &call)).await {
+                Either::First(answer) => self.heed(&route, answer).await,
                 Either::Second(refusal) => Err(refusal),
             };
             let error = match answer {
@@ -527,7 +540,7 @@ impl<E: Env> Caller<E> {
                 }
                 // Others may not have noticed yet that a leader is gone.
                 let next = named.filter(|named| silent.take_if(|silent| silent == named).is_none());
-                self.0.leader.set(next.unwrap_or(engine + 1));
+                self.turn_to(&route, next.unwrap_or(engine + 1));
             }
             match verdict {
                 Verdict::Again | Verdict::Reconnect => {

@@ -35,6 +35,7 @@ use crate::{
 };
 
 mod node;
+mod replicas;
 
 /// What a new pool shall be.
 #[derive(Clone, Debug, Default)]

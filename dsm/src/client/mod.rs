@@ -16,7 +16,7 @@ mod object;
 mod pool;
 mod waits;
 
-pub use caller::{Caller, ClientConfig};
+pub use caller::{Caller, ClientConfig, FOREIGN_ANSWER};
 pub use container::{ContainerHandle, OpenOptions};
 pub use error::DsmError;
 pub use management::{PoolSpec, Service};

@@ -496,7 +496,7 @@ impl<E: Env> ObjectIo<E> {
     }
 
     fn fits_message(&self, bytes: usize) -> bool {
-        bytes <= self.container.caller().endpoint().body_bytes_max()
+        bytes <= self.container.caller().body_bytes_max()
     }
 
     /// Spares the way to the target when this process knows that the epoch is not held.

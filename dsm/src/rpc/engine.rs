@@ -30,6 +30,10 @@ pub mod procedure {
     /// An engine whose storage is new asks for the number of a replica that takes the place of a lost one. It sends a
     /// [`Successor`](super::Successor).
     pub const SUCCEED: u8 = 8;
+    /// An engine whose replica differs from its seat sends a [`SeatRequest`](crate::rpc::contacts::SeatRequest).
+    pub const SEAT: u8 = 33;
+    /// [`ENROL`] in a system that has seats. The addresses of the engine's first target follow its storage.
+    pub const ENROL_AT: u8 = 34;
     // 9 and 10 were those of stand-ins.
     /// An engine asks who holds cells. It sends a [`HoldersAsked`](crate::rpc::cells::HoldersAsked).
     pub const HOLDERS: u8 = 11;

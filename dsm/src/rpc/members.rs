@@ -23,7 +23,7 @@ pub struct MembersRequest {
 pub struct Members {
     /// Rank of the engine that leads the services.
     pub leader: u32,
-    /// The metadata have so many replicas, on the engines with the lowest ranks.
+    /// The metadata have so many replicas. [`MemberEntry::replica`] says where.
     pub replicas: u32,
     /// The engines.
     pub members: Vec<MemberEntry>,
@@ -321,7 +321,7 @@ impl Event {
             EventKind::Replaced => {
                 Some("nothing is lost: the others repair its replicas, and an empty engine may take its rank".into())
             }
-            EventKind::Drained => Some("once dmg system query calls it drained it may be switched off, unless it has a replica of the metadata".into()),
+            EventKind::Drained => Some("once dmg system query calls it drained it may be switched off, unless it has a replica of the metadata: dmg system set-replicas moves that".into()),
 EventKind::Leads | EventKind::Joined | EventKind::Readmitted | EventKind::Reintegrated => None,
         }
     }

@@ -11,6 +11,7 @@
 
 pub mod cells;
 pub mod clocks;
+pub mod contacts;
 pub mod control;
 pub mod engine;
 pub mod history;
@@ -100,6 +101,10 @@ pub mod management {
     pub const FINDINGS: u8 = 27;
     /// Have the vpools of a pool go on that have gone back, or have forked.
     pub const POOL_ACCEPT_LOSS: u8 = 28;
+    /// Where the metadata replicas are. Every engine answers with a [`Directions`](super::contacts::Directions).
+    pub const CONTACTS: u8 = 34;
+    /// Choose the engines that keep the metadata, or ask how far that is.
+    pub const SET_REPLICAS: u8 = 35;
     /// Has lost vpools go on from an older state, and makes their pool read-only.
     pub const POOL_REVERT: u8 = 31;
     /// Takes the clocks for right after a jump.

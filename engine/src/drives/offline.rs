@@ -157,6 +157,9 @@ pub async fn replace_drives(env: &NodeEnv, storage: &Storage, config: &Config) -
         .membership
         .as_ref()
         .is_some_and(|membership| membership.replicas.len() == 1 && membership.own.is_some());
+    let rank = superblock.rank.unwrap_or_default();
+    let is_only_replica =
+        superblock.seats().map_or(is_only_replica, |known| known.seats.iter().all(|seat| seat.rank == rank));
     ensure!(
         superblock.has_drives && is_only_replica,
         "this is for an engine with drives that has the only metadata of a system; recovery.md says how to replace any other"
@@ -171,6 +174,6 @@ pub async fn replace_drives(env: &NodeEnv, storage: &Storage, config: &Config) -
     env.media().remove(WITNESS).await?;
     superblock.uuid = new;
     storage.write_superblock(&superblock)?;
-    println!("The drives are formatted. Start the engine as usual, and run dmg system replace 0.");
+    println!("The drives are formatted. Start the engine as usual, and run dmg system replace {rank}.");
     Ok(())
 }

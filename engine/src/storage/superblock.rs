@@ -6,6 +6,7 @@
 
 use std::{fs::OpenOptions, io, path::Path};
 
+use daos_dsm::rpc::contacts::Contacts;
 use daos_types::{input::Limit, show_size};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -38,6 +39,9 @@ pub struct Superblock {
     pub memory_bytes_per_target: u64,
     /// One target's part of `bdev_size`: the rest of its capacity.
     pub block_bytes_per_target: u64,
+    /// Where the metadata is, if the server file may be wrong about that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub contacts: Option<Contacts>,
 }
 
 /// Version 2 may have vpools with a table, which an engine of version 1 would not see. A lone engine has none.
@@ -61,6 +65,7 @@ impl Superblock {
         let (memory_bytes_per_target, block_bytes_per_target) = tiers(config);
         let superblock = Self {
             has_drives: false,
+            contacts: None,
             magic: MAGIC.into(),
             format_version: version_for(config.membership.is_some()),
             uuid,
@@ -74,10 +79,20 @@ impl Superblock {
         if config.drives.is_empty() { superblock } else { superblock.on_drives() }
     }
 
+    /// The same with contacts. That is version 4: an earlier engine would go by its server file.
+    pub(crate) fn with_contacts(&self, contacts: &Contacts) -> Self {
+        Self { format_version: self.format_version.max(4), contacts: Some(contacts.clone()), ..self.clone() }
+    }
+
+    /// The contacts, if they and not the server file decide where the metadata is.
+    pub(crate) fn seats(&self) -> Option<&Contacts> {
+        self.contacts.as_ref().filter(|contacts| contacts.is_seated())
+    }
+
     /// The same for an engine with drives. That is version 3: an earlier engine would take the folder for empty.
     pub(crate) fn on_drives(&self) -> Self {
         Self {
-            format_version: 3,
+            format_version: self.format_version.max(3),
             has_drives: true,
             memory_bytes_per_target: 0,
             block_bytes_per_target: 0,
@@ -137,6 +152,7 @@ impl Superblock {
         let mismatch =
             |what: &str| StorageError::Mismatch { directory: config.directory.clone(), what: what.into() };
         match &config.membership {
+            Some(_) if self.seats().is_some() => {}
             None if self.is_member => {
                 return Err(mismatch("`mgmt_svc_replicas`: it belongs to a system of several engines"));
             }
@@ -148,7 +164,7 @@ impl Superblock {
             Some(membership) if membership.own.is_some() && membership.own != self.rank => {
                 let rank = self.rank.map_or("another".to_owned(), |rank| rank.to_string());
                 return Err(mismatch(&format!(
-                    "rank {rank}, which is the engine's place in `mgmt_svc_replicas` (from 0): that list never changes its order"
+                    "rank {rank}, which is the engine's place in `mgmt_svc_replicas` (from 0): that list keeps its order until dmg system set-replicas has run"
                 )));
             }
             _ => {}

@@ -28,7 +28,7 @@ fn commands(name: &str, of: &[&str]) -> Vec<String> {
 }
 
 /// The engine is formatted already, wants no keys, and has nobody who would go on without it.
-const REFUSED: [&str; 22] = [
+const REFUSED: [&str; 23] = [
     "dmg storage add",
     "dmg storage grow",
     "dmg storage remove --uuid 6f1c0e1a-55b7-4c39-9d0e-2a8f3b7c41d5",
@@ -37,6 +37,7 @@ const REFUSED: [&str; 22] = [
     "dmg user add root",
     "dmg user list",
     "dmg user revoke root",
+    "dmg system set-replicas 0",
     "dmg system exclude 0",
     "dmg system clear-exclude 0",
     "dmg system replace 0",
@@ -70,6 +71,7 @@ pub fn every_command() {
         (&["system", "leader-query"], None),
         (&["system", "events"], None),
         (&["system", "set-time"], None),
+        (&["system", "set-replicas", "0"], None),
         (&["system", "check", "--config", "/absent"], None),
         (
             &["system", "init", "--storage", &back, "--yes", "--output", &server_file],

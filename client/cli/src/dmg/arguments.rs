@@ -114,6 +114,16 @@ pub enum SystemCommand {
     /// From now on --at and history go by these clocks, and the warning ends. It sets no clock, and changes no data.
     /// It refuses if the clock of this machine disagrees.
     SetTime,
+    /// Choose the engines that keep the metadata: add, remove or move its replicas while the system serves.
+    ///
+    /// Three serve on without one of them, and five without two. All named engines have to run. It returns when only they vote, goes on
+    /// after Ctrl-C, and may be repeated. Server files stay valid, and running clients follow.
+    #[command(after_help = "Example: dmg system set-replicas 3,4,5")]
+    SetReplicas {
+        /// 1, 3 or 5 ranks, as dmg system query lists them.
+        #[arg(required = true, value_name = "RANK,...", value_delimiter = ',')]
+        ranks: Vec<u32>,
+    },
     /// Which engine leads the services.
     LeaderQuery,
     /// Take engines out of service, until clear-exclude lets them in again.

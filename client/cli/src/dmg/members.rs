@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use daos::{Client, CopyEntry, DaosError, MemberEntry, MemberState, Members, VpoolState};
+use daos::{Client, CopyEntry, DaosError, MemberEntry, MemberState, Members, ReplicaState, VpoolState};
 use daos_xstream::{
     Clock, Env, join_all,
     rpc::{
@@ -39,13 +39,28 @@ pub async fn run(client: &Client, command: SystemCommand) -> Result<Answer, Fail
             let time = utc(client.system_set_time().await? / 1000);
             Ok(Answer::new(json!({ "time": time }), format!("the system's time is {time}")))
         }
+        SystemCommand::SetReplicas { mut ranks } => {
+            ranks.sort_unstable();
+            client.system_set_replicas(&ranks).await?;
+            let text = format!(
+                "engines that keep the metadata: {}\n\
+                 list them in mgmt_svc_replicas of new or emptied engines, and renew copies of daos.json before their engines are gone\n\
+                 clients of release 0.2.0 need the new daos.json and a restart, unless one of the first engines still keeps the metadata",
+                named(ranks.iter().copied())
+            );
+            Ok(Answer::new(json!({ "ranks": ranks }), text))
+        }
         SystemCommand::LeaderQuery => {
-            let Members { leader, replicas, .. } = client.members().await?;
+            let Members { leader, replicas, members, .. } = client.members().await?;
+            let voters = members
+                .iter()
+                .filter(|member| member.replica == ReplicaState::Votes)
+                .map(|member| member.rank);
             let text = match replicas {
                 1 => format!("engine {leader} has the services, and nobody takes its place"),
                 _ => format!(
-                    "engine {leader} leads the services; engines 0 to {} can take its place",
-                    replicas - 1
+                    "engine {leader} leads the services; engines that keep the metadata: {}",
+                    named(voters)
                 ),
             };
             Ok(Answer::new(json!({ "leader": leader, "replicas": replicas }), text))
@@ -69,6 +84,10 @@ pub async fn run(client: &Client, command: SystemCommand) -> Result<Answer, Fail
     }
 }
 
+fn named(ranks: impl Iterator<Item = u32>) -> String {
+    ranks.map(|rank| rank.to_string()).collect::<Vec<_>>().join(", ")
+}
+
 /// Asks the system for its engines, and every engine what it is.
 async fn query(client: &Client) -> Result<Answer, Failure> {
     let is_alone = client.engine_count() == 1;
@@ -79,6 +98,7 @@ async fn query(client: &Client) -> Result<Answer, Failure> {
     let has_services = !is_alone || answers.iter().flatten().any(serves);
     let mut known = if has_services { known(client).await } else { BTreeMap::new() };
     let removed = if known.is_empty() { Vec::new() } else { removed(client).await };
+    let is_alone = is_alone && known.is_empty();
     let has_copies = known.values().any(|known| !known.copies.is_empty());
     let mut head = vec!["Rank", "UUID", "State", "Metadata", "Targets", "PID", "Version"];
     head.extend(has_copies.then_some("Copies"));

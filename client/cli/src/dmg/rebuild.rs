@@ -55,10 +55,11 @@ pub async fn drain(client: &Client, Draining { moving, force }: &Draining) -> Re
     let is_done =
         |member: &MemberEntry, _: &[RedundantPool]| member.drain.map(|drain| drain != Drain::UnderWay);
     let mut answer = follow(client, moving, "is drained: the others have all that it had", is_done).await?;
-    let replicas = client.members().await?.replicas;
-    for rank in ranks.iter().filter(|rank| **rank < replicas) {
+    let keeps =
+        |member: &&MemberEntry| ranks.contains(&member.rank) && member.replica != daos::ReplicaState::None;
+    for MemberEntry { rank, .. } in client.members().await?.members.iter().filter(keeps) {
         answer.text += &format!(
-            "engine {rank} keeps its replica of the metadata: more than half of the {replicas} have to run\n"
+            "engine {rank} keeps its replica of the metadata: move that with dmg system set-replicas before you switch it off\n"
         );
     }
     Ok(answer)

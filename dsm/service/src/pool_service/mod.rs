@@ -121,10 +121,12 @@ pub struct ServiceConfig {
 /// A system of several engines, as each of them is told.
 #[derive(Clone, Debug, Default)]
 pub struct SystemConfig {
-    /// The engines that keep the metadata, by the addresses of their first targets; the same list for every engine.
+    /// The engines that found the system, by the addresses of their first targets; the same list for every engine.
     pub replicas: Vec<Vec<Address>>,
     /// The place of this engine in the list, if it is there.
     pub own: Option<usize>,
+    /// Where the metadata is by now. Once they are seated, the list only helps to find newer contacts.
+    pub contacts: daos_dsm::rpc::contacts::ContactBook,
     /// The `rd_fac` of new pools for which none is named.
     pub copies: u8,
     /// Where the engine learns whose keys are not good any more.

@@ -3,7 +3,10 @@
 use std::{cell::RefCell, rc::Rc};
 
 use daos_dsm::rpc::{
-    container, long, management as procedures, module, pool,
+    contacts::{ALONE, Directions},
+    container,
+    control::encode,
+    long, management as procedures, module, pool,
     repeat::{FLAG_REPEAT, Repeat},
     target::{Advice, Question},
 };
@@ -138,6 +141,8 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::POOL_PROPERTIES, "pool_properties"),
                 (procedures::NODE, "node"),
                 (procedures::RESHAPE, "reshape"),
+                (procedures::CONTACTS, "contacts"),
+                (procedures::SET_REPLICAS, "set_replicas"),
                 (procedures::NOTICES, "notices"),
                 (procedures::FINDINGS, "findings"),
                 (procedures::POOL_ACCEPT_LOSS, "pool_accept_loss"),
@@ -201,6 +206,13 @@ impl<E: Env> Service<E> for Requests<E> {
     }
 
     fn call(&self, request: Request<'_>, responder: Responder<E>) {
+        let engines = self.desk.engines.as_ref();
+        responder.set_map_version(engines.map_or(ALONE, |engines| engines.book().stamp()));
+        if (self.module, request.procedure()) == (module::MANAGEMENT, procedures::CONTACTS) {
+            let contacts = engines.map(|engines| engines.contacts()).unwrap_or_default();
+            return responder
+                .reply(&[&encode(&Directions { contacts, leads: self.desk.system().is_some() })]);
+        }
         let Some(system) = self.desk.system() else {
             let refusal = self.desk.refusal();
             return responder.fail(refusal.status, &refusal.message);

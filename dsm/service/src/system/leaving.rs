@@ -65,6 +65,7 @@ impl<E: Env> Membership<E> {
         loop {
             clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
             if let Some(session) = &self.service.session
+                && !self.roster.is_seated()
                 && let Err(refusal) = self.keep_replicas(session)
             {
                 tracing::warn!(

@@ -10,6 +10,7 @@ use daos_dsm::{
     pool_map::TargetId,
     rpc::{
         clocks::SetTime,
+        contacts::SetReplicas,
         control::{
             ContainerEntry, ContainerSetOwner, ManagementQuery, PoolCreate, PoolDestroy, PoolEntry,
             PoolExtend, PoolList, PoolListRequest, PoolLookup, PoolSummary, StorageReply, TargetSpace, page,
@@ -179,6 +180,11 @@ impl<E: Env> System<E> {
                 let request: MembersRequest = ask.body()?;
                 self.administrator(ask, request.identity)?;
                 answer(&self.members(&request, ask.responder.body_bytes_max())?)
+            }
+            management::SET_REPLICAS => {
+                let request: SetReplicas = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.roster.set_replicas(request.ranks, ask.request())?)
             }
             management::MEMBERS_EXCLUDE => {
                 let request: MembersExclude = ask.body()?;

@@ -28,7 +28,7 @@ pub(super) async fn report<E: Env>(env: &E, group: &Group<E>, rank: u32) {
     }
 }
 
-fn went_back(rank: u32) -> String {
+pub(super) fn went_back(rank: u32) -> String {
     format!(
         "the metadata replica of engine {rank} has gone back to an older state, and catches up from the others; \
          unless it was restored from a backup, check whether its disk loses flushed writes"
@@ -46,7 +46,11 @@ fn forked(rank: u32) -> String {
 impl<E: Env> System<E> {
     pub(super) async fn metadata_findings(&self) -> Vec<Finding> {
         let Some(session) = &self.service.session else { return Vec::new() };
-        let ranks = session.forked_places(self.roster.replica_count()).await;
-        ranks.into_iter().map(|rank| Finding::fault(&forked(rank))).collect()
+        let ranks = session.forked_ranks(self.roster.numbered_seats()).await;
+        ranks
+            .into_iter()
+            .map(|rank| Finding::fault(&forked(rank)))
+            .chain(self.roster.seat_findings())
+            .collect()
     }
 }

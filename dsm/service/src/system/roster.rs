@@ -11,7 +11,7 @@ use daos_dsm::{
     rpc::{
         control::page,
         engine::Join,
-        members::{Event, EventKind, Events, EventsRequest, ReplicaState},
+        members::{Event, EventKind, Events, EventsRequest},
         notices::Notice,
     },
 };
@@ -19,7 +19,7 @@ use daos_xstream::{Clock, Env, Time, rpc::Status};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{engine_timeout::EngineTimeout, register::Register};
+use super::{engine_timeout::EngineTimeout, register::Register, seats::Seats};
 use crate::{
     pool_service::{PoolService, state::PoolState},
     refusal::Refusal,
@@ -115,6 +115,7 @@ pub(super) struct Roster<E: Env> {
     pub engines: RefCell<BTreeMap<u32, Member>>,
     /// The engines whose offer of space is being changed.
     pub changing_offers: RefCell<BTreeSet<u32>>,
+    pub(super) seats: Seats,
     pub chronicle: RefCell<Chronicle>,
     pub wishes: Wishes,
     pub timeout: EngineTimeout<E>,
@@ -127,6 +128,7 @@ impl<E: Env> Roster<E> {
             register: register.clone(),
             engines: RefCell::default(),
             changing_offers: RefCell::default(),
+            seats: Seats::default(),
             chronicle: RefCell::default(),
             wishes: Wishes::default(),
             timeout: EngineTimeout::new(service),
@@ -171,23 +173,6 @@ impl<E: Env> Roster<E> {
         let is_new = |event: &&Event| request.after.is_none_or(|after| event.number > after);
         let (events, more) = page(chronicle.events.iter().filter(is_new).copied(), bytes_max);
         Events { events, more }
-    }
-
-    /// What an engine has of the metadata. Those with a replica have the lowest ranks.
-    pub fn replica_of(&self, rank: u32) -> ReplicaState {
-        let Some(session) = &self.service.session else { return ReplicaState::Votes };
-        let count = u64::from(self.replica_count());
-        let is_there = |replica: &u64| (replica - 1) % count == u64::from(rank);
-        match rank < self.replica_count() {
-            true if session.voters().iter().any(is_there) => ReplicaState::Votes,
-            true if session.learners().iter().any(is_there) => ReplicaState::Learns,
-            _ => ReplicaState::None,
-        }
-    }
-
-    /// How many engines keep the metadata; 0: this one is alone.
-    pub fn replica_count(&self) -> u32 {
-        self.service.config.system.as_ref().map_or(0, |system| system.replicas.len() as u32)
     }
 
     pub fn check_known(&self, ranks: &[u32]) -> Result<(), Refusal> {

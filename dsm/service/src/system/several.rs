@@ -25,8 +25,8 @@ use daos_dsm::{
     rpc::{
         control::{decode, encode},
         engine::{
-            Asked, Grant, Join, Joined, LEASE, LEASE_WAITED, Present, REVOCATIONS_AT_ONCE, Successor,
-            TimeTold, Told, procedure,
+            Asked, Grant, Join, Joined, LEASE, LEASE_WAITED, Present, REVOCATIONS_AT_ONCE, TimeTold, Told,
+            procedure,
         },
         long, module,
         target::{Advice, Order, Question},
@@ -40,13 +40,14 @@ use daos_xstream::{
     timeout,
 };
 use serde::Serialize;
-use uuid::Uuid;
 
-use super::{System, alone::describe, desk::Desk, features::MISFIT, metadata, register::Register, stopping};
+use super::{
+    System, alone::describe, desk::Desk, features::MISFIT, register::Register, seats::Keeper, stopping,
+};
 use crate::{
     engines::Engines,
     pool_service::{PoolService, Reach, ServiceConfig, SystemConfig, state::PoolState},
-    rdb::group::{self, Carrier, Founding, Group, Session, open_or_succeed},
+    rdb::group::{self, Group, Session, canaries::ANY_SYSTEM},
     refusal::Refusal,
     target::{Ask, Host, ahead_for},
     timeout_canaries::{FIXED_HASTE, UNASKED_CLOCKS},
@@ -62,38 +63,6 @@ const CLOCK_ERROR: Duration = Duration::from_millis(2);
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often an engine that is not taken in says why.
 const COMPLAINT_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Asks the system for the rank of a storage that has none yet. Waits for a leader as long as `system` needs to find one.
-pub async fn enrol<E: Env>(
-    endpoint: &Endpoint<E>,
-    system: &SystemConfig,
-    storage: Uuid,
-) -> Result<u32, Refusal> {
-    Engines::new(endpoint, system.replicas.clone()).ask_leader(procedure::ENROL, &storage).await
-}
-
-/// The way to the other replicas, for the one at `own` place in the list.
-fn others<E: Env>(endpoint: &Endpoint<E>, system: &SystemConfig, own: usize) -> (Rc<Carrier<E>>, Founding) {
-    let carrier = Carrier::new(endpoint);
-    for (replica, addresses) in (1..).zip(system.replicas.iter()) {
-        carrier.set_addresses(replica, addresses.clone());
-    }
-    let voters = (1..=system.replicas.len() as u64).collect();
-    (carrier, Founding { replica: own as u64 + 1, voters })
-}
-
-/// Has this engine go on with its copy of the metadata, because most of the others are lost for good. To be called instead of
-/// [`start`](super::start). Returns with which term and change the copy ends.
-pub async fn take_over<E: Env>(endpoint: &Endpoint<E>, system: &SystemConfig) -> Result<(u64, u64), Refusal> {
-    let own = system.own.ok_or_else(|| {
-        Refusal::new(
-            Status::NOT_FOUND,
-            "this engine has no copy of the metadata: mgmt_svc_replicas does not name it",
-        )
-    })?;
-    let (carrier, founding) = others(endpoint, system, own);
-    group::take_over(endpoint.env(), &founding, &carrier).await
-}
 
 /// The ways of one xstream to the other engines, and theirs to it.
 pub struct Links<E: Env> {
@@ -114,10 +83,7 @@ impl<E: Env> Links<E> {
     /// Opens them.
     pub fn open(endpoint: &Endpoint<E>, config: &ServiceConfig, system: &SystemConfig) -> Rc<Self> {
         let env = endpoint.env().clone();
-        let others = system.replicas.iter().enumerate();
-        // The first xstream does not call itself.
-        let others = others.filter(|(index, _)| env.core() != CoreId(0) || Some(*index) != system.own);
-        let engines = Engines::new(endpoint, others.map(|(_, addresses)| addresses.clone()).collect());
+        let engines = Engines::of(endpoint, system, (env.core() == CoreId(0)).then_some(config.rank));
         let is_leaving = Cell::new(false);
         let (endpoint, revocations) = (endpoint.clone(), system.revocations.clone());
         let rank = config.rank;
@@ -194,39 +160,11 @@ impl<E: Env> Links<E> {
         let desk = Desk::open(&self.endpoint, Some(self.engines()));
         let join = Join { life: new_uuid(&self.env), ..describe(&self.env, &config).await? };
         Reach::new(&self.env, self.rank, None).own().tell(Order::Live { life: join.life }).await?;
-        let system = config.system.clone().unwrap_or_default();
-        if let Some(own) = system.own {
-            let (carrier, founding) = others(&self.endpoint, &system, own);
-            let successor = Successor { rank: self.rank, storage: join.storage, life: join.life };
-            let succeed = async || self.succeed(&successor).await;
-            let storage = (config.media.clone(), system.log_bytes);
-            let mut group = open_or_succeed(&self.env, &founding, storage.clone(), &carrier, succeed).await?;
-            let links = self.clone();
-            self.env.scheduler().spawn(Class::Service, "lead the services", async move {
-                loop {
-                    let superseded = async {
-                        metadata::report(&links.env, &group, links.rank).await;
-                        let replica = links.succeed(&successor).await?;
-                        group::renew(&group, replica, &founding, storage.clone(), &carrier).await
-                    };
-                    let ended = race(links.lead(&group, &config, &desk), superseded).await;
-                    match ended {
-                        Either::First(()) => return,
-                        Either::Second(Ok(renewed)) => group = renewed,
-                        Either::Second(Err(Refusal { message: error, .. })) => {
-                            return tracing::error!(
-                                error,
-                                "no new metadata replica can be made; restart the engine"
-                            );
-                        }
-                    }
-                }
-            });
-        }
+        let keeper = Keeper::start(self, &self.endpoint, config, desk, &join).await?;
         let (decided, outcome) = (Rc::new(Notify::new()), Rc::new(RefCell::new(Ok(()))));
         let (links, told, result) = (self.clone(), decided.clone(), outcome.clone());
         self.env.scheduler().spawn(Class::Service, "join", async move {
-            let Err(refusal) = links.stay(join, &told).await;
+            let Err(refusal) = links.stay(join, &told, &keeper).await;
             *result.borrow_mut() = Err(refusal);
             told.notify_one();
         });
@@ -234,24 +172,8 @@ impl<E: Env> Links<E> {
         outcome.replace(Ok(()))
     }
 
-    /// Asks the leader for the number of a new replica.
-    async fn succeed(&self, successor: &Successor) -> Result<u64, Refusal> {
-        // Most of the others may be away for longer than one question waits.
-        loop {
-            let refusal = match self.engines.ask_leader(procedure::SUCCEED, successor).await {
-                Err(refusal) if refusal.status.retry_helps() => refusal,
-                answer => return answer,
-            };
-            tracing::warn!(
-                error = refusal.message,
-                "this engine has no copy of the metadata, and nobody gives it one; it tries again"
-            );
-            self.env.clock().sleep_until(self.env.clock().now() + RETRY_INTERVAL).await;
-        }
-    }
-
     /// Has the services whenever the replica of this engine leads.
-    async fn lead(&self, group: &Rc<Group<E>>, config: &ServiceConfig, desk: &Desk<E>) {
+    pub(super) async fn lead(&self, group: &Rc<Group<E>>, config: &ServiceConfig, desk: &Desk<E>) {
         loop {
             let Some(session) = group.session() else {
                 group.changed().await;
@@ -263,6 +185,7 @@ impl<E: Env> Links<E> {
                     desk.set(Some(system.clone()));
                     system.work_in_background();
                     system.steering.steer_soon();
+                    system.roster.keep_seats();
                     let watching = system.clone();
                     self.env.scheduler().spawn(Class::Service, "watch engines", async move {
                         let _ = race(watching.service.over(), watching.membership.watch_engines()).await;
@@ -304,7 +227,12 @@ impl<E: Env> Links<E> {
     }
 
     /// Says for ever that this engine is there. Ends if it is not the one that it takes itself for.
-    async fn stay(&self, mut join: Join, is_in: &Notify) -> Result<Infallible, Refusal> {
+    async fn stay(
+        &self,
+        mut join: Join,
+        is_in: &Notify,
+        keeper: &Rc<Keeper<E>>,
+    ) -> Result<Infallible, Refusal> {
         let (own, clock) = (Reach::new(&self.env, self.rank, None).own(), self.env.clock());
         let host = Host::of(&self.env).await;
         let (mut serves, mut next_complaint) = (false, clock.now() + COMPLAINT_INTERVAL);
@@ -313,6 +241,7 @@ impl<E: Env> Links<E> {
         let mut length = LEASE;
         let mut held_data = None;
         loop {
+            keeper.follow_seats();
             if held_data.is_none() {
                 held_data = group::holds_data(&self.env).await.ok();
             }
@@ -466,7 +395,7 @@ impl<E: Env> System<E> {
         let system =
             Self::new(PoolService::new(env, config.clone(), reach.clone(), Some(session.clone())), register);
         system.roster.begin_features()?;
-        system.register.check_replicas(system.roster.replica_count())?;
+        system.roster.load_seats().await?;
         system.roster.load_chronicle()?;
         system.keys.load_revocations()?;
         reach.engine_count.set(system.register.engines()?.len());
@@ -549,6 +478,8 @@ impl<E: Env> Service<E> for Incoming<E> {
             (procedure::TIME, "time"),
             (procedure::WALL_CLOCK, "wall_clock"),
             (procedure::SUCCEED, "succeed"),
+            (procedure::SEAT, "seat"),
+            (procedure::ENROL_AT, "enrol_at"),
             (procedure::HOLDERS, "holders"),
             (procedure::PAUSED_POOLS, "paused_pools"),
             (procedure::WEAKNESSES, "weaknesses"),
@@ -560,6 +491,13 @@ impl<E: Env> Service<E> for Incoming<E> {
     fn call(&self, request: Request<'_>, responder: Responder<E>) {
         if !responder.credentials().is_some_and(|who| who.is_engine) {
             return responder.fail(Status::ACCESS_DENIED, "only engines of this system may ask this");
+        }
+        if !request.handle().is_nil() {
+            let book = self.0.engines.book();
+            responder.set_map_version(book.stamp());
+            if !book.is_of(request.handle()) && !self.0.env.has_defect(ANY_SYSTEM) {
+                return responder.fail(Status::NOT_LEADER, "this engine belongs to another system");
+            }
         }
         let is_for_target = matches!(request.procedure(), procedure::ORDER | procedure::PEER);
         if is_for_target && request.target() != self.0.env.core().0 {
@@ -615,17 +553,13 @@ impl<E: Env> Links<E> {
                 leader()?.membership.engine_left(rank, life);
                 Ok(bytes(()))
             }
-            procedure::ENROL => {
-                let system = leader()?;
-                Ok(bytes(system.register.enrol(decode(body)?, system.roster.replica_count()).await?))
-            }
+            procedure::ENROL => Ok(bytes(leader()?.roster.enrol((decode(body)?, Vec::new())).await?)),
+            procedure::ENROL_AT => Ok(bytes(leader()?.roster.enrol(decode(body)?).await?)),
+            procedure::SEAT => Ok(bytes(leader()?.roster.answer_seat(decode(body)?).await?)),
             procedure::WEAKNESSES => leader()?.weak_data.note(decode(body)?).map(bytes),
             procedure::PAUSED_POOLS => leader()?.roster.paused_pools().map(bytes),
             procedure::HOLDERS => Ok(bytes(leader()?.cells.cell_holders(&decode(body)?).await?)),
-            procedure::SUCCEED => {
-                let system = leader()?;
-                Ok(bytes(system.register.succeed(&decode(body)?, system.roster.replica_count()).await?))
-            }
+            procedure::SUCCEED => Ok(bytes(leader()?.roster.succeed(&decode(body)?).await?)),
             procedure::TIME => {
                 let epoch_us = Host::of(&self.env).await.time_us();
                 Ok(bytes(TimeTold { rank: self.rank, epoch_us }))

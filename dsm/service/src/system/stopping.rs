@@ -156,9 +156,14 @@ impl<E: Env> Maintenance<E> {
     }
 
     fn loss_of_majority(&self, ranks: &BTreeSet<u32>, going: &BTreeSet<u32>) -> Option<String> {
-        let voters: Vec<u32> = (0..self.roster.replica_count())
-            .filter(|rank| self.roster.replica_of(*rank) == ReplicaState::Votes)
-            .collect();
+        // During a move, both the present voters and the future ones need their majority.
+        let mut voters: Vec<u32> = self.roster.numbered_seats().into_iter().map(|(rank, _)| rank).collect();
+        voters.retain(|rank| self.roster.replica_of(*rank) == ReplicaState::Votes);
+        let wanted = self.roster.is_seated().then(|| self.roster.wanted_seats());
+        [voters].into_iter().chain(wanted).find_map(|voters| self.loss_among(voters, ranks, going))
+    }
+
+    fn loss_among(&self, voters: Vec<u32>, ranks: &BTreeSet<u32>, going: &BTreeSet<u32>) -> Option<String> {
         let left = voters
             .iter()
             .filter(|rank| !going.contains(rank) && self.roster.incarnation(**rank).is_some())
@@ -204,7 +209,7 @@ impl<E: Env> Maintenance<E> {
 }
 
 /// Ranks for a message.
-fn listed(ranks: &[u32]) -> String {
+pub(super) fn listed(ranks: &[u32]) -> String {
     let named = ranks.iter().take(RANKS_NAMED).map(u32::to_string);
     named.chain((ranks.len() > RANKS_NAMED).then(|| "...".to_owned())).collect::<Vec<_>>().join(", ")
 }

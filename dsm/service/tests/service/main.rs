@@ -26,6 +26,7 @@ mod replicas;
 mod resize;
 mod schedules;
 mod scrub;
+mod seats;
 mod secrecy;
 mod settled;
 mod several;

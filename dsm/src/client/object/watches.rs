@@ -47,7 +47,7 @@ impl<E: Env> ObjectIo<E> {
 
     /// Fails with `CHANGED` unless all these watches of the target at `at` are intact.
     pub async fn check_watches(&self, at: ObjectAddress, stamps: &[u64]) -> Result<(), DsmError> {
-        let fitting = self.container.caller().endpoint().body_bytes_max() / size_of::<u64>();
+        let fitting = self.container.caller().body_bytes_max() / size_of::<u64>();
         for stamps in stamps.chunks(fitting.min(WATCHES_AT_ONCE)) {
             let encode =
                 |body: &mut Vec<u8>, _| body.extend(stamps.iter().flat_map(|stamp| stamp.to_le_bytes()));

@@ -1,7 +1,19 @@
-//! Planted bugs in the handling of metadata replicas that have gone back.
+//! Planted bugs in the handling of metadata replicas that move, or have gone back.
 
 use daos_xstream::Defect;
 
+/// The leader keeps no entries for a replica that installs a snapshot.
+pub const OUTDATED_SNAPSHOT: Defect = Defect::Named("outdated-snapshot");
+/// Replicas do not pass their contacts on, so one that has missed a move cannot answer the new leader.
+pub const UNKNOWN_LEADER: Defect = Defect::Named("unknown-leader");
+/// A replica ends while others still count its vote.
+pub const EARLY_RETIREMENT: Defect = Defect::Named("early-retirement");
+/// An empty replica gets the number of the lost one.
+pub const REUSED_NUMBER: Defect = Defect::Named("reused-number");
+/// A replica that has taken over keeps the seats of the lost ones.
+pub const OLD_SEATS: Defect = Defect::Named("old-seats");
+/// Engines answer requests that name another system.
+pub const ANY_SYSTEM: Defect = Defect::Named("any-system");
 /// A heartbeat commits entries that its leader has never sent.
 pub const TRUSTED_HEARTBEAT: Defect = Defect::Named("trusted-heartbeat");
 /// A leader does not send again what a replica has acknowledged and lost.

@@ -13,6 +13,7 @@ use std::{
 };
 
 use daos_dsm::rpc::{
+    contacts::ContactBook,
     control::{decode, encode},
     long,
 };
@@ -22,7 +23,12 @@ use daos_xstream::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Carry, Founding, Group, Inquire, standing::Standing};
+use super::{
+    Carry, Founding, Group, Inquire,
+    canaries::{ANY_SYSTEM, UNKNOWN_LEADER},
+    numbers,
+    standing::Standing,
+};
 
 /// The module's number.
 const MODULE: u8 = module::REPLICA;
@@ -33,6 +39,8 @@ const MESSAGES: u8 = 2;
 const STAGE: u8 = 3;
 /// What log has this replica? The request is the caller's generation and number, and the reply a [`Standing`].
 const STANDING: u8 = 4;
+/// Request and reply are the contacts of their senders. It follows messages whose reply had another stamp.
+const CONTACTS: u8 = 5;
 /// How often those are asked who are not as far.
 const STAGE_INTERVAL: Duration = Duration::from_millis(20);
 /// How often those who may have gone on without this replica are asked.
@@ -62,6 +70,7 @@ pub struct Carrier<E: Env> {
     generation: Cell<u64>,
     endpoint: Endpoint<E>,
     addresses: RefCell<BTreeMap<u64, Vec<Address>>>,
+    book: ContactBook,
     group: RefCell<Weak<Group<E>>>,
     /// Replies that wait, by the replica that gets them, with the number of each.
     held: RefCell<BTreeMap<u64, (u64, Responder<E>)>>,
@@ -71,11 +80,17 @@ pub struct Carrier<E: Env> {
 impl<E: Env> Carrier<E> {
     /// The carrier of an endpoint.
     pub fn new(endpoint: &Endpoint<E>) -> Rc<Self> {
+        Self::with_contacts(endpoint, ContactBook::default())
+    }
+
+    /// The same, which finds the replicas of a seated system in `book`.
+    pub fn with_contacts(endpoint: &Endpoint<E>, book: ContactBook) -> Rc<Self> {
         let carrier = Rc::new(Self {
             stage: Cell::new(None),
             generation: Cell::new(0),
             endpoint: endpoint.clone(),
             addresses: RefCell::default(),
+            book,
             group: RefCell::default(),
             held: RefCell::default(),
             last_held: Cell::new(0),
@@ -93,6 +108,11 @@ impl<E: Env> Carrier<E> {
     pub fn run(&self, generation: u64) {
         self.generation.set(generation);
         self.stage.set(Some(Stage::Runs));
+    }
+
+    /// The generation in which it runs.
+    pub fn generation(&self) -> u64 {
+        self.generation.get()
     }
 
     /// Whether the engine of another founder answers, whatever it says.
@@ -147,10 +167,43 @@ impl<E: Env> Carrier<E> {
 
     /// Where a replica is. One that has taken the place of another is where that one was: their numbers differ by a multiple of all.
     fn addresses_of(&self, replica: u64) -> Vec<Address> {
+        if let Some(contacts) = self.book.seated() {
+            let seat = contacts.seats.iter().find(|seat| seat.replica == Some(replica));
+            if seat.is_some() || numbers::is_of_seat(replica) {
+                return seat.map(|seat| seat.addresses.clone()).unwrap_or_default();
+            }
+        }
         let addresses = self.addresses.borrow();
         let founder = || replica.checked_sub(1)?.checked_rem(addresses.len() as u64).map(|place| place + 1);
         let known = addresses.get(&replica).or_else(|| addresses.get(&founder()?));
         known.cloned().unwrap_or_default()
+    }
+
+    /// A call to a replica. It names the system, unless both are in the places of founders, which may not know that name yet.
+    fn call_to(&self, replica: u64, procedure: u8, timeout: Duration) -> Call {
+        let own = self.group.borrow().upgrade().map_or(0, |group| group.replica);
+        let system = self
+            .book
+            .seated()
+            .filter(|_| numbers::is_of_seat(own.max(replica)))
+            .map(|contacts| contacts.system);
+        Call {
+            opcode: Opcode::new(MODULE, procedure),
+            timeout,
+            handle: system.unwrap_or_default(),
+            ..Call::default()
+        }
+    }
+
+    /// Exchanges contacts with a replica that has others. It could not answer a leader of whose seat it has not heard.
+    async fn exchange_contacts(&self, replica: u64, stamp: u32) {
+        if let Some(own) = self.book.seated().filter(|own| own.stamp() != stamp)
+            && !self.endpoint.env().has_defect(UNKNOWN_LEADER)
+            && let Ok(reply) = self.ask(replica, CONTACTS, &[&encode(&*own)]).await
+            && let Ok(Some(theirs)) = decode(reply.body())
+        {
+            self.book.learn(theirs);
+        }
     }
 
     async fn stage_of(&self, replica: u64) -> Option<(Stage, u64)> {
@@ -163,7 +216,8 @@ impl<E: Env> Carrier<E> {
         Box::new(move |replica| {
             let carrier = carrier.clone();
             Box::pin(async move {
-                if carrier.addresses_of(replica) == carrier.addresses_of(own) {
+                let there = carrier.addresses_of(replica);
+                if !there.is_empty() && there == carrier.addresses_of(own) {
                     return Some(Standing::Absent);
                 }
                 match carrier.ask(replica, STANDING, &[&encode(&(carrier.generation.get(), own))]).await {
@@ -193,7 +247,7 @@ impl<E: Env> Carrier<E> {
         let addresses = self.addresses_of(replica);
         for address in &addresses {
             let Ok(peer) = self.endpoint.connect(address).await else { continue };
-            let call = Call { opcode: Opcode::new(MODULE, procedure), timeout: TIMEOUT, ..Call::default() };
+            let call = self.call_to(replica, procedure, TIMEOUT);
             match self.endpoint.call(peer, &call, body).await {
                 Err(RpcError::TimedOut | RpcError::Fabric(_)) => self.endpoint.disconnect(peer),
                 answer => return answer,
@@ -205,6 +259,11 @@ impl<E: Env> Carrier<E> {
     /// Gives what arrives to this replica.
     pub fn serve(&self, group: &Rc<Group<E>>) {
         *self.group.borrow_mut() = Rc::downgrade(group);
+    }
+
+    /// There is no replica here any more.
+    pub fn vacate(&self) {
+        self.group.take();
     }
 
     /// The way to the others, for the replica.
@@ -229,7 +288,7 @@ impl<E: Env> Carrier<E> {
         let addresses = self.addresses_of(to);
         for address in &addresses {
             let Ok(peer) = self.endpoint.connect(address).await else { continue };
-            match self.bring_to(peer, bytes).await {
+            match self.bring_to(to, peer, bytes).await {
                 Ok(()) => return true,
                 // Somebody is there, and others use that connection, too.
                 Err(RpcError::Refused { .. }) => return false,
@@ -239,15 +298,16 @@ impl<E: Env> Carrier<E> {
         false
     }
 
-    async fn bring_to(&self, peer: PeerId, bytes: &[u8]) -> Result<(), RpcError> {
+    async fn bring_to(&self, to: u64, peer: PeerId, bytes: &[u8]) -> Result<(), RpcError> {
         let timeout = if bytes.len() <= self.endpoint.body_bytes_max() { TIMEOUT } else { TIMEOUT_LONG };
-        let call = Call { opcode: Opcode::new(MODULE, MESSAGES), timeout, ..Call::default() };
+        let call = self.call_to(to, MESSAGES, timeout);
         match long::call(&self.endpoint, peer, &call, bytes).await {
             Ok(reply) => {
                 if !reply.body().is_empty() {
                     // What makes no sense does not matter: it is asked for again.
                     let _ = self.take(reply.body());
                 }
+                self.exchange_contacts(to, reply.map_version()).await;
                 Ok(())
             }
             Err(RpcError::Refused { status: Status::NOT_PERMITTED, .. }) => {
@@ -314,14 +374,26 @@ impl<E: Env> Service<E> for Messages<E> {
     }
 
     fn procedures(&self) -> &'static [(u8, &'static str)] {
-        &[(MESSAGES, "messages"), (STAGE, "stage"), (STANDING, "standing")]
+        &[(MESSAGES, "messages"), (STAGE, "stage"), (STANDING, "standing"), (CONTACTS, "contacts")]
     }
 
     fn call(&self, request: Request<'_>, responder: Responder<E>) {
         if !responder.credentials().is_some_and(|who| who.is_engine) {
             return responder.fail(Status::ACCESS_DENIED, "only engines of this system may ask this");
         }
+        let book = &self.0.book;
+        if !book.is_of(request.handle()) && !self.0.endpoint.env().has_defect(ANY_SYSTEM) {
+            return responder.fail(Status::NOT_FOUND, "this engine belongs to another system");
+        }
+        responder.set_map_version(book.stamp());
         match (request.procedure(), self.0.stage.get()) {
+            (CONTACTS, _) => {
+                let Ok(theirs) = decode(request.body) else {
+                    return responder.fail(Status::INVALID, "these are no contacts");
+                };
+                book.learn(theirs);
+                return responder.reply(&[&encode(&book.seated().as_deref())]);
+            }
             (MESSAGES, _) => {}
             (STANDING, _) => return self.0.tell_standing(request.body, responder),
             (STAGE, Some(stage)) => {

@@ -81,6 +81,7 @@ impl<E: Env> Guard<E> {
                 group.survey.borrow_mut().doubt(Phase::Adrift);
             } else {
                 let from = message.from;
+                group.heard.borrow_mut().insert(from, now);
                 self.step(node, message);
                 is_led |= from == node.raft.leader_id;
             }

@@ -7,13 +7,22 @@
 //! * A replica that goes on alone begins a new generation. Members of former ones are heard by nobody: they could agree on something else.
 //! * A replica whose storage is lost never comes back. Another one takes its place, under a number of its own: it could vote twice otherwise.
 
+pub mod seated;
+
 use std::rc::Rc;
 
+use daos_dsm::rpc::contacts::Contacts;
 use daos_vos::{MediaKind, Pool, PoolOptions};
 use daos_xstream::{BLOCK_BYTES, Class, Env, Media, OpenOptions, Spawn, rpc::Status};
 use uuid::Uuid;
 
-use super::{Carrier, Founding, Group, NUMBERS, carrier::Stage, log::Log, state::State};
+use super::{
+    Carrier, Founding, Group,
+    carrier::Stage,
+    log::Log,
+    numbers::{self, PLACES},
+    state::State,
+};
 use crate::{
     rdb::{Batch, Room},
     refusal::Refusal,
@@ -28,8 +37,6 @@ const OBSOLETE: &str = "obsolete";
 const FORKED: &str = "forked";
 /// With the number of the generation behind it; without such a file it is 0.
 const GENERATION: &str = "generation-";
-/// Generations of different founders differ, so that two which take over know who was later. More than there can be founders.
-const PLACES: u64 = 16;
 /// Added to the term of a replica that takes over, times the generation, so that targets obey it, whatever a former leader has told them.
 const TERMS: u64 = 1 << 20;
 /// The file has holes where nothing was written yet.
@@ -107,7 +114,9 @@ pub async fn open_or_succeed<E: Env>(
         let (carrier, founding) = (carrier.clone(), founding.clone());
         env.scheduler().spawn(Class::Service, "later generations", async move {
             carrier.wait_for_later(&founding, own).await;
-            carrier.leave_behind();
+            if carrier.generation() == own {
+                carrier.leave_behind();
+            }
         });
     }
     Ok(group)
@@ -158,7 +167,7 @@ pub(crate) async fn holds_data<E: Env>(env: &E) -> Result<bool, Refusal> {
 /// with which term and entry its copy ends.
 pub async fn take_over<E: Env>(
     env: &E,
-    founding: &Founding,
+    contacts: &Contacts,
     carrier: &Rc<Carrier<E>>,
 ) -> Result<(u64, u64), Refusal> {
     let files = env.media().list(FOLDER).await?;
@@ -177,18 +186,24 @@ pub async fn take_over<E: Env>(
         // It was about to get one.
         return Err(nothing());
     }
-    if carrier.is_anybody_there(founding).await {
+    let replica = pool.uuid().as_u128() as u64;
+    let place = numbers::place(replica, contacts.founders);
+    let members = match contacts.is_seated() {
+        true => Founding { replica, voters: contacts.seats.iter().filter_map(|seat| seat.replica).collect() },
+        false => Founding { replica: place, voters: (1..=contacts.founders.into()).collect() },
+    };
+    if carrier.is_anybody_there(&members).await {
         let text = format!(
-            "another engine of mgmt_svc_replicas answers; stop all of them first, or go on with the one whose copy is newer: here it ends \
+            "another engine with a metadata replica answers; stop all of them first, or go on with the one whose copy is newer: here it ends \
              with change {last} of term {term}"
         );
         return Err(Refusal::new(Status::IN_USE, text));
     }
     // From now on it hears nobody of the former group, whatever comes next.
-    let replica = pool.uuid().as_u128() as u64;
-    let known = generation(&files).max(generation_of(replica, founding));
+    let known =
+        generation(&files).max(numbers::generation(replica, contacts.founders)).max(contacts.generation);
     let later = known / PLACES + if has(OBSOLETE) { 2 } else { 1 };
-    mark(env, &format!("{GENERATION}{}", later * PLACES + founding.replica % PLACES)).await?;
+    mark(env, &format!("{GENERATION}{}", later * PLACES + place)).await?;
     let changed = log.leave_alone(replica, TERMS * later);
     let sealed = log.write(&changed)?;
     let _ = pool.persisted(sealed).await?;
@@ -212,7 +227,7 @@ pub async fn mark_forked<E: Env>(env: &E) -> Result<(), Refusal> {
 
 /// The generation in which a replica has joined.
 fn generation_of(replica: u64, founding: &Founding) -> u64 {
-    (replica - 1) / (founding.voters.len().max(1) as u64 * NUMBERS)
+    numbers::generation(replica, founding.voters.len() as u32)
 }
 
 /// In which this one has taken over.

@@ -28,7 +28,11 @@ use raft::{
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{canaries::NO_MILESTONES, standing::Point};
+use super::{
+    canaries::{NO_MILESTONES, OUTDATED_SNAPSHOT},
+    standing::Point,
+    tail::Tail,
+};
 use crate::{
     rdb::{
         records::{decode, encode},
@@ -85,6 +89,7 @@ struct Inner<E: Env> {
     /// The whole state as of some entry, for replicas that lag.
     snapshot: RefCell<Option<Snapshot>>,
     snapshot_wanted: Cell<bool>,
+    tail: RefCell<Option<Tail>>,
     /// The record [`MILESTONES`], and whether it has to be written.
     milestones: RefCell<Vec<Point>>,
     has_new_milestones: Cell<bool>,
@@ -180,6 +185,7 @@ impl<E: Env> Log<E> {
             entries: RefCell::new(entries),
             snapshot: RefCell::default(),
             snapshot_wanted: Cell::new(false),
+            tail: RefCell::default(),
         })))
     }
 
@@ -245,7 +251,9 @@ impl<E: Env> Log<E> {
             if has_place {
                 self.0.left.borrow_mut().push(oldest.index);
             }
-            entries.pop_front();
+            if let (Some(oldest), Some(tail)) = (entries.pop_front(), &mut *self.0.tail.borrow_mut()) {
+                tail.push(oldest);
+            }
         }
         self.0.bytes.set(bytes);
     }
@@ -307,6 +315,7 @@ impl<E: Env> Log<E> {
         let dropped = std::mem::take(&mut *self.0.entries.borrow_mut());
         self.0.left.borrow_mut().extend(dropped.iter().map(|entry| entry.index));
         self.0.bytes.set(0);
+        self.0.tail.take();
         self.edit(|head| {
             head.before = (metadata.index, metadata.term);
             head.last = metadata.index;
@@ -332,6 +341,34 @@ impl<E: Env> Log<E> {
         *self.0.snapshot.borrow_mut() = snapshot;
     }
 
+    /// Keeps the [`Tail`] only as far as the slowest replica needs it, whose log ends at `matched`.
+    pub fn trim_tail(&self, matched: Option<u64>) {
+        let head = self.0.head.borrow();
+        let needed =
+            head.before.0.max(head.last.saturating_sub(PLACES / 2)).max(self.snapshot_index().unwrap_or(0));
+        let tail = &mut *self.0.tail.borrow_mut();
+        match (&mut *tail, matched) {
+            (Some(tail), Some(matched)) if matched < needed => tail.trim(matched),
+            _ => *tail = None,
+        }
+    }
+
+    /// Index and term of the entry before the first that can be read.
+    fn before(&self) -> (u64, u64) {
+        self.0.tail.borrow().as_ref().map_or(self.0.head.borrow().before, |tail| tail.before)
+    }
+
+    /// Looks at an entry of the log, or of its tail.
+    fn read<T>(&self, index: u64, look: impl FnOnce(&Entry) -> T) -> Option<T> {
+        let (tail, entries, before) =
+            (self.0.tail.borrow(), self.0.entries.borrow(), self.0.head.borrow().before.0);
+        let (entries, before) = match &*tail {
+            Some(tail) if index <= before => (&tail.entries, tail.before.0),
+            _ => (&*entries, before),
+        };
+        entries.get(index.checked_sub(before + 1)? as usize).map(look)
+    }
+
     /// Who belongs to the group.
     pub fn members(&self) -> ConfState {
         let head = self.0.head.borrow();
@@ -353,31 +390,34 @@ impl<E: Env> Storage for Log<E> {
         bytes_max: impl Into<Option<u64>>,
         _context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        let before = self.0.head.borrow().before.0;
-        if low <= before {
+        if low <= self.before().0 {
             return Err(RaftError::Store(StorageError::Compacted));
         }
-        let (skipped, count) = ((low - before - 1) as usize, (high - low) as usize);
-        let mut found: Vec<Entry> =
-            self.0.entries.borrow().iter().skip(skipped).take(count).cloned().collect();
-        raft::util::limit_size(&mut found, bytes_max.into());
+        let (bytes_max, mut bytes, mut found) = (bytes_max.into(), 0, Vec::new());
+        for entry in (low..high).map_while(|index| self.read(index, Entry::clone)) {
+            bytes += bytes_of(&entry);
+            found.push(entry);
+            if bytes_max.is_some_and(|most| bytes > most) {
+                break;
+            }
+        }
+        raft::util::limit_size(&mut found, bytes_max);
         Ok(found)
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        let (before, term) = self.0.head.borrow().before;
+        let (before, term) = self.before();
         match index.checked_sub(before) {
             None => Err(RaftError::Store(StorageError::Compacted)),
             Some(0) => Ok(term),
-            Some(place) => match self.0.entries.borrow().get(place as usize - 1) {
-                Some(entry) => Ok(entry.term),
-                None => Err(RaftError::Store(StorageError::Unavailable)),
-            },
+            Some(_) => {
+                self.read(index, |entry| entry.term).ok_or(RaftError::Store(StorageError::Unavailable))
+            }
         }
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.0.head.borrow().before.0 + 1)
+        Ok(self.before().0 + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
@@ -389,7 +429,12 @@ impl<E: Env> Storage for Log<E> {
         let known = self.0.snapshot.borrow();
         match &*known {
             // With an older one the receiver would lack entries that are gone.
-            Some(snapshot) if snapshot.get_metadata().index >= wanted.max(first) => Ok(snapshot.clone()),
+            Some(snapshot) if snapshot.get_metadata().index >= wanted.max(first) => {
+                if !self.0.store.pool().env().has_defect(OUTDATED_SNAPSHOT) {
+                    self.0.tail.borrow_mut().get_or_insert_with(|| Tail::after(self.0.head.borrow().before));
+                }
+                Ok(snapshot.clone())
+            }
             _ => {
                 self.0.snapshot_wanted.set(true);
                 Err(RaftError::Store(StorageError::SnapshotTemporarilyUnavailable))

@@ -46,6 +46,10 @@ const TICK: Duration = Duration::from_millis(50);
 const SILENCE_TICKS: usize = 10;
 /// Entries that a replica may lack when it begins to vote.
 const BEHIND_MAX: u64 = 64;
+/// A replica that was silent for longer does not count as running.
+const HEARD_WITHIN: Duration = Duration::from_millis(500);
+/// How long a replica may be silent while it gets and installs a snapshot.
+const INSTALL_MAX: Duration = Duration::from_secs(120);
 /// Bytes of entries in one message, as a rule.
 const MESSAGE_BYTES: u64 = 256 << 10;
 /// The part of the vpool's log that changes take which are agreed on together, or written together, unless one alone takes more.
@@ -129,7 +133,7 @@ impl<E: Env> Member<E> {
         pool.set_patient();
         let Either::First(Err(refusal)) = race(self.drive(), pause::watch(&group, &pool, &is_paused)).await;
         // These have events, with another remedy.
-        if self.group.news().iter().all(|news| *news == News::WentBack) {
+        if !self.group.is_retired.get() && self.group.news().iter().all(|news| *news == News::WentBack) {
             tracing::error!(
                 error = refusal.message,
                 "this replica of the metadata has stopped; restart the engine"
@@ -163,6 +167,7 @@ impl<E: Env> Member<E> {
                 self.node.tick();
                 next_tick = now + TICK;
                 self.forget_snapshot();
+                self.watch_followers(now);
             }
             self.hear();
             self.propose(ticks);
@@ -274,13 +279,13 @@ impl<E: Env> Member<E> {
         for change in changes {
             // One that is refused, because another is under way, is asked for again.
             let _ = self.node.propose_conf_change(Vec::new(), change_of(change));
+            self.group.is_changing.set(self.node.raft.has_pending_conf());
         }
-        if self.group.resigns.take() {
-            let (raft, voters) = (&self.node.raft, self.group.voters.borrow().clone());
-            let others = voters.into_iter().filter(|voter| *voter != self.group.replica);
-            if let Some(heir) = others.max_by_key(|voter| raft.prs().get(*voter).map(|known| known.matched)) {
-                self.node.transfer_leader(heir);
-            }
+        let heirs = self.group.heirs.take().into_iter().filter(|voter| *voter != self.group.replica);
+        if let Some(heir) =
+            heirs.max_by_key(|voter| self.node.raft.prs().get(*voter).map(|known| known.matched))
+        {
+            self.node.transfer_leader(heir);
         }
         if self.group.asked.get() > self.asked && (ticks || self.writing.is_empty()) {
             self.asked = self.group.asked.get();
@@ -381,6 +386,7 @@ impl<E: Env> Member<E> {
         let Some(last) = entries.last().map(|entry| entry.index) else { return Ok(()) };
         let (mut batches, mut own, mut weight) = (Vec::new(), None, 0);
         let state = self.group.state.borrow().clone();
+        let mut has_changed_members = false;
         for entry in entries {
             match entry.entry_type() {
                 EntryType::EntryNormal if entry.data.is_empty() => {}
@@ -401,8 +407,20 @@ impl<E: Env> Member<E> {
                     }
                 }
                 EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
+                    // A start repeats the changes that the head has and the state lacks. That is harmless only for the last one.
+                    if std::mem::replace(&mut has_changed_members, true) {
+                        let _ = self.written(|| state.apply(&batches, entry.index - 1)).await?;
+                        (batches, weight) = (Vec::new(), 0);
+                    }
                     let change = ConfChangeV2::decode(&entry.data[..]).map_err(stopped)?;
                     let members = self.node.apply_conf_change(&change).map_err(stopped)?;
+                    if self.node.raft.state == StateRole::Leader
+                        && !members.voters.contains(&self.group.replica)
+                    {
+                        // It was elected while its removal was under way. The library would lead on.
+                        let term = self.node.raft.term;
+                        self.node.raft.become_follower(term, raft::INVALID_ID);
+                    }
                     self.log.edit(|head| (head.voters, head.learners) = (members.voters, members.learners));
                     let _ = self.written(|| self.log.write(&[])).await?;
                     // A replica ignores a state of before it was a member.
@@ -426,6 +444,28 @@ impl<E: Env> Member<E> {
         if self.node.raft.prs().iter().all(|(_, known)| known.matched >= index) {
             self.log.set_snapshot(None);
         }
+    }
+
+    /// Notes which members are current, and drops the entries that were kept for those who needed a snapshot.
+    fn watch_followers(&self, now: Time) {
+        let (raft, heard) = (&self.node.raft, self.group.heard.borrow());
+        let within =
+            |replica: u64, time| replica == raft.id || heard.get(&replica).is_some_and(|at| now < *at + time);
+        let members = || {
+            raft.prs()
+                .iter()
+                .filter(|_| raft.state == StateRole::Leader)
+                .map(|(replica, known)| (*replica, known.matched))
+        };
+        let current = members().filter(|(replica, matched)| {
+            within(*replica, HEARD_WITHIN)
+                && *matched > 0
+                && matched + ENTRIES_OPEN_MAX >= raft.raft_log.committed
+        });
+        self.group.current.replace(current.map(|(replica, _)| replica).collect());
+        self.log.trim_tail(
+            members().filter(|(replica, _)| within(*replica, INSTALL_MAX)).map(|(_, matched)| matched).min(),
+        );
     }
 
     /// Packs the whole state for a replica that lags behind the log. That takes a while, and the others have to hear that their leader is
@@ -477,6 +517,7 @@ impl<E: Env> Member<E> {
         }
         let raft = &self.node.raft;
         let leads = raft.state == StateRole::Leader && !self.is_paused.get();
+        self.group.is_changing.set(raft.has_pending_conf());
         let (term, session) = (raft.term, self.group.session.get());
         if session != 0 && !(leads && term == session) {
             self.end_session();
@@ -502,6 +543,7 @@ impl<E: Env> Member<E> {
         self.group.open.borrow_mut().clear();
         self.group.proposals.borrow_mut().clear();
         self.group.changes.borrow_mut().clear();
+        self.group.heirs.borrow_mut().clear();
         self.group.changed.notify_all();
     }
 

@@ -25,10 +25,12 @@ mod guard;
 mod home;
 mod log;
 mod member;
+pub mod numbers;
 mod pause;
 mod standing;
 mod state;
 mod survey;
+mod tail;
 
 use std::{
     cell::{Cell, RefCell},
@@ -49,6 +51,7 @@ use super::{Batch, Room, Table};
 use crate::refusal::Refusal;
 
 pub use carrier::Carrier;
+pub(crate) use home::seated;
 pub(crate) use home::{found_with, has_run, holds_data};
 pub use home::{open, open_or_succeed, renew, take_over};
 use log::Log;
@@ -141,8 +144,16 @@ pub struct Group<E: Env> {
     voters: RefCell<Vec<u64>>,
     /// Who gets everything, and does not vote.
     learners: RefCell<Vec<u64>>,
-    /// The leader wants another voter to lead.
-    resigns: Cell<bool>,
+    /// When each other replica was last heard.
+    heard: RefCell<BTreeMap<u64, Time>>,
+    /// The members that answer this leader and have nearly all entries.
+    current: RefCell<Vec<u64>>,
+    /// A change of members is proposed, and not yet applied.
+    is_changing: Cell<bool>,
+    /// The leader wants one of these voters to lead.
+    heirs: RefCell<Vec<u64>>,
+    /// It was stopped because the group does without it.
+    is_retired: Cell<bool>,
     /// Why the replica has stopped.
     failure: RefCell<Option<Refusal>>,
     /// There is something to do.
@@ -215,7 +226,11 @@ impl<E: Env> Group<E> {
             vote: Cell::default(),
             voters: RefCell::default(),
             learners: RefCell::default(),
-            resigns: Cell::new(false),
+            heard: RefCell::default(),
+            current: RefCell::default(),
+            is_changing: Cell::new(false),
+            heirs: RefCell::default(),
+            is_retired: Cell::new(false),
             failure: RefCell::default(),
             wake: Notify::new(),
             changed: Notify::new(),
@@ -231,7 +246,10 @@ impl<E: Env> Group<E> {
     pub fn receive(&self, message: &[u8]) -> Option<u64> {
         use MessageType::{MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot};
         let message = Message::decode(message).ok()?;
-        if message.to > self.replica && (message.to - self.replica).is_multiple_of(self.founders) {
+        if !numbers::is_of_seat(message.to)
+            && message.to > self.replica
+            && (message.to - self.replica).is_multiple_of(self.founders)
+        {
             self.stop(News::Superseded, "a later replica has taken the place of this one");
         }
         if message.to != self.replica || self.failure.borrow().is_some() {
@@ -244,6 +262,30 @@ impl<E: Env> Group<E> {
         self.inbox.borrow_mut().push_back(message);
         self.wake.notify_one();
         waits
+    }
+
+    /// The number of this replica.
+    pub fn number(&self) -> u64 {
+        self.replica
+    }
+
+    /// How often a single replica had taken over when this one started.
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// How many snapshots it has installed: for tests.
+    pub fn snapshots(&self) -> u64 {
+        self.log.head().state
+    }
+
+    /// Stops the replica because the group does without it. Its files stay.
+    pub fn retire(&self) {
+        self.is_retired.set(true);
+        self.failure.borrow_mut().get_or_insert_with(|| {
+            Refusal::new(Status::NOT_PERMITTED, "other engines keep the metadata now")
+        });
+        self.wake.notify_one();
     }
 
     /// The session of this replica, if it leads.
@@ -299,7 +341,7 @@ impl<E: Env> Group<E> {
     }
 
     /// Stops the replica until an administrator decides. A marker keeps it so when the others no longer remember the fork.
-    fn stop_forked(&self) {
+    pub(crate) fn stop_forked(&self) {
         self.stop(
             News::Forked,
             "it has acknowledged changes that the others have lost; see dmg system check",
@@ -521,8 +563,28 @@ impl<E: Env> Session<E> {
 
     /// Has the voter that is furthest take over, without the pause of an election. The session ends if it does.
     pub fn resign(&self) {
-        self.group.resigns.set(!self.is_over());
+        self.resign_to(self.voters());
+    }
+
+    /// The same among these voters.
+    pub fn resign_to(&self, heirs: Vec<u64>) {
+        self.group.heirs.replace(if self.is_over() { Vec::new() } else { heirs });
         self.group.wake.notify_one();
+    }
+
+    /// The number of the leading replica.
+    pub fn number(&self) -> u64 {
+        self.group.replica
+    }
+
+    /// The members that answer and have nearly all entries, with the leader.
+    pub fn current(&self) -> Vec<u64> {
+        self.group.current.borrow().clone()
+    }
+
+    /// Whether a [change](Self::change) may still alter the members.
+    pub fn is_changing(&self) -> bool {
+        self.group.is_changing.get() || !self.group.changes.borrow().is_empty()
     }
 
     /// Who votes.

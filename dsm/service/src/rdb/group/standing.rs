@@ -83,17 +83,17 @@ impl<E: Env> Group<E> {
 }
 
 impl<E: Env> Session<E> {
-    /// Those of the first `places` whose replicas have committed entries that this leader lacks.
-    pub async fn forked_places(&self, places: u32) -> Vec<u32> {
+    /// The ranks among `seats` whose replicas have committed entries that this leader lacks.
+    pub async fn forked_ranks(&self, seats: Vec<(u32, u64)>) -> Vec<u32> {
         let (group, clock) = (&self.group, self.group.env.clock());
-        let ask = async |place: u32| {
-            let asked = (group.inquire)(u64::from(place) + 1);
+        let ask = async |(rank, replica): (u32, u64)| {
+            let asked = (group.inquire)(replica);
             match timeout(clock, clock.now() + CHECK_TIMEOUT, asked).await.ok()?? {
                 Standing::Absent | Standing::Untold => None,
-                Standing::Forked => Some(place),
-                Standing::Has(summary) => summary.contradicts(&group.log.milestones()).then_some(place),
+                Standing::Forked => Some(rank),
+                Standing::Has(summary) => summary.contradicts(&group.log.milestones()).then_some(rank),
             }
         };
-        join_all((0..places).map(&ask)).await.into_iter().flatten().collect()
+        join_all(seats.into_iter().map(&ask)).await.into_iter().flatten().collect()
     }
 }

@@ -169,7 +169,7 @@ impl<E: Env> Clocks<E> {
         let readings = self.readings().await;
         let (now_ms, time_ms) = (self.service.epoch_ms(), self.service.time_of_day_ms());
         let wall_ms = self.agreed_ms(&readings, Some(time_ms));
-        let replicas = self.service.config.system.as_ref().map_or(1, |system| system.replicas.len());
+        let replicas = self.roster.replica_count().max(1) as usize;
         if readings.len() <= replicas / 2 {
             return Vec::new();
         }

@@ -1,0 +1,231 @@
+//! Which engines keep the metadata: the leader's record of seats. `docs/dev/seats.md` describes the protocol.
+//!
+//! A system has no such record before its first `dmg system set-replicas`. Until then the founders have the seats, by their ranks.
+//!
+//! # Invariants
+//!
+//! * Each wanted engine has a seat, and so has the leading replica.
+//! * Nobody hears of contacts before they are committed.
+
+mod entering;
+mod keeper;
+mod moving;
+mod plan;
+mod requests;
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+};
+
+use daos_dsm::rpc::{
+    contacts::{Contact, Contacts},
+    members::ReplicaState,
+};
+use daos_xstream::{Clock, Env, Fabric, Time, rpc::Status};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::roster::Roster;
+use crate::{
+    engines::over_network,
+    pool_service::SystemConfig,
+    rdb::{
+        Batch, Table,
+        group::{Session, canaries::OLD_SEATS, numbers},
+        records::{decode, encode},
+    },
+    refusal::Refusal,
+};
+
+pub use entering::{enrol, find_system, take_over};
+pub(super) use keeper::Keeper;
+
+const KEY: &[u8] = b"seats";
+/// Refuses a founder's request for a number in a system that has seats.
+const SEATED: Status = Status::STALE_HANDLE;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    contacts: Contacts,
+    /// The ranks that are to vote, in order.
+    wanted: Vec<u32>,
+    /// No replica has a higher number.
+    last_number: u64,
+    /// By rank, the start of the engine that has asked for its seat's number.
+    lives: BTreeMap<u32, Uuid>,
+}
+
+/// The leader's state.
+#[derive(Default)]
+pub(super) struct Seats {
+    record: RefCell<Option<Record>>,
+    /// The version of the contacts that engines are told, and since when.
+    published: Cell<(u64, Time)>,
+    /// The task that moves the replicas runs.
+    is_kept: Cell<bool>,
+}
+
+impl<E: Env> Roster<E> {
+    /// Whether the system has a record of seats.
+    pub fn is_seated(&self) -> bool {
+        self.seats.record.borrow().is_some()
+    }
+
+    /// Whether an engine has a metadata replica, is to get one, or has not given its own up yet.
+    pub fn has_seat(&self, rank: u32) -> bool {
+        let record = self.seats.record.borrow();
+        record.as_ref().map_or(rank < self.founders(), |record| record.contacts.seat(rank).is_some())
+    }
+
+    /// The engines that are to keep the metadata, in order.
+    pub fn wanted_seats(&self) -> Vec<u32> {
+        let record = self.seats.record.borrow();
+        record.as_ref().map_or_else(|| (0..self.founders()).collect(), |record| record.wanted.clone())
+    }
+
+    /// How many they are; 0: this engine is alone.
+    pub fn replica_count(&self) -> u32 {
+        self.wanted_seats().len() as u32
+    }
+
+    /// The ranks that have a replica, each with a number by which it is reached.
+    pub fn numbered_seats(&self) -> Vec<(u32, u64)> {
+        match &*self.seats.record.borrow() {
+            Some(record) => {
+                record.contacts.seats.iter().filter_map(|seat| Some((seat.rank, seat.replica?))).collect()
+            }
+            None => (0..self.founders()).zip(1..).collect(),
+        }
+    }
+
+    /// What an engine has of the metadata.
+    pub fn replica_of(&self, rank: u32) -> ReplicaState {
+        let Some(session) = &self.service.session else { return ReplicaState::Votes };
+        let is_there = |replica: &u64| match &*self.seats.record.borrow() {
+            Some(record) => record.contacts.seat(rank).is_some_and(|seat| seat.replica == Some(*replica)),
+            None => numbers::place(*replica, self.founders()) == u64::from(rank) + 1,
+        };
+        match self.has_seat(rank) {
+            true if session.voters().iter().any(is_there) => ReplicaState::Votes,
+            true if session.learners().iter().any(is_there) => ReplicaState::Learns,
+            _ => ReplicaState::None,
+        }
+    }
+
+    /// For a new leader.
+    pub async fn load_seats(&self) -> Result<(), Refusal> {
+        let (session, system) = self.of_several()?;
+        let known = system.contacts.seated();
+        let stored: Option<Record> =
+            session.get(Uuid::nil(), Table::Main, KEY)?.map(|bytes| decode(&bytes)).transpose()?;
+        let mut record = match (&stored, &known) {
+            (Some(record), _) => record.clone(),
+            // The metadata has gone back, or a replica that lagged has taken over.
+            (None, Some(known)) => self.first_record(known.system, known.founders, known.generation)?,
+            (None, None) => return self.register.check_replicas(self.founders()),
+        };
+        let (contacts, rank, replica) =
+            (&mut record.contacts, self.service.config.rank, Some(session.number()));
+        if contacts.generation < session.generation() {
+            (contacts.generation, record.last_number) =
+                (session.generation(), numbers::floor(session.generation()));
+            if !self.service.env.has_defect(OLD_SEATS) {
+                let own = Contact {
+                    rank,
+                    replica,
+                    addresses: over_network(&self.service.env.fabric().addresses()),
+                };
+                // Another one of them may take over, too. These two must find each other.
+                contacts.others = std::mem::replace(&mut contacts.seats, vec![own]);
+                record.wanted = vec![rank];
+            }
+        }
+        if stored.as_ref() != Some(&record)
+            || known.is_some_and(|known| known.edition() > record.contacts.edition())
+        {
+            self.store_seats(record)?;
+        } else {
+            self.seats.record.replace(stored);
+        }
+        self.publish_seats().await
+    }
+
+    fn founders(&self) -> u32 {
+        self.service.config.system.as_ref().map_or(0, |system| system.replicas.len() as u32)
+    }
+
+    fn of_several(&self) -> Result<(&Session<E>, &SystemConfig), Refusal> {
+        let text =
+            "this engine is alone; name it in mgmt_svc_replicas and restart it, so that others can join";
+        let both = self.service.session.as_ref().zip(self.service.config.system.as_ref());
+        both.ok_or_else(|| Refusal::new(Status::INVALID, text))
+    }
+
+    fn seat_record(&self) -> Result<Record, Refusal> {
+        self.seats
+            .record
+            .borrow()
+            .clone()
+            .ok_or_else(|| Refusal::new(Status::TRY_AGAIN, "the system has no seats yet"))
+    }
+
+    /// The record in which the founders keep their seats and numbers.
+    fn first_record(&self, system: Uuid, founders: u32, generation: u64) -> Result<Record, Refusal> {
+        let (session, config) = self.of_several()?;
+        let mut seats = Vec::new();
+        for rank in 0..founders {
+            let founder = Some(u64::from(rank) + 1);
+            let voter =
+                session.voters().into_iter().find(|voter| Some(numbers::place(*voter, founders)) == founder);
+            let addresses =
+                config.replicas.get(rank as usize).map(|all| over_network(all)).unwrap_or_default();
+            seats.push(Contact {
+                rank,
+                addresses,
+                replica: self.register.successor_at(rank, founders)?.or(voter),
+            });
+        }
+        let contacts = Contacts { system, founders, generation, seats, ..Contacts::default() };
+        Ok(Record {
+            contacts,
+            wanted: (0..founders).collect(),
+            last_number: numbers::floor(generation),
+            lives: BTreeMap::new(),
+        })
+    }
+
+    /// Submits the next version of the record. The session settles it.
+    fn store_seats(&self, mut record: Record) -> Result<(), Refusal> {
+        let (session, system) = self.of_several()?;
+        let contacts = &mut record.contacts;
+        assert!(
+            record.wanted.iter().all(|rank| contacts.seat(*rank).is_some()),
+            "a wanted engine has a seat"
+        );
+        // The upper bits follow the clock, so that a change after a restored backup outranks what engines have learned since.
+        let last = contacts.version.max(system.contacts.get().map_or(0, |known| known.version));
+        let seconds = self.service.env.clock().wall().0 / 1_000_000_000;
+        contacts.version = last + 1 + (seconds.saturating_sub(last >> 16) << 16);
+        contacts.seats.sort_by_key(|seat| seat.rank);
+        record.lives.retain(|rank, _| contacts.seat(*rank).is_some());
+        let mut batch = Batch::default();
+        batch.put(Table::Main, KEY.to_vec(), encode(&record));
+        session.submit(Uuid::nil(), batch)?;
+        self.seats.record.replace(Some(record));
+        Ok(())
+    }
+
+    /// Has the replies of this engine announce the contacts, once they are committed.
+    async fn publish_seats(&self) -> Result<(), Refusal> {
+        let ((session, system), contacts) = (self.of_several()?, self.seat_record()?.contacts);
+        if self.seats.published.get().0 < contacts.version {
+            session.settled().await?;
+            self.seats
+                .published
+                .update(|before| before.max((contacts.version, self.service.env.clock().now())));
+            system.contacts.learn(contacts);
+        }
+        Ok(())
+    }
+}
