@@ -48,8 +48,8 @@ use crate::{
     storage::{Storage, StorageError, Superblock},
 };
 
-mod founding;
 mod alerts;
+mod founding;
 mod hardware;
 mod link_test;
 mod mounting;

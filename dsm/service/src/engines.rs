@@ -346,7 +346,7 @@ impl<E: Env> Engines<E> {
         procedure: u8,
         request: &Request,
     ) -> Result<Reply, Refusal> {
-        self.call(&self.caller, None, &self.replicas, procedure, request).await
+        self.call_leader(&self.caller, procedure, request).await
     }
 
     /// The same, but soon gives up on a leader that is silent.
@@ -361,7 +361,7 @@ impl<E: Env> Engines<E> {
     /// How far ahead of this engine's clock epochs are for the other engines that have replicas, in milliseconds; 0 for who does not know.
     /// By rank. Left out is who does not answer within `way`.
     pub async fn times(&self, way: Duration) -> BTreeMap<u32, u64> {
-        self.times_of(&self.replicas, way).await
+        self.times_of(&self.replicas(), way).await
     }
 
     /// The same for the engines at these addresses.

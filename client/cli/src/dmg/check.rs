@@ -131,7 +131,7 @@ impl Check<'_> {
         lines.push(match Status(status) {
             Status::NOT_FORMATTED | Status::NOT_PERMITTED => format!("wrong   {message}"),
             _ => format!(
-                "wrong   the services do not answer; start most engines of mgmt_svc_replicas ({message})"
+                "wrong   the services do not answer; start most engines with a metadata replica ({message})"
             ),
         });
         lines

@@ -186,11 +186,6 @@ impl<E: Env> Roster<E> {
         }
     }
 
-    /// Whether an engine has a metadata replica, or is to get one.
-    pub fn has_seat(&self, rank: u32) -> bool {
-        rank < self.replica_count()
-    }
-
     /// Whether an administrator has excluded an engine.
     pub fn is_excluded(&self, rank: u32) -> bool {
         self.service.reach.excluded.borrow().contains(&rank)

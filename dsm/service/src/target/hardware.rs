@@ -67,7 +67,7 @@ pub(super) async fn answer<E: Env>(
     let unknown = || Refusal::new(Status::NO_SUCH_PROCEDURE, "this engine does not know its hardware");
     let offered = env.locals().get::<Offered>().ok_or_else(unknown);
     Ok(match request {
-        NodeRequest::Vitals => NodeReply::Vitals(offered.hardware.vitals()),
+        NodeRequest::Vitals => NodeReply::Vitals(offered?.hardware.vitals()),
         NodeRequest::Drives { skip } => {
             let (drives, more) =
                 page(offered?.hardware.drives().await?.into_iter().skip(skip as usize), PAGE_BYTES);

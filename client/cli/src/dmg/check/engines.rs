@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use daos::{Drain, MemberEntry, MemberState, ReplicaState, Vitals};
+use daos::{MemberEntry, MemberState, Vitals};
 use daos_xstream::{
     Clock, Env, both, join_all,
     rpc::{
@@ -131,14 +131,9 @@ impl Check<'_> {
     }
 }
 
-/// Whether the system needs nothing of an engine, so that it may be off.
-fn is_retired(member: &MemberEntry) -> bool {
-    member.replica == ReplicaState::None && matches!(member.drain, Some(Drain::Done { .. }))
-}
-
 /// The lines about all engines. `members` is empty if the services do not answer.
 pub fn judge(probes: Vec<Report>, reports: Vec<Report>, members: &[MemberEntry]) -> Vec<String> {
-    let (retired, needed): (Vec<_>, Vec<_>) = members.iter().partition(|member| is_retired(member));
+    let (retired, needed): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.is_retired());
     let mut lines: Vec<_> =
         retired.iter().map(|member| format!("ok      engine {} is drained", member.rank)).collect();
     let ranks: BTreeSet<u32> = needed.iter().map(|member| member.rank).collect();
