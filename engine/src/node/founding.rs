@@ -8,7 +8,7 @@ use daos_xstream_uring::Shutdown;
 
 use super::{Node, mounting::is_offline, serve};
 use crate::{
-    config::Config,
+    config::{Config, Fabrics},
     fabric::NodeEnv,
     services,
     storage::{Superblock, superblock_in},
@@ -20,7 +20,9 @@ pub fn found(config: &Config) -> anyhow::Result<bool> {
     if !config.is_only_founder() || is_offline(config) || config.takes_over || !is_alone() {
         return Ok(false);
     }
-    let alone = Config { membership: None, founds: true, telemetry_port: None, ..config.clone() };
+    // A socket of libfabric can outlast `exec`, and would keep the port.
+    let fabrics = Fabrics { local: true, network: None };
+    let alone = Config { fabrics, membership: None, founds: true, telemetry_port: None, ..config.clone() };
     serve(alone, Shutdown::new(), Registry::default()).context("this engine cannot become a system")?;
     assert!(!is_alone(), "a founding that succeeds writes the superblock");
     Ok(true)
