@@ -65,6 +65,7 @@ DEFAULT = [
     step("10-quickstart", Lane.WAITS),
     step("30-sim", Lane.COMPUTES, "cluster"),
     step("30-sim", Lane.COMPUTES, "canaries"),
+    step("30-sim", Lane.COMPUTES, "membership"),
     step("30-sim", Lane.COMPUTES, "engine"),
     step("30-sim", Lane.COMPUTES, "mounts"),
     step("30-sim", Lane.COMPUTES, "history"),

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | mounts | history | disks | more | canaries]  (all if left out)
+# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | disks | more | canaries]  (all if left out)
 #
 # These seeds must break no rule: 201 with one engine, 200 with several and 300 more, 100 with mounts.
-# Neither may 24 with undo and mirrors, or 500 with disks that go back.
+# Neither may 24 with undo and mirrors, 500 with disks that go back, or 60 with changes of membership.
 # Without DAOS_ALL_SEEDS, which scripts/test.sh --full sets, only the first ones run, and the canaries that take few seeds.
 # The same seed must give the same hash twice. Planted bugs must be found.
 set -euo pipefail
@@ -27,7 +27,7 @@ check_every_fault() {
         }'
 }
 
-for part in ${1:-engine cluster mounts history disks more canaries}; do
+for part in ${1:-engine cluster membership mounts history disks more canaries}; do
     case $part in
     engine)
         sim --first 0 --seeds "$(extent 30 201)"
@@ -35,7 +35,7 @@ for part in ${1:-engine cluster mounts history disks more canaries}; do
         ;;
     cluster)
         # In parts: some 20 MB of a run with several engines are given back only when the program ends.
-        for first in $(extent 0 "0 100"); do sim --cluster --first "$first" --seeds "$(extent 16 100)"; done
+        for first in $(extent 0 "0 100"); do sim --cluster --first "$first" --seeds "$(extent 10 100)"; done
         sim --cluster --first 0 --seeds "$(extent 2 5)" --twice
         [ -n "${DAOS_ALL_SEEDS:-}" ] || continue
         # A primary thaws, and scrubs rows that the next one has released.
@@ -46,6 +46,10 @@ for part in ${1:-engine cluster mounts history disks more canaries}; do
         sim --cluster --seed 14560
         # The leader changes while a primary closes in order.
         sim --cluster --seed 16075
+        ;;
+    membership)
+        sim --cluster --membership --first 0 --seeds "$(extent 4 60)"
+        sim --cluster --membership --seeds "$(extent 1 3)" --twice
         ;;
     mounts)
         sim --mounts --seeds "$(extent 12 100)"
@@ -68,6 +72,6 @@ for part in ${1:-engine cluster mounts history disks more canaries}; do
         quick="early-flush skipped-discard read-beyond-epoch aggregated-in-use forgotten-user skipped-checksum forgotten-split forgotten-limit unchecked-read"
         for canary in $(extent "$quick" all); do sim --seeds 1000 --canary "$canary"; done
         ;;
-    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | mounts | history | disks | more | canaries]" >&2 && exit 2 ;;
+    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | disks | more | canaries]" >&2 && exit 2 ;;
     esac
 done

@@ -142,7 +142,7 @@ impl LogBuffer {
         match &self.admission {
             Admission::All => {}
             Admission::Reserved(_) if is_reserved => {}
-            Admission::Reserved(error) | Admission::Nothing(error) => return Err(error.clone()),
+            Admission::Reserved(error) | Admission::Nothing(error) => return Err(*error),
         }
         let bytes = self.gather(changed);
         let whole = bytes + TRANSACTION_HEADER_BYTES as u64;
@@ -158,7 +158,7 @@ impl LogBuffer {
         if (position + used + whole).next_multiple_of(BLOCK) - self.tail > self.log_bytes {
             self.checkpoint.raise();
             return Err(match &self.admission {
-                Admission::Reserved(error) => error.clone(),
+                Admission::Reserved(error) => *error,
                 _ => HeapError::LogFull,
             });
         }
