@@ -21,6 +21,7 @@ pub(super) async fn report<E: Env>(env: &E, group: &Group<E>, rank: u32) {
         match news {
             News::Forked => host.notify("MetadataForked", forked(rank)),
             News::WentBack | News::Superseded => host.notify("MetadataWentBack", went_back(rank)),
+            News::LeftBehind => return,
         }
         if news == News::Superseded {
             return;

@@ -300,7 +300,7 @@ fn one_that_is_left_goes_on_alone() {
             handle.close().await.expect("closed");
         });
         alone.expect("it ends");
-        // They hear that the system has gone on. With the next start they get what it has.
+        // They hear that the system has gone on, and get what it has. That outlasts a start.
         up(&others);
         system.sim.run_for(LEASE_OVER).expect("it goes on");
         others.iter().for_each(|rank| system.engines[*rank].kill(Loss::Power));

@@ -368,3 +368,29 @@ fn one_snapshot_is_enough_under_load() {
         assert_eq!(learner.snapshots(), 1);
     });
 }
+
+/// They needed a restart, and so did one whose disk refused the new files once.
+#[test]
+fn founders_that_were_left_behind_get_new_replicas() {
+    check(&[], |seed, canary| {
+        let system = System::new(seed, canary, 3, 3);
+        system.pass(1000);
+        system.kill(&[1, 2]);
+        let config = system.config(0).system.expect("a member");
+        system.offline(0, async move |env| {
+            let endpoint = Endpoint::new(&env, EndpointConfig::default());
+            daos_dsm_service::take_over(&endpoint, &config).await.expect("it takes over");
+        });
+        system.nodes[1].restart();
+        daos_sim_engine::begin(&system.nodes[1], &system.config(1));
+        system.pass(2000);
+        system.nodes[1].disk().set_failed(true);
+        system.join(&[0, 2]);
+        system.pass(5000);
+        system.nodes[1].disk().set_failed(false);
+        system.pass(6000);
+        system.expect(&[0, 1, 2]);
+        system.kill(&[0]);
+        assert_ne!(system.leader(), 0);
+    });
+}

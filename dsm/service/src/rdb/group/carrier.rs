@@ -311,7 +311,10 @@ impl<E: Env> Carrier<E> {
                 Ok(())
             }
             Err(RpcError::Refused { status: Status::NOT_PERMITTED, .. }) => {
-                self.leave_behind();
+                // Messages begin with their generation. A late refusal does not concern the successor of their sender.
+                if bytes.starts_with(&encode(&self.generation.get())) {
+                    self.leave_behind();
+                }
                 Ok(())
             }
             Err(error) => Err(error),

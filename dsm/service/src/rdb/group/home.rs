@@ -122,7 +122,7 @@ pub async fn open_or_succeed<E: Env>(
     Ok(group)
 }
 
-/// Replaces a [superseded](super::News::Superseded) replica by an empty one, with a number that the leader has given.
+/// Replaces a stopped replica by an empty one, with a number that the leader has given. After an error it may be called again.
 pub async fn renew<E: Env>(
     old: &Group<E>,
     replica: u64,
@@ -135,7 +135,8 @@ pub async fn renew<E: Env>(
         old.changed().await;
     }
     let (env, pool) = (&old.env, old.state.borrow().store().pool().clone());
-    pool.close().await?;
+    // Nothing of it has to reach the disk any more.
+    let _ = pool.close().await;
     let pool = make(env, &Founding { replica, voters: Vec::new() }, storage).await?;
     mark(env, RUNS).await?;
     let generation = generation_of(replica, founding);

@@ -89,6 +89,8 @@ pub enum News {
     Superseded,
     /// It has committed entries that most others have lost. It has stopped, and keeps its files.
     Forked,
+    /// Another replica has taken over without it. It has stopped, and needs a number of that generation.
+    LeftBehind,
 }
 
 /// How a replica is named, and whom it begins with.
@@ -354,22 +356,23 @@ impl<E: Env> Group<E> {
         });
     }
 
-    /// Others have gone on without this replica ([`take_over`]). It stops, and its engine makes another one when it starts again.
+    /// Others have gone on without this replica ([`take_over`]). It stops, and its engine makes another one.
     fn leave_behind(self: &Rc<Self>) {
         if self.failure.borrow().is_some() {
             return;
         }
-        let text = "the system has gone on without this copy of the metadata; the engine gets a new one with its next start";
-        *self.failure.borrow_mut() = Some(Refusal::new(Status::NOT_PERMITTED, text));
-        self.wake.notify_one();
-        let env = self.env.clone();
+        tracing::warn!("the system has gone on without this engine's metadata replica");
+        self.retire();
+        let group = self.clone();
         self.env.scheduler().spawn(Class::Service, "obsolete metadata", async move {
-            if let Err(refusal) = home::mark_obsolete(&env).await {
+            if let Err(refusal) = home::mark_obsolete(&group.env).await {
                 tracing::warn!(
                     error = refusal.message,
                     "a copy of the metadata could not be marked as obsolete"
                 );
             }
+            // Any earlier, and the marker could land among the files of its successor.
+            group.announce(News::LeftBehind);
         });
     }
 
@@ -394,7 +397,8 @@ impl<E: Env> Group<E> {
     async fn deliver(&self, to: u64, outbox: &Outbox) {
         loop {
             let messages = std::mem::take(&mut *outbox.waiting.borrow_mut());
-            if messages.is_empty() {
+            // Those of a retired replica could leave under the generation of its successor.
+            if messages.is_empty() || self.is_retired.get() {
                 return outbox.is_busy.set(false);
             }
             let with_state = messages.iter().any(|message| message.snapshot.is_some());

@@ -18,7 +18,7 @@ use super::{SEATED, entering::carrier};
 use crate::{
     engines::over_network,
     pool_service::{ServiceConfig, SystemConfig},
-    rdb::group::{self, Carrier, Founding, Group, News, canaries::EARLY_RETIREMENT, seated},
+    rdb::group::{self, Carrier, Founding, Group, News, canaries::EARLY_RETIREMENT, numbers, seated},
     refusal::Refusal,
     system::{
         desk::Desk,
@@ -113,9 +113,6 @@ impl<E: Env> Keeper<E> {
             self.desk.set(None);
             match outcome {
                 Ok(group) => next = group,
-                Err(Refusal { message: error, .. }) if self.founding().is_some() => {
-                    return tracing::error!(error, "no new metadata replica can be made; restart the engine");
-                }
                 Err(Refusal { message: error, .. }) => {
                     if error != last_error {
                         tracing::error!(
@@ -134,16 +131,27 @@ impl<E: Env> Keeper<E> {
     async fn until_replaced(&self, group: &Rc<Group<E>>) -> Result<Option<Rc<Group<E>>>, Refusal> {
         let superseded = async {
             metadata::report(self.links.env(), group, self.own.rank).await;
-            let Some(founding) = self.founding() else { return std::future::pending().await };
-            match self.succeed().await {
-                Err(refusal) if refusal.status == SEATED => std::future::pending().await,
-                replica => (replica, founding),
+            // A leader that was left behind too may still give numbers.
+            let least = group.generation() + u64::from(group.news().contains(&News::LeftBehind));
+            while let Some(founding) = self.founding() {
+                match self.succeed().await {
+                    Ok(replica) if numbers::generation(replica, founding.voters.len() as u32) >= least => {
+                        return (replica, founding);
+                    }
+                    Err(refusal) if refusal.status != SEATED => {
+                        tracing::warn!(
+                            error = refusal.message,
+                            "this engine gets no new metadata replica; it asks again"
+                        );
+                    }
+                    _ => {}
+                }
+                self.sleep(RETRY_INTERVAL).await;
             }
+            std::future::pending().await
         };
         match race(superseded, self.until_dismissed(group)).await {
-            Either::First((replica, founding)) => {
-                group::renew(group, replica?, &founding, self.storage(), &self.carrier).await.map(Some)
-            }
+            Either::First((replica, founding)) => Ok(Some(self.renew(group, replica, &founding).await)),
             Either::Second(()) => {
                 tracing::info!(
                     replica = group.number(),
@@ -151,6 +159,25 @@ impl<E: Env> Keeper<E> {
                 );
                 seated::remove(group, &self.carrier).await.map(|()| None)
             }
+        }
+    }
+
+    /// Replaces a stopped replica as soon as the disk allows it. A failed attempt has not voted, so the number stays good.
+    async fn renew(&self, old: &Group<E>, replica: u64, founding: &Founding) -> Rc<Group<E>> {
+        let mut last_error = String::new();
+        loop {
+            match group::renew(old, replica, founding, self.storage(), &self.carrier).await {
+                Ok(group) => return group,
+                Err(Refusal { message: error, .. }) if error != last_error => {
+                    tracing::error!(
+                        error,
+                        "no new metadata replica can be made in system/; this engine tries again"
+                    );
+                    last_error = error;
+                }
+                Err(_) => {}
+            }
+            self.sleep(RETRY_INTERVAL).await;
         }
     }
 
