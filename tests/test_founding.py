@@ -1,10 +1,12 @@
 """A lone engine becomes the first member of a system."""
 
+import fcntl
 import os
 import shutil
 import signal
 
 import pytest
+from cluster import wait_until
 from drives import Rack, kdev
 
 
@@ -69,3 +71,25 @@ def test_a_lone_engine_keeps_all_that_it_has(folder, has_drives):
         assert "restore system/" in refusal()
         superblock.write_bytes(lone)
         assert "restore a later backup" in refusal()
+
+
+@pytest.mark.slow
+def test_a_signal_ends_a_founding(folder):
+    with Rack(folder) as rack:
+        first, keys = rack.network(replicas=1)
+        node = rack.node(fabric_iface_port=first)
+        node.start()
+        node.run("dmg", "storage", "format")
+        node.await_answer("pool", "list")
+        node.stop(signal.SIGTERM)
+        lone = (node.folder / "superblock.json").read_bytes()
+        node.top = keys
+        node.configure()
+        with (node.folder / "engine.lock").open() as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            node.launch()
+            wait_until("it waits for its folder", lambda: "waits until the last engine" in node.logs())
+            assert node.process
+            node.process.terminate()
+            assert node.process.wait(20) == 0
+        assert (node.folder / "superblock.json").read_bytes() == lone

@@ -65,17 +65,20 @@ fn start() -> anyhow::Result<()> {
     config.enter_numa_node()?;
     let shutdown = Shutdown::new();
     // Before any other thread starts: a signal must not find one that knows nothing of it.
-    let _signals = shutdown.on_signals().context("watching for signals")?;
+    let signals = shutdown.on_signals().context("watching for signals")?;
     let registry = Registry::default();
     let log = start_log(&config, &registry)?;
     // Not through the log mask: DAOS's files often have `ERR`, which would hide them.
     for notice in &config.notices {
         log.add_line(format!("daos_engine: server file: {notice}").as_bytes());
     }
-    let outcome = match node::found(&config) {
-        Ok(false) => node::serve(config, shutdown, registry),
-        Ok(true) if !shutdown.requested() => {
+    let outcome = match node::found(&config, &shutdown) {
+        Ok(false) if !shutdown.requested() => node::serve(config, shutdown, registry),
+        Ok(true) => {
             log.finish();
+            if signals.end() {
+                return Ok(());
+            }
             let failure = Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec();
             return Err(failure).context("the engine has founded its system; start it again");
         }

@@ -14,8 +14,8 @@ use crate::{
     storage::{Superblock, superblock_in},
 };
 
-/// Founds a system, if this start has to. Returns whether it has.
-pub fn found(config: &Config) -> anyhow::Result<bool> {
+/// Founds a system, if this start has to. Returns whether it has. An attempt ends with `shutdown` requested.
+pub fn found(config: &Config, shutdown: &Shutdown) -> anyhow::Result<bool> {
     let is_alone = || superblock_in(&config.directory).is_ok_and(|superblock| !superblock.is_member);
     if !config.is_only_founder() || is_offline(config) || config.takes_over || !is_alone() {
         return Ok(false);
@@ -23,15 +23,15 @@ pub fn found(config: &Config) -> anyhow::Result<bool> {
     // A socket of libfabric can outlast `exec`, and would keep the port.
     let fabrics = Fabrics { local: true, network: None };
     let alone = Config { fabrics, membership: None, founds: true, telemetry_port: None, ..config.clone() };
-    serve(alone, Shutdown::new(), Registry::default()).context("this engine cannot become a system")?;
-    assert!(!is_alone(), "a founding that succeeds writes the superblock");
-    Ok(true)
+    serve(alone, shutdown.clone(), Registry::default()).context("this engine cannot become a system")?;
+    Ok(!is_alone())
 }
 
 impl Node {
     /// For each xstream, when its services have started.
     pub(super) async fn end_founding(&self, env: &NodeEnv, superblock: &Superblock) -> anyhow::Result<()> {
-        if env.core() == CoreId(0) {
+        // After a request to stop, the other targets may not have finished their transactions.
+        if env.core() == CoreId(0) && !self.0.shutdown.requested() {
             self.0.storage.write_superblock(&superblock.as_member())?;
             tracing::info!("this engine was alone, and is now rank 0 of a system; other engines can join it");
             self.0.shutdown.request();
