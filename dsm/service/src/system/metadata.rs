@@ -44,14 +44,18 @@ fn forked(rank: u32) -> String {
     )
 }
 
+fn silent(rank: u32) -> String {
+    format!(
+        "engine {rank} runs, but its metadata replica takes no part; see its log, or choose other engines with dmg system set-replicas"
+    )
+}
+
 impl<E: Env> System<E> {
     pub(super) async fn metadata_findings(&self) -> Vec<Finding> {
         let Some(session) = &self.service.session else { return Vec::new() };
         let ranks = session.forked_ranks(self.roster.numbered_seats()).await;
-        ranks
-            .into_iter()
-            .map(|rank| Finding::fault(&forked(rank)))
-            .chain(self.roster.seat_findings())
-            .collect()
+        let mut texts: Vec<String> = ranks.iter().copied().map(forked).collect();
+        texts.extend(self.roster.silent_seats().into_iter().filter(|rank| !ranks.contains(rank)).map(silent));
+        texts.into_iter().map(|text| Finding::fault(&text)).chain(self.roster.seat_findings()).collect()
     }
 }

@@ -144,6 +144,12 @@ impl System {
         self.until(|| self.nodes.iter().all(|node| ranks.contains(&node.number()) || !has_files(node)));
     }
 
+    /// Whether `dmg system check` fails with these words.
+    fn finds(&self, words: &str) -> bool {
+        let findings = self.ask(async |service| service.findings().await.expect("a list"));
+        findings.iter().any(|finding| finding.is_fault && finding.text.contains(words))
+    }
+
     fn leader(&self) -> u32 {
         self.ask(async |service| service.members().await.expect("an answer").leader)
     }
@@ -393,4 +399,19 @@ fn founders_that_were_left_behind_get_new_replicas() {
         system.kill(&[0]);
         assert_ne!(system.leader(), 0);
     });
+}
+
+/// Its engine served, the list said that it votes, and the check passed.
+#[test]
+fn a_replica_that_does_not_open_fails_the_check() {
+    let system = System::new(0, None, 1, 3);
+    system.set(&[0, 1, 2]);
+    system.kill(&[2]);
+    system.nodes[2].disk().set_unlistable("system");
+    system.join(&[2]);
+    system.pass(12_000);
+    assert!(system.finds("engine 2 runs, but its metadata replica"));
+    system.nodes[2].disk().set_unlistable("no such folder");
+    system.pass(3000);
+    assert!(!system.finds("metadata replica"));
 }

@@ -38,6 +38,7 @@ use std::{
     future::Future,
     pin::Pin,
     rc::Rc,
+    time::Duration,
 };
 
 use daos_types::ObjectId;
@@ -584,6 +585,16 @@ impl<E: Env> Session<E> {
     /// The members that answer and have nearly all entries, with the leader.
     pub fn current(&self) -> Vec<u64> {
         self.group.current.borrow().clone()
+    }
+
+    /// The other voters that this replica has not heard within `time`.
+    pub fn silent_voters(&self, time: Duration) -> Vec<u64> {
+        let (heard, now) = (self.group.heard.borrow(), self.group.env.clock().now());
+        let mut voters = self.voters();
+        voters.retain(|voter| {
+            *voter != self.number() && heard.get(voter).is_none_or(|at| now.since(*at) > time)
+        });
+        voters
     }
 
     /// Whether a [change](Self::change) may still alter the members.

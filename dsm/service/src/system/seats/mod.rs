@@ -16,6 +16,7 @@ mod requests;
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
+    time::Duration,
 };
 
 use daos_dsm::rpc::{
@@ -44,6 +45,8 @@ pub(super) use keeper::Keeper;
 const KEY: &[u8] = b"seats";
 /// Refuses a founder's request for a number in a system that has seats.
 const SEATED: Status = Status::STALE_HANDLE;
+/// A replica that is silent for so long beside a running engine needs an administrator.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
@@ -102,15 +105,34 @@ impl<E: Env> Roster<E> {
     /// What an engine has of the metadata.
     pub fn replica_of(&self, rank: u32) -> ReplicaState {
         let Some(session) = &self.service.session else { return ReplicaState::Votes };
-        let is_there = |replica: &u64| match &*self.seats.record.borrow() {
-            Some(record) => record.contacts.seat(rank).is_some_and(|seat| seat.replica == Some(*replica)),
-            None => numbers::place(*replica, self.founders()) == u64::from(rank) + 1,
-        };
+        let is_there = |replica: &u64| self.is_replica_at(*replica, rank);
         match self.has_seat(rank) {
             true if session.voters().iter().any(is_there) => ReplicaState::Votes,
             true if session.learners().iter().any(is_there) => ReplicaState::Learns,
             _ => ReplicaState::None,
         }
+    }
+
+    fn is_replica_at(&self, replica: u64, rank: u32) -> bool {
+        match &*self.seats.record.borrow() {
+            Some(record) => record.contacts.seat(rank).is_some_and(|seat| seat.replica == Some(replica)),
+            None => numbers::place(replica, self.founders()) == u64::from(rank) + 1,
+        }
+    }
+
+    /// The engines that run, and whose replica counts as a voter but has long been silent.
+    pub fn silent_seats(&self) -> Vec<u32> {
+        let Some(session) = &self.service.session else { return Vec::new() };
+        let (silent, now) = (session.silent_voters(SILENCE_MAX), self.service.env.clock().now());
+        let (engines, mut ranks) = (self.engines.borrow(), self.wanted_seats());
+        ranks.retain(|rank| {
+            engines.get(rank).is_some_and(|member| {
+                member.is_in
+                    && now.since(member.joined) > SILENCE_MAX
+                    && now.since(member.heard) < SILENCE_MAX / 2
+            }) && silent.iter().any(|replica| self.is_replica_at(*replica, *rank))
+        });
+        ranks
     }
 
     /// For a new leader.
