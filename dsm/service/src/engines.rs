@@ -19,7 +19,7 @@ use daos_dsm::{
     client::{Caller, ClientConfig, DsmError},
     pool_map::TargetId,
     rpc::{
-        contacts::{ContactBook, Contacts, Directions},
+        contacts::{Contact, ContactBook, Contacts, Directions},
         engine::{LEASE_WAITED, OrderNumber, TimeTold, Told, procedure},
         hosting::VpoolName,
         module,
@@ -31,6 +31,7 @@ use daos_xstream::{
     Address, Clock, Either, Env, Time, join_all, race,
     rpc::{Call, Endpoint, Opcode, Status},
     sync::Notify,
+    timeout,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use uuid::Uuid;
@@ -313,6 +314,19 @@ impl<E: Env> Engines<E> {
     /// Asks all known engines for their contacts.
     pub async fn search(&self) -> Vec<Directions> {
         self.caller.search(&self.listed).await
+    }
+
+    /// For the leader: the absent engines among its contacts at whose address the leader of another system answers.
+    pub async fn foreign_ranks(&self) -> Vec<u32> {
+        let Some(known) = self.book.seated() else { return Vec::new() };
+        let (clock, mut absent) = (self.caller.env().clock(), [&known.seats[..], &known.others[..]].concat());
+        absent.retain(|contact| Some(contact.rank) != self.own && !self.is_in(contact.rank));
+        let ask = async |contact: Contact| {
+            let asked = self.hasty.ask_for_contacts(&contact.addresses, HASTE);
+            let answer = timeout(clock, clock.now() + 2 * HASTE, asked).await.ok()??;
+            (answer.leads && answer.contacts.system != known.system).then_some(contact.rank)
+        };
+        join_all(absent.into_iter().map(&ask)).await.into_iter().flatten().collect()
     }
 
     /// The other engines that keep the metadata.

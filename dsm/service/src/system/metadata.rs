@@ -3,7 +3,7 @@
 use daos_dsm::rpc::notices::Finding;
 use daos_xstream::Env;
 
-use super::System;
+use super::{System, several::Links};
 use crate::{
     rdb::group::{Group, News},
     target::Host,
@@ -50,12 +50,23 @@ fn silent(rank: u32) -> String {
     )
 }
 
+fn foreign(rank: u32) -> String {
+    format!(
+        "another system runs at the address of engine {rank}: empty storage founds one if mgmt_svc_replicas names no other engine. \
+         To make it a member, stop it, erase it with daos_engine --config SERVER_FILE --clear, name running engines in that list, \
+         run dmg system replace {rank}, and start and format it"
+    )
+}
+
 impl<E: Env> System<E> {
     pub(super) async fn metadata_findings(&self) -> Vec<Finding> {
         let Some(session) = &self.service.session else { return Vec::new() };
         let ranks = session.forked_ranks(self.roster.numbered_seats()).await;
         let mut texts: Vec<String> = ranks.iter().copied().map(forked).collect();
         texts.extend(self.roster.silent_seats().into_iter().filter(|rank| !ranks.contains(rank)).map(silent));
+        if let Some(links) = self.service.env.locals().get::<Links<E>>() {
+            texts.extend(links.engines().foreign_ranks().await.into_iter().map(foreign));
+        }
         texts.into_iter().map(|text| Finding::fault(&text)).chain(self.roster.seat_findings()).collect()
     }
 }

@@ -337,6 +337,7 @@ fn a_wiped_founder_that_founds_again_is_shunned() {
         let states = Vec::from_iter(members.iter().map(|member| member.state));
         assert_eq!(states, [MemberState::Excluded, MemberState::Joined, MemberState::Joined]);
         assert_eq!(system.books[0].borrow().get(), None);
+        assert!(system.finds("another system runs at the address of engine 0"));
         system.kill(&[1, 2]);
         assert!(system.ask(async |service| service.members().await.is_err()), "another system answers");
     });

@@ -285,16 +285,21 @@ impl<E: Env> Caller<E> {
         join_all(engines.iter().map(&ask)).await.into_iter().flatten().collect()
     }
 
-    /// Asks one engine for its contacts, and learns them. `None`: it is silent, of an older release, or of another system.
+    /// The contacts of one engine, whatever its system is. `None`: it is silent, or of an older release.
     #[boxed]
-    async fn directions(&self, addresses: &[Address], timeout: Duration) -> Option<Directions> {
+    pub async fn ask_for_contacts(&self, addresses: &[Address], timeout: Duration) -> Option<Directions> {
         let call = Call {
             opcode: Opcode::new(module::MANAGEMENT, management::CONTACTS),
             timeout,
             ..Call::default()
         };
-        let answer: Directions =
-            control::decode(self.attempt(addresses, &call, &[]).await.ok()?.body()).ok()?;
+        control::decode(self.attempt(addresses, &call, &[]).await.ok()?.body()).ok()
+    }
+
+    /// Asks one engine for its contacts, and learns them. `None`: it is silent, of an older release, or of another system.
+    #[boxed]
+    async fn directions(&self, addresses: &[Address], timeout: Duration) -> Option<Directions> {
+        let answer = self.ask_for_contacts(addresses, timeout).await?;
         let book = self.0.routing.book.borrow().clone();
         if answer.contacts.is_seated() {
             book.learn(answer.contacts.clone());
