@@ -416,3 +416,47 @@ fn a_replica_that_does_not_open_fails_the_check() {
     system.pass(3000);
     assert!(!system.finds("metadata replica"));
 }
+
+/// A replica applies a whole move at once, and crashes. Repeating all of it would make the only voter a learner.
+#[test]
+fn a_crash_between_head_and_state_repeats_one_change() {
+    use daos_dsm_service::MemberChange::{Learn, Leave, Vote};
+    check(&[HEAD_FAR_AHEAD], |seed, canary| {
+        let replicas = Replicas::in_world(seed, Config::default(), 1, 2);
+        canary.into_iter().chain([CRASH_AFTER_HEAD]).for_each(|defect| replicas.sim.plant(defect));
+        replicas.active.set(false);
+        let pass = || replicas.sim.run_for(Duration::from_secs(3)).expect("it goes on");
+        let session =
+            || replicas.groups.borrow().values().find_map(|group| group.session()).expect("one leads");
+        let change = |change| {
+            session().change(change).expect("it is asked for");
+            pass();
+        };
+        let kill = || {
+            replicas.groups.borrow_mut().remove(&2);
+            replicas.nodes[2].kill(Loss::Power);
+        };
+        let start = || {
+            replicas.nodes[2].restart();
+            replicas.start(2);
+            pass();
+            pass();
+        };
+        pass();
+        change(Learn(3));
+        kill();
+        change(Learn(2));
+        // It is ignored if the leader has just reset what it knows of who is active.
+        change(Vote(2));
+        change(Vote(2));
+        session().resign();
+        pass();
+        change(Leave(1));
+        assert_eq!(session().voters(), [2]);
+        start();
+        assert!(replicas.groups.borrow()[&2].failure().is_some(), "it has not crashed");
+        kill();
+        start();
+        replicas.settle(&[1, 2]);
+    });
+}

@@ -30,3 +30,7 @@ pub const REPEATED_TERM: Defect = Defect::Named("repeated-term");
 pub const NO_MILESTONES: Defect = Defect::Named("no-milestones");
 /// A lone engine founds with the metadata that an earlier attempt has copied.
 pub const STALE_FOUNDING: Defect = Defect::Named("stale-founding");
+/// The log's head gets ahead of the state by several changes of members.
+pub const HEAD_FAR_AHEAD: Defect = Defect::Named("head-far-ahead");
+/// A fault, and no bug: a learner ends when its head has lost a voter, before its state has that entry. Otherwise only a full log parts the two.
+pub const CRASH_AFTER_HEAD: Defect = Defect::Named("crash-after-head");

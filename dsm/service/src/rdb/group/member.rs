@@ -27,6 +27,7 @@ use uuid::Uuid;
 
 use super::{
     Group, MemberChange, News,
+    canaries::{CRASH_AFTER_HEAD, HEAD_FAR_AHEAD},
     guard::Guard,
     log::{ENTRIES_OPEN_MAX, Log},
     pause,
@@ -408,7 +409,9 @@ impl<E: Env> Member<E> {
                 }
                 EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
                     // A start repeats the changes that the head has and the state lacks. That is harmless only for the last one.
-                    if std::mem::replace(&mut has_changed_members, true) {
+                    if std::mem::replace(&mut has_changed_members, true)
+                        && !self.group.env.has_defect(HEAD_FAR_AHEAD)
+                    {
                         let _ = self.written(|| state.apply(&batches, entry.index - 1)).await?;
                         (batches, weight) = (Vec::new(), 0);
                     }
@@ -421,8 +424,15 @@ impl<E: Env> Member<E> {
                         let term = self.node.raft.term;
                         self.node.raft.become_follower(term, raft::INVALID_ID);
                     }
+                    let crashes = self.group.env.has_defect(CRASH_AFTER_HEAD)
+                        && members.learners.contains(&self.group.replica)
+                        && members.voters.len() < self.log.head().voters.len();
                     self.log.edit(|head| (head.voters, head.learners) = (members.voters, members.learners));
                     let _ = self.written(|| self.log.write(&[])).await?;
+                    if crashes {
+                        let _ = self.pool().flush().await?;
+                        return Err(stopped("a planted crash"));
+                    }
                     // A replica ignores a state of before it was a member.
                     self.log.set_snapshot(None);
                 }
