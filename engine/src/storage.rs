@@ -425,7 +425,7 @@ fn make_folder(path: &Path) -> io::Result<()> {
 
 /// Checks that an engine that runs as user `us` may take the folder. Nothing is changed.
 pub fn check_folder(directory: &Path, us: u32) -> Result<(), StorageError> {
-    const OURS: [&str; 18] = [
+    const OURS: [&str; 19] = [
         "engine.lock",
         "superblock.json",
         "superblock.json.new",
@@ -443,6 +443,8 @@ pub fn check_folder(directory: &Path, us: u32) -> Result<(), StorageError> {
         "drives.released",
         "drives.released.new",
         DRIVE_FILE,
+        // A crash or a failing disk leaves the file of a disk test.
+        "disk-probe",
         // A fresh file system has this folder at its root.
         "lost+found",
     ];
@@ -562,6 +564,14 @@ mod tests {
         let mode = |name: &str| fs::symlink_metadata(folder.path().join(name)).unwrap().mode() & 0o777;
         assert_eq!([mode("engine.lock"), mode("superblock.json"), mode("pools")], [0o600, 0o600, 0o700]);
         assert_eq!(mode("daos.json") | 0o044, 0o644, "whoever may come in may read it");
+    }
+
+    /// An engine that had ended during a test of its disk took the test's folder for a stranger's, and did not start.
+    #[test]
+    fn the_remains_of_a_disk_test_are_accepted() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("disk-probe")).unwrap();
+        drop(Storage::lock(folder.path()).unwrap());
     }
 
     /// Anybody could have replaced everything in a folder that all may write to.
