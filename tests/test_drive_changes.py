@@ -78,6 +78,15 @@ def test_an_enlarged_device_is_used_in_place(rack):
     assert "enlarged" not in node.run("dmg", "system", "check").stdout
 
 
+def test_a_thin_drive_has_room_for_its_file_table(rack):
+    """A commit needed new room below the drive. Without any, the drive was out until a restart."""
+    loop = rack.loop(1024 * MIB)
+    formatted(rack.node(kdev([loop]))).stop()
+    with loop.image.open("rb") as image:
+        # The label, and two areas of 4 MiB.
+        assert os.lseek(image.fileno(), 0, os.SEEK_HOLE) >= 9 * MIB
+
+
 def test_files_and_persistent_memory_grow(rack):
     pmem, files = rack.pmem(128 * MIB), {"class": "file", "bdev_list": [rack.folder / "a"], "bdev_size": 1}
     node = formatted(rack.node(pmem, files))

@@ -232,7 +232,12 @@ pub fn format(
 
 /// It also removes the signatures of others, which lie at either end.
 fn write_label(medium: &dyn Medium, label: &Label) -> std::io::Result<()> {
-    let (mut cluster, label) = (IoBuffer::zeroed(CLUSTER_BYTES as usize), label.to_bytes());
+    let mut cluster = IoBuffer::zeroed(CLUSTER_BYTES as usize);
+    // A former label goes before its table. A drive that has no room for a commit would be out until a restart.
+    for offset in std::iter::once(0).chain(label.table_offsets()) {
+        medium.write_at(offset, &cluster)?;
+    }
+    let label = label.to_bytes();
     medium.write_at(medium.bytes() - CLUSTER_BYTES, &cluster)?;
     cluster.as_mut_slice()[..label.len()].copy_from_slice(label.as_slice());
     medium.write_at(0, &cluster)

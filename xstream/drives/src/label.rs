@@ -131,6 +131,13 @@ impl Label {
         u64::from(self.area_clusters) * CLUSTER_BYTES
     }
 
+    /// The offsets of the clusters that a file table of up to 16 MiB uses. A format writes them, so that a thin device allocates them.
+    pub fn table_offsets(&self) -> Vec<u64> {
+        let bytes = self.area_bytes().min(32 * CLUSTER_BYTES);
+        let starts = [self.area_offset(0), self.area_offset(1)];
+        starts.into_iter().flat_map(|start| (start..start + bytes).step_by(CLUSTER_BYTES as usize)).collect()
+    }
+
     /// Where area 0 or 1 of the file table begins.
     pub(crate) fn area_offset(&self, area: u64) -> u64 {
         CLUSTER_BYTES + area * self.area_bytes()
