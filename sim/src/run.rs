@@ -246,7 +246,11 @@ impl Cluster {
             let pool = rest.and_then(|rest| rest.split('/').next());
             match pool {
                 Some(pool) => !pools.iter().any(|listed| listed.to_string() == pool),
-                None => self.engines.len() == 1 && path != "system/clock",
+                None => {
+                    self.engines.len() == 1
+                        && path != "system/clock"
+                        && !path.starts_with("system/destroyed/")
+                }
             }
         };
         let files_of = |(rank, engine): (usize, &Node)| {

@@ -10,7 +10,9 @@ use daos_types::Epoch;
 use daos_xstream::{Class, Clock, CoreId, Env, Fabric, Media, Spawn, Time, submit_to};
 use uuid::Uuid;
 
-use super::{System, desk::Desk, founding, register::Register, roster::Member, several::JOIN_INTERVAL};
+use super::{
+    System, desk::Desk, founding, register::Register, roster::Member, several::JOIN_INTERVAL, tombstones,
+};
 use crate::{
     pool_service::{PoolService, Reach, ServiceConfig, command::Command, state::PoolState},
     refusal::Refusal,
@@ -27,6 +29,7 @@ pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Re
     let reach = Reach::new(env, config.rank, None);
     let system = System::new(PoolService::new(env, config, reach, None), Register::Folders(env.clone()));
     system.roster.engines.borrow_mut().insert(member.join.rank, member);
+    tombstones::load(&system.service).await?;
     system.open_pools().await?;
     system.recover().await;
     // What was finished may have later epochs than all that was there.

@@ -77,6 +77,7 @@ mod several;
 mod shares;
 mod stopping;
 mod table;
+mod tombstones;
 mod users;
 mod vpools;
 mod weak_data;

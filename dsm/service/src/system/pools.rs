@@ -25,6 +25,7 @@ use super::{
     several::RETRY_INTERVAL,
     shares::bytes_by_engine,
     table::{Steering, reserved_by},
+    tombstones,
 };
 use crate::{
     pool_service::{PoolService, Reserved, Targets, map_records, state::PoolState},
@@ -246,6 +247,7 @@ impl<E: Env> Provisioner<E> {
         // A repeat of its creation must not bring it back.
         self.service.log_system_request(PoolCreate::number_for(uuid), 0)?;
         self.service.busy.borrow_mut().insert(pool.uuid, Reserved { label, bytes });
+        tombstones::note(&self.service, uuid).await;
         // From then on it is gone for the next start; only then nobody is told of it any more.
         let map = pool.tables.borrow().map.clone();
         let mut rows = pool.tables.borrow().rows.clone();

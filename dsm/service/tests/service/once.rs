@@ -198,6 +198,24 @@ fn a_repeat_brings_no_destroyed_pool_back() {
     assert_eq!(pools(Some(Bug::ForgottenRequest)), (None, 2), "the check sees nothing");
 }
 
+/// A lone engine knew only in memory which pools it had destroyed.
+#[test]
+fn a_repeat_brings_no_destroyed_pool_back_after_a_restart() {
+    let cluster = patient_cluster(config(), None);
+    let first = async |client: Client, arm: Box<dyn Fn()>| {
+        arm();
+        let spec = PoolSpec { label: Some(label("brief")), bytes: POOL_BYTES, ..PoolSpec::default() };
+        timed::status(client.service.pool_create(&spec).await)
+    };
+    let (status, ()) = repeated_after(&cluster, first, || {
+        cluster.run(&cluster.client(), async |client| {
+            client.service.pool_destroy(name("brief"), false).await.expect("destroyed");
+        });
+        cluster.restart(daos_xstream_sim::Loss::Power);
+    });
+    assert_eq!(status, Some(Status::NOT_FOUND));
+}
+
 /// An administrator excludes an engine and loses the connection. Another one lets the engine in again, and the leader restarts.
 fn is_excluded_again(bug: Option<Bug>) -> bool {
     let system = Engines::with(1, config());
