@@ -199,6 +199,25 @@ fn an_unreadable_sector_blocks_the_removal_until_it_reads_again() {
 }
 
 #[test]
+fn a_blocked_removal_names_the_pool_and_lets_a_repair_through() {
+    const PATH: &str = "vpools/00000000-0000-0000-0000-000000000009/0/heap";
+    let mut engine = Engine::new(0, &[Roles::ALL]);
+    engine.store(PATH, 1, 7).unwrap();
+    engine.add_drive();
+    engine.drives[0].state().bad_sector = Some(5 * CLUSTER_BYTES);
+    engine.set_leaving(FIRST, true).unwrap();
+    engine.restart().unwrap();
+    assert!(!engine.goes());
+    let pool = format!("pool {}", Uuid::from_u128(9));
+    assert!(matches!(engine.manager().removal(FIRST), Ok(Removal::Blocked(_, why)) if why.contains(&pool)));
+    let file = engine.open(PATH);
+    engine.run(async move |_| file.write(0, block(8), Durability::Durable).await.1.unwrap());
+    engine.drives[0].state().bad_sector = None;
+    assert!(engine.goes());
+    assert_eq!(engine.first_byte(PATH), Ok(8));
+}
+
+#[test]
 fn a_removal_waits_for_room_and_for_the_folder() {
     let mut engine = Engine::lopsided(0, 2, None);
     engine.set_leaving(FIRST, true).unwrap();
