@@ -324,9 +324,10 @@ impl<E: Env> Decisions<E> {
                 Err(_) if own.phase() == Phase::Closed => {}
                 Err(refusal) => {
                     tracing::warn!(%transaction, error = refusal.message, "a transaction is not finished yet");
-if this.finish_late(&own, pool, &container, Unfinished { place: number, _turn: turn }).await.is_ok() {
-own.leading.borrow_mut().remove(&transaction);
-}
+                    let unfinished = Unfinished { place: number, _turn: turn };
+                    if this.finish_late(&own, pool, &container, unfinished).await.is_ok() {
+                        own.leading.borrow_mut().remove(&transaction);
+                    }
                 }
             }
         });
