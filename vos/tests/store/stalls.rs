@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use daos_vos::{Error, FULL_DISK};
+use daos_vos::{Error, FULL_DISK, UNREPEATED_WRITE};
 use daos_xstream::{Clock, Env};
 use daos_xstream_sim::{SimEnv, seeds_of};
 
-use crate::support::paged::{MIB, Open, World};
+use crate::support::paged::{MIB, Open, World, value};
 
 async fn wait(env: &SimEnv) {
     env.clock().sleep_until(env.clock().now() + Duration::from_secs(1)).await;
@@ -38,6 +38,29 @@ fn a_checkpoint_waits_for_room() {
         open.fill(40..300).await;
     });
     assert_kept(&world, 300);
+}
+
+#[test]
+fn a_refused_frame_is_written_again() {
+    for canary in [None, Some(UNREPEATED_WRITE)] {
+        let world = World::with_values(1);
+        canary.into_iter().for_each(|canary| world.simulation.plant(canary));
+        let disk = world.node.disk();
+        world.run(async move |env| {
+            let open = Open::again(&env, MIB).await.expect("it opens");
+            open.put(1, 1).await.expect("room");
+            disk.set_failed(true);
+            assert!(open.pool.flush().await.is_err());
+            disk.set_failed(false);
+            wait(&env).await;
+            let _ = open.pool.flush().await.expect("durable");
+        });
+        let is_kept = world.run(async move |env| {
+            let Ok(open) = Open::again(&env, MIB).await else { return false };
+            open.get(1).await == Ok(Some(value(1, 1)))
+        });
+        assert_eq!(is_kept, canary.is_none());
+    }
 }
 
 /// The power goes while accesses still fail.

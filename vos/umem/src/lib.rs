@@ -49,5 +49,5 @@ pub use series::Series;
 pub use splice::splice;
 pub use store::{Counters, MediaKind, Store, StoreError, StoreOptions, Verified};
 pub use transaction::Transaction;
-pub use wal::{FOREIGN_FRAME, LogCut, UNASKED_FRAME};
+pub use wal::{FOREIGN_FRAME, LogCut, UNASKED_FRAME, UNREPEATED_WRITE};
 pub use wal::{FORMAT_VERSION, LogMark};

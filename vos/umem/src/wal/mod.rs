@@ -38,6 +38,7 @@ pub(crate) use mark::read as read_mark;
 pub(crate) use pace::pause_for;
 pub(crate) use recovery::{create, inspect, open, read_uuid};
 pub use repair::{FOREIGN_FRAME, UNASKED_FRAME};
+pub use stall::UNREPEATED_WRITE;
 pub use superblock::FORMAT_VERSION;
 pub(crate) use superblock::{KIND_PMEM, SuperBlock};
 

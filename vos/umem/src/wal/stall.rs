@@ -13,10 +13,13 @@ use std::{
     time::Duration,
 };
 
-use daos_xstream::{Bug, Clock, Env, MediaError, sync::Notify, timeout};
+use daos_xstream::{Bug, Clock, Defect, Env, MediaError, sync::Notify, timeout};
 
 use super::{Wal, buffer::Admission};
 use crate::{DiskAlarm, HeapError, StoreError};
+
+/// Canary: a refused write counts as done after the pause.
+pub const UNREPEATED_WRITE: Defect = Defect::Named("unrepeated-write");
 
 /// From one attempt to the next.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -75,7 +78,7 @@ impl<E: Env> Wal<E> {
             self.set_stall(writer, Some(error.clone()));
             let _ = timeout(clock, clock.now() + PAUSE, self.until(|| self.check().err())).await;
             outcome = self.check();
-            if outcome.is_ok() {
+            if outcome.is_ok() && !self.env.has_defect(UNREPEATED_WRITE) {
                 // Not earlier: a primary that has lost its term fails, too, and closes at once.
                 alarm.note_stall(&name, error);
                 outcome = attempt().await;
