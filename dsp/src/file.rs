@@ -123,7 +123,8 @@ impl<T: Store> File<T> {
     /// Opens the file that an entry of `parent` is, as its attributes were just read. No request is made.
     ///
     /// Until its first write beyond the first block, nobody knows of this handle. If another client moves the file meanwhile, writes may
-    /// fail with [`FsError::NotFound`]. A handle from [`Directory::open`] follows its file.
+    /// fail with [`FsError::NotFound`]. [`write_chunk`](Self::write_chunk) still writes, but mounts that cache the file do not notice.
+    /// A handle from [`Directory::open`] follows its file.
     pub fn open(parent: &Directory<T>, name: &[u8], inode: &Inode) -> Result<Self, FsError> {
         match inode.file_type {
             FileType::Directory => return Err(FsError::IsADirectory(shown(name))),
@@ -374,7 +375,11 @@ impl<T: Store> File<T> {
         let _write = ArrayWrite::begin(&self.0.writes);
         // No mount caches the data of a file whose entry says that it is being written.
         let begun = match self.0.check_writable() {
-            Ok(()) if self.0.shared.is_timed() => self.0.begin_writing().await,
+            Ok(()) if self.0.shared.is_timed() => self
+                .0
+                .begin_writing()
+                .await
+                .or_else(|error| if self.0.was_left_behind(&error) { Ok(()) } else { Err(error) }),
             checked => checked,
         };
         let ticket = match begun.and_then(|()| self.0.shared.ticket()) {

@@ -1,6 +1,6 @@
 //! Files that another client changes, moves or replaces meanwhile.
 
-use daos::{ContainerKind, ContainerProperties, File, FsError, IoBuffer, copy};
+use daos::{ContainerKind, ContainerProperties, File, IoBuffer, copy};
 use daos_xstream::{Clock, Env, both};
 
 use crate::{
@@ -83,9 +83,9 @@ fn a_copy_that_fails_removes_only_its_own_file() {
     });
 }
 
-/// The chunk was written without a change of the entry, so mounts kept the old bytes.
+/// Programs of release 0.2.0 rely on that, although such a handle cannot find the new entry.
 #[test]
-fn no_chunk_is_written_behind_the_back_of_a_moved_entry() {
+fn a_chunk_reaches_a_file_that_another_client_has_moved() {
     Cluster::new(1).run(|client| async move {
         let (_, container) = pool_with(&client, posix(ContainerKind::Timed)).await;
         let (fs, other) = (container.mount().await.unwrap(), container.mount().await.unwrap());
@@ -94,7 +94,8 @@ fn no_chunk_is_written_behind_the_back_of_a_moved_entry() {
         let file = File::open(&fs.root(), b"file", &fs.stat("/file").await.unwrap()).unwrap();
         other.rename("/file", "/moved").await.unwrap();
         let (_, written) = file.write_chunk(8192, IoBuffer::copy_of(b"new")).await;
-        assert!(matches!(written, Err(FsError::NotFound(_))), "{written:?}");
-        assert!(other.read_file("/moved").await.unwrap().ends_with(b"old"));
+        written.unwrap();
+        file.close().await.unwrap();
+        assert!(other.read_file("/moved").await.unwrap().ends_with(b"new"));
     });
 }
