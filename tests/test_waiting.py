@@ -63,3 +63,18 @@ def test_python_has_a_time_limit_for_objects_too(engine, daos, capfd):
     engine.process.send_signal(signal.SIGCONT)
     assert time.monotonic() - begun < 15, "the look at the pool map took another time limit"
     assert raised.value.errno == errno.ETIMEDOUT and "still waiting for engine 0" in capfd.readouterr().err
+
+
+@pytest.mark.slow
+def test_the_wait_for_an_engine_that_starts_is_told_and_limited(shared_engine, folder, daos):
+    """It was silent, and took 30 s whatever the time limit."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as starting:
+        starting.bind(str(folder / "daos.sock"))
+        starting.listen()
+        environment = {**shared_engine.environment, "DAOS_TIMEOUT": "7"}
+        done = shared_engine.run("dmg", "pool", "list", "--dir", folder, check=False, env=environment, timeout=20)
+        assert done.stderr.count("still waiting") == 1 and "does not serve yet" in done.stderr, done
+        begun = time.monotonic()
+        with pytest.raises((OSError, daos.DaosError), match="does not serve yet"):
+            daos.connect(folder, timeout=0.5)
+        assert time.monotonic() - begun < 20

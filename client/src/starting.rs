@@ -14,8 +14,15 @@ use rustix::{
     net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with},
 };
 
-/// How long a client waits for the address file of an engine that is starting.
+use crate::{
+    error::shown,
+    settings::{client_config, warn},
+};
+
+/// How long a client waits for the address file of an engine that is starting, unless `DAOS_TIMEOUT` is shorter.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// A longer wait is reported, once.
+const QUIET: Duration = Duration::from_secs(5);
 const LOOK_INTERVAL: Duration = Duration::from_millis(2);
 /// A knock takes a place in the socket's queue until the engine accepts it, so knocks are rarer than looks for the file.
 const LOOKS_PER_KNOCK: u32 = 100;
@@ -35,9 +42,18 @@ pub(crate) fn has_engine(file: &Path) -> bool {
 #[expect(clippy::disallowed_methods, reason = "a client has no scheduler before it has found its system")]
 pub(crate) fn await_address_file(file: &Path, mut goes_on: impl FnMut() -> bool) -> bool {
     let (begun, is_missing) = (Instant::now(), || matches!(file.try_exists(), Ok(false)));
+    let patience = client_config(None).map_or(PATIENCE, |config| config.call_timeout.min(PATIENCE));
+    let mut has_warned = false;
     while is_missing() && has_engine(file) {
-        if begun.elapsed() >= PATIENCE || !goes_on() {
+        if begun.elapsed() >= patience || !goes_on() {
             return false;
+        }
+        if !has_warned && begun.elapsed() >= QUIET {
+            has_warned = true;
+            warn(&format!(
+                "still waiting for the engine of {} to start; its log says what it does",
+                shown(file)
+            ));
         }
         (0..LOOKS_PER_KNOCK).take_while(|_| is_missing()).for_each(|_| thread::sleep(LOOK_INTERVAL));
     }

@@ -1,6 +1,10 @@
 //! Systems and pools.
 
-use std::{path::PathBuf, rc::Rc, time::Duration};
+use std::{
+    path::PathBuf,
+    rc::Rc,
+    time::{Duration, Instant},
+};
 
 use daos::{
     ContainerKind, ContainerProperties, DaosError, FormatOptions, History, OpenOptions, PoolSpec, System,
@@ -36,10 +40,12 @@ pub fn connect(py: Python<'_>, path: Option<PathBuf>, timeout: Option<f64>) -> P
         limit.ok_or_else(|| PyValueError::new_err("timeout is a number of seconds above 0"))
     };
     let config = daos::client_config(timeout.map(limit).transpose()?).map_err(|error| raised(py, &error))?;
+    #[allow(clippy::disallowed_methods, reason = "the time begins before there is a client")]
+    let (begun, patience) = (Instant::now(), config.call_timeout);
     let mut signals = Ok(());
     let goes_on = || {
         signals = Python::attach(|py| py.check_signals());
-        signals.is_ok()
+        signals.is_ok() && begun.elapsed() < patience
     };
     let link = py.detach(|| Link::connect(&System::find_while(path.as_deref(), goes_on)?, config));
     signals?;
