@@ -4,9 +4,17 @@ import errno
 import os
 import signal
 import socket
+import sys
 import time
 
 import pytest
+from cluster import programs
+
+CONNECT_THROUGH_C = """
+import ctypes, sys
+library, pool = ctypes.CDLL(sys.argv[1]), ctypes.c_uint64()
+print(library.daos_init() or library.daos_pool_connect2(b"tank", None, 2, ctypes.byref(pool), None, None))
+"""
 
 
 def test_a_command_ends_at_its_time_limit_and_names_the_engine(engine):
@@ -78,3 +86,16 @@ def test_the_wait_for_an_engine_that_starts_is_told_and_limited(shared_engine, f
         with pytest.raises((OSError, daos.DaosError), match="does not serve yet"):
             daos.connect(folder, timeout=0.5)
         assert time.monotonic() - begun < 20
+
+
+@pytest.mark.slow
+def test_c_names_a_wrong_time_limit_and_a_silent_engine(engine):
+    def error(limit):
+        environment = {**engine.environment, "DAOS_TIMEOUT": limit}
+        done = engine.run(sys.executable, "-c", CONNECT_THROUGH_C, programs() / "libdaos_capi.so", env=environment, timeout=30)
+        assert int(done.stdout) < 0, done
+        return done.stderr
+
+    assert "whole seconds" in error("30s")
+    engine.process.send_signal(signal.SIGSTOP)
+    assert "still waiting for engine 0" in error("8")

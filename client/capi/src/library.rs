@@ -191,7 +191,11 @@ fn start_for(state: &mut State, system: System) -> Result<System, Fault> {
             return Err(Fault::NOTSUPPORTED);
         }
         None => {
-            let client = Client::connect_to(&system, FabricChoice::Nearest)?;
+            let config = daos::client_config(None).inspect_err(|error| {
+                // The number alone would blame the arguments of the call.
+                let _ = writeln!(io::stderr(), "daos: {error}");
+            })?;
+            let client = Client::connect_with(&system, FabricChoice::Nearest, config)?;
             let threads = Threads::new(client.clone(), World::new(client));
             let hello = Hello::begin(&threads)?;
             state.running = Some(Running { threads, system: system.clone(), hello });
