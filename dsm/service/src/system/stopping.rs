@@ -164,8 +164,10 @@ impl<E: Env> Maintenance<E> {
     }
 
     fn loss_among(&self, voters: Vec<u32>, ranks: &BTreeSet<u32>, going: &BTreeSet<u32>) -> Option<String> {
+        let silent = self.roster.silent_seats();
         let left = voters
             .iter()
+            .filter(|rank| !silent.contains(rank))
             .filter(|rank| !going.contains(rank) && self.roster.incarnation(**rank).is_some())
             .count();
         let needed = voters.len() / 2 + 1;

@@ -412,6 +412,8 @@ fn a_replica_that_does_not_open_fails_the_check() {
     system.join(&[2]);
     system.pass(12_000);
     assert!(system.finds("engine 2 runs, but its metadata replica"));
+    let stop = system.ask(async |service| service.members_stop(vec![1], false).await);
+    assert_eq!(stop.map_err(|error| error.status()), Err(Status::IN_USE));
     system.nodes[2].disk().set_unlistable("no such folder");
     system.pass(3000);
     assert!(!system.finds("metadata replica"));
