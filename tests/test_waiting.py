@@ -5,6 +5,7 @@ import os
 import signal
 import socket
 import sys
+import threading
 import time
 
 import pytest
@@ -99,3 +100,15 @@ def test_c_names_a_wrong_time_limit_and_a_silent_engine(engine):
     assert "whole seconds" in error("30s")
     engine.process.send_signal(signal.SIGSTOP)
     assert "still waiting for engine 0" in error("8")
+
+
+@pytest.mark.slow
+def test_a_command_waits_for_its_key(cluster):
+    """It failed after 2 s, whatever its time limit."""
+    cluster.start(3)
+    cluster.control("freeze", 1)
+    thawing = threading.Timer(10, cluster.control, ["thaw", 1])
+    thawing.start()
+    done = cluster.run("dmg", "pool", "list", "--dir", cluster.folder / "1", check=False)
+    thawing.join()
+    assert done.returncode == 0 and "still waiting for engine 1 on this node" in done.stderr, done

@@ -114,7 +114,7 @@ impl Client<ClientEnv> {
                 let (now, random) = (clock.clone(), rng.clone());
                 let below =
                     OfiFabric::open(OfiConfig::client_of(address.clone()), move || now.now(), random)?;
-                Some(secured(below, system, &clock)?)
+                Some(secured(below, system, &clock, config.call_timeout)?)
             }
             None if local => None,
             None => {

@@ -1,5 +1,7 @@
 //! A client of a lone engine has no network. It opens one when that engine has become a system.
 
+use std::time::Duration;
+
 use daos_xstream::{Clock, Env};
 use daos_xstream_ofi::{OfiConfig, OfiFabric};
 
@@ -14,6 +16,6 @@ pub fn open_network(env: &ClientEnv, before: &System) -> Option<u32> {
     let (clock, rank) = (env.clock().clone(), system.ranks.first()?.rank);
     let below =
         OfiFabric::open(OfiConfig::client_of(address), move || clock.now(), env.rng().clone()).ok()?;
-    env.add_network(secured(below, &system, env.clock()).ok()?);
+    env.add_network(secured(below, &system, env.clock(), Duration::ZERO).ok()?);
     Some(rank)
 }

@@ -22,39 +22,69 @@ use crate::{
     settings::warn,
 };
 
-/// How long an engine on the same node has to answer.
+/// How long an engine on the same node has to answer one request.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// So many silent rounds are reported.
+const QUIET_ROUNDS: u32 = 3;
 const KEY_FILE: Limit = Limit { what: "a key file", bytes_max: 1 << 20 };
 
-/// The network as this system wants it.
+/// Why an engine has given no key.
+enum Missing {
+    /// It may still answer.
+    Silent,
+    /// It does not run, or refuses.
+    Refused,
+}
+
+/// The network as this system wants it. Without a key file, a silent engine on this node is asked for as long as `patience`.
 pub fn secured(
     below: OfiFabric,
     system: &System,
     clock: &ClientClock,
+    patience: Duration,
 ) -> Result<Secure<OfiFabric>, DaosError> {
     if !system.secured {
         return Ok(Secure::open(below));
     }
-    let local: Vec<Address> = system.engines().into_iter().flatten().filter(is_local).collect();
-    let key = match (local.iter().find_map(ask), read(system)) {
-        (Some(key), _) => key,
-        (None, Err(_)) if !local.is_empty() => {
-            let rank = system.ranks_by_address()[&local[0]];
-            let what = format!(
-                "engine {rank} on this node, and nobody else here gives keys for the network: look at its process and its log"
-            );
-            return Err(FabricError::Unreachable(what).into());
-        }
-        (None, key) => key?,
-    };
-    let clock = clock.clone();
+    let (key, clock) = (obtain(system, clock, patience)?, clock.clone());
     Ok(Secure::new(below, Keys::User(key), move || clock.now(), |_| None))
 }
 
+fn obtain(system: &System, clock: &ClientClock, patience: Duration) -> Result<UserKey, DaosError> {
+    let local: Vec<Address> = system.engines().into_iter().flatten().filter(is_local).collect();
+    let (from_file, begun, mut rounds) = (read(system), clock.now(), 0);
+    loop {
+        let mut silent = Vec::new();
+        for address in &local {
+            match ask(address) {
+                Ok(key) => return Ok(key),
+                Err(Missing::Silent) => silent.push(address),
+                Err(Missing::Refused) => {}
+            }
+        }
+        let (Err(_), Some(address)) = (&from_file, silent.first().copied().or(local.first())) else {
+            return from_file;
+        };
+        let rank = system.ranks_by_address()[address];
+        let what = format!(
+            "engine {rank} on this node, and nobody else here gives keys for the network: look at its process and its log"
+        );
+        if silent.is_empty() || clock.now().since(begun) + TIMEOUT * silent.len() as u32 > patience {
+            return Err(FabricError::Unreachable(what).into());
+        }
+        rounds += 1;
+        if rounds == QUIET_ROUNDS {
+            warn(&format!("still waiting for {what}"));
+        }
+    }
+}
+
 /// Asks an engine on this node.
-fn ask(address: &Address) -> Option<UserKey> {
-    let fabric = Pair::new(LocalFabric::client().ok()?, "local", None);
-    let env = ClientEnv::new(ClientClock::default(), ClientRng::from_system().ok()?, fabric);
+fn ask(address: &Address) -> Result<UserKey, Missing> {
+    let (Ok(fabric), Ok(rng)) = (LocalFabric::client(), ClientRng::from_system()) else {
+        return Err(Missing::Refused);
+    };
+    let env = ClientEnv::new(ClientClock::default(), rng, Pair::new(fabric, "local", None));
     let endpoint = Endpoint::new(&env, EndpointConfig::default());
     let asking = async {
         let peer = endpoint.connect(address).await.ok()?;
@@ -70,7 +100,9 @@ fn ask(address: &Address) -> Option<UserKey> {
     };
     // One that stands still takes connections, too.
     let clock = env.clock();
-    env.block_on(timeout(clock, clock.now() + TIMEOUT, asking)).ok().flatten()
+    let end = clock.now() + TIMEOUT;
+    let key = env.block_on(timeout(clock, end, asking)).ok().flatten();
+    key.ok_or(if clock.now() < end { Missing::Refused } else { Missing::Silent })
 }
 
 /// Reads the user's file.
