@@ -46,7 +46,9 @@ pub fn client_config(timeout: Option<Duration>) -> Result<ClientConfig, DaosErro
         (None, Some(text)) => {
             let seconds = text.to_str().and_then(|text| text.parse().ok()).filter(|seconds| *seconds > 0);
             let wrong = || {
-                DsmError::Invalid(format!("DAOS_TIMEOUT is {text:?}; set it to whole seconds, such as 30"))
+                DsmError::Invalid(format!(
+                    "DAOS_TIMEOUT is {text:?}; set it to whole seconds above 0, such as 30"
+                ))
             };
             Duration::from_secs(seconds.ok_or_else(wrong)?)
         }

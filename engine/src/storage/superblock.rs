@@ -158,7 +158,7 @@ impl Superblock {
             }
             Some(_) if !self.is_member => {
                 return Err(mismatch(
-                    "no `mgmt_svc_replicas`: it belongs to an engine that is alone, which becomes a system if that list names it and no other",
+                    "no `mgmt_svc_replicas`: it belongs to an engine that is alone, which becomes a system if that list names it and no other, as HOST:PORT with its fabric_iface_port",
                 ));
             }
             Some(membership) if membership.own.is_some() && membership.own != self.rank => {

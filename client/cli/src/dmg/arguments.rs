@@ -146,7 +146,8 @@ pub enum SystemCommand {
     /// Take an engine out of the system for good.
     ///
     /// Drain it first, or give it up with replace if its storage is lost. If it has a metadata replica, move that with set-replicas.
-    /// It may run or be switched off. Its rank is never used again, and its storage has to be cleared before it can join as a new engine.
+    /// It may be switched off; for one that runs, the command takes as long as engine_timeout. Its rank is never used again.
+    /// To have it join as a new engine, list running engines in its mgmt_svc_replicas, and clear its storage.
     #[command(after_help = "Example:\n  dmg system drain 3\n  dmg system remove 3")]
     Remove {
         /// Rank of the engine, as dmg system query lists it.

@@ -121,7 +121,7 @@ impl RedundantPool {
         let (Tolerance { replicas, data, metadata, .. }, unit) = (tolerance, self.unit());
         let lines = [
             (data < replicas).then(|| format!("{data} of the {unit}s may fail for encoded data, and {replicas} for all other\n")),
-            (metadata < data).then(|| format!("the data survives the loss of {data} of the {unit}s, but most engines with a metadata replica have to run\n")),
+            (metadata < data).then(|| format!("the data survives the loss of {data} of the {unit}s, but most engines with a metadata replica have to run, and drained ones do not count (dmg system set-replicas)\n")),
             (tolerance.may_fail() < engines_may_fail).then(|| format!("{engines_may_fail} of the engines may fail, but not whole fault domains\n")),
         ];
         lines.into_iter().flatten().collect()

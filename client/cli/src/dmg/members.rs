@@ -158,6 +158,12 @@ async fn query(client: &Client) -> Result<Answer, Failure> {
         }
     }
     // Those whose addresses the client does not have.
+    if !known.is_empty() {
+        let ranks = named(known.keys().copied());
+        metrics += &format!(
+            "not in this daos.json, and so without details: {ranks}; dmg system check covers them\n"
+        );
+    }
     known.into_iter().for_each(|(rank, known)| add(rank.to_string(), None, known));
     match last {
         Some(error) if members.iter().all(|member| member.get("pid").is_none()) => Err(error.into()),

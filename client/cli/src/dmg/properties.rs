@@ -20,7 +20,7 @@ pub fn parse(text: &str) -> Result<SystemProperty, String> {
     match value.parse() {
         _ if value == "default" => Ok(property(None)),
         Ok(History::Seconds(seconds)) => Ok(property(Some(seconds))),
-        _ => Err(format!("write a time from {range}, or default")),
+        _ => Err(format!("write a time with its unit, from {range}, or default")),
     }
 }
 

@@ -286,7 +286,7 @@ impl<E: Env> Membership<E> {
             return Ok(());
         }
         let text = format!(
-            "an administrator has excluded engine {rank}; dmg system clear-exclude {rank} lets it in again"
+            "an administrator has excluded engine {rank}; unless it is being removed, dmg system clear-exclude {rank} lets it in again"
         );
         Err(Refusal::new(Status::NOT_PERMITTED, text))
     }

@@ -57,7 +57,7 @@ impl<E: Env> Register<E> {
             return Ok(());
         }
         let text = format!(
-            "engine {rank} was removed from its system; switch it off, or make it a new engine: daos_engine --config SERVER_FILE --clear"
+            "engine {rank} was removed from its system; switch it off, or make it a new engine: list running engines in its mgmt_svc_replicas, then run daos_engine --config SERVER_FILE --clear"
         );
         Err(Refusal::new(Status::EXISTS, text))
     }

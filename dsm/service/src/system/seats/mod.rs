@@ -178,8 +178,7 @@ impl<E: Env> Roster<E> {
     }
 
     fn of_several(&self) -> Result<(&Session<E>, &SystemConfig), Refusal> {
-        let text =
-            "this engine is alone; name it in mgmt_svc_replicas and restart it, so that others can join";
+        let text = "this engine is alone; give it a secret_file, name only it in mgmt_svc_replicas, and restart it, so that others can join; this cannot be undone";
         let both = self.service.session.as_ref().zip(self.service.config.system.as_ref());
         both.ok_or_else(|| Refusal::new(Status::INVALID, text))
     }
