@@ -1,22 +1,53 @@
-//! Shares that a failed creation or extension has left on engines outside a pool without a table.
+//! Shares that a failed creation or extension has left on engines outside a pool without a table, and files that a lone engine
+//! could not remove.
 //!
 //! # Invariants
 //!
 //! * The pool counts as growing while one is removed. So the engine gets neither a share nor a replica of it meanwhile.
 //! * A share that its engine knows as complete stays: the metadata may have gone back.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
 use daos_dsm::{
     pool_map::TargetId,
-    rpc::target::{Answer, InventoryOrder},
+    rpc::target::{Answer, InventoryOrder, Order},
 };
-use daos_xstream::Env;
+use daos_xstream::{Class, Clock, Env, Spawn};
+use uuid::Uuid;
 
 use super::pools::Provisioner;
-use crate::{pool_service::state::PoolState, refusal::Refusal};
+use crate::{
+    pool_service::{Reserved, state::PoolState},
+    refusal::Refusal,
+};
+
+/// From one attempt of a lone engine to the next.
+const PAUSE: Duration = Duration::from_secs(5);
 
 impl<E: Env> Provisioner<E> {
+    /// Has a lone engine repeat the removal of a pool's files, unless a retry of its creation makes the pool first.
+    pub(super) fn remove_later(&self, pool: Uuid) {
+        let service = self.service.clone();
+        self.service.env.scheduler().spawn(Class::Service, "remove a pool again", async move {
+            let (clock, own) = (service.env.clock(), service.reach.own());
+            loop {
+                clock.sleep_until(clock.now() + PAUSE).await;
+                if service.pools.borrow().contains_key(&pool) || service.broken.borrow().contains_key(&pool) {
+                    return;
+                }
+                if service.unless_busy(pool).is_ok() {
+                    service.busy.borrow_mut().insert(pool, Reserved::default());
+                    service.abandon_pool(pool, &own).await;
+                    let removed = own.tell(Order::PoolRemove { pool }).await;
+                    service.busy.borrow_mut().remove(&pool);
+                    if removed.is_ok() {
+                        return;
+                    }
+                }
+            }
+        });
+    }
+
     /// Removes those on engines that run. What fails is left for the next call.
     pub(super) async fn remove_leftovers(&self) {
         let pools: Vec<_> =

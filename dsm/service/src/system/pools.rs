@@ -313,6 +313,9 @@ impl<E: Env> Provisioner<E> {
         };
         if let Err(refusal) = removed.await {
             tracing::warn!(pool = %uuid, error = refusal.message, "a pool was not removed cleanly");
+            if self.service.session.is_none() {
+                self.remove_later(uuid);
+            }
         }
     }
 

@@ -9,7 +9,7 @@ use daos_dsm::{
 use daos_xstream::{Clock, Env, both};
 
 use crate::{
-    common::{Client, Cluster, at, kv},
+    common::{Client, Cluster, at, kv, name},
     timed::{make, open, put, value},
 };
 
@@ -82,4 +82,28 @@ fn a_pool_opens_when_its_files_can_be_had() {
         put(&io, 1, "key", b"new").await.expect("written");
         assert_eq!(client.service.findings().await.expect("an answer"), []);
     });
+}
+
+/// They stayed until the next start.
+#[test]
+fn the_files_of_a_destroyed_pool_go_when_its_disk_recovers() {
+    let were_left = |round: u32| {
+        let cluster = Cluster::new(1);
+        let disk = cluster.engine.disk();
+        cluster.run(&cluster.client(), async move |client| {
+            make(&client, ContainerProperties::default()).await;
+            let fail = async {
+                wait(&client, Duration::from_micros(300) * round).await;
+                disk.set_failed(true);
+            };
+            let (done, ()) = both(client.service.pool_destroy(name("tank"), true), fail).await;
+            let has_files = || disk.files().iter().any(|(path, _)| path.ends_with("/heap"));
+            let were_left = done.is_ok() && has_files();
+            disk.set_failed(false);
+            wait(&client, Duration::from_secs(6)).await;
+            assert!(done.is_err() || !has_files(), "round {round}");
+            were_left
+        })
+    };
+    assert!((0..60).any(were_left), "the disk has never failed between the decision and the removal");
 }
