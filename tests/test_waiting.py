@@ -66,6 +66,7 @@ def test_python_has_a_time_limit_for_objects_too(engine, daos, capfd):
     store = daos.connect(engine.folder, timeout=8).pool("tank").open("box").kv(1)
     store["key"] = b"value"
     engine.process.send_signal(signal.SIGSTOP)
+    os.waitpid(engine.process.pid, os.WUNTRACED)
     begun = time.monotonic()
     with pytest.raises(OSError, match="has waited for engine 0") as raised:
         store["key"]

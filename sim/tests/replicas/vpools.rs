@@ -179,14 +179,19 @@ fn at_every_moment(mut schedule: impl FnMut(Duration) -> bool) -> u32 {
 
 /// One vpool stops at every moment of a transfer, and a rival transfer changes the other's account meanwhile.
 fn survives(transfer: [u32; 2], stopped: u32, bug: Option<Bug>) -> bool {
+    survives_rival(0, transfer, (stopped, transfer[usize::from(transfer[0] == stopped)]), bug)
+}
+
+/// The same with a rival that changes the account of vpool `contested`.
+fn survives_rival(seed: u64, transfer: [u32; 2], (stopped, contested): (u32, u32), bug: Option<Bug>) -> bool {
     let sweep = || {
-        let (system, bank) = bank(0, bug);
+        let (system, bank) = bank(seed, bug);
         let rounds = at_every_moment(|pause| {
             bank.begin_transfer(&transfer);
             system.run(pause);
             let is_in_time = bank.running.get() > 0;
             bank.suspend(&system, stopped).expect("it stops");
-            bank.begin_transfer(&[VPOOLS - 1, transfer[usize::from(transfer[0] == stopped)]]);
+            bank.begin_transfer(&[VPOOLS - 1, contested]);
             system.run(AWAY);
             bank.resume(&system, stopped);
             bank.audit(&system);
@@ -201,7 +206,10 @@ fn survives(transfer: [u32; 2], stopped: u32, bug: Option<Bug>) -> bool {
 #[test]
 fn vpools_of_one_engine_promise_each_other_their_parts() {
     assert!(survives([0, 1], 0, None) && survives([0, 1], 1, None));
-    assert!(!survives([0, 1], 1, Some(Bug::UnpromisedSibling)), "nobody notices the canary");
+    // The rival races with the coordinator's next attempt.
+    let overtaken = |seed: u64, bug| !survives_rival(seed, [0, 1], (1, 1), bug);
+    let seed = (0..16).find(|seed| overtaken(*seed, Some(Bug::UnpromisedSibling)));
+    assert!(!overtaken(seed.expect("somebody notices the canary"), None));
 }
 
 /// A participant asks the target that had the coordinator. "No such transaction" would have it abort what was committed.
