@@ -65,6 +65,7 @@ def test_c_and_python_read_what_the_other_has_stored(sdk, shared_engine, daos, f
     shared_engine.run("daos", "object", "query", "tank", f"exchange-{oclass}", array)
 
 
+@pytest.mark.slow
 def test_a_pool_query_tells_of_a_dead_engine_and_its_repair(sdk, cluster, folder):
     program = built(sdk, "engines", folder)
     cluster.start(3, copies=1)

@@ -235,6 +235,7 @@ def test_what_a_reboot_would_lose_is_said_before_a_format(rack):
     assert "would lose the metadata" in node.refused("daos_engine", "--config", node.file, "--restore-folder")
 
 
+@pytest.mark.slow
 def test_a_folder_moves_to_drives_and_gets_more_while_it_serves(rack):
     node = formatted(rack.node())
     store_tree(node)

@@ -129,6 +129,7 @@ def test_a_failed_format_says_why_and_can_be_repeated(private):
         node.run("dmg", "pool", "create", "--size", "64MiB", "tank")
 
 
+@pytest.mark.slow
 def test_clients_pass_over_an_engine_that_is_not_formatted(cluster):
     """They stayed with such an engine for a minute, although the others served."""
     cluster.start(3)

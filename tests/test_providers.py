@@ -24,7 +24,7 @@ def remote_environment(node, scheme):
     return environment
 
 
-@pytest.mark.parametrize("provider", SCHEMES)
+@pytest.mark.parametrize("provider", [pytest.param(name, marks=() if name == "net" else pytest.mark.slow) for name in SCHEMES])
 def test_a_tree_goes_to_two_engines_and_back(folder, provider):
     make_tree(folder / "tree", 2, 4)
     (folder / "tree/large").write_bytes(os.urandom(3 << 20))

@@ -198,6 +198,7 @@ def test_engines_restart_one_by_one_beside_a_writer(cluster, folder, daos):
     read_back()
 
 
+@pytest.mark.slow
 def test_what_the_engines_cannot_give_is_refused(cluster):
     cluster.start(2)
     create = ("dmg", "pool", "create", "--size", "512MiB")
@@ -288,6 +289,7 @@ def test_copies_is_the_default_and_ten_engines_give_43_percent(cluster):
     assert {rank for vpool in healthy(cluster, replicas=3) for rank in vpool["replicas"]} == {0, 1, 2}
 
 
+@pytest.mark.slow
 def test_vpools_are_summed_up_by_target(cluster):
     cluster.start(2, copies=1, targets=2)
     made = cluster.json("dmg", "pool", "create", "--size", "1GiB", "--properties", "rd_fac:1,vpools_per_target:2", "tank")
@@ -324,7 +326,7 @@ def test_may_fail_counts_the_metadata_and_racks(cluster):
     cluster.start(3)
     cluster.run("dmg", "pool", "create", "--size", "400MiB", "--properties", "rd_fac:2,vpools_per_target:1", "tank")
     await_counts(1, 2, 1, 1)
-    assert "mgmt_svc_replicas" in cluster.run("dmg", "pool", "query", "tank").stdout
+    assert "most engines with a metadata replica" in cluster.run("dmg", "pool", "query", "tank").stdout
 
     for rank in (0, 1):
         cluster.control("stop", rank)
