@@ -1,6 +1,5 @@
 //! Bugs that are planted, to see that the checks notice them.
 
-use daos_dsm_service::metadata_canaries::{EARLY_RETIREMENT, UNKNOWN_LEADER};
 use daos_xstream::{
     Bug,
     Defect::{self, Listed},
@@ -70,10 +69,4 @@ pub const CANARIES: [Canary; 16] = [
         cluster: false,
     },
     Canary { name: "forgotten-time", bug: Listed(Bug::ForgottenTime), rule: Rule::Settled, cluster: true },
-];
-
-/// Those that take `--membership`. The other traps of seats and of the time limit need one exact schedule, and have their own tests.
-pub const MEMBERSHIP_CANARIES: [Canary; 2] = [
-    Canary { name: "unknown-leader", bug: UNKNOWN_LEADER, rule: Rule::Liveness, cluster: true },
-    Canary { name: "early-retirement", bug: EARLY_RETIREMENT, rule: Rule::Liveness, cluster: true },
 ];

@@ -47,7 +47,7 @@ mod tree;
 mod violation;
 mod workload;
 
-pub use canary::{CANARIES, Canary, MEMBERSHIP_CANARIES};
+pub use canary::{CANARIES, Canary};
 pub use encoded::columns_on;
 pub use hits::{Hit, Hits};
 pub use run::{Options, Outcome, run};

@@ -18,7 +18,7 @@ use std::{
 
 use clap::Parser;
 use daos_sim::{
-    CANARIES, Canary, Hits, MEMBERSHIP_CANARIES, Options, Outcome, run,
+    CANARIES, Canary, Hits, Options, Outcome, run,
     scale::{self, Cost},
 };
 
@@ -150,7 +150,6 @@ struct Totals {
 fn canary_names() -> Vec<&'static str> {
     CANARIES
         .iter()
-        .chain(&MEMBERSHIP_CANARIES)
         .map(|canary| canary.name)
         .chain(mount_seeds::WORLDS.iter().flat_map(|world| world.canaries).map(|(name, ..)| *name))
         .chain(disk_seeds::canaries().map(|(name, _)| name))
@@ -180,10 +179,7 @@ fn main() -> ExitCode {
     }
     let passed = match &arguments.canary {
         Some(name) => {
-            let is_chosen = |canary: &&Canary| {
-                name == canary.name || (name == "all" && takes_membership(canary) == arguments.membership)
-            };
-            let chosen = CANARIES.iter().chain(&MEMBERSHIP_CANARIES).filter(is_chosen);
+            let chosen = CANARIES.iter().filter(|canary| name == "all" || name == canary.name);
             chosen.filter(|canary| !is_noticed(&arguments, canary)).count() == 0
         }
         None => is_flawless(&arguments),
@@ -226,10 +222,6 @@ fn tell_costs(arguments: &Arguments) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn takes_membership(canary: &Canary) -> bool {
-    MEMBERSHIP_CANARIES.iter().any(|listed| listed.name == canary.name)
-}
-
 /// Runs seeds until the rule that a planted bug breaks is seen to be broken.
 fn is_noticed(arguments: &Arguments, canary: &Canary) -> bool {
     let (mut seeds, mut others, mut noticed) = (0u64, 0u64, false);
@@ -237,7 +229,7 @@ fn is_noticed(arguments: &Arguments, canary: &Canary) -> bool {
         log: arguments.log,
         planted: Some(canary.bug),
         cluster: arguments.cluster || canary.cluster,
-        membership: arguments.membership || takes_membership(canary),
+        membership: arguments.membership,
     };
     let _ = each_seed(arguments, options, |outcome| {
         seeds += 1;
