@@ -424,8 +424,8 @@ fn a_replica_that_does_not_open_fails_the_check() {
 fn a_crash_between_head_and_state_repeats_one_change() {
     use daos_dsm_service::MemberChange::{Learn, Leave, Vote};
     check(&[HEAD_FAR_AHEAD], |seed, canary| {
-        let replicas = Replicas::in_world(seed, Config::default(), 1, 2);
-        canary.into_iter().chain([CRASH_AFTER_HEAD]).for_each(|defect| replicas.sim.plant(defect));
+        let replicas = Replicas::in_world(seed, Config::default(), 1, 3);
+        canary.into_iter().for_each(|defect| replicas.sim.plant(defect));
         replicas.active.set(false);
         let pass = || replicas.sim.run_for(Duration::from_secs(3)).expect("it goes on");
         let session =
@@ -445,6 +445,7 @@ fn a_crash_between_head_and_state_repeats_one_change() {
             pass();
         };
         pass();
+        change(Learn(4));
         change(Learn(3));
         kill();
         change(Learn(2));
@@ -455,6 +456,12 @@ fn a_crash_between_head_and_state_repeats_one_change() {
         pass();
         change(Leave(1));
         assert_eq!(session().voters(), [2]);
+        // Replica 2 lacks the first of these entries, and would send a snapshot.
+        change(Vote(4));
+        change(Vote(4));
+        session().resign();
+        pass();
+        replicas.sim.plant(CRASH_AFTER_HEAD);
         start();
         assert!(replicas.groups.borrow()[&2].failure().is_some(), "it has not crashed");
         kill();
