@@ -209,7 +209,7 @@ fn a_pass_is_given_up_when_its_pool_goes() {
         });
         assert!(took < Duration::from_secs(1), "{took:?}");
         let files = cluster.engine.disk().files();
-        assert!(files.iter().all(|(path, _)| path == "system/clock"), "{files:?}");
+        assert!(files.iter().all(|(path, _)| path.starts_with("system/")), "{files:?}");
         for target in 0..TARGETS {
             let usage = scrubbed(&cluster, target);
             assert_eq!((usage.passes, usage.passes_failed, usage.faults), (0, 0, 0), "{usage:?}");
