@@ -367,9 +367,9 @@ fn a_replica_that_was_replaced_while_away_mends_its_primary_before_it_goes() {
         pair.put("late");
         pair.fall_behind();
         let (path, size) = pair.file(0, "blocks").expect("a block tier");
-        for text in ["value old 4.", "value late 22."] {
+        for (text, is_unreadable) in [("value old 4.", false), ("value late 22.", true)] {
             let byte = (0..size).step_by(4096).find(|byte| pair.has(0, (&path, *byte), text));
-            pair.damage(0, (path.clone(), byte.expect("the value")), false);
+            pair.damage(0, (path.clone(), byte.expect("the value")), is_unreadable);
         }
         pair.system.wish(Rebuild::Drain(vec![pair.secondary as u32])).expect("it is replaced");
         pair.system.run(Duration::from_secs(10));

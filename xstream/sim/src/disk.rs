@@ -19,6 +19,8 @@ pub(crate) struct DiskState {
     pub names: RefCell<BTreeMap<String, u64>>,
     pub capacity: Cell<u64>,
     pub failed: Cell<bool>,
+    /// Reads fail, and writes do not.
+    pub unreadable: Cell<bool>,
     /// How many of a million accesses fail.
     pub failure_ppm: Cell<u32>,
     /// A folder whose listings fail.
@@ -46,6 +48,7 @@ impl Default for DiskState {
             names: RefCell::default(),
             capacity: Cell::new(u64::MAX),
             failed: Cell::new(false),
+            unreadable: Cell::new(false),
             failure_ppm: Cell::new(0),
             unlistable: Cell::new(None),
             lies: Cell::new(false),

@@ -211,6 +211,9 @@ impl SimMedia {
         buffer: &mut IoBuffer,
     ) -> Result<(), MediaError> {
         self.check_failed(path)?;
+        if self.disk.unreadable.get() {
+            return Err(MediaError::Failed(format!("{path}: the device reads nothing")));
+        }
         self.world.record(Happening::MediaRead, number, offset);
         let mut files = self.disk.files.borrow_mut();
         let file = files.get_mut(&number).ok_or_else(|| MediaError::NotFound(path.to_string()))?;

@@ -272,6 +272,11 @@ impl Disk {
         self.state.failure_ppm.set(parts_per_million);
     }
 
+    /// From now on reads fail and writes work, until `unreadable` is false again.
+    pub fn set_unreadable(&self, unreadable: bool) {
+        self.state.unreadable.set(unreadable);
+    }
+
     /// From now on the listings of this folder fail.
     pub fn set_unlistable(&self, folder: &'static str) {
         self.state.unlistable.set(Some(folder));

@@ -8,8 +8,8 @@ use std::{
 };
 
 use daos_dsm::{
-    access::Identity,
-    client::{Caller, ClientConfig, FOREIGN_ANSWER, Service},
+    access::{Capabilities, Identity},
+    client::{Caller, ClientConfig, FOREIGN_ANSWER, PoolSpec, Service},
     rpc::{
         contacts::ContactBook,
         members::{MemberState, ReplicaState},
@@ -23,7 +23,10 @@ use daos_xstream::{
 use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation, seeds_of};
 use uuid::Uuid;
 
-use crate::replicas::Replicas;
+use crate::{
+    common::{POOL_BYTES, label, name},
+    replicas::Replicas,
+};
 
 struct System {
     sim: Simulation,
@@ -417,6 +420,36 @@ fn a_replica_that_does_not_open_fails_the_check() {
     system.nodes[2].disk().set_unlistable("no such folder");
     system.pass(3000);
     assert!(!system.finds("metadata replica"));
+}
+
+/// Its checkpoint needs a block of the page table, so its log fills up.
+#[test]
+fn a_replica_whose_disk_reads_nothing_for_a_while_goes_on_by_itself() {
+    check(&[], |seed, canary| {
+        let system = System::new(seed, canary, 3, 3);
+        if seed % 2 == 1 {
+            system.set(&[0, 1, 2]);
+        }
+        let spec = PoolSpec { label: Some(label("tank")), bytes: POOL_BYTES, ..PoolSpec::default() };
+        system.ask(async move |service| service.pool_create(&spec).await.expect("a pool"));
+        let victim = (system.leader() + 1) % 3;
+        let disk = system.nodes[victim as usize].disk();
+        disk.set_unreadable(true);
+        system.ask(async |service| {
+            let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
+            for number in 0..1000 {
+                let attribute = (format!("attribute {number}"), Some(vec![1; 3000]));
+                pool.attributes_set(vec![attribute]).await.expect("most replicas run");
+            }
+        });
+        system.pass(12_000);
+        assert!(system.finds(&format!("engine {victim} runs, but its metadata replica")));
+        disk.set_unreadable(false);
+        system.pass(3000);
+        assert!(!system.finds("metadata replica"));
+        system.kill(&[(victim + 1) % 3]);
+        system.ask(async |service| service.user_add(1, 0).await.expect("the replica votes again"));
+    });
 }
 
 /// A replica applies a whole move at once, and crashes. Repeating all of it would make the only voter a learner.
