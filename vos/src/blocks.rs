@@ -23,10 +23,12 @@ use daos_umem::{
     space::{Extent, Freed, Reservation as Room, SpaceMap},
     splice,
 };
-use daos_xstream::{BLOCK_BYTES, CLUSTER_BYTES, Durability, Env, IoBuffer, MediaFile, sync::Semaphore};
+use daos_xstream::{
+    BLOCK_BYTES, CLUSTER_BYTES, Durability, Env, IoBuffer, MediaError, MediaFile, sync::Semaphore,
+};
 
 use crate::{
-    Checksums, Error, FarBlocks, FarPlace, FarTier, Purpose,
+    Checksums, Error, FULL_DISK, FarBlocks, FarPlace, FarTier, Purpose,
     error::{from_heap, from_media},
 };
 
@@ -40,8 +42,8 @@ const TRIM_BLOCKS: u64 = 16 << 10;
 pub(crate) struct BlockTier<E: Env> {
     pub series: Series<E>,
     pub space: Rc<RefCell<SpaceMap>>,
-    /// Counts the writes that have failed.
-    failures: Cell<u64>,
+    /// Counts the writes that the device has refused, and says whether the last one lacked room.
+    failures: Cell<(u64, bool)>,
     /// Held while something is mended: chunks share blocks, and each mending writes whole ones.
     mending: Rc<Semaphore>,
     /// Held while the tier grows.
@@ -453,7 +455,8 @@ impl BlockRef {
 impl<E: Env> BlockTier<E> {
     pub fn new(series: Series<E>, space: SpaceMap) -> Self {
         let (space, mending, growing) = (Rc::new(RefCell::new(space)), Semaphore::new(1), Semaphore::new(1));
-        let tier = Self { series, space, failures: Cell::new(0), mending, growing, mendings: Cell::new(0) };
+        let tier =
+            Self { series, space, failures: Cell::default(), mending, growing, mendings: Cell::new(0) };
         tier.note_files();
         tier
     }
@@ -515,7 +518,7 @@ impl<E: Env> BlockTier<E> {
     }
 
     /// Writes `buffer` into reserved blocks, durably. A write that fails takes those with it that are under way: its flush may have
-    /// covered their bytes.
+    /// covered their bytes. That holds for a full disk too, because a page cache drops what it could not write.
     pub async fn write(
         &self,
         env: &E,
@@ -534,16 +537,21 @@ impl<E: Env> BlockTier<E> {
         buffer.as_mut_slice()[length..].fill(0);
         let under_way = UnderWay(Some(reservation));
         let (file, place) = self.series.locate(position);
-        let failures = self.failures.get();
+        let (failures_before, _) = self.failures.get();
         let (mut buffer, result) = file.write(place, buffer, Durability::Durable).await;
         let reservation = under_way.ended();
         buffer.set_len(length);
         let length = length as u64;
+        let (failures, was_full) = self.failures.get();
         match &result {
-            Ok(()) if self.failures.get() != failures => return (buffer, Err(Error::ReadOnly)),
-            Ok(()) => {}
+            Ok(()) if failures == failures_before => {}
+            Ok(()) if was_full => return (buffer, Err(Error::NoSpace(FULL_DISK))),
+            Ok(()) => return (buffer, Err(Error::ReadOnly)),
             Err(error) => {
-                self.failures.update(|failures| failures + u64::from(error.is_failure()));
+                let is_full = matches!(error, MediaError::Full(_));
+                if is_full || error.is_failure() {
+                    self.failures.set((failures + 1, is_full));
+                }
                 // A mirror also refuses when its term is over. It raises the alarm by itself.
                 if !file.is_replicated() {
                     DiskAlarm::of(env).raise();

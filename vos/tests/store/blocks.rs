@@ -344,3 +344,36 @@ fn a_full_device_of_the_block_tier_changes_nothing() {
     });
     ended.expect("the run ends");
 }
+
+/// Linux reports a failed write-back to one caller, and drops the pages of all. So a later success proves nothing.
+#[test]
+fn a_write_that_finds_the_disk_full_takes_those_under_way_with_it() {
+    let mut overlaps = 0;
+    for seed in 0..8 {
+        let simulation = Simulation::new(seed, Config::default());
+        let node = simulation.add_node(1);
+        let disk = node.disk();
+        let ended = simulation.block_on(&node, |env| async move {
+            let (pool, _) = create(&env).await;
+            let _ = pool.flush().await.expect("a flush");
+            disk.set_capacity(disk.used() + (64 << 10));
+            let outcomes = std::cell::RefCell::new(Vec::new());
+            let store = async |length: &usize| {
+                let data = bytes(*length, 1);
+                let checksums = Checksums { chunk_bytes: 4096, chunks: &sums(0, &data, 4096) };
+                let (_, stored) = pool.store(IoBuffer::copy_of(&data), 0, checksums).await;
+                outcomes.borrow_mut().push((*length, stored.map(drop)));
+            };
+            daos_xstream::join_all([8192, 200_000].iter().map(&store)).await;
+            outcomes.into_inner()
+        });
+        let (outcomes, full) = (ended.expect("the run ends"), Err(Error::NoSpace(daos_vos::FULL_DISK)));
+        if outcomes[0].0 == 8192 {
+            assert_eq!(outcomes, [(8192, Ok(())), (200_000, full)], "seed {seed}");
+        } else {
+            assert_eq!(outcomes, [(200_000, full.clone()), (8192, full)], "seed {seed}");
+            overlaps += 1;
+        }
+    }
+    assert!(overlaps > 0, "the refusal never came first");
+}

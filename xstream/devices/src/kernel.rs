@@ -55,6 +55,17 @@ struct Attached {
     may_unmap: bool,
 }
 
+/// A page cache drops what it has no room for, and tells one caller. The other files of the drive would not hear of their loss,
+/// so the drive has to fail.
+fn cache_is_lost(error: MediaError) -> MediaError {
+    match error {
+        MediaError::Full(path) => MediaError::Failed(format!(
+            "{path}: its disk is full, and without direct I/O that can lose writes; make room, and restart the engine"
+        )),
+        other => other,
+    }
+}
+
 impl Device for Attached {
     fn read(&self, offset: u64, buffer: IoBuffer) -> Transfer {
         Box::pin(self.file.read(offset, buffer))
@@ -65,11 +76,19 @@ impl Device for Attached {
     }
 
     fn write(&self, offset: u64, buffer: IoBuffer, durability: Durability) -> Transfer {
-        Box::pin(self.file.write(offset, buffer, durability))
+        let written = self.file.write(offset, buffer, durability);
+        if self.file.is_direct() || durability != Durability::Durable {
+            return Box::pin(written);
+        }
+        Box::pin(async move {
+            let (buffer, written) = written.await;
+            (buffer, written.map_err(cache_is_lost))
+        })
     }
 
     fn flush(&self) -> Doing {
-        Box::pin(self.file.flush())
+        let (flushed, is_direct) = (self.file.flush(), self.file.is_direct());
+        Box::pin(async move { if is_direct { flushed.await } else { flushed.await.map_err(cache_is_lost) } })
     }
 
     fn zero(self: Rc<Self>, bytes: Range<u64>) -> Doing {

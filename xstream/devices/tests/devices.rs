@@ -2,10 +2,12 @@
 
 mod common;
 
-use std::{io::ErrorKind, sync::Arc};
+use std::{convert::Infallible, fs::File, io::ErrorKind, sync::Arc};
 
 use daos_devices::{Dax, Kernel};
-use daos_drives::BYTES_MIN;
+use daos_drives::{BYTES_MIN, Source};
+use daos_xstream::{Durability, IoBuffer, MediaError};
+use daos_xstream_uring::{Config, NoFabric, Shutdown, UringEnv, run};
 
 #[test]
 fn a_file_is_a_drive() {
@@ -15,6 +17,22 @@ fn a_file_is_a_drive() {
         file.set_len(BYTES_MIN).unwrap();
         common::check(Arc::new(Kernel::new(file, folder.to_owned(), BYTES_MIN).unwrap()));
     }
+}
+
+/// The drive stayed in use, and the next flush confirmed writes that the page cache had dropped.
+#[test]
+fn a_durable_write_that_the_page_cache_has_no_room_for_fails_the_drive() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let main = async |env: UringEnv<NoFabric>| {
+        let file = File::options().write(true).open("/dev/full").unwrap();
+        let drive = Arc::new(Kernel::new(file, "drive".to_owned(), BYTES_MIN).unwrap()).attach(&env).unwrap();
+        let (_, volatile) = drive.write(0, IoBuffer::zeroed(4096), Durability::Volatile).await;
+        assert!(matches!(volatile, Err(MediaError::Full(_))), "{volatile:?}");
+        let (_, durable) = drive.write(0, IoBuffer::zeroed(4096), Durability::Durable).await;
+        assert!(matches!(&durable, Err(MediaError::Failed(text)) if text.contains("is full")), "{durable:?}");
+    };
+    run(&Config::new(1, folder.path()), &Shutdown::new(), |_| Ok::<_, Infallible>(NoFabric::new()), main)
+        .unwrap();
 }
 
 #[test]
