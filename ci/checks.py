@@ -10,6 +10,7 @@ import contextlib
 import enum
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -25,6 +26,8 @@ LOGS = Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target")) / "checks
 TIMEOUT_SECONDS = 2700
 CLEANUP_SECONDS = 60
 LINES_SHOWN = 60
+# pytest prints hundreds of these behind the reason of a failure.
+DURATION = re.compile(r"[\d.]+s (setup|call|teardown) ")
 # scripts/cluster.sh takes 256 ports. These blocks lie above those of tests/cluster.py, and below the ephemeral ports.
 PORT_BLOCKS = range(30464, 32768, 256)
 
@@ -176,8 +179,8 @@ class Runner:
             self.free_ports.insert(0, ports)
             print(f"{'ok' if passed else 'FAILED':6} {times}  {check.name}", flush=True)
             if not passed and not self.interrupted:
-                lines = log.read_text(errors="replace").splitlines()[-LINES_SHOWN:]
-                print(*(f"    {line}" for line in lines), f"    (all of it: {log})", sep="\n", flush=True)
+                lines = [line for line in log.read_text(errors="replace").splitlines() if not DURATION.match(line)]
+                print(*(f"    {line}" for line in lines[-LINES_SHOWN:]), f"    (all of it: {log})", sep="\n", flush=True)
         return passed
 
     def interrupt(self) -> None:
