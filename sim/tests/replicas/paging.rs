@@ -141,7 +141,8 @@ fn a_replay_takes_a_damaged_page_from_a_replica_that_is_behind() {
         system.engines[partner].kill(Loss::Power);
         system.do_task(async |_, service| {
             let kv = open(&service).await;
-            for key in KEYS..KEYS + 8 {
+            // Too few for a checkpoint, whose pages nobody else would have.
+            for key in KEYS..KEYS + 4 {
                 kv.put(EPOCH_NOW, &key.to_le_bytes(), &value(key)).await.expect("written");
             }
         });

@@ -684,7 +684,8 @@ fn a_repair_goes_on_where_it_was() {
     coded.system.sim.run_until(Duration::from_secs(20), is_far).expect("it is being repaired");
     let made = columns();
     coded.lose_power(3);
-    assert_eq!((coded.after(15).may_fail, columns().len()), (Some(1), all));
+    // A half-made column stays for as long as the leader tries to read half-made replicas.
+    assert_eq!((coded.after(40).may_fail, columns().len()), (Some(1), all));
     let again = made.iter().filter(|path| !columns().contains(path)).count();
     let targets = 3 * CORES as usize;
     assert!(
