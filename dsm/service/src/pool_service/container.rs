@@ -286,6 +286,7 @@ impl<E: Env> PoolService<E> {
             // Not a number that a client could guess: it selects what a discard removes.
             cookie: Cookie(self.env.rng().next_u64() | 2),
         };
+        Self::unless_gone(&ask.responder)?;
         self.apply(&pool, &Command::Open(open))?;
         self.used(&pool, ask.handle, &ask.responder);
         pool.rdb.settled().await?;

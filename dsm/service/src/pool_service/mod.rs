@@ -451,12 +451,21 @@ impl<E: Env> PoolService<E> {
         Ok(())
     }
 
-    /// Notes that the peer of `responder` uses a handle.
+    /// Notes that the peer of `responder` uses a handle. A peer that has gone uses none, and its credentials have gone with it.
     fn used(&self, pool: &PoolState<E>, handle: Uuid, responder: &Responder<E>) {
-        let gone_since = (!responder.is_wanted()).then(|| self.env.clock().now());
-        let verified = responder.credentials().is_some();
-        let owner = Owner { peer: Some(responder.peer()), verified, gone_since };
-        pool.tables.borrow_mut().owners.insert(handle, owner);
+        if responder.is_wanted() {
+            let verified = responder.credentials().is_some();
+            let owner = Owner { peer: Some(responder.peer()), verified, gone_since: None };
+            pool.tables.borrow_mut().owners.insert(handle, owner);
+        }
+    }
+
+    /// Refuses a new handle for a peer that has gone. It would have no owner whose end evicts it.
+    fn unless_gone(responder: &Responder<E>) -> Result<(), Refusal> {
+        match responder.is_wanted() {
+            true => Ok(()),
+            false => Err(Refusal::new(Status::CANCELED, "the client's connection has ended")),
+        }
     }
 
     /// A connection is gone: the handles that were used over it are unused from now on.

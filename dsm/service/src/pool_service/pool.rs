@@ -79,6 +79,7 @@ impl<E: Env> PoolService<E> {
         let rights = pool.tables.borrow().pool_rights(user);
         let record =
             PoolHandleRecord::new(user, rights.connect(request.capabilities).map_err(access_denied)?);
+        Self::unless_gone(&ask.responder)?;
         self.apply(&pool, &Command::Connect { handle: ask.handle, record })?;
         self.used(&pool, ask.handle, &ask.responder);
         // Not afterwards: a newer one may get lost with this leader, and the next one gives its version to another map (seed 3255).

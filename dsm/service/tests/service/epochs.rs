@@ -1,12 +1,13 @@
 //! Handles and epochs over crashes of engine and client, in the simulator.
 
-use std::{pin::Pin, time::Duration};
+use std::{cell::Cell, pin::Pin, rc::Rc, time::Duration};
 
-use crate::common::{Cluster, get, put};
+use crate::common::{Client, Cluster, get, name, put};
 use daos_dsm::client::{ContainerHandle, DsmError, OpenOptions};
+use daos_dsm_service::ServiceConfig;
 use daos_types::{Epoch, EpochRange};
 use daos_xstream::{Clock, Either, Env, join_all, race, rpc::Status};
-use daos_xstream_sim::{Config, Loss, seeds_of};
+use daos_xstream_sim::{Config, Loss, Simulation, seeds_of};
 
 fn status<T>(result: Result<T, DsmError>) -> Option<Status> {
     result.err().map(|error| error.status())
@@ -180,6 +181,44 @@ fn a_dead_clients_handle_is_revoked_everywhere_and_its_hold_blocks_nobody() {
         }
         assert_eq!(status(stolen.epoch_query().await), Some(Status::BAD_HANDLE));
     });
+}
+
+/// A request that was served after its connection had ended had no credentials. So its handle got the long grace of an unknown client,
+/// and a killed mirror kept the next one out for two minutes.
+#[test]
+fn the_last_request_of_a_killed_client_does_not_keep_its_handles() {
+    for (seed, request) in (0..4).flat_map(|seed| ["query", "open", "connect"].map(|request| (seed, request)))
+    {
+        let sim = Simulation::new(seed, Config::default());
+        let config = ServiceConfig { grace: Duration::from_secs(120), ..ServiceConfig::default() };
+        let cluster = Cluster { engine: sim.add_node(2), sim, config };
+        cluster.start();
+        let (dying, engine) = (cluster.client(), cluster.engine.clone());
+        cluster.run(&cluster.client(), async |client| client.make().await);
+        let has_opened = Rc::new(Cell::new(false));
+        let opened = has_opened.clone();
+        cluster.begin(&dying, move |client| {
+            let (engine, opened) = (engine.clone(), opened.clone());
+            async move {
+                let handle = client.open(OpenOptions::WRITE).await;
+                engine.freeze(Duration::from_secs(1));
+                opened.set(true);
+                match request {
+                    "query" => drop(handle.epoch_query().await),
+                    "open" => drop(handle.pool().container_open(name("box"), OpenOptions::WRITE).await),
+                    _ => drop(client.connect().await),
+                }
+                panic!("the engine has answered");
+            }
+        });
+        cluster.sim.run_until(Duration::from_secs(5), || has_opened.get()).expect("it opens");
+        cluster.sim.run_for(Duration::from_millis(100)).expect("the request arrives");
+        dying.kill(Loss::Process);
+        cluster.sim.run_for(Duration::from_secs(5)).expect("the short grace passes");
+        let evict = async |client: Client| client.service.pool_evict(name("tank"), None).await;
+        let left = cluster.run(&cluster.client(), evict).expect("an answer");
+        assert_eq!(left, 0, "seed {seed}, {request}");
+    }
 }
 
 #[test]
