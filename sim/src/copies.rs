@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use daos_dsm::rpc::{
     cells::CellState,
     members::{Drain, MemberEntry, MemberState, Rebuild, ReplicaState},
+    notices::Notice,
     vpools::{VpoolEntry, VpoolState},
 };
 use daos_xstream::{Clock, Env, Media, MediaError};
@@ -190,21 +191,19 @@ impl Cluster {
         })
     }
 
-    /// No disk goes back in these runs, so nothing may say that one has.
+    /// No disk goes back in these runs, so nothing may say that one has. But one may have lost the end of a log (seed 77).
     pub(crate) fn audit_alarms(&self) -> Result<(), Stopped> {
         if self.is_broken() {
             return Ok(());
         }
         let shared = self.shared.clone();
         self.sim.block_on(&self.admin, |env| async move {
+            let is_true = |notice: &Notice| match &*notice.kind {
+                "WentBack" => shared.decay.damaged_logs.borrow().contains(&(notice.rank as usize)),
+                kind => ["Unread", "NoUndo", "ReplicasSet"].contains(&kind),
+            };
             let story = match shared.service(&env).notices().await {
-                Ok(notices)
-                    if notices
-                        .iter()
-                        .all(|notice| ["Unread", "NoUndo", "ReplicasSet"].contains(&&*notice.kind)) =>
-                {
-                    return;
-                }
+                Ok(notices) if notices.iter().all(is_true) => return,
                 other => format!("a false alarm: {other:?}"),
             };
             shared.model.borrow_mut().violate(Rule::Copies, story);

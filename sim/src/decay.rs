@@ -28,6 +28,8 @@ pub struct State {
     recent: Cell<Option<usize>>,
     /// A byte of each sector of the files of pools, of whichever engine.
     pub bytes: RefCell<Vec<u64>>,
+    /// The engines whose logs have lost a sector. If it was in the newest frame, they do lack a write.
+    pub damaged_logs: RefCell<Vec<usize>>,
 }
 
 impl State {
@@ -72,6 +74,7 @@ impl Cluster {
             self.shared.hit(Hit::LogDamaged);
             self.shared.log(|| format!("{:?} -- byte {byte} of {path} cannot be read", self.sim.elapsed()));
             self.note_decayed(engine, byte);
+            self.shared.decay.damaged_logs.borrow_mut().push(engine);
             disk.break_sector(&path, byte);
         }
         self.start_engine();
