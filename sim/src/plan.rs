@@ -73,6 +73,8 @@ pub struct Plan {
     pub has_dynamic: bool,
     /// Clients run optimistic transactions besides.
     pub has_transfers: bool,
+    /// A crowd only raises and reads its registers.
+    pub has_only_registers: bool,
     /// One more client fills a container that has a quota.
     pub has_quota: bool,
     /// Bytes of the log of a replica of the metadata; `None`: as in a real engine.
@@ -125,6 +127,7 @@ impl Plan {
             world,
             has_dynamic,
             has_transfers: matches!(bug, Listed(Bug::UncheckedCommit) | Listed(Bug::UncheckedRead)),
+            has_only_registers: bug == Listed(Bug::UnsettledRead),
             has_quota,
             rounds,
             faults,
@@ -256,6 +259,7 @@ impl Plan {
             has_dynamic: dice.below(3) == 0,
             // Not by dice: the seeds that CI names keep their runs.
             has_transfers: seed % 4 == 2,
+            has_only_registers: false,
             has_quota: dice.below(5) == 0,
             metadata_log_bytes: None,
             memory_bytes: [128 << 10, 128 << 10, 256 << 10, 1 << 20, u64::MAX][dice.below(5) as usize],

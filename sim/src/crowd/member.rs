@@ -158,8 +158,10 @@ impl Member {
             }
             self.client.shared.crowd.borrow_mut().rounds[self.number] -= 1;
             self.client.think().await;
-            match self.client.roll(11) {
+            let has_only_registers = self.client.shared.plan.has_only_registers;
+            match self.client.roll(if has_only_registers { 6 } else { 11 }) {
                 0 | 1 => self.raise(open).await,
+                _ if has_only_registers => self.read_register(open).await,
                 2 => self.add(open).await,
                 3 => self.move_token(open).await,
                 4 => self.look(open).await,
