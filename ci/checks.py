@@ -24,6 +24,8 @@ REPOSITORY = Path(__file__).resolve().parent.parent
 LOGS = Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target")) / "checks"
 # A check that hangs has to fail, or nobody sees its output.
 TIMEOUT_SECONDS = 2700
+# With all seeds. Checks that only compute may get no processor for half an hour, until those that wait have ended.
+LONG_TIMEOUT_SECONDS = 7200
 CLEANUP_SECONDS = 60
 LINES_SHOWN = 60
 # pytest prints hundreds of these behind the reason of a failure.
@@ -158,8 +160,9 @@ class Runner:
         log = LOGS / f"{check.name.strip('/').replace('/', '-').replace(' ', '-')}.log"
         # Not `nice`: a process that wakes up preempts only the idle class at once, and waits for the time slice of any other.
         idle = ("chrt", "--idle", "0") if check.lane is Lane.COMPUTES else ()
+        seconds = LONG_TIMEOUT_SECONDS if idle and "DAOS_ALL_SEEDS" in os.environ else TIMEOUT_SECONDS
         # `timeout` makes the process group, and passes signals on to all of it.
-        command = ["timeout", "--verbose", f"--kill-after={CLEANUP_SECONDS}", str(TIMEOUT_SECONDS), *idle, *check.command]
+        command = ["timeout", "--verbose", f"--kill-after={CLEANUP_SECONDS}", str(seconds), *idle, *check.command]
         begun = time.monotonic()
         with self.lock, log.open("wb") as output:
             if self.interrupted:
