@@ -22,6 +22,7 @@ def test_the_system_is_sound_without_a_removed_engine(cluster, folder, way):
     if way == "lost":
         cluster.control("kill", 3)
         wait_until("it is given up", lambda: dmg("replace", 3).returncode == 0)
+        assert "dmg system remove 3" in dmg("check").stdout
     else:
         cluster.run("dmg", "system", "drain", 3)
     if way == "switched off":

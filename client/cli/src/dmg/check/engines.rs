@@ -158,8 +158,11 @@ pub fn judge(probes: Vec<Report>, reports: Vec<Report>, members: &[MemberEntry])
     if away.is_empty() && silent.is_empty() && !members.is_empty() {
         lines.push(format!("ok      ranks that are served: {}, all of them", needed.len()));
     }
-    lines.extend(away.iter().map(|member| {
-        format!("wrong   engine {}: {}; dmg system events says more", member.rank, member.state)
+    lines.extend(away.iter().map(|MemberEntry { rank, state, .. }| match state {
+        MemberState::Awaited => {
+            format!("wrong   engine {rank}: {state}, or dmg system remove {rank} takes it out for good")
+        }
+        _ => format!("wrong   engine {rank}: {state}; dmg system events says more"),
     }));
     lines
 }
