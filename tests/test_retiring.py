@@ -7,7 +7,7 @@ from cluster import wait_until
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way", ["switched off", "running", "lost"])
+@pytest.mark.parametrize("way", ["switched off", "running", "lost", "given up"])
 def test_the_system_is_sound_without_a_removed_engine(cluster, folder, way):
     def dmg(*words):
         return cluster.run("dmg", "system", *words, check=False)
@@ -25,8 +25,11 @@ def test_the_system_is_sound_without_a_removed_engine(cluster, folder, way):
         assert "dmg system remove 3" in dmg("check").stdout
     else:
         cluster.run("dmg", "system", "drain", 3)
-    if way == "switched off":
+    if way in ("switched off", "given up"):
         cluster.control("stop", 3)
+        cluster.run("dmg", "system", "check")
+    if way == "given up":
+        wait_until("it is given up", lambda: dmg("replace", 3).returncode == 0)
         cluster.run("dmg", "system", "check")
     assert cluster.json("dmg", "system", "remove", 3) == {"rank": 3}
     cluster.wait_for_vpools("tank", "all is repaired", lambda vpool: vpool["state"] == "healthy")

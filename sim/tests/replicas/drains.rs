@@ -1,6 +1,6 @@
 //! An engine that is called drained may be switched off at once.
 
-use daos_dsm::rpc::members::{Drain, Rebuild};
+use daos_dsm::rpc::members::{Drain, MemberState, Rebuild};
 use daos_dsm_service::EARLY_DRAIN;
 use daos_xstream::both;
 
@@ -52,4 +52,24 @@ fn a_drain_right_after_a_reintegration_leaves_no_cell() {
         let repaired = coded.after(0).repaired_bytes;
         assert!((0..30).all(look) && coded.after(0).repaired_bytes <= repaired, "after {pause_ms} ms");
     }
+}
+
+/// Giving the storage up forgot the drain, so `dmg system check` missed the engine for ever.
+#[test]
+fn a_drained_engine_that_is_given_up_is_not_missed_and_its_successor_is_wanted() {
+    let system = System::with_copies(0, 4, 1);
+    system.drain(3);
+    system.stop_in_order(3);
+    for _ in 0..2 {
+        assert_eq!(system.give_up(3), 0);
+        assert!(system.members()[3].is_retired());
+    }
+    system.replace_disks(&[3]);
+    system.run(Duration::from_secs(10));
+    let successor = &system.members()[3];
+    assert_eq!((successor.state, successor.drain), (MemberState::Joined, None));
+
+    system.stop_in_order(3);
+    system.give_up(3);
+    assert!(!system.members()[3].is_retired(), "this storage was not drained");
 }

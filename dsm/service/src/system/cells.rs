@@ -183,7 +183,7 @@ impl<E: Env> Cells<E> {
                 storage,
                 fault_domain: fault_domain.clone().filter(|_| !wish.is_drained),
                 targets,
-                is_leaving: wish.is_drained || is_given_up,
+                is_leaving: wish.is_drained || self.register.is_vacated(rank) || is_given_up,
                 is_stopped: wish.is_stopped,
                 lacks_drive_in: join
                     .filter(|join| join.drive_faults > Some(0) || gone_back.contains(&rank))

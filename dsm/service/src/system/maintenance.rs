@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, rc::Rc};
 
-use daos_dsm::rpc::members::{EventKind, MembersExclude};
+use daos_dsm::rpc::members::{Drain, EventKind, MembersExclude};
 use daos_xstream::{Clock, Env, rpc::Status};
 use uuid::Uuid;
 
@@ -110,6 +110,7 @@ impl<E: Env> Maintenance<E> {
         }
         let without_cells = self.cells.pools_needing(rank)?;
         let reported = self.reported_losses(rank)?;
+        let is_drained = matches!(self.drain_of(rank), Some(Drain::Done { .. }));
         let mut poorer = Vec::new();
         let pools: Vec<_> = self.service.pools.borrow().values().cloned().collect();
         for pool in pools {
@@ -125,6 +126,7 @@ impl<E: Env> Maintenance<E> {
             }
         }
         self.register.note_losses(rank, &poorer.iter().map(|pool| pool.uuid).collect())?;
+        self.register.note_vacated(rank, is_drained && poorer.is_empty())?;
         self.register.give_up(rank)?;
         self.roster.raise_features()?;
         // Whoever takes its place is wanted.

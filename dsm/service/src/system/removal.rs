@@ -33,6 +33,8 @@ pub const REUSED_RANK: Defect = Defect::Named("reused-rank");
 
 /// What the keys of removed ranks begin with, among the records of the system. The rank follows, highest byte first.
 const REMOVED: &[u8] = b"removed ";
+/// The same of ranks whose last storage was drained when it was given up.
+const VACATED: &[u8] = b"vacated ";
 /// A new leader knows that a drain is complete when the engines have counted their cells. That takes less than this.
 const COUNTED_WITHIN: Duration = Duration::from_secs(4);
 
@@ -49,6 +51,24 @@ impl<E: Env> Register<E> {
     pub fn is_removed(&self, rank: u32) -> bool {
         let Self::Records(session, _) = self else { return false };
         matches!(session.get(Uuid::nil(), Table::Main, &key(REMOVED, rank)), Ok(Some(_)))
+    }
+
+    /// Whether a rank has no storage, and its last one was drained. Unlike a drained rank it is given to the next new engine.
+    pub fn is_vacated(&self, rank: u32) -> bool {
+        let Self::Records(session, _) = self else { return false };
+        self.engines().is_ok_and(|engines| engines.get(&rank).is_some_and(Uuid::is_nil))
+            && matches!(session.get(Uuid::nil(), Table::Main, &key(VACATED, rank)), Ok(Some(_)))
+    }
+
+    /// Notes whether the storage that a rank gives up was drained. The session settles it.
+    pub fn note_vacated(&self, rank: u32, is_vacated: bool) -> Result<(), Refusal> {
+        let Self::Records(session, _) = self else { return Ok(()) };
+        let mut batch = Batch::default();
+        match is_vacated {
+            true => batch.put(Table::Main, key(VACATED, rank), Vec::new()),
+            false => batch.remove(Table::Main, key(VACATED, rank)),
+        }
+        session.submit(Uuid::nil(), batch)
     }
 
     /// Refuses an engine that asks for a removed rank. It gives up then.

@@ -38,6 +38,9 @@ impl<E: Env> Maintenance<E> {
         if is_drained && ranks.iter().any(|rank| !self.roster.wishes.of(*rank).is_drained) {
             self.check_dispensable(ranks)?;
         }
+        for &rank in ranks.iter().filter(|rank| !is_drained && self.register.is_vacated(**rank)) {
+            self.register.note_vacated(rank, false)?;
+        }
         for &rank in ranks.iter().filter(|rank| self.roster.wishes.of(**rank).is_drained != is_drained) {
             self.roster.wish(rank, |wish| Wish { is_drained, ..wish })?;
             self.roster.note(if is_drained { EventKind::Drained } else { EventKind::Reintegrated }, rank);
@@ -103,7 +106,8 @@ impl<E: Env> Maintenance<E> {
 
     /// How far an engine is drained.
     pub fn drain_of(&self, rank: u32) -> Option<Drain> {
-        let drain = self.roster.wishes.of(rank).is_drained.then(|| self.steering.drain_of_replicas(rank))?;
+        let is_drained = self.roster.wishes.of(rank).is_drained || self.register.is_vacated(rank);
+        let drain = is_drained.then(|| self.steering.drain_of_replicas(rank))?;
         let is_needed = self.accounts.is_reserving(rank) || self.fixed_share(rank).is_some();
         let is_needed = is_needed && !self.service.env.has_defect(EARLY_DRAIN);
         Some(if !is_needed && self.cells.is_released(rank) { drain } else { Drain::UnderWay })
