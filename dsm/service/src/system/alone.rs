@@ -25,7 +25,14 @@ pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Re
         return Ok(());
     }
     let join = describe(env, &config).await?;
-    let member = Member { join, is_in: true, heard: Time::NEVER, joined: Time::NEVER, revoked_us: 0 };
+    let member = Member {
+        join,
+        is_in: true,
+        heard: Time::NEVER,
+        joined: Time::NEVER,
+        revoked_us: 0,
+        grants_without_time: 0,
+    };
     let reach = Reach::new(env, config.rank, None);
     let system = System::new(PoolService::new(env, config, reach, None), Register::Folders(env.clone()));
     system.roster.engines.borrow_mut().insert(member.join.rank, member);
