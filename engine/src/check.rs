@@ -86,6 +86,7 @@ pub fn machine(config: &Config) -> Vec<Finding> {
         locked_memory(config),
         open_files(config, files_max),
     ];
+    findings.extend(overcommit(&fs::read_to_string("/proc/sys/vm/overcommit_memory").unwrap_or_default()));
     findings.extend(storage(config));
     #[cfg(not(test))]
     findings.extend(crate::drives::findings(config));
@@ -143,6 +144,13 @@ fn memory(config: &Config, usable: u64) -> Finding {
         _ if budget > usable / 4 * 3 => Careful(format!("{text}: little is left for anything else")),
         _ => Good(text),
     }
+}
+
+/// In mode 2 the kernel charges the whole mapping of a heap, and not only the pages that are in memory.
+fn overcommit(mode: &str) -> Option<Finding> {
+    let text = "vm.overcommit_memory is 2, so metadata cannot grow beyond CommitLimit of /proc/meminfo, whatever room the \
+                drives have: sysctl vm.overcommit_memory=0";
+    (mode.trim() == "2").then(|| Careful(text.into()))
 }
 
 /// io_uring has to be there, and allowed.
@@ -364,6 +372,11 @@ mod tests {
 
     fn engine(size: u64) -> Config {
         Config::development("/absent".into(), 1, size, Fabrics::parse("local").unwrap()).unwrap()
+    }
+
+    #[test]
+    fn strict_overcommit_gets_a_warning() {
+        assert!(matches!(["0\n", "1\n", "2\n"].map(overcommit), [None, None, Some(Careful(_))]));
     }
 
     #[test]

@@ -82,7 +82,10 @@ pub fn interfaces(root: &Path, addresses: &[(String, InterfaceAddress)]) -> Vec<
             is_up: matches!(sysfs::text(&folder, "operstate").as_deref(), Some("up" | "unknown") | None),
             megabits_per_second: sysfs::number(&folder, "speed"),
             numa_node: sysfs::numa_node(&card),
-            rdma_device: sysfs::names(&card.join("infiniband")).into_iter().next(),
+            rdma_device: sysfs::names(&card.join("infiniband"))
+                .into_iter()
+                .next()
+                .or_else(|| soft_roce(root, &name)),
             addresses: addresses
                 .iter()
                 .filter(|(of, _)| *of == name)
@@ -92,6 +95,13 @@ pub fn interfaces(root: &Path, addresses: &[(String, InterfaceAddress)]) -> Vec<
         }
     };
     names.into_iter().map(interface).collect()
+}
+
+/// An RDMA device in software belongs to no card. It names its interface.
+fn soft_roce(root: &Path, interface: &str) -> Option<String> {
+    let all = root.join("sys/class/infiniband");
+    let is_on_it = |device: &String| sysfs::text(&all.join(device), "parent").as_deref() == Some(interface);
+    sysfs::names(&all).into_iter().find(is_on_it)
 }
 
 /// A VLAN or a bond has the card of the first interface below it.

@@ -37,6 +37,16 @@ const VARIABLES: &[(&str, &str, Keep)] = &[
     ("FI_AV_REMOVE_CLEANUP", "1", Keep::Never),
 ];
 
+/// Those for RDMA cards. A library that uses another provider leaves them out, because MPI in the same process reads them too.
+const CARD_VARIABLES: &[(&str, &str, Keep)] = &[
+    // With the cache a closed region keeps its key, and grants reads and writes whatever was asked for.
+    ("FI_MR_CACHE_MAX_COUNT", "0", Keep::Never),
+    // All connections share one set of receive buffers. Otherwise each pins 2 MiB.
+    ("FI_OFI_RXM_USE_SRX", "1", Keep::UsersChoice),
+    // With shared receives it only sizes the completion queue: 128 entries for each. The default exceeds what some devices have.
+    ("FI_UNIVERSE_SIZE", "128", Keep::UsersChoice),
+];
+
 #[derive(Clone, Copy, PartialEq)]
 enum Keep {
     UsersChoice,
@@ -50,8 +60,12 @@ static PREPARED: Once = Once::new();
 /// Opening an endpoint does it as well. A program with threads that read the environment through C (not through
 /// `std::env`, which takes a lock) calls this at the start of `main`, before it starts them.
 pub fn prepare_process() {
+    prepare(true);
+}
+
+pub(crate) fn prepare(for_cards: bool) {
     PREPARED.call_once(|| {
-        for (name, value, keep) in VARIABLES {
+        for (name, value, keep) in VARIABLES.iter().chain(CARD_VARIABLES.iter().filter(|_| for_cards)) {
             let present = env::var_os(name);
             let settled = match &present {
                 Some(present) => *keep == Keep::UsersChoice || present == OsStr::new(value),

@@ -43,6 +43,7 @@ impl OfiFabric {
         rng: impl Rng,
     ) -> Result<Self, FabricError> {
         let inner = Inner::open(config, Box::new(now), Box::new(rng))?;
+        inner.port.check_revocation()?;
         Ok(Self { inner: Rc::new(inner) })
     }
 

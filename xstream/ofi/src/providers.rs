@@ -24,11 +24,17 @@ pub fn provider_of(scheme: &str) -> &str {
     KNOWN.iter().find(|(_, short)| *short == scheme).map_or(scheme, |(name, _)| name)
 }
 
+/// Whether the provider drives an RDMA card, and so pins the memory that it is given.
+pub(crate) fn uses_card(provider: &str) -> bool {
+    !matches!(provider.split(';').next(), Some("tcp" | "net" | "sockets" | "udp" | "shm"))
+}
+
 /// The providers with reliable datagrams and RMA at a local IP address, best first, named as after `ofi+`.
 ///
 /// Providers whose endpoints have no IP address, such as `cxi`, are not listed. Nor is any without libfabric.
 pub fn providers_at(address: &str) -> Vec<String> {
     let Ok(ip) = address.parse::<IpAddr>() else { return Vec::new() };
+    crate::prepare_process();
     let opens = |provider: &&str| {
         let (bind, inject_bytes) = (Some(SocketAddr::new(ip, 0)), crate::wire::CONTROL_BYTES_MAX);
         Port::open(&PortSpec {

@@ -154,6 +154,10 @@ impl Inner {
                 Owed::Ping { serial } => Control::short(Kind::Ping, peer.send_token, serial),
                 Owed::Pong { serial } => Control::short(Kind::Pong, peer.send_token, serial),
             };
+            if matches!(owed, Owed::Ping { .. }) && self.port.has_card() && peer.sends == 0 {
+                // Only a message from a transmit piece reports that its connection is broken.
+                peer.injected = INJECTED_MAX;
+            }
             match self.put(state, id, &[control.as_bytes()], &[]) {
                 Ok(()) => {
                     let Some(peer) = state.peers.get_mut(id) else { continue };
@@ -288,7 +292,11 @@ impl Inner {
         tracing::debug!(error = %crate::raw::describe(error), peer = peer.0, "a transfer failed");
         let refused =
             [fi::FI_EACCES, fi::FI_EINVAL, fi::FI_EKEYREJECTED, fi::FI_EPERM].map(|code| code as i32);
-        if refused.contains(&error) || error == fi::FI_ENOKEY as i32 {
+        if self.port.has_card() {
+            // A card takes nothing more over that connection, and `ofi_rxm` makes no new one until the address is removed.
+            self.finish_transfer(state, id, Err(FabricError::PeerGone));
+            self.close_peer(state, peer, false, true);
+        } else if refused.contains(&error) || error == fi::FI_ENOKEY as i32 {
             self.finish_transfer(state, id, Err(FabricError::NotExposed));
         } else if state.peers.get(peer).is_none() {
             self.finish_transfer(state, id, Err(FabricError::PeerGone));

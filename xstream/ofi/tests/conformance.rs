@@ -1,5 +1,7 @@
 //! The suite that every fabric has to pass, over two endpoints: on two threads, and in two processes. This program is also the
 //! other process.
+//!
+//! With `OFI_CONFORMANCE_AT=verbs://ADDRESS:0` it runs only there, in two processes. The lab's tests do that.
 
 #![allow(clippy::disallowed_methods, reason = "a world of its own, in real time")]
 
@@ -13,7 +15,7 @@ use std::{
 
 use common::RealClock;
 use daos_xstream::{Address, conformance};
-use daos_xstream_ofi::{DEFAULT_PROVIDER, OfiFabric, providers_at};
+use daos_xstream_ofi::{DEFAULT_PROVIDER, OfiConfig, OfiFabric, providers_at};
 
 const ENGINE: &str = "OFI_CONFORMANCE_ENGINE";
 
@@ -28,8 +30,17 @@ fn call(address: &Address) {
 }
 
 fn main() -> ExitCode {
+    let at: Option<Address> = std::env::var("OFI_CONFORMANCE_AT").ok().map(|at| at.parse().unwrap());
     if let Ok(provider) = std::env::var(ENGINE) {
-        serve(common::open(common::listening(&provider)), |address| println!("\naddress {address}"));
+        let config = at.map_or_else(
+            || common::listening(&provider),
+            |at| OfiConfig::server(at).with_provider(&provider),
+        );
+        serve(common::open(config), |address| println!("\naddress {address}"));
+        return ExitCode::SUCCESS;
+    }
+    if let Some(at) = at {
+        in_two_processes(at.fabric());
         return ExitCode::SUCCESS;
     }
     conformance::run_tests(&[
@@ -71,7 +82,11 @@ fn in_two_processes(provider: &str) {
     let mut lines = BufReader::new(engine.stdout.take().unwrap()).lines();
     let address =
         lines.by_ref().map_while(Result::ok).find_map(|line| line.strip_prefix("address ")?.parse().ok());
-    call(&address.expect("the engine tells its address"));
+    let address = address.expect("the engine tells its address");
+    if std::panic::catch_unwind(|| call(&address)).is_err() {
+        // It would poll for ever.
+        engine.kill().unwrap();
+    }
     lines.for_each(drop);
     assert!(engine.wait().unwrap().success());
 }

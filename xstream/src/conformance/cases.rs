@@ -331,12 +331,16 @@ impl<'a, E: Env> Driver<'a, E> {
         for (opcode, access) in [(PULL, Access::Write), (PUSH, Access::Read)] {
             let content = pattern_of(6, 4096);
             let (exposed, remote) = self.expose(IoBuffer::copy_of(&content), access)?;
-            let (code, _) = self.transfer(opcode, remote, (0, 4096), 0).await?;
-            check(code != 0, || format!("memory exposed for {access:?} could be used otherwise"))?;
-            let buffer = self.endpoint.withdraw(exposed, true);
+            // An RDMA card ends the connection.
+            let answer = self.transfer(opcode, remote, (0, 4096), 0).await;
+            check(!matches!(answer, Ok((0, _))), || {
+                format!("memory exposed for {access:?} could be used otherwise")
+            })?;
+            let buffer = self.endpoint.withdraw(exposed, answer.is_ok());
             check(buffer.as_slice() == content, || "a refused transfer changed memory".to_owned())?;
+            self.reconnected().await?;
         }
-        self.reconnected().await
+        Ok(())
     }
 
     /// A fabric may end the connection over a key that is not valid. A new one has to work then. The first call may

@@ -10,6 +10,7 @@
 
 mod memory;
 mod open;
+mod pinning;
 pub(crate) mod sockets;
 
 use std::{
@@ -59,6 +60,8 @@ pub(crate) struct Port {
     orders_sends_after_writes: bool,
     /// Where an operation could not even begin; see [`Port::remove`].
     unreachable: RefCell<BTreeSet<Destination>>,
+    /// Only with an RDMA card.
+    allowance: Option<pinning::Allowance>,
 }
 
 /// One thing that the completion queue reported.
@@ -379,6 +382,12 @@ impl Port {
                 ptr::null_mut(),
             )
         };
+        if -code == fi::FI_ENOMEM as i32 && self.has_card() {
+            return Err(FabricError::Failed(format!(
+                "{length} bytes cannot be pinned for RDMA; {}",
+                pinning::ADVICE
+            )));
+        }
         check(code, "fi_mr_reg")?;
         let region =
             NonNull::new(region).ok_or_else(|| FabricError::Failed("fi_mr_reg gave nothing".to_owned()))?;

@@ -10,7 +10,7 @@ use std::{
 use daos_xstream::FabricError;
 use libfabric_sys as fi;
 
-use super::{MemoryRules, Port, check, describe, failed};
+use super::{MemoryRules, Port, check, describe, failed, pinning::Allowance};
 
 /// What endpoint is wanted.
 pub(crate) struct PortSpec<'a> {
@@ -54,14 +54,15 @@ impl Drop for Info {
 impl Port {
     /// Opens the endpoint and enables it.
     pub(crate) fn open(spec: &PortSpec<'_>) -> Result<Port, FabricError> {
-        crate::environment::prepare_process();
+        let uses_card = crate::providers::uses_card(spec.provider);
+        crate::environment::prepare(uses_card);
         fi::load().map_err(|error| FabricError::Failed(error.to_string()))?;
         // `sockets` has shorter queues than we ask for, and `cxi` does not order sends after writes.
         let defaults = PortSpec { transmit_queue: 0, receive_queue: 0, ..*spec };
         let with_order = |order: u32| find(spec, order.into()).or_else(|_| find(&defaults, order.into()));
         let info =
             with_order(fi::FI_ORDER_SAS | fi::FI_ORDER_SAW).or_else(|_| with_order(fi::FI_ORDER_SAS))?;
-        build(&info, spec)
+        build(&info, spec, uses_card.then(Allowance::take).transpose()?)
     }
 }
 
@@ -148,7 +149,7 @@ impl Drop for Undo {
     }
 }
 
-fn build(info: &Info, spec: &PortSpec<'_>) -> Result<Port, FabricError> {
+fn build(info: &Info, spec: &PortSpec<'_>, allowance: Option<Allowance>) -> Result<Port, FabricError> {
     let info = info.entry_of(spec.provider);
     let mut undo = Undo(Vec::new());
     let place = spec.bind.map_or_else(|| spec.provider.to_owned(), |bind| bind.to_string());
@@ -220,6 +221,7 @@ fn build(info: &Info, spec: &PortSpec<'_>) -> Result<Port, FabricError> {
             closes_busy_connections: passes_through,
             orders_sends_after_writes: (*(*info).tx_attr).msg_order & u64::from(fi::FI_ORDER_SAW) != 0,
             unreachable: RefCell::default(),
+            allowance,
         })
     }
 }
