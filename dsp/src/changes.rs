@@ -82,6 +82,8 @@ pub struct Changes {
     pub options: Option<FileOptions>,
     /// Extended attributes to set, or with `None` to remove, each with its condition.
     pub xattrs: Vec<(Vec<u8>, Option<Vec<u8>>, Presence)>,
+    /// It only notes that a regular file was read, so the time of the last change stays.
+    pub is_access: bool,
 }
 
 impl From<SetAttributes> for Changes {
@@ -113,7 +115,9 @@ impl Changes {
     /// The inode after the change, made at `now`. The data of a file that is cut is left to the caller.
     pub(crate) fn applied(&self, name: &[u8], before: &Inode, now: u64) -> Result<Inode, FsError> {
         let mut inode = before.clone();
-        inode.mark_changed(now);
+        if !self.is_access {
+            inode.mark_changed(now);
+        }
         if let Some(size) = self.size {
             inode.check_regular(name)?;
             if size > FILE_BYTES_MAX {

@@ -261,9 +261,7 @@ impl Inode {
 
     /// A number that is the same as long as it lives, and different from that of others.
     pub fn number(&self) -> u64 {
-        let ((_, stamp, _), (number, _)) = (self.object.to_parts(), layout::number_and_home(self.object));
-        // Numbers of one mount differ; those of different mounts are kept apart by the stamp.
-        if stamp == 0 { number } else { (stamp << 40).wrapping_add(number) }
+        layout::inode_number(self.object)
     }
 
     /// What the attributes say; `None` if there is no entry.

@@ -77,6 +77,13 @@ pub(crate) fn number_and_home(object: ObjectId) -> (u64, Option<u32>) {
     }
 }
 
+/// The [number](crate::Inode::number) of the file or folder with this object.
+pub fn inode_number(object: ObjectId) -> u64 {
+    let ((_, stamp, _), (number, _)) = (object.to_parts(), number_and_home(object));
+    // Numbers of one mount differ; those of different mounts are kept apart by the stamp.
+    if stamp == 0 { number } else { (stamp << 40).wrapping_add(number) }
+}
+
 /// Whether a document holds the entries of a directory.
 pub(crate) fn is_folder(document: ObjectId) -> bool {
     !matches!(document.to_parts(), (_, 0, 0 | 2..))

@@ -19,8 +19,8 @@ use crate::{
 
 /// Longest name, in bytes.
 const NAME_BYTES_MAX: usize = 255;
-/// Most bytes of all names and values of a file.
-const BYTES_MAX: usize = 64 << 10;
+/// Most bytes of all names and values of a file. Linux allows 64 KiB for one value.
+const BYTES_MAX: usize = 128 << 10;
 
 /// Extended attributes by name.
 pub type ExtendedAttributes = BTreeMap<Vec<u8>, Vec<u8>>;

@@ -105,11 +105,13 @@ pub fn attributes(tree: &Tree, entry: &Entry, seen: &Seen) -> AttrOut {
     entry.pages.note_size(seen.inode.size, tree.now());
     let is_cacheable = !entry.is_stand_in() && !entry.pages.may_be_read_stale(seen);
     let valid = if is_cacheable { believed(tree, entry, seen.until) } else { Duration::ZERO };
-    attr_out(attr(entry.ino, seen), valid)
+    entry.told.set(attr(entry.ino, seen));
+    attr_out(entry.told.get(), valid)
 }
 
 /// The same with a name, which the library vouches for `until`.
 pub fn named(tree: &Tree, entry: &Entry, seen: &Seen, until: Time) -> EntryOut {
     entry.named_until.update(|before| before.max(until));
-    entry_out(entry.number, believed(tree, entry, until), attributes(tree, entry, seen))
+    let named = entry_out(entry.number, believed(tree, entry, until), attributes(tree, entry, seen));
+    EntryOut { generation: entry.generation.into(), ..named }
 }

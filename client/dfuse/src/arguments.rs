@@ -54,7 +54,8 @@ pub struct Dfuse {
     /// As without `--cache`.
     #[arg(long, hide = true, conflicts_with = "cache")]
     disable_caching: bool,
-    /// Options as `mount` has them, with commas between them: `ro`, and those above without their dashes.
+    /// Options as `mount` has them, with commas between them: those above without their dashes, and the usual ones, such as `ro`,
+    /// `noexec` and `remount`. Only with `relatime`, `nodiratime` or `strictatime` does opening a file set its time of access.
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     options: Vec<String>,
 }
@@ -62,12 +63,26 @@ pub struct Dfuse {
 /// Longer than the kernel keeps anything.
 pub const FOR_EVER: Duration = Duration::from_secs(1 << 24);
 
+/// Options of `mount` that name a default, or that only `mount` itself needs. A mount stays `nosuid` and `nodev`.
+const WITHOUT_EFFECT: &str = "rw suid dev exec async atime diratime norelatime nostrictatime lazytime nolazytime symfollow acl \
+                              user_xattr defaults auto noauto user nouser users owner group nofail _netdev silent loud \
+                              default_permissions";
+
 /// A moment of the past.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Moment {
     Epoch(Epoch),
     Snapshot(String),
     Time(String),
+}
+
+/// When opening a file sets its time of access.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccessTimes {
+    Never,
+    /// If the file has changed since that time, or a day has passed.
+    Relative,
+    Always,
 }
 
 /// What to mount, where and how.
@@ -81,6 +96,11 @@ pub struct Mount {
     pub is_read_only: bool,
     pub is_for_all: bool,
     pub writes_back: bool,
+    /// `write-back` or `sync` was given.
+    pub names_mode: bool,
+    pub access_times: AccessTimes,
+    /// The mount runs already, and gets these options.
+    pub is_remount: bool,
     pub timeout: Duration,
     /// How long the kernel may believe what it has heard.
     pub believed: Duration,
@@ -118,6 +138,9 @@ impl Dfuse {
             is_read_only: self.read_only,
             is_for_all: self.multi_user,
             writes_back: self.write_back,
+            names_mode: self.write_back,
+            access_times: AccessTimes::Never,
+            is_remount: false,
             timeout: Duration::from_secs(self.timeout),
             believed: Duration::from_secs(self.cache),
             directory: None,
@@ -126,6 +149,13 @@ impl Dfuse {
         };
         for option in self.options.iter().filter(|option| !option.is_empty()) {
             mount.apply(option)?;
+        }
+        let has = |word: &str| self.options.iter().any(|option| option == word);
+        if has("sync") || has("dirsync") {
+            (mount.writes_back, mount.names_mode) = (false, true);
+        }
+        if has("nodiratime") && !has("noatime") && mount.access_times == AccessTimes::Never {
+            mount.access_times = AccessTimes::Relative;
         }
         if mount.moment.is_some() {
             (mount.is_read_only, mount.believed) = (true, FOR_EVER);
@@ -151,28 +181,24 @@ impl Mount {
             Some(("cache", seconds)) => self.believed = Duration::from_secs(number(seconds)?),
             Some(("dir", directory)) => self.directory = Some(directory.into()),
             // What programs that read the table of mounts keep there.
+            // The kernel's own, which `mount` repeats in a remount.
+            Some(("user_id" | "group_id" | "max_read", _)) => {}
             Some((name, _)) if name.starts_with("x-") || name == "comment" => {}
             Some(_) => return Err(wrong(format!("the option {option:?} is not known"))),
             None => match option {
                 "ro" | "read-only" => self.is_read_only = true,
                 "multi-user" | "allow_other" => self.is_for_all = true,
-                "write-back" => self.writes_back = true,
-                "nosuid" | "nodev" | "noexec" | "noatime" => self.options.push(option.to_owned()),
-                "rw"
-                | "suid"
-                | "dev"
-                | "exec"
-                | "atime"
-                | "relatime"
-                | "defaults"
-                | "auto"
-                | "noauto"
-                | "user"
-                | "nouser"
-                | "users"
-                | "nofail"
-                | "_netdev"
-                | "default_permissions" => {}
+                "write-back" => (self.writes_back, self.names_mode) = (true, true),
+                "remount" => self.is_remount = true,
+                "relatime" => self.access_times = AccessTimes::Relative,
+                "strictatime" => self.access_times = AccessTimes::Always,
+                "noatime" => {
+                    self.access_times = AccessTimes::Never;
+                    self.options.push(option.to_owned());
+                }
+                "nosuid" | "nodev" | "noexec" | "nosymfollow" => self.options.push(option.to_owned()),
+                "sync" | "dirsync" | "nodiratime" => {}
+                _ if WITHOUT_EFFECT.split(' ').any(|word| word == option) => {}
                 _ if option.starts_with("x-") => {}
                 _ => return Err(wrong(format!("the option {option:?} is not known"))),
             },
@@ -207,6 +233,18 @@ mod tests {
         let writes_back = |line| mount(line).expect("a mount").writes_back;
         assert!(writes_back("a/b /m --write-back") && writes_back("a/b /m -o write-back"));
         assert!(!writes_back("a/b /m"));
+    }
+
+    #[test]
+    fn the_options_of_mount_choose_times_of_access_and_the_mode() {
+        let times = |options| mount(&format!("a/b /m -o {options}")).expect("a mount").access_times;
+        assert_eq!(
+            ["defaults", "strictatime,noatime", "noatime,nodiratime"].map(times),
+            [AccessTimes::Never; 3]
+        );
+        assert_eq!(["relatime", "nodiratime,lazytime"].map(times), [AccessTimes::Relative; 2]);
+        assert_eq!(times("nodiratime,strictatime"), AccessTimes::Always);
+        assert!(!mount("a/b /m -o sync,write-back").expect("a mount").writes_back);
     }
 
     #[test]

@@ -10,10 +10,11 @@ use daos_xstream::{Class, Clock, Env, spawn_joined, timeout};
 
 use crate::{
     answers::{self, Outcome, Reply},
+    callers,
     calls::Call,
     errors::{EACCES, EINVAL, EIO, EPERM, ESTALE, Refused, stale_if_gone},
     flags,
-    fuse::abi::{GETATTR_FH, GetattrIn, SetattrIn, valid},
+    fuse::abi::{Attr, GETATTR_FH, GetattrIn, SetattrIn, valid},
     nodes::{Access, Entry, ROOT, SNAPSHOTS},
     pages, past, privileges,
     tree::Tree,
@@ -31,7 +32,18 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
     let entry = tree.nodes.get(call.node()).map_err(|refused| if is_for_read { EIO } else { refused })?;
     let seen = match entry.number {
         ROOT => stat_root(tree, &entry).await?,
-        _ => on_file_or_successor(tree, &entry, async || entry.view.fs.stat(&entry.node()).await).await?,
+        _ => match on_file_or_successor(tree, call, &entry, async || entry.view.fs.stat(&entry.node()).await)
+            .await
+        {
+            // A program has it open, and this mount has removed it.
+            Err(ESTALE) if entry.kind == Kind::Directory && entry.place().is_none() => {
+                return Ok(Reply::of(&answers::attr_out(
+                    Attr { nlink: 0, ..entry.told.get() },
+                    Duration::ZERO,
+                )));
+            }
+            seen => seen?,
+        },
     };
     Ok(Reply::of(&match is_for_read {
         true => pages::attributes_for_read(tree, &entry, &seen).await,
@@ -60,13 +72,19 @@ async fn stat_root(tree: &Tree, root: &Rc<Entry>) -> Result<Seen, Refused> {
 
 /// Runs `work` on a node. If another mount has replaced the file since the kernel looked it up, runs it on the file that has the name
 /// now. The kernel would follow the path again only once, and a name that is replaced all the time must never seem absent.
+///
+/// The NFS server names a file by its handle, and must never get another one.
 pub async fn on_file_or_successor<T>(
     tree: &Tree,
+    call: &Call,
     entry: &Entry,
     work: impl AsyncFn() -> Result<T, FsError>,
 ) -> Result<T, Refused> {
     const ATTEMPTS: usize = 16;
     for _ in 0..ATTEMPTS {
+        if entry.is_stand_in() && callers::is_nfs_server(call.header().pid) {
+            break;
+        }
         match work().await {
             Err(FsError::NotFound(_)) => Box::pin(take_successor(tree, entry)).await?,
             done => return Ok(done?),
@@ -94,6 +112,12 @@ async fn take_successor(tree: &Tree, entry: &Entry) -> Result<(), Refused> {
     Ok(())
 }
 
+/// The time of day.
+pub fn now(tree: &Tree) -> Timestamp {
+    let wall = tree.env.clock().wall().0;
+    Timestamp { seconds: (wall / 1_000_000_000) as i64, nanoseconds: (wall % 1_000_000_000) as u32 }
+}
+
 pub async fn set(tree: &Tree, call: &Call) -> Outcome {
     let asked: SetattrIn = call.arguments().take()?;
     let entry = tree.nodes.changeable(call.node())?;
@@ -106,9 +130,7 @@ pub async fn set(tree: &Tree, call: &Call) -> Outcome {
         return Err(EPERM);
     }
     // The kernel's own "now" is up to a tick old, and could lie before the file's last change.
-    let wall = tree.env.clock().wall().0;
-    let now =
-        Timestamp { seconds: (wall / 1_000_000_000) as i64, nanoseconds: (wall % 1_000_000_000) as u32 };
+    let now = now(tree);
     let time =
         |to_now, seconds, nanoseconds| if has(to_now) { now } else { Timestamp { seconds, nanoseconds } };
     let mut changes = Changes::default();
@@ -125,7 +147,7 @@ pub async fn set(tree: &Tree, call: &Call) -> Outcome {
         entry.pages.distrust();
     }
     let change = async || entry.view.fs.change(&entry.node(), changes.clone()).await;
-    let seen = on_file_or_successor(tree, &entry, change).await?;
+    let seen = on_file_or_successor(tree, call, &entry, change).await?;
     if entry.number == ROOT {
         tree.root_seen.replace(Some(seen.clone()));
     }

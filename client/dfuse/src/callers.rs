@@ -1,4 +1,4 @@
-//! Whether the caller of a request is being killed. The kernel's `INTERRUPT` does not tell which signal has come.
+//! Who the caller of a request is, and whether it is being killed. The kernel's `INTERRUPT` does not tell which signal has come.
 
 use std::fs;
 
@@ -13,6 +13,11 @@ pub fn is_killed(thread: u32) -> bool {
         String::from_utf8_lossy(&fs::read(format!("/proc/{thread}/{file}")).unwrap_or_default()).into_owned()
     };
     has_fatal_signal(&read("status")) || exits_by_signal(&read("stat"))
+}
+
+/// Whether it is a thread of the kernel's NFS server.
+pub fn is_nfs_server(thread: u32) -> bool {
+    fs::read(format!("/proc/{thread}/comm")).is_ok_and(|name| name == b"nfsd\n")
 }
 
 fn bit(signal: i32) -> u64 {

@@ -117,6 +117,8 @@ pub async fn allocate(tree: &Tree, call: &Call) -> Outcome {
     if flags::is_immutable(&file.entry) || flags::is_append_only(&file.entry) && !action.is_empty() {
         return Err(EPERM);
     }
+    // The kernel does not say whether the caller may keep set-ID bits.
+    privileges::remove(tree, &file.entry, call.header().uid != 0).await?;
     let range = match action {
         FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE => asked.offset..end,
         _ if !action.is_empty() => return Err(EOPNOTSUPP),

@@ -6,7 +6,9 @@ use daos::fs::mount::Seen;
 use rustix::fs::OFlags;
 
 use crate::{
+    access_times,
     answers::{Opened, Outcome, Reply},
+    arguments::AccessTimes,
     attributes::on_file_or_successor,
     calls::Call,
     errors::{EIO, ENOENT, EPERM, EROFS, ESTALE, Refused},
@@ -82,7 +84,7 @@ async fn open_once(tree: &Tree, call: &Call) -> Outcome {
         let node = entry.node();
         fs.open(&node).await.map(|seen| (node, seen))
     };
-    let (node, seen) = on_file_or_successor(tree, &entry, open).await?;
+    let (node, seen) = on_file_or_successor(tree, call, &entry, open).await?;
     entry.access.set(Access::of(&seen.inode));
     let is_forbidden =
         flags::is_immutable(&entry) || flags::is_append_only(&entry) && !flags.contains(OFlags::APPEND);
@@ -95,6 +97,9 @@ async fn open_once(tree: &Tree, call: &Call) -> Outcome {
     if writes(flags) {
         // Another mount may have set one.
         entry.lacks_capability.set(false);
+    }
+    if tree.settings.access_times != AccessTimes::Never {
+        Box::pin(access_times::note_open(tree, &entry, &seen.inode, flags)).await;
     }
     let opened = begin(tree, &entry, &seen, flags).await;
     Ok(Reply { opened: Some(Opened::File(opened.handle)), ..Reply::of(&opened) })

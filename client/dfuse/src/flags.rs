@@ -43,6 +43,10 @@ pub fn is_append_only(entry: &Entry) -> bool {
     has(entry, linux::FS_APPEND_FL)
 }
 
+pub fn has_no_access_time(entry: &Entry) -> bool {
+    has(entry, linux::FS_NOATIME_FL | linux::FS_IMMUTABLE_FL)
+}
+
 /// Whether each change is to be on media when it returns.
 pub fn is_synchronous(entry: &Entry) -> bool {
     has(entry, linux::FS_SYNC_FL | linux::FS_DIRSYNC_FL)

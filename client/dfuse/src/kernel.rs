@@ -154,14 +154,14 @@ impl Kernel {
     }
 
     fn note(&self, request: &Request) -> Result<(), Malformed> {
-        let (mut arguments, nodes) = (request.arguments(), &self.tree.nodes);
+        let mut arguments = request.arguments();
         match request.header.opcode {
-            opcode::FORGET => nodes.forget(request.header.node, arguments.take()?),
+            opcode::FORGET => self.tree.forget(request.header.node, arguments.take()?),
             opcode::BATCH_FORGET => {
                 let [count, _]: [u32; 2] = arguments.take()?;
                 for _ in 0..count {
                     let ForgetOne { node, lookups } = arguments.take()?;
-                    nodes.forget(node, lookups);
+                    self.tree.forget(node, lookups);
                 }
             }
             _ => {
@@ -273,7 +273,7 @@ impl Kernel {
             None => {}
         }
         for node in lookups {
-            self.tree.nodes.forget(node, 1);
+            self.tree.forget(node, 1);
         }
     }
 }

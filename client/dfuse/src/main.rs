@@ -10,6 +10,7 @@
 
 #![forbid(unsafe_code)]
 
+mod access_times;
 mod acl;
 mod answers;
 mod arguments;
@@ -19,6 +20,7 @@ mod callers;
 mod calls;
 mod data;
 mod errors;
+mod exports;
 mod files;
 mod flags;
 mod fuse;
@@ -34,6 +36,7 @@ mod nodes;
 mod pages;
 mod past;
 mod privileges;
+mod remount;
 mod run;
 mod session;
 mod space;
@@ -52,6 +55,7 @@ fn main() -> ExitCode {
         Err(code) => return code,
     };
     let outcome = arguments.mount().and_then(|mount| match arguments.foreground || background::is_inside() {
+        _ if mount.is_remount => remount::remount(&mount),
         true => run::run(&arguments, &mount),
         false => background::start(),
     });

@@ -13,6 +13,7 @@ use zerocopy::IntoBytes;
 use crate::{
     acl::{self, Acl},
     answers::{self, Opened, Outcome, Reply},
+    arguments::FOR_EVER,
     calls::Call,
     errors::{EINVAL, EPERM, ESTALE, Refused},
     files, flags,
@@ -117,7 +118,7 @@ async fn create_or_open(tree: &Tree, call: &Call) -> Outcome {
     }
     let entry = tree.nodes.found(&parent.view, node, &seen.inode, Some((parent.number, name.to_vec())));
     entry.lacks_capability.set(is_new);
-    Ok(created(tree, entry, (&seen, until), flags).await)
+    Ok(created(tree, entry, (&seen, Some(until)), flags).await)
 }
 
 /// Opens the file that another mount has just made; `None` if that has gone again. The kernel takes it to be new, and does not check
@@ -163,12 +164,22 @@ pub async fn create_unnamed(tree: &Tree, call: &Call) -> Outcome {
     let (node, seen) = parent.view.fs.create_unnamed(&parent.node(), new).await?;
     let entry = tree.nodes.found(&parent.view, node, &seen.inode, None);
     entry.lacks_capability.set(true);
-    Ok(created(tree, entry, (&seen, Time(0)), OFlags::from_bits_retain(asked.flags)).await)
+    Ok(created(tree, entry, (&seen, None), OFlags::from_bits_retain(asked.flags)).await)
 }
 
-async fn created(tree: &Tree, entry: Rc<Entry>, (seen, until): (&Seen, Time), flags: OFlags) -> Reply {
+/// `until` is how long its name is vouched for, if it has one.
+async fn created(
+    tree: &Tree,
+    entry: Rc<Entry>,
+    (seen, until): (&Seen, Option<Time>),
+    flags: OFlags,
+) -> Reply {
     let opened = files::begin(tree, &entry, seen, flags).await;
-    let named = answers::named(tree, &entry, seen, until);
+    let mut named = answers::named(tree, &entry, seen, until.unwrap_or(Time(0)));
+    if until.is_none() {
+        // No path leads to this dentry. But overlayfs of Linux 6.1 keeps it, and would have its made-up name looked up.
+        named.entry_valid = FOR_EVER.as_secs();
+    }
     Reply {
         body: [named.as_bytes(), opened.as_bytes()].concat().into(),
         lookups: vec![entry.number],

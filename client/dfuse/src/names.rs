@@ -11,7 +11,7 @@ use crate::{
     answers::{self, Outcome, Reply},
     calls::Call,
     errors::{EINVAL, ENOENT, EPERM, EROFS, EXDEV, Refused},
-    flags,
+    exports, flags,
     fuse::abi::{AttrOut, opcode},
     nodes::{Access, Entry, SNAPSHOTS},
     past,
@@ -20,6 +20,9 @@ use crate::{
 
 pub async fn lookup(tree: &Tree, call: &Call) -> Outcome {
     let name = call.arguments().name()?;
+    if matches!(name, b"." | b"..") {
+        return Box::pin(exports::lookup(tree, call, name)).await;
+    }
     if call.node() == SNAPSHOTS || past::is_folder(tree, call.node(), name) {
         return Box::pin(lookup_past(tree, call.node(), name)).await;
     }
@@ -35,8 +38,7 @@ pub async fn lookup(tree: &Tree, call: &Call) -> Outcome {
 
 async fn lookup_past(tree: &Tree, parent: u64, name: &[u8]) -> Outcome {
     if parent != SNAPSHOTS {
-        let attributes = past::attributes(tree).await?;
-        return Ok(Reply::of(&answers::entry_out(SNAPSHOTS, tree.settings.believed, attributes)));
+        return past::entry(tree).await;
     }
     let (_, epoch) = past::list(tree).await?.into_iter().find(|(known, _)| known == name).ok_or(ENOENT)?;
     let (view, seen) = past::root_of(tree, epoch).await?;

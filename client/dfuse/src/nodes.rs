@@ -3,7 +3,9 @@
 //! # Invariants
 //!
 //! * An entry lasts until the kernel has taken back all of its lookups; the root stays. The library's caches of a file end with it.
-//! * No number is given twice. Programs see another one, `st_ino`, which is the same in every mount.
+//! * A **lasting** number and its generation follow from the object, so they are the same in every mount: they are its file handle.
+//! * A node whose lasting number is taken, or that lies in a snapshot, gets a **passing** one. None of those is given twice.
+//! * Programs see another number, `st_ino`.
 
 use std::{
     cell::{Cell, RefCell},
@@ -13,12 +15,13 @@ use std::{
 
 use daos::{
     ObjectId,
-    fs::{Inode, Kind},
+    fs::{Inode, Kind, layout::inode_number},
 };
 use daos_xstream::Time;
 
 use crate::{
     errors::{EROFS, ESTALE, Refused},
+    fuse::abi::Attr,
     locks::Locks,
     pages::Pages,
     session::{Node, View},
@@ -28,6 +31,27 @@ use crate::{
 pub const ROOT: u64 = 1;
 /// Number of the folder of snapshots, which has no entry.
 pub const SNAPSHOTS: u64 = 2;
+
+/// Passing numbers begin here.
+const PASSING: u64 = 1 << 63;
+/// An odd number without a pattern. Multiplying by it spreads small numbers.
+const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
+
+pub fn is_lasting(number: u64) -> bool {
+    (SNAPSHOTS + 1..PASSING).contains(&number)
+}
+
+pub fn lasting_number(object: ObjectId) -> u64 {
+    (inode_number(object) % PASSING).max(SNAPSHOTS + 1)
+}
+
+/// Tells apart the objects, and the epochs, that have one lasting number.
+fn lasting_generation(view: &View, object: ObjectId) -> u32 {
+    let (_, stamp, number) = object.to_parts();
+    let parts = [stamp, number, view.epoch.map_or(0, |epoch| epoch.0)];
+    (parts.into_iter().fold(0, |mixed: u64, part| (mixed.rotate_left(32) ^ part).wrapping_mul(SPREAD)) >> 32)
+        as u32
+}
 
 /// The attributes that decide who may do what.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,11 +81,14 @@ type Identity = (*const View, ObjectId);
 /// One inode of the kernel.
 pub struct Entry {
     pub number: u64,
+    pub generation: u32,
     pub ino: u64,
     pub kind: Kind,
     pub view: Rc<View>,
     /// As the kernel has heard last.
     pub access: Cell<Access>,
+    /// All its attributes, as the kernel has heard them last.
+    pub told: Cell<Attr>,
     /// Until when the kernel may believe any name of it.
     pub named_until: Cell<Time>,
     /// Open descriptions of the file.
@@ -78,13 +105,15 @@ pub struct Entry {
 }
 
 impl Entry {
-    fn new((number, ino): (u64, u64), kind: Kind, view: &Rc<View>, node: Node) -> Rc<Self> {
+    fn new((number, generation, ino): (u64, u32, u64), kind: Kind, view: &Rc<View>, node: Node) -> Rc<Self> {
         Rc::new(Self {
             number,
+            generation,
             ino,
             kind,
             view: view.clone(),
             access: Cell::default(),
+            told: Cell::default(),
             named_until: Cell::new(Time(0)),
             opens: Cell::new(0),
             lacks_capability: Cell::new(false),
@@ -110,6 +139,11 @@ impl Entry {
         self.node.borrow().object() != self.object
     }
 
+    /// Counts a lookup that the kernel is about to hear of.
+    pub fn count_lookup(&self) {
+        self.lookups.update(|lookups| lookups + 1);
+    }
+
     fn identity(&self) -> Identity {
         (Rc::as_ptr(&self.view), self.object)
     }
@@ -117,7 +151,6 @@ impl Entry {
 
 /// The `st_ino` of an inode. Those of an epoch lie far from those of the present.
 pub fn ino_of(view: &View, inode: &Inode) -> u64 {
-    const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
     let epoch = view.epoch.map_or(0, |epoch| epoch.0);
     inode.number().wrapping_add(epoch.wrapping_mul(SPREAD)).max(SNAPSHOTS + 1)
 }
@@ -127,22 +160,27 @@ pub struct Nodes {
     by_identity: RefCell<HashMap<Identity, Rc<Entry>>>,
     by_place: RefCell<HashMap<Place, Rc<Entry>>>,
     next_number: Cell<u64>,
+    /// That of all passing numbers. It differs between mounts.
+    generation: u32,
 }
 
 impl Nodes {
-    pub fn new(top: &Rc<View>) -> Self {
+    pub fn new(top: &Rc<View>, generation: u32) -> Self {
         let nodes = Self {
             entries: RefCell::default(),
             by_identity: RefCell::default(),
             by_place: RefCell::default(),
-            next_number: Cell::new(SNAPSHOTS + 1),
+            next_number: Cell::new(PASSING),
+            generation,
         };
         nodes.set_root(top);
         nodes
     }
 
     pub fn set_root(&self, top: &Rc<View>) {
-        self.entries.borrow_mut().insert(ROOT, Entry::new((ROOT, ROOT), Kind::Directory, top, top.fs.root()));
+        self.entries
+            .borrow_mut()
+            .insert(ROOT, Entry::new((ROOT, 0, ROOT), Kind::Directory, top, top.fs.root()));
     }
 
     /// How many there are, how many of them are open, and how many owners may have locks.
@@ -176,13 +214,17 @@ impl Nodes {
     pub fn found(&self, view: &Rc<View>, node: Node, inode: &Inode, place: Option<Place>) -> Rc<Entry> {
         let identity = (Rc::as_ptr(view), node.object());
         let new = || {
-            let number = self.next_number.replace(self.next_number.get() + 1);
-            let entry = Entry::new((number, ino_of(view, inode)), inode.kind(), view, node);
+            let lasting = lasting_number(node.object());
+            let (number, generation) = match view.is_top() && !self.entries.borrow().contains_key(&lasting) {
+                true => (lasting, lasting_generation(view, node.object())),
+                false => (self.next_number.replace(self.next_number.get() + 1), self.generation),
+            };
+            let entry = Entry::new((number, generation, ino_of(view, inode)), inode.kind(), view, node);
             self.entries.borrow_mut().insert(number, entry.clone());
             entry
         };
         let entry = self.by_identity.borrow_mut().entry(identity).or_insert_with(new).clone();
-        entry.lookups.update(|lookups| lookups + 1);
+        entry.count_lookup();
         self.set_place(&entry, place);
         entry
     }
@@ -220,11 +262,12 @@ impl Nodes {
         }
     }
 
-    /// The kernel takes back lookups.
-    pub fn forget(&self, number: u64, lookups: u64) {
+    /// The kernel takes back lookups. `ends` sees the entry before its end.
+    pub fn forget(&self, number: u64, lookups: u64, ends: impl FnOnce(&Entry)) {
         let Some(entry) = self.entries.borrow().get(&number).cloned() else { return };
         entry.lookups.update(|had| had.saturating_sub(lookups));
         if entry.lookups.get() == 0 && number != ROOT {
+            ends(&entry);
             self.set_place(&entry, None);
             self.drop_identity(&entry);
             self.entries.borrow_mut().remove(&number);

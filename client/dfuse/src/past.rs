@@ -5,7 +5,7 @@ use std::rc::Rc;
 use daos::{Epoch, SnapshotEntry, fs::mount::Seen};
 
 use crate::{
-    answers,
+    answers::{self, Outcome, Reply},
     errors::Refused,
     fuse::abi::{Attr, AttrOut, EntryOut},
     nodes::{ROOT, SNAPSHOTS},
@@ -33,6 +33,11 @@ pub async fn attributes(tree: &Tree) -> Result<AttrOut, Refused> {
     Ok(answers::attr_out(attr, tree.settings.believed))
 }
 
+/// The answer to a lookup of the folder.
+pub async fn entry(tree: &Tree) -> Outcome {
+    Ok(Reply::of(&answers::entry_out(SNAPSHOTS, tree.settings.believed, attributes(tree).await?)))
+}
+
 /// The snapshots, with their names in the folder.
 pub async fn list(tree: &Tree) -> Result<Vec<(Vec<u8>, Epoch)>, Refused> {
     let name = |snapshot: &SnapshotEntry| match &snapshot.name {
@@ -53,5 +58,7 @@ pub async fn root_of(tree: &Tree, epoch: Epoch) -> Result<(Rc<View>, Seen), Refu
 /// Counts a lookup of that root. Its name is not believed for ever, since the snapshot can be destroyed.
 pub fn found(tree: &Tree, view: &Rc<View>, seen: &Seen) -> EntryOut {
     let entry = tree.nodes.found(view, view.fs.root(), &seen.inode, None);
-    answers::entry_out(entry.number, tree.settings.believed, answers::attributes(tree, &entry, seen))
+    let named =
+        answers::entry_out(entry.number, tree.settings.believed, answers::attributes(tree, &entry, seen));
+    EntryOut { generation: entry.generation.into(), ..named }
 }

@@ -153,6 +153,7 @@ fn attach(mount: &Mount, place: &Path) -> io::Result<(Device, Features, Invalida
         | feature::ASYNC_DIO
         | feature::PARALLEL_DIROPS
         | feature::DO_READDIRPLUS
+        | feature::EXPORT_SUPPORT
         | feature::AUTO_INVAL_DATA
         | feature::CACHE_SYMLINKS
         | feature::DONT_MASK

@@ -52,6 +52,11 @@ impl View {
         self.top.as_deref().unwrap_or(self).fs.is_lost()
     }
 
+    /// Whether the root shows it, and not the folder of snapshots.
+    pub fn is_top(&self) -> bool {
+        self.top.is_none()
+    }
+
     /// `writer` has the settings of a mount that may change the files.
     fn new(
         fs: Fs<Objects<ClientEnv>>,

@@ -8,12 +8,13 @@ use std::{
 
 use daos::{Client, ClientEnv, fs::mount::Seen};
 use daos_cli::output::Failure;
-use daos_xstream::{Class, Clock, Env, Spawn, Time, sync::Semaphore, timeout};
+use daos_xstream::{Class, Clock, Env, Rng, Spawn, Time, sync::Semaphore, timeout};
 use serde_json::json;
 
 use crate::{
     arguments::Mount,
     errors::Refused,
+    exports::Exports,
     files::{OpenFile, Retries},
     fuse::{Features, Invalidator},
     handles::Handles,
@@ -34,6 +35,7 @@ pub struct Tree {
     pub features: Features,
     pub invalidator: Invalidator,
     pub nodes: Nodes,
+    pub exports: Exports,
     pub files: Handles<OpenFile>,
     pub listings: Handles<Listing>,
     pub transfers: Rc<Transfers>,
@@ -61,7 +63,8 @@ impl Tree {
             settings,
             features,
             invalidator,
-            nodes: Nodes::new(&session.top),
+            nodes: Nodes::new(&session.top, client.env().rng().next_u64() as u32),
+            exports: Exports::default(),
             files: Handles::default(),
             listings: Handles::default(),
             transfers: Rc::default(),
@@ -108,6 +111,11 @@ impl Tree {
         Ok(())
     }
 
+    /// The kernel takes back lookups of a node.
+    pub fn forget(&self, number: u64, lookups: u64) {
+        self.nodes.forget(number, lookups, |entry| self.exports.note_forgotten(entry));
+    }
+
     /// What `daos filesystem query` shows.
     pub async fn state(&self) -> Vec<u8> {
         let session = self.session();
@@ -118,7 +126,7 @@ impl Tree {
             "container": self.settings.name(), "epoch": session.top.epoch, "known_entries": known, "open_files": open,
             "open_folders": self.listings.all().len(), "locks": locks,
             "is_alone": matches!(right, Ok(Ok(lent)) if !lent.is_zero()),
-            "write_back": self.settings.writes_back, "leases": counts.leases, "gathered_bytes": counts.gathered_bytes,
+            "read_only": session.top.is_read_only, "write_back": self.settings.writes_back, "leases": counts.leases, "gathered_bytes": counts.gathered_bytes,
         });
         state.to_string().into_bytes()
     }

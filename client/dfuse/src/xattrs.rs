@@ -20,7 +20,7 @@ use crate::{
 /// What tells programs which container this is, as DAOS does.
 const CONTAINER: &[u8] = b"user.daos";
 /// What `daos filesystem query` reads.
-const STATE: &[u8] = b"user.daos.mount";
+pub const STATE: &[u8] = b"user.daos.mount";
 const TRUSTED: &[u8] = b"trusted.";
 
 fn is_acl(name: &[u8]) -> bool {
@@ -32,12 +32,12 @@ fn is_kept(name: &[u8]) -> bool {
     [b"user.", TRUSTED, b"security."].iter().any(|space| name.starts_with(space)) || is_acl(name)
 }
 
-async fn stored(tree: &Tree, number: u64) -> Result<ExtendedAttributes, Refused> {
-    if number == SNAPSHOTS {
+async fn stored(tree: &Tree, call: &Call) -> Result<ExtendedAttributes, Refused> {
+    if call.node() == SNAPSHOTS {
         return Ok(ExtendedAttributes::new());
     }
-    let entry = tree.nodes.get(number)?;
-    on_file_or_successor(tree, &entry, async || entry.view.fs.xattrs(&entry.node()).await).await
+    let entry = tree.nodes.get(call.node())?;
+    on_file_or_successor(tree, call, &entry, async || entry.view.fs.xattrs(&entry.node()).await).await
 }
 
 /// A value of as many bytes as there is room for; without room, their number.
@@ -60,7 +60,7 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
         }
         STATE if call.node() == ROOT => Box::pin(tree.state()).await,
         _ if !is_kept(name) => return Err(EOPNOTSUPP),
-        _ => stored(tree, call.node()).await?.remove(name).ok_or(ENODATA)?,
+        _ => stored(tree, call).await?.remove(name).ok_or(ENODATA)?,
     };
     if name != acl::ACCESS {
         return answer(room, value);
@@ -74,7 +74,7 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
 /// The names, each with a zero byte behind it.
 pub async fn list(tree: &Tree, call: &Call) -> Outcome {
     let room = call.arguments().take()?;
-    let names = stored(tree, call.node()).await?.into_keys();
+    let names = stored(tree, call).await?.into_keys();
     let shown = names.filter(|name| call.header().uid == 0 || !name.starts_with(TRUSTED));
     answer(room, shown.flat_map(|name| name.into_iter().chain([0])).collect())
 }
@@ -100,7 +100,7 @@ pub async fn set(tree: &Tree, call: &Call) -> Outcome {
         changes.permissions = Some(entry.access.get().permissions & !(0o777 | lost) | acl.permissions());
         value = value.filter(|_| !acl.is_minimal());
     }
-    if value.is_some() || stored(tree, entry.number).await?.contains_key(name) {
+    if value.is_some() || stored(tree, call).await?.contains_key(name) {
         changes.xattrs.push((name.to_vec(), value, presence));
     }
     change(tree, &entry, name, changes).await
@@ -110,7 +110,7 @@ pub async fn remove(tree: &Tree, call: &Call) -> Outcome {
     let name = call.arguments().name()?;
     let entry = changeable(tree, call, name)?;
     // Removing an absent ACL is no error, and `cp` does it for each folder.
-    if is_acl(name) && !stored(tree, entry.number).await?.contains_key(name) {
+    if is_acl(name) && !stored(tree, call).await?.contains_key(name) {
         return Ok(Reply::default());
     }
     let mut changes = Changes::default();

@@ -13,23 +13,20 @@ use std::{
     rc::Rc,
 };
 
-use daos_dsr::client::{ChangeList, Compared, Container, Document, Fetched};
-use daos_types::{Among, Content, Difference, Epoch, ObjectId, ObjectType};
+use daos_dsr::client::{Container, Document, Fetched};
+use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Env, boxed, join_all};
 
-use super::{Spot, is_entry};
+use super::{Named, Spot};
 use crate::{
     Fs, FsError, Inode,
-    folder::{OWN_DKEY, PARTS, UP},
+    folder::{OWN_DKEY, UP},
     inode::akeys_without_data,
-    layout::{self, akey},
-    stored::object_in,
+    layout,
 };
 
 /// Objects whose places, and folders whose paths, are remembered.
 const KNOWN_MAX: usize = 1 << 18;
-/// Values that a scan looks into. The parts of a folder are the longest.
-const VALUE_BYTES_MAX: u32 = 1024;
 /// More folders above each other are a circle.
 const DEPTH_MAX: usize = 1 << 16;
 
@@ -198,43 +195,19 @@ impl<E: Env> Locator<E> {
     /// Scans all entries for those of some objects. It remembers those of all folders on its way.
     async fn search(&self, wanted: &BTreeSet<ObjectId>) -> Result<BTreeMap<ObjectId, Vec<Spot>>, FsError> {
         let mut found: BTreeMap<_, _> = wanted.iter().map(|object| (*object, Vec::new())).collect();
-        let compared = Compared {
-            from: Epoch::ZERO,
-            to: self.epoch(),
-            among: Among::Keyed,
-            value_bytes_max: VALUE_BYTES_MAX,
-        };
-        let mut list = ChangeList::new(&self.fs.0.targets, compared, Default::default());
+        let mut entries = self.fs.entries();
         while !wanted.is_empty()
-            && let page @ [_, ..] = &list.next().await?[..]
+            && let Some(page) = entries.next().await?
         {
-            for (object, spot) in page.iter().flat_map(named_by) {
+            for Named { object, is_folder, parent, name } in page {
                 match found.get_mut(&object) {
-                    Some(spots) => spots.push(spot),
-                    None if object.object_type() == ObjectType::Document => {
-                        self.hints.set(object, vec![spot])
-                    }
+                    Some(spots) => spots.push((parent, name)),
+                    None if is_folder => self.hints.set(object, vec![(parent, name)]),
                     None => {}
                 }
             }
         }
         found.iter().for_each(|(object, spots)| self.hints.set(*object, spots.clone()));
         Ok(found)
-    }
-}
-
-/// The objects that a record of a folder leads to, each with its entry.
-fn named_by(Difference { object, dkey, akey, content }: &Difference) -> Vec<(ObjectId, Spot)> {
-    let Content::Value(value) = content else { return Vec::new() };
-    match &akey[..] {
-        PARTS if dkey == OWN_DKEY => value
-            .chunks(24)
-            .filter_map(ObjectId::from_bytes)
-            .map(|part| (part, (*object, Vec::new())))
-            .collect(),
-        akey::ATTRIBUTES | akey::OBJECT if is_entry(*object, dkey) => {
-            object_in(akey, value).map(|named| (named, (*object, dkey.clone()))).into_iter().collect()
-        }
-        _ => Vec::new(),
     }
 }

@@ -1,6 +1,7 @@
 //! Makes the kernel drop what it has cached of a file.
 //!
 //! The kernel waits for locked pages meanwhile, and those wait for answers of the mount. So a thread of its own sends these messages.
+//! Attributes have another thread: a write waits for them while it holds the lock of a page.
 
 use std::{
     future::poll_fn,
@@ -25,9 +26,15 @@ use super::{
     device::send,
 };
 
-/// The way to that thread, which ends with it.
+/// The way to those threads, which end with it.
 #[derive(Clone)]
-pub struct Invalidator(Sender<Arc<Job>>);
+pub struct Invalidator {
+    pages: Queue,
+    attributes: Queue,
+}
+
+#[derive(Clone)]
+struct Queue(Sender<Arc<Job>>);
 
 struct Job {
     message: InvalInode,
@@ -37,6 +44,29 @@ struct Job {
 
 impl Invalidator {
     pub fn start(device: &Device) -> io::Result<Self> {
+        Ok(Self { pages: Queue::start(device)?, attributes: Queue::start(device)? })
+    }
+
+    /// Returns when the kernel has dropped the attributes of a node.
+    pub async fn drop_attributes(&self, node: u64) {
+        self.attributes.run(InvalInode { node, offset: -1, len: 0 }).await;
+    }
+
+    /// Returns when the kernel has dropped the attributes and pages of a file.
+    pub async fn drop_pages(&self, node: u64) {
+        self.pages.run(InvalInode { node, offset: 0, len: 0 }).await;
+    }
+
+    /// The same for the pages that have some of these bytes. Dirty ones are written back first.
+    pub async fn drop_range(&self, node: u64, bytes: Range<u64>) {
+        self.pages
+            .run(InvalInode { node, offset: bytes.start as i64, len: (bytes.end - bytes.start) as i64 })
+            .await;
+    }
+}
+
+impl Queue {
+    fn start(device: &Device) -> io::Result<Self> {
         let (device, (sender, jobs)) = (device.as_fd().try_clone_to_owned()?, channel::<Arc<Job>>());
         thread::Builder::new().name("invalidation".to_owned()).spawn(move || {
             for job in jobs {
@@ -47,22 +77,6 @@ impl Invalidator {
             }
         })?;
         Ok(Self(sender))
-    }
-
-    /// Returns when the kernel has dropped the attributes of a node.
-    pub async fn drop_attributes(&self, node: u64) {
-        self.run(InvalInode { node, offset: -1, len: 0 }).await;
-    }
-
-    /// Returns when the kernel has dropped the attributes and pages of a file.
-    pub async fn drop_pages(&self, node: u64) {
-        self.run(InvalInode { node, offset: 0, len: 0 }).await;
-    }
-
-    /// The same for the pages that have some of these bytes. Dirty ones are written back first.
-    pub async fn drop_range(&self, node: u64, bytes: Range<u64>) {
-        self.run(InvalInode { node, offset: bytes.start as i64, len: (bytes.end - bytes.start) as i64 })
-            .await;
     }
 
     async fn run(&self, message: InvalInode) {

@@ -27,7 +27,7 @@ pub struct Options<'a> {
     /// The first column in the table of mounts.
     pub source: &'a str,
     pub subtype: &'a str,
-    /// Any of `ro`, `noexec`, `noatime`, `allow_other` and `default_permissions`.
+    /// Any of `ro`, `noexec`, `noatime`, `nosymfollow`, `allow_other` and `default_permissions`.
     pub words: Vec<&'a str>,
 }
 
@@ -47,21 +47,35 @@ pub fn unmount(place: &Path) -> io::Result<()> {
     }
 }
 
+/// Gives a mount these of [`Options::words`], in place of those that it had.
+pub fn remount<'a>(place: &Path, words: impl Iterator<Item = &'a str>) -> io::Result<()> {
+    Ok(rustix::mount::mount_remount(place, flags_of(words), "")?)
+}
+
+fn flag_of(word: &str) -> Option<MountFlags> {
+    Some(match word {
+        "ro" => MountFlags::RDONLY,
+        "noexec" => MountFlags::NOEXEC,
+        "noatime" => MountFlags::NOATIME,
+        "nosymfollow" => MountFlags::NOSYMFOLLOW,
+        "nosuid" => MountFlags::NOSUID,
+        "nodev" => MountFlags::NODEV,
+        _ => return None,
+    })
+}
+
+fn flags_of<'a>(words: impl Iterator<Item = &'a str>) -> MountFlags {
+    words.filter_map(flag_of).fold(MountFlags::NOSUID | MountFlags::NODEV, MountFlags::union)
+}
+
 fn mount_directly(place: &Path, options: &Options<'_>) -> io::Result<OwnedFd> {
     let device = File::options().read(true).write(true).open("/dev/fuse");
     let device = device.map_err(|error| io::Error::new(error.kind(), format!("/dev/fuse: {error}")))?;
     let (uid, gid) = (getuid().as_raw(), getgid().as_raw());
-    let mut data = format!("fd={},rootmode=40000,user_id={uid},group_id={gid}", device.as_raw_fd());
-    let mut flags = MountFlags::NOSUID | MountFlags::NODEV;
-    for word in &options.words {
-        match *word {
-            "ro" => flags |= MountFlags::RDONLY,
-            "noexec" => flags |= MountFlags::NOEXEC,
-            "noatime" => flags |= MountFlags::NOATIME,
-            "nosuid" | "nodev" => {}
-            word => data.extend([",", word]),
-        }
-    }
+    let (descriptor, subtype) = (device.as_raw_fd(), options.subtype);
+    let mut data = format!("fd={descriptor},rootmode=40000,user_id={uid},group_id={gid},subtype={subtype}");
+    data.extend(options.words.iter().filter(|word| flag_of(word).is_none()).flat_map(|word| [",", word]));
+    let flags = flags_of(options.words.iter().copied());
     rustix::mount::mount(options.source, place, "fuse", flags, CString::new(data)?.as_c_str())?;
     Ok(device.into())
 }

@@ -1,0 +1,269 @@
+//! File handles, as NFS and `open_by_handle_at` use them: from the number of a node that the kernel has forgotten back to the node.
+//!
+//! An inode lies with its name, and no index leads there. So a scan of the container finds it, and notes all places on its way.
+//!
+//! # Invariants
+//!
+//! * A place is a hint. It counts only if the path through it leads to a node with that number.
+//! * A number counts as gone only if this mount has removed its last name, or if a scan has not met it.
+//! * Nothing is noted until the kernel first asks for a handle.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::{HashMap, HashSet},
+    time::Duration,
+};
+
+use daos::{
+    DaosError, FsError,
+    fs::{Kind, history::Named, mount::Seen},
+};
+use daos_xstream::{Clock, Either, Env, Time, race, sync::Notify};
+
+use crate::{
+    answers::{self, Outcome, Reply},
+    calls::Call,
+    errors::{EINVAL, ESTALE, Refused},
+    nodes::{Entry, Place, ROOT, SNAPSHOTS, is_lasting, lasting_number},
+    past,
+    session::Node,
+    tree::Tree,
+};
+
+/// Places that are kept of files, and as many of folders.
+const PLACES_MAX: usize = 1 << 20;
+const GONE_MAX: usize = 1 << 16;
+/// Scans for one handle. Another one is needed if a node on its path has moved meanwhile.
+const SCANS_MAX: usize = 8;
+/// More folders above each other are a circle of outdated hints.
+const DEPTH_MAX: usize = 1 << 16;
+
+/// A map that forgets its older half when it is full.
+struct Recent<T, const MAX: usize> {
+    newer: HashMap<u64, T>,
+    older: HashMap<u64, T>,
+}
+
+impl<T, const MAX: usize> Default for Recent<T, MAX> {
+    fn default() -> Self {
+        Self { newer: HashMap::new(), older: HashMap::new() }
+    }
+}
+
+impl<T, const MAX: usize> Recent<T, MAX> {
+    fn get(&self, number: u64) -> Option<&T> {
+        self.newer.get(&number).or_else(|| self.older.get(&number))
+    }
+
+    fn insert(&mut self, number: u64, value: T) {
+        if self.newer.len() >= MAX / 2 {
+            self.older = std::mem::take(&mut self.newer);
+        }
+        self.newer.insert(number, value);
+    }
+
+    fn remove(&mut self, number: u64) {
+        self.newer.remove(&number);
+        self.older.remove(&number);
+    }
+}
+
+#[derive(Default)]
+struct Hints {
+    files: Recent<Place, PLACES_MAX>,
+    /// A part of a folder that has spread lies in that folder, without a name.
+    folders: Recent<Place, PLACES_MAX>,
+    gone: Recent<(), GONE_MAX>,
+}
+
+impl Hints {
+    fn set(&mut self, number: u64, is_folder: bool, place: Place) {
+        self.gone.remove(number);
+        if is_folder { &mut self.folders } else { &mut self.files }.insert(number, place);
+    }
+}
+
+/// Where the nodes are that the kernel has forgotten.
+#[derive(Default)]
+pub struct Exports {
+    hints: RefCell<Option<Hints>>,
+    /// The numbers that the next scan looks for.
+    wanted: RefCell<HashSet<u64>>,
+    /// When the scan under way last made progress.
+    scanning: Cell<Option<Time>>,
+    scanned: Notify,
+}
+
+impl Exports {
+    /// Notes where a node was last.
+    pub fn note_forgotten(&self, entry: &Entry) {
+        let mut hints = self.hints.borrow_mut();
+        let Some(hints) = hints.as_mut().filter(|_| is_lasting(entry.number)) else { return };
+        match entry.place() {
+            Some(place) => hints.set(entry.number, entry.kind == Kind::Directory, place),
+            None if entry.told.get().nlink <= 1 || entry.kind == Kind::Directory => {
+                hints.gone.insert(entry.number, ());
+            }
+            None => {}
+        }
+    }
+
+    fn with_hints<R>(&self, work: impl FnOnce(&mut Hints) -> R) -> R {
+        work(self.hints.borrow_mut().get_or_insert_default())
+    }
+}
+
+/// A node, and the way by which it was found.
+struct Found {
+    node: Node,
+    seen: Seen,
+    place: Place,
+    /// The folder of `place`, unless that is the root.
+    parent: Option<Box<Found>>,
+}
+
+/// Answers the lookup of `.` or `..`, which the kernel sends only for handles.
+pub async fn lookup(tree: &Tree, call: &Call, name: &[u8]) -> Outcome {
+    let (number, top) = (call.node(), tree.session().top.clone());
+    if !is_lasting(number) {
+        return lookup_passing(tree, number, name).await;
+    }
+    let keep_waiting = async {
+        loop {
+            tree.env.clock().sleep_until(tree.now() + Duration::from_secs(1)).await;
+            tree.exports.scanning.get().inspect(|at| call.keep_waiting(*at));
+        }
+    };
+    let found = match race(locate(tree, number), keep_waiting).await {
+        Either::First(found) => found?,
+        Either::Second(never) => never,
+    };
+    let Found { node, seen, place, .. } = match (name, found) {
+        (b".", found) => found,
+        (_, Found { parent: Some(parent), .. }) => *parent,
+        _ => return known(tree, ROOT).await,
+    };
+    let entry = tree.nodes.found(&top, node, &seen.inode, Some(place));
+    Ok(Reply::entry(&answers::named(tree, &entry, &seen, Time(0))))
+}
+
+/// The same for a number that means something only while the kernel knows it.
+async fn lookup_passing(tree: &Tree, number: u64, name: &[u8]) -> Outcome {
+    let parent = match (number, name) {
+        (SNAPSHOTS, b"..") => ROOT,
+        (SNAPSHOTS, _) => SNAPSHOTS,
+        (_, b".") => number,
+        _ => tree.nodes.get(number)?.place().map_or(SNAPSHOTS, |(parent, _)| parent),
+    };
+    if parent == SNAPSHOTS { past::entry(tree).await } else { known(tree, parent).await }
+}
+
+async fn known(tree: &Tree, number: u64) -> Outcome {
+    let entry = tree.nodes.get(number)?;
+    let seen = entry.view.fs.stat(&entry.node()).await?;
+    // The kernel may have forgotten it meanwhile.
+    tree.nodes.get(number)?.count_lookup();
+    Ok(Reply::entry(&answers::named(tree, &entry, &seen, Time(0))))
+}
+
+async fn locate(tree: &Tree, number: u64) -> Result<Found, Refused> {
+    let (exports, mut scans) = (&tree.exports, 0);
+    loop {
+        let lacking = match follow(tree, number, scans == 0).await? {
+            Ok(found) => return Ok(found),
+            Err(lacking) => lacking,
+        };
+        let is_gone = |number| exports.with_hints(|hints| hints.gone.get(number).is_some());
+        if scans == SCANS_MAX || is_gone(number) || scans > 0 && is_gone(lacking) {
+            return Err(ESTALE);
+        }
+        exports.wanted.borrow_mut().extend([number, lacking]);
+        if exports.scanning.get().is_some() {
+            exports.scanned.notified().await;
+            continue;
+        }
+        exports.scanning.set(Some(tree.now()));
+        let scanned = scan(tree).await;
+        exports.scanning.set(None);
+        exports.scanned.notify_all();
+        scanned?;
+        scans += 1;
+    }
+}
+
+/// Goes from the root along the hints. The inner error is the number whose hint is missing or outdated.
+async fn follow(tree: &Tree, number: u64, trusts_kernel: bool) -> Result<Result<Found, u64>, Refused> {
+    let (mut way, mut at) = (Vec::new(), number);
+    while at != ROOT {
+        let known = tree.nodes.get(at).ok().and_then(|entry| entry.place());
+        let hinted = tree.exports.with_hints(|hints| hints.folders.get(at).or(hints.files.get(at)).cloned());
+        let place = if trusts_kernel { known.or(hinted) } else { hinted.or(known) };
+        let Some((parent, name)) = place.filter(|_| way.len() < DEPTH_MAX) else { return Ok(Err(at)) };
+        way.push((std::mem::replace(&mut at, parent), name));
+    }
+    let (top, mut last) = (tree.session().top.clone(), None::<Found>);
+    for (number, name) in way.into_iter().rev().filter(|(_, name)| !name.is_empty()) {
+        let folder = last.as_ref().map_or_else(|| top.fs.root(), |found| found.node.clone());
+        let (node, seen) = match top.fs.lookup(&folder, &name).await {
+            Ok((Some((node, seen)), _)) if lasting_number(node.object()) == number => (node, seen),
+            Ok(_) | Err(FsError::NotFound(_) | FsError::NotADirectory(_)) => return Ok(Err(number)),
+            Err(error) => return Err(error.into()),
+        };
+        let place = (std::mem::replace(&mut at, number), name);
+        let parent = last.map(|found| Box::new(Found { parent: None, ..found }));
+        last = Some(Found { node, seen, place, parent });
+    }
+    last.filter(|_| at == number).map(Ok).ok_or(EINVAL)
+}
+
+/// Notes the place of every name in the container.
+async fn scan(tree: &Tree) -> Result<(), Refused> {
+    let (exports, session) = (&tree.exports, tree.session());
+    // Only numbers that were asked for before the epoch is chosen can be judged by it.
+    let mut wanted: HashMap<_, _> = exports.wanted.take().into_iter().map(|number| (number, None)).collect();
+    let epoch = match (session.top.epoch, session.container.handle().shown().await.map_err(DaosError::from)?)
+    {
+        (Some(epoch), _) | (None, Some(epoch)) => epoch,
+        (None, None) => session.container.settle(None).await?,
+    };
+    let fs = session.container.mount_at(epoch).await?;
+    let root = fs.root().object();
+    let mut visit = |Named { object, is_folder, parent, name }| {
+        let parent = if parent == root { ROOT } else { lasting_number(parent) };
+        let number = lasting_number(object);
+        match wanted.get_mut(&number) {
+            Some(found) => *found = Some((is_folder, (parent, name))),
+            None => exports.with_hints(|hints| hints.set(number, is_folder, (parent, name))),
+        }
+    };
+    let mut entries = fs.entries();
+    while let Some(page) = entries.next().await? {
+        page.into_iter().for_each(&mut visit);
+        exports.scanning.set(Some(tree.now()));
+    }
+    // These come last, so that no others push them out.
+    exports.with_hints(|hints| {
+        for (number, found) in wanted {
+            match found {
+                Some((is_folder, place)) => hints.set(number, is_folder, place),
+                None => hints.gone.insert(number, ()),
+            }
+        }
+    });
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_half_is_always_kept_and_no_more_than_the_whole() {
+        let mut recent = Recent::<u64, 8>::default();
+        for number in 0..100 {
+            recent.insert(number, number);
+            assert!((number.saturating_sub(3)..=number).all(|kept| recent.get(kept) == Some(&kept)));
+            assert!(recent.newer.len() + recent.older.len() <= 8);
+        }
+    }
+}

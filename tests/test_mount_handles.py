@@ -1,0 +1,72 @@
+"""File handles, by which NFS names files. They went stale whenever the kernel had forgotten a file."""
+
+import ctypes
+import errno
+import os
+from pathlib import Path
+
+import pytest
+from cluster import wait_until
+
+libc = ctypes.CDLL(None, use_errno=True)
+AT_FDCWD = -100
+
+
+def handle_of(path):
+    handle = ctypes.create_string_buffer((64).to_bytes(4, "little"), 72)
+    assert libc.name_to_handle_at(AT_FDCWD, bytes(path), handle, ctypes.byref(ctypes.c_int()), 0) == 0
+    return handle.raw
+
+
+def opened(root, handle):
+    """A descriptor, as the NFS server would get it."""
+    mount = os.open(root, os.O_RDONLY)
+    descriptor = libc.open_by_handle_at(mount, handle, os.O_RDONLY)
+    os.close(mount)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
+
+
+def content(root, handle):
+    with open(opened(root, handle)) as file:
+        return file.read()
+
+
+def forget(home, root):
+    """A remount makes the kernel drop the inodes of this mount alone that nobody uses."""
+    home.engine.run("mount", "--internal-only", "-o", "remount", root)
+    wait_until("the mount hears of that", lambda: home.engine.json("daos", "filesystem", "query", root)["known_entries"] == 1)
+
+
+def test_a_handle_outlasts_the_cache_a_move_and_the_mount(home):
+    root = home.mount()
+    home.output(root, "mkdir -p a/b/c d; echo one >a/b/c/file; echo two >linked; ln linked d/second; echo three >removed")
+    file, linked, removed, folder = (handle_of(root / name) for name in ["a/b/c/file", "linked", "removed", "a/b/c"])
+    for change in ["true", "mv a/b d/moved", "rm linked"]:
+        home.output(root, change)
+        forget(home, root)
+        assert [content(root, handle) for handle in (file, linked, removed)] == ["one\n", "two\n", "three\n"]
+    assert home.unmount(root) == 0
+
+    root, other = home.mount(), home.mount()
+    assert content(root, file) == "one\n"
+    home.output(other, "mv d/moved/c/file renamed; rm removed; echo four >removed")
+    forget(home, root)
+    assert content(root, file) == "one\n" and handle_of(root / "renamed") == file
+    with pytest.raises(OSError) as refused:
+        content(root, removed)
+    assert refused.value.errno == errno.ESTALE
+    # The kernel asks for the folders above it.
+    descriptor = opened(root, folder)
+    assert Path(f"/proc/self/fd/{descriptor}").resolve() == root / "d/moved/c"
+    os.close(descriptor)
+
+
+def test_a_handle_of_a_snapshot_never_leads_to_the_present(home):
+    root = home.mount()
+    home.output(root, f"echo old >file; sync .; daos container create-snap tank {home.label} --snap past; echo new >file")
+    handle = handle_of(root / ".snapshots/past/file")
+    assert content(root, handle) == "old\n" and handle != handle_of(root / "file")
+    with pytest.raises(OSError, match="Stale"):
+        content(home.mount(), handle)
