@@ -89,7 +89,7 @@ for _ in {1..100}; do
 done
 dmg pool create tank --size 90% >/dev/null
 if [ -n "${SANITIZE:-}" ]; then flags+=("-fsanitize=$SANITIZE" -g); fi
-programs=(wrong "ior $block" "mdtest $entries" "fio $file" romio files paths containers objects arrays transactions)
+programs=(wrong "ior $block" "mdtest $entries" "fio $file" romio files paths containers objects arrays transactions lenient)
 if [ "${SANITIZE:-}" = thread ]; then
     programs=("fio $file")
     # The library is not compiled with it, so its locks are not seen. What programs do with their own memory is.

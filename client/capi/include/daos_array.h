@@ -41,7 +41,7 @@ daos_array_generate_oid(daos_handle_t coh, daos_obj_id_t *oid, bool add_attr, da
 	return daos_obj_generate_oid(coh, oid, add_attr ? DAOS_OT_ARRAY : DAOS_OT_ARRAY_ATTR, cid, hints, args);
 }
 
-/* Stores both sizes, and opens the array. The ID has the type DAOS_OT_ARRAY. -DER_EXIST if it was made before. */
+/* Stores both sizes, and opens the array. The ID has any of the three types of arrays. -DER_EXIST if it was made before. */
 int
 daos_array_create(daos_handle_t coh, daos_obj_id_t oid, daos_handle_t th, daos_size_t cell_size,
 		  daos_size_t chunk_size, daos_handle_t *oh, daos_event_t *ev);
@@ -66,7 +66,8 @@ daos_array_global2local(daos_handle_t coh, d_iov_t glob, unsigned int mode, daos
 int
 daos_array_close(daos_handle_t oh, daos_event_t *ev);
 
-/* The iov_len of sgl add up to the bytes of all ranges. Memory for missing records stays as it is; with DAOS_OT_ARRAY_BYTE it becomes zero. */
+/* The iov_len of sgl add up to the bytes of all ranges. Memory for missing records stays as it is; with DAOS_OT_ARRAY_BYTE it becomes zero.
+ * Beyond the end of the array that holds only for handles from daos_array_open_with_attr. */
 int
 daos_array_read(daos_handle_t oh, daos_handle_t th, daos_array_iod_t *iod, d_sg_list_t *sgl, daos_event_t *ev);
 

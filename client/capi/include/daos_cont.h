@@ -45,7 +45,7 @@ int
 daos_cont_open(daos_handle_t poh, const char *cont, unsigned int flags, daos_handle_t *coh,
 	       daos_cont_info_t *info, daos_event_t *ev);
 
-/* -DER_BUSY if objects, files or folders are open. */
+/* Objects, files and mounts that are still open can only be closed afterwards. */
 int
 daos_cont_close(daos_handle_t coh, daos_event_t *ev);
 
@@ -93,11 +93,16 @@ daos_cont_alloc_oids(daos_handle_t coh, daos_size_t num_oids, uint64_t *oid, dao
 int
 daos_cont_set_owner(daos_handle_t coh, d_string_t user, d_string_t group, daos_event_t *ev);
 
+/* The same. The system keeps numbers, so give a user that this machine does not know as "1234@". */
+int
+daos_cont_set_owner_no_check(daos_handle_t coh, d_string_t user, d_string_t group, daos_event_t *ev);
+
 /* Fills buffer with as many whole names as fit, each with its zero. size says how much fits, then how much all take. */
 int
 daos_cont_list_attr(daos_handle_t coh, char *buffer, size_t *size, daos_event_t *ev);
 
-/* Fills each buffer as far as its size says, and sets that to the size of the whole value. -DER_NONEXIST if one is missing. */
+/* Fills each buffer as far as its size says, and sets that to the size of the whole value: 0 for a missing one.
+ * -DER_NONEXIST if all are missing. */
 int
 daos_cont_get_attr(daos_handle_t coh, int n, char const *const names[], void *const buffers[], size_t sizes[],
 		   daos_event_t *ev);
@@ -107,7 +112,7 @@ int
 daos_cont_set_attr(daos_handle_t coh, int n, char const *const names[], void const *const values[],
 		   size_t const sizes[], daos_event_t *ev);
 
-/* -DER_NONEXIST, and no change, if one is missing. */
+/* -DER_NONEXIST if all are missing. */
 int
 daos_cont_del_attr(daos_handle_t coh, int n, char const *const names[], daos_event_t *ev);
 

@@ -29,13 +29,29 @@ int
 daos_eq_poll(daos_handle_t eqh, int wait_running, int64_t timeout, unsigned int nevents,
 	     daos_event_t **events);
 
+typedef enum {
+	/* Done, and not taken out. */
+	DAOS_EQR_COMPLETED = 1,
+	/* Under way. */
+	DAOS_EQR_WAITING   = 2,
+	DAOS_EQR_ALL	   = 3
+} daos_eq_query_t;
+
+/* Lists at most nevents such events, and returns their number. Without events it counts all. Nothing moves forward. */
+int
+daos_eq_query(daos_handle_t eqh, daos_eq_query_t query, unsigned int nevents, daos_event_t **events);
+
 /* Makes an event ready for a call. Without a queue it is waited for with daos_event_test. parent has to be NULL. */
 int
 daos_event_init(daos_event_t *ev, daos_handle_t eqh, daos_event_t *parent);
 
-/* -DER_BUSY if it is under way. */
+/* -DER_BUSY if it is under way. It may be used again afterwards. */
 int
 daos_event_fini(daos_event_t *ev);
+
+/* No call is ever cut short: wait for the event as usual. It has the call's true result. */
+int
+daos_event_abort(daos_event_t *ev);
 
 /* Whether the event is done, or was never launched; waits for that as long as timeout says. */
 int

@@ -27,7 +27,8 @@ daos_kv_close(daos_handle_t oh, daos_event_t *ev);
 int
 daos_kv_destroy(daos_handle_t oh, daos_handle_t th, daos_event_t *ev);
 
-/* A size of 0 removes the key. -DER_KEY2BIG if that has more than 8,000 bytes. */
+/* A size of 0 removes the key, unless its value is empty; with DAOS_COND_KEY_INSERT it stores an empty value.
+ * -DER_KEY2BIG if the key has more than 8,000 bytes. */
 int
 daos_kv_put(daos_handle_t oh, daos_handle_t th, uint64_t flags, const char *key, daos_size_t size, const void *buf,
 	    daos_event_t *ev);

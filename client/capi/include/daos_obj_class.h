@@ -49,6 +49,9 @@ enum daos_obj_redun {
 	OR_RS_8P3,
 	OR_RS_16P3,
 
+	/* In DAOS a copy on every target. Here it means OC_S1, which has the copies of its container. */
+	OC_RP_XSF = 80,
+
 	/* OC_S1 to OC_SX, OC_RP_2G1 to OC_RP_6GX, OC_EC_2P1G1 to OC_EC_16P3GX. */
 	OBJ_CLASSES_OF(OC_S, OR_RP_1),
 	OBJ_CLASSES_OF(OC_RP_2G, OR_RP_2),

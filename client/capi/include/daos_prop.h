@@ -55,7 +55,7 @@ enum daos_pool_props {
  * ALLOCED_OID is the next number of daos_cont_alloc_oids; it can only rise, and a query of a POSIX container leaves it out.
  * ROOTS is all zeros, and a query marks the others DAOS_PROP_ENTRY_NOT_SET. Setting one to anything but 0 gives -DER_NOTSUPPORTED, with these exceptions:
  * the three about checksums, because all data has some; LAYOUT_VER 1; and a REDUN_LVL of RANK or NODE, because replicas always lie as
- * far apart as the system allows. */
+ * far apart as the system allows. EC_CELL_SZ and SNAPSHOT_MAX are accepted, and have no effect. */
 enum daos_cont_props {
 	DAOS_PROP_CO_MIN = 0x1000,
 	DAOS_PROP_CO_LABEL,
@@ -201,6 +201,13 @@ daos_prop_entry_set_str(struct daos_prop_entry *entry, const char *str, daos_siz
 
 int
 daos_prop_set_str(daos_prop_t *prop, uint32_t type, const char *str, daos_size_t len);
+
+/* The same with size bytes, for an access list or ROOTS. NULL leaves the entry without any. */
+int
+daos_prop_entry_set_ptr(struct daos_prop_entry *entry, const void *ptr, daos_size_t size);
+
+int
+daos_prop_set_ptr(daos_prop_t *prop, uint32_t type, const void *ptr, daos_size_t size);
 
 /* A new list with copies of the entries of both. Where both have a type, new_prop counts. */
 daos_prop_t *

@@ -41,6 +41,9 @@ struct Global {
     record_bytes: u64,
     chunk_records: u64,
     is_writable: bool,
+    /// The opposite of [`Object::zeroes_beyond_end`].
+    #[serde(default)]
+    is_stored: bool,
 }
 
 fn shape_of(record_bytes: u64, chunk_records: u64) -> Result<ArrayShape, Fault> {
@@ -118,13 +121,15 @@ unsafe fn open(
     let prepare = || {
         let (source, handle, is_writable) = (source?, Out::needed(handle)?, allows_changes(mode)?);
         match (&source, id.type_number()) {
-            (Source::New(_) | Source::Stored(..), WITH_SHAPE) | (Source::Given(_), WITHOUT_SHAPE) => {}
+            (Source::New(_) | Source::Stored(..), WITH_SHAPE..=OF_BYTES)
+            | (Source::Given(_), WITHOUT_SHAPE) => {}
             (Source::Given(ArrayShape { record_bytes: 1, .. }), OF_BYTES) => {}
             _ => return Err(Fault::INVAL),
         }
         Ok(async move |world: Rc<World>| {
             let object = Rc::new(Object::open(&world, container, id, is_writable).await?);
             let access = Access::new(&world, object.clone(), transaction, matches!(source, Source::New(_)))?;
+            object.zeroes_beyond_end.set(matches!(source, Source::Given(_)));
             object.shape.set(Some(shape_from(source, &access).await?));
             drop(access);
             handle.set(world.keep(container, Rc::into_inner(object).expect("nobody else knows it"))?);
@@ -197,7 +202,15 @@ unsafe extern "C" fn daos_array_local2global(array: u64, global: *mut Piece) -> 
             let object = world.get::<Object>(array)?;
             let ArrayShape { record_bytes, chunk_records } = object.array()?.1;
             let (container, is_writable) = (object.container.open.handle().container(), object.is_writable);
-            parcel.fill(&Global { container, array: object.id, record_bytes, chunk_records, is_writable })
+            let is_stored = !object.zeroes_beyond_end.get();
+            parcel.fill(&Global {
+                container,
+                array: object.id,
+                record_bytes,
+                chunk_records,
+                is_writable,
+                is_stored,
+            })
         })
     })
 }
@@ -221,6 +234,7 @@ unsafe extern "C" fn daos_array_global2local(
             }
             let object = Object::new(container, global.array, is_writable)?;
             object.shape.set(Some(shape));
+            object.zeroes_beyond_end.set(!global.is_stored);
             handle.set(world.keep(number, object)?);
             Ok(())
         })
@@ -298,10 +312,17 @@ async fn read(access: &Access, ranges: &[Range], memory: Memory) -> Result<u64, 
             let mut data = found?.extents;
             data.retain(|extent| extent.kind == ExtentKind::Data);
             reached.update(|end| end.max(data.last().map_or(0, |last| last.range.end)));
+            let is_full = data.last().is_some_and(|last| last.range.end == range.offset + range.length);
             let within = |offset: u64| (offset - range.offset) as usize;
             let runs = data.iter().map(|extent| within(extent.range.start)..within(extent.range.end));
             match fills_holes {
-                true => memory.write(room.as_slice()),
+                true if access.object.zeroes_beyond_end.get() || is_full => memory.write(room.as_slice()),
+                true => {
+                    let size = Box::pin(array.size(epoch)).await?;
+                    memory.write(
+                        &room.as_slice()[..within(size.clamp(range.offset, range.offset + range.length))],
+                    );
+                }
                 false => memory.write_runs(runs.map(|run| (run.start, &room.as_slice()[run]))),
             }
             Ok(room.len())
@@ -412,7 +433,9 @@ unsafe extern "C" fn daos_array_stat(
         let answer = Out::needed(answer)?;
         Ok(async move |world: Rc<World>| {
             let access = Access::to_read(&world, array, transaction)?;
-            answer.set([records_of(&access).await?, access.newest_change().await?]);
+            // The size comes second, so it has all changes of that epoch.
+            let epoch = access.newest_change().await?;
+            answer.set([records_of(&access).await?, epoch]);
             Ok(())
         })
     };
@@ -445,14 +468,7 @@ unsafe extern "C" fn daos_array_destroy(array: u64, transaction: u64, event: *mu
         let id = access.object.array()?.0.id();
         // The bytes go first: a new array of this ID must not find them.
         access.punch().await?;
-        match ShortId::type_number_of(id) {
-            WITH_SHAPE => {
-                access
-                    .transact(async |transaction| Ok::<_, DsrError>(Ok(transaction.set_shape(id, None)?)))
-                    .await
-            }
-            _ => Ok(()),
-        }
+        access.transact(async |transaction| Ok::<_, DsrError>(Ok(transaction.set_shape(id, None)?))).await
     };
     // SAFETY: the event is the caller's.
     unsafe { begin_change(transaction, event, || Ok(destroy)) }

@@ -4,7 +4,7 @@ use std::ffi::{c_char, c_int};
 
 use daos::{
     ObjectClass,
-    class::{class_by_name, class_name},
+    class::{S1, class_by_name, class_name},
     fs::FileOptions,
 };
 
@@ -16,6 +16,8 @@ use crate::{
 
 /// `MAX_OBJ_CLASS_NAME_LEN`.
 const NAME_BYTES: usize = 24;
+/// `OC_RP_XSF`. It is one group here, with the copies that its container has.
+const ON_ALL_TARGETS: u32 = 80;
 /// What a file's chunks may have.
 const CHUNK_BYTES: (u64, u64) = (4 << 10, 1 << 30);
 
@@ -24,7 +26,16 @@ pub fn class_of(number: u32) -> Result<Option<ObjectClass>, Fault> {
     if number == 0 {
         return Ok(None);
     }
+    if number == ON_ALL_TARGETS {
+        return Ok(Some(S1));
+    }
     daos::class_of_number(number).map(Some).ok_or(Fault::INVAL)
+}
+
+/// The class with as many groups, and without redundancy of its own.
+pub fn with_one_copy(class: ObjectClass) -> ObjectClass {
+    const GROUPS: u32 = 0xff_ffff;
+    daos::class_of_number(number_of(S1) & !GROUPS | number_of(class) & GROUPS).unwrap_or(class)
 }
 
 /// The size that a file's chunks get: the next power of two.

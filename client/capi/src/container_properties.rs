@@ -15,6 +15,7 @@ use crate::{
     acl::{self, Acl, Principal},
     attributes::given_id,
     calls::{Call, begin, wait},
+    classes::with_one_copy,
     containers::Container,
     events::Event,
     fault::{Fault, Style},
@@ -65,6 +66,8 @@ impl Settings {
             | (kind::LAYOUT_VERSION, Value::Number(1))
             | (kind::REDUNDANCY_LEVEL, Value::Number(1 | 2))
             | (_, Value::Unset | Value::Number(0)) => {}
+            // No call shows the size of cells, and no number of snapshots is refused.
+            (kind::CELL_BYTES | kind::SNAPSHOTS_MAX, Value::Number(_)) => {}
             (kind::ROOTS, Value::Roots(objects)) if objects.iter().all(|byte| *byte == 0) => {}
             _ => {
                 return Err(Fault::unsupported(format_args!(
@@ -134,12 +137,19 @@ impl NewContainer {
     }
 
     pub async fn create(&self, world: &World, pool: u64) -> Result<Uuid, Fault> {
-        let (pool, settings) = (&world.get::<Pool>(pool)?.open, &self.settings);
+        let connected = world.get::<Pool>(pool)?;
+        let (pool, settings) = (&connected.open, &self.settings);
         let is_plain = Settings { label: None, ..settings.clone() } == Settings::default();
         let (label, properties) =
             (settings.label.as_ref().filter(|_| is_plain).map(Label::as_str), self.properties.clone());
         let uuid = match self.format {
-            Some(format) => pool.container_create_posix_with(label, properties, format).await?,
+            Some(mut format) => {
+                if connected.is_lone() {
+                    format.file_class = with_one_copy(format.file_class);
+                    format.directory_class = with_one_copy(format.directory_class);
+                }
+                pool.container_create_posix_with(label, properties, format).await?
+            }
             None => pool.container_create(label, properties, None).await?,
         };
         if is_plain {
@@ -269,6 +279,18 @@ unsafe extern "C" fn daos_cont_set_owner(
     };
     // SAFETY: the event is the caller's.
     unsafe { begin(Style::Daos, event, prepare) }
+}
+
+/// The system keeps numbers, so a name has to be known here too.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn daos_cont_set_owner_no_check(
+    container: u64,
+    user: *const c_char,
+    group: *const c_char,
+    event: *mut Event,
+) -> c_int {
+    // SAFETY: C says what they are.
+    unsafe { daos_cont_set_owner(container, user, group, event) }
 }
 
 #[unsafe(no_mangle)]

@@ -1,11 +1,12 @@
 //! Containers.
 
 use std::{
+    cell::Cell,
     ffi::{c_char, c_int, c_void},
     rc::Rc,
 };
 
-use daos::{Container as Open, OpenOptions};
+use daos::{Container as Open, Epoch, OpenOptions};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -25,6 +26,8 @@ use crate::{
 pub struct Container {
     pub open: Open,
     pub is_writable: bool,
+    /// An epoch that is known to be over.
+    pub over: Cell<Epoch>,
 }
 
 impl Container {
@@ -95,7 +98,7 @@ async fn fill(info: &Out<Info>, container: &Open) -> Result<(), Fault> {
 pub async fn open(world: &World, pool: u64, name: &str, is_writable: bool) -> Result<Container, Fault> {
     let options = if is_writable { OpenOptions::WRITE } else { OpenOptions::READ };
     let open = world.get::<Pool>(pool)?.open.container_open(name, options).await?;
-    Ok(Container { open, is_writable })
+    Ok(Container { open, is_writable, over: Cell::new(Epoch::ZERO) })
 }
 
 #[unsafe(no_mangle)]
@@ -125,7 +128,13 @@ unsafe extern "C" fn daos_cont_open2(
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn daos_cont_close(container: u64, event: *mut Event) -> c_int {
-    let prepare = || Ok(async move |world: Rc<World>| world.release::<Container>(container)?.close().await);
+    let prepare = || {
+        Ok(async move |world: Rc<World>| {
+            world.get::<Container>(container)?;
+            let disowned = world.disown(container).await;
+            disowned.and(world.release::<Container>(container)?.close().await)
+        })
+    };
     // SAFETY: the event is the caller's.
     unsafe { begin(Style::Daos, event, prepare) }
 }

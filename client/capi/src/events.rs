@@ -6,7 +6,7 @@
 //! * Whoever changes the state of an event that has a queue holds that queue's lock, unless the event is idle.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     ffi::c_int,
     ptr::NonNull,
     sync::{
@@ -22,7 +22,7 @@ use crate::{
     calls::guarded,
     fault::{Fault, Style},
     library::{self, Library},
-    memory::Out,
+    memory::{Out, Outs},
     world::World,
 };
 
@@ -45,7 +45,7 @@ const UNDER_WAY: u64 = 1;
 const DONE: u64 = 2;
 
 /// An event of the caller.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Place(NonNull<Event>);
 
 // SAFETY: what is read and written there are atomics.
@@ -76,7 +76,7 @@ pub struct Queue(Mutex<Waiting>);
 #[derive(Default)]
 struct Waiting {
     done: VecDeque<Place>,
-    under_way: usize,
+    under_way: BTreeSet<Place>,
 }
 
 impl Queue {
@@ -124,7 +124,7 @@ impl Flight {
         }
         event.error.store(0, Ordering::Relaxed);
         if let Some(queue) = &queue {
-            queue.lock().under_way += 1;
+            queue.lock().under_way.insert(place);
         }
         library.events.fetch_add(1, Ordering::Relaxed);
         Ok(Self { place, style, queue, library, threads })
@@ -147,7 +147,7 @@ impl Flight {
         let mut waiting = self.queue.as_ref().map(|queue| queue.lock());
         self.place.event().state.store(IDLE, Ordering::Release);
         if let Some(waiting) = &mut waiting {
-            waiting.under_way -= 1;
+            waiting.under_way.remove(&self.place);
         }
         self.library.events.fetch_sub(1, Ordering::Release);
     }
@@ -162,7 +162,7 @@ impl Flight {
                 let mut waiting = queue.lock();
                 event.state.store(DONE, Ordering::Release);
                 waiting.done.push_back(self.place);
-                waiting.under_way -= 1;
+                waiting.under_way.remove(&self.place);
             }
         }
         // From here on the caller may have freed the event.
@@ -214,10 +214,10 @@ extern "C" fn daos_eq_destroy(number: u64, flags: c_int) -> c_int {
         let queue = library::library().queue(number)?;
         let is_forced = flags & FORCE != 0;
         if is_forced {
-            work_until(-1, || queue.lock().under_way == 0)?;
+            work_until(-1, || queue.lock().under_way.is_empty())?;
         }
         let mut waiting = queue.lock();
-        if !is_forced && (waiting.under_way > 0 || !waiting.done.is_empty()) {
+        if !is_forced && (!waiting.under_way.is_empty() || !waiting.done.is_empty()) {
             return Err(Fault::BUSY);
         }
         waiting.done.drain(..).for_each(|place| place.event().state.store(IDLE, Ordering::Release));
@@ -243,13 +243,35 @@ unsafe extern "C" fn daos_eq_poll(
         work_until(timeout, || {
             let waiting = queue.lock();
             // Who does not wait has things move forward in any case.
-            timeout != 0 && (!waiting.done.is_empty() || wait_running != 0 && waiting.under_way == 0)
+            timeout != 0 && (!waiting.done.is_empty() || wait_running != 0 && waiting.under_way.is_empty())
         })?;
         for place in queue.take(events_max as usize) {
             // SAFETY: the caller has room for `events_max` of them.
             unsafe { events.add(count).write(place.0.as_ptr()) };
             count += 1;
         }
+        Ok(())
+    });
+    if result == 0 { count as c_int } else { result }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn daos_eq_query(
+    queue: u64,
+    which: u32,
+    events_max: u32,
+    events: *mut *mut Event,
+) -> c_int {
+    const COMPLETED: u32 = 1;
+    const WAITING: u32 = 2;
+    let mut count = 0;
+    let result = guarded(Style::Daos, || {
+        let (queue, room) = (library::library().queue(queue)?, Outs::at(events, events_max as usize));
+        let waiting = queue.lock();
+        let done = waiting.done.iter().filter(|_| which & COMPLETED != 0);
+        let found = done.chain(waiting.under_way.iter().filter(|_| which & WAITING != 0));
+        count = found.clone().count().min(if room.count() == 0 { usize::MAX } else { room.count() });
+        room.set(found.map(|place| place.0.as_ptr()));
         Ok(())
     });
     if result == 0 { count as c_int } else { result }
@@ -277,11 +299,15 @@ unsafe extern "C" fn daos_event_init(event: *mut Event, queue: u64, parent: *mut
 unsafe extern "C" fn daos_event_fini(event: *mut Event) -> c_int {
     guarded(Style::Daos, || {
         // SAFETY: the caller has an event there.
-        let place = unsafe { Place::of(event) }?;
-        forget(place)?;
-        place.event().mark.store(0, Ordering::Relaxed);
-        Ok(())
+        forget(unsafe { Place::of(event) }?)
     })
+}
+
+/// A request that has left cannot be called back, so its event ends with the true result.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn daos_event_abort(event: *mut Event) -> c_int {
+    // SAFETY: the caller has an event there.
+    guarded(Style::Daos, || unsafe { Place::of(event) }.map(drop))
 }
 
 /// Takes an event back that is not under way.

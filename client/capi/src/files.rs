@@ -286,7 +286,7 @@ impl Wanted {
 
     /// Opens it under a name, and gives it to the caller.
     async fn keep(
-        &self,
+        mut self,
         world: &World,
         (folder, name): (Folder, Vec<u8>),
         answer: &Answer,
@@ -294,6 +294,7 @@ impl Wanted {
         if self.flags & libc::O_CREAT != 0 || writes(self.flags) {
             folder.mount.check_writable()?;
         }
+        self.attributes.options = folder.mount.fitted(self.attributes.options);
         let found = self.open(&folder.directory, &name).await?;
         let path = folder.path_of(&name);
         answer.fill(world, &folder.mount, found, (path, self.flags), || (folder.directory.clone(), name))

@@ -46,6 +46,20 @@ unsafe extern "C" fn daos_kv_destroy(kv: u64, transaction: u64, event: *mut Even
     unsafe { begin_change(transaction, event, || Ok(destroy)) }
 }
 
+/// A put of no bytes. It removes a value, but an insert leaves an empty one, which later conditions find.
+async fn set_empty(access: Access, key: &[u8], demand: Option<bool>) -> Result<(), Fault> {
+    let kv = access.object.kv()?;
+    let change = async |transaction: &Transaction| {
+        let found = transaction.read(kv.id(), ReadScope::Key(key), kv.get_bytes(Epoch::MAX, key)).await?;
+        if let Err(fault) = check_demand(demand, found.is_some()) {
+            return Ok(Err(fault));
+        }
+        let stays = demand == Some(false) || found.is_some_and(|value| value.is_empty());
+        transaction.set(kv.id(), key, stays.then_some(&[])).map(Ok)
+    };
+    access.transact(change).await
+}
+
 /// Gives a key a value, or removes it.
 async fn set(access: Access, key: &[u8], value: Option<&[u8]>, demand: Option<bool>) -> Result<(), Fault> {
     let kv = access.object.kv()?;
@@ -87,8 +101,11 @@ unsafe extern "C" fn daos_kv_put(
         let (key, value) = unsafe { (memory::bytes(key)?, Memory::at(value, size as usize)?) };
         memory::check_new_key(&key)?;
         Ok(async move |world: Rc<World>| {
-            let value = (size > 0).then(|| value.contents());
-            set(Access::to_change(&world, kv, transaction)?, &key, value.as_deref(), demand).await
+            let access = Access::to_change(&world, kv, transaction)?;
+            match size {
+                0 => Box::pin(set_empty(access, &key, demand)).await,
+                _ => set(access, &key, Some(&value.contents()), demand).await,
+            }
         })
     };
     // SAFETY: the event is the caller's.

@@ -92,7 +92,7 @@ fn hand_on(entry: u64, edit: impl FnOnce(&mut FileOptions) + Send + 'static) -> 
         entry.mount.check_writable()?;
         let (mut options, mut changes) = (folder.own_inode().await?.options, Changes::default());
         edit(&mut options);
-        changes.options = Some(options);
+        changes.options = Some(entry.mount.fitted(options));
         folder.apply_own(&changes).await?;
         entry.keep_folder(folder);
         Ok(())

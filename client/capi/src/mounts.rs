@@ -6,18 +6,19 @@ use std::{
     rc::Rc,
 };
 
-use daos::{ClientEnv, Epoch, FormatOptions, Fs, Objects};
+use daos::{ClientEnv, Epoch, FormatOptions, Fs, Objects, fs::FileOptions};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
     calls::{Call, wait},
-    classes::{chunk_of, class_of, number_of},
+    classes::{chunk_of, class_of, number_of, with_one_copy},
     container_properties::NewContainer,
     containers::{self, Container},
     fault::{Fault, Style},
     global::{Parcel, unpack},
     memory::{self, Out, Piece},
+    pools::Pool,
     properties::{self, Properties},
     snapshots,
     world::World,
@@ -36,6 +37,10 @@ pub struct Mount {
     snapshot: Option<u64>,
     /// It has opened its pool and container, and closes them.
     pub is_connected: Cell<bool>,
+    /// Its container was closed before it.
+    pub is_orphan: Cell<bool>,
+    /// See [`Pool::is_lone`].
+    pub is_lone: bool,
     /// How often the program has borrowed the handles of pool and container.
     pub lent: [Cell<u32>; 2],
     /// What every path begins with.
@@ -45,7 +50,7 @@ pub struct Mount {
 impl Mount {
     /// Makes what was written last, where that does not happen by itself.
     pub async fn sync(&self) -> Result<(), Fault> {
-        if self.is_writable && !self.is_timed {
+        if self.is_writable && !self.is_timed && !self.is_orphan.get() {
             self.fs.sync().await?;
         }
         Ok(())
@@ -59,6 +64,15 @@ impl Mount {
             Some([]) if !prefix.is_empty() => Ok(b"/".to_vec()),
             Some(rest) if !rest.is_empty() => Ok(rest.to_vec()),
             _ => Err(Fault::INVAL),
+        }
+    }
+
+    /// What a file gets whose maker has chosen this.
+    pub fn fitted(&self, options: FileOptions) -> FileOptions {
+        if self.is_lone {
+            FileOptions { class: options.class.map(with_one_copy), ..options }
+        } else {
+            options
         }
     }
 
@@ -101,9 +115,21 @@ pub async fn mount_open(world: &World, container: u64, view: View) -> Result<u64
             (open.mount_at(Epoch(epoch)).await?, Some(epoch))
         }
     };
-    let (is_timed, (is_connected, lent, prefix)) = (open.handle().is_timed(), Default::default());
-    world
-        .keep(container, Mount { fs, container, is_writable, is_timed, snapshot, is_connected, lent, prefix })
+    let (is_timed, (is_connected, is_orphan, lent, prefix)) = (open.handle().is_timed(), Default::default());
+    let is_lone = world.get::<Pool>(world.owner_of(container)?)?.is_lone();
+    let mount = Mount {
+        fs,
+        container,
+        is_writable,
+        is_timed,
+        snapshot,
+        is_connected,
+        is_orphan,
+        is_lone,
+        lent,
+        prefix,
+    };
+    world.keep(container, mount)
 }
 
 /// Ends a mount. `is_connected` says how the caller thinks that it was made.

@@ -88,6 +88,8 @@ pub struct Object {
     pub is_writable: bool,
     /// Of one that was opened as an array.
     pub shape: Cell<Option<ArrayShape>>,
+    /// An array of bytes that was opened with its sizes reads as zeros beyond its end, too.
+    pub zeroes_beyond_end: Cell<bool>,
     /// Places in listings of keys that are too long for an anchor, by number.
     pub places: RefCell<BTreeMap<u64, Vec<u8>>>,
     /// What is left of listings of records, by number. The next run is the last one.
@@ -103,8 +105,8 @@ impl Object {
             ObjectType::Array => Typed::Array(Array::open(objects, id)?),
             ObjectType::Document => Typed::Document(Document::open(objects, id)?),
         };
-        let (shape, places, runs) = Default::default();
-        Ok(Self { container, id, is_writable, shape, places, runs, typed })
+        let (shape, zeroes_beyond_end, places, runs) = Default::default();
+        Ok(Self { container, id, is_writable, shape, zeroes_beyond_end, places, runs, typed })
     }
 
     /// Opens what a program names. No request is made, but for an unknown alias.
@@ -203,10 +205,19 @@ impl Access {
         }?)
     }
 
+    /// The epoch of the object's last change. Outside of a transaction that epoch is over, so any later change has a later one.
     pub async fn newest_change(&self) -> Result<u64, Fault> {
-        let objects = self.object.container.open.objects();
-        self.read(ReadScope::Object, async |epoch| Ok(objects.newest_change(epoch, self.object.id).await?.0))
-            .await
+        let (container, id) = (&self.object.container, self.object.id);
+        let objects = container.open.objects();
+        let epoch =
+            self.read(ReadScope::Object, async |epoch| Ok(objects.newest_change(epoch, id).await?)).await?;
+        if matches!(self.moment, Moment::Now)
+            && container.open.handle().is_timed()
+            && epoch > container.over.get()
+        {
+            container.over.set(container.open.wait(epoch).await?.container_hce.max(epoch));
+        }
+        Ok(epoch.0)
     }
 }
 

@@ -22,10 +22,11 @@ use crate::{
     world::World,
 };
 
-fn make(mount: u64, path: Vec<u8>, new: NewEntry) -> impl Call {
+fn make(mount: u64, path: Vec<u8>, mut new: NewEntry) -> impl Call {
     async move |world: Rc<World>| {
         let Place { folder, name } = Place::of_path(&world, mount, &path).await?;
         folder.mount.check_writable()?;
+        new.attributes.options = folder.mount.fitted(new.attributes.options);
         Ok(folder.directory.make(&name.ok_or(Fault::EXIST)?, &new).await.map(drop)?)
     }
 }
@@ -91,7 +92,11 @@ unsafe extern "C" fn dfs_sys_mkdir_p(mount: u64, path: *const c_char, mode: u32,
                     Err(error) => return Err(error.into()),
                 }
             }
-            Ok(mount.fs.open_directory(&path).await.map(drop)?)
+            match mount.fs.open_directory(&path).await {
+                // A file on the way has failed above, so it is the last name.
+                Err(FsError::NotADirectory(_)) => Err(Fault::EXIST),
+                opened => Ok(opened.map(drop)?),
+            }
         })
     })
 }

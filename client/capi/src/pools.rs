@@ -28,6 +28,11 @@ pub struct Pool {
 }
 
 impl Pool {
+    /// Whether its engine is alone. That keeps one copy of every class.
+    pub fn is_lone(&self) -> bool {
+        !self.system.secured && self.system.ranks.len() == 1
+    }
+
     /// Refuses a handle of `DAOS_PC_RO`. The service cannot: other clients connect for reading if the pool's list allows no more, and
     /// then destroy containers by the containers' own lists.
     pub async fn container_destroy(&self, name: &str, force: bool) -> Result<(), Fault> {

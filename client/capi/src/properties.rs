@@ -28,11 +28,13 @@ pub mod kind {
     pub const CHECKSUM_VERIFY: u32 = 0x1006;
     pub const REDUNDANCY: u32 = 0x1007;
     pub const REDUNDANCY_LEVEL: u32 = 0x1008;
+    pub const SNAPSHOTS_MAX: u32 = 0x1009;
     pub const ACL: u32 = 0x100a;
     pub const OWNER: u32 = 0x100d;
     pub const GROUP: u32 = 0x100e;
     pub const ROOTS: u32 = 0x1011;
     pub const ALLOCATED_IDS: u32 = 0x1013;
+    pub const CELL_BYTES: u32 = 0x1014;
 }
 
 const ENTRIES_MAX: u32 = 128;
@@ -305,6 +307,43 @@ unsafe extern "C" fn daos_prop_set_str(
         match daos_prop_entry_get(list, kind) {
             entry if entry.is_null() => Fault::NONEXIST.code(Style::Daos),
             entry => daos_prop_entry_set_str(entry, text, length),
+        }
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn daos_prop_entry_set_ptr(entry: *mut Entry, start: *const c_void, length: u64) -> c_int {
+    guarded(Style::Daos, || {
+        // SAFETY: it is null, or there.
+        let (old, place) = unsafe { memory::in_and_out(entry) }?;
+        if !is_pointer(old.kind) || is_text(old.kind) {
+            return Err(Fault::INVAL);
+        }
+        let value = match start.is_null() || length == 0 {
+            true => 0,
+            // SAFETY: so many bytes are there.
+            false => memory::allocated(&unsafe { Memory::at(start, length as usize) }?.to_vec())?
+                .expose_provenance(),
+        };
+        place.set(Entry { flags: 0, value: value as u64, ..old });
+        // SAFETY: what it had was null, or memory of the C library.
+        unsafe { old.free() };
+        Ok(())
+    })
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn daos_prop_set_ptr(
+    list: *mut Properties,
+    kind: u32,
+    start: *const c_void,
+    length: u64,
+) -> c_int {
+    // SAFETY: C says what they are.
+    unsafe {
+        match daos_prop_entry_get(list, kind) {
+            entry if entry.is_null() => Fault::NONEXIST.code(Style::Daos),
+            entry => daos_prop_entry_set_ptr(entry, start, length),
         }
     }
 }

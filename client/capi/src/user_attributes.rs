@@ -29,7 +29,7 @@ enum Holder {
 }
 
 impl Holder {
-    /// Those of these names, or all without any. Fails if one is missing.
+    /// Those of these names, or all without any. Fails if all are missing.
     async fn get(self, world: &World, names: &[String]) -> Result<BTreeMap<String, Vec<u8>>, Fault> {
         let found = match self {
             Self::Pool(pool) => world.get::<Pool>(pool)?.open.handle().attributes_get(names.to_vec()).await,
@@ -38,7 +38,7 @@ impl Holder {
             }
         };
         let found: BTreeMap<_, _> = found.map_err(Fault::of)?.into_iter().collect();
-        if names.iter().all(|name| found.contains_key(name)) { Ok(found) } else { Err(Fault::NONEXIST) }
+        if found.is_empty() && !names.is_empty() { Err(Fault::NONEXIST) } else { Ok(found) }
     }
 
     async fn set(self, world: &World, changes: Vec<(String, Option<Vec<u8>>)>) -> Result<(), Fault> {
@@ -102,8 +102,9 @@ unsafe fn get(
         let sizes = Outs::at(sizes, names.len());
         Ok(async move |world: Rc<World>| {
             let found = holder.get(&world, &names).await?;
-            rooms.iter().zip(&names).for_each(|(room, name)| room.write(&found[name]));
-            sizes.set(names.iter().map(|name| found[name].len()));
+            let values = names.iter().map(|name| found.get(name).map_or(&[][..], Vec::as_slice));
+            rooms.iter().zip(values.clone()).for_each(|(room, value)| room.write(value));
+            sizes.set(values.map(<[u8]>::len));
             Ok(())
         })
     };
@@ -142,8 +143,8 @@ unsafe fn remove(holder: Holder, names: Names, event: *mut Event) -> c_int {
         // SAFETY: the caller says so.
         let names = unsafe { names_of(names) }?;
         Ok(async move |world: Rc<World>| {
-            holder.get(&world, &names).await?;
-            holder.set(&world, names.into_iter().map(|name| (name, None)).collect()).await
+            let found = holder.get(&world, &names).await?;
+            holder.set(&world, found.into_keys().map(|name| (name, None)).collect()).await
         })
     };
     // SAFETY: the caller says so.

@@ -75,6 +75,28 @@ impl World {
         Ok(value)
     }
 
+    /// Lets go of what belongs to a container, so that it can be closed. The numbers stay until the program releases them.
+    pub async fn disown(&self, container: u64) -> Result<(), Fault> {
+        let mut things = Vec::new();
+        for (_, thing) in self.things.borrow_mut().range_mut(container..).rev() {
+            if thing.owner == container {
+                thing.owner = NOBODY;
+                things.push(thing.value.clone());
+            }
+        }
+        self.things.borrow_mut().entry(container).and_modify(|container| container.owned = 0);
+        let mut result = Ok(());
+        for thing in things {
+            if let Some(entry) = thing.downcast_ref::<Entry>() {
+                result = result.and(entry.close().await);
+            } else if let Some(mount) = thing.downcast_ref::<Mount>() {
+                result = result.and(mount.sync().await);
+                mount.is_orphan.set(true);
+            }
+        }
+        result
+    }
+
     /// Has something done that nobody waits for.
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         self.client.env().scheduler().spawn(Class::Foreground, "call", task);

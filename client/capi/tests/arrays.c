@@ -107,8 +107,33 @@ holes(enum daos_otype_t type, daos_size_t record, const char *wanted)
 	OK(transfer(1, array, NOW, (daos_range_t){0, scale}, found, 2));
 	OK(daos_array_close(reader, NULL));
 	OK(daos_array_close(array, NULL));
-	EXPECT(daos_array_create(session.container, id_of(type, 2), NOW, 1, 1, &array, NULL), -DER_INVAL);
+	EXPECT(daos_array_create(session.container, id_of(DAOS_OT_KV_HASHED, 2), NOW, 1, 1, &array, NULL), -DER_INVAL);
 	EXPECT(daos_array_open_with_attr(session.container, id_of(type, 2), NOW, DAOS_OO_RW, 0, 1, &array, NULL), -DER_INVAL);
+}
+
+/* Only DAOS_OT_ARRAY could be made, and two changes within a tick showed the same epoch. */
+static void
+made(enum daos_otype_t type, const char *wanted)
+{
+	daos_handle_t	   array;
+	daos_size_t	   record, chunk;
+	daos_array_stbuf_t before = {0, 0}, after;
+	char		   found[] = "......";
+
+	OK(daos_array_create(session.container, id_of(type, 3), NOW, 1, 7, &array, NULL));
+	OK(daos_array_close(array, NULL));
+	OK(daos_array_open(session.container, id_of(type, 3), NOW, DAOS_OO_RW, &record, &chunk, &array, NULL));
+	CHECK(record == 1 && chunk == 7);
+	for (int round = 0; round < 3; round++, before = after) {
+		OK(transfer(1, array, NOW, (daos_range_t){2, 2}, "ab", 2));
+		OK(daos_array_stat(array, NOW, &after, NULL));
+		CHECK(after.st_max_epoch > before.st_max_epoch);
+	}
+	OK(transfer(0, array, NOW, (daos_range_t){0, 6}, found, 6));
+	CHECK(memcmp(found, wanted, 6) == 0);
+	OK(daos_array_destroy(array, NOW, NULL));
+	OK(daos_array_close(array, NULL));
+	EXPECT(daos_array_open(session.container, id_of(type, 3), NOW, DAOS_OO_RW, &record, &chunk, &array, NULL), -DER_NONEXIST);
 }
 
 static void
@@ -119,6 +144,8 @@ body(void)
 	if (rank == 0) {
 		holes(DAOS_OT_ARRAY_ATTR, 2, "aa..cc..ff....");
 		holes(DAOS_OT_ARRAY_BYTE, 1, "aa\0\0cc\0\0ff\0\0\0\0");
+		made(DAOS_OT_ARRAY_ATTR, "..ab..");
+		made(DAOS_OT_ARRAY_BYTE, "\0\0ab..");
 	}
 	close_container("arrays");
 }

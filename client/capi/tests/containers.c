@@ -279,10 +279,13 @@ stored_access_lists(daos_handle_t container)
 		sizes[1] = 5;                                                                            \
 		OK(daos_##kind##_get_attr(handle, 2, names, buffers, sizes, NULL));                      \
 		CHECK(sizes[0] == 1 && sizes[1] == 8 && memcmp(buffer, "two\0m-", 6) == 0);              \
-		EXPECT(daos_##kind##_get_attr(handle, 2, missing, buffers, sizes, NULL), -DER_NONEXIST); \
+		OK(daos_##kind##_get_attr(handle, 2, missing, buffers, sizes, NULL));                    \
+		CHECK(sizes[0] == 1 && sizes[1] == 0);                                                   \
+		EXPECT(daos_##kind##_get_attr(handle, 1, missing + 1, NULL, sizes, NULL), -DER_NONEXIST); \
 		EXPECT(daos_##kind##_get_attr(handle, 0, names, buffers, sizes, NULL), -DER_INVAL);      \
 		values[0] = large, sizes[0] = 3073;                                                      \
 		EXPECT(daos_##kind##_set_attr(handle, 1, names, values, sizes, NULL), -DER_INVAL);       \
+		OK(daos_##kind##_del_attr(handle, 2, missing, NULL));                                    \
 		EXPECT(daos_##kind##_del_attr(handle, 2, missing, NULL), -DER_NONEXIST);                 \
 		OK(daos_##kind##_del_attr(handle, 2, names, NULL));                                      \
 		OK(daos_##kind##_list_attr(handle, NULL, &size, NULL));                                  \

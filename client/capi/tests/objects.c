@@ -154,7 +154,6 @@ stores(void)
 	EXPECT(daos_kv_put(kv, NOW, DAOS_COND_KEY_INSERT | DAOS_COND_KEY_UPDATE, "a", 1, "1", NULL), -DER_INVAL);
 	EXPECT(daos_kv_put(kv, NOW, 0, NULL, 1, "1", NULL), -DER_INVAL);
 	EXPECT(daos_kv_put(kv, kv, 0, "a", 1, "1", NULL), -DER_NO_HDL);
-	EXPECT(daos_cont_close(session.container, NULL), -DER_BUSY);
 	OK(daos_kv_destroy(kv, NOW, NULL));
 	EXPECT(count_keys(reader, NULL), 0);
 	OK(daos_kv_close(reader, NULL));

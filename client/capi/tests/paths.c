@@ -26,6 +26,7 @@ names(dfs_sys_t *sys)
 	OK(dfs_sys_mknod(sys, "/a/pipe", S_IFIFO | 0600, 0, 0));
 	EXPECT(dfs_sys_mknod(sys, "/a/link", S_IFLNK | 0600, 0, 0), EINVAL);
 	EXPECT(dfs_sys_mkdir_p(sys, "/a/b/file/e", 0755, 0), ENOTDIR);
+	EXPECT(dfs_sys_mkdir_p(sys, "/a/b/file", 0755, 0), EEXIST);
 	OK(dfs_sys_symlink(sys, "../b/file", "/a/d/near"));
 	OK(dfs_sys_symlink(sys, "/a/d/near", "/far"));
 	OK(dfs_sys_symlink(sys, "circle", "/circle"));

@@ -246,7 +246,6 @@ body(void)
 	barrier();
 	keys_with_and_without_their_end();
 	names_and_hashes();
-	EXPECT(daos_cont_close(session.container, NULL), -DER_BUSY);
 	EXPECT(daos_pool_disconnect(session.pool, NULL), -DER_BUSY);
 	OK(dfs_release(file));
 	end(&session, 1);
