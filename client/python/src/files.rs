@@ -1,15 +1,19 @@
 //! Files and folders of a container.
 
-use std::rc::Rc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
 
 use daos::{
     Anchor, ClientEnv, DaosError, Fs, FsError, IoBuffer, Objects,
     fs::{Attributes, FileType, Inode, SetAttributes},
 };
+use daos_xstream::join_all;
 use pyo3::{
     exceptions::PyValueError,
     prelude::*,
-    types::{PyBytes, PyTuple},
+    types::{PyBytes, PyList, PyTuple},
 };
 
 use crate::{
@@ -19,6 +23,8 @@ use crate::{
 
 /// Entries that one request lists.
 const ENTRIES_AT_ONCE: u32 = 500;
+/// Files that one call reads at the same time.
+const FILES_AT_ONCE: usize = 64;
 
 pub type FileSystem = Fs<Objects<ClientEnv>>;
 type OpenFile = daos::File<Objects<ClientEnv>>;
@@ -32,6 +38,26 @@ fn attributes(world: &World, mode: u32) -> Attributes {
 fn linked_path(link: &[u8], target: &[u8]) -> Vec<u8> {
     let folder = link.iter().rposition(|byte| *byte == b'/').filter(|_| !target.starts_with(b"/"));
     [&link[..folder.map_or(0, |slash| slash + 1)], target].concat()
+}
+
+async fn read_files(fs: &FileSystem, paths: &[Name]) -> Result<Vec<Vec<u8>>, FsError> {
+    fn split(path: &Name) -> (&[u8], &[u8]) {
+        path.0.split_at(path.0.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1))
+    }
+    let names: BTreeSet<_> = paths.iter().map(|path| split(path).0).collect();
+    let opened = join_all(names.iter().map(|folder| fs.open_directory(folder))).await;
+    let folders: BTreeMap<_, _> = names.into_iter().zip(opened).collect();
+    let read = async |path: &Name| {
+        let (folder, name) = split(path);
+        if let Ok(folder) = &folders[folder]
+            && let Ok(bytes) = folder.read_file(name).await
+        {
+            return Ok(bytes);
+        }
+        // The whole path follows a link at its end, and gives the usual error.
+        Box::pin(fs.read_file(&path.0)).await
+    };
+    join_all(paths.iter().map(read)).await.into_iter().collect()
 }
 
 /// What is known of a file or folder.
@@ -249,6 +275,20 @@ impl Mount {
     fn read(&self, py: Python<'_>, path: Name) -> PyResult<Py<PyAny>> {
         let read = move |fs: Rc<FileSystem>, _| async move { Ok(fs.read_file(&path.0).await?) };
         self.0.call(py, read, |py, bytes: Vec<u8>| object(PyBytes::new(py, &bytes)))
+    }
+
+    /// All bytes of each of these files. They are read at the same time, and each folder is looked up once.
+    fn read_many(&self, py: Python<'_>, paths: Vec<Name>) -> PyResult<Py<PyAny>> {
+        let read = move |fs: Rc<FileSystem>, _| async move {
+            let mut files = Vec::new();
+            for paths in paths.chunks(FILES_AT_ONCE) {
+                files.extend(read_files(&fs, paths).await?);
+            }
+            Ok(files)
+        };
+        self.0.call(py, read, |py, files: Vec<Vec<u8>>| {
+            object(PyList::new(py, files.into_iter().map(|bytes| PyBytes::new(py, &bytes)))?)
+        })
     }
 
     /// In a transactional container: has everything count that was changed so far.
