@@ -1,0 +1,112 @@
+"""Three machines with one copy, as docs/lab.md sets them up. An ordinary user works on two of them. The tests follow each other."""
+
+import itertools
+
+import pytest
+from conftest import WORKLOAD, new_machines, until
+
+NUMBERS = itertools.count(0, 6)
+ROUNDS = 20
+
+
+@pytest.fixture(scope="module", params=["tcp", "verbs"])
+def provider(request):
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def nodes(lab, provider):
+    with new_machines(lab, 3) as nodes:
+        replicas = ",".join(node.address for node in nodes)
+        for node in nodes:
+            if node.number > 0:
+                node.run("install -D -m 600 -o daos /lab/secret /etc/daos/secret")
+            drives = f"{node.drive_path(0)},{node.drive_path(1)}"
+            node.run(f"""dmg system init --yes --replicas {replicas} --copies 1 --provider {provider} \
+                    --drives {drives} --targets 1
+                cp /etc/daos/secret /lab/
+                systemctl enable --now daos-engine""")
+        for node, formatting in [(node, node.spawn("dmg storage format")) for node in nodes]:
+            done = node.outcome(formatting, 600)
+            assert done.returncode == 0, done.stderr
+        until(nodes[0], "dmg system check")
+        nodes[0].run("dmg pool create --size 1GiB tank")
+        nodes[0].run("dmg pool update-acl --entry A::alice@:rc tank")
+        yield nodes
+
+
+def mount(node):
+    node.run("prlimit --memlock=unlimited runuser -u alice -- sh -c 'cd; mkdir -p home; dfuse --timeout 300 tank/home home'")
+
+
+def exchange(writer, reader):
+    first = next(NUMBERS)
+    writer.run(f"{WORKLOAD} write home {first} 6", user="alice")
+    reader.run(f"{WORKLOAD} check home {first} 6", user="alice")
+
+
+def test_an_ordinary_user_sees_her_files_on_another_machine(nodes, provider):
+    create = "daos container create tank home --type POSIX"
+    if provider == "verbs":
+        assert "memlock unlimited" in nodes[0].run(create, user="alice", check=False).stderr
+    nodes[0].run(f"prlimit --memlock=unlimited runuser -u alice -- {create}")
+    mount(nodes[0])
+    mount(nodes[1])
+    exchange(nodes[0], nodes[1])
+    until(nodes[0], "dmg network test")
+
+
+def test_a_machine_is_switched_off(lab, nodes):
+    nodes[2].power_off()
+    exchange(nodes[0], nodes[1])
+    lab.start([nodes[2]])
+    until(nodes[0], "dmg system check")
+
+
+def test_a_link_goes_down(nodes):
+    nodes[2].set_link(False)
+    exchange(nodes[1], nodes[0])
+    nodes[2].set_link(True)
+    until(nodes[0], "dmg system check")
+
+
+def test_a_clock_jumps(nodes):
+    nodes[2].run("date --set='+1 year'")
+    exchange(nodes[0], nodes[1])
+    until(nodes[0], "! dmg system check >said && grep clock said")
+    nodes[2].set_time_of_day(nodes[0].time_of_day())
+    until(nodes[0], "dmg system set-time; dmg system check")
+    exchange(nodes[1], nodes[0])
+
+
+def test_killed_clients_and_restarts_leave_nobody_without_an_answer(nodes):
+    client = nodes[0]
+    client.run("""daos container create tank large --type POSIX; head -c 24M /dev/urandom >large
+        daos filesystem copy large daos://tank/large/file""")
+    for number in range(ROUNDS):
+        # The reader is killed when its first bytes arrive, while the next ones are under way.
+        client.run("daos filesystem cat daos://tank/large/file > >(head -c 1 >/dev/null; pkill -KILL -x daos) || true")
+        nodes[1 + number % 2].run("systemctl kill --signal=KILL daos-engine; systemctl restart daos-engine")
+        client.run(f"echo {number} | daos filesystem put daos://tank/large/round; daos filesystem cat daos://tank/large/round")
+        until(client, "dmg system check")
+    client.run("daos filesystem cat daos://tank/large/file | cmp large")
+    exchange(nodes[0], nodes[1])
+
+
+def test_an_nfs_server_restarts_under_an_open_file(nodes):
+    server, client = nodes[:2]
+    serve = f"""systemctl start dfuse@tank-shared nfs-server
+        exportfs -o rw,fsid=1,no_root_squash,no_subtree_check {client.address}:/mnt/daos/tank/shared"""
+    server.run(f"""daos container create tank shared --type POSIX
+        printf '[nfsd]\\ngrace-time=10\\nlease-time=10\\n' >/etc/nfs.conf
+        {serve}""")
+    client.run(f"mkdir nfs; mount -t nfs {server.address}:/mnt/daos/tank/shared nfs; mkdir -p nfs/a/b")
+    writer = client.spawn("""exec 3>nfs/a/b/file; echo before >&3; sync nfs/a/b/file; touch opened
+        until [ -e restarted ]; do sleep 1; done; echo after >&3; sync /dev/fd/3""")
+    until(client, "test -e opened")
+    server.run(f"systemctl stop nfs-server; systemctl stop dfuse@tank-shared; ! mountpoint /mnt/daos/tank/shared; {serve}")
+    client.run("touch restarted")
+    done = client.outcome(writer, 600)
+    assert done.returncode == 0, done.stderr
+    assert nodes[2].run("daos filesystem cat daos://tank/shared/a/b/file").stdout == "before\nafter\n"
+    client.run("umount nfs")

@@ -1,0 +1,119 @@
+"""An engine's folder and drive are recorded with dm-log-writes, and opened on the host as a power loss would have left them."""
+
+import os
+import subprocess
+from contextlib import ExitStack
+
+import pytest
+import workload
+from cluster import System, wait_until
+from conftest import WORKLOAD
+from write_log import replay
+
+MIB = 1 << 20
+FOLDER_BYTES, DRIVE_BYTES = 128 * MIB, 384 * MIB
+WRITERS, FILES = 3, 18
+STATES = 100
+SERVER_FILE = """telemetry_port: 0
+engines:
+- targets: 1
+  storage:
+  - {{class: ram, scm_mount: {folder}/engine, scm_size: 1}}
+  - {{class: kdev, bdev_list: [{drive}]}}
+"""
+
+
+def record(machine, drops_flushes):
+    """Drive 0 holds folder and drive, and drive 2 the log. Each acknowledged file leaves a mark."""
+    disk, log = machine.drive_path(0), machine.drive_path(2)
+    folder, drive = FOLDER_BYTES // 512, DRIVE_BYTES // 512
+    writers = " ".join(
+        f"{WORKLOAD} write home {n * FILES} {FILES} dmsetup message logged 0 mark & all+=($!);" for n in range(WRITERS)
+    )
+    cache = "write through" if drops_flushes else "write back"
+    machine.run(f"""blkdiscard --force {disk}; blkdiscard --force {log}; mkdir -p folder home
+        dmsetup create logged --table "0 {folder + drive} log-writes {disk} {log}"
+        dmsetup create folder --table "0 {folder} linear /dev/mapper/logged 0"
+        dmsetup create drive --table "0 {drive} linear /dev/mapper/logged {folder}"
+        mkfs.ext4 -q /dev/mapper/folder; mount /dev/mapper/folder folder
+        echo '{SERVER_FILE.format(folder="/root/folder", drive="/dev/mapper/drive")}' >server.yml
+        systemd-run --unit recorded --service-type notify daos_engine --config /root/server.yml
+        export DAOS_DIR=/root/folder/engine
+        dmg storage format; dmg pool create --size 256MiB tank; daos container create tank home --type POSIX
+        dfuse tank/home home
+        echo '{cache}' >/sys/block/$(basename $(realpath /dev/mapper/drive))/queue/write_cache
+        dmsetup message logged 0 mark ready
+        {writers}
+        for writer in "${{all[@]}}"; do wait $writer; done
+        umount home; systemctl stop recorded; umount folder; udevadm settle
+        dmsetup remove --retry folder drive logged; sync""")
+
+
+@pytest.fixture(scope="module")
+def programs(lab):
+    """Those of the packages."""
+    return lab.folder / "debian/usr/bin"
+
+
+def lost_files(image, acknowledged, programs, scratch):
+    """Starts an engine on a copy of the disk, and reads these files."""
+    copy, mounted = scratch / "copy", scratch / "folder"
+    system = System(mounted / "engine", programs)
+    with ExitStack() as stack:
+        system.run("cp", "--sparse=always", image, copy)
+
+        def device(offset, size):
+            name = system.run("losetup", "--find", "--show", "--offset", offset, "--sizelimit", size, copy).stdout.strip()
+            stack.callback(system.run, "losetup", "--detach", name)
+            return name
+
+        folder, drive = device(0, FOLDER_BYTES), device(FOLDER_BYTES, DRIVE_BYTES)
+        mounted.mkdir(exist_ok=True)
+        system.run("mount", folder, mounted)
+        stack.callback(system.run, "umount", mounted)
+        (scratch / "server.yml").write_text(SERVER_FILE.format(folder=mounted, drive=drive))
+        environment = {name: value for name, value in system.environment.items() if name != "DAOS_DIR"}
+        engine = stack.enter_context(subprocess.Popen(["daos_engine", "--config", scratch / "server.yml"], env=environment))
+        stack.callback(engine.kill)
+
+        def has_answered():
+            return engine.poll() is not None or system.run("dmg", "system", "query", check=False).returncode == 0
+
+        wait_until("the engine serves or has ended", has_answered)
+        if engine.poll() is not None or system.run("daos", "filesystem", "ls", "daos://tank/home/", check=False).returncode:
+            return ["all"]
+        with system.mounted("tank/home", "--read-only") as root:
+            return workload.wrong(root, acknowledged)
+
+
+def states(machine, scratch):
+    """Yields the disk, and the files that had been acknowledged by then: at each mark, and at evenly spread flushes."""
+    with machine.drive_file(2).open("rb") as log, open(os.devnull, "wb") as nowhere:
+        steps = list(replay(log, nowhere))
+    begun = next(number for number, step in enumerate(steps) if step.mark == "ready")
+    flushes = [number for number, step in enumerate(steps) if number > begun and step.is_durable]
+    chosen, acknowledged = set(flushes[:: max(len(flushes) // STATES, 1)]), []
+    with machine.drive_file(2).open("rb") as log, (scratch / "disk").open("wb") as disk:
+        disk.truncate(FOLDER_BYTES + DRIVE_BYTES)
+        for number, step in enumerate(replay(log, disk)):
+            is_file = step.mark is not None and step.mark.isdigit()
+            if is_file:
+                acknowledged.append(int(step.mark))
+            if is_file or number in chosen:
+                yield scratch / "disk", acknowledged, step.is_durable
+    assert len(acknowledged) == WRITERS * FILES
+
+
+def test_all_that_was_acknowledged_is_there_at_each_flush(machine, programs, tmp_path):
+    record(machine, drops_flushes=False)
+    flushes = 0
+    for disk, acknowledged, is_flush in states(machine, tmp_path):
+        assert lost_files(disk, acknowledged, programs, tmp_path) == [], f"after {flushes} flushes"
+        flushes += is_flush
+    assert flushes >= STATES
+
+
+def test_skipped_flushes_are_noticed(machine, programs, tmp_path):
+    """The kernel drops the engine's flushes if it takes the drive to have no cache."""
+    record(machine, drops_flushes=True)
+    assert any(lost_files(disk, acknowledged, programs, tmp_path) for disk, acknowledged, _ in states(machine, tmp_path))
