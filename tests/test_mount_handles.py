@@ -3,6 +3,7 @@
 import ctypes
 import errno
 import os
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from cluster import wait_until
 
 libc = ctypes.CDLL(None, use_errno=True)
 AT_FDCWD = -100
+PR_SET_NAME = 15
 
 
 def handle_of(path):
@@ -70,3 +72,32 @@ def test_a_handle_of_a_snapshot_never_leads_to_the_present(home):
     assert content(root, handle) == "old\n" and handle != handle_of(root / "file")
     with pytest.raises(OSError, match="Stale"):
         content(home.mount(), handle)
+
+
+def test_the_nfs_server_follows_a_cached_file_that_another_mount_has_moved(home):
+    def as_nfs_server():
+        libc.prctl(PR_SET_NAME, b"nfsd")
+        return content(root, handle)
+
+    root, other = home.mount(), home.mount()
+    home.output(root, "mkdir old; echo first >log")
+    handle = handle_of(root / "log")
+    home.output(other, "mv log old/log; echo second >log")
+    with ThreadPoolExecutor(1) as thread:
+        assert thread.submit(as_nfs_server).result() == "first\n"
+
+
+def test_a_handle_outlasts_the_newer_of_two_names(home):
+    root = home.mount()
+    home.output(root, "touch begins")
+    begins = handle_of(root / "begins")
+    forget(home, root)
+    content(root, begins)
+    home.output(root, "echo text >a; ln a b; rm b")
+    descriptor = os.open(root / "a", os.O_PATH)
+    handle = handle_of(root / "a")
+    home.output(root, "ln a b; rm b")
+    assert os.fstat(descriptor).st_nlink == 1
+    os.close(descriptor)
+    forget(home, root)
+    assert content(root, handle) == "text\n"

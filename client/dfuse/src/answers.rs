@@ -106,6 +106,7 @@ pub fn attributes(tree: &Tree, entry: &Entry, seen: &Seen) -> AttrOut {
     let is_cacheable = !entry.is_stand_in() && !entry.pages.may_be_read_stale(seen);
     let valid = if is_cacheable { believed(tree, entry, seen.until) } else { Duration::ZERO };
     entry.told.set(attr(entry.ino, seen));
+    entry.had_links.update(|had| had || entry.told.get().nlink > 1);
     attr_out(entry.told.get(), valid)
 }
 

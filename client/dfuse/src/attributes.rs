@@ -13,7 +13,7 @@ use crate::{
     callers,
     calls::Call,
     errors::{EACCES, EINVAL, EIO, EPERM, ESTALE, Refused, stale_if_gone},
-    flags,
+    exports, flags,
     fuse::abi::{Attr, GETATTR_FH, GetattrIn, SetattrIn, valid},
     nodes::{Access, Entry, ROOT, SNAPSHOTS},
     pages, past, privileges,
@@ -86,6 +86,9 @@ pub async fn on_file_or_successor<T>(
             break;
         }
         match work().await {
+            Err(FsError::NotFound(_)) if callers::is_nfs_server(call.header().pid) => {
+                Box::pin(exports::follow_move(tree, entry.number)).await?;
+            }
             Err(FsError::NotFound(_)) => Box::pin(take_successor(tree, entry)).await?,
             done => return Ok(done?),
         }

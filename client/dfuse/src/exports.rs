@@ -101,7 +101,7 @@ impl Exports {
         let Some(hints) = hints.as_mut().filter(|_| is_lasting(entry.number)) else { return };
         match entry.place() {
             Some(place) => hints.set(entry.number, entry.kind == Kind::Directory, place),
-            None if entry.told.get().nlink <= 1 || entry.kind == Kind::Directory => {
+            None if !entry.had_links.get() || entry.kind == Kind::Directory => {
                 hints.gone.insert(entry.number, ());
             }
             None => {}
@@ -147,7 +147,21 @@ pub async fn lookup(tree: &Tree, call: &Call, name: &[u8]) -> Outcome {
     Ok(Reply::entry(&answers::named(tree, &entry, &seen, Time(0))))
 }
 
-/// The same for a number that means something only while the kernel knows it.
+/// Finds a node that the kernel knows, and that another mount has moved.
+pub async fn follow_move(tree: &Tree, number: u64) -> Result<(), Refused> {
+    if !is_lasting(number) {
+        return Err(ESTALE);
+    }
+    let Found { node, place, .. } = locate(tree, number).await?;
+    let entry = tree.nodes.get(number)?;
+    if !entry.follow(node) {
+        return Err(ESTALE);
+    }
+    tree.nodes.set_place(&entry, Some(place));
+    Ok(())
+}
+
+/// Answers such a lookup for a number that means something only while the kernel knows it.
 async fn lookup_passing(tree: &Tree, number: u64, name: &[u8]) -> Outcome {
     let parent = match (number, name) {
         (SNAPSHOTS, b"..") => ROOT,

@@ -85,10 +85,13 @@ async fn open_once(tree: &Tree, call: &Call) -> Outcome {
         fs.open(&node).await.map(|seen| (node, seen))
     };
     let (node, seen) = on_file_or_successor(tree, call, &entry, open).await?;
+    if tree.settings.access_times != AccessTimes::Never {
+        Box::pin(access_times::note_open(tree, &entry, &seen.inode, flags)).await;
+    }
     entry.access.set(Access::of(&seen.inode));
     let is_forbidden =
         flags::is_immutable(&entry) || flags::is_append_only(&entry) && !flags.contains(OFlags::APPEND);
-    // A concurrent call may have found the file gone, and taken its successor.
+    // A concurrent call may have found the file gone, and taken its successor. Nothing waits between this look and `begin`.
     let is_replaced = node.object() != entry.node().object();
     if is_replaced || writes(flags) && is_forbidden {
         let _ = Box::pin(fs.close(&node)).await;
@@ -97,9 +100,6 @@ async fn open_once(tree: &Tree, call: &Call) -> Outcome {
     if writes(flags) {
         // Another mount may have set one.
         entry.lacks_capability.set(false);
-    }
-    if tree.settings.access_times != AccessTimes::Never {
-        Box::pin(access_times::note_open(tree, &entry, &seen.inode, flags)).await;
     }
     let opened = begin(tree, &entry, &seen, flags).await;
     Ok(Reply { opened: Some(Opened::File(opened.handle)), ..Reply::of(&opened) })

@@ -89,6 +89,8 @@ pub struct Entry {
     pub access: Cell<Access>,
     /// All its attributes, as the kernel has heard them last.
     pub told: Cell<Attr>,
+    /// It was seen with several names, so it may outlast the one that is known.
+    pub had_links: Cell<bool>,
     /// Until when the kernel may believe any name of it.
     pub named_until: Cell<Time>,
     /// Open descriptions of the file.
@@ -114,6 +116,7 @@ impl Entry {
             view: view.clone(),
             access: Cell::default(),
             told: Cell::default(),
+            had_links: Cell::new(false),
             named_until: Cell::new(Time(0)),
             opens: Cell::new(0),
             lacks_capability: Cell::new(false),
@@ -137,6 +140,15 @@ impl Entry {
     /// The kernel may have a second inode for the file that this one shows, so it must cache nothing of it.
     pub fn is_stand_in(&self) -> bool {
         self.node.borrow().object() != self.object
+    }
+
+    /// Takes another way to its own file. False if `node` is not that, or if the entry has become a stand-in.
+    pub fn follow(&self, node: Node) -> bool {
+        let is_own = node.object() == self.object && !self.is_stand_in();
+        if is_own {
+            self.node.replace(node);
+        }
+        is_own
     }
 
     /// Counts a lookup that the kernel is about to hear of.
