@@ -17,8 +17,8 @@ def module(monkeypatch):
     data = SimpleNamespace(
         Dataset=type("Dataset", (), {}), IterableDataset=type("Iterable", (), {}), get_worker_info=lambda: None
     )
-    monkeypatch.setitem(sys.modules, "torch", SimpleNamespace())
-    monkeypatch.setitem(sys.modules, "torch.utils", SimpleNamespace(data=data))
+    monkeypatch.setitem(sys.modules, "torch", SimpleNamespace(utils=SimpleNamespace(data=data)))
+    monkeypatch.setitem(sys.modules, "torch.utils.data", data)
     yield importlib.import_module("daos.pydaos.torch")
     del sys.modules["daos.pydaos.torch"]
 
@@ -57,7 +57,7 @@ def test_forked_workers_read_each_sample_once(module, label):
     results = context.Queue()
 
     def work(number):
-        module.data.get_worker_info = lambda: SimpleNamespace(id=number, num_workers=3)
+        module.torch.utils.data.get_worker_info = lambda: SimpleNamespace(id=number, num_workers=3)
         results.put(list(samples))
 
     with module.IterableDataset("tank", label, "/set", transform_fn=len, batch_size=8) as samples:

@@ -57,19 +57,20 @@ fn a_drain_right_after_a_reintegration_leaves_no_cell() {
 /// Giving the storage up forgot the drain, so `dmg system check` missed the engine for ever.
 #[test]
 fn a_drained_engine_that_is_given_up_is_not_missed_and_its_successor_is_wanted() {
-    let system = System::with_copies(0, 4, 1);
-    system.drain(3);
-    system.stop_in_order(3);
+    // The first seven have metadata replicas.
+    let system = System::with_cores(0, &[1; 8], 1);
+    system.drain(7);
+    system.stop_in_order(7);
     for _ in 0..2 {
-        assert_eq!(system.give_up(3), 0);
-        assert!(system.members()[3].is_retired());
+        assert_eq!(system.give_up(7), 0);
+        assert!(system.members()[7].is_retired());
     }
-    system.replace_disks(&[3]);
+    system.replace_disks(&[7]);
     system.run(Duration::from_secs(10));
-    let successor = &system.members()[3];
+    let successor = &system.members()[7];
     assert_eq!((successor.state, successor.drain), (MemberState::Joined, None));
 
-    system.stop_in_order(3);
-    system.give_up(3);
-    assert!(!system.members()[3].is_retired(), "this storage was not drained");
+    system.stop_in_order(7);
+    system.give_up(7);
+    assert!(!system.members()[7].is_retired(), "this storage was not drained");
 }

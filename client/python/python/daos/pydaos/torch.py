@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Self
 
-from torch.utils import data  # type: ignore[import-not-found,unused-ignore]
+import torch.utils.data  # type: ignore[import-not-found,unused-ignore]
 
 import daos
 
@@ -104,7 +104,7 @@ class _Samples:
         return {**self.__dict__, "_connection": None}
 
 
-class Dataset(_Samples, data.Dataset):  # type: ignore[misc,type-arg,unused-ignore]
+class Dataset(_Samples, torch.utils.data.Dataset):  # type: ignore[misc,type-arg,unused-ignore]
     """Samples by their index. Those of a batch are read at the same time.
 
     `transform_fn` gets the bytes of a file. `readdir_workers` folders are listed at once. The other two numbers have no effect.
@@ -132,7 +132,7 @@ class Dataset(_Samples, data.Dataset):  # type: ignore[misc,type-arg,unused-igno
         return self._read([self.objects[index] for index in indices])
 
 
-class IterableDataset(_Samples, data.IterableDataset):  # type: ignore[misc,type-arg,unused-ignore]
+class IterableDataset(_Samples, torch.utils.data.IterableDataset):  # type: ignore[misc,type-arg,unused-ignore]
     """Samples in order, `batch_size` at a time. Each worker of a `DataLoader` gets its own part. The rest is as in `Dataset`."""
 
     def __init__(
@@ -152,7 +152,7 @@ class IterableDataset(_Samples, data.IterableDataset):  # type: ignore[misc,type
         super().__init__(pool, cont, path, transform_fn, readdir_workers)
 
     def __iter__(self) -> Iterator[Any]:
-        worker, count = data.get_worker_info(), len(self.objects)
+        worker, count = torch.utils.data.get_worker_info(), len(self.objects)
         number, workers = (0, 1) if worker is None else (worker.id, worker.num_workers)
         own = self.objects[count * number // workers : count * (number + 1) // workers]
         for start in range(0, len(own), self._batch_size):
