@@ -1,4 +1,4 @@
-//! Who the caller of a request is, and whether it is being killed. The kernel's `INTERRUPT` does not tell which signal has come.
+//! The identity of a request's caller, and whether the caller is being killed. The kernel's `INTERRUPT` does not tell which signal has come.
 
 use std::fs;
 
