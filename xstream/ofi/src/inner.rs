@@ -17,7 +17,8 @@ use crate::{
     address,
     config::OfiConfig,
     counters::OfiCounters,
-    peers::{Owed, Peers},
+    neighbours::Neighbours,
+    peers::{Owed, Peer, Peers, Stage},
     raw::{Pieces, Port, PortSpec},
     silence::{Patience, Silence},
     transfers::{GENERATION_MASK, Phase, TransferId, Transfers},
@@ -127,6 +128,7 @@ pub(crate) struct Inner {
     pub(crate) config: OfiConfig,
     /// `None`: a caller is admitted once it can be reached.
     pub(crate) admission_timeout: Cell<Option<std::time::Duration>>,
+    neighbours: RefCell<Neighbours>,
     pub(crate) name: Vec<u8>,
     pub(crate) clock: Box<dyn Fn() -> Time>,
     pub(crate) rng: Box<dyn Rng>,
@@ -173,6 +175,7 @@ impl Inner {
         let scratch = vec![0; port.inject_bytes_max().min(crate::BUFFER_BYTES)].into_boxed_slice();
         let inner = Self {
             admission_timeout: Cell::new(None),
+            neighbours: RefCell::default(),
             port: Rc::new(port),
             receive: Pieces::new(receive_pieces, crate::BUFFER_BYTES),
             transmit: Pieces::new(transmit_pieces, crate::BUFFER_BYTES),
@@ -224,6 +227,24 @@ impl Inner {
         unsafe { self.port.post_receive(self.receive.piece(piece), self.receive.stride(), context) }.is_ok()
     }
 
+    /// Whether an operation with a peer might have to connect, and block in that.
+    #[inline]
+    pub(crate) fn would_block(&self, peer: &Peer, now: Time) -> bool {
+        self.port.has_card()
+            && (peer.stalled.is_some() || peer.stage != Stage::Established || now.since(peer.heard) > QUIET)
+            && self.is_host_missed(&peer.name, now)
+    }
+
+    #[cold]
+    fn is_host_missed(&self, name: &[u8], now: Time) -> bool {
+        match (address::from_bytes(&self.name), address::from_bytes(name)) {
+            (Some(own), Some(peer)) if self.port.has_card() && self.config.uses_sockets() => {
+                self.neighbours.borrow_mut().is_missed(own, peer, now)
+            }
+            _ => false,
+        }
+    }
+
     /// Forgets a peer, releases all that is held for it, and, if `report`, tells the layer above with the next poll.
     pub(crate) fn close_peer(&self, state: &mut State, id: PeerId, say_bye: bool, report: bool) {
         let Some(mut peer) = state.peers.remove(id) else { return };
@@ -234,7 +255,7 @@ impl Inner {
                 state.closed.push_back(id);
             }
         }
-        if say_bye && peer.send_token != 0 {
+        if say_bye && peer.send_token != 0 && !self.would_block(&peer, state.now) {
             // As good as it gets: it may be dead, or its connection full.
             let _ =
                 self.port.inject(Control::short(Kind::Bye, peer.send_token, 0).as_bytes(), peer.destination);
@@ -253,6 +274,9 @@ impl Inner {
                 Phase::Done(_) => {}
             }
         }
+        if operations == 0 && peer.stalled.is_some() && self.config.provider.ends_with(";ofi_rxm") {
+            self.port.note_unconnected(peer.destination);
+        }
         let busy = operations > 0 && !self.port.closes_busy_connections();
         if busy {
             let leaving = Leaving { peer: id, name: peer.name.clone(), operations, try_again: Time::NEVER };
@@ -265,7 +289,8 @@ impl Inner {
     /// Lets go of the address of a peer that is gone. True if there is no connection any more; false if somebody else has the address now.
     fn release(&self, state: &mut State, peer: PeerId, name: &[u8]) -> bool {
         let Some(destination) = state.peers.release(name) else { return false };
-        if !self.port.remove(destination) {
+        let would_block = self.port.calls_to_remove(destination) && self.is_host_missed(name, state.now);
+        if would_block || !self.port.remove(destination) {
             state.peers.keep(name.into(), destination);
             let try_again = state.now + CALL_AGAIN;
             state.leaving.push(Leaving { peer, name: name.into(), operations: 0, try_again });
@@ -299,7 +324,7 @@ impl Inner {
 
     /// Lets go of exposed buffers that were fenced against a peer that is gone. If somebody else has its address now, and
     /// so perhaps its connection, the fence is his.
-    fn unfence(&self, state: &mut State, gone: &crate::peers::Peer, connection_closed: bool) {
+    fn unfence(&self, state: &mut State, gone: &Peer, connection_closed: bool) {
         if self.config.transfers_outlive_peers() {
             let fenced = state.fenced.extract_if(.., |fenced| fenced.peer == gone.id);
             return state.stranded.extend(fenced.map(|fenced| fenced.memory));
@@ -347,6 +372,8 @@ impl Inner {
     }
 }
 
+/// The connection to a peer that is silent for so long may have ended, and its host be forgotten.
+const QUIET: std::time::Duration = std::time::Duration::from_secs(3);
 /// Time between attempts to let go of the address of a host that cannot be reached.
 const CALL_AGAIN: std::time::Duration = std::time::Duration::from_secs(1);
 /// How long whoever waits for a transfer waits for libfabric once the peer is gone.
@@ -355,12 +382,12 @@ const PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
 impl Drop for Inner {
     fn drop(&mut self) {
         let mut state = self.state.borrow_mut();
-        let mut goodbyes = Vec::new();
+        let (mut goodbyes, now) = (Vec::new(), state.now);
         goodbyes.extend(
             state
                 .peers
                 .iter_mut()
-                .filter(|peer| peer.send_token != 0)
+                .filter(|peer| peer.send_token != 0 && !self.would_block(peer, now))
                 .map(|peer| (peer.send_token, peer.destination)),
         );
         for (token, destination) in goodbyes {

@@ -25,6 +25,7 @@ mod environment;
 mod exposure;
 mod fabric;
 mod inner;
+mod neighbours;
 mod peers;
 pub mod pingpong;
 mod providers;

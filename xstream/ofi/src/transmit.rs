@@ -66,31 +66,32 @@ impl Inner {
         let parts = || first.iter().chain(rest).copied();
         let total = parts().map(<[u8]>::len).sum();
         let unfinished = peer.injected + peer.sends * INJECTED_MAX;
-        let outcome =
-            if total <= state.scratch.len() && peer.injected < INJECTED_MAX && unfinished < BEHIND_MAX {
-                let place = &mut state.scratch[..total];
-                gather(place, parts());
-                let outcome = self.port.inject(place, peer.destination);
-                peer.injected += u32::from(outcome.is_ok());
-                outcome
-            } else if peer.sends >= self.config.sends_per_peer_max
-                || peer.sends > 0 && state.transmit_free.len() <= self.transmit.count() / 4
-            {
-                Err(AGAIN)
-            } else if let Some(piece) = state.transmit_free.pop() {
-                let outcome = self.send_piece(piece, peer.destination, parts(), total);
-                if outcome.is_ok() {
-                    peer.sends += 1;
-                    peer.injected = 0;
-                    state.transmit_owner[piece as usize] = id;
-                } else {
-                    state.transmit_free.push(piece);
-                }
-                outcome
+        let outcome = if self.would_block(peer, state.now) {
+            Err(AGAIN)
+        } else if total <= state.scratch.len() && peer.injected < INJECTED_MAX && unfinished < BEHIND_MAX {
+            let place = &mut state.scratch[..total];
+            gather(place, parts());
+            let outcome = self.port.inject(place, peer.destination);
+            peer.injected += u32::from(outcome.is_ok());
+            outcome
+        } else if peer.sends >= self.config.sends_per_peer_max
+            || peer.sends > 0 && state.transmit_free.len() <= self.transmit.count() / 4
+        {
+            Err(AGAIN)
+        } else if let Some(piece) = state.transmit_free.pop() {
+            let outcome = self.send_piece(piece, peer.destination, parts(), total);
+            if outcome.is_ok() {
+                peer.sends += 1;
+                peer.injected = 0;
+                state.transmit_owner[piece as usize] = id;
             } else {
-                // All pieces are taken: if none of them is this peer's, it is not this peer that stalls.
-                return Err(AGAIN);
-            };
+                state.transmit_free.push(piece);
+            }
+            outcome
+        } else {
+            // All pieces are taken: if none of them is this peer's, it is not this peer that stalls.
+            return Err(AGAIN);
+        };
         match outcome {
             // While a piece waits, only its completion shows that the peer reads.
             Ok(()) if peer.sends == 0 => peer.stalled = None,
@@ -223,7 +224,7 @@ impl Inner {
             self.finish_transfer(state, id, Err(FabricError::PeerGone));
             return true;
         };
-        if peer.is_pausing(state.now) {
+        if peer.is_pausing(state.now) || self.would_block(peer, state.now) {
             return false;
         }
         let context = Operation::Transfer(id).to_context();

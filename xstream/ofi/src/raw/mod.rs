@@ -151,14 +151,18 @@ impl Port {
 
     /// Forgets a peer's address and closes the connection to it. False if that has to wait.
     ///
-    /// `ofi_rxm` 1.17 may keep a record of a connection that could not even begin, because no route leads there. If such an address is
-    /// removed, it follows a null pointer. So the host is called once more, and keeps its address while that fails.
+    /// `ofi_rxm` 1.17 may keep a record of a connection that could not even begin: no route leads there, or the peer still has an earlier one.
+    /// If such an address is removed, it follows a null pointer. So the host is called once more, and keeps its address while that fails.
     pub(crate) fn remove(&self, destination: Destination) -> bool {
         if self.unreachable.borrow_mut().remove(&destination) {
-            // An empty message means nothing to anybody.
-            match self.inject(&[], destination) {
-                Ok(()) | Err(AGAIN) => {}
-                Err(_) => return false,
+            // The first call may only take the peer's refusal of an earlier one.
+            for _ in 0..2 {
+                // An empty message means nothing to anybody.
+                match self.inject(&[], destination) {
+                    Ok(()) => break,
+                    Err(AGAIN) => {}
+                    Err(_) => return false,
+                }
             }
         }
         let mut destination = destination;
@@ -168,6 +172,16 @@ impl Port {
             tracing::warn!(error = %failed(-code, "fi_av_remove"), "a peer's address could not be removed");
         }
         true
+    }
+
+    /// Notes that the last attempt to connect there may have been refused.
+    pub(crate) fn note_unconnected(&self, destination: Destination) {
+        self.unreachable.borrow_mut().insert(destination);
+    }
+
+    /// Whether [`Port::remove`] would call the host.
+    pub(crate) fn calls_to_remove(&self, destination: Destination) -> bool {
+        self.unreachable.borrow().contains(&destination)
     }
 
     /// What came of asking for an operation with this peer.

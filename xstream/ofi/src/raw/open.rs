@@ -218,7 +218,8 @@ fn build(info: &Info, spec: &PortSpec<'_>, allowance: Option<Allowance>) -> Resu
                 virtual_addresses: mode & fi::FI_MR_VIRT_ADDR != 0,
                 bind_to_endpoint: mode & fi::FI_MR_ENDPOINT != 0,
             },
-            closes_busy_connections: passes_through,
+            // A send to a machine that has lost its power may never end by itself. `verbs` cancels it with its connection.
+            closes_busy_connections: passes_through || spec.provider.starts_with("verbs;ofi_rxm"),
             orders_sends_after_writes: (*(*info).tx_attr).msg_order & u64::from(fi::FI_ORDER_SAW) != 0,
             unreachable: RefCell::default(),
             allowance,

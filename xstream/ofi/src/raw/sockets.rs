@@ -3,7 +3,7 @@
 use std::{
     mem::{MaybeUninit, offset_of, size_of},
     net::SocketAddr,
-    os::fd::RawFd,
+    os::fd::{FromRawFd, OwnedFd, RawFd},
     time::Duration,
 };
 
@@ -35,6 +35,17 @@ pub(crate) enum Descriptor {
 
 /// `TCP_ESTABLISHED` of the kernel.
 const ESTABLISHED: u8 = 1;
+
+/// A socket for questions about the kernel's routes and neighbours.
+pub(crate) fn routing_socket() -> std::io::Result<OwnedFd> {
+    // SAFETY: the call takes no memory.
+    match unsafe { libc::socket(libc::AF_NETLINK, libc::SOCK_RAW | libc::SOCK_CLOEXEC, libc::NETLINK_ROUTE) }
+    {
+        ..0 => Err(std::io::Error::last_os_error()),
+        // SAFETY: the descriptor is new, so it has no other owner.
+        descriptor => Ok(unsafe { OwnedFd::from_raw_fd(descriptor) }),
+    }
+}
 
 /// Runs `work` and leaves `errno` as it was: libfabric looks at what earlier calls have left there.
 pub(crate) fn keeping_errno<T>(work: impl FnOnce() -> T) -> T {
