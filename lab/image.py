@@ -1,7 +1,6 @@
 """The system disk that all machines of the lab start from: Debian 12 with its own kernel, and the project's packages."""
 
 import os
-import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -54,7 +53,6 @@ class Image:
         for package in packages:
             shutil.copy(package, self.tree / "packages")
         self._inside("dpkg", "--install", *(f"/packages/{package.name}" for package in packages))
-        self._silence_psm2()
         self.disk.unlink(missing_ok=True)
         self._run("mkfs.ext4", "-q", "-E", "lazy_itable_init=0", "-d", self.tree, self.disk, f"{DISK_BYTES >> 10}k")
 
@@ -75,15 +73,6 @@ class Image:
             (self.tree / name).unlink()
         # Each machine makes its own.
         (self.tree / "etc/machine-id").write_text("")
-
-    def _silence_psm2(self) -> None:
-        """libfabric loads this library for Omni-Path, whose constructor crashes on a processor that claims over 5 GHz."""
-        library = self.tree / "usr/lib/x86_64-linux-gnu/libpsm2.so.2"
-        # In its dynamic section DT_INIT_ARRAY (25) precedes DT_INIT_ARRAYSZ (27), which becomes 0.
-        patched, count = re.subn(rb"(?s)(\x19\0{7}.{8}\x1b\0{7}).{8}", lambda found: found[1] + bytes(8), library.read_bytes())
-        if count != 1:
-            raise RuntimeError(f"{library} is not as in Debian 12")
-        library.write_bytes(patched)
 
     def _inside(self, *command: str) -> None:
         self._run("unshare", "--mount", "--pid", "--fork", "--mount-proc", f"--root={self.tree}", *command)

@@ -18,9 +18,9 @@ DRIVES = range(4)
 DRIVE_BYTES = 4 << 30
 PMEM_BYTES = 1 << 30
 BOOT_SECONDS = 900
-# An emulated machine counts the host's cycles. It is told that they come this fast, so its time passes three to five times as slowly.
-# Engines then get the round trip of 2 ms that they need to begin.
-CLAIMED_KHZ = 10_000_000
+# An emulated machine counts the host's cycles. It is told that they come this fast, so its time limits are longer on a slow host.
+# From 5 GHz on, a library that libfabric loads crashes.
+CLAIMED_KHZ = 4_900_000
 
 T = TypeVar("T")
 

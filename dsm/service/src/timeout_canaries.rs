@@ -14,3 +14,9 @@ pub const UNCOUNTED_DRIFT: Defect = Defect::Named("uncounted-drift");
 pub const UNASKED_CLOCKS: Defect = Defect::Named("unasked-clocks");
 /// An engine with a long lease waits no longer for a slow leader than one with the default.
 pub const FIXED_HASTE: Defect = Defect::Named("fixed-haste");
+/// An engine trusts a clock that it has set over a long round trip.
+pub const NO_MARGIN: Defect = Defect::Named("no-margin");
+/// A new leader gives out the time of such a clock.
+pub const SLOW_LEADER: Defect = Defect::Named("slow-leader");
+/// An engine that is too far to set its clock stays in, and keeps its primaries.
+pub const FAR_MEMBER: Defect = Defect::Named("far-member");

@@ -22,6 +22,15 @@ use super::{
 };
 use crate::{access::Capabilities, pool_map::PoolMapChanges};
 
+/// How far changes keep from the ends of a tick, because the engine's clock was set over a long round trip.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Margin {
+    /// The clock may be so many milliseconds fast.
+    pub start_ms: u64,
+    /// The clock may be so many milliseconds slow.
+    pub end_ms: u64,
+}
+
 /// What the services tell a target to do, or ask it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Order {
@@ -86,6 +95,8 @@ pub enum Order {
         ahead: u64,
         /// Nanoseconds of the engine's clock.
         until: u64,
+        /// For the error of `ahead`. This order never leaves its engine.
+        margin: Margin,
     },
     /// Tell which other engines this target does not reach. The answer is [`Answer::Unreached`], or an error if its disk stands still.
     Report,

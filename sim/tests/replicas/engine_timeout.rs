@@ -25,7 +25,7 @@ fn set(system: &System, seconds: u64) {
 }
 
 /// A story about a follower ends well, and badly with the canary.
-fn check(engines: usize, canary: Defect, ends_well: impl Fn(&System, usize) -> bool) {
+pub(super) fn check(engines: usize, canary: Defect, ends_well: impl Fn(&System, usize) -> bool) {
     for (seed, is_planted) in seeds_of(0..3).map(|seed| (seed, false)).chain([(0, true)]) {
         let system = System::with_cores(seed, &vec![1; engines], 1);
         if is_planted {
@@ -35,13 +35,13 @@ fn check(engines: usize, canary: Defect, ends_well: impl Fn(&System, usize) -> b
     }
 }
 
-fn cut_off(system: &System, rank: usize) {
+pub(super) fn cut_off(system: &System, rank: usize) {
     for other in (0..system.engines.len()).filter(|other| *other != rank) {
         system.sim.partition(&system.engines[rank], &system.engines[other]);
     }
 }
 
-fn host(system: &System, rank: usize) -> Rc<Host<SimEnv>> {
+pub(super) fn host(system: &System, rank: usize) -> Rc<Host<SimEnv>> {
     system.engines[rank].env(0).locals().get().expect("it runs")
 }
 
@@ -185,8 +185,12 @@ fn a_jump_of_time_waits_only_for_engines_that_lack_it() {
         cut_off(system, others[0]);
         let jumped = system.sim.block_on(&system.engines[rank], async move |env| {
             let (now, wall) = (env.clock().now(), env.clock().wall());
-            fast.obey(Order::Clock { ahead: (wall.0 - now.0) / 1_000_000 + 60_000, until: (now + SECOND).0 })
-                .await
+            fast.obey(Order::Clock {
+                ahead: (wall.0 - now.0) / 1_000_000 + 60_000,
+                until: (now + SECOND).0,
+                margin: Default::default(),
+            })
+            .await
         });
         jumped.expect("it ends").expect("set");
         system.run(SECOND);

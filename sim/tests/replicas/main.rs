@@ -2,6 +2,7 @@
 
 mod admin;
 mod clocks;
+mod distance;
 mod drains;
 mod drives;
 mod engine_timeout;
@@ -161,10 +162,6 @@ impl System {
     }
 
     fn build(seed: u64, cores: &[u32], copies: u8, scrub: ScrubConfig) -> Self {
-        Self::build_in(Config::default(), seed, cores, copies, scrub)
-    }
-
-    fn build_in(world: Config, seed: u64, cores: &[u32], copies: u8, scrub: ScrubConfig) -> Self {
         // With RUST_LOG a test tells what its engines and clients do.
         if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env() {
             drop(
@@ -175,7 +172,7 @@ impl System {
                     .try_init(),
             );
         }
-        let (sim, engines) = (Simulation::new(seed, world), cores.len());
+        let (sim, engines) = (Simulation::new(seed, Config::default()), cores.len());
         let nodes: Vec<Node> = cores.iter().map(|cores| sim.add_node(*cores)).collect();
         nodes.iter().for_each(Node::trust);
         let owner = Rc::new(Engines {

@@ -246,14 +246,3 @@ fn cells_go_home_when_their_engine_has_room_again() {
     system.pass(25);
     assert_eq!(columns_on(engine).count(), before);
 }
-
-/// Such engines showed as joined, and nothing said why their vpools did not answer.
-#[test]
-fn an_engine_that_is_too_far_to_set_its_clock_is_named() {
-    for (way_ns, is_far) in [(500_000, false), (1_500_000, true)] {
-        let world = Config { network_latency_ns: (way_ns, way_ns + 1000), ..Config::default() };
-        let system = System::build_in(world, 0, &[1; 3], 1, ScrubConfig::default());
-        system.pass(10);
-        assert_eq!(system.is_named("round trip to the leader takes at most 2ms"), is_far);
-    }
-}

@@ -21,6 +21,8 @@ use crate::{
 /// All endpoints that live, by node and core, and what is cut.
 #[derive(Default)]
 pub(crate) struct Network {
+    /// What each message between two machines takes longer, in nanoseconds.
+    distances: RefCell<BTreeMap<(u32, u32), u64>>,
     endpoints: RefCell<BTreeMap<(u32, u32), Rc<EndpointState>>>,
     /// By machines.
     partitions: RefCell<BTreeMap<(u32, u32), u64>>,
@@ -75,6 +77,10 @@ fn pair(one: u32, other: u32) -> (u32, u32) {
 impl Network {
     pub fn is_cut(&self, machines: (u32, u32)) -> bool {
         self.partitions.borrow().contains_key(&machines)
+    }
+
+    pub fn set_distance(&self, one: u32, other: u32, way_ns: u64) {
+        self.distances.borrow_mut().insert(pair(one, other), way_ns);
     }
 
     pub fn partitions(&self) -> Vec<(u32, u32)> {
@@ -173,7 +179,8 @@ pub(crate) fn break_connection(world: &Rc<World>, connection: &Rc<Connection>) {
 fn schedule_arrival(world: &Rc<World>, connection: &Rc<Connection>, side: usize) {
     let last = &connection.last_arrival[side];
     let delay = world.weather.latency(world.config.network_latency_ns);
-    let arrival = (world.now.get() + delay).max(last.get() + 1);
+    let distance = world.network.distances.borrow().get(&connection.machines()).copied().unwrap_or(0);
+    let arrival = (world.now.get() + delay + distance).max(last.get() + 1);
     last.set(arrival);
     let (inner, connection) = (world.clone(), connection.clone());
     world.at(arrival, move || arrive(&inner, &connection, side));

@@ -99,6 +99,11 @@ impl Simulation {
         node
     }
 
+    /// Each message between two nodes takes so much longer.
+    pub fn set_distance(&self, one: &Node, other: &Node, way: Duration) {
+        self.world.network.set_distance(one.number(), other.number(), way.as_nanos() as u64);
+    }
+
     /// Cuts the network between the machines of two nodes. What is under way waits; connections break if it lasts.
     pub fn partition(&self, one: &Node, other: &Node) {
         self.world.network.partition(&self.world, one.state.number, other.state.number);

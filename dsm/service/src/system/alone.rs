@@ -25,14 +25,7 @@ pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Re
         return Ok(());
     }
     let join = describe(env, &config).await?;
-    let member = Member {
-        join,
-        is_in: true,
-        heard: Time::NEVER,
-        joined: Time::NEVER,
-        revoked_us: 0,
-        grants_without_time: 0,
-    };
+    let member = Member { join, is_in: true, heard: Time::NEVER, joined: Time::NEVER, revoked_us: 0 };
     let reach = Reach::new(env, config.rank, None);
     let system = System::new(PoolService::new(env, config, reach, None), Register::Folders(env.clone()));
     system.roster.engines.borrow_mut().insert(member.join.rank, member);
@@ -143,7 +136,11 @@ impl<E: Env> System<E> {
         // what was acknowledged.
         let ahead = ahead_for(self.service.env.clock().now(), 0, newest).max(self.service.ahead.get());
         self.service.ahead.set(ahead);
-        self.service.reach.own().tell(Order::Clock { ahead, until: Time::NEVER.0 }).await
+        self.service
+            .reach
+            .own()
+            .tell(Order::Clock { ahead, until: Time::NEVER.0, margin: Default::default() })
+            .await
     }
 
     /// Has targets finish what they had decided before the engine ended. A pool of which one cannot is not served.

@@ -11,7 +11,6 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 use daos_dsm::rpc::{
     engine::{Grant, Join, Joined, Present},
     members::EventKind,
-    notices::Finding,
     target::Order,
 };
 use daos_xstream::{Bug, Clock, Env, Time, rpc::Status};
@@ -46,8 +45,6 @@ const ROUNDS_MAX: u32 = 10;
 const JUMP_MS: u64 = 5;
 /// So many incarnations of an engine are remembered.
 const LIVES_KEPT: usize = 8;
-/// An engine that gets no time from so many grants is named. They take two seconds or more.
-const GRANTS_WITHOUT_TIME_MAX: u32 = 200;
 
 /// Takes engines in, renews their leases, and goes on without the silent ones.
 pub(super) struct Membership<E: Env> {
@@ -124,8 +121,6 @@ impl<E: Env> Membership<E> {
         self.check_wanted(join.rank)?;
         if let Some(member) = self.roster.engines.borrow_mut().get_mut(&join.rank) {
             member.revoked_us = *revoked_us;
-            member.grants_without_time =
-                if *epoch_us == 0 { member.grants_without_time.saturating_add(1) } else { 0 };
         }
         let now = self.service.env.clock().now();
         let held_us = now.since(arrived).as_micros() as u64;
@@ -133,19 +128,6 @@ impl<E: Env> Membership<E> {
         let joined =
             Joined { epoch_us: time_us(now, self.service.ahead.get()), held_us, revocations, has_to_stop };
         Ok(Grant { joined, lease_seconds })
-    }
-
-    /// Names the engines that are in and cannot serve, because no answer reaches them soon enough to set their clocks by.
-    pub fn findings(&self) -> Vec<Finding> {
-        let engines = self.roster.engines.borrow();
-        let far = engines.iter().filter(|(_, member)| member.grants_without_time >= GRANTS_WITHOUT_TIME_MAX);
-        let finding = |(rank, _)| {
-            Finding::fault(&format!(
-                "engine {rank} cannot begin to serve until a round trip to the leader takes at most {CLOCK_ERROR:?}; \
-                 relieve the network and both machines, or stop that engine so that its copies serve"
-            ))
-        };
-        far.map(finding).collect()
     }
 
     /// An engine that is in may get or give up drives. Returns what it says, with the capacity that counts now: a request may be late.
@@ -165,7 +147,7 @@ impl<E: Env> Membership<E> {
 
     /// No clock goes back. So if that of an engine runs faster, all follow it, and what it writes is not in their future. What an engine
     /// errs when it sets its clock is no reason: time would run away.
-    fn follow(&self, epoch_us: u64) -> Result<(), Refusal> {
+    pub(super) fn follow(&self, epoch_us: u64) -> Result<(), Refusal> {
         let ahead = epoch_us.saturating_sub(self.service.env.clock().now().0 / 1000) / 1000;
         let known = self.service.ahead.get();
         if ahead <= known + CLOCK_ERROR.as_millis() as u64 || self.service.env.planted(Bug::ForgottenTime) {
@@ -236,14 +218,7 @@ impl<E: Env> Membership<E> {
             return Err(Refusal::new(Status::TRY_AGAIN, "the storage was given up just now"));
         }
         let heard = self.service.env.clock().now();
-        let member = Member {
-            join: join.clone(),
-            is_in: false,
-            heard,
-            joined: heard,
-            revoked_us: 0,
-            grants_without_time: 0,
-        };
+        let member = Member { join: join.clone(), is_in: false, heard, joined: heard, revoked_us: 0 };
         let earlier = self.roster.engines.borrow_mut().insert(rank, member);
         let taken = match self.take_in(join).await {
             Ok(()) => self.admit(rank),

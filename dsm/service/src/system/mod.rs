@@ -77,6 +77,7 @@ mod several;
 mod shares;
 mod stopping;
 mod table;
+mod time_keeping;
 mod tombstones;
 mod users;
 mod vpools;

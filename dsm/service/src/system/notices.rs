@@ -87,7 +87,6 @@ impl<E: Env> System<E> {
         let mut findings = self.steering.findings();
         findings.extend(self.roster.disk_findings().await);
         findings.extend(self.unopened_findings());
-        findings.extend(self.membership.findings());
         findings.extend(self.provisioner.orphans.findings().await?);
         findings.extend(self.maintenance.stuck_drains()?);
         findings.extend(self.weak_data.findings());

@@ -57,7 +57,12 @@ impl<E: Env> System<E> {
         let pool = self.load_pool(uuid).await?;
         own.tell(Order::Recover { pool: uuid }).await?;
         service.go_beyond(service.newest(&pool, &own).await?).await;
-        own.tell(Order::Clock { ahead: service.ahead.get(), until: Time::NEVER.0 }).await?;
+        own.tell(Order::Clock {
+            ahead: service.ahead.get(),
+            until: Time::NEVER.0,
+            margin: Default::default(),
+        })
+        .await?;
         if let Some(label) = pool.tables.borrow().record.label.clone() {
             let is_reserved = service.busy.borrow().values().any(|busy| busy.label.as_ref() == Some(&label));
             if is_reserved || service.pool_named(&Name::Label(label.clone())).is_ok() {

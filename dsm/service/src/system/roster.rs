@@ -79,8 +79,6 @@ pub struct Member {
     pub joined: Time,
     /// The newest revocation that it knows.
     pub revoked_us: u64,
-    /// Grants in a row that it has asked for without having the system's time.
-    pub grants_without_time: u32,
 }
 
 /// What an administrator wants of one engine.

@@ -29,7 +29,7 @@ use daos_dsm::{
             procedure,
         },
         long, module,
-        target::{Advice, Order, Question},
+        target::{Advice, Margin, Order, Question},
     },
 };
 use daos_types::Epoch;
@@ -40,25 +40,33 @@ use daos_xstream::{
     timeout,
 };
 use serde::Serialize;
+use uuid::Uuid;
 
 use super::{
-    System, alone::describe, desk::Desk, features::MISFIT, register::Register, seats::Keeper, stopping,
+    System,
+    alone::describe,
+    desk::Desk,
+    features::MISFIT,
+    register::Register,
+    seats::Keeper,
+    stopping,
+    time_keeping::{ROUND_TRIP_MAX, Reading, TimeKeeper},
 };
 use crate::{
     engines::Engines,
-    pool_service::{PoolService, Reach, ServiceConfig, SystemConfig, state::PoolState},
+    pool_service::{PoolService, Reach, ServiceConfig, SystemConfig, opening::CLOCK_ERROR, state::PoolState},
     rdb::group::{self, Group, Session, canaries::ANY_SYSTEM},
     refusal::Refusal,
     target::{Ask, Host, ahead_for},
-    timeout_canaries::{FIXED_HASTE, UNASKED_CLOCKS},
+    timeout_canaries::{FAR_MEMBER, FIXED_HASTE, NO_MARGIN, SLOW_LEADER, UNASKED_CLOCKS},
 };
 
 /// How often an engine says that it is there.
 pub const JOIN_INTERVAL: Duration = Duration::from_millis(250);
 /// How soon it tries again if nobody has heard it.
 const JOIN_AGAIN: Duration = Duration::from_millis(20);
-/// The longest way to the leader and back by which an engine sets its clock.
-const CLOCK_ERROR: Duration = Duration::from_millis(2);
+/// An engine leaves if so many grants in a row come too late to set its clock by.
+const LATE_GRANTS_MAX: u32 = 30;
 /// How soon the services are started again if the metadata could not be loaded, and how often what is left of pools is looked for.
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often an engine that is not taken in says why.
@@ -213,7 +221,7 @@ impl<E: Env> Links<E> {
             return;
         }
         let own = Reach::new(&self.env, self.rank, None).own();
-        let told = own.tell(Order::Clock { ahead: 0, until: 0 }).await;
+        let told = own.tell(Order::Clock { ahead: 0, until: 0, margin: Margin::default() }).await;
         // Who leads himself is missed by the next leader.
         if told.is_ok() && self.system().is_none() {
             let left = self.engines.ask_leader::<_, ()>(procedure::LEAVE, &(self.rank, host.life())).await;
@@ -240,6 +248,7 @@ impl<E: Env> Links<E> {
         let mut lease: Option<Time> = None;
         let mut length = LEASE;
         let mut held_data = None;
+        let (mut time, mut late_grants) = (TimeKeeper::default(), 0);
         loop {
             keeper.follow_seats();
             if held_data.is_none() {
@@ -297,14 +306,14 @@ impl<E: Env> Links<E> {
                     if revocations.len() == REVOCATIONS_AT_ONCE {
                         continue;
                     }
-                    let way = now.since(asked).saturating_sub(Duration::from_micros(held_us));
-                    let is_precise = way <= CLOCK_ERROR;
-                    let epoch_ms = (epoch_us + way.as_micros() as u64 / 2) / 1000;
-                    let ahead = epoch_ms.saturating_sub(now.0 / 1_000_000).max(1);
+                    let round_trip = now.since(asked).saturating_sub(Duration::from_micros(held_us));
                     let until = asked + length;
-                    if now < until && (is_precise || serves) {
-                        let ahead = if is_precise { ahead } else { 0 };
-                        own.tell(Order::Clock { ahead, until: until.0 }).await?;
+                    if now < until && (round_trip <= ROUND_TRIP_MAX || serves) {
+                        let (ahead, margin) =
+                            time.take(Reading { epoch_us, round_trip, arrived: now }, host.ahead());
+                        let margin = if self.env.has_defect(NO_MARGIN) { Margin::default() } else { margin };
+                        own.tell(Order::Clock { ahead, until: until.0, margin }).await?;
+                        late_grants = 0;
                         lease = Some(until);
                         if !serves {
                             serves = self.serve().await;
@@ -312,12 +321,13 @@ impl<E: Env> Links<E> {
                                 is_in.notify_one();
                             }
                         }
-                    } else if now >= next_complaint {
-                        tracing::warn!(
-                            ?way,
-                            "the way to the leader is too long to set the clock by; this engine tries again"
-                        );
-                        next_complaint = now + COMPLAINT_INTERVAL;
+                    } else if serves || late_grants < LATE_GRANTS_MAX || self.env.has_defect(FAR_MEMBER) {
+                        late_grants += 1;
+                    } else {
+                        self.stay_out_while_far(round_trip, keeper).await;
+                        join.life = new_uuid(&self.env);
+                        own.tell(Order::Live { life: join.life }).await?;
+                        (lease, late_grants) = (None, 0);
                     }
                     // It had to open pools, for instance, or somebody was slow.
                     if lease.is_some() { JOIN_INTERVAL } else { Duration::ZERO }
@@ -337,6 +347,31 @@ impl<E: Env> Links<E> {
                 }
             };
             clock.sleep_until(clock.now() + pause).await;
+        }
+    }
+
+    /// Lets the leader miss this engine, so that its copies serve. Returns when the leader is near enough to set the clock by.
+    async fn stay_out_while_far(&self, round_trip: Duration, keeper: &Rc<Keeper<E>>) {
+        let text = format!(
+            "engine {} stays out until a round trip to the leader takes at most {ROUND_TRIP_MAX:?}, and not {round_trip:.0?}; \
+             relieve the network and both machines",
+            self.rank
+        );
+        tracing::warn!("{text}");
+        // If this is lost, the log has it.
+        let _ = self.ask(Question::Notice { kind: "TooFar".to_owned(), text }).await;
+        let clock = self.env.clock();
+        while self.system().is_none() {
+            clock.sleep_until(clock.now() + JOIN_INTERVAL).await;
+            keeper.follow_seats();
+            let asked = clock.now();
+            // Only the leader answers this, and at once. Release 0.2.0 does not know the question.
+            let answer =
+                self.engines.ask_leader_hastily::<_, Option<Vec<Uuid>>>(procedure::PAUSED_POOLS, &()).await;
+            let is_answered = answer.err().is_none_or(|refusal| refusal.status == Status::NO_SUCH_PROCEDURE);
+            if is_answered && clock.now().since(asked) <= ROUND_TRIP_MAX {
+                return;
+            }
         }
     }
 
@@ -400,6 +435,10 @@ impl<E: Env> System<E> {
         system.keys.load_revocations()?;
         reach.engine_count.set(system.register.engines()?.len());
         system.clocks.begin(system.time_of_the_last_leader(engines, session).await?, Epoch::ZERO).await?;
+        if !env.has_defect(SLOW_LEADER) {
+            // This engine's clock may be slow, and the others still serve by that of the last leader.
+            system.membership.follow(Host::of(env).await.latest_time_us())?;
+        }
         let now = env.clock().now();
         for uuid in system.register.pools().await?.0 {
             let rdb = system.register.open(uuid).await?;

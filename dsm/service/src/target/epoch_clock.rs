@@ -12,10 +12,11 @@
 //! * Clocks of different engines differ a little. So a change waits while its tick may not have begun on all of them. Whoever sees it
 //!   gets the same tick for what he does next, or a later one.
 //! * In a long lease a clock may go unset, and drift further. Changes then keep that far from both ends of a tick.
+//! * A clock that was set over a long round trip has such margins from the start.
 
 use std::cell::Cell;
 
-use daos_dsm::rpc::engine::LEASE;
+use daos_dsm::rpc::{engine::LEASE, target::Margin};
 use daos_types::Epoch;
 use daos_xstream::Time;
 
@@ -29,6 +30,10 @@ pub const SPREAD_MS: u64 = 6;
 /// A clock drifts by a millisecond in each second at most. So much is that in the longest lease, beyond what [`SPREAD_MS`] covers.
 const DRIFT_MS_MAX: u64 = 28;
 
+/// The widest margin at each end of a tick. Changes need some time between the two.
+pub const MARGIN_MS_MAX: u64 = 40;
+const _: () = assert!(SPREAD_MS + 2 * MARGIN_MS_MAX < TICK_MS);
+
 /// How a clock relates to those of other engines.
 #[derive(Clone, Copy, Default)]
 enum Company {
@@ -36,7 +41,7 @@ enum Company {
     Alone,
     /// Its lease ends before it has left [`SPREAD_MS`].
     Close,
-    /// Its lease lasts longer.
+    /// Its lease lasts longer, or it has a margin.
     Drifting,
 }
 
@@ -48,6 +53,7 @@ pub struct EpochClock {
     company: Cell<Company>,
     /// When it was last compared with the leader's.
     compared: Cell<Time>,
+    margin: Cell<Margin>,
 }
 
 impl EpochClock {
@@ -66,14 +72,19 @@ impl EpochClock {
         self.company.set(Company::Close);
     }
 
-    /// The engine has got a lease, with or without the leader's time.
-    pub fn note_lease(&self, now: Time, until: Time, has_time: bool) {
-        if has_time {
-            self.compared.set(now);
-        }
+    /// The engine has got a lease, and the leader's time with it.
+    pub fn note_lease(&self, now: Time, until: Time, margin: Margin) {
+        self.compared.set(now);
+        self.margin.set(margin);
         if !matches!(self.company.get(), Company::Alone) {
-            self.company.set(if until > now + LEASE { Company::Drifting } else { Company::Close });
+            let is_close = until <= now + LEASE && margin == Margin::default();
+            self.company.set(if is_close { Company::Close } else { Company::Drifting });
         }
+    }
+
+    /// That of the last lease.
+    pub fn margin(&self) -> Margin {
+        self.margin.get()
     }
 
     /// When the present tick will have begun on every clock; `None` if it has.
@@ -81,19 +92,22 @@ impl EpochClock {
     pub fn early_until(&self, now: Time) -> Option<Time> {
         match self.company.get() {
             Company::Alone => None,
-            Company::Close => self.early_with(0, now),
+            Company::Close => self.early_with(Margin::default(), now),
             Company::Drifting => {
                 let unset = now.since(self.compared.get()).saturating_sub(LEASE);
-                self.early_with((unset.as_millis() as u64).div_ceil(1000).min(DRIFT_MS_MAX), now)
+                let drift_ms = (unset.as_millis() as u64).div_ceil(1000).min(DRIFT_MS_MAX);
+                let Margin { start_ms, end_ms } = self.margin.get();
+                let [start_ms, end_ms] = [start_ms, end_ms].map(|ms| (ms + drift_ms).min(MARGIN_MS_MAX));
+                self.early_with(Margin { start_ms, end_ms }, now)
             }
         }
     }
 
-    /// The same if this clock may have drifted so far. Near the end of a tick that is a time in the next one.
+    /// The same if this clock may be so far off. Near the end of a tick that is a time in the next one.
     #[inline]
-    fn early_with(&self, drift_ms: u64, now: Time) -> Option<Time> {
+    fn early_with(&self, margin: Margin, now: Time) -> Option<Time> {
         let time = now.0 / 1_000_000 + self.ahead.get();
-        let sure = (time + drift_ms) / TICK_MS * TICK_MS + SPREAD_MS + drift_ms;
+        let sure = (time + margin.end_ms) / TICK_MS * TICK_MS + SPREAD_MS + margin.start_ms;
         (time < sure).then(|| Time(sure.saturating_sub(self.ahead.get()).saturating_mul(1_000_000)))
     }
 

@@ -76,7 +76,7 @@ mod vpool_table;
 mod vpools;
 
 pub use aging::AgingUsage;
-pub use epoch_clock::{SPREAD_MS, TICK_MS, ahead_for, epoch_at, time_us};
+pub use epoch_clock::{MARGIN_MS_MAX, SPREAD_MS, TICK_MS, ahead_for, epoch_at, time_us};
 pub use gate::{Access, Gate, GateHost, GateRecord, Gates};
 pub use handle::Handle;
 pub use hardware::{Hardware, offer_hardware};

@@ -142,6 +142,11 @@ impl<E: Env> Host<E> {
         self.shared.clock.ahead()
     }
 
+    /// The latest time that the system may have, in microseconds; 0 if nobody has said it yet.
+    pub(crate) fn latest_time_us(&self) -> u64 {
+        self.time_us() + self.shared.clock.margin().end_ms.min(crate::target::MARGIN_MS_MAX) * 1000
+    }
+
     /// The time of timed containers, in microseconds; 0 if nobody has said it yet.
     pub(crate) fn time_us(&self) -> u64 {
         time_us(self.env.clock().now(), self.ahead())
@@ -212,12 +217,12 @@ impl<E: Env> Host<E> {
             }
             Order::Live { life } => self.live(life),
             Order::Serve => self.target.lease.serves.set(true),
-            Order::Clock { ahead, until } => {
+            Order::Clock { ahead, until, margin } => {
                 // It is leaving. Pools that it closes are not gone.
                 self.target.pools.stopping.set(self.target.pools.stopping.get() || until == 0);
                 self.shared.clock.set(ahead);
                 if !self.env.has_defect(UNCOUNTED_DRIFT) {
-                    self.shared.clock.note_lease(self.env.clock().now(), Time(until), ahead != 0);
+                    self.shared.clock.note_lease(self.env.clock().now(), Time(until), margin);
                 }
                 self.renew_lease(Time(until));
             }
