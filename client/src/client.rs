@@ -627,12 +627,25 @@ impl<E: Env> Pool<E> {
         container: &str,
         options: OpenOptions,
     ) -> Result<Container<E>, DaosError> {
-        let handle = self.handle.container_open(name(container)?, options).await?;
+        Ok(self.opened(self.handle.container_open(name(container)?, options).await?).await)
+    }
+
+    /// The same by the rules of `daos_cont_open`: with the permissions that the user has, exclusively, or in place of other handles.
+    pub async fn container_open_with(
+        &self,
+        container: &str,
+        options: OpenOptions,
+        mode: crate::OpenMode,
+    ) -> Result<Container<E>, DaosError> {
+        Ok(self.opened(self.handle.container_open_with(name(container)?, options, mode).await?).await)
+    }
+
+    async fn opened(&self, handle: daos_dsm::client::ContainerHandle<E>) -> Container<E> {
         let container = Container::new(self.client.clone(), handle);
-        if options.capabilities.permits(Capabilities::WRITE) {
+        if container.handle().capabilities().permits(Capabilities::WRITE) {
             container.learn_room().await;
         }
-        Ok(container)
+        container
     }
 
     /// Opens a container for a rollback or a stream. It gets no new writers meanwhile.

@@ -73,6 +73,7 @@ pub use tolerance::Tolerance;
 pub use transaction::{Object, Transaction};
 
 pub use bytes::Bytes;
+pub use daos_dsm::rpc::handles::{ContainerInfo, Evicts, OpenMode};
 pub use daos_dsm::rpc::notices::{Finding, Notice};
 pub use daos_dsm::timeline::Timeline;
 pub use daos_dsm::{

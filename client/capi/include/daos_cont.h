@@ -10,12 +10,19 @@
 extern "C" {
 #endif
 
-/* How to open a container. DAOS_COO_EX is refused: containers are made to be shared. */
+/* How to open a container. RO needs one of the permissions rta, and RW also one of wTAo. Each call then needs its own. */
 enum {
-	DAOS_COO_RO    = 1,
-	DAOS_COO_RW    = 2,
-	DAOS_COO_EX    = 4,
-	DAOS_COO_FORCE = 8
+	DAOS_COO_RO	    = 1,
+	DAOS_COO_RW	    = 2,
+	/* As RW, for the owner. Other opens get -DER_BUSY meanwhile, but for daos_cont_global2local of this handle. */
+	DAOS_COO_EX	    = 4,
+	DAOS_COO_FORCE	    = 8,
+	/* Opening and closing leave ci_md_otime and ci_md_mtime as they are. */
+	DAOS_COO_RO_MDSTATS = 16,
+	/* With RO or RW: first closes all handles of this user, those of mounts too. */
+	DAOS_COO_EVICT	    = 32,
+	/* With EX: first closes all handles. */
+	DAOS_COO_EVICT_ALL  = 64
 };
 
 #define DAOS_CONT_HINT_MAX_LEN 128
@@ -89,7 +96,7 @@ daos_cont_get_perms(daos_prop_t *cont_prop, uid_t uid, gid_t *gids, size_t nr_gi
 int
 daos_cont_alloc_oids(daos_handle_t coh, daos_size_t num_oids, uint64_t *oid, daos_event_t *ev);
 
-/* NULL stays as it is. */
+/* NULL stays as it is. The handle keeps a, A and o until somebody else sets the owner or the list. */
 int
 daos_cont_set_owner(daos_handle_t coh, d_string_t user, d_string_t group, daos_event_t *ev);
 
@@ -130,6 +137,14 @@ daos_cont_create_snap_opt(daos_handle_t coh, daos_epoch_t *epoch, char *name, en
 int
 daos_cont_list_snap(daos_handle_t coh, int *nr, daos_epoch_t *epochs, char **names, daos_anchor_t *anchor,
 		    daos_event_t *ev);
+
+/* Every snapshot has a table of objects. This only brings back one that was destroyed, without marks. */
+int
+daos_cont_snap_oit_create(daos_handle_t coh, daos_epoch_t epoch, char *name, daos_event_t *ev);
+
+/* Frees the marks of an open table. daos_oit_open then gives -DER_NONEXIST. */
+int
+daos_cont_snap_oit_destroy(daos_handle_t coh, daos_handle_t oh, daos_event_t *ev);
 
 /* Destroys all snapshots of a range. -DER_NONEXIST if it is one epoch, and that has none. */
 int

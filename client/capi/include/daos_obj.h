@@ -364,6 +364,24 @@ daos_oit_close(daos_handle_t oh, daos_event_t *ev);
 int
 daos_oit_list(daos_handle_t oh, daos_obj_id_t *oids, uint32_t *oids_nr, daos_anchor_t *anchor, daos_event_t *ev);
 
+#define DAOS_OIT_MARKER_MAX_LEN 32
+
+/* Stores a mark for an object of the table; NULL removes it. -DER_NONEXIST if the object was not written before the snapshot.
+ * Marks are data of the container. daos_cont_snap_oit_destroy and daos_cont_destroy_snap free them. */
+int
+daos_oit_mark(daos_handle_t oh, daos_obj_id_t oid, d_iov_t *marker, daos_event_t *ev);
+
+int
+daos_oit_list_unmarked(daos_handle_t oh, daos_obj_id_t *oids, uint32_t *oids_nr, daos_anchor_t *anchor, daos_event_t *ev);
+
+/* Above 0 lists the object, and below 0 fails the listing. marker is NULL without a mark.
+ * It may see an object twice, and must not call this library. */
+typedef int(daos_oit_filter_cb)(daos_obj_id_t oid, d_iov_t *marker);
+
+int
+daos_oit_list_filter(daos_handle_t oh, daos_obj_id_t *oids, uint32_t *oids_nr, daos_anchor_t *anchor,
+		     daos_oit_filter_cb filter, daos_event_t *ev);
+
 #ifdef __cplusplus
 }
 #endif

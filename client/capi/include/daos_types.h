@@ -68,7 +68,7 @@ typedef struct {
 	daos_epoch_t ci_lsnapshot;
 	uint32_t     ci_nhandles;
 	uint32_t     ci_nsnapshots;
-	/* When it was opened and changed last: epochs. */
+	/* The last open; the last close or change of its metadata. For daos_hlc2timespec; 0 if none is known. */
 	uint64_t     ci_md_otime;
 	uint64_t     ci_md_mtime;
 } daos_cont_info_t;

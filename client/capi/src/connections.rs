@@ -70,7 +70,8 @@ impl Connection {
     }
 
     async fn mount(&self, world: &World, pool: u64) -> Result<u64, Fault> {
-        let open = async || containers::open(world, pool, &self.container, self.view.is_writable()).await;
+        let open =
+            async || containers::open(world, pool, &self.container, self.view.is_writable(), None).await;
         let opened = match (open().await, &self.new) {
             (Err(Fault::Posix(libc::ENOENT)), Some(new)) => {
                 match new.as_ref().map_err(|fault| *fault)?.create(world, pool).await {

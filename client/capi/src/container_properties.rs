@@ -7,8 +7,10 @@ use std::{
 };
 
 use daos::{
-    Container as Open, ContainerProperties, FormatOptions, Label, OpenOptions, PropertiesSet, fs::Changes,
+    Capabilities, Container as Open, ContainerProperties, FormatOptions, Label, OpenOptions, PropertiesSet,
+    fs::Changes,
 };
+use daos_dsm::access::Resource;
 use uuid::Uuid;
 
 use crate::{
@@ -28,6 +30,8 @@ use crate::{
 
 /// All kinds of properties that a container of DAOS has.
 pub const ALL: RangeInclusive<u32> = kind::LABEL..=0x101a;
+/// Those that permission `a` shows.
+const OWNERSHIP: [u32; 3] = [kind::ACL, kind::OWNER, kind::GROUP];
 /// The name of each layout, by its number.
 const LAYOUTS: [&str; 9] = ["", "POSIX", "HDF5", "PYTHON", "SPARK", "DATABASE", "ROOT", "SEISMIC", "METEO"];
 const POSIX: usize = 1;
@@ -87,9 +91,11 @@ impl Settings {
             open.handle().set_acl(acl.clone()).await.map_err(Fault::of)?;
         }
         if self.uid.or(self.gid).is_some() {
-            let owner = open.handle().query().await.map_err(Fault::of)?.owner;
+            let is_same = |owner: daos::Identity| {
+                (self.uid.unwrap_or(owner.uid), self.gid.unwrap_or(owner.gid)) == (owner.uid, owner.gid)
+            };
             // Staying the owner takes no permission.
-            if (self.uid.unwrap_or(owner.uid), self.gid.unwrap_or(owner.gid)) != (owner.uid, owner.gid) {
+            if !(may_query(open) && is_same(open.handle().query().await.map_err(Fault::of)?.owner)) {
                 open.set_owner(self.uid, self.gid).await?;
             }
         }
@@ -167,8 +173,21 @@ impl NewContainer {
     }
 }
 
+fn may_query(open: &Open) -> bool {
+    Resource::Container.implied_by(open.handle().capabilities()).permits(Capabilities::GET_PROPERTIES)
+}
+
 /// The value of each of these properties.
 pub async fn values(open: &Open, kinds: &[u32]) -> Result<Vec<Value>, Fault> {
+    if !may_query(open) && kinds.iter().all(|kind| OWNERSHIP.contains(kind)) {
+        let daos::Ownership { owner, acl } = open.handle().get_acl().await.map_err(Fault::of)?;
+        let value = |kind: &u32| match *kind {
+            kind::ACL => Ok(Value::Acl(Acl::of_system(&acl)?.with_names()?)),
+            kind::OWNER => Ok(Value::Text(Who::User.principal_of(owner.uid))),
+            _ => Ok(Value::Text(Who::Group.principal_of(owner.gid))),
+        };
+        return kinds.iter().map(value).collect();
+    }
     let reply = open.handle().query().await.map_err(Fault::of)?;
     let mut values = Vec::new();
     for kind in kinds {
@@ -182,7 +201,10 @@ pub async fn values(open: &Open, kinds: &[u32]) -> Result<Vec<Value>, Fault> {
             kind::OWNER => Value::Text(Who::User.principal_of(reply.owner.uid)),
             kind::GROUP => Value::Text(Who::Group.principal_of(reply.owner.gid)),
             // File systems have none, and a query of theirs should not wait for a target.
-            kind::ALLOCATED_IDS if reply.properties.layout != LAYOUTS[POSIX] => {
+            kind::ALLOCATED_IDS
+                if reply.properties.layout != LAYOUTS[POSIX]
+                    && open.handle().capabilities().permits(Capabilities::READ) =>
+            {
                 Value::Number(open.allocate_numbers(0).await?)
             }
             // Callers read it without a look at the flag.
@@ -330,12 +352,11 @@ unsafe extern "C" fn daos_cont_get_acl(
     answer: *mut *mut Properties,
     event: *mut Event,
 ) -> c_int {
-    const KINDS: [u32; 3] = [kind::ACL, kind::OWNER, kind::GROUP];
     let prepare = || {
         let answer = Out::needed(answer)?;
         Ok(async move |world: Rc<World>| {
-            let values = values(&world.get::<Container>(container)?.open, &KINDS).await?;
-            answer.set(properties::given(&KINDS.into_iter().zip(values).collect())?);
+            let values = values(&world.get::<Container>(container)?.open, &OWNERSHIP).await?;
+            answer.set(properties::given(&OWNERSHIP.into_iter().zip(values).collect())?);
             Ok(())
         })
     };
@@ -348,7 +369,7 @@ fn edit_acl(container: u64, edit: impl Fn(Acl) -> Result<Acl, Fault> + Send + 's
     async move |world: Rc<World>| {
         let open = &world.get::<Container>(container)?.open;
         loop {
-            let before = open.handle().get_acl().await.map_err(Fault::of)?.acl;
+            let before = open.handle().acl_to_edit().await.map_err(Fault::of)?.acl;
             let after = edit(Acl::of_system(&before)?)?.for_system()?;
             if open.handle().swap_acl(before, after).await.map_err(Fault::of)? {
                 return Ok(());

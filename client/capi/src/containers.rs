@@ -6,7 +6,7 @@ use std::{
     rc::Rc,
 };
 
-use daos::{Container as Open, Epoch, OpenOptions};
+use daos::{Capabilities, Container as Open, ContainerInfo, Epoch, Evicts, OpenMode, OpenOptions};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -26,6 +26,8 @@ use crate::{
 pub struct Container {
     pub open: Open,
     pub is_writable: bool,
+    /// What other processes open it with.
+    global: Global,
     /// An epoch that is known to be over.
     pub over: Cell<Epoch>,
 }
@@ -64,6 +66,8 @@ impl Container {
 struct Global {
     container: Uuid,
     is_writable: bool,
+    #[serde(default)]
+    mode: OpenMode,
 }
 
 /// `daos_cont_info_t`.
@@ -77,28 +81,71 @@ struct Info {
     modified: u64,
 }
 
+/// What engines of release 0.2.0 tell. They keep no times.
+async fn info_without_times(container: &Open) -> Result<ContainerInfo, Fault> {
+    let reply = container.handle().query().await.map_err(Fault::of)?;
+    let last_snapshot = container.snapshots().await?.last().copied().unwrap_or(Epoch::ZERO);
+    let (opened, modified) = (Epoch::ZERO, Epoch::ZERO);
+    Ok(ContainerInfo { handles: reply.handles, snapshots: reply.snapshots, last_snapshot, opened, modified })
+}
+
 async fn fill(info: &Out<Info>, container: &Open) -> Result<(), Fault> {
     if info.is_wanted() {
-        let reply = container.handle().query().await.map_err(daos::DaosError::from)?;
-        let snapshots = container.snapshots().await?;
-        let committed = reply.epochs.container_hce.0;
+        let told = match container.handle().info().await.map_err(Fault::of)? {
+            Some(told) => told,
+            None => info_without_times(container).await?,
+        };
         info.set(Info {
-            uuid: reply.uuid.into_bytes(),
-            last_snapshot: snapshots.last().map_or(0, |epoch| epoch.0),
-            handles: reply.handles as u32,
-            snapshots: reply.snapshots as u32,
-            opened: committed,
-            modified: committed,
+            uuid: container.handle().container().into_bytes(),
+            last_snapshot: told.last_snapshot.0,
+            handles: told.handles as u32,
+            snapshots: told.snapshots as u32,
+            opened: told.opened.0,
+            modified: told.modified.0,
         });
     }
     Ok(())
 }
 
-/// Opens a container of a pool.
-pub async fn open(world: &World, pool: u64, name: &str, is_writable: bool) -> Result<Container, Fault> {
+/// Whether `DAOS_COO_*` ask for writing, and what else they ask for.
+fn mode_of(flags: u32) -> Result<(bool, OpenMode), Fault> {
+    const KINDS: u32 = 7;
+    const EXCLUSIVE: u32 = 4;
+    const QUIET: u32 = 16;
+    const EVICT: u32 = 32;
+    const EVICT_ALL: u32 = 64;
+    let is_exclusive = flags & KINDS == EXCLUSIVE;
+    let evicts = match (flags & (EVICT | EVICT_ALL), is_exclusive) {
+        (0, _) => Evicts::None,
+        (EVICT, false) => Evicts::Own,
+        (EVICT_ALL, true) => Evicts::All,
+        _ => return Err(Fault::INVAL),
+    };
+    Ok((
+        is_exclusive || is_writable(flags)?,
+        OpenMode { is_exclusive, beside: None, evicts, is_quiet: flags & QUIET != 0 },
+    ))
+}
+
+/// Opens a container of a pool. Without a mode the user needs all permissions for its data.
+pub async fn open(
+    world: &World,
+    pool: u64,
+    name: &str,
+    is_writable: bool,
+    mode: Option<OpenMode>,
+) -> Result<Container, Fault> {
     let options = if is_writable { OpenOptions::WRITE } else { OpenOptions::READ };
-    let open = world.get::<Pool>(pool)?.open.container_open(name, options).await?;
-    Ok(Container { open, is_writable, over: Cell::new(Epoch::ZERO) })
+    let pool = &world.get::<Pool>(pool)?.open;
+    let open = match mode {
+        Some(mode) => pool.container_open_with(name, options, mode).await?,
+        None => pool.container_open(name, options).await?,
+    };
+    let (handle, mode) = (open.handle(), mode.unwrap_or_default());
+    let mode = OpenMode { beside: mode.is_exclusive.then(|| handle.handle()), evicts: Evicts::None, ..mode };
+    let global = Global { container: handle.container(), is_writable, mode };
+    let is_writable = handle.capabilities().permits(Capabilities::WRITE);
+    Ok(Container { open, is_writable, global, over: Cell::new(Epoch::ZERO) })
 }
 
 #[unsafe(no_mangle)]
@@ -113,10 +160,10 @@ unsafe extern "C" fn daos_cont_open2(
     let prepare = || {
         // SAFETY: C says that it is a string.
         let name = unsafe { memory::text(container) }?;
-        let (is_writable, handle) = (is_writable(flags)?, Out::needed(handle)?);
+        let ((is_writable, mode), handle) = (mode_of(flags)?, Out::needed(handle)?);
         let info = Out::wanted(info.cast());
         Ok(async move |world: Rc<World>| {
-            let container = open(&world, pool, &name, is_writable).await?;
+            let container = open(&world, pool, &name, is_writable, Some(mode)).await?;
             container.or_close(fill(&info, &container.open).await).await?;
             handle.set(world.keep(pool, container)?);
             Ok(())
@@ -184,11 +231,7 @@ unsafe extern "C" fn daos_cont_local2global(container: u64, global: *mut Piece) 
     wait(Style::Daos, || {
         // SAFETY: it is there while this lasts.
         let parcel = unsafe { Parcel::at(global) }?;
-        Ok(async move |world: Rc<World>| {
-            let container = world.get::<Container>(container)?;
-            let is_writable = container.is_writable;
-            parcel.fill(&Global { container: container.open.handle().container(), is_writable })
-        })
+        Ok(async move |world: Rc<World>| parcel.fill(&world.get::<Container>(container)?.global))
     })
 }
 
@@ -196,10 +239,10 @@ unsafe extern "C" fn daos_cont_local2global(container: u64, global: *mut Piece) 
 unsafe extern "C" fn daos_cont_global2local(pool: u64, global: Piece, handle: *mut u64) -> c_int {
     wait(Style::Daos, || {
         // SAFETY: it is there while this lasts.
-        let Global { container, is_writable } = unsafe { unpack(global) }?;
+        let Global { container, is_writable, mode } = unsafe { unpack(global) }?;
         let handle = Out::needed(handle)?;
         Ok(async move |world: Rc<World>| {
-            let container = open(&world, pool, &container.to_string(), is_writable).await?;
+            let container = open(&world, pool, &container.to_string(), is_writable, Some(mode)).await?;
             handle.set(world.keep(pool, container)?);
             Ok(())
         })

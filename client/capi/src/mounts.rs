@@ -196,7 +196,8 @@ fn create(
         if !container.is_wanted() {
             return Ok(());
         }
-        let number = world.keep(pool, containers::open(&world, pool, &made.to_string(), true).await?)?;
+        let number =
+            world.keep(pool, containers::open(&world, pool, &made.to_string(), true, None).await?)?;
         if mounted.is_wanted() {
             match mount_open(&world, number, View::of(libc::O_RDWR)).await {
                 Ok(mount) => mounted.set(mount),

@@ -142,7 +142,10 @@ unsafe extern "C" fn dfs_sys_punch(mount: u64, path: *const c_char, offset: u64,
         Ok(async move |world: Rc<World>| {
             let mount = world.get::<Mount>(mount)?;
             mount.check_writable()?;
-            let file = mount.fs.open(mount.path(&path)?).await?;
+            let file = match mount.fs.open(mount.path(&path)?).await {
+                Err(daos::FsError::IsADirectory(_)) => return Err(Fault::INVAL),
+                opened => opened?,
+            };
             let punched = punch(&file, offset, length).await;
             punched.and(file.close().await.map_err(Fault::from))
         })

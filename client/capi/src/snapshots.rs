@@ -145,7 +145,8 @@ unsafe extern "C" fn daos_cont_destroy_snap(container: u64, epochs: Epochs, even
             return Err(Fault::INVAL);
         }
         Ok(async move |world: Rc<World>| {
-            let open = &world.get::<Container>(container)?.open;
+            let container = world.get::<Container>(container)?;
+            let open = &container.open;
             let mut snapshots = open.snapshots().await?;
             snapshots.retain(|epoch| (first..=last).contains(&epoch.0));
             if snapshots.is_empty() && first == last {
@@ -153,6 +154,8 @@ unsafe extern "C" fn daos_cont_destroy_snap(container: u64, epochs: Epochs, even
             }
             for epoch in snapshots {
                 open.snapshot_destroy(epoch).await?;
+                // The snapshot is gone, and marks that stay only take space.
+                let _ = crate::object_tables::forget_marks(&container, epoch).await;
             }
             Ok(())
         })

@@ -102,9 +102,120 @@ classes_and_properties(void)
 }
 
 static void
+exclusive_opens_and_times(void)
+{
+	daos_handle_t	 first, second, shared;
+	daos_cont_info_t before, after;
+	char		 bytes[1024];
+	d_iov_t		 global = {bytes, sizeof(bytes), 0};
+
+	OK(daos_cont_create_with_label(session.pool, "alone", NULL, NULL, NULL));
+	OK(daos_cont_open(session.pool, "alone", DAOS_COO_RO, &first, &before, NULL));
+	EXPECT(daos_cont_open(session.pool, "alone", DAOS_COO_EX, &second, NULL, NULL), -DER_BUSY);
+	EXPECT(daos_cont_open(session.pool, "alone", DAOS_COO_RW | DAOS_COO_EVICT_ALL, &second, NULL, NULL), -DER_INVAL);
+	OK(daos_cont_open(session.pool, "alone", DAOS_COO_EX | DAOS_COO_EVICT_ALL, &second, &after, NULL));
+	CHECK(after.ci_nhandles == 1 && after.ci_md_otime > before.ci_md_otime && after.ci_md_mtime > before.ci_md_mtime);
+	EXPECT(daos_cont_query(first, &before, NULL, NULL), -DER_NO_HDL);
+	OK(daos_cont_close(first, NULL));
+
+	OK(daos_cont_local2global(second, &global));
+	OK(daos_cont_global2local(session.pool, global, &shared));
+	OK(daos_cont_query(second, &before, NULL, NULL));
+	OK(daos_cont_close(second, NULL));
+	EXPECT(daos_cont_open(session.pool, "alone", DAOS_COO_RO, &first, NULL, NULL), -DER_BUSY);
+	OK(daos_cont_open(session.pool, "alone", DAOS_COO_RO | DAOS_COO_EVICT | DAOS_COO_RO_MDSTATS, &first, &after, NULL));
+	EXPECT(after.ci_md_otime, before.ci_md_otime);
+	OK(daos_cont_close(shared, NULL));
+	OK(daos_cont_close(first, NULL));
+	OK(daos_cont_destroy(session.pool, "alone", 0, NULL));
+}
+
+/* An owner who had emptied the list could not open the container to repair it. */
+static void
+repaired_list(void)
+{
+	struct daos_acl *empty = daos_acl_create(NULL, 0);
+	daos_handle_t	 container;
+	daos_prop_t	*before, *now;
+	daos_epoch_t	 epoch;
+
+	OK(daos_cont_get_acl(session.container, &before, NULL));
+	OK(daos_cont_overwrite_acl(session.container, empty, NULL));
+	OK(daos_cont_open(session.pool, "lenient", DAOS_COO_RW, &container, NULL, NULL));
+	EXPECT(daos_cont_create_snap(container, &epoch, NULL, NULL), -DER_NO_PERM);
+	OK(daos_cont_get_acl(container, &now, NULL));
+	OK(daos_cont_update_acl(container, daos_prop_entry_get(before, DAOS_PROP_CO_ACL)->dpe_val_ptr, NULL));
+	OK(daos_cont_close(container, NULL));
+	daos_prop_free(before);
+	daos_prop_free(now);
+	daos_acl_free(empty);
+}
+
+static int
+is_seen(daos_obj_id_t id, d_iov_t *mark)
+{
+	return id.lo != 0 && mark != NULL && mark->iov_len == 4 && memcmp(mark->iov_buf, "seen", 4) == 0;
+}
+
+/* The unmarked objects of a snapshot, or the chosen ones, as bits by their numbers. */
+static unsigned
+listed(daos_epoch_t epoch, daos_oit_filter_cb choose)
+{
+	daos_anchor_t anchor = DAOS_ANCHOR_INIT;
+	daos_handle_t table;
+	daos_obj_id_t id;
+	unsigned      bits = 0;
+
+	OK(daos_oit_open(session.container, epoch, &table, NULL));
+	for (uint32_t count = 1; !daos_anchor_is_eof(&anchor); count = 1) {
+		OK(choose ? daos_oit_list_filter(table, &id, &count, &anchor, choose, NULL)
+			  : daos_oit_list_unmarked(table, &id, &count, &anchor, NULL));
+		CHECK(count == 0 || id.lo < 8);
+		bits |= count ? 1 << id.lo : 0;
+	}
+	OK(daos_oit_close(table, NULL));
+	return bits;
+}
+
+static void
+marks(void)
+{
+	daos_handle_t table;
+	daos_epoch_t  epoch, later;
+	d_iov_t	      seen = key_of("seen"), too_long = key_of("a mark of more than thirty-two bytes");
+
+	for (int number = 4; number < 8; number++) {
+		daos_handle_t object = open_object(DAOS_OT_MULTI_HASHED, number);
+
+		OK(set_text(object, NOW, 0, "d", "a", "x"));
+		OK(daos_obj_close(object, NULL));
+	}
+	OK(daos_cont_create_snap(session.container, &epoch, NULL, NULL));
+	OK(daos_oit_open(session.container, epoch, &table, NULL));
+	for (int number = 4; number < 7; number++)
+		OK(daos_oit_mark(table, id_of(DAOS_OT_MULTI_HASHED, number), &seen, NULL));
+	OK(daos_oit_mark(table, id_of(DAOS_OT_MULTI_HASHED, 5), NULL, NULL));
+	EXPECT(daos_oit_mark(table, id_of(DAOS_OT_MULTI_HASHED, 7), &too_long, NULL), -DER_INVAL);
+	EXPECT(daos_oit_mark(table, id_of(DAOS_OT_MULTI_HASHED, 8), &seen, NULL), -DER_NONEXIST);
+	EXPECT(listed(epoch, is_seen), 0x50);
+	EXPECT(listed(epoch, NULL), 0xa0);
+	OK(daos_cont_create_snap(session.container, &later, NULL, NULL));
+	EXPECT(listed(later, NULL), 0xf0);
+
+	OK(daos_cont_snap_oit_destroy(session.container, table, NULL));
+	OK(daos_oit_close(table, NULL));
+	EXPECT(daos_oit_open(session.container, epoch, &table, NULL), -DER_NONEXIST);
+	OK(daos_cont_snap_oit_create(session.container, epoch, NULL, NULL));
+	EXPECT(listed(epoch, NULL), 0xf0);
+}
+
+static void
 body(void)
 {
 	open_container("lenient");
+	marks();
+	exclusive_opens_and_times();
+	repaired_list();
 	leaked_handles();
 	events();
 	empty_values();
@@ -119,6 +230,6 @@ main(int argc, char **argv)
 	pool_name = argv[1];
 	if (run_group(1, body))
 		return 1;
-	printf("lenient: leaked handles, used events, empty values, and classes with copies on a lone engine\n");
+	printf("lenient: marks, exclusive opens, leaked handles, used events, empty values, and classes with copies on a lone engine\n");
 	return 0;
 }

@@ -6,7 +6,7 @@
 //!
 //! * A place is a hint. It counts only if the path through it leads to a node with that number.
 //! * A number counts as gone only if this mount has removed its last name, or if a scan has not met it.
-//! * Nothing is noted until the kernel first asks for a handle.
+//! * No place is noted until the kernel first asks for a handle.
 
 use std::{
     cell::{Cell, RefCell},
@@ -86,7 +86,9 @@ impl Hints {
 /// Where the nodes are that the kernel has forgotten.
 #[derive(Default)]
 pub struct Exports {
-    hints: RefCell<Option<Hints>>,
+    hints: RefCell<Hints>,
+    /// The kernel has asked for a handle.
+    is_used: Cell<bool>,
     /// The numbers that the next scan looks for.
     wanted: RefCell<HashSet<u64>>,
     /// When the scan under way last made progress.
@@ -98,8 +100,11 @@ impl Exports {
     /// Notes where a node was last.
     pub fn note_forgotten(&self, entry: &Entry) {
         let mut hints = self.hints.borrow_mut();
-        let Some(hints) = hints.as_mut().filter(|_| is_lasting(entry.number)) else { return };
+        if !is_lasting(entry.number) {
+            return;
+        }
         match entry.place() {
+            Some(_) if !self.is_used.get() => hints.gone.remove(entry.number),
             Some(place) => hints.set(entry.number, entry.kind == Kind::Directory, place),
             None if !entry.had_links.get() || entry.kind == Kind::Directory => {
                 hints.gone.insert(entry.number, ());
@@ -109,7 +114,8 @@ impl Exports {
     }
 
     fn with_hints<R>(&self, work: impl FnOnce(&mut Hints) -> R) -> R {
-        work(self.hints.borrow_mut().get_or_insert_default())
+        self.is_used.set(true);
+        work(&mut self.hints.borrow_mut())
     }
 }
 

@@ -29,7 +29,7 @@ fn is_acl(name: &[u8]) -> bool {
 
 /// Whether programs may keep attributes of this name. The others would have to have an effect.
 fn is_kept(name: &[u8]) -> bool {
-    [b"user.", TRUSTED, b"security."].iter().any(|space| name.starts_with(space)) || is_acl(name)
+    !name.starts_with(b"system.") || is_acl(name)
 }
 
 async fn stored(tree: &Tree, call: &Call) -> Result<ExtendedAttributes, Refused> {

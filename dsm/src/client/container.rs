@@ -24,6 +24,7 @@ use crate::{
             EpochCommit, EpochDiscard, EpochRequest, HandlesClosed, Label, Name, PropertiesSet, SetAcl,
             SetOwner, SnapshotCreate, SnapshotEntry, SnapshotList, SnapshotListRequest, SwapAcl,
         },
+        handles::{ContainerInfo, OpenMode},
         module,
     },
 };
@@ -57,6 +58,14 @@ impl OpenOptions {
         Self { capabilities: Capabilities::READ.with(Capabilities::WRITE), hold: false, shared: false };
     /// For reading and writing in whatever epoch comes next.
     pub const NO_TRANSACTION: Self = Self { hold: true, ..Self::WRITE };
+}
+
+/// Which request opens a handle.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Opening {
+    Plain,
+    Claimed { force: bool },
+    WithMode(OpenMode),
 }
 
 /// An open handle of a container. Clones are the same handle.
@@ -100,22 +109,28 @@ impl<E: Env> ContainerHandle<E> {
         pool: PoolHandle<E>,
         container: Name,
         options: OpenOptions,
-        claims: Option<bool>,
+        opening: Opening,
     ) -> Result<Self, DsmError> {
         let handle = new_uuid(pool.caller().env());
         let OpenOptions { capabilities, hold, shared } = options;
         let request = ContainerOpen { pool_handle: pool.handle(), container, capabilities, hold, shared };
         let opened = async {
-            let opened = match claims {
-                Some(force) => {
+            let opened = match opening {
+                Opening::WithMode(mode) => {
+                    pool.call_with(handle, module::CONTAINER, container::OPEN_WITH_MODE, &(&request, mode))
+                        .await
+                }
+                Opening::Claimed { force } => {
                     pool.call_with(handle, module::CONTAINER, container::OPEN_CLAIMED, &(&request, force))
                         .await
                 }
-                None => pool.call_with(handle, module::CONTAINER, container::OPEN_LEVELLED, &request).await,
+                Opening::Plain => {
+                    pool.call_with(handle, module::CONTAINER, container::OPEN_LEVELLED, &request).await
+                }
             };
             let (opened, levels): (ContainerOpened, Option<Levels>) = match opened {
                 // Engines of release 0.1.0.
-                Err(error) if error.status() == Status::NO_SUCH_PROCEDURE && claims.is_none() => {
+                Err(error) if error.status() == Status::NO_SUCH_PROCEDURE && opening == Opening::Plain => {
                     (pool.call_with(handle, module::CONTAINER, container::OPEN, &request).await?, None)
                 }
                 opened => opened?,
@@ -140,7 +155,11 @@ impl<E: Env> ContainerHandle<E> {
             pool,
             handle,
             container: opened.uuid,
-            view: Cell::new(if claims.is_some() { View::Present } else { View::of(&opened.properties) }),
+            view: Cell::new(if matches!(opening, Opening::Claimed { .. }) {
+                View::Present
+            } else {
+                View::of(&opened.properties)
+            }),
             properties: opened.properties,
             levels,
             capabilities: opened.capabilities,
@@ -393,6 +412,22 @@ impl<E: Env> ContainerHandle<E> {
     /// Owner and access control list.
     pub async fn get_acl(&self) -> Result<Ownership, DsmError> {
         self.call(container::GET_ACL, &()).await
+    }
+
+    /// The same for a user who may change the list, and so could grant themselves `a`.
+    pub async fn acl_to_edit(&self) -> Result<Ownership, DsmError> {
+        match self.call(container::ACL_TO_EDIT, &()).await {
+            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => self.get_acl().await,
+            answer => answer,
+        }
+    }
+
+    /// Counts and times. `None` until all engines have feature level 2.
+    pub async fn info(&self) -> Result<Option<ContainerInfo>, DsmError> {
+        match self.call(container::INFO, &()).await {
+            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => Ok(None),
+            answer => answer.map(Some),
+        }
     }
 
     /// Replaces the access control list.

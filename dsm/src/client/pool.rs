@@ -9,7 +9,7 @@ use daos_xstream::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
-use super::{Caller, ContainerHandle, DsmError, OpenOptions, new_uuid};
+use super::{Caller, ContainerHandle, DsmError, OpenOptions, container::Opening, new_uuid};
 use crate::{
     access::{Acl, Capabilities, Ownership},
     pool_map::{PoolMap, PoolMapError},
@@ -20,6 +20,7 @@ use crate::{
             ContainerList, ContainerListRequest, ContainerLookup, ContainerProperties, Label, Name,
             PoolConnect, PoolConnected, PoolQuery, PoolQueryReply, SetAcl, SwapAcl,
         },
+        handles::{Evicts, OpenMode},
         module, pool,
     },
 };
@@ -217,7 +218,23 @@ impl<E: Env> PoolHandle<E> {
         container: Name,
         options: OpenOptions,
     ) -> Result<ContainerHandle<E>, DsmError> {
-        ContainerHandle::open(self.clone(), container, options, None).await
+        ContainerHandle::open(self.clone(), container, options, Opening::Plain).await
+    }
+
+    /// The same by the rules of DAOS. Until all engines have feature level 2 it is a plain open, which can neither exclude nor evict.
+    pub async fn container_open_with(
+        &self,
+        container: Name,
+        options: OpenOptions,
+        mode: OpenMode,
+    ) -> Result<ContainerHandle<E>, DsmError> {
+        let is_plain = !mode.is_exclusive && mode.evicts == Evicts::None;
+        match ContainerHandle::open(self.clone(), container.clone(), options, Opening::WithMode(mode)).await {
+            Err(error) if is_plain && error.status() == Status::NO_SUCH_PROCEDURE => {
+                self.container_open(container, options).await
+            }
+            opened => opened,
+        }
     }
 
     /// Opens a container to roll it back, or to receive into it. It has one such handle at a time, and gets no new writer meanwhile.
@@ -228,7 +245,7 @@ impl<E: Env> PoolHandle<E> {
         container: Name,
         force: bool,
     ) -> Result<ContainerHandle<E>, DsmError> {
-        ContainerHandle::open(self.clone(), container, OpenOptions::WRITE, Some(force)).await
+        ContainerHandle::open(self.clone(), container, OpenOptions::WRITE, Opening::Claimed { force }).await
     }
 
     /// Makes a read-only copy that shows nothing yet. It has the redundancy of its pool.

@@ -14,6 +14,7 @@ pub mod clocks;
 pub mod contacts;
 pub mod control;
 pub mod engine;
+pub mod handles;
 pub mod history;
 pub mod hosting;
 mod kind;
@@ -217,6 +218,12 @@ pub mod container {
     pub const SWAP_ACL: u8 = 38;
     /// The space that a container takes, with its history counted now.
     pub const RECOUNT: u8 = 39;
+    /// Open it by the rules of DAOS: see [`OpenMode`](super::handles::OpenMode).
+    pub const OPEN_WITH_MODE: u8 = 40;
+    /// Its counts and times.
+    pub const INFO: u8 = 41;
+    /// Its owner and list, for a user who may change the list.
+    pub const ACL_TO_EDIT: u8 = 42;
 }
 
 /// Procedures of [`module::OBJECT`].

@@ -145,6 +145,8 @@ pub struct Open {
     pub cookie: Cookie,
     /// A claimed handle is opened although others write.
     pub force: bool,
+    /// An exclusive handle that admits this one.
+    pub beside: Option<Uuid>,
 }
 
 impl<E: daos_xstream::Env> PoolState<E> {
@@ -226,9 +228,13 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 tables.record = record;
             }
             Command::ContainerAcl { asking, acl } => {
-                let (container, _) = tables.open_handle(*asking)?;
-                let (before, user) = tables.container_ownership(*asking, Capabilities::NONE)?;
-                let after = with_acl(user, Resource::Container, before, acl)?;
+                let (container, open) = tables.open_handle(*asking)?;
+                let (before, user) = tables.container_ownership(*asking, Capabilities::SET_ACL)?;
+                let after = match open.flags.has_mode() {
+                    // DAOS lets users give up their `A`. The owner always has it.
+                    true => Ownership { owner: before.owner, acl: acl.clone() },
+                    false => with_acl(user, Resource::Container, before, acl)?,
+                };
                 self.set_ownership(tables.container(container)?, container, after)?;
             }
             Command::Owner { container, asking, uid, gid } => {
@@ -269,7 +275,8 @@ impl<E: daos_xstream::Env> PoolState<E> {
             }
             Command::Remove { container } => {
                 self.store(|batch| {
-                    const KINDS: [Kind; 7] = [
+                    const KINDS: [Kind; 8] = [
+                        Kind::Activity,
                         Kind::Container,
                         Kind::Hce,
                         Kind::Settings,
@@ -382,7 +389,14 @@ impl<E: daos_xstream::Env> PoolState<E> {
         self.submit(batch)
     }
 
-    fn submit(&self, batch: Batch) -> Result<(), Refusal> {
+    fn submit(&self, mut batch: Batch) -> Result<(), Refusal> {
+        if let Some((container, activity)) = self.activity.take() {
+            batch.put(
+                Table::Main,
+                records::key(Kind::Activity, &[container.as_bytes()]),
+                records::encode(&activity),
+            );
+        }
         match self.request.take() {
             Some((request, now)) => {
                 self.calls.borrow_mut().store(request, now, batch, |batch| self.rdb.submit(batch))
@@ -472,6 +486,7 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 false => Ok(()),
             };
         }
+        tables.check_exclusion(open)?;
         tables.check_claims(open)?;
         let is_reader = tables.copies.contains_key(&open.container) && !open.flags.is_claimed();
         let state = tables.container(open.container)?;

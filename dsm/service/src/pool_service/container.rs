@@ -44,7 +44,10 @@ impl<E: Env> PoolService<E> {
             container::DESTROY => answer(&self.container_destroy(ask).await?),
             container::LOOKUP => answer(&self.container_lookup(ask).await?),
             container::OPEN => answer(&self.open(ask).await?.0),
-            container::OPEN_LEVELLED | container::OPEN_CLAIMED => answer(&self.open(ask).await?),
+            container::INFO => answer(&self.container_info(ask).await?),
+            container::OPEN_LEVELLED | container::OPEN_CLAIMED | container::OPEN_WITH_MODE => {
+                answer(&self.open(ask).await?)
+            }
             container::SETTLE => answer(&Box::pin(self.settled_epoch(ask)).await?),
             container::SNAPSHOT_IDENTITY => answer(&self.snapshot_identity(ask).await?),
             container::COPY_GET | container::COPY_GET_WHOLE => answer(&self.copy_get(ask).await?),
@@ -109,10 +112,14 @@ impl<E: Env> PoolService<E> {
                 }
                 answer(&pool.targets().tell(Order::HistoryChanged { pool: pool.uuid, container }).await?)
             }
-            container::GET_ACL => {
+            container::GET_ACL | container::ACL_TO_EDIT => {
+                let needed = if ask.procedure == container::GET_ACL {
+                    Capabilities::GET_ACL
+                } else {
+                    Capabilities::SET_ACL
+                };
                 let (pool, _) = self.open_container(ask, Capabilities::NONE)?;
-                let ownership =
-                    pool.tables.borrow().container_ownership(ask.handle, Capabilities::GET_ACL)?.0.clone();
+                let ownership = pool.tables.borrow().container_ownership(ask.handle, needed)?.0.clone();
                 pool.rdb.settled().await?;
                 answer(&ownership)
             }
@@ -245,9 +252,10 @@ impl<E: Env> PoolService<E> {
     }
 
     async fn open(&self, ask: &Ask<E>) -> Result<(ContainerOpened, Option<Levels>), Refusal> {
-        let (request, force): (ContainerOpen, _) = match ask.procedure {
-            container::OPEN_CLAIMED => ask.body().map(|(request, force)| (request, Some(force)))?,
-            _ => (ask.body()?, None),
+        let (request, force, mode): (ContainerOpen, _, _) = match ask.procedure {
+            container::OPEN_CLAIMED => ask.body().map(|(request, force)| (request, Some(force), None))?,
+            container::OPEN_WITH_MODE => ask.body().map(|(request, mode)| (request, None, Some(mode)))?,
+            _ => (ask.body()?, None, None),
         };
         let pool = self.pool_of(request.pool_handle, &ask.responder)?;
         if ask.handle.is_nil() {
@@ -274,13 +282,21 @@ impl<E: Env> PoolService<E> {
         if request.capabilities.permits(Capabilities::WRITE) {
             pool.tables.borrow().unless_read_only()?;
         }
-        self.unless_taken(ask.handle, pool.uuid, Some(container))?;
         let flags = HandleFlags::new(request.shared, request.hold);
+        let (capabilities, flags) = match mode {
+            Some(mode) => (
+                Box::pin(self.prepare_mode(ask, (&pool, container), &request, mode)).await?,
+                flags.with_mode(mode),
+            ),
+            None => (request.capabilities, flags),
+        };
+        self.unless_taken(ask.handle, pool.uuid, Some(container))?;
         let open = Open {
             handle: ask.handle,
             container,
             pool_handle: request.pool_handle,
-            capabilities: request.capabilities,
+            capabilities,
+            beside: mode.and_then(|mode| mode.beside),
             flags: if force.is_some() { flags.claimed() } else { flags },
             force: force == Some(true),
             // Not a number that a client could guess: it selects what a discard removes.

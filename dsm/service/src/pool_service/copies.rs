@@ -89,10 +89,7 @@ impl Tables {
             return Ok(());
         };
         let others: Vec<_> = state.handles.iter().filter(|(_, open)| is_in_the_way(open)).collect();
-        let is_ending = |(handle, open): &(&Uuid, &OpenHandle)| {
-            let is_unused = self.owners.get(handle).is_some_and(|owner| owner.gone_since.is_some());
-            open.revoked || is_unused && !open.flags.is_shared()
-        };
+        let is_ending = |(handle, open): &(&Uuid, &OpenHandle)| self.is_ending(handle, open);
         let message = match others.len() {
             0 => return Ok(()),
             _ if others.iter().any(|(_, open)| open.flags.is_claimed()) => {
@@ -102,7 +99,6 @@ impl Tables {
                 format!("others have the container open for writing ({count}); stop them, or use --force")
             }
         };
-        // The handle of a process that was killed is evicted in a moment.
         Err(Refusal::new(
             if others.iter().all(is_ending) { Status::TRY_AGAIN } else { Status::IN_USE },
             message,

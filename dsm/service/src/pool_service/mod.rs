@@ -42,6 +42,7 @@ use crate::{
 };
 
 mod acl_swap;
+mod activity;
 mod calls;
 pub(crate) mod command;
 mod container;
@@ -56,6 +57,7 @@ mod limits;
 pub(crate) mod map_records;
 mod old_clients;
 mod once;
+mod open_modes;
 pub(crate) mod opening;
 mod owner;
 mod permissions;
@@ -285,13 +287,15 @@ impl<E: Env> PoolService<E> {
 
     /// Applies a command to a pool.
     fn apply(&self, pool: &PoolState<E>, command: &Command) -> Result<Option<Removal>, Refusal> {
-        pool.apply(command, &self.config.limits)
+        self.noting_activity(pool, command, || pool.apply(command, &self.config.limits))
     }
 
     /// The same for a request that a client repeats with the same number until it is answered: it changes something once.
     fn apply_once(&self, pool: &PoolState<E>, request: u64, command: &Command) -> Result<(), Refusal> {
         let request = if self.env.planted(Bug::ForgottenRequest) { 0 } else { request };
-        pool.apply_once((request, self.env.clock().now()), command, &self.config.limits)
+        self.noting_activity(pool, command, || {
+            pool.apply_once((request, self.env.clock().now()), command, &self.config.limits)
+        })
     }
 
     /// Answers a target.

@@ -4,7 +4,7 @@
 //!
 //! * A user's groups are those of the connection that opened the pool handle. They are stored with the handle.
 //! * Data, properties and the pool's `c` and `d` depend on the handle, and so on the list at the time of opening.
-//!   Lists, owners and a container's `d` depend on the present list.
+//!   Lists, owners and a container's `d` depend on the present list, but for a [giver](crate::rdb::records::Activity::giver).
 
 use daos_dsm::access::{Acl, Capabilities, Denied, Ownership, Resource, Rights, User};
 use daos_xstream::rpc::Status;
@@ -66,7 +66,8 @@ impl Tables {
         let (container, open) = self.open_handle(handle)?;
         let user = self.pool_handle(open.pool_handle, Capabilities::NONE)?.user();
         let ownership = &self.containers.get(&container).ok_or(Status::NOT_FOUND)?.record.ownership;
-        Rights::of(user, Resource::Container, ownership).require(needed)?;
+        Rights::of(user, Resource::Container, ownership)
+            .require(needed.without(self.kept_by(container, handle)))?;
         Ok((ownership, user))
     }
 }

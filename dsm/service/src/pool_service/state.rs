@@ -69,6 +69,8 @@ pub struct PoolState<E: Env> {
     pub(super) calls: RefCell<Calls>,
     /// Number and outcome of the request that is being applied, and the time; the next batch takes them into `calls`.
     pub(super) request: Cell<Option<((u64, u64), Time)>>,
+    /// The next batch takes this record of a container, too.
+    pub(super) activity: Cell<Option<(Uuid, records::Activity)>>,
 }
 
 /// What changes in a pool.
@@ -97,6 +99,8 @@ pub struct Tables {
     pub destroying: BTreeMap<Uuid, Destruction>,
     /// Those that are read-only copies.
     pub copies: BTreeMap<Uuid, CopyState>,
+    /// What was last done to them.
+    pub activities: BTreeMap<Uuid, records::Activity>,
     /// Container of each label, of those that are not being destroyed.
     labels: BTreeMap<Label, Uuid>,
     /// Container of each open container handle.
@@ -206,7 +210,19 @@ impl<E: Env> PoolState<E> {
         let (calls, request) = (RefCell::new(calls), Cell::new(None));
         let (committed, attributes) = (Notify::new(), RefCell::default());
         let routes = Rc::default();
-        Rc::new(Self { uuid, rdb, reach, routes, tables, committed, last_taken, attributes, calls, request })
+        Rc::new(Self {
+            uuid,
+            rdb,
+            reach,
+            routes,
+            tables,
+            committed,
+            last_taken,
+            attributes,
+            calls,
+            request,
+            activity: Cell::new(None),
+        })
     }
 
     /// The targets of the pool.
@@ -371,6 +387,7 @@ impl Tables {
             containers: BTreeMap::new(),
             destroying: BTreeMap::new(),
             copies: BTreeMap::new(),
+            activities: BTreeMap::new(),
             labels: BTreeMap::new(),
             container_of: BTreeMap::new(),
             opened_with: BTreeSet::new(),
@@ -425,6 +442,7 @@ impl Tables {
         self.containers.remove(&uuid);
         self.destroying.remove(&uuid);
         self.copies.remove(&uuid);
+        self.activities.remove(&uuid);
     }
 
     /// A container.

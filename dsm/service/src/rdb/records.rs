@@ -19,6 +19,7 @@
 //!             t CONTAINER                Schedule of its snapshots, if it has one
 //!             y CONTAINER                CopyState, while it is a read-only copy
 //!             i CONTAINER                epochs and numbers of snapshots whose identity outlasts them
+//!             a CONTAINER                Activity, from feature level 2 on
 //!             past                       the number that renews all identities of snapshots, after a loss
 //! Attributes  NAME                       value
 //! ```
@@ -29,7 +30,10 @@ use daos_dsm::{
     access::{Capabilities, Identity, Ownership, User},
     epochs::HandleEpochs,
     levels::Levels,
-    rpc::control::{ContainerKind, ContainerProperties, History, Label},
+    rpc::{
+        control::{ContainerKind, ContainerProperties, History, Label},
+        handles::OpenMode,
+    },
 };
 use daos_types::Epoch;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -185,6 +189,17 @@ pub fn split(
     (StoredProperties { layout, object_class }, ContainerSettings { kind, history, span, quota, levels })
 }
 
+/// What was last done to a container.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Activity {
+    /// When it was opened, in the milliseconds of epochs.
+    pub opened: u64,
+    /// When its metadata changed, or a handle was closed.
+    pub modified: u64,
+    /// The handle that has set the owner, and its rights before that. It keeps them until somebody else sets the owner or the list.
+    pub giver: Option<(Uuid, Capabilities)>,
+}
+
 /// An open container handle.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct HandleRecord {
@@ -208,6 +223,9 @@ impl HandleFlags {
     const AUTOMATIC: u8 = 2;
     const LEFT: u8 = 4;
     const CLAIMED: u8 = 8;
+    const WITH_MODE: u8 = 16;
+    const EXCLUSIVE: u8 = 32;
+    const QUIET: u8 = 64;
 
     /// The flags of a handle.
     pub fn new(shared: bool, automatic: bool) -> Self {
@@ -232,6 +250,31 @@ impl HandleFlags {
     /// It rolls the container back, or receives into it.
     pub fn is_claimed(self) -> bool {
         self.0 & Self::CLAIMED != 0
+    }
+
+    /// It was opened with an [`OpenMode`].
+    pub fn has_mode(self) -> bool {
+        self.0 & Self::WITH_MODE != 0
+    }
+
+    /// See [`OpenMode::is_exclusive`].
+    pub fn is_exclusive(self) -> bool {
+        self.0 & Self::EXCLUSIVE != 0
+    }
+
+    /// See [`OpenMode::is_quiet`].
+    pub fn is_quiet(self) -> bool {
+        self.0 & Self::QUIET != 0
+    }
+
+    /// The same for a handle with this mode.
+    pub fn with_mode(self, mode: OpenMode) -> Self {
+        Self(
+            self.0
+                | Self::WITH_MODE
+                | (u8::from(mode.is_exclusive) * Self::EXCLUSIVE)
+                | (u8::from(mode.is_quiet) * Self::QUIET),
+        )
     }
 
     /// The same for a handle that is claimed.
@@ -280,6 +323,8 @@ pub enum Kind {
     Copy,
     /// The identities that outlast their snapshots.
     Identities,
+    /// [`Activity`].
+    Activity,
 }
 
 /// Key of a record of a kind, below one or two names.
@@ -301,6 +346,7 @@ pub fn key(kind: Kind, parts: &[&[u8]]) -> Vec<u8> {
         Kind::Stray => b'x',
         Kind::Copy => b'y',
         Kind::Identities => b'i',
+        Kind::Activity => b'a',
     };
     [&[letter, b' '], parts.concat().as_slice()].concat()
 }

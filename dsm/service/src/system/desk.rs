@@ -201,6 +201,9 @@ impl<E: Env> Service<E> for Requests<E> {
                 (container::CLOCK_LOG, "clock_log"),
                 (container::SWAP_ACL, "swap_acl"),
                 (container::RECOUNT, "recount"),
+                (container::OPEN_WITH_MODE, "open_with_mode"),
+                (container::INFO, "info"),
+                (container::ACL_TO_EDIT, "acl_to_edit"),
             ],
         }
     }

@@ -6,6 +6,7 @@ use daos_dsm::{
     rpc::{
         container,
         control::{self, PropertiesSet, SetOwner},
+        handles::{Evicts, OpenMode},
         module,
         object::ReadRecord,
     },
@@ -265,4 +266,76 @@ fn an_administrator_recovers_a_container_whose_list_admits_nobody() {
         handle.set_acl("A::OWNER@:rw".parse().expect("a list")).await.expect("the owner changes the list");
         open(&client, "rw").await.expect("opened");
     });
+}
+
+async fn open_with(client: &Client, mode: OpenMode) -> Result<ContainerHandle<SimEnv>, DsmError> {
+    connect(client, "r").await?.container_open_with(name("box"), OpenOptions::WRITE, mode).await
+}
+
+/// Keeps the handle that a user opens with a mode.
+fn opened_by(cluster: &Cluster, node: &Node, mode: OpenMode) -> ContainerHandle<SimEnv> {
+    cluster.run(node, move |client| async move { open_with(&client, mode).await.expect("opened") })
+}
+
+#[test]
+fn a_mode_gives_no_more_than_the_list_and_evicts_no_other_user() {
+    let cluster = cluster_with("A::EVERYONE@:r", "A::2001@:tA A::2002@:r");
+    let _owners = opened_by(&cluster, &cluster.client(), OpenMode::default());
+    cluster.run(&user(&cluster, BOB, &[]), |client| async move {
+        assert_refused(open_with(&client, OpenMode::default()).await, Status::ACCESS_DENIED, &["w (write)"]);
+    });
+    cluster.run(&user(&cluster, ALICE, &[]), |client| async move {
+        for (is_exclusive, evicts) in [(true, Evicts::None), (false, Evicts::All)] {
+            let mode = OpenMode { is_exclusive, evicts, ..OpenMode::default() };
+            assert_refused(open_with(&client, mode).await, Status::ACCESS_DENIED, &["owner"]);
+        }
+        let first = open_with(&client, OpenMode::default()).await.expect("opened");
+        assert_eq!(first.capabilities(), Capabilities::GET_PROPERTIES);
+        assert_refused(first.get_acl().await, Status::NOT_PERMITTED, &[]);
+        first.acl_to_edit().await.expect("she has A");
+        let second = open_with(&client, OpenMode { evicts: Evicts::Own, ..OpenMode::default() }).await;
+        assert!(first.query().await.is_err());
+        assert_eq!(second.expect("opened").query().await.expect("an answer").handles, 2);
+    });
+}
+
+#[test]
+fn a_giver_keeps_its_rights_until_the_new_owner_sets_the_list() {
+    let cluster = cluster_with("A::EVERYONE@:r", "");
+    let node = cluster.client();
+    let handle = opened_by(&cluster, &node, OpenMode::default());
+    let list = || "A::OWNER@:rw".parse().expect("a list");
+    let giver = handle.clone();
+    cluster.run(&node, move |client| async move {
+        let other = open_with(&client, OpenMode::default()).await.expect("opened");
+        giver.set_owner(Some(ALICE), None).await.expect("given away");
+        giver.set_acl(list()).await.expect("it keeps A");
+        assert_refused(other.set_acl(list()).await, Status::NOT_PERMITTED, &[]);
+    });
+    cluster.run(&user(&cluster, ALICE, &[]), move |client| async move {
+        open(&client, "r").await.expect("opened").set_acl(list()).await.expect("set");
+    });
+    cluster.run(&node, move |_| async move {
+        assert_refused(handle.set_owner(Some(OWNER), None).await, Status::NOT_PERMITTED, &[]);
+    });
+}
+
+#[test]
+fn exclusion_and_times_outlast_a_power_loss() {
+    let cluster = cluster_with("", "");
+    let node = cluster.client();
+    let handle = opened_by(&cluster, &node, OpenMode { is_exclusive: true, ..OpenMode::default() });
+    let info = || {
+        let handle = handle.clone();
+        cluster.run(&node, |_| async move { handle.info().await.expect("an answer").expect("known") })
+    };
+    let before = info();
+    assert!(before.opened > Epoch::ZERO && before.modified > Epoch::ZERO);
+    cluster.restart(Loss::Power);
+    assert_eq!(info(), before);
+    cluster.run(&cluster.client(), |client| async move {
+        assert_refused(open(&client, "r").await, Status::IN_USE, &["exclusively"]);
+    });
+    node.kill(Loss::Process);
+    opened_by(&cluster, &cluster.client(), OpenMode::default());
 }

@@ -106,6 +106,7 @@ fn commands(number: u128) -> Vec<Command> {
         flags: HandleFlags::new(false, true),
         cookie: Cookie(7),
         force: false,
+        beside: None,
     };
     let label = |name: String| name.parse().ok();
     let attribute = |name: u128, value| (format!("a{name}"), value);
