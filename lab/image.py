@@ -18,12 +18,23 @@ FILES = {
     # A small initramfs boots several seconds sooner in emulation.
     "etc/initramfs-tools/conf.d/lab": "MODULES=list\nRESUME=none\n",
     "usr/share/initramfs-tools/modules.d/lab": "virtio_pci\nvirtio_blk\next4\ncrc32c_generic\n",
+    # So does a machine whose udev looks only at the devices of the lab.
+    "etc/systemd/system/systemd-udev-trigger.service.d/lab.conf": (
+        "[Service]\nExecStart=\nExecStart=udevadm trigger --action=add -s virtio -s virtio-ports -s block -s misc\n"
+        "ExecStart=udevadm trigger --action=add /dev/ttyS0\n"
+    ),
+    "etc/modules-load.d/lab.conf": "nvme\nnfit\n",
     "etc/fstab": "/dev/vda / ext4 defaults 0 0\n",
     "etc/systemd/system/serial-getty@.service.d/lab.conf": (
         "[Service]\nExecStart=\nExecStart=-/sbin/agetty --autologin root --noclear %I xterm\n"
     ),
 }
-MASKED = ["apt-daily.timer", "apt-daily-upgrade.timer", "e2scrub_reap.service", "fstrim.timer", "getty-static.service"]
+MASKED = """
+apt-daily.timer apt-daily-upgrade.timer dev-hugepages.mount dev-mqueue.mount dpkg-db-backup.timer e2scrub_all.timer
+e2scrub_reap.service fstrim.timer getty-static.service getty@tty1.service ldconfig.service modprobe@drm.service
+modprobe@efi_pstore.service sys-kernel-debug.mount sys-kernel-tracing.mount systemd-binfmt.service systemd-update-utmp.service
+"""
+RECIPE = repr((PACKAGES, FILES, MASKED))
 
 
 class Image:
@@ -40,10 +51,10 @@ class Image:
         """Makes the disk, with these packages in it."""
         self.log.unlink(missing_ok=True)
         done = self.tree / "etc/lab-packages"
-        if not done.exists() or done.read_text().split() != PACKAGES.split():
+        if not done.exists() or done.read_text() != RECIPE:
             print("installing Debian 12 for the machines; that takes some minutes, once", flush=True)
             self._install_debian(mirror)
-            done.write_text(PACKAGES)
+            done.write_text(RECIPE)
         print("making the system disk", flush=True)
         shutil.copy(GUEST / "lab-setup", self.tree / "usr/local/sbin")
         shutil.copy(GUEST / "lab-setup.service", self.tree / "etc/systemd/system")
@@ -67,7 +78,7 @@ class Image:
         self._inside("apt-get", "install", "--yes", "--no-install-recommends", *PACKAGES.split())
         self._inside("apt-get", "clean")
         self._inside("useradd", "--create-home", "--shell", "/bin/bash", USER)
-        self._inside("systemctl", "mask", *MASKED)
+        self._inside("systemctl", "mask", *MASKED.split())
         self._inside("systemctl", "disable", "nfs-server", "nfs-client.target", "rpcbind", "rpcbind.socket", "nfs-blkmap")
         for name in ["usr/sbin/policy-rc.d", "etc/hostname", "etc/resolv.conf"]:
             (self.tree / name).unlink()

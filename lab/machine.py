@@ -188,7 +188,7 @@ class Machine:
         if not self.settings.kvm:
             # An emulated processor does not speculate, and a busy host is no hung machine.
             kernel += " mitigations=off nowatchdog tsc=reliable no_timer_check nvme_core.io_timeout=300"
-            kernel += f" tsc_early_khz={CLAIMED_KHZ}"
+            kernel += f" cryptomgr.notests init_on_alloc=0 audit=0 apparmor=0 tsc_early_khz={CLAIMED_KHZ}"
         options = [
             ("-machine", "q35,nvdimm=on"),
             ("-accel", "kvm" if self.settings.kvm else "tcg,thread=multi"),

@@ -46,6 +46,17 @@ def wait_until(what: str, condition: Callable[[], T], seconds: float = TIMEOUT_S
     return result
 
 
+@contextmanager
+def frozen(process: subprocess.Popen[bytes]) -> Iterator[None]:
+    process.send_signal(signal.SIGSTOP)
+    try:
+        # Its other threads answer on until one of them has taken the signal.
+        os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        yield
+    finally:
+        process.send_signal(signal.SIGCONT)
+
+
 def data_may_fail(pool: Any) -> int:
     """What the data survives, by the response of `dmg pool query`. Release 0.2.0 calls that `may_fail`."""
     return int(pool["copies"].get("data_may_fail", pool["copies"]["may_fail"]))

@@ -9,10 +9,10 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 
 import pytest
-from cluster import wait_until
+from cluster import frozen, wait_until
 
 only_write_back = pytest.mark.parametrize("home", ["write-back"], indirect=True)
 
@@ -25,17 +25,6 @@ while True:
     open(sys.argv[1]).read()
     print(flush=True)
 """
-
-
-@contextmanager
-def frozen(process):
-    process.send_signal(signal.SIGSTOP)
-    try:
-        # Its other threads answer on until one of them has taken the signal.
-        os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
-        yield
-    finally:
-        process.send_signal(signal.SIGCONT)
 
 
 def test_a_program_that_waits_for_the_engine_can_be_killed(home):

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from cluster import wait_until
+from cluster import frozen, wait_until
 
 libc = ctypes.CDLL(None, use_errno=True)
 AT_FDCWD = -100
@@ -101,3 +101,15 @@ def test_a_handle_outlasts_the_newer_of_two_names(home):
     os.close(descriptor)
     forget(home, root)
     assert content(root, handle) == "text\n"
+
+
+def test_the_handle_of_a_file_that_the_mount_has_removed_costs_no_scan(home):
+    root = home.mount()
+    home.output(root, "touch file")
+    handle = handle_of(root / "file")
+    home.output(root, "rm file; sync .")
+    forget(home, root)
+    mount = os.open(root, os.O_RDONLY)
+    with frozen(home.engine.process):
+        assert libc.open_by_handle_at(mount, handle, os.O_RDONLY) < 0 and ctypes.get_errno() == errno.ESTALE
+    os.close(mount)

@@ -52,6 +52,15 @@ def test_an_extended_attribute_may_be_as_long_as_linux_allows(home):
     assert os.getxattr(home.mount() / "linked", "user.large") == value
 
 
+def test_an_extended_attribute_needs_no_namespace(home):
+    """The libraries store such names. A mount listed them, and refused to read them."""
+    root = home.mount()
+    os.setxattr(root, "colour", b"green")
+    assert os.getxattr(home.mount(), "colour") == b"green"
+    with pytest.raises(OSError, match="not supported"):
+        os.setxattr(root, "system.nfs4_acl", b"")
+
+
 def test_fallocate_takes_privileges_away(home):
     root = home.mount("--multi-user")
     home.output(root, "echo program >file; chmod 4777 file")

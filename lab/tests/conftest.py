@@ -6,37 +6,61 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from machine import Settings, wait_for
-from room import Lab
+from machine import DRIVES, Settings, wait_for
+from room import MACHINES_MAX, Lab
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 WORKLOAD = "python3 /lab/workload.py"
+MOUNT = "/mnt/daos/tank/home"
+AS_ENGINE = "runuser -u daos -g daos -G disk -- daos_engine --config /etc/daos/server.yml"
 # Emulated machines on a busy host are slow. No test measures time with it.
 PATIENCE_SECONDS = 600
+WIPE = """umount --all --lazy --types nfs4,fuse.dfuse; pkill -KILL -x 'dfuse|daos_engine' || true
+    systemctl stop nfs-server 'dfuse@*' 'daos-engine*'; systemctl reset-failed
+    rm -rf /etc/daos /etc/systemd/system/*.wants/{daos-engine,dfuse}* /mnt/pmem0/* /root/* /home/alice/*
+    find /var/lib/daos -mindepth 1 -delete
+    for drive in /dev/nvme*n1; do blkdiscard --force $drive; done"""
 
 
 @pytest.fixture(scope="session")
 def lab():
-    return Lab(Path(os.environ["DAOS_LAB"]))
+    lab = Lab(Path(os.environ["DAOS_LAB"]))
+    try:
+        lab.create(Settings(MACHINES_MAX, kvm=bool(os.environ.get("DAOS_LAB_KVM")), cpus=2, memory_mib=3072))
+        shutil.copy(REPOSITORY / "lab/guest/workload.py", lab.shared)
+        yield lab
+    finally:
+        lab.destroy()
 
 
 @contextmanager
-def new_machines(lab, count):
+def blank_machines(lab, count):
+    """Machines without a system. They stay on afterwards, because a boot takes long in emulation."""
+    machines = lab.machines()[:count]
+    lab.start(machines)
     try:
-        machines = lab.create(Settings(count, kvm=bool(os.environ.get("DAOS_LAB_KVM")), cpus=2, memory_mib=3072))
-        shutil.copy(REPOSITORY / "lab/guest/workload.py", lab.shared)
-        lab.start(machines)
         yield machines
     finally:
-        for machine in filter(lambda machine: machine.pid(), lab.machines()):
-            machine.run(f"journalctl --no-pager >/lab/{machine.name}.journal", check=False, seconds=120)
-        lab.destroy()
+        running = [machine for machine in machines if machine.pid()]
+        on_all(running, "journalctl --no-pager >/lab/$HOSTNAME.journal")
+        for machine in running:
+            machine.set_link(True)
+            for drive in DRIVES:
+                machine.plug(drive)
+        on_all(running, WIPE)
 
 
 @pytest.fixture(scope="module")
 def machine(lab):
-    with new_machines(lab, 1) as (machine,):
+    with blank_machines(lab, 1) as (machine,):
         yield machine
+
+
+def on_all(machines, script):
+    """Runs a script on these machines at the same time."""
+    for machine, number in [(machine, machine.spawn(script)) for machine in machines]:
+        done = machine.outcome(number, PATIENCE_SECONDS)
+        assert done.returncode == 0, f"{machine.name}: {done.stdout}{done.stderr}"
 
 
 def until(machine, script, user="root"):

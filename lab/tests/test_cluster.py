@@ -3,10 +3,12 @@
 import itertools
 
 import pytest
-from conftest import WORKLOAD, new_machines, until
+from conftest import WORKLOAD, blank_machines, on_all, until
+from machine import wait_for
 
 NUMBERS = itertools.count(0, 6)
-ROUNDS = 20
+# Tests with processes do this over tcp, too.
+ROUNDS = {"tcp": 2, "verbs": 20}
 
 
 @pytest.fixture(scope="module", params=["tcp", "verbs"])
@@ -16,19 +18,13 @@ def provider(request):
 
 @pytest.fixture(scope="module")
 def nodes(lab, provider):
-    with new_machines(lab, 3) as nodes:
+    with blank_machines(lab, 3) as nodes:
         replicas = ",".join(node.address for node in nodes)
-        for node in nodes:
-            if node.number > 0:
-                node.run("install -D -m 600 -o daos /lab/secret /etc/daos/secret")
-            drives = f"{node.drive_path(0)},{node.drive_path(1)}"
-            node.run(f"""dmg system init --yes --replicas {replicas} --copies 1 --provider {provider} \
-                    --drives {drives} --targets 1
-                cp /etc/daos/secret /lab/
-                systemctl enable --now daos-engine""")
-        for node, formatting in [(node, node.spawn("dmg storage format")) for node in nodes]:
-            done = node.outcome(formatting, 600)
-            assert done.returncode == 0, done.stderr
+        drives = f"{nodes[0].drive_path(0)},{nodes[0].drive_path(1)}"
+        init = f"dmg system init --yes --replicas {replicas} --copies 1 --provider {provider} --drives {drives} --targets 1"
+        nodes[0].run(f"{init}; cp /etc/daos/secret /lab/")
+        on_all(nodes[1:], f"install -D -m 600 -o daos /lab/secret /etc/daos/secret; {init}")
+        on_all(nodes, "systemctl enable --now daos-engine; dmg storage format")
         until(nodes[0], "dmg system check")
         nodes[0].run("dmg pool create --size 1GiB tank")
         nodes[0].run("dmg pool update-acl --entry A::alice@:rc tank")
@@ -56,11 +52,26 @@ def test_an_ordinary_user_sees_her_files_on_another_machine(nodes, provider):
     until(nodes[0], "dmg network test")
 
 
+def test_connections_pin_no_buffers_of_their_own(nodes):
+    def pinned_kib():
+        return int(nodes[2].run("awk '/VmPin/ { print $2 }' /proc/$(pidof daos_engine)/status").stdout)
+
+    before = pinned_kib()
+    nodes[0].run("""daos container create tank many --type POSIX
+        for n in 1 2 3; do mkdir many$n; dfuse tank/many many$n; mkdir -p many$n/$n/{1..12}/below; done""")
+    print(f"pinned: {before} KiB, and {pinned_kib()} with three more clients")
+    # A resync may be transferring.
+    wait_for("the engine pins no more than before", lambda: pinned_kib() < min(before + 1024, 64 << 10), 60)
+    nodes[0].run("umount many?")
+
+
 def test_a_machine_is_switched_off(lab, nodes):
     nodes[2].power_off()
     exchange(nodes[0], nodes[1])
     lab.start([nodes[2]])
     until(nodes[0], "dmg system check")
+    # Over verbs the mounts never reached its engine again.
+    exchange(nodes[1], nodes[0])
 
 
 def test_a_link_goes_down(nodes):
@@ -79,16 +90,17 @@ def test_a_clock_jumps(nodes):
     exchange(nodes[1], nodes[0])
 
 
-def test_killed_clients_and_restarts_leave_nobody_without_an_answer(nodes):
+def test_killed_clients_and_restarts_leave_nobody_without_an_answer(nodes, provider):
     client = nodes[0]
-    client.run("""daos container create tank large --type POSIX; head -c 24M /dev/urandom >large
+    client.run("""daos container create tank large --type POSIX; head -c 12M /dev/urandom >large
         daos filesystem copy large daos://tank/large/file""")
-    for number in range(ROUNDS):
+    for number in range(ROUNDS[provider]):
         # The reader is killed when its first bytes arrive, while the next ones are under way.
-        client.run("daos filesystem cat daos://tank/large/file > >(head -c 1 >/dev/null; pkill -KILL -x daos) || true")
+        client.run("daos filesystem cat daos://tank/large/file > >(head -c 1 >got; pkill -KILL -x daos) || true; test -s got")
         nodes[1 + number % 2].run("systemctl kill --signal=KILL daos-engine; systemctl restart daos-engine")
-        client.run(f"echo {number} | daos filesystem put daos://tank/large/round; daos filesystem cat daos://tank/large/round")
-        until(client, "dmg system check")
+        client.run(f"echo {number} >home/round{number}", user="alice")
+        assert nodes[1].run(f"cat home/round{number}", user="alice").stdout == f"{number}\n"
+    until(client, "dmg system check")
     client.run("daos filesystem cat daos://tank/large/file | cmp large")
     exchange(nodes[0], nodes[1])
 

@@ -9,8 +9,8 @@ from conftest import REPOSITORY
 
 def test_the_tests_of_the_mount(lab, machine):
     shutil.copytree(REPOSITORY / "tests", lab.shared / "tests", ignore=shutil.ignore_patterns("images"), dirs_exist_ok=True)
-    script = "cp -r /lab/tests .; DAOS_PROGRAMS=/usr/bin python3 -m pytest -q --tb=short tests/test_mount_*.py"
-    print(machine.run(script, seconds=3600).stdout)
+    script = "cp -r /lab/tests .; DAOS_PROGRAMS=/usr/bin python3 -m pytest -v --tb=short --durations=10 tests/test_mount_*.py"
+    machine.run(f"{script} | tee /lab/mount-tests.log", seconds=3600)
 
 
 def test_the_fabric_conforms_over_verbs(lab, machine):

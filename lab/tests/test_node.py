@@ -3,10 +3,7 @@
 The tests follow each other on the same system, through the steps of docs/hardware.md and docs/drives.md.
 """
 
-from conftest import WORKLOAD, until
-
-MOUNT = "/mnt/daos/tank/home"
-AS_ENGINE = "runuser -u daos -g daos -G disk -- daos_engine --config /etc/daos/server.yml"
+from conftest import AS_ENGINE, MOUNT, WORKLOAD, until
 
 
 def test_init_finds_the_hardware(machine):

@@ -2,6 +2,8 @@
 
 import os
 import subprocess
+from collections import deque
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -14,6 +16,8 @@ MIB = 1 << 20
 FOLDER_BYTES, DRIVE_BYTES = 128 * MIB, 384 * MIB
 WRITERS, FILES = 3, 18
 STATES = 100
+# After a crash an engine mostly waits, for the leases of its former clients.
+STATES_AT_ONCE = 8
 SERVER_FILE = """telemetry_port: 0
 engines:
 - targets: 1
@@ -55,12 +59,12 @@ def programs(lab):
     return lab.folder / "debian/usr/bin"
 
 
-def lost_files(image, acknowledged, programs, scratch):
-    """Starts an engine on a copy of the disk, and reads these files."""
+def lost_files(acknowledged, programs, scratch):
+    """Starts an engine on the copy of the disk in `scratch`, and reads these files."""
     copy, mounted = scratch / "copy", scratch / "folder"
     system = System(mounted / "engine", programs)
     with ExitStack() as stack:
-        system.run("cp", "--sparse=always", image, copy)
+        stack.callback(copy.unlink)
 
         def device(offset, size):
             name = system.run("losetup", "--find", "--show", "--offset", offset, "--sizelimit", size, copy).stdout.strip()
@@ -104,16 +108,30 @@ def states(machine, scratch):
     assert len(acknowledged) == WRITERS * FILES
 
 
-def test_all_that_was_acknowledged_is_there_at_each_flush(machine, programs, tmp_path):
+def losses(machine, programs, scratch):
+    """Yields for each state which files it lacks, and whether it is that of a flush."""
+    under_way = deque()
+    with ThreadPoolExecutor(STATES_AT_ONCE) as threads:
+        for number, (disk, acknowledged, is_flush) in enumerate(states(machine, scratch)):
+            (own := scratch / str(number)).mkdir()
+            subprocess.run(["cp", "--sparse=always", disk, own / "copy"], check=True)
+            under_way.append((threads.submit(lost_files, list(acknowledged), programs, own), is_flush))
+            if len(under_way) == STATES_AT_ONCE:
+                lost, was_flush = under_way.popleft()
+                yield lost.result(), was_flush
+        yield from ((lost.result(), is_flush) for lost, is_flush in under_way)
+
+
+def test_all_that_was_acknowledged_is_there_at_each_flush(machine, programs, tmp_path_factory):
     record(machine, drops_flushes=False)
     flushes = 0
-    for disk, acknowledged, is_flush in states(machine, tmp_path):
-        assert lost_files(disk, acknowledged, programs, tmp_path) == [], f"after {flushes} flushes"
+    for lost, is_flush in losses(machine, programs, tmp_path_factory.mktemp("all")):
+        assert lost == [], f"after {flushes} flushes"
         flushes += is_flush
     assert flushes >= STATES
 
 
-def test_skipped_flushes_are_noticed(machine, programs, tmp_path):
+def test_skipped_flushes_are_noticed(machine, programs, tmp_path_factory):
     """The kernel drops the engine's flushes if it takes the drive to have no cache."""
     record(machine, drops_flushes=True)
-    assert any(lost_files(disk, acknowledged, programs, tmp_path) for disk, acknowledged, _ in states(machine, tmp_path))
+    assert any(lost for lost, _ in losses(machine, programs, tmp_path_factory.mktemp("skipped")))

@@ -14,7 +14,7 @@ extern "C" {
 enum {
 	DAOS_COO_RO	    = 1,
 	DAOS_COO_RW	    = 2,
-	/* As RW, for the owner. Other opens get -DER_BUSY meanwhile, but for daos_cont_global2local of this handle. */
+	/* As RW, for the owner. Other opens get -DER_BUSY meanwhile, but for daos_cont_global2local while this handle is open. */
 	DAOS_COO_EX	    = 4,
 	DAOS_COO_FORCE	    = 8,
 	/* Opening and closing leave ci_md_otime and ci_md_mtime as they are. */

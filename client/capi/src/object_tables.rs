@@ -278,13 +278,16 @@ unsafe fn list(
                 }
                 _ => (Vec::new(), table.container.open.list_objects(table.epoch, after)),
             };
+            let mut skipped = 0;
             // One more than fits, so that the last IDs come with the end: mpifileutils takes a call without any for an empty container.
             while page.len() <= ids.count() {
-                let more = list.next(ids.count() + 1 - page.len()).await?;
+                let more = list.next(ids.count() + 1 - page.len() + skipped).await?;
                 if more.is_empty() {
                     break;
                 }
-                page.extend(table.filtered(more, filter).await?);
+                let (listed, kept) = (more.len(), table.filtered(more, filter).await?);
+                skipped = (skipped + listed - kept.len()).min(MARKS_AT_ONCE);
+                page.extend(kept);
             }
             let ahead = page.split_off(page.len().min(ids.count()));
             let last = page.last().copied().filter(|_| !ahead.is_empty());

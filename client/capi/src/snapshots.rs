@@ -3,9 +3,11 @@
 use std::{
     ffi::{c_char, c_int},
     rc::Rc,
+    time::Duration,
 };
 
 use daos::{Container as Open, Label, SnapshotEntry};
+use daos_xstream::{Clock, Env, timeout};
 
 use crate::{
     calls::begin,
@@ -14,6 +16,7 @@ use crate::{
     fault::{Fault, Style},
     listings::{AT_END, Position, WITHIN},
     memory::{self, Memory, Out, Outs},
+    object_tables::forget_marks,
     world::World,
 };
 
@@ -25,6 +28,8 @@ const WITH_OBJECT_TABLE: u32 = 2;
 const NAME_BYTES: usize = 128;
 /// Names in one answer, at most.
 const NAMES_MAX: usize = 1 << 16;
+/// How long the marks of destroyed snapshots are waited for.
+const FORGETTING_MAX: Duration = Duration::from_secs(2);
 
 fn name_of(snapshot: &SnapshotEntry) -> Option<&str> {
     snapshot.name.as_ref().map(Label::as_str)
@@ -152,11 +157,18 @@ unsafe extern "C" fn daos_cont_destroy_snap(container: u64, epochs: Epochs, even
             if snapshots.is_empty() && first == last {
                 return Err(Fault::NONEXIST);
             }
-            for epoch in snapshots {
-                open.snapshot_destroy(epoch).await?;
-                // The snapshot is gone, and marks that stay only take space.
-                let _ = crate::object_tables::forget_marks(&container, epoch).await;
+            for epoch in &snapshots {
+                open.snapshot_destroy(*epoch).await?;
             }
+            let forget = async {
+                for epoch in snapshots {
+                    forget_marks(&container, epoch).await?;
+                }
+                Ok::<(), Fault>(())
+            };
+            // The snapshots are gone, and marks that stay only take space.
+            let clock = world.client.env().clock();
+            let _ = timeout(clock, clock.now() + FORGETTING_MAX, forget).await;
             Ok(())
         })
     };

@@ -102,6 +102,7 @@ data(dfs_sys_t *sys)
 	OK(dfs_sys_open(sys, "/far", 0, O_RDWR, 0, 0, NULL, &file));
 	OK(dfs_sys_write(sys, file, buffer, 100, &size, NULL));
 	EXPECT(dfs_sys_write(sys, file, NULL, 0, &size, NULL), EINVAL);
+	EXPECT(dfs_sys_punch(sys, "/a/b", 0, 1), EINVAL);
 	OK(dfs_sys_punch(sys, "/a/b/file", 2 << 20, DFS_MAX_FSIZE));
 	memset(buffer, 0, BYTES);
 	OK(daos_event_init(&event, DAOS_HDL_INVAL, NULL));

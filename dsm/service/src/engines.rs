@@ -388,7 +388,8 @@ impl<E: Env> Engines<E> {
             let TimeTold { rank, epoch_us } = told.ok()?;
             let (now, took) = (clock.now(), clock.now().since(asked));
             let then_us = now.0 / 1000 - took.as_micros() as u64 / 2;
-            (took <= way).then(|| (rank, epoch_us.saturating_sub(then_us) / 1000))
+            // That it has no time needs no precision.
+            (took <= way || epoch_us == 0).then(|| (rank, epoch_us.saturating_sub(then_us) / 1000))
         });
         join_all(asked).await.into_iter().flatten().collect()
     }

@@ -274,8 +274,10 @@ impl Inner {
                 Phase::Done(_) => {}
             }
         }
-        if operations == 0 && peer.stalled.is_some() && self.config.provider.ends_with(";ofi_rxm") {
-            self.port.note_unconnected(peer.destination);
+        if self.port.has_card() && peer.stalled.is_some() {
+            // Unfinished operations show that it was connected, and a host that is off has refused nothing since.
+            let is_connected = operations > 0 && self.is_host_missed(&peer.name, state.now);
+            self.port.note_connection(peer.destination, is_connected);
         }
         let busy = operations > 0 && !self.port.closes_busy_connections();
         if busy {

@@ -64,13 +64,9 @@ impl Tables {
     fn activity_after(&self, command: &Command, now: Epoch) -> Option<(Uuid, Activity)> {
         let container = match command {
             Command::Open(open) if !open.flags.is_quiet() => open.container,
-            Command::Close { container, handle }
-                if !self.containers.get(container)?.handles.get(handle)?.flags.is_quiet() =>
-            {
-                *container
-            }
             Command::ContainerAcl { asking, .. } => *self.container_of.get(asking)?,
             Command::Create { container, .. }
+            | Command::Close { container, .. }
             | Command::Snapshot { container, .. }
             | Command::Release { container, .. }
             | Command::Properties { container, .. }
@@ -79,16 +75,29 @@ impl Tables {
             _ => return None,
         };
         let mut activity = self.activities.get(&container).copied().unwrap_or_default();
-        let time =
-            if matches!(command, Command::Open(_)) { &mut activity.opened } else { &mut activity.modified };
-        // Events within one tick get different times, as long as it has some left.
-        *time = (*time + 1).clamp(now.0, now.0 + TICK_MS - 1).max(*time);
+        let is_quiet = match command {
+            Command::Close { handle, .. } => {
+                self.containers.get(&container)?.handles.get(handle)?.flags.is_quiet()
+            }
+            _ => false,
+        };
+        if !is_quiet {
+            let time = if matches!(command, Command::Open(_)) {
+                &mut activity.opened
+            } else {
+                &mut activity.modified
+            };
+            // Events within one tick get different times, as long as it has some left.
+            *time = (*time + 1).clamp(now.0, now.0 + TICK_MS - 1).max(*time);
+        }
         let kept_by = |asking| activity.giver.filter(|(giver, _)| *giver == asking);
         activity.giver = match command {
             Command::Owner { asking, .. } => {
                 asking.and_then(|asking| kept_by(asking).or_else(|| self.as_giver(asking)))
             }
             Command::ContainerAcl { asking, .. } => kept_by(*asking),
+            // Clients choose the UUIDs of handles, and could use this one again.
+            Command::Close { handle, .. } if kept_by(*handle).is_some() => None,
             _ => activity.giver,
         };
         Some((container, activity))

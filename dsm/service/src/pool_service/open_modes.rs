@@ -48,9 +48,21 @@ impl<E: Env> PoolService<E> {
     ) -> Result<Capabilities, Refusal> {
         self.unless_level_1()?;
         let (capabilities, evicted) = pool.tables.borrow().plan_mode(ask.handle, container, request, mode)?;
+        if evicted.is_empty() {
+            return Ok(capabilities);
+        }
         for handle in evicted {
-            self.admit(ask)?;
             self.close(pool, handle).await?;
+            self.admit(ask)?;
+        }
+        let tables = pool.tables.borrow();
+        let has_newcomers =
+            mode.is_exclusive && !tables.plan_mode(ask.handle, container, request, mode)?.1.is_empty();
+        if has_newcomers || tables.container_named(&request.container) != Some(container) {
+            return Err(Refusal::new(
+                Status::TRY_AGAIN,
+                "the container was opened or destroyed during the eviction",
+            ));
         }
         Ok(capabilities)
     }

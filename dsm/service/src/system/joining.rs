@@ -32,7 +32,7 @@ use crate::{
         state::{Missed, PoolState},
     },
     refusal::Refusal,
-    target::time_us,
+    target::{MARGIN_MS_MAX, time_us},
     timeout_canaries::UNASKED_CLOCKS,
 };
 
@@ -173,8 +173,11 @@ impl<E: Env> Membership<E> {
 
     /// Notes whether an engine has caught up with the last jump.
     fn note_time(&self, Present { join, epoch_us, .. }: &Present, now: Time) {
+        // A far engine seems behind by its round trip. One that is in gets margins for that.
+        let is_in = self.roster.engines.borrow().get(&join.rank).is_some_and(|member| member.is_in);
+        let slack_ms = JUMP_MS + if is_in { MARGIN_MS_MAX } else { 0 };
         let is_behind = *epoch_us != 0
-            && time_us(now, self.service.ahead.get()).saturating_sub(*epoch_us) > JUMP_MS * 1000;
+            && time_us(now, self.service.ahead.get()).saturating_sub(*epoch_us) > slack_ms * 1000;
         if !is_behind && (*epoch_us == 0 || !self.service.env.has_defect(UNASKED_CLOCKS)) {
             self.jump.borrow_mut().note_current(join.rank);
         }

@@ -30,9 +30,10 @@ pub const SPREAD_MS: u64 = 6;
 /// A clock drifts by a millisecond in each second at most. So much is that in the longest lease, beyond what [`SPREAD_MS`] covers.
 const DRIFT_MS_MAX: u64 = 28;
 
-/// The widest margin at each end of a tick. Changes need some time between the two.
+/// The widest margin that a round trip may need.
 pub const MARGIN_MS_MAX: u64 = 40;
-const _: () = assert!(SPREAD_MS + 2 * MARGIN_MS_MAX < TICK_MS);
+/// Both margins of a tick, with drift. Changes need some time between the two.
+const MARGINS_MS_MAX: u64 = TICK_MS - SPREAD_MS - 4;
 
 /// How a clock relates to those of other engines.
 #[derive(Clone, Copy, Default)]
@@ -97,7 +98,8 @@ impl EpochClock {
                 let unset = now.since(self.compared.get()).saturating_sub(LEASE);
                 let drift_ms = (unset.as_millis() as u64).div_ceil(1000).min(DRIFT_MS_MAX);
                 let Margin { start_ms, end_ms } = self.margin.get();
-                let [start_ms, end_ms] = [start_ms, end_ms].map(|ms| (ms + drift_ms).min(MARGIN_MS_MAX));
+                let end_ms = end_ms.min(MARGIN_MS_MAX) + drift_ms;
+                let start_ms = (start_ms.min(MARGIN_MS_MAX) + drift_ms).min(MARGINS_MS_MAX - end_ms);
                 self.early_with(Margin { start_ms, end_ms }, now)
             }
         }

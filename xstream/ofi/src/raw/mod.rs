@@ -174,9 +174,14 @@ impl Port {
         true
     }
 
-    /// Notes that the last attempt to connect there may have been refused.
-    pub(crate) fn note_unconnected(&self, destination: Destination) {
-        self.unreachable.borrow_mut().insert(destination);
+    /// Notes that there is a connection, or else that the last attempt to make one may have been refused.
+    pub(crate) fn note_connection(&self, destination: Destination, is_connected: bool) {
+        let mut unreachable = self.unreachable.borrow_mut();
+        if is_connected {
+            unreachable.remove(&destination)
+        } else {
+            unreachable.insert(destination)
+        };
     }
 
     /// Whether [`Port::remove`] would call the host.
