@@ -42,18 +42,18 @@ def parser() -> argparse.ArgumentParser:
     up.add_argument("--memory", type=int, default=3, choices=range(2, 257), metavar="GIB", help="of each machine; default: 3")
     test = command("test", "run the lab's tests on new machines; further arguments go to pytest", of_machine=False)
     for one in (up, test):
-        one.add_argument("--kvm", action="store_true", help="use KVM instead of software emulation, which is much faster")
+        one.add_argument("--kvm", action="store_true", help="use KVM, which is much faster than software emulation")
         one.add_argument("--packages", type=Path, metavar="FOLDER", help="from scripts/package.sh; default: build them")
         one.add_argument("--mirror", default="http://deb.debian.org/debian", metavar="URL", help="of Debian")
-    command("down", "remove the machines and their data", of_machine=False)
+    command("down", "remove the machines and their data; the system disk stays for the next lab", of_machine=False)
     command("status", "list the machines", of_machine=False)
     command("shell", "attach to a machine's console; Ctrl-] leaves it")
     run = command("run", "run a command line on a machine, and print its output when it has ended")
     run.add_argument("--user", default="root", help="root or alice; default: root")
-    run.add_argument("script", help="for bash, in quotes")
+    run.add_argument("script", help="for bash -e -o pipefail, in quotes; redirect the output of background jobs")
     command("start", "switch a machine on")
     command("stop", "shut a machine down in order")
-    command("kill", "switch a machine off")
+    command("kill", "cut a machine's power")
     for name, text in [("unplug", "pull a drive"), ("plug", "put a drive back")]:
         command(name, text).add_argument("drive", type=int, choices=DRIVES)
     command("link", "take a machine's link down, or bring it up").add_argument("state", choices=["down", "up"])
@@ -138,6 +138,8 @@ def act_on_machine(lab: Lab, options: argparse.Namespace) -> int:
 def main() -> int:
     top = parser()
     options, further = top.parse_known_args()
+    if any(word.split("=")[0] == "--dir" for word in further):
+        top.error("--dir goes before the command")
     if further and options.command != "test":
         top.error(f"unknown arguments: {' '.join(further)}")
     if os.geteuid() != 0:
@@ -157,6 +159,8 @@ def main() -> int:
             os.chdir(REPOSITORY / "lab")
             os.execve(command[0], command, {**os.environ, **settings})
         case "down":
+            if lab.machines():
+                shutil.rmtree(lab.shared, ignore_errors=True)
             lab.destroy()
         case "status":
             show(lab)

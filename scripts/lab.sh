@@ -3,7 +3,7 @@
 set -euo pipefail
 repository=$(realpath "$(dirname "$0")/..")
 case " $* " in
-*" -h "* | *" --help "* | "  ") ;;
-*) "$repository/scripts/install.sh" debootstrap e2fsprogs iproute2 qemu-system-x86 qemu-utils ;;
+*" -h "* | *" --help "*) ;;
+*" up "* | *" test "*) "$repository/scripts/install.sh" debootstrap e2fsprogs iproute2 qemu-system-x86 qemu-utils ;;
 esac
 exec python3 -B "$repository/lab/lab.py" "$@"

@@ -61,6 +61,15 @@ def test_an_extended_attribute_needs_no_namespace(home):
         os.setxattr(root, "system.nfs4_acl", b"")
 
 
+def test_only_members_of_its_group_leave_a_file_its_group_bit(home):
+    root = home.mount("--multi-user")
+    for change in ["fallocate --length 100 file", "echo more >>file", "truncate --size 1 file"]:
+        for group, mode in [(500, 0o2666), (501, 0o666)]:
+            home.output(root, "echo text >file; chgrp 500 file; chmod 6666 file")
+            home.output(root, f"setpriv --reuid {ALICE} --regid {ALICE} --groups {group} sh -c '{change}'")
+            assert stat.S_IMODE((root / "file").stat().st_mode) == mode, change
+
+
 def test_fallocate_takes_privileges_away(home):
     root = home.mount("--multi-user")
     home.output(root, "echo program >file; chmod 4777 file")

@@ -14,12 +14,14 @@ extern "C" {
 enum {
 	DAOS_COO_RO	    = 1,
 	DAOS_COO_RW	    = 2,
-	/* As RW, for the owner. Other opens get -DER_BUSY meanwhile, but for daos_cont_global2local while this handle is open. */
+	/* As RW, for the owner; -DER_BUSY if it is open or mounted. Other opens then get that, but for daos_cont_global2local while this
+	 * handle is open. If its process is killed, they wait some seconds. */
 	DAOS_COO_EX	    = 4,
+	/* Has no effect. */
 	DAOS_COO_FORCE	    = 8,
-	/* Opening and closing leave ci_md_otime and ci_md_mtime as they are. */
+	/* Opening and closing leave ci_md_otime and ci_md_mtime as they are. Without it, ci_md_otime shows this open. */
 	DAOS_COO_RO_MDSTATS = 16,
-	/* With RO or RW: first closes all handles of this user, those of mounts too. */
+	/* With RO or RW: first closes all handles of this user, those of mounts too. These lose what write-back has not stored. */
 	DAOS_COO_EVICT	    = 32,
 	/* With EX: first closes all handles. */
 	DAOS_COO_EVICT_ALL  = 64
@@ -142,7 +144,7 @@ daos_cont_list_snap(daos_handle_t coh, int *nr, daos_epoch_t *epochs, char **nam
 int
 daos_cont_snap_oit_create(daos_handle_t coh, daos_epoch_t epoch, char *name, daos_event_t *ev);
 
-/* Frees the marks of an open table. daos_oit_open then gives -DER_NONEXIST. */
+/* Frees the marks of an open table, which still has to be closed. daos_oit_open then gives -DER_NONEXIST. */
 int
 daos_cont_snap_oit_destroy(daos_handle_t coh, daos_handle_t oh, daos_event_t *ev);
 

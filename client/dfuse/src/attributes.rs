@@ -144,7 +144,7 @@ pub async fn set(tree: &Tree, call: &Call) -> Outcome {
     changes.accessed = has(valid::ATIME).then(|| time(valid::ATIME_NOW, asked.atime, asked.atimensec));
     changes.modified = has(valid::MTIME).then(|| time(valid::MTIME_NOW, asked.mtime, asked.mtimensec));
     if has(valid::KILL_SUIDGID) && changes.permissions.is_none() {
-        changes.permissions = privileges::without_set_ids(entry.access.get().permissions);
+        changes.permissions = privileges::without_set_ids(call, entry.access.get());
     }
     if has(valid::SIZE) {
         entry.pages.distrust();

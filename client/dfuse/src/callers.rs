@@ -20,6 +20,14 @@ pub fn is_nfs_server(thread: u32) -> bool {
     fs::read(format!("/proc/{thread}/comm")).is_ok_and(|name| name == b"nfsd\n")
 }
 
+/// Whether it has this supplementary group.
+pub fn is_in_group(thread: u32, gid: u32) -> bool {
+    let status = fs::read(format!("/proc/{thread}/status")).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
+    groups.split_whitespace().any(|group| group.parse() == Ok(gid))
+}
+
 fn bit(signal: i32) -> u64 {
     1 << (signal - 1)
 }

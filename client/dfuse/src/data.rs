@@ -49,7 +49,7 @@ pub async fn write(tree: &Tree, call: &Call) -> Outcome {
     if !is_mapped && (flags::is_immutable(entry) || flags::is_append_only(entry) && !appends) {
         return Err(EPERM);
     }
-    privileges::remove(tree, entry, asked.transfer_flags & WRITE_KILL_SUIDGID != 0).await?;
+    privileges::remove(tree, call, entry, asked.transfer_flags & WRITE_KILL_SUIDGID != 0).await?;
     let direct = match !is_mapped && asked.transfer_flags & TRANSFER_LOCKOWNER != 0 {
         true => Some(tree.transfers.begin(entry.number, Route::Direct, bytes_of(&asked)).await),
         false => None,
@@ -118,7 +118,7 @@ pub async fn allocate(tree: &Tree, call: &Call) -> Outcome {
         return Err(EPERM);
     }
     // The kernel does not say whether the caller may keep set-ID bits.
-    privileges::remove(tree, &file.entry, call.header().uid != 0).await?;
+    privileges::remove(tree, call, &file.entry, call.header().uid != 0).await?;
     let range = match action {
         FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE => asked.offset..end,
         _ if !action.is_empty() => return Err(EOPNOTSUPP),

@@ -8,6 +8,8 @@ use daos::{
 };
 
 use crate::{
+    callers,
+    calls::Call,
     errors::Refused,
     nodes::{Access, Entry},
     tree::Tree,
@@ -19,14 +21,19 @@ const SETUID: u32 = 0o4000;
 const GROUP_RUNS: u32 = 0o0010;
 
 /// The permissions without the bits that give a program other IDs; `None` if there are none.
-pub fn without_set_ids(permissions: u32) -> Option<u32> {
-    let bits = SETUID | if permissions & GROUP_RUNS != 0 { SETGID } else { 0 };
+///
+/// A file that its group cannot run keeps its group's bit if the caller could have set that.
+pub fn without_set_ids(call: &Call, Access { permissions, gid, .. }: Access) -> Option<u32> {
+    let caller = call.header();
+    let could_set = || caller.uid == 0 || caller.gid == gid || callers::is_in_group(caller.pid, gid);
+    let bits =
+        if permissions & (SETGID | GROUP_RUNS) == SETGID && could_set() { SETUID } else { SETUID | SETGID };
     (permissions & bits != 0).then_some(permissions & !bits)
 }
 
 /// Removes capabilities before a write, and the set-ID bits too if the writer has no right to keep them.
-pub async fn remove(tree: &Tree, entry: &Entry, with_set_ids: bool) -> Result<(), Refused> {
-    let permissions = without_set_ids(entry.access.get().permissions).filter(|_| with_set_ids);
+pub async fn remove(tree: &Tree, call: &Call, entry: &Entry, with_set_ids: bool) -> Result<(), Refused> {
+    let permissions = with_set_ids.then(|| without_set_ids(call, entry.access.get())).flatten();
     if permissions.is_none() && entry.lacks_capability.get() {
         return Ok(());
     }

@@ -337,5 +337,6 @@ fn exclusion_and_times_outlast_a_power_loss() {
         assert_refused(open(&client, "r").await, Status::IN_USE, &["exclusively"]);
     });
     node.kill(Loss::Process);
+    cluster.sim.run_for(std::time::Duration::from_secs(20)).expect("the engine notices");
     opened_by(&cluster, &cluster.client(), OpenMode::default());
 }
