@@ -77,7 +77,11 @@ def lost_files(acknowledged, programs, scratch):
         stack.callback(system.run, "umount", mounted)
         (scratch / "server.yml").write_text(SERVER_FILE.format(folder=mounted, drive=drive))
         environment = {name: value for name, value in system.environment.items() if name != "DAOS_DIR"}
-        engine = stack.enter_context(subprocess.Popen(["daos_engine", "--config", scratch / "server.yml"], env=environment))
+        # An engine refuses to start beside a copy of its drive, so it sees no other device. All have the same port.
+        number = os.stat(drive).st_rdev
+        alone = f"""ip link set lo up; mount -t tmpfs none /dev; mkdir /dev/shm; mknod /dev/null c 1 3; mknod /dev/urandom c 1 9
+            mknod {drive} b {os.major(number)} {os.minor(number)}; exec daos_engine --config {scratch}/server.yml"""
+        engine = stack.enter_context(subprocess.Popen(["unshare", "--mount", "--net", "sh", "-ec", alone], env=environment))
         stack.callback(engine.kill)
 
         def has_answered():
@@ -134,4 +138,5 @@ def test_all_that_was_acknowledged_is_there_at_each_flush(machine, programs, tmp
 def test_skipped_flushes_are_noticed(machine, programs, tmp_path_factory):
     """The kernel drops the engine's flushes if it takes the drive to have no cache."""
     record(machine, drops_flushes=True)
-    assert any(lost for lost, _ in losses(machine, programs, tmp_path_factory.mktemp("skipped")))
+    # An engine that does not start could be a fault of this test.
+    assert any(lost not in ([], ["all"]) for lost, _ in losses(machine, programs, tmp_path_factory.mktemp("skipped")))
