@@ -189,9 +189,13 @@ class Machine:
             # An emulated processor does not speculate, and a busy host is no hung machine.
             kernel += " mitigations=off nowatchdog tsc=reliable no_timer_check nvme_core.io_timeout=300"
             kernel += f" cryptomgr.notests init_on_alloc=0 audit=0 apparmor=0 tsc_early_khz={CLAIMED_KHZ}"
+            # Code at the same addresses is translated once. Clearing huge pages, and moving pages, is slow.
+            kernel += " norandmaps transparent_hugepage=never numa_balancing=disable lab.emulated"
+        # A processor whose thread waits for the host keeps the machine's others spinning.
+        threads = "multi" if len(os.sched_getaffinity(0)) >= self.settings.machines * cpus else "single"
         options = [
             ("-machine", "q35,nvdimm=on"),
-            ("-accel", "kvm" if self.settings.kvm else "tcg,thread=multi"),
+            ("-accel", "kvm" if self.settings.kvm else f"tcg,thread={threads}"),
             ("-cpu", "host" if self.settings.kvm else "Westmere"),
             ("-smp", f"{cpus},sockets=2"),
             ("-m", f"{memory_mib}M,slots=2,maxmem={memory_mib + 2 * (PMEM_BYTES >> 20)}M"),

@@ -116,7 +116,7 @@ def test_an_nfs_server_restarts_under_an_open_file(nodes):
     writer = client.spawn("""exec 3>nfs/a/b/file; echo before >&3; sync nfs/a/b/file; touch opened
         until [ -e restarted ]; do sleep 1; done; echo after >&3; sync /dev/fd/3""")
     until(client, "test -e opened")
-    server.run(f"systemctl stop nfs-server; systemctl stop dfuse@tank-shared; ! mountpoint /mnt/daos/tank/shared; {serve}")
+    server.run(f"systemctl stop nfs-server; systemctl stop dfuse@tank-shared; test ! -e /mnt/daos/tank/shared/a; {serve}")
     client.run("touch restarted")
     done = client.outcome(writer, 600)
     assert done.returncode == 0, done.stderr
