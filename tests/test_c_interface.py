@@ -82,3 +82,10 @@ def test_a_pool_query_tells_of_a_dead_engine_and_its_repair(sdk, cluster, folder
     wait_until("the engine is missed", lambda: state() == {**down, "is_degraded": 1})
     cluster.run("dmg", "pool", "rebuild", "start", "tank")
     wait_until("the pool is repaired", lambda: state() == down)
+
+
+@pytest.mark.slow
+def test_the_first_use_of_a_class_restarts_no_transaction(sdk, cluster, folder):
+    cluster.start(3)
+    cluster.run("dmg", "pool", "create", "--size", "600MiB", "tank")
+    cluster.run(built(sdk, "levels", folder), "tank")

@@ -10,7 +10,7 @@ use std::{
 use daos::{
     ArrayShape, ClientEnv, DsrError, Epoch, ObjectId, ObjectType, Objects, ReadScope, RecordMap, ShortId,
 };
-use daos_dsr::client as dsr;
+use daos_dsr::{class::Schema, client as dsr};
 
 use crate::{
     calls::begin,
@@ -109,10 +109,17 @@ impl Object {
         Ok(Self { container, id, is_writable, shape, zeroes_beyond_end, places, runs, typed })
     }
 
-    /// Opens what a program names. No request is made, but for an unknown alias.
+    /// Opens what a program names. No request is made, but for an unknown alias or a missing level.
     pub async fn open(world: &World, container: u64, id: ShortId, is_writable: bool) -> Result<Self, Fault> {
         let container = world.get::<Container>(container)?;
         let id = resolve(&container, id).await?;
+        let handle = container.open.handle();
+        let failures = Schema::of(id.class()).map_or(0, |schema| schema.redundancy.failures());
+        if is_writable && !handle.pool().map().has_level(handle.level_of(failures)) {
+            // A writer's first request has the level made. That changes the map, and would restart a transaction.
+            // If it fails, so does the first change.
+            _ = container.open.objects().newest_change(Epoch::MAX, id).await;
+        }
         Self::new(container, id, is_writable)
     }
 
