@@ -117,7 +117,7 @@ impl Object {
         let failures = Schema::of(id.class()).map_or(0, |schema| schema.redundancy.failures());
         if is_writable && !handle.pool().map().has_level(handle.level_of(failures)) {
             // A writer's first request has the level made. That changes the map, and would restart a transaction.
-            // If it fails, so does the first change.
+            // After a failure the first change tries again, and reports its own error.
             _ = container.open.objects().newest_change(Epoch::MAX, id).await;
         }
         Self::new(container, id, is_writable)
