@@ -66,6 +66,7 @@ clean_up() {
     exit "$code"
 }
 trap clean_up EXIT
+trap 'echo "programs.sh: line $LINENO has failed: $BASH_COMMAND" >&2' ERR
 
 start_engine
 for _ in {1..100}; do
@@ -84,10 +85,10 @@ daos filesystem query . | grep -x 'container: tank/home' >/dev/null
 daos filesystem set-attr --oclass S1 --chunk-size 64KiB single
 [ "$(daos filesystem get-attr "$mount/single")" = "class S1, chunks of 64.0 KiB" ]
 rm single
-# A time before the container was made has nothing to show.
+# A time before the container was made has nothing to show. The reason changes once its history has aged.
 mkdir "$folder/past"
 if dfuse tank/home "$folder/past" --at '2 days ago' 2>"$folder/refusal"; then false; fi
-grep -q 'it was made later' "$folder/refusal"
+grep -qE 'it was made later|the container is younger' "$folder/refusal"
 cp -a "$source/vos" "$source/docs" .
 diff -r "$source/vos" vos
 diff -r "$source/docs" docs
@@ -287,7 +288,7 @@ done=$(sed -n 's/^number of transactions actually processed: \([0-9]*\).*/\1/p' 
 check_sums
 stop_database
 
-[ "$(df --output=fstype "$mount" | tail -1)" = fuse ]
+[ "$(df --output=fstype "$mount" | tail -1)" = fuse.dfuse ]
 unmount() {
     local mounted
     mounted=$(pgrep -f "dfuse tank/home $mount")
