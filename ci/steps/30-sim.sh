@@ -35,7 +35,9 @@ for part in ${1:-engine cluster membership mounts history disks more canaries}; 
         ;;
     cluster)
         # In parts: some 20 MB of a run with several engines are given back only when the program ends.
-        for first in $(extent 0 "0 100"); do sim --cluster --first "$first" --seeds "$(extent 10 100)"; done
+        for first in $(extent 0 "0 50 100 150"); do
+            sim --cluster --first "$first" --seeds "$(extent 10 50)"
+        done | "$(extent cat check_every_fault)"
         sim --cluster --first 0 --seeds "$(extent 2 5)" --twice
         [ -n "${DAOS_ALL_SEEDS:-}" ] || continue
         # A primary thaws, and scrubs rows that the next one has released.
