@@ -45,13 +45,17 @@ impl System {
         self.damage_values_of((KEYS / 3..KEYS / 6 * 5).step_by(20), 100);
     }
 
+    /// The files of the first engine's heaps, by their paths.
+    fn heaps(&self) -> Vec<(String, Vec<u8>)> {
+        let disk = self.engines[0].disk();
+        let heaps = disk.files().into_iter().filter(|(path, _)| path.starts_with("vpools/") && is_heap(path));
+        heaps.map(|(path, size)| (path.clone(), disk.bytes(&path, 0..size))).collect()
+    }
+
     fn damage_values_of(&self, keys: impl Iterator<Item = u64>, byte: u64) {
         let starts: BTreeSet<Vec<u8>> = keys.map(|key| value(key)[..21].to_vec()).collect();
         let (disk, mut damaged) = (self.engines[0].disk(), 0);
-        for (path, size) in
-            disk.files().into_iter().filter(|(path, _)| path.starts_with("vpools/") && is_heap(path))
-        {
-            let bytes = disk.bytes(&path, 0..size);
+        for (path, bytes) in self.heaps() {
             for (index, start) in (0u64..).zip(bytes.chunks(1024)) {
                 if starts.contains(&start[..21]) {
                     damaged += usize::from(disk.flip_bit(&path, (index * 1024 + byte) * 8));
@@ -134,19 +138,23 @@ fn a_replay_takes_a_damaged_page_from_a_replica_that_is_behind() {
         let system = System::paged(bug);
         // That writes all pages home. The next value shares one with the last.
         system.stop_in_order(0);
+        // With little memory a few dirty pages start a checkpoint.
+        let little = system.owner.memory_bytes.replace(64 << 20);
         system.start_again(0);
         system.run(Duration::from_secs(15));
+        system.owner.memory_bytes.set(little);
         assert!(system.is_at_home());
+        let heaps = system.heaps();
         let partner = system.partner(0);
         system.engines[partner].kill(Loss::Power);
         system.do_task(async |_, service| {
             let kv = open(&service).await;
-            // Too few for a checkpoint, whose pages nobody else would have.
             for key in KEYS..KEYS + 4 {
                 kv.put(EPOCH_NOW, &key.to_le_bytes(), &value(key)).await.expect("written");
             }
         });
         system.engines[0].kill(Loss::Power);
+        assert!(system.heaps() == heaps, "a checkpoint has written pages that no other replica has");
         system.damage_values_of(0..KEYS, VALUE_BYTES as u64 - 1);
         for engine in [partner, 0] {
             system.start_again(engine);
