@@ -1,9 +1,10 @@
 """Three machines with one copy, as docs/lab.md sets them up. An ordinary user works on two of them. The tests follow each other."""
 
 import itertools
+import re
 
 import pytest
-from conftest import WORKLOAD, blank_machines, on_all, until
+from conftest import REPOSITORY, WORKLOAD, blank_machines, on_all, until
 from machine import wait_for
 
 NUMBERS = itertools.count(0, 6)
@@ -19,12 +20,11 @@ def provider(request):
 @pytest.fixture(scope="module")
 def nodes(lab, provider):
     with blank_machines(lab, 3) as nodes:
-        replicas = ",".join(node.address for node in nodes)
-        drives = f"{nodes[0].drive_path(0)},{nodes[0].drive_path(1)}"
-        init = f"dmg system init --yes --replicas {replicas} --copies 1 --provider {provider} --drives {drives} --targets 1"
-        nodes[0].run(f"{init}; cp /etc/daos/secret /lab/")
-        on_all(nodes[1:], f"install -D -m 600 -o daos /lab/secret /etc/daos/secret; {init}")
-        on_all(nodes, "systemctl enable --now daos-engine; dmg storage format")
+        setup = re.search(r"run \$n '([^']*dmg system init[^']*)'", (REPOSITORY / "docs/lab.md").read_text())[1]
+        (lab.shared / "secret").unlink(missing_ok=True)
+        for node in nodes:
+            node.run(setup.replace("--yes", f"--yes --provider {provider}"))
+        on_all(nodes, "dmg storage format")
         until(nodes[0], "dmg system check")
         nodes[0].run("dmg pool create --size 1GiB tank")
         nodes[0].run("dmg pool update-acl --entry A::alice@:rc tank")
