@@ -63,18 +63,12 @@ pub(super) struct Cached {
     /// What the target has; `None` until the gathered create of a file is stored.
     pub(super) stored: Option<Contents>,
     pub(super) stored_bytes: Option<u64>,
-    pub(super) ahead: ReadAhead,
+    pub(super) ahead: Option<Rc<RefCell<ReadAhead>>>,
 }
 
 impl Cached {
     pub(super) fn new(lease: Rc<Lease>, now: Contents, is_stored: bool) -> Self {
-        Self {
-            lease,
-            stored: is_stored.then(|| now.clone()),
-            now,
-            stored_bytes: None,
-            ahead: ReadAhead::default(),
-        }
+        Self { lease, stored: is_stored.then(|| now.clone()), now, stored_bytes: None, ahead: None }
     }
 }
 

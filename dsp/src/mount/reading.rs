@@ -6,7 +6,11 @@ use bytes::Bytes;
 use daos_dsr::client::Container;
 use daos_xstream::{Class, Env, IoBuffer, Spawn, boxed};
 
-use super::{Inner, Mount, Node, storing::Reach};
+use super::{
+    Inner, Mount, Node,
+    read_ahead::{Plan, expire},
+    storing::Reach,
+};
 use crate::{File, FsError, Seek, file::FILE_BYTES_MAX, lease::Mode};
 
 impl<E: Env> Mount<E> {
@@ -89,15 +93,17 @@ impl<E: Env> Inner<E> {
         // Every write drops what was read ahead, so it is right if no write was unfinished when it was asked for.
         let is_stored = data.writes.get() == 0 && !data.has_unstored(&(0..FILE_BYTES_MAX));
         let plan = |cached: &mut super::node::Cached| {
-            let new = cached.ahead.plan(
-                &range,
-                cached.now.inode.size,
-                self.cells_at_once() as u64,
-                &self.read_ahead,
-            );
-            (new, cached.ahead.covering(&range))
+            let (ahead, size) = (cached.ahead.get_or_insert_default(), cached.now.inode.size);
+            let plan = ahead.borrow_mut().plan(&range, size, self.cells_at_once() as u64, &self.read_ahead);
+            (plan, Rc::downgrade(ahead))
         };
-        let (new, covering) = is_stored.then(|| node.with_cached(plan)).flatten().unwrap_or_default();
+        let (Plan { new, covering, needs_expiry }, ahead) =
+            is_stored.then(|| node.with_cached(plan)).flatten().unwrap_or_default();
+        if needs_expiry {
+            let (env, memory) = (self.env.clone(), self.read_ahead.clone());
+            let expiry = async move { expire(ahead, &memory, env.clock()).await };
+            self.env.scheduler().spawn(Class::Foreground, "expire read-ahead", expiry);
+        }
         for chunk in new {
             let array = file.0.array.clone();
             let epoch = self.shared.read_epoch();
