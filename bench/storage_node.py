@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Engines with drives, each figure beside its limit in the same round.
 
-  bench/storage_node.py small random                 needs root, and fio
+  bench/storage_node.py small logs random            needs root, and fio
   bench/storage_node.py ior copies --ior PATH        also mpiexec, and an IOR that was built against the C interface (docs/c-interface.md)
 
 Layouts: `folder` has no drives. `file` is a drive in a folder. `kdev` is a loop device, and `loopfile` a drive in ext4 on a loop device.
@@ -17,6 +17,7 @@ import sys
 import tempfile
 from collections import defaultdict
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -86,6 +87,26 @@ def small(rack: Rack, layout: str, _: argparse.Namespace) -> Figures:
         yield "durable update beside write + flush, mean µs", 1e6 / durable["ops_per_s"], 1e6 / raw
 
 
+def logs(rack: Rack, layout: str, arguments: argparse.Namespace) -> Figures:
+    """Each pool has its own log on the one target, and one writer."""
+    node = rack.node(tier(rack, layout), targets=1)
+    node.start()
+    node.run("dmg", "storage", "format")
+    with ExitStack() as mounts:
+        jobs = []
+        for pool in (f"pool{number}" for number in range(arguments.logs)):
+            node.run("dmg", "pool", "create", "--size", "256MiB", pool)
+            node.run("daos", "container", "create", pool, "home", "--type", "POSIX")
+            jobs += [f"--name={pool}", f"--directory={mounts.enter_context(node.mounted(f'{pool}/home'))}"]
+        common = ["--rw=write", "--bs=64", "--size=1M", "--fallocate=none", "--time_based", "--runtime=2", "--group_reporting"]
+        rate = json.loads(node.run("fio", "--output-format=json", *common, *jobs).stdout)["jobs"][0]["write"]["iops"]
+    yield (
+        "writes to several logs beside write + flush, /s",
+        rate,
+        fio(rack, layout, "16M", "--rw=write", "--fdatasync=1")["write"]["iops"],
+    )
+
+
 def random(rack: Rack, layout: str, _: argparse.Namespace) -> Figures:
     node = serve(rack, layout)
     rate = perf(node, "random-read", 2)["random-read", 4096, 64]["ops_per_s"]
@@ -122,7 +143,7 @@ def copies(rack: Rack, layout: str, arguments: argparse.Namespace) -> Figures:
     return transfers(rack, layout, arguments.ior, serve(rack, layout, engines=3))
 
 
-CASES = {case.__name__: case for case in (small, random, ior, copies)}
+CASES = {case.__name__: case for case in (small, logs, random, ior, copies)}
 
 
 def main() -> None:
@@ -131,13 +152,14 @@ def main() -> None:
     parser.add_argument("--layout", action="append", choices=(*LAYOUTS, "pmem"), help="default: all, and pmem for small")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--targets", type=int, default=1, help="of the one engine for IOR")
+    parser.add_argument("--logs", type=int, default=8, help="pools that are written at once")
     parser.add_argument("--ior", type=Path, default="ior")
     parser.add_argument("--scratch", default="/var/tmp", help="a folder on the disk that is measured")
     parser.add_argument("-j", "--json", action="store_true")
     arguments = parser.parse_args()
     if os.geteuid() != 0:
         sys.exit("storage_node: loop devices and mounts need root")
-    build = [str(REPOSITORY / "scripts/build.sh"), "release", "daos-engine", "daos-cli", "daos-bench"]
+    build = [str(REPOSITORY / "scripts/build.sh"), "release", "daos-engine", "daos-cli", "daos-bench", "dfuse"]
     programs = Path(subprocess.check_output(build, text=True).strip())
     for case in arguments.cases:
         rounds = defaultdict(list)

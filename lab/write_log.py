@@ -21,6 +21,7 @@ class Step:
 
     is_durable: bool
     """It is a flush, or a write with FUA."""
+    is_flush: bool
     mark: str | None
 
 
@@ -37,4 +38,4 @@ def replay(log: BinaryIO, disk: BinaryIO) -> Iterator[Step]:
         disk.write(bytes(sectors * sector_bytes) if flags & DISCARD else log.read(sectors * sector_bytes))
         disk.flush()
         text = head[ENTRY.size : ENTRY.size + text_bytes].rstrip(b"\0").decode() if flags & MARK else None
-        yield Step(bool(flags & (FLUSH | FUA)), text)
+        yield Step(bool(flags & (FLUSH | FUA)), bool(flags & FLUSH), text)

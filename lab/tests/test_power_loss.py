@@ -5,6 +5,8 @@ import subprocess
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from itertools import dropwhile
+from statistics import mean
 
 import pytest
 import workload
@@ -27,7 +29,7 @@ engines:
 """
 
 
-def record(machine, drops_flushes):
+def record(machine, drops_flushes, has_fua=True):
     """Drive 0 holds folder and drive, and drive 2 the log. Each acknowledged file leaves a mark."""
     disk, log = machine.drive_path(0), machine.drive_path(2)
     folder, drive = FOLDER_BYTES // 512, DRIVE_BYTES // 512
@@ -35,13 +37,15 @@ def record(machine, drops_flushes):
         f"{WORKLOAD} write home {n * FILES} {FILES} dmsetup message logged 0 mark & all+=($!);" for n in range(WRITERS)
     )
     cache = "write through" if drops_flushes else "write back"
+    # An engine that cannot see the NVMe drive below does not trust FUA.
+    blind = "" if has_fua else "-p InaccessiblePaths=/sys/block/$(basename $(realpath /dev/mapper/drive))/slaves"
     machine.run(f"""blkdiscard --force {disk}; blkdiscard --force {log}; mkdir -p folder home
         dmsetup create logged --table "0 {folder + drive} log-writes {disk} {log}"
         dmsetup create folder --table "0 {folder} linear /dev/mapper/logged 0"
         dmsetup create drive --table "0 {drive} linear /dev/mapper/logged {folder}"
         mkfs.ext4 -q /dev/mapper/folder; mount /dev/mapper/folder folder
         echo '{SERVER_FILE.format(folder="/root/folder", drive="/dev/mapper/drive")}' >server.yml
-        systemd-run --unit recorded --service-type notify daos_engine --config /root/server.yml
+        systemd-run --unit recorded --service-type notify {blind} daos_engine --config /root/server.yml
         export DAOS_DIR=/root/folder/engine
         dmg storage format; dmg pool create --size 256MiB tank; daos container create tank home --type POSIX
         dfuse tank/home home
@@ -94,13 +98,20 @@ def lost_files(acknowledged, programs, scratch):
             return workload.wrong(root, acknowledged)
 
 
-def states(machine, scratch):
-    """Yields the disk, and the files that had been acknowledged by then: at each mark, and at evenly spread flushes."""
+def part_of_flushes(machine):
+    """How many of the recorded durable steps are flushes, from 0 to 1."""
+    with machine.drive_file(2).open("rb") as log, open(os.devnull, "wb") as nowhere:
+        steps = dropwhile(lambda step: step.mark != "ready", replay(log, nowhere))
+        return mean(step.is_flush for step in steps if step.is_durable)
+
+
+def states(machine, scratch, count):
+    """Yields the disk, and the files that had been acknowledged by then: at each mark, and at so many evenly spread flushes."""
     with machine.drive_file(2).open("rb") as log, open(os.devnull, "wb") as nowhere:
         steps = list(replay(log, nowhere))
     begun = next(number for number, step in enumerate(steps) if step.mark == "ready")
     flushes = [number for number, step in enumerate(steps) if number > begun and step.is_durable]
-    chosen, acknowledged = set(flushes[:: max(len(flushes) // STATES, 1)]), []
+    chosen, acknowledged = set(flushes[:: max(len(flushes) // count, 1)]), []
     with machine.drive_file(2).open("rb") as log, (scratch / "disk").open("wb") as disk:
         disk.truncate(FOLDER_BYTES + DRIVE_BYTES)
         for number, step in enumerate(replay(log, disk)):
@@ -112,11 +123,11 @@ def states(machine, scratch):
     assert len(acknowledged) == WRITERS * FILES
 
 
-def losses(machine, programs, scratch):
+def losses(machine, programs, scratch, count=STATES):
     """Yields for each state which files it lacks, and whether it is that of a flush."""
     under_way = deque()
     with ThreadPoolExecutor(STATES_AT_ONCE) as threads:
-        for number, (disk, acknowledged, is_flush) in enumerate(states(machine, scratch)):
+        for number, (disk, acknowledged, is_flush) in enumerate(states(machine, scratch, count)):
             (own := scratch / str(number)).mkdir()
             subprocess.run(["cp", "--sparse=always", disk, own / "copy"], check=True)
             under_way.append((threads.submit(lost_files, list(acknowledged), programs, own), is_flush))
@@ -128,11 +139,18 @@ def losses(machine, programs, scratch):
 
 def test_all_that_was_acknowledged_is_there_at_each_flush(machine, programs, tmp_path_factory):
     record(machine, drops_flushes=False)
+    assert part_of_flushes(machine) < 0.5
     flushes = 0
     for lost, is_flush in losses(machine, programs, tmp_path_factory.mktemp("all")):
         assert lost == [], f"after {flushes} flushes"
         flushes += is_flush
     assert flushes >= STATES
+
+
+def test_all_that_was_acknowledged_is_there_without_fua(machine, programs, tmp_path_factory):
+    record(machine, drops_flushes=False, has_fua=False)
+    assert part_of_flushes(machine) > 0.5
+    assert not any(lost for lost, _ in losses(machine, programs, tmp_path_factory.mktemp("flushed"), count=1))
 
 
 def test_skipped_flushes_are_noticed(machine, programs, tmp_path_factory):

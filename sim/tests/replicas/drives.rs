@@ -25,6 +25,7 @@ impl System {
     fn attach(&self, rank: usize, roles: Roles) -> Arc<SimDrive> {
         let uuid = Uuid::from_u128(self.sim.choose(u64::MAX).into());
         let drive = SimDrive::new(&Label::new("sim", self.owner.config(rank).storage, uuid, roles, 16 << 30));
+        drive.state().lacks_fua = rank.is_multiple_of(2);
         self.owner.drives[rank].borrow_mut().push(drive.clone());
         drive
     }

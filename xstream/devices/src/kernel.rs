@@ -4,7 +4,7 @@ use std::{
     fs::File,
     io::{self, Seek, SeekFrom},
     ops::Range,
-    os::unix::fs::FileTypeExt,
+    os::unix::fs::{FileTypeExt, MetadataExt},
     rc::Rc,
     sync::Arc,
 };
@@ -12,6 +12,9 @@ use std::{
 use daos_drives::{Device, Source, write_zeros};
 use daos_xstream::{Copied, Doing, Durability, Env, IoBuffer, MediaError, MediaFile, Transfer};
 use daos_xstream_uring::{UringFile, UringMedia};
+use rustix::fs::{major, minor};
+
+use crate::needs_no_flush;
 
 /// A drive that the kernel serves.
 pub struct Kernel {
@@ -20,12 +23,18 @@ pub struct Kernel {
     bytes: u64,
     /// A file keeps its blocks, or others could take them.
     may_unmap: bool,
+    /// Durable writes use `RWF_DSYNC` instead of a flush.
+    uses_dsync: bool,
 }
 
 impl Kernel {
     /// The first `bytes` of an open file or block device.
     pub fn new(file: File, path: String, bytes: u64) -> io::Result<Self> {
-        Ok(Self { may_unmap: file.metadata()?.file_type().is_block_device(), file, path, bytes })
+        let metadata = file.metadata()?;
+        let (is_block_device, number) = (metadata.file_type().is_block_device(), metadata.rdev());
+        let folder = format!("/sys/dev/block/{}:{}", major(number), minor(number));
+        let uses_dsync = is_block_device && needs_no_flush(folder.as_ref());
+        Ok(Self { file, path, bytes, may_unmap: is_block_device, uses_dsync })
     }
 
     fn failed(&self, error: &io::Error) -> MediaError {
@@ -37,7 +46,11 @@ impl<E: Env<Media = Copied<UringMedia>>> Source<E> for Kernel {
     fn attach(self: Arc<Self>, env: &E) -> Result<Rc<dyn Device>, MediaError> {
         let file = self.file.try_clone().map_err(|error| self.failed(&error))?;
         let file = env.media().own().base().adopt(file.into(), self.path.clone(), self.bytes);
-        Ok(Rc::new(Attached { file, may_unmap: self.may_unmap }))
+        Ok(Rc::new(Attached {
+            uses_dsync: self.uses_dsync && file.is_direct(),
+            file,
+            may_unmap: self.may_unmap,
+        }))
     }
 
     fn measure(&self) -> Result<u64, MediaError> {
@@ -46,13 +59,15 @@ impl<E: Env<Media = Copied<UringMedia>>> Source<E> for Kernel {
 
     fn widen(self: Arc<Self>, bytes: u64) -> Result<Arc<dyn Source<E>>, MediaError> {
         let file = self.file.try_clone().map_err(|error| self.failed(&error))?;
-        Ok(Arc::new(Self { file, path: self.path.clone(), bytes, may_unmap: self.may_unmap }))
+        Ok(Arc::new(Self { file, path: self.path.clone(), bytes, ..*self }))
     }
 }
 
 struct Attached {
     file: UringFile,
     may_unmap: bool,
+    /// Durable writes use `RWF_DSYNC` instead of a flush.
+    uses_dsync: bool,
 }
 
 /// A page cache drops what it has no room for, and tells one caller. The other files of the drive would not hear of their loss,
@@ -76,6 +91,9 @@ impl Device for Attached {
     }
 
     fn write(&self, offset: u64, buffer: IoBuffer, durability: Durability) -> Transfer {
+        if self.uses_dsync && durability == Durability::Durable {
+            return Box::pin(self.file.write_dsync(offset, buffer));
+        }
         let written = self.file.write(offset, buffer, durability);
         if self.file.is_direct() || durability != Durability::Durable {
             return Box::pin(written);
@@ -89,6 +107,10 @@ impl Device for Attached {
     fn flush(&self) -> Doing {
         let (flushed, is_direct) = (self.file.flush(), self.file.is_direct());
         Box::pin(async move { if is_direct { flushed.await } else { flushed.await.map_err(cache_is_lost) } })
+    }
+
+    fn flushes_durable_writes(&self) -> bool {
+        !self.uses_dsync
     }
 
     fn zero(self: Rc<Self>, bytes: Range<u64>) -> Doing {

@@ -4,7 +4,7 @@ mod common;
 
 use std::{convert::Infallible, fs::File, io::ErrorKind, sync::Arc};
 
-use daos_devices::{Dax, Kernel};
+use daos_devices::{Dax, Kernel, needs_no_flush};
 use daos_drives::{BYTES_MIN, Source};
 use daos_xstream::{Durability, IoBuffer, MediaError};
 use daos_xstream_uring::{Config, NoFabric, Shutdown, UringEnv, run};
@@ -42,4 +42,29 @@ fn a_mapped_file_is_a_drive_only_with_dax_or_as_an_emulation() {
     };
     assert_eq!(map(false).err().map(|error| error.kind()), Some(ErrorKind::Unsupported));
     common::check(Arc::new(map(true).unwrap()));
+}
+
+#[test]
+fn only_local_nvme_is_trusted_with_fua() {
+    let cases = [
+        (false, "", ""),
+        (true, "", "queue/write_cache=write through"),
+        (true, "p1", "queue/write_cache=write through,p1/partition=1"),
+        (false, "", "queue/write_cache=write back,queue/fua=0,device/transport=pcie"),
+        (true, "", "queue/write_cache=write back,queue/fua=1,device/transport=pcie"),
+        (true, "", "queue/fua=1,device/nvme0/transport=pcie"),
+        (false, "", "queue/fua=1,device/nvme0/transport=pcie,device/nvme1/transport=tcp"),
+        (false, "", "queue/fua=1"),
+        (true, "", "queue/fua=1,slaves/a/queue/fua=1,slaves/a/device/transport=pcie"),
+        (false, "", "queue/fua=1,slaves/a/queue/write_cache=write through,slaves/b/queue/fua=0"),
+    ];
+    for (expected, device, files) in cases {
+        let disk = tempfile::tempdir().unwrap();
+        for (name, text) in files.split(',').filter_map(|file| file.split_once('=')) {
+            let path = disk.path().join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, format!("{text}\n")).unwrap();
+        }
+        assert_eq!(needs_no_flush(&disk.path().join(device)), expected, "{files}");
+    }
 }

@@ -1,4 +1,4 @@
-//! Planted bugs in the handling of drives that have gone back, grow, or are emptied.
+//! Planted bugs in the handling of drives that are flushed, have gone back, grow, or are emptied.
 
 use daos_xstream::Defect;
 
@@ -24,3 +24,7 @@ pub const UNREAD_SECTOR: Defect = Defect::Named("unread-sector");
 pub const EARLY_DROP: Defect = Defect::Named("early-drop");
 /// A label is erased while the table still names its drive.
 pub const EARLY_ERASE: Defect = Defect::Named("early-erase");
+/// A write counts as durable after a flush that began before its end.
+pub const EARLIER_FLUSH: Defect = Defect::Named("earlier-flush");
+/// Only one of the writes that share a flush hears of its failure.
+pub const UNSHARED_ERROR: Defect = Defect::Named("unshared-error");

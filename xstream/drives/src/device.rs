@@ -16,6 +16,10 @@ pub trait Device {
     fn write(&self, offset: u64, buffer: IoBuffer, durability: Durability) -> Transfer;
     /// Makes all completed writes durable.
     fn flush(&self) -> Doing;
+    /// Whether a durable write costs a flush. Concurrent ones then share theirs.
+    fn flushes_durable_writes(&self) -> bool {
+        false
+    }
     /// Has whole clusters read as zeros, in the cheapest way. That is durable after the next flush.
     fn zero(self: Rc<Self>, bytes: Range<u64>) -> Doing;
 }

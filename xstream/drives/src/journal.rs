@@ -202,6 +202,9 @@ impl<E: Env> Journal<E> {
             let label = &self.ports.set.drive(*drive).label;
             let frame = frame::encode(label.drive, self.position, payload);
             let work = async {
+                // A volatile commit mark is durable with the next flush, and such a drive seldom gets one.
+                let has_fua = !self.ports.device(*drive)?.flushes_durable_writes();
+                let durability = if has_fua { Durability::Durable } else { durability };
                 match self.ports.write(*drive, offset(*drive, label), frame, durability).await.1 {
                     full @ Err(MediaError::Full(_)) if if_full == IfFull::Abandon => outcome.set(full),
                     written => written?,

@@ -17,6 +17,7 @@ pub mod canaries;
 mod device;
 mod extents;
 mod file;
+mod flush_gate;
 mod frame;
 mod growth;
 mod inode;

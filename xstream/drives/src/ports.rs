@@ -21,6 +21,7 @@ use daos_xstream::{
 
 use crate::{
     Device, LABEL_BYTES, Label,
+    flush_gate::FlushGate,
     set::{DriveSet, each},
     table::DRIVES_MAX,
     write_zeros,
@@ -91,6 +92,9 @@ struct Port {
     /// How many of them had ended when that was last news, and for how long none has since.
     progress: Cell<(u64, Duration)>,
     is_out: Notify,
+    /// Each durable write holds this while it is under way.
+    durable_writes: Rc<()>,
+    gate: FlushGate,
 }
 
 pub struct Ports<E: Env> {
@@ -225,16 +229,29 @@ impl<E: Env> Ports<E> {
     }
 
     pub async fn write(&self, drive: u8, offset: u64, buffer: IoBuffer, durability: Durability) -> Moved {
+        let port = self.port(drive);
+        let durable = (durability == Durability::Durable).then(|| port.durable_writes.clone());
+        // A lone write is faster with its own flush, which the device begins without waiting for this core.
+        let shares_flush = durable.as_ref().is_some_and(|all| Rc::strong_count(all) > 2)
+            && self.device(drive).is_ok_and(|device| device.flushes_durable_writes());
+        let durability = if shares_flush { Durability::Volatile } else { durability };
         let write = |device: Rc<dyn Device>, buffer| device.write(offset, buffer, durability);
-        let (buffer, written) = self.transfer(drive, &self.port(drive).writes, buffer, write).await;
-        (buffer, self.judge(drive, written))
+        let (buffer, written) = self.transfer(drive, &port.writes, buffer, write).await;
+        match self.judge(drive, written) {
+            Ok(()) if shares_flush => (buffer, Box::pin(self.flush(drive)).await),
+            written => (buffer, written),
+        }
     }
 
     pub async fn flush(&self, drive: u8) -> Result<(), MediaError> {
+        let port = self.port(drive);
         let flush = |device: Rc<dyn Device>, nothing| -> Transfer {
             Box::pin(async move { (nothing, device.flush().await) })
         };
-        self.judge(drive, self.transfer(drive, &self.port(drive).flushes, IoBuffer::zeroed(0), flush).await.1)
+        let judged = async {
+            self.judge(drive, self.transfer(drive, &port.flushes, IoBuffer::zeroed(0), flush).await.1)
+        };
+        port.gate.pass(&self.env, judged).await
     }
 
     /// Zeroes clusters. With `is_written` the zeros are really written, so that the device allocates nothing later.

@@ -36,6 +36,14 @@ pub struct DriveState {
     pub delay: Duration,
     /// Writes and flushes that begin now never end.
     pub is_frozen: bool,
+    /// It says that a durable write costs a flush. Such a write still makes nothing else durable.
+    pub lacks_fua: bool,
+    /// A flush takes so much longer than other calls.
+    pub flush_time: Duration,
+    /// The next flush fails so, and later ones succeed.
+    pub next_flush_error: Option<MediaError>,
+    /// How many flushes have begun.
+    pub flushes: u64,
     /// 0: no limit.
     pub bytes_per_second: u64,
     /// How often its cache or its medium has changed.
@@ -217,7 +225,30 @@ impl<E: Env> Device for Attached<E> {
 
     fn flush(&self) -> Doing {
         let this = self.clone();
-        Box::pin(async move { this.change(0, |state| state.durable.clear()).await })
+        let mut state = self.drive.state();
+        state.flushes += 1;
+        let (error, time) = (state.next_flush_error.take(), state.flush_time);
+        let cached = |(at, old): (&u64, &Block)| (*at, old.clone(), state.blocks.get(at).cloned());
+        let covered: Vec<_> = state.durable.iter().map(cached).collect();
+        let persist = |state: &mut DriveState| {
+            for (at, old, flushed) in covered {
+                // What was written meanwhile is not covered.
+                if state.durable.remove(&at) == Some(old) && state.blocks.get(&at) != flushed.as_ref() {
+                    state.durable.insert(at, flushed);
+                }
+            }
+        };
+        Box::pin(async move {
+            if !time.is_zero() {
+                this.env.clock().sleep_until(this.env.clock().now() + time).await;
+            }
+            error.map_or(Ok(()), Err)?;
+            this.change(0, persist).await
+        })
+    }
+
+    fn flushes_durable_writes(&self) -> bool {
+        self.drive.state().lacks_fua
     }
 
     fn zero(self: Rc<Self>, bytes: Range<u64>) -> Doing {

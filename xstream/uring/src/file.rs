@@ -11,7 +11,7 @@ use io_uring::{opcode, types};
 
 use crate::{
     media::{media_error, sync},
-    ring::{Held, Ring, Transfer},
+    ring::{Held, Kind, Ring, Transfer},
 };
 
 /// An open file, or block device, of the real world.
@@ -43,6 +43,15 @@ impl UringFile {
     /// same, as it comes from flushes.
     pub fn is_direct(&self) -> bool {
         self.inner.direct
+    }
+
+    /// A durable write by `RWF_DSYNC`. It is the faster one for direct I/O on a block device with FUA, or without a volatile cache.
+    pub fn write_dsync(
+        &self,
+        offset: u64,
+        buffer: IoBuffer,
+    ) -> impl Future<Output = (IoBuffer, Result<(), MediaError>)> + 'static {
+        self.transfer(Kind::DsyncWrite, offset, buffer)
     }
 
     pub(crate) fn descriptor(&self) -> &Rc<OwnedFd> {
@@ -94,8 +103,7 @@ impl UringFile {
     /// Starts at once: the transfer goes on, and its buffer lives, whatever becomes of the future.
     fn transfer(
         &self,
-        write: bool,
-        durable: bool,
+        kind: Kind,
         offset: u64,
         mut buffer: IoBuffer,
     ) -> impl Future<Output = (IoBuffer, Result<(), MediaError>)> + 'static {
@@ -105,7 +113,7 @@ impl UringFile {
             Ok(()) => {
                 let inner = self.inner.clone();
                 let descriptor = inner.descriptor.clone();
-                let transfer = Transfer::new(write, durable, descriptor.as_raw_fd(), offset, &mut buffer);
+                let transfer = Transfer::new(kind, descriptor.as_raw_fd(), offset, &mut buffer);
                 let held = Held { buffer: Some(buffer), file: Some(descriptor), ..Held::default() };
                 let done = inner.ring.transfer(transfer, held);
                 Ok((inner, done))
@@ -118,7 +126,7 @@ impl UringFile {
                 Ok((inner, done)) => {
                     let (held, result) = done.await;
                     let buffer = held.buffer.expect("a transfer holds its buffer");
-                    let action = if write { "write" } else { "read" };
+                    let action = if kind == Kind::Read { "read" } else { "write" };
                     (buffer, result.map(drop).map_err(|errno| media_error(&inner.path, action, errno)))
                 }
             }
@@ -136,7 +144,7 @@ impl MediaFile for UringFile {
         offset: u64,
         buffer: IoBuffer,
     ) -> impl Future<Output = (IoBuffer, Result<(), MediaError>)> + 'static {
-        self.transfer(false, false, offset, buffer)
+        self.transfer(Kind::Read, offset, buffer)
     }
 
     fn is_hole(&self, bytes: std::ops::Range<u64>) -> bool {
@@ -172,7 +180,8 @@ impl MediaFile for UringFile {
         buffer: IoBuffer,
         durability: Durability,
     ) -> impl Future<Output = (IoBuffer, Result<(), MediaError>)> + 'static {
-        self.transfer(true, durability == Durability::Durable, offset, buffer)
+        let kind = if durability == Durability::Durable { Kind::FlushedWrite } else { Kind::Write };
+        self.transfer(kind, offset, buffer)
     }
 
     fn flush(&self) -> impl Future<Output = Result<(), MediaError>> + 'static {

@@ -48,11 +48,21 @@ pub(crate) struct Held {
     pub(crate) file: Option<Rc<OwnedFd>>,
 }
 
+/// What a [`Transfer`] does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Read,
+    Write,
+    /// A write with a linked `fdatasync`.
+    FlushedWrite,
+    /// A write with `RWF_DSYNC`.
+    DsyncWrite,
+}
+
 /// A transfer between a buffer and a file: the only operation that the kernel may do in part.
 #[derive(Clone, Copy)]
 pub(crate) struct Transfer {
-    pub(crate) write: bool,
-    pub(crate) durable: bool,
+    kind: Kind,
     pub(crate) file: RawFd,
     pub(crate) offset: u64,
     address: *mut u8,
@@ -62,10 +72,10 @@ pub(crate) struct Transfer {
 
 impl Transfer {
     /// The whole of `buffer`, to or from `offset`.
-    pub(crate) fn new(write: bool, durable: bool, file: RawFd, offset: u64, buffer: &mut IoBuffer) -> Self {
+    pub(crate) fn new(kind: Kind, file: RawFd, offset: u64, buffer: &mut IoBuffer) -> Self {
         let bytes = buffer.as_mut_slice();
         let length = u32::try_from(bytes.len()).expect("an I/O buffer of less than 4 GiB");
-        Self { write, durable, file, offset, address: bytes.as_mut_ptr(), length, done: 0 }
+        Self { kind, file, offset, address: bytes.as_mut_ptr(), length, done: 0 }
     }
 
     fn entry(&self) -> squeue::Entry {
@@ -73,11 +83,13 @@ impl Transfer {
         // SAFETY: `done <= length`, and `address` starts `length` bytes of the buffer that the slot holds.
         let address = unsafe { self.address.add(self.done as usize) };
         let (length, offset) = (self.length - self.done, self.offset + u64::from(self.done));
-        if !self.write {
-            return opcode::Read::new(file, address, length).offset(offset).build();
+        let write = || opcode::Write::new(file, address, length).offset(offset);
+        match self.kind {
+            Kind::Read => opcode::Read::new(file, address, length).offset(offset).build(),
+            Kind::Write => write().build(),
+            Kind::FlushedWrite => write().build().flags(squeue::Flags::IO_LINK),
+            Kind::DsyncWrite => write().rw_flags(libc::RWF_DSYNC).build(),
         }
-        let write = opcode::Write::new(file, address, length).offset(offset).build();
-        if self.durable { write.flags(squeue::Flags::IO_LINK) } else { write }
     }
 
     /// The flush that a durable write is linked with: the kernel starts it when the write is done, and cancels it when
@@ -98,7 +110,7 @@ struct Operation {
     state: State,
     held: Held,
     transfer: Option<Transfer>,
-    /// Entries that have not completed: two for a durable write.
+    /// Entries that have not completed: two for a flushed write.
     entries: u8,
     /// What the kernel answered to the operation, and to the flush linked with it.
     result: i32,
@@ -118,7 +130,8 @@ impl Queued {
 
     /// A transfer, or what is left of it.
     fn transfer(transfer: &Transfer, key: usize) -> Self {
-        let flush = transfer.durable.then(|| transfer.flush().user_data(key as u64 | FLUSH));
+        let flush =
+            (transfer.kind == Kind::FlushedWrite).then(|| transfer.flush().user_data(key as u64 | FLUSH));
         Self { first: transfer.entry().user_data(key as u64), second: flush }
     }
 
@@ -420,7 +433,7 @@ fn next_step(operation: &mut Operation, key: usize) -> Step {
         code if code < 0 => return Step::Ended(code),
         // The end of the file lies inside the transfer (a file that somebody cut), or the device takes no more.
         0 if transfer.done < transfer.length => {
-            return Step::Ended(if transfer.write { -libc::ENOSPC } else { -libc::EIO });
+            return Step::Ended(if transfer.kind == Kind::Read { -libc::EIO } else { -libc::ENOSPC });
         }
         moved => transfer.done += moved as u32,
     }

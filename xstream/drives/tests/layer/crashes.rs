@@ -88,6 +88,7 @@ async fn matches(env: &SimEnv, task: usize, files: &Files) -> bool {
 /// Whether all is as acknowledged after a crash at this step; `None`: the work has ended before.
 fn survives(seed: u64, drives: usize, unit: usize, step: u64, bug: Option<Bug>) -> Option<bool> {
     let engine = Engine::new(seed, &vec![Roles::ALL; drives]);
+    engine.drives.iter().for_each(|drive| drive.state().lacks_fua = seed > 3);
     bug.into_iter().for_each(|bug| engine.sim.plant(bug));
     let (models, has_ended) = (<[Model; TASKS]>::default(), Rc::new(Cell::new(false)));
     engine.node.start(|env| {
@@ -125,7 +126,7 @@ fn survives(seed: u64, drives: usize, unit: usize, step: u64, bug: Option<Bug>) 
 
 #[test]
 fn acknowledged_changes_survive_a_crash_at_every_step() {
-    for (seed, drives, unit) in [(1, 1, 512), (2, 3, 512), (3, 2, 8)] {
+    for (seed, drives, unit) in [(1, 1, 512), (2, 3, 512), (3, 2, 8), (4, 1, 512)] {
         let outcomes: Vec<bool> = (0..).map_while(|step| survives(seed, drives, unit, step, None)).collect();
         assert!(outcomes.len() > 200, "{} steps", outcomes.len());
         assert_eq!(outcomes.iter().position(|is_right| !is_right), None, "seed {seed}");
@@ -147,6 +148,7 @@ fn the_table_survives_crashes_while_it_changes_its_area() {
     // An area takes 256 frames behind its snapshot, each in three steps.
     for step in 3 * 254..3 * 258 {
         let (engine, made) = (Engine::new(step, &[Roles::ALL]), Rc::new(Cell::new(0)));
+        engine.drives[0].state().lacks_fua = true;
         let end = engine.drives[0].state().steps + step;
         engine.node.start(|env| {
             let made = made.clone();

@@ -2,6 +2,7 @@
 
 mod crashes;
 mod faults;
+mod flushes;
 mod folder;
 mod format;
 mod growth;
