@@ -12,6 +12,7 @@ REPOSITORY = Path(__file__).resolve().parent.parent
 BENCHMARK_PROGRAMS = ("daos_perf", "daos_engine", "daos", "dmg")
 # Every build selects all of these. Another choice would give their libraries other features, and compile them again.
 PACKAGES = ("daos-engine", "daos-cli", "daos-bench", "dfuse")
+LIBRARY = "libdaos_capi.so"
 
 
 def fail(reason: str) -> NoReturn:
@@ -54,6 +55,7 @@ def programs_of(build: str, names: Sequence[str] = BENCHMARK_PROGRAMS) -> Path:
     tree = REPOSITORY / "target/against" / commit[:12]
     check_out(commit, tree)
     print(f"building {commit[:12]} in {tree} (some minutes, once)", file=sys.stderr)
-    chosen = [*(f"--package={package}" for package in PACKAGES), *(f"--bin={name}" for name in names)]
+    chosen = [*(f"--package={package}" for package in PACKAGES), *(f"--bin={name}" for name in names if name != LIBRARY)]
+    chosen += ["--package=daos-capi", "--lib"] * (LIBRARY in names)
     run("cargo", "build", "--quiet", "--release", *chosen, folder=tree, CARGO_TARGET_DIR=str(tree / "target"))
     return tree / "target/release"

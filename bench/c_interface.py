@@ -22,7 +22,7 @@ from pathlib import Path
 REPOSITORY = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(REPOSITORY / "tests"))
 
-from cluster import Engine
+from cluster import Engine, System
 
 DFS = ("-a", "DFS", "--dfs.pool", "tank", "--dfs.cont", "home")
 # A name, our rate, and that of the peer.
@@ -35,7 +35,7 @@ def number_after(label: str, text: str) -> float:
     return float(found[1])
 
 
-def run_mpi(engine: Engine, program: Path, *options: str | int) -> str:
+def run_mpi(engine: System, program: Path, *options: str | int) -> str:
     environment = {**engine.environment, "LD_LIBRARY_PATH": str(engine.folder.parent / "lib64")}
     return engine.run("mpiexec", "-n", 4, program, *DFS, *options, env=environment).stdout
 

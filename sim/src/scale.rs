@@ -144,7 +144,7 @@ fn answer(order: &Order, heard: &Heard) -> Answer {
             Answer::Done
         }
         Order::Hosted { order: HostOrder::Pass(order), .. } => answer(order, heard),
-        Order::Hosted { order: HostOrder::Marked(order), vpool, term } => {
+        Order::Hosted { order: HostOrder::Marked(order) | HostOrder::WithPolicy(order, _), vpool, term } => {
             answer(&Order::Hosted { order: (**order).clone(), vpool: *vpool, term: *term }, heard)
         }
         // The leader asks all the time and at a fixed rate, whatever else happens.

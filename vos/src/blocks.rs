@@ -2,12 +2,17 @@
 //!
 //! # Invariants
 //!
-//! * A [`StoredExtent`] exists only once its bytes are durable. So a record that names them, which comes later, can never
-//!   become durable before them, whatever the order in which log and block device are flushed.
+//! * The bytes of a [`StoredExtent`] are durable, or have a claim that goes into the transaction which names them. So no record
+//!   counts as durable before its bytes.
 //! * Until an update names it, its blocks are reserved in memory only: dropped, or after a crash, they are free. The
 //!   transaction that names it makes them part of the heap (publishes them) in the same step.
 //! * Blocks that a transaction frees are handed out again only when that transaction is durable (a crash before would
 //!   bring back the record that names them) and no [`BlockRef`] from before it is left (a reader that still loads them).
+
+mod neighbours;
+mod writing;
+
+pub(crate) use writing::Due;
 
 use std::{
     cell::{Cell, RefCell},
@@ -19,16 +24,14 @@ use std::{
 
 use daos_types::Checksum;
 use daos_umem::{
-    DiskAlarm, Heap, Sealed, Series, Store, Transaction,
+    Claim, Heap, Sealed, Series, Store, Transaction,
     space::{Extent, Freed, Reservation as Room, SpaceMap},
     splice,
 };
-use daos_xstream::{
-    BLOCK_BYTES, CLUSTER_BYTES, Durability, Env, IoBuffer, MediaError, MediaFile, sync::Semaphore,
-};
+use daos_xstream::{BLOCK_BYTES, CLUSTER_BYTES, Env, IoBuffer, MediaFile, sync::Semaphore};
 
 use crate::{
-    Checksums, Error, FULL_DISK, FarBlocks, FarPlace, FarTier, Purpose,
+    Checksums, Error, FarBlocks, FarPlace, FarTier, Purpose,
     error::{from_heap, from_media},
 };
 
@@ -40,7 +43,9 @@ const TRIM_BLOCKS: u64 = 16 << 10;
 
 /// The block tier of a pool.
 pub(crate) struct BlockTier<E: Env> {
-    pub series: Series<E>,
+    pub series: Rc<Series<E>>,
+    /// Bytes that the device is known to have set aside, and how many trims have ended.
+    allocated: RefCell<(Range<u64>, u64)>,
     pub space: Rc<RefCell<SpaceMap>>,
     /// Counts the writes that the device has refused, and says whether the last one lacked room.
     failures: Cell<(u64, bool)>,
@@ -60,6 +65,8 @@ struct Reserved {
     space: Rc<RefCell<SpaceMap>>,
     room: RefCell<Option<Room>>,
     published: Cell<bool>,
+    /// Of bytes that are not durable yet.
+    claim: RefCell<Option<Rc<Claim>>>,
     /// Instead of room here.
     _far: Option<FarBlocks>,
 }
@@ -81,11 +88,14 @@ impl Reservation {
     pub fn publish(&self, space: &SpaceMap, tx: &mut Transaction<'_>) -> Result<(), Error> {
         let room = self.0.room.borrow();
         let room = room.as_ref().ok_or(Error::Invalid("stored bytes can be named by one record only"))?;
-        space.publish(tx, room).map_err(from_heap)
+        space.publish(tx, room).map_err(from_heap)?;
+        self.0.claim.borrow().iter().for_each(|claim| tx.claim(claim.clone()));
+        Ok(())
     }
 
     pub fn published(&self) {
         self.0.published.set(true);
+        self.0.claim.take();
         if let Some(room) = self.0.room.take() {
             self.0.space.borrow_mut().published(room);
         }
@@ -110,7 +120,7 @@ impl Drop for UnderWay {
     }
 }
 
-/// Bytes on the block tier, durable there, that no record names yet. Dropped without having been published by an update,
+/// Bytes on the block tier that no record names yet. Dropped without having been published by an update,
 /// they are free again; so they are after a crash.
 pub struct StoredExtent {
     pub(crate) position: u64,
@@ -278,6 +288,11 @@ impl BlockRef {
     /// Where they lie in the file of the block tier.
     pub(crate) fn bytes_of_tier(&self) -> std::ops::Range<u64> {
         self.position + self.skip..self.position + self.skip + self.length
+    }
+
+    /// The same for all of their chunks.
+    pub(crate) fn bytes_of_chunks(&self) -> Range<u64> {
+        self.position..self.position + self.chunks.iter().map(|&(length, _)| u64::from(length)).sum::<u64>()
     }
 
     /// Whether they lie on the far tier.
@@ -453,10 +468,17 @@ impl BlockRef {
 }
 
 impl<E: Env> BlockTier<E> {
-    pub fn new(series: Series<E>, space: SpaceMap) -> Self {
+    pub fn new(series: Rc<Series<E>>, space: SpaceMap) -> Self {
         let (space, mending, growing) = (Rc::new(RefCell::new(space)), Semaphore::new(1), Semaphore::new(1));
-        let tier =
-            Self { series, space, failures: Cell::default(), mending, growing, mendings: Cell::new(0) };
+        let tier = Self {
+            series,
+            allocated: RefCell::default(),
+            space,
+            failures: Cell::default(),
+            mending,
+            growing,
+            mendings: Cell::new(0),
+        };
         tier.note_files();
         tier
     }
@@ -472,8 +494,21 @@ impl<E: Env> BlockTier<E> {
         let persisted = store.persisted_position();
         let up_to = pins.oldest().map_or(persisted, |seen| seen.min(persisted));
         if let Some(proof) = store.is_persisted(up_to) {
-            self.space.borrow_mut().reclaim(up_to, proof);
+            let may_reuse =
+                |Extent { start, count }| store.may_reuse(&(start * BLOCK..(start + count) * BLOCK));
+            self.space.borrow_mut().reclaim_while(up_to, proof, may_reuse);
         }
+    }
+
+    /// The same, and waits for blocks that the newest frames claim.
+    pub async fn reclaim_claimed(&self, store: &Store<E>, pins: &Pins) -> Result<(), Error> {
+        self.reclaim(store, pins);
+        for _ in 0..2 {
+            if store.until_reusable().await.map_err(crate::error::from_store)? {
+                self.reclaim(store, pins);
+            }
+        }
+        Ok(())
     }
 
     /// Takes `count` blocks in a row.
@@ -485,7 +520,13 @@ impl<E: Env> BlockTier<E> {
     /// Holds room here, or far blocks, until a record names them.
     pub fn reservation(&self, room: Option<Room>, far: Option<FarBlocks>) -> Reservation {
         let (space, room) = (self.space.clone(), RefCell::new(room));
-        Reservation(Rc::new(Reserved { space, room, published: Cell::new(false), _far: far }))
+        Reservation(Rc::new(Reserved {
+            space,
+            room,
+            published: Cell::new(false),
+            claim: RefCell::default(),
+            _far: far,
+        }))
     }
 
     /// Gives the device those of these blocks that are free.
@@ -512,56 +553,10 @@ impl<E: Env> BlockTier<E> {
             let under_way = UnderWay(Some(self.reservation(Some(room), None)));
             let (file, place) = self.series.locate(start * BLOCK);
             file.discard(place, count * BLOCK).await.map_err(from_media)?;
+            self.allocated.replace_with(|(_, trims)| (0..0, *trims + 1));
             drop(under_way.ended());
             blocks.start = start + count;
         }
-    }
-
-    /// Writes `buffer` into reserved blocks, durably. A write that fails takes those with it that are under way: its flush may have
-    /// covered their bytes. That holds for a full disk too, because a page cache drops what it could not write.
-    pub async fn write(
-        &self,
-        env: &E,
-        reservation: Reservation,
-        mut buffer: IoBuffer,
-        (chunk_bytes, chunk_offset): (u32, u64),
-        checksums: Box<[Checksum]>,
-    ) -> (IoBuffer, Result<StoredExtent, Error>) {
-        let position = {
-            let room = reservation.0.room.borrow();
-            room.as_ref().map_or(0, |room| room.extent().start * BLOCK)
-        };
-        let length = buffer.len();
-        let padded = length.next_multiple_of(BLOCK_BYTES);
-        buffer.set_len(padded);
-        buffer.as_mut_slice()[length..].fill(0);
-        let under_way = UnderWay(Some(reservation));
-        let (file, place) = self.series.locate(position);
-        let (failures_before, _) = self.failures.get();
-        let (mut buffer, result) = file.write(place, buffer, Durability::Durable).await;
-        let reservation = under_way.ended();
-        buffer.set_len(length);
-        let length = length as u64;
-        let (failures, was_full) = self.failures.get();
-        match &result {
-            Ok(()) if failures == failures_before => {}
-            Ok(()) if was_full => return (buffer, Err(Error::NoSpace(FULL_DISK))),
-            Ok(()) => return (buffer, Err(Error::ReadOnly)),
-            Err(error) => {
-                let is_full = matches!(error, MediaError::Full(_));
-                if is_full || error.is_failure() {
-                    self.failures.set((failures + 1, is_full));
-                }
-                // A mirror also refuses when its term is over. It raises the alarm by itself.
-                if !file.is_replicated() {
-                    DiskAlarm::of(env).raise();
-                }
-            }
-        }
-        let stored = result
-            .map(|()| StoredExtent { position, length, chunk_bytes, chunk_offset, checksums, reservation })
-            .map_err(from_media);
-        (buffer, stored)
     }
 }
 

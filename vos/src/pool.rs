@@ -13,7 +13,7 @@ use std::{
 use daos_types::{Checksum, ObjectId};
 use daos_umem::{
     Inspection, LogMark, MediaKind, Off, PageCache, Persisted, Sealed, Series, Store, StoreOptions,
-    Transaction,
+    Transaction, blocks_path,
     space::{SpaceMap, SpaceRoot},
 };
 use daos_xstream::{BLOCK_BYTES, Bug, Env, IoBuffer, Media, OpenOptions, Rng, Spawn, sync::Semaphore};
@@ -21,7 +21,7 @@ use uuid::Uuid;
 
 use crate::{
     BlockRef, Checksums, Error, FarTier, LogUsage, Purpose, StoredExtent,
-    blocks::{BlockTier, Pins},
+    blocks::{BlockTier, Due, Pins},
     editor::Cache,
     error::{from_heap, from_media, from_store, not_persisted},
     extents, memory,
@@ -49,10 +49,6 @@ pub struct PoolOptions {
 
 /// Bytes of the far tier that the scrubber reads in one piece.
 const FAR_VERIFY_BYTES: u64 = 1 << 20;
-
-fn blocks_file(directory: &str) -> String {
-    format!("{directory}/blocks")
-}
 
 /// A vpool. A handle: clones share it.
 pub struct Pool<E: Env>(pub(crate) Rc<Inner<E>>);
@@ -119,7 +115,7 @@ impl<E: Env> Pool<E> {
                 preallocate: false,
                 ..OpenOptions::default()
             };
-            env.media().open(&blocks_file(directory), open).await.map_err(from_media)?;
+            env.media().open(&blocks_path(directory), open).await.map_err(from_media)?;
         }
         let store = Store::create_in(
             env,
@@ -304,13 +300,15 @@ impl<E: Env> Pool<E> {
         let blocks = match space {
             None => None,
             Some((bytes, space)) => {
-                let series = Series::open(env, blocks_file(directory), alone).await.map_err(from_media)?;
+                let series = Series::open(env, blocks_path(directory), alone).await.map_err(from_media)?;
                 if store.heap().shared_bytes() > 0 {
                     series.open_to(bytes).await.map_err(from_media)?;
                 }
                 if series.bytes() < bytes {
                     return Err(Error::Corrupt { place: "size of the block file", position: bytes });
                 }
+                let series = Rc::new(series);
+                store.attach_blocks(series.clone());
                 Some(BlockTier::new(series, space))
             }
         };
@@ -430,8 +428,23 @@ impl<E: Env> Pool<E> {
         self.0.store.turn().await;
     }
 
-    /// Writes a single value to the block tier; its checksum is verified first. The bytes are durable on return, and free
-    /// again if no update names them. The buffer comes back.
+    /// Lets data and log share one flush from now on. That raises the heap to format version 3, which release 0.2.0 does not open.
+    pub fn allow_claims(&self) {
+        self.0.store.allow_claims();
+    }
+
+    /// See [`Store::note_block_failure`].
+    pub fn note_block_failure(&self) {
+        self.0.store.note_block_failure();
+    }
+
+    /// See [`Store::takes_claims`].
+    pub fn takes_claims(&self) -> bool {
+        self.0.blocks.is_some() && self.0.store.takes_claims()
+    }
+
+    /// Writes a single value to the block tier; its checksum is verified first. The bytes are durable with the update that names
+    /// them, and free again if none does. The buffer comes back.
     pub async fn store_value(
         &self,
         buffer: IoBuffer,
@@ -441,7 +454,7 @@ impl<E: Env> Pool<E> {
             let error = Error::BadChecksum { place: "data to be written", position: 0 };
             return (buffer, Err(error));
         }
-        self.store_checked(buffer, (0, 0), Box::new([checksum])).await
+        self.store_checked(buffer, (0, 0), Box::new([checksum]), Due::WithRecord).await
     }
 
     /// Writes an extent that belongs at `offset` of an array to the block tier; its checksums are verified first. Otherwise
@@ -482,7 +495,7 @@ impl<E: Env> Pool<E> {
                 Ok(StoredExtent { position, length, chunk_bytes, chunk_offset, checksums, reservation }),
             );
         }
-        self.store_checked(buffer, chunk, checksums).await
+        self.store_checked(buffer, chunk, checksums, Due::WithRecord).await
     }
 
     pub(crate) async fn store_checked(
@@ -490,18 +503,33 @@ impl<E: Env> Pool<E> {
         buffer: IoBuffer,
         chunk: (u32, u64),
         checksums: Box<[Checksum]>,
+        due: Due,
     ) -> (IoBuffer, Result<StoredExtent, Error>) {
         let Some(blocks) = &self.0.blocks else {
             return (buffer, Err(Error::Invalid("the pool has no block tier")));
         };
         match self.reserve_blocks(blocks, buffer.len().div_ceil(BLOCK_BYTES) as u64).await {
-            Ok(reservation) => blocks.write(&self.0.env, reservation, buffer, chunk, checksums).await,
+            Ok(reservation) => {
+                blocks.write((&self.0.env, &self.0.store), (reservation, due), buffer, chunk, checksums).await
+            }
             Err(error) => (buffer, Err(error)),
         }
     }
 
+    /// Waits for the frame that brings these bytes to their blocks, if that is still to come.
+    async fn until_written(&self, place: &BlockRef) -> Result<(), Error> {
+        if self.0.store.is_deferred(&place.bytes_of_chunks()) {
+            let _ = Box::pin(self.flush()).await?;
+        }
+        Ok(())
+    }
+
     /// Loads bytes from the block tier and verifies their checksums.
     pub async fn load(&self, place: &BlockRef) -> Result<IoBuffer, Error> {
+        if let Some(bytes) = self.0.store.claimed_bytes(&place.bytes_of_tier()) {
+            return Ok(bytes);
+        }
+        self.until_written(place).await?;
         match &self.0.blocks {
             _ if place.is_far() => place.load_far(&*self.far_tier()?, Purpose::Use).await,
             Some(blocks) => place.load(blocks, !self.0.env.planted(Bug::SkippedChecksum)).await,
@@ -511,6 +539,7 @@ impl<E: Env> Pool<E> {
 
     /// Compares bytes on the block tier with their checksums, some at a time.
     pub(crate) async fn verify_stored(&self, place: &BlockRef) -> Result<(), Error> {
+        self.until_written(place).await?;
         match &self.0.blocks {
             _ if place.is_far() => {
                 for part in place.parts(FAR_VERIFY_BYTES) {

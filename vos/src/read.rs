@@ -114,7 +114,7 @@ impl<'h> View<'h> {
             Data::Stored(BlockRef::new((self.pins, self.heap.sealed()), place, chunks))
         } else {
             let bytes = versions::inline_bytes(self.heap, place)?;
-            if crc32c::crc32c(bytes) != version.checksum {
+            if daos_crc::crc32c(bytes) != version.checksum {
                 return Err(Error::BadChecksum { place: "value", position: place });
             }
             Data::Inline(bytes)

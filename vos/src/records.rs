@@ -415,7 +415,7 @@ pub(crate) fn key_of(heap: &Heap, record: u64) -> Result<&[u8], Error> {
 /// The bytes of a key, verified against their checksum.
 pub(crate) fn key_verified(heap: &Heap, record: u64) -> Result<&[u8], Error> {
     let key = key_of(heap, record)?;
-    if crc32c::crc32c(key) != memory::read::<KeyRecord>(heap, record)?.checksum {
+    if daos_crc::crc32c(key) != memory::read::<KeyRecord>(heap, record)?.checksum {
         return Err(Error::BadChecksum { place: "key", position: record });
     }
     Ok(key)

@@ -237,7 +237,7 @@ impl<E: Env, F: FnMut(&Fault)> Pass<'_, E, F> {
             let readable = match &outcome {
                 Ok(()) | Err(Error::BadChecksum { .. } | Error::Corrupt { .. }) => true,
                 // Nothing is known to be wrong with it.
-                Err(Error::Unavailable(_)) => continue,
+                Err(Error::Unavailable(_) | Error::NotDurable) => continue,
                 Err(_) => false,
             };
             (bytes, self.unreadable) = match readable {

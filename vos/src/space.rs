@@ -161,6 +161,7 @@ impl<E: Env> Pool<E> {
                 (true, None) if may_grow => self.grow_blocks(blocks, all).await?,
                 _ if !has_flushed && blocks.space.borrow().settles_at().is_some() => {
                     let _ = self.flush().await?;
+                    blocks.reclaim_claimed(&self.0.store, &self.0.pins).await?;
                     has_flushed = true;
                 }
                 _ => return Err(self.name_full_space(Error::NoSpace(BLOCK_TIER))),

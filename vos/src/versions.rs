@@ -40,7 +40,7 @@ impl Content<'_> {
     #[inline]
     fn check(&self) -> Result<(), Error> {
         match self {
-            Content::Inline(bytes, checksum) if crc32c::crc32c(bytes) != checksum.0 => {
+            Content::Inline(bytes, checksum) if daos_crc::crc32c(bytes) != checksum.0 => {
                 Err(Error::BadChecksum { place: "data to be written", position: 0 })
             }
             _ => Ok(()),

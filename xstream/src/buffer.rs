@@ -104,6 +104,26 @@ impl IoBuffer {
         }
     }
 
+    /// The [`part`](Self::part) that has all bytes in use.
+    pub fn whole(&self) -> Self {
+        self.part(0..self.length)
+    }
+
+    /// The bytes in use at the same address, as a buffer whose parts cost no copy.
+    pub fn into_shared(self) -> Self {
+        Bytes::from(self).into()
+    }
+
+    /// A buffer with copies of these bytes, in a row.
+    pub fn joined<'a>(parts: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
+        let (mut buffer, mut at) = (Self::for_overwrite(parts.clone().map(<[u8]>::len).sum()), 0);
+        for part in parts {
+            buffer.as_mut_slice()[at..][..part.len()].copy_from_slice(part);
+            at += part.len();
+        }
+        buffer
+    }
+
     /// Bytes in use.
     pub fn len(&self) -> usize {
         self.length

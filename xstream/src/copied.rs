@@ -14,30 +14,9 @@ use std::{
 };
 
 use crate::{
-    Capacity, Choose, Durability, IoBuffer, Media, MediaError, MediaFile, Mounted, MountedFile, OpenOptions,
+    Bytes, Capacity, Choose, Commit, Durability, FileCommit, IoBuffer, Media, MediaError, MediaFile, Mounted,
+    MountedFile, OpenOptions,
 };
-
-/// Bytes that are about to be written.
-#[derive(Clone)]
-pub struct Bytes(Rc<Cell<Option<IoBuffer>>>);
-
-impl Bytes {
-    fn new(buffer: IoBuffer) -> Self {
-        Self(Rc::new(Cell::new(Some(buffer))))
-    }
-
-    fn take(&self) -> IoBuffer {
-        self.0.take().unwrap_or_else(|| IoBuffer::zeroed(0))
-    }
-
-    /// A copy of them. To be asked for before they are written here.
-    pub fn copy(&self) -> IoBuffer {
-        let buffer = self.0.take().expect("they are not written yet");
-        let copy = IoBuffer::copy_of(buffer.as_slice());
-        self.0.set(Some(buffer));
-        copy
-    }
-}
 
 /// What happens to a file, or to a folder with all it holds.
 #[derive(Clone)]
@@ -58,6 +37,8 @@ pub enum Change {
         /// When that counts as done.
         durability: Durability,
     },
+    /// It and other files of its folder get a [commit](MediaFile::commit).
+    Commit(Rc<Commit>),
     /// Every write that has completed is to survive any crash.
     Flush,
     /// Blocks are given back.
@@ -134,7 +115,7 @@ pub struct CopiedFile<F> {
 /// The copy of an open file.
 struct Copy {
     copier: Rc<dyn Copier>,
-    path: Box<str>,
+    path: Rc<str>,
 }
 
 impl Copy {
@@ -309,7 +290,7 @@ impl<F: MediaFile> MediaFile for CopiedFile<F> {
                 let written = bytes.clone();
                 let own = async move {
                     let (buffer, result) = file.write(offset, written.take(), durability).await;
-                    written.0.set(Some(buffer));
+                    written.give_back(buffer);
                     result
                 };
                 let change = Change::Write { offset, length, bytes: bytes.clone(), durability };
@@ -325,6 +306,36 @@ impl<F: MediaFile> MediaFile for CopiedFile<F> {
                 }
             }
         }
+    }
+
+    fn commit(mut files: Vec<FileCommit<Self>>) -> impl Future<Output = Result<(), MediaError>> + 'static {
+        let share = |part: &mut FileCommit<Self>| {
+            let file = part.file.copy.as_ref()?.path.clone();
+            part.writes =
+                part.writes.drain(..).map(|(offset, bytes)| (offset, bytes.into_shared())).collect();
+            let writes = part.writes.iter().map(|(offset, bytes)| (*offset, bytes.whole())).collect();
+            Some(FileCommit { file, writes, flushes: part.flushes })
+        };
+        let copied: Vec<_> = files.iter_mut().filter_map(share).collect();
+        let copy = files.iter().find_map(|part| part.file.copy.clone());
+        let own = MountedFile::commit(files.into_iter().map(|part| part.map(|file| file.own)).collect());
+        let begun = match copy {
+            None => Begun::Own(own),
+            Some(copy) => Begun::Both(copy.carry_out(Change::Commit(Commit::new(copied)), own)),
+        };
+        begun.end()
+    }
+
+    fn drive_at(&self, offset: u64) -> u8 {
+        self.own.drive_at(offset)
+    }
+
+    fn flushes_durable_writes(&self) -> bool {
+        self.own.flushes_durable_writes()
+    }
+
+    fn allocate(&self, bytes: Range<u64>) -> impl Future<Output = bool> + 'static {
+        self.own.allocate(bytes)
     }
 
     fn flush(&self) -> impl Future<Output = Result<(), MediaError>> + 'static {

@@ -2,7 +2,7 @@
 
 use std::{future::Future, rc::Rc, time::Duration};
 
-use crate::{Clock, Env, IoBuffer};
+use crate::{Clock, Env, FileCommit, IoBuffer, commit};
 
 /// How long [`open_alone`] waits for a file that is in use, and how often it looks. A device that takes longer for a write has failed.
 const IN_USE_MAX: Duration = Duration::from_secs(60);
@@ -129,6 +129,27 @@ pub trait MediaFile: Clone + 'static {
 
     /// Returns when every write that had completed before the call survives any crash.
     fn flush(&self) -> impl Future<Output = Result<(), MediaError>> + 'static;
+
+    /// Makes writes to files of one folder durable, with no flush waiting for another. A crash before the end may leave any part of them.
+    /// Unlike other calls, it may stop half-way when its future is dropped.
+    fn commit(files: Vec<FileCommit<Self>>) -> impl Future<Output = Result<(), MediaError>> + 'static {
+        commit::file_by_file(files)
+    }
+
+    /// The number of the engine's drive that has this byte, or would get it; 0 in a folder.
+    fn drive_at(&self, _offset: u64) -> u8 {
+        0
+    }
+
+    /// Whether a durable write costs a flush of the device.
+    fn flushes_durable_writes(&self) -> bool {
+        true
+    }
+
+    /// Has the device set these blocks aside, so that no write there finds it full. Their content stays. False: it has not.
+    fn allocate(&self, _bytes: std::ops::Range<u64>) -> impl Future<Output = bool> + 'static {
+        std::future::ready(false)
+    }
 
     /// Gives the blocks back to the device; they may read as anything until they are written again.
     fn discard(&self, offset: u64, length: u64) -> impl Future<Output = Result<(), MediaError>> + 'static;

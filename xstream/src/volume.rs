@@ -8,7 +8,10 @@ use std::{cell::RefCell, future::Future, ops::Range, pin::Pin, rc::Rc};
 
 use futures_util::future::Either;
 
-use crate::{Capacity, Doing, Durability, IoBuffer, Media, MediaError, MediaFile, OpenOptions};
+use crate::{
+    Capacity, Doing, Durability, FileCommit, IoBuffer, Media, MediaError, MediaFile, OpenOptions, commit,
+    join_all,
+};
 
 /// The unit in which files get space on drives, and give it back, in bytes.
 pub const CLUSTER_BYTES: u64 = 1 << 20;
@@ -47,8 +50,16 @@ pub trait VolumeFile {
     fn read_blocking(&self, offset: u64, buffer: &mut IoBuffer) -> Result<(), MediaError>;
     /// See [`MediaFile::write`].
     fn write(self: Rc<Self>, offset: u64, buffer: IoBuffer, durability: Durability) -> Transfer;
-    /// See [`MediaFile::flush`].
-    fn flush(self: Rc<Self>) -> Doing;
+    /// A bit for each drive that has a part of the file.
+    fn drives(&self) -> u64;
+    /// See [`MediaFile::drive_at`].
+    fn drive_at(&self, offset: u64) -> u8;
+    /// Flushes these drives of the file's volume.
+    fn flush(self: Rc<Self>, drives: u64) -> Doing;
+    /// See [`MediaFile::flushes_durable_writes`].
+    fn flushes_durable_writes(&self) -> bool;
+    /// See [`MediaFile::allocate`].
+    fn allocate(self: Rc<Self>, bytes: Range<u64>) -> Doing;
     /// See [`MediaFile::discard`].
     fn discard(self: Rc<Self>, offset: u64, length: u64) -> Doing;
     /// See [`MediaFile::allocated_bytes`].
@@ -185,7 +196,46 @@ impl<F: MediaFile> MediaFile for MountedFile<F> {
     fn flush(&self) -> impl Future<Output = Result<(), MediaError>> + 'static {
         match self {
             Self::Base(file) => Either::Left(file.flush()),
-            Self::Volume(file) => Either::Right(file.clone().flush()),
+            Self::Volume(file) => Either::Right(file.clone().flush(file.drives())),
+        }
+    }
+
+    async fn commit(mut files: Vec<FileCommit<Self>>) -> Result<(), MediaError> {
+        let on_volume = |part: &FileCommit<Self>| match &part.file {
+            Self::Volume(file) if part.flushes || file.flushes_durable_writes() => Some(file.clone()),
+            _ => None,
+        };
+        let flushed: Option<Vec<_>> = files.iter().map(on_volume).collect();
+        let Some(flushed) = flushed.filter(|all| all.len() > 1) else {
+            return commit::file_by_file(files).await;
+        };
+        // One flush of a drive covers all its files.
+        let written = join_all(files.iter_mut().map(|file| file.write(Durability::Volatile))).await;
+        written.into_iter().collect::<Result<(), _>>()?;
+        flushed[0].clone().flush(flushed.iter().fold(0, |drives, file| drives | file.drives())).await
+    }
+
+    fn drive_at(&self, offset: u64) -> u8 {
+        match self {
+            Self::Base(file) => file.drive_at(offset),
+            Self::Volume(file) => file.drive_at(offset),
+        }
+    }
+
+    fn flushes_durable_writes(&self) -> bool {
+        match self {
+            Self::Base(file) => file.flushes_durable_writes(),
+            Self::Volume(file) => file.flushes_durable_writes(),
+        }
+    }
+
+    fn allocate(&self, bytes: Range<u64>) -> impl Future<Output = bool> + 'static {
+        match self {
+            Self::Base(file) => Either::Left(file.allocate(bytes)),
+            Self::Volume(file) => {
+                let allocated = file.clone().allocate(bytes);
+                Either::Right(async move { allocated.await.is_ok() })
+            }
         }
     }
 

@@ -4,7 +4,7 @@ use std::{pin::Pin, rc::Rc};
 
 use daos_dsm::{
     pool_map::TargetId,
-    rpc::hosting::{SessionReport, SessionTo, VpoolName},
+    rpc::hosting::{ResyncPolicy, SessionReport, SessionTo, VpoolName},
 };
 use uuid::Uuid;
 
@@ -68,6 +68,9 @@ pub trait Mirror {
     /// Has these sessions from now on, and no others. New ones begin with a resync.
     fn set(&self, sessions: &[SessionTo], is_paused: bool);
 
+    /// Goes by this from now on. It comes after each list of sessions.
+    fn follow(&self, policy: ResyncPolicy);
+
     /// How far the sessions are.
     fn reports(&self) -> Vec<SessionReport>;
 
@@ -80,8 +83,9 @@ pub trait Mirror {
     /// Has all writes fail from now on, also those that wait for a secondary.
     fn fence(&self);
 
-    /// The same, and returns when nothing is written any more. The files are a secondary's then.
-    fn end(&self) -> Work<()>;
+    /// The same, and returns when nothing is written any more. The files are a secondary's then. If the replica `is_damaged`, its
+    /// next resync compares everything.
+    fn end(&self, is_damaged: bool) -> Work<()>;
 }
 
 /// Both halves of DSR's service, in the locals of an xstream. An engine without them has no pools with their own redundancy.

@@ -60,8 +60,10 @@ pub struct Service<E: Env> {
     engines: Rc<[Vec<Address>]>,
 }
 
-fn with_timeout((properties, engine_timeout_seconds): (SystemProperties, Option<u64>)) -> SystemProperties {
-    SystemProperties { engine_timeout_seconds, ..properties }
+fn with_later_ones(
+    (properties, engine_timeout_seconds, resync_rate): (SystemProperties, Option<u64>, Option<u64>),
+) -> SystemProperties {
+    SystemProperties { engine_timeout_seconds, resync_rate, ..properties }
 }
 
 /// Says what to do about a leader that lacks a procedure.
@@ -235,7 +237,7 @@ impl<E: Env> Service<E> {
             Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => {
                 self.call(module::MANAGEMENT, management::SYSTEM_PROPERTIES, &request).await
             }
-            all => all.map(with_timeout),
+            all => all.map(with_later_ones),
         }
     }
 
@@ -247,7 +249,7 @@ impl<E: Env> Service<E> {
             Err(error) if is_old && error.status() == Status::NO_SUCH_PROCEDURE => {
                 self.change(module::MANAGEMENT, management::SYSTEM_PROPERTIES, &request).await
             }
-            all => all.map(with_timeout).map_err(if_too_old),
+            all => all.map(with_later_ones).map_err(if_too_old),
         }
     }
 

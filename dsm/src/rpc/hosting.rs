@@ -77,6 +77,19 @@ pub enum HostOrder {
     Salvage(SessionTo),
     /// As `MirrorAndConsult`, while a replica is forked or may be. Until that order or `Mirror` comes, free no cells that it may name.
     MirrorBesideFork(Mirroring, Vec<SessionTo>),
+    /// Carry out this order, which has a [`Mirroring`], and go by this policy.
+    WithPolicy(Box<HostOrder>, ResyncPolicy),
+}
+
+/// What a primary has to know for its resyncs. It takes feature level 2.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct ResyncPolicy {
+    /// See [`Mirroring::revision`].
+    pub revision: u64,
+    /// The system's `resync_rate`.
+    pub rate: Option<u64>,
+    /// No replica lacks writes and may come back.
+    pub is_complete: bool,
 }
 
 /// What a primary has to know to begin.

@@ -86,7 +86,7 @@ pub mod management {
     pub const MEMBERS_STOP: u8 = 21;
     /// Read or change the properties of the system.
     pub const SYSTEM_PROPERTIES: u8 = 22;
-    /// The same, and `engine_timeout` follows in the reply.
+    /// The same, and `engine_timeout` and `resync_rate` follow in the reply.
     pub const ALL_PROPERTIES: u8 = 42;
     /// Make a pool that has its own redundancy.
     pub const POOL_CREATE_REDUNDANT: u8 = 23;
@@ -264,6 +264,8 @@ pub mod object_procedure {
     pub const LIST_PIECE_BULK: u8 = 17;
     /// A read whose keys are too long for a message. The target fetches the request from the client's memory.
     pub const LONG_READ: u8 = 18;
+    /// Answer 1 when the [`UPDATE_STAGED`] with this ticket is sealed, which promises no durability; 0 if that is not known.
+    pub const AWAIT_SEALED: u8 = 19;
 
     /// Whether [`LONG_READ`] can carry a procedure.
     pub fn may_be_long(procedure: u8) -> bool {

@@ -23,6 +23,8 @@ pub enum SystemProperty {
     RepairDelaySeconds(Option<u64>),
     /// See [`SystemProperties::engine_timeout_seconds`].
     EngineTimeoutSeconds(Option<u64>),
+    /// See [`SystemProperties::resync_rate`].
+    ResyncRate(Option<u64>),
 }
 
 /// The properties of a system.
@@ -42,6 +44,11 @@ pub struct SystemProperties {
     /// `None` is the default: 2 seconds. It is not serialised, because release 0.2.0 reads this type without it.
     #[serde(skip)]
     pub engine_timeout_seconds: Option<u64>,
+    /// Bytes a second that all resyncs together copy from or to each drive, whatever applications do.
+    ///
+    /// `None` is the default: resyncs give way to applications. It is not serialised either.
+    #[serde(skip)]
+    pub resync_rate: Option<u64>,
 }
 
 impl SystemProperties {
@@ -49,4 +56,6 @@ impl SystemProperties {
     pub const REPAIR_DELAY_SECONDS: RangeInclusive<u64> = 10..=30 * 86_400;
     /// The timeouts that can be set. With the longest, a failover still ends within the default time limit of a call.
     pub const ENGINE_TIMEOUT_SECONDS: RangeInclusive<u64> = 2..=30;
+    /// The rates that can be set.
+    pub const RESYNC_RATE: RangeInclusive<u64> = 1 << 20..=100 << 30;
 }

@@ -59,7 +59,8 @@ impl<T: Store> OpenFile<T> {
         offset: u64,
         data: IoBuffer,
     ) -> (IoBuffer, usize, Result<(), FsError>) {
-        let (data, written, result) = self.array.write_in_order(epoch, offset, data).await;
+        let (data, written, result) =
+            self.array.write_ordered(epoch, offset, data, daos_dsr::client::CellOrder::Visible).await;
         if written > 0 {
             self.end.set(self.end.get().max(offset + written as u64));
             self.written_at.set(self.now());

@@ -4,6 +4,7 @@ use std::{ops::Range, rc::Rc};
 
 use bytes::Bytes;
 use daos_dsr::class::CELL_BYTES;
+use daos_dsr::client::CellOrder;
 use daos_types::Epoch;
 use daos_xstream::{Env, IoBuffer, boxed};
 
@@ -60,6 +61,7 @@ impl<E: Env> Inner<E> {
             false => None,
         };
         let Some(size) = size else { return Box::pin(self.write_shared(node, offset, data)).await };
+        let order = if offset.is_some() { CellOrder::Visible } else { CellOrder::Durable };
         let offset = offset.unwrap_or(size);
         if offset.checked_add(data.len() as u64).is_none_or(|end| end > FILE_BYTES_MAX) {
             return Err(FsError::TooLarge(shown(&node.0.name.borrow().1)));
@@ -69,7 +71,7 @@ impl<E: Env> Inner<E> {
         self.note_dirty(node, gathers);
         let head = self.shared.first_block().saturating_sub(offset).min(data.len() as u64) as usize;
         if !gathers {
-            return Box::pin(self.write_at_once(node, offset, data.split_at(head))).await;
+            return Box::pin(self.write_at_once(node, offset, data.split_at(head), order)).await;
         }
         self.write_first(node, offset, &data[..head]);
         let mut gathered = node.0.data.gathered.borrow_mut();
@@ -119,6 +121,7 @@ impl<E: Env> Inner<E> {
         node: &Node<E>,
         offset: u64,
         (head, tail): (&[u8], &[u8]),
+        order: CellOrder,
     ) -> Result<usize, FsError> {
         let (data, failures, start) = (&node.0.data, node.failures(), offset + head.len() as u64);
         data.writes.update(|writes| writes + 1);
@@ -143,7 +146,7 @@ impl<E: Env> Inner<E> {
         }
         let file = self.handle_of(node)?;
         let (_, written, result) =
-            file.0.array.write_in_order(Epoch::MAX, start, IoBuffer::copy_of(tail)).await;
+            file.0.array.write_ordered(Epoch::MAX, start, IoBuffer::copy_of(tail), order).await;
         if written > 0 {
             self.note_written(node, start..start + written as u64);
         }

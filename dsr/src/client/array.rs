@@ -13,6 +13,8 @@ use crate::striping::Piece;
 
 mod in_order;
 
+pub use in_order::CellOrder;
+
 /// A byte array, striped over the shards in cells.
 #[derive(Debug)]
 pub struct Array<T>(Object<T>, Entry);

@@ -411,6 +411,14 @@ impl<E: Env> TargetObjects for Container<E> {
         self.objects.stage(at, epoch, self.flags, offset, data).await
     }
 
+    async fn write_staged_and_tell(
+        &self,
+        staged: StagedWrite,
+        sealed: impl FnOnce(),
+    ) -> Result<(), DsrError> {
+        Ok(self.objects.write_staged_and_tell(staged, sealed).await?)
+    }
+
     async fn write_staged(&self, staged: StagedWrite) -> Result<(), DsrError> {
         Ok(self.objects.write_staged(staged).await?)
     }

@@ -27,7 +27,7 @@ mod transaction;
 
 pub use daos_dsm::client::{ObjectAddress, StagedWrite};
 
-pub use array::{Array, ReadOutcome};
+pub use array::{Array, CellOrder, ReadOutcome};
 pub use changes::{ChangeList, ChangesCursor, Compared};
 pub use container::{Container, placement_of};
 pub use document::{

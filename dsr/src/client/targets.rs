@@ -287,6 +287,15 @@ pub trait TargetObjects: Clone + 'static {
         async { Err(DsrError::Invalid("these targets stage no writes".to_owned())) }
     }
 
+    /// The same, and may call `sealed` when the target has accepted the write, and only has to flush it.
+    fn write_staged_and_tell(
+        &self,
+        staged: StagedWrite,
+        _sealed: impl FnOnce(),
+    ) -> impl Future<Output = Result<(), DsrError>> {
+        self.write_staged(staged)
+    }
+
     /// Fills the buffer's bytes in use from an array; what holds no data becomes zero. The extents cover the range
     /// exactly, in order.
     fn read(

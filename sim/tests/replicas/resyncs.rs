@@ -1,5 +1,7 @@
 //! A resync destroys no good byte, and damage on one replica is mended from any other.
 
+mod writes;
+
 use daos_dsm::rpc::members::Rebuild;
 use daos_dsr_service::copies::{
     FORGOTTEN_UNDO, LATE_COMPARISON, RESTARTED_UNDO, UNPROVEN_RESYNC, UNREAD_REPLICA, VOLATILE_UNDO,
@@ -190,8 +192,11 @@ fn a_block_that_decays_during_a_resync_comes_from_the_undo_log() {
         (0..11).for_each(|_| pair.put("filler"));
         pair.put("late");
         pair.fall_behind();
-        // After another term all is compared.
-        pair.system.restart(0);
+        // After another term all is compared, if the list of absences is lost.
+        pair.system.engines[0].kill(Loss::Power);
+        let list = pair.file(0, "log").expect("a log").0.replace("/log", ".stamp.absent");
+        pair.damage(0, (list, 0), false);
+        pair.system.start_again(0);
         pair.put("new");
         let (path, size) = pair.file(0, "blocks").expect("a block tier");
         let other = pair.system.engines[pair.secondary].disk();

@@ -46,7 +46,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Answer, Failure> {
 fn remove_stamp(parent: &Path, name: &str) -> Result<(), Failure> {
     // Without its stamp a replica is compared in full: the others do not have what is changed here.
     let of_release = parent.ancestors().nth(2).map(|storage| storage.join("copies/stamps").join(name));
-    for stamp in of_release.into_iter().chain([parent.join(format!("{name}.stamp"))]) {
+    for stamp in of_release
+        .into_iter()
+        .chain([parent.join(format!("{name}.stamp")), parent.join(name).join("aside.left")])
+    {
         match std::fs::remove_file(&stamp) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 return Err(Failure(format!("{}: {error}", stamp.display())));

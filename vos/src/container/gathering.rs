@@ -205,7 +205,8 @@ impl<E: Env> Container<E> {
         if buffer.len() as u64 > room {
             return Err(Error::NoSpace("block tier"));
         }
-        let (written, stored) = pool.store_checked(buffer, (0, 0), Box::default()).await;
+        let (written, stored) =
+            pool.store_checked(buffer, (0, 0), Box::default(), crate::blocks::Due::Now).await;
         let stored = stored?;
         pool.log_space().await?;
         let is_hasty = pool.env().planted(Bug::HastyGathering);

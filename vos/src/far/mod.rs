@@ -163,7 +163,7 @@ impl<E: Env> Pool<E> {
         let stale = std::mem::take(&mut self.0.cache.borrow_mut().leftovers.stale);
         let Some(blocks) = self.0.blocks.as_ref().filter(|_| !stale.is_empty()) else { return Ok(()) };
         self.settle().await?;
-        blocks.reclaim(&self.0.store, &self.0.pins);
+        blocks.reclaim_claimed(&self.0.store, &self.0.pins).await?;
         for range in stale {
             blocks.trim(&self.0.store, range).await?;
             self.between_slices().await?;

@@ -182,7 +182,11 @@ impl<E: Env> Container<E> {
     /// Writes the bytes of an extent to the block tier, and has it name those. Returns whether it was still there.
     pub async fn move_near(&self, extent: &Movable, bytes: IoBuffer) -> Result<bool, Error> {
         assert_eq!(bytes.len() as u64, extent.bytes.len(), "the bytes of this extent");
-        let stored = self.pool().store_checked(bytes, (0, 0), Box::<[Checksum]>::default()).await.1?;
+        let stored = self
+            .pool()
+            .store_checked(bytes, (0, 0), Box::<[Checksum]>::default(), crate::blocks::Due::Now)
+            .await
+            .1?;
         self.pool().log_space().await?;
         let swap = |editor: &mut Editor<'_, '_>| {
             let is_moved = repoint(editor, extent, stored.position)?;

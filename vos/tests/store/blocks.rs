@@ -21,7 +21,7 @@ fn object(kind: ObjectType) -> ObjectId {
     ObjectId::new(kind, KeyOrder::Hashed, KeyOrder::Hashed, ObjectClass(1), (0, 0, 1))
 }
 
-fn bytes(length: usize, seed: u8) -> Vec<u8> {
+pub fn bytes(length: usize, seed: u8) -> Vec<u8> {
     // The pattern repeats. Computing each byte of it would take most of the time of these tests.
     const PERIOD: usize = 251 * 256;
     static PATTERNS: [OnceLock<Vec<u8>>; 256] = [const { OnceLock::new() }; 256];
@@ -45,7 +45,7 @@ async fn create(env: &SimEnv) -> (Pool<SimEnv>, Container<SimEnv>) {
 }
 
 /// Stores `data` and writes it to the array at `offset`.
-async fn write(
+pub async fn write(
     pool: &Pool<SimEnv>,
     container: &Container<SimEnv>,
     epoch: u64,
@@ -60,7 +60,7 @@ async fn write(
     container.update(object(ObjectType::Array), Epoch(epoch), WRITER, Conflict::LastWins, &update).map(|_| ())
 }
 
-fn places(container: &Container<SimEnv>, range: std::ops::Range<u64>, epoch: u64) -> Vec<BlockRef> {
+pub fn places(container: &Container<SimEnv>, range: std::ops::Range<u64>, epoch: u64) -> Vec<BlockRef> {
     let mut places = Vec::new();
     let read = container.fetch_array(object(ObjectType::Array), None, range, Epoch(epoch), |piece| {
         if let Fetched::Value(data) = piece.content

@@ -202,6 +202,7 @@ fn one_run(seed: u64, steps: usize) -> u64 {
         .await
         .expect("a pool");
         let _ = pool.container_create(CONTAINER).expect("a container");
+        pool.allow_claims();
         let _ = pool.container_create(STORED).expect("a container");
         let _ = pool.flush().await.expect("a flush");
         pool

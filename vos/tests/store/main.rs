@@ -2,6 +2,7 @@
 
 mod blocks;
 mod census;
+mod claims;
 mod corruption;
 mod crash;
 mod crash_points;

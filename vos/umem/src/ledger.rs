@@ -226,6 +226,9 @@ impl Ledger {
 
     /// Takes the transaction's changes back.
     pub fn abort(&mut self) {
+        if let Some(log) = self.log() {
+            log.claiming.clear();
+        }
         self.pending.clear();
         for note in self.notes.iter().rev() {
             if note.undo != NO_UNDO {

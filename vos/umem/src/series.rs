@@ -16,6 +16,10 @@ const FILE_BYTES_MAX: u64 = 1 << 40;
 
 type File<E> = <<E as Env>::Media as Media>::File;
 
+pub(crate) fn path_of(first: &str, index: usize) -> String {
+    if index == 0 { first.to_owned() } else { format!("{first}.{index}") }
+}
+
 /// Sparse files, one behind the other.
 pub struct Series<E: Env> {
     env: E,
@@ -81,7 +85,7 @@ impl<E: Env> Series<E> {
 
     /// The path of the file with this index.
     pub fn path_of(&self, index: usize) -> String {
-        if index == 0 { self.path.clone() } else { format!("{}.{index}", self.path) }
+        path_of(&self.path, index)
     }
 
     /// Bytes of all files.

@@ -257,9 +257,15 @@ impl SpaceMap {
     }
 
     /// Lets the blocks be handed out again whose frees are durable, everything up to `persisted` being so.
-    pub fn reclaim(&mut self, persisted: Sealed, _: Persisted) {
+    pub fn reclaim(&mut self, persisted: Sealed, proof: Persisted) {
+        self.reclaim_while(persisted, proof, |_| true);
+    }
+
+    /// The same, up to the first blocks that may not be used again yet.
+    pub fn reclaim_while(&mut self, persisted: Sealed, _: Persisted, may_reuse: impl Fn(Extent) -> bool) {
         while let Some(&(sealed, extent)) = self.settling.front()
             && sealed <= persisted
+            && may_reuse(extent)
         {
             self.settling.pop_front();
             self.release(extent);

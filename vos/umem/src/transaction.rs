@@ -196,6 +196,11 @@ impl<'h> Transaction<'h> {
         Ok(())
     }
 
+    /// Has the bytes of a claim become durable together with this transaction, which names them.
+    pub fn claim(&mut self, claim: std::rc::Rc<crate::Claim>) {
+        self.heap.ledger.log().expect("only a log makes claims").claiming.push(claim);
+    }
+
     /// Makes the changes part of the heap. On an error the transaction has been undone. A transaction that changed
     /// nothing gets the position of the newest one that did.
     #[inline]

@@ -436,8 +436,8 @@ fn what_is_no_heap_of_this_version_is_refused_by_name() {
     let newer = media.copy();
     newer.with_file("pool/heap", |heap| {
         for copy in 0..2 {
-            // Version 2 is that of a heap in several files.
-            heap[copy * 4096 + 8] += 2;
+            // Version 2 is that of a heap in several files, and 3 that of one with claims.
+            heap[copy * 4096 + 8] += 3;
             resign(&mut heap[copy * 4096..][..4096]);
         }
     });

@@ -176,7 +176,7 @@ impl<E: Env> DriveFile<E> {
     /// Asks for more clusters when a write comes near the last one.
     fn allocate_ahead(&self, bytes: &Range<u64>) {
         // A heap grows in checkpoints, for which no client waits. A file below a cluster may stay small.
-        if self.inode.role != Role::Data || bytes.end < CLUSTER_BYTES {
+        if self.inode.role == Role::Meta || bytes.end < CLUSTER_BYTES {
             return;
         }
         let written = clusters_of(bytes);
@@ -222,8 +222,28 @@ impl<E: Env> VolumeFile for DriveFile<E> {
         self.start(self.clone().write_at(offset, buffer, durability))
     }
 
-    fn flush(self: Rc<Self>) -> Doing {
-        let (ports, drives) = (self.ports.clone(), self.inode.lock().extents.drives());
+    fn drives(&self) -> u64 {
+        self.inode.lock().extents.drives()
+    }
+
+    fn drive_at(&self, offset: u64) -> u8 {
+        let place = self.route(offset, BLOCK).ok().and_then(|route| route.pieces.first()?.place);
+        place.map_or(self.inode.home, |(drive, _)| drive)
+    }
+
+    fn flushes_durable_writes(&self) -> bool {
+        each(self.drives())
+            .any(|drive| self.ports.device(drive).is_ok_and(|device| device.flushes_durable_writes()))
+    }
+
+    fn allocate(self: Rc<Self>, bytes: Range<u64>) -> Doing {
+        self.clone().start(async move {
+            self.route_without_holes(bytes.start, bytes.end - bytes.start).await.map(drop)
+        })
+    }
+
+    fn flush(self: Rc<Self>, drives: u64) -> Doing {
+        let ports = self.ports.clone();
         self.start(async move {
             let flushed = join_all(each(drives).map(|drive| ports.flush(drive))).await;
             // What lay on a drive that was removed meanwhile is durable elsewhere.

@@ -58,6 +58,8 @@ struct Version {
 pub(crate) struct FileImage {
     pub size: u64,
     preallocated: bool,
+    /// Blocks that are set aside, and were not written since. A crash forgets them.
+    allocated: BTreeSet<u64>,
     /// What reads see. Blocks never written are absent and read as zeros.
     live: Image,
     /// What is left of it if the power goes now and everything else is lost.
@@ -97,7 +99,11 @@ impl FileImage {
 
     /// Bytes of the disk that it takes.
     pub fn footprint(&self) -> u64 {
-        if self.preallocated { self.size } else { (self.live.len() * BLOCK_BYTES) as u64 }
+        if self.preallocated {
+            self.size
+        } else {
+            ((self.live.len() + self.allocated.len()) * BLOCK_BYTES) as u64
+        }
     }
 
     /// Bytes of the blocks that were written, and not discarded since.
@@ -114,8 +120,14 @@ impl FileImage {
 
     /// Bytes that a write would add to those that are stored.
     pub fn growth(&self, offset: u64, length: usize) -> u64 {
-        let there = self.live.range(units(offset, length, BLOCK_BYTES)).count();
+        let blocks = units(offset, length, BLOCK_BYTES);
+        let there = self.live.range(blocks.clone()).count() + self.allocated.range(blocks).count();
         if self.preallocated { 0 } else { (length - there * BLOCK_BYTES) as u64 }
+    }
+
+    pub fn allocate(&mut self, offset: u64, length: usize) {
+        self.allocated
+            .extend(units(offset, length, BLOCK_BYTES).filter(|block| !self.live.contains_key(block)));
     }
 
     /// Fills `bytes`; false if a sector cannot be read.
@@ -152,6 +164,9 @@ impl FileImage {
 
     /// A write completes: reads see it, and if it is durable, it survives.
     pub fn finish_write(&mut self, write: u64, order: u64, offset: u64, data: &[Block], durable: bool) {
+        self.allocated
+            .extract_if(units(offset, data.len() * BLOCK_BYTES, BLOCK_BYTES), |_| true)
+            .for_each(drop);
         self.newest = Some(offset);
         let sectors = units(offset, data.len() * BLOCK_BYTES, SECTOR_BYTES);
         self.unreadable.extract_if(sectors, |_| true).for_each(drop);
@@ -189,6 +204,7 @@ impl FileImage {
         let (blocks, content) = (units(offset, length as usize, BLOCK_BYTES), blank(fill));
         self.pending.extract_if(blocks.clone(), |_, _| true).for_each(drop);
         for block in blocks {
+            self.allocated.remove(&block);
             self.live.insert(block, content.clone());
             self.durable.insert(block, content.clone());
         }
@@ -196,6 +212,7 @@ impl FileImage {
 
     /// The power goes: every sector becomes one of the things that it may be.
     pub fn lose_power(&mut self, decay: &Random) {
+        self.allocated.clear();
         let mood = decay.below(4);
         for (block, versions) in std::mem::take(&mut self.pending) {
             for bit in (0..SECTORS).map(|sector| 1 << sector) {
@@ -214,6 +231,7 @@ impl FileImage {
 
     /// The process dies: what is under way is done or not, sector by sector; the rest is as it was.
     pub fn lose_process(&mut self, decay: &Random, order: u64) {
+        self.allocated.clear();
         for (block, versions) in &mut self.pending {
             for bit in (0..SECTORS).map(|sector| 1 << sector) {
                 let under_way = versions.iter_mut().filter(|version| version.done.is_none());

@@ -260,6 +260,22 @@ impl MediaFile for SimFile {
         async move { read.await.unwrap_or_else(|_| (IoBuffer::zeroed(0), gone(&path))) }
     }
 
+    fn allocate(&self, bytes: std::ops::Range<u64>) -> impl Future<Output = bool> + 'static {
+        let (world, path, number) = (&self.media.world, self.path.clone(), self.number);
+        let allocated = self.media.later(world.decay.latency(world.config.write_latency_ns), move |media| {
+            let length = (bytes.end - bytes.start) as usize;
+            let has_room = media.check_failed(&path).is_ok()
+                && media.disk.has_room_for_write(number, bytes.start, length);
+            let mut files = media.disk.files.borrow_mut();
+            files
+                .get_mut(&number)
+                .filter(|_| has_room)
+                .map(|file| file.allocate(bytes.start, length))
+                .is_some()
+        });
+        async move { allocated.await.unwrap_or(false) }
+    }
+
     fn is_hole(&self, bytes: std::ops::Range<u64>) -> bool {
         let (files, length) = (self.media.disk.files.borrow(), (bytes.end - bytes.start) as usize);
         files.get(&self.number).is_some_and(|file| file.written_within(bytes.start, length) == 0)

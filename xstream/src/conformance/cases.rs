@@ -275,7 +275,7 @@ impl<'a, E: Env> Driver<'a, E> {
             let what = || format!("{bytes} bytes from {skip} of {length}");
             let (code, checksum) = self.transfer(PULL, remote, (skip as u64, bytes as u64), 0).await?;
             check(code == 0, || format!("{}: code {code}", what()))?;
-            check(checksum == crc32c::crc32c(&content[skip..skip + bytes]), || {
+            check(checksum == daos_crc::crc32c(&content[skip..skip + bytes]), || {
                 format!("{}: damaged", what())
             })?;
             let buffer = self.endpoint.withdraw(exposed, true);
@@ -288,7 +288,7 @@ impl<'a, E: Env> Driver<'a, E> {
         let shared = bytes::Bytes::from(pattern_of(5, 100_001)).slice(1..);
         let (exposed, remote) = self.expose(shared.clone().into(), Access::Read)?;
         let moved = self.transfer(PULL, remote, (0, shared.len() as u64), 0).await?;
-        check(moved == (0, crc32c::crc32c(&shared)), || format!("code and checksum are {moved:?}"))?;
+        check(moved == (0, daos_crc::crc32c(&shared)), || format!("code and checksum are {moved:?}"))?;
         let buffer = self.endpoint.withdraw(exposed, true);
         check(buffer.as_slice().as_ptr() == shared.as_ptr(), || "the memory was copied".to_owned())
     }

@@ -144,7 +144,7 @@ impl<E: Env> Conformance<E> {
                 Err(FabricError::PeerGone) => 2,
                 Err(_) => 3,
             };
-            let checksum = crc32c::crc32c(buffer.as_slice());
+            let checksum = daos_crc::crc32c(buffer.as_slice());
             responder.reply(&[Moved { code: U32::new(code), checksum: U32::new(checksum) }.as_bytes()]);
         });
     }

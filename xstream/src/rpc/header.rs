@@ -161,7 +161,7 @@ impl Header {
         let (mut length, mut checksum) = (0, 0);
         for part in body.iter().filter(|part| !part.is_empty()) {
             length += part.len();
-            checksum = crc32c::crc32c_append(checksum, part);
+            checksum = daos_crc::crc32c_append(checksum, part);
         }
         // A body over 4 GiB exceeds every fabric's limit; the send refuses it by its length.
         self.body_length.set(u32::try_from(length).unwrap_or(u32::MAX));
@@ -172,9 +172,7 @@ impl Header {
 
     #[inline]
     fn computed_checksum(&self) -> u32 {
-        // Copied to words first: the checksum of aligned memory takes half as long, and there are four per RPC.
-        let words: [u64; HEADER_BYTES / 8] = zerocopy::transmute!(*self);
-        crc32c::crc32c(&words.as_bytes()[..HEADER_BYTES - 4])
+        daos_crc::crc32c(&self.as_bytes()[..HEADER_BYTES - 4])
     }
 
     /// Takes a message apart. What comes back has been checked in full but for the meaning of the opcode.
@@ -199,7 +197,7 @@ impl Header {
         if header.body_length.get() as usize != body.len() {
             return Err(answerable(Malformed::BodyLength));
         }
-        let body_checksum = if body.is_empty() { 0 } else { crc32c::crc32c(body) };
+        let body_checksum = if body.is_empty() { 0 } else { daos_crc::crc32c(body) };
         if header.body_checksum.get() != body_checksum {
             return Err(answerable(Malformed::BodyChecksum));
         }
@@ -336,7 +334,7 @@ mod tests {
     }
 
     fn reseal(message: &mut [u8]) {
-        let checksum = crc32c::crc32c(&message[..60]);
+        let checksum = daos_crc::crc32c(&message[..60]);
         message[60..64].copy_from_slice(&checksum.to_le_bytes());
     }
 

@@ -59,7 +59,7 @@ impl UringFile {
     }
 
     /// Has the file system set blocks aside from the start to `size`, which becomes the file's.
-    pub(crate) async fn allocate(&self, size: u64) -> Result<(), i32> {
+    pub(crate) async fn preallocate(&self, size: u64) -> Result<(), i32> {
         self.fallocate(0, 0, size).await
     }
 
@@ -145,6 +145,11 @@ impl MediaFile for UringFile {
         buffer: IoBuffer,
     ) -> impl Future<Output = (IoBuffer, Result<(), MediaError>)> + 'static {
         self.transfer(Kind::Read, offset, buffer)
+    }
+
+    fn allocate(&self, bytes: std::ops::Range<u64>) -> impl Future<Output = bool> + 'static {
+        let allocated = self.fallocate(libc::FALLOC_FL_KEEP_SIZE, bytes.start, bytes.end - bytes.start);
+        async move { allocated.await.is_ok() }
     }
 
     fn is_hole(&self, bytes: std::ops::Range<u64>) -> bool {

@@ -294,7 +294,7 @@ async fn fill(file: &UringFile, path: &Location, options: OpenOptions) -> Result
     }
     // Asked for as one, blocks come in few extents, and a device that is too small says so before anything is written.
     // File systems that cannot do it allocate with the writes below.
-    match file.allocate(options.size).await {
+    match file.preallocate(options.size).await {
         Ok(()) | Err(libc::EOPNOTSUPP) => {}
         Err(errno) => return Err(path.error("allocate", errno)),
     }

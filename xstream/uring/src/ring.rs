@@ -73,9 +73,14 @@ pub(crate) struct Transfer {
 impl Transfer {
     /// The whole of `buffer`, to or from `offset`.
     pub(crate) fn new(kind: Kind, file: RawFd, offset: u64, buffer: &mut IoBuffer) -> Self {
-        let bytes = buffer.as_mut_slice();
-        let length = u32::try_from(bytes.len()).expect("an I/O buffer of less than 4 GiB");
-        Self { kind, file, offset, address: bytes.as_mut_ptr(), length, done: 0 }
+        let (shared, length) = (buffer.as_slice().as_ptr(), buffer.len());
+        // The kernel only reads what it writes. So shared memory needs no copy, if it is aligned.
+        let address = match kind != Kind::Read && shared.addr().is_multiple_of(daos_xstream::BLOCK_BYTES) {
+            true => shared.cast_mut(),
+            false => buffer.as_mut_slice().as_mut_ptr(),
+        };
+        let length = u32::try_from(length).expect("an I/O buffer of less than 4 GiB");
+        Self { kind, file, offset, address, length, done: 0 }
     }
 
     fn entry(&self) -> squeue::Entry {

@@ -101,11 +101,14 @@ pub enum SystemCommand {
     ///
     /// engine_timeout: how long an engine may be silent before it counts as dead. Raise it if engines on busy hosts lose their leases.
     /// After a crash, calls wait a little longer than this. A rise holds at once, and a fall when the old time has passed.
+    ///
+    /// resync_rate: the bytes a second that all resyncs together copy from or to each drive, whatever applications do. By default they
+    /// run at full speed, and slow down beside busy applications. It holds at once.
     #[command(
-        after_help = "Examples:\n  dmg system set-prop repair_delay:2h\n  dmg system set-prop repair_delay:default\n  dmg system set-prop engine_timeout:10s"
+        after_help = "Examples:\n  dmg system set-prop repair_delay:2h\n  dmg system set-prop repair_delay:default\n  dmg system set-prop engine_timeout:10s\n  dmg system set-prop resync_rate:200MiB"
     )]
     SetProp {
-        /// repair_delay (10s to 30d) or engine_timeout (2s to 30s), and a time or default.
+        /// repair_delay (10s to 30d), engine_timeout (2s to 30s) or resync_rate (1MiB to 100GiB), and a value or default.
         #[arg(value_name = "NAME:VALUE", value_parser = super::properties::parse)]
         property: SystemProperty,
     },

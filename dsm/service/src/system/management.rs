@@ -140,6 +140,7 @@ impl<E: Env> System<E> {
                 answer(&(
                     self.roster.properties(request.change, ask.request())?,
                     self.roster.timeout.seconds(),
+                    self.roster.resync_rate(),
                 ))
             }
             management::CONTAINER_SET_OWNER => {

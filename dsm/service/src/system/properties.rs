@@ -5,7 +5,7 @@ use std::time::Duration;
 use daos_dsm::rpc::properties::{SystemProperties, SystemProperty};
 use daos_xstream::{Env, rpc::Status};
 
-use super::roster::Roster;
+use super::{register, roster::Roster};
 use crate::refusal::Refusal;
 
 /// How long the leader waits for an absent engine, before other engines get its replicas and cells. That is longer than a reboot.
@@ -31,20 +31,48 @@ impl<E: Env> Roster<E> {
                     "repair_delay is out of range; choose from 10s to 30d",
                 ));
             }
-            self.service.change_system_once(request, || self.register.note_repair_delay(seconds))?;
+            self.service.change_system_once(request, || {
+                self.register.note_property(register::REPAIR_DELAY, seconds)
+            })?;
         }
         if let Some(SystemProperty::EngineTimeoutSeconds(seconds)) = change {
             self.service.change_system_once(request, || self.timeout.set(seconds))?;
         }
+        if let Some(SystemProperty::ResyncRate(rate)) = change {
+            self.check_resync_rate(rate).map_err(|text| Refusal::new(Status::INVALID, text))?;
+            self.service
+                .change_system_once(request, || self.register.note_property(register::RESYNC_RATE, rate))?;
+            self.known_resync_rate.take();
+        }
         let engines = self.register.engines()?.values().filter(|storage| !storage.is_nil()).count();
         let mut properties = SystemProperties::default();
-        properties.repair_delay_seconds = self.register.repair_delay()?;
+        properties.repair_delay_seconds = self.register.property(register::REPAIR_DELAY)?;
         properties.feature_level = self.feature_level()?;
         properties.engines_upgraded = (engines - self.engines_behind()?.len()) as u32;
         Ok(properties)
     }
 
+    fn check_resync_rate(&self, rate: Option<u64>) -> Result<(), &'static str> {
+        match rate {
+            _ if self.service.session.is_none() => Err("this engine is alone, so nothing is resynced"),
+            _ if matches!(self.service.has_feature_level(2), Ok(false)) => {
+                Err("resync_rate needs feature level 2; upgrade all engines first")
+            }
+            Some(rate) if !SystemProperties::RESYNC_RATE.contains(&rate) => {
+                Err("resync_rate is out of range; choose from 1MiB to 100GiB")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The planner asks for each vpool, so the record is read once.
+    pub(super) fn resync_rate(&self) -> Option<u64> {
+        self.known_resync_rate
+            .update(|known| known.or_else(|| self.register.property(register::RESYNC_RATE).ok()));
+        self.known_resync_rate.get().flatten()
+    }
+
     pub(super) fn repair_delay(&self) -> Result<Duration, Refusal> {
-        Ok(self.register.repair_delay()?.map_or(REPAIR_DELAY, Duration::from_secs))
+        Ok(self.register.property(register::REPAIR_DELAY)?.map_or(REPAIR_DELAY, Duration::from_secs))
     }
 }

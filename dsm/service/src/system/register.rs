@@ -86,7 +86,8 @@ struct Entry {
 const REPLICAS: &[u8] = b"replicas";
 
 /// Key of the repair delay in seconds, if one was set.
-const REPAIR_DELAY: &[u8] = b"property repair_delay";
+pub(super) const REPAIR_DELAY: &[u8] = b"property repair_delay";
+pub(super) const RESYNC_RATE: &[u8] = b"property resync_rate";
 
 /// Key of the feature level at which the system works.
 pub(super) const FEATURE_LEVEL: &[u8] = b"level";
@@ -504,19 +505,19 @@ impl<E: Env> Register<E> {
         self.note_of_rank(STOP, rank, &life)
     }
 
-    /// The repair delay in seconds, if one was set.
-    pub fn repair_delay(&self) -> Result<Option<u64>, Refusal> {
+    /// The property with this key, if it is set.
+    pub fn property(&self, key: &[u8]) -> Result<Option<u64>, Refusal> {
         let Self::Records(session, _) = self else { return Ok(None) };
-        session.get(Uuid::nil(), Table::Main, REPAIR_DELAY)?.map(|bytes| decode(&bytes)).transpose()
+        session.get(Uuid::nil(), Table::Main, key)?.map(|bytes| decode(&bytes)).transpose()
     }
 
     /// Sets or removes it. The session settles it.
-    pub fn note_repair_delay(&self, seconds: Option<u64>) -> Result<(), Refusal> {
+    pub fn note_property(&self, key: &[u8], value: Option<u64>) -> Result<(), Refusal> {
         let Self::Records(session, _) = self else { return Ok(()) };
         let mut batch = Batch::default();
-        match seconds {
-            Some(seconds) => batch.put(Table::Main, REPAIR_DELAY.to_vec(), encode(&seconds)),
-            None => batch.remove(Table::Main, REPAIR_DELAY.to_vec()),
+        match value {
+            Some(value) => batch.put(Table::Main, key.to_vec(), encode(&value)),
+            None => batch.remove(Table::Main, key.to_vec()),
         }
         session.submit(Uuid::nil(), batch)
     }

@@ -119,6 +119,8 @@ pub(super) struct Roster<E: Env> {
     pub chronicle: RefCell<Chronicle>,
     pub wishes: Wishes,
     pub timeout: EngineTimeout<E>,
+    /// The property, once it was read.
+    pub known_resync_rate: std::cell::Cell<Option<Option<u64>>>,
 }
 
 impl<E: Env> Roster<E> {
@@ -132,6 +134,7 @@ impl<E: Env> Roster<E> {
             chronicle: RefCell::default(),
             wishes: Wishes::default(),
             timeout: EngineTimeout::new(service),
+            known_resync_rate: Default::default(),
         })
     }
 

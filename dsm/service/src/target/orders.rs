@@ -107,6 +107,8 @@ impl<E: Env> Target<E> {
                 return Ok(Answer::Epoch(self.newest(pool, &containers).await?));
             }
             Order::Mark { pool } => {
+                self.shared.has_level_2.set(true);
+                self.pools.vpool(pool).iter().for_each(daos_vos::Pool::allow_claims);
                 return Ok(Answer::Marked(Box::new(Answer::Done), Box::pin(self.mark(pool)).await?));
             }
             Order::Scrub { pool } => Box::pin(self.scrubber.hasten(pool)).await,

@@ -52,6 +52,8 @@ pub(super) struct Shared<E: Env> {
     pub scrubbing: Rc<Semaphore>,
     /// The way to other engines, if there are any.
     pub links: RefCell<Option<Rc<Engines<E>>>>,
+    /// The system is known to work at feature level 2: only then the leader asks for marks.
+    pub has_level_2: std::cell::Cell<bool>,
     pub use_module: Rc<UseModule<E>>,
     pub open_files: OpenFileLimits,
 }
@@ -78,6 +80,7 @@ impl<E: Env> Shared<E> {
             ),
             scrubbing: Semaphore::new(1),
             links: RefCell::default(),
+            has_level_2: false.into(),
             use_module: env.locals().get().ok_or_else(missing)?,
             open_files,
         }))

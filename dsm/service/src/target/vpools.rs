@@ -137,6 +137,10 @@ impl<E: Env> Target<E> {
         users: UseTable,
         (transactions, records): (Transactions, Vec<GateRecord>),
     ) -> Result<(), Refusal> {
+        // Before that, an engine of the release before may have to open it.
+        if self.shared.has_level_2.get() || self.shared.links.borrow().is_none() {
+            vpool.allow_claims();
+        }
         let transactions = Rc::new(transactions);
         let pool = TargetPool {
             tended: Tended::begin(self, &vpool)?,

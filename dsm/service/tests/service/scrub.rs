@@ -52,6 +52,12 @@ fn scrubbed(cluster: &Cluster, target: u32) -> ScrubUsage {
     target.map(|target| target.usage().scrub).unwrap_or_default()
 }
 
+/// An idle log ends in an empty frame. Without that, damage to the newest blocks would look like a torn write.
+fn kill_when_idle(cluster: &Cluster) {
+    cluster.sim.run_for(Duration::from_millis(200)).expect("it runs");
+    cluster.engine.kill(Loss::Process);
+}
+
 /// Starts an engine that was killed, when the next pass is due.
 fn start_when_due(cluster: &Cluster) {
     cluster.sim.run_for(PERIOD).expect("it runs");
@@ -67,7 +73,7 @@ fn damage_is_found_while_others_are_served() {
         let client = cluster.client();
         let epoch = cluster.run(&client, |client| async move { fill(&client).await });
         assert_eq!(scrubbed(&cluster, 1).faults, 0);
-        cluster.engine.kill(Loss::Process);
+        kill_when_idle(&cluster);
         let disk = cluster.engine.disk();
         let files = disk.files();
         let (blocks, _) = files.iter().find(|(path, _)| path.ends_with("/1/blocks")).expect("a block tier");
@@ -127,7 +133,7 @@ fn one_sector_is_a_fault_and_a_whole_device_is_another_matter() {
     let cluster = cluster(3, RATE);
     let client = cluster.client();
     cluster.run(&client, |client| async move { fill(&client).await });
-    cluster.engine.kill(Loss::Process);
+    kill_when_idle(&cluster);
     let disk = cluster.engine.disk();
     let files = disk.files();
     let (blocks, _) = files.iter().find(|(path, _)| path.ends_with("/1/blocks")).expect("a block tier");

@@ -1,7 +1,7 @@
 //! Sending the data of a write ahead of the write itself.
 
 use daos_types::Epoch;
-use daos_xstream::{Access, Env, IoBuffer, RemoteBuffer, Rng};
+use daos_xstream::{Access, Either, Env, IoBuffer, RemoteBuffer, Rng, race};
 
 use super::{
     DsmError, ObjectAddress, ObjectIo,
@@ -51,6 +51,29 @@ impl<E: Env> ObjectIo<E> {
         let timing = (&patience, None);
         self.attempt(at, procedure::STAGE, &mut bulk, &encode(&body), &mut Vec::new(), timing).await.ok()?;
         Some(StagedWrite { at, epoch, body, data: bulk?.0 })
+    }
+
+    /// As [`write_staged`](Self::write_staged). If the target says that only its flush is left, `sealed` is called at that moment.
+    pub async fn write_staged_and_tell(
+        &self,
+        staged: StagedWrite,
+        sealed: impl FnOnce(),
+    ) -> Result<(), DsmError> {
+        let (at, ticket) = (staged.at, *staged.body.last_chunk::<8>().expect("it ends in its ticket"));
+        let listen = async {
+            let (patience, encode) =
+                (self.container.caller().patience(), |out: &mut Vec<u8>, _| out.extend(ticket));
+            let reply = self
+                .attempt(at, procedure::AWAIT_SEALED, &mut None, &encode, &mut Vec::new(), (&patience, None))
+                .await;
+            if reply.is_ok_and(|reply| reply.body() == [1]) {
+                sealed();
+            }
+            std::future::pending().await
+        };
+        let (Either::First(written) | Either::Second(written)) =
+            race(self.write_staged(staged), listen).await;
+        written
     }
 
     /// Makes a staged write, with the outcomes of [`write`](Self::write). A target that has dropped the data fetches it again.

@@ -4,26 +4,25 @@ use std::{ops::Range, time::Duration};
 
 use daos_dsm_service::{is_block_tier, is_heap, is_log};
 use daos_xstream::{
-    BLOCK_BYTES, Bug, Clock, Defect, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, Spawn,
+    BLOCK_BYTES, Bug, Clock, Defect, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, Spawn, both,
     is_zero, join_all,
 };
 
 use super::{
-    Step,
+    Step, budget,
     differences::{Differences, LATE_COMPARISON},
     doubts::{Doubts, PIECE_BYTES},
     line::Part,
-    pace::{PIECES_AT_ONCE, SLICE_BYTES},
+    pace::Stride,
+    progress::{Plan, end_of_data},
     sender::Inner,
-    session::{Session, State},
+    session::Session,
     undo::is_undo,
 };
 
 /// A resync ends without verifying what it has copied over older bytes.
 pub const UNPROVEN_RESYNC: Defect = Defect::Named("unproven-resync");
 
-/// How often what has come to both storages is settled.
-const SETTLE_INTERVAL: Duration = Duration::from_secs(3);
 /// How often it is looked whether the engine is in.
 const LEASE_LOOK: Duration = Duration::from_millis(20);
 
@@ -42,9 +41,13 @@ pub fn bring(offset: u64, length: u64) -> Step {
 }
 
 impl<E: Env> Inner<E> {
-    /// Brings the copy whatever it may lack: what is in `doubts`, and what changes from now on.
-    pub async fn fill(&self, session: &Session<E>, doubts: &Doubts) -> Result<(), MediaError> {
-        self.copied.set((0, self.bytes().await?));
+    /// Brings the copy whatever it may lack: what is in the `plan`, and what changes from now on.
+    pub async fn fill(&self, session: &Session<E>, plan: &Plan) -> Result<(), MediaError> {
+        let (bytes, in_doubt) =
+            self.bytes(&plan.doubts.clone().and(self.doubts.clone().into_inner())).await?;
+        tracing::info!(vpool = %self.vpool, holder = ?session.place(), bytes, in_doubt, "a resync begins");
+        self.copied.set((0, bytes));
+        self.bytes_in_doubt.set(in_doubt);
         let mut last = String::new();
         loop {
             // A file that is being made is there before anybody looks, or after all have been copied.
@@ -60,7 +63,7 @@ impl<E: Env> Inner<E> {
             // What is made before it from now on is made at the copy, too.
             self.line.advance(&next, false);
             drop(closed);
-            match self.fill_file(session, &next, doubts, Haste::GivesWay).await {
+            match self.fill_file(session, &next, plan, Haste::GivesWay).await {
                 // It was removed meanwhile, here and there.
                 Err(MediaError::NotFound(_)) => {}
                 result => result?,
@@ -78,13 +81,15 @@ impl<E: Env> Inner<E> {
         Ok(files)
     }
 
-    /// Bytes of all files of the vpool.
-    async fn bytes(&self) -> Result<u64, MediaError> {
-        let mut bytes = 0;
+    /// Bytes of all files of the vpool, and how many of them are in `doubts`.
+    async fn bytes(&self, doubts: &Doubts) -> Result<(u64, u64), MediaError> {
+        let (mut bytes, mut in_doubt) = (0, 0);
         for path in self.files().await? {
-            bytes += self.size_of(&path).await?;
+            let size = self.size_of(&path).await?;
+            bytes += size;
+            in_doubt += doubts.ranges(&path, size).iter().map(|range| range.end - range.start).sum::<u64>();
         }
-        Ok(bytes)
+        Ok((bytes, in_doubt))
     }
 
     /// Bytes of a file. One that was removed has none.
@@ -105,12 +110,12 @@ impl<E: Env> Inner<E> {
             .find(|path| path.as_str() > last && !is_undo(path)))
     }
 
-    /// Makes a file of the copy equal, where it is in `doubts` or has changed without the copy.
+    /// Makes a file of the copy equal, where it is in the `plan` or has changed without the copy.
     pub async fn fill_file(
         &self,
         session: &Session<E>,
         path: &str,
-        doubts: &Doubts,
+        plan: &Plan,
         haste: Haste,
     ) -> Result<(), MediaError> {
         let closed = self.line.close(Part::all(path)).await;
@@ -122,10 +127,22 @@ impl<E: Env> Inner<E> {
         self.line.advance(path, true);
         drop(closed);
         let (clock, scheduler) = (self.endpoint.env().clock(), self.endpoint.env().scheduler());
-        let piece_at = |start: u64| start..size.min((start + 1).next_multiple_of(PIECE_BYTES));
-        let is_in_doubt = |start: &u64| is_new || doubts.has(path, *start) || missed.has(path, *start);
+        let mut file = open().await?;
+        // What is written into a hole from now on goes to the copy, too.
+        let wanted = match is_new {
+            true => std::iter::once(0..end_of_data(&file)).collect(),
+            false => missed.and(plan.doubts.clone()).ranges(path, size),
+        };
+        let next_wanted = |offset: u64| {
+            wanted
+                .get(wanted.partition_point(|range| range.end <= offset))
+                .map_or(size, |range| range.start.max(offset))
+        };
+        let is_in_doubt = |start: &u64| *start < size && next_wanted(*start) == *start;
+        self.record_progress((session, plan), (path, &file), (&wanted, 0)).await?;
+        drop(file);
         // A copy that only catches up goes on: otherwise each restart would leave data in one place.
-        let is_stopped = || self.pace.is_stopped() && doubts.count().is_none();
+        let is_stopped = || self.pace.is_stopped() && plan.is_full;
         // A pool that is being opened has verified its heap by itself.
         let verifies = !is_new && haste == Haste::GivesWay;
         let is_whole = self.whole_in.get() == Some(session.number);
@@ -135,7 +152,7 @@ impl<E: Env> Inner<E> {
             // What has decayed here must not cover what the copy has.
             self.mend_blocks((path, size), false, is_in_doubt, is_stopped).await?;
         }
-        let mut file = open().await?;
+        file = open().await?;
         let (mut offset, mut worked) = (0, Duration::ZERO);
         while offset < size {
             if is_stopped() {
@@ -144,32 +161,37 @@ impl<E: Env> Inner<E> {
                 self.pace.started().await;
                 file = open().await?;
             }
-            let mut end = piece_at(offset).end;
-            // What is written into a hole from now on goes to the copy, too.
+            let mut end = size.min((offset + 1).next_multiple_of(PIECE_BYTES)).max(next_wanted(offset));
             if is_in_doubt(&offset) && !(is_new && file.is_hole(offset..end)) {
-                let count = match haste {
-                    Haste::GivesWay => self.pace.next(&self.endpoint, worked).await,
-                    Haste::Urgent => PIECES_AT_ONCE,
+                let stride = match haste {
+                    Haste::GivesWay => self.pace.stride(&self.endpoint, worked).await,
+                    Haste::Urgent => Stride::IDLE,
                 };
-                let further = (end..size).step_by(PIECE_BYTES as usize).take(count - 1);
-                end = further.take_while(is_in_doubt).last().map_or(end, |last| piece_at(last).end);
-                if count == 1 {
-                    end = end.min(offset + SLICE_BYTES);
+                let slice_at = |start: u64| {
+                    is_in_doubt(&start).then(|| start..size.min((start + 1).next_multiple_of(stride.bytes)))
+                };
+                let pieces =
+                    std::iter::successors(slice_at(offset), |slice| slice_at(slice.end)).take(stride.count);
+                end = pieces.clone().last().map_or(end, |last| last.end);
+                if let Some(time) =
+                    self.pace.time_for(end - offset).filter(|_| !is_whole && !file.is_hole(offset..end))
+                {
+                    let here = budget::book(self.endpoint.env(), file.drive_at(offset), time);
+                    let (here, there) = both(here, session.book(path, offset, time)).await;
+                    clock.sleep_until(clock.now() + here.max(there)).await;
                 }
                 let _closed = self.line.close(Part { path: path.to_owned(), bytes: offset..end }).await;
-                let (begun, first) = (clock.now(), offset..end.min(piece_at(offset).end));
-                let pieces = [first.clone()]
-                    .into_iter()
-                    .chain((first.end..end).step_by(PIECE_BYTES as usize).map(piece_at));
+                let begun = clock.now();
                 let filled = join_all(pieces.map(async |piece| match &differences {
                     Some(found) => self.find_differences(session, (path, &file), piece, found).await,
-                    None => self.fill_piece(session, path, &file, piece, is_new).await,
+                    None => self.fill_piece(session, path, &file, piece, (is_new, stride.is_durable)).await,
                 }));
                 filled.await.into_iter().collect::<Result<(), _>>()?;
                 worked = clock.now().since(begun);
             }
             self.copied.update(|(done, all)| (done + end - offset, all));
             offset = end;
+            self.record_progress((session, plan), (path, &file), (&wanted, offset)).await?;
             if scheduler.should_yield() {
                 scheduler.yield_now().await;
             }
@@ -182,12 +204,13 @@ impl<E: Env> Inner<E> {
         if let Some(found) = differences {
             self.send_differences(session, (path, size), found).await?;
         }
-        let may_replace = (is_new || doubts.count().is_none()) && self.copy_count() > 1;
+        let may_replace = (is_new || plan.is_full) && self.copy_count() > 1;
         let has_undo = !is_new && !is_whole && !self.endpoint.env().has_defect(UNPROVEN_RESYNC);
         if haste == Haste::GivesWay && (may_replace || has_undo || is_log(path)) {
             // Something may have decayed just before it was copied, and the copy or undo log that has it may go once this one is whole (seed 14250).
             self.line.advance_beyond(path);
-            self.mend_blocks((path, size), has_undo, is_in_doubt, is_stopped).await?;
+            let is_unproven = |start: &u64| is_in_doubt(start) || plan.unproven.has(path, *start);
+            self.mend_blocks((path, size), has_undo, is_unproven, is_stopped).await?;
         }
         session.copy(path.to_owned(), Step::Flush, None).await.map(drop)
     }
@@ -215,7 +238,7 @@ impl<E: Env> Inner<E> {
             if is_stopped() {
                 self.pace.started().await;
             }
-            self.pace.next(&self.endpoint, worked).await;
+            self.pace.rest_from_verifying(&self.endpoint, worked).await;
         };
         if let Some(target) = self.target()
             && (is_block_tier(path) && !env.planted(Bug::SpreadDecay)
@@ -233,13 +256,13 @@ impl<E: Env> Inner<E> {
         Ok(())
     }
 
-    async fn fill_piece(
+    pub async fn fill_piece(
         &self,
         session: &Session<E>,
         path: &str,
         file: &impl MediaFile,
         bytes: Range<u64>,
-        is_new: bool,
+        (is_new, durable): (bool, bool),
     ) -> Result<(), MediaError> {
         let (offset, length) = (bytes.start, bytes.end - bytes.start);
         if is_new && file.is_hole(bytes.clone()) {
@@ -265,78 +288,9 @@ impl<E: Env> Inner<E> {
             false => self.is_at_copy(session, path, offset, &piece).await?,
         };
         if !is_there {
-            session.copy(path.to_owned(), bring(offset, length), Some(piece)).await?;
-        }
-        Ok(())
-    }
-
-    /// Settles again and again what has come to both storages.
-    pub async fn keep_settling(&self) {
-        let clock = self.endpoint.env().clock();
-        while !self.rests.get() {
-            clock.sleep_until(clock.now() + SETTLE_INTERVAL).await;
-            if let Err(error) = self.settle().await {
-                tracing::warn!(%error, "it stays in doubt what has come to the copy");
-            }
-        }
-    }
-
-    /// Makes the copy equal again where it may have what this storage has refused.
-    async fn take_back(&self, session: &Session<E>, part: &Part) -> Result<(), MediaError> {
-        let _closed = self.line.close(part.clone()).await;
-        let file = match self.endpoint.env().media().open(&part.path, OpenOptions::default()).await {
-            Err(MediaError::NotFound(_)) => {
-                return session.copy(part.path.clone(), Step::Remove, None).await.map(drop);
-            }
-            file => file?,
-        };
-        let end = part.bytes.end.min(file.size());
-        for start in (part.bytes.start..end).step_by(PIECE_BYTES as usize) {
-            self.fill_piece(session, &part.path, &file, start..end.min(start + PIECE_BYTES), false).await?;
-        }
-        Ok(())
-    }
-
-    /// Has both storages flush what they have, and forget that it was in doubt.
-    pub async fn settle(&self) -> Result<(), MediaError> {
-        let _alone = self.settling.acquire().await;
-        let session = self.session.borrow().clone();
-        let is_whole = |session: &Session<E>| {
-            session.state() == State::Copying && self.whole_in.get() == Some(session.number)
-        };
-        let Some(session) = session.filter(|session| is_whole(session)) else { return Ok(()) };
-        if !self.level_the_rest(&session).await? || self.doubts.borrow().is_none() || self.has_failed.get() {
-            return Ok(());
-        }
-        loop {
-            let Some(refused) = self.refused.borrow().front().cloned() else { break };
-            self.take_back(&session, &refused).await?;
-            self.refused.borrow_mut().pop_front();
-        }
-        let paths = self.doubts.borrow().paths().map(|paths| paths.cloned().collect());
-        let paths: Vec<String> = match paths {
-            Some(paths) => paths,
-            None => self.files().await?,
-        };
-        // Who changes something from now on tells the holder first, though that one may know of the place.
-        let change = self.line.next_number();
-        let before = session.forget(change);
-        self.line.until_ended(change).await;
-        for path in paths {
-            match self.endpoint.env().media().open(&path, OpenOptions::default()).await {
-                Ok(file) => file.flush().await?,
-                // It is gone, or a folder: names are always compared.
-                Err(MediaError::NotFound(_)) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        let is_equal = || is_whole(&session) && !self.has_failed.get() && self.refused.borrow().is_empty();
-        if is_equal() {
-            session.copy(String::new(), Step::Settled { before }, None).await?;
-        }
-        if is_equal() {
-            self.has_settled.set(true);
-            self.doubts.borrow_mut().settle(change);
+            session
+                .copy(path.to_owned(), Step::Write { offset, length, durable, is_change: false }, Some(piece))
+                .await?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The files of one secondary during one session: it applies each step, and keeps the stamp.
+//! The files of one secondary during one session: it applies each step.
 
 use std::{
     cell::{Cell, RefCell},
@@ -6,7 +6,7 @@ use std::{
     rc::Rc,
 };
 
-use daos_dsm::rpc::hosting::VpoolName;
+use daos_dsm::rpc::{control, hosting::VpoolName};
 use daos_xstream::{
     Bug, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, open_alone, sync::Semaphore,
 };
@@ -14,43 +14,47 @@ use uuid::Uuid;
 
 use super::{
     Step,
+    absences::List,
     doubts::Doubts,
+    greeting::Greeting,
     hash_of,
     line::Part,
     older_state::OlderState,
     once::Once,
-    stamp::{Copied, Stamp},
+    progress::Unfinished,
+    regions::Kept,
+    stamp::{Copied, Stamp, StampId},
     undo::is_undo,
 };
 
-/// What is noted on media as in doubt is noted in parts of this size, so that it is seldom news.
-const REGION_BYTES: u64 = 128 << 20;
-/// So many pieces may be noted there before it is looked which are still in doubt.
-const KEPT_MAX: usize = 4096;
 /// The longest write that is taken.
 pub const WRITE_BYTES_MAX: u64 = 64 << 20;
 
 type File<E> = <<E as Env>::Media as Media>::File;
 
 pub struct Session<E: Env> {
-    env: E,
+    pub env: E,
     pub number: u64,
     pub vpool: VpoolName,
     /// Open files, by their paths.
     files: RefCell<BTreeMap<String, File<E>>>,
-    opening: Rc<Semaphore>,
+    /// By path: a commit holds one file while it opens the next.
+    opening: RefCell<BTreeMap<String, Rc<Semaphore>>>,
     pub once: Once,
     /// Some of its changes may be under way.
     pub earlier: RefCell<Option<Rc<Session<E>>>>,
     /// What the copy was before.
-    pub found: RefCell<Option<Stamp>>,
+    pub found: RefCell<Greeting>,
     /// The life of the engine whose changes these are, once the copy has everything.
     pub whole: Cell<Option<Uuid>>,
     /// Where the original may differ since then.
     pub doubts: RefCell<Doubts>,
     /// The same as it is on media: at least that.
-    kept: RefCell<Doubts>,
-    keeping: Rc<Semaphore>,
+    pub kept: RefCell<Kept>,
+    pub keeping: Rc<Semaphore>,
+    /// The record of its resync, without the dirty regions.
+    pub unfinished: RefCell<Option<Unfinished>>,
+    pub is_ended: Cell<bool>,
     /// A change has failed. No later term may resume this replica: each would end at its first write.
     pub has_failed: Cell<bool>,
     pub older: OlderState<E>,
@@ -63,7 +67,7 @@ impl<E: Env> Session<E> {
             number,
             vpool,
             files: RefCell::default(),
-            opening: Semaphore::new(1),
+            opening: RefCell::default(),
             once: Once::default(),
             earlier: RefCell::new(earlier),
             found: RefCell::default(),
@@ -71,49 +75,27 @@ impl<E: Env> Session<E> {
             doubts: RefCell::default(),
             kept: RefCell::default(),
             keeping: Semaphore::new(1),
+            unfinished: RefCell::default(),
+            is_ended: Cell::new(false),
             has_failed: Cell::new(false),
             older: OlderState::new(env, vpool),
         }
     }
 
     /// What the copy is, if it has had everything.
-    pub fn stamp(&self, doubts: &RefCell<Doubts>) -> Option<Stamp> {
+    pub fn stamp(&self, doubts: &Doubts) -> Option<Stamp> {
         if self.whole.get().is_some() && !self.once.has_begun() {
-            return self.found.borrow().clone();
+            return self.found.borrow().stamp();
         }
-        let copied = Copied { session: self.number, doubts: doubts.borrow().clone() };
+        let copied = Copied { session: self.number, doubts: doubts.clone() };
         Some(Stamp { life: self.whole.get()?, copied: Some(copied) })
-    }
-
-    /// Notes on media that the original may differ there, unless they say so.
-    pub async fn keep(&self, part: &Part) -> Result<(), MediaError> {
-        let is_noted = |kept: &Doubts| kept.count().is_none() || kept.names(part);
-        let is_kept = || self.whole.get().is_none() || is_noted(&self.kept.borrow());
-        if is_kept() {
-            return Ok(());
-        }
-        let _alone = self.keeping.acquire().await;
-        if is_kept() {
-            return Ok(());
-        }
-        let mut kept = self.kept.borrow().clone();
-        kept.touch(&part.around(REGION_BYTES), 0);
-        self.write_stamp(kept).await
-    }
-
-    async fn write_stamp(&self, kept: Doubts) -> Result<(), MediaError> {
-        let kept = RefCell::new(kept);
-        if let Some(stamp) = self.stamp(&kept) {
-            stamp.write(self.env.media(), self.vpool).await?;
-        }
-        // Not before: whoever changes something relies on it.
-        self.kept.swap(&kept);
-        Ok(())
     }
 
     /// Returns when nothing is written any more.
     pub async fn end(&self) {
         self.once.idle().await;
+        self.is_ended.set(true);
+        drop(self.keeping.acquire().await);
         self.files.take();
     }
 
@@ -142,6 +124,10 @@ impl<E: Env> Session<E> {
             Err(MediaError::NotFound(_)) => {}
             Err(error) => return Err(error),
         }
+        self.record(|unfinished| {
+            unfinished.iter_mut().for_each(|record| record.left.0.touch(&Part::all(path), 0))
+        })
+        .await?;
         self.make(path, bytes).await?;
         Ok(true)
     }
@@ -157,11 +143,13 @@ impl<E: Env> Session<E> {
             return Ok(file);
         }
         // A second open would wait until the first is closed.
-        let _alone = self.opening.acquire().await;
+        let opening =
+            self.opening.borrow_mut().entry(path.to_owned()).or_insert_with(|| Semaphore::new(1)).clone();
+        let _alone = opening.acquire().await;
         if let Some(file) = known() {
             return Ok(file);
         }
-        let file = open_alone(&self.env, path).await?;
+        let file = Box::pin(open_alone(&self.env, path)).await?;
         Ok(self.files.borrow_mut().entry(path.to_owned()).or_insert(file).clone())
     }
 
@@ -185,6 +173,12 @@ impl<E: Env> Session<E> {
                 let new = matches!(step, Step::Write { .. }).then(|| buffer.as_slice());
                 self.older.save(path, *offset..offset.saturating_add(*length), new).await?;
             }
+            Step::Commit { files } => {
+                for Part { path, bytes } in files.iter().flat_map(|file| file.parts()) {
+                    self.file(&path).await?;
+                    self.older.save(&path, bytes, None).await?;
+                }
+            }
             Step::Remove if path == self.vpool.folder() => self.older.end(None).await?,
             Step::Remove => self.older.save(path, 0..u64::MAX, None).await?,
             Step::Rename { to } => {
@@ -206,8 +200,8 @@ impl<E: Env> Session<E> {
     pub async fn apply(&self, path: &str, step: Step, buffer: IoBuffer) -> Result<bool, MediaError> {
         let media = self.env.media();
         match step {
-            Step::Follows { next } => self.remove_between(path, next.as_deref()).await?,
-            Step::Fill { bytes } => return self.fill(path, bytes).await,
+            Step::Follows { next } => Box::pin(self.remove_between(path, next.as_deref())).await?,
+            Step::Fill { bytes } => return Box::pin(self.fill(path, bytes)).await,
             Step::Compare { offset, length, hash, .. } => {
                 let piece = IoBuffer::for_overwrite(length.min(WRITE_BYTES_MAX) as usize);
                 let (piece, read) = self.file(path).await?.read(offset, piece).await;
@@ -237,21 +231,18 @@ impl<E: Env> Session<E> {
                 media.rename(path, &to).await?;
             }
             Step::Close => self.close(path),
-            Step::Whole { life, doubts } => {
-                self.doubts.replace_with(|known| std::mem::take(known).and(doubts.anew()));
-                let _alone = self.keeping.acquire().await;
-                self.whole.set(Some(life));
-                let kept = self.doubts.borrow().around(REGION_BYTES);
-                self.write_stamp(kept).await?;
+            Step::Whole { life, doubts } => Box::pin(self.become_whole(life, doubts)).await?,
+            Step::Settled { before } => Box::pin(self.settle(before)).await?,
+            Step::Commit { files } => self.commit(files, buffer).await?,
+            Step::Absences { .. } => {
+                let list: List = control::decode(buffer.as_slice()).unwrap_or_default();
+                let id = StampId { life: self.whole.get().unwrap_or_default(), session: Some(self.number) };
+                Box::pin(list.write(media, self.vpool, id)).await?;
             }
-            Step::Settled { before } => {
-                self.doubts.borrow_mut().settle(before);
-                if self.kept.borrow().count().is_none_or(|count| count > KEPT_MAX) {
-                    let _alone = self.keeping.acquire().await;
-                    // Changes wait until it is known again what is noted.
-                    self.kept.take();
-                    let kept = self.doubts.borrow().around(REGION_BYTES);
-                    self.write_stamp(kept).await?;
+            Step::Progress { .. } => {
+                // A failed flush may have lost what the sender takes for done.
+                if let (Ok(record), false) = (control::decode(buffer.as_slice()), self.has_failed.get()) {
+                    Box::pin(self.record(|unfinished| *unfinished = Some(record))).await?;
                 }
             }
         }

@@ -13,9 +13,13 @@ use uuid::Uuid;
 use zerocopy::FromBytes;
 
 use super::{
-    Asked, FLAG_REMOTE, Step, Told, drives,
+    Asked, FLAG_REMOTE, Step, Told,
+    absences::List,
+    budget::{self, Booking},
+    drives,
+    greeting::Greeting,
     held::{Session, WRITE_BYTES_MAX},
-    older_state, procedure,
+    older_state, procedure, progress, sealed,
     stamp::Stamp,
     undo::{self, Undo},
 };
@@ -54,10 +58,8 @@ enum Purpose {
     Revert,
 }
 
-/// What whoever copies hears of the copy. If that is too long, all has to be compared.
-fn answer(stamp: Option<Stamp>, bytes_max: usize) -> Vec<u8> {
-    let answer = control::encode(&stamp);
-    if answer.len() > bytes_max { control::encode(&None::<Stamp>) } else { answer }
+fn is_inside(vpool: VpoolName, path: &str) -> bool {
+    path.starts_with(&format!("{}/", vpool.folder())) && !path.split('/').any(|part| part == "..")
 }
 
 fn failed(error: MediaError) -> Refused {
@@ -158,7 +160,8 @@ impl<E: Env> Inner<E> {
         let all: Vec<_> = self.sessions.borrow().range(vpools).map(|(_, session)| session.clone()).collect();
         for session in all.into_iter().filter(|session| session.number < turn) {
             session.end().await;
-            if let Some(stamp) = session.stamp(&session.doubts).filter(|_| is_stamped)
+            let stamp = session.stamp(&session.doubts.borrow());
+            if let Some(stamp) = stamp.filter(|_| is_stamped)
                 && let Err(error) = stamp.write(self.env.media(), session.vpool).await
             {
                 tracing::warn!(%error, "it is forgotten where a copy may differ");
@@ -175,7 +178,12 @@ impl<E: Env> Inner<E> {
     }
 
     /// Answers a call that begins or resumes a session.
-    async fn greet(&self, vpool: VpoolName, procedure: u8, body: &[u8]) -> Result<Vec<u8>, Refused> {
+    async fn greet(
+        &self,
+        vpool: VpoolName,
+        (procedure, flags): (u8, u16),
+        body: &[u8],
+    ) -> Result<Vec<u8>, Refused> {
         let malformed = || (Status::INVALID, "this begins no session".to_owned());
         let (number, life, purpose): (u64, Uuid, _) = match procedure {
             procedure::BEGIN => control::decode(body).map(|(number, life)| (number, life, Purpose::Resync)),
@@ -190,11 +198,11 @@ impl<E: Env> Inner<E> {
             }
             host.vacate(vpool, number).await.map_err(|refusal| (refusal.status, refusal.message))?;
         }
-        self.begin(vpool, number, purpose).await.map(|stamp| answer(stamp, self.answer_bytes_max))
+        self.begin(vpool, number, purpose).await.map(|greeting| greeting.encode(flags, self.answer_bytes_max))
     }
 
     /// Takes changes from this session on. Returns when nothing of an earlier one is written any more, and what the copy was until then.
-    async fn begin(&self, vpool: VpoolName, number: u64, purpose: Purpose) -> Result<Option<Stamp>, Refused> {
+    async fn begin(&self, vpool: VpoolName, number: u64, purpose: Purpose) -> Result<Greeting, Refused> {
         let known = self.sessions.borrow().get(&vpool).map_or(0, |known| known.number);
         let turn = self.turn(vpool);
         if number > known && number >= turn {
@@ -211,17 +219,31 @@ impl<E: Env> Inner<E> {
         }
         let begun = session.once.carry_out(0, 0, async || {
             let (earlier, media) = (session.earlier.take(), self.env.media());
-            let (mut stamp, mut undo) = (None, None);
+            let (mut stamp, mut undo, mut unfinished) = (None, None, None);
             self.peeked.borrow_mut().remove(&vpool);
             if let Some(earlier) = earlier {
                 earlier.end().await;
                 undo = earlier.older.undo();
+                unfinished = earlier.found.borrow().unfinished.clone().filter(|_| !earlier.once.has_begun());
                 // It has not forgotten where the copy may differ.
-                stamp = Some(earlier.stamp(&earlier.doubts).filter(|_| !earlier.has_failed.get()));
+                stamp = Some(earlier.stamp(&earlier.doubts.borrow()).filter(|_| !earlier.has_failed.get()));
             }
             let stored = Stamp::of(media, vpool).await;
             let is_lost = drives::check(&self.env, vpool).await.is_err();
-            session.found.replace(stamp.unwrap_or_else(|| stored.clone()).filter(|_| !is_lost));
+            let stamp = stamp.unwrap_or_else(|| stored.clone()).filter(|_| !is_lost);
+            let mut greeting = Greeting::new(stamp.as_ref());
+            match (&stamp, &stored) {
+                _ if purpose != Purpose::Resync || is_lost => {}
+                (Some(stamp), _) => greeting.in_sync = List::of(media, vpool, stamp).await.in_sync,
+                (None, None) => {
+                    greeting.unfinished =
+                        sealed::read(media, &progress::path(vpool)).await.ok().flatten().or(unfinished)
+                }
+                (None, Some(_)) => {}
+            }
+            session.found.replace(greeting);
+            // It says nothing of the changes of this session.
+            sealed::remove(media, &progress::path(vpool)).await?;
             match purpose {
                 Purpose::Resume(life) => {
                     session.whole.set(Some(life));
@@ -246,9 +268,7 @@ impl<E: Env> Inner<E> {
     async fn read(&self, vpool: VpoolName, procedure: u8, body: &[u8]) -> Result<Vec<u8>, Refused> {
         let asked: Asked = control::decode(body).map_err(|error| (Status::INVALID, error.to_string()))?;
         let Asked { session, path, offset, length } = asked;
-        let is_inside =
-            path.starts_with(&format!("{}/", vpool.folder())) && !path.split('/').any(|part| part == "..");
-        if !is_inside
+        if !is_inside(vpool, &path)
             || length > WRITE_BYTES_MAX
             || offset > u64::MAX - length
             || !(offset | length).is_multiple_of(BLOCK_BYTES as u64)
@@ -282,6 +302,14 @@ impl<E: Env> Inner<E> {
         read.map(|()| buffer.as_slice().to_vec()).map_err(failed)
     }
 
+    async fn book(&self, vpool: VpoolName, body: &[u8]) -> Result<Vec<u8>, Refused> {
+        let booking = control::decode(body).ok().filter(|booking: &Booking| is_inside(vpool, &booking.path));
+        let Booking { session, path, offset, time } =
+            booking.ok_or_else(|| (Status::INVALID, "this is no booking".to_owned()))?;
+        let drive = self.session(vpool, session)?.file(&path).await.map_err(failed)?.drive_at(offset);
+        Ok(control::encode(&budget::book(&self.env, drive, time).await))
+    }
+
     fn session(&self, vpool: VpoolName, session: u64) -> Result<Rc<Session<E>>, Refused> {
         let turn = self.turn(vpool);
         let is_it = |known: &&Rc<Session<E>>| known.number == session && session >= turn;
@@ -304,8 +332,8 @@ impl<E: Env> Inner<E> {
             return Err(malformed());
         }
         let session = self.session(vpool, told.session)?;
-        let bytes = match (&told.step, flags & FLAG_REMOTE != 0) {
-            (Step::Write { length, .. }, true) => {
+        let bytes = match (&told.step.sent_bytes().ok_or_else(malformed)?, flags & FLAG_REMOTE != 0) {
+            (length, true) => {
                 let (remote, checksum) = RemoteBuffer::read_from_prefix(bytes).map_err(|_| malformed())?;
                 let checksum = checksum.try_into().map_err(|_| malformed())?;
                 if *length != remote.length || *length > WRITE_BYTES_MAX {
@@ -323,16 +351,17 @@ impl<E: Env> Inner<E> {
                 }
                 bytes
             }
-            (Step::Write { length, .. }, false) if *length != bytes.len() as u64 => return Err(malformed()),
+            (length, false) if *length != bytes.len() as u64 => return Err(malformed()),
             _ => IoBuffer::copy_of(bytes),
         };
         // A new session may have begun while the bytes came.
         let _ = self.session(vpool, told.session)?;
         let Told { number, oldest, path, step, .. } = told;
         let outcome = session.once.carry_out(number, oldest, async || {
-            let touched = step.announces(&path);
-            session.doubts.borrow_mut().touch(&touched, number);
-            session.keep(&touched).await?;
+            for touched in step.announces(&path) {
+                session.doubts.borrow_mut().touch(&touched, number);
+                session.keep(&touched).await?;
+            }
             let may_be_gone = matches!(
                 step,
                 Step::Compare { may_be_gone: true, .. } | Step::Write { is_change: false, .. } | Step::Flush
@@ -372,14 +401,17 @@ impl<E: Env> Service<E> for Holder<E> {
         let vpool = VpoolName { pool: request.handle(), ordinal: request.target() };
         self.0.env.scheduler().spawn(Class::Foreground, "copy", async move {
             let done = match procedure {
-                procedure::BEGIN | procedure::RESUME => holder.greet(vpool, procedure, &body).await,
+                procedure::BEGIN | procedure::RESUME => {
+                    Box::pin(holder.greet(vpool, (procedure, flags), &body)).await
+                }
                 procedure::CHANGE => {
                     holder.change(vpool, flags, &body, &responder).await.map(|said| vec![said.into()])
                 }
                 procedure::READ | procedure::PEEK | procedure::PEEK_UNDO => {
-                    holder.read(vpool, procedure, &body).await
+                    Box::pin(holder.read(vpool, procedure, &body)).await
                 }
-                procedure::MARK => match read_mark(&holder.env, &vpool.folder()).await {
+                procedure::BOOK => Box::pin(holder.book(vpool, &body)).await,
+                procedure::MARK => match Box::pin(read_mark(&holder.env, &vpool.folder())).await {
                     Ok(mark) => Ok(control::encode(&mark)),
                     Err(refusal) => Err((refusal.status, refusal.message)),
                 },

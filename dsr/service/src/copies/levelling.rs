@@ -8,7 +8,8 @@
 //!
 //! * The holder hears where the storages may differ before anything changes.
 //! * Log and heap of a pool are made equal right before its first change. By then the pool has verified its log, and the pages in doubt, so no damage spreads.
-//! * Block tiers follow once the engine is in. No record names what differs there, so nobody waits for them.
+//! * Block tiers follow once the engine is in. Nobody waits for them: only the newest frame may name what differs there, and the store
+//!   writes its blocks again when it opens.
 
 use std::{cell::RefCell, collections::BTreeSet, ops::Range, rc::Rc};
 
@@ -21,6 +22,7 @@ use daos_xstream::{
 use super::{
     doubts::Doubts,
     filling::Haste,
+    progress::Plan,
     sender::Inner,
     session::{Session, State},
 };
@@ -75,7 +77,7 @@ impl<E: Env> Inner<E> {
         let level = async {
             let is_urgent = |file: &String| folder_of(file) == folder && !is_block_tier(file);
             for file in self.files().await?.into_iter().filter(is_urgent) {
-                match self.fill_file(&session, &file, &lag.doubts, Haste::Urgent).await {
+                match self.fill_file(&session, &file, &Plan::new(lag.doubts.clone()), Haste::Urgent).await {
                     Err(MediaError::NotFound(_)) => {}
                     filled => filled?,
                 }
@@ -105,7 +107,7 @@ impl<E: Env> Inner<E> {
             for file in self.files().await? {
                 self.level_before(&file).await?;
             }
-            self.fill(session, &lag.doubts).await
+            self.fill(session, &Plan::new(lag.doubts.clone())).await
         };
         let Either::Second(levelled) = race(session.until(|state| state != State::Copying), level).await
         else {

@@ -10,6 +10,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     ops::Range,
+    rc::Rc,
 };
 
 use daos_xstream::sync::Notify;
@@ -34,6 +35,11 @@ impl Part {
         Self { path: self.path.clone(), bytes: start / bytes * bytes..end }
     }
 
+    /// The same, and so many bytes behind it.
+    pub fn and_ahead(&self, bytes: u64) -> Self {
+        Self { path: self.path.clone(), bytes: self.bytes.start..self.bytes.end.saturating_add(bytes) }
+    }
+
     fn overlaps(&self, other: &Self) -> bool {
         let is_below = |path: &str, folder: &str| {
             path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -52,7 +58,7 @@ pub struct Line {
     /// What nobody may change now, by the number of who has closed it.
     closed: RefCell<BTreeMap<u64, Part>>,
     /// What is being changed.
-    changing: RefCell<BTreeMap<u64, Part>>,
+    changing: RefCell<BTreeMap<u64, Rc<[Part]>>>,
     last: Cell<u64>,
     moved: Notify,
 }
@@ -62,8 +68,6 @@ pub struct Passage<'a> {
     line: &'a Line,
     /// Later ones have greater numbers.
     pub number: u64,
-    /// Whether the copy has to change too.
-    pub is_copied: bool,
 }
 
 impl Drop for Passage<'_> {
@@ -129,16 +133,15 @@ impl Line {
         }
     }
 
-    /// Returns when a part may be changed.
-    pub async fn pass(&self, part: Part) -> Passage<'_> {
-        while self.closed.borrow().values().any(|closed| closed.overlaps(&part)) {
+    /// Returns when all these parts may be changed.
+    pub async fn pass(&self, parts: Rc<[Part]>) -> Passage<'_> {
+        while self.closed.borrow().values().any(|closed| parts.iter().any(|part| closed.overlaps(part))) {
             self.moved.notified().await;
         }
-        let is_copied = self.has_reached(&part.path);
         let number = self.next_number();
         self.last.set(number);
-        self.changing.borrow_mut().insert(number, part);
-        Passage { line: self, number, is_copied }
+        self.changing.borrow_mut().insert(number, parts);
+        Passage { line: self, number }
     }
 
     /// Lets nobody change a part any more; returns when nobody does.
@@ -147,7 +150,13 @@ impl Line {
         self.last.set(number);
         self.closed.borrow_mut().insert(number, part.clone());
         let closed = Closed(self, number);
-        while self.changing.borrow().values().any(|changing| changing.overlaps(&part)) {
+        while self
+            .changing
+            .borrow()
+            .values()
+            .flat_map(|parts| parts.iter())
+            .any(|changing| changing.overlaps(&part))
+        {
             self.moved.notified().await;
         }
         closed

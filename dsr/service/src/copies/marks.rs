@@ -7,7 +7,13 @@ use daos_xstream::{
     rpc::{RpcError, Status},
 };
 
-use super::{doubts::Doubts, sender::Inner, session::Session};
+use super::{
+    absences::{Absent, Departure},
+    doubts::Doubts,
+    greeting::Greeting,
+    sender::Inner,
+    session::Session,
+};
 
 /// The dirty regions of a replica are believed, whatever its mark is.
 pub const BELIEVED_REGIONS: Defect = Defect::Named("believed-regions");
@@ -46,14 +52,39 @@ impl<E: Env> Inner<E> {
 
     /// Whether a replica still has what it had when it was in sync last: in this term, or else when that began.
     pub async fn can_catch_up(&self, session: &Session<E>, doubts: &Doubts, is_of_this_term: bool) -> bool {
-        let had =
-            if is_of_this_term { self.in_sync_until.get() } else { self.marks().map(|[found, _]| found) };
+        let had = if is_of_this_term { self.in_sync_until.get() } else { self.found_mark() };
         let Some(had) = had else { return true };
         self.judge(session.mark().await, |there| {
             !there.has_gaps
                 && self.explain(doubts, there, had)
                 && (is_of_this_term || there.frame <= had.frame + 1)
         })
+    }
+
+    /// Whether a replica is still what it was when it was listed as absent.
+    pub async fn is_as_it_left(&self, session: &Session<E>, there: &Greeting, absent: &Absent) -> bool {
+        let dirty = match (&absent.departure, there.stamp()) {
+            // Its record goes back with its files.
+            (Departure::Resyncing, None) => return true,
+            (Departure::Resyncing, Some(_)) | (_, None) => return false,
+            (Departure::Dropped, Some(_)) => None,
+            // It has gone on without the heir, which an administrator has chosen all the same.
+            (Departure::TermEnded { heir: Some(heir), .. }, _) if !there.in_sync.contains(heir) => {
+                return false;
+            }
+            (Departure::TermEnded { dirty, .. }, Some(stamp)) => Some(stamp.doubts().and(dirty.0.clone())),
+        };
+        let Some(had) = absent.had.or(self.found_mark()) else { return true };
+        self.judge(session.mark().await, |there| match &dirty {
+            _ if there.has_gaps => false,
+            None => self.explain(&Doubts::default(), there, had),
+            Some(dirty) => self.explain(dirty, there, had) && self.explain(dirty, had, there),
+        })
+    }
+
+    /// The mark at which the store was opened.
+    pub fn found_mark(&self) -> Option<Mark> {
+        self.marks().map(|[found, _]| found)
     }
 
     /// See [`Target::marks`](daos_dsm_service::Target::marks).

@@ -16,7 +16,7 @@ use daos_dsm::{
     client::new_uuid,
     rpc::{
         engine::{CopyProgress, CopyState},
-        hosting::{SessionReport, SessionTo, VpoolName},
+        hosting::{ResyncPolicy, SessionReport, SessionTo, VpoolName},
     },
 };
 use daos_dsm_service as service;
@@ -29,7 +29,7 @@ use daos_xstream::{
 };
 use uuid::Uuid;
 
-use super::{Sender, Senders, Stamp, at_rest, session::Destination, vpools::Vpools};
+use super::{Absences, Sender, Senders, Stamp, at_rest, session::Destination, vpools::Vpools};
 
 /// How long clients wait for a secondary that is asked where it may differ.
 const RESUME_MAX: Duration = Duration::from_secs(1);
@@ -46,6 +46,7 @@ pub struct Mirror<E: Env> {
     slots: RefCell<Vec<Slot>>,
     /// Held by the changes that go through the present list of senders, and told when the last of them has ended.
     changes: RefCell<(Rc<sync::Sender<()>>, sync::Receiver<()>)>,
+    absences: Rc<Absences<E>>,
     is_fenced: Cell<bool>,
     listener: Box<dyn Fn(MirrorNews)>,
 }
@@ -85,7 +86,10 @@ impl<E: Env> Mirror<E> {
         let before = Stamp::replace(endpoint.env().media(), vpool, life).await?;
         let senders: Senders<E> = (0..secondaries.max(1)).map(|_| Sender::new(&endpoint, vpool)).collect();
         senders.iter().for_each(|sender| sender.begin(life, before.clone()));
-        Ok(Rc::new_cyclic(|this| Self {
+        let absences = Absences::inherit(endpoint.env(), vpool, life, before.as_ref()).await?;
+        senders.iter().for_each(|sender| sender.track(&absences));
+        let mirror = Rc::new_cyclic(|this| Self {
+            absences,
             this: this.clone(),
             all: Rc::downgrade(all),
             endpoint,
@@ -96,7 +100,23 @@ impl<E: Env> Mirror<E> {
             changes: RefCell::new(no_changes()),
             is_fenced: Cell::new(false),
             listener,
-        }))
+        });
+        let weak = Rc::downgrade(&mirror);
+        let listen =
+            move |error: &MediaError| weak.upgrade().iter().for_each(|mirror| mirror.note_refusal(error));
+        mirror.absences.listener.get_or_init(|| Box::new(listen));
+        Ok(mirror)
+    }
+
+    /// The drive here has refused a change.
+    fn note_refusal(&self, error: &MediaError) {
+        if matches!(error, MediaError::Full(_) | MediaError::Failed(_)) {
+            DiskAlarm::of(self.endpoint.env()).raise();
+        }
+        let has_secondary = || self.slots.borrow().iter().any(|slot| slot.state == CopyState::Whole);
+        if error.is_failure() && !self.is_fenced.get() && has_secondary() {
+            (self.listener)(MirrorNews::DriveFailed);
+        }
     }
 
     fn this(&self) -> Rc<Self> {
@@ -110,23 +130,16 @@ impl<E: Env> Mirror<E> {
     /// See [`Copier::carry_out`].
     pub fn carry_out(&self, path: &str, change: Change, own: Box<dyn FnOnce() -> Doing>) -> Doing {
         let (mirror, held) = (self.this(), self.changes.borrow().0.clone());
+        let is_of_blocks = service::is_block_tier(path);
         let own = move || -> Doing {
             let doing = own();
             Box::pin(async move {
                 let done = doing.await;
                 drop(held);
-                if matches!(done, Err(MediaError::Full(_) | MediaError::Failed(_))) {
-                    DiskAlarm::of(mirror.endpoint.env()).raise();
+                if done.is_err() && is_of_blocks {
+                    mirror.senders()[0].note_block_failure();
                 }
-                let has_secondary =
-                    || mirror.slots.borrow().iter().any(|slot| slot.state == CopyState::Whole);
-                if done.as_ref().is_err_and(MediaError::is_failure)
-                    && !mirror.is_fenced.get()
-                    && has_secondary()
-                {
-                    (mirror.listener)(MirrorNews::DriveFailed);
-                }
-                done
+                done.inspect_err(|error| mirror.note_refusal(error))
             })
         };
         match self.is_fenced.get() && !matches!(change, Change::Close) {
@@ -139,6 +152,7 @@ impl<E: Env> Mirror<E> {
     fn add_sender(&self) -> usize {
         let sender = Sender::new(&self.endpoint, self.vpool);
         sender.begin(self.life, None);
+        sender.track(&self.absences);
         self.senders.replace_with(|senders| senders.iter().cloned().chain([sender]).collect());
         let ((_, ended), gate) = (self.changes.replace(no_changes()), sync::Semaphore::new(1));
         let closed = gate.try_acquire();
@@ -275,6 +289,11 @@ impl<E: Env> service::Mirror for Mirror<E> {
         self.senders().iter().for_each(|sender| sender.stop(is_paused));
     }
 
+    fn follow(&self, policy: ResyncPolicy) {
+        self.senders().iter().for_each(|sender| sender.set_rate(policy.rate));
+        self.absences.forget(|_| policy.is_complete);
+    }
+
     fn reports(&self) -> Vec<SessionReport> {
         let now = self.endpoint.env().clock().now();
         let report = |(slot, sender): (&Slot, &Sender<E>)| {
@@ -307,7 +326,7 @@ impl<E: Env> service::Mirror for Mirror<E> {
         self.senders().iter().for_each(Sender::fence);
     }
 
-    fn end(&self) -> Work<()> {
+    fn end(&self, is_damaged: bool) -> Work<()> {
         self.fence();
         let (mirror, (_, ended)) = (self.this(), self.changes.replace(no_changes()));
         Box::pin(async move {
@@ -316,6 +335,7 @@ impl<E: Env> service::Mirror for Mirror<E> {
                 drop(gate.acquire().await);
             }
             let _ = ended.await;
+            mirror.absences.end(is_damaged).await;
             mirror.all.upgrade().inspect(|all| all.forget(mirror.vpool));
         })
     }

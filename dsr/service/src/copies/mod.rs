@@ -19,11 +19,16 @@
 //!
 //! The reasons are in `docs/dev/decisions/copies.md`.
 
+mod absences;
 mod adoption;
+mod budget;
+mod changing;
+mod commit;
 mod differences;
 mod doubts;
 mod drives;
 mod filling;
+mod greeting;
 mod held;
 mod holder;
 mod levelling;
@@ -35,11 +40,14 @@ mod mirror;
 mod older_state;
 mod once;
 mod pace;
+mod progress;
+mod regions;
 mod salvage;
 mod sealed;
 mod sender;
 mod senders;
 mod session;
+mod settling;
 mod stamp;
 mod undo;
 mod vpools;
@@ -48,6 +56,7 @@ use daos_xstream::{Env, MediaError, Spawn, is_zero};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+pub use absences::{Absences, LATE_ABSENCE, UNINHERITED_REGIONS};
 pub use differences::LATE_COMPARISON;
 pub use doubts::{Doubts, PIECE_BYTES};
 pub use filling::UNPROVEN_RESYNC;
@@ -55,6 +64,7 @@ pub use holder::Holder;
 pub use marks::BELIEVED_REGIONS;
 pub use older_state::FORGOTTEN_UNDO;
 pub use pace::Pace;
+pub use progress::UNFLUSHED_PROGRESS;
 pub use salvage::UNREAD_REPLICA;
 pub use sender::{CopyError, Sender};
 pub use senders::Senders;
@@ -67,8 +77,8 @@ use line::Part;
 
 /// Procedures of [`module::COPY`](daos_xstream::rpc::module::COPY). The handle of a call is the pool, and its target the vpool's ordinal.
 mod procedure {
-    /// Take changes of this session from now on, and of no earlier one. The body is its number, and the incarnation of the holder's engine. The answer is the
-    /// [`Stamp`](super::Stamp) that the copy has had, if it had one.
+    /// Take changes of this session from now on, and of no earlier one. The body is its number, and the incarnation of the holder's engine. The answer is a
+    /// [`Greeting`](super::greeting::Greeting).
     pub const BEGIN: u8 = 1;
     /// Carry out a change. The body is the length of a [`Told`](super::Told) as 16 bits, the [`Told`](super::Told), and the bytes to write.
     /// The answer is a byte: 1 if the change says so.
@@ -84,6 +94,8 @@ mod procedure {
     pub const MARK: u8 = 6;
     /// The same as [`PEEK`], of what the copy was before its resync. Refused if it has no undo log.
     pub const PEEK_UNDO: u8 = 7;
+    /// Book time on a drive. The body is a [`Booking`](super::budget::Booking), and the answer how long to wait.
+    pub const BOOK: u8 = 8;
 }
 
 /// What tells pieces of files apart. A piece that is damaged has another one, too. Zeros, of which new files consist, are told by a glance.
@@ -176,34 +188,61 @@ enum Step {
     Settled {
         before: u64,
     },
+    /// Writes and flushes of several files, whose bytes follow.
+    Commit {
+        files: Vec<commit::FileStep>,
+    },
+    /// Store the [list of absences](absences::List) that follows.
+    Absences {
+        length: u64,
+    },
+    /// Store the [record of the resync](progress::Unfinished) that follows.
+    Progress {
+        length: u64,
+    },
 }
 
 /// A write of so many bytes to the block tier is taken for part of a stream, of which so many more writes are announced.
 const STREAM_WRITE_BYTES: u64 = 256 << 10;
 const STREAM_AHEAD: u64 = 8;
+/// Log and block tier fill in order, so a commit announces so much behind each of its writes.
+const COMMIT_AHEAD_BYTES: u64 = 512 << 10;
 
 impl Step {
     /// What the holder notes as in doubt for this. Later writes there go to both storages at once, and not to the holder first.
-    fn announces(&self, path: &str) -> Part {
-        let mut part = self.touches(path);
-        if let Self::Write { length: length @ STREAM_WRITE_BYTES.., is_change: true, .. } = self
-            && daos_dsm_service::is_block_tier(path)
-        {
-            part.bytes.end += STREAM_AHEAD * length;
+    fn announces(&self, path: &str) -> Vec<Part> {
+        let part = |offset: u64, length: u64| {
+            vec![Part { path: path.to_owned(), bytes: offset..offset.saturating_add(length) }]
+        };
+        match self {
+            Self::Write { offset, length: length @ STREAM_WRITE_BYTES.., is_change: true, .. }
+                if daos_dsm_service::is_block_tier(path) =>
+            {
+                part(*offset, (1 + STREAM_AHEAD) * length)
+            }
+            Self::Write { offset, length, is_change: true, .. } | Self::Discard { offset, length } => {
+                part(*offset, *length)
+            }
+            Self::Commit { files } => files
+                .iter()
+                .flat_map(|file| file.parts())
+                .map(|part| part.and_ahead(COMMIT_AHEAD_BYTES))
+                .collect(),
+            Self::Make { .. } => vec![Part::all(path)],
+            Self::Rename { to } => vec![Part::all(to)],
+            // Names are always compared.
+            _ => Vec::new(),
         }
-        part
     }
 
-    /// Where the storages may differ until both have done this to `path`.
-    fn touches(&self, path: &str) -> Part {
+    /// How many bytes come with it. `None` if it makes no sense.
+    fn sent_bytes(&self) -> Option<u64> {
         match self {
-            Self::Write { offset, length, is_change: true, .. } | Self::Discard { offset, length } => {
-                Part { path: path.to_owned(), bytes: *offset..offset + length }
+            Self::Write { length, .. } | Self::Absences { length } | Self::Progress { length } => {
+                Some(*length)
             }
-            Self::Make { .. } => Part::all(path),
-            Self::Rename { to } => Part::all(to),
-            // Names are always compared.
-            _ => Part { path: path.to_owned(), bytes: 0..0 },
+            Self::Commit { files } => commit::sent_bytes(files),
+            _ => Some(0),
         }
     }
 }

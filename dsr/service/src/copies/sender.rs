@@ -1,7 +1,7 @@
 //! The primary of a vpool, towards one secondary.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     collections::{BTreeMap, VecDeque},
     ops::Range,
     rc::Rc,
@@ -10,16 +10,17 @@ use std::{
 use daos_dsm::rpc::{control, hosting::VpoolName, marks::Mark};
 use daos_dsm_service::{Host, Target};
 use daos_xstream::{
-    Bug, Bytes, Change, Choose, Class, Copier, Doing, Durability, Either, Env, IoBuffer, MediaError, Mending,
-    Spawn, both, race,
+    Bug, Change, Choose, Class, Copier, Doing, Either, Env, IoBuffer, MediaError, Mending, Spawn, race,
     rpc::{Endpoint, RpcError},
     sync::{Semaphore, oneshot},
 };
 use uuid::Uuid;
 
 use super::{
-    Step, at_rest,
+    Step,
+    absences::{Absences, Departure},
     doubts::Doubts,
+    greeting::Greeting,
     hash_of,
     levelling::Lag,
     line::{Line, Part},
@@ -38,6 +39,9 @@ pub struct Inner<E: Env> {
     pub vpool: VpoolName,
     pub line: Line,
     pub pace: Pace,
+    pub absences: OnceCell<Rc<Absences<E>>>,
+    /// Of the holder that is about to be resumed.
+    greeting: Cell<Greeting>,
     pub session: RefCell<Option<Rc<Session<E>>>>,
     /// Replicas that lack writes, and are asked for what is damaged here.
     pub consulted: RefCell<Vec<Rc<Session<E>>>>,
@@ -47,6 +51,7 @@ pub struct Inner<E: Env> {
     wish: Cell<u64>,
     /// Bytes that were copied, and those of all files.
     pub copied: Cell<(u64, u64)>,
+    pub bytes_in_doubt: Cell<u64>,
     /// Nothing is written: nobody may hear that it was.
     pub rests: Cell<bool>,
     /// Names this start of the engine.
@@ -99,11 +104,14 @@ impl<E: Env> Sender<E> {
             vpool,
             line: Line::default(),
             pace: Pace::default(),
+            absences: OnceCell::new(),
+            greeting: Cell::default(),
             session: RefCell::default(),
             consulted: RefCell::default(),
             salvages: RefCell::default(),
             wish: Cell::new(0),
             copied: Cell::default(),
+            bytes_in_doubt: Cell::new(0),
             rests: Cell::new(false),
             life: Cell::default(),
             before: RefCell::default(),
@@ -142,6 +150,29 @@ impl<E: Env> Sender<E> {
         self.0.doubts.take();
     }
 
+    /// Keeps this list up to date from now on, and goes by it. To be called before its first change.
+    pub fn track(&self, absences: &Rc<Absences<E>>) {
+        self.0.absences.get_or_init(|| absences.clone());
+    }
+
+    /// Tells the store that a write or flush of its block tier has failed here, which it may not have made itself.
+    pub fn note_block_failure(&self) {
+        self.0
+            .target()
+            .and_then(|target| target.vpool(self.0.vpool.pool).ok())
+            .inspect(|store| store.note_block_failure());
+    }
+
+    /// Bytes that its newest resync had to compare when it began.
+    pub fn bytes_in_doubt(&self) -> u64 {
+        self.0.bytes_in_doubt.get()
+    }
+
+    /// See [`Pace::set_rate`].
+    pub fn set_rate(&self, rate: Option<u64>) {
+        self.0.pace.set_rate(rate);
+    }
+
     /// Copies what there is to the xstream at one of these addresses, while it changes. On return the copy is whole: it has all that is
     /// acknowledged from now on. Each session has a higher number than the one before. What is there `is_behind` if it had everything until this life
     /// of the engine began.
@@ -165,23 +196,18 @@ impl<E: Env> Sender<E> {
         is_behind: bool,
     ) -> Result<(), CopyError> {
         let session = Rc::new(Session::new(&self.0.endpoint, self.0.vpool, holder, number));
-        let mut there = session.begin().await?;
-        let doubts = self.0.doubts_about(there.as_ref(), is_behind);
-        let is_of_this_term = there.as_ref().is_some_and(|there| there.life == self.0.life.get());
-        if doubts.count().is_some() && !self.0.can_catch_up(&session, &doubts, is_of_this_term).await {
-            tracing::warn!(vpool = %self.0.vpool, holder = ?session.place(), "a replica lacks more than its dirty regions; all of it is compared");
-            there = None;
-        }
+        let there = session.begin().await?;
+        let source = self.0.source_for(&session, &there, is_behind).await;
         if self.0.wish.get() != wish {
             // Another copy is wanted by now.
             return Err(CopyError::Lost);
         }
-        let (doubts, change) = (self.0.doubts_about(there.as_ref(), is_behind), self.0.line.next_number());
+        let (plan, change) = (self.0.plan(source, &there, is_behind), self.0.line.next_number());
         self.0.has_failed.set(false);
         self.0.refused.take();
         *self.0.session.borrow_mut() = Some(session.clone());
         // The end comes first: after it the line belongs to the next session.
-        let filled = race(session.until(|state| state != State::Copying), self.0.fill(&session, &doubts));
+        let filled = race(session.until(|state| state != State::Copying), self.0.fill(&session, &plan));
         match filled.await {
             Either::First(()) => return Err(CopyError::Lost),
             Either::Second(filled) => filled?,
@@ -192,7 +218,10 @@ impl<E: Env> Sender<E> {
         self.0.whole_in.set(Some(number));
         self.0.has_settled.set(true);
         self.0.doubts.borrow_mut().settle(change);
-        Ok(())
+        self.0.absences.get().inspect(|absences| absences.arrive(number, &Doubts::default()));
+        // Before it may take over. If this fails, the next round of settling tries again.
+        let _ = race(session.until(|state| state != State::Copying), self.0.tell_absences(&session)).await;
+        if session.state() == State::Copying { Ok(()) } else { Err(CopyError::Lost) }
     }
 
     /// Where the storage at a holder may differ from this one, which has not changed in this life. `None`: that is not known. Nothing changes there.
@@ -204,9 +233,11 @@ impl<E: Env> Sender<E> {
     ) -> Option<Doubts> {
         let session = Session::new(&self.0.endpoint, self.0.vpool, holder, number);
         let there = session.resume(self.0.life.get()).await.ok()?;
-        let doubts = self.0.doubts_about(there.as_ref(), true).anew();
+        let doubts = self.0.doubts_about(there.stamp().as_ref(), true).anew();
+        self.0.greeting.set(there);
         // They have to travel in one message.
         let fit = doubts.count().is_some()
+            && doubts.fit_as_pieces()
             && control::encode(&doubts).len() + 256 <= self.0.endpoint.body_bytes_max();
         let fit = fit && (!may_have_gone_back || self.0.can_resume(&session, &doubts).await);
         (fit && self.0.doubts.borrow().is_none()).then_some(doubts)
@@ -215,6 +246,12 @@ impl<E: Env> Sender<E> {
     /// Brings all changes to a copy that has these [differences](Self::differences). It is whole at once.
     pub fn resume(&self, holder: Destination, number: u64, doubts: Doubts) {
         let session = Rc::new(Session::new(&self.0.endpoint, self.0.vpool, holder, number));
+        let there = self.0.greeting.take();
+        session.is_current.set(there.is_current);
+        if let Some(absences) = self.0.absences.get() {
+            absences.forget(|id| there.past().is_some_and(|(past, _)| past == id));
+            absences.arrive(number, &doubts);
+        }
         self.0.session.replace(Some(session.clone()));
         self.0.line.end();
         self.0.whole_in.set(Some(number));
@@ -222,10 +259,13 @@ impl<E: Env> Sender<E> {
         self.0.doubts.replace(doubts.clone());
         let (lag, told) = (!doubts.is_none()).then(|| Lag::new(doubts.clone())).unzip();
         self.0.lag.replace(lag);
+        let inner = self.0.clone();
         let whole = Step::Whole { life: self.0.life.get(), doubts };
         self.0.endpoint.env().scheduler().spawn(Class::Foreground, "stamp a copy", async move {
             let _ = session.copy(String::new(), whole, None).await;
             drop(told);
+            // Its new stamp has made its own list void.
+            let _ = inner.tell_absences(&session).await;
         });
     }
 
@@ -288,70 +328,7 @@ impl<E: Env> Copier for Sender<E> {
     fn carry_out(&self, path: &str, change: Change, own: Box<dyn FnOnce() -> Doing>) -> Doing {
         let (inner, path, (done, outcome)) = (self.0.clone(), path.to_owned(), oneshot());
         self.0.endpoint.env().scheduler().spawn(Class::Foreground, "copy", async move {
-            let (step, bytes) = step(change);
-            let touched = step.touches(&path);
-            let bytes_changed = match &step {
-                Step::Write { offset, length, .. } | Step::Discard { offset, length } => {
-                    *offset..offset + length
-                }
-                // They wait for nobody who copies: each file is flushed once it is copied.
-                Step::Flush | Step::Close => 0..0,
-                _ => 0..u64::MAX,
-            };
-            if matches!(step, Step::Close) {
-                // A pool that cannot be opened is closed, too.
-                inner.until_told().await;
-            } else if let Err(error) = inner.level_before(&path).await {
-                return done.send(Err(error));
-            }
-            let passage = inner.line.pass(Part { path: path.clone(), bytes: bytes_changed }).await;
-            // It may have had to wait for that.
-            if inner.rests.get() && !matches!(step, Step::Close) {
-                return done.send(Err(at_rest()));
-            }
-            inner.doubts.borrow_mut().touch(&touched, passage.number);
-            // A folder has files that may be copied already.
-            let is_copied = passage.is_copied || matches!(step, Step::Remove);
-            let session = inner.session.borrow().clone().filter(|_| is_copied);
-            let bytes = bytes.filter(|_| session.is_some()).map(|bytes| bytes.copy());
-            let result = match session {
-                Some(session) if inner.endpoint.env().planted(Bug::ForgottenCopy) => {
-                    let result = own().await;
-                    let copy = async move { drop(session.copy(path, step, bytes).await) };
-                    inner.endpoint.env().scheduler().spawn(Class::Foreground, "copy", copy);
-                    result
-                }
-                Some(session) => {
-                    let announced = step.announces(&path);
-                    let (is_noted, copied) = (session.has_noted(&touched), session.copy(path, step, bytes));
-                    let result = if is_noted || inner.endpoint.env().planted(Bug::ForgottenDoubt) {
-                        // The way there is the longer one.
-                        let (copied, own) = both(copied, own()).await;
-                        own.and(copied.map(drop))
-                    } else {
-                        // The holder hears first where the storages may differ.
-                        match copied.await {
-                            Ok(_) => own().await,
-                            Err(error) => Err(error),
-                        }
-                    };
-                    match &result {
-                        Ok(()) => session.note(&announced, passage.number),
-                        Err(MediaError::Failed(_) | MediaError::Lost(_)) => inner.has_failed.set(true),
-                        // A stalled store repeats its writes. The first entry may have been taken back already.
-                        Err(MediaError::Full(_))
-                            if !inner.refused.borrow().iter().skip(1).any(|part| *part == touched) =>
-                        {
-                            inner.refused.borrow_mut().push_back(touched)
-                        }
-                        Err(_) => {}
-                    }
-                    result
-                }
-                None => own().await,
-            };
-            drop(passage);
-            done.send(result);
+            done.send(inner.carry_out(&path, change, own).await)
         });
         Box::pin(async move {
             outcome.await.unwrap_or_else(|_| Err(MediaError::Failed("the engine is ending".to_owned())))
@@ -378,6 +355,9 @@ impl<E: Env> Copier for Sender<E> {
             let is_right = inner.ask_replicas((&path, offset), mended.as_mut_slice(), &choose).await;
             if is_right && !inner.rests.get() {
                 let written = own(IoBuffer::copy_of(mended.as_slice())).await;
+                if written.is_err() {
+                    Sender(inner.clone()).note_block_failure();
+                }
                 tracing::warn!(
                     path,
                     offset,
@@ -445,21 +425,6 @@ impl<E: Env> Copier for Sender<E> {
     }
 }
 
-fn step(change: Change) -> (Step, Option<Bytes>) {
-    match change {
-        Change::Make { bytes } => (Step::Make { bytes }, None),
-        Change::Write { offset, length, bytes, durability } => {
-            let durable = durability == Durability::Durable;
-            (Step::Write { offset, length, durable, is_change: true }, Some(bytes))
-        }
-        Change::Flush => (Step::Flush, None),
-        Change::Discard { offset, length } => (Step::Discard { offset, length }, None),
-        Change::Remove => (Step::Remove, None),
-        Change::Rename { to } => (Step::Rename { to }, None),
-        Change::Close => (Step::Close, None),
-    }
-}
-
 impl<E: Env> Inner<E> {
     /// The target that has the store open.
     pub fn target(&self) -> Option<Rc<Target<E>>> {
@@ -467,7 +432,7 @@ impl<E: Env> Inner<E> {
     }
 
     /// Where a storage with this stamp may differ from this one, but for what has changed here in this life.
-    fn doubts_about(&self, there: Option<&Stamp>, is_behind: bool) -> Doubts {
+    pub fn doubts_about(&self, there: Option<&Stamp>, is_behind: bool) -> Doubts {
         let Some(there) = there else { return Doubts::everything() };
         if there.life == self.life.get() {
             let session = there.copied.as_ref().map(|copied| copied.session);
@@ -495,6 +460,10 @@ impl<E: Env> Inner<E> {
         if let Some(session) = self.session.take() {
             if self.whole_in.get() == Some(session.number) {
                 self.in_sync_until.set(self.marks().map(|[_, now]| now));
+                if let Some(absences) = self.absences.get().filter(|_| why == State::StruckOff) {
+                    let (had, dirty) = (self.in_sync_until.get(), self.doubts.borrow().clone());
+                    absences.depart(session.number, Departure::Dropped, had, dirty);
+                }
             }
             session.set(why);
         }

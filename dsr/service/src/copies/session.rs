@@ -9,19 +9,27 @@ use std::{
     cell::{Cell, RefCell},
     collections::BTreeSet,
     ops::Range,
+    rc::Rc,
     time::Duration,
 };
 
-use daos_dsm::rpc::{control, hosting::VpoolName, marks::Mark, transit};
+use daos_dsm::rpc::{control, hosting::VpoolName, marks::Mark};
 use daos_xstream::{
-    Access, Address, BLOCK_BYTES, Clock, Either, Env, IoBuffer, MediaError, PeerId, race,
+    Access, Address, BLOCK_BYTES, Clock, Either, Env, IoBuffer, MediaError, Payload, PeerId, race,
     rpc::{Call, Endpoint, Opcode, Reply, RpcError, Status, module},
-    sync::Notify,
+    sync::{Notify, Semaphore},
 };
 use uuid::Uuid;
 use zerocopy::IntoBytes;
 
-use super::{Asked, FLAG_REMOTE, Step, Told, at_rest, doubts::Doubts, line::Part, procedure, stamp::Stamp};
+use super::{
+    Asked, FLAG_REMOTE, Step, Told, at_rest,
+    budget::Booking,
+    doubts::{Doubts, RUNS_MAX},
+    greeting::{FLAG_GREETING, Greeting},
+    line::Part,
+    procedure,
+};
 
 /// How long one attempt waits for an answer.
 const ATTEMPT: Duration = Duration::from_secs(5);
@@ -55,6 +63,11 @@ pub struct Session<E: Env> {
     /// What the holder has noted as in doubt, by changes that are not before `since`.
     noted: RefCell<Doubts>,
     since: Cell<u64>,
+    /// See [`Greeting::is_current`].
+    pub is_current: Cell<bool>,
+    /// The version of the list of absences that the holder has.
+    pub absences: Cell<u64>,
+    pub telling: Rc<Semaphore>,
 }
 
 /// How a session goes on.
@@ -108,32 +121,43 @@ impl<E: Env> Session<E> {
             changed: Notify::new(),
             noted: RefCell::default(),
             since: Cell::new(0),
+            is_current: Cell::new(false),
+            absences: Cell::new(0),
+            telling: Semaphore::new(1),
         }
     }
 
     /// Begins. Returns what the holder has of this storage already.
-    pub async fn begin(&self) -> Result<Option<Stamp>, RpcError> {
+    pub async fn begin(&self) -> Result<Greeting, RpcError> {
         let body = control::encode(&(self.number, self.holder.life));
-        let answer = self.call(self.connect().await?, procedure::BEGIN, 0, &[&body]).await?;
-        // An answer that cannot be read says nothing of it.
-        Ok(control::decode(answer.body()).ok().flatten())
+        let answer = self.call(self.connect().await?, procedure::BEGIN, FLAG_GREETING, &[&body]).await?;
+        let greeting = Greeting::decode(answer.body());
+        self.is_current.set(greeting.is_current);
+        Ok(greeting)
     }
 
     /// The same without touching the copy. If it has all that was acknowledged, changes of this life of the engine may follow.
-    pub async fn resume(&self, life: Uuid) -> Result<Option<Stamp>, RpcError> {
+    pub async fn resume(&self, life: Uuid) -> Result<Greeting, RpcError> {
         let body = control::encode(&(self.number, self.holder.life, life));
-        Ok(control::decode(self.insist(procedure::RESUME, &body).await?.body()).ok().flatten())
+        Ok(Greeting::decode(self.insist(procedure::RESUME, FLAG_GREETING, &body).await?.body()))
     }
 
     /// How far the copy has come. An answer that cannot be read says that it has nothing.
     pub async fn mark(&self) -> Result<Mark, RpcError> {
-        Ok(control::decode(self.insist(procedure::MARK, &[]).await?.body()).unwrap_or_default())
+        Ok(control::decode(self.insist(procedure::MARK, 0, &[]).await?.body()).unwrap_or_default())
+    }
+
+    /// Books time on the holder's drive, and returns how long it is until then. An error shows again in the step that follows.
+    pub async fn book(&self, path: &str, offset: u64, time: Duration) -> Duration {
+        let booking = control::encode(&Booking { session: self.number, path: path.to_owned(), offset, time });
+        let answer = self.insist(procedure::BOOK, 0, &booking).await;
+        answer.ok().and_then(|answer| control::decode(answer.body()).ok()).unwrap_or_default()
     }
 
     /// A call for which there is no later chance.
-    async fn insist(&self, procedure: u8, body: &[u8]) -> Result<Reply, RpcError> {
+    async fn insist(&self, procedure: u8, flags: u16, body: &[u8]) -> Result<Reply, RpcError> {
         let clock = self.endpoint.env().clock();
-        let attempt = async || self.call(self.connect().await?, procedure, 0, &[body]).await;
+        let attempt = async || self.call(self.connect().await?, procedure, flags, &[body]).await;
         for _ in 1..RESUME_ATTEMPTS {
             match attempt().await {
                 Err(error) if !is_final(&error) => clock.sleep_until(clock.now() + PAUSE).await,
@@ -160,8 +184,9 @@ impl<E: Env> Session<E> {
 
     /// The holder has answered to this change.
     pub fn note(&self, part: &Part, change: u64) {
-        if change >= self.since.get() {
-            self.noted.borrow_mut().touch(part, change);
+        // With more runs they would get coarser, and name what the holder has not noted.
+        if change >= self.since.get() && self.noted.borrow().run_count() < RUNS_MAX / 2 {
+            self.noted.borrow_mut().touch(part, 0);
         }
     }
 
@@ -232,6 +257,16 @@ impl<E: Env> Session<E> {
 
     /// Has the holder make a change. Returns when it has, or when that does not matter any more, and what the change says.
     pub async fn copy(&self, path: String, step: Step, bytes: Option<IoBuffer>) -> Result<bool, MediaError> {
+        self.send(path, step, bytes.map(Payload::new)).await
+    }
+
+    /// The same with bytes that other sessions may send, too.
+    pub async fn send(
+        &self,
+        path: String,
+        step: Step,
+        bytes: Option<Rc<Payload>>,
+    ) -> Result<bool, MediaError> {
         let number = self.last.get() + 1;
         self.last.set(number);
         let under_way = UnderWay::begin(&self.under_way, number);
@@ -245,14 +280,14 @@ impl<E: Env> Session<E> {
         }
     }
 
-    async fn bring(&self, number: u64, path: String, step: Step, mut bytes: Option<IoBuffer>) -> bool {
+    async fn bring(&self, number: u64, path: String, step: Step, bytes: Option<Rc<Payload>>) -> bool {
         let oldest = self.under_way.borrow().first().copied().unwrap_or(number);
         let told = control::encode(&Told { session: self.number, number, oldest, path, step });
         let length = u16::try_from(told.len()).expect("paths are short").to_le_bytes();
         let clock = self.endpoint.env().clock();
         let (mut damaged, begun) = (0, clock.now());
         loop {
-            let error = match self.attempt(&[&length, &told], &mut bytes).await {
+            let error = match self.attempt(&[&length, &told], bytes.as_deref()).await {
                 Ok(said) => return said,
                 Err(error) => error,
             };
@@ -275,26 +310,21 @@ impl<E: Env> Session<E> {
         }
     }
 
-    async fn attempt(&self, told: &[&[u8]; 2], bytes: &mut Option<IoBuffer>) -> Result<bool, RpcError> {
+    async fn attempt(&self, told: &[&[u8]; 2], bytes: Option<&Payload>) -> Result<bool, RpcError> {
         let [length, told] = *told;
         let peer = self.connect().await?;
         let room = self.endpoint.body_bytes_max().saturating_sub(length.len() + told.len());
-        let Some(long) = bytes.take_if(|bytes| bytes.len() > room) else {
-            let here = bytes.as_ref().map_or(&[][..], IoBuffer::as_slice);
+        let Some(long) = bytes.filter(|payload| payload.bytes().len() > room) else {
+            let here = bytes.map_or(&[][..], |payload| payload.bytes().as_slice());
             return Ok(self.call(peer, procedure::CHANGE, 0, &[length, told, here]).await?.body() == [1]);
         };
-        let checksum = transit::checksum(long.as_slice());
-        let (exposed, remote) = match self.endpoint.expose(peer, long, Access::Read) {
-            Ok(exposed) => exposed,
-            Err((long, error)) => {
-                *bytes = Some(long);
-                return Err(error);
-            }
-        };
+        let checksum = long.checksum().to_le_bytes();
+        let (exposed, remote) =
+            self.endpoint.expose(peer, long.bytes().whole(), Access::Read).map_err(|(_, error)| error)?;
         let outcome = self
             .call(peer, procedure::CHANGE, FLAG_REMOTE, &[length, told, remote.as_bytes(), &checksum])
             .await;
-        *bytes = Some(self.endpoint.withdraw(exposed, outcome.is_ok()));
+        drop(self.endpoint.withdraw(exposed, outcome.is_ok()));
         Ok(outcome?.body() == [1])
     }
 

@@ -7,11 +7,15 @@
 //! * While a storage is made equal it has no stamp.
 
 use daos_dsm::rpc::hosting::VpoolName;
-use daos_xstream::{Media, MediaError};
+use daos_xstream::{IoBuffer, Media, MediaError};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{doubts::Doubts, sealed, undo};
+use super::{
+    absences,
+    doubts::{Compact, Doubts},
+    sealed, undo,
+};
 
 /// The variant of a UUID that holds the number of a term. No random UUID has it.
 const NUMBERED: u64 = 0b111 << 61;
@@ -34,6 +38,14 @@ pub struct Copied {
     pub doubts: Doubts,
 }
 
+/// Tells the replicas of all terms apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StampId {
+    pub life: Uuid,
+    /// `None` for the primary.
+    pub session: Option<u64>,
+}
+
 fn path(vpool: VpoolName) -> String {
     format!("{}.stamp", vpool.folder())
 }
@@ -42,6 +54,10 @@ impl Stamp {
     /// A name for a term, from its number and a random UUID. Numbers alone can repeat after the metadata has gone back.
     pub fn life_of(term: u64, random: Uuid) -> Uuid {
         Uuid::from_u64_pair(term, random.as_u64_pair().1 | NUMBERED)
+    }
+
+    pub(super) fn id(&self) -> StampId {
+        StampId { life: self.life, session: self.copied.as_ref().map(|copied| copied.session) }
     }
 
     /// The number of its term; 0 if the name is all random, as at feature level 1.
@@ -61,16 +77,24 @@ impl Stamp {
     }
 
     pub(super) async fn read(media: &impl Media, place: &str) -> Option<Self> {
-        sealed::read(media, place).await.ok()?
+        let bytes = sealed::read_bytes(media, place).await.ok()?;
+        let mut stamp: Self = sealed::unseal(bytes.as_slice())?;
+        if let Some((copied, Compact(doubts))) =
+            stamp.copied.as_mut().zip(sealed::behind_first(bytes.as_slice()).and_then(sealed::unseal))
+        {
+            copied.doubts = doubts;
+        }
+        Some(stamp)
     }
 
     /// Stamps a storage. It is durable on return.
     pub async fn write(&self, media: &impl Media, vpool: VpoolName) -> Result<(), MediaError> {
-        let place = path(vpool);
-        let new = format!("{place}.new");
-        media.remove(&new).await?;
-        sealed::create(media, &new, self).await?;
-        media.rename(&new, &place).await
+        let (mut bytes, doubts) = (sealed::seal(self), self.doubts());
+        if !doubts.fit_as_pieces() {
+            bytes =
+                IoBuffer::joined([bytes.as_slice(), sealed::seal(&Compact(doubts)).as_slice()].into_iter());
+        }
+        sealed::replace(media, &path(vpool), bytes).await
     }
 
     /// Stamps a storage that is about to serve in this life, and returns the stamp that it had. After an error it must not be changed.
@@ -92,6 +116,7 @@ impl Stamp {
 
     /// Takes the stamp off a storage. That is durable on return.
     pub async fn remove(media: &impl Media, vpool: VpoolName) -> Result<(), MediaError> {
-        media.remove(&path(vpool)).await
+        media.remove(&path(vpool)).await?;
+        sealed::remove(media, &absences::path(vpool)).await
     }
 }

@@ -1,5 +1,6 @@
 //! A store whose engine is lost opens where its copy is, with all that was acknowledged.
 
+mod absences;
 mod applications;
 mod transit;
 

@@ -24,6 +24,10 @@ fn begin(cluster: &Cluster) -> Checked<(usize, usize, usize)> {
     let drive =
         |number| SimDrive::new(&Label::new("sim", storage, Uuid::from_u128(number), Roles::ALL, DRIVE_BYTES));
     cluster.engines.drives[holders[0]].replace(vec![drive(1), drive(2)]);
+    cluster.engines.drives[holders[0]]
+        .borrow()
+        .iter()
+        .for_each(|drive| drive.state().lacks_fua = holders[0].is_multiple_of(2));
     cluster.begin_with_pool(holders, Some(1))?;
     Ok((holders[0], holders[1], cluster.pick(&[0, 1])))
 }

@@ -1,5 +1,6 @@
 //! A heap together with its media: what makes sealed transactions durable.
 
+mod claims;
 mod error;
 
 pub use error::StoreError;

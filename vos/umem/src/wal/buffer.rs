@@ -16,10 +16,10 @@ use crate::{
     arena::Arena,
     signal::Signal,
     wal::{
-        BLOCK,
+        BLOCK, Claim,
         dirty::DirtyPages,
         frame::{
-            FrameHeader, HEADER_BYTES, LogIdentity, RANGE_BYTES_MAX, RANGE_HEADER_BYTES,
+            ClaimRecord, FrameHeader, HEADER_BYTES, LogIdentity, RANGE_BYTES_MAX, RANGE_HEADER_BYTES,
             TRANSACTION_HEADER_BYTES, frame_bytes, range_of, range_word,
         },
         pace::Course,
@@ -36,12 +36,24 @@ const BACKLOG_FRAMES_MAX: usize = 4;
 /// Ranges closer than this are written as one: the bytes between cost less than another range's head.
 const GAP_BYTES_MAX: u64 = RANGE_HEADER_BYTES as u64;
 
+/// What a claim takes in a frame.
+const CLAIM_BYTES: usize = RANGE_HEADER_BYTES + size_of::<ClaimRecord>();
+/// An open frame with so many claims, or so many bytes in them, goes out without being asked for.
+const EAGER_CLAIMS: (usize, u32) = (32, 4 << 20);
+
 /// A frame that is being filled, or waits to be written.
 pub(crate) struct Frame {
     pub position: u64,
     buffer: IoBuffer,
     used: usize,
     transactions: u32,
+    claims: Vec<Rc<Claim>>,
+}
+
+impl Frame {
+    fn new(position: u64, buffer: IoBuffer) -> Self {
+        Self { position, buffer, used: HEADER_BYTES, transactions: 0, claims: Vec::new() }
+    }
 }
 
 /// Where the log stands, to begin or continue it.
@@ -80,6 +92,8 @@ pub(crate) struct LogBuffer {
     pub(super) admission: Admission,
     /// The running seal's ranges, as the words that they have in the log.
     ranges: Vec<u64>,
+    /// The claims of the running transaction.
+    pub claiming: Vec<Rc<Claim>>,
     /// Of the checkpoint that runs.
     course: Option<Course>,
     /// Raised when there is something to write, or to write at once.
@@ -95,12 +109,8 @@ impl LogBuffer {
             log_bytes: start.log_bytes,
             generation: start.generation,
             tail: start.tail,
-            open: Frame {
-                position: start.head,
-                buffer: IoBuffer::zeroed(0),
-                used: HEADER_BYTES,
-                transactions: 0,
-            },
+            open: Frame::new(start.head, IoBuffer::zeroed(0)),
+            claiming: Vec::new(),
             closed: VecDeque::new(),
             spare: Vec::new(),
             sequence: start.sequence,
@@ -144,7 +154,7 @@ impl LogBuffer {
             Admission::Reserved(_) if is_reserved => {}
             Admission::Reserved(error) | Admission::Nothing(error) => return Err(*error),
         }
-        let bytes = self.gather(changed);
+        let bytes = self.gather(changed) + (self.claiming.len() * CLAIM_BYTES) as u64;
         let whole = bytes + TRANSACTION_HEADER_BYTES as u64;
         if whole > self.transaction_bytes_max() {
             return Err(HeapError::TransactionTooLarge);
@@ -172,6 +182,9 @@ impl LogBuffer {
             }
         }
         self.copy(arena, bytes);
+        if !self.claiming.is_empty() {
+            self.copy_claims();
+        }
         // Once when a frame gets its first transaction, and once when it is worth a write of its own.
         if self.open.transactions == 1 || (self.open.used as u64 >= EAGER_BYTES && used < EAGER_BYTES) {
             self.flush.raise();
@@ -216,7 +229,7 @@ impl LogBuffer {
 
     #[inline]
     fn copy(&mut self, arena: &Arena, bytes: u64) {
-        let Self { open, ranges, dirty, .. } = self;
+        let Self { open, ranges, dirty, claiming, .. } = self;
         let end = open.used + TRANSACTION_HEADER_BYTES + bytes as usize;
         let (head, mut room) =
             open.buffer.as_mut_slice()[open.used..end].split_at_mut(TRANSACTION_HEADER_BYTES);
@@ -230,9 +243,24 @@ impl LogBuffer {
             room = rest;
         }
         head[..4].copy_from_slice(&(bytes as u32).to_le_bytes());
-        head[4..].copy_from_slice(&(ranges.len() as u32).to_le_bytes());
+        head[4..].copy_from_slice(&((ranges.len() + claiming.len()) as u32).to_le_bytes());
         open.used = end;
         open.transactions += 1;
+    }
+
+    /// Fills the room that the newest transaction has left at its end.
+    fn copy_claims(&mut self) {
+        let Self { open, claiming, .. } = self;
+        let room = open.buffer.as_mut_slice()[..open.used].rchunks_exact_mut(CLAIM_BYTES);
+        for (claim, room) in claiming.iter().zip(room) {
+            let (word, record) = room.split_at_mut(RANGE_HEADER_BYTES);
+            word.copy_from_slice(&range_word(0, record.len() as u64).to_le_bytes());
+            record.copy_from_slice(claim.record.as_bytes());
+        }
+        open.claims.append(claiming);
+        if self.is_eager() {
+            self.flush.raise();
+        }
     }
 
     /// From so many bytes in use on a checkpoint is due. It writes pages once that change often, so it should not come too soon.
@@ -275,7 +303,7 @@ impl LogBuffer {
         if self.open.transactions > 0 {
             let position = self.open.position + frame_bytes((self.open.used - HEADER_BYTES) as u64);
             let buffer = self.frame_buffer(0);
-            let next = Frame { position, buffer, used: HEADER_BYTES, transactions: 0 };
+            let next = Frame::new(position, buffer);
             self.closed.push_back(std::mem::replace(&mut self.open, next));
         }
         (self.open.position, self.sequence + self.closed.len() as u64)
@@ -288,20 +316,26 @@ impl LogBuffer {
             return None;
         }
         if self.used() > 0 {
-            let buffer = IoBuffer::zeroed(BLOCK as usize);
-            self.closed.push_back(Frame { position, buffer, used: HEADER_BYTES, transactions: 0 });
-            self.open.position += BLOCK;
-            self.flush.raise();
+            self.add_empty_frame();
         }
         Some(self.open.position)
     }
 
-    /// The next frame for media, complete, with its position and its end.
-    pub fn take(&mut self) -> Option<(u64, u64, IoBuffer)> {
+    /// Adds an empty frame, unless another one waits, or the log needs a checkpoint first.
+    pub fn add_empty_frame(&mut self) {
+        if self.is_empty() && self.has_room() {
+            self.closed.push_back(Frame::new(self.open.position, IoBuffer::zeroed(BLOCK as usize)));
+            self.open.position += BLOCK;
+            self.flush.raise();
+        }
+    }
+
+    /// The next frame for media, complete, with its positions and its claims.
+    pub fn take(&mut self) -> Option<(std::ops::Range<u64>, IoBuffer, Vec<Rc<Claim>>)> {
         if self.closed.is_empty() {
             self.close();
         }
-        let Frame { position, mut buffer, used, transactions } = self.closed.pop_front()?;
+        let Frame { position, mut buffer, used, transactions, claims } = self.closed.pop_front()?;
         let whole = used.next_multiple_of(BLOCK as usize);
         buffer.set_len(whole);
         let bytes = buffer.as_mut_slice();
@@ -310,7 +344,7 @@ impl LogBuffer {
         let header = FrameHeader::new(&self.identity, numbers, transactions, &bytes[HEADER_BYTES..used]);
         bytes[..HEADER_BYTES].copy_from_slice(header.as_bytes());
         self.sequence += 1;
-        Some((position, position + whole as u64, buffer))
+        Some((position..position + whole as u64, buffer, claims))
     }
 
     /// Takes a frame's buffer back for the next one.
@@ -333,7 +367,10 @@ impl LogBuffer {
 
     /// Whether there is enough to write without being asked.
     pub fn is_eager(&self) -> bool {
-        !self.closed.is_empty() || self.open.used as u64 >= EAGER_BYTES
+        !self.closed.is_empty()
+            || self.open.used as u64 >= EAGER_BYTES
+            || self.open.claims.len() >= EAGER_CLAIMS.0
+            || self.open.claims.iter().map(|claim| claim.record.length).sum::<u32>() >= EAGER_CLAIMS.1
     }
 
     /// Whether a transaction of any size that is allowed fits, and the writes have not fallen behind.
@@ -398,7 +435,7 @@ mod tests {
     fn logged(arena: &Arena, changed: &[(u64, u64)]) -> Vec<(u64, u64)> {
         let mut log = log();
         log.append(arena, changed.iter().copied(), false).expect("room");
-        let (_, _, frame) = log.take().expect("a frame");
+        let (_, frame, _) = log.take().expect("a frame");
         let used =
             FrameHeader::parse(&log.identity, frame.as_slice()).expect("a frame").payload_bytes as usize;
         let mut ranges = Vec::new();
@@ -443,7 +480,7 @@ mod tests {
     /// Up to sixty ranges, some of them long, in a part of the arena that may be crowded.
     fn changes() -> impl Strategy<Value = Vec<(u64, u64)>> {
         let length = prop_oneof![9 => 1..300u64, 1 => 1..600_000u64];
-        (10..22u32).prop_flat_map(move |bits| prop::collection::vec((0..1u64 << bits, length.clone()), 1..60))
+        (10..22u32).prop_flat_map(move |bits| prop::collection::vec((1..1u64 << bits, length.clone()), 1..60))
     }
 
     proptest! {

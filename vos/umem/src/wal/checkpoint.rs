@@ -81,6 +81,10 @@ async fn do_chore<E: Env>(wal: &Wal<E>, image: &mut Image<E>) -> Result<(), Stor
     match chore {
         Chore::Verify(pages, done) => done.send(scrub::verify(wal, image, pages).await?),
         Chore::GiveBack(done) => done.send(scrub::give_back(wal, image).await?),
+        Chore::RaiseVersion => {
+            image.raise_version(wal, super::superblock::FORMAT_VERSION_CLAIMS).await?;
+            wal.claims.phase.set(super::claims::Phase::On);
+        }
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use crate::{
         BLOCK,
         frame::{FrameHeader, LogIdentity},
         log_file::LogFile,
-        mark::whole_frame,
+        mark::{has_blocks, whole_frame},
         recovery::{check_log_size, log_path, read_promise},
         replay::LogReader,
     },
@@ -32,8 +32,10 @@ pub(crate) async fn cut<E: Env>(env: &E, directory: &str, writes: bool) -> Resul
     check_log_size(&log, &path, head.log_bytes)?;
     let (mut end, mut sequence) = (head.replay_position, head.replay_sequence);
     let mut reader = LogReader::new(log.clone(), end);
+    let mut newest = None;
     while let Ok(Some(header)) = whole_frame(&mut reader, &head, end).await {
         (end, sequence) = (end + header.frame_bytes(), header.sequence + 1);
+        newest = Some(header);
     }
     if end < promised {
         let what = "a frame is damaged, and the heap may hold later changes; the log cannot be cut there";
@@ -55,6 +57,16 @@ pub(crate) async fn cut<E: Env>(env: &E, directory: &str, writes: bool) -> Resul
             Err(_) => cut.unreadable_blocks += 1,
         }
         blocks.push(position);
+    }
+    // Blocks that cannot be read keep the heap from opening. And the frames that go may have overwritten those of the one before.
+    if let Some(header) = newest.filter(|header| header.position >= promised)
+        && match has_blocks(env, directory, &mut reader, (&head, &header)).await {
+            Err(StoreError::Media(daos_xstream::MediaError::Failed(_))) => true,
+            has_them => cut.frames > 0 && !has_them?,
+        }
+    {
+        (cut.position, cut.frames) = (header.position, cut.frames + 1);
+        blocks.splice(0..0, [header.position, end]);
     }
     // The nearest goes last: a cut that breaks off leaves a log that still does not open.
     for position in blocks.into_iter().rev().filter(|_| writes) {

@@ -6,13 +6,16 @@ use daos_xstream::{Clock, Env, IoBuffer, MediaError, Spawn};
 
 use crate::{
     StoreError,
-    wal::{Wal, linger::Linger, stall::Writer},
+    wal::{Claim, Wal, linger::Linger, stall::Writer},
 };
 
 /// A sealed transaction goes to the log after this time even if nobody waits for it.
 const AGE_MAX: Duration = Duration::from_millis(10);
 /// A log that gets no frame between two looks is idle.
 const IDLE_LOOK: Duration = Duration::from_millis(50);
+
+/// A shorter frame reaches replicas as a commit, which leaves its padding out. For a longer one that is not worth a copy.
+const PADDED_BYTES_MAX: usize = 64 << 10;
 
 /// Adds an empty frame to a log that has become idle. Damage of the frame before is an error then, and is not taken for a torn write.
 pub(crate) async fn end_when_idle<E: Env>(mut wal: Rc<Wal<E>>) {
@@ -56,12 +59,16 @@ pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>) {
             if wal.check().is_err() {
                 return;
             }
-            let Some((position, end, buffer)) = wal.with_log(|log| log.take()) else { break };
-            let (bytes, begun) = (buffer.len() as u64, wal.env.clock().now());
-            let (buffer, result) = wal.log.write(position, buffer).await;
+            if wal.claims.frames_wanted.get() > 0 {
+                wal.with_log(|log| log.add_empty_frame());
+            }
+            let Some((place, buffer, mut claims)) = wal.with_log(|log| log.take()) else { break };
+            let (end, bytes, begun) = (place.end, buffer.len() as u64, wal.env.clock().now());
+            let (buffer, result) = write(&wal, place.start, buffer, &mut claims).await;
             if let Err(error) = result
-                && let Err(error) = Box::pin(write_again(&wal, position..end, &buffer, error)).await
+                && let Err(error) = Box::pin(write_again(&wal, place, (&buffer, &claims), error)).await
             {
+                wal.claims.abandoned.replace(claims);
                 wal.fail(&format_args!("writing the log: {error}"));
                 return;
             }
@@ -71,6 +78,7 @@ pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>) {
             });
             wal.with_log(|log| log.recycle(buffer));
             linger.written(begun, wal.env.clock().now(), wal.persisted_waiters.count());
+            wal.claims.note_frame(claims);
             wal.persisted.set(end);
             wal.next_frame.update(|frame| frame + 1);
             wal.written.raise();
@@ -87,18 +95,40 @@ pub(crate) async fn run<E: Env>(wal: Rc<Wal<E>>) {
     }
 }
 
+/// Makes a frame durable, and its claims.
+async fn write<E: Env>(
+    wal: &Wal<E>,
+    position: u64,
+    frame: IoBuffer,
+    claims: &mut [Rc<Claim>],
+) -> (IoBuffer, Result<(), MediaError>) {
+    if claims.is_empty() && !(wal.log.is_replicated() && frame.len() <= PADDED_BYTES_MAX) {
+        return wal.log.write(position, frame).await;
+    }
+    let mut result = wal.log.commit(position, frame.as_slice(), wal.claims.to_commit(&wal.env, claims)).await;
+    match result {
+        _ if claims.is_empty() => {}
+        Ok(()) => result = wal.claims.write_lost(claims).await,
+        Err(_) => wal.claims.note_failure(),
+    }
+    (frame, result)
+}
+
 /// Repeats the write of the frame at these positions until the device takes it.
 async fn write_again<E: Env>(
     wal: &Wal<E>,
     place: Range<u64>,
-    frame: &IoBuffer,
+    (frame, claims): (&IoBuffer, &[Rc<Claim>]),
     error: MediaError,
 ) -> Result<(), StoreError> {
     // Media that are ending give no buffer back.
     if frame.len() as u64 != place.end - place.start {
         return Err(error.into());
     }
-    let write = async || Ok(wal.log.write(place.start, IoBuffer::copy_of(frame.as_slice())).await.1?);
+    let write = async || {
+        wal.claims.write_lost(claims).await?;
+        Ok(wal.log.write(place.start, IoBuffer::copy_of(frame.as_slice())).await.1?)
+    };
     wal.repeat(Writer::Log, error.into(), write).await
 }
 
@@ -119,5 +149,7 @@ async fn wait_for_writers<E: Env>(wal: &Wal<E>, linger: &mut Linger) {
 }
 
 fn is_urgent<E: Env>(wal: &Wal<E>) -> bool {
-    wal.wanted.get() > wal.persisted.get() || wal.with_log(|log| log.is_eager())
+    wal.wanted.get() > wal.persisted.get()
+        || wal.claims.frames_wanted.get() > 0
+        || wal.with_log(|log| log.is_eager())
 }

@@ -8,6 +8,7 @@
 //!               64   payload, then zeros to the next multiple of 4 KiB
 //! transaction:  │ bytes of its ranges u32 │ number of ranges u32 │ ranges …
 //! range:        │ arena offset << 18 | length  u64 │ the new bytes │
+//! claim:        a range at offset 0 with │ file u32 │ length u32 │ offset u64 │ XXH3 of the blocks u64 │
 //! ```
 //!
 //! # Invariants
@@ -16,6 +17,7 @@
 //!   plus one, its generation is not less.
 //! * Ranges of a transaction ascend and do not overlap. Applying a transaction twice is applying it once.
 
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
 use crate::wal::BLOCK;
@@ -54,6 +56,33 @@ const _: () = assert!(HEADER_BYTES == 64 && std::mem::offset_of!(FrameHeader, uu
 pub(crate) struct LogIdentity {
     pub uuid: [u8; 16],
     pub key: u64,
+}
+
+/// Blocks outside the heap that a transaction names, and that become durable with its frame.
+#[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable)]
+#[repr(C)]
+pub(crate) struct ClaimRecord {
+    /// Its index in the series.
+    pub file: u32,
+    pub length: u32,
+    pub offset: u64,
+    /// No CRC32C: all pages that end in their own have the same one, so an old page would pass for the new one.
+    hash: u64,
+}
+
+impl ClaimRecord {
+    pub fn new(identity: &LogIdentity, file: usize, offset: u64, bytes: &[u8]) -> Self {
+        Self {
+            file: file as u32,
+            length: bytes.len() as u32,
+            offset,
+            hash: xxh3_64_with_seed(bytes, identity.key),
+        }
+    }
+
+    pub fn matches(&self, identity: &LogIdentity, bytes: &[u8]) -> bool {
+        xxh3_64_with_seed(bytes, identity.key) == self.hash
+    }
 }
 
 impl FrameHeader {
@@ -156,6 +185,30 @@ pub(crate) fn range_of(word: u64) -> (u64, u64) {
 /// Hands every range of a payload to `apply(offset, bytes)`, which says whether it can be. `None` if the payload is not
 /// made of whole transactions.
 pub(crate) fn apply_payload(
+    transactions: u32,
+    payload: &[u8],
+    mut apply: impl FnMut(u64, &[u8]) -> Option<()>,
+) -> Option<()> {
+    each_range(
+        transactions,
+        payload,
+        |offset, bytes| if offset == 0 { Some(()) } else { apply(offset, bytes) },
+    )
+}
+
+/// The claims in a payload; `None` as above.
+pub(crate) fn claims_in(transactions: u32, payload: &[u8]) -> Option<Vec<ClaimRecord>> {
+    let mut claims = Vec::new();
+    let parsed = each_range(transactions, payload, |offset, bytes| {
+        if offset == 0 {
+            claims.push(ClaimRecord::read_from_bytes(bytes).ok()?);
+        }
+        Some(())
+    });
+    parsed.map(|()| claims)
+}
+
+fn each_range(
     transactions: u32,
     mut payload: &[u8],
     mut apply: impl FnMut(u64, &[u8]) -> Option<()>,

@@ -219,7 +219,12 @@ impl<E: Env> Image<E> {
         }
         wal.insist(async || Ok(self.home.series.grow_to((block + 1) * BLOCK).await?)).await?;
         self.super_block.series_bytes = self.home.series.bytes();
-        self.super_block.format_version = FORMAT_VERSION_SERIES;
+        self.raise_version(wal, FORMAT_VERSION_SERIES).await
+    }
+
+    /// Writes both super-blocks, with at least this version.
+    pub async fn raise_version(&mut self, wal: &Wal<E>, version: u32) -> Result<(), StoreError> {
+        self.super_block.format_version = self.super_block.format_version.max(version);
         self.write_super_block(wal).await?;
         self.write_super_block(wal).await
     }

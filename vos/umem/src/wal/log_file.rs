@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, ops::Range, rc::Rc};
 
-use daos_xstream::{BLOCK_BYTES, Durability, IoBuffer, MediaError, MediaFile};
+use daos_xstream::{BLOCK_BYTES, Durability, FileCommit, IoBuffer, MediaError, MediaFile};
 
 /// What is compared with replicas at once.
 const COMPARED_BYTES: u64 = 256 << 10;
@@ -46,6 +46,19 @@ impl<F: MediaFile> LogFile<F> {
         }
         let (_, result) = self.file.write(0, tail, Durability::Durable).await;
         (buffer, result)
+    }
+
+    /// The same, together with writes to other files.
+    pub async fn commit(
+        &self,
+        position: u64,
+        frame: &[u8],
+        mut others: Vec<FileCommit<F>>,
+    ) -> Result<(), MediaError> {
+        let writes =
+            self.parts(position, frame).map(|(place, part)| (place, IoBuffer::copy_of(part))).collect();
+        others.push(FileCommit { file: self.file.clone(), writes, flushes: false });
+        F::commit(others).await
     }
 
     /// Reads whole blocks from `position`, not past the end of the file: as many as `buffer` has or there are.

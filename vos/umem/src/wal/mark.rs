@@ -6,9 +6,10 @@ use crate::{
     store::StoreError,
     wal::{
         BLOCK, SuperBlock,
-        frame::{FrameHeader, HEADER_BYTES, LogIdentity},
+        frame::{FrameHeader, HEADER_BYTES, LogIdentity, claims_in},
         image::newest_batch,
         log_file::LogFile,
+        newest::Claimed,
         recovery::{check_log_size, heap_path, log_path, read_super_block},
         replay::LogReader,
     },
@@ -51,6 +52,7 @@ pub(crate) async fn read<E: Env>(env: &E, directory: &str) -> Result<LogMark, St
     };
     let mut reader = LogReader::new(log.clone(), head.replay_position);
     let (mut position, mut end, mut unreadable) = (head.replay_position, head.replay_position, Vec::new());
+    let mut newest = None;
     while position < (head.replay_position + head.log_bytes).min(end + GAP_BYTES_MAX) {
         match whole_frame(&mut reader, &head, position).await {
             Ok(Some(header)) => {
@@ -59,7 +61,7 @@ pub(crate) async fn read<E: Env>(env: &E, directory: &str) -> Result<LogMark, St
                 if header.generation < head.generation {
                     mark.earlier_frame = mark.frame;
                 }
-                position = end;
+                (position, newest) = (end, Some(header));
                 unreadable.clear();
             }
             other => {
@@ -70,6 +72,11 @@ pub(crate) async fn read<E: Env>(env: &E, directory: &str) -> Result<LogMark, St
     }
     if let Some(error) = unreadable.into_iter().nth(UNREADABLE_MAX as usize) {
         return Err(error);
+    }
+    if let Some(header) = newest
+        && matches!(has_blocks(env, directory, &mut reader, (&head, &header)).await, Ok(false))
+    {
+        (mark.frame, end) = (header.sequence, header.position);
     }
     Ok(LogMark { log_offset: log.place(end), has_gaps: mark.has_gaps || end < head.valid_position, ..mark })
 }
@@ -90,4 +97,21 @@ pub(super) async fn whole_frame(
     let Some(header) = FrameHeader::parse(&identity, block).filter(belongs) else { return Ok(None) };
     let frame = reader.get_beside_damage(position, header.frame_bytes()).await?;
     Ok(header.matches(&identity, &frame[HEADER_BYTES..][..header.payload_bytes as usize]).then_some(header))
+}
+
+/// Whether the newest frame, which is whole, has the blocks of its claims here.
+pub(super) async fn has_blocks<E: Env>(
+    env: &E,
+    directory: &str,
+    reader: &mut LogReader<impl daos_xstream::MediaFile>,
+    (head, header): (&SuperBlock, &FrameHeader),
+) -> Result<bool, StoreError> {
+    if header.position < head.valid_position || header.transactions == 0 {
+        return Ok(true);
+    }
+    let frame = reader.get_beside_damage(header.position, header.frame_bytes()).await?;
+    let claims = claims_in(header.transactions, &frame[HEADER_BYTES..][..header.payload_bytes as usize])
+        .unwrap_or_default();
+    let identity = LogIdentity { uuid: head.uuid, key: head.log_key };
+    Ok(Box::pin(Claimed::read(env, (directory, identity), &claims, false)).await?.is_some())
 }

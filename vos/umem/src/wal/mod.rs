@@ -11,6 +11,7 @@
 
 mod buffer;
 mod checkpoint;
+mod claims;
 mod cut;
 mod dirty;
 mod flusher;
@@ -22,6 +23,7 @@ mod linger;
 mod loader;
 mod log_file;
 mod mark;
+mod newest;
 mod pace;
 mod recovery;
 mod repair;
@@ -31,10 +33,12 @@ mod stall;
 mod superblock;
 
 pub(crate) use buffer::LogBuffer;
+pub use claims::{Claim, DEFERRED_BYTES_MAX, REUSED_CLAIM, UNFLUSHED_CLAIM};
 pub use cut::LogCut;
 pub(crate) use cut::cut as cut_log;
 pub use mark::LogMark;
 pub(crate) use mark::read as read_mark;
+pub use newest::{UNCHECKED_CLAIM, UNREPEATED_CLAIM, blocks_path};
 pub(crate) use pace::pause_for;
 pub(crate) use recovery::{create, inspect, open, read_uuid};
 pub use repair::{FOREIGN_FRAME, UNASKED_FRAME};
@@ -75,6 +79,7 @@ pub(crate) struct Wal<E: Env> {
     pub env: E,
     pub heap: Rc<RefCell<Heap>>,
     log: LogFile<File<E>>,
+    pub claims: claims::Claims<E>,
     pub home: Rc<Home<E>>,
     pub residency: Rc<Residency>,
     pub uuid: uuid::Uuid,
@@ -120,6 +125,8 @@ enum Chore {
     Verify(Range<u64>, Sender<Verified>),
     /// Give some free pages back to the device, and say whether more are left.
     GiveBack(Sender<bool>),
+    /// Give both super-blocks the version that has claims.
+    RaiseVersion,
 }
 
 /// Numbers of checkpoints.

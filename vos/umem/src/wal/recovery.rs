@@ -34,6 +34,7 @@ use crate::{
     wal::{
         BLOCK, File, LogBuffer, LogMark, Wal,
         buffer::LogStart,
+        claims::{Claims, Phase},
         dirty::DirtyPages,
         frame::LogIdentity,
         geometry::Geometry,
@@ -41,10 +42,11 @@ use crate::{
         image::{Image, read_head},
         loader::Loader,
         log_file::LogFile,
+        newest::Claimed,
         replay::{LogReader, Replay, grow_to_header},
         scrub,
         stall::Stalls,
-        superblock::{FORMAT_VERSION, KIND_WAL, SuperBlock},
+        superblock::{FORMAT_VERSION, FORMAT_VERSION_CLAIMS, KIND_WAL, SuperBlock},
     },
 };
 
@@ -120,6 +122,8 @@ struct Loaded<E: Env> {
     /// Blocks of a batch that is overlaid.
     batch_blocks_pending: u64,
     frames: Vec<FrameInfo>,
+    /// The blocks of the newest frame, unless a super-block vouches for it.
+    claimed: Option<Claimed<E>>,
 }
 
 impl<E: Env> Loaded<E> {
@@ -160,11 +164,14 @@ impl<E: Env> Loaded<E> {
             frames: (pending == Pending::IsOverlaid).then(Vec::new),
             last: None,
             unreadable: None,
+            env,
+            directory,
+            promised: batch_valid.max(image.super_block.valid_position),
+            claimed: None,
+            lacks_blocks: false,
         };
-        replay
-            .run_to_end(env, batch_valid.max(image.super_block.valid_position), promise_may_be_lost)
-            .await?;
-        let Replay { dirty, lost, position, sequence, generation, frames, .. } = replay;
+        replay.run_to_end(promise_may_be_lost).await?;
+        let Replay { dirty, lost, position, sequence, generation, frames, claimed, .. } = replay;
         let frames = frames.unwrap_or_default();
         image.unwritten = lost.into_values().collect();
         grow_to_header(&mut arena, &layout).map_err(|error| damaged_heap(directory, error))?;
@@ -188,6 +195,7 @@ impl<E: Env> Loaded<E> {
             generation,
             batch_blocks_pending,
             frames,
+            claimed,
         })
     }
 }
@@ -260,8 +268,19 @@ pub(crate) async fn open<E: Env>(
 ) -> Result<Rc<Wal<E>>, StoreError> {
     let own_cache = cache.cloned().unwrap_or_else(|| PageCache::new(u64::MAX));
     let loaded = Loaded::read(env, directory, Pending::GoesHome, &own_cache).await?;
-    let Loaded { mut image, log, arena, residency, layout, dirty, position, sequence, generation, .. } =
-        loaded;
+    let Loaded {
+        mut image,
+        log,
+        arena,
+        residency,
+        layout,
+        dirty,
+        position,
+        sequence,
+        generation,
+        claimed,
+        ..
+    } = loaded;
     let SuperBlock { uuid, log_key, log_bytes, .. } = image.super_block;
 
     image.super_block.generation = image.super_block.generation.max(generation) + 1;
@@ -291,6 +310,10 @@ pub(crate) async fn open<E: Env>(
     image.recover_batch().await?;
     // A frame may have been whole and yet only in the device's cache. Nothing may build on it before it is durable.
     log.flush().await?;
+    if let Some(claimed) = claimed {
+        claimed.write_again(env).await?;
+    }
+    let has_claims = image.super_block.format_version >= FORMAT_VERSION_CLAIMS;
     let found = LogMark {
         generation: image.super_block.generation - 1,
         frame: sequence,
@@ -303,6 +326,7 @@ pub(crate) async fn open<E: Env>(
         env: env.clone(),
         heap: Rc::new(RefCell::new(heap)),
         log,
+        claims: Claims::new(if has_claims { Phase::On } else { Phase::Forbidden }),
         home,
         residency,
         flush,

@@ -14,11 +14,12 @@ use crate::{
     wal::{
         BLOCK, File,
         dirty::DirtyPages,
-        frame::{FrameHeader, HEADER_BYTES, LogIdentity, apply_payload},
+        frame::{ClaimRecord, FrameHeader, HEADER_BYTES, LogIdentity, apply_payload, claims_in},
         home::{Home, LOST, Table},
         loader::Loader,
         log_file::LogFile,
         mark::UNREADABLE_MAX,
+        newest::Claimed,
     },
 };
 
@@ -56,10 +57,10 @@ impl<F: MediaFile> LogReader<F> {
         Self { log, window: IoBuffer::zeroed(0), start, next: READ_BYTES_MIN }
     }
 
-    /// `length` bytes at `position`, which does not go back. Both are in whole blocks.
+    /// `length` bytes at `position`. Both are in whole blocks.
     async fn get(&mut self, position: u64, length: u64) -> Result<&[u8], StoreError> {
         let length = length as usize;
-        if position + length as u64 > self.start + self.window.len() as u64 {
+        if position < self.start || position + length as u64 > self.start + self.window.len() as u64 {
             // The beginning of a frame may be there already. To read it again costs less than to move it.
             let buffer = self.buffer(self.next.max(length));
             let read = self.log.read(position, buffer).await?;
@@ -143,6 +144,14 @@ pub(super) struct Replay<'a, E: Env> {
     pub last: Option<FrameHeader>,
     /// Why the next frame cannot be read, if the device has failed there.
     pub unreadable: Option<StoreError>,
+    pub env: &'a E,
+    pub directory: &'a str,
+    /// Frames before this position were durable with their claims.
+    pub promised: u64,
+    /// The blocks of the last frame whose claims were checked.
+    pub claimed: Option<Claimed<E>>,
+    /// The next frame is whole, but lacks its blocks.
+    pub lacks_blocks: bool,
 }
 
 /// Frames that were read, and are not applied yet.
@@ -155,19 +164,14 @@ struct Window {
 }
 
 impl<E: Env> Replay<'_, E> {
-    /// Applies the whole log, which was durable up to `promised`. Frames that are damaged here are taken from replicas.
-    pub async fn run_to_end(
-        &mut self,
-        env: &E,
-        promised: u64,
-        promise_may_be_lost: bool,
-    ) -> Result<(), StoreError> {
+    /// Applies the whole log. Frames that are damaged here are taken from replicas.
+    pub async fn run_to_end(&mut self, promise_may_be_lost: bool) -> Result<(), StoreError> {
+        let (env, promised) = (self.env, self.promised);
         let mut repaired = None;
         loop {
             self.run().await?;
             let mut end = self.unreadable.clone().map_or(Ok(()), Err);
             if end.is_ok() && promise_may_be_lost {
-                // First: the log is read forward only.
                 end = self.check_remnant().await;
             }
             if end.is_ok() {
@@ -176,6 +180,7 @@ impl<E: Env> Replay<'_, E> {
             // A replica that lacks writes may not answer, and cannot have the newest frame alone.
             let log = self.reader.log.clone();
             if !log.is_replicated()
+                || self.lacks_blocks
                 || end.is_ok() && !log.are_replicas_in_sync()
                 || !Box::pin(self.repair(env)).await
             {
@@ -283,8 +288,15 @@ impl<E: Env> Replay<'_, E> {
             });
             let Some(header) = header else { break };
             let frame = self.reader.get(self.position, header.frame_bytes()).await?;
-            let payload = &frame[HEADER_BYTES..][..header.payload_bytes as usize];
+            let payload = &frame[HEADER_BYTES..][..header.payload_bytes as usize].to_vec();
             if !header.matches(&self.identity, payload) {
+                break;
+            }
+            let claims = claims_in(header.transactions, payload).ok_or_else(|| self.damaged(NO_SENSE))?;
+            // The frame before was durable with its claims, and their blocks may have other owners by now.
+            self.claimed = None;
+            if !claims.is_empty() && !Box::pin(self.has_blocks(&header, &claims)).await? {
+                self.lacks_blocks = true;
                 break;
             }
             let parsed = apply_payload(header.transactions, payload, |offset, bytes| {
@@ -309,6 +321,27 @@ impl<E: Env> Replay<'_, E> {
             self.last = Some(header).filter(|header| header.payload_bytes > 0).or(self.last);
         }
         Ok(false)
+    }
+
+    /// Whether the claims of the next frame, which is whole, had reached media. Any later frame proves that.
+    async fn has_blocks(&mut self, header: &FrameHeader, claims: &[ClaimRecord]) -> Result<bool, StoreError> {
+        let end = header.position + header.frame_bytes();
+        if header.position < self.promised {
+            return Ok(true);
+        }
+        let next = self.reader.get_beside_damage(end, BLOCK).await.ok();
+        let next = next.and_then(|block| FrameHeader::parse(&self.identity, block));
+        if next.is_some_and(|next| next.position == end && next.generation >= header.generation) {
+            return Ok(true);
+        }
+        let found =
+            Claimed::read(self.env, (self.directory, self.identity), claims, self.frames.is_none()).await;
+        if !matches!(found, Ok(Some(_))) && matches!(self.check_end(0).await, Err(StoreError::Damaged { .. }))
+        {
+            return Ok(true);
+        }
+        self.claimed = found?;
+        Ok(self.claimed.is_some())
     }
 
     /// The least generation of a frame at `position`. Where the log ended when it was opened, a frame may lie that a crash had

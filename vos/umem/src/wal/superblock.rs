@@ -15,8 +15,10 @@ use crate::{store::StoreError, wal::BLOCK};
 
 /// The media format of a heap in one file.
 pub const FORMAT_VERSION: u32 = 1;
-/// That of a heap that has grown into further files: the newest that this code reads.
+/// That of a heap that has grown into further files.
 pub(crate) const FORMAT_VERSION_SERIES: u32 = 2;
+/// That of a heap whose log may have claims: the newest that this code reads.
+pub(crate) const FORMAT_VERSION_CLAIMS: u32 = 3;
 const MAGIC: u64 = u64::from_le_bytes(*b"daosheap");
 
 /// The fields, in the order of media.
@@ -130,11 +132,11 @@ impl SuperBlock {
         if crc32c::crc32c(&unsigned) != fields.checksum {
             return Err(damaged(file, "no super-block has a right checksum"));
         }
-        if !(FORMAT_VERSION..=FORMAT_VERSION_SERIES).contains(&fields.format_version) {
+        if !(FORMAT_VERSION..=FORMAT_VERSION_CLAIMS).contains(&fields.format_version) {
             return Err(StoreError::UnknownFormat {
                 file: file.to_owned(),
                 found: fields.format_version,
-                known: FORMAT_VERSION_SERIES,
+                known: FORMAT_VERSION_CLAIMS,
             });
         }
         Ok(fields)

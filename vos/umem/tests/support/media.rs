@@ -292,6 +292,10 @@ impl MediaFile for TestFile {
         async move { (buffer, media.wait(id).await) }
     }
 
+    fn allocate(&self, _: std::ops::Range<u64>) -> impl Future<Output = bool> + 'static {
+        std::future::ready(true)
+    }
+
     fn flush(&self) -> impl Future<Output = Result<(), MediaError>> + 'static {
         let covered = self.media.0.borrow().files[&self.path].cached.len();
         let id = self.media.begin(&self.path, Kind::Flush { covered });

@@ -115,3 +115,29 @@ fn with_fua_the_commit_mark_waits_for_no_flush() {
     drive.read(2 * BLOCK, &mut after).unwrap();
     assert!(before == after && before != [0; BLOCK_BYTES]);
 }
+
+#[test]
+fn a_commit_to_two_files_costs_one_flush_and_none_with_fua() {
+    for lacks_fua in [true, false] {
+        let engine = Engine::new(0, &[Roles::ALL]);
+        (0..2).for_each(|log| engine.store(&format!("pools/{log}"), 1, 0).unwrap());
+        engine.drives[0].state().lacks_fua = lacks_fua;
+        let before = engine.drives[0].state().flushes;
+        engine.run(async |env| {
+            let mut files = Vec::new();
+            for path in ["pools/0", "pools/1"] {
+                let file = env.media().open(path, OpenOptions::default()).await.unwrap();
+                files.push(daos_xstream::FileCommit {
+                    file,
+                    writes: vec![(0, block(1)), (BLOCK, block(1))],
+                    flushes: false,
+                });
+            }
+            MediaFile::commit(files).await.unwrap();
+        });
+        assert_eq!(engine.drives[0].state().flushes - before, u64::from(lacks_fua));
+        assert!(
+            Logs { engine, acknowledged: [2, 2].map(Cell::new).map(Rc::new).into() }.survive_a_power_cut()
+        );
+    }
+}

@@ -41,7 +41,14 @@ impl<E: Env> Steering<E> {
         host: Host,
         order: HostOrder,
     ) -> Result<(Answer, Option<Mark>), Refusal> {
-        let order = if self.keeps_floors() { HostOrder::Marked(Box::new(order)) } else { order };
+        let order = match (order, self.keeps_floors()) {
+            (HostOrder::WithPolicy(order, policy), true) => {
+                HostOrder::WithPolicy(Box::new(HostOrder::Marked(order)), policy)
+            }
+            (HostOrder::WithPolicy(order, _), false) => *order,
+            (order, true) => HostOrder::Marked(Box::new(order)),
+            (order, false) => order,
+        };
         Ok(match self.service.reach.ask_host(host, order).await? {
             Answer::Marked(answer, mark) => (*answer, Some(mark)),
             answer => (answer, None),

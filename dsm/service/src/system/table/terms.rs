@@ -49,6 +49,7 @@ pub(super) struct Told {
     /// A digest of the incarnations whose replicas it consults.
     consulted: u128,
     may_have_fork: bool,
+    resync_rate: Option<u64>,
 }
 
 pub(super) fn row_of<E: Env>(pool: &PoolState<E>, vpool: VpoolName) -> Row {
@@ -159,6 +160,7 @@ impl<E: Env> Steering<E> {
             addressed,
             consulted,
             may_have_fork: floor.may_have_fork(),
+            resync_rate: self.roster.resync_rate(),
         }
     }
 
@@ -304,6 +306,16 @@ impl<E: Env> Steering<E> {
             true => HostOrder::Mirror(mirroring),
             false => HostOrder::MirrorAndConsult(mirroring, consulted),
         };
+        let is_complete = row
+            .replicas
+            .iter()
+            .all(|replica| matches!(replica.state, State::Serving | State::InSync | State::Leaving));
+        let policy = daos_dsm::rpc::hosting::ResyncPolicy {
+            revision: row.revision,
+            rate: told.resync_rate,
+            is_complete,
+        };
+        let order = HostOrder::WithPolicy(Box::new(order), policy);
         let (_, mark) = match self.ask_marked(host, order).await {
             Err(refusal) if refusal.status == ENDED => {
                 return self.close_term(pool, host, false, false).await;

@@ -190,7 +190,13 @@ impl<E: Env> Host<E> {
                 };
                 return primary.obey(*order).await;
             }
+            HostOrder::WithPolicy(order, policy) => {
+                let answer = Box::pin(self.obey_as_host(vpool, term, *order)).await?;
+                self.hosting.in_term(vpool, term).iter().for_each(|primary| primary.follow(policy));
+                return Ok(answer);
+            }
             HostOrder::Marked(order) => {
+                self.shared.has_level_2.set(true);
                 let before = self.hosting.in_term(vpool, term);
                 // The leader takes the mark for what the secondaries had that this list drops.
                 let is_repeated = match (&*order, &before) {

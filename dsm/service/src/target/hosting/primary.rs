@@ -255,6 +255,14 @@ impl<E: Env> Primary<E> {
         self.news.notify_one();
     }
 
+    /// See [`Mirror::follow`].
+    pub fn follow(&self, policy: daos_dsm::rpc::hosting::ResyncPolicy) {
+        self.mirror
+            .get()
+            .filter(|_| policy.revision == self.revision.get())
+            .inspect(|mirror| mirror.follow(policy));
+    }
+
     /// See [`Mirror::salvage`]. A store that closes has verified nothing.
     pub fn salvage(&self, replica: &SessionTo) -> bool {
         self.phase.get() == Phase::Serving && self.mirror.get().is_some_and(|mirror| mirror.salvage(replica))
@@ -286,11 +294,11 @@ impl<E: Env> Primary<E> {
         self.changed.notify_all();
         let closed = async {
             self.until(|primary| primary.closing.get().is_some()).await;
-            self.shut().await
+            (self.phase.get() >= Phase::Serving, self.shut().await)
         };
-        let Either::First(is_clean) = race(closed, self.keep_reporting()).await;
+        let Either::First((has_served, is_clean)) = race(closed, self.keep_reporting()).await;
         if let Some(mirror) = self.mirror.get() {
-            mirror.end().await;
+            mirror.end(!has_served || self.closing.get() == Some(Closing::Failed)).await;
         }
         tracing::info!(%vpool, term, is_clean, "this engine serves a vpool no more");
         self.host.upgrade().inspect(|host| host.hosting.remove(self, is_clean));

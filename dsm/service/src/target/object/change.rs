@@ -138,13 +138,14 @@ impl<E: Env> ObjectService<E> {
         let writer = writer_of(handle, request, &responder);
         let vpool = handle.container.pool();
         let is_charged = handle.allowance.take(|| cost(procedure, request));
-        let made = match !is_charged || vpool.is_pressed() || update::wants_blocks(vpool, request) {
-            // It has to wait for an allowance, its turn, or the block tier, and is treated as if the log were full.
-            true => Err(Failed::Store(Error::LogFull)),
-            false => vpool
-                .attempt(|| make(&self.target, handle, (procedure, request), &Pulled::default(), writer))
-                .unwrap_or(Err(Failed::Again)),
-        };
+        let made =
+            match !is_charged || vpool.is_pressed() || update::goes_to_blocks(&handle.container, request) {
+                // It has to wait for an allowance, its turn, or the block tier, and is treated as if the log were full.
+                true => Err(Failed::Store(Error::LogFull)),
+                false => vpool
+                    .attempt(|| make(&self.target, handle, (procedure, request), &Pulled::default(), writer))
+                    .unwrap_or(Err(Failed::Again)),
+            };
         match made {
             Ok(_) if !handle.is_timed() && !request.has(flags::DURABLE) => responder.reply(&[]),
             Ok(sealed) => {
@@ -172,15 +173,19 @@ impl<E: Env> ObjectService<E> {
                                 .charge(&handle, request.call(), cost(procedure, &request), &responder)
                                 .await?;
                         }
-                        let data = match update::wants_blocks(handle.container.pool(), &request) {
-                            true => {
-                                let data = IoBuffer::copy_of(request.data());
-                                service.store(&handle, &request, data).await?
+                        let (vpool, bytes) = (handle.container.pool(), || IoBuffer::copy_of(request.data()));
+                        let data = match update::goes_to_blocks(&handle.container, &request) {
+                            true if update::wants_blocks(vpool, &request) => {
+                                service.store(&handle, &request, bytes()).await?
                             }
+                            // If the block tier does not take it, the arena has room.
+                            true => update::store_large(vpool, &request, bytes(), async || false)
+                                .await
+                                .unwrap_or_default(),
                             false => Pulled::default(),
                         };
                         let call = (procedure, &request);
-                        change_with_room(&service.target, &handle, call, data, &responder).await
+                        change_with_room(&service.target, &handle, call, data, &responder, None).await
                     };
                     let changed = store_and_change.await;
                     answer(responder, changed);
@@ -206,6 +211,9 @@ impl<E: Env> ObjectService<E> {
                     .await?;
                 let staged =
                     ticket.and_then(|ticket| handle.staging.take(responder.peer(), ticket, &request));
+                let making = ticket
+                    .filter(|_| staged.is_some())
+                    .map(|ticket| handle.staging.begin(responder.peer(), ticket));
                 // The room is held until the end: the data is in memory for that long.
                 let (stored, _room) = match staged {
                     Some(stored) => (stored, None),
@@ -217,7 +225,7 @@ impl<E: Env> ObjectService<E> {
                     }
                 };
                 let call = (Procedure::Update, &request);
-                change_with_room(&service.target, &handle, call, stored, &responder).await
+                change_with_room(&service.target, &handle, call, stored, &responder, making.as_ref()).await
             };
             let changed = pull_and_change.await;
             answer(responder, changed);
@@ -272,6 +280,7 @@ async fn change_with_room<E: Env>(
     (procedure, request): (Procedure, &ObjectRequest<'_>),
     data: Pulled,
     responder: &Responder<E>,
+    making: Option<&super::staging::Making<'_>>,
 ) -> Result<(), Refusal> {
     let vpool = handle.container.pool();
     let (writer, patience) = (writer_of(handle, request, responder), Patience::default());
@@ -302,6 +311,7 @@ async fn change_with_room<E: Env>(
         match vpool.paged(change).await {
             Err(failed) => target.retries.room_after(vpool, (handle.pool, &patience), failed).await?,
             Ok(sealed) => {
+                making.inspect(|making| making.sealed());
                 if handle.is_timed() || request.has(flags::DURABLE) {
                     let _ = vpool.persisted(sealed).await?;
                 }

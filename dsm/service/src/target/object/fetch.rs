@@ -25,7 +25,7 @@ const HEADER_BYTES: usize = size_of::<FetchHeader>();
 const RECORD_BYTES: usize = size_of::<FetchedRecord>();
 const PIECE_BYTES: usize = size_of::<FetchedPiece>();
 
-/// Loads from the block tier that overlap within one fetch.
+/// Transfers to the client whose loads overlap within one fetch.
 const LOADS_AT_ONCE: usize = 8;
 /// Bytes that are brought to the client while the next ones are loaded.
 const PART_BYTES: u64 = 256 << 10;
@@ -379,12 +379,15 @@ fn find_extent<E: Env>(
     Ok(())
 }
 
-/// Segments that go to the client in one transfer each: one from the block tier, or several from memory that lie side by side here
-/// and there.
+/// Segments that go to the client in one transfer each: neighbours in its memory, up to the length of a part.
 fn runs(segments: &[Segment]) -> Vec<&[Segment]> {
+    let mut bytes = 0;
     let touch = |first: &Segment, next: &Segment| {
-        let in_memory = [first, next].iter().all(|segment| matches!(segment.source, Source::Arena(_)));
-        in_memory && next.place == first.place + first.length as u64
+        bytes += first.length;
+        let joins =
+            next.place == first.place + first.length as u64 && (bytes + next.length) as u64 <= PART_BYTES;
+        bytes *= usize::from(joins);
+        joins
     };
     segments.chunk_by(touch).collect()
 }
@@ -415,19 +418,9 @@ impl Found {
 
     /// Loads what is on the block tier, and packs everything in order.
     async fn pack<E: Env>(mut self, container: &Container<E>) -> Result<Self, Refusal> {
-        let mut packed = Vec::with_capacity(self.data_bytes as usize);
-        let segments = std::mem::take(&mut self.segments);
-        for group in segments.chunks(LOADS_AT_ONCE) {
-            for (segment, loaded) in group.iter().zip(self.load(container, group).await?) {
-                match (&segment.source, loaded) {
-                    (Source::Arena(at), _) => packed.extend_from_slice(&self.data[*at..at + segment.length]),
-                    (Source::Stored(_), loaded) => {
-                        packed.extend_from_slice(loaded.as_ref().map_or(&[], IoBuffer::as_slice));
-                    }
-                }
-            }
-        }
-        self.data = packed;
+        let mut checksums = Vec::new();
+        self.data = self.load(container, &self.segments, &mut checksums).await?.as_slice().to_vec();
+        self.note_checksums(checksums);
         Ok(self)
     }
 
@@ -442,18 +435,9 @@ impl Found {
         let segments = std::mem::take(&mut self.segments);
         for group in runs(&segments).chunks(LOADS_AT_ONCE) {
             let (turn, next) = (Cell::new(0), Notify::default());
-            let bring = async |(index, run): (usize, &&[Segment])| -> Result<Option<Checksum>, Refusal> {
-                let loaded = match &run[0].source {
-                    Source::Stored(block) => container.pool().load(block).await.map_err(unloaded),
-                    Source::Arena(at) => {
-                        let length: usize = run.iter().map(|segment| segment.length).sum();
-                        Ok(IoBuffer::copy_of(&self.data[*at..at + length]))
-                    }
-                };
-                let checksum = match (&run[0].source, &loaded) {
-                    (Source::Stored(block), Ok(buffer)) => Some(checksum_of(container, block, buffer)),
-                    _ => None,
-                };
+            let bring = async |(index, run): (usize, &&[Segment])| {
+                let mut checksums = Vec::new();
+                let loaded = self.load(container, run, &mut checksums).await;
                 // In order: a fabric may have room for few pieces that do not touch.
                 while turn.get() != index {
                     next.notified().await;
@@ -471,44 +455,49 @@ impl Found {
                     Err(refusal) => Err(refusal),
                 };
                 pass_turn();
-                brought.map(|()| checksum)
+                brought.map(|()| checksums)
             };
-            let brought = join_all(group.iter().enumerate().map(bring)).await;
-            for (run, checksum) in group.iter().zip(brought) {
-                if let Some(checksum) = checksum? {
-                    self.note_checksum(&run[0], checksum);
-                }
+            for checksums in join_all(group.iter().enumerate().map(bring)).await {
+                self.note_checksums(checksums?);
             }
         }
         Ok(self)
     }
 
-    /// Notes the checksum of what was loaded.
-    fn note_checksum(&mut self, segment: &Segment, checksum: Checksum) {
-        if let Some(piece) = segment.piece {
+    fn note_checksums(&mut self, checksums: Vec<(usize, Checksum)>) {
+        for (piece, checksum) in checksums {
             let old = self.pieces[piece];
             self.pieces[piece] = FetchedPiece::new(PieceKind::Data(checksum), old.epoch(), old.length());
         }
     }
 
-    /// Loads those segments that are on the block tier, all at once, and fills in the checksums of their pieces.
+    /// The bytes of segments, in a row. Adds the checksums of the pieces that were on the block tier.
     async fn load<E: Env>(
-        &mut self,
+        &self,
         container: &Container<E>,
         segments: &[Segment],
-    ) -> Result<Vec<Option<IoBuffer>>, Refusal> {
-        let loads = segments.iter().map(async |segment| match &segment.source {
-            Source::Arena(_) => Ok(None),
-            Source::Stored(block) => container.pool().load(block).await.map(Some),
-        });
-        let loaded =
-            join_all(loads).await.into_iter().collect::<Result<Vec<_>, Error>>().map_err(unloaded)?;
-        for (segment, buffer) in segments.iter().zip(&loaded) {
-            if let (Source::Stored(block), Some(buffer)) = (&segment.source, buffer) {
-                self.note_checksum(segment, checksum_of(container, block, buffer));
-            }
+        checksums: &mut Vec<(usize, Checksum)>,
+    ) -> Result<IoBuffer, Refusal> {
+        if let [Segment { source: Source::Stored(block), piece, .. }] = segments {
+            let loaded = container.pool().load(block).await.map_err(unloaded)?;
+            checksums.extend(piece.map(|piece| (piece, checksum_of(container, block, &loaded))));
+            return Ok(loaded);
         }
-        Ok(loaded)
+        let stored = segments.iter().filter_map(|segment| match &segment.source {
+            Source::Stored(block) => Some(block),
+            Source::Arena(_) => None,
+        });
+        let loaded = Box::pin(container.pool().load_all(&Vec::from_iter(stored))).await.map_err(unloaded)?;
+        let mut loaded = loaded.iter();
+        let bytes = segments.iter().map(|segment| match &segment.source {
+            Source::Arena(at) => &self.data[*at..at + segment.length],
+            Source::Stored(block) => {
+                let buffer = loaded.next().expect("each was loaded");
+                checksums.extend(segment.piece.map(|piece| (piece, checksum_of(container, block, buffer))));
+                buffer.as_slice()
+            }
+        });
+        Ok(IoBuffer::joined(Vec::from_iter(bytes).into_iter()))
     }
 
     fn reply<E: Env>(&self, responder: Reading<E>) {

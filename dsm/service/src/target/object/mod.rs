@@ -164,6 +164,7 @@ impl<E: Env> ObjectService<E> {
             object_procedure::LIST_PIECE_BULK => {
                 return self.pull_request(handle, object_procedure::LIST_PIECE, body, responder);
             }
+            object_procedure::AWAIT_SEALED => return self.await_sealed(handle, body, responder),
             object_procedure::LONG_READ => return self.long_read(handle, body, responder),
             object_procedure::TRANSACT => return self.transact(handle, body, responder),
             object_procedure::GATE => return self.call_gate(handle, body, responder),

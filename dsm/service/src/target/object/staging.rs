@@ -1,6 +1,7 @@
 //! Extents that are written to the block tier ahead of the update that names them.
 //!
 //! A client that needs its updates made one after the other stages their data on all targets at once. Each update then costs a message.
+//! The next one begins when this one is sealed, so that their flushes overlap.
 //!
 //! # Invariants
 //!
@@ -20,6 +21,8 @@ use daos_types::ObjectId;
 use daos_xstream::{
     Class, Clock, Env, PeerId, Spawn, Time,
     rpc::{Responder, Status},
+    sync::Notify,
+    timeout,
 };
 
 use super::{
@@ -51,6 +54,26 @@ struct Staged {
 pub(in crate::target) struct Staging {
     extents: RefCell<BTreeMap<(PeerId, u64), Staged>>,
     is_swept: Cell<bool>,
+    /// The updates that have taken their extent, and whether each is sealed.
+    making: RefCell<BTreeMap<(PeerId, u64), bool>>,
+    changed: Notify,
+}
+
+/// The update of a staged extent, until it is answered.
+pub(super) struct Making<'a>(&'a Staging, (PeerId, u64));
+
+impl Making<'_> {
+    pub fn sealed(&self) {
+        self.0.making.borrow_mut().insert(self.1, true);
+        self.0.changed.notify_all();
+    }
+}
+
+impl Drop for Making<'_> {
+    fn drop(&mut self) {
+        self.0.making.borrow_mut().remove(&self.1);
+        self.0.changed.notify_all();
+    }
 }
 
 /// Where an update writes, if it is of one extent.
@@ -64,6 +87,23 @@ impl Staging {
     pub(super) fn take(&self, peer: PeerId, ticket: u64, request: &ObjectRequest<'_>) -> Option<Pulled> {
         let staged = self.extents.borrow_mut().remove(&(peer, ticket))?;
         (place_of(request) == Some(staged.place)).then_some(staged.data)
+    }
+
+    pub(super) fn begin(&self, peer: PeerId, ticket: u64) -> Making<'_> {
+        self.making.borrow_mut().insert((peer, ticket), false);
+        Making(self, (peer, ticket))
+    }
+
+    /// Waits until the update of a staged extent is sealed. False: nothing is known of it any more.
+    async fn is_sealed(&self, key: (PeerId, u64)) -> bool {
+        loop {
+            let making = self.making.borrow().get(&key).copied();
+            match making {
+                Some(true) => return true,
+                None if !self.extents.borrow().contains_key(&key) => return false,
+                _ => self.changed.notified().await,
+            }
+        }
     }
 
     /// Frees the blocks of all extents. Returns whether there were any.
@@ -86,6 +126,19 @@ impl<E: Env> ObjectService<E> {
         self.env.scheduler().spawn(Class::Foreground, "stage an extent", async move {
             let staged = service.pull_and_keep(&handle, &body, ticket, &responder).await;
             answer(responder, staged);
+        });
+    }
+
+    /// See [`AWAIT_SEALED`](daos_dsm::rpc::object_procedure::AWAIT_SEALED).
+    pub(super) fn await_sealed(&self, handle: &Rc<Handle<E>>, body: &[u8], responder: Responder<E>) {
+        let Ok(ticket) = body.try_into().map(u64::from_le_bytes) else {
+            return responder.fail(Status::INVALID, "this is no ticket");
+        };
+        let (env, handle) = (self.env.clone(), handle.clone());
+        self.env.scheduler().spawn(Class::Foreground, "await a seal", async move {
+            let sealed = handle.staging.is_sealed((responder.peer(), ticket));
+            let is_sealed = timeout(env.clock(), env.clock().now() + KEPT_FOR, sealed).await.unwrap_or(false);
+            responder.reply(&[&[is_sealed.into()]]);
         });
     }
 

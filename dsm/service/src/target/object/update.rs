@@ -16,6 +16,8 @@ use crate::refusal::Refusal;
 /// Bytes from which a value or extent goes to the block tier, if it came by bulk. Extents that came with their request stay in the
 /// arena, where they are on media at once; but only while it has [plenty of room](wants_blocks).
 const BLOCK_TIER_BYTES_MIN: u64 = 4096;
+/// A shorter array is overwritten in the same few pages of the arena, which a checkpoint writes once.
+const LARGE_ARRAY_BYTES: u64 = 4 << 20;
 /// How often a listing that finds only removed keys goes on within one transaction.
 const EMPTY_SLICES_MAX: usize = 4;
 /// Records of a request for which no memory is allocated.
@@ -86,6 +88,23 @@ pub fn wants_blocks<E: Env>(vpool: &Pool<E>, request: &ObjectRequest<'_>) -> boo
             let plenty = if usage.shared_bytes > 0 { usage.shared_bytes / 8 } else { usage.arena_bytes / 2 };
             usage.block_bytes > 0 && usage.arena_bytes - usage.arena_bytes_free > plenty
         })
+}
+
+/// The same for a single update. Whole blocks within a large array go there too: in the arena they would be written four times.
+#[inline]
+pub fn goes_to_blocks<E: Env>(container: &Container<E>, request: &ObjectRequest<'_>) -> bool {
+    let (vpool, object) = (container.pool(), request.object());
+    let is_overwrite = |record: RecordRef<'_>| {
+        let wanted = (record.offset + record.length).max(LARGE_ARRAY_BYTES);
+        record.kind == RecordKind::Extent
+            && (record.offset | record.length).is_multiple_of(BLOCK_TIER_BYTES_MIN)
+            && matches!(vpool.attempt(|| container.recorded_end(object)), Ok(Ok(end)) if end >= wanted)
+    };
+    request.data_length() >= BLOCK_TIER_BYTES_MIN
+        && (object.object_type() == ObjectType::Array
+            && request.records().all(is_overwrite)
+            && vpool.takes_claims()
+            || wants_blocks(vpool, request))
 }
 
 /// Values stay where they are compared, unless they are too long for a message.
