@@ -79,7 +79,7 @@ pub fn end_of_data(file: &impl MediaFile) -> u64 {
     file.size().min(pieces.start * PIECE_BYTES)
 }
 
-/// Who knows what a replica lacks.
+/// The record that says what a replica lacks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     Nobody,

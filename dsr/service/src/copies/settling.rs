@@ -83,7 +83,7 @@ impl<E: Env> Inner<E> {
             Some(paths) => paths,
             None => self.files().await?,
         };
-        // Who changes something from now on tells the holder first, though that one may know of the place.
+        // From now on each change goes to the holder first, even if the holder knows its region.
         let change = self.line.next_number();
         let before = session.forget(change);
         self.line.until_ended(change).await;

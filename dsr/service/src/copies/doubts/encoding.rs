@@ -28,7 +28,7 @@ impl Doubts {
 impl From<Doubts> for Pieces {
     fn from(doubts: Doubts) -> Self {
         let Doubts { files, before } = if doubts.fit_as_pieces() { doubts } else { Doubts::everything() };
-        // Whoever reads them is in another session, where the numbers mean nothing.
+        // The reader is in another session, where the numbers mean nothing.
         let pieces = |runs: Runs| match is_whole(&runs) {
             true => BTreeMap::from([(ALL, 0)]),
             false => {
