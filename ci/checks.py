@@ -108,6 +108,9 @@ REAL_TIME = (
 )
 # It takes the memory after two rounds as its baseline. Beside other processes, libfabric's pools fill only later.
 ALONE_TEST = "xstream/ofi/tests/deaths.rs"
+# They count their peers. A process of another check may still call the free port that one of their endpoints gets.
+COUNT_PEERS = ("xstream/ofi/tests/", "xstream/secure/tests/")
+OWN_NETWORK = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
 
 
 def without_slow(checks: list[Check]) -> list[Check]:
@@ -133,6 +136,8 @@ def rust_tests() -> list[Check]:
     """One check for each test binary of the workspace, the largest first."""
     command = ["cargo", "build", "--quiet", "--workspace", "--lib", "--bins", "--tests", "--message-format=json"]
     messages = subprocess.run(command, cwd=REPOSITORY, stdout=subprocess.PIPE, text=True, check=True).stdout
+    # --quick needs no root.
+    has_namespaces = subprocess.run([*OWN_NETWORK, "true"], stderr=subprocess.DEVNULL, check=False).returncode == 0
     checks = []
     for message in map(json.loads, messages.splitlines()):
         if message.get("executable") and message["profile"]["test"]:
@@ -140,10 +145,11 @@ def rust_tests() -> list[Check]:
             source = Path(message["target"]["src_path"]).relative_to(REPOSITORY)
             lane = Lane.WAITS if str(source).startswith(REAL_TIME) else Lane.COMPUTES
             lane = Lane.ALONE if str(source) == ALONE_TEST else lane
-            checks.append(Check(str(source), lane, (message["executable"],), folder))
+            apart = OWN_NETWORK if has_namespaces and str(source).startswith(COUNT_PEERS) else ()
+            checks.append(Check(str(source), lane, (*apart, message["executable"]), folder))
     if not checks:
         sys.exit("checks: cargo has named no test binary")
-    return sorted(checks, key=lambda check: -os.path.getsize(check.command[0]))
+    return sorted(checks, key=lambda check: -os.path.getsize(check.command[-1]))
 
 
 class Runner:

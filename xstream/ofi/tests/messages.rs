@@ -141,7 +141,10 @@ fn a_server_that_is_replaced_at_its_address_is_a_new_peer() {
 
 #[test]
 fn calling_nobody_fails_in_time() {
-    let vacant = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    // Nobody listens at the calling end of a connection, and nobody gets its port while it lasts.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let connection = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let vacant = connection.local_addr().unwrap();
     let mut config = OfiConfig::client_of(anywhere());
     config.connect_timeout = std::time::Duration::from_millis(300);
     let mut client = Node::new(open(config));
