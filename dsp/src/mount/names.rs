@@ -394,15 +394,23 @@ impl<E: Env> Inner<E> {
         let (shared, inode, naming) = (&self.shared, &contents.inode, self.begin_naming(parent, name).await?);
         let in_use = opens.then(|| shared.uses.begin(inode.object, shared.options.random));
         shared.end_uses_soon();
+        let own_lease = match inode.kind {
+            Kind::Directory => self.lease_of_new(parent, name, inode, Mode::Read).await?,
+            _ => None,
+        };
         let (extra, touch) = (beside(inode, &[], &contents.xattrs), Touch::at(inode.changed));
         let at =
             parent.directory()?.insert_timed(name, inode, (&extra, &[]), (in_use.as_deref(), touch)).await?;
         // A lookup of this mount may have found it already, and a change may have followed.
         let is_new = self.nodes.borrow().get(&inode.object).is_none();
         let node = self.node_of(parent, name, inode, &at)?;
+        let is_new = is_new && node.0.changed_at.get() < naming.stamp;
         let lease = self.leases.covering(at.document.id(), Some(name), naming.stamp).filter(|_| is_new);
         if let Some(lease) = lease {
             node.0.cached.replace(Some(Cached::new(lease, contents.clone(), true)));
+        }
+        if let Some(lease) = own_lease.filter(|_| is_new) {
+            node.folder()?.note_empty(inode.object, lease);
         }
         if opens {
             self.note_open(&node, File::made(shared, at, inode, in_use)?);
@@ -423,8 +431,11 @@ impl<E: Env> Inner<E> {
         let is_direct = || is_folder && !self.may_gather_folder() || opens && self.are_uses_refused.get();
         let lease = if is_direct() { None } else { self.lease_to_gather(parent).await };
         let Some(lease) = lease else { return Ok(None) };
-        let own_lease =
-            if is_folder { Box::pin(self.lease_of_new(parent, name, inode)).await? } else { None };
+        let own_lease = if is_folder {
+            Box::pin(self.lease_of_new(parent, name, inode, Mode::Write)).await?
+        } else {
+            None
+        };
         if is_folder && own_lease.is_none() {
             return Ok(None);
         }

@@ -1,17 +1,20 @@
-//! `mkdir` with write-back. It is a transaction of two vpools, so it begins at once, and the caller goes on meanwhile.
+//! New folders, which are cached as empty from the start. So a new name in them costs no lookup.
+//!
+//! A `mkdir` is a transaction of two vpools. With write-back it begins at once, and the caller goes on meanwhile.
 //!
 //! # Invariants
 //!
 //! * A folder is stored after the folders above it, and before anything in it is stored or read at its target.
-//! * The mount has the write lease of a new folder before it has a name. So the mount knows all that is in it.
+//! * The mount has the lease of a new folder before it has a name. So the mount knows all that is in it.
 
 use std::rc::Rc;
 
+use daos_types::ObjectId;
 use daos_xstream::{Class, Env, Spawn};
 
 use super::{
     Inner, Node,
-    node::{Contents, Own},
+    node::{Contents, Folder, Own},
 };
 use crate::{
     FsError, Inode,
@@ -31,15 +34,25 @@ pub(super) fn cause_of<E: Env>(node: &Node<E>, error: FsError) -> FsError {
     }
 }
 
+impl<E: Env> Folder<E> {
+    /// Caches a folder as it is made.
+    pub(super) fn note_empty(&self, object: ObjectId, lease: Rc<Lease>) {
+        self.with_names(object, &lease, |names| (names.is_complete, names.was_listed) = (true, true));
+        let times = OwnTimes { is_alive: true, ..OwnTimes::default() };
+        self.own.replace(Some(Own { times, links: 2, lease: Ok(lease) }));
+    }
+}
+
 impl<E: Env> Inner<E> {
-    /// The write lease of a folder that is to be made. `None`: the library has to make it.
+    /// The lease of a folder that is to be made.
     pub(super) async fn lease_of_new(
         &self,
         parent: &Node<E>,
         name: &[u8],
         inode: &Inode,
+        mode: Mode,
     ) -> Result<Option<Rc<Lease>>, FsError> {
-        Ok(self.folder_lease(&parent.directory()?.child(name, inode)?, Mode::Write).await)
+        Ok(self.folder_lease(&parent.directory()?.child(name, inode)?, mode).await)
     }
 
     pub(super) fn may_gather_folder(&self) -> bool {
@@ -55,10 +68,7 @@ impl<E: Env> Inner<E> {
     ) -> Result<(), FsError> {
         let folder = node.folder()?;
         folder.unmade.replace(Some(entry));
-        folder
-            .with_names(node.object(), &lease, |names| (names.is_complete, names.was_listed) = (true, true));
-        let times = OwnTimes { is_alive: true, ..OwnTimes::default() };
-        folder.own.replace(Some(Own { times, links: 2, lease: Ok(lease) }));
+        folder.note_empty(node.object(), lease);
         self.unmade_folders.update(|count| count + 1);
         let (inner, node) = (self.clone(), node.clone());
         self.env.scheduler().spawn(Class::Background, "store a new folder", async move {

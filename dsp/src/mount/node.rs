@@ -234,7 +234,8 @@ pub(super) struct State<E: Env> {
 impl<E: Env> Drop for State<E> {
     /// A read that began before the node's last change must not fill the cache of its successor.
     fn drop(&mut self) {
-        self.dropped_at.set(self.dropped_at.get().max(self.changed_at.get()));
+        let names_changed_at = self.folder.as_ref().map_or(0, |folder| folder.names_changed_at.get());
+        self.dropped_at.update(|before| before.max(self.changed_at.get()).max(names_changed_at));
     }
 }
 

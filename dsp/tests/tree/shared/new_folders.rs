@@ -1,4 +1,4 @@
-//! Gathered `mkdir`: what a killed mount and a full pool leave of it.
+//! New folders: what their lease spares, and what a killed mount and a full pool leave of a gathered `mkdir`.
 
 use daos_dsp::{Kind, NewEntry};
 use daos_xstream::{join_all, rpc::Status};
@@ -67,4 +67,31 @@ fn a_folder_that_finds_no_space_fails_the_sync_of_what_is_in_it() {
         assert_eq!(mount.sync_all().await.map_err(|error| error.errno()), Err(Status::NO_SPACE.0));
         assert_eq!(mount.end().await, Ok(()));
     });
+}
+
+#[test]
+fn without_write_back_a_file_in_a_new_folder_costs_no_lookup() {
+    let cluster = Cluster::new(3, 3);
+    let client = cluster.client();
+    let counted = client.clone();
+    begin_until_ready(&cluster, &client, move |tree, is_ready| {
+        let counted = counted.clone();
+        async move {
+            let (mount, _) = mount_with(&tree, false, u64::MAX);
+            let (folder, ..) = mount.make(&mount.root(), b"d", new(Kind::Directory)).await.expect("made");
+            for name in [b"a", b"b"] {
+                let before = counted.messages();
+                assert!(mount.lookup(&folder, name).await.expect("an answer").0.is_none());
+                assert_eq!(counted.messages(), before);
+                let (file, ..) = mount.create(&folder, name, new(Kind::File)).await.expect("made");
+                assert_eq!(mount.write(&file, 0, name).await, Ok(1));
+            }
+            is_ready.set(true);
+            std::future::pending::<()>().await;
+        }
+    });
+    // Each call was stored all the same.
+    client.kill(Loss::Process);
+    let found = cluster.run(&cluster.client(), async |tree| tree.fs.read_file("/d/b").await);
+    assert_eq!(found, Ok(b"b".to_vec()));
 }
