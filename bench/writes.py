@@ -2,7 +2,7 @@
 """Durable writes of several builds, which take turns. Each figure also stands beside that of the first build in its round.
 
   bench/writes.py hard easy mdtest --against b1f01b69 --ior FOLDER    IOR with 47,008 bytes and with 1 MiB, and mdtest
-  bench/writes.py random --engines 3                                  direct writes of 4 KiB into a large file on a mount
+  bench/writes.py random --engines 3 --drives                         direct writes of 4 KiB into a large file on a mount
   bench/writes.py resync --engines 3                                  a resync, idle and beside 200 reads a second
 
 Three engines keep one copy. FOLDER has an IOR and an mdtest that were built against the C interface (docs/c-interface.md).
@@ -32,7 +32,9 @@ from c_interface import number_after, run_mpi
 
 sys.path.insert(0, str(REPOSITORY / "tests"))
 
-from cluster import Cluster, Engine, System
+from cluster import Cluster, Engine, System, data_may_fail, wait_until
+from drives import Node, Rack
+from storage_node import serve
 
 MIB = 1 << 20
 Figures = dict[str, float]
@@ -46,9 +48,15 @@ def disk_counts(system: System) -> tuple[int, int]:
 
 
 @contextmanager
-def new_system(folder: Path, programs: Path, engines: int) -> Iterator[System]:
+def new_system(folder: Path, programs: Path, engines: int, on_drives: bool) -> Iterator[System]:
     (folder / "lib64").mkdir()
     (folder / "lib64/libdaos.so.2").symlink_to(programs / LIBRARY)
+    if on_drives:
+        with Rack(folder, programs) as rack:
+            node = serve(rack, "file", engines)
+            wait_until("all copies are in sync", lambda: data_may_fail(node.json("dmg", "pool", "query", "tank")) >= engines // 3)
+            yield node
+        return
     alone = Engine(folder / "engine", "--targets", "1", "--size", "8GiB", programs_folder=programs)
     system = alone if engines == 1 else Cluster(folder / "engines", programs)
     try:
@@ -62,7 +70,8 @@ def new_system(folder: Path, programs: Path, engines: int) -> Iterator[System]:
 
 
 def make_pool(system: System, *options: str) -> None:
-    system.run("dmg", "pool", "create", *(options or ("--size", "90%")), "tank")
+    if not isinstance(system, Node):
+        system.run("dmg", "pool", "create", *(options or ("--size", "90%")), "tank")
     if isinstance(system, Cluster):
         system.wait_for_copies("tank")
     system.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
@@ -110,7 +119,7 @@ def random_writes(system: System, _: Path) -> Figures:
     write_file(system, 1024)
     fresh, (before, _flushes) = read_cold(), disk_counts(system)
     with system.mounted("tank/home") as root:
-        options = ("--rw=randwrite", "--bs=4k", "--direct=1", "--ioengine=libaio", "--iodepth=16", "--number_ios=50000")
+        options = ("--rw=randwrite", "--bs=4k", "--direct=1", "--ioengine=libaio", "--iodepth=16")
         written = fio(system, root / "file", *options)["write"]
     # Checkpoints and aggregation count, too.
     time.sleep(15)
@@ -183,10 +192,13 @@ def main() -> None:
     parser.add_argument("cases", nargs="+", choices=CASES)
     parser.add_argument("--against", action="append", default=[], help="a commit, or a folder of programs")
     parser.add_argument("--engines", type=int, choices=(1, 3), action="append", help="default: both; resync always has 3")
+    parser.add_argument("--drives", action="store_true", help="give each engine a drive of class file, instead of a folder")
     parser.add_argument("--rounds", type=int, default=5, help="default: 5")
     parser.add_argument("--ior", type=Path, default="/usr/local/bin", help="default: /usr/local/bin")
     parser.add_argument("--scratch", default="/var/tmp", help="a folder on the disk that is measured; default: /var/tmp")
     options = parser.parse_args()
+    if options.drives and "resync" in options.cases:
+        parser.error("resync runs only in folders; leave --drives out")
     if options.rounds < 1:
         parser.error("--rounds must be more than 0")
     if {"hard", "easy", "mdtest"} & {*options.cases} and not all((options.ior / name).is_file() for name in ("ior", "mdtest")):
@@ -203,7 +215,7 @@ def main() -> None:
                 for build in list(builds)[:: -1 if turn % 2 else 1]:
                     with (
                         tempfile.TemporaryDirectory(dir=options.scratch) as folder,
-                        new_system(Path(folder), builds[build], engines) as system,
+                        new_system(Path(folder), builds[build], engines, options.drives) as system,
                     ):
                         for name, value in CASES[case](system, options.ior).items():
                             seen[name][build].append(value)

@@ -330,6 +330,10 @@ impl<F: MediaFile> MediaFile for CopiedFile<F> {
         self.own.drive_at(offset)
     }
 
+    fn is_on_drives(&self) -> bool {
+        self.own.is_on_drives()
+    }
+
     fn flushes_durable_writes(&self) -> bool {
         self.own.flushes_durable_writes()
     }

@@ -141,6 +141,11 @@ pub trait MediaFile: Clone + 'static {
         0
     }
 
+    /// Whether it lies on an engine's drives. Only there do the files of a [`commit`](Self::commit) share a flush.
+    fn is_on_drives(&self) -> bool {
+        false
+    }
+
     /// Whether a durable write costs a flush of the device.
     fn flushes_durable_writes(&self) -> bool {
         true

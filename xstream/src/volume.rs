@@ -222,6 +222,10 @@ impl<F: MediaFile> MediaFile for MountedFile<F> {
         }
     }
 
+    fn is_on_drives(&self) -> bool {
+        matches!(self, Self::Volume(_))
+    }
+
     fn flushes_durable_writes(&self) -> bool {
         match self {
             Self::Base(file) => file.flushes_durable_writes(),

@@ -20,7 +20,9 @@ pub use caller::{Caller, ClientConfig, FOREIGN_ANSWER};
 pub use container::{ContainerHandle, OpenOptions};
 pub use error::DsmError;
 pub use management::{PoolSpec, Service};
-pub use object::{Fetched, FetchedData, ObjectAddress, ObjectIo, Parts, ReadPiece, StagedWrite};
+pub use object::{
+    Fetched, FetchedData, ObjectAddress, ObjectIo, Parts, ReadPiece, StagedWrite, UNAWAITED_CELL,
+};
 pub use pool::PoolHandle;
 
 use daos_xstream::{Env, Rng};

@@ -33,7 +33,7 @@ mod ways;
 use calls::Calls;
 pub use fetched::{Fetched, FetchedData, ReadPiece};
 use limits::{check_count, check_keys, check_length, overhead, too_far};
-pub use staging::StagedWrite;
+pub use staging::{StagedWrite, UNAWAITED_CELL};
 use ways::Ways;
 
 /// Requests of one fetch after which a value that grows faster than we can make room is given up.

@@ -13,7 +13,7 @@ use daos_umem::{DEFERRED_BYTES_MAX, DiskAlarm, Store};
 use daos_xstream::{BLOCK_BYTES, CLUSTER_BYTES, Durability, Env, IoBuffer, MediaError, MediaFile};
 
 use super::{BLOCK, BlockTier, Reservation, StoredExtent, UnderWay};
-use crate::{Error, FULL_DISK, error::from_media};
+use crate::{Error, FULL_DISK, Pool, error::from_media};
 
 /// When stored bytes have to be durable.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -22,6 +22,14 @@ pub(crate) enum Due {
     Now,
     /// With the transaction that publishes them.
     WithRecord,
+}
+
+impl<E: Env> Pool<E> {
+    /// Whether a few blocks are cheaper to write to the block tier than to the log. In a folder they cost another flush, and its metadata.
+    pub fn prefers_blocks(&self) -> bool {
+        self.0.blocks.as_ref().is_some_and(|tier| tier.series.locate(0).0.is_on_drives())
+            && self.takes_claims()
+    }
 }
 
 impl<E: Env> BlockTier<E> {

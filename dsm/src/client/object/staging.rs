@@ -1,7 +1,7 @@
 //! Sending the data of a write ahead of the write itself.
 
 use daos_types::Epoch;
-use daos_xstream::{Access, Either, Env, IoBuffer, RemoteBuffer, Rng, race};
+use daos_xstream::{Access, Defect, Either, Env, IoBuffer, RemoteBuffer, Rng, race};
 
 use super::{
     DsmError, ObjectAddress, ObjectIo,
@@ -9,6 +9,10 @@ use super::{
     procedure,
 };
 use crate::rpc::object::{UpdateRecord, encode_update, set_remote};
+
+/// Canary: a cell counts as written when it is sealed.
+#[doc(hidden)]
+pub const UNAWAITED_CELL: Defect = Defect::Named("unawaited-cell");
 
 /// A write to an array whose data may be on its target already. Nothing is changed before [`ObjectIo::write_staged`].
 #[derive(Debug)]
@@ -68,6 +72,9 @@ impl<E: Env> ObjectIo<E> {
                 .await;
             if reply.is_ok_and(|reply| reply.body() == [1]) {
                 sealed();
+                if self.env().has_defect(UNAWAITED_CELL) {
+                    return Ok(());
+                }
             }
             std::future::pending().await
         };

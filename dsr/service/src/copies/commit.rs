@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use daos_dsm_service::is_log;
-use daos_xstream::{BLOCK_BYTES, Commit, Env, FileCommit, IoBuffer, MediaError, MediaFile, Payload};
+use daos_xstream::{BLOCK_BYTES, Commit, Defect, Env, FileCommit, IoBuffer, MediaError, MediaFile, Payload};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -11,6 +11,9 @@ use super::{
     held::{Session, WRITE_BYTES_MAX},
     line::Part,
 };
+
+/// Canary: a secondary confirms a commit that has failed.
+pub const UNTOLD_FAILURE: Defect = Defect::Named("untold-failure");
 
 /// A secondary's log begins as a hole. It is filled with zeros in steps of this size, because each write into a hole costs one more.
 const ZEROED_BYTES: u64 = 256 << 10;
@@ -103,6 +106,9 @@ impl<E: Env> Session<E> {
             let writes = writes.into_iter().map(unpack).collect();
             files.push(FileCommit { file, writes, flushes });
         }
-        MediaFile::commit(files).await
+        match MediaFile::commit(files).await {
+            Err(_) if self.env.has_defect(UNTOLD_FAILURE) => Ok(()),
+            committed => committed,
+        }
     }
 }

@@ -57,6 +57,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 pub use absences::{Absences, LATE_ABSENCE, UNINHERITED_REGIONS};
+pub use commit::UNTOLD_FAILURE;
 pub use differences::LATE_COMPARISON;
 pub use doubts::{Doubts, PIECE_BYTES};
 pub use filling::UNPROVEN_RESYNC;

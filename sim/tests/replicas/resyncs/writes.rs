@@ -1,7 +1,8 @@
 //! Data and log in one flush on both replicas, and what a replica has missed of them.
 
-use daos_dsm::rpc::properties::SystemProperty;
+use daos_dsm::{client::UNAWAITED_CELL, rpc::properties::SystemProperty};
 use daos_dsr::client::CellOrder;
+use daos_dsr_service::copies::UNTOLD_FAILURE;
 use daos_vos::UNREPEATED_CLAIM;
 
 use super::*;
@@ -48,13 +49,18 @@ fn a_replica_with_the_newest_frame_but_not_its_blocks_gets_them() {
 
 #[test]
 fn a_write_that_fails_at_the_secondary_waits_for_its_drop() {
-    let pair = Pair::new(0, None);
-    let disk = pair.system.engines[pair.secondary].disk();
-    disk.set_capacity(disk.used());
-    pair.put("new");
-    assert_eq!(pair.system.vpools()[0].in_sync, [0]);
-    disk.set_capacity(u64::MAX);
-    assert!(pair.both_have(&["old", "new"]));
+    let after_writes = |defect| {
+        let pair = Pair::new(0, defect);
+        let disk = pair.system.engines[pair.secondary].disk();
+        disk.set_capacity(disk.used());
+        pair.put("new");
+        let in_sync = pair.system.vpools()[0].in_sync.len();
+        disk.set_capacity(u64::MAX);
+        (pair, in_sync)
+    };
+    let (pair, in_sync) = after_writes(None);
+    assert!(in_sync == 1 && pair.both_have(&["old", "new"]));
+    assert_eq!(after_writes(Some(UNTOLD_FAILURE)).1, 2);
 }
 
 #[test]
@@ -94,28 +100,50 @@ fn after_several_terms_only_the_changes_are_compared_at_the_rate_that_was_set() 
 }
 
 #[test]
-fn whole_blocks_within_a_large_array_stay_out_of_the_log() {
-    let pair = Pair::new(0, None);
-    let cases =
-        [(8 * MIB, "appended", "log"), (MIB + 9, "unaligned", "log"), (2 * MIB, "overwritten", "blocks")];
-    for (offset, text, file) in cases {
-        pair.system.do_task(async move |_, service| {
-            let data = IoBuffer::copy_of(&value(text, 0)[..4096]);
-            array(&service).await.write(EPOCH_NOW, offset, data).await.1.expect("written");
+fn on_drives_whole_blocks_within_a_large_array_go_to_the_block_tier() {
+    for drives in [&[][..], &[daos_drives::Roles::ALL]] {
+        let system = System::with_copies(0, 3, 1).with_drives(drives);
+        system.make_pool(&[0]);
+        let used = || -> u64 {
+            let stores =
+                system.hosted(0).into_iter().map(|target| target.vpool(target.pools()[0]).expect("open"));
+            stores
+                .map(|store| store.usage().expect("its usage"))
+                .map(|usage| usage.block_bytes - usage.block_bytes_free)
+                .sum()
+        };
+        let taken_by = |offset, length| {
+            let before = used();
+            system.do_task(async move |_, service| {
+                let data = IoBuffer::copy_of(&vec![7; length]);
+                array(&service).await.write(EPOCH_NOW, offset, data).await.1.expect("written");
+            });
+            used() - before
+        };
+        // After this the heaps take claims.
+        taken_by(6 * MIB, 2 * MIB as usize);
+        system.run(Duration::from_secs(1));
+        let [appended, unaligned, within] = [8 * MIB, MIB + 9, 2 * MIB].map(|offset| taken_by(offset, 4096));
+        assert_eq!([appended, unaligned, within], [0, 0, 4096 * drives.len() as u64]);
+        system.engines[0].kill(Loss::Power);
+        let (found, read) = system.do_task(async |_, service| {
+            array(&service).await.read(EPOCH_NOW, 2 * MIB, IoBuffer::zeroed(4096)).await
         });
-        assert_eq!(pair.find(0, file, text), pair.find(pair.secondary, file, text));
+        assert!(read.is_ok() && found.as_slice() == [7; 4096]);
     }
 }
 
-/// Two cells lie on two vpools of one engine. Its disk stands still, and then it is lost.
+/// Two cells lie on two vpools of one engine. All disks stand still, and then the power fails.
 #[test]
 fn a_cell_is_written_while_the_one_before_is_flushed_unless_it_is_appended() {
-    for (order, sealed) in [(CellOrder::Visible, 2), (CellOrder::Durable, 1)] {
+    let sealed_and_whole = |order, defect: Option<Defect>| {
         let system = System::with_cores(0, &[2; 3], 1);
+        defect.inspect(|defect| system.sim.plant(*defect));
         system.make_pool(&[0]);
         let (offset, steps) = (MIB - LARGE as u64, Rc::new(Cell::new(0)));
         system.sim.add_node(1).start(|env| {
-            let (service, steps, disk) = (system.client(&env), steps.clone(), system.engines[0].disk());
+            let (service, steps) = (system.client(&env), steps.clone());
+            let disks = [0, 1, 2].map(|rank| system.engines[rank].disk());
             async move {
                 let (array, data) = (array(&service).await, [value("first", 0), value("second", 0)].concat());
                 // After these the heaps take claims, and blocks are set aside.
@@ -123,7 +151,7 @@ fn a_cell_is_written_while_the_one_before_is_flushed_unless_it_is_appended() {
                     array.write(EPOCH_NOW, offset, IoBuffer::zeroed(data.len())).await.1.expect("written");
                     env.clock().sleep_until(env.clock().now() + Duration::from_millis(50)).await;
                 }
-                disk.hang(Duration::from_secs(1));
+                disks.iter().for_each(|disk| disk.hang(Duration::from_secs(1)));
                 steps.set(1);
                 array
                     .write_ordered(EPOCH_NOW, offset, IoBuffer::copy_of(&data), order)
@@ -131,19 +159,21 @@ fn a_cell_is_written_while_the_one_before_is_flushed_unless_it_is_appended() {
                     .2
                     .expect("written");
                 let (found, read) = array.read(EPOCH_NOW, offset, IoBuffer::zeroed(data.len())).await;
-                assert!(read.is_ok() && found.as_slice() == data);
-                steps.set(2);
+                steps.set(2 + u8::from(read.is_ok() && found.as_slice() == data));
             }
         });
         system.sim.run_until(Duration::from_secs(9), || steps.get() == 1).expect("it begins");
         system.run(Duration::from_millis(20));
         let stores =
             system.hosted(0).into_iter().map(|target| target.vpool(target.pools()[0]).expect("open"));
-        assert_eq!(
-            (stores.filter(|store| !store.is_persisted(store.changed())).count(), steps.get()),
-            (sealed, 1)
-        );
-        system.engines[0].kill(Loss::Power);
-        system.sim.run_until(Duration::from_secs(30), || steps.get() == 2).expect("it ends");
-    }
+        let sealed = stores.filter(|store| !store.is_persisted(store.changed())).count();
+        assert_eq!(steps.get(), 1);
+        (0..3).for_each(|rank| system.engines[rank].kill(Loss::Power));
+        (1..3).for_each(|rank| system.start_again(rank));
+        system.sim.run_until(Duration::from_secs(30), || steps.get() >= 2).expect("it ends");
+        (sealed, steps.get() == 3)
+    };
+    let found = [CellOrder::Visible, CellOrder::Durable].map(|order| sealed_and_whole(order, None));
+    let (_, is_whole) = sealed_and_whole(CellOrder::Visible, Some(UNAWAITED_CELL));
+    assert_eq!((found, is_whole), ([(2, true), (1, true)], false));
 }

@@ -90,7 +90,7 @@ pub fn wants_blocks<E: Env>(vpool: &Pool<E>, request: &ObjectRequest<'_>) -> boo
         })
 }
 
-/// The same for a single update. Whole blocks within a large array go there too: in the arena they would be written four times.
+/// The same for a single update. On drives, whole blocks within a large array go there too: in the arena they would be written four times.
 #[inline]
 pub fn goes_to_blocks<E: Env>(container: &Container<E>, request: &ObjectRequest<'_>) -> bool {
     let (vpool, object) = (container.pool(), request.object());
@@ -103,7 +103,7 @@ pub fn goes_to_blocks<E: Env>(container: &Container<E>, request: &ObjectRequest<
     request.data_length() >= BLOCK_TIER_BYTES_MIN
         && (object.object_type() == ObjectType::Array
             && request.records().all(is_overwrite)
-            && vpool.takes_claims()
+            && vpool.prefers_blocks()
             || wants_blocks(vpool, request))
 }
 
