@@ -10,6 +10,7 @@
 //!   bring back the record that names them) and no [`BlockRef`] from before it is left (a reader that still loads them).
 
 mod neighbours;
+mod scattering;
 mod writing;
 
 pub(crate) use writing::Due;

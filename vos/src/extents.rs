@@ -57,7 +57,7 @@ use crate::{
 };
 
 pub(crate) use data::{
-    ExtentSource, check_inline, chunk_range, detached_block, locate, owner_of, recorded_checksums,
+    ExtentSource, check_inline, chunk_range, chunks_of, detached_block, locate, owner_of, recorded_checksums,
     stored_position,
 };
 pub use end::EndSearch;

@@ -122,7 +122,7 @@ impl<E: Env> Pool<E> {
     }
 
     /// Whether `count` more blocks may be taken.
-    fn has_room_for(&self, blocks: &BlockTier<E>, count: u64) -> Result<bool, Error> {
+    pub(crate) fn has_room_for(&self, blocks: &BlockTier<E>, count: u64) -> Result<bool, Error> {
         let heap = self.0.store.heap();
         let promised = self.far_tier().map_or(0, |tier| tier.promised_bytes());
         let (size, others) = match heap.shared_bytes() {

@@ -25,10 +25,9 @@ pub(crate) enum Due {
 }
 
 impl<E: Env> Pool<E> {
-    /// Whether a few blocks are cheaper to write to the block tier than to the log. In a folder they cost another flush, and its metadata.
+    /// Whether a few claimed blocks are cheaper to write to the block tier than to the log. In a folder they cost another flush, and its metadata.
     pub fn prefers_blocks(&self) -> bool {
         self.0.blocks.as_ref().is_some_and(|tier| tier.series.locate(0).0.is_on_drives())
-            && self.takes_claims()
     }
 }
 

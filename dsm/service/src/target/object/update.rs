@@ -4,11 +4,11 @@ use daos_dsm::rpc::object::{ObjectRequest, Procedure, RecordKind, RecordRef, fla
 use daos_types::{Checksum, Epoch, ObjectId, ObjectType, Writer};
 use daos_vos::{
     AkeyData, AkeyUpdate, Anchor, Batch, Checksums, Conflict, Container, Data, Error, ExtentData,
-    ExtentUpdate, FetchRequest, Fetched, INLINE_BYTES_MAX, KeyUpdate, Pool, Punch, Sealed, StoredExtent,
-    Update, Value, ValueRef,
+    ExtentUpdate, FULL_DISK, FetchRequest, Fetched, INLINE_BYTES_MAX, KeyUpdate, Pool, Punch, Sealed,
+    StoredExtent, Update, Value, ValueRef,
 };
 use daos_xstream::{Env, IoBuffer, rpc::Status};
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
 
 use super::change::Failed;
 use crate::refusal::Refusal;
@@ -35,14 +35,14 @@ fn conflict(request: &ObjectRequest<'_>) -> Conflict {
 pub struct Pulled {
     /// All of it, in memory; `None` if the request carries it, or if it was moved to the block tier.
     pub bytes: Option<IoBuffer>,
-    /// What has been written to the block tier, by record; empty if nothing was.
-    pub stored: Vec<Option<StoredExtent>>,
+    /// What has been written to the block tier, by record; empty if nothing was. An extent can have several pieces.
+    pub stored: Vec<SmallVec<[StoredExtent; 1]>>,
 }
 
 impl Pulled {
     #[inline]
-    fn stored(&self, index: usize) -> Option<&StoredExtent> {
-        self.stored.get(index).and_then(Option::as_ref)
+    fn stored(&self, index: usize) -> &[StoredExtent] {
+        self.stored.get(index).map_or(&[], SmallVec::as_slice)
     }
 
     #[inline]
@@ -59,24 +59,29 @@ impl Pulled {
 
     #[inline]
     fn value<'a>(&'a self, index: usize, record: &RecordRef<'a>, sum: Checksum) -> Result<Value<'a>, Error> {
-        match self.stored(index) {
+        match self.stored(index).first() {
             Some(stored) => Ok(Value::Stored(stored)),
             None => Ok(Value::Inline(self.bytes(record)?, sum)),
         }
     }
 
     #[inline]
-    fn extent<'a>(
+    fn add_extents<'a>(
         &'a self,
         index: usize,
         record: &RecordRef<'a>,
         sums: Checksums<'a>,
-    ) -> Result<ExtentUpdate<'a>, Error> {
-        let data = match self.stored(index) {
-            Some(stored) => ExtentData::Stored(stored),
-            None => ExtentData::Inline(self.bytes(record)?, sums),
-        };
-        Ok(ExtentUpdate { offset: record.offset, data })
+        extents: &mut Few<ExtentUpdate<'a>>,
+    ) -> Result<(), Error> {
+        let (pieces, mut offset) = (self.stored(index), record.offset);
+        if pieces.is_empty() {
+            extents.push(ExtentUpdate { offset, data: ExtentData::Inline(self.bytes(record)?, sums) });
+        }
+        for piece in pieces {
+            extents.push(ExtentUpdate { offset, data: ExtentData::Stored(piece) });
+            offset += piece.len();
+        }
+        Ok(())
     }
 }
 
@@ -102,8 +107,9 @@ pub fn goes_to_blocks<E: Env>(container: &Container<E>, request: &ObjectRequest<
     };
     request.data_length() >= BLOCK_TIER_BYTES_MIN
         && (object.object_type() == ObjectType::Array
-            && request.records().all(is_overwrite)
             && vpool.prefers_blocks()
+            && request.records().all(is_overwrite)
+            && vpool.takes_claims()
             || wants_blocks(vpool, request))
 }
 
@@ -131,10 +137,10 @@ pub async fn store_large<E: Env>(
     }
     let mut stored = Vec::with_capacity(request.record_count());
     let only = request.record_count() == 1;
-    let mut buffer = Some(buffer);
+    let (mut buffer, mut pieces_left) = (Some(buffer), vpool.pieces_max());
     for record in request.records() {
         if !is_large(request, &record) {
-            stored.push(None);
+            stored.push(SmallVec::new());
             continue;
         }
         let range = record.data_offset as usize..(record.data_offset + record.length) as usize;
@@ -145,20 +151,29 @@ pub async fn store_large<E: Env>(
         };
         let mut whole = whole.ok_or(Error::Invalid("data beyond what the request brought"))?;
         let sums: SmallVec<[Checksum; 32]> = record.checksums.iter().map(|sum| Checksum(sum.get())).collect();
-        let result = loop {
+        // A repetition may get other pieces, which have to replace the first ones.
+        let may_scatter = record.kind == RecordKind::Extent && conflict(request) == Conflict::LastWins;
+        let chunks = || Checksums { chunk_bytes: request.chunk_bytes(), chunks: &sums };
+        let pieces: SmallVec<_> = loop {
             let (back, result) = match (record.kind, sums.as_slice()) {
                 (RecordKind::Value, [sum]) => vpool.store_value(whole, *sum).await,
-                (_, chunks) => {
-                    let sums = Checksums { chunk_bytes: request.chunk_bytes(), chunks };
-                    vpool.store_for(Some(request.object()), whole, record.offset, sums).await
+                _ => vpool.store_for(Some(request.object()), whole, record.offset, chunks()).await,
+            };
+            let result = match result {
+                Err(full @ Error::NoSpace(level)) if level != FULL_DISK && may_scatter => {
+                    let scattered =
+                        vpool.store_scattered(back.as_slice(), record.offset, chunks(), pieces_left);
+                    Box::pin(scattered).await.and_then(|pieces| pieces.map(SmallVec::from_vec).ok_or(full))
                 }
+                result => result.map(|whole| smallvec![whole]),
             };
             match result {
                 Err(Error::NoSpace(_)) if room().await => whole = back,
-                done => break done,
+                done => break done?,
             }
         };
-        stored.push(Some(result?));
+        pieces_left = pieces_left.saturating_sub(pieces.len());
+        stored.push(pieces);
     }
     Ok(Pulled { bytes: buffer, stored })
 }
@@ -294,7 +309,7 @@ fn apply<R>(
         }
         let value = match (record.kind, sums) {
             (RecordKind::Extent, chunks) => {
-                extents.push(pulled.extent(index, &record, Checksums { chunk_bytes, chunks })?);
+                pulled.add_extents(index, &record, Checksums { chunk_bytes, chunks }, &mut extents)?;
                 continue;
             }
             (RecordKind::Value, [sum]) => Some(pulled.value(index, &record, *sum)?),
@@ -311,14 +326,16 @@ fn apply<R>(
         ObjectType::Document => {
             let mut akeys: Few<AkeyUpdate<'_>> = Few::new();
             let (mut values, mut extents_left) = (values.into_iter(), extents.as_slice());
-            let mut records = request.records().filter(|record| !record.kind.is_condition()).peekable();
-            while let Some(record) = records.next() {
+            let mut records =
+                request.records().enumerate().filter(|(_, record)| !record.kind.is_condition()).peekable();
+            while let Some((index, record)) = records.next() {
                 let data = if record.kind == RecordKind::Extent {
-                    let mut count = 1;
-                    let same =
-                        |next: &RecordRef<'_>| next.kind == RecordKind::Extent && next.key == record.key;
-                    while records.next_if(same).is_some() {
-                        count += 1;
+                    let mut count = pulled.stored(index).len().max(1);
+                    let same = |(_, next): &(usize, RecordRef<'_>)| {
+                        next.kind == RecordKind::Extent && next.key == record.key
+                    };
+                    while let Some((index, _)) = records.next_if(same) {
+                        count += pulled.stored(index).len().max(1);
                     }
                     let (run, rest) = extents_left.split_at(count);
                     extents_left = rest;
