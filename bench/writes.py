@@ -54,7 +54,8 @@ def new_system(folder: Path, programs: Path, engines: int, on_drives: bool) -> I
     if on_drives:
         with Rack(folder, programs) as rack:
             node = serve(rack, "file", engines)
-            wait_until("all copies are in sync", lambda: data_may_fail(node.json("dmg", "pool", "query", "tank")) >= engines // 3)
+            if engines > 1:
+                wait_until("all copies are in sync", lambda: data_may_fail(node.json("dmg", "pool", "query", "tank")) > 0)
             yield node
         return
     alone = Engine(folder / "engine", "--targets", "1", "--size", "8GiB", programs_folder=programs)
