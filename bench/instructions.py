@@ -1,5 +1,6 @@
 """Counts the instructions that client and engine execute for one request of daos_perf. README.md explains the method."""
 
+import json
 import os
 import platform
 import statistics
@@ -113,6 +114,8 @@ def count_durable(programs: Path, copies: int, scratch: Path) -> dict[str, float
             SIZE="2",
         )
         run(programs / "dmg", "pool", "create", "perf", "--size=256MiB", DAOS_DIR=folder)
+        if copies:
+            _wait_for_copies(programs, folder)
         pids = [int(Path(folder, f"{rank}.pid").read_text()) for rank in range(1 + copies)]
         client = Poller(_hold_client(stack, programs, "kv-update-durable", folder))
         client.thread.run_until_open(f"/proc/{pids[0]}/")
@@ -179,6 +182,19 @@ def count(programs: Path, case: str, scratch: Path) -> dict[str, float]:
                 readings[time.CLOCK_MONOTONIC] += 30_000
         turns = [[poller.turn() for poller in pollers] for _ in range(REQUESTS)]
     return {side: _typical([turn[index] for turn in turns]) for index, side in enumerate(SIDES)}
+
+
+def _wait_for_copies(programs: Path, folder: str) -> None:
+    """The first resync has too many instructions to step through."""
+    for _ in range(120):
+        answer = subprocess.check_output([programs / "dmg", "-j", f"--dir={folder}", "pool", "query", "perf"])
+        copies = json.loads(answer)["response"]["copies"]
+        if copies.get("data_may_fail", copies["may_fail"]):
+            # The primary settles with its copy after 3 s.
+            time.sleep(4)
+            return
+        time.sleep(0.5)
+    fail("the pool has not got its copy within a minute")
 
 
 def _typical(counts: list[int]) -> float:
