@@ -6,15 +6,19 @@ use daos_dsm::rpc::target::{Advice, HandleInfo, Question};
 use daos_types::Epoch;
 use daos_vos::{MediaKind, PageCache};
 use daos_xstream::{
-    Clock, Env,
+    Clock, Defect, Env, Time,
     rpc::Status,
     sync::Semaphore,
     telemetry::{Counter, Metrics},
+    timeout,
 };
 use uuid::Uuid;
 
 use super::{Failed, Handle, OpenFileLimits, UseModule, epoch_clock::EpochClock, misunderstood};
 use crate::{engines::Engines, refusal::Refusal};
+
+/// A target goes on announcing a write whose attempt is over.
+const LATE_ANNOUNCEMENT: Defect = Defect::Named("late-announcement");
 
 /// An answer of the services that is under way.
 pub type Asking = Pin<Box<dyn Future<Output = Result<Advice, Refusal>>>>;
@@ -100,9 +104,15 @@ impl<E: Env> Shared<E> {
     }
 
     /// Announces a write at an epoch that a handle has flushed; returns when it may be made, at once.
-    pub async fn announce(&self, handle: &Handle<E>, epoch: Epoch) -> Result<(), Refusal> {
+    ///
+    /// It ends with the attempt of the write, at `deadline`. Later it could void a flush that has followed the repeated write.
+    pub async fn announce(&self, handle: &Handle<E>, epoch: Epoch, deadline: Time) -> Result<(), Refusal> {
         let ask = async |handle, epoch| self.ask(Question::Rewrite { handle, epoch }).await.map(drop);
-        handle.announce(epoch, ask).await
+        let deadline = if self.env.has_defect(LATE_ANNOUNCEMENT) { Time::NEVER } else { deadline };
+        let late = |_| {
+            Refusal::new(Status::TIMED_OUT, "the services have not answered in time: nothing was changed")
+        };
+        timeout(self.env.clock(), deadline, handle.announce(epoch, ask)).await.map_err(late)?
     }
 
     /// The epoch of a change that is made now in a timed container.

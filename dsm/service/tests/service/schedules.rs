@@ -19,11 +19,11 @@ use daos_dsm::{
 };
 use daos_types::Epoch;
 use daos_xstream::{
-    Bug, Clock, Env, both,
+    Bug, Clock, Defect, Env, both,
     rpc::{Call, Endpoint, EndpointConfig, Opcode, Status},
     timeout,
 };
-use daos_xstream_sim::{Loss, SimEnv};
+use daos_xstream_sim::{Config, Loss, SimEnv};
 use uuid::Uuid;
 
 use crate::{
@@ -534,4 +534,54 @@ fn value_after_a_repetition(bug: Option<Bug>) -> Vec<u8> {
 fn a_repeated_request_covers_nothing_newer() {
     assert_eq!(value_after_a_repetition(None), [2]);
     assert_eq!(value_after_a_repetition(Some(Bug::ForgottenRequest)), [1], "the check sees nothing");
+}
+
+/// A client repeats a write to a flushed epoch while its target cannot tell the leader. Returns whether it can then flush and commit.
+fn commits_after_repeated_rewrite(seed: u64, defect: Option<Defect>) -> bool {
+    // The connection breaks at once, so each announcement tries again after pauses of its own.
+    let system = Engines::with(seed, Config { partition_breaks_ns: (1, 2), ..Config::default() });
+    defect.into_iter().for_each(|defect| system.sim.plant(defect));
+    let node = system.sim.add_node(1);
+    let config = ClientConfig {
+        attempt_timeout: Duration::from_millis(50),
+        pause_max: Duration::from_millis(5),
+        ..ClientConfig::new(Identity { uid: 1000, gid: 1000 })
+    };
+    let caller = Caller::new(Endpoint::new(&node.env(0), EndpointConfig::default()), config);
+    let service =
+        Service::of_engines(caller, system.engines.iter().map(|engine| vec![engine.address(0)]).collect());
+    let flushed = system.sim.block_on(&node, |_| async move {
+        make(&service).await;
+        let handle = epochs(&service).await;
+        write_everywhere(&handle, 1).await;
+        handle.flush(Epoch(1)).await.expect("flushed");
+        handle
+    });
+    let (handle, leader) = (flushed.expect("it ends"), leader_of(&system));
+    system.sim.partition(&system.engines[leader], &system.engines[(leader + 1) % 3]);
+    let outcome = Rc::new(Cell::new(None));
+    let tell = outcome.clone();
+    node.start(move |env| {
+        let (handle, tell) = (handle.clone(), tell.clone());
+        async move {
+            for ordinal in 0..TARGETS {
+                put_at(&handle.objects(), ordinal, 1, "late", b"value").await.expect("written");
+            }
+            handle.flush(Epoch(1)).await.expect("flushed");
+            env.clock().sleep_until(env.clock().now() + Duration::from_secs(10)).await;
+            tell.set(Some(handle.commit(Epoch(1)).await.is_ok()));
+        }
+    });
+    system.sim.run_for(Duration::from_millis(900)).expect("it goes on");
+    system.sim.heal_all();
+    system.sim.run_until(LONG, || outcome.get().is_some()).expect("the client ends");
+    outcome.get() == Some(true)
+}
+
+/// Cluster seed 5317: the target went on announcing the attempts that were over, and so a commit after a flush got `NOT_FLUSHED`.
+#[test]
+fn an_attempt_that_is_over_voids_no_later_flush() {
+    assert!((0..3).all(|seed| commits_after_repeated_rewrite(seed, None)));
+    let defect = Some(Defect::Named("late-announcement"));
+    assert!(!(0..3).all(|seed| commits_after_repeated_rewrite(seed, defect)), "the check sees nothing");
 }

@@ -295,7 +295,7 @@ async fn change_with_room<E: Env>(
         check_awaited(vpool.env(), responder)?;
         check(handle, responder, request, true)?;
         if handle.is_flushed(request.epoch()) {
-            target.shared.announce(handle, request.epoch()).await?;
+            target.shared.announce(handle, request.epoch(), responder.deadline()).await?;
             continue;
         }
         let change = || {

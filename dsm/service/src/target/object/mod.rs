@@ -86,7 +86,7 @@ impl<E: Env> ObjectService<E> {
         let service = self.clone();
         self.env.scheduler().spawn(Class::Foreground, "write after a flush", async move {
             let Waiting { procedure, body, responder } = waiting;
-            let announced = service.target.shared.announce(&handle, epoch).await;
+            let announced = service.target.shared.announce(&handle, epoch, responder.deadline()).await;
             match announced.and_then(|()| check_awaited(&service.env, &responder)) {
                 Ok(()) => service.serve(&handle, procedure, &body, responder),
                 Err(refusal) => responder.fail(refusal.status, &refusal.message),
