@@ -43,15 +43,16 @@ pub fn stack<E: Env>() {
         dsr::Patcher<E>: apply flush;
         dsr::Transaction<E>: commit edit restarted set_size write;
         fs::Directory<Objects<E>>: apply apply_own create create_and_stat create_from create_unnamed
-            create_with extended_attributes extended_attributes_of link links list list_with_attributes make
+            create_with describe look names_after extended_attributes extended_attributes_of link links list list_with_attributes make
             mkdir mkdir_and_stat open open_and_read open_and_read_all open_any open_directory own_inode peek
             read_file readlink remove_tree rmdir set_attributes set_attributes_of set_extended_attribute
             set_extended_attribute_of set_own_attributes stat symlink unlink unlink_of;
-        fs::File<Objects<E>>: append apply close extended_attributes link lock punch read read_bytes
+        fs::File<Objects<E>>: append apply close finish extended_attributes link lock punch read read_bytes
             read_chunk seek set_attributes set_extended_attribute size stat stored_bytes sync test_lock unlock
             refill write write_at write_bytes write_chunk write_some;
         fs::Fs<Objects<E>>: at clear_marks format lookup mount open_placed path_of_folder release_orphans sync
-            create_filled versions;
+            create_filled edit versions;
+        fs::Seen<Objects<E>>: open;
         history::PathChanges<E>: next;
         fs::mount::Mount<E>: append change close create create_unnamed end flush link list lock lookup make
             open punch read rename rmdir seek stat store_all sync sync_all test_lock unlink unlock write

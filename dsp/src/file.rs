@@ -429,6 +429,12 @@ impl<T> OpenFile<T> {
         self.end.set(0);
     }
 
+    /// The caller stores the size and the time, and takes the mark away.
+    pub(crate) fn forget_writes(&self) {
+        self.is_unchanged();
+        self.writing.set(false);
+    }
+
     /// Whether the array was written since the time of the last change was stored.
     pub(crate) fn has_unstored_time(&self) -> bool {
         self.end.get() > 0
@@ -464,7 +470,7 @@ impl<T> OpenFile<T> {
 
 impl<T: Store> OpenFile<T> {
     /// The directory that has the file. Where that one is itself is not known.
-    fn parent(&self, place: &Place<T>) -> Result<Directory<T>, FsError> {
+    pub(crate) fn parent(&self, place: &Place<T>) -> Result<Directory<T>, FsError> {
         Directory::new(&self.shared, place.document.id(), place.clone())
     }
 

@@ -18,9 +18,12 @@
 
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod acl;
 mod changes;
 mod contents;
 mod directory;
+mod edits;
 mod entry;
 mod error;
 mod extra;
@@ -61,6 +64,9 @@ mod xattrs;
 
 pub use changes::{Changes, NewEntry};
 pub use directory::{Directory, Entry};
+#[doc(hidden)]
+pub use edits::BLIND_EDIT;
+pub use edits::{Edit, Seen};
 pub use error::{FsError, errno};
 pub use file::{APPEND_BYTES_MAX, File};
 pub use file_locks::{FileLock, LockKind};

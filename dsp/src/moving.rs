@@ -132,7 +132,7 @@ fn check<T: Store>(
 
 impl<T: Store> Shared<T> {
     /// Adds the steps that give the records of a name to the place `at`.
-    fn arrive(
+    pub(crate) fn arrive(
         &self,
         transaction: &mut Transaction<'_>,
         entry: &Read<T>,

@@ -13,12 +13,13 @@
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
 use bumpalo::Bump;
+use daos_dsm::rpc::object::anchor_after;
 use daos_dsr::{
     class::{Groups, Schema},
-    client::{Anchor, Change, Condition, Document, Fetched, Page},
+    client::{Anchor, Change, Condition, Document, Fetched, KeysOf, Page, places_of},
 };
 use daos_types::{Epoch, ObjectId};
-use daos_xstream::{both, join_all};
+use daos_xstream::{both, boxed, join_all};
 
 use crate::{
     Directory, FsError,
@@ -172,6 +173,18 @@ impl<T: Store> Directory<T> {
         Ok(count >= names)
     }
 
+    /// To be called when an entry of `object` is made. A later call tries again what fails here.
+    pub(crate) async fn spread_if_due(&self, object: ObjectId) {
+        if self.shared.spreads_folders.get() && is_sampled(object, SPREAD_FROM as u64 / 8) {
+            let spread = async {
+                if self.is_crowded(SPREAD_FROM).await == Ok(true) {
+                    let _ = self.spread().await;
+                }
+            };
+            Box::pin(spread).await;
+        }
+    }
+
     /// Gives the folder its parts, unless another client was faster.
     pub(crate) async fn spread(&self) -> Result<(), FsError> {
         let parts = self.shared.new_parts().await?;
@@ -234,18 +247,52 @@ impl<T: Store> Directory<T> {
         };
         let own = (&self.document, names_max.max(2) as u32);
         let pages = join_all(parts.0.iter().map(|part| (part, share)).chain([own]).map(list)).await;
-        let pages = pages.into_iter().collect::<Result<Vec<_>, _>>()?;
-        // Beyond the last name of an unfinished page, that document may have names which are not here.
-        let unfinished = pages.iter().filter(|page| page.next.is_some());
-        let bound = unfinished.filter_map(|page| page.items.last()).min().cloned();
-        let mut items: Vec<Vec<u8>> = pages.into_iter().flat_map(|page| page.items).collect();
-        items.retain(|name| bound.as_ref().is_none_or(|bound| name <= bound));
-        items.sort_unstable();
-        items.dedup();
-        let goes_on = bound.is_some() || items.len() > names_max.max(1);
-        items.truncate(names_max.max(1));
+        let (items, goes_on) = merge(pages, names_max)?;
         let next =
             items.last().filter(|_| goes_on).map(|last| Anchor::from_bytes(&[&MERGED[..], last].concat()));
         Ok(Page { items, next })
     }
+
+    /// Up to `names_max` names behind `after`, in bytewise order whatever the folder's class. Also tells whether more may follow.
+    #[boxed]
+    pub async fn names_after(&self, after: &[u8], names_max: u32) -> Result<(Vec<Vec<u8>>, bool), FsError> {
+        let parts = self.shared.parts_of(&self.document).await?;
+        let parts = parts.as_ref().map_or(&[][..], Parts::documents);
+        let shards = places_of(&self.shared.targets, self.object())?.len() as u32;
+        let start =
+            if after.is_empty() { Anchor::default() } else { Anchor::from_bytes(&anchor_after(after)) };
+        // At least two, because one may be the folder's own key.
+        let names_max = names_max.clamp(2, 1 << 16);
+        let list = async |(document, shard, among): (&Rc<Document<T>>, u32, u32)| {
+            let share = (2 * names_max / among).clamp(2, names_max);
+            Ok(document.list_shard(self.read_epoch(), KeysOf::Shard(shard), &start, share).await?)
+        };
+        let own = (0..shards).map(|shard| (&self.document, shard, shards));
+        let pages =
+            join_all(own.chain(parts.iter().map(|part| (part, 0, parts.len() as u32))).map(list)).await;
+        let (mut names, goes_on) = merge(pages, names_max as usize)?;
+        names.retain(|name| name != OWN_DKEY);
+        match names.is_empty() && goes_on {
+            true => Box::pin(self.names_after(OWN_DKEY, names_max)).await,
+            false => Ok((names, goes_on)),
+        }
+    }
+}
+
+/// The first names of sorted pages, and whether more may follow.
+fn merge(
+    pages: Vec<Result<Page<Vec<u8>>, FsError>>,
+    names_max: usize,
+) -> Result<(Vec<Vec<u8>>, bool), FsError> {
+    let pages = pages.into_iter().collect::<Result<Vec<_>, _>>()?;
+    // Beyond the last name of an unfinished page, that document may have names which are not here.
+    let unfinished = pages.iter().filter(|page| page.next.is_some());
+    let bound = unfinished.filter_map(|page| page.items.last()).min().cloned();
+    let mut items: Vec<Vec<u8>> = pages.into_iter().flat_map(|page| page.items).collect();
+    items.retain(|name| bound.as_ref().is_none_or(|bound| name <= bound));
+    items.sort_unstable();
+    items.dedup();
+    let goes_on = bound.is_some() || items.len() > names_max.max(1);
+    items.truncate(names_max.max(1));
+    Ok((items, goes_on))
 }

@@ -22,7 +22,6 @@ use crate::{
     inode::{ALL, akeys_without_data, records_of},
     layout::{FileOptions, WRITING, akey},
     shrinking::shrunk,
-    spread::{SPREAD_FROM, is_sampled},
     transaction::Transaction,
     uses::InUse,
 };
@@ -135,15 +134,7 @@ impl<T: Store> Directory<T> {
                 Err(error) => return Err(error.into()),
             }
         };
-        if shared.spreads_folders.get() && is_sampled(inode.object, SPREAD_FROM as u64 / 8) {
-            // The entry is made. A later call tries again what fails here.
-            let spread = async {
-                if self.is_crowded(SPREAD_FROM).await == Ok(true) {
-                    let _ = self.spread().await;
-                }
-            };
-            Box::pin(spread).await;
-        }
+        self.spread_if_due(inode.object).await;
         Ok(at)
     }
 

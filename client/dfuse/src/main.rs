@@ -11,7 +11,6 @@
 #![forbid(unsafe_code)]
 
 mod access_times;
-mod acl;
 mod answers;
 mod arguments;
 mod attributes;

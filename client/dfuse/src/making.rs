@@ -11,7 +11,6 @@ use rustix::fs::OFlags;
 use zerocopy::IntoBytes;
 
 use crate::{
-    acl::{self, Acl},
     answers::{self, Opened, Outcome, Reply},
     arguments::FOR_EVER,
     calls::Call,
@@ -20,7 +19,6 @@ use crate::{
     fuse::abi::{CreateIn, MkdirIn, MknodIn, opcode},
     names::sync_if_wanted,
     nodes::{Access, Entry},
-    privileges::SETGID,
     session::Node,
     tree::Tree,
 };
@@ -34,7 +32,7 @@ async fn new_entry(
     umask: u32,
 ) -> Result<NewEntry, Refused> {
     let (fs, node) = (&parent.view.fs, parent.node());
-    let (folder, mut xattrs) = match both(fs.stat(&node), fs.xattrs(&node)).await {
+    let (folder, xattrs) = match both(fs.stat(&node), fs.xattrs(&node)).await {
         // Another mount has moved the folder. A program that is in there can still work.
         (Err(FsError::NotFound(_)), _) | (_, Err(FsError::NotFound(_))) => {
             (parent.access.get(), Default::default())
@@ -47,22 +45,7 @@ async fn new_entry(
     }
     let mut new = NewEntry::new(kind, Attributes::new(mode & 0o7777, call.header().uid, call.header().gid));
     new.file_flags = flags::inherited(folder.file_flags, kind);
-    if folder.permissions & SETGID != 0 {
-        new.attributes.gid = folder.gid;
-        new.attributes.permissions |= if kind == Kind::Directory { SETGID } else { 0 };
-    }
-    let default = xattrs.remove(acl::DEFAULT).filter(|_| kind != Kind::Symlink);
-    let Some((acl, default)) = default.and_then(|default| Some((Acl::parse(&default)?, default))) else {
-        new.attributes.permissions &= !umask;
-        return Ok(new);
-    };
-    new.attributes.permissions &= !0o777 | acl.permissions();
-    if !acl.is_minimal() {
-        new.xattrs.insert(acl::ACCESS.to_vec(), acl.with_permissions(new.attributes.permissions));
-    }
-    if kind == Kind::Directory {
-        new.xattrs.insert(acl::DEFAULT.to_vec(), default);
-    }
+    new.inherit((folder.permissions, folder.gid), &xattrs, umask);
     Ok(new)
 }
 

@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
+use daos::fs::acl::{self, Acl};
 use daos::fs::{Changes, ExtendedAttributes, Presence};
 
 use crate::{
-    acl::{self, Acl},
     answers::{Outcome, Reply},
     attributes::on_file_or_successor,
     calls::Call,

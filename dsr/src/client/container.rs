@@ -321,6 +321,10 @@ impl<E: Env> TargetObjects for Container<E> {
         self.objects.env().planted(bug)
     }
 
+    fn has_defect(&self, defect: daos_xstream::Defect) -> bool {
+        self.objects.env().has_defect(defect)
+    }
+
     fn placement(&self) -> Rc<Placement> {
         let map = self.handle().pool().map();
         let known = self.placement.borrow().clone();

@@ -208,6 +208,12 @@ pub trait TargetObjects: Clone + 'static {
         false
     }
 
+    /// The same for a defect.
+    #[doc(hidden)]
+    fn has_defect(&self, _defect: daos_xstream::Defect) -> bool {
+        false
+    }
+
     /// The ID for a new object, such that its targets have room. One of an affinity class lies on this node. It may differ from `id` in its [span](ObjectId::in_span) and in the
     /// caller's top 32 bits. So it has to be kept somewhere.
     fn with_room(&self, id: ObjectId) -> ObjectId {

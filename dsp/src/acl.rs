@@ -2,6 +2,8 @@
 //!
 //! Three entries of an access ACL are the mode's permission bits. The mode counts, so a `chmod` needs to know nothing of ACLs.
 
+use crate::{ExtendedAttributes, Kind, NewEntry};
+
 pub const ACCESS: &[u8] = b"system.posix_acl_access";
 pub const DEFAULT: &[u8] = b"system.posix_acl_default";
 
@@ -43,6 +45,29 @@ impl Acl {
             self.entries[class][2] = (permissions >> shift & 7) as u8;
         }
         [&VERSION, self.entries.as_flattened()].concat()
+    }
+}
+
+impl NewEntry {
+    /// Takes what a folder with these permissions, group and extended attributes hands on: its group, and its default ACL in place of the umask.
+    pub fn inherit(&mut self, (permissions, gid): (u32, u32), xattrs: &ExtendedAttributes, umask: u32) {
+        const SETGID: u32 = 0o2000;
+        if permissions & SETGID != 0 {
+            self.attributes.gid = gid;
+            self.attributes.permissions |= if self.kind == Kind::Directory { SETGID } else { 0 };
+        }
+        let default = xattrs.get(DEFAULT).filter(|_| self.kind != Kind::Symlink);
+        let Some((acl, default)) = default.and_then(|default| Some((Acl::parse(default)?, default))) else {
+            self.attributes.permissions &= !umask;
+            return;
+        };
+        self.attributes.permissions &= !0o777 | acl.permissions();
+        if !acl.is_minimal() {
+            self.xattrs.insert(ACCESS.to_vec(), acl.with_permissions(self.attributes.permissions));
+        }
+        if self.kind == Kind::Directory {
+            self.xattrs.insert(DEFAULT.to_vec(), default.clone());
+        }
     }
 }
 
