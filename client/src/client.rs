@@ -648,12 +648,8 @@ impl<E: Env> Pool<E> {
         container
     }
 
-    /// Opens a container for a rollback or a stream. It gets no new writers meanwhile.
-    pub(crate) async fn container_claim(
-        &self,
-        container: &str,
-        force: bool,
-    ) -> Result<Container<E>, DaosError> {
+    /// Opens a container as its only writer, as a rollback or a stream does. Unless forced, that is refused while others write.
+    pub async fn container_claim(&self, container: &str, force: bool) -> Result<Container<E>, DaosError> {
         Ok(Container::new(self.client.clone(), self.handle.container_claim(name(container)?, force).await?))
     }
 

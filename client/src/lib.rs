@@ -48,6 +48,7 @@ mod health;
 pub mod history;
 mod key;
 mod objects;
+pub mod s3;
 mod settings;
 mod short_id;
 mod siblings;

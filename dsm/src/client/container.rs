@@ -454,6 +454,19 @@ impl<E: Env> ContainerHandle<E> {
         self.change(container::SET_OWNER, request, &SetOwner { uid, gid, request }).await
     }
 
+    /// Whether S3 gateways serve the container.
+    pub async fn is_exported(&self) -> Result<bool, DsmError> {
+        match self.call(container::EXPORT, &None::<bool>).await {
+            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => Ok(false),
+            answer => answer,
+        }
+    }
+
+    /// Has S3 gateways serve the container, or ends that. Needs permission `A`.
+    pub async fn set_exported(&self, is_exported: bool) -> Result<(), DsmError> {
+        self.change(container::EXPORT, self.0.pool.new_request(), &Some(is_exported)).await.map(|_: bool| ())
+    }
+
     /// Changes properties of the container.
     pub async fn properties_set(&self, set: &PropertiesSet) -> Result<(), DsmError> {
         let set = PropertiesSet { request: self.0.pool.new_request(), ..set.clone() };

@@ -36,6 +36,7 @@ use crate::{
 
 mod node;
 mod replicas;
+mod s3;
 
 /// What a new pool shall be.
 #[derive(Clone, Debug, Default)]

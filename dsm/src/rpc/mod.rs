@@ -28,6 +28,7 @@ pub mod pieces;
 pub mod properties;
 pub mod redundancy;
 pub mod repeat;
+pub mod s3;
 pub mod sizes;
 pub mod target;
 pub mod transit;
@@ -66,6 +67,8 @@ pub mod management {
     pub const USER_LIST: u8 = 11;
     /// Let a user in no more with the keys that he has.
     pub const USER_REVOKE: u8 = 12;
+    /// Keys and exports of S3 gateways.
+    pub const S3: u8 = 46;
     /// Space and containers of a pool.
     pub const POOL_QUERY: u8 = 13;
     /// Have more engines take part in a pool.
@@ -224,6 +227,8 @@ pub mod container {
     pub const INFO: u8 = 41;
     /// Its owner and list, for a user who may change the list.
     pub const ACL_TO_EDIT: u8 = 42;
+    /// Reads or sets whether S3 gateways serve the container.
+    pub const EXPORT: u8 = 43;
 }
 
 /// Procedures of [`module::OBJECT`].

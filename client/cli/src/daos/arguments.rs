@@ -132,6 +132,8 @@ pub enum Property {
     RdFac(u8),
     /// Bytes that it may hold; 0: no limit.
     Quota(u64),
+    /// Whether S3 gateways serve it.
+    S3(bool),
 }
 
 impl FromStr for Property {
@@ -148,9 +150,11 @@ impl FromStr for Property {
                 Ok(bytes @ 1..) => Ok(Self::Quota(bytes)),
                 _ => Err(format!("quota:{value}: write a size such as 10GiB, or none")),
             },
+            "s3" if matches!(value, "on" | "off") => Ok(Self::S3(value == "on")),
+            "s3" => Err(format!("s3:{value}: write on or off")),
             "rd_fac" => value.parse().map(Self::RdFac).map_err(|_| format!("rd_fac:{value}: 0 to 5")),
             _ => Err(format!(
-                "there is no property {name:?} that can be given: history, label, quota and rd_fac are"
+                "there is no property {name:?} that can be given: history, label, quota, rd_fac and s3 are"
             )),
         }
     }
@@ -194,6 +198,8 @@ pub enum ContainerCommand {
         ///
         /// quota: how much data it may hold, with its snapshots (a size such as 10GiB, or none).
         ///
+        /// s3: on has daos_s3 serve it as a bucket.
+        ///
         /// rd_fac: how many engines must be able to fail at once without a loss (0 to 5). A container gets at least what its pool has.
         /// For more, the pool gets further vpools with more replicas; their room comes from the engines' free space.
         #[arg(long, value_name = "NAME:VALUE,...", value_delimiter = ',')]
@@ -223,7 +229,7 @@ pub enum ContainerCommand {
     SetProp {
         #[command(flatten)]
         container: ContainerPath,
-        /// NAME:VALUE with commas between them: history (none, all, or a time such as 30m, 1h, 7d), label, quota (a size, or none).
+        /// NAME:VALUE with commas between them: history (none, all, or a time such as 30m, 1h, 7d), label, quota (a size, or none), s3 (on or off).
         #[arg(long, value_name = "NAME:VALUE,...", value_delimiter = ',', required = true)]
         properties: Vec<Property>,
     },

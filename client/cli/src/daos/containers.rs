@@ -37,11 +37,13 @@ pub async fn run(client: &Client, command: ContainerCommand, json_wanted: bool) 
         ContainerCommand::Create { pool, label, layout, properties, transactional, classes } => {
             let kind = if transactional { ContainerKind::Transactional } else { ContainerKind::Timed };
             let mut made = ContainerProperties { kind, ..ContainerProperties::default() };
+            let mut is_exported = false;
             for property in properties {
                 match property {
                     Property::History(history) => made.history = history,
                     Property::RdFac(rd_fac) => made.rd_fac = rd_fac,
                     Property::Quota(bytes) => made.quota = bytes,
+                    Property::S3(is_on) => is_exported = is_on,
                     Property::Label(_) => {
                         let message = "the label is the argument after the pool, and no property";
                         return Err(Failure::new(Status::INVALID.0, message));
@@ -49,7 +51,15 @@ pub async fn run(client: &Client, command: ContainerCommand, json_wanted: bool) 
                 }
             }
             let format = apply_classes(&classes, layout, &mut made)?;
-            create(client, &pool, &label, format, made).await
+            if is_exported {
+                check_bucket(&label, format.is_some() && !transactional)?;
+            }
+            let answer = create(client, &pool, &label, format, made).await?;
+            if is_exported {
+                let path = ContainerPath { pool, container: label };
+                set_properties(client, &path, &PropertiesSet::default(), Some(true)).await?;
+            }
+            Ok(answer)
         }
         ContainerCommand::List { pool } => list(client, &pool).await,
         ContainerCommand::Query { container } => {
@@ -59,9 +69,10 @@ pub async fn run(client: &Client, command: ContainerCommand, json_wanted: bool) 
         }
         ContainerCommand::GetProp { container } => {
             let opened = Opened::open_path(client, &container, GET_PROPERTIES).await?;
+            let handle = opened.container.handle();
             let outcome =
-                opened.container.handle().query().await.map_err(|error| DaosError::from(error).into());
-            let reply = opened.close(outcome).await?;
+                async { Ok::<_, DaosError>((handle.query().await?, handle.is_exported().await?)) }.await;
+            let (reply, is_exported) = opened.close(outcome.map_err(Failure::from)).await?;
             let properties = &reply.properties;
             let quota = if properties.quota == 0 { "none".to_owned() } else { show_size(properties.quota) };
             let rows = [
@@ -71,26 +82,29 @@ pub async fn run(client: &Client, command: ContainerCommand, json_wanted: bool) 
                 ["history", &properties.history.to_string()],
                 ["rd_fac", &properties.rd_fac.to_string()],
                 ["quota", &quota],
+                ["s3", if is_exported { "on" } else { "off" }],
             ];
             let text = table(&rows.map(|row| row.map(str::to_owned).to_vec()));
-            Ok(Answer::new(json!({ "label": reply.label, "properties": properties }), text))
+            Ok(Answer::new(
+                json!({ "label": reply.label, "properties": properties, "s3": is_exported }),
+                text,
+            ))
         }
         ContainerCommand::SetProp { container, properties } => {
-            let mut set = PropertiesSet::default();
+            let (mut set, mut is_exported) = (PropertiesSet::default(), None);
             for property in properties {
                 match property {
                     Property::History(history) => set.history = Some(history),
                     Property::Label(label) => set.label = Some(label),
                     Property::Quota(bytes) => set.quota = Some(bytes),
+                    Property::S3(is_on) => is_exported = Some(is_on),
                     Property::RdFac(_) => {
                         let message = "the rd_fac of a container is fixed when it is made; dmg pool set-prop raises that of its whole pool";
                         return Err(Failure::new(Status::INVALID.0, message));
                     }
                 }
             }
-            let opened = Opened::open_path(client, &container, SET_PROPERTIES).await?;
-            let outcome = opened.container.handle().properties_set(&set).await;
-            opened.close(outcome.map_err(|error| DaosError::from(error).into())).await?;
+            set_properties(client, &container, &set, is_exported).await?;
             Ok(Answer::new(json!({}), String::new()))
         }
         ContainerCommand::Acl(work) => {
@@ -182,6 +196,46 @@ pub async fn run(client: &Client, command: ContainerCommand, json_wanted: bool) 
         }
         ContainerCommand::Past(command) => past::of_container(client, command, json_wanted).await,
     }
+}
+
+async fn set_properties(
+    client: &Client,
+    path: &ContainerPath,
+    set: &PropertiesSet,
+    is_exported: Option<bool>,
+) -> Result<(), Failure> {
+    let opened = Opened::open_path(client, path, SET_PROPERTIES).await?;
+    let work = async {
+        let handle = opened.container.handle();
+        if is_exported == Some(true) {
+            let label = set.label.clone().or(handle.query().await.map_err(DaosError::from)?.label);
+            check_bucket(&printed(&label), handle.is_timed() && handle.properties().layout == "POSIX")?;
+        }
+        handle.properties_set(set).await.map_err(DaosError::from)?;
+        if let Some(is_exported) = is_exported {
+            handle.set_exported(is_exported).await.map_err(DaosError::from)?;
+        }
+        Ok(())
+    };
+    let outcome = work.await;
+    opened.close(outcome).await
+}
+
+/// Refuses a container that no gateway could serve.
+fn check_bucket(label: &str, has_shared_files: bool) -> Result<(), Failure> {
+    let is_word = |word: &str| {
+        !word.is_empty() && word.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+    };
+    let is_name =
+        (3..=63).contains(&label.len()) && label.split('.').all(is_word) && label.trim_matches('-') == label;
+    let message = match (has_shared_files, is_name) {
+        (true, true) => return Ok(()),
+        (false, _) => "s3:on needs a container of type POSIX that is not transactional".to_owned(),
+        _ => format!(
+            "{label:?} cannot name a bucket; take a label of 3 to 63 small letters, digits, dots and hyphens"
+        ),
+    };
+    Err(Failure::new(Status::INVALID.0, message))
 }
 
 /// Sets or shows when snapshots are taken by themselves.

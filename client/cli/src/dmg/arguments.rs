@@ -273,6 +273,26 @@ pub enum UserCommand {
         #[arg(long, conflicts_with = "groups")]
         no_groups: bool,
     },
+    /// Print a new S3 key of a user, in the form of ~/.aws/credentials.
+    ///
+    /// It works at every daos_s3 of the system, and may do what access lists allow its user. The secret is shown only once.
+    /// A user has at most 16 keys. dmg user revoke ends all of them.
+    S3Key {
+        /// Name or number of the user.
+        user: String,
+        /// Days for which the key is good [default: for ever].
+        #[arg(long)]
+        days: Option<u32>,
+        /// Supplementary groups that the key holds, by name or number [default: all groups of the user on this machine].
+        #[arg(long, value_name = "GROUP,...", value_delimiter = ',')]
+        groups: Vec<String>,
+        /// List the IDs of the user's keys instead.
+        #[arg(long, conflicts_with_all = ["days", "groups"])]
+        list: bool,
+        /// End the user's key with this ID instead.
+        #[arg(long, value_name = "ID", conflicts_with_all = ["days", "groups", "list"])]
+        revoke: Option<String>,
+    },
     /// Users who were given keys.
     List,
     /// Let a user in no more with the keys that he has.

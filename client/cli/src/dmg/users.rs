@@ -1,6 +1,9 @@
 //! Users who come over the network, and their keys.
 
-use daos::Client;
+use daos::{
+    Client, Identity,
+    s3::{CACHED_FOR, S3Key},
+};
 use daos_xstream::{
     Clock, Env, Groups,
     rpc::{
@@ -25,18 +28,23 @@ pub async fn run(client: &Client, command: UserCommand) -> Result<Answer, Failur
             let named = (no_groups || !groups.is_empty()).then_some(&groups[..]);
             add(client, &user, days, named).await
         }
+        UserCommand::S3Key { user, list: true, .. } => list_s3_keys(client, &user).await,
+        UserCommand::S3Key { user, revoke: Some(id), .. } => revoke_s3_key(client, &user, &id).await,
+        UserCommand::S3Key { user, days, groups, .. } => {
+            add_s3_key(client, &user, days, (!groups.is_empty()).then_some(&groups[..])).await
+        }
         UserCommand::List => list(client).await,
         UserCommand::Revoke { user } => revoke(client, &user).await,
     }
 }
 
-/// Makes a key with the `named` supplementary groups, or else with all that the user has.
-async fn add(
+/// What a new key holds: the `named` supplementary groups, or else all that the user has.
+fn claim(
     client: &Client,
     user: &str,
     days: Option<u32>,
     named: Option<&[String]>,
-) -> Result<Answer, Failure> {
+) -> Result<(KeyRequest, Groups), Failure> {
     let mut numbers = numbers_of("passwd", user);
     let (Some(Some(uid)), Some(Some(gid))) = (numbers.next(), numbers.next()) else {
         return Err(unknown(user));
@@ -53,6 +61,16 @@ async fn add(
     })?;
     let now = client.env().clock().wall().0 / 1_000_000_000;
     let expires = days.map_or(0, |days| now + u64::from(days) * 86_400);
+    Ok((KeyRequest { uid, gid, expires }, groups))
+}
+
+async fn add(
+    client: &Client,
+    user: &str,
+    days: Option<u32>,
+    named: Option<&[String]>,
+) -> Result<Answer, Failure> {
+    let (KeyRequest { uid, gid, expires }, groups) = claim(client, user, days, named)?;
     let request = postcard::to_stdvec(&(KeyRequest { uid, gid, expires }, &groups));
     let request = request.map_err(|error| Failure::new(22, error.to_string()))?;
     let key = client.system_call(system::KEY_WITH_GROUPS, &request, TIMEOUT).await.map_err(|error| {
@@ -98,11 +116,75 @@ async fn list(client: &Client) -> Result<Answer, Failure> {
     Ok(Answer::new(json!({ "users": all }), text))
 }
 
-async fn revoke(client: &Client, user: &str) -> Result<Answer, Failure> {
+fn uid_of(user: &str) -> Result<u32, Failure> {
     // Somebody who has left the company may have no name any more.
     let by_name = || numbers_of("passwd", user).next().flatten();
-    let uid = user.parse().ok().or_else(by_name).ok_or_else(|| unknown(user))?;
-    client.user_revoke(uid).await?;
-    let text = format!("no engine lets user {user} in any more with the keys that he has");
+    user.parse().ok().or_else(by_name).ok_or_else(|| unknown(user))
+}
+
+async fn revoke(client: &Client, user: &str) -> Result<Answer, Failure> {
+    let uid = uid_of(user)?;
+    let has_s3_keys = client.s3_keys(uid).await.is_ok_and(|keys| !keys.is_empty());
+    let text = match client.user_revoke(uid).await {
+        Ok(()) => format!("no engine lets user {user} in any more with the keys that he has"),
+        Err(error) if has_s3_keys && error.status() == Status::INVALID.0 => {
+            client.s3_keys_revoke(uid, None).await?;
+            format!(
+                "the S3 keys of user {user} are revoked; a lone engine cannot revoke those of dmg user add"
+            )
+        }
+        Err(error) => return Err(error.into()),
+    };
+    if has_s3_keys {
+        await_gateways(client).await;
+    }
     Ok(Answer::new(json!({ "uid": uid }), text))
+}
+
+async fn await_gateways(client: &Client) {
+    let clock = client.env().clock();
+    clock.sleep_until(clock.now() + CACHED_FOR).await;
+}
+
+async fn add_s3_key(
+    client: &Client,
+    user: &str,
+    days: Option<u32>,
+    named: Option<&[String]>,
+) -> Result<Answer, Failure> {
+    let (KeyRequest { uid, gid, expires }, groups) = claim(client, user, days, named)?;
+    let key = S3Key::new(client.env().rng(), Identity { uid, gid }, groups, expires);
+    client.s3_key_add(key.clone()).await?;
+    let S3Key { id, secret, groups, .. } = key;
+    let text = format!("[default]\naws_access_key_id = {id}\naws_secret_access_key = {secret}");
+    let fields = json!({
+        "uid": uid, "gid": gid, "groups": groups, "expires": expires, "access_key_id": id, "secret_access_key": secret,
+    });
+    Ok(Answer::new(fields, text))
+}
+
+async fn list_s3_keys(client: &Client, user: &str) -> Result<Answer, Failure> {
+    let keys = client.s3_keys(uid_of(user)?).await?;
+    let mut rows = vec![vec!["ID".to_owned(), "Good until".to_owned()]];
+    rows.extend(
+        keys.iter()
+            .map(|(id, end)| vec![id.clone(), if *end == 0 { "for ever".to_owned() } else { utc(*end) }]),
+    );
+    let all: Vec<_> =
+        keys.iter().map(|(id, expires)| json!({ "access_key_id": id, "expires": expires })).collect();
+    let text = if all.is_empty() { format!("user {user} has no S3 key") } else { table(&rows) };
+    Ok(Answer::new(json!({ "keys": all }), text))
+}
+
+async fn revoke_s3_key(client: &Client, user: &str, id: &str) -> Result<Answer, Failure> {
+    let uid = uid_of(user)?;
+    if client.s3_keys(uid).await?.iter().all(|(known, _)| known != id) {
+        return Err(Failure::new(
+            Status::NOT_FOUND.0,
+            format!("user {user} has no S3 key {id:?}; --list shows the keys"),
+        ));
+    }
+    client.s3_keys_revoke(uid, Some(id)).await?;
+    await_gateways(client).await;
+    Ok(Answer::new(json!({ "uid": uid, "access_key_id": id }), format!("key {id} is revoked")))
 }

@@ -107,6 +107,8 @@ pub enum Command {
     Identities { container: Uuid, remembered: Vec<(Epoch, u64)> },
     /// All snapshots get new identities, from this random number.
     Past(u64),
+    /// S3 gateways serve a container since this time, or no more.
+    Export { container: Uuid, since: Option<u64> },
 }
 
 impl Command {
@@ -147,6 +149,8 @@ pub struct Open {
     pub force: bool,
     /// An exclusive handle that admits this one.
     pub beside: Option<Uuid>,
+    /// Permissions that need no entry in the container's list.
+    pub exempt: Capabilities,
 }
 
 impl<E: daos_xstream::Env> PoolState<E> {
@@ -275,7 +279,8 @@ impl<E: daos_xstream::Env> PoolState<E> {
             }
             Command::Remove { container } => {
                 self.store(|batch| {
-                    const KINDS: [Kind; 8] = [
+                    const KINDS: [Kind; 9] = [
+                        Kind::Export,
                         Kind::Activity,
                         Kind::Container,
                         Kind::Hce,
@@ -341,6 +346,15 @@ impl<E: daos_xstream::Env> PoolState<E> {
             Command::Identities { container, remembered } => {
                 let key = records::key(Kind::Identities, &[container.as_bytes()]);
                 self.store(|batch| batch.put(Table::Main, key, records::encode(remembered)))?;
+            }
+            Command::Export { container, since } => {
+                let key = records::key(Kind::Export, &[container.as_bytes()]);
+                self.store(|batch| match since {
+                    Some(since) => batch.put(Table::Main, key, records::encode(since)),
+                    None => batch.remove(Table::Main, key),
+                })?;
+                tables.exports.remove(container);
+                tables.exports.extend(since.map(|since| (*container, since)));
             }
             Command::Past(number) => {
                 self.store(|batch| batch.put(Table::Main, records::PAST.to_vec(), records::encode(number)))?;
@@ -479,7 +493,7 @@ impl<E: daos_xstream::Env> PoolState<E> {
         }
         let state = tables.container(open.container)?;
         let rights = Rights::of(asking.user(), Resource::Container, &state.record.ownership);
-        rights.require(open.capabilities).map_err(access_denied)?;
+        rights.require(open.capabilities.without(open.exempt)).map_err(access_denied)?;
         if let Some(known) = state.handles.get(&open.handle) {
             return match known.closing || known.revoked {
                 true => Err(Refusal::new(Status::BAD_HANDLE, "the handle is being closed")),

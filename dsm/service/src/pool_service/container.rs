@@ -44,6 +44,7 @@ impl<E: Env> PoolService<E> {
             container::DESTROY => answer(&self.container_destroy(ask).await?),
             container::LOOKUP => answer(&self.container_lookup(ask).await?),
             container::OPEN => answer(&self.open(ask).await?.0),
+            container::EXPORT => answer(&self.container_export(ask).await?),
             container::INFO => answer(&self.container_info(ask).await?),
             container::OPEN_LEVELLED | container::OPEN_CLAIMED | container::OPEN_WITH_MODE => {
                 answer(&self.open(ask).await?)
@@ -296,6 +297,7 @@ impl<E: Env> PoolService<E> {
             container,
             pool_handle: request.pool_handle,
             capabilities,
+            exempt: self.granted_by_export(&pool.tables.borrow(), request.pool_handle, container),
             beside: mode.and_then(|mode| mode.beside),
             flags: if force.is_some() { flags.claimed() } else { flags },
             force: force == Some(true),

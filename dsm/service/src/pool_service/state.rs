@@ -101,6 +101,8 @@ pub struct Tables {
     pub copies: BTreeMap<Uuid, CopyState>,
     /// What was last done to them.
     pub activities: BTreeMap<Uuid, records::Activity>,
+    /// The containers that S3 gateways serve, and since when.
+    pub exports: BTreeMap<Uuid, u64>,
     /// Container of each label, of those that are not being destroyed.
     labels: BTreeMap<Label, Uuid>,
     /// Container of each open container handle.
@@ -388,6 +390,7 @@ impl Tables {
             destroying: BTreeMap::new(),
             copies: BTreeMap::new(),
             activities: BTreeMap::new(),
+            exports: BTreeMap::new(),
             labels: BTreeMap::new(),
             container_of: BTreeMap::new(),
             opened_with: BTreeSet::new(),
@@ -443,6 +446,7 @@ impl Tables {
         self.destroying.remove(&uuid);
         self.copies.remove(&uuid);
         self.activities.remove(&uuid);
+        self.exports.remove(&uuid);
     }
 
     /// A container.

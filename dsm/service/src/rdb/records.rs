@@ -325,6 +325,8 @@ pub enum Kind {
     Identities,
     /// [`Activity`].
     Activity,
+    /// Since when S3 gateways serve a container.
+    Export,
 }
 
 /// Key of a record of a kind, below one or two names.
@@ -347,6 +349,7 @@ pub fn key(kind: Kind, parts: &[&[u8]]) -> Vec<u8> {
         Kind::Copy => b'y',
         Kind::Identities => b'i',
         Kind::Activity => b'a',
+        Kind::Export => b'b',
     };
     [&[letter, b' '], parts.concat().as_slice()].concat()
 }

@@ -125,6 +125,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::USER_ADD, "user_add"),
                 (procedures::USER_LIST, "user_list"),
                 (procedures::USER_REVOKE, "user_revoke"),
+                (procedures::S3, "s3"),
                 (procedures::POOL_QUERY, "pool_query"),
                 (procedures::POOL_EXTEND, "pool_extend"),
                 (procedures::MEMBERS_REBUILD, "members_rebuild"),
@@ -203,6 +204,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (container::RECOUNT, "recount"),
                 (container::OPEN_WITH_MODE, "open_with_mode"),
                 (container::INFO, "info"),
+                (container::EXPORT, "export"),
                 (container::ACL_TO_EDIT, "acl_to_edit"),
             ],
         }

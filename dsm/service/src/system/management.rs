@@ -234,6 +234,11 @@ impl<E: Env> System<E> {
                 self.administrator(ask, request.identity)?;
                 answer(&self.clocks.set_time(request.wall_ms).await?)
             }
+            management::S3 => {
+                let (identity, request) = ask.body()?;
+                self.administrator(ask, identity)?;
+                self.service.s3(ask, request).await
+            }
             management::USER_ADD => {
                 let request: UserAdd = ask.body()?;
                 self.administrator(ask, request.identity)?;

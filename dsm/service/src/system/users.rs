@@ -115,6 +115,7 @@ impl<E: Env> Keys<E> {
 
     /// Revokes the keys of a user. Returns the time of the revocation. The session settles it.
     fn note_revocation(&self, request: &UserRevoke) -> Result<u64, Refusal> {
+        self.service.remove_s3_keys(request.uid, None)?;
         let mut users = self.register.users()?;
         let wall_us = self.service.env.clock().wall().0 / 1000;
         // Also later than those that a former leader has told to some, and that were never agreed on.

@@ -99,6 +99,7 @@ fn commands(number: u128) -> Vec<Command> {
         levels: None,
     };
     let open = Open {
+        exempt: Capabilities::NONE,
         handle,
         container,
         pool_handle,

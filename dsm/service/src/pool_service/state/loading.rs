@@ -111,6 +111,11 @@ impl<E: Env> PoolState<E> {
             Ok::<(), Refusal>(())
         })
         .await?;
+        rdb.for_each(Table::Main, &of_kind(Kind::Export), |key, value| {
+            tables.exports.insert(records::uuid_at(key, 0)?, records::decode(value)?);
+            Ok::<(), Refusal>(())
+        })
+        .await?;
         rdb.for_each(Table::Main, &of_kind(Kind::Activity), |key, value| {
             tables.activities.insert(records::uuid_at(key, 0)?, records::decode(value)?);
             Ok::<(), Refusal>(())

@@ -1,0 +1,23 @@
+//! S3 keys and exports. All calls are for administrators.
+
+use daos_xstream::{Env, rpc::module};
+use serde::de::DeserializeOwned;
+
+use super::Service;
+use crate::{
+    client::DsmError,
+    rpc::{management, s3::S3Request},
+};
+
+impl<E: Env> Service<E> {
+    /// Makes a request. Its variant says what the reply is.
+    pub async fn s3<Answer: DeserializeOwned>(&self, request: S3Request) -> Result<Answer, DsmError> {
+        let body = (self.identity(), &request);
+        match request {
+            S3Request::AddKey(_) | S3Request::RevokeKeys(..) => {
+                self.change(module::MANAGEMENT, management::S3, &body).await
+            }
+            _ => self.call(module::MANAGEMENT, management::S3, &body).await,
+        }
+    }
+}
