@@ -13,7 +13,7 @@ if ! command -v mdbook >/dev/null; then
     echo "installing mdbook; that takes some minutes"
     cargo install --quiet --locked mdbook
 fi
-programs=$(scripts/build.sh "${GUIDE_PROFILE:-release}" daos-engine daos-cli dfuse daos-ddb)
+programs=$(scripts/build.sh "${GUIDE_PROFILE:-release}" daos-engine daos-cli dfuse daos-ddb daos-s3)
 book=$(mktemp -d)
 trap 'rm -rf "$book"' EXIT
 mkdir "$book/src"

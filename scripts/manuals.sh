@@ -27,7 +27,7 @@ manual() { # WORD ...: of a command, and of all below it
         [ "$word" = help ] || manual "$@" "$word"
     done
 }
-for program in daos dmg dfuse daos_engine ddb; do
+for program in daos dmg dfuse daos_engine daos_s3 ddb; do
     if [ -x "$programs/$program" ]; then manual $program; fi
 done
 

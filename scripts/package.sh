@@ -3,12 +3,13 @@
 #
 #   daos-server   the engine with its units, and ddb
 #   daos-client   daos, dmg, dfuse with its unit, and the library of C programs
+#   daos-s3       the S3 gateway with its unit
 #   daos-dev      headers, and the names by which compilers find the library
 #
 # They are put into FOLDER. apt install ./FOLDER/*.deb installs them. PACKAGE_PROFILE=dev packs a build without optimisation.
 set -euo pipefail
 if [ $# != 1 ] || [ "$1" = "-h" ] || [ "$1" = "--help" ]; then
-    sed -n '2,8s/^# \{0,1\}//p' "$0"
+    sed -n '2,9s/^# \{0,1\}//p' "$0"
     [ "${1:-}" = "-h" ] || [ "${1:-}" = "--help" ]
     exit
 fi
@@ -18,7 +19,7 @@ cd "$(dirname "$0")/.."
 scripts/install.sh dpkg-dev uuid-dev
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
 profile=${PACKAGE_PROFILE:-release}
-built=$(scripts/build.sh "$profile" daos-engine daos-cli dfuse daos-ddb daos-capi)
+built=$(scripts/build.sh "$profile" daos-engine daos-cli dfuse daos-ddb daos-capi daos-s3)
 architecture=$(dpkg --print-architecture)
 libraries=usr/lib/$(dpkg-architecture -qDEB_HOST_MULTIARCH)
 # Later ones are newer for apt, too.
@@ -139,6 +140,30 @@ SCRIPT
 pack daos-client "libfabric1, fuse3" "programs and library for DAOS storage
  daos works with pools, containers, objects and files, dmg manages a system, and
  dfuse mounts containers. Programs that were written for DAOS link the library."
+
+programs daos-s3 daos_s3
+document daos-s3 docs/s3.md
+install -D -m 644 -t "$folder/daos-s3/lib/systemd/system" engine/package/daos-s3@.service
+install -D -m 755 /dev/stdin "$folder/daos-s3/DEBIAN/postinst" <<'SCRIPT'
+#!/bin/sh
+set -e
+if [ "$1" = configure ] && [ -d /run/systemd/system ]; then
+    systemctl daemon-reload
+    systemctl try-restart 'daos-s3@*'
+fi
+SCRIPT
+install -m 755 /dev/stdin "$folder/daos-s3/DEBIAN/prerm" <<'SCRIPT'
+#!/bin/sh
+set -e
+if [ "$1" = remove ] && [ -d /run/systemd/system ]; then systemctl stop 'daos-s3@*' || true; fi
+SCRIPT
+install -m 755 /dev/stdin "$folder/daos-s3/DEBIAN/postrm" <<'SCRIPT'
+#!/bin/sh
+set -e
+if [ "$1" = purge ]; then rm -f /etc/systemd/system/*.wants/daos-s3@*.service; fi
+SCRIPT
+pack daos-s3 "daos-client (= $version)" "S3 gateway for DAOS storage
+ It serves the files of containers as buckets and objects."
 
 for name in daos dfs gurt daos_common duns cart; do
     mkdir -p "$folder/daos-dev/$libraries"

@@ -5,7 +5,7 @@ import re
 import subprocess
 import sys
 
-PROGRAMS = ["daos", "dmg", "dfuse", "daos_engine", "ddb"]
+PROGRAMS = ["daos", "dmg", "dfuse", "daos_engine", "daos_s3", "ddb"]
 
 
 def commands(folder):

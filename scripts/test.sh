@@ -23,7 +23,7 @@ if [ "$extent" != quick ] && [ "$(id -u)" != 0 ]; then
     exit 1
 fi
 
-scripts/install.sh fuse3 git iproute2 procps
+scripts/install.sh fuse3 git iproute2 openssl procps rclone
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
 if [ "$extent" = full ]; then cargo +nightly --version &>/dev/null || rustup toolchain install nightly --profile minimal; fi
 

@@ -80,3 +80,16 @@ def daos(python_site):
     """The Python package under test, imported: `daos.connect(engine.folder)`."""
     sys.path.insert(0, str(python_site))
     return importlib.import_module("daos")
+
+
+@pytest.fixture(scope="module")
+def gateway(shared_engine):
+    """An S3 gateway for all tests of a file."""
+    with importlib.import_module("gateways").Gateway(shared_engine) as gateway:
+        yield gateway
+
+
+@pytest.fixture
+def bucket(gateway):
+    """A new bucket there."""
+    return importlib.import_module("gateways").Bucket(gateway.s3)

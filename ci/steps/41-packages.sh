@@ -84,13 +84,23 @@ inside systemctl start daos-mirror@tank-home
 until inside daos filesystem cat daos://tank/copy/greeting >/dev/null 2>&1; do inside systemctl is-active --quiet daos-mirror@tank-home; done
 inside systemctl stop daos-mirror@tank-home
 inside rm -r /etc/daos/mirror
+# The unit of a gateway.
+inside apt-get install -y -qq --no-install-recommends curl >>"$folder/apt.log" 2>&1
+inside sh -c 'mkdir /etc/daos/s3 && echo OPTIONS=--listen 127.0.0.1:19000 >/etc/daos/s3/tank.env'
+inside daos container set-prop tank home --properties s3:on
+inside systemctl start daos-s3@tank
+key=$(inside dmg user s3-key root | sed -n 's/.* = //p' | paste -sd:)
+inside curl -sSf --noproxy '*' --retry 5 --retry-connrefused --aws-sigv4 aws:amz:us-east-1:s3 --user "$key" \
+    -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' http://127.0.0.1:19000/home/greeting | cmp - <(inside daos filesystem cat daos://tank/home/greeting)
+inside systemctl stop daos-s3@tank
+inside rm -r /etc/daos/s3
 # A removal keeps the unit enabled, and the purge below does not.
 inside apt-get remove -y -qq daos-server >>"$folder/apt.log" 2>&1
 install_new
 inside systemctl is-enabled --quiet daos-engine
 grep -q 'No engine runs' "$folder/apt.log"
 echo "upgraded, and the tree is there"
-inside apt-get purge -y -qq daos-server daos-client daos-dev >>"$folder/apt.log" 2>&1
+inside apt-get purge -y -qq daos-server daos-client daos-dev daos-s3 >>"$folder/apt.log" 2>&1
 [ -e "$root/var/lib/daos/superblock.json" ]
 [ -z "$(find "$root/usr" "$root/lib" "$root/etc" -name '*daos*' -o -name 'dfuse*')" ]
 echo "removed: the data stays, and nothing else"

@@ -11,16 +11,16 @@ if [ -z "${GUIDE_APART:-}" ]; then GUIDE_APART=1 exec unshare --mount --pid --fo
 pages=$(mktemp -d)
 trap 'rm -rf --one-file-system "$pages"' EXIT
 mkdir "$pages/programs"
-cp "$programs"/{daos_engine,daos,dmg,dfuse,ddb} "$pages/programs"
+cp "$programs"/{daos_engine,daos_s3,daos,dmg,dfuse,ddb} "$pages/programs"
 export PATH="$pages/programs:$PATH" HOME=/root
 unset DAOS_DIR
 # The pages that are made from the code.
 scripts/reference.py commands "$pages/programs" >"$pages/log" && grep -q 'dmg pool create' "$pages/log"
 scripts/reference.py server-file >"$pages/log" && grep -q mgmt_svc_replicas "$pages/log"
-guide=(files objects failures operations hardware drives cluster access space backup monitoring recovery scripting)
+guide=(files s3 objects failures operations hardware drives cluster access space backup monitoring recovery scripting)
 for page in "${guide[@]}"; do ci/guide.py "docs/$page.md" >"$pages/$page"; done
 # The repository and Rust may lie in a folder that is hidden below. So the pages get scripts that find everything built.
-scripts/install.sh jq iproute2 fuse3
+scripts/install.sh awscli jq iproute2 fuse3
 mkdir "$pages/scripts" "$pages/srv"
 cp scripts/cluster.sh "$pages/scripts"
 printf '#!/bin/sh\necho %s\n' "$pages/programs" | install /dev/stdin "$pages/scripts/build.sh"

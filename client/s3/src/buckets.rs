@@ -1,0 +1,337 @@
+//! Buckets: the exported containers of the pool, and their snapshots.
+
+use std::{
+    rc::Rc,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use daos::{
+    Capabilities, Container, DaosError, Epoch, FormatOptions, Label, OpenOptions, Ownership, PropertiesSet,
+    fs::{Kind, SetAttributes},
+    s3::{Export, S3Key},
+};
+use daos_dsm::access::Resource;
+use daos_xstream::{Clock, rpc::Status, sync::Receiver};
+use uuid::Uuid;
+
+use crate::{
+    errors::{Error, Result, error},
+    gateway::{Gateway, require, rights},
+    store::{
+        Fs,
+        folders::{Folder, Index, Names, ROOT},
+        key::HIDDEN,
+        listing::Walk,
+        record::Object,
+        settings::Settings,
+    },
+};
+
+/// The bucket `data--monday` is the snapshot `monday` of `data`.
+const SNAPSHOT_MARK: &str = "--";
+/// An idle container is closed after this time, so that it can be destroyed or rolled back.
+const OPEN_FOR: Duration = Duration::from_secs(3);
+
+/// Containers that this process is deleting. Its threads close them at once.
+static DELETING: Mutex<Vec<Uuid>> = Mutex::new(Vec::new());
+
+fn deleting() -> std::sync::MutexGuard<'static, Vec<Uuid>> {
+    DELETING.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// An open container that is closed when it is dropped.
+struct Handle(&'static Gateway, Container);
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.0.spawn(self.1.clone().close());
+    }
+}
+
+/// A bucket with its lists and settings as they were a moment ago.
+pub struct Bucket {
+    pub gateway: &'static Gateway,
+    pub name: String,
+    pub export: Export,
+    pub fs: Fs,
+    pub root: Folder,
+    pub settings: Settings,
+    pub is_writable: bool,
+    pool_access: Ownership,
+    handle: Rc<Handle>,
+}
+
+fn no_bucket() -> Error {
+    error!(
+        NoSuchBucket,
+        "the pool has no container of this name with the property s3:on, and no such snapshot of one"
+    )
+}
+
+impl Bucket {
+    /// `mounted` is used again if it shows the right state.
+    async fn load(
+        name: &str,
+        (export, snapshot): &(Export, Option<&str>),
+        handle: Rc<Handle>,
+        mounted: Option<Fs>,
+    ) -> Result<Self> {
+        let (gateway, container) = (handle.0, &handle.1);
+        let epoch = match *snapshot {
+            None => container.handle().shown().await?,
+            Some(wanted) => {
+                let all = container.snapshot_list().await?;
+                let named =
+                    all.iter().find(|one| one.name.as_ref().is_some_and(|name| name.as_str() == wanted));
+                Some(
+                    named
+                        .or(all.iter().find(|one| wanted.parse().map(Epoch) == Ok(one.epoch)))
+                        .ok_or_else(no_bucket)?
+                        .epoch,
+                )
+            }
+        };
+        let fs = match (mounted.filter(|fs| fs.root().read_at() == epoch), epoch) {
+            (Some(fs), _) => fs,
+            (None, Some(epoch)) => container.mount_at(epoch).await?,
+            (None, None) => container.mount().await?,
+        };
+        let directory = fs.root();
+        let settings = match directory.describe(HIDDEN.as_bytes()).await? {
+            // Whoever may write in the root could otherwise plant a lifecycle rule for the files of others.
+            Some((inode, _))
+                if inode.kind() != Kind::Directory
+                    || inode.permissions & 0o022 != 0
+                    || ![ROOT.uid, export.ownership.owner.uid].contains(&inode.uid) =>
+            {
+                return Err(error!(
+                    InvalidBucketState,
+                    "{HIDDEN} must be a folder that only root or the container's owner can write; check it on a mount"
+                ));
+            }
+            hidden => Settings::read(&hidden.map(|found| found.1).unwrap_or_default())?,
+        };
+        let root = Folder {
+            inode: directory.own_inode().await?,
+            xattrs: directory.extended_attributes().await?,
+            directory,
+        };
+        let is_writable = epoch.is_none() && container.handle().capabilities().permits(Capabilities::WRITE);
+        let pool_access = gateway.client.s3_pool_access(gateway.pool_uuid).await?;
+        Ok(Self {
+            gateway,
+            name: name.to_owned(),
+            export: export.clone(),
+            fs,
+            root,
+            settings,
+            is_writable,
+            pool_access,
+            handle,
+        })
+    }
+
+    /// Refuses a user whom the engines would refuse.
+    pub fn admit(&self, key: &S3Key, needed: Capabilities) -> Result {
+        require(key, Resource::Pool, &self.pool_access, Capabilities::READ)?;
+        require(key, Resource::Container, &self.export.ownership, needed)?;
+        match self.is_writable || needed == Capabilities::READ {
+            true => Ok(()),
+            false => Err(error!(
+                AccessDenied,
+                "the bucket is read-only: a snapshot, a mirror, or in a read-only pool"
+            )),
+        }
+    }
+
+    /// The same bucket with its present settings.
+    pub async fn renewed(&self) -> Result<Rc<Self>> {
+        let renewed = self.gateway.bucket(&self.name).await?;
+        let is_same = renewed.export.uuid == self.export.uuid;
+        is_same.then_some(renewed).ok_or_else(no_bucket)
+    }
+
+    pub fn is_worth_keeping(self: &Rc<Self>, idle: Duration) -> bool {
+        Rc::strong_count(self) > 1
+            || Rc::strong_count(&self.handle) > 1
+            || idle < OPEN_FOR && !deleting().contains(&self.export.uuid)
+    }
+
+    /// The time of the engines, in seconds since 1970.
+    pub async fn system_time(&self) -> Result<i64> {
+        let now = self.handle.1.epochs().await?.container_hce;
+        Ok((self.handle.1.timeline().await?.time_ms(now) / 1000) as i64)
+    }
+
+    pub fn spawn<T: 'static>(&self, task: impl Future<Output = T> + 'static) -> Receiver<T> {
+        self.gateway.spawn(task)
+    }
+
+    /// Whatever S3 does not show counts too. Empty folders that no PUT has named do not.
+    async fn check_empty(&self) -> Result {
+        if !self.handle.1.snapshots().await?.is_empty() {
+            return Err(error!(
+                BucketNotEmpty,
+                "the container has snapshots; daos container destroy removes it with them"
+            ));
+        }
+        if Walk::new(self, Some(Index::Versions), "").await?.next().await?.is_some() {
+            return Err(error!(BucketNotEmpty, "the bucket has older versions or delete markers"));
+        }
+        let mut way = vec![(self.root.directory.clone(), Names::after(&self.root.directory, b""))];
+        while let Some((folder, mut names)) = way.pop() {
+            let Some(name) = names.next().await? else { continue };
+            let found =
+                folder.describe(&name).await?.filter(|_| !way.is_empty() || name != HIDDEN.as_bytes());
+            way.push((folder.clone(), names));
+            let Some((inode, xattrs)) = found else { continue };
+            let plain =
+                Object::new(inode, &xattrs).filter(|object| object.is_folder() && object.record.of.is_none());
+            let plain = plain.ok_or_else(|| {
+                error!(BucketNotEmpty, "the bucket has objects, or files that only a mount shows")
+            })?;
+            let below = folder.child(&name, &plain.inode)?;
+            way.push((below.clone(), Names::after(&below, b"")));
+        }
+        Ok(())
+    }
+}
+
+impl Gateway {
+    async fn export(&self, name: &str) -> Result<Option<Export>> {
+        let Ok(label) = name.parse() else { return Ok(None) };
+        Ok(self.client.s3_export(self.pool_uuid, label).await?)
+    }
+
+    /// The container that a name means, and the snapshot.
+    async fn resolve<'a>(&self, name: &'a str) -> Result<(Export, Option<&'a str>)> {
+        if let Some(export) = self.export(name).await? {
+            return Ok((export, None));
+        }
+        let (container, snapshot) = name.rsplit_once(SNAPSHOT_MARK).ok_or_else(no_bucket)?;
+        Ok((self.export(container).await?.ok_or_else(no_bucket)?, Some(snapshot)))
+    }
+
+    /// The caller has to [admit](Bucket::admit) its user.
+    pub async fn bucket(&'static self, name: &str) -> Result<Rc<Bucket>> {
+        let fetch = async |old: Option<Rc<Bucket>>| {
+            let meant = {
+                let _turn = if old.is_none() { Some(self.lookups.acquire().await) } else { None };
+                self.resolve(name).await?
+            };
+            // A pool that was read-only may take writes again.
+            let is_final = |old: &Bucket| old.is_writable || old.root.directory.read_at().is_some();
+            if let Some(old) = old.filter(|old| old.export.uuid == meant.0.uuid && is_final(old))
+                && let Ok(bucket) = Bucket::load(name, &meant, old.handle.clone(), Some(old.fs.clone())).await
+            {
+                return Ok(bucket);
+            }
+            let uuid = meant.0.uuid.to_string();
+            let open =
+                async |options| self.with_pool(async |pool| pool.container_open(&uuid, options).await).await;
+            let container =
+                match open(if meant.1.is_some() { OpenOptions::READ } else { OpenOptions::WRITE }).await {
+                    Err(error) if error.status() == Status::READ_ONLY.0 => open(OpenOptions::READ).await?,
+                    opened => opened?,
+                };
+            Bucket::load(name, &meant, Rc::new(Handle(self, container)), None).await
+        };
+        self.buckets.get(self.clock(), name, fetch).await
+    }
+
+    pub async fn create_bucket(&self, key: &S3Key, name: &str) -> Result {
+        // Clients create a bucket to make sure that it exists, also those of users who could not.
+        let existing = async || match self.export(name).await? {
+            Some(export)
+                if require(key, Resource::Container, &export.ownership, Capabilities::WRITE).is_ok() =>
+            {
+                Err(error!(BucketAlreadyOwnedByYou, "the bucket exists, and you may write to it"))
+            }
+            Some(_) => Err(error!(BucketAlreadyExists, "another user has a bucket of this name")),
+            None => Ok(()),
+        };
+        let access = self.client.s3_pool_access(self.pool_uuid).await?;
+        require(key, Resource::Pool, &access, Capabilities::READ)?;
+        existing().await?;
+        require(key, Resource::Pool, &access, Capabilities::CREATE_CONTAINER)?;
+        if let Some((container, _)) = name.rsplit_once(SNAPSHOT_MARK)
+            && self.export(container).await?.is_some()
+        {
+            return Err(error!(InvalidBucketName, "this name is reserved for a snapshot of {container}"));
+        }
+        let label: Label = name.parse().map_err(|error| error!(InvalidBucketName, "{error}"))?;
+        let uuid = self
+            .with_pool(async |pool| pool.container_create_posix(None, FormatOptions::default()).await)
+            .await?
+            .to_string();
+        let container = self.pool().container_open(&uuid, OpenOptions::WRITE).await?;
+        let (uid, gid) = (Some(key.user.uid), Some(key.user.gid));
+        let prepare = async {
+            container
+                .mount()
+                .await?
+                .set_attributes("/", SetAttributes { uid, gid, ..SetAttributes::default() })
+                .await?;
+            container.handle().set_exported(true).await?;
+            container.set_owner(uid, gid).await
+        };
+        // With its label the bucket appears, so that comes last. If its outcome is unknown, the container stays.
+        let (outcome, is_unused) = match prepare.await {
+            Err(error) => (Err(error), true),
+            Ok(_) => {
+                let named = container
+                    .handle()
+                    .properties_set(&PropertiesSet { label: Some(label), ..PropertiesSet::default() })
+                    .await;
+                let is_taken = named.as_ref().is_err_and(|error| error.status() == Status::EXISTS);
+                (named.map_err(DaosError::from), is_taken)
+            }
+        };
+        let _ = if is_unused {
+            self.pool().container_destroy(&uuid, true).await
+        } else {
+            container.close().await
+        };
+        match outcome {
+            Err(error) if error.status() == Status::EXISTS.0 => existing().await.and(Err(error!(
+                BucketAlreadyExists,
+                "the pool has a container of this name without the property s3:on"
+            ))),
+            outcome => Ok(outcome?),
+        }
+    }
+
+    pub async fn delete_bucket(&'static self, key: &S3Key, name: &str) -> Result {
+        let bucket = self.bucket(name).await?;
+        bucket.admit(key, Capabilities::NONE)?;
+        let in_pool = rights(key, Resource::Pool, &bucket.pool_access).granted();
+        rights(key, Resource::Container, &bucket.export.ownership)
+            .destroy(in_pool)
+            .map_err(|denied| error!(AccessDenied, "{denied}"))?;
+        bucket.check_empty().await?;
+        let export = bucket.export.clone();
+        drop(bucket);
+        deleting().push(export.uuid);
+        let claimed = self.claim(export.uuid).await;
+        deleting().retain(|other| *other != export.uuid);
+        // Nobody else can write now, so no acknowledged object comes after this check.
+        let bucket = Bucket::load(name, &(export, None), Rc::new(Handle(self, claimed?)), None).await?;
+        bucket.check_empty().await?;
+        Ok(self.pool().container_destroy(&bucket.export.uuid.to_string(), true).await?)
+    }
+
+    /// Waits until other gateways have closed a container, and opens it as its only writer.
+    async fn claim(&self, container: Uuid) -> Result<Container> {
+        let end = self.clock().now() + 2 * OPEN_FOR;
+        while self.clock().now() < end {
+            self.tidy();
+            self.sleep(Duration::from_millis(20)).await;
+            match self.pool().container_claim(&container.to_string(), false).await {
+                Err(error) if error.status() == Status::IN_USE.0 => {}
+                claimed => return Ok(claimed?),
+            }
+        }
+        Err(error!(OperationAborted, "the bucket is mounted or in use; end that, and try again"))
+    }
+}

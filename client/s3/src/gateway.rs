@@ -1,0 +1,140 @@
+//! What the requests of one thread share: its client, and what it knows of keys and buckets.
+
+use std::{cell::RefCell, rc::Rc, time::Duration};
+
+use daos::{Capabilities, Client, ClientClock, DaosError, Ownership, Pool, s3::S3Key};
+use daos_dsm::access::{Resource, Rights, User};
+use daos_xstream::{
+    Class, Clock, Env, Rng,
+    rpc::Status,
+    spawn_joined,
+    sync::{Receiver, Semaphore},
+};
+use uuid::Uuid;
+
+use crate::{
+    arguments::Arguments,
+    buckets::Bucket,
+    cache::Cache,
+    errors::{Result, error},
+    log::Log,
+};
+
+/// How long a request waits for one answer of the engines.
+pub const ENGINE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub struct Gateway {
+    pub arguments: &'static Arguments,
+    pub client: Client,
+    pub pool_uuid: Uuid,
+    pub log: Log,
+    pub buckets: Cache<Bucket>,
+    /// Clients without a key can cause lookups at the leader, so only a few run at once.
+    pub lookups: Rc<Semaphore>,
+    /// A listing holds many entries, so only a few run at once.
+    pub listings: Rc<Semaphore>,
+    pool: RefCell<Pool>,
+    keys: Cache<S3Key>,
+}
+
+/// What a key's user may do with a pool or container.
+pub fn rights(key: &S3Key, resource: Resource, ownership: &Ownership) -> Rights {
+    Rights::of(User { identity: key.user, groups: Ok(&key.groups) }, resource, ownership)
+}
+
+pub fn require(key: &S3Key, resource: Resource, ownership: &Ownership, needed: Capabilities) -> Result {
+    rights(key, resource, ownership).require(needed).map_err(|denied| error!(AccessDenied, "{denied}"))
+}
+
+impl Gateway {
+    /// It lasts as long as the process.
+    pub async fn connect(
+        arguments: &'static Arguments,
+        client: Client,
+        log: Log,
+    ) -> std::result::Result<&'static Self, DaosError> {
+        let pool = client.pool_connect(&arguments.pool).await?;
+        let pool_uuid = pool.handle().pool();
+        // Refused unless this is an administrator.
+        client.s3_pool_access(pool_uuid).await?;
+        let (buckets, keys, lookups) = (Cache::new(), Cache::new(), Semaphore::new(4));
+        Ok(Box::leak(Box::new(Self {
+            arguments,
+            client,
+            pool_uuid,
+            log,
+            buckets,
+            lookups,
+            listings: Semaphore::new(8),
+            pool: pool.into(),
+            keys,
+        })))
+    }
+
+    pub fn pool(&self) -> Pool {
+        self.pool.borrow().clone()
+    }
+
+    /// Makes a call, and again with a new connection if the old one was evicted.
+    pub async fn with_pool<T>(
+        &self,
+        call: impl AsyncFn(Pool) -> std::result::Result<T, DaosError>,
+    ) -> std::result::Result<T, DaosError> {
+        let old = self.pool();
+        match call(old.clone()).await {
+            Err(error) if error.status() == Status::BAD_HANDLE.0 => {}
+            outcome => return outcome,
+        }
+        let new = self.client.pool_connect(&self.pool_uuid.to_string()).await?;
+        let is_first = self.pool().handle().handle() == old.handle().handle();
+        let _ = if is_first { self.pool.replace(new) } else { new }.disconnect().await;
+        call(self.pool()).await
+    }
+
+    pub async fn key(&self, id: &str) -> Result<Rc<S3Key>> {
+        let unknown = || {
+            error!(InvalidAccessKeyId, "this key is unknown, revoked or expired; dmg user s3-key makes one")
+        };
+        let fetch = async |old: Option<_>| {
+            let _turn = if old.is_none() { Some(self.lookups.acquire().await) } else { None };
+            self.client.s3_key(id).await?.ok_or_else(unknown)
+        };
+        let key = if S3Key::is_id(id) { Some(self.keys.get(self.clock(), id, fetch).await?) } else { None };
+        key.filter(|key| key.expires == 0 || key.expires > self.now() as u64).ok_or_else(unknown)
+    }
+
+    /// Passes the log on, and forgets what is not in use.
+    pub fn tidy(&self) {
+        let now = self.clock().now();
+        self.log.flush();
+        self.keys.retain(|fetched, _| now.since(fetched) < 10 * daos::s3::CACHED_FOR);
+        self.buckets.retain(|fetched, bucket| bucket.is_worth_keeping(now.since(fetched)));
+    }
+
+    pub fn clock(&self) -> &ClientClock {
+        self.client.env().clock()
+    }
+
+    pub async fn sleep(&self, time: Duration) {
+        self.clock().sleep_until(self.clock().now() + time).await;
+    }
+
+    pub fn now_ns(&self) -> u64 {
+        self.clock().wall().0
+    }
+
+    /// Seconds since 1970.
+    pub fn now(&self) -> i64 {
+        (self.now_ns() / 1_000_000_000) as i64
+    }
+
+    /// For a version or an upload. Listings show uploads in the order of these.
+    pub fn new_id(&self) -> String {
+        format!("{:016x}{:016x}", self.now_ns(), self.client.env().rng().next_u64())
+    }
+
+    /// The task runs to its end, whether its result is awaited or not.
+    pub fn spawn<T: 'static>(&self, task: impl Future<Output = T> + 'static) -> Receiver<T> {
+        spawn_joined(self.client.env().scheduler(), Class::Foreground, "s3", task)
+    }
+}

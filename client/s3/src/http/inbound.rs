@@ -1,0 +1,159 @@
+//! The body of a request, within limits on its pace and on what `s3s` holds of it.
+
+use std::{future::poll_fn, pin::Pin, rc::Rc, time::Duration};
+
+use bytes::Bytes;
+use daos_xstream::{Clock, timeout};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use hyper::{
+    body::{Body, Incoming},
+    http::request::Parts,
+};
+use s3s::dto::StreamingBlob;
+use send_wrapper::SendWrapper;
+
+use super::{chunks::Chunks, exchange::Exchange, guard::BodyKind, header};
+use crate::{
+    checksums::{Checksum, Verifier},
+    errors::{Error, Result, error},
+    memory::{DOCUMENTS, FORMS, SMALL_PIECE},
+};
+
+/// A client has the time limit for so many bytes.
+const STEP_BYTES: usize = 16 << 10;
+/// What is held in memory as a whole has so many time limits.
+const HELD_LIMITS: u64 = 10;
+
+pub fn no_memory() -> Error {
+    error!(SlowDown, "the gateway holds too many large requests; try again")
+}
+
+/// Bytes as they come from a client.
+pub struct Inbound {
+    exchange: Rc<Exchange>,
+    body: Incoming,
+    pub unread: Bytes,
+    /// Bytes of the present step, and how long the gateway has waited for them.
+    step: (usize, Duration),
+    /// How long it has waited for the document, form or chunk that it holds.
+    pub waited: Duration,
+}
+
+impl Inbound {
+    /// Waits until there are unread bytes. False at the end.
+    pub async fn fill(&mut self) -> Result<bool> {
+        let (clock, seconds) =
+            (self.exchange.gateway.clock(), self.exchange.gateway.arguments.client_timeout);
+        while self.unread.is_empty() && !self.exchange.is_body_read.get() {
+            self.unread = Bytes::new();
+            let (begun, next) =
+                (clock.now(), poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)));
+            let frame =
+                timeout(clock, begun + Duration::from_secs(seconds).saturating_sub(self.step.1), next).await;
+            let frame = frame.map_err(|_| {
+                error!(RequestTimeout, "less than 16 KiB of the body came within {seconds} seconds")
+            })?;
+            self.exchange.is_body_read.set(frame.is_none() || self.body.is_end_stream());
+            let frame = frame.transpose().map_err(|error| error!(IncompleteBody, "{error}"))?;
+            self.unread = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
+            self.exchange.line.borrow_mut().received += self.unread.len() as u64;
+            self.waited += clock.now().since(begun);
+            let step = (self.step.0 + self.unread.len(), self.step.1 + clock.now().since(begun));
+            self.step = if step.0 < STEP_BYTES { step } else { Default::default() };
+        }
+        Ok(!self.unread.is_empty())
+    }
+
+    /// Appends so many bytes, or fewer at the end.
+    pub async fn read(&mut self, bytes: &mut Vec<u8>, count: usize) -> Result {
+        let end = bytes.len() + count;
+        while bytes.len() < end && self.fill().await? {
+            let seconds = HELD_LIMITS * self.exchange.gateway.arguments.client_timeout;
+            if self.waited.as_secs() > seconds {
+                return Err(error!(
+                    RequestTimeout,
+                    "a document, form or chunk must arrive within {seconds} seconds"
+                ));
+            }
+            bytes.extend_from_slice(&self.unread.split_to(self.unread.len().min(end - bytes.len())));
+        }
+        Ok(())
+    }
+
+    async fn next(mut self) -> Result<Option<(Bytes, Self)>> {
+        Ok(self.fill().await?.then(|| (std::mem::take(&mut self.unread), self)))
+    }
+}
+
+/// A body that `s3s` holds as a whole. It gets full pieces, because each piece costs it memory, and a form is parsed again with each.
+struct Held {
+    inbound: Inbound,
+    kind: BodyKind,
+    length: u64,
+    verifier: Option<Verifier>,
+}
+
+/// The name that a browser gives the file of a form, without its folder. `None` if the file does not begin in these bytes.
+fn file_name(form: &[u8]) -> Option<String> {
+    let text = String::from_utf8_lossy(form);
+    let line = text[text.to_ascii_lowercase().find("; name=\"file\"")?..].split_once("\r\n")?.0;
+    let quoted = line.split_once("filename=\"").and_then(|(_, rest)| rest.split('"').next());
+    quoted.unwrap_or_default().rsplit(['/', '\\']).next().map(str::to_owned)
+}
+
+impl Held {
+    async fn next(mut self) -> Result<Option<(Bytes, Self)>> {
+        let (exchange, mut piece) = (self.inbound.exchange.clone(), Vec::new());
+        self.inbound.read(&mut piece, SMALL_PIECE).await?;
+        self.verifier.iter_mut().for_each(|verifier| verifier.update(&piece));
+        if piece.is_empty() {
+            return self.verifier.map(Verifier::finish).transpose().map(|_| None);
+        }
+        if self.length > 0 {
+            let budget = if self.kind == BodyKind::Form { &FORMS } else { &DOCUMENTS };
+            exchange.charges.borrow_mut().push(budget.charge(piece.len()).ok_or_else(no_memory)?);
+        } else if self.kind == BodyKind::Form {
+            let missing =
+                || error!(MalformedPOSTRequest, "a form needs the field \"file\" within its first 64 KiB");
+            exchange.file_name.replace(Some(file_name(&piece).ok_or_else(missing)?));
+        }
+        self.length += piece.len() as u64;
+        self.kind.check_length(self.length)?;
+        Ok(Some((piece.into_boxed_slice().into(), self)))
+    }
+}
+
+pub fn limited(exchange: &Rc<Exchange>, head: &Parts, kind: BodyKind, body: Incoming) -> Result<s3s::Body> {
+    if body.is_end_stream() {
+        return Ok(s3s::Body::empty());
+    }
+    let inbound = Inbound {
+        exchange: exchange.clone(),
+        body,
+        unread: Bytes::new(),
+        step: Default::default(),
+        waited: Duration::ZERO,
+    };
+    let bytes = match kind {
+        BodyKind::Data => stream::try_unfold(inbound, Inbound::next).boxed_local(),
+        BodyKind::Chunks => stream::try_unfold(Chunks::new(inbound), Chunks::next).boxed_local(),
+        BodyKind::Form | BodyKind::Document => {
+            // The checksum of a completion is that of the object.
+            let is_completion = head.uri.query().is_some_and(|query| query.contains("uploadId="));
+            let verifier = Verifier::new(
+                header(&head.headers, "content-md5"),
+                Checksum::in_headers(&head.headers)?.filter(|_| !is_completion),
+                None,
+            )?;
+            let held =
+                Held { inbound, kind, length: 0, verifier: (kind == BodyKind::Document).then_some(verifier) };
+            stream::try_unfold(held, Held::next).boxed_local()
+        }
+    };
+    let exchange = exchange.clone();
+    let noted = bytes.map_err(move |error| {
+        exchange.body_error.replace(Some(error));
+        std::io::Error::other("the body has failed")
+    });
+    Ok(StreamingBlob::wrap(SendWrapper::new(noted.fuse())).into())
+}

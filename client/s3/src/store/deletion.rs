@@ -1,0 +1,170 @@
+//! Deleting objects, versions and delete markers.
+
+use daos::Identity;
+
+use super::{
+    Edit, Seen,
+    folders::Folder,
+    key::Key,
+    objects::{object_at, unmet},
+    record::{NULL_VERSION, Object, Record},
+    settings::Versioning,
+    versions::Archive,
+};
+use crate::{
+    buckets::Bucket,
+    errors::{ATTEMPTS, Error, Result},
+};
+
+/// Where the version stands that a deletion is about.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    Current,
+    /// An older version or marker.
+    Superseded,
+    /// The newest entry of a key without a file, and whether it is the only one.
+    Newest {
+        is_alone: bool,
+    },
+}
+
+pub struct Delete<'a> {
+    pub key: Key<'a>,
+    pub version: Option<&'a str>,
+    pub user: Identity,
+    /// Must hold for what is deleted, in the transaction that deletes it.
+    pub condition: &'a dyn Fn(&Object, Standing) -> bool,
+    /// A versioned bucket gets a marker even for a key without an object.
+    pub marks_absent: bool,
+}
+
+impl Delete<'_> {
+    fn check(&self, object: Option<&Object>, standing: Standing) -> Result {
+        object
+            .is_none_or(|object| (self.condition)(object, standing))
+            .then_some(())
+            .ok_or_else(|| unmet("If-Match"))
+    }
+}
+
+/// The ID of the delete marker that a deletion has made or removed.
+pub type Marker = Option<String>;
+
+impl Bucket {
+    /// A key or version that does not exist is no error.
+    pub async fn delete(&self, delete: &Delete<'_>) -> Result<Marker> {
+        for _ in ATTEMPTS {
+            let bucket = self.renewed().await?;
+            let outcome = match bucket.settings.versioning == Versioning::Never || delete.key.is_folder() {
+                true => bucket.try_delete_plain(delete).await?.then_some(None),
+                false => Box::pin(bucket.try_delete_versioned(delete)).await?,
+            };
+            if let Some(marker) = outcome {
+                self.prune(delete.key.parents()).await;
+                return Ok(marker);
+            }
+        }
+        Err(Error::contended())
+    }
+
+    async fn try_delete_plain(&self, delete: &Delete<'_>) -> Result<bool> {
+        let Some(folder) = self.folder(delete.key.parents()).await? else { return Ok(true) };
+        let seen = folder.directory.look(delete.key.name()).await?;
+        let object = object_at(&seen, delete.key)
+            .await?
+            .filter(|_| delete.version.is_none_or(|id| id == NULL_VERSION));
+        let Some(object) = object else { return Ok(true) };
+        if self.has_new_versioning().await? {
+            return Ok(false);
+        }
+        delete.check(Some(&object), Standing::Current)?;
+        folder.check_removal(&seen)?;
+        if !object.is_folder() {
+            return Ok(self.fs.edit(&[Edit::Remove(&seen)]).await?);
+        }
+        // The keys below it stay.
+        let implied =
+            Record::implied((object.inode.permissions, object.inode.uid, object.inode.gid), &seen.xattrs()?);
+        let is_done = self.try_set_record(&seen, &implied).await?;
+        self.prune(delete.key.parts()).await;
+        Ok(is_done)
+    }
+
+    /// The entry of a key, or of the first folder on its way that is missing. While that stays as it is, so does the key's object.
+    async fn deciding_entry(&self, key: Key<'_>) -> Result<(Folder, Seen, bool)> {
+        let mut folder = self.root.clone();
+        for name in key.parents() {
+            let seen = folder.directory.look(name.as_bytes()).await?;
+            match Object::of(&seen)?.filter(Object::is_folder) {
+                Some(object) => folder = folder.child(name, (object.inode, seen.xattrs()?))?,
+                None => return Ok((folder, seen, false)),
+            }
+        }
+        let seen = folder.directory.look(key.name()).await?;
+        Ok((folder, seen, true))
+    }
+
+    /// `None` if others were faster.
+    async fn try_delete_versioned(&self, delete: &Delete<'_>) -> Result<Option<Marker>> {
+        let key = delete.key;
+        let (folder, seen, is_key) = self.deciding_entry(key).await?;
+        let current = if is_key { object_at(&seen, key).await? } else { None };
+        if self.has_new_versioning().await? {
+            return Ok(None);
+        }
+        let takes_current =
+            current.as_ref().is_some_and(|object| delete.version.is_none_or(|id| id == object.version()));
+        if takes_current {
+            delete.check(current.as_ref(), Standing::Current)?;
+            folder.check_removal(&seen)?;
+        }
+        let (mut archive, mut marker, mut is_newest) = (Archive::open(self, key).await?, None, false);
+        match delete.version {
+            None if current.is_none() && !delete.marks_absent => {}
+            None => {
+                let is_enabled = self.settings.versioning == Versioning::Enabled;
+                archive.retire(current.as_ref(), !is_enabled).await?;
+                archive.add(
+                    marker.insert(if is_enabled { self.gateway.new_id() } else { NULL_VERSION.to_owned() }),
+                    true,
+                )?;
+            }
+            Some(_) if takes_current => is_newest = true,
+            Some(id) => {
+                let is_first =
+                    current.is_none() && archive.newest.first().is_some_and(|first| first.id == id);
+                let standing = if is_first {
+                    Standing::Newest { is_alone: archive.newest.len() == 1 }
+                } else {
+                    Standing::Superseded
+                };
+                if let Some((version, entry)) = archive.remove(id).await? {
+                    delete.check(Object::of(entry)?.as_ref(), standing)?;
+                    (is_newest, marker) =
+                        (is_first && version.is_marker, version.is_marker.then_some(version.id));
+                }
+            }
+        }
+        let promotes = is_newest && archive.promote().await?;
+        if promotes && current.is_none() {
+            folder.check_addition()?;
+            if !is_key {
+                return self.make_folders(key.parents(), delete.user).await.map(|_| None);
+            }
+            if seen.inode().is_some() {
+                return self.clear_name(&folder, key).await.map(|()| None);
+            }
+        }
+        let mut edits = archive.edits(&seen);
+        edits.extend((!promotes).then_some(if takes_current {
+            Edit::Remove(&seen)
+        } else {
+            Edit::Keep(&seen)
+        }));
+        if !self.fs.edit(&edits).await? {
+            return Ok(None);
+        }
+        archive.tidy(self, key).await;
+        Ok(Some(marker))
+    }
+}
