@@ -161,7 +161,11 @@ def test_only_a_bucket_without_any_file_is_deleted(gateway, bucket):
         (root / "empty/too").mkdir(parents=True)
         with refused("OperationAborted", "mounted"):
             bucket.delete_bucket()
+    bucket.put("large", bytes(16 * MIB))
+    forgotten = bucket.get_object("large")["Body"]
+    bucket.delete_object("large")
     bucket.delete_bucket()
+    forgotten.close()
     with refused("NoSuchBucket"):
         bucket.put("late")
 

@@ -152,10 +152,14 @@ impl Bucket {
         is_same.then_some(renewed).ok_or_else(no_bucket)
     }
 
-    pub fn is_worth_keeping(self: &Rc<Self>, idle: Duration) -> bool {
-        Rc::strong_count(self) > 1
-            || Rc::strong_count(&self.handle) > 1
-            || idle < OPEN_FOR && !deleting().contains(&self.export.uuid)
+    /// Whether the cache keeps it. It is closed here if the process is deleting it.
+    pub fn stays_open(self: &Rc<Self>, idle: Duration) -> bool {
+        if deleting().contains(&self.export.uuid) {
+            // Requests under way fail, such as a forgotten download of a deleted object.
+            self.spawn(self.handle.1.clone().close());
+            return false;
+        }
+        Rc::strong_count(self) > 1 || Rc::strong_count(&self.handle) > 1 || idle < OPEN_FOR
     }
 
     /// The time of the engines, in seconds since 1970.
@@ -246,14 +250,19 @@ impl Gateway {
             Some(export)
                 if require(key, Resource::Container, &export.ownership, Capabilities::WRITE).is_ok() =>
             {
-                Err(error!(BucketAlreadyOwnedByYou, "the bucket exists, and you may write to it"))
+                Ok(true)
             }
             Some(_) => Err(error!(BucketAlreadyExists, "another user has a bucket of this name")),
-            None => Ok(()),
+            None => Ok(false),
         };
         let access = self.client.s3_pool_access(self.pool_uuid).await?;
         require(key, Resource::Pool, &access, Capabilities::READ)?;
-        existing().await?;
+        if existing().await? {
+            return Ok(());
+        }
+        if name.contains(".-") || name.contains("-.") {
+            return Err(error!(InvalidBucketName, "a hyphen cannot stand beside a dot"));
+        }
         require(key, Resource::Pool, &access, Capabilities::CREATE_CONTAINER)?;
         if let Some((container, _)) = name.rsplit_once(SNAPSHOT_MARK)
             && self.export(container).await?.is_some()
@@ -294,10 +303,14 @@ impl Gateway {
             container.close().await
         };
         match outcome {
-            Err(error) if error.status() == Status::EXISTS.0 => existing().await.and(Err(error!(
-                BucketAlreadyExists,
-                "the pool has a container of this name without the property s3:on"
-            ))),
+            Err(error) if error.status() == Status::EXISTS.0 => {
+                existing().await?.then_some(()).ok_or_else(|| {
+                    error!(
+                        BucketAlreadyExists,
+                        "the pool has a container of this name without the property s3:on"
+                    )
+                })
+            }
             outcome => Ok(outcome?),
         }
     }

@@ -108,7 +108,7 @@ impl Gateway {
         let now = self.clock().now();
         self.log.flush();
         self.keys.retain(|fetched, _| now.since(fetched) < 10 * daos::s3::CACHED_FOR);
-        self.buckets.retain(|fetched, bucket| bucket.is_worth_keeping(now.since(fetched)));
+        self.buckets.retain(|fetched, bucket| bucket.stays_open(now.since(fetched)));
     }
 
     pub fn clock(&self) -> &ClientClock {

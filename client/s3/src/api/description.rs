@@ -28,7 +28,7 @@ macro_rules! described {
                 ("content-disposition", $input.content_disposition.take()),
                 ("content-language", $input.content_language.take()),
                 ("cache-control", $input.cache_control.take()),
-                ("expires", $input.expires.as_ref().map($crate::api::description::http_date)),
+                ("expires", $input.expires.as_ref().map($crate::http::http_date)),
             ],
             $input.metadata.take(),
             $input.tagging.as_deref(),
@@ -36,12 +36,6 @@ macro_rules! described {
     };
 }
 pub(super) use described;
-
-pub fn http_date(time: &Timestamp) -> String {
-    let mut text = Vec::new();
-    let _ = time.format(TimestampFormat::HttpDate, &mut text);
-    String::from_utf8_lossy(&text).into_owned()
-}
 
 /// `aws-chunked` is an encoding of the request, and not of the object.
 pub fn without_chunks(encodings: String) -> String {

@@ -3,17 +3,11 @@
 use futures_util::{StreamExt, stream};
 use s3s::dto::*;
 
-use super::{
-    Call,
-    description::{http_date, is_header},
-    etag,
-    listing::page_size,
-    standard,
-};
+use super::{Call, description::is_header, etag, listing::page_size, standard};
 use crate::{
     checksums::with_checksum,
     errors::{Result, error},
-    http::headers,
+    http::{headers, http_date},
     store::{
         key::Key,
         objects::{check_settled, matches, unmet},
@@ -92,11 +86,18 @@ macro_rules! answer {
         let header = |name: &str| {
             record.headers.get_key_value(name).filter(|pair| is_header(*pair)).map(|(_, value)| value.clone())
         };
-        let checksum = record.checksum.clone().filter(|_| input.checksum_mode.is_some() && part.is_none());
+        let checksum = if part.is_none() {
+            record.checksum.clone()
+        } else {
+            input.part_number.and_then(|number| record.part_checksum(number))
+        };
+        let checksum = checksum.filter(|_| input.checksum_mode.is_some());
+        let expiration = $bucket.expiration(&input.key, (record, object.inode.size), object.touched());
         let output = $output {
             accept_ranges: Some("bytes".to_owned()),
             cache_control: header("cache-control"),
-            checksum_type: checksum.as_ref().map(|sum| sum.kind()),
+            checksum_type: checksum.as_ref().and(record.checksum.as_ref()).map(|sum| sum.kind()),
+            expiration: expiration.filter(|_| input.version_id.is_none()),
             content_disposition: header("content-disposition"),
             content_encoding: header("content-encoding"),
             content_language: header("content-language"),
@@ -139,6 +140,9 @@ impl Call {
     pub async fn head_object(&self, input: HeadObjectInput) -> Result<HeadObjectOutput> {
         let bucket = self.readable(&input.bucket).await?;
         let object = bucket.locate(Key::parse(&input.key)?, input.version_id.as_deref()).await?.object;
+        if let count @ 1.. = object.record.tags.len() {
+            self.exchange.headers.borrow_mut().insert("x-amz-tagging-count", count.into());
+        }
         Ok(answer!(HeadObjectOutput, self, input, bucket, object).0)
     }
 
@@ -172,10 +176,11 @@ impl Call {
         };
         let (after, count_max) = (input.part_number_marker.unwrap_or(0).max(0), page_size(input.max_parts)?);
         let sizes = (1..).zip(object.record.part_sizes());
-        let part = |(number, size)| ObjectPart {
-            part_number: Some(number),
-            size: Some(size as i64),
-            ..Default::default()
+        let part = |(number, size)| {
+            with_checksum!(
+                object.record.part_checksum(number),
+                ObjectPart { part_number: Some(number), size: Some(size as i64), ..Default::default() }
+            )
         };
         let (total, page) = (
             sizes.clone().count() as i32,

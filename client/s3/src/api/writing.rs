@@ -122,6 +122,9 @@ impl Call {
         let put =
             Put { if_match: input.if_match, if_none_match: input.if_none_match, ..self.put_of(&input.key)? };
         let record = bucket.put(&put, source, record).await?;
+        let expiration = record
+            .of
+            .and_then(|(size, _)| bucket.expiration(&input.key, (&record, size), self.gateway.now()));
         let checksum_type = record.checksum.as_ref().map(Checksum::kind);
         Ok(with_checksum!(
             record.checksum,
@@ -129,6 +132,7 @@ impl Call {
                 e_tag: etag(&record.etag),
                 version_id: record.version,
                 checksum_type,
+                expiration,
                 ..Default::default()
             }
         ))

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use daos_xstream::{Clock, Env, Rng, Time, sync::Receiver, timeout};
 use futures_util::{FutureExt, StreamExt, stream};
 use hyper::{
-    Method, Request, Response,
+    HeaderMap, Method, Request, Response,
     body::{Body, Frame, Incoming, SizeHint},
     header::{CONNECTION, HeaderValue},
 };
@@ -46,6 +46,8 @@ pub struct Exchange {
     pub file_name: RefCell<Option<String>>,
     /// The bytes of an object, which go past `s3s`.
     pub content: RefCell<Option<Stream>>,
+    /// Headers of the answer for which `s3s` has no field.
+    pub headers: RefCell<HeaderMap>,
     begun: Time,
 }
 
@@ -125,6 +127,10 @@ fn reason(response: &HttpResponse) -> Option<String> {
     Some(text.chars().take(300).map(|c| if c.is_ascii_graphic() { c } else { ' ' }).collect())
 }
 
+fn replaced(response: HttpResponse, old: &str, new: &str) -> HttpResponse {
+    response.map(|body| String::from_utf8_lossy(&body.bytes().unwrap_or_default()).replace(old, new).into())
+}
+
 async fn dispatch(
     server: &Server,
     exchange: &Rc<Exchange>,
@@ -178,7 +184,16 @@ async fn work(
         let line = &mut *shared.line.borrow_mut();
         line.status = response.status().as_u16();
         line.error = if line.status >= 400 { reason(&response) } else { None };
-        response
+        match line.operation {
+            _ if line.status >= 400 => {
+                replaced(response, "</Error>", &format!("<RequestId>{}</RequestId></Error>", line.id))
+            }
+            // Only this operation has its ETag without quotes.
+            "get_object_attributes" => {
+                replaced(replaced(response, "<ETag>\"", "<ETag>"), "\"</ETag>", "</ETag>")
+            }
+            _ => response,
+        }
     });
     if may_copy {
         if let Ok(response) = timeout(gateway.clock(), gateway.clock().now() + KEEP_ALIVE, &mut task).await {
@@ -223,6 +238,7 @@ pub async fn answer(
         charges: RefCell::default(),
         file_name: RefCell::default(),
         content: RefCell::default(),
+        headers: RefCell::default(),
         begun: gateway.clock().now(),
     });
     let cross_origin = CrossOrigin::of(gateway, &request);
@@ -238,6 +254,7 @@ pub async fn answer(
         }
         response
     };
+    response.headers_mut().extend(exchange.headers.take());
     response.headers_mut().insert("x-amz-request-id", id_header);
     if !exchange.is_body_read.get() {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));

@@ -9,6 +9,7 @@ pub mod server;
 mod socket;
 
 use hyper::HeaderMap;
+use s3s::dto::{Timestamp, TimestampFormat};
 
 pub fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     str::from_utf8(headers.get(name)?.as_bytes()).ok()
@@ -39,4 +40,10 @@ fn bucket_and_key<'a>(
         Some(bucket) => (bucket, path),
         None => path.split_once('/').unwrap_or((path, "")),
     }
+}
+
+pub fn http_date(time: &Timestamp) -> String {
+    let mut text = Vec::new();
+    let _ = time.format(TimestampFormat::HttpDate, &mut text);
+    String::from_utf8_lossy(&text).into_owned()
 }

@@ -7,7 +7,7 @@ use std::{rc::Rc, time::Duration};
 
 use s3s::{
     S3ErrorCode,
-    dto::{LifecycleRule, Tag},
+    dto::{LifecycleRule, Tag, Timestamp},
 };
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
     folders::{ENTRY, Index, Names},
     key::Key,
     listing::{Found, Walk},
-    record::{Object, timestamp},
+    record::{Object, Record, timestamp},
     uploads::Upload,
     versions::Versions,
 };
@@ -34,13 +34,13 @@ fn prefix_of(rule: &LifecycleRule) -> &str {
 }
 
 /// Whether an object has the tags and the size that a rule asks for.
-fn selects(rule: &LifecycleRule, object: &Object) -> bool {
+fn selects(rule: &LifecycleRule, (record, size): (&Record, u64)) -> bool {
     let Some(filter) = &rule.filter else { return true };
-    let (and, size) = (filter.and.clone().unwrap_or_default(), object.inode.size as i64);
+    let (and, size) = (filter.and.clone().unwrap_or_default(), size as i64);
     let has = |tag: &Tag| {
         tag.key
             .as_ref()
-            .and_then(|key| object.record.tags.get(key))
+            .and_then(|key| record.tags.get(key))
             .is_some_and(|value| value == tag.value.as_deref().unwrap_or_default())
     };
     filter.tag.iter().chain(and.tags.iter().flatten()).all(has)
@@ -52,23 +52,54 @@ fn selects(rule: &LifecycleRule, object: &Object) -> bool {
         && filter.object_size_less_than.iter().chain(&and.object_size_less_than).all(|bound| size < *bound)
 }
 
-struct Sweep {
-    bucket: Rc<Bucket>,
-    now: i64,
-}
-
-impl Sweep {
-    fn enabled(&self) -> impl Iterator<Item = &LifecycleRule> {
-        self.bucket
-            .settings
+impl Bucket {
+    fn enabled_rules(&self) -> impl Iterator<Item = &LifecycleRule> {
+        self.settings
             .lifecycle
             .iter()
             .flat_map(|all| &all.rules)
             .filter(|rule| rule.status.as_str() == "Enabled")
     }
 
+    /// When a current version with this record and size expires, and the ID of that rule.
+    fn end_of(
+        &self,
+        key: &str,
+        object: (&Record, u64),
+        touched: i64,
+        day_seconds: u32,
+    ) -> Option<(Timestamp, &str)> {
+        let rules =
+            self.enabled_rules().filter(|rule| key.starts_with(prefix_of(rule)) && selects(rule, object));
+        let ends = rules.filter_map(|rule| {
+            let when = rule.expiration.as_ref()?;
+            let by_age = when
+                .days
+                .map(|days| timestamp(touched.saturating_add(i64::from(days) * i64::from(day_seconds) + 1)));
+            Some((by_age.or(when.date.clone())?, rule.id.as_deref().unwrap_or_default()))
+        });
+        ends.min()
+    }
+
+    /// The same as the header `x-amz-expiration`.
+    pub fn expiration(&self, key: &str, object: (&Record, u64), touched: i64) -> Option<String> {
+        let (end, rule) = self.end_of(key, object, touched, 86_400)?;
+        Some(format!(
+            "expiry-date=\"{}\", rule-id=\"{}\"",
+            crate::http::http_date(&end),
+            urlencoding::encode(rule)
+        ))
+    }
+}
+
+struct Sweep {
+    bucket: Rc<Bucket>,
+    now: i64,
+}
+
+impl Sweep {
     fn rules(&self, key: Key<'_>) -> impl Iterator<Item = &LifecycleRule> {
-        self.enabled().filter(move |rule| key.text().starts_with(prefix_of(rule)))
+        self.bucket.enabled_rules().filter(move |rule| key.text().starts_with(prefix_of(rule)))
     }
 
     fn is_older(&self, since: i64, days: Option<i32>) -> bool {
@@ -104,17 +135,16 @@ impl Sweep {
 
     async fn expire_object(&self, key: Key<'_>, object: &Object) -> Result {
         let is_due = |object: &Object, _| {
-            let mut expirations = self
-                .rules(key)
-                .filter(|rule| selects(rule, object))
-                .filter_map(|rule| rule.expiration.as_ref());
+            let end = self.bucket.end_of(
+                key.text(),
+                (&object.record, object.inode.size),
+                object.touched(),
+                self.bucket.gateway.arguments.day_seconds,
+            );
             let is_folder_of_mount = object.is_folder() && object.record.of.is_none();
             !object.inode.is_being_written()
                 && !is_folder_of_mount
-                && expirations.any(|when| {
-                    self.is_older(object.touched(), when.days)
-                        || when.date.as_ref().is_some_and(|date| *date <= timestamp(self.now))
-                })
+                && end.is_some_and(|(end, _)| end <= timestamp(self.now))
         };
         if is_due(object, Standing::Current) { self.delete(key, None, &is_due).await } else { Ok(()) }
     }
@@ -137,7 +167,7 @@ impl Sweep {
             let is_due = |found: &Object, standing| {
                 let mut rules = self
                     .rules(key)
-                    .filter(|rule| selects(rule, found))
+                    .filter(|rule| selects(rule, (&found.record, found.inode.size)))
                     .filter_map(|rule| rule.noncurrent_version_expiration.as_ref());
                 (standing == Standing::Superseded || standing != Standing::Current && !version.is_marker)
                     && found.inode.object == object.inode.object
@@ -152,8 +182,10 @@ impl Sweep {
             newer += i32::from(!version.is_marker);
         }
         let Some((marker, object)) = newest else { return Ok(()) };
-        let mut expirations =
-            self.rules(key).filter(|rule| selects(rule, &object)).filter_map(|rule| rule.expiration.as_ref());
+        let mut expirations = self
+            .rules(key)
+            .filter(|rule| selects(rule, (&object.record, 0)))
+            .filter_map(|rule| rule.expiration.as_ref());
         if expirations.any(|when| {
             when.expired_object_delete_marker == Some(true) || self.is_older(object.touched(), when.days)
         }) {
@@ -190,7 +222,8 @@ impl Sweep {
     async fn run(bucket: Rc<Bucket>) -> Result {
         let mut sweep = Self { now: bucket.system_time().await?.min(bucket.gateway.now()), bucket };
         let deleting = sweep
-            .enabled()
+            .bucket
+            .enabled_rules()
             .filter(|rule| rule.expiration.is_some() || rule.noncurrent_version_expiration.is_some());
         let mut prefixes: Vec<String> = deleting.map(|rule| prefix_of(rule).to_owned()).collect();
         prefixes.sort();

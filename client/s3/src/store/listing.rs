@@ -92,7 +92,12 @@ impl Level {
                 let Some(mut object) = found?.and_then(|(inode, xattrs)| Object::new(inode, &xattrs)) else {
                     continue;
                 };
-                (object.record.headers, object.record.metadata, object.record.parts) = Default::default();
+                (
+                    object.record.headers,
+                    object.record.metadata,
+                    object.record.parts,
+                    object.record.part_checksums,
+                ) = Default::default();
                 if object.is_folder() {
                     self.due.insert(format!("{name}/"), object.clone());
                 }

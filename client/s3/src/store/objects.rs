@@ -45,7 +45,12 @@ pub fn check_settled(object: &Object) -> Result {
 }
 
 fn no_key() -> Error {
-    error!(NoSuchKey, "the bucket has no object with this key")
+    let mut error = error!(NoSuchKey, "the bucket has no object with this key");
+    error.0.set_headers(crate::http::headers([
+        ("content-type", "application/xml"),
+        ("x-amz-delete-marker", "false"),
+    ]));
+    error
 }
 
 /// Who stores an object, and what the key must hold.
@@ -174,6 +179,7 @@ impl Bucket {
                     let mut error = version
                         .map_or_else(no_key, |_| error!(MethodNotAllowed, "this version is a delete marker"));
                     error.0.set_headers(crate::http::headers([
+                        ("content-type", "application/xml"),
                         ("x-amz-delete-marker", "true"),
                         ("x-amz-version-id", &marker.id),
                     ]));

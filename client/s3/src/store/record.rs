@@ -45,6 +45,8 @@ pub struct Record {
     /// The parts of that, in runs: how many, and the size of each.
     #[serde(skip_serializing_if = "is_default")]
     pub parts: Vec<(u16, u64)>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub part_checksums: Vec<String>,
     /// `content-type` and the like.
     #[serde(skip_serializing_if = "is_default")]
     pub headers: Pairs,
@@ -63,8 +65,12 @@ impl Record {
         let is_word = |text: &String| {
             text.len() <= 64 && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         };
-        let mut texts =
-            record.tags.keys().chain(record.tags.values()).chain(record.checksum.iter().map(|sum| &sum.1));
+        let mut texts = record
+            .tags
+            .keys()
+            .chain(record.tags.values())
+            .chain(record.checksum.iter().map(|sum| &sum.1))
+            .chain(&record.part_checksums);
         (record.version.iter().chain([&record.etag]).all(is_word) && texts.all(|text| is_plain(text)))
             .then_some(record)
     }
@@ -88,6 +94,13 @@ impl Record {
     /// What does not depend on the bytes.
     pub fn description(self) -> Self {
         Self { headers: self.headers, metadata: self.metadata, tags: self.tags, ..Self::default() }
+    }
+
+    pub fn part_checksum(&self, number: i32) -> Option<Checksum> {
+        Some(Checksum(
+            self.checksum.as_ref()?.0,
+            self.part_checksums.get((number as usize).wrapping_sub(1))?.clone(),
+        ))
     }
 
     pub fn part_sizes(&self) -> impl Iterator<Item = u64> + Clone {

@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// An object with more runs of equal parts forgets their sizes, so that its record stays small.
+/// An object with more runs of equal parts forgets their sizes, and one with more parts their checksums. So its record stays small.
 const RUNS_MAX: usize = 100;
 
 /// What the client says of the object.
@@ -85,8 +85,11 @@ impl Completion {
         }
         let runs = chosen.chunk_by(|one, next| one.part.size == next.part.size);
         let parts: Vec<_> = runs.map(|run| (run.len() as u16, run[0].part.size)).collect();
+        let kept = chosen.iter().filter(|_| checksum.is_some() && chosen.len() <= RUNS_MAX);
+        let part_checksums = kept.filter_map(|one| Some(one.part.checksum.clone()?.1)).collect();
         Ok(Record {
             etag: self.etag(),
+            part_checksums,
             checksum,
             parts: if parts.len() > RUNS_MAX { Vec::new() } else { parts },
             ..state.record
