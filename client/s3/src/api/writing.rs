@@ -270,7 +270,7 @@ impl Call {
         };
         let keys = input.delete.objects.chunk_by(|one, next| one.key == next.key);
         let outcomes =
-            stream::iter(keys.map(|all| of_one_key(all))).buffered(DELETIONS_AT_ONCE).concat().await;
+            stream::iter(keys.map(of_one_key)).buffered(DELETIONS_AT_ONCE).concat().await;
         let (mut deleted, mut errors) = (Vec::new(), Vec::new());
         for (meant, outcome) in input.delete.objects.into_iter().zip(outcomes) {
             let [key, version_id] =
