@@ -5,13 +5,15 @@ import hashlib
 import http.client
 import json
 import os
+import select
 import signal
 import socket
 import time
 import zlib
+from xml.etree import ElementTree
 
 import pytest
-from cluster import wait_until
+from cluster import frozen, wait_until
 from gateways import MIB, Bucket, Gateway, client, new_key, refused
 from urllib3 import encode_multipart_formdata
 
@@ -229,3 +231,29 @@ def test_a_killed_gateway_leaves_no_half_object(gateway, bucket):
         wait_until("a part is stored", lambda: stored() > MIB)
     upload.close()
     assert (bucket.listed(), bucket.get("k")) == (["k"], b"old")
+
+
+def test_a_client_without_a_key_keeps_no_container_open(gateway, bucket):
+    def is_destroyed():
+        asked = {"Origin": "https://a.example", "Access-Control-Request-Method": "GET"}
+        assert gateway.send("OPTIONS", f"/{bucket.name}", asked)[0] == 200
+        return gateway.system.run("daos", "container", "destroy", "tank", bucket.name, check=False).returncode == 0
+
+    bucket.put_bucket_cors(CORSConfiguration={"CORSRules": [{"AllowedOrigins": ["*"], "AllowedMethods": ["GET"]}]})
+    wait_until("the container is destroyed", is_destroyed)
+
+
+@pytest.mark.parametrize(("source", "element"), [("k", "CopyObjectResult"), ("missing", "Error")])
+def test_a_long_copy_keeps_its_client_waiting(gateway, bucket, source, element):
+    def late_answer():
+        # With the key in its cache, the gateway gets as far as the copy.
+        other.s3.head_bucket(Bucket=bucket.name)
+        with frozen(gateway.system.process):
+            copy = other.begin("PUT", path, other.signed("PUT", path, {"x-amz-copy-source": f"{bucket.name}/{source}"}))
+            return select.select([copy.sock], [], [], 3)[0] and copy.getresponse()
+
+    path = f"/{bucket.name}/copy"
+    bucket.put("k", b"data")
+    with Gateway(gateway.system, "--client-timeout", 2, "--threads", 1, key=gateway.key) as other:
+        assert ElementTree.fromstring(wait_until("the answer begins", late_answer).read()).tag.endswith(element)
+    assert ("copy" in bucket.listed()) == (source == "k")

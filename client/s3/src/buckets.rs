@@ -13,6 +13,7 @@ use daos::{
 };
 use daos_dsm::access::Resource;
 use daos_xstream::{Clock, rpc::Status, sync::Receiver};
+use s3s::dto::CORSRule;
 use uuid::Uuid;
 
 use crate::{
@@ -99,7 +100,7 @@ impl Bucket {
         };
         let directory = fs.root();
         let settings = match directory.describe(HIDDEN.as_bytes()).await? {
-            // Whoever may write in the root could otherwise plant a lifecycle rule for the files of others.
+            // A user that may write in the root could otherwise plant a lifecycle rule for the files of others.
             Some((inode, _))
                 if inode.kind() != Kind::Directory
                     || inode.permissions & 0o022 != 0
@@ -219,29 +220,51 @@ impl Gateway {
 
     /// The caller has to [admit](Bucket::admit) its user.
     pub async fn bucket(&'static self, name: &str) -> Result<Rc<Bucket>> {
-        let fetch = async |old: Option<Rc<Bucket>>| {
-            let meant = {
-                let _turn = if old.is_none() { Some(self.lookups.acquire().await) } else { None };
-                self.resolve(name).await?
-            };
-            // A pool that was read-only may take writes again.
-            let is_final = |old: &Bucket| old.is_writable || old.root.directory.read_at().is_some();
-            if let Some(old) = old.filter(|old| old.export.uuid == meant.0.uuid && is_final(old))
-                && let Ok(bucket) = Bucket::load(name, &meant, old.handle.clone(), Some(old.fs.clone())).await
-            {
-                return Ok(bucket);
-            }
-            let uuid = meant.0.uuid.to_string();
-            let open =
-                async |options| self.with_pool(async |pool| pool.container_open(&uuid, options).await).await;
-            let container =
-                match open(if meant.1.is_some() { OpenOptions::READ } else { OpenOptions::WRITE }).await {
-                    Err(error) if error.status() == Status::READ_ONLY.0 => open(OpenOptions::READ).await?,
-                    opened => opened?,
-                };
-            Bucket::load(name, &meant, Rc::new(Handle(self, container)), None).await
+        self.buckets.get(self.clock(), name, async |old| self.fetch_bucket(name, old, true).await).await
+    }
+
+    /// Clients without a key ask for these, so that keeps no container open.
+    pub async fn cors_rules(&'static self, name: &str) -> Result<Rc<Vec<CORSRule>>> {
+        let rules = |bucket: &Bucket| bucket.settings.cors.clone().unwrap_or_default().cors_rules;
+        if let Some(bucket) = self.buckets.fresh(self.clock().now(), name) {
+            return Ok(rules(&bucket).into());
+        }
+        self.cors
+            .get(self.clock(), name, async |_| Ok(rules(&self.fetch_bucket(name, None, false).await?)))
+            .await
+    }
+
+    async fn fetch_bucket(
+        &'static self,
+        name: &str,
+        old: Option<Rc<Bucket>>,
+        writes: bool,
+    ) -> Result<Bucket> {
+        let meant = {
+            let _turn = if old.is_none() { Some(self.lookups.acquire().await) } else { None };
+            self.resolve(name).await?
         };
-        self.buckets.get(self.clock(), name, fetch).await
+        // A pool that was read-only may take writes again.
+        let is_final = |old: &Bucket| old.is_writable || old.root.directory.read_at().is_some();
+        if let Some(old) = old.filter(|old| old.export.uuid == meant.0.uuid && is_final(old))
+            && let Ok(bucket) = Bucket::load(name, &meant, old.handle.clone(), Some(old.fs.clone())).await
+        {
+            return Ok(bucket);
+        }
+        let uuid = meant.0.uuid.to_string();
+        let open =
+            async |options| self.with_pool(async |pool| pool.container_open(&uuid, options).await).await;
+        let container = match open(if writes && meant.1.is_none() {
+            OpenOptions::WRITE
+        } else {
+            OpenOptions::READ
+        })
+        .await
+        {
+            Err(error) if error.status() == Status::READ_ONLY.0 => open(OpenOptions::READ).await?,
+            opened => opened?,
+        };
+        Bucket::load(name, &meant, Rc::new(Handle(self, container)), None).await
     }
 
     pub async fn create_bucket(&self, key: &S3Key, name: &str) -> Result {

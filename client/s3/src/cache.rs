@@ -20,6 +20,12 @@ impl<T> Cache<T> {
         Self(RefCell::default())
     }
 
+    /// The value, if it holds for a question of that time.
+    pub fn fresh(&self, asked: Time, name: &str) -> Option<Rc<T>> {
+        let (fetched, value) = self.0.borrow().get(name)?.value.borrow().clone()?;
+        (asked < fetched + CACHED_FOR).then_some(value)
+    }
+
     /// `fetch` gets the outdated value.
     pub async fn get(
         &self,
@@ -28,15 +34,13 @@ impl<T> Cache<T> {
         fetch: impl AsyncFnOnce(Option<Rc<T>>) -> Result<T>,
     ) -> Result<Rc<T>> {
         let asked = clock.now();
-        let fresh =
-            |slot: &Slot<T>| slot.value.borrow().clone().filter(|(fetched, _)| asked < *fetched + CACHED_FOR);
-        if let Some((_, value)) = self.0.borrow().get(name).and_then(|slot| fresh(slot)) {
+        if let Some(value) = self.fresh(asked, name) {
             return Ok(value);
         }
         let empty = || Rc::new(Slot { fetching: Semaphore::new(1), value: RefCell::default() });
         let slot = self.0.borrow_mut().entry(name.to_owned()).or_insert_with(empty).clone();
         let _alone = slot.fetching.acquire().await;
-        if let Some((_, value)) = fresh(&slot) {
+        if let Some(value) = self.fresh(asked, name) {
             return Ok(value);
         }
         // Otherwise each request in the queue would wait for the engines on its own.

@@ -29,6 +29,7 @@ pub struct Gateway {
     pub pool_uuid: Uuid,
     pub log: Log,
     pub buckets: Cache<Bucket>,
+    pub cors: Cache<Vec<s3s::dto::CORSRule>>,
     /// Clients without a key can cause lookups at the leader, so only a few run at once.
     pub lookups: Rc<Semaphore>,
     /// A listing holds many entries, so only a few run at once.
@@ -65,6 +66,7 @@ impl Gateway {
             log,
             buckets,
             lookups,
+            cors: Cache::new(),
             listings: Semaphore::new(8),
             pool: pool.into(),
             keys,
@@ -108,6 +110,7 @@ impl Gateway {
         let now = self.clock().now();
         self.log.flush();
         self.keys.retain(|fetched, _| now.since(fetched) < 10 * daos::s3::CACHED_FOR);
+        self.cors.retain(|fetched, _| now.since(fetched) < daos::s3::CACHED_FOR);
         self.buckets.retain(|fetched, bucket| bucket.stays_open(now.since(fetched)));
     }
 

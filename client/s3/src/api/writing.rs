@@ -269,8 +269,7 @@ impl Call {
             outcomes
         };
         let keys = input.delete.objects.chunk_by(|one, next| one.key == next.key);
-        let outcomes =
-            stream::iter(keys.map(of_one_key)).buffered(DELETIONS_AT_ONCE).concat().await;
+        let outcomes = stream::iter(keys.map(of_one_key)).buffered(DELETIONS_AT_ONCE).concat().await;
         let (mut deleted, mut errors) = (Vec::new(), Vec::new());
         for (meant, outcome) in input.delete.objects.into_iter().zip(outcomes) {
             let [key, version_id] =

@@ -52,8 +52,8 @@ impl CrossOrigin {
     pub async fn allowance(&self) -> Option<HeaderMap> {
         let name = Some(&self.bucket)
             .filter(|name| s3s::path::check_bucket_name(name) && self.headers.len() <= 4096)?;
-        let bucket = self.gateway.bucket(name).await.ok()?;
-        let rule = bucket.settings.cors.as_ref()?.cors_rules.iter().find(|rule| self.is_allowed_by(rule))?;
+        let rules = self.gateway.cors_rules(name).await.ok()?;
+        let rule = rules.iter().find(|rule| self.is_allowed_by(rule))?;
         let is_public = rule.allowed_origins.iter().any(|pattern| pattern == "*");
         let all = [
             ("access-control-allow-origin", if is_public { "*" } else { &self.origin }.to_owned()),

@@ -30,8 +30,6 @@ use crate::{
     store::transfer::Stream,
 };
 
-/// A copy that takes longer sends a space at this interval, as S3 does, so that its client goes on waiting.
-const KEEP_ALIVE: Duration = Duration::from_secs(20);
 const DECLARATION: &[u8] = b"<?xml version=\"1.0\" encoding=\"UTF-8\"?>";
 
 /// Its line is logged when it is dropped.
@@ -152,12 +150,16 @@ async fn dispatch(
     exchange.body_error.take().map_or(Ok(response), Err)
 }
 
+/// When a long copy sends its next space, as S3 does, so that its client goes on waiting. SDKs wait for a minute.
+fn next_space(gateway: &Gateway) -> Time {
+    gateway.clock().now() + Duration::from_secs(gateway.arguments.client_timeout.min(60)) / 3
+}
+
 /// The XML of a late answer, after spaces. Clients of these operations look for an error in it.
 fn late(gateway: &'static Gateway, task: Receiver<HttpResponse>) -> Stream {
     let next = async move |task: Option<Receiver<HttpResponse>>| {
         let mut task = task?;
-        let Ok(response) = timeout(gateway.clock(), gateway.clock().now() + KEEP_ALIVE, &mut task).await
-        else {
+        let Ok(response) = timeout(gateway.clock(), next_space(gateway), &mut task).await else {
             return Some((Ok(Bytes::from_static(b" ")), Some(task)));
         };
         let xml = response.unwrap_or_else(|_| failure()).body().bytes().unwrap_or_default();
@@ -196,7 +198,7 @@ async fn work(
         }
     });
     if may_copy {
-        if let Ok(response) = timeout(gateway.clock(), gateway.clock().now() + KEEP_ALIVE, &mut task).await {
+        if let Ok(response) = timeout(gateway.clock(), next_space(gateway), &mut task).await {
             return response.unwrap_or_else(|_| failure());
         }
         if matches!(
