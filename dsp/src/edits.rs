@@ -3,7 +3,7 @@
 //! Only timed containers have it. A mount stores what it has gathered before the transaction is decided, so its changes count too.
 
 use bumpalo::Bump;
-use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Change};
+use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Change, Condition};
 use daos_types::Epoch;
 use daos_xstream::{Defect, boxed};
 
@@ -13,7 +13,7 @@ use crate::{
     directory::{Place, making::beside},
     entry::Read,
     error::shown,
-    folder::{NameChange, Touch, subfolder},
+    folder::{NameChange, OWN_DKEY, PARTS, Touch, alive, subfolder},
     fs::{Shared, Store},
     in_use::is_in_use,
     inode::{ALL, akeys_without_data, records_of},
@@ -56,6 +56,11 @@ impl<'a, T> Edit<'a, T> {
             Self::Move(from, _) | Self::Publish(from, ..) => Some(from),
             _ => None,
         }
+    }
+
+    /// Whether it needs room and quota. Targets would take a replacement for a removal, which may use their reserve.
+    fn adds(&self) -> bool {
+        matches!(self, Self::Create(at, new, data) if at.entry.is_none() || !data.is_empty() || !new.xattrs.is_empty())
     }
 
     fn target(&self) -> &'a Seen<T> {
@@ -184,9 +189,13 @@ impl<T: Store> Attempt<'_, T> {
         let seen = edit.target();
         let Some(entry) = &seen.entry else {
             let at = seen.directory.place_to_add(&seen.name).await?;
-            self.touch(&at, NameChange { is_new: true, ..NameChange::default() })?;
             if matches!(edit, Edit::Keep(_) | Edit::Remove(_)) {
+                // A folder that has spread could have the name elsewhere.
+                let conditions = [alive(), vec![Condition::Free(PARTS)]].concat();
+                self.transaction.add(&at.document.step(OWN_DKEY, conditions, Change::Nothing)?);
                 self.transaction.at(&at, vec![self.shared.form().absent()], Change::Nothing)?;
+            } else {
+                self.touch(&at, NameChange { is_new: true, ..NameChange::default() })?;
             }
             return Ok(at);
         };
@@ -336,7 +345,11 @@ impl<T: Store> Fs<T> {
                 };
                 filled.push((attempt.fill_target(edit, &at).await?, at));
             }
-            match attempt.transaction.commit(&shared.targets).await {
+            let outcome = match edits.iter().any(Edit::adds) {
+                true => attempt.transaction.commit_adding(&shared.targets).await,
+                false => attempt.transaction.commit(&shared.targets).await,
+            };
+            match outcome {
                 Ok(()) => {}
                 Err(error) if is_in_use(&error) && !in_use => continue,
                 Err(error) if is_not_empty(&error) => {

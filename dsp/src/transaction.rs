@@ -48,6 +48,10 @@ impl<'a> Transaction<'a> {
     pub(crate) async fn commit(&self, targets: &impl TargetObjects) -> Result<(), DsrError> {
         targets.transact(&self.steps).await
     }
+
+    pub(crate) async fn commit_adding(&self, targets: &impl TargetObjects) -> Result<(), DsrError> {
+        targets.transact_adding(&self.steps).await
+    }
 }
 
 fn copy<'a>(arena: &'a Bump, step: &Step<'_>) -> Step<'a> {

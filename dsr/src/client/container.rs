@@ -227,7 +227,24 @@ fn condition<'a>(condition: &Condition<'a>) -> UpdateRecord<'a> {
     }
 }
 
-fn parts_of(steps: &[Step<'_>]) -> Parts {
+impl<E: Env> Container<E> {
+    fn leader_of(&self, steps: &[Step<'_>]) -> Option<ObjectAddress> {
+        let claim = |step: &&Step<'_>| {
+            (
+                // What no known target has says first that the pool has grown.
+                step.at.ordinal == UNKNOWN_TARGET,
+                // Who changes something should lead: if he is the only one he needs nobody's leave.
+                step.change != Change::Nothing,
+                // The decision has to survive what any participant survives.
+                self.level_of(step.at.object),
+            )
+        };
+        steps.iter().rev().max_by_key(claim).map(|step| step.at)
+    }
+}
+
+fn parts_of(steps: &[Step<'_>], adds: bool) -> Parts {
+    let store = if adds { Parts::add } else { Parts::update };
     let mut parts = Parts::default();
     for step in steps {
         let (at, dkey) = (step.at, step.dkey);
@@ -236,11 +253,11 @@ fn parts_of(steps: &[Step<'_>]) -> Parts {
             Change::Nothing => parts.update(at, dkey, &records),
             Change::Set(values) => {
                 records.extend(values.iter().map(|(key, value)| UpdateRecord::Value { key, value }));
-                parts.update(at, dkey, &records);
+                store(&mut parts, at, dkey, &records);
             }
             Change::Write(offset, data) => {
                 records.push(UpdateRecord::Extent { key: b"", offset, data });
-                parts.update(at, dkey, &records);
+                store(&mut parts, at, dkey, &records);
             }
             Change::Remove(punch) => {
                 let whole = match punch {
@@ -262,7 +279,7 @@ fn parts_of(steps: &[Step<'_>]) -> Parts {
                 };
                 parts.punch(at, whole, dkey, &records);
             }
-            Change::Note(told, removal) => parts.note(at, told, &parts_of(removal)),
+            Change::Note(told, removal) => parts.note(at, told, &parts_of(removal, false)),
         }
     }
     parts
@@ -478,18 +495,13 @@ impl<E: Env> TargetObjects for Container<E> {
     }
 
     async fn transact(&self, steps: &[Step<'_>]) -> Result<(), DsrError> {
-        let claim = |step: &&Step<'_>| {
-            (
-                // What no known target has says first that the pool has grown.
-                step.at.ordinal == UNKNOWN_TARGET,
-                // Who changes something should lead: if he is the only one he needs nobody's leave.
-                step.change != Change::Nothing,
-                // The decision has to survive what any participant survives.
-                self.level_of(step.at.object),
-            )
-        };
-        let Some(leader) = steps.iter().rev().max_by_key(claim) else { return Ok(()) };
-        Ok(self.objects.transact(leader.at, parts_of(steps)).await?)
+        let Some(leader) = self.leader_of(steps) else { return Ok(()) };
+        Ok(self.objects.transact(leader, parts_of(steps, false)).await?)
+    }
+
+    async fn transact_adding(&self, steps: &[Step<'_>]) -> Result<(), DsrError> {
+        let Some(leader) = self.leader_of(steps) else { return Ok(()) };
+        Ok(self.objects.transact(leader, parts_of(steps, true)).await?)
     }
 
     async fn change(&self, step: Step<'_>) -> Result<(), DsrError> {

@@ -331,6 +331,11 @@ pub trait TargetObjects: Clone + 'static {
     /// Carries out all steps, or none: if all conditions of all of them hold. Only in timed containers.
     fn transact(&self, steps: &[Step<'_>]) -> impl Future<Output = Result<(), DsrError>>;
 
+    /// The same for steps that bring new data. They need room and quota, even if others remove something.
+    fn transact_adding(&self, steps: &[Step<'_>]) -> impl Future<Output = Result<(), DsrError>> {
+        self.transact(steps)
+    }
+
     /// The same for one step that sets or removes keys. Its values may be as long as those of an update, if its conditions are about numbers only.
     fn change(&self, step: Step<'_>) -> impl Future<Output = Result<(), DsrError>> {
         async move { self.transact(&[step]).await }
