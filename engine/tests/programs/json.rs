@@ -117,6 +117,7 @@ pub fn every_command() {
         (&["user", "add", "root"], None),
         (&["user", "list"], None),
         (&["user", "revoke", "root"], None),
+        (&["user", "s3-key", "root"], Some("absent")),
     ];
     let daos: &[(&[&str], Option<&str>)] = &[
         (&["pool", "list"], None),
