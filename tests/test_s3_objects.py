@@ -88,6 +88,7 @@ def test_listings_agree_with_a_sorted_list(gateway, folders):
         assert found == sorted(one for one in expected if one > after), (operation, prefix, delimiter, after)
 
 
+@pytest.mark.slow
 def test_a_folder_that_has_spread_is_listed_in_order(gateway, bucket, folder):
     names = [f"{number * 7919 % 10007:05}" for number in range(6000)]
     for name in names:
@@ -212,3 +213,11 @@ def test_a_copy_onto_itself_undoes_no_write(gateway, bucket):
     bucket.put("k", b"newer")
     assert copy.getresponse().status in (200, 412)
     assert bucket.get("k", Range="bytes=0-9") == b"newer"
+
+
+def test_a_deletion_of_nothing_leaves_the_time_of_the_folder(bucket, root):
+    bucket.put_bucket_versioning(VersioningConfiguration={"Status": "Enabled"})
+    version = bucket.put("a/other")["VersionId"]
+    os.utime(root / "a", (1, 1))
+    bucket.delete_object("a/absent", VersionId=version)
+    assert (root / "a").stat().st_mtime == 1

@@ -7,7 +7,8 @@ import zlib
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from cluster import wait_until
+from botocore.exceptions import ClientError
+from cluster import Engine, wait_until
 from gateways import MIB, Bucket, Gateway, refused
 
 PART = 5 * MIB
@@ -171,3 +172,82 @@ def test_a_mount_neither_changes_nor_repeats_an_id(gateway, bucket):
     bucket.put("k", b"third")
     assert bucket.get("k", VersionId=first) == b"first"
     assert len(set(version_ids(bucket, 1))) == 3
+
+
+def is_stored(bucket, key, data):
+    try:
+        return bucket.put(key, data)
+    except ClientError:
+        return False
+
+
+@pytest.fixture
+def small_pool(folder, targets):
+    """An engine and a versioned bucket."""
+    engine = Engine(folder / "engine", "--targets", str(targets), "--size", "1GiB")
+    engine.start()
+    try:
+        engine.run("dmg", "pool", "create", "--size", f"{32 * targets}MiB", "tank")
+        with Gateway(engine) as gateway:
+            bucket = Bucket(gateway.s3)
+            bucket.put_bucket_versioning(VersioningConfiguration={"Status": "Enabled"})
+            yield engine, bucket
+    finally:
+        engine.stop()
+
+
+# With one target, all parts of a transaction are charged together.
+@pytest.mark.parametrize("targets", [1])
+def test_small_versions_stay_within_a_quota(small_pool):
+    engine, bucket = small_pool
+    versions = [bucket.put("k")["VersionId"]]
+    engine.run("daos", "container", "set-prop", "tank", bucket.name, "--properties", "quota:1MiB")
+    with refused("InsufficientStorage"):
+        while len(versions) < 100:
+            versions.append(bucket.put("k", os.urandom(60_000), IfMatch="*")["VersionId"])
+    for version in versions[::-1]:
+        bucket.delete_object("k", VersionId=version)
+    wait_until("there is room", lambda: is_stored(bucket, "k", os.urandom(60_000)))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("targets", [3])
+def test_a_full_pool_lets_versions_go(small_pool):
+    _, bucket = small_pool
+    versions = [(key, bucket.put(key)["VersionId"]) for key in ["deep/" * 20 + "alone", *"abcdefgh" * 3]]
+    markers = [(key, bucket.delete_object(key)["VersionId"]) for key in "abcdwxyz"]
+    for size in (MIB, 40_000):
+        while is_stored(bucket, os.urandom(8).hex(), os.urandom(size)):
+            pass
+    for key, version in markers[4:] + versions + markers[:4]:
+        while is_stored(bucket, os.urandom(8).hex(), os.urandom(3000)):
+            pass
+        bucket.delete_object(key, VersionId=version)
+
+
+def test_a_promoted_mirror_takes_writes_at_a_busy_gateway(gateway, bucket):
+    copy, run = Bucket(gateway.s3, f"{bucket.name}-copy"), gateway.system.run
+    bucket.put("k", b"mirrored")
+    run("daos", "container", "mirror", "tank", bucket.name, "--to", f"{gateway.system.folder}/daos.json:tank/{copy.name}")
+    run("daos", "container", "set-prop", "tank", copy.name, "--properties", "s3:on")
+    with refused("AccessDenied", "read-only"):
+        copy.put("new")
+    run("daos", "container", "promote", "tank", copy.name)
+    wait_until("it takes writes", lambda: is_stored(copy, "new", b""))
+    assert copy.get("k") == b"mirrored"
+
+
+def test_no_bucket_gets_a_name_that_cannot_be_served(gateway, bucket):
+    for name in ("Bad_X", "data--monday"):
+        with refused("InvalidBucketName", "BUCKET--"):
+            gateway.s3.create_bucket(Bucket=name)
+        rename = ["daos", "container", "set-prop", "tank", bucket.name, "--properties", f"label:{name}"]
+        assert "cannot name a bucket" in gateway.system.run(*rename, check=False).stderr
+
+
+def test_a_condition_does_not_hold_for_a_delete_marker(bucket):
+    bucket.put_bucket_versioning(VersioningConfiguration={"Status": "Enabled"})
+    etag = bucket.put("k")["ETag"]
+    bucket.delete_object("k", IfMatch=etag)
+    with refused("PreconditionFailed"):
+        bucket.delete_object("k", IfMatch=etag)

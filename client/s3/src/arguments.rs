@@ -1,6 +1,9 @@
 //! The command line.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::{
+    net::{SocketAddr, ToSocketAddrs},
+    path::PathBuf,
+};
 
 use clap::{Parser, value_parser};
 use daos_cli::system::SystemArguments;
@@ -24,7 +27,7 @@ pub struct Arguments {
     /// Label or UUID of the pool.
     pub pool: String,
     /// Address and port for clients. 0.0.0.0:9000 serves the network.
-    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:9000")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = address, default_value = "127.0.0.1:9000")]
     pub listen: SocketAddr,
     /// Serve HTTPS with this chain of certificates, in PEM.
     #[arg(long, value_name = "FILE", requires = "tls_key")]
@@ -48,11 +51,16 @@ pub struct Arguments {
     #[arg(long, value_name = "FILE")]
     pub log: Option<PathBuf>,
     /// Serve metrics for Prometheus here, without a password.
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub metrics: Option<SocketAddr>,
     /// The length of a day in lifecycle rules, for tests.
     #[arg(long, hide = true, default_value_t = 86_400, value_parser = value_parser!(u32).range(1..))]
     pub day_seconds: u32,
     #[command(flatten)]
     pub system: SystemArguments,
+}
+
+fn address(text: &str) -> Result<SocketAddr, &'static str> {
+    let found = text.to_socket_addrs().ok().and_then(|all| all.min_by_key(SocketAddr::is_ipv6));
+    found.ok_or("name an address or host of this machine with a port, such as 0.0.0.0:9000")
 }

@@ -29,8 +29,8 @@ use crate::{
     },
 };
 
-/// The bucket `data--monday` is the snapshot `monday` of `data`.
-const SNAPSHOT_MARK: &str = "--";
+/// The bucket `data--monday` is the snapshot `monday` of `data`. No container is served under such a name, so none can pose as a snapshot.
+pub const SNAPSHOT_MARK: &str = "--";
 /// An idle container is closed after this time, so that it can be destroyed or rolled back.
 const OPEN_FOR: Duration = Duration::from_secs(3);
 
@@ -118,7 +118,9 @@ impl Bucket {
             xattrs: directory.extended_attributes().await?,
             directory,
         };
-        let is_writable = epoch.is_none() && container.handle().capabilities().permits(Capabilities::WRITE);
+        let is_writable = epoch.is_none()
+            && !container.handle().may_be_copy()
+            && container.handle().capabilities().permits(Capabilities::WRITE);
         let pool_access = gateway.client.s3_pool_access(gateway.pool_uuid).await?;
         Ok(Self {
             gateway,
@@ -211,11 +213,8 @@ impl Gateway {
 
     /// The container that a name means, and the snapshot.
     async fn resolve<'a>(&self, name: &'a str) -> Result<(Export, Option<&'a str>)> {
-        if let Some(export) = self.export(name).await? {
-            return Ok((export, None));
-        }
-        let (container, snapshot) = name.rsplit_once(SNAPSHOT_MARK).ok_or_else(no_bucket)?;
-        Ok((self.export(container).await?.ok_or_else(no_bucket)?, Some(snapshot)))
+        let (container, snapshot) = name.split_once(SNAPSHOT_MARK).unzip();
+        Ok((self.export(container.unwrap_or(name)).await?.ok_or_else(no_bucket)?, snapshot))
     }
 
     /// The caller has to [admit](Bucket::admit) its user.
@@ -244,10 +243,10 @@ impl Gateway {
             let _turn = if old.is_none() { Some(self.lookups.acquire().await) } else { None };
             self.resolve(name).await?
         };
-        // A pool that was read-only may take writes again.
-        let is_final = |old: &Bucket| old.is_writable || old.root.directory.read_at().is_some();
-        if let Some(old) = old.filter(|old| old.export.uuid == meant.0.uuid && is_final(old))
+        // A promoted mirror takes writes only through a new handle, and so does a pool that was read-only.
+        if let Some(old) = old.filter(|old| old.export.uuid == meant.0.uuid)
             && let Ok(bucket) = Bucket::load(name, &meant, old.handle.clone(), Some(old.fs.clone())).await
+            && (old.is_writable || bucket.root.directory.read_at().is_some())
         {
             return Ok(bucket);
         }
@@ -287,10 +286,8 @@ impl Gateway {
             return Err(error!(InvalidBucketName, "a hyphen cannot stand beside a dot"));
         }
         require(key, Resource::Pool, &access, Capabilities::CREATE_CONTAINER)?;
-        if let Some((container, _)) = name.rsplit_once(SNAPSHOT_MARK)
-            && self.export(container).await?.is_some()
-        {
-            return Err(error!(InvalidBucketName, "this name is reserved for a snapshot of {container}"));
+        if name.contains(SNAPSHOT_MARK) {
+            return Err(error!(InvalidBucketName, "two hyphens in a row are reserved for BUCKET--SNAPSHOT"));
         }
         let label: Label = name.parse().map_err(|error| error!(InvalidBucketName, "{error}"))?;
         let uuid = self

@@ -51,7 +51,10 @@ impl From<DaosError> for Error {
         let is = |errno: Errno| error.status() == errno.raw_os_error();
         match Status(error.status()) {
             Status::NO_SPACE => {
-                Self::custom(StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage", error.to_string())
+                // No object has the first bytes of a failed write.
+                let message = error.to_string();
+                let reason = message.split("; the first ").next().unwrap_or_default();
+                Self::custom(StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage", reason)
             }
             _ if is(Errno::ROFS) => error!(AccessDenied, "{error}"),
             _ if is(Errno::TOOBIG) => error!(MetadataTooLarge, "{error}"),

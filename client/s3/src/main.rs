@@ -32,6 +32,7 @@ use std::{
 };
 
 use daos_cli::output::{Failure, finish, parse};
+use daos_xstream::rpc::Status;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use signal_hook::{
@@ -57,7 +58,9 @@ fn failed<E: Display>(what: impl Display) -> impl FnOnce(E) -> Failure {
 fn read_tls(chain: &Path, key: &Path) -> Result<Arc<rustls::ServerConfig>, Failure> {
     let read = |path: &Path| {
         let limit = daos_types::input::Limit { what: "a file of TLS", bytes_max: 1 << 20 };
-        std::fs::File::open(path).and_then(|file| limit.read_text(file)).map_err(failed(path.display()))
+        let text = std::fs::File::open(path).and_then(|file| limit.read_text(file));
+        text.map(|text| text.lines().flat_map(|line| [line.trim(), "\n"]).collect::<String>())
+            .map_err(failed(path.display()))
     };
     let certificates = CertificateDer::pem_slice_iter(read(chain)?.as_bytes())
         .collect::<Result<_, _>>()
@@ -104,7 +107,15 @@ impl Start {
         let Self { arguments, tls, stops, lines, ready } = self;
         let _stopper = Stopper(stops.clone());
         let client = arguments.system.connect_within(ENGINE_TIMEOUT)?;
-        let gateway = client.block_on(Gateway::connect(arguments, client.clone(), Log::new(lines)))?;
+        let gateway = client.block_on(Gateway::connect(arguments, client.clone(), Log::new(lines))).map_err(
+            |error| match Status(error.status()) {
+                Status::NOT_PERMITTED => Failure::new(
+                    error.status(),
+                    "a gateway must run as an administrator of the engines, such as root",
+                ),
+                _ => error.into(),
+            },
+        )?;
         let server = Server::new(gateway, tls, stops)?;
         let _ = { ready }.send(());
         if expires {
@@ -140,7 +151,8 @@ fn run(arguments: &'static Arguments) -> Result<(), Failure> {
         flag::register(signal, stops.clone())?;
     }
     flag::register(SIGHUP, reopens.clone())?;
-    let file = log::open(arguments.log.as_deref()).map_err(failed("--log"))?;
+    let file = log::open(arguments.log.as_deref())
+        .map_err(failed(format!("--log {}", arguments.log.clone().unwrap_or_default().display())))?;
     let ((lines, batches), (ready, readiness), (writing, written)) =
         (mpsc::sync_channel(64 + count), mpsc::channel(), mpsc::channel::<()>());
     thread::Builder::new().name("log".to_owned()).spawn(move || {

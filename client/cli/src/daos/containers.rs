@@ -207,7 +207,9 @@ async fn set_properties(
     let opened = Opened::open_path(client, path, SET_PROPERTIES).await?;
     let work = async {
         let handle = opened.container.handle();
-        if is_exported == Some(true) {
+        let renames_bucket =
+            is_exported.is_none() && set.label.is_some() && handle.is_exported().await.unwrap_or(false);
+        if is_exported == Some(true) || renames_bucket {
             let label = set.label.clone().or(handle.query().await.map_err(DaosError::from)?.label);
             check_bucket(&printed(&label), handle.is_timed() && handle.properties().layout == "POSIX")?;
         }
@@ -226,13 +228,15 @@ fn check_bucket(label: &str, has_shared_files: bool) -> Result<(), Failure> {
     let is_word = |word: &str| {
         !word.is_empty() && word.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
     };
-    let is_name =
-        (3..=63).contains(&label.len()) && label.split('.').all(is_word) && label.trim_matches('-') == label;
+    let is_name = (3..=63).contains(&label.len())
+        && label.split('.').all(is_word)
+        && label.trim_matches('-') == label
+        && !label.contains("--");
     let message = match (has_shared_files, is_name) {
         (true, true) => return Ok(()),
         (false, _) => "s3:on needs a container of type POSIX that is not transactional".to_owned(),
         _ => format!(
-            "{label:?} cannot name a bucket; take a label of 3 to 63 small letters, digits, dots and hyphens"
+            "{label:?} cannot name a bucket; take a label of 3 to 63 small letters, digits, dots and single hyphens"
         ),
     };
     Err(Failure::new(Status::INVALID.0, message))

@@ -130,7 +130,7 @@ async fn revoke(client: &Client, user: &str) -> Result<Answer, Failure> {
         Err(error) if has_s3_keys && error.status() == Status::INVALID.0 => {
             client.s3_keys_revoke(uid, None).await?;
             format!(
-                "the S3 keys of user {user} are revoked; a lone engine cannot revoke those of dmg user add"
+                "the S3 keys of user {user} are revoked; any key of dmg user add stays good on a lone engine"
             )
         }
         Err(error) => return Err(error.into()),

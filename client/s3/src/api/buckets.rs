@@ -26,6 +26,7 @@ impl Call {
             name.starts_with(input.prefix.as_deref().unwrap_or_default())
                 && Some(name) > input.continuation_token.as_deref()
                 && s3s::path::check_bucket_name(name)
+                && !name.contains(crate::buckets::SNAPSHOT_MARK)
                 && require(&self.key, Resource::Container, &export.ownership, Capabilities::READ).is_ok()
         });
         exports.sort_by(|one, other| one.label.cmp(&other.label));

@@ -223,8 +223,9 @@ impl Call {
         if !version.is_none_or(is_plain) {
             return Err(error!(InvalidArgument, "this is no ID of a version"));
         }
+        let marks_absent = if_match.is_none() && meant.size.is_none() && meant.last_modified_time.is_none();
         bucket
-            .delete(&Delete { key, version, user: self.key.user, condition: &condition, marks_absent: true })
+            .delete(&Delete { key, version, user: self.key.user, condition: &condition, marks_absent })
             .await
     }
 
@@ -257,14 +258,11 @@ impl Call {
         let of_one_key = async |all: &[ObjectIdentifier]| {
             let mut outcomes = Vec::new();
             for meant in all {
-                outcomes.push(
-                    self.delete(
-                        &bucket,
-                        meant,
-                        meant.e_tag.clone().filter(|etag| etag.value() != "*").map(ETagCondition::ETag),
-                    )
-                    .await,
-                );
+                let if_match = meant.e_tag.clone().map(|etag| match etag.value() {
+                    "*" => ETagCondition::Any,
+                    _ => ETagCondition::ETag(etag),
+                });
+                outcomes.push(self.delete(&bucket, meant, if_match).await);
             }
             outcomes
         };

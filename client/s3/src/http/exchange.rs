@@ -129,6 +129,18 @@ fn replaced(response: HttpResponse, old: &str, new: &str) -> HttpResponse {
     response.map(|body| String::from_utf8_lossy(&body.bytes().unwrap_or_default()).replace(old, new).into())
 }
 
+/// Adds a message to errors of `s3s` that have none.
+fn explained(response: HttpResponse) -> HttpResponse {
+    let message = match reason(&response).as_deref() {
+        Some("InvalidBucketName: ") => {
+            "a bucket has a name of 3 to 63 small letters, digits, dots and hyphens; any snapshot is BUCKET--EPOCH"
+        }
+        Some("MalformedXML: ") => "the XML is not well-formed, or has not the elements of this operation",
+        _ => return response,
+    };
+    replaced(response, "</Code>", &format!("</Code><Message>{message}</Message>"))
+}
+
 async fn dispatch(
     server: &Server,
     exchange: &Rc<Exchange>,
@@ -143,6 +155,7 @@ async fn dispatch(
         if kind == guard::BodyKind::Form { &server.services.forms } else { &server.services.others };
     let response = service.call(Request::from_parts(head, body)).await.unwrap_or_else(|_| failure());
     exchange.charges.take();
+    let response = if response.status().is_client_error() { explained(response) } else { response };
     if let Some(bytes) = response.body().bytes().filter(|bytes| is_read && bytes.len() > SMALL_PIECE) {
         let charge = DOCUMENTS.charge(bytes.len()).ok_or_else(inbound::no_memory)?;
         return Ok(response.map(|_| crate::memory::charged(bytes, Some(charge)).into()));

@@ -4,7 +4,7 @@ use daos::Identity;
 
 use super::{
     Edit, Seen,
-    folders::Folder,
+    folders::{Folder, Index},
     key::Key,
     objects::{object_at, unmet},
     record::{NULL_VERSION, Object, Record},
@@ -47,7 +47,7 @@ impl Delete<'_> {
     }
 }
 
-/// The ID of the delete marker that a deletion has made or removed.
+/// The ID of the delete marker that a deletion has made, found or removed.
 pub type Marker = Option<String>;
 
 impl Bucket {
@@ -118,9 +118,18 @@ impl Bucket {
             delete.check(current.as_ref(), Standing::Current)?;
             folder.check_removal(&seen)?;
         }
+        let of_path = if takes_current { Edit::Remove(&seen) } else { Edit::Keep(&seen) };
+        // A full pool has no room for that folder. No version gets into it while the path stays as it is.
+        if delete.version.is_some() && self.folder(Index::Versions.path(Some(key))).await?.is_none() {
+            return Ok(self.fs.edit(&[of_path]).await?.then_some(None));
+        }
         let (mut archive, mut marker, mut is_newest) = (Archive::open(self, key).await?, None, false);
         match delete.version {
-            None if current.is_none() && !delete.marks_absent => {}
+            None if current.is_none() && !delete.marks_absent => {
+                let standing = Standing::Newest { is_alone: archive.newest.len() == 1 };
+                delete.check(archive.newest_marker().await?.as_ref(), standing)?;
+                marker = archive.newest.first().filter(|first| first.is_marker).map(|first| first.id.clone());
+            }
             None => {
                 let is_enabled = self.settings.versioning == Versioning::Enabled;
                 archive.retire(current.as_ref(), !is_enabled).await?;
@@ -156,11 +165,7 @@ impl Bucket {
             }
         }
         let mut edits = archive.edits(&seen);
-        edits.extend((!promotes).then_some(if takes_current {
-            Edit::Remove(&seen)
-        } else {
-            Edit::Keep(&seen)
-        }));
+        edits.extend((!promotes).then_some(of_path));
         if !self.fs.edit(&edits).await? {
             return Ok(None);
         }

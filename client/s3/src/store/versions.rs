@@ -109,6 +109,12 @@ impl Archive {
         })
     }
 
+    /// The newest entry, if that is a delete marker.
+    pub async fn newest_marker(&self) -> Result<Option<Object>> {
+        let Some(marker) = self.newest.first().filter(|first| first.is_marker) else { return Ok(None) };
+        Object::of(&self.guard.directory().look(&marker.name()).await?)
+    }
+
     /// Removes the entry with this ID.
     pub async fn remove(&mut self, id: &str) -> Result<Option<(Version, &Seen)>> {
         let Some(version) = Versions::of(self.guard.directory()).find(id).await? else { return Ok(None) };
