@@ -94,7 +94,6 @@ DOCUMENTATION = Check("examples in documentation", Lane.COMPUTES, ("cargo", "tes
 ALL_SEEDS = {"DAOS_ALL_SEEDS": "1"}
 # Some random tests have their own variables.
 FEW_SEEDS = {
-    "OFI_TEST_KILLS": "100",
     "UMEM_CRASH_SEEDS": "5",
     "VOS_CRASH_RUNS": "3",
     "VOS_MODEL_RUNS": "24",
@@ -114,7 +113,7 @@ OWN_NETWORK = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"',
 
 
 def without_slow(checks: list[Check]) -> list[Check]:
-    """The same test binaries, which skip the tests of ci/slow.txt."""
+    """The same test binaries, which skip the tests of ci/slow.txt, without the one that needs the machine for itself."""
     slow: dict[str, list[str]] = {}
     for line in (REPOSITORY / "ci/slow.txt").read_text().splitlines():
         if line and not line.startswith("#"):
@@ -129,6 +128,7 @@ def without_slow(checks: list[Check]) -> list[Check]:
         if unknown := [test for test in tests if f"{test}: test" not in listed]:
             sys.exit(f"checks: ci/slow.txt names tests that {source} does not have: {', '.join(unknown)}")
         by_name[source] = replace(by_name[source], command=(*command, "--exact", *(f"--skip={test}" for test in tests)))
+    del by_name[ALONE_TEST]
     return list(by_name.values())
 
 

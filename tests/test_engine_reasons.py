@@ -158,6 +158,7 @@ def test_an_engine_without_a_secret_says_why_it_gives_no_key(engine):
     assert "secret_file" in engine.run("dmg", "user", "add", "root", check=False).stderr
 
 
+@pytest.mark.slow
 def test_a_forced_format_says_how_to_empty_a_stopped_engine(engine):
     engine.stop()
     assert "--clear" in engine.run("dmg", "storage", "format", "--force", check=False).stderr

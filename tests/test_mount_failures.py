@@ -135,6 +135,7 @@ def test_a_sync_of_the_root_reports_what_an_eviction_has_lost(home):
     home.output(root, "sync .")
 
 
+@pytest.mark.slow
 def test_the_change_of_a_killed_program_does_not_land_after_a_later_one(home):
     root = home.mount()
     (root / "file").write_bytes(bytes(100_000))

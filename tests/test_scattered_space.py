@@ -21,7 +21,7 @@ def write_until_full(write):
 
 
 # Neither is a multiple of a checksum's chunk. With the first, a write has more pieces than a frame can claim.
-@pytest.mark.parametrize("hole", [4 << 10, 100 << 10])
+@pytest.mark.parametrize("hole", [pytest.param(4 << 10, marks=pytest.mark.slow), 100 << 10])
 def test_large_writes_fill_the_holes_of_a_pool(folder, daos, hole):
     small, large = random.Random(0).randbytes(hole), random.Random(1).randbytes(MIB - 1000)
     engine = Engine(folder / "engine", "--targets", "1", "--size", "1GiB")
