@@ -79,7 +79,7 @@ class Server:
 
 @contextmanager
 def peer(name: str, programs: Path, folder: Path) -> Iterator[Server]:
-    """MinIO flushes by default. SeaweedFS is told to, but does so only for data, and not for its metadata."""
+    """MinIO flushes by default. SeaweedFS is told to."""
     (folder := folder / name).mkdir()
     environment = {"HOME": str(folder), "PATH": os.environ["PATH"], "MINIO_UPDATE": "off", "MINIO_BROWSER": "off"}
     environment |= dict(zip(["MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"], PEER_KEY, strict=True))
@@ -140,6 +140,17 @@ def wrk(server: Server, folder: Path, keys: list[str], size: int | None, connect
     return count / (server.processor_seconds() - used), count / seconds
 
 
+def cold_reads(server: Server, folder: Path, keys: list[str]) -> tuple[float, float]:
+    """GETs each object once, two at a time, without the page cache. Engines never use that. Returns the same as `wrk`."""
+    for path in (folder / server.name).rglob("*"):
+        with suppress(OSError), path.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    used, begun = server.processor_seconds(), time.monotonic()
+    with ThreadPoolExecutor(2) as pool:
+        list(pool.map(lambda key: server.send("GET", server.path("get_object", Key=key)), keys))
+    return len(keys) / (server.processor_seconds() - used), len(keys) / (time.monotonic() - begun)
+
+
 def rates(servers: list[Server], folder: Path, rounds: int) -> None:
     results: dict[str, dict[str, list[tuple[float, float]]]] = defaultdict(lambda: defaultdict(list))
     for number in range(rounds):
@@ -151,6 +162,8 @@ def rates(servers: list[Server], folder: Path, rounds: int) -> None:
                 results[f"GET {name}"][server.name].append(
                     wrk(server, folder, keys[2 : len(keys) // 2][:1000], None, connections)
                 )
+                if size > MIB:
+                    results[f"GET {name} from the disk"][server.name].append(cold_reads(server, folder, keys[2:]))
     for case, by_server in results.items():
         for name, runs in by_server.items():
             ratios = [ours[0] / theirs[0] for ours, theirs in zip(by_server[servers[0].name], runs, strict=True)]
