@@ -205,6 +205,7 @@ def test_small_versions_stay_within_a_quota(small_pool):
     with refused("InsufficientStorage"):
         while len(versions) < 100:
             versions.append(bucket.put("k", os.urandom(60_000), IfMatch="*")["VersionId"])
+    versions.append(bucket.delete_object("k")["VersionId"])
     for version in versions[::-1]:
         bucket.delete_object("k", VersionId=version)
     wait_until("there is room", lambda: is_stored(bucket, "k", os.urandom(60_000)))
@@ -245,7 +246,7 @@ def test_no_bucket_gets_a_name_that_cannot_be_served(gateway, bucket):
         assert "cannot name a bucket" in gateway.system.run(*rename, check=False).stderr
 
 
-def test_a_condition_does_not_hold_for_a_delete_marker(bucket):
+def test_a_delete_marker_has_not_the_etag_of_its_object(bucket):
     bucket.put_bucket_versioning(VersioningConfiguration={"Status": "Enabled"})
     etag = bucket.put("k")["ETag"]
     bucket.delete_object("k", IfMatch=etag)

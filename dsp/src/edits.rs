@@ -58,11 +58,6 @@ impl<'a, T> Edit<'a, T> {
         }
     }
 
-    /// Whether it needs room and quota. Targets would take a replacement for a removal, which may use their reserve.
-    fn adds(&self) -> bool {
-        matches!(self, Self::Create(at, new, data) if at.entry.is_none() || !data.is_empty() || !new.xattrs.is_empty())
-    }
-
     fn target(&self) -> &'a Seen<T> {
         match *self {
             Self::Keep(at)
@@ -303,6 +298,20 @@ impl<T: Store> Attempt<'_, T> {
     }
 }
 
+/// Whether edits need room and quota. Targets would take a replacement for a removal, which may use their reserve.
+fn adds<T>(edits: &[Edit<'_, T>]) -> bool {
+    // An empty file may go with a name that becomes free, so that a deletion can leave a marker.
+    let frees_name = edits
+        .iter()
+        .any(|edit| edit.source().is_some() || matches!(edit, Edit::Remove(at) if at.entry.is_some()));
+    edits.iter().any(|edit| match edit {
+        Edit::Create(at, new, data) => {
+            !data.is_empty() || !new.xattrs.is_empty() || at.entry.is_none() && !frees_name
+        }
+        _ => false,
+    })
+}
+
 /// Refuses edits that contradict each other.
 fn check<T: Store>(edits: &[Edit<'_, T>]) -> Result<(), FsError> {
     for (index, edit) in edits.iter().enumerate() {
@@ -345,7 +354,7 @@ impl<T: Store> Fs<T> {
                 };
                 filled.push((attempt.fill_target(edit, &at).await?, at));
             }
-            let outcome = match edits.iter().any(Edit::adds) {
+            let outcome = match adds(edits) {
                 true => attempt.transaction.commit_adding(&shared.targets).await,
                 false => attempt.transaction.commit(&shared.targets).await,
             };

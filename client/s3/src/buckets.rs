@@ -239,10 +239,9 @@ impl Gateway {
         old: Option<Rc<Bucket>>,
         writes: bool,
     ) -> Result<Bucket> {
-        let meant = {
-            let _turn = if old.is_none() { Some(self.lookups.acquire().await) } else { None };
-            self.resolve(name).await?
-        };
+        let turn = if old.is_none() { Some(self.lookups.acquire().await) } else { None };
+        let meant = self.resolve(name).await?;
+        let _turn_without_key = turn.filter(|_| !writes);
         // A promoted mirror takes writes only through a new handle, and so does a pool that was read-only.
         if let Some(old) = old.filter(|old| old.export.uuid == meant.0.uuid)
             && let Ok(bucket) = Bucket::load(name, &meant, old.handle.clone(), Some(old.fs.clone())).await
@@ -279,7 +278,7 @@ impl Gateway {
         };
         let access = self.client.s3_pool_access(self.pool_uuid).await?;
         require(key, Resource::Pool, &access, Capabilities::READ)?;
-        if existing().await? {
+        if !name.contains(SNAPSHOT_MARK) && existing().await? {
             return Ok(());
         }
         if name.contains(".-") || name.contains("-.") {

@@ -119,8 +119,14 @@ impl Bucket {
             folder.check_removal(&seen)?;
         }
         let of_path = if takes_current { Edit::Remove(&seen) } else { Edit::Keep(&seen) };
-        // A full pool has no room for that folder. No version gets into it while the path stays as it is.
-        if delete.version.is_some() && self.folder(Index::Versions.path(Some(key))).await?.is_none() {
+        // A full pool has no room for that folder. No version gets into it while the current one stays as it is.
+        // A free path proves less: a version can have come and gone.
+        let adds_no_entry = if delete.version.is_some() {
+            current.is_some()
+        } else {
+            current.is_none() && !delete.marks_absent
+        };
+        if adds_no_entry && self.folder(Index::Versions.path(Some(key))).await?.is_none() {
             return Ok(self.fs.edit(&[of_path]).await?.then_some(None));
         }
         let (mut archive, mut marker, mut is_newest) = (Archive::open(self, key).await?, None, false);
