@@ -233,7 +233,7 @@ impl<E: Env> Container<E> {
             (
                 // What no known target has says first that the pool has grown.
                 step.at.ordinal == UNKNOWN_TARGET,
-                // Who changes something should lead: if he is the only one he needs nobody's leave.
+                // A target with a change should lead: if no other has one, it decides alone.
                 step.change != Change::Nothing,
                 // The decision has to survive what any participant survives.
                 self.level_of(step.at.object),
