@@ -9,29 +9,25 @@
 //! * What a command changes is stored in one batch, and then changed in memory. If it cannot be stored nothing changes.
 //! * A command that was applied before succeeds again: the answer to its request may have been lost.
 
-use std::collections::BTreeMap;
-
 use daos_dsm::{
-    access::{Acl, Capabilities, Identity, Ownership, Resource, Rights},
-    epochs::{Before, ContainerEpochs},
+    access::{Acl, Capabilities, Identity, Ownership, Resource},
+    epochs::ContainerEpochs,
     pool_map::PoolMap,
     rpc::{
-        control::{
-            ATTRIBUTE_NAME_BYTES_MAX, ATTRIBUTE_VALUE_BYTES_MAX, ContainerKind, Label, Name, PropertiesSet,
-        },
-        history::{CONFINED, CopyState},
+        control::{ContainerKind, PropertiesSet},
+        history::CopyState,
     },
 };
 use daos_types::{Cookie, Epoch, EpochRange};
-use daos_xstream::{Bug, Time, rpc::Status};
+use daos_xstream::rpc::Status;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{
     limits::{Limits, one_more},
     map_records,
-    permissions::{access_denied, with_acl},
-    state::{ContainerState, Destruction, OpenHandle, PoolState, Removal, Tables},
+    permissions::with_acl,
+    state::{ContainerState, PoolState, Removal, Tables},
 };
 use crate::{
     floor::Floor,
@@ -45,6 +41,9 @@ use crate::{
     refusal::Refusal,
     table::{Replica, Row},
 };
+
+mod containers;
+mod handles;
 
 /// A change of a pool's metadata.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -417,283 +416,6 @@ impl<E: daos_xstream::Env> PoolState<E> {
             }
             None => self.rdb.submit(batch),
         }
-    }
-
-    fn create(
-        &self,
-        tables: &mut Tables,
-        container: Uuid,
-        (record, settings): (&ContainerRecord, ContainerSettings),
-        limits: &Limits,
-    ) -> Result<(), Refusal> {
-        if !self.reach.planted(Bug::ForgottenLabel) {
-            unless_label_taken(tables, container, record.label.as_ref())?;
-        }
-        if tables.destroying.contains_key(&container) {
-            return Err(Refusal::new(Status::TRY_AGAIN, "the container of this UUID is being destroyed"));
-        }
-        if tables.containers.contains_key(&container) {
-            return Ok(());
-        }
-        one_more(tables.containers.len(), limits.containers, "containers in the pool", "destroy some")?;
-        let epochs = ContainerEpochs::default();
-        let copy = (settings.span & CONFINED != 0).then(CopyState::default);
-        self.store(|batch| {
-            let name = [container.as_bytes().as_slice()];
-            batch.put(Table::Main, records::key(Kind::Container, &name), records::encode(record));
-            batch.put(Table::Main, records::key(Kind::Hce, &name), records::encode(&epochs.record()));
-            batch.put(Table::Main, records::key(Kind::Settings, &name), records::encode(&settings));
-            if let Some(copy) = &copy {
-                batch.put(Table::Main, records::key(Kind::Copy, &name), records::encode(copy));
-            }
-        })?;
-        tables.copies.extend(copy.map(|copy| (container, copy)));
-        tables.add_container(container, ContainerState::new(record.clone(), settings, epochs));
-        Ok(())
-    }
-
-    fn set_ownership(
-        &self,
-        state: &mut ContainerState,
-        container: Uuid,
-        ownership: Ownership,
-    ) -> Result<(), Refusal> {
-        let record = ContainerRecord { ownership, ..state.record.clone() };
-        let key = records::key(Kind::Container, &[container.as_bytes()]);
-        self.store(|batch| batch.put(Table::Main, key, records::encode(&record)))?;
-        state.record = record;
-        Ok(())
-    }
-
-    fn mark(&self, tables: &mut Tables, asking: Uuid, container: Uuid, force: bool) -> Result<(), Refusal> {
-        let asking = tables.pool_handle(asking, Capabilities::READ)?;
-        let Some(state) = tables.containers.get(&container) else { return Ok(()) };
-        Rights::of(asking.user(), Resource::Container, &state.record.ownership)
-            .destroy(asking.capabilities)?;
-        if tables.destroying.contains_key(&container) {
-            return Ok(());
-        }
-        let open = state.handles.values().filter(|open| !open.flags.is_left()).count();
-        if open > 0 && !force {
-            let message = format!("the container is open {open} times; --force destroys it anyway");
-            return Err(Refusal::new(Status::IN_USE, message));
-        }
-        let key = records::key(Kind::Destroying, &[container.as_bytes()]);
-        self.store(|batch| batch.put(Table::Main, key, Vec::new()))?;
-        tables.mark(container, Destruction { under_way: false, failures: 0, due: Time(0) });
-        Ok(())
-    }
-
-    fn open(&self, tables: &mut Tables, open: &Open, limits: &Limits) -> Result<(), Refusal> {
-        let asking = tables.pool_handle(open.pool_handle, Capabilities::READ)?.clone();
-        let known = tables.container_of.contains_key(&open.handle);
-        if !known {
-            let (count, max) = (tables.container_of.len(), limits.container_handles);
-            one_more(count, max, "container handles in the pool", "close or evict some")?;
-        }
-        let state = tables.container(open.container)?;
-        let rights = Rights::of(asking.user(), Resource::Container, &state.record.ownership);
-        rights.require(open.capabilities.without(open.exempt)).map_err(access_denied)?;
-        if let Some(known) = state.handles.get(&open.handle) {
-            return match known.closing || known.revoked {
-                true => Err(Refusal::new(Status::BAD_HANDLE, "the handle is being closed")),
-                false => Ok(()),
-            };
-        }
-        tables.check_exclusion(open)?;
-        tables.check_claims(open)?;
-        let is_reader = tables.copies.contains_key(&open.container) && !open.flags.is_claimed();
-        let state = tables.container(open.container)?;
-        // Nobody holds an epoch of a container whose targets give them.
-        let holds =
-            open.flags.is_automatic() && !is_reader && state.settings.kind == ContainerKind::Transactional;
-        let handle = OpenHandle::new(open.pool_handle, open.capabilities, open.flags);
-        state.handles.insert(open.handle, handle);
-        let opened = self.change_epochs(tables, open.container, open.handle, |epochs| {
-            epochs.open(open.handle, open.cookie);
-            if holds {
-                epochs.hold(open.handle, Epoch::ZERO)?;
-            }
-            Ok(())
-        });
-        match opened {
-            Ok(()) => tables.add_open(open.handle, open.container, open.pool_handle),
-            Err(refusal) => {
-                tables.container(open.container)?.handles.remove(&open.handle);
-                return Err(refusal);
-            }
-        }
-        Ok(())
-    }
-
-    /// Changes the epochs of a handle, and stores them. If they cannot be stored they are as they were.
-    fn change_epochs(
-        &self,
-        tables: &mut Tables,
-        container: Uuid,
-        handle: Uuid,
-        change: impl FnOnce(&mut ContainerEpochs) -> Result<(), Refusal>,
-    ) -> Result<(), Refusal> {
-        let state = tables.container(container)?;
-        let before = state.epochs.before(handle);
-        let outcome = change(&mut state.epochs)
-            .and_then(|()| self.store(|batch| state.put_epochs(container, handle, batch)));
-        if outcome.is_err() {
-            state.epochs.restore(before);
-        }
-        outcome
-    }
-
-    fn commit(&self, tables: &mut Tables, commits: &[(Uuid, Epoch)]) -> Result<(), Refusal> {
-        let (mut undo, mut batch): (Vec<(Uuid, Before)>, _) = (Vec::new(), Batch::default());
-        let outcome = commits.iter().try_for_each(|(handle, epoch)| {
-            let container = tables.open_handle(*handle)?.0;
-            let state = tables.container(container)?;
-            unless_timed(state)?;
-            undo.push((container, state.epochs.before(*handle)));
-            state.epochs.commit(*handle, *epoch)?;
-            state.put_epochs(container, *handle, &mut batch);
-            Ok::<(), Refusal>(())
-        });
-        let outcome = outcome.and_then(|()| self.submit(batch));
-        if outcome.is_err() {
-            for (container, before) in undo.into_iter().rev() {
-                if let Ok(state) = tables.container(container) {
-                    state.epochs.restore(before);
-                }
-            }
-        }
-        outcome
-    }
-
-    fn snapshot(
-        &self,
-        tables: &mut Tables,
-        container: Uuid,
-        (epoch, record): (Epoch, &SnapshotRecord),
-        limits: &Limits,
-    ) -> Result<(), Refusal> {
-        let state = tables.container(container)?;
-        if let Some(name) = &record.name
-            && state
-                .snapshots
-                .iter()
-                .any(|(other, found)| *other != epoch && found.name.as_ref() == Some(name))
-        {
-            let message =
-                format!("there is a snapshot {name} already; destroy it first, or take another name");
-            return Err(Refusal::new(Status::EXISTS, message));
-        }
-        if let Some(found) = state.snapshots.get(&epoch) {
-            return match &record.name {
-                Some(name) if found.name.as_ref() != Some(name) => {
-                    let known = found.name.as_ref().map_or_else(String::new, |name| format!(" {name}"));
-                    let message = format!("there is a snapshot{known} of epoch {epoch} already");
-                    Err(Refusal::new(Status::EXISTS, message))
-                }
-                _ => Ok(()),
-            };
-        }
-        let count = state.epochs.snapshots().count();
-        one_more(count, limits.snapshots, "snapshots of the container", "destroy some")?;
-        let mut epochs = state.epochs.clone();
-        match state.settings.kind {
-            ContainerKind::Transactional => epochs.snapshot_create(epoch)?,
-            ContainerKind::Timed => epochs.snapshot_keep(epoch),
-        }
-        let key = records::snapshot_key(container, epoch);
-        self.store(|batch| batch.put(Table::Main, key, records::encode(record)))?;
-        state.epochs = epochs;
-        state.snapshots.insert(epoch, record.clone());
-        Ok(())
-    }
-
-    fn set_properties(
-        &self,
-        tables: &mut Tables,
-        container: Uuid,
-        set: &PropertiesSet,
-    ) -> Result<(), Refusal> {
-        unless_label_taken(tables, container, set.label.as_ref())?;
-        let state = tables.container(container)?;
-        let (mut record, mut settings) = (state.record.clone(), state.settings);
-        let before = record.label.clone();
-        record.label = set.label.clone().or(record.label);
-        settings.history = set.history.unwrap_or(settings.history);
-        settings.quota = set.quota.unwrap_or(settings.quota);
-        let schedule = set.schedule.unwrap_or(state.schedule);
-        if schedule.is_some_and(|schedule| !schedule.is_possible()) {
-            return Err(Refusal::new(Status::INVALID, "a schedule needs a time of at least 10 seconds"));
-        }
-        self.store(|batch| {
-            let name = [container.as_bytes().as_slice()];
-            match &schedule {
-                Some(schedule) => {
-                    batch.put(Table::Main, records::key(Kind::Schedule, &name), records::encode(schedule));
-                }
-                None => batch.remove(Table::Main, records::key(Kind::Schedule, &name)),
-            }
-            batch.put(Table::Main, records::key(Kind::Container, &name), records::encode(&record));
-            batch.put(Table::Main, records::key(Kind::Settings, &name), records::encode(&settings));
-        })?;
-        let after = record.label.clone();
-        (state.record, state.settings, state.schedule) = (record, settings, schedule);
-        tables.relabel(container, before, after);
-        Ok(())
-    }
-
-    fn set_attributes(
-        &self,
-        container: Option<Uuid>,
-        attributes: &[(String, Option<Vec<u8>>)],
-        limits: &Limits,
-    ) -> Result<(), Refusal> {
-        let table = container.map_or(Table::PoolAttributes, Table::Attributes);
-        // Counted once: a change must not cost more the more there are.
-        let known = self.attributes.borrow().get(&container).copied();
-        let mut count = known.map_or_else(|| self.rdb.keys(table, b"").map(|keys| keys.len()), Ok)?;
-        let (mut batch, mut changed) = (Batch::default(), BTreeMap::new());
-        for (name, value) in attributes {
-            let too_long = value.as_ref().is_some_and(|value| value.len() > ATTRIBUTE_VALUE_BYTES_MAX);
-            if name.is_empty() || name.len() > ATTRIBUTE_NAME_BYTES_MAX || too_long {
-                let message = format!(
-                    "an attribute has a name of 1 to {ATTRIBUTE_NAME_BYTES_MAX} bytes and a value of at most \
-                     {ATTRIBUTE_VALUE_BYTES_MAX}"
-                );
-                return Err(Refusal::new(Status::INVALID, message));
-            }
-            let key = name.clone().into_bytes();
-            let was_there = match changed.insert(key.clone(), value.is_some()) {
-                Some(was_there) => was_there,
-                None => self.rdb.get(table, &key)?.is_some(),
-            };
-            match value {
-                Some(value) => {
-                    if !was_there {
-                        one_more(count, limits.attributes, "attributes", "remove some")?;
-                        count += 1;
-                    }
-                    batch.put(table, key, value.clone());
-                }
-                None => {
-                    count -= usize::from(was_there);
-                    batch.remove(table, key);
-                }
-            }
-        }
-        self.submit(batch)?;
-        self.attributes.borrow_mut().insert(container, count);
-        Ok(())
-    }
-}
-
-fn unless_label_taken(tables: &Tables, container: Uuid, label: Option<&Label>) -> Result<(), Refusal> {
-    let Some(label) = label else { return Ok(()) };
-    match tables.container_named(&Name::Label(label.clone())) {
-        Some(other) if other != container => {
-            Err(Refusal::new(Status::EXISTS, format!("there is a container {label} already")))
-        }
-        _ => Ok(()),
     }
 }
 
