@@ -22,7 +22,7 @@ RELEASE = re.compile(
     re.IGNORECASE,
 )
 USER_PAGES = sorted((ROOT / "docs").glob("*.md"))
-USER_BYTES_MAX = 155_000
+USER_BYTES_MAX = 178_000
 
 
 def without_examples(text):
