@@ -1,10 +1,23 @@
 //! Any bytes as a message: taken apart without a panic, and what is accepted is what its header says.
+//! The same for the notes and names of encrypted bulk transfers.
 #![no_main]
 
-use daos_xstream::rpc::{HEADER_BYTES, Header};
+// Included, because its crate would bring the ciphers into this build.
+#[allow(dead_code)]
+#[path = "../../xstream/secure/src/bulk/layout.rs"]
+mod layout;
+
+use daos_xstream::{
+    RemoteBuffer,
+    rpc::{HEADER_BYTES, Header},
+};
+use layout::{CHUNK_BYTES, Name, STRIDE_BYTES, Span, TAG_BYTES};
 use libfuzzer_sys::fuzz_target;
+use zerocopy::FromBytes;
 
 fuzz_target!(|message: &[u8]| {
+    notes(message);
+    pull(message);
     if let Ok((header, body)) = Header::parse(message) {
         assert_eq!(body.len() + HEADER_BYTES, message.len());
         let _ = (header.opcode(), header.status(), header.handle());
@@ -25,6 +38,33 @@ fuzz_target!(|message: &[u8]| {
         }
     }
 });
+
+/// Notes have one encoding, and name only bytes of their exposure.
+fn notes(plain: &[u8]) {
+    let Some((notes, message)) = layout::split_notes(plain) else { return };
+    let mut again = Vec::new();
+    layout::put_notes(notes, message.is_some(), &mut again);
+    again.extend_from_slice(message.unwrap_or_default());
+    assert_eq!(again, plain);
+    for range in notes.iter().filter_map(|note| note.range(1 << 20)) {
+        assert!(range.start <= range.end && range.end <= 1 << 20);
+    }
+}
+
+/// Whatever a request names, a pull moves the wanted bytes, and less than two chunks more.
+fn pull(request: &[u8]) {
+    let Ok(([key, offset, length, skip, bytes, known], _)) = <[u64; 6]>::read_from_prefix(request) else { return };
+    let (name, below) = Name::detach(RemoteBuffer { key, offset, length }, length);
+    assert_eq!(name.attach(below.offset), Some(offset));
+    assert_eq!(Name::new(name.owner(), name.serial_near(known)), name);
+    let bytes = (bytes % (1 << 30)) as usize + 1;
+    let Some(span) = Span::new(length, skip, bytes) else { return };
+    let moved = (span.sealed.end - span.sealed.start) as usize;
+    let plain = moved - moved.div_ceil(STRIDE_BYTES) * TAG_BYTES;
+    assert_eq!((span.first * CHUNK_BYTES as u64 + span.wanted.start as u64, span.wanted.len()), (skip, bytes));
+    assert!(span.wanted.end <= plain && plain < bytes + 2 * CHUNK_BYTES);
+    assert!(layout::sealed_length(length).is_none_or(|all| span.sealed.end <= all));
+}
 
 /// CRC32C, bit by bit: nothing shared with what is tested.
 fn crc32c(bytes: &[u8]) -> u32 {

@@ -180,7 +180,8 @@ pub trait Fabric: 'static {
         self.withdraw(exposed)
     }
 
-    /// Fills `buffer` (its length in use) from `remote`, `skip` bytes after its start.
+    /// Fills `buffer` (its length in use) from `remote`, `skip` bytes after its start. The buffer that comes back may be other memory.
+    /// `remote` has the length with which it was exposed.
     fn read(
         &self,
         peer: PeerId,
@@ -191,6 +192,9 @@ pub trait Fabric: 'static {
 
     /// Writes the bytes in use of `buffer` to `remote`, `skip` bytes after its start. When it completes the bytes are
     /// where the peer sees them before it sees any message sent afterwards.
+    ///
+    /// A fabric may encrypt in place, so the content of the buffer that comes back is undefined. Writes to one exposure must not
+    /// overlap: a fabric may end the connection over that.
     fn write(
         &self,
         peer: PeerId,

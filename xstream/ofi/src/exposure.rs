@@ -109,6 +109,14 @@ impl Exposed {
     }
 }
 
+/// The exposed bytes. Those that the peer has reported as written may be read. A hostile peer can write them again at any time, so
+/// they are copied once, and then checked.
+impl AsRef<[u8]> for Exposed {
+    fn as_ref(&self) -> &[u8] {
+        self.buffer.as_ref().map(IoBuffer::as_slice).unwrap_or_default()
+    }
+}
+
 impl Drop for Exposed {
     fn drop(&mut self) {
         let exposed = self.region.take().is_some();

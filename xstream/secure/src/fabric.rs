@@ -1,8 +1,11 @@
 //! The fabric as the layers above see it.
 
+mod messages;
+mod transfers;
+
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     future::{Future, poll_fn},
     mem,
     os::fd::RawFd,
@@ -16,8 +19,14 @@ use daos_xstream::{
     RemoteBuffer, Sink, Time, TooManyGroups,
 };
 
+pub use self::transfers::Exposed;
+use self::{
+    messages::Rejected,
+    transfers::{Begun, Transfers},
+};
 use crate::{
-    Keys, Role, Who,
+    BulkEncryption, Keys, Role, Who,
+    bulk::exposures::Exposures,
     channel::{self, Channel, Greeting},
     keys::Claim,
     wire::{self, Kind, OVERHEAD},
@@ -33,12 +42,18 @@ const AGAIN: Duration = Duration::from_millis(1);
 const NOBODY: Who = Who { role: Role::User, uid: u32::MAX, gid: u32::MAX, serial: 0, expires: 0 };
 /// Polls between two looks at the clock.
 const POLLS_PER_LOOK: u32 = 256;
+/// How often the log names a user whose bulk data is plain, or who is refused for that.
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+/// Why a connection ends whose bulk data does not fit its tag.
+const CHANGED: &str = "bulk data was changed on its way";
 
 /// A fabric whose peers have proved who they are. A cheap handle.
+///
+/// An exposure of the fabric below has to show its bytes ([`AsRef`]), so that pushes are checked before the reply is handed up.
 pub struct Secure<F: Fabric> {
     below: F,
     /// `None`: everybody comes in, and nothing is encrypted.
-    guard: Option<Rc<Guard>>,
+    guard: Option<Rc<Guard<F>>>,
 }
 
 impl<F: Fabric + Clone> Clone for Secure<F> {
@@ -50,8 +65,12 @@ impl<F: Fabric + Clone> Clone for Secure<F> {
 /// Says why somebody is not welcome, although he has a key.
 type Objection = dyn Fn(&Who) -> Option<&'static str>;
 
-struct Guard {
+struct Guard<F: Fabric> {
     keys: Keys,
+    bulk: Cell<BulkEncryption>,
+    exposures: RefCell<Exposures<F>>,
+    /// The users that the log has named for plain bulk data, and when it may do so again. Engines are `None`.
+    reported: RefCell<(BTreeSet<Option<u32>>, Time)>,
     now: Box<dyn Fn() -> Time>,
     objection: Box<Objection>,
     peers: RefCell<BTreeMap<PeerId, Peer>>,
@@ -73,11 +92,15 @@ struct Peer {
     call: Call,
     /// Who has called this side, and has proved to have the key.
     caller: Option<(Claim, Channel)>,
-    /// Who says that he calls. He takes the place of the one above with the first message that he has sealed.
+    /// Who says that he calls. He becomes the caller with the first message that he has sealed.
     claimant: Option<(Claim, Channel)>,
     waiting: Vec<Waker>,
     /// When it has to have proved something, if it has called.
     due: Option<Time>,
+    /// The number of the next message to it, and of the next one from it.
+    sent: u64,
+    expected: u64,
+    transfers: Transfers,
 }
 
 #[derive(Default)]
@@ -104,6 +127,9 @@ impl<F: Fabric> Secure<F> {
     ) -> Self {
         let guard = Guard {
             keys,
+            bulk: Cell::default(),
+            exposures: RefCell::default(),
+            reported: RefCell::default(),
             now: Box::new(now),
             objection: Box::new(objection),
             peers: RefCell::default(),
@@ -126,20 +152,30 @@ impl<F: Fabric> Secure<F> {
         self
     }
 
+    /// Says whether bulk data is encrypted; without this call that is [offered](BulkEncryption::Offered). For an endpoint without peers.
+    #[must_use]
+    pub fn with_bulk_encryption(self, bulk: BulkEncryption) -> Self {
+        if let Some(guard) = &self.guard {
+            assert!(guard.peers.borrow().is_empty(), "both handshakes with a peer agree on the same");
+            guard.bulk.set(bulk);
+        }
+        self
+    }
+
     /// Lets everybody in.
     pub fn open(below: F) -> Self {
         Self { below, guard: None }
     }
 
     /// Begins a call, unless there is one.
-    fn greet(&self, guard: &Guard, id: PeerId) {
+    fn greet(&self, guard: &Guard<F>, id: PeerId) {
         let mut peers = guard.peers.borrow_mut();
         let peer = peers.entry(id).or_default();
         if !matches!(peer.call, Call::None) {
             return;
         }
         let (claim, key) = guard.keys.own();
-        let (greeting, message) = Greeting::new(&key);
+        let (greeting, message) = Greeting::new(&key, guard.offers_bulk());
         let hello = [&[Kind::Hello as u8][..], &claim.to_bytes(), &message].concat();
         let deadline = (guard.now)() + PATIENCE;
         peer.call = Call::Greeted { greeting: Box::new(greeting), unsent: Some(hello), deadline };
@@ -149,7 +185,7 @@ impl<F: Fabric> Secure<F> {
     }
 
     /// Sends first messages that are left, and gives up calls that nobody answers.
-    fn look_at_greetings(&self, guard: &Guard) {
+    fn look_at_greetings(&self, guard: &Guard<F>) {
         let now = (guard.now)();
         for (id, peer) in guard.peers.borrow_mut().iter_mut() {
             let Call::Greeted { unsent, deadline, .. } = &mut peer.call else { continue };
@@ -171,7 +207,7 @@ impl<F: Fabric> Secure<F> {
     }
 
     /// Does what has to be done now and then.
-    fn look(&self, guard: &Guard) {
+    fn look(&self, guard: &Guard<F>) {
         let polls = guard.polls.get().wrapping_add(1);
         guard.polls.set(polls);
         if guard.greetings.get() > 0 {
@@ -181,6 +217,7 @@ impl<F: Fabric> Secure<F> {
             return;
         }
         guard.next_look.set((guard.now)() + LOOK_INTERVAL);
+        guard.exposures.borrow_mut().trim();
         let now = (guard.now)();
         let unwelcome = |peer: &Peer| match &peer.caller {
             Some((Claim { who, .. }, _)) => (guard.objection)(who).map(|why| (*who, why)),
@@ -206,7 +243,7 @@ impl<F: Fabric> Secure<F> {
     }
 
     /// Answers a first message.
-    fn answer(&self, guard: &Guard, id: PeerId, bytes: &[u8]) {
+    fn answer(&self, guard: &Guard<F>, id: PeerId, bytes: &[u8]) {
         // Who is called as a user has nothing to prove.
         let Keys::Engine(secret) = &guard.keys else { return };
         let due = (guard.now)() + PATIENCE;
@@ -218,11 +255,22 @@ impl<F: Fabric> Secure<F> {
             let _ = self.below.send(id, &[&[Kind::Refused as u8], why.as_bytes()]);
         };
         // The key first: only who has it may learn anything.
-        let Some((channel, welcome)) = channel::answer(&secret.key(&claim), message) else {
+        let Some((channel, welcome)) = channel::answer(&secret.key(&claim), message, guard.offers_bulk())
+        else {
             return refuse("the key is not of this system");
         };
         if let Some(why) = (guard.objection)(&who) {
             return refuse(why);
+        }
+        if channel.bulk.is_none() && !guard.accepts_plain(&who) {
+            return refuse(match who.role {
+                Role::User => {
+                    "this system requires encrypted bulk data (bulk_encryption: required): update this program"
+                }
+                Role::Engine => {
+                    "the peer requires encrypted bulk data (bulk_encryption: required): update this engine, or remove its bulk_encryption: off"
+                }
+            });
         }
         if guard.has_too_many(&who, id) {
             let most = guard.per_user_max.get();
@@ -236,7 +284,46 @@ impl<F: Fabric> Secure<F> {
     }
 }
 
-impl Guard {
+impl<F: Fabric> Guard<F> {
+    fn offers_bulk(&self) -> bool {
+        self.bulk.get() != BulkEncryption::Off
+    }
+
+    /// Whether a peer may stay that does not encrypt bulk data. An engine that would encrypt tells its operator.
+    fn accepts_plain(&self, who: &Who) -> bool {
+        let is_accepted = self.bulk.get() != BulkEncryption::Required;
+        if !self.offers_bulk() || matches!(self.keys, Keys::User(_)) {
+            return is_accepted;
+        }
+        let (now, (named, until)) = ((self.now)(), &mut *self.reported.borrow_mut());
+        if now >= *until {
+            (*named, *until) = (BTreeSet::new(), now + REPORT_INTERVAL);
+        }
+        let uid = (who.role == Role::User).then_some(who.uid);
+        if named.insert(uid) {
+            let peer = match uid {
+                Some(uid) => format!("an older client of user {uid}"),
+                None => "an engine that is older or has bulk_encryption: off".to_owned(),
+            };
+            match is_accepted {
+                true => tracing::info!("bulk data is not encrypted for {peer}"),
+                false => tracing::warn!("bulk_encryption is required, so {peer} is refused"),
+            }
+        }
+        is_accepted
+    }
+
+    /// Ends a connection that cannot be trusted any more. The layer above hears of it in the next poll.
+    fn end(&self, below: &F, id: PeerId, why: &str) {
+        let caller = self.peers.borrow().get(&id).and_then(|peer| Some(peer.caller.as_ref()?.0.who));
+        if self.forget(id) {
+            let uid = caller.filter(|who| who.role == Role::User).map(|who| who.uid);
+            tracing::warn!(peer = id.0, uid, "a peer is disconnected: {why}");
+            self.closed.borrow_mut().push(id);
+        }
+        below.disconnect(id);
+    }
+
     /// Whether a user has all the connections that it may have, not counting `id`.
     fn has_too_many(&self, who: &Who, id: PeerId) -> bool {
         let (peers, most) = (self.peers.borrow(), self.per_user_max.get());
@@ -287,10 +374,14 @@ impl Guard {
             unreachable!("looked at just now")
         };
         self.greetings.set(self.greetings.get() - 1);
-        let wrong = || FabricError::Refused("the peer does not know the secret of this system".to_owned());
-        let call = greeting
-            .finish(answer)
-            .map_or_else(|| Call::Failed(wrong()), |channel| Call::Open(Box::new(channel)));
+        let refused = |why: &str| Call::Failed(FabricError::Refused(why.to_owned()));
+        let call = match greeting.finish(answer) {
+            None => refused("the peer does not know the secret of this system"),
+            Some(channel) if channel.bulk.is_none() && !self.accepts_plain(&Who::ENGINE) => refused(
+                "the peer does not encrypt bulk data, which is required here: update it, or remove its bulk_encryption: off",
+            ),
+            Some(channel) => Call::Open(Box::new(channel)),
+        };
         self.answered(peer, call);
     }
 
@@ -302,56 +393,29 @@ impl Guard {
             self.answered(peer, Call::Failed(FabricError::Refused(why)));
         }
     }
-
-    /// Writes what an encrypted message carries to `plain`, if it is one of this peer.
-    fn unseal(
-        &self,
-        below: &impl Fabric,
-        id: PeerId,
-        kind: Kind,
-        numbered: &[u8],
-        plain: &mut Vec<u8>,
-    ) -> bool {
-        let mut peers = self.peers.borrow_mut();
-        let Some(peer) = peers.get_mut(&id) else { return false };
-        if kind == Kind::FromCalled {
-            let Call::Open(channel) = &mut peer.call else { return false };
-            return channel.open(numbered, plain);
-        }
-        if let Some((_, channel)) = &mut peer.caller
-            && channel.open(numbered, plain)
-        {
-            return true;
-        }
-        let is_proved = peer.claimant.as_mut().is_some_and(|(_, channel)| channel.open(numbered, plain));
-        if is_proved {
-            peer.caller = peer.claimant.take();
-            below.admit(id);
-        }
-        is_proved
-    }
 }
 
 /// Hands on what peers have proved to be theirs.
-struct Opened<'a, F: Fabric, S>(&'a Secure<F>, &'a Guard, &'a mut S);
+struct Opened<'a, F: Fabric, S>(&'a Secure<F>, &'a Guard<F>, &'a mut S);
 
-impl<F: Fabric, S: Sink> Sink for Opened<'_, F, S> {
+impl<F: Fabric<Exposed: AsRef<[u8]>>, S: Sink> Sink for Opened<'_, F, S> {
     fn message(&mut self, id: PeerId, bytes: &[u8]) {
         let Self(secure, guard, sink) = self;
         match wire::split(bytes) {
             Some((Kind::Hello, rest)) => secure.answer(guard, id, rest),
             Some((Kind::Welcome, rest)) => guard.take_welcome(id, rest),
             Some((Kind::Refused, rest)) => guard.take_refusal(id, rest),
-            Some((kind, rest)) => {
+            Some(sealed) => {
                 // The sink may send, and needs the room then.
                 let mut plain = mem::take(&mut guard.rooms.borrow_mut().0);
-                if guard.unseal(&secure.below, id, kind, rest, &mut plain) {
-                    sink.message(id, &plain);
-                } else {
-                    tracing::debug!(
+                match guard.receive(&secure.below, id, sealed, &mut plain) {
+                    Ok(Some(message)) => sink.message(id, message),
+                    Ok(None) => {}
+                    Err(Rejected::Dropped) => tracing::debug!(
                         peer = id.0,
                         "a message is dropped: it was changed, repeated, or is of nobody who is known"
-                    );
+                    ),
+                    Err(Rejected::Broken(why)) => guard.end(&secure.below, id, why),
                 }
                 guard.rooms.borrow_mut().0 = plain;
             }
@@ -366,8 +430,8 @@ impl<F: Fabric, S: Sink> Sink for Opened<'_, F, S> {
     }
 }
 
-impl<F: Fabric> Fabric for Secure<F> {
-    type Exposed = F::Exposed;
+impl<F: Fabric<Exposed: AsRef<[u8]>> + Clone> Fabric for Secure<F> {
+    type Exposed = Exposed<F>;
 
     fn addresses(&self) -> Vec<Address> {
         self.below.addresses()
@@ -440,21 +504,7 @@ impl<F: Fabric> Fabric for Secure<F> {
 
     fn send(&self, peer: PeerId, parts: &[&[u8]]) -> Result<(), FabricError> {
         let Some(guard) = &self.guard else { return self.below.send(peer, parts) };
-        let length: usize = parts.iter().map(|part| part.len()).sum();
-        let limit = self.message_bytes_max_to(peer);
-        if length > limit {
-            return Err(FabricError::TooLong { length: length as u64, limit: limit as u64 });
-        }
-        let mut rooms = guard.rooms.borrow_mut();
-        let (plain, sealed) = &mut *rooms;
-        plain.clear();
-        parts.iter().for_each(|part| plain.extend_from_slice(part));
-        match guard.peers.borrow_mut().get_mut(&peer) {
-            Some(Peer { call: Call::Open(channel), .. }) => channel.seal(Kind::FromCaller, plain, sealed),
-            Some(Peer { caller: Some((_, channel)), .. }) => channel.seal(Kind::FromCalled, plain, sealed),
-            _ => return Err(FabricError::PeerGone),
-        }
-        self.below.send(peer, &[sealed])
+        guard.send(&self.below, peer, parts)
     }
 
     fn poll(&self, limit: usize, sink: &mut impl Sink) -> usize {
@@ -471,19 +521,19 @@ impl<F: Fabric> Fabric for Secure<F> {
         buffer: IoBuffer,
         access: Access,
     ) -> Result<Self::Exposed, (IoBuffer, FabricError)> {
-        self.below.expose(peer, buffer, access)
+        self.expose_to(peer, buffer, access)
     }
 
     fn remote(&self, exposed: &Self::Exposed) -> RemoteBuffer {
-        self.below.remote(exposed)
+        exposed.remote(&self.below)
     }
 
     fn withdraw(&self, exposed: Self::Exposed) -> IoBuffer {
-        self.below.withdraw(exposed)
+        exposed.withdraw(&self.below, true)
     }
 
     fn withdraw_unanswered(&self, exposed: Self::Exposed) -> IoBuffer {
-        self.below.withdraw_unanswered(exposed)
+        exposed.withdraw(&self.below, false)
     }
 
     fn read(
@@ -493,7 +543,16 @@ impl<F: Fabric> Fabric for Secure<F> {
         skip: u64,
         buffer: IoBuffer,
     ) -> impl Future<Output = (IoBuffer, Result<(), FabricError>)> + 'static {
-        self.below.read(peer, remote, skip, buffer)
+        let begun = self.begin_pull(peer, remote, skip, buffer);
+        let begun = begun
+            .map(|Begun { remote, skip, buffer, then }| (self.below.read(peer, remote, skip, buffer), then));
+        async move {
+            match begun {
+                Ok((read, Some(pull))) => pull.finish(read.await).await,
+                Ok((read, None)) => read.await,
+                Err((buffer, error)) => (buffer, Err(error)),
+            }
+        }
     }
 
     fn write(
@@ -503,7 +562,18 @@ impl<F: Fabric> Fabric for Secure<F> {
         skip: u64,
         buffer: IoBuffer,
     ) -> impl Future<Output = (IoBuffer, Result<(), FabricError>)> + 'static {
-        self.below.write(peer, remote, skip, buffer)
+        let begun = self.begin_push(peer, remote, skip, buffer);
+        let begun = begun
+            .map(|Begun { remote, skip, buffer, then }| (self.below.write(peer, remote, skip, buffer), then));
+        async move {
+            match begun {
+                Ok((write, push)) => {
+                    let (buffer, result) = write.await;
+                    (buffer, result.and_then(|()| push.map_or(Ok(()), |push| push.finish())))
+                }
+                Err((buffer, error)) => (buffer, Err(error)),
+            }
+        }
     }
 }
 
@@ -516,6 +586,9 @@ impl<F: Fabric + Park> Park for Secure<F> {
         if let Some(guard) = &self.guard {
             // The next poll follows a pause of unknown length.
             guard.polls.set(POLLS_PER_LOOK - 1);
+            if !guard.closed.borrow().is_empty() {
+                return false;
+            }
         }
         self.below.prepare_to_park()
     }

@@ -15,16 +15,18 @@
 //! * Nothing of a peer reaches the layer above before the peer has used the keys of this very handshake. So a handshake that somebody
 //!   has recorded and repeats leads to nothing, and does not disturb who is connected.
 //! * Who is not welcome any more is disconnected within [`LOOK_INTERVAL`].
-//! * Bulk data is not encrypted. Its place, its random key and its checksum are, because they travel in messages.
+//! * Bulk data is encrypted and authenticated if both sides offer that ([`BulkEncryption`]; `src/bulk.rs` says how).
 //!
 //! Why not certificates: `docs/dev/decisions/README.md`.
 
 #![forbid(unsafe_code)]
 
+mod bulk;
 mod channel;
 mod fabric;
 mod keys;
 mod wire;
 
-pub use fabric::{LOOK_INTERVAL, Secure};
+pub use bulk::BulkEncryption;
+pub use fabric::{Exposed, LOOK_INTERVAL, Secure};
 pub use keys::{BadKey, Keys, Role, Secret, UserKey, Who};

@@ -5,7 +5,7 @@
 //! | [`Hello`](Kind::Hello) | who calls, and the first message of the handshake | the caller |
 //! | [`Welcome`](Kind::Welcome) | the second one | who was called |
 //! | [`Refused`](Kind::Refused) | why, as text. Anybody can write this: it ends a call, and nothing else | who was called |
-//! | [`FromCaller`](Kind::FromCaller) | number, and encrypted message | the caller |
+//! | [`FromCaller`](Kind::FromCaller) | [`Number`], and encrypted message | the caller |
 //! | [`FromCalled`](Kind::FromCalled) | the same | who was called |
 
 use zerocopy::little_endian::U64;
@@ -28,6 +28,27 @@ pub enum Kind {
     FromCalled = 5,
 }
 
+/// The number of an encrypted message, and its nonce. The top bit says that the plaintext begins with notes of pushes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Number(pub u64);
+
+impl Number {
+    const NOTES: u64 = 1 << 63;
+
+    pub fn new(count: u64, has_notes: bool) -> Self {
+        Self(if has_notes { count | Self::NOTES } else { count })
+    }
+
+    /// How many messages the sender has sent before.
+    pub fn count(self) -> u64 {
+        self.0 & !Self::NOTES
+    }
+
+    pub fn has_notes(self) -> bool {
+        self.0 & Self::NOTES != 0
+    }
+}
+
 /// Splits a message into its kind and the rest.
 pub fn split(bytes: &[u8]) -> Option<(Kind, &[u8])> {
     let (first, rest) = bytes.split_first()?;
@@ -36,7 +57,7 @@ pub fn split(bytes: &[u8]) -> Option<(Kind, &[u8])> {
 }
 
 /// Splits an encrypted message into its number and the rest.
-pub fn numbered(bytes: &[u8]) -> Option<(u64, &[u8])> {
+pub fn numbered(bytes: &[u8]) -> Option<(Number, &[u8])> {
     let (number, rest) = zerocopy::FromBytes::read_from_prefix(bytes).ok()?;
-    Some((U64::get(number), rest))
+    Some((Number(U64::get(number)), rest))
 }

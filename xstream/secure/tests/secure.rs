@@ -1,5 +1,7 @@
 //! Two endpoints on loopback, of which one may be anybody.
 
+mod bulk;
+
 use std::{
     cell::Cell,
     future::Future,
@@ -12,7 +14,7 @@ use std::{
 
 use daos_xstream::{Address, Fabric, FabricError, PeerId, Sink, SplitMix64, Time, conformance};
 use daos_xstream_ofi::{OfiConfig, OfiFabric};
-use daos_xstream_secure::{Keys, LOOK_INTERVAL, Role, Secret, Secure, UserKey, Who};
+use daos_xstream_secure::{BulkEncryption, Keys, LOOK_INTERVAL, Role, Secret, Secure, UserKey, Who};
 
 const ALICE: Who = Who { role: Role::User, uid: 1000, gid: 100, serial: 7, expires: 0 };
 
@@ -46,11 +48,22 @@ fn client(address: &Address, keys: Keys, seed: u64) -> Secure<OfiFabric> {
 /// What every fabric has to do, this one does, too.
 #[test]
 fn it_is_a_fabric() {
+    conforms(BulkEncryption::Required);
+}
+
+#[test]
+fn it_is_a_fabric_with_plain_bulk_data() {
+    conforms(BulkEncryption::Off);
+}
+
+fn conforms(bulk: BulkEncryption) {
     let (tell, told) = mpsc::channel();
     #[allow(clippy::disallowed_methods, reason = "a test of the real world")]
     let engine = std::thread::spawn(move || {
         let fabric = Secure::new(below(anywhere(), 1), Keys::Engine(ours()), now(), |_| None);
-        conformance::serve(fabric, now(), |mut addresses| tell.send(addresses.remove(0)).expect("heard"));
+        conformance::serve(fabric.with_bulk_encryption(bulk), now(), |mut addresses| {
+            tell.send(addresses.remove(0)).expect("heard")
+        });
     });
     let address = told.recv().expect("an address");
     conformance::call(client(&address, Keys::User(ours().give(ALICE)), 2), now(), &address)
