@@ -15,6 +15,7 @@ use rustix::{fs::statvfs, process::Resource};
 use crate::{
     config::Config,
     descriptors::files_of_share,
+    http::Tls,
     memory::usable_bytes,
     predecessor,
     secrets::{read_password, read_secret},
@@ -112,6 +113,7 @@ pub fn machine(config: &Config) -> Vec<Finding> {
     findings.extend(config.secret_file.as_deref().map(|path| secret(read_secret(path), path, owner)));
     let password = config.telemetry_password_file.as_deref();
     findings.extend(password.map(|path| secret(read_password(path), path, owner)));
+    findings.extend(config.telemetry_tls.as_ref().map(|files| secret(Tls::read(files), &files.key, owner)));
     findings
 }
 

@@ -17,6 +17,7 @@ use std::{
 
 use daos_dsm_service::ScrubConfig;
 use daos_types::show_size;
+use daos_xstream_secure::BulkEncryption;
 
 pub(crate) use self::report::{Report, wrong};
 pub use self::{
@@ -71,6 +72,8 @@ pub struct Config {
     pub telemetry_port: Option<u16>,
     /// File with the password for them. Only with one they are served to other machines.
     pub telemetry_password_file: Option<PathBuf>,
+    /// Their certificate. With one, other machines must use TLS.
+    pub telemetry_tls: Option<TlsFiles>,
     /// `tracing` filter, such as `info` or `daos_vos=debug`.
     pub log_mask: String,
     /// File that the log goes to instead of standard error.
@@ -85,6 +88,8 @@ pub struct Config {
     pub fault_path: Option<String>,
     /// File with the system's secret. Who comes in over the network proves that he has a key made from it.
     pub secret_file: Option<PathBuf>,
+    /// Whether bulk data is encrypted on the network. Without a secret nothing is.
+    pub bulk_encryption: BulkEncryption,
     /// The system of several engines that this one belongs to; `None`: it is alone.
     pub membership: Option<Membership>,
     /// The `rd_fac` of new pools for which none is named.
@@ -101,6 +106,15 @@ pub struct Config {
     pub siblings: Vec<PathBuf>,
     /// One line for each key of the server file that does not do what it does in DAOS.
     pub notices: Vec<String>,
+}
+
+/// The files of a certificate, in PEM.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TlsFiles {
+    /// The certificate, and those of its issuers.
+    pub certificate: PathBuf,
+    /// Its private key.
+    pub key: PathBuf,
 }
 
 /// Work on the storage of an engine that does not serve.
@@ -184,6 +198,7 @@ impl Config {
             fabrics,
             telemetry_port: Some(0),
             telemetry_password_file: None,
+            telemetry_tls: None,
             log_mask: default_log_mask(),
             log_file: None,
             format_when_empty: true,
@@ -191,6 +206,7 @@ impl Config {
             scrub: Some(ScrubConfig::default()),
             fault_path: None,
             secret_file: None,
+            bulk_encryption: BulkEncryption::default(),
             membership: None,
             copies: 0,
             takes_over: false,

@@ -6,7 +6,7 @@ use daos_dsm::access::Revocations;
 use daos_xstream::{CoreId, FabricError, Pair, WallTime};
 use daos_xstream_local::{LocalFabric, LocalOptions, LocalServer};
 use daos_xstream_ofi::{OfiConfig, OfiFabric};
-use daos_xstream_secure::{Keys, Role, Secret, Secure, Who};
+use daos_xstream_secure::{BulkEncryption, Keys, Role, Secret, Secure, Who};
 use daos_xstream_uring::UringEnv;
 
 use crate::{
@@ -26,6 +26,7 @@ pub struct FabricMaker {
     local: Option<LocalServer>,
     network: Option<Network>,
     secret: Option<(Secret, Revocations)>,
+    bulk_encryption: BulkEncryption,
 }
 
 /// Serial numbers of keys are the times when they were given, in microseconds. Larger ones are random, of an earlier version: no one
@@ -77,7 +78,13 @@ impl FabricMaker {
         if network.is_some() {
             daos_xstream_ofi::prepare_process();
         }
-        Ok(Self { shares, local: local.transpose()?, network, secret })
+        Ok(Self {
+            shares,
+            local: local.transpose()?,
+            network,
+            secret,
+            bulk_encryption: config.bulk_encryption,
+        })
     }
 
     /// The endpoint of one xstream; called on its thread.
@@ -101,6 +108,7 @@ impl FabricMaker {
                 let objection = move |who: &Who| objection(who, &revocations);
                 Secure::new(opened, Keys::Engine(secret.clone()), daos_xstream_uring::now, objection)
                     .with_connections_per_user(self.shares.network / 4 * 3)
+                    .with_bulk_encryption(self.bulk_encryption)
             }
             None => Secure::open(opened),
         })

@@ -2,6 +2,10 @@
 //!
 //! It has threads of its own, because a reader that is slow or hostile must not touch a core that serves I/O. A thread per connection, a few
 //! at a time, each with a time limit for all it does. A slow reader does not keep others out, and many of them end soon.
+//!
+//! With a certificate, the same port speaks TLS. Plain requests are then answered on loopback only, where no network carries them.
+
+mod tls;
 
 use std::{
     io::{self, Read, Write},
@@ -10,6 +14,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rustls::StreamOwned;
+
+pub use self::tls::Tls;
+
+/// The first byte of TLS. No method of HTTP begins with it.
+const TLS_HANDSHAKE: u8 = 0x16;
 const REQUEST_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(2);
@@ -60,11 +70,12 @@ impl Places {
 #[allow(clippy::disallowed_methods, reason = "this thread touches no service")]
 pub fn serve(
     address: SocketAddr,
+    tls: Option<Tls>,
     respond: impl Fn(&TcpStream, &Request) -> Response + Send + Sync + 'static,
 ) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind(address)?;
     let address = listener.local_addr()?;
-    let respond = Arc::new(respond);
+    let shared = Arc::new((tls, respond));
     std::thread::Builder::new().name("http".into()).spawn(move || {
         let mut places = Places::default();
         loop {
@@ -81,10 +92,10 @@ pub fn serve(
                 tracing::debug!(%from, "http: at most {CONNECTIONS_MAX} connections, {CONNECTIONS_PER_HOST_MAX} of one host");
                 continue;
             };
-            let respond = respond.clone();
+            let shared = shared.clone();
             let answer = move || {
                 let _place = place;
-                if let Err(error) = answer(connection, &*respond) {
+                if let Err(error) = answer(&connection, shared.0.as_ref(), &shared.1) {
                     tracing::debug!("http: {error}");
                 }
             };
@@ -96,17 +107,84 @@ pub fn serve(
     Ok(address)
 }
 
+/// A connection with one time limit for all its reads and writes, those of a handshake too.
+struct Timed<'a> {
+    connection: &'a TcpStream,
+    end: Instant,
+}
+
 #[allow(clippy::disallowed_methods, reason = "a thread that touches no service")]
-fn answer(mut connection: TcpStream, respond: &dyn Fn(&TcpStream, &Request) -> Response) -> io::Result<()> {
-    let end = Instant::now() + CONNECTION_TIME_MAX;
-    let left = || match end.saturating_duration_since(Instant::now()) {
-        Duration::ZERO => Err(io::Error::from(io::ErrorKind::TimedOut)),
-        left => Ok(Some(left)),
-    };
+impl<'a> Timed<'a> {
+    fn new(connection: &'a TcpStream) -> Self {
+        Self { connection, end: Instant::now() + CONNECTION_TIME_MAX }
+    }
+
+    fn left(&self) -> io::Result<Option<Duration>> {
+        match self.end.saturating_duration_since(Instant::now()) {
+            Duration::ZERO => Err(io::ErrorKind::TimedOut.into()),
+            left => Ok(Some(left)),
+        }
+    }
+
+    fn begins_tls(&self) -> io::Result<bool> {
+        let mut first = [0];
+        self.connection.set_read_timeout(self.left()?)?;
+        self.connection.peek(&mut first)?;
+        Ok(first == [TLS_HANDSHAKE])
+    }
+}
+
+impl Read for Timed<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.connection.set_read_timeout(self.left()?)?;
+        self.connection.read(buffer)
+    }
+}
+
+impl Write for Timed<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.connection.set_write_timeout(self.left()?)?;
+        self.connection.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn answer(
+    connection: &TcpStream,
+    tls: Option<&Tls>,
+    respond: &dyn Fn(&TcpStream, &Request) -> Response,
+) -> io::Result<()> {
+    let mut timed = Timed::new(connection);
+    let respond = |request: &Request| respond(connection, request);
+    match tls {
+        Some(tls) if timed.begins_tls()? => {
+            // Records are written one by one, and must not wait for each other's acknowledgements.
+            connection.set_nodelay(true)?;
+            let mut stream = StreamOwned::new(tls.accept()?, timed);
+            exchange(&mut stream, &respond)?;
+            stream.conn.send_close_notify();
+            stream.flush()
+        }
+        // No password is asked for, so no browser sends one in the clear.
+        Some(_) if !connection.peer_addr()?.ip().is_loopback() => {
+            exchange(&mut timed, &|_| bad_request("this port speaks TLS: use https://\n"))
+        }
+        _ => exchange(&mut timed, &respond),
+    }
+}
+
+fn bad_request(why: &str) -> Response {
+    Response { status: "400 Bad Request", head: "", body: why.to_owned() }
+}
+
+/// Reads one request, and writes its response.
+fn exchange(connection: &mut (impl Read + Write), respond: &dyn Fn(&Request) -> Response) -> io::Result<()> {
     let mut bytes = Vec::new();
     let mut piece = [0; 1024];
     let request = loop {
-        connection.set_read_timeout(left()?)?;
         let length = connection.read(&mut piece)?;
         bytes.extend_from_slice(&piece[..length]);
         if length == 0 || bytes.len() > REQUEST_BYTES_MAX {
@@ -119,20 +197,14 @@ fn answer(mut connection: TcpStream, respond: &dyn Fn(&TcpStream, &Request) -> R
         }
     };
     let Response { status, head, body } = match &request {
-        Some(request) => respond(&connection, request),
-        None => Response { status: "400 Bad Request", head: "", body: "this is no GET of HTTP\n".to_owned() },
+        Some(request) => respond(request),
+        None => bad_request("this is no GET of HTTP\n"),
     };
     let length = body.len();
     let text = format!(
         "HTTP/1.1 {status}\r\n{head}Content-Length: {length}\r\nX-Content-Type-Options: nosniff\r\nCache-Control: no-store\r\nConnection: close\r\n\r\n{body}"
     );
-    let mut rest = text.as_bytes();
-    while !rest.is_empty() {
-        connection.set_write_timeout(left()?)?;
-        let length = connection.write(rest)?;
-        rest = &rest[length..];
-    }
-    Ok(())
+    connection.write_all(text.as_bytes())
 }
 
 /// A request, once it is whole. Only `GET` is one.
@@ -163,7 +235,7 @@ mod tests {
             head: "",
             body: format!("{} of {:?}", request.path, request.host),
         };
-        serve(SocketAddr::from(([127, 0, 0, 1], 0)), respond).unwrap().port()
+        serve(SocketAddr::from(([127, 0, 0, 1], 0)), None, respond).unwrap().port()
     }
 
     fn get(port: u16, request: &[u8]) -> String {

@@ -40,6 +40,7 @@ use crate::{
     descriptors::{self, Shares},
     drives,
     fabric::{self, FabricMaker, NodeEnv, client_shares},
+    http::Tls,
     metrics,
     page::{self, Access, History, Page},
     predecessor::{self, TakenOver},
@@ -144,8 +145,8 @@ pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::
             access: Access::new(password.as_deref(), services::administrators(&config)),
             title: (config.system.clone(), env!("CARGO_PKG_VERSION")),
         };
-        let port = address.port();
-        let served = page::serve(page, address, &config.directory);
+        let (port, tls) = (address.port(), config.telemetry_tls.as_ref().map(Tls::read).transpose()?);
+        let served = page::serve(page, address, tls, &config.directory);
         served.with_context(|| format!("metrics on port {port}: choose another telemetry_port"))
     });
     let node = Node(Arc::new(Inner {

@@ -32,7 +32,8 @@ pub fn read_password(path: &Path) -> anyhow::Result<String> {
     read_private(path, first_line).with_context(|| format!("telemetry_password_file {}", path.display()))
 }
 
-fn read_private<T>(path: &Path, parse: impl FnOnce(Input) -> anyhow::Result<T>) -> anyhow::Result<T> {
+/// Parses a file that only its owner may use.
+pub fn read_private<T>(path: &Path, parse: impl FnOnce(Input) -> anyhow::Result<T>) -> anyhow::Result<T> {
     let input = Input::open(path)?;
     let mode = input.file.metadata()?.permissions().mode();
     // The content is judged first, so that nobody is told to chmod /dev/zero.

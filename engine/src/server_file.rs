@@ -8,6 +8,8 @@ mod section;
 
 use std::path::PathBuf;
 
+use daos_xstream_secure::BulkEncryption;
+
 use crate::config::ScrubMode;
 
 /// The whole file.
@@ -23,6 +25,10 @@ pub struct ServerFile {
     pub telemetry_port: Option<u16>,
     /// File whose first line is the password for them (user `daos`), mode 0600. With it other machines see them, too.
     pub telemetry_password_file: Option<PathBuf>,
+    /// File with a chain of certificates in PEM. With it the page and the metrics have TLS, and other machines must use that.
+    pub telemetry_cert_file: Option<PathBuf>,
+    /// File with the private key of that certificate in PEM, mode 0600. Both files are read again when they change.
+    pub telemetry_key_file: Option<PathBuf>,
     /// What is logged: a level of DAOS such as `INFO` or `ERR`, or a mask such as `ERR,rdb=DEBUG`.
     pub control_log_mask: String,
     /// Where the log goes instead of standard error.
@@ -35,6 +41,8 @@ pub struct ServerFile {
     pub fault_path: Option<String>,
     /// File with the system's secret, mode 0600, the same on all machines. Without it clients of this machine only are served.
     pub secret_file: Option<PathBuf>,
+    /// Whether large reads and writes, and copies, are encrypted on the network: `offered` (with each peer that can; the default), `required` (older peers are refused) or `off`.
+    pub bulk_encryption: BulkEncryption,
     /// The `rd_fac` of new pools for which none is named, 0 to 5. The same on all machines.
     pub copies: u8,
     /// PCI addresses or devices that no `bdev_list` may name.

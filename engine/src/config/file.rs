@@ -5,10 +5,11 @@ use std::{path::Path, time::Duration};
 use daos_dsm_service::ScrubConfig;
 use daos_types::input::Limit;
 use daos_vos::ScrubRate;
+use daos_xstream_secure::BulkEncryption;
 
 use super::{
     COPIES_MAX, Config, ConfigError, Fabrics, Network, PORT, Report, ScrubMode, TARGET_MEMORY_BYTES_MIN,
-    TARGETS_MAX, check_targets, clashes, hardware, log_filter, membership, tiers, wrong,
+    TARGETS_MAX, TlsFiles, check_targets, clashes, hardware, log_filter, membership, tiers, wrong,
 };
 use crate::{
     input::Input,
@@ -96,6 +97,18 @@ fn normalise(file: &mut ServerFile, report: &mut Report) {
             format!("choose between 0 and {COPIES_MAX}"),
         );
     }
+    if file.bulk_encryption == BulkEncryption::Required && file.secret_file.is_none() {
+        report.problem(
+            "bulk_encryption",
+            "nothing is encrypted without `secret_file`",
+            "name that file, too",
+        );
+    }
+    if file.telemetry_cert_file.is_some() != file.telemetry_key_file.is_some() {
+        let missing =
+            if file.telemetry_cert_file.is_some() { "telemetry_key_file" } else { "telemetry_cert_file" };
+        report.problem(missing, "TLS needs a certificate and its key", "name both files, or none");
+    }
     if let Some(path) = &mut file.fault_path {
         *path = path.trim_matches('/').to_owned();
         if path.split('/').any(str::is_empty) {
@@ -181,6 +194,8 @@ fn engine(file: &ServerFile, number: usize, section: &EngineSection, report: &mu
             .telemetry_port
             .map(|port| if port == 0 { 0 } else { port.saturating_add(number as u16) }),
         telemetry_password_file: file.telemetry_password_file.clone(),
+        telemetry_tls: Option::zip(file.telemetry_cert_file.clone(), file.telemetry_key_file.clone())
+            .map(|(certificate, key)| TlsFiles { certificate, key }),
         log_mask: log_mask.unwrap_or_else(|| file.control_log_mask.clone()),
         log_file: section.log_file.clone().or_else(|| file.control_log_file.clone()),
         format_when_empty: false,
@@ -188,6 +203,7 @@ fn engine(file: &ServerFile, number: usize, section: &EngineSection, report: &mu
         scrub: scrub_config(section, &format!("engines[{number}]"), report),
         fault_path: file.fault_path.clone(),
         secret_file: file.secret_file.clone(),
+        bulk_encryption: file.bulk_encryption,
         membership: None,
         copies: file.copies,
         takes_over: false,

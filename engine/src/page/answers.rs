@@ -11,7 +11,7 @@ use daos_xstream::telemetry::Registry;
 use serde_json::json;
 
 use super::{Access, History, access::Sight, now_ms, system::SystemView};
-use crate::http::{self, Request, Response};
+use crate::http::{self, Request, Response, Tls};
 
 const HTML: &str = "Content-Type: text/html; charset=utf-8\r\nContent-Security-Policy: default-src 'self'; img-src data:; frame-ancestors 'none'\r\n";
 const CSS: &str = "Content-Type: text/css\r\n";
@@ -33,10 +33,10 @@ pub struct Page {
 }
 
 /// Serves the page and the metrics at `address` until the process ends; returns where. `directory` is the engine's.
-pub fn serve(page: Page, address: SocketAddr, directory: &Path) -> io::Result<SocketAddr> {
+pub fn serve(page: Page, address: SocketAddr, tls: Option<Tls>, directory: &Path) -> io::Result<SocketAddr> {
     page.history.follow(page.registry.clone())?;
     let system = SystemView::new(directory);
-    http::serve(address, move |connection, request| page.respond(&system, connection, request))
+    http::serve(address, tls, move |connection, request| page.respond(&system, connection, request))
 }
 
 impl Page {

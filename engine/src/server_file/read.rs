@@ -1,6 +1,7 @@
 //! From YAML to a [`ServerFile`]. A wrong value is reported and replaced by a default, so that the checks go on.
 
 use clap::ValueEnum;
+use daos_xstream_secure::BulkEncryption;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
@@ -68,12 +69,15 @@ fn file(mut keys: Section<'_>) -> ServerFile {
         socket_dir: keys.optional("socket_dir"),
         telemetry_port: keys.optional("telemetry_port"),
         telemetry_password_file: keys.optional("telemetry_password_file"),
+        telemetry_cert_file: keys.optional("telemetry_cert_file"),
+        telemetry_key_file: keys.optional("telemetry_key_file"),
         control_log_mask: keys.optional("control_log_mask").unwrap_or_else(default_log_mask),
         control_log_file: keys.optional("control_log_file"),
         administrators: keys.optional("administrators").unwrap_or_default(),
         mgmt_svc_replicas: replicas(&mut keys),
         fault_path: keys.optional("fault_path"),
         secret_file: keys.optional("secret_file"),
+        bulk_encryption: bulk_encryption(&mut keys).unwrap_or_default(),
         copies: keys.optional("copies").unwrap_or_default(),
         bdev_exclude: keys.optional("bdev_exclude").unwrap_or_default(),
         control_metadata: keys.optional::<Value>("control_metadata").is_some(),
@@ -106,6 +110,23 @@ fn replicas(keys: &mut Section<'_>) -> Vec<String> {
         keys.problem("access_points", "this is the older name of `mgmt_svc_replicas`", "keep one of them");
     }
     keys.optional("mgmt_svc_replicas").or(keys.optional("access_points")).unwrap_or_default()
+}
+
+fn bulk_encryption(keys: &mut Section<'_>) -> Option<BulkEncryption> {
+    let word: String = keys.optional("bulk_encryption")?;
+    match &*word.to_ascii_lowercase() {
+        "off" => Some(BulkEncryption::Off),
+        "offered" => Some(BulkEncryption::Offered),
+        "required" => Some(BulkEncryption::Required),
+        _ => {
+            keys.problem(
+                "bulk_encryption",
+                &format!("unknown mode {word:?}"),
+                "write off, offered or required",
+            );
+            None
+        }
+    }
 }
 
 fn transport(file: &mut Section<'_>) {
