@@ -483,7 +483,7 @@ impl<E: Env> Client<E> {
 }
 
 /// A UUID or a label.
-fn name(text: &str) -> Result<Name, DaosError> {
+pub(crate) fn name(text: &str) -> Result<Name, DaosError> {
     text.parse().map_err(|error| DaosError::Service(daos_dsm::client::DsmError::from(error)))
 }
 

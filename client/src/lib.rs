@@ -48,6 +48,7 @@ mod health;
 pub mod history;
 mod key;
 mod objects;
+mod quotas;
 pub mod s3;
 mod settings;
 mod short_id;
@@ -76,6 +77,7 @@ pub use transaction::{Object, Transaction};
 pub use bytes::Bytes;
 pub use daos_dsm::rpc::handles::{ContainerInfo, Evicts, OpenMode};
 pub use daos_dsm::rpc::notices::{Finding, Notice};
+pub use daos_dsm::rpc::quotas::{QuotaAmount, QuotaChange, QuotaLimit, QuotaSubject, QuotaUse};
 pub use daos_dsm::timeline::Timeline;
 pub use daos_dsm::{
     access::{AccessError, Acl, Capabilities, Entry, Identity, Ownership},

@@ -25,6 +25,8 @@ pub(crate) struct Cache {
     pub scratch: Vec<u8>,
     pub leftovers: Leftovers,
     pub backlog: Backlog,
+    /// See [`Pool::weigh_keys`](crate::Pool::weigh_keys).
+    pub weighs_keys: bool,
 }
 
 /// A transaction over one container.

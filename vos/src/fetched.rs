@@ -116,12 +116,15 @@ pub struct LogUsage {
     pub checkpoints: u64,
 }
 
+/// About what a record takes beside its data, with its part of keys and trees.
+pub const RECORD_BYTES: u64 = 200;
+
 /// Counts of a container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ContainerUsage {
     /// Objects.
     pub objects: u64,
-    /// Records: versions of values, extents, negative entries.
+    /// Records: versions of values, extents, negative entries; also [long keys](crate::Pool::weigh_keys).
     pub records: u64,
     /// Bytes of values and extents, every version counted.
     pub data_bytes: u64,

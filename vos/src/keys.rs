@@ -90,12 +90,16 @@ pub(crate) fn create_key(
 ) -> Result<u64, Error> {
     let key = probe.tail;
     let nest = if nest <= NEST_BYTES_MAX { nest.next_multiple_of(8) } else { 0 };
-    let header = KeyRecord {
+    let mut header = KeyRecord {
         parent,
         root: 0,
         checksum: crc32c::crc32c(key),
         shape: KeyRecord::shape(key.len(), nest, false, kind),
     };
+    if key.len() as u64 >= crate::RECORD_BYTES && editor.cache.weighs_keys {
+        header.set_weighed();
+        editor.count_record(header.weight() as i64, 0);
+    }
     let padded = KEY_RECORD_BYTES as usize + key.len().next_multiple_of(8);
     let place = editor.place_below(owner, padded as u64 + nest)?;
     let mut scratch = std::mem::take(&mut editor.cache.scratch);
@@ -180,6 +184,7 @@ pub(crate) fn prune_key(editor: &mut Editor<'_, '_>, key: u64) -> Result<(), Err
     // The probe borrows the key from the heap, which is about to change.
     let bytes = crate::records::key_of(editor.heap(), key)?.to_vec();
     tree::remove(editor.tx, class, root_place, &class.of(&bytes))?;
+    editor.count_record(-(record.weight() as i64), 0);
     editor.release_below(owner, key)?;
     match owner {
         Some(dkey) => prune_key(editor, dkey),

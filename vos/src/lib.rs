@@ -71,8 +71,8 @@ pub use error::{DAMAGED_PAGE, Error, FULL_DISK};
 pub use extents::EndSearch;
 pub use far::{FarBlocks, FarPlace, FarTier, FarWork, Movable, MoveAnchor, Purpose, RegionShape};
 pub use fetched::{
-    Anchor, Change, ContainerUsage, Data, Fetched, LogUsage, Piece, PieceData, RecordedExtent, Usage,
-    ValueRef,
+    Anchor, Change, ContainerUsage, Data, Fetched, LogUsage, Piece, PieceData, RECORD_BYTES, RecordedExtent,
+    Usage, ValueRef,
 };
 pub use pool::{Pool, PoolOptions};
 pub use read::FetchRequest;

@@ -433,6 +433,12 @@ impl<E: Env> Pool<E> {
         self.0.store.allow_claims();
     }
 
+    /// Until the pool is closed, a new key counts as one more record for each [`RECORD_BYTES`](crate::RECORD_BYTES) of its length.
+    /// Release 0.2.0 would not take those records off when it removes the key.
+    pub fn weigh_keys(&self) {
+        self.0.cache.borrow_mut().weighs_keys = true;
+    }
+
     /// See [`Store::note_block_failure`].
     pub fn note_block_failure(&self) {
         self.0.store.note_block_failure();

@@ -201,7 +201,7 @@ pub(crate) struct KeyRecord {
     pub root: u64,
     /// CRC32C of the key's bytes.
     pub checksum: u32,
-    /// Key length (17 bits), nest size in units of 8 bytes (9 bits), nest in use (1 bit), kind (3 bits), extended (1 bit).
+    /// Key length (17 bits), nest size in units of 8 bytes (9 bits), nest in use (1 bit), kind (3 bits), extended (1 bit), weighed (1 bit).
     pub shape: u32,
 }
 
@@ -261,6 +261,16 @@ impl KeyRecord {
 
     pub fn set_extended(&mut self) {
         self.shape |= 1 << 30;
+    }
+
+    /// The records that the key itself counts for.
+    #[inline]
+    pub fn weight(&self) -> u64 {
+        if self.shape >> 31 == 1 { self.key_bytes() / crate::RECORD_BYTES } else { 0 }
+    }
+
+    pub fn set_weighed(&mut self) {
+        self.shape |= 1 << 31;
     }
 
     /// The same key with nothing below it.

@@ -362,6 +362,7 @@ impl<'h> Checker<'h> {
     /// Checks a key record; `owner` is the key in whose nest it may lie.
     fn key(&mut self, place: u64, record: &KeyRecord, parent: u64, owner: Option<u64>, right_kind: bool) {
         self.report.keys += 1;
+        self.counts.records += record.weight();
         self.entries.records.push(place);
         let bytes = KEY_RECORD_BYTES + record.key_bytes().next_multiple_of(8) + record.nest_bytes();
         self.reach_below(place, bytes, owner);

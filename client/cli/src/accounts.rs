@@ -1,6 +1,6 @@
 //! Users and groups of this machine, by name or number.
 
-use std::process::Command;
+use std::{collections::BTreeMap, process::Command};
 
 use crate::{access::numbers_of, output::Failure};
 
@@ -23,6 +23,18 @@ fn id_in(database: &str, kind: &str, name: &str) -> Result<u32, Failure> {
             format!("this machine has no {kind} {name:?}; give a name that it knows, or a number"),
         )
     })
+}
+
+/// The names that `passwd` or `group` has for some IDs, from one question.
+pub fn names_of(database: &str, ids: impl Iterator<Item = u32>) -> BTreeMap<u32, String> {
+    let ids: Vec<_> = ids.map(|id| id.to_string()).collect();
+    // Without a key `getent` would list a whole directory service.
+    let found =
+        (!ids.is_empty()).then(|| Command::new("getent").arg(database).args(ids).output().ok()).flatten();
+    let text = found.map(|found| String::from_utf8_lossy(&found.stdout).into_owned()).unwrap_or_default();
+    let entry =
+        |line: &str| Some((line.split(':').nth(2)?.parse().ok()?, line.split(':').next()?.to_owned()));
+    text.lines().filter_map(entry).collect()
 }
 
 /// All groups of a user, including those from a directory service.

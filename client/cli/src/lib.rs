@@ -11,4 +11,5 @@ pub mod moments;
 pub mod output;
 mod owner;
 mod pools;
+mod quotas;
 pub mod system;

@@ -39,6 +39,11 @@ impl Space {
         (bytes > 0)
             .then(|| Self { bytes, free: bytes.saturating_sub(held.bytes.saturating_sub(held.history)) })
     }
+
+    /// That within both.
+    fn and(self, other: Self) -> Self {
+        Self { bytes: self.bytes.min(other.bytes), free: self.free.min(other.free) }
+    }
 }
 
 /// Asks for the space of a container.
@@ -52,11 +57,12 @@ impl Meter {
         Self { pool, container }
     }
 
-    /// Bytes that the fullest target and the quota can surely take; 0 if that is unknown.
+    /// Bytes that the fullest target and the quotas can surely take; 0 if that is unknown.
     pub async fn room(&self) -> u64 {
-        let (Ok(targets), Ok(quota)) = both(self.targets(), self.quota()).await else { return 0 };
+        let quotas = both(self.quota(), self.hard_quotas(0));
+        let (Ok(targets), (Ok(own), Ok(hard))) = both(self.targets(), quotas).await else { return 0 };
         let fullest = targets.iter().map(|target| target.free).min().unwrap_or(0);
-        quota.map_or(fullest, |quota| quota.free.min(fullest))
+        own.into_iter().chain(hard).map(|quota| quota.free).fold(fullest, u64::min)
     }
 
     /// Whether there is room for so many bytes. Targets count history only now and then, so no refusal rests on their last count.
@@ -97,10 +103,17 @@ impl Meter {
         let history = if container.snapshots == 0 { held.history } else { 0 };
         let bytes = targets.iter().map(|target| target.bytes).sum();
         let free = targets.iter().map(|target| target.free).sum::<u64>().saturating_add(history).min(bytes);
-        Ok(match Space::of_quota(container.properties.quota, held) {
-            None => Space { bytes, free },
-            Some(quota) => Space { bytes: quota.bytes.min(bytes), free: quota.free.min(free) },
-        })
+        let quotas =
+            self.hard_quotas(history).await?.chain(Space::of_quota(container.properties.quota, held));
+        Ok(quotas.fold(Space { bytes, free }, Space::and))
+    }
+
+    /// The space within each hard quota, once so many bytes of the container's history have gone.
+    async fn hard_quotas(&self, history: u64) -> Result<impl Iterator<Item = Space>, DaosError> {
+        Ok(self.container.quotas().await?.into_iter().filter_map(move |quota| {
+            let bytes = quota.bytes.limit?;
+            Some(Space { bytes, free: bytes.saturating_sub(quota.bytes.used.saturating_sub(history)) })
+        }))
     }
 
     async fn quota(&self) -> Result<Option<Space>, DaosError> {

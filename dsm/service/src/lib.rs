@@ -21,6 +21,7 @@ mod engines;
 mod floor;
 mod mirroring;
 mod pool_service;
+pub mod quota_canaries;
 mod rdb;
 mod refusal;
 mod system;

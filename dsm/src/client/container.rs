@@ -31,6 +31,7 @@ use crate::{
 
 mod copies;
 mod old_clients;
+mod quotas;
 mod times;
 
 use copies::View;

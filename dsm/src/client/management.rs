@@ -35,6 +35,7 @@ use crate::{
 };
 
 mod node;
+mod quotas;
 mod replicas;
 mod s3;
 

@@ -22,6 +22,7 @@ use crate::{
         },
         handles::{Evicts, OpenMode},
         module, pool,
+        quotas::{QuotaPage, QuotaUse},
     },
 };
 
@@ -125,6 +126,24 @@ impl<E: Env> PoolHandle<E> {
             *self.0.map.borrow_mut() = Rc::new(map);
         }
         Ok(reply)
+    }
+
+    /// Use and hard quotas of the handle's user, then of the user's groups and containers that have one.
+    /// Empty until all engines have a release with hard quotas.
+    pub async fn quotas(&self) -> Result<Vec<QuotaUse>, DsmError> {
+        let mut all: Vec<QuotaUse> = Vec::new();
+        loop {
+            let after = all.last().map(|last| last.subject);
+            let (some, more): QuotaPage = match self.call(module::POOL, pool::QUOTAS, &after).await {
+                Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => return Ok(all),
+                page => page?,
+            };
+            let is_last = !more || some.is_empty();
+            all.extend(some);
+            if is_last {
+                return Ok(all);
+            }
+        }
     }
 
     /// Owner and access control list.

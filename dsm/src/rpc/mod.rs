@@ -9,6 +9,7 @@
 //!   ([`engine`]).
 //! * A number that means something on the wire is never given another meaning; see `docs/dev/protocol.md`.
 
+pub mod allowances;
 pub mod cells;
 pub mod clocks;
 pub mod contacts;
@@ -26,6 +27,7 @@ pub mod notices;
 pub mod object;
 pub mod pieces;
 pub mod properties;
+pub mod quotas;
 pub mod redundancy;
 pub mod repeat;
 pub mod s3;
@@ -115,6 +117,10 @@ pub mod management {
     pub const SET_TIME: u8 = 29;
     /// Which engines fail together, for a pool. The body is that of [`POOL_VPOOLS`], and counts engines.
     pub const POOL_FAULT_DOMAINS: u8 = 32;
+    /// Change the hard quota of a user, group or container.
+    pub const QUOTA_SET: u8 = 50;
+    /// Use and hard quotas of all users, groups and containers of a pool.
+    pub const QUOTA_LIST: u8 = 51;
 }
 
 /// Procedures of [`module::POOL`].
@@ -139,6 +145,8 @@ pub mod pool {
     pub const GET_ACL: u8 = 9;
     /// [`SET_ACL`], unless the list has changed since it was read.
     pub const SWAP_ACL: u8 = 10;
+    /// Use and hard quotas of the handle's user. The body is the last subject of the page before, if any.
+    pub const QUOTAS: u8 = 11;
 }
 
 /// Procedures of [`module::CONTAINER`].
@@ -229,6 +237,8 @@ pub mod container {
     pub const ACL_TO_EDIT: u8 = 42;
     /// Reads or sets whether S3 gateways serve the container.
     pub const EXPORT: u8 = 43;
+    /// The hard quotas that limit its space.
+    pub const QUOTAS: u8 = 44;
 }
 
 /// Procedures of [`module::OBJECT`].

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{
+    allowances::{Cost, QuotaKind, Weight},
     control::ContainerKind,
     hosting::{HostOrder, PrimaryReport, VpoolName},
     marks::Mark,
@@ -345,6 +346,26 @@ pub enum Order {
     },
     /// Whether the engine's disk takes writes. For its first xstream, from feature level 2 on.
     Disk,
+    /// Tell what some containers count for in hard quotas. The answer is [`Answer::Weights`]. From feature level 2 on.
+    Weigh {
+        /// The pool.
+        pool: Uuid,
+        /// The containers.
+        containers: Vec<Uuid>,
+        /// Also give up their allowances, and ask before any further change.
+        recall: bool,
+    },
+    /// [`Order::Allow`] under a hard quota. From feature level 2 on.
+    Lend {
+        /// The pool.
+        pool: Uuid,
+        /// The container.
+        container: Uuid,
+        /// The bytes, and the first purpose that they may serve.
+        loan: Cost,
+        /// One target gets more: its place in the pool map, and how much more.
+        favoured: (u32, u64),
+    },
 }
 
 /// What a transaction does that finds one of its keys held.
@@ -423,6 +444,8 @@ pub enum Answer {
     },
     /// The work goes on in the background. The same order asks again.
     Unfinished,
+    /// One for each container that was named.
+    Weights(Vec<Weight>),
 }
 
 /// What a target asks the services.
@@ -491,6 +514,17 @@ pub enum Question {
         /// Its text.
         text: String,
     },
+    /// [`Question::Allowance`] under a hard quota. If there is room, [`Order::Lend`] comes before the answer.
+    Loan {
+        /// The pool.
+        pool: Uuid,
+        /// The container.
+        container: Uuid,
+        /// The place of the target in the pool map.
+        asker: u32,
+        /// The change that waits.
+        cost: Cost,
+    },
 }
 
 /// What the services answer to a [`Question`].
@@ -527,8 +561,8 @@ pub struct HandleInfo {
     pub holds: u64,
     /// Everything it wrote up to here is flushed.
     pub flushed: Epoch,
-    /// The container takes only what the services allow.
-    pub has_quota: bool,
+    /// Whether the container takes only what the services allow.
+    pub quota: QuotaKind,
     /// The user who has opened it, if its pool handle is still there.
     pub uid: Option<u32>,
     /// The pool has its own redundancy, so its vpools are served by primaries.

@@ -64,6 +64,11 @@ pub enum PoolCommand {
         /// Label or UUID of the pool.
         pool: String,
     },
+    /// Your use and your limits in a pool, and those of your groups and containers that have a hard quota.
+    Quota {
+        /// Label or UUID of the pool.
+        pool: String,
+    },
     /// Containers of a pool.
     #[command(visible_alias = "list-cont")]
     ListContainers {

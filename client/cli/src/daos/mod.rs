@@ -57,6 +57,7 @@ async fn run(client: &Client, command: Command, json: bool) -> Result<Answer, Fa
     match command {
         Command::Pool(PoolCommand::List) => pools::list(client).await,
         Command::Pool(PoolCommand::Query { pool }) => pools::query(client, &pool).await,
+        Command::Pool(PoolCommand::Quota { pool }) => crate::quotas::own(client, &pool).await,
         Command::Pool(PoolCommand::ListContainers { pool }) => containers::list(client, &pool).await,
         Command::Pool(PoolCommand::SetAttr { pool, name, value }) => {
             attributes::of_pool(client, &pool, Work::Set(name, value)).await

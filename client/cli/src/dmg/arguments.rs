@@ -13,7 +13,7 @@ use super::{
     pool_properties::{self, Setting},
     support::CollectLog,
 };
-use crate::{access::AclCommand, owner::NewOwner, system::SystemArguments};
+use crate::{access::AclCommand, owner::NewOwner, quotas::SetQuota, system::SystemArguments};
 
 mod hardware;
 
@@ -427,6 +427,18 @@ pub enum PoolCommand {
     },
     #[command(flatten)]
     Acl(AclCommand<PoolPath>),
+    /// Limit the space, containers and handles of a user, or the space of a group or container.
+    ///
+    /// A quota counts all containers of its owner, with history, snapshots and 200 bytes for each record. It holds at once,
+    /// also for programs that run. Only administrators can change it. Limits that you leave out stay as they are.
+    #[command(after_help = "Examples:\n  dmg pool set-quota tank --default-user 10GiB --containers 20\n  \
+                            dmg pool set-quota tank --user alice 1TiB\n  dmg pool set-quota tank --user alice default")]
+    SetQuota(SetQuota),
+    /// Use and quotas of the users, groups and containers of a pool.
+    ListQuotas {
+        /// Label or UUID of the pool.
+        pool: String,
+    },
     /// End all connections to a pool, also those of programs that have died.
     Evict {
         /// Label or UUID of the pool.

@@ -154,6 +154,8 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
         )
         .await),
         Command::Pool(PoolCommand::Acl(work)) => access::of_pool(client, &work.place().pool, &work).await,
+        Command::Pool(PoolCommand::SetQuota(arguments)) => crate::quotas::set(client, &arguments).await,
+        Command::Pool(PoolCommand::ListQuotas { pool }) => crate::quotas::list(client, &pool).await,
         Command::Pool(PoolCommand::Evict { pool }) => {
             let evicted = client.pool_evict(&pool, None).await?;
             Ok(Answer::new(json!({ "evicted": evicted }), format!("{evicted} connections ended")))

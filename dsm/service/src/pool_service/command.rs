@@ -16,6 +16,7 @@ use daos_dsm::{
     rpc::{
         control::{ContainerKind, PropertiesSet},
         history::CopyState,
+        quotas::QuotaSubject,
     },
 };
 use daos_types::{Cookie, Epoch, EpochRange};
@@ -24,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{
+    hard_quotas::{Debt, Ledger, QuotaRecord},
     limits::{Limits, one_more},
     map_records,
     permissions::with_acl,
@@ -108,6 +110,10 @@ pub enum Command {
     Past(u64),
     /// S3 gateways serve a container since this time, or no more.
     Export { container: Uuid, since: Option<u64> },
+    /// A subject of hard quotas has these limits.
+    Quota { subject: QuotaSubject, record: QuotaRecord },
+    /// The overdraft of a subject begins here.
+    Debt { subject: QuotaSubject, debt: Debt },
 }
 
 impl Command {
@@ -244,10 +250,13 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 if let Some(handle) = asking {
                     tables.container_ownership(*handle, Capabilities::SET_OWNER)?;
                 }
-                let state = tables.container(*container)?;
-                let Ownership { owner, acl } = state.record.ownership.clone();
-                let owner = Identity { uid: uid.unwrap_or(owner.uid), gid: gid.unwrap_or(owner.gid) };
-                self.set_ownership(state, *container, Ownership { owner, acl })?;
+                let Ownership { owner: before, acl } = tables.container(*container)?.record.ownership.clone();
+                let owner = Identity { uid: uid.unwrap_or(before.uid), gid: gid.unwrap_or(before.gid) };
+                if owner.uid != before.uid {
+                    tables.ledger.check_container(owner.uid, limits)?;
+                }
+                self.set_ownership(tables.container(*container)?, *container, Ownership { owner, acl })?;
+                tables.ledger.own(*container, owner);
             }
             Command::Connect { handle, record } => {
                 if tables.leaving.contains(handle) {
@@ -258,9 +267,10 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 }
                 let (count, remedy) = (tables.handles.len(), "close or evict some");
                 one_more(count, limits.pool_handles, "connections to the pool", remedy)?;
+                tables.ledger.check_connection(record.identity.uid, limits)?;
                 let key = records::key(Kind::PoolHandle, &[handle.as_bytes()]);
                 self.store(|batch| batch.put(Table::Main, key, records::encode(record)))?;
-                tables.handles.insert(*handle, record.clone());
+                tables.add_pool_handle(*handle, record.clone());
             }
             Command::Disconnect { handle } => {
                 let key = records::key(Kind::PoolHandle, &[handle.as_bytes()]);
@@ -292,6 +302,11 @@ impl<E: daos_xstream::Env> PoolState<E> {
                     for kind in KINDS {
                         batch.remove(Table::Main, records::key(kind, &[container.as_bytes()]));
                     }
+                    tables.ledger.put_record(
+                        QuotaSubject::Container(*container),
+                        QuotaRecord::default(),
+                        batch,
+                    );
                 })?;
                 tables.remove_container(*container);
                 self.attributes.borrow_mut().remove(&Some(*container));
@@ -354,6 +369,17 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 })?;
                 tables.exports.remove(container);
                 tables.exports.extend(since.map(|since| (*container, since)));
+            }
+            Command::Quota { subject, record } => {
+                if let QuotaSubject::Container(container) = subject {
+                    tables.container(*container)?;
+                }
+                self.store(|batch| tables.ledger.put_record(*subject, *record, batch))?;
+                tables.ledger.set_record(*subject, *record);
+            }
+            Command::Debt { subject, debt } => {
+                self.store(|batch| Ledger::put_debt(*subject, *debt, batch))?;
+                tables.ledger.debts.insert(*subject, *debt);
             }
             Command::Past(number) => {
                 self.store(|batch| batch.put(Table::Main, records::PAST.to_vec(), records::encode(number)))?;

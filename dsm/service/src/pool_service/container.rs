@@ -45,6 +45,7 @@ impl<E: Env> PoolService<E> {
             container::LOOKUP => answer(&self.container_lookup(ask).await?),
             container::OPEN => answer(&self.open(ask).await?.0),
             container::EXPORT => answer(&self.container_export(ask).await?),
+            container::QUOTAS => answer(&Box::pin(self.container_quotas(ask)).await?),
             container::INFO => answer(&self.container_info(ask).await?),
             container::OPEN_LEVELLED | container::OPEN_CLAIMED | container::OPEN_WITH_MODE => {
                 answer(&self.open(ask).await?)

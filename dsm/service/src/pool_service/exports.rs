@@ -60,10 +60,9 @@ impl<E: Env> PoolService<E> {
         pool_handle: Uuid,
         container: Uuid,
     ) -> Capabilities {
-        let is_administrator = |uid| self.config.administrators.as_ref().is_none_or(|all| all.contains(uid));
         match tables.handles.get(&pool_handle) {
             Some(handle)
-                if tables.exports.contains_key(&container) && is_administrator(&handle.identity.uid) =>
+                if tables.exports.contains_key(&container) && self.is_administrator(handle.identity.uid) =>
             {
                 Capabilities::READ.with(Capabilities::WRITE)
             }

@@ -17,6 +17,10 @@ pub struct Limits {
     pub snapshots: usize,
     /// Attributes of one container.
     pub attributes: usize,
+    /// Containers of one user in a pool, unless an administrator has set another limit. Root has none.
+    pub user_containers: u64,
+    /// The same for connections, and for container handles.
+    pub user_handles: u64,
 }
 
 impl Default for Limits {
@@ -30,6 +34,8 @@ impl Default for Limits {
             container_handles: 131_072,
             snapshots: 4096,
             attributes: 1024,
+            user_containers: 32_768,
+            user_handles: 16_384,
         }
     }
 }

@@ -51,6 +51,7 @@ mod destroy;
 mod epochs;
 mod eviction;
 mod exports;
+mod hard_quotas;
 mod history;
 mod identities;
 mod levels;
@@ -334,7 +335,12 @@ impl<E: Env> PoolService<E> {
             }
             Question::Allowance { pool, container, asker } => {
                 let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::NOT_FOUND)?;
-                self.renew_allowances(&pool, container, asker).await?;
+                self.renew_allowances(&pool, container, asker, None).await?;
+                Ok(Advice::Granted)
+            }
+            Question::Loan { pool, container, asker, cost } => {
+                let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::NOT_FOUND)?;
+                self.renew_allowances(&pool, container, asker, Some(cost)).await?;
                 Ok(Advice::Granted)
             }
             // It is being opened again. Its containers must not pass for destroyed.
@@ -428,6 +434,11 @@ impl<E: Env> PoolService<E> {
             }
             None => Err(Refusal::new(Status::ACCESS_DENIED, "nothing vouches for who you are")),
         }
+    }
+
+    /// Whether a user may manage pools.
+    fn is_administrator(&self, uid: u32) -> bool {
+        self.config.administrators.as_ref().is_none_or(|all| all.contains(&uid))
     }
 
     /// The pool in which a pool or container handle is open; notes that its user lives.

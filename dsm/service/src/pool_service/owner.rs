@@ -14,11 +14,15 @@ impl<E: Env> PoolService<E> {
     /// For the user of a container handle. Returns the new owner.
     pub(super) async fn set_owner(&self, ask: &Ask<E>) -> Result<Identity, Refusal> {
         let (pool, container) = self.open_container(ask, Capabilities::NONE)?;
-        self.change_owner(&pool, container, Some(ask.handle), ask.body()?).await
+        self.change_owner(ask, &pool, container, Some(ask.handle), ask.body()?).await
     }
 
     /// For a caller that was verified to be an administrator: no list is consulted. Returns the new owner.
-    pub async fn set_owner_as_administrator(&self, request: &ContainerSetOwner) -> Result<Identity, Refusal> {
+    pub async fn set_owner_as_administrator(
+        &self,
+        ask: &Ask<E>,
+        request: &ContainerSetOwner,
+    ) -> Result<Identity, Refusal> {
         let pool = self.pool_named(&request.pool)?;
         self.unless_busy(pool.uuid)?;
         let named = pool.tables.borrow().container_named(&request.container);
@@ -27,18 +31,28 @@ impl<E: Env> PoolService<E> {
             pool.rdb.settled().await?;
             return Err(no_container(&request.container));
         };
-        self.change_owner(&pool, container, None, request.set).await
+        self.change_owner(ask, &pool, container, None, request.set).await
     }
 
     async fn change_owner(
         &self,
+        ask: &Ask<E>,
         pool: &PoolState<E>,
         container: Uuid,
         asking: Option<Uuid>,
         SetOwner { uid, gid, request }: SetOwner,
     ) -> Result<Identity, Refusal> {
         // A repetition must not be checked again: the first attempt may have taken the caller's `o` away.
+        let is_new = pool.calls.borrow().outcome(request).is_none();
+        let recalled = match is_new {
+            true => Box::pin(self.prepare_owner(pool, (container, asking), (uid, gid))).await?,
+            false => None,
+        };
+        if recalled.is_some() {
+            self.admit(ask)?;
+        }
         self.apply_once(pool, request, &Command::Owner { container, asking, uid, gid })?;
+        drop(recalled);
         let owner = pool.tables.borrow_mut().container(container)?.record.ownership.owner;
         pool.rdb.settled().await?;
         Ok(owner)

@@ -6,11 +6,14 @@
 //! * Data, properties and the pool's `c` and `d` depend on the handle, and so on the list at the time of opening.
 //!   Lists, owners and a container's `d` depend on the present list, but for a [giver](crate::rdb::records::Activity::giver).
 
-use daos_dsm::access::{Acl, Capabilities, Denied, Ownership, Resource, Rights, User};
-use daos_xstream::rpc::Status;
+use daos_dsm::{
+    access::{Acl, Capabilities, Denied, Entry, Ownership, Principal, Resource, Rights, User},
+    rpc::{notices::Finding, quotas::QuotaSubject},
+};
+use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
-use super::state::Tables;
+use super::{PoolService, state::Tables};
 use crate::{rdb::records::PoolHandleRecord, refusal::Refusal};
 
 impl From<Denied> for Refusal {
@@ -69,6 +72,44 @@ impl Tables {
         Rights::of(user, Resource::Container, ownership)
             .require(needed.without(self.kept_by(container, handle)))?;
         Ok((ownership, user))
+    }
+}
+
+impl<E: Env> PoolService<E> {
+    /// Warns of pools in which a group may destroy the containers of other users.
+    /// Every new pool lets its own group do that, so that entry counts only once a user other than the pool's owner has a container.
+    pub fn access_findings(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        for pool in self.pools.borrow().values() {
+            let (tables, name) = (pool.tables.borrow(), pool.name());
+            let Ownership { owner, acl } = &tables.record.ownership;
+            let is_shared = tables
+                .ledger
+                .owners()
+                .any(|subject| matches!(subject, QuotaSubject::User(uid) if uid != owner.uid));
+            for entry in acl.entries() {
+                let granted = Resource::Pool.implied_by(entry.capabilities);
+                let who = match entry.principal {
+                    _ if !granted.permits(Capabilities::DELETE_CONTAINER) => continue,
+                    Principal::OwnerGroup if is_shared => format!("group {}", owner.gid),
+                    Principal::Group(gid) => format!("group {gid}"),
+                    Principal::Everyone => "everyone".to_owned(),
+                    _ => continue,
+                };
+                let capabilities =
+                    entry.capabilities.without(Capabilities::WRITE.with(Capabilities::DELETE_CONTAINER));
+                let safe = Entry {
+                    capabilities: capabilities.with(granted.within(Capabilities::CREATE_CONTAINER)),
+                    ..*entry
+                };
+                let text = format!(
+                    "pool {name}: {who} may destroy the containers of other users; if they do not trust each other: \
+                     dmg pool update-acl --entry {safe} {name}"
+                );
+                findings.push(Finding::warning(&text).about(pool.uuid));
+            }
+        }
+        findings
     }
 }
 

@@ -40,6 +40,7 @@ impl<E: Env> PoolService<E> {
                 answer(&pool.rdb.settled().await?)
             }
             pool::SWAP_ACL => answer(&self.swap_acl(ask, Resource::Pool).await?),
+            pool::QUOTAS => answer(&Box::pin(self.own_quotas(ask)).await?),
             pool::GET_ACL => {
                 let pool = self.pool_of(ask.handle, &ask.responder)?;
                 let ownership = {

@@ -1,4 +1,4 @@
-//! Quotas of containers, shared among their targets.
+//! The quotas that containers have as a property, shared among their targets. Under a [hard quota](super::hard_quotas) loans do that.
 //!
 //! A target takes as many bytes as it was allowed, and asks then. The service counts what all targets hold, and shares the rest anew. The
 //! target that has asked gets most. So questions are rare until the container is nearly full.
@@ -13,7 +13,10 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsm::{
     pool_map::TargetId,
-    rpc::target::{Answer, Order},
+    rpc::{
+        allowances::{Cost, Purpose, QuotaKind},
+        target::{Answer, Order},
+    },
 };
 use daos_types::show_size;
 use daos_xstream::{Clock, Env, Time, rpc::Status, sync::Semaphore};
@@ -23,9 +26,9 @@ use super::{PoolService, state::PoolState};
 use crate::{refusal::Refusal, target::TICK_MS};
 
 /// Each step keeps this part of the history.
-const KEPT_PART: u64 = 4;
+pub const KEPT_PART: u64 = 4;
 /// What was removed counts as history so much later.
-const YOUNG_FOR: Duration = Duration::from_millis(3 * TICK_MS);
+pub const YOUNG_FOR: Duration = Duration::from_millis(3 * TICK_MS);
 
 /// How the quota of a container was shared last.
 pub struct Sharing {
@@ -38,6 +41,10 @@ pub struct Sharing {
     keep_ms_max: Cell<u64>,
     /// When all history has gone last that could.
     exhausted: Cell<Option<Time>>,
+    /// The bound on history while a hard quota makes room.
+    pub keep_ms_max_of_owner: Rc<Cell<u64>>,
+    /// The most that the container can count for in hard quotas before its next loan, if that is known.
+    pub bound: Cell<Option<u64>>,
 }
 
 impl Default for Sharing {
@@ -50,6 +57,8 @@ impl Default for Sharing {
             refused,
             exhausted,
             keep_ms_max: Cell::new(u64::MAX),
+            keep_ms_max_of_owner: Rc::new(Cell::new(u64::MAX)),
+            bound: Cell::new(None),
         }
     }
 }
@@ -57,7 +66,7 @@ impl Default for Sharing {
 impl Sharing {
     /// How much of the past the quota has room for at the moment, in milliseconds.
     pub fn keep_ms_max(&self) -> u64 {
-        self.keep_ms_max.get()
+        self.keep_ms_max.get().min(self.keep_ms_max_of_owner.get())
     }
 }
 
@@ -93,21 +102,42 @@ impl<E: Env> PoolService<E> {
     ) -> Result<(), Refusal> {
         let sharing = pool.tables.borrow_mut().container(container)?.sharing.clone();
         let _alone = sharing.one_at_a_time.acquire().await;
-        pool.targets_for(container)
-            .tell(Order::Allow { pool: pool.uuid, container, bytes: 0, favoured: (0, 0) })
-            .await
+        let _limits = pool.locks.keep_limits().await;
+        let order = match pool.tables.borrow().quota_kind(container) {
+            QuotaKind::Hard => Order::Weigh { pool: pool.uuid, containers: vec![container], recall: true },
+            _ => Order::Allow { pool: pool.uuid, container, bytes: 0, favoured: (0, 0) },
+        };
+        pool.targets_for(container).tell_those_there(order).await.map(drop)
     }
 
-    /// Gives all targets of a container new allowances. Refuses if it is full.
+    /// Gives all targets of a container new allowances. Refuses if it is full. Only an asker that knows of a hard quota names a `cost`.
     pub(super) async fn renew_allowances(
         &self,
         pool: &PoolState<E>,
         container: Uuid,
         asker: u32,
+        cost: Option<Cost>,
     ) -> Result<(), Refusal> {
         let sharing = pool.tables.borrow_mut().container(container)?.sharing.clone();
         let (begun_before, granted_before) = (sharing.begun.get(), sharing.granted.get());
+        let asked_at = self.env.clock().now();
         let _alone = sharing.one_at_a_time.acquire().await;
+        let limits = pool.locks.keep_limits().await;
+        if pool.tables.borrow().quota_kind(container) == QuotaKind::Hard {
+            drop(limits);
+            let cost = cost.unwrap_or(Cost { bytes: 0, purpose: Purpose::Remove });
+            return Box::pin(self.lend(pool, container, (asker, cost), asked_at)).await;
+        }
+        // A hard quota that is lifted must be so for good.
+        if cost.is_some() {
+            pool.rdb.settled().await?;
+            let bytes =
+                if pool.tables.borrow().quota_kind(container) == QuotaKind::Own { 0 } else { u64::MAX };
+            return pool
+                .targets_for(container)
+                .tell(Order::Allow { pool: pool.uuid, container, bytes, favoured: (0, 0) })
+                .await;
+        }
         let quota = pool.tables.borrow_mut().container(container)?.settings.quota;
         if sharing.granted.get() > granted_before {
             return Ok(());
@@ -189,7 +219,7 @@ async fn count<E: Env>(pool: &PoolState<E>, container: Uuid) -> Result<u64, Refu
     answers.into_iter().zip(&targets.ids).map(bytes).sum()
 }
 
-fn reached(quota: u64) -> Refusal {
+pub fn reached(quota: u64) -> Refusal {
     let text = format!(
         "the container has reached its quota of {}; what snapshots and history:all keep counts too. Remove something, or raise it: daos container set-prop POOL CONTAINER --properties quota:SIZE",
         show_size(quota)

@@ -25,7 +25,14 @@ use daos_types::{Cookie, Epoch, EpochRange};
 use daos_xstream::{Env, PeerId, Time, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
-use super::{Reach, Routes, Targets, calls::Calls, command::put_rows, history::Ages, quota::Sharing};
+use super::{
+    Reach, Routes, Targets,
+    calls::Calls,
+    command::put_rows,
+    hard_quotas::{Ledger, Locks},
+    history::Ages,
+    quota::Sharing,
+};
 use crate::{
     floor::Floor,
     rdb::{
@@ -71,6 +78,8 @@ pub struct PoolState<E: Env> {
     pub(super) request: Cell<Option<((u64, u64), Time)>>,
     /// The next batch takes this record of a container, too.
     pub(super) activity: Cell<Option<(Uuid, records::Activity)>>,
+    /// The locks of its quotas.
+    pub(super) locks: Locks,
 }
 
 /// What changes in a pool.
@@ -103,6 +112,8 @@ pub struct Tables {
     pub activities: BTreeMap<Uuid, records::Activity>,
     /// The containers that S3 gateways serve, and since when.
     pub exports: BTreeMap<Uuid, u64>,
+    /// Hard quotas, and who holds what.
+    pub(super) ledger: Ledger,
     /// Container of each label, of those that are not being destroyed.
     labels: BTreeMap<Label, Uuid>,
     /// Container of each open container handle.
@@ -224,6 +235,7 @@ impl<E: Env> PoolState<E> {
             calls,
             request,
             activity: Cell::new(None),
+            locks: Locks::default(),
         })
     }
 
@@ -391,6 +403,7 @@ impl Tables {
             copies: BTreeMap::new(),
             activities: BTreeMap::new(),
             exports: BTreeMap::new(),
+            ledger: Ledger::default(),
             labels: BTreeMap::new(),
             container_of: BTreeMap::new(),
             opened_with: BTreeSet::new(),
@@ -413,6 +426,7 @@ impl Tables {
         {
             self.labels.insert(label.clone(), uuid);
         }
+        self.ledger.own(uuid, state.record.ownership.owner);
         self.containers.insert(uuid, state);
     }
 
@@ -447,6 +461,7 @@ impl Tables {
         self.copies.remove(&uuid);
         self.activities.remove(&uuid);
         self.exports.remove(&uuid);
+        self.ledger.disown(uuid);
     }
 
     /// A container.
@@ -471,14 +486,24 @@ impl Tables {
         self.opened_with.range(range).map(|(_, handle)| *handle)
     }
 
+    /// Adds a pool handle.
+    pub fn add_pool_handle(&mut self, handle: Uuid, record: PoolHandleRecord) {
+        self.ledger.connections.add(handle, record.identity.uid);
+        self.handles.insert(handle, record);
+    }
+
     /// Adds the container handle that a pool handle has opened.
     pub fn add_open(&mut self, handle: Uuid, container: Uuid, pool_handle: Uuid) {
         self.container_of.insert(handle, container);
         self.opened_with.insert((pool_handle, handle));
+        if let Some(connection) = self.handles.get(&pool_handle) {
+            self.ledger.opens.add(handle, connection.identity.uid);
+        }
     }
 
     /// Takes a container handle out. Returns the [removal](Self::removal).
     pub fn remove_open(&mut self, handle: Uuid) -> Removal {
+        self.ledger.opens.remove(handle);
         let container = self.container_of.remove(&handle);
         let open = container
             .and_then(|container| self.containers.get_mut(&container))
@@ -493,6 +518,7 @@ impl Tables {
     /// Takes a pool handle out. Returns the [removal](Self::removal).
     pub fn remove_pool_handle(&mut self, handle: Uuid) -> Removal {
         self.handles.remove(&handle);
+        self.ledger.connections.remove(handle);
         self.forget_owner(handle);
         self.removal(handle)
     }
@@ -620,7 +646,7 @@ impl Tables {
             lhe: epochs.lhe.unwrap_or(Epoch::MAX),
             holds: self.holds_before + open.holds,
             flushed: epochs.flushed,
-            has_quota: state.settings.quota > 0,
+            quota: self.quota_kind(container),
             uid: self.handles.get(&open.pool_handle).map(|record| record.identity.uid),
             has_table: self.redundancy.is_some(),
         })

@@ -20,6 +20,8 @@
 //!             y CONTAINER                CopyState, while it is a read-only copy
 //!             i CONTAINER                epochs and numbers of snapshots whose identity outlasts them
 //!             a CONTAINER                Activity, from feature level 2 on
+//!             q SUBJECT                  the subject and its limits, from feature level 2 on
+//!             o SUBJECT                  the subject and where its overdraft begins, in the same
 //!             past                       the number that renews all identities of snapshots, after a loss
 //! Attributes  NAME                       value
 //! ```
@@ -327,6 +329,10 @@ pub enum Kind {
     Activity,
     /// Since when S3 gateways serve a container.
     Export,
+    /// The limits of a subject of hard quotas.
+    Quota,
+    /// Where its overdraft begins.
+    Debt,
 }
 
 /// Key of a record of a kind, below one or two names.
@@ -350,6 +356,8 @@ pub fn key(kind: Kind, parts: &[&[u8]]) -> Vec<u8> {
         Kind::Identities => b'i',
         Kind::Activity => b'a',
         Kind::Export => b'b',
+        Kind::Quota => b'q',
+        Kind::Debt => b'o',
     };
     [&[letter, b' '], parts.concat().as_slice()].concat()
 }

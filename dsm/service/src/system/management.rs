@@ -22,6 +22,7 @@ use daos_dsm::{
         },
         node::NodeCall,
         properties::PropertiesRequest,
+        quotas::{QuotaList, QuotaSet},
         redundancy::{PoolPropertiesRequest, RedundantPoolCreate},
         sizes::{CacheQuery, PoolResize, Tiers},
         users::{UserAdd, UserList, UserRevoke},
@@ -150,10 +151,20 @@ impl<E: Env> System<E> {
                 if let Some(owner) = self.service.system_outcome(ask.request())? {
                     return answer(&Identity { uid: (owner >> 32) as u32, gid: owner as u32 });
                 }
-                let owner = self.service.set_owner_as_administrator(&request).await?;
+                let owner = self.service.set_owner_as_administrator(ask, &request).await?;
                 self.service
                     .log_system_request(ask.request(), u64::from(owner.uid) << 32 | u64::from(owner.gid))?;
                 answer(&owner)
+            }
+            management::QUOTA_SET => {
+                let request: QuotaSet = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&Box::pin(self.service.quota_set(ask, &request)).await?)
+            }
+            management::QUOTA_LIST => {
+                let request: QuotaList = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&Box::pin(self.service.quota_list(ask, &request)).await?)
             }
             management::POOL_LIST => {
                 let request: PoolListRequest = ask.body()?;

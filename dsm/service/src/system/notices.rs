@@ -89,6 +89,7 @@ impl<E: Env> System<E> {
         findings.extend(self.unopened_findings());
         findings.extend(self.provisioner.orphans.findings().await?);
         findings.extend(self.maintenance.stuck_drains()?);
+        findings.extend(self.service.access_findings());
         findings.extend(self.weak_data.findings());
         findings.extend(self.metadata_findings().await);
         findings.extend(self.clocks.findings().await);

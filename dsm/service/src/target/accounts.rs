@@ -165,12 +165,17 @@ impl<E: Env> Counting<E> {
             Err(Error::NotFound(_)) => return Ok(Held::default()),
             store => store?,
         };
+        let data_bytes = store.usage()?.data_bytes;
+        let history_bytes = self.history_of(pool, container).min(data_bytes);
+        Ok(Held { data_bytes, history_bytes, oldest: store.oldest_readable()? })
+    }
+
+    /// Bytes of a container's history, as last counted.
+    pub fn history_of(&self, pool: Uuid, container: Uuid) -> u64 {
         let pools = self.pools.open.borrow();
         let account =
             pools.get(&pool).and_then(|pool| pool.accounts.borrow().by_container.get(&container).copied());
-        let data_bytes = store.usage()?.data_bytes;
-        let history_bytes = account.map_or(0, |account| account.history_bytes).min(data_bytes);
-        Ok(Held { data_bytes, history_bytes, oldest: store.oldest_readable()? })
+        account.map_or(0, |account| account.history_bytes)
     }
 
     /// Looks at all pools for ever.

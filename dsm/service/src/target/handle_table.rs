@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
-use daos_dsm::rpc::target::HandleInfo;
+use daos_dsm::rpc::{allowances::QuotaKind, target::HandleInfo};
 use daos_types::{Cookie, EpochRange};
 use daos_vos::Error;
 use daos_xstream::{Bug, Clock, Env, PeerId, rpc::Status};
@@ -148,8 +148,8 @@ impl<E: Env> Target<E> {
             .get(&info.pool)
             .map(|pool| (pool.settling.clone(), pool.map_version.clone()));
         let (settling, map_version) = shared.unwrap_or_default();
-        let has_quota = info.has_quota && !self.env.planted(Bug::ForgottenLimit);
-        let allowance = self.allowances.of((info.pool, info.container), has_quota);
+        let quota = if self.env.planted(Bug::ForgottenLimit) { QuotaKind::None } else { info.quota };
+        let allowance = self.allowances.of((info.pool, info.container), quota);
         let handle = Rc::new(Handle::new(
             info,
             container,

@@ -42,6 +42,7 @@ use crate::{mirroring::Work, refusal::Refusal};
 mod accounts;
 mod aging;
 mod allowance;
+mod cost;
 mod disk_health;
 mod disk_watch;
 mod epoch_clock;

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use daos_dsm::rpc::target::{Answer, IfHeld, Order, TransactShare};
+use daos_dsm::rpc::{
+    allowances::{Cost, QuotaKind},
+    target::{Answer, IfHeld, Order, TransactShare},
+};
 use daos_types::{Cookie, Epoch, EpochRange};
 use daos_vos::Error;
 use daos_xstream::{Bug, Clock, Env, Spawn, rpc::Status, timeout};
@@ -136,7 +139,16 @@ impl<E: Env> Target<E> {
             Order::Age { pool, container } => self.aging.age_now(pool, container).await?,
             Order::Allow { pool, container, bytes, favoured: (ordinal, more) } => {
                 let more = if ordinal == self.siblings.ordinal(pool) { more } else { 0 };
-                self.allowances.set((pool, container), bytes.saturating_add(more));
+                self.allowances.of((pool, container), QuotaKind::None).allow(bytes.saturating_add(more));
+            }
+            Order::Lend { pool, container, loan, favoured: (ordinal, more) } => {
+                self.pools.vpool(pool)?.weigh_keys();
+                let more = if ordinal == self.siblings.ordinal(pool) { more } else { 0 };
+                let loan = Cost { bytes: loan.bytes.saturating_add(more), ..loan };
+                self.allowances.of((pool, container), QuotaKind::Hard).lend(loan);
+            }
+            Order::Weigh { pool, containers, recall } => {
+                return Ok(Answer::Weights(Box::pin(self.weigh(pool, &containers, recall)).await?));
             }
             Order::ContainerDestroy { pool, container } => self.container_destroy(pool, container).await?,
             Order::HandleInstall(info) => drop(self.install(&info)?),

@@ -18,8 +18,14 @@ fn refused<T>(result: Result<T, DsmError>) -> bool {
 #[test]
 fn a_pool_holds_so_much_of_each_kind_and_no_more() {
     let mut cluster = Cluster::new(1);
-    cluster.config.limits =
-        Limits { pool_handles: 3, containers: 2, container_handles: 4, snapshots: 3, attributes: 5 };
+    cluster.config.limits = Limits {
+        pool_handles: 3,
+        containers: 2,
+        container_handles: 4,
+        snapshots: 3,
+        attributes: 5,
+        ..Limits::default()
+    };
     cluster.restart(Loss::Process);
     cluster.run(&cluster.client(), |client| async move {
         client.make().await;

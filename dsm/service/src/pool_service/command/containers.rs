@@ -46,6 +46,7 @@ impl<E: Env> PoolState<E> {
             return Ok(());
         }
         one_more(tables.containers.len(), limits.containers, "containers in the pool", "destroy some")?;
+        tables.ledger.check_container(record.ownership.owner.uid, limits)?;
         let epochs = ContainerEpochs::default();
         let copy = (settings.span & CONFINED != 0).then(CopyState::default);
         self.store(|batch| {

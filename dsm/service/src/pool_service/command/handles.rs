@@ -27,6 +27,7 @@ impl<E: Env> PoolState<E> {
         if !known {
             let (count, max) = (tables.container_of.len(), limits.container_handles);
             one_more(count, max, "container handles in the pool", "close or evict some")?;
+            tables.ledger.check_open(asking.identity.uid, limits)?;
         }
         let state = tables.container(open.container)?;
         let rights = Rights::of(asking.user(), Resource::Container, &state.record.ownership);

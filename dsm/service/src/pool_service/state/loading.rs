@@ -53,7 +53,7 @@ impl<E: Env> PoolState<E> {
         .await?;
         rdb.for_each(Table::Main, &of_kind(Kind::PoolHandle), |key, value| {
             let handle = records::uuid_at(key, 0)?;
-            tables.handles.insert(handle, records::decode_grown(value)?);
+            tables.add_pool_handle(handle, records::decode_grown(value)?);
             tables.owners.insert(handle, unused);
             Ok::<(), Refusal>(())
         })
@@ -126,6 +126,7 @@ impl<E: Env> PoolState<E> {
             Ok::<(), Refusal>(())
         })
         .await?;
+        tables.ledger.load(&rdb).await?;
         let mut calls = Calls::new(of_kind(Kind::Request), now);
         rdb.for_each(Table::Main, &of_kind(Kind::Request), |key, value| calls.load(key, value)).await?;
         for (uuid, found) in found {

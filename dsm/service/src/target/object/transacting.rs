@@ -20,7 +20,7 @@ use crate::{
     refusal::Refusal,
     target::{
         aging::Patience,
-        allowance::cost_of_all,
+        cost::Change,
         transaction::{
             executor::{is_long, keys_held},
             holds::HoldKey,
@@ -47,7 +47,7 @@ impl<E: Env> ObjectService<E> {
             };
             if self.is_free_here(handle, &parts)
                 && !parts.iter().any(|part| is_long(handle.container.pool(), part))
-                && handle.allowance.take(|| cost_of_all(&parts))
+                && handle.allowance.take(Change::Transaction(&parts))
                 && let Ok(Ok(sealed)) = handle
                     .container
                     .pool()
@@ -108,7 +108,8 @@ impl<E: Env> ObjectService<E> {
             }
         };
         let parts = parse_parts(parts)?;
-        self.charge(handle, Some(transact.call), cost_of_all(&parts), responder).await?;
+        let _pending =
+            self.charge(handle, Some(transact.call), Change::Transaction(&parts), responder).await?;
         let here = self.target.siblings.ordinal(handle.pool);
         if parts.iter().any(|part| part.target != here) {
             return self.target.coordinator.transact_across(handle, transact.call, &parts, responder).await;

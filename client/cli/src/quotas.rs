@@ -1,0 +1,177 @@
+//! `dmg pool set-quota`, `dmg pool list-quotas` and `daos pool quota`.
+
+use clap::Args;
+use daos::{Capabilities, Client, QuotaAmount, QuotaChange, QuotaLimit, QuotaSubject, QuotaUse};
+use daos_types::{parse_size, show_size};
+use serde_json::{Value, json};
+
+use crate::{
+    accounts::{group_id, names_of, user_id},
+    output::{Answer, Failure, table},
+};
+
+/// The arguments of `dmg pool set-quota`.
+#[derive(Clone, Debug, Args)]
+pub struct SetQuota {
+    /// Label or UUID of the pool.
+    pool: String,
+    #[command(flatten)]
+    whose: Whose,
+    #[command(flatten)]
+    limits: Limits,
+    /// Accept a size below the present use. The next write there drops all history that no snapshot keeps.
+    #[arg(long, short)]
+    force: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+#[group(required = true, multiple = false)]
+struct Whose {
+    /// For all containers that this user owns, by name or number.
+    #[arg(long, short, value_name = "USER")]
+    user: Option<String>,
+    /// For all containers that this group owns, by name or number.
+    #[arg(long, short, value_name = "GROUP")]
+    group: Option<String>,
+    /// For one container or bucket, by label or UUID. Its owner cannot lift this quota.
+    #[arg(long, short, value_name = "CONTAINER")]
+    container: Option<String>,
+    /// For each user without a limit of their own, except root.
+    #[arg(long)]
+    default_user: bool,
+    /// For each group without a limit of its own, except that of root.
+    #[arg(long)]
+    default_group: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+#[group(required = true, multiple = true)]
+struct Limits {
+    /// Space: a size such as 100GiB, none for no limit, or default.
+    #[arg(value_parser = size)]
+    size: Option<QuotaLimit>,
+    /// How many containers a user may own: a number, none or default.
+    #[arg(long, value_name = "COUNT", value_parser = count, conflicts_with_all = NO_USERS)]
+    containers: Option<QuotaLimit>,
+    /// How many connections, and how many open containers, a user may have: a number, none or default.
+    #[arg(long, value_name = "COUNT", value_parser = count, conflicts_with_all = NO_USERS)]
+    handles: Option<QuotaLimit>,
+}
+
+const NO_USERS: [&str; 3] = ["group", "container", "default_group"];
+
+fn limit(text: &str, number: impl FnOnce() -> Result<u64, String>) -> Result<QuotaLimit, String> {
+    match text {
+        "none" => Ok(QuotaLimit::Unlimited),
+        "default" => Ok(QuotaLimit::Inherited),
+        _ => number().map(QuotaLimit::AtMost).map_err(|why| format!("{why}, or none, or default")),
+    }
+}
+
+fn size(text: &str) -> Result<QuotaLimit, String> {
+    limit(text, || parse_size(text))
+}
+
+fn count(text: &str) -> Result<QuotaLimit, String> {
+    limit(text, || text.parse().map_err(|_| format!("{text:?} is no count; write a whole number")))
+}
+
+/// `dmg pool set-quota`.
+pub async fn set(client: &Client, arguments: &SetQuota) -> Result<Answer, Failure> {
+    let SetQuota { pool, whose, limits: Limits { size, containers, handles }, force } = arguments;
+    let change = QuotaChange { bytes: *size, containers: *containers, handles: *handles, force: *force };
+    let set = |subject| client.pool_set_quota(pool, subject, change);
+    let after = match whose {
+        Whose { container: Some(container), .. } => client.container_set_quota(pool, container, change).await,
+        Whose { user: Some(user), .. } => set(QuotaSubject::User(user_id(user)?)).await,
+        Whose { group: Some(group), .. } => set(QuotaSubject::Group(group_id(group)?)).await,
+        Whose { default_user: true, .. } => set(QuotaSubject::DefaultUser).await,
+        _ => set(QuotaSubject::DefaultGroup).await,
+    };
+    Ok(shown(pool, &[after?]))
+}
+
+/// `dmg pool list-quotas`.
+pub async fn list(client: &Client, pool: &str) -> Result<Answer, Failure> {
+    Ok(shown(pool, &client.pool_quotas(pool).await?))
+}
+
+/// `daos pool quota`.
+pub async fn own(client: &Client, name: &str) -> Result<Answer, Failure> {
+    let pool = client.pool_connect_as(name, Capabilities::READ).await?;
+    let quotas = pool.quotas().await;
+    pool.disconnect().await?;
+    match quotas?.as_slice() {
+        [] => Ok(Answer::new(
+            json!({ "pool": name, "quotas": [] }),
+            "no quotas: not all engines have a release with them",
+        )),
+        quotas => Ok(shown(name, quotas)),
+    }
+}
+
+/// A table of use and limits, and the same as JSON.
+pub fn shown(pool: &str, quotas: &[QuotaUse]) -> Answer {
+    let ids = |of: fn(QuotaSubject) -> Option<u32>| quotas.iter().filter_map(move |quota| of(quota.subject));
+    let users = names_of(
+        "passwd",
+        ids(|subject| if let QuotaSubject::User(uid) = subject { Some(uid) } else { None }),
+    );
+    let groups = names_of(
+        "group",
+        ids(|subject| if let QuotaSubject::Group(gid) = subject { Some(gid) } else { None }),
+    );
+    let head = ["for", "name", "used", "history", "quota", "containers", "handles", ""];
+    let (mut rows, mut entries) = (vec![head.map(str::to_owned).to_vec()], Vec::new());
+    for quota in quotas {
+        let (kind, id, name) = match quota.subject {
+            QuotaSubject::User(uid) => ("user", json!(uid), users.get(&uid).cloned()),
+            QuotaSubject::Group(gid) => ("group", json!(gid), groups.get(&gid).cloned()),
+            QuotaSubject::Container(uuid) => {
+                ("container", json!(uuid), quota.label.as_ref().map(ToString::to_string))
+            }
+            QuotaSubject::DefaultUser => ("default-user", Value::Null, None),
+            _ => ("default-group", Value::Null, None),
+        };
+        let shown_name = name.clone().unwrap_or_else(|| match &id {
+            Value::Null => "-".to_owned(),
+            Value::String(uuid) => uuid.clone(),
+            number => number.to_string(),
+        });
+        rows.push([vec![kind.to_owned(), shown_name], cells(quota)].concat());
+        entries.push(json!({
+            "kind": kind, "id": id, "name": name, "bytes": quota.bytes, "history_bytes": quota.history_bytes,
+            "containers": quota.containers, "handles": quota.handles,
+        }));
+    }
+    Answer::new(json!({ "pool": pool, "quotas": entries }), table(&rows))
+}
+
+/// The cells of a row after the name.
+fn cells(quota: &QuotaUse) -> Vec<String> {
+    let QuotaUse { subject, bytes, history_bytes, containers, handles, .. } = *quota;
+    let is_default = matches!(subject, QuotaSubject::DefaultUser | QuotaSubject::DefaultGroup);
+    let held = |bytes| if is_default { "-".to_owned() } else { show_size(bytes) };
+    let count = |amount: QuotaAmount| match amount.limit {
+        None if is_default => "none".to_owned(),
+        None => amount.used.to_string(),
+        Some(limit) if is_default => limit.to_string(),
+        Some(limit) => format!("{} of {limit}", amount.used),
+    };
+    let limit = match bytes.limit {
+        Some(limit) if bytes.is_inherited => format!("{} (default)", show_size(limit)),
+        Some(limit) => show_size(limit),
+        None => "none".to_owned(),
+    };
+    let (containers, handles) = match subject {
+        QuotaSubject::User(_) | QuotaSubject::DefaultUser => (count(containers), count(handles)),
+        QuotaSubject::Group(_) => (count(containers), "-".to_owned()),
+        _ => ("-".to_owned(), "-".to_owned()),
+    };
+    let state = match bytes.limit.filter(|_| !is_default).map(|limit| (bytes.used - history_bytes, limit)) {
+        Some((used, limit)) if used >= limit => "full",
+        Some((used, limit)) if used >= limit - limit / 10 => "nearly full",
+        _ => "",
+    };
+    vec![held(bytes.used), held(history_bytes), limit, containers, handles, state.to_owned()]
+}
