@@ -1,5 +1,6 @@
 //! Bugs that are planted, to see that the checks notice them.
 
+use daos_dsm_service::quota_canaries::{FORGOTTEN_LOAN, FREE_REMOVAL};
 use daos_xstream::{
     Bug,
     Defect::{self, Listed},
@@ -22,7 +23,7 @@ pub struct Canary {
 
 /// All of them. Where each is planted: look for `planted(Bug::` in `dsm`, `dsr`, `vos` and here. Those of copies are in
 /// `sim/tests/replicas/`: it takes two faults within a moment to see them.
-pub const CANARIES: [Canary; 16] = [
+pub const CANARIES: [Canary; 18] = [
     Canary { name: "early-flush", bug: Listed(Bug::EarlyFlush), rule: Rule::Durability, cluster: false },
     Canary { name: "skipped-discard", bug: Listed(Bug::SkippedDiscard), rule: Rule::Discard, cluster: false },
     Canary {
@@ -56,6 +57,8 @@ pub const CANARIES: [Canary; 16] = [
     Canary { name: "forgotten-split", bug: Listed(Bug::ForgottenSplit), rule: Rule::Growth, cluster: false },
     Canary { name: "forgotten-width", bug: Listed(Bug::ForgottenWidth), rule: Rule::Growth, cluster: false },
     Canary { name: "forgotten-limit", bug: Listed(Bug::ForgottenLimit), rule: Rule::Quota, cluster: false },
+    Canary { name: "free-removal", bug: FREE_REMOVAL, rule: Rule::Quota, cluster: false },
+    Canary { name: "forgotten-loan", bug: FORGOTTEN_LOAN, rule: Rule::Quota, cluster: false },
     Canary {
         name: "unchecked-commit",
         bug: Listed(Bug::UncheckedCommit),

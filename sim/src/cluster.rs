@@ -108,6 +108,8 @@ pub struct Shared {
     pub timeouts: timeouts::State,
     /// A container with a quota, if there is one.
     pub quota: quota::State,
+    /// An owner with a hard quota, if there is one.
+    pub hard_quota: crate::hard_quota::State,
     /// Where the metadata is.
     pub seats: crate::seats::State,
     /// Who has storages move.
@@ -306,6 +308,7 @@ impl Cluster {
             transfers: transfers::State::default(),
             timeouts: timeouts::State::default(),
             quota: quota::State::default(),
+            hard_quota: crate::hard_quota::State::default(),
             pools: RefCell::default(),
             orphans: Cell::new(false),
             helper_done: Cell::new(plan.helper.is_none()),
@@ -489,6 +492,9 @@ impl Cluster {
             }
             if shared.plan.has_quota {
                 quota::set_up(&pool).await?;
+            }
+            if shared.plan.has_hard_quota {
+                crate::hard_quota::set_up(&service, &pool).await?;
             }
             pool.disconnect().await
         })?;

@@ -29,6 +29,7 @@ pub mod disks;
 mod dynamic;
 mod encoded;
 mod faults;
+mod hard_quota;
 mod hits;
 pub mod machines;
 mod model;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use daos_dsm_service::quota_canaries::{FORGOTTEN_LOAN, FREE_REMOVAL};
 use daos_dsr::class::class_by_name;
 use daos_types::ObjectClass;
 use daos_xstream::{
@@ -77,6 +78,8 @@ pub struct Plan {
     pub has_only_registers: bool,
     /// One more client fills a container that has a quota.
     pub has_quota: bool,
+    /// More clients fill the containers of an owner who has a hard quota.
+    pub has_hard_quota: bool,
     /// Bytes of the log of a replica of the metadata; `None`: as in a real engine.
     pub metadata_log_bytes: Option<u64>,
     /// The memory budget of each target.
@@ -129,6 +132,7 @@ impl Plan {
             has_transfers: matches!(bug, Listed(Bug::UncheckedCommit) | Listed(Bug::UncheckedRead)),
             has_only_registers: bug == Listed(Bug::UnsettledRead),
             has_quota,
+            has_hard_quota: [FREE_REMOVAL, FORGOTTEN_LOAN].contains(&bug),
             rounds,
             faults,
             think_us_max,
@@ -261,6 +265,7 @@ impl Plan {
             has_transfers: seed % 4 == 2,
             has_only_registers: false,
             has_quota: dice.below(5) == 0,
+            has_hard_quota: seed % 8 == 5,
             metadata_log_bytes: None,
             memory_bytes: [128 << 10, 128 << 10, 256 << 10, 1 << 20, u64::MAX][dice.below(5) as usize],
         }

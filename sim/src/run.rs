@@ -140,6 +140,7 @@ fn drive(cluster: &Cluster, options: Options) -> Result<(), Stopped> {
     cluster.start_helper();
     cluster.start_encoded();
     cluster.start_quota();
+    cluster.start_hard_quota();
     for _ in 0..cluster.shared.plan.faults {
         if options.membership {
             cluster.move_seats()?;
@@ -188,6 +189,7 @@ fn drive(cluster: &Cluster, options: Options) -> Result<(), Stopped> {
         cluster.sim.block_on(&cluster.admin, |env| transfers::audit(env, cluster.shared.clone()))?;
     }
     cluster.audit_quota()?;
+    cluster.audit_hard_quota()?;
     cluster.check_scrubbers();
     cluster.shared.registers.check(&cluster.shared);
     cluster.audit_copies()?;

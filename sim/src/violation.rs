@@ -52,7 +52,7 @@ pub enum Rule {
     Parity,
     /// An object of a dynamic class holds what was written, also in snapshots, while it spreads over more shards.
     Growth,
-    /// A container holds no more than its quota allows, and takes as much again once it is empty.
+    /// A container or owner holds no more than its quota allows, and takes as much again once it is empty.
     Quota,
     /// A handle in use is not taken away.
     Eviction,

@@ -10,6 +10,7 @@ mod epochs;
 mod exclusion;
 mod fairness;
 mod going_back;
+mod hard_quotas;
 mod holds;
 mod hostile;
 mod limits;
