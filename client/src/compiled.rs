@@ -52,6 +52,9 @@ pub fn stack<E: Env>() {
             refill write write_at write_bytes write_chunk write_some;
         fs::Fs<Objects<E>>: at clear_marks format lookup mount open_placed path_of_folder release_orphans sync
             create_filled edit versions;
+        fs::Fs<Objects<E>>: account counted_at distrust_sums folder_usage path_of_account quotas quotas_of
+            set_limits stop_accounting;
+        fs::accounting::Watch<E>: renew;
         fs::Seen<Objects<E>>: open;
         history::PathChanges<E>: next;
         fs::mount::Mount<E>: append change close create create_unnamed end flush link list lock lookup make

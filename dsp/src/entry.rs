@@ -51,7 +51,7 @@ pub(crate) fn with_pointer<R>(form: Form, object: ObjectId, take: impl FnOnce(&[
 }
 
 /// The inode that an entry points to, if it is a pointer.
-fn pointer_of(stored: &Stored) -> Option<ObjectId> {
+pub(crate) fn pointer_of(stored: &Stored) -> Option<ObjectId> {
     let mode = u32::from_le_bytes(stored.get(akey::MODE)?.try_into().ok()?);
     stored.get(akey::OBJECT).and_then(ObjectId::from_bytes).filter(|_| mode & TYPE_MASK == POINTER_MODE)
 }

@@ -4,7 +4,10 @@ use daos_dsr::client::DsrError;
 use daos_types::text::escape_bytes;
 use daos_xstream::rpc::Status;
 
-use crate::{NAME_BYTES_MAX, PATH_BYTES_MAX};
+use crate::{
+    NAME_BYTES_MAX, PATH_BYTES_MAX,
+    accounting::{Account, Resource},
+};
 
 /// Numbers of errors, as Linux has them.
 pub mod errno {
@@ -46,6 +49,8 @@ pub mod errno {
     pub const ENODATA: i32 = 61;
     /// Structure needs cleaning.
     pub const EUCLEAN: i32 = 117;
+    /// Disk quota exceeded.
+    pub const EDQUOT: i32 = 122;
 }
 
 /// Why a call failed. Unless said otherwise nothing was changed and a retry cannot help while the tree stays as it is.
@@ -119,6 +124,19 @@ pub enum FsError {
     /// The file or the container cannot do that. The text says why.
     #[error("{0}")]
     NotPermitted(String),
+    /// A user, group or folder has reached a limit. A retry helps after a removal and the next round of accounting.
+    #[error("{}", over_quota(*.0, *.1))]
+    OverQuota(Account, Resource),
+}
+
+fn over_quota(account: Account, resource: Resource) -> String {
+    let owner = match account {
+        Account::User(uid) => format!("user {uid}"),
+        Account::Group(gid) => format!("group {gid}"),
+        _ => "a folder on the path".to_owned(),
+    };
+    let resource = if resource == Resource::Bytes { "bytes" } else { "files" };
+    format!("{owner} has reached its quota of {resource}; remove something, and wait for the next count")
 }
 
 impl From<DsrError> for FsError {
@@ -163,6 +181,7 @@ impl FsError {
             Self::TooManyLocks(_) => errno::ENOLCK,
             Self::TooManyLinks(_) => errno::EMLINK,
             Self::NotPermitted(_) => errno::EPERM,
+            Self::OverQuota(..) => errno::EDQUOT,
             Self::ReadOnly => errno::EROFS,
             Self::NotMountable(_) => errno::EINVAL,
             Self::Corrupt(_) => errno::EUCLEAN,

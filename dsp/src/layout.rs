@@ -5,9 +5,11 @@
 //! 0.0.0                        superblock: document; dkey "superblock" (see `superblock`), dkey "root": root's attributes
 //! 0.0.1                        root directory
 //! 0.0.2                        orphans: entries of files that are removed while open, by object ID
-//! 0.0.3, 0.0.4, 0.0.5          quotas of users, groups, projects (reserved)
+//! 0.0.3                        limits of users, groups and folders (see `accounting`)
+//! 0.0.4, 0.0.5                 reserved
 //! 0.0.6                        locks of files, by object ID; only in timed containers
 //! 0.0.7                        table of links: inodes that have had a second name, by object ID; only in timed containers
+//! 0.0.8                        sums of users, groups and folders (see `accounting`)
 //! N.STAMP.NUMBER               files and directories; STAMP is not 0, and N leads to targets with room
 //! ```
 //!
@@ -163,6 +165,16 @@ pub fn locks_object(class: ObjectClass) -> ObjectId {
 /// Document of the inodes that have had a second name: dkey = object ID of the file, as text.
 pub fn links_object(class: ObjectClass) -> ObjectId {
     directory_object(daos_dsr::class::fixed(class), 0, 7)
+}
+
+/// Document of the limits of users, groups and folders.
+pub(crate) fn limits_object() -> ObjectId {
+    directory_object(daos_dsr::class::S1, 0, 3)
+}
+
+/// Document of their sums. It has one shard, so that one vpool decides each change.
+pub(crate) fn sums_object() -> ObjectId {
+    directory_object(daos_dsr::class::S1, 0, 8)
 }
 
 /// Object of a directory.

@@ -18,6 +18,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod accounting;
 #[doc(hidden)]
 pub mod acl;
 mod changes;

@@ -146,6 +146,11 @@ impl Stored {
         }
     }
 
+    /// An entry of which only the record of [`akey::ATTRIBUTES`] is known; `None` if that is too short.
+    pub(crate) fn packed(attributes: Vec<u8>) -> Option<Self> {
+        Self::new(Form::Packed, vec![(akey::ATTRIBUTES, attributes)]).ok()
+    }
+
     fn record(&self, akey: &[u8]) -> Option<&[u8]> {
         self.records.iter().find(|(known, _)| *known == akey).map(|(_, value)| value.as_slice())
     }

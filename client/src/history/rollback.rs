@@ -5,10 +5,11 @@
 //! * Nothing is changed before both states are snapshots. The one of the state before stays, so a rollback can be undone.
 //! * Targets have stopped freeing the data of removed files before the state that is compared is taken.
 //! * A timed container has the snapshot of a round for as long as it has parts of both states. The next rollback ends that one.
-//! * Locks, the superblock and the count of allocated numbers stay as they are.
+//! * Locks, the superblock, limits, sums and the count of allocated numbers stay as they are.
 //! * Beside writers a rollback ends only when a comparison finds nothing left to do. A writer may have removed what it had restored.
 
 use daos_dsp::{
+    accounting,
     history::{MarkedEntry, is_of_clients},
     layout::{SUPERBLOCK_DKEY, superblock_object},
 };
@@ -84,7 +85,9 @@ impl<E: Env> Container<E> {
         self.keep(to, TARGET).await?;
         let takes = |patch: &Patch| {
             let is_superblock = (patch.object, &patch.dkey[..]) == (superblock_object(), SUPERBLOCK_DKEY);
-            !(patch.counts_numbers() || is_posix && (is_superblock || is_of_clients(patch.object)))
+            let stays =
+                is_superblock || is_of_clients(patch.object) || accounting::is_own_object(patch.object);
+            !(patch.counts_numbers() || is_posix && stays)
         };
         let (mut traffic, mut marked) = (Traffic::default(), Vec::new());
         let mut note = |patch: &Patch| {
