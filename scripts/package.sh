@@ -119,22 +119,24 @@ pack daos-server "libfabric1, passwd, daos-client (= $version)" "DAOS storage en
  It serves pools, containers, objects and files from this machine's memory and disks."
 
 programs daos-client daos dmg dfuse
-document daos-client docs/files.md docs/backup.md docs/scripting.md docs/c-interface.md docs/glossary.md
+document daos-client docs/files.md docs/accounting.md docs/backup.md docs/scripting.md docs/c-interface.md docs/glossary.md
 install -D -m 644 "$built/libdaos_capi.so" "$folder/daos-client/$libraries/libdaos.so.2"
 strip --strip-debug "$folder/daos-client/$libraries/libdaos.so.2"
-install -D -m 644 -t "$folder/daos-client/lib/systemd/system" engine/package/dfuse@.service engine/package/daos-mirror@.service
+install -D -m 644 -t "$folder/daos-client/lib/systemd/system" engine/package/dfuse@.service engine/package/daos-mirror@.service \
+    engine/package/daos-account@.service
 install -D -m 755 /dev/stdin "$folder/daos-client/DEBIAN/prerm" <<'SCRIPT'
 #!/bin/sh
 set -e
 if [ "$1" = remove ] && [ -d /run/systemd/system ]; then
-    systemctl stop 'dfuse@*' 'daos-mirror@*' || true
+    systemctl stop 'dfuse@*' 'daos-mirror@*' 'daos-account@*' || true
 fi
 SCRIPT
 install -m 755 /dev/stdin "$folder/daos-client/DEBIAN/postrm" <<'SCRIPT'
 #!/bin/sh
 set -e
 if [ "$1" = purge ]; then
-    rm -f /etc/systemd/system/*.wants/dfuse@*.service /etc/systemd/system/*.wants/daos-mirror@*.service
+    rm -f /etc/systemd/system/*.wants/dfuse@*.service /etc/systemd/system/*.wants/daos-mirror@*.service \
+        /etc/systemd/system/*.wants/daos-account@*.service
 fi
 SCRIPT
 pack daos-client "libfabric1, fuse3" "programs and library for DAOS storage

@@ -9,7 +9,7 @@ def named(unit, key):
     return {name for line in lines if line.startswith(f"{key}=") for name in line.removeprefix(f"{key}=").split()}
 
 
-@pytest.mark.parametrize("client", ["dfuse@", "daos-mirror@", "daos-s3@"])
+@pytest.mark.parametrize("client", ["dfuse@", "daos-mirror@", "daos-account@", "daos-s3@"])
 @pytest.mark.parametrize("engine", ["daos-engine", "daos-engine@"])
 def test_a_client_stops_before_every_engine(client, engine):
     """The second engine stopped together with the mount. No unit can name all instances, so an active target must lie between."""

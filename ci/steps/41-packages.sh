@@ -84,6 +84,11 @@ inside systemctl start daos-mirror@tank-home
 until inside daos filesystem cat daos://tank/copy/greeting >/dev/null 2>&1; do inside systemctl is-active --quiet daos-mirror@tank-home; done
 inside systemctl stop daos-mirror@tank-home
 inside rm -r /etc/daos/mirror
+# The unit of accounting.
+inside systemctl start daos-account@tank-home
+until inside daos filesystem size daos://tank/home >/dev/null 2>&1; do inside systemctl is-active --quiet daos-account@tank-home; done
+inside systemctl stop daos-account@tank-home
+inside daos filesystem account tank/home --stop >/dev/null
 # The unit of a gateway.
 inside apt-get install -y -qq --no-install-recommends curl >>"$folder/apt.log" 2>&1
 inside sh -c 'mkdir /etc/daos/s3 && echo OPTIONS=--listen 127.0.0.1:19000 >/etc/daos/s3/tank.env'

@@ -13,3 +13,4 @@ mod owner;
 mod pools;
 mod quotas;
 pub mod system;
+pub mod usage;

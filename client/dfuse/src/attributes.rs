@@ -16,7 +16,7 @@ use crate::{
     exports, flags,
     fuse::abi::{Attr, GETATTR_FH, GetattrIn, SetattrIn, valid},
     nodes::{Access, Entry, ROOT, SNAPSHOTS},
-    pages, past, privileges,
+    pages, past, privileges, quotas,
     tree::Tree,
 };
 
@@ -146,7 +146,11 @@ pub async fn set(tree: &Tree, call: &Call) -> Outcome {
     if has(valid::KILL_SUIDGID) && changes.permissions.is_none() {
         changes.permissions = privileges::without_set_ids(call, entry.access.get());
     }
+    if has(valid::GID) {
+        quotas::check_group(tree, call, &entry, asked.gid).await?;
+    }
     if has(valid::SIZE) {
+        quotas::check_growth(tree, &entry, asked.size).await?;
         entry.pages.distrust();
     }
     let change = async || entry.view.fs.change(&entry.node(), changes.clone()).await;

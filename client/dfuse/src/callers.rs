@@ -22,10 +22,15 @@ pub fn is_nfs_server(thread: u32) -> bool {
 
 /// Whether it has this supplementary group.
 pub fn is_in_group(thread: u32, gid: u32) -> bool {
+    groups(thread).contains(&gid)
+}
+
+/// Its supplementary groups.
+pub fn groups(thread: u32) -> Vec<u32> {
     let status = fs::read(format!("/proc/{thread}/status")).unwrap_or_default();
     let status = String::from_utf8_lossy(&status);
     let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
-    groups.split_whitespace().any(|group| group.parse() == Ok(gid))
+    groups.split_whitespace().filter_map(|group| group.parse().ok()).collect()
 }
 
 fn bit(signal: i32) -> u64 {

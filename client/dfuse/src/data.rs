@@ -16,7 +16,7 @@ use crate::{
         WRITE_KILL_SUIDGID,
     },
     mappings::Route,
-    privileges,
+    privileges, quotas,
     tree::Tree,
 };
 
@@ -48,6 +48,9 @@ pub async fn write(tree: &Tree, call: &Call) -> Outcome {
     let appends = flags.contains(OFlags::APPEND) && !is_mapped;
     if !is_mapped && (flags::is_immutable(entry) || flags::is_append_only(entry) && !appends) {
         return Err(EPERM);
+    }
+    if !is_mapped {
+        quotas::check_growth(tree, entry, if appends { u64::MAX } else { bytes_of(&asked).end }).await?;
     }
     privileges::remove(tree, call, entry, asked.transfer_flags & WRITE_KILL_SUIDGID != 0).await?;
     let direct = match !is_mapped && asked.transfer_flags & TRANSFER_LOCKOWNER != 0 {
@@ -116,6 +119,9 @@ pub async fn allocate(tree: &Tree, call: &Call) -> Outcome {
     let size_min = if mode.contains(FallocateFlags::KEEP_SIZE) { 0 } else { end };
     if flags::is_immutable(&file.entry) || flags::is_append_only(&file.entry) && !action.is_empty() {
         return Err(EPERM);
+    }
+    if action != FallocateFlags::PUNCH_HOLE {
+        quotas::check_growth(tree, &file.entry, end).await?;
     }
     // The kernel does not say whether the caller may keep set-ID bits.
     privileges::remove(tree, call, &file.entry, call.header().uid != 0).await?;

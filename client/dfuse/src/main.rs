@@ -35,6 +35,7 @@ mod nodes;
 mod pages;
 mod past;
 mod privileges;
+mod quotas;
 mod remount;
 mod run;
 mod session;

@@ -19,12 +19,14 @@ use crate::{
     fuse::abi::{CreateIn, MkdirIn, MknodIn, opcode},
     names::sync_if_wanted,
     nodes::{Access, Entry},
+    quotas,
     session::Node,
     tree::Tree,
 };
 
 /// What the caller makes in `parent`, with what it inherits there: a group, a default ACL in place of the umask, and flags.
 async fn new_entry(
+    tree: &Tree,
     call: &Call,
     parent: &Entry,
     kind: Kind,
@@ -46,6 +48,7 @@ async fn new_entry(
     let mut new = NewEntry::new(kind, Attributes::new(mode & 0o7777, call.header().uid, call.header().gid));
     new.file_flags = flags::inherited(folder.file_flags, kind);
     new.inherit((folder.permissions, folder.gid), &xattrs, umask);
+    quotas::check_new(tree, parent, &new).await?;
     Ok(new)
 }
 
@@ -63,7 +66,7 @@ pub async fn make(tree: &Tree, call: &Call) -> Outcome {
             (Kind::of_mode(asked.mode).ok_or(EINVAL)?, asked)
         }
     };
-    let (name, mut new) = (arguments.name()?, new_entry(call, &parent, kind, mode, umask).await?);
+    let (name, mut new) = (arguments.name()?, new_entry(tree, call, &parent, kind, mode, umask).await?);
     match kind {
         Kind::Symlink => new.target = arguments.name()?.to_vec(),
         Kind::CharDevice | Kind::BlockDevice => new.device = rdev.into(),
@@ -85,7 +88,7 @@ async fn create_or_open(tree: &Tree, call: &Call) -> Outcome {
     let (asked, name): (CreateIn, _) = (arguments.take()?, arguments.name()?);
     let (fs, flags) = (&parent.view.fs, OFlags::from_bits_retain(asked.flags));
     let ((node, seen, until), is_new) = loop {
-        let new = new_entry(call, &parent, Kind::File, asked.mode, asked.umask).await?;
+        let new = new_entry(tree, call, &parent, Kind::File, asked.mode, asked.umask).await?;
         match fs.create(&parent.node(), name, new).await {
             Err(FsError::Exists(_)) if !flags.contains(OFlags::EXCL) => {
                 if let Some(opened) = Box::pin(open_instead(call, &parent, name, flags)).await? {
@@ -143,7 +146,7 @@ async fn open_instead(
 /// `open` with `O_TMPFILE`.
 pub async fn create_unnamed(tree: &Tree, call: &Call) -> Outcome {
     let (parent, asked): (_, CreateIn) = (tree.nodes.changeable(call.node())?, call.arguments().take()?);
-    let new = new_entry(call, &parent, Kind::File, asked.mode, asked.umask).await?;
+    let new = new_entry(tree, call, &parent, Kind::File, asked.mode, asked.umask).await?;
     let (node, seen) = parent.view.fs.create_unnamed(&parent.node(), new).await?;
     let entry = tree.nodes.found(&parent.view, node, &seen.inode, None);
     entry.lacks_capability.set(true);

@@ -14,7 +14,7 @@ use crate::{
     exports, flags,
     fuse::abi::{AttrOut, opcode},
     nodes::{Access, Entry, SNAPSHOTS},
-    past,
+    past, quotas,
     tree::Tree,
 };
 
@@ -56,6 +56,7 @@ pub async fn link(tree: &Tree, call: &Call) -> Outcome {
         return Err(EPERM);
     }
     flags::unless_protected(file.access.get())?;
+    quotas::check_arrival(tree, &file, &parent).await?;
     let (seen, until) = parent.view.fs.link(&file.node(), &parent.node(), name).await?;
     sync_if_wanted(&parent).await?;
     let entry =
@@ -96,6 +97,12 @@ pub async fn rename(tree: &Tree, call: &Call) -> Outcome {
     }
     unless_kept(tree, &from, name).await?;
     unless_kept(tree, &to, new_name).await?;
+    if from.number != to.number {
+        quotas::check_arrival(tree, &from, &to).await?;
+        if mode == RenameMode::Exchange {
+            quotas::check_arrival(tree, &to, &from).await?;
+        }
+    }
     let (old, new) = ((from.number, name.to_vec()), (to.number, new_name.to_vec()));
     let (moved, other) = (tree.nodes.at(&old), tree.nodes.at(&new));
     from.view.fs.rename((&from.node(), name), (&to.node(), new_name), mode, whiteout).await?;

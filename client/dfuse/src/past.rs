@@ -2,7 +2,10 @@
 
 use std::rc::Rc;
 
-use daos::{Epoch, SnapshotEntry, fs::mount::Seen};
+use daos::{
+    Epoch, SnapshotEntry,
+    fs::{accounting::is_own_snapshot, mount::Seen},
+};
 
 use crate::{
     answers::{self, Outcome, Reply},
@@ -38,14 +41,18 @@ pub async fn entry(tree: &Tree) -> Outcome {
     Ok(Reply::of(&answers::entry_out(SNAPSHOTS, tree.settings.believed, attributes(tree).await?)))
 }
 
-/// The snapshots, with their names in the folder.
+/// The snapshots, with their names in the folder. That of accounting lasts only for a round, and is left out.
 pub async fn list(tree: &Tree) -> Result<Vec<(Vec<u8>, Epoch)>, Refused> {
     let name = |snapshot: &SnapshotEntry| match &snapshot.name {
         Some(name) => name.as_str().as_bytes().to_vec(),
         None => snapshot.epoch.to_string().into_bytes(),
     };
     let list = tree.session().container.snapshot_list().await?;
-    Ok(list.iter().map(|snapshot| (name(snapshot), snapshot.epoch)).collect())
+    Ok(list
+        .iter()
+        .filter(|snapshot| !is_own_snapshot(snapshot))
+        .map(|snapshot| (name(snapshot), snapshot.epoch))
+        .collect())
 }
 
 /// The root of a snapshot.

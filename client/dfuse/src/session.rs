@@ -8,7 +8,10 @@ use std::{
 
 use daos::{
     Capabilities, Client, ClientEnv, Container, DaosError, Epoch, Fs, Objects, OpenOptions, Pool,
-    fs::mount::{self, MountOptions},
+    fs::{
+        accounting::Watch,
+        mount::{self, MountOptions},
+    },
 };
 use daos_cli::{
     moments::{epoch_at, epoch_of},
@@ -30,6 +33,7 @@ pub struct Session {
     pub pool: Pool,
     pub container: Container,
     pub meter: Rc<Meter>,
+    pub watch: Watch<ClientEnv>,
     /// What the root shows.
     pub top: Rc<View>,
     snapshots: RefCell<HashMap<Epoch, Weak<View>>>,
@@ -38,6 +42,8 @@ pub struct Session {
 /// The files of the present, or of one epoch.
 pub struct View {
     pub fs: FileSystem,
+    /// The same without caches, for reading sums and limits.
+    pub files: Fs<Objects<ClientEnv>>,
     /// Set if nothing can change.
     pub epoch: Option<Epoch>,
     /// The kernel sends changes all the same if the mount began as a writing one.
@@ -74,7 +80,7 @@ impl View {
             warn: Rc::new(|message| warn(&format!("dfuse: {message}"))),
         };
         let is_read_only = writer.is_none() || epoch.is_some();
-        Rc::new(Self { fs: FileSystem::new(fs, options), epoch, is_read_only, top })
+        Rc::new(Self { fs: FileSystem::new(fs.clone(), options), files: fs, epoch, is_read_only, top })
     }
 }
 
@@ -120,8 +126,9 @@ impl Session {
             Some(Moment::Time(time)) => container.mount_at(epoch_at(&container, time).await?).await?,
         };
         let meter = Rc::new(Meter::new(pool.clone(), container.clone()));
+        let watch = Watch::new(&fs);
         let top = View::new(fs, (!mount.is_read_only).then_some(mount), &meter, None);
-        Ok(Self { pool: pool.clone(), container, meter, top, snapshots: RefCell::default() })
+        Ok(Self { pool: pool.clone(), container, meter, watch, top, snapshots: RefCell::default() })
     }
 
     pub fn is_lost(&self) -> bool {

@@ -14,6 +14,7 @@ use crate::{
     fuse::abi::{SETXATTR_ACL_KILL_SGID, SizeOut, feature},
     nodes::{Access, Entry, ROOT, SNAPSHOTS},
     privileges::{CAPABILITY, SETGID},
+    quotas,
     tree::Tree,
 };
 
@@ -59,6 +60,7 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
             format!("DAOS.POSIX://{}/{}", handle.pool().pool(), handle.container()).into_bytes()
         }
         STATE if call.node() == ROOT => Box::pin(tree.state()).await,
+        _ if quotas::is_xattr(name) => Box::pin(quotas::xattr(tree, call, name)).await?,
         _ if !is_kept(name) => return Err(EOPNOTSUPP),
         _ => stored(tree, call).await?.remove(name).ok_or(ENODATA)?,
     };
@@ -119,7 +121,7 @@ pub async fn remove(tree: &Tree, call: &Call) -> Outcome {
 }
 
 fn changeable(tree: &Tree, call: &Call, name: &[u8]) -> Result<Rc<Entry>, Refused> {
-    if !is_kept(name) || call.node() == ROOT && [CONTAINER, STATE].contains(&name) {
+    if !is_kept(name) || quotas::is_xattr(name) || call.node() == ROOT && [CONTAINER, STATE].contains(&name) {
         return Err(EOPNOTSUPP);
     }
     let entry = tree.nodes.changeable(call.node())?;

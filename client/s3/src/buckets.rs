@@ -7,8 +7,12 @@ use std::{
 };
 
 use daos::{
-    Capabilities, Container, DaosError, Epoch, FormatOptions, Label, OpenOptions, Ownership, PropertiesSet,
-    fs::{Kind, SetAttributes},
+    Capabilities, ClientEnv, Container, DaosError, Epoch, FormatOptions, Label, OpenOptions, Ownership,
+    PropertiesSet,
+    fs::{
+        Kind, SetAttributes,
+        accounting::{Watch, is_own_snapshot},
+    },
     s3::{Export, S3Key},
 };
 use daos_dsm::access::Resource;
@@ -56,6 +60,7 @@ pub struct Bucket {
     pub name: String,
     pub export: Export,
     pub fs: Fs,
+    pub watch: Watch<ClientEnv>,
     pub root: Folder,
     pub settings: Settings,
     pub is_writable: bool,
@@ -76,7 +81,7 @@ impl Bucket {
         name: &str,
         (export, snapshot): &(Export, Option<&str>),
         handle: Rc<Handle>,
-        mounted: Option<Fs>,
+        mounted: Option<&Self>,
     ) -> Result<Self> {
         let (gateway, container) = (handle.0, &handle.1);
         let epoch = match *snapshot {
@@ -93,8 +98,9 @@ impl Bucket {
                 )
             }
         };
-        let fs = match (mounted.filter(|fs| fs.root().read_at() == epoch), epoch) {
-            (Some(fs), _) => fs,
+        let mounted = mounted.filter(|old| old.fs.root().read_at() == epoch);
+        let fs = match (mounted, epoch) {
+            (Some(old), _) => old.fs.clone(),
             (None, Some(epoch)) => container.mount_at(epoch).await?,
             (None, None) => container.mount().await?,
         };
@@ -126,6 +132,7 @@ impl Bucket {
             gateway,
             name: name.to_owned(),
             export: export.clone(),
+            watch: mounted.map_or_else(|| Watch::new(&fs), |old| old.watch.clone()),
             fs,
             root,
             settings,
@@ -177,7 +184,7 @@ impl Bucket {
 
     /// Whatever S3 does not show counts too. Empty folders that no PUT has named do not.
     async fn check_empty(&self) -> Result {
-        if !self.handle.1.snapshots().await?.is_empty() {
+        if !self.handle.1.snapshot_list().await?.iter().all(is_own_snapshot) {
             return Err(error!(
                 BucketNotEmpty,
                 "the container has snapshots; daos container destroy removes it with them"
@@ -244,7 +251,7 @@ impl Gateway {
         let _turn_without_key = turn.filter(|_| !writes);
         // A promoted mirror takes writes only through a new handle, and so does a pool that was read-only.
         if let Some(old) = old.filter(|old| old.export.uuid == meant.0.uuid)
-            && let Ok(bucket) = Bucket::load(name, &meant, old.handle.clone(), Some(old.fs.clone())).await
+            && let Ok(bucket) = Bucket::load(name, &meant, old.handle.clone(), Some(&old)).await
             && (old.is_writable || bucket.root.directory.read_at().is_some())
         {
             return Ok(bucket);

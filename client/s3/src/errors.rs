@@ -56,6 +56,7 @@ impl From<DaosError> for Error {
                 let reason = message.split("; the first ").next().unwrap_or_default();
                 Self::custom(StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage", reason)
             }
+            _ if is(Errno::DQUOT) => Self::custom(StatusCode::FORBIDDEN, "QuotaExceeded", error.to_string()),
             _ if is(Errno::ROFS) => error!(AccessDenied, "{error}"),
             _ if is(Errno::TOOBIG) => error!(MetadataTooLarge, "{error}"),
             Status::ACCESS_DENIED | Status::NOT_PERMITTED => {

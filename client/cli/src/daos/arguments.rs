@@ -456,6 +456,8 @@ pub enum FilesystemCommand {
     },
     #[command(flatten)]
     Past(FilePast),
+    #[command(flatten)]
+    Accounting(super::accounting::Accounting),
     /// Read all files of a tree, and list the files and folders that cannot be read.
     ///
     /// Each has a cause. lost: its storage was given up, or has failed. damaged: its bytes fail their checksum. unavailable: an engine

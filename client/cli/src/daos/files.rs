@@ -130,7 +130,9 @@ pub async fn run(client: &Client, command: FilesystemCommand, json_wanted: bool)
             .await
         }
         FilesystemCommand::Past(command) => past::of_files(client, command, json_wanted).await,
-        FilesystemCommand::Verify(_) => unreachable!("it connects by itself"),
+        FilesystemCommand::Verify(_) | FilesystemCommand::Accounting(_) => {
+            unreachable!("it connects by itself")
+        }
         FilesystemCommand::Query { path } => options::query(&path),
         FilesystemCommand::Diff { path, from, to } => {
             diff::run(client, &path.parse()?, &from, to.as_deref()).await

@@ -1,5 +1,6 @@
 //! `daos`: work with pools, containers, objects and files.
 
+mod accounting;
 mod arguments;
 mod arrays;
 mod attributes;
@@ -44,6 +45,9 @@ pub fn main() -> ExitCode {
         let is_readable = matches!(outcome, Ok((_, true)));
         let printed = finish("daos", json, outcome.map(|(answer, _)| answer));
         return if is_readable { printed } else { ExitCode::FAILURE };
+    }
+    if let Command::Filesystem(FilesystemCommand::Accounting(command)) = &arguments.command {
+        return finish("daos", json, accounting::run(&arguments.system, command));
     }
     if let Command::Container(ContainerCommand::Past(ContainerPast::Mirror(mirror))) = &arguments.command {
         return finish("daos", json, past::mirror::run(&arguments.system, mirror));

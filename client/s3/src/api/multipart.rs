@@ -54,7 +54,10 @@ impl Call {
         };
         let state =
             State { user: self.key.user, initiated: self.gateway.now(), record, checksum, slot_bytes: None };
-        let upload_id = Some(Upload::create(&bucket, Key::parse(&input.key)?, &state).await?);
+        let key = Key::parse(&input.key)?;
+        // Its size is not known yet.
+        Box::pin(bucket.check_quota_ahead(key, state.user, u64::MAX)).await?;
+        let upload_id = Some(Upload::create(&bucket, key, &state).await?);
         let (checksum_algorithm, checksum_type) = checksum_of(&state);
         Ok(CreateMultipartUploadOutput {
             bucket: Some(input.bucket),

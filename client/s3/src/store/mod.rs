@@ -6,6 +6,7 @@ pub mod folders;
 pub mod key;
 pub mod listing;
 pub mod objects;
+mod quotas;
 pub mod record;
 pub mod settings;
 pub mod transfer;

@@ -248,6 +248,9 @@ impl Bucket {
                 "a key that ends with a slash is a folder, and cannot hold bytes"
             ));
         }
+        if source.length > SMALL_PIECE as u64 {
+            Box::pin(self.check_quota_ahead(put.key, put.user, source.length)).await?;
+        }
         let (staged, size) = (self.stage(put.key, &mut source).await?, source.length);
         (record.etag, record.checksum) = source.verifier.finish()?;
         for attempt in ATTEMPTS {
@@ -304,6 +307,15 @@ impl Bucket {
             new.xattrs.remove(acl::ACCESS);
             new.xattrs.extend(seen.xattrs()?.remove_entry(acl::ACCESS));
         }
+        match self.check_quota(key, (&new.attributes, size), current.as_ref()).await {
+            // The key may have an object, and replacing that may add nothing.
+            Err(_) if presumes => return Ok(false),
+            Err(error) => {
+                Box::pin(self.prune(key.parents())).await;
+                return Err(error);
+            }
+            Ok(()) => {}
+        }
         let archive = match (versioning, &current) {
             (Versioning::Never, _) | (Versioning::Enabled, None) => None,
             _ => {
@@ -342,8 +354,12 @@ impl Bucket {
         record.of = Some((0, self.gateway.now_ns()));
         match seen.inode() {
             None => {
-                match parent.directory.make(name, &parent.new_entry(Kind::Directory, put.user, record)?).await
-                {
+                let new = parent.new_entry(Kind::Directory, put.user, record)?;
+                if let Err(error) = self.check_quota(put.key, (&new.attributes, 0), None).await {
+                    Box::pin(self.prune(put.key.parents())).await;
+                    return Err(error);
+                }
+                match parent.directory.make(name, &new).await {
                     Err(FsError::Exists(_) | FsError::NotFound(_)) => Ok(false),
                     made => Ok(made.map(|_| true)?),
                 }

@@ -251,6 +251,9 @@ impl<'a> Upload<'a> {
         if !(1..=PARTS_MAX).contains(&number) {
             return Err(error!(InvalidArgument, "part numbers go from 1 to {PARTS_MAX}"));
         }
+        if !self.bucket.watch.exceeded().await.is_empty() {
+            Box::pin(self.bucket.check_quota_ahead(self.key, self.state().await?.1.user, u64::MAX)).await?;
+        }
         let (name, staged, part) = match self.claim(number, source.length).await? {
             Some(offset) => (slot_name(number), None, self.fill_slot(number, offset, source).await?),
             None => (

@@ -170,7 +170,7 @@ pub struct Mirror {
     pub quiet: bool,
 }
 
-fn interval(text: &str) -> Result<Duration, String> {
+pub fn interval(text: &str) -> Result<Duration, String> {
     const SECONDS_MAX: u64 = 366 * 86_400;
     match text.parse() {
         Ok(History::Seconds(seconds @ 1..=SECONDS_MAX)) => Ok(Duration::from_secs(seconds)),

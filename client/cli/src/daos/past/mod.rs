@@ -15,7 +15,7 @@ use indicatif::{HumanBytes, ProgressBar};
 use serde_json::json;
 
 use self::arguments::Moment;
-pub use self::arguments::{ContainerPast, FilePast};
+pub use self::arguments::{ContainerPast, FilePast, interval};
 use super::{files::progress_bar, options::place_of};
 use crate::{
     moments::{epoch_at, utc},

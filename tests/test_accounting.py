@@ -1,0 +1,229 @@
+"""Sizes and quotas within a container: the job, mounts with several users, and S3."""
+
+import errno
+import json
+import os
+import shutil
+import subprocess
+from contextlib import ExitStack
+
+import pytest
+from cluster import wait_until
+from gateways import MIB, Bucket, client, new_key, refused
+from mounts import Home
+
+ALICE, BOB, NOBODY = 2001, 2002, 65534
+
+
+@pytest.fixture
+def home(shared_engine):
+    with ExitStack() as mounts:
+        yield Home(shared_engine, mounts, writes_back=True)
+
+
+def account(engine, label, *options):
+    return engine.json("daos", "filesystem", "account", f"tank/{label}", *options)
+
+
+def size(engine, path):
+    (found,) = engine.json("daos", "filesystem", "size", path)["sizes"]
+    return found["bytes"], found["files"], found["folders"]
+
+
+def quotas(response):
+    (report,) = response["containers"]
+    return {(row["kind"], row["path"] or row["id"]): row for row in report["quotas"]}
+
+
+def is_over(home, folder, script, user):
+    done = home.shell(folder, script, user)
+    assert done.returncode == 0 or "quota exceeded" in done.stderr, done.stderr
+    return done.returncode != 0
+
+
+def snapshots(home):
+    return home.engine.json("daos", "container", "list-snaps", "tank", home.label)["snapshots"]
+
+
+def test_folders_show_their_sizes(home):
+    engine, root = home.engine, home.mount()
+    home.output(root, "mkdir -p a/b c; head -c 10000 /dev/zero >a/b/file; echo text >c/small; ln a/b/file c/link")
+    assert "not counted" in engine.run("daos", "filesystem", "size", root, check=False).stderr
+    assert account(engine, home.label)["counted"] == "everything"
+    assert size(engine, root) == size(engine, f"daos://tank/{home.label}") == (10005, 2, 3)
+    assert [os.getxattr(root / "a", f"user.daos.{name}") for name in ("rbytes", "rfiles", "rsubdirs")] == [b"10000", b"1", b"1"]
+    assert os.listxattr(root / "a") == os.listdir(root / ".snapshots") == []
+    with pytest.raises(OSError, match="not supported"):
+        os.setxattr(root / "a", "user.daos.rbytes", b"0")
+
+    (root / "a/b").rename(root / "c/b")
+    with (root / "a/log").open("wb", buffering=0) as log:
+        for length in (20000, 40000):
+            log.write(bytes(20000))
+            assert account(engine, home.label)["counted"] == "changes"
+            assert (size(engine, root / "a"), size(engine, root / "c")) == ((length, 1, 0), (10005, 2, 1))
+    wait_until("the container is idle", lambda: account(engine, home.label)["counted"] == "unchanged")
+    assert len(snapshots(home)) == 1
+    assert account(engine, home.label, "--recount")["counted"] == "everything"
+    assert size(engine, root) == (50005, 3, 3)
+    account(engine, home.label, "--stop")
+    assert snapshots(home) == []
+    with pytest.raises(OSError, match="No data"):
+        os.getxattr(root, "user.daos.rbytes")
+
+
+def test_a_user_at_a_quota_can_only_tidy_up(home, folder):
+    engine, root = home.engine, home.mount("--multi-user")
+    root.chmod(0o1777)
+    engine.run("daos", "filesystem", "set-quota", root, "--default-user", "--size", "100KiB", "--files", "4")
+    engine.run("daos", "filesystem", "set-quota", root, "--user", BOB, "--size", "none")
+    for user in (ALICE, BOB):
+        home.output(root, f"mkdir {user}; head -c 200000 /dev/zero >{user}/large", user)
+    account(engine, home.label)
+    own = root / str(ALICE)
+    wait_until("the mount knows", lambda: is_over(home, own, "truncate -s +1 large", ALICE))
+    for script in ["echo more | cat >>large", "fallocate -l 1M large", "echo text | cat >new"]:
+        assert is_over(home, own, script, ALICE), script
+    home.output(own, "echo same | dd of=large conv=notrunc; mv large old; truncate -s 150000 old; touch last", ALICE)
+    home.output(root / str(BOB), "echo more >>large; touch one two", BOB)
+
+    # She has no way to the engine.
+    program = shutil.copy(engine.programs / "daos", folder)
+    shown = f"env -u DAOS_DIR {program} -j filesystem quota ."
+    account(engine, home.label)
+    (row,) = quotas(json.loads(home.output(own, shown, ALICE))["response"]).values()
+    assert (row["id"], row["bytes"], row["files"], row["bytes_limit"], row["exceeded"]) == (ALICE, 150000, 3, 102400, True)
+    assert "EXCEEDED" in home.output(folder, f"env -u DAOS_DIR {program} filesystem quota", ALICE)
+    assert home.shell(own, f"{program} filesystem set-quota . --user {ALICE} --size none", ALICE).returncode != 0
+    every = quotas(engine.json("daos", "filesystem", "quota", root, "--all"))
+    assert (every["user", BOB]["bytes_limit"], every["user", BOB]["files_limit"]) == (None, 4)
+    assert every["group", BOB]["bytes"] == 200005
+    wait_until("the mount knows", lambda: is_over(home, own, "mkdir more; rmdir more", ALICE))
+    home.output(own, "rm old new", ALICE)
+    account(engine, home.label)
+    wait_until("she may write again", lambda: not is_over(home, own, "echo text | cat >new", ALICE))
+
+
+def test_the_quota_of_a_folder_moves_with_it(home):
+    engine, root = home.engine, home.mount()
+    home.output(root, "mkdir -p project/deep other; head -c 5000 /dev/zero >project/deep/file; echo text >outside")
+    account(engine, home.label)
+    engine.run("daos", "filesystem", "set-quota", root / "project", "--size", "4KiB")
+    (root / "project").rename(root / "other/moved")
+    wait_until("the mount knows", lambda: is_over(home, root, "truncate -s +1 other/moved/deep/file", 0))
+    for bring in (os.rename, os.link):
+        with pytest.raises(OSError, match="quota") as refusal:
+            bring(root / "outside", root / "other/moved/deep/inside")
+        assert refusal.value.errno == errno.EDQUOT
+    home.output(root, "echo more >>outside; mv other/moved/deep/file other/moved")
+    for place in (root / "other/moved/deep", f"daos://tank/{home.label}/other/moved/deep"):
+        assert quotas(engine.json("daos", "filesystem", "quota", place))["folder", "/other/moved"]["exceeded"]
+    engine.run("daos", "filesystem", "set-quota", root / "other/moved", "--remove")
+    wait_until("it has room again", lambda: not is_over(home, root, "truncate -s +1 other/moved/file", 0))
+
+
+def test_s3_refuses_a_user_at_a_quota(gateway, bucket):
+    engine = gateway.system
+    engine.run("dmg", "pool", "update-acl", "--entry", "A::nobody@:rc", "tank")
+    engine.run("daos", "container", "update-acl", "tank", bucket.name, "--entry", "A::nobody@:rwdt")
+    bucket = Bucket(client(gateway.url, new_key(engine, "nobody")), bucket.name)
+    place = f"daos://tank/{bucket.name}"
+    bucket.put("folder/large", bytes(5000))
+    upload = bucket.create_multipart_upload("parts")["UploadId"]
+    account(engine, bucket.name)
+
+    def is_refused(key):
+        try:
+            with refused("QuotaExceeded", "has reached its quota"):
+                bucket.put(key, b"more")
+        except AssertionError:
+            bucket.delete_object(key)
+            return False
+        return True
+
+    engine.run("daos", "filesystem", "set-quota", place, "--user", NOBODY, "--size", "4KiB")
+    wait_until("the gateway knows", lambda: is_refused("new/key"))
+    for attempt in [
+        lambda: bucket.put("long", bytes(2 * MIB)),
+        lambda: bucket.copy_object("copy", CopySource=f"{bucket.name}/folder/large"),
+        lambda: bucket.create_multipart_upload("more"),
+        lambda: bucket.upload_part("parts", UploadId=upload, PartNumber=1, Body=b"part"),
+    ]:
+        with refused("QuotaExceeded", f"user {NOBODY}"):
+            attempt()
+    bucket.put("folder/large", bytes(4500))
+    assert "new" not in engine.run("daos", "filesystem", "list", place).stdout
+
+    engine.run("daos", "filesystem", "set-quota", f"{place}/folder", "--files", "1")
+    engine.run("daos", "filesystem", "set-quota", place, "--user", NOBODY, "--remove")
+    wait_until("the gateway knows", lambda: not is_refused("beside"))
+    assert is_refused("folder/below/key")
+    bucket.abort_multipart_upload("parts", UploadId=upload)
+    bucket.delete_object("folder/large")
+    bucket.delete_bucket()
+
+
+@pytest.mark.slow
+def test_rollbacks_and_mirrors_keep_limits_and_get_new_sums(home):
+    engine, place, copy = home.engine, f"daos://tank/{home.label}", f"{home.label}copy"
+    engine.run("daos", "filesystem", "put", f"{place}/first", input="1234")
+    account(engine, home.label)
+    engine.run("daos", "container", "create-snap", "tank", home.label, "--snap", "monday")
+    engine.run("daos", "filesystem", "put", f"{place}/second", input="56")
+    engine.run("daos", "filesystem", "set-quota", place, "--files", "9")
+    account(engine, home.label)
+    engine.run("daos", "container", "mirror", "tank", home.label, "--to", f"tank/{copy}")
+    engine.run("daos", "container", "rollback", "tank", home.label, "--snap", "monday")
+    assert account(engine, home.label)["counted"] == "changes"
+    assert (size(engine, place), size(engine, f"daos://tank/{copy}")) == ((4, 1, 0), (6, 2, 0))
+    assert "read-only copy" in engine.run("daos", "filesystem", "account", f"tank/{copy}", check=False).stderr
+    engine.run("daos", "container", "promote", "tank", copy)
+    engine.run("daos", "filesystem", "remove", f"daos://tank/{copy}/first")
+    assert account(engine, copy)["counted"] == "everything"
+    assert size(engine, f"daos://tank/{copy}") == (2, 1, 0)
+    for label in (home.label, copy):
+        assert quotas(engine.json("daos", "filesystem", "quota", f"daos://tank/{label}"))["folder", "/"]["files_limit"] == 9
+        engine.run("daos", "filesystem", "verify", f"tank/{label}")
+
+
+@pytest.mark.slow
+def test_the_job_frees_a_full_container(home):
+    engine, place = home.engine, f"daos://tank/{home.label}"
+    engine.run("daos", "container", "set-prop", "tank", home.label, "--properties", "quota:4MiB")
+
+    def put(name, length):
+        return engine.run("daos", "filesystem", "put", f"{place}/{name}", input="x" * length, check=False).returncode == 0
+
+    assert not put("large", 16 * MIB)
+    assert not put("more", MIB)
+    command = ["daos", "filesystem", "account", place, "--every", "1s", "--quiet"]
+    with subprocess.Popen(command, env=engine.environment) as job:
+        try:
+            wait_until("it is counted", lambda: engine.run("daos", "filesystem", "size", place, check=False).returncode == 0)
+            assert size(engine, place)[0] > MIB
+            engine.run("daos", "filesystem", "remove", f"{place}/large")
+            wait_until("the snapshot has gone that had the file", lambda: put("more", MIB))
+            assert job.poll() is None
+        finally:
+            job.kill()
+
+
+@pytest.mark.slow
+def test_a_folder_that_has_spread_counts_its_parts(home, folder):
+    engine, place = home.engine, f"daos://tank/{home.label}"
+    for number in range(6000):
+        (folder / str(number)).write_bytes(b"xy")
+    account(engine, home.label)
+    engine.run("daos", "filesystem", "mkdir", f"{place}/above")
+    engine.run("daos", "filesystem", "copy", folder, f"{place}/large")
+    engine.run("daos", "filesystem", "mkdir", "--parents", f"{place}/large/late/deep")
+    engine.run("daos", "filesystem", "put", f"{place}/large/late/deep/file", input="z")
+    assert account(engine, home.label)["counted"] == "changes"
+    engine.run("daos", "filesystem", "move", f"{place}/large", f"{place}/above")
+    assert account(engine, home.label)["records"] < 20
+    assert size(engine, f"{place}/above") == (12001, 6001, 3)
+    account(engine, home.label, "--recount")
+    assert size(engine, f"{place}/above/large") == (12001, 6001, 2)
+    engine.run("daos", "filesystem", "remove", "--recursive", f"{place}/above/large")
+    assert account(engine, home.label)["counted"] == "changes"
+    assert size(engine, place) == (0, 0, 1)
