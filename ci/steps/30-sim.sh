@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | disks | more | canaries]  (all if left out)
+# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | accounting | disks | more | canaries]  (all if left out)
 #
 # These seeds must break no rule: 201 with one engine, 200 with several and 300 more, 100 with mounts.
 # Neither may 24 with undo and mirrors, 500 with disks that go back, or 60 with changes of membership.
@@ -27,7 +27,7 @@ check_every_fault() {
         }'
 }
 
-for part in ${1:-engine cluster membership mounts history disks more canaries}; do
+for part in ${1:-engine cluster membership mounts history accounting disks more canaries}; do
     case $part in
     engine)
         sim --first 0 --seeds "$(extent 30 201)"
@@ -63,6 +63,10 @@ for part in ${1:-engine cluster membership mounts history disks more canaries}; 
         sim --history --seeds "$(extent 1 2)" --twice
         sim --history --seeds 100 --canary
         ;;
+    accounting)
+        sim --accounting --seeds "$(extent 2 24)"
+        sim --accounting --seeds 100 --canary "$(extent uncounted-growth all)"
+        ;;
     disks)
         sim --disks --first 0 --seeds "$(extent 32 500)"
         sim --disks --seeds "$(extent 2 16)" --twice
@@ -74,6 +78,6 @@ for part in ${1:-engine cluster membership mounts history disks more canaries}; 
         quick="early-flush skipped-discard read-beyond-epoch aggregated-in-use forgotten-user skipped-checksum forgotten-split forgotten-limit unchecked-read"
         for canary in $(extent "$quick" all); do sim --seeds 1000 --canary "$canary"; done
         ;;
-    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | disks | more | canaries]" >&2 && exit 2 ;;
+    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | accounting | disks | more | canaries]" >&2 && exit 2 ;;
     esac
 done

@@ -62,6 +62,9 @@ struct Arguments {
     /// Simulates changes, rollbacks, streams and a mirror beside a writer instead.
     #[arg(long, conflicts_with_all = ["cluster", "mounts", "scale"])]
     history: bool,
+    /// Simulates jobs that count the sizes of a file system beside a writer instead.
+    #[arg(long, conflicts_with_all = ["cluster", "mounts", "history", "disks", "scale"])]
+    accounting: bool,
     /// Simulates disks that go back, lie about flushes or are damaged instead.
     #[arg(long, conflicts_with_all = ["cluster", "mounts", "history", "scale"])]
     disks: bool,
@@ -169,8 +172,10 @@ fn main() -> ExitCode {
     let is_wanted = |(world, is_named): &(&mount_seeds::World, bool)| {
         *is_named || world.canaries.iter().any(|(name, ..)| arguments.canary.as_deref() == Some(name))
     };
-    if let Some((world, _)) =
-        mount_seeds::WORLDS.iter().zip([arguments.mounts, arguments.history]).find(is_wanted)
+    if let Some((world, _)) = mount_seeds::WORLDS
+        .iter()
+        .zip([arguments.mounts, arguments.history, arguments.accounting])
+        .find(is_wanted)
     {
         return if mount_seeds::run(world, &arguments) { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }

@@ -1,11 +1,11 @@
-//! `sim --mounts` and `sim --history`: seeds, canaries and rates of file systems.
+//! `sim --mounts`, `--history` and `--accounting`: seeds, canaries and rates of file systems.
 
 use std::{
     io::{self, Write},
     process,
 };
 
-use daos_sim::mounts::{self, Outcome, Promise, history, scaling};
+use daos_sim::mounts::{self, Outcome, Promise, accounting, history, scaling};
 use daos_xstream::Defect;
 
 use crate::Arguments;
@@ -17,9 +17,10 @@ pub struct World {
     pub canaries: &'static [(&'static str, Defect, Promise)],
 }
 
-pub static WORLDS: [World; 2] = [
+pub static WORLDS: [World; 3] = [
     World { flag: "--mounts", run: mounts::run, canaries: &mounts::CANARIES },
     World { flag: "--history", run: history::run, canaries: &history::CANARIES },
+    World { flag: "--accounting", run: accounting::run, canaries: &accounting::CANARIES },
 ];
 
 /// Does what the arguments say. True: all went well.
@@ -71,7 +72,7 @@ fn is_flawless(world: &World, arguments: &Arguments) -> bool {
         let (steps, leased, evicted) =
             (sum(|seed| seed.operations), sum(|seed| seed.leased), sum(|seed| seed.evictions));
         let of_mounts = format!("{leased} names believed by a kernel, {evicted} evictions, ");
-        let of_mounts = if arguments.history { "" } else { &of_mounts };
+        let of_mounts = if world.flag == "--mounts" { &of_mounts } else { "" };
         say!("{} seeds, {steps} steps, {of_mounts}{failures} failures", outcomes.len());
     }
     failures == 0

@@ -10,6 +10,7 @@ use daos_xstream::{
 use daos_xstream_sim::{Loss, Node, Stopped};
 use serde::Serialize;
 
+pub mod accounting;
 mod actor;
 pub mod history;
 mod model;

@@ -31,6 +31,10 @@ pub enum Promise {
     UndoIsExact,
     /// A copy shows a state that its source has had, and never an older one than before.
     CopyShowsOneMoment,
+    /// After a round the sums of users, groups and folders are those of the tree, and so is the list of reached limits.
+    SumsAreExact,
+    /// A round reads all entries only after a rollback or a lost snapshot. An idle container needs none, and keeps one snapshot.
+    RoundsAreCheap,
     /// No call fails without a reason.
     NoRefusal,
     /// All work ends once faults have stopped.

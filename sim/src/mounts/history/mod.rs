@@ -44,11 +44,17 @@ struct Known {
     last: Cell<Option<u64>>,
 }
 
-fn below(env: &SimEnv, end: usize) -> usize {
+impl AsRef<Model> for Known {
+    fn as_ref(&self) -> &Model {
+        &self.model
+    }
+}
+
+pub(super) fn below(env: &SimEnv, end: usize) -> usize {
     (env.rng().next_u64() % end as u64) as usize
 }
 
-async fn pause(env: &SimEnv, milliseconds: usize) {
+pub(super) async fn pause(env: &SimEnv, milliseconds: usize) {
     env.clock().sleep_until(env.clock().now() + Duration::from_millis(milliseconds as u64)).await;
 }
 
@@ -66,10 +72,10 @@ pub fn run(seed: u64, planted: Option<Defect>, log: bool) -> Outcome {
 }
 
 /// Starts a client. An error of its `life` breaks a promise. The result says whether it has ended.
-fn start(
+pub(super) fn start<K: AsRef<Model> + 'static>(
     (system, node): (&System, &Node),
-    known: &Rc<Known>,
-    life: impl AsyncFn(&SimEnv, &Pool<SimEnv>, &Known) -> Result<(), DaosError> + Copy + 'static,
+    known: &Rc<K>,
+    life: impl AsyncFn(&SimEnv, &Pool<SimEnv>, &K) -> Result<(), DaosError> + Copy + 'static,
 ) -> Rc<Cell<bool>> {
     let has_ended = Rc::new(Cell::new(false));
     node.start(|env| {
@@ -77,7 +83,7 @@ fn start(
         async move {
             let live = async { life(&env, &door.client(&env).pool_connect("tank").await?, &known).await };
             if let Err(error) = live.await {
-                known.model.breach(Promise::NoRefusal, error.to_string());
+                K::as_ref(&known).breach(Promise::NoRefusal, error.to_string());
             }
             has_ended.set(true);
         }
