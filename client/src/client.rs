@@ -244,6 +244,11 @@ impl<E: Env> Client<E> {
         Ok(self.service.cache_query().await?)
     }
 
+    /// The busiest users and containers of the last seconds, for administrators. It takes a second unless it was called shortly before.
+    pub async fn system_top(&self) -> Result<crate::Top, DaosError> {
+        Ok(self.service.top().await?)
+    }
+
     /// Gives up the acknowledged writes that vpools of a pool lack after a disk has gone back, and returns how many vpools that are.
     /// They go on from the state on engine `keep`; without it, from the one that serves, or else the newest that runs.
     pub async fn pool_accept_loss(&self, pool: &str, keep: Option<u32>) -> Result<u32, DaosError> {

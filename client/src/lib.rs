@@ -99,6 +99,7 @@ pub use daos_dsm::{
         properties::{SystemProperties, SystemProperty},
         redundancy::{PoolProperties, PoolProperty, Redundancy},
         sizes::{PoolSize, TargetCache, Tiers},
+        top::{BusyContainer, Rates, Top},
         users::UserEntry,
         vpools::{VpoolEntry, VpoolState},
     },

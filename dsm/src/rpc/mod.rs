@@ -33,6 +33,7 @@ pub mod repeat;
 pub mod s3;
 pub mod sizes;
 pub mod target;
+pub mod top;
 pub mod transit;
 pub mod users;
 pub mod vpools;
@@ -85,6 +86,8 @@ pub mod management {
     pub const POOL_TIERS: u8 = 18;
     /// The page caches of the targets.
     pub const CACHE_QUERY: u8 = 19;
+    /// The busiest users and containers. The body is that of [`STORAGE_QUERY`], and the reply a [`Top`](super::top::Top).
+    pub const TOP: u8 = 57;
     /// The vpools of a pool, and their replicas.
     pub const POOL_VPOOLS: u8 = 20;
     /// Stop some engines.

@@ -20,6 +20,7 @@ use super::{
     marks::Mark,
     node::{NodeReply, NodeRequest},
     sizes::TargetCache,
+    top::Busiest,
 };
 use crate::{access::Capabilities, pool_map::PoolMapChanges};
 
@@ -366,6 +367,8 @@ pub enum Order {
         /// One target gets more: its place in the pool map, and how much more.
         favoured: (u32, u64),
     },
+    /// Tell the busiest users and containers, with [`Answer::Top`]. From feature level 2 on.
+    Top,
 }
 
 /// What a transaction does that finds one of its keys held.
@@ -446,6 +449,8 @@ pub enum Answer {
     Unfinished,
     /// One for each container that was named.
     Weights(Vec<Weight>),
+    /// `None`: the measurement has only begun.
+    Top(Option<Busiest>),
 }
 
 /// What a target asks the services.

@@ -188,6 +188,15 @@ function poolRow(pool) {
   return make("div", "row", facts, space);
 }
 
+/** Rows for the users, and then for the containers. */
+function busiestRows({ users, containers }) {
+  if (!containers.length) return [];
+  const row = (tag, cells) => make("tr", "", ...cells.map((cell) => make(tag, "", cell)));
+  const entry = ({ name, rates: { calls, queued, read_bytes: read, written_bytes: written } }) =>
+    row("td", [name, number.format(calls), size(read).join(" "), size(written).join(" "), `${Math.floor(100 * queued / Math.max(1, calls))} %`]);
+  return [row("th", ["", "Calls/s", "Read/s", "Written/s", "Queued"]), ...users.map(entry), ...containers.map(entry)];
+}
+
 function fill(id, rows, empty) {
   const section = document.getElementById(id);
   section.hidden = false;
@@ -222,9 +231,11 @@ function show(state) {
   while (samples.length && samples[0].at_ms < state.now_ms - HOUR_MS) samples.shift();
   charts.forEach((draw) => draw());
   if (state.cache.budget_bytes) fill("memory", [cacheRow(state.cache)], "");
-  const { engines, pools, events } = state.system ?? {};
+  const { engines, pools, events, busiest } = state.system ?? {};
   if (engines) fill("engines", engines.map(engineRow), "");
   if (pools) fill("pools", pools.map(poolRow), "There is none yet: dmg pool create LABEL makes one.");
+  if (busiest) fill("busiest", busiestRows(busiest), "No client reads or writes now.");
+  else document.getElementById("busiest").hidden = true;
   if (events) {
     const row = ({ at_ms, text, advice }) =>
       make("tr", "", make("td", "", moment(at_ms)), make("td", "", text, advice ? make("div", "quiet", advice) : ""));

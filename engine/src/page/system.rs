@@ -30,6 +30,7 @@ const FIRST: Duration = Duration::from_millis(1500);
 /// Only the first pools are asked for their space.
 const POOLS_ASKED: usize = 50;
 const EVENTS: usize = 50;
+const BUSIEST: usize = 5;
 
 /// Asks the services while somebody looks.
 #[derive(Clone)]
@@ -141,8 +142,9 @@ async fn overview(client: &Client) -> Result<Value, DaosError> {
             .iter()
             .take(POOLS_ASKED)
             .map(async |pool| timeout(clock, end, replicas_of(client, pool, &members)).await.ok()?);
-        let ((summaries, replicas), findings) =
-            both(both(join_all(asked), join_all(healths)), timeout(clock, end, client.findings())).await;
+        let others = both(timeout(clock, end, client.findings()), timeout(clock, end, client.system_top()));
+        let ((summaries, replicas), (findings, top)) =
+            both(both(join_all(asked), join_all(healths)), others).await;
         let unknown = || vec![Finding::warning("the system's checks do not answer; run dmg system check")];
         let findings = findings.ok().and_then(Result::ok).unwrap_or_else(unknown);
         let faulty: Vec<_> = pools
@@ -168,7 +170,7 @@ async fn overview(client: &Client) -> Result<Value, DaosError> {
         }
         Ok(json!({
             "engines": engines(&members), "pools": pools, "events": events,
-            "problems": problems,
+            "problems": problems, "busiest": top.ok().and_then(Result::ok).as_ref().map(busiest),
         }))
     };
     match timeout(clock, end + PATIENCE, all).await {
@@ -193,6 +195,14 @@ async fn newest_events(client: &Client) -> Result<Vec<Value>, DaosError> {
         );
     }
     Ok(all.into_values().rev().take(EVENTS).collect())
+}
+
+fn busiest(top: &daos::Top) -> Value {
+    let users = top.users.iter().map(|(uid, rates)| json!({ "name": format!("User {uid}"), "rates": rates }));
+    let containers = top.containers.iter().map(|entry| json!({ "name": entry.name(), "rates": entry.rates }));
+    json!({
+        "users": Vec::from_iter(users.take(BUSIEST)), "containers": Vec::from_iter(containers.take(BUSIEST)),
+    })
 }
 
 fn engines(members: &Members) -> Vec<Value> {

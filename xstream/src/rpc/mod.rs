@@ -23,6 +23,7 @@ mod config;
 mod counters;
 mod endpoint;
 mod header;
+mod load;
 mod meter;
 mod ordering;
 mod peer;
@@ -40,6 +41,7 @@ pub use endpoint::Endpoint;
 pub use header::{
     HEADER_BYTES, Header, Kind, Malformed, Opcode, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, RANK_ANY, Rejected,
 };
+pub use load::Load;
 pub use ordering::OrderedCall;
 pub use service::{Request, Responder, Service};
 pub use shares::BulkRoom;

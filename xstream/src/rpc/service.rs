@@ -4,9 +4,9 @@ use std::{cell::Cell, rc::Rc};
 
 use uuid::Uuid;
 
-use super::{BulkRoom, Header, Opcode, Status, counters::count, endpoint::Inner, peer::Peer};
+use super::{BulkRoom, Header, Load, Opcode, Status, counters::count, endpoint::Inner, peer::Peer};
 use crate::{
-    Credentials, Env, Fabric, FabricError, Groups, IoBuffer, PeerId, RemoteBuffer, Time, TooManyGroups,
+    Clock, Credentials, Env, Fabric, FabricError, Groups, IoBuffer, PeerId, RemoteBuffer, Time, TooManyGroups,
 };
 
 /// A module: answers the requests of one module number.
@@ -91,6 +91,9 @@ pub struct Responder<E: Env> {
     answered: bool,
     /// See [`doubt_failures_once`](Self::doubt_failures_once).
     is_withdrawn: Option<Rc<Cell<bool>>>,
+    /// See [`weigh`](Self::weigh).
+    load: Option<Rc<Load>>,
+    weight: u32,
 }
 
 impl<E: Env> Responder<E> {
@@ -116,6 +119,22 @@ impl<E: Env> Responder<E> {
             opcode: header.opcode(),
             answered: false,
             is_withdrawn: None,
+            load: None,
+            weight: 0,
+        }
+    }
+
+    /// Makes the request a part of `load` until it is answered. That replaces an earlier weight.
+    pub fn weigh(&mut self, load: Rc<Load>, weight: u32) {
+        self.leave_load();
+        load.add(weight, self.endpoint.env.clock().recent());
+        (self.load, self.weight) = (Some(load), weight);
+    }
+
+    #[inline]
+    fn leave_load(&mut self) {
+        if let Some(load) = &self.load {
+            load.remove(self.weight, self.endpoint.env.clock().recent());
         }
     }
 
@@ -232,6 +251,7 @@ impl<E: Env> Responder<E> {
 
 impl<E: Env> Drop for Responder<E> {
     fn drop(&mut self) {
+        self.leave_load();
         for open in self.endpoint.request_counts(&self.peer) {
             open.set(open.get() - 1);
         }

@@ -87,6 +87,12 @@ pub enum SystemCommand {
     },
     /// Engines and their state.
     Query,
+    /// The busiest users and containers: their calls and bytes in a second, over all targets.
+    ///
+    /// It measures for a second, or since the last call if that was within ten. Queued is the part of the calls that had to wait,
+    /// because they exceeded a fair share. All users of a mount count as the user who has mounted it.
+    #[command(after_help = "Example: watch -n 2 dmg system top")]
+    Top,
     /// Stop the engines cleanly: all of this machine, or those of --ranks.
     ///
     /// With --ranks it refuses if data would become unavailable, and returns when other engines serve that data.

@@ -16,6 +16,7 @@ mod scan;
 mod stop;
 mod storage;
 mod support;
+mod top;
 mod users;
 mod vpools;
 

@@ -135,6 +135,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (procedures::POOL_RESIZE, "pool_resize"),
                 (procedures::POOL_TIERS, "pool_tiers"),
                 (procedures::CACHE_QUERY, "cache_query"),
+                (procedures::TOP, "top"),
                 (procedures::POOL_VPOOLS, "pool_vpools"),
                 (procedures::POOL_FAULT_DOMAINS, "pool_fault_domains"),
                 (procedures::MEMBERS_STOP, "members_stop"),

@@ -110,6 +110,11 @@ impl<E: Env> System<E> {
                 self.administrator(ask, request.identity)?;
                 answer(&self.caches(&request).await)
             }
+            management::TOP => {
+                let request: ManagementQuery = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.top().await?)
+            }
             management::NODE | management::RESHAPE => {
                 let NodeCall { identity, rank, request } = ask.body()?;
                 self.administrator(ask, identity)?;

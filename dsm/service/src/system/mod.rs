@@ -79,6 +79,7 @@ mod stopping;
 mod table;
 mod time_keeping;
 mod tombstones;
+mod top;
 mod users;
 mod vpools;
 mod weak_data;

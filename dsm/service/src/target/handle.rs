@@ -12,7 +12,12 @@ use daos_xstream::{Env, PeerId, Time, rpc::Status};
 use uuid::Uuid;
 
 use super::{
-    STOPPING, allowance::Allowance, object::Staging, settling::Settling, shared::Traffic,
+    STOPPING,
+    allowance::Allowance,
+    fair::{Meter, Tenant},
+    object::Staging,
+    settling::Settling,
+    shared::Traffic,
     transaction::Transactions,
 };
 use crate::refusal::Refusal;
@@ -30,7 +35,11 @@ pub struct Handle<E: Env> {
     /// What it permits.
     pub capabilities: Capabilities,
     /// Where its target counts bytes.
-    pub traffic: Traffic,
+    traffic: Traffic,
+    /// Counts the work of its user in its container.
+    pub(super) meter: Rc<Meter>,
+    /// Whose fair share its requests use.
+    pub(super) tenant: Rc<Tenant<E>>,
     /// The lowest held epoch, as far as the target was told.
     pub lhe: Cell<Epoch>,
     /// The connection over which it was used last, while that is there.
@@ -66,7 +75,7 @@ impl<E: Env> Handle<E> {
     pub(super) fn new(
         info: &HandleInfo,
         container: Container<E>,
-        traffic: Traffic,
+        (traffic, meter, tenant): (Traffic, Rc<Meter>, Rc<Tenant<E>>),
         (settling, transactions): (Rc<Settling>, Rc<Transactions>),
         map_version: Rc<Cell<u32>>,
         allowance: Rc<Allowance>,
@@ -78,6 +87,8 @@ impl<E: Env> Handle<E> {
             cookie: info.cookie,
             capabilities: info.capabilities,
             traffic,
+            meter,
+            tenant,
             lhe: Cell::new(info.lhe),
             user: Cell::new(None),
             allowance,
@@ -99,6 +110,20 @@ impl<E: Env> Handle<E> {
     /// The container.
     pub fn container_uuid(&self) -> Uuid {
         self.container_uuid
+    }
+
+    /// Counts bytes that a fetch has found.
+    #[inline]
+    pub(super) fn count_read(&self, bytes: u64) {
+        self.traffic.read.add(bytes);
+        self.meter.count_read(bytes);
+    }
+
+    /// Counts bytes of an update that was made.
+    #[inline]
+    pub(super) fn count_written(&self, bytes: u64) {
+        self.traffic.written.add(bytes);
+        self.meter.count_written(bytes);
     }
 
     /// Whether the target gives the epochs of this handle's writes.

@@ -150,10 +150,11 @@ impl<E: Env> Target<E> {
         let (settling, map_version) = shared.unwrap_or_default();
         let quota = if self.env.planted(Bug::ForgottenLimit) { QuotaKind::None } else { info.quota };
         let allowance = self.allowances.of((info.pool, info.container), quota);
+        let meter = self.shared.meters.of(info, self.env.clock().now());
         let handle = Rc::new(Handle::new(
             info,
             container,
-            self.shared.traffic.clone(),
+            (self.shared.traffic.clone(), meter, self.shared.shares.tenant_of(info)),
             (settling, transactions),
             map_version,
             allowance,

@@ -46,6 +46,7 @@ mod cost;
 mod disk_health;
 mod disk_watch;
 mod epoch_clock;
+mod fair;
 mod gate;
 mod handle;
 mod handle_table;

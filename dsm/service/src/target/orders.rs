@@ -216,6 +216,7 @@ impl<E: Env> Target<E> {
             | Order::Hosted { .. }
             | Order::PoolRemove { .. }
             | Order::Disk
+            | Order::Top
             | Order::Live { .. }
             | Order::Serve
             | Order::Clock { .. }

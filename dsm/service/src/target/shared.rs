@@ -14,7 +14,12 @@ use daos_xstream::{
 };
 use uuid::Uuid;
 
-use super::{Failed, Handle, OpenFileLimits, UseModule, epoch_clock::EpochClock, misunderstood};
+use super::{
+    Failed, Handle, OpenFileLimits, UseModule,
+    epoch_clock::EpochClock,
+    fair::{FairShares, Meters},
+    misunderstood,
+};
 use crate::{engines::Engines, refusal::Refusal};
 
 /// A target goes on announcing a write whose attempt is over.
@@ -52,6 +57,8 @@ pub(super) struct Shared<E: Env> {
     ask: Ask,
     pub clock: EpochClock,
     pub traffic: Traffic,
+    pub shares: Rc<FairShares<E>>,
+    pub meters: Meters,
     /// One vpool is scrubbed at a time.
     pub scrubbing: Rc<Semaphore>,
     /// The way to other engines, if there are any.
@@ -82,6 +89,8 @@ impl<E: Env> Shared<E> {
             traffic: Traffic::new(
                 &env.locals().get::<Metrics>().map(|metrics| (*metrics).clone()).unwrap_or_default(),
             ),
+            shares: FairShares::start(env),
+            meters: Meters::default(),
             scrubbing: Semaphore::new(1),
             links: RefCell::default(),
             has_level_2: false.into(),

@@ -142,7 +142,8 @@ fn stalled_transfers_hold_up_neither_other_users_nor_other_processes() {
     let held = || endpoint_of(&cluster).bytes_held().1;
     assert!(held() >= (STALLED * 16 * MIB) as u64, "each client has a transfer under way");
     assert!(goes_on(&cluster, ALICE) && goes_on(&cluster, BOB));
-    // With ever more connections a user holds up only that user.
+    // With ever more connections a user holds up only that user. Beside Bob, her fair share would stop her first.
+    cluster.sim.run_for(Duration::from_secs(5)).expect("the world runs");
     (0..STALLED).for_each(|_| stall(&cluster, 4, 16 * MIB));
     assert_eq!(held(), EndpointConfig::BULK_BYTES_PER_USER_MAX);
     assert!(goes_on(&cluster, BOB));

@@ -8,6 +8,7 @@ mod damaged_pages;
 mod destroy;
 mod epochs;
 mod exclusion;
+mod fair_shares;
 mod fairness;
 mod going_back;
 mod hard_quotas;

@@ -86,6 +86,7 @@ impl<E: Env> Host<E> {
 
     /// The endpoint has this host's router, and the host has the endpoint.
     fn clear(&self) {
+        self.shared.shares.clear();
         self.target.clear();
         self.shared.links.take();
         self.hosting.clear();
@@ -186,6 +187,7 @@ impl<E: Env> Host<E> {
                 cache.damaged_pages = usage.damaged_pages;
                 return Ok(Answer::Cache(cache));
             }
+            Order::Top => return Ok(Answer::Top(self.shared.meters.busiest(self.env.clock().now()))),
             Order::Node { request, peer } => {
                 return Box::pin(hardware::answer(&self.env, request, peer)).await.map(Answer::Node);
             }

@@ -119,7 +119,7 @@ impl<E: Env> Router<E> {
         }
         if let Some(handle) = own.handles.get(request.handle()).filter(|_| id == own.id) {
             handle.user.set(Some(request.peer));
-            return self.own.serve(&handle, request.procedure(), request.body, responder);
+            return self.own.admit(&handle, request.procedure(), request.body, responder);
         }
         let knows = |guest: &Rc<Target<E>>| {
             guest
@@ -151,7 +151,7 @@ impl<E: Env> Router<E> {
         if let Some(guest) = &target.guest {
             responder.doubt_failures_once(guest.is_withdrawn.clone());
         }
-        ObjectService { env: self.own.env.clone(), target }.serve(handle, procedure, body, responder);
+        ObjectService { env: self.own.env.clone(), target }.admit(handle, procedure, body, responder);
     }
 
     /// A handle that no target of this name knows: after a restart, or a move, the service may know it.

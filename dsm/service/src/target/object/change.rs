@@ -118,7 +118,7 @@ fn make<E: Env>(
             }
         })?
     };
-    handle.traffic.written.add(request.data_length());
+    handle.count_written(request.data_length());
     if handle.is_timed() {
         note_change((&handle.settling, &handle.transactions), handle.container_uuid(), request, sealed);
     }

@@ -129,7 +129,7 @@ impl<E: Env> ObjectService<E> {
         }
         let fits = found.body_bytes() as u64 + found.data_bytes <= responder.body_bytes_max() as u64;
         if fits && found.segments.iter().all(|segment| matches!(segment.source, Source::Arena(_))) {
-            handle.traffic.read.add(found.data_bytes);
+            handle.count_read(found.data_bytes);
             return found.reply(responder);
         }
         let remote = (!fits).then(|| request.remote());
@@ -142,7 +142,7 @@ impl<E: Env> ObjectService<E> {
             };
             match completed {
                 Ok(found) => {
-                    handle.traffic.read.add(found.data_bytes);
+                    handle.count_read(found.data_bytes);
                     match remote {
                         Some(_) => found.reply_by_bulk(responder),
                         None => found.reply(responder),
@@ -179,7 +179,7 @@ impl<E: Env> ObjectService<E> {
             let header = FetchHeader::new(0, 1, 0, data.len() as u64);
             let record = FetchedRecord::new(outcome, 0);
             if let Some(responder) = responder.take() {
-                handle.traffic.read.add(data.len() as u64);
+                handle.count_read(data.len() as u64);
                 responder.reply(&[header.as_bytes(), record.as_bytes(), data]);
             }
             None
@@ -198,7 +198,7 @@ impl<E: Env> ObjectService<E> {
                 self.env.scheduler().spawn(Class::Foreground, "fetch from the block tier", async move {
                     match found.pack(&handle.container).await {
                         Ok(found) => {
-                            handle.traffic.read.add(found.data_bytes);
+                            handle.count_read(found.data_bytes);
                             found.reply(responder);
                         }
                         Err(refusal) => responder.fail(refusal.status, &refusal.message),

@@ -94,7 +94,7 @@ impl<E: Env> ObjectService<E> {
         let (service, handle, body) = (self.clone(), handle.clone(), body.to_vec());
         self.env.scheduler().spawn(Class::Foreground, "fetch long keys", async move {
             match service.pulled(&handle, &body, &responder).await {
-                Ok(request) => service.serve(&handle, procedure, request.as_slice(), responder),
+                Ok(request) => service.serve_weighed(&handle, procedure, request.as_slice(), responder),
                 Err(refusal) => responder.fail(refusal.status, &refusal.message),
             }
         });

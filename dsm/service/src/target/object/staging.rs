@@ -89,6 +89,14 @@ impl Staging {
         (place_of(request) == Some(staged.place)).then_some(staged.data)
     }
 
+    /// Whether [`take`](Self::take) would find the data.
+    pub(in crate::target) fn has(&self, peer: PeerId, ticket: u64, request: &ObjectRequest<'_>) -> bool {
+        self.extents
+            .borrow()
+            .get(&(peer, ticket))
+            .is_some_and(|staged| place_of(request) == Some(staged.place))
+    }
+
     pub(super) fn begin(&self, peer: PeerId, ticket: u64) -> Making<'_> {
         self.making.borrow_mut().insert((peer, ticket), false);
         Making(self, (peer, ticket))

@@ -270,7 +270,7 @@ impl<E: Env> Executor<E> {
             false => container.transaction(work)?,
         };
         if turn == Turn::New {
-            handle.traffic.written.add(parts.iter().map(|part| part.request.data_length()).sum());
+            handle.count_written(parts.iter().map(|part| part.request.data_length()).sum());
             settle((&handle.settling, &handle.transactions), handle.container_uuid(), parts, sealed);
             self.uses.made(at, parts);
         }
