@@ -28,7 +28,7 @@ MODES = ("off", "required")
 Case = tuple[str, int, int]
 
 
-def measure(folder: Path, programs: Path, mode: str, seconds: float, gibibytes: int) -> dict[Case, float]:
+def measure(folder: Path, programs: Path, mode: str, options: argparse.Namespace) -> dict[Case, float]:
     """Calls a second, on a new engine."""
     node, secret = Configured(folder), folder / "secret"
     node.programs = programs
@@ -36,20 +36,23 @@ def measure(folder: Path, programs: Path, mode: str, seconds: float, gibibytes: 
     secret.write_text(secrets.token_hex(32))
     node.write(f"secret_file: {secret}\nbulk_encryption: {mode}")
     with node.file.open("a") as file:
-        file.write(f"  - class: file\n    bdev_list: [{node.folder}/blocks]\n    bdev_size: {gibibytes}\n")
+        file.write(f"  - class: file\n    bdev_list: [{node.folder}/blocks]\n    bdev_size: {options.size}\n")
     with node.running():
         node.run("dmg", "storage", "format")
         wait_until("pools are served", lambda: node.run("dmg", "pool", "list", check=False).returncode == 0)
         node.run("dmg", "pool", "create", "--size", "90%", "tank")
-        cases = (f"--case={case}" for case in CASES)
+        cases = (f"--case={case}" for case in options.case or CASES)
         place = ("--dir", node.folder, "--pool", "tank", "--scratch", folder)
-        output = node.run("daos_perf", "--json", "--fabric=tcp", f"--seconds={seconds}", *place, *cases, timeout=900).stdout
+        output = node.run(
+            "daos_perf", "--json", "--fabric=tcp", f"--seconds={options.seconds}", *place, *cases, timeout=900
+        ).stdout
     rows = map(json.loads, output.splitlines())
     return {(row["case"], row["value_bytes"], row["depth"]): row["ops_per_s"] for row in rows if row["case"] in CASES}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--case", action="append", choices=CASES, help="may be repeated; default: all")
     parser.add_argument("--rounds", type=int, default=5, help="default: 5")
     parser.add_argument("--seconds", type=float, default=1.0, help="of each case; default: 1")
     parser.add_argument("--size", type=int, default=4, metavar="GIB", help="of the engine's block tier; default: 4")
@@ -62,7 +65,7 @@ def main() -> None:
     for turn in range(options.rounds):
         for mode in MODES[:: -1 if turn % 2 else 1]:
             with tempfile.TemporaryDirectory(dir=options.scratch) as folder:
-                for case, rate in measure(Path(folder), programs, mode, options.seconds, options.size).items():
+                for case, rate in measure(Path(folder), programs, mode, options).items():
                     rates[case][mode].append(rate)
     for (name, size, depth), of_mode in sorted(rates.items()):
         plain, encrypted = (of_mode[mode] for mode in MODES)

@@ -53,7 +53,9 @@ fn notes(plain: &[u8]) {
 
 /// Whatever a request names, a pull moves the wanted bytes, and less than two chunks more.
 fn pull(request: &[u8]) {
-    let Ok(([key, offset, length, skip, bytes, known], _)) = <[u64; 6]>::read_from_prefix(request) else { return };
+    let Ok(([key, offset, length, skip, bytes, known], _)) = <[u64; 6]>::read_from_prefix(request) else {
+        return;
+    };
     let (name, below) = Name::detach(RemoteBuffer { key, offset, length }, length);
     assert_eq!(name.attach(below.offset), Some(offset));
     assert_eq!(Name::new(name.owner(), name.serial_near(known)), name);
@@ -61,7 +63,8 @@ fn pull(request: &[u8]) {
     let Some(span) = Span::new(length, skip, bytes) else { return };
     let moved = (span.sealed.end - span.sealed.start) as usize;
     let plain = moved - moved.div_ceil(STRIDE_BYTES) * TAG_BYTES;
-    assert_eq!((span.first * CHUNK_BYTES as u64 + span.wanted.start as u64, span.wanted.len()), (skip, bytes));
+    assert_eq!(span.first * CHUNK_BYTES as u64 + span.wanted.start as u64, skip);
+    assert_eq!(span.wanted.len(), bytes);
     assert!(span.wanted.end <= plain && plain < bytes + 2 * CHUNK_BYTES);
     assert!(layout::sealed_length(length).is_none_or(|all| span.sealed.end <= all));
 }

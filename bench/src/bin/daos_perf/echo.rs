@@ -27,14 +27,14 @@ pub struct Echo {
 }
 
 impl Echo {
-    /// Measures messages of 64 bytes and 4 KiB.
-    pub fn measure(fabric: FabricName, seconds: f64) -> anyhow::Result<Self> {
+    /// Measures messages of these lengths.
+    pub fn measure(fabric: FabricName, seconds: f64, lengths: &[usize]) -> anyhow::Result<Self> {
         let provider = match fabric {
             FabricName::Local => "shm",
             FabricName::Tcp => "tcp;ofi_rxm",
         };
         let mut median_us = BTreeMap::new();
-        for bytes in [64, 4096] {
+        for &bytes in lengths {
             let rounds = (seconds * if fabric == FabricName::Local { 100_000.0 } else { 20_000.0 }) as usize;
             // The best of several: a limit that something else disturbed would flatter what is held against it.
             let mut best = f64::INFINITY;

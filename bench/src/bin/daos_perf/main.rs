@@ -196,9 +196,12 @@ fn main() -> anyhow::Result<()> {
         parity::measure(&bench);
     }
     let mut result = Ok(());
+    // Arrays stand beside memcpy, and need no echo.
+    let needs_echo = bench.cases.is_empty() || bench.cases.iter().any(|case| !case.starts_with("array"));
+    let lengths: &[usize] = if needs_echo { &[64, 4096] } else { &[] };
     for fabric in arguments.fabric {
         // The echo runs while the engine sleeps.
-        let echo = Echo::measure(fabric, bench.seconds)?;
+        let echo = Echo::measure(fabric, bench.seconds, lengths)?;
         result = cases::measure(&bench, &engine, fabric, &echo);
         if result.is_err() {
             break;
