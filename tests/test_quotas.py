@@ -105,7 +105,7 @@ def test_no_way_leads_round_a_quota(site):
     assert site.store(MALLORY, "3M", "first/big")
 
 
-@pytest.mark.parametrize("options", [[], ["--write-back"]])
+@pytest.mark.parametrize("options", [[], pytest.param(["--write-back"], marks=pytest.mark.slow)])
 def test_tiny_files_fill_a_quota_and_can_be_removed(site, options):
     uid, name = 61010 + len(options), f"tiny{len(options)}"
     site.create(uid, name)

@@ -1,6 +1,6 @@
 //! Hard quotas of users, groups and containers.
 
-use std::{cell::Cell, rc::Rc, time::Duration};
+use std::{cell::Cell, time::Duration};
 
 use daos_dsm::{
     access::Capabilities,
@@ -300,6 +300,10 @@ fn an_owner_far_beyond_a_quota_can_only_shrink() {
         write(&make(pool, "gift", History::None).await, 0, 0, 4 * QUOTA).await
     })
     .expect("root follows no default");
+    let offered = site.as_user(&site.root, async |pool| {
+        open(pool, "gift").await.container().set_owner(Some(ALICE), None).await
+    });
+    assert_eq!(status(offered), Some(Status::NO_SPACE), "as a gateway does with a new bucket");
     let given = site.cluster.run(&site.root, |client| async move {
         client.service.container_set_owner(name("tank"), name("gift"), Some(ALICE), None).await
     });
@@ -368,7 +372,7 @@ fn a_new_quota_stops_writers_that_are_under_way() {
         let site = Site::new(seed, 64 << 20);
         site.cluster.run(&site.root, |client| async move {
             let pool = connect(&client).await.expect("connected");
-            let (io, written) = (make(&pool, "a", History::None).await, Rc::new(Cell::new(0)));
+            let (io, written) = (make(&pool, "a", History::None).await, Cell::new(0));
             let writer = async |object| {
                 until_refused(async |piece| {
                     write(&io, object, piece * 4 * PIECE, 4 * PIECE)

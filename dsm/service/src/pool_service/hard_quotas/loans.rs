@@ -352,7 +352,11 @@ async fn grant<E: Env>(
     let spare = applying.map(part).min().expect("a hard quota applies");
     let targets = pool.targets_for(container);
     let count = targets.ids.len().max(1) as u64;
-    let (bytes, more) = (spare / 2 / count, spare / 2 + cost.bytes);
+    let (bytes, more) = match spare / 2 / count {
+        // With less than one change each, a writer that goes from target to target would ask at every step.
+        share if share < cost.bytes && cost.bytes <= 2 * spare / count => (cost.bytes, cost.bytes),
+        share => (share, spare / 2 + cost.bytes),
+    };
     let sharing = pool.tables.borrow_mut().container(container)?.sharing.clone();
     sharing.bound.update(|bound| bound.map(|bound| bound.saturating_add(bytes * count + more)));
     pool.rdb.settled().await?;
@@ -417,15 +421,16 @@ pub(super) async fn weigh<E: Env>(
 ) -> Result<BTreeMap<Uuid, Weight>, Refusal> {
     let mut sums: BTreeMap<_, _> = containers.iter().map(|uuid| (*uuid, Weight::default())).collect();
     for some in containers.chunks(CONTAINERS_AT_ONCE) {
-        let level = |uuid: &&Uuid| {
+        let level = |uuid: &Uuid| {
             pool.tables.borrow().containers.get(uuid).map_or(u8::MAX, |state| state.settings.level())
         };
-        let targets = pool.targets_for(*some.iter().min_by_key(level).expect("no chunk is empty"));
+        // A forged transaction can put objects below their container's level, so all targets are asked. None of those is waited for.
+        let (targets, lowest) = (pool.targets(), some.iter().map(level).min().expect("no chunk is empty"));
         let order =
             Order::Weigh { pool: pool.uuid, containers: some.to_vec(), recall: weighing == Weighing::Recall };
-        for answer in targets.ask_those_there(order).await? {
+        for (answer, id) in targets.ask_those_there(order).await?.into_iter().zip(&targets.ids) {
             let Some(Answer::Weights(weights)) = answer else {
-                if weighing != Weighing::Count {
+                if weighing != Weighing::Count || id.level() < lowest {
                     continue;
                 }
                 let text = "a quota cannot be counted while a vpool of the pool is not served; see dmg pool query --vpools";

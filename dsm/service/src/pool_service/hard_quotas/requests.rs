@@ -173,6 +173,22 @@ impl<E: Env> PoolService<E> {
         }
         let recalled = recall(pool, QuotaSubject::Container(container)).await?;
         let bytes = weigh(pool, &[container], Weighing::Report).await?[&container].bytes;
+        if asking.is_some() {
+            // An S3 gateway hands over each new bucket, so that must not be a way round a quota.
+            let receivers: Vec<_> = moves()?.into_iter().map(|[_, to]| to).collect();
+            for QuotaUse { subject, bytes: QuotaAmount { used, limit, .. }, history_bytes, .. } in
+                self.report(pool, &receivers).await?
+            {
+                if let Some(limit) = limit.filter(|limit| used - history_bytes + bytes > *limit) {
+                    let text = format!(
+                        "the container does not fit into the quota of {} of {subject}; dmg container set-owner hands it over anyway",
+                        show_size(limit)
+                    );
+                    return Err(Refusal::new(Status::NO_SPACE, text));
+                }
+            }
+            return Ok(Some(recalled));
+        }
         // The new owner may be far beyond the quota now, and must still be able to remove things.
         for [_, subject] in moves()? {
             let debt = pool.tables.borrow().ledger.debts.get(&subject).copied();
