@@ -69,6 +69,13 @@ groups:
     annotations:
       summary: '{{ $labels.instance }} has a missing or faulty drive'
       description: dmg storage query list-devices names it, and dmg storage replace takes a new one in.
+  - alert: DaosAuditLogFails
+    expr: engine_audit_failing > 0
+    for: 1m
+    labels: { severity: ticket }
+    annotations:
+      summary: '{{ $labels.instance }} cannot write its audit log'
+      description: Make room in the engine's folder before the engine stops. The lines wait in memory.
   - alert: DaosMirrorLags
     expr: engine_mirror_lag_seconds > 3 * engine_mirror_interval_seconds + 300
     for: 5m

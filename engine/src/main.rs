@@ -72,8 +72,8 @@ fn start() -> anyhow::Result<()> {
     for notice in &config.notices {
         log.add_line(format!("daos_engine: server file: {notice}").as_bytes());
     }
-    let outcome = match node::found(&config, &shutdown) {
-        Ok(false) if !shutdown.requested() => node::serve(config, shutdown, registry),
+    let outcome = match node::found(&config, &shutdown, &log) {
+        Ok(false) if !shutdown.requested() => node::serve(config, shutdown, registry, &log),
         Ok(true) => {
             log.finish();
             if signals.end() {

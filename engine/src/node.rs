@@ -7,7 +7,7 @@
 //! formatted is served by the system module alone until an administrator formats it; then the services start.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     os::{
         linux::net::SocketAddrExt,
         unix::{
@@ -22,6 +22,7 @@ use std::{
 
 use anyhow::Context;
 use daos_dsm::access::Revocations;
+use daos_dsm_service::Audit;
 use daos_xstream::{
     Address, Class, Clock, CoreId, Credentials, Either, Env, Fabric, Rng, Spawn, race,
     rpc::{
@@ -36,11 +37,13 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::{
+    audit::{self, AuditedSystem},
     config::{Config, Network},
     descriptors::{self, Shares},
     drives,
     fabric::{self, FabricMaker, NodeEnv, client_shares},
     http::Tls,
+    log::Log,
     metrics,
     page::{self, Access, History, Page},
     predecessor::{self, TakenOver},
@@ -103,6 +106,7 @@ struct Inner {
     shares: Shares,
     storage: Storage,
     registry: Registry,
+    audit: audit::Writer,
     shutdown: Shutdown,
     telemetry_port: Option<u16>,
     history: History,
@@ -121,7 +125,7 @@ struct Inner {
 const START_SHOWN_MAX: Duration = Duration::from_secs(60);
 
 /// Runs an engine until `shutdown` is asked for, be it by a signal or by `dmg system stop`.
-pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::Result<()> {
+pub fn serve(config: Config, shutdown: Shutdown, registry: Registry, log: &Log) -> anyhow::Result<()> {
     let shares = client_shares(config.targets)?;
     // A machine that cannot run xstreams is refused before anything is stored.
     daos_xstream_uring::ensure_locked_memory(config.targets)?;
@@ -135,6 +139,8 @@ pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::
     }
     let secret = config.secret_file.as_deref().map(read_secret).transpose()?;
     let (superblock, drives) = mounting::open_storage(&storage, &config)?;
+    let audit = audit::Writer::start(storage.directory(), log.clone(), &registry);
+    let audit = audit.with_context(|| format!("the audit log in {}", storage.directory().display()))?;
     descriptors::watch(&registry).context("watching the file descriptors")?;
     let history = History::default();
     let telemetry_port = config.telemetry_address().map(|address| {
@@ -164,6 +170,7 @@ pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::
         shares,
         storage,
         registry,
+        audit,
         shutdown,
     }));
     if node.0.config.membership.is_some() {
@@ -172,6 +179,7 @@ pub fn serve(config: Config, shutdown: Shutdown, registry: Registry) -> anyhow::
     }
     let outcome = node.keeping_contacts(|| node.run());
     node.0.storage.withdraw();
+    node.0.audit.finish();
     outcome
 }
 
@@ -345,24 +353,28 @@ impl Node {
         }
     }
 
-    fn system_service(&self, env: &NodeEnv, info: Rc<RefCell<SystemInfo>>) -> SystemService {
+    fn system_service(&self, env: &NodeEnv, info: Rc<RefCell<SystemInfo>>) -> AuditedSystem<NodeEnv> {
         let shutdown = self.0.shutdown.clone();
         let (node, format_env) = (self.clone(), env.clone());
         let service =
             SystemService::new(info, self.0.registry.clone(), may_administer, move || shutdown.request())
                 .with_format(move |force| node.format(&format_env, force));
-        match self.0.secret.clone() {
+        let given = Rc::new(Cell::new(None));
+        let service = match self.0.secret.clone() {
             Some(secret) => {
-                let (env, revocations) = (env.clone(), self.0.revocations.clone());
+                let (env, revocations, given) = (env.clone(), self.0.revocations.clone(), given.clone());
                 service.with_keys(move |KeyRequest { uid, gid, expires }, groups| {
                     let serial = fabric::serial(env.clock().wall(), revocations.of(uid));
-                    secret
-                        .give_with_groups(Who { role: Role::User, uid, gid, serial, expires }, groups)
-                        .to_string()
+                    let who = Who { role: Role::User, uid, gid, serial, expires };
+                    given.set(Some(who));
+                    secret.give_with_groups(who, groups).to_string()
                 })
             }
             None => service,
-        }
+        };
+        let audit =
+            Audit::offer(env, Box::new(self.0.audit.clone()), services::administrators(&self.0.config));
+        AuditedSystem { service, audit, may_administer, given }
     }
 
     fn format(&self, env: &NodeEnv, force: bool) -> Result<(), (Status, String)> {

@@ -9,6 +9,7 @@
 //! DIR/vpools/POOL/N/     replicas of the vpools of pools that have a table
 //! DIR/copies/RANK/       what release 0.1.0 has kept of other engines, until it has moved there
 //! DIR/system/            the metadata of a system of several engines, where this one keeps a copy of it; a lone engine's `clock`
+//! DIR/audit/             the audit log, which outlasts a format
 //! DIR/drives.*           of an engine with drives, on which pools, vpools, copies and cells then lie
 //! ```
 //!
@@ -393,12 +394,12 @@ fn remove_if_there(path: &Path) -> io::Result<()> {
     }
 }
 
-fn sync_folder(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_folder(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
 /// Opens a regular file, never through a link. A new file is for this user alone.
-fn open_regular(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+pub(crate) fn open_regular(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     // Without NONBLOCK, opening a FIFO waits for its other end.
     let flags = rustix::fs::OFlags::NOFOLLOW | rustix::fs::OFlags::NONBLOCK;
     let file = options.mode(0o600).custom_flags(flags.bits().cast_signed()).open(path)?;
@@ -425,7 +426,7 @@ fn make_folder(path: &Path) -> io::Result<()> {
 
 /// Checks that an engine that runs as user `us` may take the folder. Nothing is changed.
 pub fn check_folder(directory: &Path, us: u32) -> Result<(), StorageError> {
-    const OURS: [&str; 19] = [
+    const OURS: [&str; 20] = [
         "engine.lock",
         "superblock.json",
         "superblock.json.new",
@@ -438,6 +439,7 @@ pub fn check_folder(directory: &Path, us: u32) -> Result<(), StorageError> {
         "system",
         "copies",
         "complete",
+        crate::audit::FOLDER,
         daos_parity::FOLDER,
         daos_drives::WITNESS,
         "drives.released",

@@ -5,6 +5,7 @@
 //! rdb/           the metadata store of a pool, and replicas that agree on it
 //! engines.rs     the way to other engines
 //! pool_service/  pools and containers: commands, and orders to targets that follow from them
+//! audit/         the log of changes and denials
 //! system/        pools made and destroyed; requests of clients; start
 //! ```
 //!
@@ -17,6 +18,7 @@
 
 #![forbid(unsafe_code)]
 
+mod audit;
 mod engines;
 mod floor;
 mod mirroring;
@@ -32,6 +34,7 @@ pub mod timeout_canaries;
 pub use daos_vos::DiskAlarm;
 
 pub use crate::{
+    audit::{Audit, AuditLog, Record as AuditRecord, UNAWAITED_AUDIT},
     engines::Engines,
     mirroring::{Mirror, MirrorNews, Replicas, Replication, Work},
     pool_service::{Limits, MirrorLag, ServiceConfig, SystemConfig, time_of_day::canaries as clock_canaries},

@@ -76,6 +76,11 @@ impl Alerts {
                 "engine {rank} has {open} of {limit} files open, and will refuse new clients; raise LimitNOFILE= in its unit"
             )));
         }
+        if self.registry.sum("engine_audit_failing") > 0 {
+            vitals.findings.push(Finding::fault(&format!(
+                "engine {rank} cannot write its audit log; make room in its folder before it stops, and see its log"
+            )));
+        }
         vitals.findings.extend(lagging(MirrorLag::all(&self.env)));
         vitals
     }

@@ -10,12 +10,13 @@ use super::{Node, mounting::is_offline, serve};
 use crate::{
     config::{Config, Fabrics},
     fabric::NodeEnv,
+    log::Log,
     services,
     storage::{Superblock, superblock_in},
 };
 
 /// Founds a system, if this start has to. Returns whether it has. An attempt ends with `shutdown` requested.
-pub fn found(config: &Config, shutdown: &Shutdown) -> anyhow::Result<bool> {
+pub fn found(config: &Config, shutdown: &Shutdown, log: &Log) -> anyhow::Result<bool> {
     let is_alone = || superblock_in(&config.directory).is_ok_and(|superblock| !superblock.is_member);
     if !config.is_only_founder() || is_offline(config) || config.takes_over || !is_alone() {
         return Ok(false);
@@ -23,7 +24,7 @@ pub fn found(config: &Config, shutdown: &Shutdown) -> anyhow::Result<bool> {
     // A socket of libfabric can outlast `exec`, and would keep the port.
     let fabrics = Fabrics { local: true, network: None };
     let alone = Config { fabrics, membership: None, founds: true, telemetry_port: None, ..config.clone() };
-    serve(alone, shutdown.clone(), Registry::default()).context("this engine cannot become a system")?;
+    serve(alone, shutdown.clone(), Registry::default(), log).context("this engine cannot become a system")?;
     Ok(!is_alone())
 }
 

@@ -20,7 +20,7 @@ use rustix::process::Signal;
 use crate::engine::{Engine, wait_for};
 
 /// What a stopped engine leaves: its storage and the file that is locked by a running one.
-const LEFT: [&str; 4] = ["engine.lock", "pools", "superblock.json", "system"];
+const LEFT: [&str; 5] = ["audit", "engine.lock", "pools", "superblock.json", "system"];
 
 fn names(engine: &Engine) -> Vec<String> {
     let entries = fs::read_dir(engine.dir()).expect("a folder");

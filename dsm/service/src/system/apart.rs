@@ -162,7 +162,7 @@ mod tests {
             let out = left_out(&pairs.iter().copied().collect(), |rank| (rank == 4, rank != leader));
             out.into_iter().collect::<Vec<_>>()
         };
-        assert_eq!(out(&[], 0), []);
+        assert!(out(&[], 0).is_empty());
         assert_eq!(out(&[(1, 2)], 0), [2]);
         assert_eq!(out(&[(1, 2)], 2), [1]);
         assert_eq!(out(&[(1, 2), (1, 3), (0, 1)], 0), [1]);

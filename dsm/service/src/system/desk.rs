@@ -18,7 +18,7 @@ use daos_xstream::{
 use zerocopy::FromBytes;
 
 use super::System;
-use crate::{engines::Engines, pool_service::Ask, refusal::Refusal};
+use crate::{audit::Audit, engines::Engines, pool_service::Ask, refusal::Refusal};
 
 /// Hands requests to the services, while this engine has them.
 pub struct Desk<E: Env> {
@@ -27,6 +27,7 @@ pub struct Desk<E: Env> {
     changed: Notify,
     /// The other engines, if there are some: one of them leads otherwise.
     engines: Option<Rc<Engines<E>>>,
+    audit: Option<Rc<Audit<E>>>,
 }
 
 impl<E: Env> Desk<E> {
@@ -38,6 +39,7 @@ impl<E: Env> Desk<E> {
             system: RefCell::default(),
             changed: Notify::default(),
             engines,
+            audit: env.locals().get(),
         });
         env.locals().insert(desk.clone());
         let ending = desk.clone();
@@ -240,6 +242,10 @@ impl<E: Env> Service<E> for Requests<E> {
             Ok((repeat, body)) => (Some(repeat), body),
             Err(_) => return responder.fail(Status::INVALID, "the request is too short to hold its number"),
         };
+        let mut audited = self.desk.audit.as_ref().map(|audit| {
+            let name = self.procedures().iter().find(|(number, _)| *number == procedure);
+            audit.arrived((module, name.map(|(_, name)| *name)), responder.credentials())
+        });
         let ask = Ask { procedure, handle, repeat, body: body.to_vec(), responder };
         self.desk.env.scheduler().spawn(Class::Service, self.name(), async move {
             // Before there is an answer: it is in memory until it has been fetched.
@@ -247,12 +253,19 @@ impl<E: Env> Service<E> for Requests<E> {
                 Some(room) => Some(ask.responder.bulk_room(room.remote.length).await),
                 None => None,
             };
-            let result = match (system.service.admit(&ask), module) {
+            let logged = match &mut audited {
+                Some(audited) => audited.begin(&system.service, &ask).await,
+                None => Ok(()),
+            };
+            let result = match (logged.and_then(|()| system.service.admit(&ask)), module) {
                 (Err(refusal), _) => Err(refusal),
                 (Ok(()), module::MANAGEMENT) => system.management(&ask).await,
                 (Ok(()), module::POOL) => system.service.pool(&ask).await,
                 (Ok(()), _) => system.provisioner.container_request(&ask).await,
             };
+            if let Some(audited) = audited {
+                audited.end(&system.service, &ask, &result);
+            }
             match result {
                 Ok(body) => long::fill(ask.responder, room, &body).await,
                 Err(refusal) => {

@@ -34,6 +34,7 @@ use self::{
     weak_data::WeakData,
 };
 use crate::{
+    audit::Audit,
     pool_service::{PoolService, ServiceConfig},
     refusal::Refusal,
     target::{self, Ask as AskServices, Host, Router},
@@ -119,6 +120,9 @@ struct System<E: Env> {
 /// Starts what runs on one xstream. To be called once on every xstream of the engine, at the same time. On the service xstream (core 0)
 /// it returns once the pools can be used.
 pub async fn start<E: Env>(env: &E, endpoint: &Endpoint<E>, config: ServiceConfig) -> Result<(), Refusal> {
+    if let Some(audit) = env.locals().get::<Audit<E>>().filter(|_| env.core() == CoreId(0)) {
+        audit.start(config.system.is_none());
+    }
     let several = config.system.as_ref().map(|system| several::Links::open(endpoint, &config, system));
     let ask = several.as_ref().map_or_else(|| to_services(env), several::Links::to_leader);
     let host = Host::start(
@@ -160,6 +164,9 @@ pub async fn stop<E: Env>(env: &E) -> Result<(), Refusal> {
     }
     if let Some(desk) = env.locals().get::<Desk<E>>() {
         desk.set(None);
+    }
+    if let Some(audit) = env.locals().get::<Audit<E>>().filter(|_| env.core() == CoreId(0)) {
+        audit.stop();
     }
     match env.locals().get::<Host<E>>() {
         Some(host) => host.close().await,

@@ -1,6 +1,7 @@
 //! The services and their clients in the simulator. One program, because each one takes long to compile.
 
 mod access;
+mod audit;
 mod background;
 mod caching;
 mod common;

@@ -411,7 +411,7 @@ fn of_two_engines_that_do_not_reach_each_other_one_is_out() {
     for seed in 0..4 {
         assert_eq!(left_out_while_apart(seed, None).len(), 1, "seed {seed}");
     }
-    assert_eq!(left_out_while_apart(0, Some(Bug::ForgottenPair)), [], "the check sees nothing");
+    assert!(left_out_while_apart(0, Some(Bug::ForgottenPair)).is_empty(), "the check sees nothing");
 }
 
 /// The leader of the services stands still. Meanwhile another one leads, and an attribute changes. Returns what the first one says then to

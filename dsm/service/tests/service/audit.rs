@@ -1,0 +1,280 @@
+//! The audit log beside crashes and floods.
+
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    time::Duration,
+};
+
+use daos_dsm::{
+    access::{Acl, Capabilities},
+    client::OpenOptions,
+    rpc::control::{ContainerProperties, Name},
+};
+use daos_dsm_service::{Audit, AuditLog, AuditRecord, ServiceConfig, UNAWAITED_AUDIT};
+use daos_xstream::rpc::Status;
+use daos_xstream_sim::{Config, Loss, Node, Simulation};
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use crate::common::*;
+
+const OWNER: u32 = 1000;
+const STRANGER: u32 = 1001;
+
+/// The disk of the log. A line takes `latency` to become durable.
+#[derive(Clone)]
+struct Disk {
+    now: Rc<dyn Fn() -> Duration>,
+    latency: Rc<Cell<Duration>>,
+    exists: Rc<Cell<bool>>,
+    lines: Rc<RefCell<Vec<(Duration, String)>>>,
+}
+
+impl AuditLog for Disk {
+    fn exists(&self) -> bool {
+        self.exists.get()
+    }
+
+    fn create(&self) {
+        self.exists.set(true);
+    }
+
+    fn append(&self, record: &AuditRecord) -> u64 {
+        let mut lines = self.lines.borrow_mut();
+        let number = lines.len() as u64 + 1;
+        lines.push(((self.now)() + self.latency.get(), record.line(number)));
+        number
+    }
+
+    fn is_pending(&self, number: u64) -> bool {
+        self.lines.borrow()[number as usize - 1].0 > (self.now)()
+    }
+}
+
+struct Site {
+    cluster: Cluster,
+    disk: Disk,
+}
+
+impl Site {
+    /// An engine with `tank/box`, which belongs to `OWNER`. A `feature_level` makes it a system.
+    fn new(seed: u64, feature_level: Option<u32>) -> Self {
+        let sim = Simulation::new(seed, Config::default());
+        let (engine, clock) = (sim.add_node(2), sim.clone());
+        let mut config = ServiceConfig::default();
+        if feature_level.is_some() {
+            engine.trust();
+            config = daos_sim_engine::member(std::slice::from_ref(&engine), 0, &config);
+            config.system.as_mut().expect("a member").feature_level = feature_level;
+        }
+        let (latency, exists, lines) = Default::default();
+        let disk = Disk { now: Rc::new(move || clock.elapsed()), latency, exists, lines };
+        let site = Self { cluster: Cluster { sim, engine, config }, disk };
+        site.start();
+        site.cluster.run(&site.user(OWNER), |client| async move { client.make().await });
+        site
+    }
+
+    fn start(&self) {
+        for core in 0..2 {
+            Audit::offer(&self.cluster.engine.env(core), Box::new(self.disk.clone()), vec![0]);
+        }
+        self.cluster.start();
+    }
+
+    fn crash(&self) {
+        self.cluster.engine.kill(Loss::Process);
+        self.disk.lines.borrow_mut().retain(|(durable, _)| *durable <= self.cluster.sim.elapsed());
+        self.cluster.engine.restart();
+        self.start();
+    }
+
+    fn user(&self, uid: u32) -> Node {
+        let node = self.cluster.client();
+        node.log_in(uid, uid, &[]);
+        node
+    }
+
+    /// The lines that have these fields.
+    fn lines(&self, fields: &Value) -> Vec<Value> {
+        let lines = self.disk.lines.borrow();
+        let lines = lines.iter().map(|(_, line)| serde_json::from_str::<Value>(line).expect("JSON"));
+        let fields = fields.as_object().expect("an object");
+        lines.filter(|line| fields.iter().all(|(key, value)| line[key] == *value)).collect()
+    }
+
+    fn bytes(&self) -> usize {
+        self.disk.lines.borrow().iter().map(|(_, line)| line.len() + 1).sum()
+    }
+
+    fn let_all_read_the_pool(&self) {
+        self.cluster.run(&self.user(OWNER), |client| async move {
+            let acl = "A::OWNER@:rwcdtTaAo\nA::EVERYONE@:r".parse().expect("a list");
+            client.connect().await.set_acl(acl).await.expect("set");
+        });
+    }
+}
+
+/// Crashes the engine at ever later moments of a destruction, until the container is gone. Returns whether the log names its author.
+fn names_who_destroys(seed: u64, has_canary: bool) -> bool {
+    let site = Site::new(seed, (seed % 2 == 1).then_some(2));
+    if has_canary {
+        site.cluster.sim.plant(UNAWAITED_AUDIT);
+    }
+    site.disk.latency.set(Duration::from_millis(30));
+    for delay_ms in (0..100).step_by(9) {
+        let (user, before) = (site.user(OWNER), site.disk.lines.borrow().len());
+        site.cluster.begin(&user, |client| async move {
+            let _ = client.connect().await.container_destroy(name("box"), true).await;
+        });
+        let has_arrived = || site.disk.lines.borrow().len() > before;
+        site.cluster.sim.run_until(Duration::from_secs(60), has_arrived).expect("the request arrives");
+        site.cluster.sim.run_for(Duration::from_millis(delay_ms)).expect("the world runs");
+        user.kill(Loss::Process);
+        site.crash();
+        let list = |client: Client| async move { client.connect().await.list_containers().await };
+        if site.cluster.run(&site.user(OWNER), list).expect("listed").is_empty() {
+            let fields = json!({"action": "container_destroy", "uid": OWNER, "pool_label": "tank", "container_label": "box"});
+            return !site.lines(&fields).is_empty();
+        }
+    }
+    panic!("seed {seed}: the container is never destroyed");
+}
+
+#[test]
+fn no_crash_hides_who_has_destroyed_a_container() {
+    for seed in seeds("AUDIT_SEEDS", 0..4) {
+        assert!(names_who_destroys(seed, false), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_change_before_its_line_is_noticed() {
+    assert!((0..4).any(|seed| !names_who_destroys(seed, true)));
+}
+
+#[test]
+fn a_log_that_hangs_holds_up_no_change_for_long() {
+    let site = Site::new(1, None);
+    site.disk.latency.set(Duration::from_secs(3600));
+    let before = site.cluster.sim.elapsed();
+    site.cluster.run(&site.user(OWNER), |client| async move {
+        client.connect().await.container_destroy(name("box"), false).await.expect("destroyed");
+    });
+    assert!(site.cluster.sim.elapsed() - before < Duration::from_secs(2));
+}
+
+#[test]
+fn lines_hold_no_handle_and_no_value_and_data_adds_none() {
+    let site = Site::new(1, None);
+    let handles = site.cluster.run(&site.user(OWNER), |client| async move {
+        let open = client.open(OpenOptions::NO_TRANSACTION).await;
+        put(&open.objects(), 0, open.held().0, "key", b"value").await.expect("written");
+        open.flush(open.held()).await.expect("flushed");
+        open.commit(open.held()).await.expect("committed");
+        let attribute = ("a\n{\"number\":1}\u{9b}".to_owned(), Some(b"hidden".to_vec()));
+        open.attributes_set(vec![attribute]).await.expect("set");
+        [open.handle(), open.pool().handle()]
+    });
+    let actions: Vec<_> =
+        site.lines(&json!({"outcome": "done"})).iter().map(|line| line["action"].clone()).collect();
+    assert_eq!(actions, ["audit_start", "pool_create", "container_create", "container_attributes_set"]);
+    for (_, line) in site.disk.lines.borrow().iter() {
+        assert!(!line.contains(char::is_control) && !line.contains("hidden"), "{line}");
+        assert!(handles.iter().all(|handle| !line.contains(&handle.to_string())), "{line}");
+    }
+}
+
+/// The services answer a repeated destruction with success, whoever asks.
+#[test]
+fn a_stranger_is_never_the_author() {
+    let site = Site::new(1, None);
+    site.let_all_read_the_pool();
+    let destroy = |uid, container: Name| {
+        site.cluster.run(&site.user(uid), |client| async move {
+            let pool =
+                client.service.pool_connect(name("tank"), Capabilities::READ).await.expect("connected");
+            pool.container_destroy(container, true).await.map_err(|error| error.status())
+        })
+    };
+    assert_eq!(destroy(STRANGER, name("box")), Err(Status::NOT_PERMITTED));
+    assert_eq!(destroy(OWNER, name("box")), Ok(()));
+    let uuid = site.lines(&json!({"action": "container_create"}))[0]["container"].clone();
+    assert_eq!(destroy(STRANGER, Name::Uuid(serde_json::from_value::<Uuid>(uuid).expect("a UUID"))), Ok(()));
+    let lines = site.lines(&json!({"action": "container_destroy"}));
+    let ends =
+        lines.iter().filter(|line| line["begun"].is_u64()).map(|line| json!([line["uid"], line["outcome"]]));
+    assert_eq!(
+        ends.collect::<Value>(),
+        json!([[STRANGER, "denied"], [OWNER, "done"], [STRANGER, "unchanged"]])
+    );
+}
+
+#[test]
+fn a_flood_of_denials_is_counted_and_hides_no_other_user() {
+    const FLOOD: u64 = 2000;
+    let site = Site::new(1, None);
+    let knock = |uid, count| {
+        site.cluster.run(&site.user(uid), move |client| async move {
+            for _ in 0..count {
+                assert!(client.service.pool_connect(name("tank"), Capabilities::READ).await.is_err());
+            }
+        });
+    };
+    knock(STRANGER, FLOOD);
+    knock(STRANGER + 1, 1);
+    site.cluster.sim.run_for(Duration::from_secs(11)).expect("the world runs");
+    let denials = |uid| site.lines(&json!({"uid": uid, "outcome": "denied"})).len() as u64;
+    let counts = site.lines(&json!({"action": "audit_limit", "uid": STRANGER}));
+    let omitted: u64 = counts.iter().filter_map(|line| line["details"]["omitted_denials"].as_u64()).sum();
+    assert!(omitted > 0 && site.bytes() < 300 << 10, "{omitted} omitted, {} bytes", site.bytes());
+    assert_eq!((denials(STRANGER) + omitted, denials(STRANGER + 1)), (FLOOD, 1));
+}
+
+#[test]
+fn a_flood_of_changes_is_slowed_down_and_logged_whole() {
+    let site = Site::new(1, None);
+    let (made, flooder) = (Rc::new(Cell::new(0)), site.user(OWNER));
+    let count = made.clone();
+    site.cluster.begin(&flooder, move |client| {
+        let count = count.clone();
+        async move {
+            let entries = (0..60).map(|user| format!("\nA::{}@:rwcdtTaAo", 4_000_000_000u32 + user));
+            let acl: Acl =
+                format!("A::OWNER@:rwcdtTaAo{}", entries.collect::<String>()).parse().expect("a list");
+            let pool = client.connect().await;
+            while pool.set_acl(acl.clone()).await.is_ok() {
+                count.set(count.get() + 1);
+            }
+        }
+    });
+    while site.bytes() < 16 << 20 {
+        site.cluster.sim.run_for(Duration::from_secs(1)).expect("the world runs");
+    }
+    let (bytes, before) = (site.bytes(), made.get());
+    site.cluster.sim.run_for(Duration::from_secs(60)).expect("the world runs");
+    assert!(made.get() > before && site.bytes() - bytes < 100 << 10, "{} more bytes", site.bytes() - bytes);
+    flooder.kill(Loss::Process);
+    let lines = site.disk.lines.borrow();
+    let count = |part: &str| lines.iter().filter(|(_, line)| line.contains(part)).count();
+    assert!(count(r#""pool_set_acl","outcome":"done""#) >= made.get() && count("delayed_requests") > 0);
+}
+
+/// The last release refuses a folder that has an audit log.
+#[test]
+fn the_log_is_created_at_feature_level_2() {
+    let mut site = Site::new(1, Some(1));
+    assert!(!site.disk.exists() && !site.lines(&json!({"action": "pool_create"})).is_empty());
+    site.cluster.config.system.as_mut().expect("a member").feature_level = Some(2);
+    site.crash();
+    site.cluster.run(&site.user(OWNER), |client| async move {
+        client
+            .connect()
+            .await
+            .container_create(None, ContainerProperties::default(), None)
+            .await
+            .expect("made");
+    });
+    assert!(site.disk.exists());
+}

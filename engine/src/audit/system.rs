@@ -1,0 +1,62 @@
+//! Audits what each engine answers by itself: keys for other users, and the order to stop.
+
+use std::{cell::Cell, rc::Rc};
+
+use daos_dsm_service::{Audit, AuditRecord};
+use daos_xstream::{
+    Credentials, Env, PeerId,
+    rpc::{
+        Request, Responder, Service, Status,
+        system::{KEY, KEY_WITH_GROUPS, STOP, SystemService},
+    },
+};
+use daos_xstream_secure::Who;
+
+/// The system module, with an audit log.
+pub struct AuditedSystem<E: Env> {
+    pub service: SystemService,
+    pub audit: Rc<Audit<E>>,
+    /// The rule that the module goes by.
+    pub may_administer: fn(Option<Credentials>) -> bool,
+    /// The module leaves the holder of each new key here.
+    pub given: Rc<Cell<Option<Who>>>,
+}
+
+impl<E: Env> Service<E> for AuditedSystem<E> {
+    fn module(&self) -> u8 {
+        Service::<E>::module(&self.service)
+    }
+
+    fn name(&self) -> &'static str {
+        Service::<E>::name(&self.service)
+    }
+
+    fn call(&self, request: Request<'_>, responder: Responder<E>) {
+        let (action, is_for_key) = match request.header.opcode() {
+            // Without a body a process asks for a key of its own user, as each client does.
+            KEY | KEY_WITH_GROUPS if !request.body.is_empty() => ("user_key_create", true),
+            STOP => ("engine_stop", false),
+            _ => return self.service.call(request, responder),
+        };
+        let credentials = responder.credentials();
+        let mut record = AuditRecord::new(action, credentials);
+        self.given.set(None);
+        self.service.call(request, responder);
+        match self.given.take() {
+            Some(Who { uid, gid, serial, expires, .. }) => {
+                record.detail("user", uid);
+                record.detail("group", gid);
+                record.detail("serial", serial);
+                record.detail("expires", expires);
+            }
+            None if !(self.may_administer)(credentials) => record.refuse(Status::NOT_PERMITTED),
+            None if is_for_key => record.refuse(Status::INVALID),
+            None => {}
+        }
+        self.audit.note(record);
+    }
+
+    fn closed(&self, peer: PeerId) {
+        Service::<E>::closed(&self.service, peer);
+    }
+}

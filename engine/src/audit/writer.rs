@@ -1,0 +1,157 @@
+//! The queue of the audit log, and the thread that empties it into the files.
+//!
+//! # Invariants
+//!
+//! * Only that thread waits for the disk.
+//! * Lines stay in the queue until they are durable, so a disk that is full for a while loses none.
+//! * The queue is bounded. A line that finds it full is lost, and its number is not used again.
+
+use std::{
+    io,
+    path::Path,
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    thread,
+    time::{Duration, Instant},
+};
+
+use daos_dsm_service::{AuditLog, AuditRecord};
+use daos_xstream::telemetry::{Counter, Gauge, Registry};
+
+use super::files::Files;
+use crate::log::Log;
+
+const QUEUE_BYTES_MAX: usize = 64 << 20;
+/// A write that takes this long hangs. Also the pause after one that has failed, and the wait at the engine's end.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The audit log of an engine. Clones write to the same one.
+#[derive(Clone)]
+pub struct Writer(Arc<Shared>);
+
+struct Shared {
+    queue: Mutex<Queue>,
+    changed: Condvar,
+    /// Takes the lines until the folder may be created.
+    log: Log,
+    lost: Counter,
+    failing: Gauge,
+}
+
+struct Queue {
+    exists: bool,
+    lines: Vec<u8>,
+    /// The number of the newest line, and of the newest one that needs no more waiting for.
+    last: u64,
+    settled: u64,
+    state: State,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Idle,
+    Writing {
+        since: Instant,
+    },
+    /// The last write has failed.
+    Failing,
+}
+
+impl Writer {
+    /// Opens the log in an engine's folder. Nothing is created before the first line.
+    pub fn start(directory: &Path, log: Log, registry: &Registry) -> io::Result<Self> {
+        let (files, last) = Files::open(directory)?;
+        let scope = registry.scope(&[("rank", "0".into())]);
+        let (exists, last) = (last.is_some(), last.unwrap_or(0));
+        let shared = Arc::new(Shared {
+            queue: Mutex::new(Queue { exists, lines: Vec::new(), last, settled: last, state: State::Idle }),
+            changed: Condvar::new(),
+            log,
+            lost: scope.counter("engine_audit_lines_lost_total", "Lines of the audit log that were dropped."),
+            failing: scope.gauge("engine_audit_failing", "1 while the audit log cannot be written."),
+        });
+        let writer = Self(shared.clone());
+        thread::Builder::new().name("audit".into()).spawn(move || shared.write_for_ever(files))?;
+        Ok(writer)
+    }
+
+    /// Waits until all lines are written, but not for ever.
+    pub fn finish(&self) {
+        // An attempt that follows a failure may be a pause away.
+        let waited =
+            self.0.changed.wait_timeout_while(self.0.lock(), 2 * PATIENCE, |queue| !queue.lines.is_empty());
+        if waited.is_ok_and(|(_, waited)| waited.timed_out()) {
+            self.0.log.add_line(b"daos_engine: the last lines of the audit log could not be written");
+        }
+    }
+}
+
+impl AuditLog for Writer {
+    fn exists(&self) -> bool {
+        self.0.lock().exists
+    }
+
+    fn create(&self) {
+        self.0.lock().exists = true;
+    }
+
+    fn append(&self, record: &AuditRecord) -> u64 {
+        let mut queue = self.0.lock();
+        queue.last += 1;
+        let line = record.line(queue.last);
+        if !queue.exists {
+            self.0.log.add_line(format!("audit: {line}").as_bytes());
+            queue.settled = queue.last;
+        } else if queue.lines.len() + line.len() < QUEUE_BYTES_MAX {
+            queue.lines.extend_from_slice(line.as_bytes());
+            queue.lines.push(b'\n');
+            self.0.changed.notify_all();
+        } else {
+            self.0.lost.add(1);
+        }
+        queue.last
+    }
+
+    fn is_pending(&self, number: u64) -> bool {
+        let queue = self.0.lock();
+        number > queue.settled
+            && match queue.state {
+                State::Idle => true,
+                State::Writing { since } => since.elapsed() < PATIENCE,
+                State::Failing => false,
+            }
+    }
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    #[allow(clippy::disallowed_methods, reason = "a thread of its own, in the real world")]
+    fn write_for_ever(&self, mut files: Files) {
+        loop {
+            let waited = self.changed.wait_while(self.lock(), |queue| queue.lines.is_empty());
+            let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
+            let (lines, last, was_failing) = (queue.lines.clone(), queue.last, queue.state == State::Failing);
+            if !was_failing {
+                queue.state = State::Writing { since: Instant::now() };
+            }
+            drop(queue);
+            let written = files.append(&lines);
+            self.failing.set(written.is_err().into());
+            let mut queue = self.lock();
+            let Err(error) = written else {
+                queue.lines.drain(..lines.len());
+                (queue.settled, queue.state) = (last, State::Idle);
+                self.changed.notify_all();
+                continue;
+            };
+            queue.state = State::Failing;
+            drop(queue);
+            if !was_failing {
+                tracing::error!(%error, "the audit log cannot be written; its lines wait in memory");
+            }
+            thread::sleep(PATIENCE);
+        }
+    }
+}
