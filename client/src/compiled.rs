@@ -51,10 +51,12 @@ pub fn stack<E: Env>() {
             read_chunk seek set_attributes set_extended_attribute size stat stored_bytes sync test_lock unlock
             refill write write_at write_bytes write_chunk write_some;
         fs::Fs<Objects<E>>: at clear_marks format lookup mount open_placed path_of_folder release_orphans sync
-            create_filled edit versions;
+            create_filled edit scan versions;
         fs::Fs<Objects<E>>: account counted_at distrust_sums folder_usage path_of_account quotas quotas_of
             set_limits stop_accounting;
         fs::accounting::Watch<E>: renew;
+        fs::scan::Purge<E>: remove;
+        fs::scan::Scan<E>: next;
         fs::Seen<Objects<E>>: open;
         history::PathChanges<E>: next;
         fs::mount::Mount<E>: append change close create create_unnamed end flush link list lock lookup make

@@ -226,7 +226,7 @@ impl<T: Store> Shared<T> {
         if entry.pointer.is_some() {
             transaction.remove(entry.name_at(), entry.same_name(&[]))?;
             if inode.links() > 1 {
-                return self.count_links(transaction, entry, inode.links() - 1);
+                return self.count_links(transaction, entry, inode.links() - 1).map(drop);
             }
         }
         transaction.remove(&entry.at, entry.stored.same(if in_use { &ALL } else { PLACE }))?;

@@ -39,16 +39,17 @@ fn check_timed<T: Store>(shared: &Shared<T>) -> Result<(), FsError> {
 }
 
 impl<T: Store> Shared<T> {
-    /// Adds the step that gives an inode in the table another count of names.
+    /// Adds the step that gives an inode in the table another count of names. Returns the new inode.
     pub(crate) fn count_links(
         &self,
         transaction: &mut Transaction<'_>,
         entry: &Read<T>,
         links: u32,
-    ) -> Result<(), FsError> {
-        let fields = entry.inode.with_links(links, self.now()).fields_unlike(&entry.inode);
+    ) -> Result<Inode, FsError> {
+        let after = entry.inode.with_links(links, self.now());
+        let fields = after.fields_unlike(&entry.inode);
         let (same, written) = entry.stored.change(&[akey::OBJECT, akey::EXTRA], &records_of(&fields));
-        transaction.at(&entry.at, same, Change::Set(&written.records()))
+        transaction.at(&entry.at, same, Change::Set(&written.records())).map(|()| after)
     }
 
     /// Adds the steps that move an inode to `to`, where it has this count of names.

@@ -136,7 +136,7 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
-    fn new(form: Form, records: Vec<(&'static [u8], Vec<u8>)>) -> Result<Self, String> {
+    pub(crate) fn new(form: Form, records: Vec<(&'static [u8], Vec<u8>)>) -> Result<Self, String> {
         let stored = Self { form, records };
         match stored.record(akey::ATTRIBUTES) {
             Some(packed) if packed.len() < FIELDS_BYTES => {

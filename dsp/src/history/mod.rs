@@ -27,7 +27,7 @@ fn is_entry(object: ObjectId, dkey: &[u8]) -> bool {
 }
 
 impl<E: Env> Shared<Container<E>> {
-    fn place_at(&self, (document, dkey): &Spot) -> Result<Place<Container<E>>, FsError> {
+    pub(crate) fn place_at(&self, (document, dkey): &Spot) -> Result<Place<Container<E>>, FsError> {
         Ok(Place {
             document: daos_dsr::client::Document::open(&self.targets, *document)?.into(),
             dkey: dkey.clone(),

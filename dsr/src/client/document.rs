@@ -10,6 +10,7 @@ use super::{
 
 pub(super) mod ordered;
 pub(super) mod records;
+pub(super) mod scan;
 
 /// A document: distribution key → attribute key → value. A dkey and all that it holds is on one shard.
 #[derive(Debug)]

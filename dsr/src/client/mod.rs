@@ -34,6 +34,7 @@ pub use document::{
     Document,
     ordered::{End, KeysOf},
     records::{Edit, Found, RecordMap, Wanted},
+    scan::{DocumentScan, ScannedKey},
 };
 pub use epochs::{Epochs, Ticket};
 pub use error::DsrError;

@@ -197,6 +197,14 @@ impl Tree {
         Self { container, fs, env: env.clone() }
     }
 
+    /// A mount through another container handle, as another process would have it.
+    pub async fn with_new_handle(&self) -> Self {
+        let container =
+            self.container.pool().container_open(home(), OpenOptions::WRITE).await.expect("opened");
+        let fs = Fs::mount(&Container::new(&container), options(&self.env, None)).await.expect("mounted");
+        Self { container, fs, env: self.env.clone() }
+    }
+
     /// A second mount, which knows nothing of the first.
     pub async fn remount(&self) -> Fs<Container<SimEnv>> {
         Fs::mount(&Container::new(&self.container), options(&self.env, None)).await.expect("mounted")

@@ -10,6 +10,7 @@ mod new_folders;
 mod open_files;
 mod posix;
 mod removed;
+mod scans;
 
 use std::{
     cell::{Cell, RefCell},

@@ -1,0 +1,273 @@
+//! Removes what a scan has found, unless it has changed since.
+//!
+//! A name is read again and compared with what the scan has seen. The transaction that removes it has three conditions:
+//!
+//! | Condition | Keeps a file that |
+//! |---|---|
+//! | its attributes are as they were read | was written, replaced, renamed or linked. Each of these raises its time of change |
+//! | nobody uses it | is open. The transaction recalls leases, and a mount first stores its changes and tells what it has open |
+//! | no folder has moved since the path was followed | was taken elsewhere with a folder above it |
+//!
+//! # Invariants
+//!
+//! * A file with the mark of a writer is never removed, because its data can change without its entry.
+//! * One transaction runs at a time. Each holds the count of moves, so several would only wait for each other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bumpalo::Bump;
+use daos_dsr::client::{Change, Condition, Container, DsrError, TargetObjects};
+use daos_types::{Epoch, ObjectId};
+use daos_xstream::{Defect, Env, boxed, join_all};
+
+use super::Found;
+use crate::{
+    Directory, FileType, Fs, FsError, Inode, Timestamp,
+    entry::Read,
+    folder::{NameChange, Touch, subfolder},
+    in_use::is_in_use,
+    inode::{akeys_without_data, records_of},
+    layout,
+    moving::{moves, same_moves},
+    path::{Last, walk_unchecked},
+    timed::{is_not_empty, is_outdated},
+    transaction::Transaction,
+};
+
+/// A canary: a purge removes a file that has changed since the scan.
+pub const BLIND_PURGE: Defect = Defect::Named("blind-purge");
+/// A canary: a purge removes a file whose folder has moved since its path was followed.
+pub const UNANCHORED_PURGE: Defect = Defect::Named("unanchored-purge");
+
+/// Names that one transaction removes.
+const NAMES_AT_ONCE: usize = 64;
+/// Refused transactions of a single name, after which it counts as changed.
+const ATTEMPTS_MAX: u32 = 16;
+/// `FS_IMMUTABLE_FL` and `FS_APPEND_FL`.
+const PROTECTING_FLAGS: u32 = 0x10 | 0x20;
+
+/// What a purge has done with a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Purged {
+    /// It is gone.
+    Removed,
+    /// Nothing: it was changed, moved, replaced or removed since the scan.
+    Changed,
+    /// It stays because it is open, or was being written. If its writer has died, it counts as written now.
+    InUse,
+    /// Nothing: it or its folder is immutable or append-only, as `chattr` sets that.
+    Protected,
+    /// Nothing: it is a folder with entries.
+    NotEmpty,
+}
+
+impl Purged {
+    /// `removed`, `changed`, `in_use`, `protected` or `not_empty`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Removed => "removed",
+            Self::Changed => "changed",
+            Self::InUse => "in_use",
+            Self::Protected => "protected",
+            Self::NotEmpty => "not_empty",
+        }
+    }
+}
+
+/// Removes the matches of one scan.
+pub struct Purge<E: Env> {
+    fs: Fs<Container<E>>,
+    /// Files that have lost some of their names to this purge: the inode that the scan has seen, and what has become of it.
+    unlinked: BTreeMap<ObjectId, (Inode, Inode)>,
+}
+
+/// A name that is as the scan has seen it, with its index among all.
+type Unchanged<E> = (usize, Read<Container<E>>);
+
+impl<E: Env> Fs<Container<E>> {
+    /// Begins a purge. Only timed containers have the conditions for it. Like every call of this library, it checks no permissions of files.
+    pub fn purge(&self) -> Result<Purge<E>, FsError> {
+        self.0.check_writable()?;
+        let refused = "a transactional container cannot be purged: it does not know which files are open";
+        let purge = Purge { fs: self.clone(), unlinked: BTreeMap::new() };
+        self.is_timed().then_some(purge).ok_or_else(|| FsError::NotPermitted(refused.to_owned()))
+    }
+}
+
+impl<E: Env> Purge<E> {
+    /// Removes the files, links and empty folders that are unchanged, durably. Returns an outcome for each. After an error, some may be gone.
+    #[boxed]
+    pub async fn remove(&mut self, found: &[Found]) -> Result<Vec<Purged>, FsError> {
+        let mut outcomes = vec![Purged::Changed; found.len()];
+        // Most folders are refused, and two names of one file would change the same record.
+        let (alone, together): (Vec<_>, Vec<_>) = (0..found.len()).partition(|index| {
+            found[*index].inode.file_type == FileType::Directory || found[*index].inode.links() > 1
+        });
+        let batches = together.chunks(NAMES_AT_ONCE).chain(alone.chunks(1));
+        let mut batches = Vec::from_iter(batches.rev().map(|batch| (batch.to_vec(), 1)));
+        while let Some((batch, attempt)) = batches.pop() {
+            let moves = moves(&self.fs.0).await?;
+            let entries = self.unchanged(found, &batch, &mut outcomes).await?;
+            let outcome = match (self.commit(found, &entries, moves.as_deref()).await, &entries[..]) {
+                (Ok(()), _) => Purged::Removed,
+                // A refusal does not say which name is in the way.
+                (Err(FsError::Storage(error)), [_, _, ..])
+                    if error.nothing_changed() || is_outdated(&error) =>
+                {
+                    let halves = entries.chunks(entries.len().div_ceil(2));
+                    batches.extend(halves.map(|half| (half.iter().map(|(index, _)| *index).collect(), 1)));
+                    continue;
+                }
+                (Err(FsError::Storage(error)), [(index, entry)]) => match self.refusal(error, entry).await? {
+                    None if attempt < ATTEMPTS_MAX => {
+                        batches.push((vec![*index], attempt + 1));
+                        continue;
+                    }
+                    outcome => outcome.unwrap_or(Purged::Changed),
+                },
+                (Err(error), _) => return Err(error),
+            };
+            entries.iter().for_each(|(index, _)| outcomes[*index] = outcome);
+        }
+        Ok(outcomes)
+    }
+
+    /// Why a name stays; `None` if another attempt may remove it.
+    async fn refusal(&self, error: DsrError, entry: &Read<Container<E>>) -> Result<Option<Purged>, FsError> {
+        match error {
+            // If this client has just closed the file, its target may not know yet.
+            _ if is_in_use(&error) => {
+                Ok((!self.fs.0.end_use(entry.inode.object).await).then_some(Purged::InUse))
+            }
+            _ if is_not_empty(&error) => Ok(Some(Purged::NotEmpty)),
+            _ if is_outdated(&error) => Ok(None),
+            _ => Err(error.into()),
+        }
+    }
+
+    /// Reads the names of a batch again. Returns those that may go, and notes the outcomes of the others.
+    async fn unchanged(
+        &self,
+        found: &[Found],
+        batch: &[usize],
+        outcomes: &mut [Purged],
+    ) -> Result<Vec<Unchanged<E>>, FsError> {
+        let paths: BTreeSet<_> = batch.iter().map(|index| found[*index].split().0).collect();
+        let folders = join_all(paths.iter().map(|path| self.folder_at(path))).await;
+        let folders: BTreeMap<_, _> = paths.into_iter().zip(folders).collect();
+        let check = async |found: &Found| match folders[found.split().0].as_ref().map_err(Clone::clone)? {
+            Some((folder, _)) if folder.object() != found.parent => Ok(Err(Purged::Changed)),
+            Some((_, flags)) if (flags | found.inode.file_flags()) & PROTECTING_FLAGS != 0 => {
+                Ok(Err(Purged::Protected))
+            }
+            Some((folder, _)) => self.read_unchanged(folder, found).await,
+            None => Ok(Err(Purged::Changed)),
+        };
+        let mut entries = Vec::new();
+        for (index, checked) in
+            batch.iter().zip(join_all(batch.iter().map(|index| check(&found[*index]))).await)
+        {
+            match checked? {
+                Ok(entry) => entries.push((*index, entry)),
+                Err(outcome) => outcomes[*index] = outcome,
+            }
+        }
+        Ok(entries)
+    }
+
+    /// The folder that a path leads to now, and its file flags.
+    async fn folder_at(&self, path: &[u8]) -> Result<Option<(Directory<Container<E>>, u32)>, FsError> {
+        let walked = match walk_unchecked(self.fs.root(), path, Last::Follow).await {
+            Err(FsError::NotFound(_) | FsError::NotADirectory(_) | FsError::Loop(_)) => return Ok(None),
+            walked => walked?,
+        };
+        let flags = match (&walked.name, &walked.found) {
+            (None, _) => walked.parent.own_inode().await?.file_flags(),
+            (_, Some(inode)) => inode.file_flags(),
+            (_, None) => return Ok(None),
+        };
+        Ok(Some((walked.directory()?, flags)))
+    }
+
+    /// The entry of a name, or why it stays.
+    async fn read_unchanged(
+        &self,
+        folder: &Directory<Container<E>>,
+        found: &Found,
+    ) -> Result<Result<Read<Container<E>>, Purged>, FsError> {
+        let (shared, place) = (&self.fs.0, folder.place_of(found.split().1));
+        let Some(entry) = shared.read(&place, Epoch::MAX, akeys_without_data()).await? else {
+            return Ok(Err(Purged::Changed));
+        };
+        let expected = match self.unlinked.get(&found.inode.object) {
+            Some((seen, now)) if *seen == found.inode => now,
+            _ => &found.inode,
+        };
+        let now = folder.exact(entry.inode.clone()).await?;
+        if now != *expected && !shared.targets.has_defect(BLIND_PURGE) {
+            return Ok(Err(Purged::Changed));
+        }
+        if now.writing {
+            return self.end_abandoned_write(&entry, now).await.map(|()| Err(Purged::InUse));
+        }
+        Ok(Ok(entry))
+    }
+
+    /// Takes the mark off a file that nobody has open, so that a later purge can remove it. The time of its last write is not known,
+    /// so its age begins now.
+    async fn end_abandoned_write(&self, entry: &Read<Container<E>>, mut inode: Inode) -> Result<(), FsError> {
+        let (shared, arena) = (&self.fs.0, Bump::new());
+        inode.set_times(None, Some(Timestamp::from_nanoseconds(shared.now())))?;
+        inode.mark_changed(shared.now());
+        (inode.writing, inode.is_dense) = (false, false);
+        let fields = inode.fields_unlike(&entry.inode);
+        let (same, written) = entry.stored.change(akeys_without_data(), &records_of(&fields));
+        let mut transaction = Transaction::new(&arena);
+        transaction.at(&entry.at, same, Change::Set(&written.records()))?;
+        transaction.add(&shared.step_for_users(inode.object, vec![Condition::Unused(0)], Change::Nothing)?);
+        match transaction.commit(&shared.targets).await {
+            // It is in use, has changed, or the pool is full. None of these may end the purge.
+            Err(error) if error.nothing_changed() || is_outdated(&error) => Ok(()),
+            committed => Ok(committed?),
+        }
+    }
+
+    /// Removes all entries, or none. `moves` was read before their paths were followed.
+    async fn commit(
+        &mut self,
+        found: &[Found],
+        entries: &[Unchanged<E>],
+        moves: Option<&[u8]>,
+    ) -> Result<(), FsError> {
+        let (shared, arena) = (&self.fs.0, Bump::new());
+        let (mut transaction, mut touched, mut unlinked) = (Transaction::new(&arena), BTreeSet::new(), None);
+        for (index, entry) in entries {
+            let (inode, name_at) = (&entry.inode, entry.name_at());
+            transaction.at(&entry.at, entry.stored.same(akeys_without_data()), Change::Nothing)?;
+            if touched.insert(name_at.document.id()) {
+                let change = NameChange { leaves: subfolder(inode), ..NameChange::default() };
+                shared.touch(&mut transaction, name_at, Touch::at(shared.now()), change)?;
+            }
+            if entry.pointer.is_some() && inode.links() > 1 {
+                transaction.remove(name_at, entry.same_name(&[]))?;
+                shared.tell_move(&mut transaction, inode, None)?;
+                let left = shared.count_links(&mut transaction, entry, inode.links() - 1)?;
+                unlinked = Some((inode.object, (found[*index].inode.clone(), left)));
+            } else {
+                shared.remove_name(&mut transaction, entry, false).await?;
+            }
+        }
+        if !entries.is_empty() && !shared.targets.has_defect(UNANCHORED_PURGE) {
+            let (superblock, dkey) = (&shared.superblock_document, layout::SUPERBLOCK_DKEY);
+            transaction.add(&superblock.step(dkey, vec![same_moves(moves)], Change::Nothing)?);
+        }
+        transaction.commit(&shared.targets).await?;
+        for (_, entry) in entries {
+            shared.note_removed(&entry.inode, false);
+            self.unlinked.remove(&entry.inode.object);
+        }
+        self.unlinked.extend(unlinked);
+        Ok(())
+    }
+}
