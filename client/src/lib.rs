@@ -80,7 +80,7 @@ pub use daos_dsm::rpc::notices::{Finding, Notice};
 pub use daos_dsm::rpc::quotas::{QuotaAmount, QuotaChange, QuotaLimit, QuotaSubject, QuotaUse};
 pub use daos_dsm::timeline::Timeline;
 pub use daos_dsm::{
-    access::{AccessError, Acl, Capabilities, Entry, Identity, Ownership},
+    access::{AccessError, Acl, Capabilities, Entry, Identity, Ownership, Principal},
     client::{ClientConfig, OpenOptions, PoolSpec},
     epochs::EpochState,
     pool_map::{TargetId, TargetState},

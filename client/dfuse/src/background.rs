@@ -38,6 +38,10 @@ pub fn start() -> Result<ExitCode, Failure> {
     let mut said = String::new();
     output.take(READY.len() as u64).read_to_string(&mut said).map_err(failed)?;
     if said == READY {
+        // Passes on the warnings so far. The pipe stays open, so the copy ends with an error when it is empty.
+        if rustix::io::ioctl_fionbio(&errors, true).is_ok() {
+            let _ = io::copy(&mut { errors }, &mut io::stderr());
+        }
         return Ok(ExitCode::SUCCESS);
     }
     io::copy(&mut { errors }, &mut io::stderr()).map_err(failed)?;

@@ -41,6 +41,7 @@ mod run;
 mod session;
 mod space;
 mod tree;
+mod trust;
 mod xattrs;
 
 use std::process::ExitCode;

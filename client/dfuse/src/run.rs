@@ -31,6 +31,7 @@ use crate::{
     log::warn,
     session::Session,
     tree::Tree,
+    trust,
 };
 
 /// How often the services hear that the mount lives.
@@ -52,6 +53,9 @@ pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
     unless_mounted(&mount.mountpoint)?;
     let (place, client) = (fs::canonicalize(&mount.mountpoint)?, connect(arguments, mount)?);
     let session = client.block_on(Session::open(&client, mount))?;
+    if mount.is_for_all {
+        client.block_on(trust::warn_of_others(&session.container, mount));
+    }
     let signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
     let (device, features, invalidator) = match attach_alone(mount, &place) {
         Ok(attached) => attached,
