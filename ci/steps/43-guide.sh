@@ -17,7 +17,7 @@ unset DAOS_DIR
 # The pages that are made from the code.
 scripts/reference.py commands "$pages/programs" >"$pages/log" && grep -q 'dmg pool create' "$pages/log"
 scripts/reference.py server-file >"$pages/log" && grep -q mgmt_svc_replicas "$pages/log"
-guide=(files s3 objects failures operations hardware drives cluster access space accounting backup monitoring audit recovery scripting)
+guide=(files scanning sharing s3 objects failures operations hardware drives cluster access space accounting backup monitoring audit recovery scripting)
 for page in "${guide[@]}"; do ci/guide.py "docs/$page.md" >"$pages/$page"; done
 # The repository and Rust may lie in a folder that is hidden below. So the pages get scripts that find everything built.
 scripts/install.sh awscli jq iproute2 fuse3

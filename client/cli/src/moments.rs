@@ -30,6 +30,11 @@ fn time_of(text: &str, now: &ZonedDateTime) -> Option<u64> {
     u64::try_from(time.as_millisecond()).ok()
 }
 
+/// The same as of now.
+pub fn time_named(text: &str) -> Option<u64> {
+    time_of(text, &ZonedDateTime::now())
+}
+
 /// The epoch of a container at a time, if that is still kept.
 pub async fn epoch_at(container: &Container, text: &str) -> Result<Epoch, Failure> {
     let epoch = epoch_named(container, text).await?;

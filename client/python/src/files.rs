@@ -13,12 +13,13 @@ use daos_xstream::join_all;
 use pyo3::{
     exceptions::PyValueError,
     prelude::*,
-    types::{PyBytes, PyList, PyTuple},
+    types::{PyBytes, PyDict, PyList, PyTuple},
 };
 
 use crate::{
     calls::{There, World, nothing, object, plain},
     memory::{Data, Memory, Name, check_room},
+    scan,
 };
 
 /// Entries that one request lists.
@@ -84,7 +85,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    fn new(name: &[u8], inode: &Inode) -> Self {
+    pub fn new(name: &[u8], inode: &Inode) -> Self {
         let seconds = |nanoseconds: u64| nanoseconds as f64 / 1e9;
         Self {
             name: String::from_utf8_lossy(name).into_owned(),
@@ -165,6 +166,45 @@ impl Mount {
             }
         };
         self.0.call(py, list, plain)
+    }
+
+    /// Scans the tree below a folder, on all targets at once. Names come in no order.
+    ///
+    /// Conditions: `name` (a pattern such as `*.h5`), `type`, `uid`, `gid`, `larger_than` and `smaller_than` (bytes), `before` and `after`
+    /// (seconds since 1970), `time` (`modified`, `accessed`, `changed` or `latest`), and `max_depth`.
+    #[pyo3(signature = (path = Name(b"/".to_vec()), **conditions))]
+    fn find(
+        &self,
+        py: Python<'_>,
+        path: Name,
+        conditions: Option<&Bound<'_, PyDict>>,
+    ) -> PyResult<Py<PyAny>> {
+        scan::find(py, &self.0, path, scan::options_of(conditions)?)
+    }
+
+    /// Adds up what `find` would give: a dict of `Usage` by `user`, by `group`, or by `folder` for `path` and `depth` levels below it.
+    ///
+    /// With `stored` it counts the space that files take without their holes, instead of their sizes.
+    #[pyo3(signature = (path = Name(b"/".to_vec()), *, by = "folder", depth = 1, stored = false, **conditions))]
+    fn du(
+        &self,
+        py: Python<'_>,
+        path: Name,
+        by: &str,
+        depth: u32,
+        stored: bool,
+        conditions: Option<&Bound<'_, PyDict>>,
+    ) -> PyResult<Py<PyAny>> {
+        let mut options = scan::options_of(conditions)?;
+        options.measures = stored;
+        scan::du(py, &self.0, (path, options), (by, depth))
+    }
+
+    /// Removes files, links and empty folders that `find` has given, unless they have changed since or are open.
+    ///
+    /// Returns a word for each: `removed`, `changed`, `in_use`, `protected` or `not_empty`.
+    fn purge(&self, py: Python<'_>, found: &Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
+        scan::purge(py, &self.0, found)
     }
 
     /// Makes a folder.

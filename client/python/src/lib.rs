@@ -17,6 +17,7 @@ mod files;
 mod memory;
 mod objects;
 mod optimistic;
+mod scan;
 
 /// The module `daos._daos`.
 #[pyo3::pymodule]
@@ -32,5 +33,6 @@ mod _daos {
         memory::{Mapped, Memory},
         objects::{Array, Document, Kv},
         optimistic::OptimisticTransaction,
+        scan::{Found, Scan, Usage},
     };
 }

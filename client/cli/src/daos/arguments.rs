@@ -8,7 +8,10 @@ use clap_complete::Shell;
 use daos::{History, Label, class::class_by_name};
 use daos_types::{ObjectClass, ObjectId, Threshold, parse_size};
 
-use super::past::{ContainerPast, FilePast};
+use super::{
+    past::{ContainerPast, FilePast},
+    scan::{Du, Find},
+};
 use crate::{access::AclCommand, system::SystemArguments};
 
 /// Work with DAOS pools, containers, objects and files.
@@ -376,6 +379,8 @@ pub enum FilesystemCommand {
         /// daos://POOL/CONT/PATH
         path: String,
     },
+    Du(Du),
+    Find(Find),
     /// Make a folder in a container.
     Mkdir {
         /// daos://POOL/CONT/PATH

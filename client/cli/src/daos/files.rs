@@ -11,7 +11,7 @@ use daos_types::text::escape_bytes;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use super::{Opened, arguments::FilesystemCommand, diff, options, past, streams, tree};
+use super::{Opened, arguments::FilesystemCommand, diff, options, past, scan, streams, tree};
 use crate::{
     moments::utc,
     output::{Answer, Failure, lines, table},
@@ -104,6 +104,8 @@ pub async fn run(client: &Client, command: FilesystemCommand, json_wanted: bool)
         }
         FilesystemCommand::List { path, long } => list(client, &path.parse()?, long).await,
         FilesystemCommand::Stat { path } => stat(client, &path.parse()?).await,
+        FilesystemCommand::Du(du) => scan::du::run(client, &du, json_wanted).await,
+        FilesystemCommand::Find(_) => unreachable!("it connects by itself"),
         FilesystemCommand::Mkdir { path, parents } => tree::mkdir(client, &path.parse()?, parents).await,
         FilesystemCommand::Remove { paths, recursive, force } => {
             let places = paths.iter().map(|path| path.parse()).collect::<Result<Vec<Remote>, _>>()?;
@@ -283,7 +285,7 @@ async fn stat(client: &Client, place: &Remote) -> Result<Answer, Failure> {
     Ok(Answer::new(attributes(&inode, &place.path), text))
 }
 
-fn long_row(inode: &Inode, name: String) -> Vec<String> {
+pub(super) fn long_row(inode: &Inode, name: String) -> Vec<String> {
     let letter = match inode.file_type {
         FileType::File => '-',
         FileType::Directory => 'd',

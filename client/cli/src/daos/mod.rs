@@ -11,6 +11,7 @@ mod files;
 mod objects;
 mod options;
 mod past;
+mod scan;
 mod streams;
 mod tree;
 mod verify;
@@ -48,6 +49,9 @@ pub fn main() -> ExitCode {
     }
     if let Command::Filesystem(FilesystemCommand::Accounting(command)) = &arguments.command {
         return finish("daos", json, accounting::run(&arguments.system, command));
+    }
+    if let Command::Filesystem(FilesystemCommand::Find(find)) = &arguments.command {
+        return scan::find::main(&arguments.system, find);
     }
     if let Command::Container(ContainerCommand::Past(ContainerPast::Mirror(mirror))) = &arguments.command {
         return finish("daos", json, past::mirror::run(&arguments.system, mirror));

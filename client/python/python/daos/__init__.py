@@ -28,6 +28,7 @@ from daos._daos import (
     Entry,
     File,
     FileChange,
+    Found,
     Interrupted,
     Kv,
     Mapped,
@@ -36,7 +37,9 @@ from daos._daos import (
     OptimisticTransaction,
     Pool,
     RecordChange,
+    Scan,
     Transaction,
+    Usage,
     connect,
 )
 
@@ -51,6 +54,7 @@ __all__ = [
     "Entry",
     "File",
     "FileChange",
+    "Found",
     "Interrupted",
     "Kv",
     "Mapped",
@@ -59,6 +63,8 @@ __all__ = [
     "OptimisticTransaction",
     "Pool",
     "RecordChange",
+    "Scan",
     "Transaction",
+    "Usage",
     "connect",
 ]

@@ -1,0 +1,78 @@
+//! `daos filesystem du` and `find`: what both do to scan a tree, and to name what is in it.
+
+mod arguments;
+pub mod du;
+pub mod find;
+
+use daos::{
+    Client, ClientEnv, OpenOptions,
+    fs::scan::{Scan, ScanOptions},
+};
+use indicatif::ProgressBar;
+
+use self::arguments::Tree;
+pub use self::arguments::{Du, Find};
+use super::{
+    Opened,
+    files::{FileSystem, failure, progress_bar},
+    options::place_of,
+};
+use crate::{moments::epoch_of, output::Failure};
+
+/// What a command has while it scans.
+struct Scanning<'a> {
+    fs: FileSystem,
+    /// The tree's path as it was typed, and the length of that in the container. Neither ends with a slash.
+    top: (&'a [u8], usize),
+    bar: ProgressBar,
+}
+
+impl Tree {
+    /// Begins a scan, and has `work` go through it.
+    async fn scan<T>(
+        &self,
+        client: &Client,
+        (options, open): (ScanOptions, OpenOptions),
+        json_wanted: bool,
+        work: impl AsyncFnOnce(Scan<ClientEnv>, &Scanning<'_>) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let place = place_of(&self.path)?;
+        let opened = Opened::open(client, &place.pool, &place.container, open).await?;
+        let (container, bar) = (&opened.container, progress_bar(self.quiet || json_wanted));
+        let scanned = async {
+            let fs = match &self.at {
+                Some(moment) => {
+                    container
+                        .mount_at(container.settle(Some(epoch_of(container, moment).await?)).await?)
+                        .await?
+                }
+                None => container.mount_newest().await?,
+            };
+            let scan = fs.scan(place.path.as_bytes(), options).await.map_err(failure)?;
+            let top = (self.path.trim_end_matches('/').as_bytes(), scan.path().len());
+            work(scan, &Scanning { fs, top, bar: bar.clone() }).await
+        };
+        let outcome = scanned.await;
+        bar.finish_and_clear();
+        opened.close(outcome).await
+    }
+}
+
+impl Scanning<'_> {
+    /// A path in the container, so that it begins as the user has typed it.
+    fn typed(&self, path: &[u8]) -> Vec<u8> {
+        [self.top.0, &path[self.top.1..]].concat()
+    }
+
+    fn show(&self, seen: u64) {
+        self.bar.set_message(format!("{seen} names"));
+    }
+}
+
+/// Gives an object its `path`. JSON holds only Unicode, so a path that is not UTF-8 also gets `path_hex`.
+fn set_path(object: &mut serde_json::Value, path: &[u8]) {
+    object["path"] = String::from_utf8_lossy(path).into();
+    if str::from_utf8(path).is_err() {
+        object["path_hex"] = String::from_iter(path.iter().map(|byte| format!("{byte:02x}"))).into();
+    }
+}
