@@ -113,6 +113,10 @@ def test_the_page_keeps_users_apart(site):
     assert not site.run("bob", search, check=False).stdout
     assert site.run("alice", "cat /home/alice/plans /srv/scratch/plans").stdout == f"{SECRET}\n" * 2
 
+    site.run("root", "dmg pool set-quota tank --container scratch 1MiB")
+    assert "No space" in site.run("bob", "dd if=/dev/zero of=/srv/scratch/huge bs=64K count=99 oflag=sync", check=False).stderr
+    assert site.run("root", "daos filesystem find /srv/scratch --user bob --delete").stderr.startswith("removed 2 ")
+
     # What the page warns of.
     site.run("root", "daos container update-acl --entry A::bob@:r tank scratch; umount /srv/scratch")
     assert f"this mount: A::{USERS['bob']}@:r. " in site.run("root", "dfuse --multi-user tank/scratch /srv/scratch").stderr

@@ -1,6 +1,6 @@
 //! `daos filesystem du`.
 
-use std::{cmp::Reverse, collections::BTreeMap, process::Command};
+use std::cmp::Reverse;
 
 use daos::{
     Client, OpenOptions,
@@ -11,12 +11,10 @@ use serde_json::json;
 
 use super::{Du, arguments::By, set_path};
 use crate::{
+    accounts::names_of,
     daos::files::failure,
     output::{Answer, Failure, table},
 };
-
-/// IDs that one call of `getent` is asked about.
-const IDS_AT_ONCE: usize = 1000;
 
 pub async fn run(client: &Client, du: &Du, json_wanted: bool) -> Result<Answer, Failure> {
     let (by, heading, database, id_key) = match (du.by, du.depth) {
@@ -39,10 +37,10 @@ pub async fn run(client: &Client, du: &Du, json_wanted: bool) -> Result<Answer, 
     rows.sort_by_key(|(_, usage)| Reverse(usage.bytes));
 
     let ids = rows.iter().filter_map(|(subject, _)| match subject {
-        Subject::Owner(id) => Some(id.to_string()),
+        Subject::Owner(id) => Some(*id),
         Subject::Folder(_) => None,
     });
-    let names = names_of(database, &Vec::from_iter(ids));
+    let names = names_of(database, ids);
     let line = |usage: &Usage, label: String| {
         let size = if du.bytes { usage.bytes.to_string() } else { show_size(usage.bytes) };
         vec![size, usage.files.to_string(), usage.folders.to_string(), label]
@@ -72,18 +70,4 @@ pub async fn run(client: &Client, du: &Du, json_wanted: bool) -> Result<Answer, 
 
 fn as_json(usage: &Usage) -> serde_json::Value {
     json!({ "bytes": usage.bytes, "files": usage.files, "folders": usage.folders })
-}
-
-/// The names of those users (`passwd`) or groups that this machine knows.
-fn names_of(database: &str, ids: &[String]) -> BTreeMap<u32, String> {
-    let named = |line: &str| {
-        let mut fields = line.split(':');
-        let name = fields.next()?.to_owned();
-        Some((fields.nth(1)?.parse().ok()?, name))
-    };
-    let found =
-        ids.chunks(IDS_AT_ONCE).flat_map(|ids| Command::new("getent").arg(database).args(ids).output());
-    found
-        .flat_map(|found| Vec::from_iter(String::from_utf8_lossy(&found.stdout).lines().filter_map(named)))
-        .collect()
 }
