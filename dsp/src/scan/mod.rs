@@ -351,7 +351,7 @@ async fn in_batches<T>(
 ) -> Result<(), FsError> {
     let mut items = items.peekable();
     while items.peek().is_some() {
-        let batch = items.by_ref().take(REQUESTS_AT_ONCE).map(|item| work(item));
+        let batch = items.by_ref().take(REQUESTS_AT_ONCE).map(async |item| work(item).await);
         join_all(batch).await.into_iter().collect::<Result<(), _>>()?;
     }
     Ok(())

@@ -379,8 +379,8 @@ pub enum FilesystemCommand {
         /// daos://POOL/CONT/PATH
         path: String,
     },
-    Du(Du),
-    Find(Find),
+    Du(Box<Du>),
+    Find(Box<Find>),
     /// Make a folder in a container.
     Mkdir {
         /// daos://POOL/CONT/PATH
