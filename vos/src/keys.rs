@@ -203,3 +203,34 @@ pub(crate) fn punched_at(heap: &Heap, punches: u64, epoch: Epoch) -> Result<u64,
         None => Ok(0),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use daos_types::{Epoch, EpochRange, ObjectType};
+
+    use crate::{
+        Conflict, Punch,
+        testing::{WRITER, object, with_container},
+    };
+
+    #[test]
+    fn a_long_key_counts_if_it_was_made_while_keys_are_weighed() {
+        with_container(|container| async move {
+            let records = || container.usage().expect("usage").records;
+            let make_key = |byte: u8, epoch| {
+                let (id, punch) = (object(ObjectType::Document, 1), Punch::Dkey(&[byte; 1000]));
+                let _ =
+                    container.punch(id, Epoch(epoch), WRITER, Conflict::LastWins, &punch).expect("a punch");
+            };
+            make_key(1, 1);
+            container.pool().weigh_keys();
+            make_key(2, 2);
+            assert_eq!(records(), 2 + 5);
+            let _ =
+                container.aggregate(EpochRange { low: Epoch(1), high: Epoch(2) }).await.expect("aggregated");
+            assert_eq!(records(), 0);
+            // For the verification at the end.
+            make_key(3, 3);
+        });
+    }
+}

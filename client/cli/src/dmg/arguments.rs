@@ -439,6 +439,10 @@ pub enum PoolCommand {
     /// also for programs that run. Only administrators can change it. Limits that you leave out stay as they are.
     #[command(after_help = "Examples:\n  dmg pool set-quota tank --default-user 10GiB --containers 20\n  \
                             dmg pool set-quota tank --user alice 1TiB\n  dmg pool set-quota tank --user alice default")]
+    #[command(
+        override_usage = "dmg pool set-quota <POOL> <--user <USER>|--group <GROUP>|--container <CONTAINER>|\
+                                --default-user|--default-group> [SIZE] [OPTIONS]"
+    )]
     SetQuota(SetQuota),
     /// Use and quotas of the users, groups and containers of a pool.
     ListQuotas {
