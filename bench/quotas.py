@@ -41,7 +41,9 @@ def folders(options: argparse.Namespace, quota: int | None) -> Iterator[list[Pat
         size_gib = 2 + 4 * options.mebibytes // 1024
         system: System
         if options.engines == 1:
-            system = Engine(Path(scratch) / "engine", "--targets", "2", "--size", f"{size_gib}GiB", programs_folder=options.programs)
+            system = Engine(
+                Path(scratch) / "engine", "--targets", "2", "--size", f"{size_gib}GiB", programs_folder=options.programs
+            )
             stack.callback(system.stop)
             system.start()
         else:
@@ -89,7 +91,10 @@ def limit(options: argparse.Namespace, _turn: int) -> dict[str, float]:
     with folders(options, quota) as own:
         seconds_of(fill, own)
         stored = sum(file.stat().st_size for folder in own for file in folder.iterdir())
-    return {"at the first refusal, % of the quota": 100 * min(at_refusals) / quota, "in the end, % of the quota": 100 * stored / quota}
+    return {
+        "at the first refusal, % of the quota": 100 * min(at_refusals) / quota,
+        "in the end, % of the quota": 100 * stored / quota,
+    }
 
 
 def speed(options: argparse.Namespace, turn: int) -> dict[str, float]:
@@ -97,8 +102,7 @@ def speed(options: argparse.Namespace, turn: int) -> dict[str, float]:
 
     def write(folder: Path) -> None:
         with open(folder / "file", "wb", buffering=0) as file:
-            for _ in range(blocks):
-                file.write(BLOCK)
+            file.writelines(BLOCK for _ in range(blocks))
             os.fsync(file.fileno())
 
     def create(folder: Path) -> None:
@@ -111,7 +115,7 @@ def speed(options: argparse.Namespace, turn: int) -> dict[str, float]:
     for chosen in (None, quota)[:: -1 if turn % 2 else 1]:
         with folders(options, chosen) as own:
             rates[chosen] = (WRITERS * blocks / seconds_of(write, own), WRITERS * files / seconds_of(create, own))
-    figures = {}
+    figures: dict[str, float] = {}
     for unit, without, under in zip(("MiB/s", "files/s"), rates[None], rates[quota], strict=True):
         figures |= {f"{unit} without a quota": without, f"{unit} under a quota, × without": under / without}
     return figures

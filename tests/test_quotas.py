@@ -86,7 +86,12 @@ def test_no_way_leads_round_a_quota(site):
 
     site.run(MALLORY, "container", "create-snap", "--snap", "kept", "tank", "first")
     stream = site.folder / "stream"
-    site.system.run("sh", "-c", f"setpriv --reuid {MALLORY} --regid {MALLORY} --clear-groups ./daos container send tank first --snap kept >stream", cwd=site.folder)
+    site.system.run(
+        "sh",
+        "-c",
+        f"setpriv --reuid {MALLORY} --regid {MALLORY} --clear-groups ./daos container send tank first --snap kept >stream",
+        cwd=site.folder,
+    )
     with stream.open("rb") as source:
         assert "has reached its quota" in site.refused(MALLORY, "container", "receive", "tank", "copy", stdin=source)
     site.run(MALLORY, "filesystem", "rm", "daos://tank/first/big")
