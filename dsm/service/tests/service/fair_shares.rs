@@ -13,7 +13,10 @@ use daos_dsm::{
         object::{EPOCH_NOW, UpdateRecord, flags},
     },
 };
-use daos_xstream::{Clock, Defect, Env, join_all, rpc::Status};
+use daos_xstream::{
+    Clock, Defect, Env, join_all,
+    rpc::{Endpoint, Status},
+};
 use daos_xstream_sim::{Config, Loss, Node, SimEnv};
 
 const FIRST_COME: Defect = Defect::Named("first-come");
@@ -162,6 +165,23 @@ fn a_user_gains_nothing_by_containers_and_each_container_of_root_has_a_share() {
         [first, second].iter().all(|own| (40..=60).contains(&percent(*own, of_a + of_b))),
         "{first} {second} {of_a} {of_b}"
     );
+}
+
+/// The queues of two users took all places for requests. A third user who had one call open was refused as busy.
+#[test]
+fn long_queues_leave_places_for_others() {
+    let cluster = cluster_of(&[ALICE, BOB], None);
+    cluster.engine.disk().set_speed(10_000_000);
+    let all = [ALICE, BOB].map(|uid| begin(&cluster, (uid, "a"), 16, 128, 64));
+    let engine = Endpoint::of(&cluster.engine.env(0)).expect("the engine's endpoint");
+    let mut most = 0;
+    let have_arrived = || {
+        most = most.max(engine.load().2);
+        engine.object_requests() > 6000
+    };
+    cluster.sim.run_until(Duration::from_secs(5), have_arrived).expect("the requests arrive");
+    assert!((2048..3000).contains(&most), "{most} requests were open");
+    assert!(all.iter().all(|calls| !calls.borrow().is_empty()));
 }
 
 /// `call` fails the test if a queued request is lost or refused.

@@ -15,7 +15,7 @@ use std::{
 };
 
 use daos_dsm::rpc::{
-    object::{ObjectRequest, Procedure, Transact},
+    object::{CHUNK_BYTES, ObjectRequest, Procedure, REQUEST_DATA_BYTES_MAX, RecordKind, Transact},
     object_procedure as procedures,
     target::HandleInfo,
 };
@@ -163,6 +163,9 @@ impl<E: Env> ObjectService<E> {
             return shares.charged(handle, || self.serve_weighed(handle, procedure, body, responder));
         }
         handle.meter.count_queued();
+        if shares.scheduler.is_full_for(&handle.tenant, lane, peer) {
+            return responder.fail(Status::BUSY, "");
+        }
         let waiting = Waiting { procedure, body: body.to_vec(), responder };
         let queued = Queued { service: self.clone(), handle: handle.clone(), waiting };
         shares.scheduler.keep(&handle.tenant, lane, peer, queued);
@@ -215,9 +218,7 @@ fn weight_of<E: Env>(handle: &Handle<E>, procedure: u8, body: &[u8], peer: PeerI
                 (!is_stored).then(|| request.data_length())
             })
         }
-        procedures::FETCH => parse(Procedure::Fetch, body)
-            .filter(ObjectRequest::is_bulk)
-            .map(|request| request.records().map(|record| record.length).sum()),
+        procedures::FETCH => parse(Procedure::Fetch, body).as_ref().map(bytes_to_load),
         procedures::TRANSACT => Transact::parse(body).ok().map(|transact| transact.length as u64),
         procedures::ENUMERATE
         | procedures::LIST_PIECE
@@ -226,5 +227,30 @@ fn weight_of<E: Env>(handle: &Handle<E>, procedure: u8, body: &[u8], peer: PeerI
         | procedures::DIFFERENCES => return LISTING_KIB,
         _ => None,
     };
-    REQUEST_KIB + (bytes.unwrap_or(0).min(daos_dsm::rpc::object::REQUEST_DATA_BYTES_MAX) >> 10) as u32
+    REQUEST_KIB + (bytes.unwrap_or(0).min(REQUEST_DATA_BYTES_MAX) >> 10) as u32
+}
+
+/// What a fetch may read from a drive. An extent of one byte costs the chunk that its checksum covers.
+fn bytes_to_load(request: &ObjectRequest<'_>) -> u64 {
+    let extents = request.records().filter(|record| record.kind == RecordKind::Extent).count() as u64;
+    let asked = if request.is_bulk() { request.records().map(|record| record.length).sum() } else { 0 };
+    asked.max(extents.saturating_sub(1) * u64::from(CHUNK_BYTES))
+}
+
+#[cfg(test)]
+mod tests {
+    use daos_dsm::rpc::object::{EPOCH_NOW, ReadRecord, encode_fetch};
+    use daos_types::{KeyOrder::Hashed, ObjectClass, ObjectId, ObjectType};
+
+    use super::*;
+
+    #[test]
+    fn tiny_extents_weigh_as_much_as_their_chunks() {
+        let array = ObjectId::new(ObjectType::Array, Hashed, Hashed, ObjectClass(1), (0, 0, 1));
+        let records = [0, 1, 2].map(|index| ReadRecord::Extent { key: b"", offset: index << 20, length: 1 });
+        let mut body = Vec::new();
+        encode_fetch(&mut body, array, EPOCH_NOW, b"", &records, None);
+        let request = ObjectRequest::parse(Procedure::Fetch, &body).expect("a fetch");
+        assert_eq!(bytes_to_load(&request), 2 * u64::from(CHUNK_BYTES));
+    }
 }

@@ -35,6 +35,8 @@ const COST_MIN_NS: u64 = 500;
 const COST_MAX_NS: u64 = 500_000;
 /// Tenants that get their turn in one round.
 const TURNS_PER_ROUND: usize = 16;
+/// Waiting requests keep their places at the endpoint. Beyond so many, they would take those of light users.
+const WAITING_MAX: usize = 2048;
 
 /// Enough to keep a drive busy, and little enough that it answers others soon.
 const WINDOW_KIB: u32 = 4 << 10;
@@ -136,6 +138,8 @@ pub struct Scheduler<T> {
     ring: RefCell<VecDeque<Rc<Tenant<T>>>>,
     needs_rounds: Cell<bool>,
     arrivals: Cell<u64>,
+    /// The number of waiting requests.
+    waiting: Cell<usize>,
     /// The weight of all requests that were not answered at once.
     begun_kib: Cell<u64>,
     /// The sum of all quanta.
@@ -155,6 +159,7 @@ impl<T> Scheduler<T> {
             ring: RefCell::default(),
             needs_rounds: Cell::new(false),
             arrivals: Cell::new(0),
+            waiting: Cell::new(0),
             begun_kib: Cell::new(0),
             granted_ns: Cell::new(QUANTUM_MIN_NS),
             quantum_ns: Cell::new(QUANTUM_MIN_NS),
@@ -179,6 +184,15 @@ impl<T> Scheduler<T> {
             }
     }
 
+    /// Whether a request is refused, instead of kept. That hits the longest queues, and never a connection's first request.
+    pub fn is_full_for(&self, tenant: &Tenant<T>, lane: Lane, peer: PeerId) -> bool {
+        let (all, own) = (self.waiting.get(), tenant.ordinary.borrow());
+        lane == Lane::Ordinary
+            && all >= WAITING_MAX
+            && own.len() * self.ring.borrow().len() >= WAITING_MAX
+            && own.range((peer, 0)..=(peer, u64::MAX)).next().is_some()
+    }
+
     /// Keeps a request until its [round](Self::round).
     pub fn keep(&self, tenant: &Rc<Tenant<T>>, lane: Lane, peer: PeerId, request: T) {
         assert!(!tenant.is_alone.get(), "a request waits although its tenant is alone");
@@ -186,6 +200,7 @@ impl<T> Scheduler<T> {
             self.ring.borrow_mut().push_back(tenant.clone());
         }
         self.arrivals.update(|count| count + 1);
+        self.waiting.update(|count| count + 1);
         match lane {
             Lane::Urgent => tenant.urgent.borrow_mut().push_back(request),
             Lane::Ordinary => _ = tenant.ordinary.borrow_mut().insert((peer, self.arrivals.get()), request),
@@ -229,6 +244,7 @@ impl<T> Scheduler<T> {
         for _ in 0..turns {
             let tenant = self.ring.borrow_mut().pop_front().expect("only turns take tenants out");
             while let Some(request) = self.next_of(&tenant, now) {
+                self.waiting.update(|count| count - 1);
                 serve(request);
                 progress += 1;
             }
@@ -242,6 +258,7 @@ impl<T> Scheduler<T> {
 
     /// Drops all waiting requests.
     pub fn clear(&self) {
+        self.waiting.set(0);
         for tenant in self.ring.take() {
             drop((tenant.urgent.take(), tenant.ordinary.take()));
         }
