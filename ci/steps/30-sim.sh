@@ -65,7 +65,7 @@ for part in ${1:-engine cluster membership mounts history accounting disks more 
         ;;
     accounting)
         sim --accounting --seeds "$(extent 2 24)"
-        sim --accounting --seeds 100 --canary "$(extent uncounted-growth all)"
+        sim --accounting --seeds 100 --canary
         ;;
     disks)
         sim --disks --first 0 --seeds "$(extent 32 500)"

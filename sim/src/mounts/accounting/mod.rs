@@ -7,8 +7,8 @@ mod writer;
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos::{Container, ContainerProperties, DaosError, FormatOptions, History, OpenOptions, Pool};
-use daos_dsp::accounting::{COUNTED_TWICE, Round, RoundKind, UNCOUNTED_GROWTH};
-use daos_xstream::Defect;
+use daos_dsp::accounting::{Account, COUNTED_TWICE, Round, RoundKind, UNCOUNTED_GROWTH};
+use daos_xstream::{Defect, race};
 use daos_xstream_sim::{Loss, SimEnv, Stopped};
 
 use super::{
@@ -74,11 +74,32 @@ async fn make(env: &SimEnv, pool: &Pool<SimEnv>, _: &Known) -> Result<(), DaosEr
     pool.container_create_posix_with(Some(COUNTED), properties, format).await.map(drop)
 }
 
+/// Returns when a job has stored sums. A round that is dropped then has not ended yet; a kill seldom hits that moment.
+async fn new_sums(
+    env: &SimEnv,
+    container: &Container<SimEnv>,
+    known: &Known,
+    job: usize,
+) -> Result<(), DaosError> {
+    let (files, users) = (container.mount().await?, [0, 1, 2].map(Account::User));
+    let before = files.quotas_of(&users).await?;
+    known.model.focus.set(None);
+    while known.model.focus.get() != Some(job) {
+        pause(env, 1).await;
+    }
+    while files.quotas_of(&users).await? == before {}
+    Ok(())
+}
+
 /// A round may fail beside a fault or a rollback.
 async fn count(env: &SimEnv, pool: &Pool<SimEnv>, known: &Known, job: usize) -> Result<(), DaosError> {
     while !known.model.is_ending.get() {
         if let Ok(container) = pool.container_open(COUNTED, OpenOptions::WRITE).await {
-            let _ = known.account(&container, Some(job)).await;
+            let round = known.account(&container, Some(job));
+            match below(env, 3) {
+                0 => drop(race(round, new_sums(env, &container, known, job)).await),
+                _ => drop(round.await),
+            }
             let _ = container.close().await;
         }
         pause(env, below(env, 1500)).await;
