@@ -109,7 +109,7 @@ def rate(engine: Engine, arguments: argparse.Namespace, work: Callable[[Path, fl
         measured = work(root / "work", 2 * arguments.every)
         if is_counted:
             wait_until("the job has counted", lambda: number_of(root / "work", "rbytes") > 0)
-    engine.run("dmg", "pool", "destroy", "--force", "--recursive", "tank")
+    engine.run("dmg", "pool", "destroy", "--force", "tank")
     return measured
 
 

@@ -91,7 +91,10 @@ def test_a_user_at_a_quota_can_only_tidy_up(home, folder):
     program = shutil.copy(engine.programs / "daos", folder)
     shown = f"env -u DAOS_DIR {program} -j filesystem quota ."
     account(engine, home.label)
-    (row,) = quotas(json.loads(home.output(own, shown, ALICE))["response"]).values()
+    engine.run("dmg", "pool", "set-quota", "tank", "--container", home.label, "64MiB")
+    response = json.loads(home.output(own, shown, ALICE))["response"]
+    assert [hard["bytes"]["limit"] for hard in response["containers"][0]["hard_quotas"]] == [64 * MIB]
+    (row,) = quotas(response).values()
     assert (row["id"], row["bytes"], row["files"], row["bytes_limit"], row["exceeded"]) == (ALICE, 150000, 3, 102400, True)
     assert "EXCEEDED" in home.output(folder, f"env -u DAOS_DIR {program} filesystem quota", ALICE)
     assert home.shell(own, f"{program} filesystem set-quota . --user {ALICE} --size none", ALICE).returncode != 0
@@ -187,9 +190,22 @@ def test_rollbacks_and_mirrors_keep_limits_and_get_new_sums(home):
 
 
 @pytest.mark.slow
-def test_the_job_frees_a_full_container(home):
+def test_df_counts_history_as_free_beside_the_snapshot_of_accounting(home):
+    engine, root = home.engine, home.mount()
+    engine.run("dmg", "pool", "set-quota", "tank", "--container", home.label, "16MiB")
+    home.output(root, "head -c 12M /dev/zero >large; sync large; rm large")
+    account(engine, home.label)
+    home.output(root, "fallocate -l 8M next")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_hard", [False, True])
+def test_the_job_frees_a_full_container(home, is_hard):
     engine, place = home.engine, f"daos://tank/{home.label}"
-    engine.run("daos", "container", "set-prop", "tank", home.label, "--properties", "quota:4MiB")
+    if is_hard:
+        engine.run("dmg", "pool", "set-quota", "tank", "--container", home.label, "4MiB")
+    else:
+        engine.run("daos", "container", "set-prop", "tank", home.label, "--properties", "quota:4MiB")
 
     def put(name, length):
         return engine.run("daos", "filesystem", "put", f"{place}/{name}", input="x" * length, check=False).returncode == 0

@@ -4,10 +4,7 @@ use daos_dsr::client::DsrError;
 use daos_types::text::escape_bytes;
 use daos_xstream::rpc::Status;
 
-use crate::{
-    NAME_BYTES_MAX, PATH_BYTES_MAX,
-    accounting::{Account, Resource},
-};
+use crate::{NAME_BYTES_MAX, PATH_BYTES_MAX};
 
 /// Numbers of errors, as Linux has them.
 pub mod errno {
@@ -125,18 +122,8 @@ pub enum FsError {
     #[error("{0}")]
     NotPermitted(String),
     /// A user, group or folder has reached a limit. A retry helps after a removal and the next round of accounting.
-    #[error("{}", over_quota(*.0, *.1))]
-    OverQuota(Account, Resource),
-}
-
-fn over_quota(account: Account, resource: Resource) -> String {
-    let owner = match account {
-        Account::User(uid) => format!("user {uid}"),
-        Account::Group(gid) => format!("group {gid}"),
-        _ => "a folder on the path".to_owned(),
-    };
-    let resource = if resource == Resource::Bytes { "bytes" } else { "files" };
-    format!("{owner} has reached its quota of {resource}; remove something, and wait for the next count")
+    #[error("{0}; remove something, and wait for the next count")]
+    OverQuota(String),
 }
 
 impl From<DsrError> for FsError {
@@ -181,7 +168,7 @@ impl FsError {
             Self::TooManyLocks(_) => errno::ENOLCK,
             Self::TooManyLinks(_) => errno::EMLINK,
             Self::NotPermitted(_) => errno::EPERM,
-            Self::OverQuota(..) => errno::EDQUOT,
+            Self::OverQuota(_) => errno::EDQUOT,
             Self::ReadOnly => errno::EROFS,
             Self::NotMountable(_) => errno::EINVAL,
             Self::Corrupt(_) => errno::EUCLEAN,

@@ -1,23 +1,26 @@
 //! Sizes and quotas of a file system, as a mount tells them and as `daos` prints them.
 
 use daos::{
-    ClientEnv, Container, DaosError, Fs, FsError, ObjectId, Objects,
+    ClientEnv, Container, DaosError, Fs, FsError, ObjectId, Objects, QuotaUse,
     fs::accounting::{Account, Limits, Quota, Resource},
 };
-use daos_types::show_size;
+use daos_types::{show_size, text::escape};
 use daos_xstream::both;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
-use crate::{access::fields_of, moments::utc, output::table};
+use crate::{
+    accounts::names_of,
+    moments::utc,
+    output::{Answer, table},
+    quotas,
+};
 
 /// The extended attributes of a folder on a mount that have its [`size_numbers`].
 pub const SIZE_XATTRS: [&str; 4] =
     ["user.daos.rbytes", "user.daos.rfiles", "user.daos.rsubdirs", "user.daos.counted"];
 /// The extended attribute that has the caller's [`Report`], as JSON.
 pub const QUOTA_XATTR: &str = "user.daos.quota";
-
-/// A longer table shows numbers, since each name costs a program's run.
-const NAMED_MAX: usize = 200;
 
 type Files = Fs<Objects<ClientEnv>>;
 
@@ -34,6 +37,8 @@ pub struct Report {
     /// Seconds since 1970.
     counted: Option<u64>,
     quotas: Vec<Row>,
+    /// Those of the pool that limit the container.
+    hard_quotas: Vec<QuotaUse>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -70,7 +75,7 @@ pub fn own(mut quotas: Vec<Quota>) -> Vec<Quota> {
 /// Describes quotas of the container of this name. Folders that were removed are left out.
 pub async fn report(
     name: String,
-    (_container, files): (&Container, &Files),
+    (container, files): (&Container, &Files),
     quotas: Vec<Quota>,
 ) -> Result<Report, DaosError> {
     let mut rows = Vec::new();
@@ -100,21 +105,17 @@ pub async fn report(
         });
     }
     let counted = files.counted_at().await?.map(|time| time / 1_000_000_000);
-    Ok(Report { container: name, counted, quotas: rows })
+    Ok(Report { container: name, counted, quotas: rows, hard_quotas: container.quotas().await? })
 }
 
 impl Row {
-    fn cells(&self, has_names: bool) -> Vec<String> {
-        let name = self.id.map(|id| {
-            let database = if self.kind.ends_with("user") { "passwd" } else { "group" };
-            let name = has_names.then(|| fields_of(database, &id.to_string()).swap_remove(0));
-            name.filter(|name| !name.is_empty()).unwrap_or_else(|| id.to_string())
-        });
+    fn cells(&self, name: Option<&String>) -> Vec<String> {
+        let name = name.or(self.path.as_ref()).cloned().or(self.id.map(|id| id.to_string()));
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-        let name = name.or(self.path.clone());
         let is_used = name.is_some();
         vec![
-            format!("{} {}", self.kind, name.unwrap_or_default()),
+            self.kind.clone(),
+            or_dash(name),
             or_dash(is_used.then(|| show_size(self.bytes))),
             or_dash(self.bytes_limit.map(show_size)),
             or_dash(is_used.then(|| self.files.saturating_add(self.folders).to_string())),
@@ -125,15 +126,41 @@ impl Row {
 }
 
 impl Report {
-    /// A line about the count, and a table.
+    /// A line about the count, a table, and one of the hard quotas.
     pub fn text(&self) -> String {
-        let name = daos_types::text::escape(&self.container);
-        let title = match self.counted {
-            Some(time) => format!("{name}, as of {}", utc(time)),
-            None => format!("{name}: its files are not counted; its owner can run daos filesystem account"),
+        let name = escape(&self.container);
+        let mut text = match self.counted {
+            Some(time) => format!("{name}, as of {}\n", utc(time)),
+            None => format!("{name}: its files are not counted; its owner can run daos filesystem account\n"),
         };
-        let mut rows = vec![["Account", "Size", "Limit", "Files", "Limit"].map(str::to_owned).to_vec()];
-        rows.extend(self.quotas.iter().map(|row| row.cells(self.quotas.len() <= NAMED_MAX)));
-        format!("{title}\n{}", table(&rows).trim_end())
+        let ids = |kind: &'static str| {
+            self.quotas.iter().filter(move |row| row.kind == kind).filter_map(|row| row.id)
+        };
+        let (users, groups) = (names_of("passwd", ids("user")), names_of("group", ids("group")));
+        let mut rows = vec![["for", "name", "used", "quota", "files", "quota"].map(str::to_owned).to_vec()];
+        // Without a count, a use of 0 would be wrong.
+        let is_shown = |row: &&Row| self.counted.is_some() || row.bytes_limit.or(row.files_limit).is_some();
+        for row in self.quotas.iter().filter(is_shown) {
+            let names = if row.kind == "user" { &users } else { &groups };
+            rows.push(row.cells(row.id.and_then(|id| names.get(&id))));
+        }
+        if rows.len() > 1 {
+            text += &table(&rows);
+        }
+        if !self.hard_quotas.is_empty() {
+            text += &format!("hard quotas of the pool that hold for all of {name}\n{}", self.hard().text);
+        }
+        text.trim_end().to_owned()
+    }
+
+    /// The same as JSON. The hard quotas are as `daos pool quota` has them.
+    pub fn json(&self) -> Value {
+        let Self { container, counted, quotas, .. } = self;
+        let hard_quotas = &self.hard().response["quotas"];
+        json!({ "container": container, "counted": counted, "quotas": quotas, "hard_quotas": hard_quotas })
+    }
+
+    fn hard(&self) -> Answer {
+        quotas::shown(self.container.split('/').next().unwrap_or_default(), &self.hard_quotas)
     }
 }

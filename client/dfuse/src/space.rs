@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use daos::{Container, DaosError, Pool, TargetId, TargetSpace, Tiers};
+use daos::{Container, DaosError, Pool, TargetId, TargetSpace, Tiers, fs::accounting::is_own_snapshot};
 use daos_xstream::{Clock, Env, both};
 
 use crate::{
@@ -100,7 +100,13 @@ impl Meter {
     async fn space(&self, held: Held) -> Result<Space, DaosError> {
         let (targets, container) = both(self.targets(), self.container.handle().query()).await;
         let (targets, container) = (targets?, container?);
-        let history = if container.snapshots == 0 { held.history } else { 0 };
+        let is_unkept = match container.snapshots {
+            0 => true,
+            // Those of accounting last only for a round. Two jobs have three at most.
+            1..=3 => self.container.snapshot_list().await?.iter().all(is_own_snapshot),
+            _ => false,
+        };
+        let history = if is_unkept { held.history } else { 0 };
         let bytes = targets.iter().map(|target| target.bytes).sum();
         let free = targets.iter().map(|target| target.free).sum::<u64>().saturating_add(history).min(bytes);
         let quotas =

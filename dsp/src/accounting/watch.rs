@@ -59,7 +59,14 @@ impl Exceeded {
         resource: Resource,
     ) -> Result<(), FsError> {
         let reached = accounts.into_iter().find(|account| self.0.contains(&(*account, resource)));
-        reached.map_or(Ok(()), |account| Err(FsError::OverQuota(account, resource)))
+        let account = match reached {
+            None => return Ok(()),
+            Some(Account::User(uid)) => format!("user {uid}"),
+            Some(Account::Group(gid)) => format!("group {gid}"),
+            Some(_) => "a folder on the path".to_owned(),
+        };
+        let resource = if resource == Resource::Bytes { "bytes" } else { "files" };
+        Err(FsError::OverQuota(format!("{account} has reached its quota of {resource}")))
     }
 }
 

@@ -117,7 +117,7 @@ fn size_of(system: &SystemArguments, path: &str) -> Result<Option<[u64; 4]>, Fai
 }
 
 fn sizes(system: &SystemArguments, paths: &[String]) -> Result<Answer, Failure> {
-    let mut rows = vec![["Size", "Files", "Folders", "As of", "Path"].map(str::to_owned).to_vec()];
+    let mut rows = vec![["size", "files", "folders", "as of", "path"].map(str::to_owned).to_vec()];
     let mut sizes = Vec::new();
     for path in paths {
         let [bytes, files, folders, counted] = size_of(system, path)?.ok_or_else(|| {
@@ -204,7 +204,7 @@ fn quotas(system: &SystemArguments, arguments: &ShowQuota) -> Result<Answer, Fai
         }
     };
     let text = Vec::from_iter(reports.iter().map(Report::text)).join("\n\n");
-    Ok(Answer::new(json!({ "containers": reports }), text))
+    Ok(Answer::new(json!({ "containers": Vec::from_iter(reports.iter().map(Report::json)) }), text))
 }
 
 fn set_quota(system: &SystemArguments, arguments: &SetQuota) -> Result<Answer, Failure> {
@@ -223,6 +223,5 @@ fn set_quota(system: &SystemArguments, arguments: &SetQuota) -> Result<Answer, F
         };
         Ok(set.await?)
     })?;
-    let text = report.text();
-    Ok(Answer::new(report, text))
+    Ok(Answer::new(report.json(), report.text()))
 }
