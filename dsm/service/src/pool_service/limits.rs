@@ -34,8 +34,8 @@ impl Default for Limits {
             container_handles: 131_072,
             snapshots: 4096,
             attributes: 1024,
-            user_containers: 32_768,
-            user_handles: 16_384,
+            user_containers: 98_304,
+            user_handles: 49_152,
         }
     }
 }

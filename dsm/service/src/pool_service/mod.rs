@@ -288,16 +288,24 @@ impl<E: Env> PoolService<E> {
         self.pools.borrow().values().filter(|pool| pool.has_table()).cloned().collect()
     }
 
+    /// Users have no limits of their own until an administrator can change those.
+    fn limits_in_force(&self) -> Limits {
+        match self.has_feature_level(2) {
+            Ok(true) => self.config.limits,
+            _ => Limits { user_containers: u64::MAX, user_handles: u64::MAX, ..self.config.limits },
+        }
+    }
+
     /// Applies a command to a pool.
     fn apply(&self, pool: &PoolState<E>, command: &Command) -> Result<Option<Removal>, Refusal> {
-        self.noting_activity(pool, command, || pool.apply(command, &self.config.limits))
+        self.noting_activity(pool, command, || pool.apply(command, &self.limits_in_force()))
     }
 
     /// The same for a request that a client repeats with the same number until it is answered: it changes something once.
     fn apply_once(&self, pool: &PoolState<E>, request: u64, command: &Command) -> Result<(), Refusal> {
         let request = if self.env.planted(Bug::ForgottenRequest) { 0 } else { request };
         self.noting_activity(pool, command, || {
-            pool.apply_once((request, self.env.clock().now()), command, &self.config.limits)
+            pool.apply_once((request, self.env.clock().now()), command, &self.limits_in_force())
         })
     }
 

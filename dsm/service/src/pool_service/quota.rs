@@ -14,7 +14,7 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 use daos_dsm::{
     pool_map::TargetId,
     rpc::{
-        allowances::{Cost, Purpose, QuotaKind},
+        allowances::{Cost, Purpose, QuotaKind, Weight},
         target::{Answer, Order},
     },
 };
@@ -45,6 +45,8 @@ pub struct Sharing {
     pub keep_ms_max_of_owner: Rc<Cell<u64>>,
     /// The most that the container can count for in hard quotas before its next loan, if that is known.
     pub bound: Cell<Option<u64>>,
+    /// Its last count for a report.
+    pub reported: Cell<Option<(Time, Weight)>>,
 }
 
 impl Default for Sharing {
@@ -59,6 +61,7 @@ impl Default for Sharing {
             keep_ms_max: Cell::new(u64::MAX),
             keep_ms_max_of_owner: Rc::new(Cell::new(u64::MAX)),
             bound: Cell::new(None),
+            reported: Cell::new(None),
         }
     }
 }

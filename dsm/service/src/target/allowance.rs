@@ -224,8 +224,9 @@ impl<E: Env> Target<E> {
                 Err(error) if vpool.is_lost(&error) => Default::default(),
                 usage => usage?,
             };
+            let stored = usage.data_bytes + usage.records * RECORD_BYTES;
             weights.push(Weight {
-                bytes: usage.data_bytes + usage.records * RECORD_BYTES,
+                bytes: stored.saturating_sub(self.uses.stored_bytes(pool, container)),
                 data_bytes: usage.data_bytes,
                 history_bytes: self.counting.history_of(pool, container).min(usage.data_bytes),
                 pending_bytes,

@@ -37,7 +37,7 @@ impl Change<'_, '_> {
         }
     }
 
-    /// Its cost under a hard quota. The number of its call is a record, too.
+    /// Its cost under a hard quota. The number of its call is a record, too, and so is the promise of each further vpool.
     pub fn hard_cost(self) -> Cost {
         match self {
             Self::One(procedure, request) => {
@@ -46,7 +46,8 @@ impl Change<'_, '_> {
             }
             Self::Transaction(parts) => {
                 let removes = parts.iter().any(|part| part.procedure == Procedure::Punch);
-                let (mut bytes, mut purpose) = (RECORD_BYTES, Purpose::Remove);
+                let vpools = parts.chunk_by(|one, next| one.target == next.target).count().max(1) as u64;
+                let (mut bytes, mut purpose) = (vpools * RECORD_BYTES, Purpose::Remove);
                 for part in parts {
                     let cost = hard_cost(part.procedure, &part.request);
                     bytes += cost.bytes;
@@ -100,4 +101,26 @@ fn hard_cost(procedure: Procedure, request: &ObjectRequest<'_>) -> Cost {
         _ => Purpose::Remove,
     };
     Cost { bytes: records * RECORD_BYTES + key_bytes + data_bytes, purpose }
+}
+
+#[cfg(test)]
+mod tests {
+    use daos_dsm::rpc::object::{EPOCH_NOW, UpdateRecord, encode_part, encode_update, parse_parts};
+    use daos_types::{KeyOrder::Hashed, ObjectClass, ObjectId};
+
+    use super::*;
+
+    /// A part with only a condition was free, and its vpool stored a promise for it.
+    #[test]
+    fn each_vpool_of_a_transaction_costs_a_record() {
+        let object = ObjectId::new(ObjectType::KeyValue, Hashed, Hashed, ObjectClass(1), (0, 0, 1));
+        let (records, mut body) = ([UpdateRecord::Free { key: b"key" }], Vec::new());
+        for target in [0, 0, 1, 2] {
+            encode_part(&mut body, target, Procedure::Update, |body| {
+                encode_update(body, object, EPOCH_NOW, flags::LAST_WINS, b"", &records, None);
+            });
+        }
+        let parts = parse_parts(&body).expect("a transaction");
+        assert_eq!(Change::Transaction(&parts).hard_cost().bytes, 3 * RECORD_BYTES);
+    }
 }

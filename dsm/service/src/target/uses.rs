@@ -105,6 +105,9 @@ pub trait Uses<E: Env> {
     /// A container is being destroyed.
     fn container_destroyed(&self, pool: Uuid, container: Uuid);
 
+    /// What the stored uses of a container weigh in its store. Readers make them, so no quota counts them.
+    fn stored_bytes(&self, pool: Uuid, container: Uuid) -> u64;
+
     /// The target has learnt of a handle.
     fn handle_installed(&self, handle: &Handle<E>);
 

@@ -11,9 +11,9 @@ use daos_dsm::{
         quotas::{QuotaChange, QuotaLimit, QuotaSubject, QuotaUse, SubjectName},
     },
 };
-use daos_dsm_service::Limits;
+use daos_dsm_service::{Limits, ServiceConfig};
 use daos_xstream::{Clock, Env, IoBuffer, both, join_all, rpc::Status};
-use daos_xstream_sim::{Loss, Node, SimEnv, seeds_of};
+use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation, seeds_of};
 
 use crate::{
     common::{Client, Cluster, array, at, document, kv, label, name},
@@ -429,6 +429,82 @@ fn each_user_has_so_many_containers_and_handles() {
             connect(&client).await.expect("there is room again");
         });
     }
+}
+
+/// The debt from the first default counted under the second one, so the overdraft was used up before the first removal.
+#[test]
+fn a_default_that_is_lifted_and_set_again_lets_its_users_remove() {
+    let site = Site::with(QuotaSubject::DefaultUser);
+    site.alice(async |pool| write(&make(pool, "a", History::None).await, 0, 0, PIECE).await)
+        .expect("written");
+    let none = QuotaChange { bytes: Some(QuotaLimit::Unlimited), ..QuotaChange::default() };
+    site.set(QuotaSubject::DefaultUser, none).expect("lifted");
+    site.alice(async |pool| write(&open(pool, "a").await, 1, 0, 6 * QUOTA).await).expect("written");
+    site.set(QuotaSubject::DefaultUser, QuotaChange { force: true, ..bytes(QUOTA) }).expect("set");
+    site.alice(async |pool| remove(&open(pool, "a").await, 1).await).expect("removed");
+}
+
+/// Each open file is a record in its container. Those of a reader used up the owner's overdraft.
+#[test]
+fn open_files_do_not_count() {
+    let site = Site::with(QuotaSubject::User(ALICE));
+    site.alice(async |pool| {
+        let io = make(pool, "a", History::None).await;
+        write(&io, 0, 0, PIECE).await.expect("written");
+        let before = used(pool).await;
+        for user in 1..=100 {
+            io.begin_use(at(0, array(0)), user).await.expect("in use");
+        }
+        io.env().clock().sleep_until(io.env().clock().now() + Duration::from_secs(2)).await;
+        assert_eq!(used(pool).await, before);
+    });
+}
+
+#[test]
+fn gifts_do_not_get_round_the_usual_limit_of_containers() {
+    let mut site = Site::new(0, 64 << 20);
+    site.cluster.config.limits = Limits { user_containers: 2, ..Limits::default() };
+    site.cluster.restart(Loss::Process);
+    site.alice(async |pool| {
+        for (container, uid, refusal) in
+            [("a", 7, None), ("b", 8, None), ("c", 9, Some(Status::NOT_PERMITTED))]
+        {
+            let io = make(pool, container, History::None).await;
+            assert_eq!(status(io.container().set_owner(Some(uid), None).await), refusal);
+        }
+    });
+}
+
+#[test]
+fn users_have_no_limits_before_an_administrator_can_lift_them() {
+    let sim = Simulation::new(0, Config::default());
+    let engine = sim.add_node(2);
+    engine.trust();
+    let mut config = daos_sim_engine::member(std::slice::from_ref(&engine), 0, &ServiceConfig::default());
+    config.system.as_mut().expect("a member").feature_level = Some(1);
+    config.limits.user_handles = 1;
+    let cluster = Cluster { sim, engine, config };
+    cluster.start();
+    cluster.run(&cluster.client(), |client| async move {
+        client.make().await;
+        let _first = client.connect().await;
+        connect(&client).await.expect("a second connection");
+    });
+}
+
+#[test]
+fn a_mount_gets_its_own_count_anew_and_those_of_other_containers_once_a_second() {
+    let site = Site::with(QuotaSubject::User(ALICE));
+    site.alice(async |pool| {
+        let (own, other) = (make(pool, "a", History::None).await, make(pool, "b", History::None).await);
+        let pieces = async || own.container().quotas().await.expect("told")[0].bytes.used / PIECE;
+        assert_eq!(pieces().await, 0);
+        write(&own, 0, 0, PIECE).await.expect("written");
+        write(&other, 0, 0, PIECE).await.expect("written");
+        assert_eq!(pieces().await, 1);
+        own.env().clock().sleep_until(own.env().clock().now() + Duration::from_secs(1)).await;
+        assert_eq!(pieces().await, 2);
+    });
 }
 
 #[test]

@@ -70,6 +70,10 @@ impl<E: Env> Uses<E> for OpenFiles<E> {
         self.forget_uses(pool, container);
     }
 
+    fn stored_bytes(&self, pool: Uuid, container: Uuid) -> u64 {
+        self.weight_of_uses(pool, container)
+    }
+
     fn handle_installed(&self, handle: &Handle<E>) {
         self.identify(handle);
     }

@@ -27,7 +27,7 @@ use daos_dsm::{
 };
 use daos_dsm_service::{Failed, Handle, Refusal, put_own};
 use daos_types::{ObjectId, ObjectType};
-use daos_vos::{Container, Error};
+use daos_vos::{Container, Error, RECORD_BYTES};
 use daos_xstream::{Bug, Class, Clock, Either, Env, Spawn, race, rpc::Status};
 use uuid::Uuid;
 
@@ -150,6 +150,16 @@ impl<E: Env> OpenFiles<E> {
         }
         self.ledger.check((handle.uuid, handle.uid), Resource::Files, 1)?;
         self.ledger.check((handle.uuid, handle.uid), Resource::NoteBytes, users.unpaid(&key))
+    }
+
+    /// The records and values of a container's stored uses.
+    pub(super) fn weight_of_uses(&self, pool: Uuid, container: Uuid) -> u64 {
+        /// An object ID and the number of a user.
+        const VALUE_BYTES: u64 = 32;
+        let Ok(users) = self.users_of(pool) else { return 0 };
+        let state = users.0.borrow();
+        let own = state.handles.values().filter(|uses| uses.container == container);
+        own.map(|uses| uses.written.len() as u64 * (RECORD_BYTES + VALUE_BYTES)).sum()
     }
 
     /// Counts what a handle holds against its user.

@@ -113,14 +113,27 @@ impl Ledger {
         } else if self.records.contains_key(&subject) {
             batch.remove(Table::Main, key(Kind::Quota, subject));
         }
-        if self.debts.contains_key(&subject) {
-            batch.remove(Table::Main, key(Kind::Debt, subject));
+        for debtor in self.debtors_under(subject) {
+            batch.remove(Table::Main, key(Kind::Debt, debtor));
         }
+    }
+
+    /// The subject and those that follow it as their default, as far as they have a debt.
+    fn debtors_under(&self, subject: QuotaSubject) -> Vec<QuotaSubject> {
+        if !matches!(subject, QuotaSubject::DefaultUser | QuotaSubject::DefaultGroup) {
+            return Vec::from_iter(self.debts.contains_key(&subject).then_some(subject));
+        }
+        let follows = |debtor: &QuotaSubject| {
+            Self::default_of(*debtor) == Some(subject) && self.record(*debtor).bytes == QuotaLimit::Inherited
+        };
+        self.debts.keys().copied().filter(follows).collect()
     }
 
     /// The same in memory.
     pub fn set_record(&mut self, subject: QuotaSubject, record: QuotaRecord) {
-        self.debts.remove(&subject);
+        for debtor in self.debtors_under(subject) {
+            self.debts.remove(&debtor);
+        }
         self.records.remove(&subject);
         self.records.extend((record != QuotaRecord::default()).then_some((subject, record)));
     }

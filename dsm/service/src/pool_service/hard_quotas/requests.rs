@@ -4,7 +4,11 @@
 //!
 //! * Allowances are recalled before a change is stored. So no target keeps an old one, wherever the leader fails.
 
-use std::{collections::BTreeSet, ops::Bound};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+    time::Duration,
+};
 
 use daos_dsm::{
     access::{Capabilities, Identity},
@@ -16,7 +20,7 @@ use daos_dsm::{
     },
 };
 use daos_types::show_size;
-use daos_xstream::{Env, rpc::Status, sync::Share};
+use daos_xstream::{Clock, Env, rpc::Status, sync::Share};
 use uuid::Uuid;
 
 use super::{
@@ -30,6 +34,8 @@ use crate::{
 
 /// Subjects that are counted for one page of a report.
 const SUBJECTS_AT_ONCE: usize = 64;
+/// How long the count of a container serves the mounts of others.
+const REPORT_KEPT: Duration = Duration::from_secs(1);
 
 /// While this is kept, some containers have no allowance and get none.
 pub struct Recalled<'a, E: Env> {
@@ -157,6 +163,16 @@ impl<E: Env> PoolService<E> {
             let user = asking
                 .map(|handle| tables.container_ownership(handle, Capabilities::SET_OWNER))
                 .transpose()?;
+            let is_ordinary = user.is_some_and(|(_, user)| !self.is_administrator(user.identity.uid));
+            let is_gift = moves.iter().any(|[from, _]| matches!(from, QuotaSubject::User(_)));
+            // Otherwise gifts would get round the limit of containers that holds without a setting.
+            if is_ordinary
+                && is_gift
+                && tables.containers.len() as u64 > self.limits_in_force().user_containers
+            {
+                let text = "the pool has so many containers that only an administrator can change an owner: dmg container set-owner";
+                return Err(Refusal::new(Status::NOT_PERMITTED, text));
+            }
             let Some(bound) = moves.as_flattened().iter().find(|subject| tables.ledger.binds(**subject))
             else {
                 return match tables.ledger.is_changing {
@@ -164,7 +180,7 @@ impl<E: Env> PoolService<E> {
                     false => Ok(None),
                 };
             };
-            if user.is_some_and(|(_, user)| !self.is_administrator(user.identity.uid)) {
+            if is_ordinary {
                 let text = format!(
                     "{bound} has a quota in the pool, so only an administrator can change the owner: dmg container set-owner"
                 );
@@ -237,7 +253,7 @@ impl<E: Env> PoolService<E> {
         let (pool, container) = self.open_container(ask, Capabilities::GET_PROPERTIES)?;
         let subjects: Vec<_> =
             pool.tables.borrow().quotas_of(container).map(|(subject, _)| subject).collect();
-        self.report(&pool, &subjects).await
+        self.report_for(&pool, &subjects, Some(container)).await
     }
 
     async fn report_page(
@@ -255,12 +271,35 @@ impl<E: Env> PoolService<E> {
 
     /// Use and limits of each subject.
     async fn report(&self, pool: &PoolState<E>, subjects: &[QuotaSubject]) -> Result<Vec<QuotaUse>, Refusal> {
+        self.report_for(pool, subjects, None).await
+    }
+
+    /// The same for the mounts of `container`, which ask all the time. The counts of other containers may be a little old then.
+    async fn report_for(
+        &self,
+        pool: &PoolState<E>,
+        subjects: &[QuotaSubject],
+        container: Option<Uuid>,
+    ) -> Result<Vec<QuotaUse>, Refusal> {
         let members = |subject: &QuotaSubject| match subject {
             QuotaSubject::DefaultUser | QuotaSubject::DefaultGroup => Vec::new(),
             _ => pool.tables.borrow().members(*subject),
         };
         let all: BTreeSet<Uuid> = subjects.iter().flat_map(members).collect();
-        let weights = weigh(pool, &Vec::from_iter(all), Weighing::Report).await?;
+        let now = self.env.clock().now();
+        let recent = |uuid: &Uuid| {
+            let (at, weight) = pool.tables.borrow().containers.get(uuid)?.sharing.reported.get()?;
+            (container.is_some_and(|own| own != *uuid) && now.since(at) < REPORT_KEPT)
+                .then_some((*uuid, weight))
+        };
+        let mut weights: BTreeMap<_, _> = all.iter().filter_map(recent).collect();
+        let unknown: Vec<_> = all.into_iter().filter(|uuid| !weights.contains_key(uuid)).collect();
+        for (uuid, weight) in weigh(pool, &unknown, Weighing::Report).await? {
+            weights.insert(uuid, weight);
+            if let Some(state) = pool.tables.borrow().containers.get(&uuid) {
+                state.sharing.reported.set(Some((now, weight)));
+            }
+        }
         let line = |subject: &QuotaSubject| {
             let (tables, limits, members) = (pool.tables.borrow(), &self.config.limits, members(subject));
             let own = members.iter().filter_map(|member| weights.get(member));
