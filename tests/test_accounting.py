@@ -125,6 +125,42 @@ def test_the_quota_of_a_folder_moves_with_it(home):
     wait_until("it has room again", lambda: not is_over(home, root, "truncate -s +1 other/moved/file", 0))
 
 
+def test_a_hard_link_is_no_way_round_the_quota_of_a_folder(home):
+    engine, root = home.engine, home.mount()
+    home.output(
+        root, "mkdir -p project/deep; mkdir new; head -c 5000 /dev/zero >project/deep/file; ln project/deep/file new/link"
+    )
+    account(engine, home.label)
+    engine.run("daos", "filesystem", "set-quota", root / "project", "--size", "4KiB")
+    wait_until("the mount knows", lambda: is_over(home, root, "truncate -s +1 project/deep/file", 0))
+    assert is_over(home, home.mount(), "truncate -s +1 new/link", 0)
+
+
+def test_the_job_keeps_to_its_own_snapshot_and_no_undo_rests_on_that(home):
+    engine, place = home.engine, f"daos://tank/{home.label}"
+    engine.run("daos", "container", "create-snap", "tank", home.label, "--snap", "daos-account-2026")
+    for name in ("first", "second"):
+        engine.run("daos", "filesystem", "put", f"{place}/{name}", input="text")
+        account(engine, home.label)
+    users, jobs = (snapshot["name"] for snapshot in snapshots(home))
+    assert users == "daos-account-2026"
+    refusal = engine.run("daos", "container", "rollback", "tank", home.label, "--snap", jobs, check=False)
+    assert "belongs to accounting" in refusal.stderr, refusal
+
+
+def test_parts_of_uploads_count_for_their_user(gateway, bucket):
+    engine = gateway.system
+    engine.run("dmg", "pool", "update-acl", "--entry", "A::nobody@:rc", "tank")
+    engine.run("daos", "container", "update-acl", "tank", bucket.name, "--entry", "A::nobody@:rwdt")
+    bucket = Bucket(client(gateway.url, new_key(engine, "nobody")), bucket.name)
+    upload = bucket.create_multipart_upload("parts")["UploadId"]
+    for number, length in [(1, 5 * MIB), (2, 5 * MIB + 1)]:
+        bucket.upload_part("parts", UploadId=upload, PartNumber=number, Body=bytes(length))
+    account(engine, bucket.name)
+    every = quotas(engine.json("daos", "filesystem", "quota", f"daos://tank/{bucket.name}", "--all"))
+    assert every["user", NOBODY]["bytes"] > 10 * MIB
+
+
 def test_s3_refuses_a_user_at_a_quota(gateway, bucket):
     engine = gateway.system
     engine.run("dmg", "pool", "update-acl", "--entry", "A::nobody@:rc", "tank")

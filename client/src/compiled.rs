@@ -53,7 +53,7 @@ pub fn stack<E: Env>() {
         fs::Fs<Objects<E>>: at clear_marks format lookup mount open_placed path_of_folder release_orphans sync
             create_filled edit scan versions;
         fs::Fs<Objects<E>>: account counted_at distrust_sums folder_usage path_of_account quotas quotas_of
-            set_limits stop_accounting;
+            folders_of_linked set_limits stop_accounting;
         fs::accounting::Watch<E>: renew;
         fs::scan::Purge<E>: remove;
         fs::scan::Scan<E>: next;

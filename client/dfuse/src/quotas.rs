@@ -50,14 +50,22 @@ async fn exceeded(tree: &Tree) -> Option<Rc<Exceeded>> {
 /// Refuses a change that makes a file reach up to `end`, if it grows by that and is at a quota.
 pub async fn check_growth(tree: &Tree, file: &Entry, end: u64) -> Result<(), Refused> {
     let (Some(exceeded), access) = (exceeded(tree).await, file.access.get()) else { return Ok(()) };
-    if check(tree, &exceeded, (access.uid, access.gid), file, Resource::Bytes).is_ok() {
+    let linked = match exceeded.has_folders() && file.had_links.get() {
+        // Limits are soft: a record that cannot be read refuses no write.
+        true => file.view.files.folders_of_linked(file.node().object()).await.unwrap_or_default(),
+        false => Vec::new(),
+    };
+    let check_for = |owner| {
+        check(tree, &exceeded, owner, file, Resource::Bytes)?;
+        Ok(exceeded.check(linked.iter().copied(), Resource::Bytes)?)
+    };
+    let as_known: Result<(), Refused> = check_for((access.uid, access.gid));
+    if as_known.is_ok() {
         return Ok(());
     }
     // The change itself reports a file that has gone.
     match Box::pin(file.view.fs.stat(&file.node())).await {
-        Ok(seen) if end > seen.inode.size => {
-            check(tree, &exceeded, (seen.inode.uid, seen.inode.gid), file, Resource::Bytes)
-        }
+        Ok(seen) if end > seen.inode.size => check_for((seen.inode.uid, seen.inode.gid)),
         _ => Ok(()),
     }
 }

@@ -72,6 +72,17 @@ impl<E: Env> Container<E> {
         self.handle().properties().layout == "POSIX"
     }
 
+    /// Refuses to undo to a snapshot of accounting. Its next round would destroy that snapshot in the middle of the work.
+    #[doc(hidden)]
+    pub async fn check_lasting(&self, epoch: Epoch) -> Result<(), DaosError> {
+        let mut snapshots = self.snapshot_list().await?.into_iter();
+        if snapshots.any(|one| one.epoch == epoch && daos_dsp::accounting::is_own_snapshot(&one)) {
+            let message = "this snapshot belongs to accounting, and goes with its next round; choose another snapshot or time";
+            return Err(refused(Status::INVALID, message));
+        }
+        Ok(())
+    }
+
     /// Keeps a settled epoch readable: in a snapshot named `PREFIX` and the epoch, unless it has one.
     async fn keep(&self, epoch: Epoch, prefix: &str) -> Result<(), DaosError> {
         match self.snapshot_create_named(Some(epoch), &format!("{prefix}{epoch}")).await {

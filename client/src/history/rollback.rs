@@ -75,6 +75,7 @@ impl<E: Env> Container<E> {
         }
         let (is_posix, is_timed) = (self.is_posix(), self.handle().is_timed());
         self.settle(Some(to)).await?;
+        self.check_lasting(to).await?;
         if is_posix {
             // There was a file system then.
             self.mount_at(to).await?;

@@ -94,6 +94,21 @@ impl<E: Env> Fs<Container<E>> {
         Ok(head?.state.counted_at.map(|_| usage))
     }
 
+    /// The folders that a file with hard links has counted for in the last round. They need not lie above the name that a caller has.
+    #[boxed]
+    pub async fn folders_of_linked(&self, file: ObjectId) -> Result<Vec<Account>, FsError> {
+        let ledger = self.ledger()?;
+        let keys = ledger.akeys(&ledger::names_key(file)).await?;
+        let names = keys.iter().map(|key| tally::spot_of(key)).collect::<Result<Vec<_>, _>>()?;
+        let (mut next, mut folders) = (tally::oldest(names.iter()), Vec::new());
+        // A round that is under way can leave a circle for a moment.
+        while let Some(folder) = next.filter(|folder| !folders.contains(&Account::Folder(*folder))) {
+            folders.push(Account::Folder(folder));
+            next = ledger.folder(folder).await?.parent;
+        }
+        Ok(folders)
+    }
+
     fn ledger(&self) -> Result<Ledger<E>, FsError> {
         Ledger::open(&self.0.targets, self.0.read_epoch())
     }

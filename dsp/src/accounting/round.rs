@@ -55,7 +55,8 @@ pub struct Round {
 
 /// Whether a snapshot is one that accounting keeps from one round to the next.
 pub fn is_own_snapshot(snapshot: &SnapshotEntry) -> bool {
-    snapshot.name.as_ref().is_some_and(|name| name.as_str().starts_with(PREFIX))
+    let tag = snapshot.name.as_ref().and_then(|name| name.as_str().strip_prefix(PREFIX));
+    tag.is_some_and(|tag| tag.len() == 16 && tag.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }
 
 fn name_of(tag: u64) -> String {

@@ -37,7 +37,12 @@ fn key_of((document, name): &Spot) -> Vec<u8> {
     [&document.to_bytes()[..], name].concat()
 }
 
-fn spot_of(key: &[u8]) -> Result<Spot, FsError> {
+/// The document that a file with these names counts for. Numbers are given out in ascending blocks.
+pub(super) fn oldest<'a>(names: impl Iterator<Item = &'a Spot>) -> Option<ObjectId> {
+    names.map(|spot| spot.0).min_by_key(|folder| folder.to_parts().2)
+}
+
+pub(super) fn spot_of(key: &[u8]) -> Result<Spot, FsError> {
     let (document, name) = key.split_at_checked(24).ok_or_else(ledger::inconsistent)?;
     let document = ObjectId::from_bytes(document).filter(|id| id.object_type() == ObjectType::Document);
     Ok((document.ok_or_else(ledger::inconsistent)?, name.to_vec()))
@@ -316,8 +321,7 @@ impl<E: Env> Tally<'_, E> {
                     self.writes.insert((ledger::names_key(*file), key_of(spot)), value);
                 }
                 for ((side, inode), names) in SIDES.into_iter().zip(inodes?).zip([before, after]) {
-                    // Numbers are given out in ascending blocks.
-                    let oldest = names.iter().map(|spot| spot.0).min_by_key(|folder| folder.to_parts().2);
+                    let oldest = oldest(names.iter());
                     inode.inspect(|inode| self.count(side, inode, oldest));
                 }
             }

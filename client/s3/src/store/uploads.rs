@@ -104,6 +104,12 @@ fn file_with(value: &impl Serialize) -> NewEntry {
     new
 }
 
+/// Has a part count for the quota of its user. The folder of its upload keeps that user out all the same.
+fn charged_to(user: Identity, mut new: NewEntry) -> NewEntry {
+    (new.attributes.uid, new.attributes.gid) = (user.uid, user.gid);
+    new
+}
+
 fn decode<T: DeserializeOwned>(xattrs: &ExtendedAttributes) -> Result<Option<T>> {
     let decoded = xattrs.get(XATTR).map(|bytes| serde_json::from_slice(bytes)).transpose();
     decoded.map_err(|error| error!(InternalError, "a record of the upload is damaged: {error}"))
@@ -134,7 +140,7 @@ impl<'a> Upload<'a> {
                 "a key that ends with a slash is a folder, and cannot hold bytes"
             ));
         }
-        let mut data = own_entry(Kind::File);
+        let mut data = charged_to(state.user, own_entry(Kind::File));
         data.attributes.options = bucket.nearest_folder(key.parents()).await?.0.inode.options;
         for _ in ATTEMPTS {
             let (id, parent) =
@@ -263,8 +269,8 @@ impl<'a> Upload<'a> {
             ),
         };
         for _ in ATTEMPTS {
-            let ((state, _), seen, new) =
-                (self.state().await?, self.folder.look(&name).await?, file_with(&part));
+            let ((state, State { user, .. }), seen) = (self.state().await?, self.folder.look(&name).await?);
+            let new = charged_to(user, file_with(&part));
             let is_done = match &staged {
                 Some(staged) => {
                     staged.commit(self.bucket, (&seen, &new, part.size), vec![Edit::Keep(&state)]).await?

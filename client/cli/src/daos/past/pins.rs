@@ -57,6 +57,7 @@ impl Pins {
         }
         let epoch = container.settle(Some(moment.epoch(container).await?)).await?;
         if container.snapshots().await?.contains(&epoch) {
+            container.check_lasting(epoch).await?;
             return Ok(Pin { epoch, is_new: false });
         }
         match container.snapshot_create_named(Some(epoch), &name).await {
