@@ -174,14 +174,16 @@ fn long_queues_leave_places_for_others() {
     cluster.engine.disk().set_speed(10_000_000);
     let all = [ALICE, BOB].map(|uid| begin(&cluster, (uid, "a"), 16, 128, 64));
     let engine = Endpoint::of(&cluster.engine.env(0)).expect("the engine's endpoint");
-    let mut most = 0;
+    // The first user is alone for a moment, and not limited.
+    let is_steady = || all.iter().all(|calls| calls.borrow().len() > 2500);
+    cluster.sim.run_until(Duration::from_secs(5), is_steady).expect("both are served");
+    let (mut most, before) = (0, engine.object_requests());
     let have_arrived = || {
         most = most.max(engine.load().2);
-        engine.object_requests() > 6000
+        engine.object_requests() > before + 3000
     };
     cluster.sim.run_until(Duration::from_secs(5), have_arrived).expect("the requests arrive");
-    assert!((2048..3000).contains(&most), "{most} requests were open");
-    assert!(all.iter().all(|calls| !calls.borrow().is_empty()));
+    assert!((1024..3000).contains(&most), "{most} requests were open");
 }
 
 /// `call` fails the test if a queued request is lost or refused.
