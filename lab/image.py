@@ -7,8 +7,8 @@ from pathlib import Path
 
 GUEST = Path(__file__).resolve().parent / "guest"
 PACKAGES = """
-acl attr dmsetup e2fsprogs fuse3 git ibverbs-providers initramfs-tools iproute2 kmod libfabric1 libisal2 libpmem1
-linux-image-amd64 ndctl nfs-kernel-server procps python3 python3-pytest qemu-guest-agent systemd-sysv dbus udev uuid-dev
+acl attr autofs cryptsetup dmsetup e2fsprogs fuse3 git ibverbs-providers initramfs-tools iproute2 kmod libfabric1 libisal2
+libpmem1 linux-image-amd64 ndctl nfs-kernel-server procps python3 python3-pytest qemu-guest-agent systemd-sysv dbus udev uuid-dev
 """
 USER = "alice"
 DISK_BYTES = 16 << 30
@@ -80,6 +80,7 @@ class Image:
         self._inside("useradd", "--create-home", "--shell", "/bin/bash", USER)
         self._inside("systemctl", "mask", *MASKED.split())
         self._inside("systemctl", "disable", "nfs-server", "nfs-client.target", "rpcbind", "rpcbind.socket", "nfs-blkmap")
+        self._inside("systemctl", "disable", "autofs")
         for name in ["usr/sbin/policy-rc.d", "etc/hostname", "etc/resolv.conf"]:
             (self.tree / name).unlink()
         # Each machine makes its own.

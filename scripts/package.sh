@@ -2,7 +2,7 @@
 # Packages for Debian 12: scripts/package.sh FOLDER
 #
 #   daos-server   the engine with its units, and ddb
-#   daos-client   daos, dmg, dfuse with its unit, and the library of C programs
+#   daos-client   daos, dmg, dfuse with its unit and its helper for autofs, and the library of C programs
 #   daos-s3       the S3 gateway with its unit
 #   daos-dev      headers, and the names by which compilers find the library
 #
@@ -66,7 +66,7 @@ CONTROL
 
 server=$folder/daos-server
 programs daos-server daos_engine ddb
-document daos-server docs/{operations,hardware,drives,spdk,cluster,redundancy,access,space,monitoring,failures,recovery,limits,production,upgrading}.md
+document daos-server docs/{operations,hardware,drives,spdk,cluster,redundancy,access,encryption-at-rest,space,monitoring,audit,failures,recovery,limits,production,upgrading}.md
 install -D -m 644 -t "$server/usr/share/doc/daos-server/dev" docs/dev/format.md
 install -D -m 644 -t "$server/lib/systemd/system" engine/package/daos-engine{,@}.service
 install -D -m 644 -t "$server/usr/share/doc/daos-server" engine/package/{alerts.yml,grafana.json}
@@ -119,11 +119,12 @@ pack daos-server "libfabric1, passwd, daos-client (= $version)" "DAOS storage en
  It serves pools, containers, objects and files from this machine's memory and disks."
 
 programs daos-client daos dmg dfuse
-document daos-client docs/files.md docs/accounting.md docs/backup.md docs/scripting.md docs/c-interface.md docs/glossary.md
+document daos-client docs/files.md docs/homes.md docs/accounting.md docs/backup.md docs/scripting.md docs/c-interface.md docs/glossary.md
 install -D -m 644 "$built/libdaos_capi.so" "$folder/daos-client/$libraries/libdaos.so.2"
 strip --strip-debug "$folder/daos-client/$libraries/libdaos.so.2"
 install -D -m 644 -t "$folder/daos-client/lib/systemd/system" engine/package/dfuse@.service engine/package/daos-mirror@.service \
     engine/package/daos-account@.service
+install -D -m 755 -t "$folder/daos-client/sbin" engine/package/mount.daos
 install -D -m 755 /dev/stdin "$folder/daos-client/DEBIAN/prerm" <<'SCRIPT'
 #!/bin/sh
 set -e

@@ -1,6 +1,7 @@
 """Machines for the lab's tests. `scripts/lab.sh test` has built their image."""
 
 import os
+import re
 import shutil
 from contextlib import contextmanager
 from pathlib import Path
@@ -15,7 +16,9 @@ MOUNT = "/mnt/daos/tank/home"
 AS_ENGINE = "runuser -u daos -g daos -G disk -- daos_engine --config /etc/daos/server.yml"
 # Emulated machines on a busy host are slow. No test measures time with it.
 PATIENCE_SECONDS = 600
-WIPE = """umount --all --lazy --types nfs4,fuse.dfuse; pkill -KILL -x 'dfuse|daos_engine' || true
+WIPE = """systemctl disable --now autofs; rm -f /etc/auto.master.d/homes.autofs
+    umount --all --lazy --types nfs4,fuse.dfuse; umount --lazy --quiet /home || true
+    pkill -KILL -x 'dfuse|daos_engine' || true
     systemctl stop nfs-server 'dfuse@*' 'daos-engine*'; systemctl reset-failed
     rm -rf /etc/daos /etc/systemd/system/*.wants/{daos-engine,dfuse}* /mnt/pmem0/* /root/* /home/alice/*
     find /var/lib/daos -mindepth 1 -delete
@@ -54,6 +57,11 @@ def blank_machines(lab, count):
 def machine(lab):
     with blank_machines(lab, 1) as (machine,):
         yield machine
+
+
+def guide(page):
+    """The blocks of commands on a page of the manual."""
+    return re.findall(r"^```sh\n(.*?)^```$", (REPOSITORY / "docs" / page).read_text(), re.MULTILINE | re.DOTALL)
 
 
 def on_all(machines, script):
