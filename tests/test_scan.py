@@ -94,7 +94,7 @@ def test_du(tree):
 
 def test_purge(tree):
     home, root = tree
-    engine = home.engine
+    engine, url = home.engine, f"daos://tank/{home.label}"
     home.output(root, "echo >open; echo >pinned; touch -d '40 days ago' open pinned a/deep/er; chattr +i pinned")
     purge = ("filesystem", "find", root, "--older-than", "30d", "--delete")
     with open(root / "open", "rb"):
@@ -107,7 +107,7 @@ def test_purge(tree):
     before = found(engine, root)
     for arguments, status in [
         ((root,), 1),
-        ((root / "b/link", "--name", "*"), 1),
+        *(((f"{top}/b/{path}", "--name", "*"), 1) for top in (root, url) for path in ("link", "link/", "link/deep")),
         ((root, "--name", "[^a]*"), 2),
         ((root, "--older-than", "30"), 2),
         ((root, "--user", "nobody-of-this-name"), 1),
@@ -116,6 +116,25 @@ def test_purge(tree):
         done = engine.run("daos", "-j", "filesystem", "find", *arguments, "--delete", check=False)
         assert (done.returncode, json.loads(done.stdout)["status"]) == (status, 22), arguments
     assert found(engine, root) == before
+
+
+def test_users_cannot_misdirect_a_purge(tree, daos, folder):
+    home, root = tree
+    engine, state = home.engine, json.dumps({"container": f"tank/{home.label}"}).encode()
+    with pytest.raises(OSError, match="not supported"):
+        os.setxattr(root / "empty", "user.daos.mount", state)
+    os.setxattr(folder, "user.daos.mount", state)
+    refused = engine.run("daos", "filesystem", "find", folder, "--name", "*", "--delete", check=False)
+    assert "names no place in a container" in refused.stderr
+
+    home.output(root, "mkdir -p .daos-s3/empty; echo >.daos-s3/version.txt")
+    with daos.connect(engine.folder).pool("tank") as pool, pool.open(home.label) as container:
+        mount = container.mount()
+        texts = list(mount.find("/a", name="*.txt"))
+        home.output(root, "mv a/deep saved; ln -s ../saved a/deep")
+        assert mount.purge(texts) == ["changed", "changed"]
+        assert mount.purge(found for found in mount.find() if ".daos-s3" in found.path) == ["protected"] * 3
+        assert mount.purge(mount.find("/.daos-s3")) == ["removed"] * 2
 
 
 @pytest.mark.parametrize("options", ["--transactional", "--dir-oclass SX --properties history:none"])

@@ -7,7 +7,7 @@ import subprocess
 import sys
 
 import pytest
-from cluster import REPOSITORY, TIMEOUT_SECONDS
+from cluster import REPOSITORY, TIMEOUT_SECONDS, wait_until
 
 USERS = {"root": 0, "alice": 61001, "bob": 61002}
 GROUP = 62000
@@ -90,6 +90,7 @@ def ways_into(container, mount):
     ]
 
 
+@pytest.mark.slow
 def test_the_page_keeps_users_apart(site):
     page = (REPOSITORY / "docs/sharing.md").read_text()
     typed = site.run("root", "".join(re.findall(r"^```sh\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)))
@@ -115,7 +116,10 @@ def test_the_page_keeps_users_apart(site):
 
     site.run("root", "dmg pool set-quota tank --container scratch 1MiB")
     assert "No space" in site.run("bob", "dd if=/dev/zero of=/srv/scratch/huge bs=64K count=99 oflag=sync", check=False).stderr
-    assert site.run("root", "daos filesystem find /srv/scratch --user bob --delete").stderr.startswith("removed 2 ")
+    # The file of the failed write can count as in use at first.
+    purge = "daos filesystem find /srv/scratch --user bob --delete"
+    wait_until("the purge keeps nothing", lambda: "kept" not in site.run("root", purge).stderr, 20)
+    assert site.run("root", "ls /srv/scratch").stdout == "plans\n"
 
     # What the page warns of.
     site.run("root", "daos container update-acl --entry A::bob@:r tank scratch; umount /srv/scratch")

@@ -87,11 +87,6 @@ pub(crate) async fn moves<T: Store>(shared: &Shared<T>) -> Result<Option<Vec<u8>
     Ok(fetched.into_iter().next().and_then(Fetched::value))
 }
 
-/// The condition that no directory has moved since [`moves`] was read.
-pub(crate) fn same_moves(moves: Option<&[u8]>) -> Condition<'_> {
-    moves.map_or(Condition::Free(MOVES), |moves| Condition::Holds(MOVES, moves))
-}
-
 /// Refuses a move that POSIX forbids. Returns its outcome if no transaction is to be made.
 fn check<T: Store>(
     (from, source): (&End<'_, T>, &Read<T>),
@@ -234,10 +229,11 @@ pub(crate) async fn rename<T: Store>(
     }
     if moving.or(comes_back).is_some() {
         let before = moves.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
+        let same = moves.map_or(Condition::Free(MOVES), |moves| Condition::Holds(MOVES, moves));
         let next = (before + 1).to_le_bytes();
         transaction.add(&shared.superblock_document.step(
             layout::SUPERBLOCK_DKEY,
-            vec![same_moves(moves)],
+            vec![same],
             Change::Set(&[(MOVES, &next)]),
         )?);
     }

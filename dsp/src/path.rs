@@ -68,22 +68,13 @@ fn components(path: &[u8]) -> impl DoubleEndedIterator<Item = Vec<u8>> + '_ {
 }
 
 /// Follows `path` from the root, and links on the way; a link at the end as `at_end` says.
+#[boxed]
 pub(crate) async fn walk<T: Store>(
     root: Directory<T>,
     path: &[u8],
     at_end: Last,
 ) -> Result<Walked<T>, FsError> {
     check_path(path)?;
-    walk_unchecked(root, path, at_end).await
-}
-
-/// The same for a path of any length. A tree can be deeper than a program may name.
-#[boxed]
-pub(crate) async fn walk_unchecked<T: Store>(
-    root: Directory<T>,
-    path: &[u8],
-    at_end: Last,
-) -> Result<Walked<T>, FsError> {
     let mut slash = path.ends_with(b"/");
     let mut pending: VecDeque<Vec<u8>> = components(path).collect();
     let mut way = vec![root];

@@ -60,6 +60,8 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
             format!("DAOS.POSIX://{}/{}", handle.pool().pool(), handle.container()).into_bytes()
         }
         STATE if call.node() == ROOT => Box::pin(tree.state()).await,
+        // A stored one would make a folder look like the mount of another container.
+        STATE => return Err(ENODATA),
         _ if quotas::is_xattr(name) => Box::pin(quotas::xattr(tree, call, name)).await?,
         _ if !is_kept(name) => return Err(EOPNOTSUPP),
         _ => stored(tree, call).await?.remove(name).ok_or(ENODATA)?,
@@ -77,7 +79,7 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
 pub async fn list(tree: &Tree, call: &Call) -> Outcome {
     let room = call.arguments().take()?;
     let names = stored(tree, call).await?.into_keys();
-    let shown = names.filter(|name| call.header().uid == 0 || !name.starts_with(TRUSTED));
+    let shown = names.filter(|name| name != STATE && (call.header().uid == 0 || !name.starts_with(TRUSTED)));
     answer(room, shown.flat_map(|name| name.into_iter().chain([0])).collect())
 }
 
@@ -121,7 +123,7 @@ pub async fn remove(tree: &Tree, call: &Call) -> Outcome {
 }
 
 fn changeable(tree: &Tree, call: &Call, name: &[u8]) -> Result<Rc<Entry>, Refused> {
-    if !is_kept(name) || quotas::is_xattr(name) || call.node() == ROOT && [CONTAINER, STATE].contains(&name) {
+    if !is_kept(name) || quotas::is_xattr(name) || name == STATE || name == CONTAINER && call.node() == ROOT {
         return Err(EOPNOTSUPP);
     }
     let entry = tree.nodes.changeable(call.node())?;

@@ -58,6 +58,9 @@ const VALUE_BYTES_MAX: u32 = 400;
 /// Entries that are asked about at once, where their records do not tell enough.
 const REQUESTS_AT_ONCE: usize = 64;
 
+/// The folder below the root in which an S3 gateway keeps settings, versions and uploads.
+const S3_FOLDER: &[u8] = b".daos-s3";
+
 /// A name that a scan has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
@@ -67,6 +70,8 @@ pub struct Found {
     parent: ObjectId,
     stored_bytes: Option<u64>,
     is_repeated: bool,
+    /// It is of [`S3_FOLDER`], and the scan has begun above that.
+    is_reserved: bool,
 }
 
 impl Found {
@@ -102,6 +107,7 @@ struct Folder {
     /// Without a slash at the end.
     path: Vec<u8>,
     depth: u32,
+    is_reserved: bool,
 }
 
 /// An inode, and whether its entry has a first block.
@@ -155,11 +161,16 @@ impl<E: Env> Fs<Container<E>> {
         match (&walked.name, &walked.found) {
             (Some(name), Some(inode)) if inode.file_type != FileType::Directory => {
                 if let Some(attributes) = scan.fetch(walked.parent.place_of(name)).await? {
-                    scan.consider(scan.path.clone(), walked.parent.object(), attributes);
+                    scan.consider(scan.path.clone(), (walked.parent.object(), false), attributes);
                 }
             }
             _ => {
-                let top = Folder { object: walked.directory()?.object(), path: scan.path.clone(), depth: 0 };
+                let top = Folder {
+                    object: walked.directory()?.object(),
+                    path: scan.path.clone(),
+                    depth: 0,
+                    is_reserved: false,
+                };
                 scan.enter(top.object, &Rc::new(top)).await?;
             }
         }
@@ -291,17 +302,24 @@ impl<E: Env> Scan<E> {
         check_name(name)
             .map_err(|error| FsError::Corrupt(format!("in {}/: {error}", shown(&folder.path))))?;
         let (path, inode) = ([&folder.path, &b"/"[..], name].concat(), &attributes.0);
+        let is_reserved = folder.is_reserved || name == S3_FOLDER && folder.object == self.fs.root().object();
         if inode.file_type == FileType::Directory {
-            let below = Folder { object: inode.object, path: path.clone(), depth: folder.depth + 1 };
+            let below =
+                Folder { object: inode.object, path: path.clone(), depth: folder.depth + 1, is_reserved };
             self.enter(inode.object, &Rc::new(below)).await?;
         }
-        self.consider(path, folder.object, attributes);
+        self.consider(path, (folder.object, is_reserved), attributes);
         Ok(())
     }
 
-    fn consider(&mut self, path: Vec<u8>, parent: ObjectId, (inode, has_first): Attributes) {
+    fn consider(
+        &mut self,
+        path: Vec<u8>,
+        (parent, is_reserved): (ObjectId, bool),
+        (inode, has_first): Attributes,
+    ) {
         self.seen += 1;
-        let mut found = Found { path, inode, parent, stored_bytes: None, is_repeated: false };
+        let mut found = Found { path, inode, parent, stored_bytes: None, is_repeated: false, is_reserved };
         let (object, names_left) = (found.inode.object, found.inode.links());
         let is_candidate = self.options.admits_entry(found.split().1, &found.inode);
         if names_left > 1 {

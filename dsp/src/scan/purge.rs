@@ -6,12 +6,13 @@
 //! |---|---|
 //! | its attributes are as they were read | was written, replaced, renamed or linked. Each of these raises its time of change |
 //! | nobody uses it | is open. The transaction recalls leases, and a mount first stores its changes and tells what it has open |
-//! | no folder has moved since the path was followed | was taken elsewhere with a folder above it |
+//! | the entry of each folder on its path is as it was read | was taken elsewhere with a folder above it |
 //!
 //! # Invariants
 //!
 //! * A file with the mark of a writer is never removed, because its data can change without its entry.
-//! * One transaction runs at a time. Each holds the count of moves, so several would only wait for each other.
+//! * No symbolic link is followed, so nobody can lead a purge out of its tree.
+//! * One transaction runs at a time. Each holds the entries of the folders above, so several would only wait for each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,9 +28,7 @@ use crate::{
     folder::{NameChange, Touch, subfolder},
     in_use::is_in_use,
     inode::{akeys_without_data, records_of},
-    layout,
-    moving::{moves, same_moves},
-    path::{Last, walk_unchecked},
+    layout::akey,
     timed::{is_not_empty, is_outdated},
     transaction::Transaction,
 };
@@ -43,6 +42,8 @@ pub const UNANCHORED_PURGE: Defect = Defect::Named("unanchored-purge");
 const NAMES_AT_ONCE: usize = 64;
 /// Refused transactions of a single name, after which it counts as changed.
 const ATTEMPTS_MAX: u32 = 16;
+/// Folders on a path, at most. The conditions for so many fit into a transaction.
+const DEPTH_MAX: usize = 1024;
 /// `FS_IMMUTABLE_FL` and `FS_APPEND_FL`.
 const PROTECTING_FLAGS: u32 = 0x10 | 0x20;
 
@@ -56,7 +57,8 @@ pub enum Purged {
     Changed,
     /// It stays because it is open, or was being written. If its writer has died, it counts as written now.
     InUse,
-    /// Nothing: it or its folder is immutable or append-only, as `chattr` sets that.
+    /// Nothing: it or its folder is immutable or append-only, as `chattr` sets that. Or it lies more than 1,024 folders deep, or is
+    /// of the S3 gateway's folder `/.daos-s3`, unless the scan has begun in there.
     Protected,
     /// Nothing: it is a folder with entries.
     NotEmpty,
@@ -82,6 +84,17 @@ pub struct Purge<E: Env> {
     unlinked: BTreeMap<ObjectId, (Inode, Inode)>,
 }
 
+/// The folder at a path.
+struct Way<E: Env> {
+    folder: Directory<Container<E>>,
+    file_flags: u32,
+    /// The entries that lead to it from the root.
+    entries: Vec<Read<Container<E>>>,
+}
+
+/// Ways by their paths; an error says why the names there stay.
+type Ways<'a, E> = BTreeMap<&'a [u8], Result<Way<E>, Purged>>;
+
 /// A name that is as the scan has seen it, with its index among all.
 type Unchanged<E> = (usize, Read<Container<E>>);
 
@@ -97,6 +110,8 @@ impl<E: Env> Fs<Container<E>> {
 
 impl<E: Env> Purge<E> {
     /// Removes the files, links and empty folders that are unchanged, durably. Returns an outcome for each. After an error, some may be gone.
+    ///
+    /// A name counts as changed if its path has a symbolic link.
     #[boxed]
     pub async fn remove(&mut self, found: &[Found]) -> Result<Vec<Purged>, FsError> {
         let mut outcomes = vec![Purged::Changed; found.len()];
@@ -107,9 +122,9 @@ impl<E: Env> Purge<E> {
         let batches = together.chunks(NAMES_AT_ONCE).chain(alone.chunks(1));
         let mut batches = Vec::from_iter(batches.rev().map(|batch| (batch.to_vec(), 1)));
         while let Some((batch, attempt)) = batches.pop() {
-            let moves = moves(&self.fs.0).await?;
-            let entries = self.unchanged(found, &batch, &mut outcomes).await?;
-            let outcome = match (self.commit(found, &entries, moves.as_deref()).await, &entries[..]) {
+            let ways = self.ways(batch.iter().map(|index| found[*index].split().0).collect()).await?;
+            let entries = self.unchanged((found, &ways), &batch, &mut outcomes).await?;
+            let outcome = match (self.commit(found, &entries, &ways).await, &entries[..]) {
                 (Ok(()), _) => Purged::Removed,
                 // A refusal does not say which name is in the way.
                 (Err(FsError::Storage(error)), [_, _, ..])
@@ -149,20 +164,20 @@ impl<E: Env> Purge<E> {
     /// Reads the names of a batch again. Returns those that may go, and notes the outcomes of the others.
     async fn unchanged(
         &self,
-        found: &[Found],
+        (found, ways): (&[Found], &Ways<'_, E>),
         batch: &[usize],
         outcomes: &mut [Purged],
     ) -> Result<Vec<Unchanged<E>>, FsError> {
-        let paths: BTreeSet<_> = batch.iter().map(|index| found[*index].split().0).collect();
-        let folders = join_all(paths.iter().map(|path| self.folder_at(path))).await;
-        let folders: BTreeMap<_, _> = paths.into_iter().zip(folders).collect();
-        let check = async |found: &Found| match folders[found.split().0].as_ref().map_err(Clone::clone)? {
-            Some((folder, _)) if folder.object() != found.parent => Ok(Err(Purged::Changed)),
-            Some((_, flags)) if (flags | found.inode.file_flags()) & PROTECTING_FLAGS != 0 => {
+        let check = async |found: &Found| match &ways[found.split().0] {
+            Err(outcome) => Ok(Err(*outcome)),
+            Ok(way) if way.folder.object() != found.parent => Ok(Err(Purged::Changed)),
+            Ok(way)
+                if found.is_reserved
+                    || (way.file_flags | found.inode.file_flags()) & PROTECTING_FLAGS != 0 =>
+            {
                 Ok(Err(Purged::Protected))
             }
-            Some((folder, _)) => self.read_unchanged(folder, found).await,
-            None => Ok(Err(Purged::Changed)),
+            Ok(way) => self.read_unchanged(&way.folder, found).await,
         };
         let mut entries = Vec::new();
         for (index, checked) in
@@ -176,18 +191,37 @@ impl<E: Env> Purge<E> {
         Ok(entries)
     }
 
-    /// The folder that a path leads to now, and its file flags.
-    async fn folder_at(&self, path: &[u8]) -> Result<Option<(Directory<Container<E>>, u32)>, FsError> {
-        let walked = match walk_unchecked(self.fs.root(), path, Last::Follow).await {
-            Err(FsError::NotFound(_) | FsError::NotADirectory(_) | FsError::Loop(_)) => return Ok(None),
-            walked => walked?,
-        };
-        let flags = match (&walked.name, &walked.found) {
-            (None, _) => walked.parent.own_inode().await?.file_flags(),
-            (_, Some(inode)) => inode.file_flags(),
-            (_, None) => return Ok(None),
-        };
-        Ok(Some((walked.directory()?, flags)))
+    async fn ways<'a>(&self, paths: BTreeSet<&'a [u8]>) -> Result<Ways<'a, E>, FsError> {
+        let ways = join_all(paths.iter().map(|path| self.way(path))).await;
+        paths.into_iter().zip(ways).map(|(path, way)| Ok((path, way?))).collect()
+    }
+
+    /// Follows a path as it is now, through folders only.
+    async fn way(&self, path: &[u8]) -> Result<Result<Way<E>, Purged>, FsError> {
+        let mut names = Vec::new();
+        for name in path.split(|byte| *byte == b'/') {
+            match name {
+                b"" | b"." => {}
+                b".." => names.truncate(names.len().saturating_sub(1)),
+                _ => names.push(name),
+            }
+        }
+        if names.len() > DEPTH_MAX {
+            return Ok(Err(Purged::Protected));
+        }
+        let mut way = Way { folder: self.fs.root(), file_flags: 0, entries: Vec::new() };
+        if names.is_empty() {
+            way.file_flags = way.folder.own_inode().await?.file_flags();
+        }
+        for name in names {
+            let entry = self.fs.0.read(&way.folder.place_of(name), Epoch::MAX, akeys_without_data()).await?;
+            let Some(entry) = entry.filter(|entry| entry.inode.file_type == FileType::Directory) else {
+                return Ok(Err(Purged::Changed));
+            };
+            (way.folder, way.file_flags) = (way.folder.child(name, &entry.inode)?, entry.inode.file_flags());
+            way.entries.push(entry);
+        }
+        Ok(Ok(way))
     }
 
     /// The entry of a name, or why it stays.
@@ -233,12 +267,12 @@ impl<E: Env> Purge<E> {
         }
     }
 
-    /// Removes all entries, or none. `moves` was read before their paths were followed.
+    /// Removes all entries, or none.
     async fn commit(
         &mut self,
         found: &[Found],
         entries: &[Unchanged<E>],
-        moves: Option<&[u8]>,
+        ways: &Ways<'_, E>,
     ) -> Result<(), FsError> {
         let (shared, arena) = (&self.fs.0, Bump::new());
         let (mut transaction, mut touched, mut unlinked) = (Transaction::new(&arena), BTreeSet::new(), None);
@@ -258,9 +292,18 @@ impl<E: Env> Purge<E> {
                 shared.remove_name(&mut transaction, entry, false).await?;
             }
         }
-        if !entries.is_empty() && !shared.targets.has_defect(UNANCHORED_PURGE) {
-            let (superblock, dkey) = (&shared.superblock_document, layout::SUPERBLOCK_DKEY);
-            transaction.add(&superblock.step(dkey, vec![same_moves(moves)], Change::Nothing)?);
+        let ways = entries.iter().filter_map(|(index, _)| ways[found[*index].split().0].as_ref().ok());
+        let mut anchored = BTreeSet::new();
+        for above in ways.flat_map(|way| &way.entries) {
+            if anchored.insert((above.at.document.id(), &above.at.dkey))
+                && !shared.targets.has_defect(UNANCHORED_PURGE)
+            {
+                transaction.at(
+                    &above.at,
+                    above.stored.same(&[akey::OBJECT, akey::EXTRA]),
+                    Change::Nothing,
+                )?;
+            }
         }
         transaction.commit(&shared.targets).await?;
         for (_, entry) in entries {

@@ -8,6 +8,7 @@ use daos::{
     fs::{Attributes, FileOptions, FileType, SetAttributes},
 };
 use daos_types::show_size;
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use serde_json::json;
 
 use super::{
@@ -73,10 +74,39 @@ pub async fn set(
 /// The extended attribute in which `dfuse` says how it is.
 pub const MOUNT_STATE: &str = "user.daos.mount";
 
+/// The number of the mount whose top this is. It asks no file system, so a mount without an engine does not hold it up.
+fn mount_at(path: &Path) -> Option<u64> {
+    let found = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::MNT_ID).ok()?;
+    found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT).then_some(found.stx_mnt_id)
+}
+
+/// Whether this is the root of a FUSE file system. Any other folder can have the attribute of a mount from its owner.
+///
+/// The path must be the kernel's own, so a folder that is swapped for a symbolic link meanwhile leads to no other mount.
+fn is_fuse_root(path: &Path) -> bool {
+    let Some(number) = mount_at(path).map(|number| number.to_string()) else { return false };
+    let escaped =
+        |point: String, special: char| point.replace(special, &format!("\\{:03o}", u32::from(special)));
+    let point =
+        ['\\', ' ', '\t', '\n'].into_iter().fold(path.components().as_path().display().to_string(), escaped);
+    let table = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
+    String::from_utf8_lossy(&table).lines().filter_map(|line| line.split_once(" - ")).any(
+        |(mount, system)| {
+            let mut fields = mount.split(' ');
+            fields.next() == Some(&number)
+                && fields.nth(2) == Some("/")
+                && fields.next() == Some(&point)
+                && system.starts_with("fuse")
+        },
+    )
+}
+
 /// What the mount says whose root this is.
 fn mount_state(path: &Path) -> Result<serde_json::Value, Failure> {
     let mut room = vec![0; 4096];
-    let length = rustix::fs::getxattr(path, MOUNT_STATE, &mut room[..]).map_err(|error| {
+    let read = rustix::fs::getxattr(path, MOUNT_STATE, &mut room[..]);
+    let read = read.and_then(|length| is_fuse_root(path).then_some(length).ok_or(rustix::io::Errno::NODATA));
+    let length = read.map_err(|error| {
         let message = match error {
             rustix::io::Errno::NODATA | rustix::io::Errno::NOTSUP | rustix::io::Errno::NOENT => {
                 "no container is mounted here; name the folder where dfuse has mounted one".to_owned()
@@ -98,8 +128,33 @@ pub fn place_of(text: &str) -> Result<Remote, Failure> {
         path.ancestors().find_map(real).ok_or(std::io::ErrorKind::NotFound.into())
     });
     let (Err(_), Ok(whole)) = (&named, whole) else { return named };
-    for root in whole.ancestors() {
-        let Ok(state) = mount_state(root) else { continue };
+    place_on_mount(text, &whole)
+}
+
+/// The same, but it refuses a path on a mount that has a symbolic link. Whoever has made the link would choose the place.
+pub fn place_without_links(text: &str) -> Result<Remote, Failure> {
+    if let Ok(place) = text.parse() {
+        return Ok(place);
+    }
+    let whole = std::path::absolute(text)?;
+    match whole.canonicalize() {
+        Ok(real) if real == whole => place_on_mount(text, &real),
+        Ok(real) => Err(Failure::new(
+            22,
+            format!(
+                "{text} has a symbolic link or \"..\", and leads to {}; name that if you mean it",
+                real.display()
+            ),
+        )),
+        Err(error) => Err(Failure::new(error.raw_os_error().unwrap_or(5), format!("{text}: {error}"))),
+    }
+}
+
+/// The place of `text`, which is `whole` without symbolic links.
+fn place_on_mount(text: &str, whole: &Path) -> Result<Remote, Failure> {
+    if let Some(root) = whole.ancestors().find(|above| mount_at(above).is_some())
+        && let Ok(state) = mount_state(root)
+    {
         if !state["epoch"].is_null() {
             return Err(Failure::new(30, format!("{text}: what is mounted there is of the past")));
         }
@@ -107,11 +162,11 @@ pub fn place_of(text: &str) -> Result<Remote, Failure> {
             return format!("daos://{container}/{}", inside.display()).parse();
         }
     }
-    named
+    text.parse()
 }
 
 pub fn query(path: &Path) -> Result<Answer, Failure> {
-    let state = mount_state(path)?;
+    let state = mount_state(&path.canonicalize().unwrap_or_else(|_| path.to_owned()))?;
     let known = state.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
     let lines = known.map(|(name, value)| {
         let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);

@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     io::{self, IsTerminal},
-    path::Path,
     process::ExitCode,
 };
 
@@ -65,14 +64,10 @@ pub fn main(system: &SystemArguments, find: &Find) -> ExitCode {
 }
 
 fn check(find: &Find, json_wanted: bool) -> Result<(), Failure> {
-    let path = &find.tree.path;
     let refusal = if find.null && json_wanted {
         "-0 and -j are two forms of output; choose one"
     } else if find.delete && find.conditions.are_none() {
         "--delete needs a condition, such as --older-than 30d; daos filesystem remove -r removes a whole tree"
-    } else if find.delete && Path::new(path).is_symlink() {
-        // A path on a mount is resolved, and whoever has made the link would choose what is removed.
-        "the path is a symbolic link, which --delete does not follow; name the folder that it leads to"
     } else {
         return Ok(());
     };
@@ -158,7 +153,7 @@ impl Listing<'_> {
         let reasons = [
             (Purged::Changed, "changed meanwhile"),
             (Purged::InUse, "in use"),
-            (Purged::Protected, "immutable or append-only"),
+            (Purged::Protected, "protected"),
             (Purged::NotEmpty, "not empty"),
         ];
         let kept = reasons.into_iter().filter(|(outcome, _)| self.count(*outcome) > 0);

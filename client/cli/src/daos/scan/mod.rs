@@ -15,7 +15,7 @@ pub use self::arguments::{Du, Find};
 use super::{
     Opened,
     files::{FileSystem, failure, progress_bar},
-    options::place_of,
+    options::{place_of, place_without_links},
 };
 use crate::{moments::epoch_of, output::Failure};
 
@@ -36,7 +36,8 @@ impl Tree {
         json_wanted: bool,
         work: impl AsyncFnOnce(Scan<ClientEnv>, &Scanning<'_>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let place = place_of(&self.path)?;
+        let removes = open != OpenOptions::READ;
+        let place = if removes { place_without_links(&self.path) } else { place_of(&self.path) }?;
         let opened = Opened::open(client, &place.pool, &place.container, open).await?;
         let (container, bar) = (&opened.container, progress_bar(self.quiet || json_wanted));
         let scanned = async {
@@ -48,6 +49,9 @@ impl Tree {
                 }
                 None => container.mount_newest().await?,
             };
+            if removes {
+                check_no_link(&fs, &place.path).await?;
+            }
             let scan = fs.scan(place.path.as_bytes(), options).await.map_err(failure)?;
             let top = (self.path.trim_end_matches('/').as_bytes(), scan.path().len());
             work(scan, &Scanning { fs, top, bar: bar.clone() }).await
@@ -55,6 +59,18 @@ impl Tree {
         let outcome = scanned.await;
         bar.finish_and_clear();
         opened.close(outcome).await
+    }
+}
+
+/// A purge follows no symbolic link, and would keep all that is behind one.
+async fn check_no_link(fs: &FileSystem, path: &str) -> Result<(), Failure> {
+    fs.lstat(path).await.map_err(failure)?;
+    match fs.lookup(path.as_bytes()).await.map_err(failure)? {
+        Some(inode) if inode.link.is_none() => Ok(()),
+        _ => Err(Failure::new(
+            22,
+            format!("{path} has a symbolic link, which --delete does not follow; name what it leads to"),
+        )),
     }
 }
 
