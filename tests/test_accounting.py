@@ -169,7 +169,9 @@ def test_s3_refuses_a_user_at_a_quota(gateway, bucket):
     place = f"daos://tank/{bucket.name}"
     bucket.put("folder/large", bytes(5000))
     upload = bucket.create_multipart_upload("parts")["UploadId"]
+    part = bucket.upload_part("parts", UploadId=upload, PartNumber=1, Body=bytes(700))["ETag"]
     account(engine, bucket.name)
+    assert quotas(engine.json("daos", "filesystem", "quota", place, "--user", NOBODY))["user", NOBODY]["bytes"] == 5700
 
     def is_refused(key):
         try:
@@ -190,6 +192,7 @@ def test_s3_refuses_a_user_at_a_quota(gateway, bucket):
     ]:
         with refused("QuotaExceeded", f"user {NOBODY}"):
             attempt()
+    bucket.complete_multipart_upload("parts", UploadId=upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": part}]})
     bucket.put("folder/large", bytes(4500))
     assert "new" not in engine.run("daos", "filesystem", "list", place).stdout
 
@@ -197,7 +200,7 @@ def test_s3_refuses_a_user_at_a_quota(gateway, bucket):
     engine.run("daos", "filesystem", "set-quota", place, "--user", NOBODY, "--remove")
     wait_until("the gateway knows", lambda: not is_refused("beside"))
     assert is_refused("folder/below/key")
-    bucket.abort_multipart_upload("parts", UploadId=upload)
+    bucket.delete_object("parts")
     bucket.delete_object("folder/large")
     bucket.delete_bucket()
 

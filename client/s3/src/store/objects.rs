@@ -308,6 +308,8 @@ impl Bucket {
             new.xattrs.extend(seen.xattrs()?.remove_entry(acl::ACCESS));
         }
         match self.check_quota(key, (&new.attributes, size), current.as_ref()).await {
+            // The parts of an upload were admitted, and count already.
+            Err(_) if ended.is_some() => {}
             // The key may have an object, and replacing that may add nothing.
             Err(_) if presumes => return Ok(false),
             Err(error) => {
