@@ -8,4 +8,5 @@ mod writer;
 pub use files::FOLDER;
 #[cfg(not(test))]
 pub use system::AuditedSystem;
+#[cfg(not(test))]
 pub use writer::Writer;

@@ -21,6 +21,9 @@ const CHUNKS_PER_TURN: usize = (1 << 20) / CHUNK_BYTES;
 /// What a transfer ends with.
 pub(super) type Outcome = (IoBuffer, Result<(), FabricError>);
 
+/// What an encrypted transfer needs.
+type Encryption<'a, F> = (&'a Rc<Guard<F>>, BulkSecret);
+
 /// What is kept for the encrypted transfers with one peer.
 #[derive(Default)]
 pub(super) struct Transfers {
@@ -157,7 +160,7 @@ impl<F: Fabric + Clone> Secure<F> {
         id: PeerId,
         remote: RemoteBuffer,
         buffer: &IoBuffer,
-    ) -> Result<Option<(&Rc<Guard<F>>, BulkSecret)>, FabricError> {
+    ) -> Result<Option<Encryption<'_, F>>, FabricError> {
         let Some(guard) = self.guard.as_ref().filter(|_| !buffer.is_empty()) else { return Ok(None) };
         let peers = guard.peers.borrow();
         let secret = peers.get(&id).ok_or(FabricError::PeerGone)?.secret_of(Name::detach(remote, 0).0)?;

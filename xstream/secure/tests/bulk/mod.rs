@@ -243,7 +243,8 @@ fn any_part_can_be_pulled() {
 
 #[test]
 fn a_pull_of_changed_moved_or_old_ciphertext_fails() {
-    let changes: [fn(&mut [u8], &[u8]); 5] = [
+    type Change = fn(&mut [u8], &[u8]);
+    let changes: [Change; 5] = [
         |run, _| run[0] ^= 1,
         |run, _| run[run.len() - 1] ^= 1,
         |run, _| run[..2 * STRIDE].rotate_left(STRIDE),
