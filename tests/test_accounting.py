@@ -125,6 +125,15 @@ def test_the_quota_of_a_folder_moves_with_it(home):
     wait_until("it has room again", lambda: not is_over(home, root, "truncate -s +1 other/moved/file", 0))
 
 
+def test_the_limit_of_a_user_is_for_a_whole_container_and_shows_no_use_before_a_count(home):
+    engine, place = home.engine, f"daos://tank/{home.label}"
+    engine.run("daos", "filesystem", "mkdir", f"{place}/folder")
+    limit = ("--user", BOB, "--size", "1MiB")
+    assert "whole container" in engine.run("daos", "filesystem", "set-quota", f"{place}/folder", *limit, check=False).stderr
+    shown = engine.run("daos", "filesystem", "set-quota", place, *limit).stdout
+    assert "not counted" in shown and "1.00 MiB" in shown and "0 B" not in shown, shown
+
+
 def test_a_hard_link_is_no_way_round_the_quota_of_a_folder(home):
     engine, root = home.engine, home.mount()
     home.output(

@@ -110,6 +110,7 @@ def test_purge(tree):
         *(((f"{top}/b/{path}", "--name", "*"), 1) for top in (root, url) for path in ("link", "link/", "link/deep")),
         ((root, "--name", "[^a]*"), 2),
         ((root, "--older-than", "30"), 2),
+        ((root, "--older-than", "2162-01-01"), 1),
         ((root, "--user", "nobody-of-this-name"), 1),
         ((root, "--name", "*", "--at", "now"), 2),
     ]:

@@ -109,10 +109,10 @@ pub async fn report(
 }
 
 impl Row {
-    fn cells(&self, name: Option<&String>) -> Vec<String> {
+    fn cells(&self, name: Option<&String>, is_counted: bool) -> Vec<String> {
         let name = name.or(self.path.as_ref()).cloned().or(self.id.map(|id| id.to_string()));
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-        let is_used = name.is_some();
+        let is_used = is_counted && name.is_some();
         vec![
             self.kind.clone(),
             or_dash(name),
@@ -142,7 +142,7 @@ impl Report {
         let is_shown = |row: &&Row| self.counted.is_some() || row.bytes_limit.or(row.files_limit).is_some();
         for row in self.quotas.iter().filter(is_shown) {
             let names = if row.kind == "user" { &users } else { &groups };
-            rows.push(row.cells(row.id.and_then(|id| names.get(&id))));
+            rows.push(row.cells(row.id.and_then(|id| names.get(&id)), self.counted.is_some()));
         }
         if rows.len() > 1 {
             text += &table(&rows);

@@ -209,6 +209,10 @@ fn quotas(system: &SystemArguments, arguments: &ShowQuota) -> Result<Answer, Fai
 
 fn set_quota(system: &SystemArguments, arguments: &SetQuota) -> Result<Answer, Failure> {
     let (place, account) = (place_of(&arguments.path)?, arguments.subject.account()?);
+    if account.is_some() && Path::new(&place.path).file_name().is_some() {
+        let text = "a limit of a user or group holds in the whole container; name its top folder, or limit this folder alone";
+        return Err(Failure::new(22, text));
+    }
     let report = with_files(system, (&place, OpenOptions::WRITE), async |container, files| {
         let account = match account {
             Some(account) => account,

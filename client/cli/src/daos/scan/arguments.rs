@@ -153,6 +153,12 @@ impl Conditions {
             && self.older_than.or(self.newer_than).is_none()
     }
 
+    /// Whether `--older-than` names a time that has not come, and so is true of everything.
+    pub fn reach_into_the_future(&self) -> bool {
+        let now = timestamp("now").ok();
+        self.older_than.zip(now).is_some_and(|(bound, now)| bound.seconds > now.seconds)
+    }
+
     pub fn options(&self) -> Result<ScanOptions, Failure> {
         let mut options = ScanOptions::default();
         options.kind = self.kind.map(|kind| match kind {

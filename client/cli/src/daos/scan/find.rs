@@ -68,6 +68,8 @@ fn check(find: &Find, json_wanted: bool) -> Result<(), Failure> {
         "-0 and -j are two forms of output; choose one"
     } else if find.delete && find.conditions.are_none() {
         "--delete needs a condition, such as --older-than 30d; daos filesystem remove -r removes a whole tree"
+    } else if find.delete && find.conditions.reach_into_the_future() {
+        "--older-than names a time in the future, so --delete would remove the newest files too"
     } else {
         return Ok(());
     };
