@@ -444,6 +444,20 @@ fn a_default_that_is_lifted_and_set_again_lets_its_users_remove() {
     site.alice(async |pool| remove(&open(pool, "a").await, 1).await).expect("removed");
 }
 
+/// History was taken off the use, by a count that still had data which was gone.
+#[test]
+fn a_quota_that_would_cost_history_needs_force() {
+    let site = Site::new(0, 64 << 20);
+    site.alice(async |pool| {
+        let io = make(pool, "a", History::default()).await;
+        write(&io, 0, 0, 2 * QUOTA).await.expect("written");
+        remove(&io, 0).await.expect("removed");
+        io.env().clock().sleep_until(io.env().clock().now() + Duration::from_secs(30)).await;
+        assert!(pool.quotas().await.expect("told")[0].history_bytes > QUOTA);
+    });
+    assert_eq!(status(site.set(QuotaSubject::User(ALICE), bytes(QUOTA))), Some(Status::INVALID));
+}
+
 /// Each open file is a record in its container. Those of a reader used up the owner's overdraft.
 #[test]
 fn open_files_do_not_count() {

@@ -128,10 +128,11 @@ impl<E: Env> PoolService<E> {
             (limit, ledger.owners().filter(follows).chain([subject]).collect::<Vec<_>>())
         };
         for found in self.report(pool, &bound).await? {
-            let used = found.bytes.used - found.history_bytes;
+            // History counts, since it would be lost. Besides, its own count can be out of date.
+            let used = found.bytes.used;
             if used > limit {
                 let text = format!(
-                    "{} holds {}, more than a quota of {}; --force sets it anyway, and the next write there drops all history",
+                    "{} holds {} with history, more than a quota of {}; --force sets it anyway, and the next write there drops all history",
                     found.subject,
                     show_size(used),
                     show_size(limit)
