@@ -377,6 +377,7 @@ mod tests {
     #[test]
     fn connections_take_turns_and_urgent_requests_pass_a_full_window() {
         let (scheduler, [tenant, _other]) = in_company();
+        assert!(scheduler.admits(&tenant, Lane::Ordinary, START));
         tenant.load().add(WINDOW_KIB, START);
         assert!(!scheduler.admits(&tenant, Lane::Ordinary, START));
         for (peer, number) in [(1, 10), (1, 11), (1, 12), (2, 20), (2, 21)] {
