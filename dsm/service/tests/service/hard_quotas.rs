@@ -450,10 +450,13 @@ fn a_quota_that_would_cost_history_needs_force() {
     let site = Site::new(0, 64 << 20);
     site.alice(async |pool| {
         let io = make(pool, "a", History::default()).await;
+        let pause = || io.env().clock().sleep_until(io.env().clock().now() + Duration::from_secs(15));
         write(&io, 0, 0, 2 * QUOTA).await.expect("written");
+        pause().await;
         remove(&io, 0).await.expect("removed");
-        io.env().clock().sleep_until(io.env().clock().now() + Duration::from_secs(30)).await;
-        assert!(pool.quotas().await.expect("told")[0].history_bytes > QUOTA);
+        pause().await;
+        let own = pool.quotas().await.expect("told").remove(0);
+        assert!(own.history_bytes > QUOTA, "{own:?}");
     });
     assert_eq!(status(site.set(QuotaSubject::User(ALICE), bytes(QUOTA))), Some(Status::INVALID));
 }
