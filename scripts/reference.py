@@ -17,7 +17,7 @@ def commands(folder):
         text = subprocess.run(program, env=environment, check=True, capture_output=True, text=True).stdout
         print(f"{'#' * min(len(words) + 1, 4)} {' '.join(words)}\n\n```text\n{text.rstrip()}\n```\n")
         listed = re.search(r"^Commands:\n((?:  .*\n)*)", text, re.M)
-        for name in re.findall(r"^  ([a-z-]+)", listed[1], re.M) if listed else []:
+        for name in re.findall(r"^  ([a-z0-9-]+)", listed[1], re.M) if listed else []:
             if name != "help":
                 explain([*words, name])
 

@@ -15,8 +15,10 @@ cp "$programs"/{daos_engine,daos_s3,daos,dmg,dfuse,ddb} "$pages/programs"
 export PATH="$pages/programs:$PATH" HOME=/root
 unset DAOS_DIR
 # The pages that are made from the code.
-scripts/reference.py commands "$pages/programs" >"$pages/log" && grep -q 'dmg pool create' "$pages/log"
-scripts/reference.py server-file >"$pages/log" && grep -q mgmt_svc_replicas "$pages/log"
+scripts/reference.py commands "$pages/programs" >"$pages/log"
+grep -q 'dmg pool create' "$pages/log"
+scripts/reference.py server-file >"$pages/log"
+grep -q mgmt_svc_replicas "$pages/log"
 guide=(files scanning sharing s3 objects failures operations hardware drives cluster access space accounting backup monitoring audit recovery scripting)
 for page in "${guide[@]}"; do ci/guide.py "docs/$page.md" >"$pages/$page"; done
 # The repository and Rust may lie in a folder that is hidden below. So the pages get scripts that find everything built.
