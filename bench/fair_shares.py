@@ -10,6 +10,7 @@ So with few cores the shares of `fetch` and `read` show the kernel's scheduler.
 
 import argparse
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -65,6 +66,13 @@ def shared_target(folder: Path, programs: Path, loader: Path) -> Iterator[Engine
         engine.stop()
 
 
+def spare_cores(engine: Engine) -> set[int]:
+    """The cores without an xstream. A client on the core of one would stop it for milliseconds."""
+    assert engine.process is not None
+    threads = (os.sched_getaffinity(int(task.name)) for task in Path(f"/proc/{engine.process.pid}/task").iterdir())
+    return os.sched_getaffinity(0).difference(*(cores for cores in threads if len(cores) == 1)) or fail("it needs two cores")
+
+
 def run_together(engine: Engine, seconds: float, *loads: Load) -> list[Result]:
     """Runs the loads at the same time."""
 
@@ -83,6 +91,9 @@ def run_together(engine: Engine, seconds: float, *loads: Load) -> list[Result]:
         return Result(sum(row["rate"] for row in rows), max(row["p99_us"] for row in rows))
 
     groups = [[start(load) for _ in range(load.processes)] for load in loads]
+    for group in groups:
+        for process in group:
+            os.sched_setaffinity(process.pid, spare_cores(engine))
     pipes = [(process.stdin, process.stdout) for group in groups for process in group]
     if not all(output and output.readline() == "ready\n" for _, output in pipes):
         fail("a client has failed")
