@@ -101,7 +101,7 @@ pub enum SubjectName {
 /// MANAGEMENT / QUOTA_SET. The reply is the [`QuotaUse`] after the change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaSet {
-    /// Who asks.
+    /// The caller.
     pub identity: Identity,
     /// The pool.
     pub pool: Name,
@@ -114,7 +114,7 @@ pub struct QuotaSet {
 /// MANAGEMENT / QUOTA_LIST. The reply is a [`QuotaPage`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaList {
-    /// Who asks.
+    /// The caller.
     pub identity: Identity,
     /// The pool.
     pub pool: Name,

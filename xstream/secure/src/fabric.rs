@@ -92,7 +92,7 @@ struct Peer {
     call: Call,
     /// Who has called this side, and has proved to have the key.
     caller: Option<(Claim, Channel)>,
-    /// Who says that he calls. He becomes the caller with the first message that he has sealed.
+    /// The stated identity. It becomes the caller with its first sealed message.
     claimant: Option<(Claim, Channel)>,
     waiting: Vec<Waker>,
     /// When it has to have proved something, if it has called.

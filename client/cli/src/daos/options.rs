@@ -131,7 +131,7 @@ pub fn place_of(text: &str) -> Result<Remote, Failure> {
     place_on_mount(text, &whole)
 }
 
-/// The same, but it refuses a path on a mount that has a symbolic link. Whoever has made the link would choose the place.
+/// The same, but it refuses a path on a mount that has a symbolic link. The link's maker would choose the place.
 pub fn place_without_links(text: &str) -> Result<Remote, Failure> {
     if let Ok(place) = text.parse() {
         return Ok(place);

@@ -23,7 +23,7 @@ pub enum Outcome {
     Failed,
 }
 
-/// Who asks.
+/// The caller.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(super) struct Caller {
     /// `None` if neither a kernel nor a key vouches for it.
