@@ -118,7 +118,16 @@ impl<E: Env> PoolHandle<E> {
     #[boxed]
     pub async fn query(&self, space: bool) -> Result<PoolQueryReply, DsmError> {
         let request = PoolQuery { map_version: self.map().version(), space };
-        let reply: PoolQueryReply = self.call(module::POOL, pool::QUERY, &request).await?;
+        let mut procedure = if space { pool::QUERY_SPACE } else { pool::QUERY };
+        let reply: PoolQueryReply = loop {
+            match self.call(module::POOL, procedure, &request).await {
+                // Engines of release 0.2.0.
+                Err(error) if error.status() == Status::NO_SUCH_PROCEDURE && procedure != pool::QUERY => {
+                    procedure = pool::QUERY;
+                }
+                reply => break reply?,
+            }
+        };
         let mut map = (*self.map()).clone();
         map.apply(&reply.map).map_err(bad_map)?;
         // Another answer may have come meanwhile.

@@ -150,6 +150,8 @@ pub mod pool {
     pub const SWAP_ACL: u8 = 10;
     /// Use and hard quotas of the handle's user. The body is the last subject of the page before, if any.
     pub const QUOTAS: u8 = 11;
+    /// [`QUERY`] for a client that knows hard quotas. Others are told no more free space than their quotas leave.
+    pub const QUERY_SPACE: u8 = 12;
 }
 
 /// Procedures of [`module::CONTAINER`].

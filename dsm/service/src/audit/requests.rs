@@ -85,7 +85,9 @@ fn changes_system<E: Env>(ask: &Ask<E>) -> Result<bool, Refusal> {
 fn kind_in_pool(procedure: u8) -> Option<Kind> {
     use pool::*;
     match procedure {
-        CONNECT | DISCONNECT | QUERY | LIST_CONTAINERS | ATTRIBUTES_GET | GET_ACL | QUOTAS => None,
+        CONNECT | DISCONNECT | QUERY | QUERY_SPACE | LIST_CONTAINERS | ATTRIBUTES_GET | GET_ACL | QUOTAS => {
+            None
+        }
         ATTRIBUTES_SET => Some(Kind::Routine),
         _ => Some(Kind::Change),
     }

@@ -30,7 +30,7 @@ impl<E: Env> PoolService<E> {
                 }
                 Err(refusal) => Err(refusal),
             },
-            pool::QUERY => answer(&self.query(ask).await?),
+            pool::QUERY | pool::QUERY_SPACE => answer(&self.query(ask).await?),
             pool::LIST_CONTAINERS => answer(&self.list_containers(ask).await?),
             pool::EVICT => answer(&self.evict(ask).await?),
             pool::SET_ACL => {
@@ -156,7 +156,10 @@ impl<E: Env> PoolService<E> {
         let request: PoolQuery = ask.body()?;
         let pool = self.pool_of(ask.handle, &ask.responder)?;
         pool.tables.borrow().pool_handle(ask.handle, Capabilities::READ)?;
-        let space = if request.space { self.space(&pool).await? } else { Vec::new() };
+        let mut space = if request.space { self.space(&pool).await? } else { Vec::new() };
+        if request.space && ask.procedure == pool::QUERY {
+            Box::pin(self.limit_free_space(&pool, ask.handle, &mut space)).await?;
+        }
         let reply = {
             let tables = pool.tables.borrow();
             PoolQueryReply {

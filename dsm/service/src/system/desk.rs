@@ -159,6 +159,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (pool::CONNECT, "connect"),
                 (pool::DISCONNECT, "disconnect"),
                 (pool::QUERY, "query"),
+                (pool::QUERY_SPACE, "query_space"),
                 (pool::LIST_CONTAINERS, "list_containers"),
                 (pool::EVICT, "evict"),
                 (pool::SET_ACL, "set_acl"),
