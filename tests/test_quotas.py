@@ -6,6 +6,7 @@ import os
 import shutil
 import signal
 import tempfile
+import time
 from pathlib import Path
 
 import pytest
@@ -134,6 +135,33 @@ def test_tiny_files_fill_a_quota_and_can_be_removed(site, options):
         for file in root.iterdir():
             file.unlink()
         (root / "again").write_bytes(b"x" * 50_000)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["hard", "own"])
+def test_write_back_learns_of_a_new_quota_within_a_second(site, kind):
+    name, data = f"late-{kind}", b"x" * (3 * MIB)
+    site.system.run("daos", "container", "create", "--type", "POSIX", "tank", name)
+    with (
+        site.system.mounted(f"tank/{name}", "--write-back") as root,
+        (root / "early").open("wb", buffering=0) as early,
+        (root / "late").open("wb", buffering=0) as late,
+    ):
+        if kind == "hard":
+            site.set_quota("--container", name, "1MiB")
+        else:
+            site.system.run("daos", "container", "set-prop", "tank", name, "--properties", "quota:1MiB")
+
+        def write(file):
+            for _ in range(3):
+                file.write(data)
+
+        known_at = time.monotonic() + 1
+        if not refusal_of(lambda: write(early)):
+            assert refusal_of(lambda: os.fsync(early.fileno()))
+            assert refusal_of(early.close)
+        time.sleep(max(0, known_at - time.monotonic()))
+        assert refusal_of(lambda: write(late))
 
 
 def refusal_of(change):

@@ -437,7 +437,7 @@ pub enum PoolCommand {
     ///
     /// A quota counts all containers of its owner, with history, snapshots and 200 bytes for each record. It holds at once,
     /// also for programs that run. Only administrators can change it. Limits that you leave out stay as they are.
-    /// Upgrade write-back mounts of release 0.2.0 first: they accept writes beyond a quota, and lose them.
+    /// Mounts with write-back may accept writes for one more second; fsync then fails.
     #[command(after_help = "Examples:\n  dmg pool set-quota tank --default-user 10GiB --containers 20\n  \
                             dmg pool set-quota tank --user alice 1TiB\n  dmg pool set-quota tank --user alice default")]
     #[command(
