@@ -19,7 +19,7 @@ pub struct SetQuota {
     whose: Whose,
     #[command(flatten)]
     limits: Limits,
-    /// Accept a size below the present use. The next write there drops all history that no snapshot keeps.
+    /// Accept a size below the present use. The next write there can drop all history that no snapshot keeps.
     #[arg(long, short)]
     force: bool,
 }

@@ -112,6 +112,10 @@ async fn used(pool: &PoolHandle<SimEnv>) -> u64 {
     pool.quotas().await.expect("told")[0].bytes.used
 }
 
+async fn pause(io: &Io, seconds: u64) {
+    io.env().clock().sleep_until(io.env().clock().now() + Duration::from_secs(seconds)).await;
+}
+
 /// Repeats a change until a quota refuses it. Returns how often it has passed.
 async fn until_refused(mut change: impl AsyncFnMut(u64) -> Result<(), DsmError>) -> u64 {
     for count in 0..10_000 {
@@ -478,6 +482,31 @@ fn open_files_do_not_count() {
         }
         io.env().clock().sleep_until(io.env().clock().now() + Duration::from_secs(2)).await;
         assert_eq!(used(pool).await, before);
+    });
+}
+
+/// A member who filled the quota cost each other one all history, at their next write.
+#[test]
+fn a_full_quota_of_a_group_costs_history_only_if_it_has_one_owner() {
+    let site = Site::with(QuotaSubject::Group(GROUP));
+    site.alice(async |pool| {
+        let io = make(pool, "a", History::default()).await;
+        assert_eq!(fill(&io, 1).await, FITTING);
+        remove(&io, 1).await.expect("removed");
+        write(&io, 2, 0, 7 * PIECE).await.expect("her history gives way to herself");
+        pause(&io, 1).await;
+        remove(&io, 2).await.expect("removed");
+    });
+    site.as_user(&site.bob, async |pool| {
+        assert_eq!(fill(&make(pool, "b", History::default()).await, 1).await, FITTING - 7);
+    });
+    site.alice(async |pool| {
+        let io = open(pool, "a").await;
+        assert_eq!(fill(&io, 3).await, 0);
+        assert!(used(pool).await >= 7 * PIECE, "her history stays");
+        let none = PropertiesSet { history: Some(History::None), ..PropertiesSet::default() };
+        io.container().properties_set(&none).await.expect("set");
+        assert_eq!(fill(&io, 3).await, 7);
     });
 }
 

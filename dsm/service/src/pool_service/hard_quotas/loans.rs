@@ -5,7 +5,7 @@
 //! * A container's *bound* is its last count and all that it was lent since. The bounds of a subject's containers add up to no more
 //!   than its quota, or its overdraft. Bounds are volatile: a new leader recalls and counts before it lends.
 //! * A loan recalls only its own container while there is room. All containers of its subjects are recalled before a refusal.
-//! * Then the history of the owner's containers gives way, the oldest first. That of other members of a group stays.
+//! * Then the history of the owner's containers gives way, the oldest first. None does for a quota that another user can fill.
 //! * Locks are taken in this order: container, owner, gate, group. So no loan overlaps with a recall of its container.
 
 use std::{
@@ -134,6 +134,9 @@ impl Shortage {
     fn refusal(&self, purpose: Purpose) -> Refusal {
         let Some(subject) = self.limit.subject else { return reached(self.limit.quota) };
         let remedy = match purpose {
+            Purpose::Write | Purpose::Tidy if matches!(subject, QuotaSubject::Group(_)) => {
+                "In a group of several owners all history counts. Remove something and shorten the history"
+            }
             Purpose::Write | Purpose::Tidy => "Remove something",
             Purpose::Remove => {
                 "Removals free nothing that they keep: destroy snapshots or a container, shorten the history"
@@ -171,16 +174,16 @@ impl<E: Env> PoolService<E> {
             (Request { container, uid, asker, cost }, pool.locks.turn(QuotaSubject::User(uid)));
         let _turn = turn.lock.acquire().await;
         let Some(mut shortage) = self.lend_patiently(pool, request).await? else { return Ok(()) };
-        let (aged, mut keep_ms) = pool.tables.borrow().with_history(request, shortage.limit.subject);
+        let subject = shortage.limit.subject.unwrap_or(QuotaSubject::Container(container));
+        let (aged, mut keep_ms) = pool.tables.borrow().with_history(subject, uid);
+        // The others lose only what has expired.
+        let members = pool.tables.borrow().members(subject);
         let (clock, began) = (self.env.clock(), self.env.clock().now());
         if let Some((at, _)) = turn.exhausted.borrow().as_ref().filter(|(_, all)| all.is_superset(&aged)) {
             if *at > asked_at {
                 return Err(shortage.refusal(cost.purpose));
             }
             keep_ms = keep_ms.min(began.since(*at).as_millis() as u64);
-        }
-        if aged.is_empty() {
-            return Err(shortage.refusal(cost.purpose));
         }
         let bound =
             |uuid| Some(pool.tables.borrow().containers.get(uuid)?.sharing.keep_ms_max_of_owner.clone());
@@ -191,7 +194,7 @@ impl<E: Env> PoolService<E> {
                 clock.sleep_until(began + YOUNG_FOR).await;
             }
             shortened.0.iter().for_each(|keep_ms_max| keep_ms_max.set(keep_ms));
-            age(pool, container, &aged).await?;
+            age(pool, container, &members).await?;
             if keep_ms == 0 {
                 turn.exhausted.replace(Some((began, aged.clone())));
             }
@@ -199,7 +202,8 @@ impl<E: Env> PoolService<E> {
                 None => return Ok(()),
                 Some(still) => shortage = still,
             }
-            if keep_ms == 0 {
+            let is_shared = |subject| pool.tables.borrow().is_shared(subject, uid);
+            if keep_ms == 0 || shortage.limit.subject.is_some_and(is_shared) {
                 return Err(shortage.refusal(cost.purpose));
             }
             keep_ms /= KEPT_PART;
@@ -302,6 +306,8 @@ impl<E: Env> PoolService<E> {
             taken,
             borrowers: 1,
         }));
+        // History that gives way at another limit may make room in that of the group, too.
+        limits.sort_by_key(|limit| matches!(limit.subject, Some(QuotaSubject::Group(_))));
         Ok(limits)
     }
 
@@ -323,14 +329,19 @@ impl<E: Env> PoolService<E> {
 }
 
 impl Tables {
-    /// The containers whose history gives way at a limit, and the longest time that one of them keeps, in milliseconds.
-    fn with_history(&self, request: Request, subject: Option<QuotaSubject>) -> (BTreeSet<Uuid>, u64) {
+    /// Whether containers of another owner than `uid` count for a subject.
+    fn is_shared(&self, subject: QuotaSubject, uid: u32) -> bool {
+        self.members(subject).iter().any(|member| self.containers[member].record.ownership.owner.uid != uid)
+    }
+
+    /// The containers of `uid` whose history gives way at a limit, and the longest time that one of them keeps, in milliseconds.
+    fn with_history(&self, subject: QuotaSubject, uid: u32) -> (BTreeSet<Uuid>, u64) {
         let (mut found, mut longest) = (BTreeSet::new(), Duration::ZERO);
-        for member in self.members(subject.unwrap_or(QuotaSubject::Container(request.container))) {
-            let state = &self.containers[&member];
-            if let Some(kept) = state.settings.history.kept()
-                && state.record.ownership.owner.uid == request.uid
-            {
+        if self.is_shared(subject, uid) {
+            return (found, 0);
+        }
+        for member in self.members(subject) {
+            if let Some(kept) = self.containers[&member].settings.history.kept() {
                 found.insert(member);
                 longest = longest.max(kept);
             }
@@ -370,13 +381,12 @@ async fn grant<E: Env>(
         .await
 }
 
-/// Returns once the history of `aged` has gone that may go now. `asking` is one of the containers of their owner.
-async fn age<E: Env>(pool: &PoolState<E>, asking: Uuid, aged: &BTreeSet<Uuid>) -> Result<(), Refusal> {
+/// Returns once the history of `aged` has gone that may go now. `asking` is one of them.
+async fn age<E: Env>(pool: &PoolState<E>, asking: Uuid, aged: &[Uuid]) -> Result<(), Refusal> {
     let targets = pool.targets();
-    for some in Vec::from_iter(aged).chunks(CONTAINERS_AT_ONCE) {
-        let orders = some
-            .iter()
-            .map(|uuid| targets.tell(Order::HistoryChanged { pool: pool.uuid, container: **uuid }));
+    for some in aged.chunks(CONTAINERS_AT_ONCE) {
+        let orders =
+            some.iter().map(|uuid| targets.tell(Order::HistoryChanged { pool: pool.uuid, container: *uuid }));
         join_all(orders).await.into_iter().collect::<Result<(), _>>()?;
     }
     // A pass is about all containers of a pool.
