@@ -84,7 +84,11 @@ impl ContainerState {
         log: &ClockLog,
         keep_ms_max: u64,
     ) -> Vec<EpochRange> {
-        let Some(kept) = self.settings.history.kept() else { return Vec::new() };
+        let Some(kept) = self.settings.history.kept() else {
+            // Targets keep records of their own in the first epoch. A range of one epoch loses no state.
+            let is_over = self.settings.kind == ContainerKind::Timed || self.epochs.hce() > Epoch::ZERO;
+            return Vec::from_iter(is_over.then_some(EpochRange { low: Epoch(1), high: Epoch(1) }));
+        };
         let kept_ms = u64::try_from(kept.as_millis()).unwrap_or(u64::MAX).min(keep_ms_max);
         let kept_ms = kept_ms.min(self.sharing.keep_ms_max());
         let last = match self.settings.kind {
@@ -167,7 +171,7 @@ mod tests {
         // Short of space.
         assert_eq!(drop(&mut timed, 0), [5000, 999_000, 999_800]);
         timed.settings.history = History::All;
-        assert!(drop(&mut timed, 0).is_empty());
+        assert_eq!(drop(&mut timed, 0), [1]);
     }
 
     #[test]

@@ -18,6 +18,7 @@ use std::{
 };
 
 use daos_dsm::rpc::target::{Advice, Held, Question};
+use daos_types::Epoch;
 use daos_vos::{Container, Error, Pool, ScrubRate};
 use daos_xstream::{Bug, Clock, Env, Time, WallTime, rpc::Status};
 use serde::{Deserialize, Serialize};
@@ -167,7 +168,10 @@ impl<E: Env> Counting<E> {
         };
         let data_bytes = store.usage()?.data_bytes;
         let history_bytes = self.history_of(pool, container).min(data_bytes);
-        Ok(Held { data_bytes, history_bytes, oldest: store.oldest_readable()? })
+        // Aggregation of the first epoch alone has lost nothing.
+        let oldest =
+            Some(store.oldest_readable()?).filter(|oldest| *oldest > Epoch(1)).unwrap_or(Epoch::ZERO);
+        Ok(Held { data_bytes, history_bytes, oldest })
     }
 
     /// Bytes of a container's history, as last counted.

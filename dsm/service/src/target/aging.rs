@@ -400,11 +400,17 @@ impl<E: Env> Aging<E> {
         let now = self.shared.epoch_now()?;
         history.advised.0.set(container);
         let _advised = history.advised.1.begin(now);
-        let ranges = match self.shared.ask(Question::History { pool, container, keep_ms_max, now }).await? {
-            Advice::Aggregate(ranges) => ranges,
-            other => return Err(misunderstood(&other)),
-        };
-        let mut is_whole = true;
+        let mut ranges =
+            match self.shared.ask(Question::History { pool, container, keep_ms_max, now }).await? {
+                Advice::Aggregate(ranges) => ranges,
+                other => return Err(misunderstood(&other)),
+            };
+        let mut is_whole = ranges.last().is_some_and(|range| range.high >= newest);
+        // The target's own records, such as those of ended uses, lie in the oldest epoch. They go however much history is kept.
+        let oldest = store.oldest_readable()?;
+        if ranges.last().is_some_and(|range| range.high < oldest) {
+            ranges.push(EpochRange { low: oldest, high: oldest });
+        }
         for range in &ranges {
             // The next opening of the vpool has other holds.
             if transactions.phase() == Phase::Closed {
@@ -425,7 +431,7 @@ impl<E: Env> Aging<E> {
                 Err(error) => return Err(error.into()),
             }
         }
-        if is_whole && ranges.last().is_some_and(|range| range.high >= newest) {
+        if is_whole {
             history.done.borrow_mut().insert(container, newest);
         }
         Ok(())

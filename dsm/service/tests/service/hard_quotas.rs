@@ -485,6 +485,38 @@ fn open_files_do_not_count() {
     });
 }
 
+/// Each use that had ended left a record, which `history:all` kept for ever.
+#[test]
+fn files_that_were_open_do_not_count() {
+    for history_before in [History::All, History::None] {
+        let site = Site::with(QuotaSubject::User(ALICE));
+        site.alice(async move |pool| {
+            let io = make(pool, "a", history_before).await;
+            write(&io, 0, 0, PIECE).await.expect("written");
+            pause(&io, 6).await;
+            let all = PropertiesSet { history: Some(History::All), ..PropertiesSet::default() };
+            io.container().properties_set(&all).await.expect("set");
+            write(&io, 2, 0, PIECE).await.expect("written");
+            pause(&io, 1).await;
+            remove(&io, 2).await.expect("removed");
+            let read = async || {
+                let reader = pool.container_open(name("a"), OpenOptions::READ).await.expect("opened");
+                for user in 1..=400 {
+                    reader.objects().begin_use(at(0, array(0)), user).await.expect("in use");
+                }
+                pause(&io, 1).await;
+                reader.close().await.expect("closed");
+            };
+            let before = used(pool).await;
+            read().await;
+            pause(&io, 6).await;
+            assert!((2 * PIECE..=before).contains(&used(pool).await));
+            read().await;
+            assert_eq!(fill(&io, 1).await, FITTING - 2, "no refusal rests on them, and the history stays");
+        });
+    }
+}
+
 /// A member who filled the quota cost each other one all history, at their next write.
 #[test]
 fn a_full_quota_of_a_group_costs_history_only_if_it_has_one_owner() {
