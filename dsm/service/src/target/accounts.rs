@@ -114,6 +114,16 @@ pub(super) struct Accounts {
     is_dirty: bool,
 }
 
+impl Accounts {
+    /// Takes note of bytes that aggregation has given back. New data may replace them before the next look.
+    pub fn give_back(&mut self, container: Uuid, bytes: u64) {
+        if let Some(account) = self.by_container.get_mut(&container) {
+            account
+                .follow(Totals { data_bytes: account.seen.data_bytes.saturating_sub(bytes), ..account.seen });
+        }
+    }
+}
+
 /// Bytes of data that only reads of the past see, in all containers, as last counted.
 pub(super) fn history_bytes(accounts: &Accounts) -> u64 {
     accounts.by_container.values().map(|account| account.history_bytes).sum()

@@ -425,10 +425,15 @@ impl<E: Env> Aging<E> {
                 return Ok(());
             }
             is_whole &= high == range.high;
+            let before = vpool.paged(|| store.usage()).await?.data_bytes;
             match store.aggregate_noting(EpochRange { low: range.low, high }, OWN_CLASS).await {
                 Ok(_) => self.count(|usage| usage.aggregations += 1),
                 Err(Error::NotFound(_)) => return Ok(()),
                 Err(error) => return Err(error.into()),
+            }
+            let freed = before.saturating_sub(vpool.paged(|| store.usage()).await?.data_bytes);
+            if let Some(open) = self.pools.open.borrow().get(&pool) {
+                open.accounts.borrow_mut().give_back(container, freed);
             }
         }
         if is_whole {

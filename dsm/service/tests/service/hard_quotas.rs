@@ -542,6 +542,23 @@ fn a_full_quota_of_a_group_costs_history_only_if_it_has_one_owner() {
     });
 }
 
+/// The last count of history was kept when new data had taken its place.
+#[test]
+fn history_that_has_given_way_is_not_reported() {
+    let site = Site::with(QuotaSubject::User(ALICE));
+    site.alice(async |pool| {
+        let io = make(pool, "a", History::default()).await;
+        let history = async || pool.quotas().await.expect("told")[0].history_bytes;
+        assert_eq!(fill(&io, 0).await, FITTING);
+        pause(&io, 1).await;
+        remove(&io, 0).await.expect("removed");
+        pause(&io, 15).await;
+        assert!(history().await >= FITTING * PIECE);
+        assert_eq!(fill(&io, 2).await, FITTING);
+        assert!(history().await < PIECE);
+    });
+}
+
 /// Its mounts gather writes by the free space of targets, and lost those beyond a quota.
 #[test]
 fn a_writer_of_release_0_2_0_is_told_no_more_free_space_than_its_quota_leaves() {
