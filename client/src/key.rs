@@ -12,7 +12,7 @@ use daos_xstream::{
 };
 use daos_xstream_local::LocalFabric;
 use daos_xstream_ofi::OfiFabric;
-use daos_xstream_secure::{Keys, Secure, UserKey};
+use daos_xstream_secure::{BulkEncryption, Keys, Secure, UserKey};
 
 use crate::{
     ClientEnv, DaosError, System,
@@ -47,7 +47,8 @@ pub fn secured(
         return Ok(Secure::open(below));
     }
     let (key, clock) = (obtain(system, clock, patience)?, clock.clone());
-    Ok(Secure::new(below, Keys::User(key), move || clock.now(), |_| None))
+    Ok(Secure::new(below, Keys::User(key), move || clock.now(), |_| None)
+        .with_bulk_encryption(BulkEncryption::Offered))
 }
 
 fn obtain(system: &System, clock: &ClientClock, patience: Duration) -> Result<UserKey, DaosError> {

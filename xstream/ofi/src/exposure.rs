@@ -24,7 +24,7 @@ use crate::{
 pub struct Exposed {
     // Dropped before `inner`, whose port it uses.
     region: Option<Region>,
-    buffer: Option<IoBuffer>,
+    buffer: Option<Rc<IoBuffer>>,
     remote: RemoteBuffer,
     peer: PeerId,
     /// Messages that had come from the peer before.
@@ -70,7 +70,7 @@ impl Exposed {
                 Err(_) => remote.key = inner.rng.next_u64(),
             }
         }
-        Ok(Self { region, buffer: Some(buffer), remote, peer, messages, inner: Rc::clone(inner) })
+        Ok(Self { region, buffer: Some(Rc::new(buffer)), remote, peer, messages, inner: Rc::clone(inner) })
     }
 
     pub(crate) fn remote(&self) -> RemoteBuffer {
@@ -80,13 +80,17 @@ impl Exposed {
     /// The memory, or a copy if the request was not `answered`: that something else has arrived since then proves nothing.
     pub(crate) fn withdraw(mut self, answered: bool) -> IoBuffer {
         let exposed = self.region.take().is_some();
-        let buffer = self.buffer.take().expect("a buffer is withdrawn once");
+        let buffer = self.take_buffer().expect("a buffer is withdrawn once");
         if exposed && (!answered || self.may_be_in_use()) {
             let copy = buffer.part(0..buffer.len());
             self.fence(buffer);
             return copy;
         }
         buffer
+    }
+
+    fn take_buffer(&mut self) -> Option<IoBuffer> {
+        self.buffer.take().map(|shown| Rc::into_inner(shown).expect("others keep only weak references"))
     }
 
     /// Whether the peer may have begun a transfer that has not ended: it is there, and has not said a word since.
@@ -109,11 +113,14 @@ impl Exposed {
     }
 }
 
-/// The exposed bytes. Those that the peer has reported as written may be read. A hostile peer can write them again at any time, so
-/// they are copied once, and then checked.
-impl AsRef<[u8]> for Exposed {
-    fn as_ref(&self) -> &[u8] {
-        self.buffer.as_ref().map(IoBuffer::as_slice).unwrap_or_default()
+/// The exposed memory. A layer above may keep a weak reference to it, which ends with the exposure. A strong one that outlives the
+/// exposure causes a panic.
+///
+/// Bytes that the peer has reported as written may be read. A hostile peer can write them again at any time, so they are copied once,
+/// and then checked.
+impl AsRef<Rc<IoBuffer>> for Exposed {
+    fn as_ref(&self) -> &Rc<IoBuffer> {
+        self.buffer.as_ref().expect("only the end of an exposure takes its buffer")
     }
 }
 
@@ -121,7 +128,7 @@ impl Drop for Exposed {
     fn drop(&mut self) {
         let exposed = self.region.take().is_some();
         // Whoever drops an exposure instead of withdrawing it has usually given up waiting for the answer.
-        if exposed && let Some(buffer) = self.buffer.take() {
+        if exposed && let Some(buffer) = self.take_buffer() {
             self.fence(buffer);
         }
     }

@@ -4,7 +4,7 @@ mod messages;
 mod transfers;
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     collections::{BTreeMap, BTreeSet},
     future::{Future, poll_fn},
     mem,
@@ -19,10 +19,9 @@ use daos_xstream::{
     RemoteBuffer, Sink, Time, TooManyGroups,
 };
 
-pub use self::transfers::Exposed;
 use self::{
     messages::Rejected,
-    transfers::{Begun, Transfers},
+    transfers::{Begun, Carrier, Transfers},
 };
 use crate::{
     BulkEncryption, Keys, Role, Who,
@@ -48,8 +47,6 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 const CHANGED: &str = "bulk data was changed on its way";
 
 /// A fabric whose peers have proved who they are. A cheap handle.
-///
-/// An exposure of the fabric below has to show its bytes ([`AsRef`]), so that pushes are checked before the reply is handed up.
 pub struct Secure<F: Fabric> {
     below: F,
     /// `None`: everybody comes in, and nothing is encrypted.
@@ -68,7 +65,9 @@ type Objection = dyn Fn(&Who) -> Option<&'static str>;
 struct Guard<F: Fabric> {
     keys: Keys,
     bulk: Cell<BulkEncryption>,
-    exposures: RefCell<Exposures<F>>,
+    /// Set unless `bulk` is off.
+    carrier: OnceCell<Carrier<F>>,
+    exposures: RefCell<Exposures>,
     /// The users that the log has named for plain bulk data, and when it may do so again. Engines are `None`.
     reported: RefCell<(BTreeSet<Option<u32>>, Time)>,
     now: Box<dyn Fn() -> Time>,
@@ -127,7 +126,8 @@ impl<F: Fabric> Secure<F> {
     ) -> Self {
         let guard = Guard {
             keys,
-            bulk: Cell::default(),
+            bulk: Cell::new(BulkEncryption::Off),
+            carrier: OnceCell::new(),
             exposures: RefCell::default(),
             reported: RefCell::default(),
             now: Box::new(now),
@@ -152,12 +152,18 @@ impl<F: Fabric> Secure<F> {
         self
     }
 
-    /// Says whether bulk data is encrypted; without this call that is [offered](BulkEncryption::Offered). For an endpoint without peers.
+    /// Says whether bulk data is encrypted; without this call it is not. For an endpoint without peers.
+    ///
+    /// An exposure of the fabric below has to show its memory, so that pushes are checked before the reply is handed up.
     #[must_use]
-    pub fn with_bulk_encryption(self, bulk: BulkEncryption) -> Self {
+    pub fn with_bulk_encryption(self, bulk: BulkEncryption) -> Self
+    where
+        F: Clone + Fabric<Exposed: AsRef<Rc<IoBuffer>>>,
+    {
         if let Some(guard) = &self.guard {
             assert!(guard.peers.borrow().is_empty(), "both handshakes with a peer agree on the same");
             guard.bulk.set(bulk);
+            guard.carrier.get_or_init(|| Carrier { below: self.below.clone(), memory_of: AsRef::as_ref });
         }
         self
     }
@@ -398,7 +404,7 @@ impl<F: Fabric> Guard<F> {
 /// Hands on what peers have proved to be theirs.
 struct Opened<'a, F: Fabric, S>(&'a Secure<F>, &'a Guard<F>, &'a mut S);
 
-impl<F: Fabric<Exposed: AsRef<[u8]>>, S: Sink> Sink for Opened<'_, F, S> {
+impl<F: Fabric, S: Sink> Sink for Opened<'_, F, S> {
     fn message(&mut self, id: PeerId, bytes: &[u8]) {
         let Self(secure, guard, sink) = self;
         match wire::split(bytes) {
@@ -430,8 +436,8 @@ impl<F: Fabric<Exposed: AsRef<[u8]>>, S: Sink> Sink for Opened<'_, F, S> {
     }
 }
 
-impl<F: Fabric<Exposed: AsRef<[u8]>> + Clone> Fabric for Secure<F> {
-    type Exposed = Exposed<F>;
+impl<F: Fabric> Fabric for Secure<F> {
+    type Exposed = F::Exposed;
 
     fn addresses(&self) -> Vec<Address> {
         self.below.addresses()
@@ -525,15 +531,15 @@ impl<F: Fabric<Exposed: AsRef<[u8]>> + Clone> Fabric for Secure<F> {
     }
 
     fn remote(&self, exposed: &Self::Exposed) -> RemoteBuffer {
-        exposed.remote(&self.below)
+        self.remote_of(exposed)
     }
 
     fn withdraw(&self, exposed: Self::Exposed) -> IoBuffer {
-        exposed.withdraw(&self.below, true)
+        self.end_exposure(exposed, true)
     }
 
     fn withdraw_unanswered(&self, exposed: Self::Exposed) -> IoBuffer {
-        exposed.withdraw(&self.below, false)
+        self.end_exposure(exposed, false)
     }
 
     fn read(

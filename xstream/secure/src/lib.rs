@@ -28,5 +28,5 @@ mod keys;
 mod wire;
 
 pub use bulk::BulkEncryption;
-pub use fabric::{Exposed, LOOK_INTERVAL, Secure};
+pub use fabric::{LOOK_INTERVAL, Secure};
 pub use keys::{BadKey, Keys, Role, Secret, UserKey, Who};

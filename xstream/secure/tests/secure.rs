@@ -43,6 +43,7 @@ fn anywhere() -> OfiConfig {
 
 fn client(address: &Address, keys: Keys, seed: u64) -> Secure<OfiFabric> {
     Secure::new(below(OfiConfig::client_of(address.clone()), seed), keys, now(), |_| None)
+        .with_bulk_encryption(BulkEncryption::Offered)
 }
 
 /// What every fabric has to do, this one does, too.
@@ -105,7 +106,8 @@ impl Engine {
         let objection: Rc<Cell<Option<&'static str>>> = Rc::default();
         let asked = objection.clone();
         let network = below(config, 3);
-        let fabric = Secure::new(network.clone(), Keys::Engine(secret), now(), move |_| asked.get());
+        let fabric = Secure::new(network.clone(), Keys::Engine(secret), now(), move |_| asked.get())
+            .with_bulk_encryption(BulkEncryption::Offered);
         let address = fabric.addresses().remove(0);
         Self { fabric, network, address, inbox: Inbox::default(), objection }
     }

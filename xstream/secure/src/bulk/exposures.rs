@@ -1,6 +1,9 @@
 //! What an endpoint has exposed in encrypted form, and the memory for that.
 
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::{
+    collections::BTreeMap,
+    rc::{Rc, Weak},
+};
 
 use daos_xstream::{Access, BLOCK_BYTES, Fabric, FabricError, IoBuffer, PeerId, RemoteBuffer};
 
@@ -15,47 +18,63 @@ const SPARE_BYTES_MAX: usize = 40 << 20;
 
 /// The place of an exposure in the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+struct Place {
     peer: PeerId,
     takes_pushes: bool,
     name: Name,
 }
 
-struct Exposure<F: Fabric> {
-    /// The ciphertext.
-    below: F::Exposed,
+struct Exposure {
+    /// It ends with the exposure of the fabric below, which the owner holds.
+    ciphertext: Weak<IoBuffer>,
     /// The owner's buffer.
     plain: IoBuffer,
     remote: RemoteBuffer,
     secret: BulkSecret,
 }
 
+impl Exposure {
+    fn is_revoked(&self) -> bool {
+        self.ciphertext.strong_count() == 0
+    }
+}
+
+/// Shows the memory of an exposure of the fabric below.
+pub type MemoryOf<F> = fn(&<F as Fabric>::Exposed) -> &Rc<IoBuffer>;
+
 /// All encrypted exposures of an endpoint.
-pub struct Exposures<F: Fabric> {
-    open: BTreeMap<Place, Exposure<F>>,
+#[derive(Default)]
+pub struct Exposures {
+    open: BTreeMap<Place, Exposure>,
+    /// By the address of the ciphertext's `Rc`, which the weak reference in `open` keeps from being used again.
+    places: BTreeMap<*const IoBuffer, Place>,
+    /// The number of entries at which those of dropped exposures are removed.
+    sweep_at: usize,
     /// Apart from the memory that [`IoBuffer`] keeps, which holds plaintext and will do so again.
     spare: Vec<IoBuffer>,
     /// Whether something was exposed since the last [`trim`](Self::trim).
     is_in_use: bool,
 }
 
-impl<F: Fabric> Default for Exposures<F> {
-    fn default() -> Self {
-        Self { open: BTreeMap::new(), spare: Vec::new(), is_in_use: false }
-    }
-}
-
-impl<F: Fabric> Exposures<F> {
+impl Exposures {
     /// Exposes ciphertext instead of `plain`. `serial` has never been used with this secret, side and access.
-    pub fn expose(
+    pub fn expose<F: Fabric>(
         &mut self,
-        below: &F,
+        (below, memory_of): (&F, MemoryOf<F>),
         peer: PeerId,
         plain: IoBuffer,
         access: Access,
         (secret, owner, serial): (BulkSecret, Side, u64),
-    ) -> Result<Place, (IoBuffer, FabricError)> {
+    ) -> Result<F::Exposed, (IoBuffer, FabricError)> {
+        if self.open.len() >= self.sweep_at {
+            self.sweep();
+        }
         let (name, length) = (Name::new(owner, serial), plain.len() as u64);
+        let place = Place { peer, takes_pushes: access == Access::Write, name };
+        // An exposure may outlive all other names. The next attempt has the next one.
+        if self.open.contains_key(&place) {
+            return Err((plain, FabricError::Busy));
+        }
         let ciphertext = match access {
             Access::Write => self.buffer(plain.len()),
             Access::Read => {
@@ -64,9 +83,6 @@ impl<F: Fabric> Exposures<F> {
                 sealed
             }
         };
-        let place = Place { peer, takes_pushes: access == Access::Write, name };
-        // An exposure may outlive all other names. The next attempt has the next one.
-        let Entry::Vacant(entry) = self.open.entry(place) else { return Err((plain, FabricError::Busy)) };
         let exposed = match below.expose(peer, ciphertext, access) {
             Ok(exposed) => exposed,
             Err((_, error)) => return Err((plain, error)),
@@ -76,60 +92,63 @@ impl<F: Fabric> Exposures<F> {
             let what = "the provider's addresses of memory do not allow encryption: set bulk_encryption: off";
             return Err((plain, FabricError::Failed(what.to_owned())));
         };
-        entry.insert(Exposure {
-            below: exposed,
-            plain,
-            remote: RemoteBuffer { key, offset, length },
-            secret,
-        });
-        Ok(place)
+        let (ciphertext, remote) = (Rc::downgrade(memory_of(&exposed)), RemoteBuffer { key, offset, length });
+        self.places.insert(ciphertext.as_ptr(), place);
+        self.open.insert(place, Exposure { ciphertext, plain, remote, secret });
+        Ok(exposed)
     }
 
-    pub fn remote(&self, place: Place) -> RemoteBuffer {
-        self.open[&place].remote
+    /// The name of the exposure of this memory; `None` if it is plain.
+    pub fn remote(&self, memory: &Rc<IoBuffer>) -> Option<RemoteBuffer> {
+        self.places.get(&Rc::as_ptr(memory)).map(|place| self.open[place].remote)
     }
 
-    /// Ends an exposure whose request was answered, and keeps its memory for the next one.
-    pub fn withdraw(&mut self, below: &F, place: Place) -> IoBuffer {
-        let exposure = self.open.remove(&place).expect("an exposure is withdrawn once");
-        let buffer = below.withdraw(exposure.below);
-        let bytes: usize = self.spare.iter().chain([&buffer]).map(IoBuffer::capacity).sum();
-        if self.spare.len() < SPARE_BUFFERS_MAX && bytes <= SPARE_BYTES_MAX {
-            self.spare.push(buffer);
-        }
-        exposure.plain
-    }
-
-    /// Ends an exposure that the peer may still be using. The fabric below keeps the ciphertext for as long as that takes.
-    pub fn revoke(&mut self, place: Place) -> Option<IoBuffer> {
+    /// Forgets the exposure of this memory, and returns the owner's buffer; `None` if it is plain.
+    pub fn remove(&mut self, memory: &Rc<IoBuffer>) -> Option<IoBuffer> {
+        let place = self.places.remove(&Rc::as_ptr(memory))?;
         self.open.remove(&place).map(|exposure| exposure.plain)
+    }
+
+    /// Keeps the memory of an exposure that has ended for the next one.
+    pub fn recycle(&mut self, ciphertext: IoBuffer) {
+        let bytes: usize = self.spare.iter().chain([&ciphertext]).map(IoBuffer::capacity).sum();
+        if self.spare.len() < SPARE_BUFFERS_MAX && bytes <= SPARE_BYTES_MAX {
+            self.spare.push(ciphertext);
+        }
     }
 
     /// Whether `peer` may push to any exposure.
     pub fn await_pushes_of(&self, peer: PeerId) -> bool {
         let place = |name| Place { peer, takes_pushes: true, name: Name(name) };
-        self.open.range(place(0)..=place(u32::MAX)).next().is_some()
+        self.open.range(place(0)..=place(u32::MAX)).any(|(_, exposure)| !exposure.is_revoked())
     }
 
     /// Decrypts a push into the owner's buffer. False: note and ciphertext do not fit together.
     #[must_use]
-    pub fn take_push(&mut self, peer: PeerId, note: &Note) -> bool
-    where
-        F::Exposed: AsRef<[u8]>,
-    {
+    pub fn take_push(&mut self, peer: PeerId, note: &Note) -> bool {
         let name = Name(note.name.get());
+        let exposure = self.open.get_mut(&Place { peer, takes_pushes: true, name });
         // The call may have been given up.
-        let Some(exposure) = self.open.get_mut(&Place { peer, takes_pushes: true, name }) else {
+        let Some((ciphertext, exposure)) = exposure.and_then(|open| Some((open.ciphertext.upgrade()?, open)))
+        else {
             return true;
         };
         let Some(range) = note.range(exposure.plain.len()) else { return false };
         let text = &mut exposure.plain.as_mut_slice()[range.clone()];
-        text.copy_from_slice(&exposure.below.as_ref()[range]);
+        text.copy_from_slice(&ciphertext.as_slice()[range]);
         exposure.secret.for_push(name.owner(), note.number.get()).open(text, note.tag)
     }
 
-    /// Frees the spare memory if nothing was exposed since the last call.
+    /// Frees the owners' buffers of exposures that were dropped.
+    fn sweep(&mut self) {
+        self.open.retain(|_, exposure| !exposure.is_revoked());
+        self.places.retain(|_, place| self.open.contains_key(place));
+        self.sweep_at = 2 * self.open.len() + 1;
+    }
+
+    /// Frees what dropped exposures have left, and the spare memory if nothing was exposed since the last call.
     pub fn trim(&mut self) {
+        self.sweep();
         if !std::mem::take(&mut self.is_in_use) {
             self.spare.clear();
         }

@@ -85,10 +85,7 @@ impl<F: Fabric> Guard<F> {
         id: PeerId,
         (kind, numbered): (Kind, &[u8]),
         plain: &'a mut Vec<u8>,
-    ) -> Result<Option<&'a [u8]>, Rejected>
-    where
-        F::Exposed: AsRef<[u8]>,
-    {
+    ) -> Result<Option<&'a [u8]>, Rejected> {
         let mut peers = self.peers.borrow_mut();
         let peer = peers.get_mut(&id).ok_or(Rejected::Dropped)?;
         let number = match (kind, &mut peer.call) {

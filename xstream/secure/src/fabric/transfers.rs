@@ -1,13 +1,13 @@
 //! Exposures, pulls and pushes of a [`Secure`] fabric. [`crate::bulk`] says how they are encrypted.
 
-use std::{future::poll_fn, mem, rc::Rc, task::Poll};
+use std::{cell::RefCell, future::poll_fn, mem, rc::Rc, task::Poll};
 
 use daos_xstream::{Access, Fabric, FabricError, IoBuffer, PeerId, RemoteBuffer};
 
 use super::{Call, Guard, Peer, Secure};
 use crate::bulk::{
     cipher::BulkSecret,
-    exposures::Place,
+    exposures::{Exposures, MemoryOf},
     layout::{CHUNK_BYTES, Name, Note, STRIDE_BYTES, Side, Span, sealed_length},
 };
 
@@ -38,46 +38,16 @@ pub(super) struct Transfers {
     pub notes: Vec<Note>,
 }
 
-/// Memory that is exposed through a [`Secure`] fabric. Dropping it revokes the exposure.
-pub struct Exposed<F: Fabric>(Exposure<F>);
-
-enum Exposure<F: Fabric> {
-    Plain(F::Exposed),
-    Encrypted(Entry<F>),
+/// What encryption needs of the fabric below, beyond its trait.
+pub(super) struct Carrier<F: Fabric> {
+    /// For transfers, which do not borrow the endpoint.
+    pub below: F,
+    pub memory_of: MemoryOf<F>,
 }
 
-/// Owns an entry in the table of exposures.
-struct Entry<F: Fabric> {
-    guard: Rc<Guard<F>>,
-    place: Place,
-}
-
-impl<F: Fabric> Drop for Entry<F> {
-    fn drop(&mut self) {
-        self.guard.exposures.borrow_mut().revoke(self.place);
-    }
-}
-
-impl<F: Fabric> Exposed<F> {
-    pub(super) fn remote(&self, below: &F) -> RemoteBuffer {
-        match &self.0 {
-            Exposure::Plain(exposed) => below.remote(exposed),
-            Exposure::Encrypted(entry) => entry.guard.exposures.borrow().remote(entry.place),
-        }
-    }
-
-    pub(super) fn withdraw(self, below: &F, answered: bool) -> IoBuffer {
-        match self.0 {
-            Exposure::Plain(exposed) if answered => below.withdraw(exposed),
-            Exposure::Plain(exposed) => below.withdraw_unanswered(exposed),
-            Exposure::Encrypted(entry) => {
-                let mut exposures = entry.guard.exposures.borrow_mut();
-                match answered {
-                    true => exposures.withdraw(below, entry.place),
-                    false => exposures.revoke(entry.place).expect("an exposure is withdrawn once"),
-                }
-            }
-        }
+impl<F: Fabric> Guard<F> {
+    fn carrier(&self) -> &Carrier<F> {
+        self.carrier.get().expect("encryption is offered only with a carrier")
     }
 }
 
@@ -112,7 +82,6 @@ pub(super) struct Begun<Then> {
 /// An encrypted pull that is under way.
 pub(super) struct Pull<F: Fabric> {
     guard: Rc<Guard<F>>,
-    below: F,
     peer: PeerId,
     secret: BulkSecret,
     owner: Side,
@@ -124,19 +93,18 @@ pub(super) struct Pull<F: Fabric> {
 /// An encrypted push that is under way.
 pub(super) struct Push<F: Fabric> {
     guard: Rc<Guard<F>>,
-    below: F,
     peer: PeerId,
     note: Note,
 }
 
-impl<F: Fabric + Clone> Secure<F> {
+impl<F: Fabric> Secure<F> {
     pub(super) fn expose_to(
         &self,
         id: PeerId,
         buffer: IoBuffer,
         access: Access,
-    ) -> Result<Exposed<F>, (IoBuffer, FabricError)> {
-        let plain = |buffer| Ok(Exposed(Exposure::Plain(self.below.expose(id, buffer, access)?)));
+    ) -> Result<F::Exposed, (IoBuffer, FabricError)> {
+        let plain = |buffer| self.below.expose(id, buffer, access);
         let Some(guard) = &self.guard else { return plain(buffer) };
         let mut peers = guard.peers.borrow_mut();
         let Some(peer) = peers.get_mut(&id) else { return Err((buffer, FabricError::PeerGone)) };
@@ -150,8 +118,38 @@ impl<F: Fabric + Clone> Secure<F> {
         let serial = if access == Access::Read { sources } else { sinks };
         *serial += 1;
         let keys = (secret, side, *serial);
-        let place = guard.exposures.borrow_mut().expose(&self.below, id, buffer, access, keys)?;
-        Ok(Exposed(Exposure::Encrypted(Entry { guard: guard.clone(), place })))
+        guard.exposures.borrow_mut().expose(
+            (&self.below, guard.carrier().memory_of),
+            id,
+            buffer,
+            access,
+            keys,
+        )
+    }
+
+    /// The table that may know an exposure, and the memory by which it does.
+    fn table_of<'a>(&'a self, exposed: &'a F::Exposed) -> Option<(&'a RefCell<Exposures>, &'a Rc<IoBuffer>)> {
+        let guard = self.guard.as_ref()?;
+        Some((&guard.exposures, (guard.carrier.get()?.memory_of)(exposed)))
+    }
+
+    pub(super) fn remote_of(&self, exposed: &F::Exposed) -> RemoteBuffer {
+        let encrypted = self.table_of(exposed).and_then(|(table, memory)| table.borrow().remote(memory));
+        encrypted.unwrap_or_else(|| self.below.remote(exposed))
+    }
+
+    pub(super) fn end_exposure(&self, exposed: F::Exposed, answered: bool) -> IoBuffer {
+        let plain = self.table_of(&exposed).and_then(|(table, memory)| table.borrow_mut().remove(memory));
+        match (plain.zip(self.guard.as_ref()), answered) {
+            (None, true) => self.below.withdraw(exposed),
+            (None, false) => self.below.withdraw_unanswered(exposed),
+            (Some((plain, guard)), true) => {
+                guard.exposures.borrow_mut().recycle(self.below.withdraw(exposed));
+                plain
+            }
+            // The fabric below keeps the ciphertext for as long as the peer may use it.
+            (Some((plain, _)), false) => plain,
+        }
     }
 
     /// The guard and the secret of a transfer; `None` if it is plain, or moves nothing.
@@ -192,8 +190,7 @@ impl<F: Fabric + Clone> Secure<F> {
         }
         buffer.set_len(bytes);
         let serial = name.serial_near(guard.peers.borrow()[&id].transfers.pulled);
-        let (guard, below, owner) = (guard.clone(), self.below.clone(), name.owner());
-        let pull = Pull { guard, below, peer: id, secret, owner, serial, length, span };
+        let pull = Pull { guard: guard.clone(), peer: id, secret, owner: name.owner(), serial, length, span };
         Ok(Begun { remote, skip, buffer, then: Some(pull) })
     }
 
@@ -225,7 +222,7 @@ impl<F: Fabric + Clone> Secure<F> {
             number: (*pushes).into(),
             tag,
         };
-        let push = Push { guard: guard.clone(), below: self.below.clone(), peer: id, note };
+        let push = Push { guard: guard.clone(), peer: id, note };
         Ok(Begun { remote, skip, buffer, then: Some(push) })
     }
 }
@@ -255,7 +252,7 @@ impl<F: Fabric> Pull<F> {
             if !(start..chunks.min(start + CHUNKS_PER_TURN))
                 .all(|index| key.open(run, self.span.first, index))
             {
-                self.guard.end(&self.below, self.peer, super::CHANGED);
+                self.guard.end(&self.guard.carrier().below, self.peer, super::CHANGED);
                 return Err(FabricError::Failed(super::CHANGED.to_owned()));
             }
         }
@@ -288,7 +285,7 @@ impl<F: Fabric> Push<F> {
         let mut peers = self.guard.peers.borrow_mut();
         let peer = peers.get_mut(&self.peer).ok_or(FabricError::PeerGone)?;
         if peer.transfers.notes.len() >= NOTES_BATCH {
-            match self.guard.send_notes(&self.below, self.peer, peer) {
+            match self.guard.send_notes(&self.guard.carrier().below, self.peer, peer) {
                 Err(FabricError::Busy) if peer.transfers.notes.len() < NOTES_MAX => {}
                 sent => sent?,
             }

@@ -5,10 +5,8 @@ mod tap;
 use std::cell::RefMut;
 
 use daos_xstream::{Access, IoBuffer, RemoteBuffer};
-use daos_xstream_secure::{
-    BulkEncryption::{self, Off, Offered, Required},
-    Exposed,
-};
+use daos_xstream_ofi::Exposed;
+use daos_xstream_secure::BulkEncryption::{self, Off, Offered, Required};
 
 use self::tap::{Tap, Wire};
 use super::*;
@@ -119,14 +117,14 @@ impl Link {
         self.reply_with(b"reply")
     }
 
-    fn expose(&self, bytes: &[u8], access: Access) -> (Exposed<Tap>, RemoteBuffer) {
+    fn expose(&self, bytes: &[u8], access: Access) -> (Exposed, RemoteBuffer) {
         let exposed =
             self.owner.fabric.expose(self.owner.peer, IoBuffer::copy_of(bytes), access).expect("exposed");
         let remote = self.owner.fabric.remote(&exposed);
         (exposed, remote)
     }
 
-    fn withdraw(&self, exposed: Exposed<Tap>) -> Vec<u8> {
+    fn withdraw(&self, exposed: Exposed) -> Vec<u8> {
         self.owner.fabric.withdraw(exposed).as_slice().to_vec()
     }
 
