@@ -3,6 +3,7 @@
 import json
 import signal
 
+import pytest
 from cluster import Engine, wait_until
 from test_access import ALICE, BOB, run_as  # noqa: F401
 
@@ -76,6 +77,12 @@ def test_keys_are_logged_without_their_secrets(cluster):
     assert line_of(folder, action="s3_key_add")["details"]["key_id"] == s3["access_key_id"]
     assert s3["secret_access_key"] not in text_of(folder) and key not in text_of(folder)
 
+    assert cluster.run("dmg", "--dir", folder, "storage", "format", check=False).returncode
+    line_of(folder, action="storage_format", outcome="begun", uid=0)
+    cluster.control("kill", 0)
+    assert "but for its audit log" in cluster.run("daos_engine", "--config", cluster.folder / "0.yml", "--clear").stdout
+    assert lines_of(folder)[-1]["action"] == "storage_clear"
+
 
 def test_lines_wait_for_room_on_a_full_disk(engine):
     audit = engine.folder / "audit"
@@ -90,6 +97,49 @@ def test_lines_wait_for_room_on_a_full_disk(engine):
         assert not text_of(engine.folder)
         (audit / "ballast").unlink()
         assert line_of(engine.folder, container_label="box", outcome="done")["number"] == 3
+    finally:
+        engine.stop()
+        engine.run("umount", audit)
+
+
+@pytest.mark.slow
+def test_the_log_leaves_room_for_the_metadata(engine):
+    audit = engine.folder / "audit"
+    engine.stop()
+    engine.run("mount", "-t", "tmpfs", "-o", "size=400m,mode=700", "audit", audit)
+    try:
+        old, full = audit / "1.jsonl", audit / "2.jsonl"
+        old.write_bytes(bytes(128 << 20))
+        full.write_bytes(b"\n" * (64 << 20) + b'{"number":7}\n')
+        engine.start()
+        engine.run("daos", "container", "create", "tank", "box")
+        assert "cannot write its audit log" in engine.run("dmg", "system", "check", check=False).stdout
+        old.unlink()
+        wait_until("a new file is begun", (audit / "000000000008.jsonl").exists)
+    finally:
+        engine.stop()
+        engine.run("umount", audit)
+
+
+@pytest.mark.slow
+def test_a_log_that_hangs_is_reported(engine):
+    audit = engine.folder / "audit"
+    engine.stop()
+    with open(engine.folder.parent / "disk", "wb") as disk:
+        disk.truncate(16 << 20)
+    engine.run("mkfs.ext4", "-q", disk.name)
+    engine.run("mount", "-o", "loop", disk.name, audit)
+    try:
+        engine.start()
+        line_of(engine.folder, action="audit_start")
+        engine.run("fsfreeze", "--freeze", audit)
+        try:
+            for label in ["first", "second"]:
+                engine.run("daos", "container", "create", "tank", label)
+            assert "cannot write its audit log" in engine.run("dmg", "system", "check", check=False).stdout
+        finally:
+            engine.run("fsfreeze", "--unfreeze", audit)
+        line_of(engine.folder, container_label="second", outcome="done")
     finally:
         engine.stop()
         engine.run("umount", audit)

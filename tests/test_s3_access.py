@@ -1,6 +1,7 @@
 """Keys, limits, and the operation of a gateway."""
 
 import base64
+import contextlib
 import hashlib
 import http.client
 import json
@@ -258,3 +259,15 @@ def test_a_long_copy_keeps_its_client_waiting(gateway, bucket, source, element):
     with Gateway(gateway.system, "--client-timeout", 2, "--threads", 1, key=gateway.key) as other:
         assert ElementTree.fromstring(wait_until("the answer begins", late_answer).read()).tag.endswith(element)
     assert ("copy" in bucket.listed()) == (source == "k")
+
+
+@pytest.mark.slow
+def test_one_user_cannot_spend_the_audit_budget_of_the_gateway(gateway):
+    gateway.system.run("dmg", "pool", "update-acl", "--entry", "A::daemon@:rc", "tank")
+    gateway.system.run("daos", "container", "create", "tank", "taken")
+    s3 = client(gateway.url, new_key(gateway.system, "daemon"))
+    with refused("SlowDown", "too many buckets"):
+        for _ in range(3000):
+            with contextlib.suppress(s3.exceptions.BucketAlreadyExists):
+                s3.create_bucket(Bucket="taken")
+    Bucket(gateway.s3).put("another user")

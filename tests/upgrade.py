@@ -1,6 +1,6 @@
 """Upgrades three engines with copies one by one, while a mount of the old release writes. Run it as root.
 
-Before the last one is upgraded, another one goes back once. After each restart, a fresh client of the old release must find
+Before the last one is upgraded, another one goes back once. After each restart, fresh clients of both releases must find
 all that was acknowledged. In the end clients of both releases write and read, and the new engines survive a crash.
 """
 
@@ -63,6 +63,7 @@ class Writer:
     def compare(self, clients: System) -> None:
         """Reads through a new mount, which has nothing in its caches."""
         with self.changing, clients.mounted(self.container, "--read-only") as root:
+            assert os.statvfs(root).f_blocks
             found = contents(root)
             wrong = sorted(name for name in found | self.files if found.get(name) != self.files.get(name))
             assert found and not wrong, f"these files of {self.container} are not as acknowledged: {wrong}"
@@ -146,6 +147,7 @@ def upgrade(cluster: MixedCluster) -> None:
         cluster.wait_until_all_serve()
         home.wait_for_changes()
         home.compare(old)
+        home.compare(new)
         level = cluster.feature_level()
         assert level == first_level or "old" not in cluster.intended, "the feature level has risen beside an old engine"
         print(f"engines {' '.join(cluster.intended)}: feature level {level}, {home.changes} changes are kept", flush=True)

@@ -8,7 +8,7 @@
 #![cfg_attr(test, allow(dead_code))]
 
 pub mod arguments;
-mod audit;
+pub mod audit;
 pub mod check;
 pub mod config;
 mod descriptors;

@@ -13,7 +13,7 @@ use anyhow::Context;
 use clap::Parser;
 use daos_engine::{
     arguments::Arguments,
-    check,
+    audit, check,
     config::{Config, ConfigError},
     log::Log,
     node,
@@ -115,12 +115,13 @@ fn clear(configs: &[Config]) -> anyhow::Result<()> {
     let locked =
         started.iter().map(|config| Storage::lock(&config.directory)).collect::<Result<Vec<_>, _>>()?;
     for (storage, config) in locked.iter().zip(started) {
+        let noted = audit::note_clearing(&config.directory);
         storage.clear()?;
-        writeln!(
-            io::stdout(),
-            "{} is empty now: start the engine, and run dmg storage format",
-            name(config)
-        )?;
+        // A full disk must not prevent this, so it may take a second attempt.
+        let has_log = noted.or_else(|_| audit::note_clearing(&config.directory)).context("the audit log")?;
+        let rest = if has_log { ", but for its audit log, which release 0.2.0 refuses" } else { "" };
+        let next = "start the engine, and run dmg storage format";
+        writeln!(io::stdout(), "{} is empty now{rest}: {next}", name(config))?;
     }
     Ok(())
 }

@@ -23,6 +23,7 @@ use uuid::Uuid;
 use crate::{
     errors::{Error, Result, error},
     gateway::{Gateway, require, rights},
+    pace,
     store::{
         Fs,
         folders::{Folder, Index, Names, ROOT},
@@ -296,6 +297,9 @@ impl Gateway {
             return Err(error!(InvalidBucketName, "two hyphens in a row are reserved for BUCKET--SNAPSHOT"));
         }
         let label: Label = name.parse().map_err(|error| error!(InvalidBucketName, "{error}"))?;
+        if !pace::admits(key.user.uid, self.clock().now()) {
+            return Err(error!(SlowDown, "this user has created too many buckets in a row; try again"));
+        }
         let uuid = self
             .with_pool(async |pool| pool.container_create_posix(None, FormatOptions::default()).await)
             .await?

@@ -15,6 +15,7 @@ mod gateway;
 mod http;
 mod log;
 mod memory;
+mod pace;
 mod store;
 
 use std::{

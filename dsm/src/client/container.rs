@@ -25,6 +25,7 @@ use crate::{
             SetOwner, SnapshotCreate, SnapshotEntry, SnapshotList, SnapshotListRequest, SwapAcl,
         },
         handles::{ContainerInfo, OpenMode},
+        history::CopyState,
         module,
     },
 };
@@ -417,18 +418,15 @@ impl<E: Env> ContainerHandle<E> {
 
     /// The same for a user who may change the list, and so could grant themselves `a`.
     pub async fn acl_to_edit(&self) -> Result<Ownership, DsmError> {
-        match self.call(container::ACL_TO_EDIT, &()).await {
-            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => self.get_acl().await,
-            answer => answer,
+        match self.call_if_known(container::ACL_TO_EDIT, &()).await? {
+            None => self.get_acl().await,
+            Some(answer) => Ok(answer),
         }
     }
 
     /// Counts and times. `None` until all engines have feature level 2.
     pub async fn info(&self) -> Result<Option<ContainerInfo>, DsmError> {
-        match self.call(container::INFO, &()).await {
-            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => Ok(None),
-            answer => answer.map(Some),
-        }
+        self.call_if_known(container::INFO, &()).await
     }
 
     /// Replaces the access control list.
@@ -457,10 +455,7 @@ impl<E: Env> ContainerHandle<E> {
 
     /// Whether S3 gateways serve the container.
     pub async fn is_exported(&self) -> Result<bool, DsmError> {
-        match self.call(container::EXPORT, &None::<bool>).await {
-            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => Ok(false),
-            answer => answer,
-        }
+        Ok(self.call_if_known(container::EXPORT, &None::<bool>).await?.unwrap_or(false))
     }
 
     /// Has S3 gateways serve the container, or ends that. Needs permission `A`.
@@ -536,6 +531,28 @@ impl<E: Env> ContainerHandle<E> {
         let answer = self.0.pool.call_with(self.0.handle, module::CONTAINER, procedure, request).await;
         self.keep_pool_handle().await;
         answer
+    }
+
+    /// The same with a procedure that release 0.2.0 lacks. `None`: the leader does not know it.
+    async fn call_if_known<Request: Serialize, Answer: DeserializeOwned>(
+        &self,
+        procedure: u8,
+        request: &Request,
+    ) -> Result<Option<Answer>, DsmError> {
+        let error = match self.call(procedure, request).await {
+            Ok(answer) => return Ok(Some(answer)),
+            Err(error) => error,
+        };
+        // That release wants permission `w` for every procedure that it does not know. Later ones want none for this one.
+        let is_old = async || {
+            let copy = self.call::<_, Option<CopyState>>(container::COPY_GET_WHOLE, &()).await;
+            copy.is_err_and(|error| error.status() == Status::NOT_PERMITTED)
+        };
+        match error.status() {
+            Status::NO_SUCH_PROCEDURE => Ok(None),
+            Status::NOT_PERMITTED if Box::pin(is_old()).await => Ok(None),
+            _ => Err(error),
+        }
     }
 
     /// Uses the pool handle after a lost connection. The service would evict it, unless this handle was opened with it.

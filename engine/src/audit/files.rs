@@ -13,12 +13,20 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::storage::{open_regular, sync_folder};
+use daos_dsm_service::AuditRecord;
+use daos_xstream::{Credentials, WallTime};
+
+use crate::{
+    page::now_ms,
+    storage::{open_regular, sync_folder},
+};
 
 /// Below the engine's folder.
 pub const FOLDER: &str = "audit";
 /// A file of this size gets no more lines.
 const FILE_BYTES_MAX: u64 = 64 << 20;
+/// The metadata replica may share the disk. A further file is begun only with this much free space.
+const FREE_BYTES_MIN: u64 = 4 * FILE_BYTES_MAX;
 /// The end of a file that is searched for its last line: many times the longest one.
 const TAIL_BYTES: u64 = 1 << 20;
 
@@ -64,10 +72,16 @@ impl Files {
     /// Makes whole lines durable. After an error none of them counts as written.
     pub fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         // An administrator may have removed it.
-        let takes_more = |(file, length): &(File, u64)| {
-            *length < FILE_BYTES_MAX && file.metadata().is_ok_and(|found| found.nlink() > 0)
-        };
-        let (file, length) = match self.newest.take().filter(takes_more) {
+        self.newest.take_if(|(file, _)| !file.metadata().is_ok_and(|found| found.nlink() > 0));
+        if self.newest.as_ref().is_some_and(|(_, length)| *length >= FILE_BYTES_MAX) {
+            let disk = rustix::fs::statvfs(&self.folder)?;
+            if disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN {
+                let text = "a further file would take the last free space of the disk; remove old files";
+                return Err(io::Error::new(ErrorKind::StorageFull, text));
+            }
+            self.newest = None;
+        }
+        let (file, length) = match self.newest.take() {
             Some(newest) => self.newest.insert(newest),
             None => self.newest.insert((create(&self.folder, lines)?, 0)),
         };
@@ -78,6 +92,17 @@ impl Files {
         *length += lines.len() as u64;
         Ok(())
     }
+}
+
+/// Logs that this process is about to clear the storage, whose lock it holds. Returns whether there is a log.
+pub fn note_clearing(directory: &Path) -> io::Result<bool> {
+    let (mut files, Some(last)) = Files::open(directory)? else { return Ok(false) };
+    let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+    let caller = Credentials { pid: std::process::id(), uid, gid, is_engine: false };
+    let mut record = AuditRecord::new("storage_clear", Some(caller));
+    record.begin();
+    record.set_time(WallTime(now_ms() * 1_000_000));
+    files.append((record.line(last + 1) + "\n").as_bytes()).map(|()| true)
 }
 
 /// Makes the file that begins with these lines.

@@ -5,8 +5,8 @@ mod files;
 mod system;
 mod writer;
 
-pub use files::FOLDER;
+pub use files::{FOLDER, note_clearing};
 #[cfg(not(test))]
-pub use system::AuditedSystem;
+pub(crate) use system::AuditedSystem;
 #[cfg(not(test))]
-pub use writer::Writer;
+pub(crate) use writer::Writer;

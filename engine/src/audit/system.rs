@@ -1,4 +1,4 @@
-//! Audits what each engine answers by itself: keys for other users, and the order to stop.
+//! Audits what each engine answers by itself: keys for other users, and the orders to stop and to format.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -7,7 +7,7 @@ use daos_xstream::{
     Credentials, Env, PeerId,
     rpc::{
         Request, Responder, Service, Status,
-        system::{KEY, KEY_WITH_GROUPS, STOP, SystemService},
+        system::{FORMAT, KEY, KEY_WITH_GROUPS, STOP, SystemService},
     },
 };
 use daos_xstream_secure::Who;
@@ -36,6 +36,7 @@ impl<E: Env> Service<E> for AuditedSystem<E> {
             // Without a body a process asks for a key of its own user, as each client does.
             KEY | KEY_WITH_GROUPS if !request.body.is_empty() => ("user_key_create", true),
             STOP => ("engine_stop", false),
+            FORMAT => ("storage_format", false),
             _ => return self.service.call(request, responder),
         };
         let credentials = responder.credentials();
@@ -51,6 +52,8 @@ impl<E: Env> Service<E> for AuditedSystem<E> {
             }
             None if !(self.may_administer)(credentials) => record.refuse(Status::NOT_PERMITTED),
             None if is_for_key => record.refuse(Status::INVALID),
+            // Only the caller hears how it has ended.
+            None if action == "storage_format" => record.begin(),
             None => {}
         }
         self.audit.note(record);

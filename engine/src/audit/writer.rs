@@ -7,7 +7,7 @@
 //! * The queue is bounded. A line that finds it full is lost, and its number is not used again.
 
 use std::{
-    io,
+    io, mem,
     path::Path,
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
     thread,
@@ -40,10 +40,18 @@ struct Shared {
 struct Queue {
     exists: bool,
     lines: Vec<u8>,
+    /// Bytes of the lines that the thread has taken, and not written yet.
+    taken: usize,
     /// The number of the newest line, and of the newest one that needs no more waiting for.
     last: u64,
     settled: u64,
     state: State,
+}
+
+impl Queue {
+    fn bytes(&self) -> usize {
+        self.taken + self.lines.len()
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,7 +71,14 @@ impl Writer {
         let scope = registry.scope(&[("rank", "0".into())]);
         let (exists, last) = (last.is_some(), last.unwrap_or(0));
         let shared = Arc::new(Shared {
-            queue: Mutex::new(Queue { exists, lines: Vec::new(), last, settled: last, state: State::Idle }),
+            queue: Mutex::new(Queue {
+                exists,
+                lines: Vec::new(),
+                taken: 0,
+                last,
+                settled: last,
+                state: State::Idle,
+            }),
             changed: Condvar::new(),
             log,
             lost: scope.counter("engine_audit_lines_lost_total", "Lines of the audit log that were dropped."),
@@ -78,7 +93,7 @@ impl Writer {
     pub fn finish(&self) {
         // An attempt that follows a failure may be a pause away.
         let waited =
-            self.0.changed.wait_timeout_while(self.0.lock(), 2 * PATIENCE, |queue| !queue.lines.is_empty());
+            self.0.changed.wait_timeout_while(self.0.lock(), 2 * PATIENCE, |queue| queue.bytes() > 0);
         if waited.is_ok_and(|(_, waited)| waited.timed_out()) {
             self.0.log.add_line(b"daos_engine: the last lines of the audit log could not be written");
         }
@@ -101,7 +116,7 @@ impl AuditLog for Writer {
         if !queue.exists {
             self.0.log.add_line(format!("audit: {line}").as_bytes());
             queue.settled = queue.last;
-        } else if queue.lines.len() + line.len() < QUEUE_BYTES_MAX {
+        } else if queue.bytes() + line.len() < QUEUE_BYTES_MAX {
             queue.lines.extend_from_slice(line.as_bytes());
             queue.lines.push(b'\n');
             self.0.changed.notify_all();
@@ -113,12 +128,14 @@ impl AuditLog for Writer {
 
     fn is_pending(&self, number: u64) -> bool {
         let queue = self.0.lock();
-        number > queue.settled
-            && match queue.state {
-                State::Idle => true,
-                State::Writing { since } => since.elapsed() < PATIENCE,
-                State::Failing => false,
-            }
+        let is_failing = match queue.state {
+            State::Idle => false,
+            State::Writing { since } => since.elapsed() >= PATIENCE,
+            State::Failing => true,
+        };
+        // The thread cannot report that it hangs.
+        self.0.failing.set(is_failing.into());
+        number > queue.settled && !is_failing
     }
 }
 
@@ -129,21 +146,26 @@ impl Shared {
 
     #[allow(clippy::disallowed_methods, reason = "a thread of its own, in the real world")]
     fn write_for_ever(&self, mut files: Files) {
+        let mut lines = Vec::new();
         loop {
-            let waited = self.changed.wait_while(self.lock(), |queue| queue.lines.is_empty());
+            let waited = self.changed.wait_while(self.lock(), |queue| queue.bytes() == 0);
             let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
-            let (lines, last, was_failing) = (queue.lines.clone(), queue.last, queue.state == State::Failing);
+            let (last, was_failing) = (queue.last, queue.state == State::Failing);
+            let newer = mem::take(&mut queue.lines);
+            queue.taken += newer.len();
             if !was_failing {
                 queue.state = State::Writing { since: Instant::now() };
             }
             drop(queue);
+            lines.extend(newer);
             let written = files.append(&lines);
-            self.failing.set(written.is_err().into());
             let mut queue = self.lock();
+            self.failing.set(written.is_err().into());
             let Err(error) = written else {
-                queue.lines.drain(..lines.len());
-                (queue.settled, queue.state) = (last, State::Idle);
+                (queue.taken, queue.settled, queue.state) = (0, last, State::Idle);
                 self.changed.notify_all();
+                drop(queue);
+                lines = Vec::new();
                 continue;
             };
             queue.state = State::Failing;

@@ -4,11 +4,12 @@
 //!
 //! * A change is in the log before it is made, so no crash hides its author. Only a log that fails or hangs is not waited for.
 //! * A procedure counts as a change unless [`requests`] knows better.
-//! * Each user adds bytes at a bounded rate. No line gives way to a later one, and what is left out is counted in a line.
+//! * Each user adds bytes at a bounded rate, but for administrators who manage the system. No line gives way to a later one, and what is left out is counted in a line.
 //! * A line holds only fields that [`requests`] picks one by one: no handle, no secret, no value, no text of a refusal.
 
 use std::{cell::RefCell, collections::BTreeMap, mem, rc::Rc, time::Duration};
 
+use daos_dsm::rpc::module;
 use daos_xstream::{Class, Clock, Credentials, Defect, Env, Spawn, rpc::Status};
 
 use self::{
@@ -121,8 +122,12 @@ impl<E: Env> Audit<E> {
         (number, record.line(number).len() + 1)
     }
 
+    fn is_administrator(&self, uid: Option<u32>) -> bool {
+        uid.is_some_and(|uid| self.administrators.contains(&uid))
+    }
+
     fn with_budget<T>(&self, (uid, kind): (Option<u32>, Kind), work: impl FnOnce(&mut Budget) -> T) -> T {
-        let new = || Budget::new(kind, uid.is_some_and(|uid| self.administrators.contains(&uid)));
+        let new = || Budget::new(kind, self.is_administrator(uid));
         work(self.budgets.borrow_mut().entry((uid, kind)).or_insert_with(new))
     }
 
@@ -190,7 +195,10 @@ impl<E: Env> Audited<E> {
         let mut begun = None;
         if kind == Kind::Change {
             let record = Record { outcome: Outcome::Begun, ..self.describe(service, ask) };
-            if !self.audit.admits(kind, record.caller) {
+            // Mounts and gateways spend root's budget for other users. That must not keep root from revoking their keys.
+            let is_exempt =
+                self.module == module::MANAGEMENT && self.audit.is_administrator(record.caller.uid);
+            if !is_exempt && !self.audit.admits(kind, record.caller) {
                 let text =
                     "this user has made too many changes for the audit log; further ones are slowed down";
                 return Err(Refusal::new(Status::TRY_AGAIN, text));
@@ -199,6 +207,9 @@ impl<E: Env> Audited<E> {
         }
         if let Some(number) = begun {
             self.audit.until_written(number).await;
+        }
+        if self.module == module::MANAGEMENT {
+            ask.is_known.set(service.system_outcome(ask.request()).is_ok_and(|outcome| outcome.is_some()));
         }
         // Labels may have changed during the wait, and the change may remove them.
         self.change = Some((kind, Box::new(Record { begun, ..self.describe(service, ask) })));
@@ -218,6 +229,7 @@ impl<E: Env> Audited<E> {
             Ok(reply) if requests::is_declined(self.module, ask, reply) => {
                 record.outcome = Outcome::Unchanged
             }
+            Ok(_) if ask.is_known.get() => record.outcome = Outcome::Repeated,
             Ok(_) => {}
             Err(refusal) => record.refuse(refusal.status),
         }

@@ -17,6 +17,8 @@ pub enum Outcome {
     Done,
     /// There was nothing to do.
     Unchanged,
+    /// It has the number of an earlier request, so it has changed nothing itself.
+    Repeated,
     /// The caller lacks the permission.
     Denied,
     /// Any other error. A change may have been made all the same.
@@ -88,6 +90,11 @@ impl Record {
         }
     }
 
+    /// Notes that the outcome is not known.
+    pub fn begin(&mut self) {
+        self.outcome = Outcome::Begun;
+    }
+
     /// Notes a refusal. Its text stays out, because that may quote the request.
     pub fn refuse(&mut self, status: Status) {
         self.outcome = if is_denial(status) { Outcome::Denied } else { Outcome::Failed };
@@ -106,7 +113,8 @@ impl Record {
         escape_json(&json).into_owned()
     }
 
-    pub(super) fn set_time(&mut self, wall: WallTime) {
+    /// Notes when it has happened.
+    pub fn set_time(&mut self, wall: WallTime) {
         let time = jiff::Timestamp::from_nanosecond(wall.0.into()).expect("64 bits end in the year 2554");
         self.time = format!("{time:.3}");
     }

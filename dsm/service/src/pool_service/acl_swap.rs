@@ -34,7 +34,7 @@ impl<E: Env> PoolService<E> {
                 Resource::Pool => Command::Acl { asking, acl },
                 Resource::Container => Command::ContainerAcl { asking, acl },
             };
-            self.apply_once(&pool, request, &command)?;
+            self.apply_once(ask, &pool, request, &command)?;
         }
         pool.rdb.settled().await.map(|()| swaps)
     }

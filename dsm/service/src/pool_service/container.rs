@@ -106,7 +106,7 @@ impl<E: Env> PoolService<E> {
                     self.check_quota(&pool, container, quota).await?;
                     self.admit(ask)?;
                 }
-                self.apply_once(&pool, set.request, &Command::Properties { container, set })?;
+                self.apply_once(ask, &pool, set.request, &Command::Properties { container, set })?;
                 pool.rdb.settled().await?;
                 self.rescheduled.notify_one();
                 if changes_quota {
@@ -128,7 +128,7 @@ impl<E: Env> PoolService<E> {
             container::SET_ACL => {
                 let SetAcl { acl, request } = ask.body()?;
                 let (pool, _) = self.open_container(ask, Capabilities::NONE)?;
-                self.apply_once(&pool, request, &Command::ContainerAcl { asking: ask.handle, acl })?;
+                self.apply_once(ask, &pool, request, &Command::ContainerAcl { asking: ask.handle, acl })?;
                 answer(&pool.rdb.settled().await?)
             }
             container::SWAP_ACL => {
@@ -153,7 +153,7 @@ impl<E: Env> PoolService<E> {
                     }
                     Ok(())
                 };
-                self.work_once(&pool, ask.request(), close_all).await?;
+                self.work_once(ask, &pool, close_all).await?;
                 answer(&self.settled_state(&pool, container, ask.handle).await?)
             }
             container::HANDLES_CLOSED => answer(&self.handles_closed(ask).await?),
@@ -240,7 +240,7 @@ impl<E: Env> PoolService<E> {
         let record =
             ContainerRecord { label: request.label, ownership: Ownership { owner, acl }, properties };
         let create = Command::Create { container: request.uuid, record, settings };
-        self.apply_once(&pool, request.request, &create)?;
+        self.apply_once(ask, &pool, request.request, &create)?;
         pool.rdb.settled().await
     }
 

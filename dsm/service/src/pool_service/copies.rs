@@ -149,7 +149,7 @@ impl<E: Env> PoolService<E> {
     pub(super) async fn copy_set(&self, ask: &Ask<E>) -> Result<(), Refusal> {
         let CopySet { state, request } = ask.body()?;
         let (pool, container) = self.claimed_container(ask)?;
-        self.apply_once(&pool, request, &Command::Copy { container, state })?;
+        self.apply_once(ask, &pool, request, &Command::Copy { container, state })?;
         pool.rdb.settled().await?;
         self.rescheduled.notify_one();
         Ok(())

@@ -258,7 +258,7 @@ impl<E: Env> PoolService<E> {
         container: Option<Uuid>,
     ) -> Result<(), Refusal> {
         let AttributesSet { attributes, request } = ask.body()?;
-        self.apply_once(pool, request, &Command::Attributes { container, attributes })?;
+        self.apply_once(ask, pool, request, &Command::Attributes { container, attributes })?;
         pool.rdb.settled().await
     }
 

@@ -46,7 +46,7 @@ impl<E: Env> PoolService<E> {
             }
             let known = pool.tables.borrow().exports.get(&container).copied();
             let since = is_wanted.then(|| known.unwrap_or(self.env.clock().wall().0 / 1_000_000_000));
-            self.apply_once(&pool, ask.request(), &Command::Export { container, since })?;
+            self.apply_once(ask, &pool, ask.request(), &Command::Export { container, since })?;
         }
         let is_exported = pool.tables.borrow().exports.contains_key(&container);
         pool.rdb.settled().await?;

@@ -223,6 +223,8 @@ pub(crate) struct Ask<E: Env> {
     pub repeat: Option<Repeat>,
     pub body: Vec<u8>,
     pub responder: Responder<E>,
+    /// Set if it has the number of an earlier change, and so changes nothing. The audit log says that.
+    pub is_known: Cell<bool>,
 }
 
 impl<E: Env> Ask<E> {
@@ -302,8 +304,15 @@ impl<E: Env> PoolService<E> {
     }
 
     /// The same for a request that a client repeats with the same number until it is answered: it changes something once.
-    fn apply_once(&self, pool: &PoolState<E>, request: u64, command: &Command) -> Result<(), Refusal> {
+    fn apply_once(
+        &self,
+        ask: &Ask<E>,
+        pool: &PoolState<E>,
+        request: u64,
+        command: &Command,
+    ) -> Result<(), Refusal> {
         let request = if self.env.planted(Bug::ForgottenRequest) { 0 } else { request };
+        ask.is_known.set(pool.calls.borrow().outcome(request).is_some());
         self.noting_activity(pool, command, || {
             pool.apply_once((request, self.env.clock().now()), command, &self.limits_in_force())
         })

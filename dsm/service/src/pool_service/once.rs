@@ -127,11 +127,13 @@ impl<E: Env> PoolService<E> {
     /// Does work of several steps in a pool, unless this request has finished it before. The caller settles it.
     pub(super) async fn work_once(
         &self,
+        ask: &Ask<E>,
         pool: &Rc<PoolState<E>>,
-        request: u64,
         work: impl Future<Output = Result<(), Refusal>>,
     ) -> Result<(), Refusal> {
+        let request = ask.request();
         let is_new = || pool.calls.borrow().outcome(request).is_none();
+        ask.is_known.set(!is_new());
         if is_new() || self.env.planted(Bug::ForgottenRequest) {
             work.await?;
         }

@@ -51,7 +51,7 @@ impl<E: Env> PoolService<E> {
         if recalled.is_some() {
             self.admit(ask)?;
         }
-        self.apply_once(pool, request, &Command::Owner { container, asking, uid, gid })?;
+        self.apply_once(ask, pool, request, &Command::Owner { container, asking, uid, gid })?;
         drop(recalled);
         let owner = pool.tables.borrow_mut().container(container)?.record.ownership.owner;
         pool.rdb.settled().await?;

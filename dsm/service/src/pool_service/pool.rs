@@ -36,7 +36,7 @@ impl<E: Env> PoolService<E> {
             pool::SET_ACL => {
                 let SetAcl { acl, request } = ask.body()?;
                 let pool = self.pool_of(ask.handle, &ask.responder)?;
-                self.apply_once(&pool, request, &Command::Acl { asking: ask.handle, acl })?;
+                self.apply_once(ask, &pool, request, &Command::Acl { asking: ask.handle, acl })?;
                 answer(&pool.rdb.settled().await?)
             }
             pool::SWAP_ACL => answer(&self.swap_acl(ask, Resource::Pool).await?),
@@ -206,6 +206,7 @@ impl<E: Env> PoolService<E> {
         };
         rights.require(Capabilities::SET_PROPERTIES)?;
         if let Some(count) = self.eviction_outcome(&pool, ask.request())? {
+            ask.is_known.set(true);
             // Clients that have connected since then stay.
             pool.rdb.settled().await?;
             self.leads_still().await?;

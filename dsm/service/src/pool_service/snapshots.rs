@@ -50,6 +50,7 @@ impl<E: Env> PoolService<E> {
         };
         let logged = || pool.calls.borrow().outcome(request).map(Epoch);
         if let Some(epoch) = known.or_else(logged) {
+            ask.is_known.set(true);
             pool.rdb.settled().await?;
             return Ok(epoch);
         }
@@ -122,10 +123,12 @@ impl<E: Env> PoolService<E> {
             // An aggregation that was permitted before may have gone beyond it.
             pool.targets_for(container).tell(Order::Readable { pool: pool.uuid, container, epoch }).await?;
         }
-        ask.map_or(Ok(()), |ask| self.admit(ask))?;
-        // Nobody repeats a scheduled one, so it takes no place in the log of requests.
-        let request = ask.map_or(0, |_| record.request);
-        self.apply_once(pool, request, &Command::Snapshot { container, epoch, record })?;
+        let (request, command) = (record.request, Command::Snapshot { container, epoch, record });
+        match ask {
+            Some(ask) => self.admit(ask).and_then(|()| self.apply_once(ask, pool, request, &command))?,
+            // Nobody repeats a scheduled one, so it takes no place in the log of requests.
+            None => drop(self.apply(pool, &command)?),
+        }
         pool.rdb.settled().await
     }
 
@@ -268,7 +271,7 @@ impl<E: Env> PoolService<E> {
         container: Uuid,
     ) -> Result<(), Refusal> {
         let EpochRequest { epoch } = ask.body()?;
-        self.apply_once(pool, ask.request(), &Command::Release { container, epoch })?;
+        self.apply_once(ask, pool, ask.request(), &Command::Release { container, epoch })?;
         pool.rdb.settled().await?;
         pool.targets().tell(Order::HistoryChanged { pool: pool.uuid, container }).await
     }

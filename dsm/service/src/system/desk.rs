@@ -247,7 +247,7 @@ impl<E: Env> Service<E> for Requests<E> {
             let name = self.procedures().iter().find(|(number, _)| *number == procedure);
             audit.arrived((module, name.map(|(_, name)| *name)), responder.credentials())
         });
-        let ask = Ask { procedure, handle, repeat, body: body.to_vec(), responder };
+        let ask = Ask { procedure, handle, repeat, body: body.to_vec(), responder, is_known: false.into() };
         self.desk.env.scheduler().spawn(Class::Service, self.name(), async move {
             // Before there is an answer: it is in memory until it has been fetched.
             let _room = match room {

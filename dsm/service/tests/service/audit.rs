@@ -9,10 +9,13 @@ use std::{
 use daos_dsm::{
     access::{Acl, Capabilities},
     client::OpenOptions,
-    rpc::control::{ContainerProperties, Name},
+    rpc::{
+        control::{self, ContainerProperties, Name, SetAcl},
+        module, pool,
+    },
 };
 use daos_dsm_service::{Audit, AuditLog, AuditRecord, ServiceConfig, UNAWAITED_AUDIT};
-use daos_xstream::rpc::Status;
+use daos_xstream::rpc::{Call, Opcode, Status};
 use daos_xstream_sim::{Config, Loss, Node, Simulation};
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -106,6 +109,27 @@ impl Site {
 
     fn bytes(&self) -> usize {
         self.disk.lines.borrow().iter().map(|(_, line)| line.len() + 1).sum()
+    }
+
+    /// Changes the pool's list for ever, and returns when the log has so many bytes. The result counts the changes.
+    fn flood(&self, flooder: &Node, bytes: usize) -> Rc<Cell<usize>> {
+        let made = Rc::new(Cell::new(0));
+        let count = made.clone();
+        self.cluster.begin(flooder, move |client| {
+            let count = count.clone();
+            async move {
+                let entries = (0..60).map(|user| format!("\nA::{}@:rwcdtTaAo", 4_000_000_000u32 + user));
+                let list = format!("A::OWNER@:rwcdtTaAo\nA::0@:rwA{}", entries.collect::<String>());
+                let (acl, pool): (Acl, _) = (list.parse().expect("a list"), client.connect().await);
+                while pool.set_acl(acl.clone()).await.is_ok() {
+                    count.set(count.get() + 1);
+                }
+            }
+        });
+        while self.bytes() < bytes {
+            self.cluster.sim.run_for(Duration::from_secs(1)).expect("the world runs");
+        }
+        made
     }
 
     fn let_all_read_the_pool(&self) {
@@ -211,6 +235,25 @@ fn a_stranger_is_never_the_author() {
     );
 }
 
+/// The caller chooses the number, and the services answer a known one with success.
+#[test]
+fn a_request_with_a_used_number_is_not_logged_as_done() {
+    let site = Site::new(1, None);
+    site.cluster.run(&site.user(OWNER), |client| async move {
+        let (connected, endpoint) = (client.connect().await, client.caller.endpoint());
+        let opcode = Opcode::new(module::POOL, pool::SET_ACL);
+        let call = Call { opcode, handle: connected.handle(), ..Call::default() };
+        let peer = endpoint.connect(&client.address).await.expect("reached");
+        for list in ["A::OWNER@:rwcdtTaAo\nA::EVERYONE@:r", "A::OWNER@:rwcdtTaAo"] {
+            let body = control::encode(&SetAcl { acl: list.parse().expect("a list"), request: 7 });
+            endpoint.call(peer, &call, &[&body]).await.expect("answered");
+        }
+    });
+    let lines = site.lines(&json!({"action": "pool_set_acl"}));
+    let outcomes: Value = lines.iter().map(|line| line["outcome"].clone()).collect();
+    assert_eq!(outcomes, json!(["begun", "done", "begun", "repeated"]));
+}
+
 #[test]
 fn a_flood_of_denials_is_counted_and_hides_no_other_user() {
     const FLOOD: u64 = 2000;
@@ -235,23 +278,8 @@ fn a_flood_of_denials_is_counted_and_hides_no_other_user() {
 #[test]
 fn a_flood_of_changes_is_slowed_down_and_logged_whole() {
     let site = Site::new(1, None);
-    let (made, flooder) = (Rc::new(Cell::new(0)), site.user(OWNER));
-    let count = made.clone();
-    site.cluster.begin(&flooder, move |client| {
-        let count = count.clone();
-        async move {
-            let entries = (0..60).map(|user| format!("\nA::{}@:rwcdtTaAo", 4_000_000_000u32 + user));
-            let acl: Acl =
-                format!("A::OWNER@:rwcdtTaAo{}", entries.collect::<String>()).parse().expect("a list");
-            let pool = client.connect().await;
-            while pool.set_acl(acl.clone()).await.is_ok() {
-                count.set(count.get() + 1);
-            }
-        }
-    });
-    while site.bytes() < 16 << 20 {
-        site.cluster.sim.run_for(Duration::from_secs(1)).expect("the world runs");
-    }
+    let flooder = site.user(OWNER);
+    let made = site.flood(&flooder, 16 << 20);
     let (bytes, before) = (site.bytes(), made.get());
     site.cluster.sim.run_for(Duration::from_secs(60)).expect("the world runs");
     assert!(made.get() > before && site.bytes() - bytes < 100 << 10, "{} more bytes", site.bytes() - bytes);
@@ -259,6 +287,27 @@ fn a_flood_of_changes_is_slowed_down_and_logged_whole() {
     let lines = site.disk.lines.borrow();
     let count = |part: &str| lines.iter().filter(|(_, line)| line.contains(part)).count();
     assert!(count(r#""pool_set_acl","outcome":"done""#) >= made.get() && count("delayed_requests") > 0);
+}
+
+/// A gateway makes its users' changes as root.
+#[test]
+fn root_manages_the_system_beyond_its_budget() {
+    let site = Site::new(1, None);
+    site.cluster.run(&site.user(OWNER), |client| async move {
+        let acl = "A::OWNER@:rwcdtTaAo\nA::0@:rwA".parse().expect("a list");
+        client.connect().await.set_acl(acl).await.expect("set");
+    });
+    site.flood(&site.user(0), 256 << 20);
+    site.cluster.sim.run_for(Duration::from_secs(60)).expect("the world runs");
+    assert!(!site.lines(&json!({"action": "audit_limit", "uid": 0})).is_empty());
+    let began = site.cluster.sim.elapsed();
+    site.cluster.run(&site.user(0), |client| async move {
+        for number in 1..=50 {
+            let _ = client.service.pool_destroy(Name::Uuid(Uuid::from_u128(number)), false).await;
+        }
+    });
+    let took = site.cluster.sim.elapsed() - began;
+    assert!(took < Duration::from_millis(200), "{took:?}");
 }
 
 /// The last release refuses a folder that has an audit log.

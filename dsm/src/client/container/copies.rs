@@ -50,10 +50,9 @@ impl<E: Env> ContainerHandle<E> {
         epoch: Epoch,
         remembers: bool,
     ) -> Result<SnapshotIdentity, DsmError> {
-        match self.call(container::SNAPSHOT_IDENTITY, &IdentityRequest { epoch, remembers }).await {
-            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => Ok(SnapshotIdentity::Unknown),
-            answer => answer,
-        }
+        let identity =
+            self.call_if_known(container::SNAPSHOT_IDENTITY, &IdentityRequest { epoch, remembers }).await?;
+        Ok(identity.unwrap_or(SnapshotIdentity::Unknown))
     }
 
     /// What the container shows, if it is a read-only copy.
@@ -62,11 +61,9 @@ impl<E: Env> ContainerHandle<E> {
             return Ok(None);
         }
         let asked = self.caller().env().clock().now();
-        let state: Option<CopyState> = match self.call(container::COPY_GET_WHOLE, &()).await {
-            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => {
-                self.call(container::COPY_GET, &()).await?
-            }
-            state => state?,
+        let state: Option<CopyState> = match self.call_if_known(container::COPY_GET_WHOLE, &()).await? {
+            None => self.call(container::COPY_GET, &()).await?,
+            Some(state) => state,
         };
         self.0.view.update(|view| match (view, &state) {
             (View::Copy(known, _), Some(state)) => View::Copy(known.max(state.shown), asked + SHOWN_FOR),

@@ -1,6 +1,6 @@
 //! The hard quotas that a container is under.
 
-use daos_xstream::{Env, rpc::Status};
+use daos_xstream::Env;
 
 use super::{ContainerHandle, DsmError};
 use crate::rpc::{container, quotas::QuotaUse};
@@ -8,9 +8,6 @@ use crate::rpc::{container, quotas::QuotaUse};
 impl<E: Env> ContainerHandle<E> {
     /// The hard quotas that limit the container's space: of its owner, its group and itself, as far as they have one.
     pub async fn quotas(&self) -> Result<Vec<QuotaUse>, DsmError> {
-        match self.call(container::QUOTAS, &()).await {
-            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => Ok(Vec::new()),
-            quotas => quotas,
-        }
+        Ok(self.call_if_known(container::QUOTAS, &()).await?.unwrap_or_default())
     }
 }

@@ -98,7 +98,7 @@ impl<E: Env> PoolService<E> {
                     containers: change.containers.unwrap_or(before.containers),
                     handles: change.handles.unwrap_or(before.handles),
                 };
-                self.apply_once(&pool, ask.request(), &Command::Quota { subject, record })
+                self.apply_once(ask, &pool, ask.request(), &Command::Quota { subject, record })
             })?;
         }
         Ok(self.report(&pool, &[subject]).await?.remove(0))
