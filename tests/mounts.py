@@ -20,12 +20,17 @@ class Home:
         self.processes: dict[Path, subprocess.Popen[bytes]] = {}
         engine.run("daos", "container", "create", "tank", self.label, "--type", "POSIX")
 
-    def mount(self, *options: str, old_kernel: bool = False) -> Path:
-        """Mounts it once more. With `old_kernel` files go through the page cache, as before Linux 6.6."""
+    def mount(self, *options: str, old_kernel: bool = False, mounter: int = 0) -> Path:
+        """Mounts it once more. With `old_kernel` files go through the page cache, as before Linux 6.6.
+
+        `mounter` is the real user ID of `dfuse`, whom the kernel names as the mount's user.
+        """
         point = self.engine.folder.parent / f"mount-{time.monotonic_ns()}"
         point.mkdir()
         mode = ["--write-back"] if self.writes_back else []
         command = ["dfuse", "--foreground", *mode, *options, f"tank/{self.label}", str(point)]
+        if mounter:
+            command = ["setpriv", f"--ruid={mounter}", f"--rgid={mounter}", "--clear-groups", *command]
         environment = {**self.engine.environment, **({"DFUSE_OLD_KERNEL": "1"} if old_kernel else {})}
         process = self.processes[point] = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL)
         self.mounts.callback(self._end, point)

@@ -119,6 +119,42 @@ def test_purge(tree):
     assert found(engine, root) == before
 
 
+def test_a_mount_lends_its_mounter_no_rights(shared_engine):
+    """The kernel takes the mounter from the real user ID, and the engine admits the effective one, which is root's."""
+
+    def refused(*command):
+        done = engine.run("daos", "filesystem", *command, check=False)
+        return done.returncode == 1 and "name the pool and container instead" in done.stderr
+
+    def grant(entry):
+        engine.run("daos", "container", "update-acl", "--entry", entry, "tank", home.label)
+
+    with ExitStack() as mounts:
+        engine, home = shared_engine, Home(shared_engine, mounts, writes_back=False)
+        root, service = (home.mount("--multi-user", mounter=uid) for uid in (61001, 1))
+        home.output(root, "echo >one; echo >two")
+        purge, change = ("find", root, "--name", "one", "--delete"), ("set-attr", root, "--chunk-size", "1MiB")
+        reads = [("du", root), ("get-attr", root), ("versions", root / "one")]
+        writes = [purge, change, ("set-quota", root, "--files", "9"), ("account", root)]
+        writes.append(("restore", root / "one", "--at", "now", "--to", "/again"))
+        assert [command for command in reads + writes if not refused(*command)] == []
+        grant("A::61001@:r")
+        assert not any(refused(*command) for command in reads) and refused(*purge)
+        assert sorted(os.listdir(root)) == ["one", "two"]
+        grant("A::61001@:rw")
+        engine.run("daos", "filesystem", *purge)
+        assert os.listdir(root) == ["two"]
+
+        # Root cannot read the list any more.
+        grant("A::root@:rw")
+        engine.run("dmg", "container", "set-owner", "--user", "61002", "tank", home.label)
+        assert refused(*change)
+        engine.run("daos", "filesystem", "get-attr", root)
+        engine.run("daos", "filesystem", "set-attr", service, "--chunk-size", "1MiB")
+        engine.run("dmg", "container", "set-owner", "--user", "61001", "tank", home.label)
+        engine.run("daos", "filesystem", *change)
+
+
 def test_users_cannot_misdirect_a_purge(tree, daos, folder):
     home, root = tree
     engine, state = home.engine, json.dumps({"container": f"tank/{home.label}"}).encode()

@@ -10,10 +10,7 @@ use daos::{
 use daos_xstream::{both, join_all, rpc::Status};
 use serde_json::json;
 
-use super::{
-    Opened,
-    files::{FileSystem, PAGE_ENTRIES, Remote, failure},
-};
+use super::files::{FileSystem, PAGE_ENTRIES, Remote, failure};
 use crate::{
     moments::epoch_of,
     output::{Answer, Failure, lines},
@@ -25,7 +22,7 @@ type Entries = BTreeMap<Vec<u8>, Inode>;
 type Signs = BTreeMap<Vec<u8>, char>;
 
 pub async fn run(client: &Client, place: &Remote, from: &str, to: Option<&str>) -> Result<Answer, Failure> {
-    let opened = Opened::open(client, &place.pool, &place.container, OpenOptions::READ).await?;
+    let opened = place.open(client, OpenOptions::READ).await?;
     let compared = async {
         let from = epoch_of(&opened.container, from).await?;
         let before = opened.container.mount_at(from).await?;

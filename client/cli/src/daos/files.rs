@@ -3,7 +3,7 @@
 use std::{path::Path, str::FromStr, time::Duration};
 
 use daos::{
-    Anchor, Client, ClientEnv, DaosError, Fs, FsError, Objects, OpenOptions,
+    Anchor, Capabilities, Client, ClientEnv, DaosError, Fs, FsError, Identity, Objects, OpenOptions,
     copy::{self, CopyOptions, Progress},
     fs::{Entry, FileType, Inode},
 };
@@ -11,7 +11,7 @@ use daos_types::text::escape_bytes;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use super::{Opened, arguments::FilesystemCommand, diff, options, past, scan, streams, tree};
+use super::{Opened, arguments::FilesystemCommand, diff, mounter, options, past, scan, streams, tree};
 use crate::{
     moments::utc,
     output::{Answer, Failure, lines, table},
@@ -26,16 +26,38 @@ pub(super) struct Remote {
     pub pool: String,
     pub container: String,
     pub path: String,
+    /// Whose mount has named the container, if the caller has not.
+    pub mounter: Option<Identity>,
 }
 
 impl Remote {
+    /// Opens the container, with no more rights than the user whose mount has named it.
+    pub async fn open(&self, client: &Client, options: OpenOptions) -> Result<Opened, Failure> {
+        self.open_for(client, options, options.capabilities).await
+    }
+
+    /// The same for work that takes `needed`, whatever this handle permits.
+    pub async fn open_for(
+        &self,
+        client: &Client,
+        options: OpenOptions,
+        needed: Capabilities,
+    ) -> Result<Opened, Failure> {
+        let opened = Opened::open(client, &self.pool, &self.container, options).await?;
+        let Some(user) = self.mounter else { return Ok(opened) };
+        match mounter::check(&opened.container, user, needed).await {
+            Ok(()) => Ok(opened),
+            Err(failure) => opened.close(Err(failure)).await,
+        }
+    }
+
     /// Has `work` read the file system as its newest committed epoch shows it.
     pub async fn read<T>(
         &self,
         client: &Client,
         work: impl AsyncFnOnce(&FileSystem) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let opened = Opened::open(client, &self.pool, &self.container, OpenOptions::READ).await?;
+        let opened = self.open(client, OpenOptions::READ).await?;
         let read = async { work(&committed(&opened).await?).await };
         let outcome = read.await;
         opened.close(outcome).await
@@ -47,7 +69,7 @@ impl Remote {
         client: &Client,
         work: impl AsyncFnOnce(&FileSystem) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let opened = Opened::open(client, &self.pool, &self.container, OpenOptions::WRITE).await?;
+        let opened = self.open(client, OpenOptions::WRITE).await?;
         let written = async {
             let fs = opened.container.mount().await?;
             let value = work(&fs).await?;
@@ -80,7 +102,7 @@ impl FromStr for Remote {
         if pool.is_empty() || container.is_empty() {
             return Err(wrong());
         }
-        Ok(Self { pool: pool.into(), container: container.into(), path: format!("/{path}") })
+        Ok(Self { pool: pool.into(), container: container.into(), path: format!("/{path}"), mounter: None })
     }
 }
 

@@ -8,6 +8,7 @@ mod containers;
 mod diff;
 mod epochs;
 mod files;
+mod mounter;
 mod objects;
 mod options;
 mod past;

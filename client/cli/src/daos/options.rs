@@ -1,18 +1,19 @@
 //! `daos filesystem get-attr`, `set-attr` and `query`.
 
-use std::path::Path;
+use std::{os::fd::AsRawFd, path::Path};
 
 use daos::{
-    Client, FsError, Threshold,
+    Client, FsError, Identity, Threshold,
     class::{Redundancy, Schema, class_by_name, class_name},
     fs::{Attributes, FileOptions, FileType, SetAttributes},
 };
 use daos_types::show_size;
-use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+use rustix::fs::{CWD, Mode, OFlags};
 use serde_json::json;
 
 use super::{
     files::{FileSystem, Remote, failure},
+    mounter::{mount_at, mounter_of},
     tree::own_attributes,
 };
 use crate::output::{Answer, Failure};
@@ -74,39 +75,16 @@ pub async fn set(
 /// The extended attribute in which `dfuse` says how it is.
 pub const MOUNT_STATE: &str = "user.daos.mount";
 
-/// The number of the mount whose top this is. It asks no file system, so a mount without an engine does not hold it up.
-fn mount_at(path: &Path) -> Option<u64> {
-    let found = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::MNT_ID).ok()?;
-    found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT).then_some(found.stx_mnt_id)
-}
-
-/// Whether this is the root of a FUSE file system. Any other folder can have the attribute of a mount from its owner.
-///
-/// The path must be the kernel's own, so a folder that is swapped for a symbolic link meanwhile leads to no other mount.
-fn is_fuse_root(path: &Path) -> bool {
-    let Some(number) = mount_at(path).map(|number| number.to_string()) else { return false };
-    let escaped =
-        |point: String, special: char| point.replace(special, &format!("\\{:03o}", u32::from(special)));
-    let point =
-        ['\\', ' ', '\t', '\n'].into_iter().fold(path.components().as_path().display().to_string(), escaped);
-    let table = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
-    String::from_utf8_lossy(&table).lines().filter_map(|line| line.split_once(" - ")).any(
-        |(mount, system)| {
-            let mut fields = mount.split(' ');
-            fields.next() == Some(&number)
-                && fields.nth(2) == Some("/")
-                && fields.next() == Some(&point)
-                && system.starts_with("fuse")
-        },
-    )
-}
-
-/// What the mount says whose root this is.
-fn mount_state(path: &Path) -> Result<serde_json::Value, Failure> {
+/// What the mount says whose root this is, and who has mounted it.
+fn mount_state(path: &Path) -> Result<(serde_json::Value, Identity), Failure> {
     let mut room = vec![0; 4096];
-    let read = rustix::fs::getxattr(path, MOUNT_STATE, &mut room[..]);
-    let read = read.and_then(|length| is_fuse_root(path).then_some(length).ok_or(rustix::io::Errno::NODATA));
-    let length = read.map_err(|error| {
+    // Both come from one descriptor: a mount that lies over another one may go away after it has answered.
+    let read = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).and_then(|top| {
+        let pinned = format!("/proc/self/fd/{}", top.as_raw_fd());
+        let length = rustix::fs::getxattr(pinned, MOUNT_STATE, &mut room[..])?;
+        Ok((length, mounter_of(&top, path).ok_or(rustix::io::Errno::NODATA)?))
+    });
+    let (length, mounter) = read.map_err(|error| {
         let message = match error {
             rustix::io::Errno::NODATA | rustix::io::Errno::NOTSUP | rustix::io::Errno::NOENT => {
                 "no container is mounted here; name the folder where dfuse has mounted one".to_owned()
@@ -115,8 +93,9 @@ fn mount_state(path: &Path) -> Result<serde_json::Value, Failure> {
         };
         Failure::new(error.raw_os_error(), format!("{}: {message}", path.display()))
     })?;
-    serde_json::from_slice(&room[..length])
-        .map_err(|_| Failure::new(71, "the mount answers in another way: use programs of one version"))
+    let state = serde_json::from_slice(&room[..length])
+        .map_err(|_| Failure::new(71, "the mount answers in another way: use programs of one version"))?;
+    Ok((state, mounter))
 }
 
 /// The place that a text names: `daos://POOL/CONT/PATH`, or a path on a mount, of which the last names need not be there.
@@ -152,21 +131,22 @@ pub fn place_without_links(text: &str) -> Result<Remote, Failure> {
 
 /// The place of `text`, which is `whole` without symbolic links.
 fn place_on_mount(text: &str, whole: &Path) -> Result<Remote, Failure> {
-    if let Some(root) = whole.ancestors().find(|above| mount_at(above).is_some())
-        && let Ok(state) = mount_state(root)
+    if let Some(root) = whole.ancestors().find(|above| mount_at(CWD, above).is_some())
+        && let Ok((state, mounter)) = mount_state(root)
     {
         if !state["epoch"].is_null() {
             return Err(Failure::new(30, format!("{text}: what is mounted there is of the past")));
         }
         if let (Some(container), Ok(inside)) = (state["container"].as_str(), whole.strip_prefix(root)) {
-            return format!("daos://{container}/{}", inside.display()).parse();
+            let place = format!("daos://{container}/{}", inside.display()).parse()?;
+            return Ok(Remote { mounter: Some(mounter), ..place });
         }
     }
     text.parse()
 }
 
 pub fn query(path: &Path) -> Result<Answer, Failure> {
-    let state = mount_state(&path.canonicalize().unwrap_or_else(|_| path.to_owned()))?;
+    let (state, _) = mount_state(&path.canonicalize().unwrap_or_else(|_| path.to_owned()))?;
     let known = state.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
     let lines = known.map(|(name, value)| {
         let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);

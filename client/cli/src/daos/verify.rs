@@ -11,7 +11,6 @@ use daos_types::{show_size, text::escape_bytes};
 use serde_json::json;
 
 use super::{
-    Opened,
     arguments::Verify,
     files::{Remote, progress_bar},
 };
@@ -43,7 +42,7 @@ fn place_of(text: &str, path: Option<&str>) -> Result<Remote, Failure> {
 }
 
 async fn read(client: &Client, place: &Remote, depth: u32, is_quiet: bool) -> Result<Report, Failure> {
-    let opened = Opened::open(client, &place.pool, &place.container, OpenOptions::READ).await?;
+    let opened = place.open(client, OpenOptions::READ).await?;
     let bar = progress_bar(is_quiet);
     let shown = bar.clone();
     let show = move |progress: &Progress| {

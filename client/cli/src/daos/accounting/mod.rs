@@ -19,7 +19,6 @@ use serde_json::json;
 pub use self::arguments::Accounting;
 use self::arguments::{SetQuota, ShowQuota, Subject};
 use super::{
-    Opened,
     files::{FileSystem, Remote, failure},
     options::place_of,
 };
@@ -51,7 +50,7 @@ fn with_files<T>(
 ) -> Result<T, Failure> {
     let client = system.connect()?;
     let outcome = client.block_on(async {
-        let opened = Opened::open(&client, &place.pool, &place.container, options).await?;
+        let opened = place.open(&client, options).await?;
         let outcome = async {
             let container = &opened.container;
             let is_read = options == OpenOptions::READ;

@@ -14,7 +14,6 @@ use serde_json::json;
 use super::{arguments::Changes, explained};
 use crate::{
     daos::{
-        Opened,
         files::{FileSystem, failure, type_name},
         options::place_of,
         streams::pause,
@@ -62,7 +61,7 @@ struct Lister<'a> {
 
 pub async fn run(client: &Client, arguments: &Changes, json_wanted: bool) -> Result<Answer, Failure> {
     let place = place_of(&arguments.path)?;
-    let opened = Opened::open(client, &place.pool, &place.container, OpenOptions::READ).await?;
+    let opened = place.open(client, OpenOptions::READ).await?;
     let container = &opened.container;
     let list = async {
         let mut cursor = match Cursor::within(&arguments.since) {

@@ -37,7 +37,7 @@ use crate::{
 const LISTED_MAX: usize = 100_000;
 
 pub async fn versions(client: &Client, place: &Remote) -> Result<Answer, Failure> {
-    let opened = Opened::open(client, &place.pool, &place.container, OpenOptions::READ).await?;
+    let opened = place.open(client, OpenOptions::READ).await?;
     let is_timed = opened.container.handle().is_timed();
     let find = async {
         let versions = opened.container.versions(&place.path).await?;
@@ -114,7 +114,7 @@ pub async fn restore(client: &Client, arguments: &Restore, json_wanted: bool) ->
         prepare_to_write(client, &place).await?;
     }
     let options = if arguments.dry_run { OpenOptions::READ } else { OpenOptions::WRITE };
-    let opened = Opened::open(client, &place.pool, &place.container, options).await?;
+    let opened = place.open(client, options).await?;
     let (container, pins, has_begun) =
         (&opened.container, Pins::of("restore", to.as_ref().unwrap_or(&place.path)), Cell::new(false));
     let restore = async {
@@ -133,7 +133,7 @@ pub async fn restore(client: &Client, arguments: &Restore, json_wanted: bool) ->
 
 /// Refuses a read-only copy. In a transactional container it waits until the epoch of a writer that was killed is given up.
 async fn prepare_to_write(client: &Client, place: &Remote) -> Result<(), Failure> {
-    let opened = Opened::open(client, &place.pool, &place.container, OpenOptions::READ).await?;
+    let opened = place.open_for(client, OpenOptions::READ, OpenOptions::WRITE.capabilities).await?;
     let handle = opened.container.handle();
     let prepare = async {
         if handle.copy_state().await.map_err(DaosError::from)?.is_some() {

@@ -13,7 +13,6 @@ use indicatif::ProgressBar;
 use self::arguments::Tree;
 pub use self::arguments::{Du, Find};
 use super::{
-    Opened,
     files::{FileSystem, failure, progress_bar},
     options::{place_of, place_without_links},
 };
@@ -38,7 +37,7 @@ impl Tree {
     ) -> Result<T, Failure> {
         let removes = open != OpenOptions::READ;
         let place = if removes { place_without_links(&self.path) } else { place_of(&self.path) }?;
-        let opened = Opened::open(client, &place.pool, &place.container, open).await?;
+        let opened = place.open(client, open).await?;
         let (container, bar) = (&opened.container, progress_bar(self.quiet || json_wanted));
         let scanned = async {
             let fs = match &self.at {
