@@ -72,6 +72,7 @@ mod snapshots;
 pub(crate) mod state;
 mod targets;
 pub(crate) mod time_of_day;
+mod turns;
 
 pub use copies::MirrorLag;
 pub use limits::Limits;
@@ -81,6 +82,7 @@ pub(crate) use targets::{Reach, Targets};
 use calls::Calls;
 use command::Command;
 use state::{Owner, PoolState, Removal};
+use turns::Turns;
 
 /// How soon an eviction that failed is tried again, and, the first time, the destruction of a container.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -213,6 +215,7 @@ pub(crate) struct PoolService<E: Env> {
     began: Time,
     /// Requests to the system that were applied; `None` until the first one of this term.
     system_calls: RefCell<Option<Calls>>,
+    turns: Turns,
 }
 
 /// A request that is dealt with in a task.
@@ -259,6 +262,7 @@ impl<E: Env> PoolService<E> {
             rescheduled: Notify::new(),
             began: env.clock().now(),
             system_calls: RefCell::default(),
+            turns: Turns::default(),
         })
     }
 

@@ -1,6 +1,6 @@
 //! Where requests for the services arrive, on the first xstream of every engine.
 
-use std::{cell::RefCell, rc::Rc};
+use std::{cell::RefCell, pin::pin, rc::Rc};
 
 use daos_dsm::rpc::{
     contacts::{ALONE, Directions},
@@ -254,15 +254,23 @@ impl<E: Env> Service<E> for Requests<E> {
                 Some(room) => Some(ask.responder.bulk_room(room.remote.length).await),
                 None => None,
             };
-            let logged = match &mut audited {
-                Some(audited) => audited.begin(&system.service, &ask).await,
-                None => Ok(()),
+            let turn = match system.service.await_turn(module, &ask).await {
+                Ok(turn) => turn,
+                Err(refusal) => return ask.responder.fail(refusal.status, &refusal.message),
             };
-            let result = match (logged.and_then(|()| system.service.admit(&ask)), module) {
-                (Err(refusal), _) => Err(refusal),
-                (Ok(()), module::MANAGEMENT) => system.management(&ask).await,
-                (Ok(()), module::POOL) => system.service.pool(&ask).await,
-                (Ok(()), _) => system.provisioner.container_request(&ask).await,
+            let result = {
+                let work = pin!(async {
+                    if let Some(audited) = &mut audited {
+                        audited.begin(&system.service, &ask).await?;
+                    }
+                    system.service.admit(&ask)?;
+                    match module {
+                        module::MANAGEMENT => system.management(&ask).await,
+                        module::POOL => system.service.pool(&ask).await,
+                        _ => system.provisioner.container_request(&ask).await,
+                    }
+                });
+                system.service.in_turn(turn, work).await
             };
             if let Some(audited) = audited {
                 audited.end(&system.service, &ask, &result);

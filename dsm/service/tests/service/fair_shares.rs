@@ -155,6 +155,79 @@ fn a_flood_hardly_delays_the_small_calls_of_another_user() {
     assert!(fair <= 3.0 && planted > 3.0, "{fair} and {planted}");
 }
 
+/// Starts processes that each keep `depth` requests under way to the pool service: changes of an attribute, or else opens.
+fn begin_metadata(cluster: &Cluster, uid: u32, processes: usize, depth: u64, opens: bool) -> Calls {
+    let calls = Calls::default();
+    for _ in 0..processes {
+        let calls = calls.clone();
+        cluster.begin(&process_of(cluster, uid), move |client: Client| {
+            let calls = calls.clone();
+            async move {
+                let pool = client.service.pool_connect(name(&format!("of{uid}")), Capabilities::ALL).await;
+                let (pool, clock) = (pool.expect("connected"), client.caller.env().clock());
+                let repeat = async |number: u64| loop {
+                    let start = clock.now();
+                    if opens {
+                        let handle = pool.container_open(name("a"), OpenOptions::READ).await;
+                        handle.expect("opened").close().await.expect("closed");
+                    } else {
+                        let attribute = (number.to_string(), Some(vec![1; 1000]));
+                        pool.attributes_set(vec![attribute]).await.expect("set");
+                    }
+                    calls.borrow_mut().push(clock.now().since(start));
+                };
+                join_all((0..depth).map(repeat)).await;
+            }
+        });
+    }
+    calls
+}
+
+#[test]
+fn a_longer_flood_of_metadata_does_not_delay_the_opens_of_another_user_more() {
+    let latency = |defect, processes| {
+        let cluster = cluster_of(&[ALICE, BOB], defect);
+        cluster.engine.disk().set_speed(10_000_000);
+        let alice = begin_metadata(&cluster, ALICE, processes, 64, false);
+        let bob = begin_metadata(&cluster, BOB, 1, 1, true);
+        measure(&cluster, &[&alice, &bob], Duration::ZERO, Duration::ZERO);
+        cluster.sim.run_until(Duration::from_secs(5), || bob.borrow().len() >= 2).expect("Bob is served");
+        p99(&bob)
+    };
+    let (short, long, planted) = (latency(None, 1), latency(None, 8), latency(Some(FIRST_COME), 8));
+    assert!(long < 2 * short && planted > 3 * short, "{short:?}, {long:?} and {planted:?}");
+}
+
+#[test]
+fn metadata_of_a_user_who_is_alone_is_not_limited() {
+    let changes = |defect| {
+        let cluster = cluster_of(&[ALICE], defect);
+        cluster.engine.disk().set_speed(4_000_000_000);
+        let alice = begin_metadata(&cluster, ALICE, 2, 128, false);
+        measure(&cluster, &[&alice], Duration::ZERO, 5 * MS);
+        alice.borrow().len()
+    };
+    let (fair, unlimited) = (changes(None), changes(Some(FIRST_COME)));
+    assert!(fair > 0 && 10 * fair >= 9 * unlimited, "{fair} and {unlimited}");
+}
+
+/// A refusal needs no drive, so it shows when a request has had its turn.
+#[test]
+fn metadata_requests_that_hang_give_up_their_places() {
+    let cluster = cluster_of(&[ALICE, BOB], None);
+    let alice = begin_metadata(&cluster, ALICE, 1, 100, false);
+    measure(&cluster, &[&alice], Duration::ZERO, Duration::ZERO);
+    cluster.engine.disk().hang(2000 * MS);
+    cluster.sim.run_for(50 * MS).expect("the world runs");
+    let waited = cluster.run(&process_of(&cluster, ALICE), async |client| {
+        let clock = client.caller.env().clock();
+        let start = clock.now();
+        assert!(client.service.pool_connect(name("absent"), Capabilities::ALL).await.is_err());
+        clock.now().since(start)
+    });
+    assert!((100 * MS..500 * MS).contains(&waited), "{waited:?}");
+}
+
 #[test]
 fn a_user_gains_nothing_by_containers_and_each_container_of_root_has_a_share() {
     let cluster = cluster_of(&[0, ALICE], None);
