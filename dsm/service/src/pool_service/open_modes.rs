@@ -19,7 +19,7 @@ use uuid::Uuid;
 use super::{
     Ask, PoolService,
     command::Open,
-    permissions::access_denied,
+    permissions::open_denied,
     state::{OpenHandle, PoolState, Tables},
 };
 use crate::refusal::Refusal;
@@ -83,7 +83,7 @@ impl Tables {
         let has_one_of = |some| rights.granted().within(some) != Capabilities::NONE;
         let writes = request.capabilities.permits(Capabilities::WRITE);
         if !has_one_of(READING) || writes && !has_one_of(CHANGING) {
-            rights.require(request.capabilities.with(Capabilities::READ)).map_err(access_denied)?;
+            rights.require(request.capabilities.with(Capabilities::READ)).map_err(open_denied)?;
         }
         if (mode.is_exclusive || mode.evicts == Evicts::All) && uid != ownership.owner.uid {
             let text = "only the container's owner can open it exclusively, or evict other users";

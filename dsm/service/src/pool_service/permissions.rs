@@ -22,9 +22,16 @@ impl From<Denied> for Refusal {
     }
 }
 
-/// The refusal to open a handle.
+/// The refusal to connect to a pool.
 pub fn access_denied(denied: Denied) -> Refusal {
     Refusal::new(Status::ACCESS_DENIED, denied.to_string())
+}
+
+/// The refusal to open a container. It says when the grant that a denial advises is wrong.
+pub fn open_denied(denied: Denied) -> Refusal {
+    let caveat = "r and w cover all data, whatever the modes of files, \
+                  so in a shared scratch space use its mount instead";
+    Refusal::new(Status::ACCESS_DENIED, format!("{denied}; {caveat}"))
 }
 
 impl Tables {

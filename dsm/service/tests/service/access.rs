@@ -144,7 +144,8 @@ fn c_creates_containers_and_d_destroys_any() {
         let pool = connect(&client, "rw").await.expect("d is enough to connect for writing");
         let created = pool.container_create(None, transactional(), None).await;
         assert_refused(created, Status::NOT_PERMITTED, &["lacks permission c", "A::2002@:rcd POOL"]);
-        assert_refused(open(&client, "r").await, Status::ACCESS_DENIED, &["lacks permission r"]);
+        let words = ["lacks permission r", "can grant it", "in a shared scratch space use its mount"];
+        assert_refused(open(&client, "r").await, Status::ACCESS_DENIED, &words);
         pool.container_destroy(name("box"), false).await.expect("destroyed");
     });
     cluster.run(&cluster.client(), |client| async move {

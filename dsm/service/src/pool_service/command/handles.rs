@@ -13,7 +13,7 @@ use super::{Open, unless_timed};
 use crate::{
     pool_service::{
         limits::{Limits, one_more},
-        permissions::access_denied,
+        permissions::open_denied,
         state::{OpenHandle, PoolState, Tables},
     },
     rdb::Batch,
@@ -31,7 +31,7 @@ impl<E: Env> PoolState<E> {
         }
         let state = tables.container(open.container)?;
         let rights = Rights::of(asking.user(), Resource::Container, &state.record.ownership);
-        rights.require(open.capabilities.without(open.exempt)).map_err(access_denied)?;
+        rights.require(open.capabilities.without(open.exempt)).map_err(open_denied)?;
         if let Some(known) = state.handles.get(&open.handle) {
             return match known.closing || known.revoked {
                 true => Err(Refusal::new(Status::BAD_HANDLE, "the handle is being closed")),
