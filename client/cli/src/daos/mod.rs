@@ -12,6 +12,7 @@ mod mounter;
 mod objects;
 mod options;
 mod past;
+mod rounds;
 mod scan;
 mod streams;
 mod tree;

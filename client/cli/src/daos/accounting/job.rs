@@ -1,11 +1,6 @@
 //! `daos filesystem account`. Each round connects anew. So it finds engines at new addresses, and between rounds no handle keeps the
 //! container from a rollback.
 
-use std::{
-    thread,
-    time::{Duration, Instant},
-};
-
 use daos::{OpenOptions, fs::accounting::RoundKind};
 use daos_xstream::rpc::Status;
 use serde_json::json;
@@ -15,13 +10,12 @@ use crate::{
     daos::{
         files::{Remote, failure, progress_bar},
         options::place_of,
+        rounds::Rounds,
     },
-    output::{Answer, Failure, print, print_json_line, warn},
+    output::{Answer, Failure},
     system::SystemArguments,
 };
 
-/// The pause after a failure doubles from the first to the second, and is never longer than `--every`.
-const RETRY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
 /// Failures that no later round mends.
 const LASTING: [Status; 5] =
     [Status::INVALID, Status::NOT_FOUND, Status::NOT_PERMITTED, Status::ACCESS_DENIED, Status::BAD_PROTOCOL];
@@ -36,10 +30,6 @@ fn container_of(text: &str) -> Result<Remote, Failure> {
     place.map_err(|_| wrong())
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "between two rounds there is no client, and so no clock of its world"
-)]
 pub fn run(system: &SystemArguments, arguments: &Job) -> Result<Answer, Failure> {
     let place = container_of(&arguments.place)?;
     if arguments.stop {
@@ -48,31 +38,12 @@ pub fn run(system: &SystemArguments, arguments: &Job) -> Result<Answer, Failure>
         })?;
         return Ok(Answer::new(json!({}), "the sums and the snapshot of accounting are removed"));
     }
-    let (mut retry, mut recounts) = (RETRY[0], arguments.recount);
-    loop {
-        let begun = Instant::now();
-        let outcome = round(system, &place, &mut recounts, arguments.quiet);
-        let Some(every) = arguments.every else { return outcome.map(|(answer, _)| answer) };
-        let wait = match outcome {
-            Ok((answer, kind)) => {
-                match (arguments.quiet || kind == RoundKind::Unchanged, system.json) {
-                    (true, _) => {}
-                    (_, true) => print_json_line(&answer.response)?,
-                    (_, false) => print(format!("{}\n", answer.text).as_bytes())?,
-                }
-                retry = RETRY[0];
-                every.saturating_sub(begun.elapsed())
-            }
-            Err(failure) if LASTING.contains(&Status(failure.status)) => return Err(failure),
-            Err(failure) => {
-                let wait = retry.min(every);
-                warn(&format!("daos: {}; accounting goes on in {} s", failure.message, wait.as_secs()));
-                retry = (2 * retry).min(RETRY[1]);
-                wait
-            }
-        };
-        thread::sleep(wait);
-    }
+    let mut recounts = arguments.recount;
+    let mut count = || round(system, &place, &mut recounts, arguments.quiet);
+    let Some(every) = arguments.every else { return count().map(|(answer, _)| answer) };
+    Rounds { name: "accounting", every, lasting: &LASTING, json_wanted: system.json }.run(|| {
+        count().map(|(answer, kind)| (!arguments.quiet && kind != RoundKind::Unchanged).then_some(answer))
+    })
 }
 
 fn round(

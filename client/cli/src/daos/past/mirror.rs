@@ -1,24 +1,17 @@
 //! `daos container mirror`. Each round connects anew, so it finds engines that have come back at other addresses.
 
-use std::{
-    cell::Cell,
-    rc::Rc,
-    thread,
-    time::{Duration, Instant},
-};
+use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos::{Client, FabricChoice, OpenOptions, System, history::MirrorOptions};
 use daos_xstream::{Either, Env, Spawn, race, rpc::Status};
 
 use super::{Bar, arguments::Mirror, transfer::received_answer};
 use crate::{
-    daos::{Opened, streams::pause},
-    output::{Answer, Failure, print, print_json_line, warn},
+    daos::{Opened, rounds::Rounds, streams::pause},
+    output::{Answer, Failure},
     system::SystemArguments,
 };
 
-/// The pause after a failure doubles from the first to the second, and is never longer than `--every`.
-const RETRY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
 /// How long the copy's client is left alone while the source's has nothing to do. That doubles while the copy's has nothing either.
 const LOOK_INTERVAL: [Duration; 2] = [Duration::from_micros(400), Duration::from_millis(5)];
 /// Failures that no later round mends.
@@ -32,35 +25,10 @@ const LASTING: [Status; 7] = [
     Status::EPOCH_GONE,
 ];
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "between two rounds there is no client, and so no clock of its world"
-)]
 pub fn run(system: &SystemArguments, arguments: &Mirror) -> Result<Answer, Failure> {
     let Some(every) = arguments.every else { return round(system, arguments) };
-    let mut retry = RETRY[0];
-    loop {
-        let begun = Instant::now();
-        let wait = match round(system, arguments) {
-            Ok(answer) => {
-                match (arguments.quiet, system.json) {
-                    (true, _) => {}
-                    (_, true) => print_json_line(&answer.response)?,
-                    (_, false) => print(format!("{}\n", answer.text).as_bytes())?,
-                }
-                retry = RETRY[0];
-                every.saturating_sub(begun.elapsed())
-            }
-            Err(failure) if LASTING.contains(&Status(failure.status)) => return Err(failure),
-            Err(failure) => {
-                let wait = retry.min(every);
-                warn(&format!("daos: {}; the mirror goes on in {} s", failure.message, wait.as_secs()));
-                retry = (2 * retry).min(RETRY[1]);
-                wait
-            }
-        };
-        thread::sleep(wait);
-    }
+    Rounds { name: "the mirror", every, lasting: &LASTING, json_wanted: system.json }
+        .run(|| round(system, arguments).map(|answer| (!arguments.quiet).then_some(answer)))
 }
 
 fn round(system: &SystemArguments, arguments: &Mirror) -> Result<Answer, Failure> {
