@@ -4,8 +4,9 @@
   bench/fair_shares.py                       this checkout
   bench/fair_shares.py --against b1f01b69    beside the engine of another commit or folder
 
-It needs root, to act as two users. Clients share the cores that the engine leaves, and the kernel divides those by process.
-So with few cores the shares of `fetch` and `read` show the kernel's scheduler.
+It needs root, to act as two users. Their clients share the cores that the engine leaves. To keep the kernel's scheduler out of the
+figures, the light user has real-time priority and pauses between calls, and eight processes together weigh as much as one.
+With few cores the clients cannot saturate the engine with fetches. Against a slower engine, such as that of target/debug, they can.
 """
 
 import argparse
@@ -29,7 +30,11 @@ sys.path.insert(0, str(REPOSITORY / "tests"))
 from cluster import Engine
 
 ALICE, BOB = 61001, 61002
-WARM_UP_SECONDS = 0.5
+WARM_UP_SECONDS = 0.7
+# Shorter than an idle engine polls, so that no wake-up inflates the idle figure.
+PAUSE_US = 100
+# The kernel gives this level an eighth of the usual weight.
+NICE_OF_EIGHT = 9
 
 
 class Load(NamedTuple):
@@ -39,6 +44,8 @@ class Load(NamedTuple):
     work: str
     processes: int
     depth: int
+    pause_us: int = 0
+    nice: int = 0
 
 
 class Result(NamedTuple):
@@ -77,7 +84,7 @@ def run_together(engine: Engine, seconds: float, *loads: Load) -> list[Result]:
     """Runs the loads at the same time."""
 
     def start(load: Load) -> subprocess.Popen[str]:
-        times = (load.depth, WARM_UP_SECONDS, WARM_UP_SECONDS + seconds)
+        times = (load.depth, WARM_UP_SECONDS, WARM_UP_SECONDS + seconds, "--pause", load.pause_us)
         command = [str(engine.folder.parent / "tenant_load"), "tank", f"of{load.uid}", load.work, *map(str, times)]
         pipe = subprocess.PIPE
         return subprocess.Popen(
@@ -91,9 +98,12 @@ def run_together(engine: Engine, seconds: float, *loads: Load) -> list[Result]:
         return Result(sum(row["rate"] for row in rows), max(row["p99_us"] for row in rows))
 
     groups = [[start(load) for _ in range(load.processes)] for load in loads]
-    for group in groups:
+    for load, group in zip(loads, groups, strict=True):
         for process in group:
             os.sched_setaffinity(process.pid, spare_cores(engine))
+            os.setpriority(os.PRIO_PROCESS, process.pid, load.nice)
+            if load.pause_us:
+                os.sched_setscheduler(process.pid, os.SCHED_FIFO, os.sched_param(1))
     pipes = [(process.stdin, process.stdout) for group in groups for process in group]
     if not all(output and output.readline() == "ready\n" for _, output in pipes):
         fail("a client has failed")
@@ -105,8 +115,8 @@ def run_together(engine: Engine, seconds: float, *loads: Load) -> list[Result]:
 def measure(engine: Engine, seconds: float) -> dict[str, float]:
     """One round of all figures."""
     figures = {}
-    for small, floods in (("fetch", ("fetch", "update")), ("update", ("update", "write"))):
-        light = Load(BOB, small, 1, 1)
+    for small, floods in (("fetch", ("fetch", "update")), ("update", ("fetch", "update", "write"))):
+        light = Load(BOB, small, 1, 1, pause_us=PAUSE_US)
         (idle,) = run_together(engine, seconds, light)
         figures[f"p99 of {small}, idle, µs"] = idle.p99_us
         for flood in floods:
@@ -117,7 +127,7 @@ def measure(engine: Engine, seconds: float) -> dict[str, float]:
             figures[f"p99 of {small} beside 256 × {flood}, × idle"] = busy.p99_us / idle.p99_us
             figures[f"rate of 256 × {flood} beside {small}, × alone"] = flooding.rate / alone.rate
     for work, depth in (("update", 128), ("write", 8), ("fetch", 128), ("read", 8)):
-        eight, one = run_together(engine, seconds, Load(ALICE, work, 8, depth), Load(BOB, work, 1, depth))
+        eight, one = run_together(engine, seconds, Load(ALICE, work, 8, depth, nice=NICE_OF_EIGHT), Load(BOB, work, 1, depth))
         figures[f"share of 1 process beside 8, {depth} × {work} each, %"] = 100 * one.rate / (one.rate + eight.rate)
     return figures
 

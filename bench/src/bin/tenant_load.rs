@@ -42,10 +42,13 @@ struct Arguments {
     from: f64,
     /// It ends after this many.
     until: f64,
+    /// The process sleeps so many microseconds after each call.
+    #[arg(long, default_value_t = 0)]
+    pause: u64,
 }
 
 async fn run(client: &Client, arguments: Arguments) -> anyhow::Result<()> {
-    let Arguments { pool, container, work, depth, from, until } = arguments;
+    let Arguments { pool, container, work, depth, from, until, pause } = arguments;
     let container = client.pool_connect(&pool).await?.container_open(&container, OpenOptions::WRITE).await?;
     let kv = container.kv(container.new_object_id(ObjectType::KeyValue, Some("S1"))?)?;
     let array = container.array(container.new_object_id(ObjectType::Array, Some("S1"))?)?;
@@ -86,14 +89,18 @@ async fn run(client: &Client, arguments: Arguments) -> anyhow::Result<()> {
                 latencies.borrow_mut().record((end - start).as_nanos() as u64)?;
             }
             start = end;
+            if pause > 0 {
+                std::thread::sleep(Duration::from_micros(pause));
+                start = Instant::now();
+            }
         }
         anyhow::Ok(())
     };
     join_all((0..depth).map(repeat)).await.into_iter().collect::<anyhow::Result<()>>()?;
     let latencies = latencies.into_inner();
-    let (rate, p99_us) =
-        (latencies.len() as f64 / (until - from), latencies.value_at_quantile(0.99) as f64 / 1e3);
-    println!("{}", serde_json::json!({ "rate": rate, "p99_us": p99_us }));
+    let rate = latencies.len() as f64 / (until - from);
+    let [p50_us, p99_us] = [0.5, 0.99].map(|quantile| latencies.value_at_quantile(quantile) as f64 / 1e3);
+    println!("{}", serde_json::json!({ "rate": rate, "p50_us": p50_us, "p99_us": p99_us }));
     // Until its handle is closed, a user counts as company for the next measurement.
     Ok(container.close().await?)
 }

@@ -228,6 +228,16 @@ fn metadata_requests_that_hang_give_up_their_places() {
     assert!((100 * MS..500 * MS).contains(&waited), "{waited:?}");
 }
 
+/// The core needs time for each request of a group commit, which a simulation does not show. So this counts them.
+#[test]
+fn a_flood_has_few_requests_under_way_beside_a_light_user() {
+    let cluster = cluster_of(&[ALICE, BOB], None);
+    let (alice, bob) = (begin(&cluster, (ALICE, "a"), 2, 128, 64), begin(&cluster, (BOB, "a"), 1, 1, 64));
+    measure(&cluster, &[&alice, &bob], 10 * MS, 30 * MS);
+    let for_each_of_bob = alice.borrow().len() / bob.borrow().len();
+    assert!((8..=32).contains(&for_each_of_bob), "{for_each_of_bob}");
+}
+
 #[test]
 fn a_user_gains_nothing_by_containers_and_each_container_of_root_has_a_share() {
     let cluster = cluster_of(&[0, ALICE], None);

@@ -40,10 +40,8 @@ pub(super) use meters::{Meter, Meters};
 /// Requests are served in the order of their arrival.
 const FIRST_COME: Defect = Defect::Named("first-come");
 
-/// What a request weighs besides its data. So a window holds 128 small ones.
-const REQUEST_KIB: u32 = 32;
 /// A listing may load many pages.
-const LISTING_KIB: u32 = 256;
+const LISTING_KIB: u32 = 224;
 /// How often a core without other work looks at waiting requests.
 const LOOK_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -181,7 +179,9 @@ impl<E: Env> ObjectService<E> {
         mut responder: Responder<E>,
     ) {
         if lane_of(procedure) == Lane::Ordinary {
-            responder.weigh(handle.tenant.load(), weight_of(handle, procedure, body, responder.peer()));
+            let base =
+                self.target.shared.shares.scheduler.request_kib(&handle.tenant, self.env.clock().recent());
+            responder.weigh(handle.tenant.load(), base + data_kib(handle, procedure, body, responder.peer()));
         }
         self.serve(handle, procedure, body, responder);
     }
@@ -205,8 +205,8 @@ fn lane_of(procedure: u8) -> Lane {
     }
 }
 
-/// In KiB. A malformed request is refused at once, so its weight does not matter.
-fn weight_of<E: Env>(handle: &Handle<E>, procedure: u8, body: &[u8], peer: PeerId) -> u32 {
+/// What the data of a request weighs. A malformed request is refused at once, so its weight does not matter.
+fn data_kib<E: Env>(handle: &Handle<E>, procedure: u8, body: &[u8], peer: PeerId) -> u32 {
     let parse = |kind, body| ObjectRequest::parse(kind, body).ok();
     let bytes = match procedure {
         procedures::UPDATE => parse(Procedure::Update, body).map(|request| request.data_length()),
@@ -227,7 +227,7 @@ fn weight_of<E: Env>(handle: &Handle<E>, procedure: u8, body: &[u8], peer: PeerI
         | procedures::DIFFERENCES => return LISTING_KIB,
         _ => None,
     };
-    REQUEST_KIB + (bytes.unwrap_or(0).min(REQUEST_DATA_BYTES_MAX) >> 10) as u32
+    (bytes.unwrap_or(0).min(REQUEST_DATA_BYTES_MAX) >> 10) as u32
 }
 
 /// What a fetch may read from a drive. An extent of one byte costs the chunk that its checksum covers.

@@ -8,6 +8,9 @@
 //! | the core | in each round of polling, all tenants get the same quantum of time |
 //! | the drives | a tenant's unanswered requests weigh at most its window. The tenants that fill theirs divide [`WINDOW_KIB`] |
 //!
+//! A tenant is *light* if it calls with nothing unanswered, and has not filled its window lately. For [`LIGHT_FOR`] after that, rounds
+//! are short, and the small requests of the others weigh more. Its next call then waits for a small group commit only.
+//!
 //! # Invariants
 //!
 //! * A tenant is in the ring if and only if it has a waiting request, and then it is not alone.
@@ -30,6 +33,8 @@ const COMPANY_FOR: Duration = Duration::from_secs(5);
 /// The quantum of a short round. A light user waits about that long for each busy one.
 const QUANTUM_MIN_NS: u64 = 4_000;
 const QUANTUM_MAX_NS: u64 = 128_000;
+const QUANTUM_BESIDE_LIGHT_MAX_NS: u64 = 16_000;
+const LIGHT_FOR: Duration = Duration::from_millis(100);
 /// What a request costs at least, and at most: more is the time of a thread that was preempted.
 const COST_MIN_NS: u64 = 500;
 const COST_MAX_NS: u64 = 500_000;
@@ -40,7 +45,10 @@ const WAITING_MAX: usize = 2048;
 
 /// Enough to keep a drive busy, and little enough that it answers others soon.
 const WINDOW_KIB: u32 = 4 << 10;
-const WINDOW_MIN_KIB: u32 = 256;
+const WINDOW_MIN_KIB: u32 = 512;
+/// What a request weighs besides its data. So a window holds 128 small ones, and 16 beside a light tenant.
+const REQUEST_KIB: u32 = 32;
+const REQUEST_BESIDE_LIGHT_KIB: u32 = 256;
 const PERIOD: Duration = Duration::from_millis(250);
 /// One request can be larger than a window. Its tenant then pauses until each of the others has begun as much,
 /// or until its mean load is back at the window. That debt is in KiB × ns. A small one is tolerated, and the pause has a limit.
@@ -134,6 +142,8 @@ impl<T> Tenant<T> {
 pub struct Scheduler<T> {
     /// The tenant that has called last, and the last one besides.
     callers: RefCell<[Weak<Tenant<T>>; 2]>,
+    /// The last light tenant, and until when it is protected.
+    light: RefCell<(Weak<Tenant<T>>, Time)>,
     /// Tenants with waiting requests, in the order of their turns.
     ring: RefCell<VecDeque<Rc<Tenant<T>>>>,
     needs_rounds: Cell<bool>,
@@ -156,6 +166,7 @@ impl<T> Scheduler<T> {
     pub fn new() -> Self {
         Self {
             callers: RefCell::default(),
+            light: RefCell::default(),
             ring: RefCell::default(),
             needs_rounds: Cell::new(false),
             arrivals: Cell::new(0),
@@ -177,11 +188,24 @@ impl<T> Scheduler<T> {
             return true;
         }
         self.needs_rounds.set(true);
+        if lane == Lane::Ordinary && tenant.load_kib() == 0 && !self.is_heavy(tenant) {
+            self.light.replace((Rc::downgrade(tenant), now + LIGHT_FOR));
+        }
         self.has_credit(tenant)
             && match lane {
                 Lane::Urgent => tenant.urgent.borrow().is_empty(),
                 Lane::Ordinary => !tenant.has_waiting() && self.has_room(tenant, now),
             }
+    }
+
+    /// What a request of this tenant weighs besides its data.
+    pub fn request_kib(&self, tenant: &Tenant<T>, now: Time) -> u32 {
+        let (light, until) = &*self.light.borrow();
+        if now < *until && !std::ptr::eq(light.as_ptr(), tenant) {
+            REQUEST_BESIDE_LIGHT_KIB
+        } else {
+            REQUEST_KIB
+        }
     }
 
     /// Whether a request is refused, instead of kept. That hits the longest queues, and never a connection's first request.
@@ -238,7 +262,11 @@ impl<T> Scheduler<T> {
     pub fn round(&self, now: Time, mut serve: impl FnMut(T)) -> usize {
         // Rounds are rare on a core with other work. Requests still get most of its time.
         let other_ns = now.since(self.busy_until.replace(now)).as_nanos() as u64;
-        self.quantum_ns.set(other_ns.saturating_mul(2).saturating_add(QUANTUM_MIN_NS).min(QUANTUM_MAX_NS));
+        let (times, most_ns) = match now < self.light.borrow().1 {
+            true => (1, QUANTUM_BESIDE_LIGHT_MAX_NS),
+            false => (2, QUANTUM_MAX_NS),
+        };
+        self.quantum_ns.set(other_ns.saturating_mul(times).saturating_add(QUANTUM_MIN_NS).min(most_ns));
         self.granted_ns.update(|granted| granted + self.quantum_ns.get());
         let (turns, mut progress) = (self.ring.borrow().len().min(TURNS_PER_ROUND), 0);
         for _ in 0..turns {
@@ -321,9 +349,13 @@ impl<T> Scheduler<T> {
             self.period.set(period);
             self.heavy.update(|[_, last]| [if period == before + 1 { last } else { 0 }, 0]);
         }
-        let is_heavy = tenant.heavy_in.get().is_some_and(|last| last + 1 >= self.period.get());
         let [earlier, current] = self.heavy.get();
-        earlier.max(current).saturating_sub(is_heavy.into())
+        earlier.max(current).saturating_sub(self.is_heavy(tenant).into())
+    }
+
+    /// Whether it has filled its window in this period or the last.
+    fn is_heavy(&self, tenant: &Tenant<T>) -> bool {
+        tenant.heavy_in.get().is_some_and(|last| last + 1 >= self.period.get())
     }
 }
 
@@ -353,6 +385,19 @@ mod tests {
         assert!(scheduler.admits(&second, Lane::Ordinary, later) && !first.passes_alone(later));
         drop(second);
         assert!(scheduler.admits(&first, Lane::Ordinary, later) && first.passes_alone(later));
+    }
+
+    #[test]
+    fn a_light_tenant_makes_the_requests_of_others_weigh_more_for_a_while() {
+        let (scheduler, [busy, light]) = in_company();
+        let weights = |now| [&busy, &light].map(|tenant| scheduler.request_kib(tenant, now));
+        assert_eq!(weights(START), [REQUEST_BESIDE_LIGHT_KIB, REQUEST_KIB]);
+        busy.load().add(WINDOW_KIB, START);
+        assert!(!scheduler.admits(&busy, Lane::Ordinary, START));
+        busy.load().remove(WINDOW_KIB, START);
+        let later = START + LIGHT_FOR;
+        assert!(scheduler.admits(&busy, Lane::Ordinary, later));
+        assert_eq!(weights(later), [REQUEST_KIB; 2], "a pause makes no busy tenant light");
     }
 
     #[test]
