@@ -119,7 +119,7 @@ impl Site {
             let count = count.clone();
             async move {
                 let entries = (0..60).map(|user| format!("\nA::{}@:rwcdtTaAo", 4_000_000_000u32 + user));
-                let list = format!("A::OWNER@:rwcdtTaAo\nA::0@:rwA{}", entries.collect::<String>());
+                let list = format!("A::OWNER@:rwcdtTaAo\nA::0@:rwcdtTaAo{}", entries.collect::<String>());
                 let (acl, pool): (Acl, _) = (list.parse().expect("a list"), client.connect().await);
                 while pool.set_acl(acl.clone()).await.is_ok() {
                     count.set(count.get() + 1);
@@ -294,7 +294,7 @@ fn a_flood_of_changes_is_slowed_down_and_logged_whole() {
 fn root_manages_the_system_beyond_its_budget() {
     let site = Site::new(1, None);
     site.cluster.run(&site.user(OWNER), |client| async move {
-        let acl = "A::OWNER@:rwcdtTaAo\nA::0@:rwA".parse().expect("a list");
+        let acl = "A::OWNER@:rwcdtTaAo\nA::0@:rwcdtTaAo".parse().expect("a list");
         client.connect().await.set_acl(acl).await.expect("set");
     });
     site.flood(&site.user(0), 256 << 20);

@@ -8,7 +8,7 @@
 //! | the core | in each round of polling, all tenants get the same quantum of time |
 //! | the drives | a tenant's unanswered requests weigh at most its window. The tenants that fill theirs divide [`WINDOW_KIB`] |
 //!
-//! A tenant is *light* if it calls with nothing unanswered, and has not filled its window lately. For [`LIGHT_FOR`] after that, rounds
+//! A tenant is *light* if it calls with nothing unanswered, and has had few requests at once for a [`PERIOD`]. For [`LIGHT_FOR`] after that, rounds
 //! are short, and the small requests of the others weigh more. Its next call then waits for a small group commit only.
 //!
 //! # Invariants
@@ -35,6 +35,8 @@ const QUANTUM_MIN_NS: u64 = 4_000;
 const QUANTUM_MAX_NS: u64 = 128_000;
 const QUANTUM_BESIDE_LIGHT_MAX_NS: u64 = 16_000;
 const LIGHT_FOR: Duration = Duration::from_millis(100);
+/// A tenant that calls with so much unanswered is not light.
+const LIGHT_LOAD_KIB: u32 = 4 * REQUEST_KIB;
 /// What a request costs at least, and at most: more is the time of a thread that was preempted.
 const COST_MIN_NS: u64 = 500;
 const COST_MAX_NS: u64 = 500_000;
@@ -75,6 +77,8 @@ pub struct Tenant<T> {
     period: Cell<u64>,
     /// The last period in which it has filled its window.
     heavy_in: Cell<Option<u64>>,
+    /// It is not light before this time.
+    light_from: Cell<Time>,
     debt: Cell<u64>,
     debt_at: Cell<Time>,
     /// The value of [`Scheduler::begun_kib`] that ends the debt.
@@ -95,6 +99,7 @@ impl<T> Tenant<T> {
             load: RefCell::default(),
             period: Cell::new(0),
             heavy_in: Cell::new(None),
+            light_from: Cell::default(),
             debt: Cell::new(0),
             debt_at: Cell::default(),
             even_at_kib: Cell::new(0),
@@ -188,8 +193,8 @@ impl<T> Scheduler<T> {
             return true;
         }
         self.needs_rounds.set(true);
-        if lane == Lane::Ordinary && tenant.load_kib() == 0 && !self.is_heavy(tenant) {
-            self.light.replace((Rc::downgrade(tenant), now + LIGHT_FOR));
+        if lane == Lane::Ordinary {
+            self.note_load(tenant, now);
         }
         self.has_credit(tenant)
             && match lane {
@@ -316,6 +321,20 @@ impl<T> Scheduler<T> {
             .is_some_and(|other| !Rc::ptr_eq(&other, tenant) && now.since(other.called.get()) < COMPANY_FOR)
     }
 
+    /// Notes whether a tenant that calls is light.
+    fn note_load(&self, tenant: &Rc<Tenant<T>>, now: Time) {
+        let light = &mut *self.light.borrow_mut();
+        if tenant.load_kib() >= LIGHT_LOAD_KIB || self.is_heavy(tenant) {
+            tenant.light_from.set(now + PERIOD);
+            // The first request of a flood looks light.
+            if light.0.as_ptr() == Rc::as_ptr(tenant) {
+                *light = Default::default();
+            }
+        } else if tenant.load_kib() == 0 && now >= tenant.light_from.get() {
+            *light = (Rc::downgrade(tenant), now + LIGHT_FOR);
+        }
+    }
+
     fn has_credit(&self, tenant: &Tenant<T>) -> bool {
         tenant.spent_ns.get() < self.granted_ns.get()
     }
@@ -392,12 +411,17 @@ mod tests {
         let (scheduler, [busy, light]) = in_company();
         let weights = |now| [&busy, &light].map(|tenant| scheduler.request_kib(tenant, now));
         assert_eq!(weights(START), [REQUEST_BESIDE_LIGHT_KIB, REQUEST_KIB]);
+        assert!(scheduler.admits(&busy, Lane::Ordinary, START));
         busy.load().add(WINDOW_KIB, START);
         assert!(!scheduler.admits(&busy, Lane::Ordinary, START));
         busy.load().remove(WINDOW_KIB, START);
         let later = START + LIGHT_FOR;
         assert!(scheduler.admits(&busy, Lane::Ordinary, later));
         assert_eq!(weights(later), [REQUEST_KIB; 2], "a pause makes no busy tenant light");
+        assert!(scheduler.admits(&light, Lane::Ordinary, later));
+        light.load().add(LIGHT_LOAD_KIB, later);
+        assert!(scheduler.admits(&light, Lane::Ordinary, later));
+        assert_eq!(weights(later), [REQUEST_KIB; 2], "a flood has begun");
     }
 
     #[test]
