@@ -1,12 +1,16 @@
 """Hard quotas with real users. Mallory tries each way to store more than her quota."""
 
 import errno
+import itertools
 import json
 import os
 import shutil
 import signal
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -162,6 +166,32 @@ def test_write_back_learns_of_a_new_quota_within_a_second(site, kind):
             assert refusal_of(early.close)
         time.sleep(max(0, known_at - time.monotonic()))
         assert refusal_of(lambda: write(late))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("containers", [["a", "b", "c"], ["one"] * 3], ids=["three containers", "one container"])
+def test_write_back_mounts_under_one_quota_lose_no_closed_file(site, containers):
+    """Each counted on the same free space."""
+    group, data = PHYSICS + len(set(containers)), os.urandom(500_000)
+    site.set_quota("--group", group, "30MiB")
+    for name in set(containers):
+        site.system.run("daos", "container", "create", "--type", "POSIX", "tank", name)
+        site.system.run("daos", "container", "set-owner", "tank", name, "--group", group)
+
+    def fill(root, writer):
+        for number in itertools.count():
+            if refusal_of(partial((root / f"{writer}-{number}").write_bytes, data)):
+                return [f"{writer}-{closed}" for closed in range(number)]
+
+    with ExitStack() as stack:
+        roots = [stack.enter_context(site.system.mounted(f"tank/{name}", "--write-back")) for name in containers]
+        written = list(stack.enter_context(ThreadPoolExecutor(3)).map(fill, roots, range(3)))
+    assert sum(map(len, written)) > 40
+    for name, files in zip(containers, written, strict=True):
+        with site.system.mounted(f"tank/{name}", "--read-only") as root:
+            assert [file for file in files if not (root / file).exists() or (root / file).read_bytes() != data] == []
+    for name in set(containers):
+        site.system.run("daos", "container", "destroy", "--force", "tank", name)
 
 
 def refusal_of(change):

@@ -17,6 +17,8 @@ use crate::{
 const UNIT_BYTES: u32 = 4096;
 /// A tier counts as full when less than one part of so many is free.
 const FULL_SHARE: u64 = 64;
+/// The part of a quota that no mount counts on while others can write under it, too. They may fill that before gathered data is stored.
+const CONTESTED_BYTES: u64 = 1 << 30;
 /// How long the data of a file that was removed while open can outlast its close: a lease is recalled first.
 const FREEING: Duration = Duration::from_millis(250);
 
@@ -59,10 +61,24 @@ impl Meter {
 
     /// Bytes that the fullest target and the quotas can surely take; 0 if that is unknown.
     pub async fn room(&self) -> u64 {
-        let quotas = both(self.quota(), self.hard_quotas(0));
+        let quotas = both(self.quota(), self.container.quotas());
         let (Ok(targets), (Ok(own), Ok(hard))) = both(self.targets(), quotas).await else { return 0 };
         let fullest = targets.iter().map(|target| target.free).min().unwrap_or(0);
-        own.into_iter().chain(hard).map(|quota| quota.free).fold(fullest, u64::min)
+        let hard = hard.iter().filter_map(|quota| {
+            Some((quota.bytes.limit?.saturating_sub(quota.bytes.used), quota.containers.used > 1))
+        });
+        let quotas: Vec<_> = hard.chain(own.map(|quota| (quota.free, false))).collect();
+        if quotas.is_empty() {
+            return fullest;
+        }
+        let Ok(info) = self.container.handle().info().await else { return 0 };
+        let has_other_handles = info.is_some_and(|info| info.handles > 1);
+        let sure = |(free, has_other_containers): (u64, bool)| match has_other_containers || has_other_handles
+        {
+            true => free.saturating_sub(CONTESTED_BYTES),
+            false => free,
+        };
+        quotas.into_iter().map(sure).fold(fullest, u64::min)
     }
 
     /// Whether there is room for so many bytes. Targets count history only now and then, so no refusal rests on their last count.
