@@ -33,7 +33,10 @@ def test_log_masks_select_their_levels(node, top, engine, arguments, variables, 
     (node.folder / "pools/left over").mkdir(parents=True)
     with node.running(*arguments, **variables):
         node.refused("dmg", "storage", "format")
-    assert {line.split()[1] for line in node.log.read_text().splitlines()} - {"INFO"} == levels
+    lines = node.log.read_text().splitlines()
+    # No mask hides the audit log, which has no folder yet.
+    assert '"storage_format"' in "".join(line for line in lines if line.startswith("audit: "))
+    assert {line.split()[1] for line in lines if not line.startswith("audit: ")} - {"INFO"} == levels
 
 
 def test_an_unknown_word_is_refused_with_the_known_ones(node):

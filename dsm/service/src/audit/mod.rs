@@ -9,7 +9,7 @@
 
 use std::{cell::RefCell, collections::BTreeMap, mem, rc::Rc, time::Duration};
 
-use daos_dsm::rpc::module;
+use daos_dsm::rpc::{module, pool};
 use daos_xstream::{Class, Clock, Credentials, Defect, Env, Spawn, rpc::Status};
 
 use self::{
@@ -219,10 +219,15 @@ impl<E: Env> Audited<E> {
     /// Logs the end of a change, or a denial.
     pub fn end(mut self, service: &PoolService<E>, ask: &Ask<E>, result: &Result<Vec<u8>, Refusal>) {
         let is_denied = result.as_ref().is_err_and(|refusal| is_denial(refusal.status));
+        let module = self.module;
+        let is_first_try = || {
+            (module, ask.procedure) == (module::POOL, pool::CONNECT)
+                && service.is_first_try_of_reader(ask) == Ok(true)
+        };
         let (kind, mut record) = match self.change.take() {
             Some((Kind::Routine, record)) if is_denied => (Kind::Denial, *record),
             Some((kind, record)) => (kind, *record),
-            None if is_denied => (Kind::Denial, self.describe(service, ask)),
+            None if is_denied && !is_first_try() => (Kind::Denial, self.describe(service, ask)),
             None => return,
         };
         match result {

@@ -91,6 +91,16 @@ impl<E: Env> PoolService<E> {
         Ok(PoolConnected { uuid: pool.uuid, map, granted: rights.granted() })
     }
 
+    /// Whether a request connects for reading and writing, and its caller may read. Clients try that before they ask for reading alone.
+    pub fn is_first_try_of_reader(&self, ask: &Ask<E>) -> Result<bool, Refusal> {
+        let request: PoolConnect = ask.body()?;
+        let (identity, groups) = (self.identity(&ask.responder, request.identity)?, ask.responder.groups());
+        let rights =
+            self.pool_named(&request.pool)?.tables.borrow().pool_rights(User::new(identity, &groups));
+        Ok(request.capabilities == Capabilities::READ.with(Capabilities::WRITE)
+            && rights.connect(Capabilities::READ).is_ok())
+    }
+
     /// Closes a pool handle: first the container handles that were opened with it. Meanwhile no others are opened with it
     /// (simulator, seed 123: one was, and stayed open as long as its user's connection).
     pub(super) async fn disconnect(&self, pool: &Rc<PoolState<E>>, handle: Uuid) -> Result<(), Refusal> {

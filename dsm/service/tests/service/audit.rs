@@ -254,6 +254,22 @@ fn a_request_with_a_used_number_is_not_logged_as_done() {
     assert_eq!(outcomes, json!(["begun", "done", "begun", "repeated"]));
 }
 
+/// Each command of a user with `r` alone left a denial, since clients first ask for `rw`.
+#[test]
+fn the_first_try_of_a_reader_is_no_denial() {
+    let site = Site::new(1, None);
+    let denials_after = |asked: Capabilities| {
+        site.cluster.run(&site.user(STRANGER), move |client| async move {
+            assert!(client.service.pool_connect(name("tank"), asked).await.is_err());
+        });
+        site.lines(&json!({"outcome": "denied"})).len()
+    };
+    let usual = Capabilities::READ.with(Capabilities::WRITE);
+    assert_eq!(denials_after(usual), 1);
+    site.let_all_read_the_pool();
+    assert_eq!((denials_after(usual), denials_after(Capabilities::ALL)), (1, 2));
+}
+
 #[test]
 fn a_flood_of_denials_is_counted_and_hides_no_other_user() {
     const FLOOD: u64 = 2000;
