@@ -3,6 +3,7 @@
 import os
 from contextlib import ExitStack
 
+import pytest
 from mounts import Home
 
 MIB = 1 << 20
@@ -34,6 +35,7 @@ def assert_equal(home, original, copy):
     home.output(original, f"diff -r --no-dereference . {copy}")
 
 
+@pytest.mark.slow
 def test_links_holes_and_attributes_survive(engine, folder):
     with ExitStack() as mounts:
         first, second = Home(engine, mounts, writes_back=False), Home(engine, mounts, writes_back=False)

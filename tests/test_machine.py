@@ -145,6 +145,7 @@ def test_the_network_scan_lists_providers(machine):
     assert "ofi+tcp;ofi_rxm" in machine.run("dmg", "network", "scan").stdout
 
 
+@pytest.mark.slow
 def test_init_takes_drives_only_if_nothing_else_is_asked_for(machine):
     drive = machine.drive(1)
     init = ("system", "init", "--force")
@@ -236,6 +237,7 @@ def test_from_blank_drives_to_an_engine_on_each_numa_node(machine):
     machine.stop(engines)
 
 
+@pytest.mark.slow
 def test_a_lone_engine_on_emulated_persistent_memory(machine):
     write(machine.file.parent, secret=os.urandom(32).hex())
     machine.file.with_name("secret").chmod(0o600)

@@ -84,6 +84,7 @@ def test_a_stalled_part_cannot_write_into_the_object(gateway, bucket):
     assert (bucket.head_object("joined")["ETag"], bucket.get("joined")) == (etag, data)
 
 
+@pytest.mark.slow
 def test_versions_agree_with_a_model(bucket):
     rng, model = random.Random(1), {key: [] for key in ["a", "a.b", "d/e/f"]}
     for status in ["Enabled", "Suspended", "Enabled"]:

@@ -107,6 +107,7 @@ def test_pci_addresses_name_the_kernels_devices(node):
     assert "counts as missing" in node.run(*check, 1, check=False).stdout
 
 
+@pytest.mark.slow
 def test_the_engines_of_a_file_form_one_system_on_their_numa_nodes(node):
     *others, last = sorted(os.sched_getaffinity(0))
     for name, text in {"online": "0-1", "node0/cpulist": ",".join(map(str, others)), "node1/cpulist": last}.items():

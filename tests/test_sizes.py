@@ -32,6 +32,7 @@ def pool_bytes(system: System) -> int:
     return int(pool["memory_bytes"] + pool["block_bytes"])
 
 
+@pytest.mark.slow
 def test_a_full_pool_grows_under_its_mount(folder: Path) -> None:
     engine = Engine(folder / "engine", "--targets", "1", "--size", "1GiB")
     data = os.urandom(80 * MIB)
@@ -111,6 +112,7 @@ def test_dmg_the_metrics_and_the_page_show_the_cache(folder: Path, daos: Any) ->
         print(engine.logs())
 
 
+@pytest.mark.slow
 def test_scm_size_is_a_budget_and_bdev_size_may_grow(folder: Path) -> None:
     engine = Configured(folder)
     without_blocks = engine.file.read_text()
