@@ -1,4 +1,4 @@
-//! Who has made a mount, and how far a command believes which container it names.
+//! The user of a mount, and the rights with which a command opens the container that the mount names.
 //!
 //! Any user can make a FUSE mount that names any container. A command must not lend its caller's rights to that user.
 
@@ -17,7 +17,7 @@ pub fn mount_at(folder: impl AsFd, path: &Path) -> Option<u64> {
     found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT).then_some(found.stx_mnt_id)
 }
 
-/// Who has mounted the FUSE file system whose root is `top`. Any other folder can have the attribute of a mount from its owner.
+/// The user of the FUSE mount whose root is `top`. Any other folder can have the attribute of a mount from its owner.
 ///
 /// `path` must be the kernel's own, so a folder that is swapped for a symbolic link meanwhile leads to no other mount.
 pub fn mounter_of(top: impl AsFd, path: &Path) -> Option<Identity> {
