@@ -31,6 +31,8 @@ from cluster import Engine
 
 ALICE, BOB = 61001, 61002
 WARM_UP_SECONDS = 0.7
+# Clients first touch up to 256 MiB of buffers, and send nothing meanwhile.
+LARGE_WARM_UP_SECONDS = 3.0
 # Shorter than an idle engine polls, so that no wake-up inflates the idle figure.
 PAUSE_US = 100
 # The kernel gives this level an eighth of the usual weight.
@@ -82,9 +84,10 @@ def spare_cores(engine: Engine) -> set[int]:
 
 def run_together(engine: Engine, seconds: float, *loads: Load) -> list[Result]:
     """Runs the loads at the same time."""
+    warm_up = LARGE_WARM_UP_SECONDS if any(load.work in ("read", "write") for load in loads) else WARM_UP_SECONDS
 
     def start(load: Load) -> subprocess.Popen[str]:
-        times = (load.depth, WARM_UP_SECONDS, WARM_UP_SECONDS + seconds, "--pause", load.pause_us)
+        times = (load.depth, warm_up, warm_up + seconds, "--pause", load.pause_us)
         command = [str(engine.folder.parent / "tenant_load"), "tank", f"of{load.uid}", load.work, *map(str, times)]
         pipe = subprocess.PIPE
         return subprocess.Popen(
