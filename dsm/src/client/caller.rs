@@ -10,6 +10,7 @@ use std::{
 use daos_xstream::{
     Address, Clock, Either, Env, FabricError, PeerId, Rng, Time, boxed, race,
     rpc::{Call, Endpoint, Opcode, OrderedCall, Reply, RpcError, Status, system},
+    sync::Notify,
     timeout,
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -78,6 +79,7 @@ struct Inner<E: Env> {
     body_bytes_max: Cell<usize>,
     /// How many connections it has given up.
     losses: Cell<u64>,
+    lost: Notify,
 }
 
 impl<E: Env> Clone for Caller<E> {
@@ -213,6 +215,7 @@ impl<E: Env> Caller<E> {
             leader: Cell::new(0),
             routing: Routing::default(),
             losses: Cell::new(0),
+            lost: Notify::new(),
         }))
     }
 
@@ -303,6 +306,7 @@ impl<E: Env> Caller<E> {
             peers.remove(&address);
             drop(peers);
             self.0.losses.update(|losses| losses + 1);
+            self.0.lost.notify_all();
             self.endpoint().disconnect(peer);
         }
     }
@@ -310,6 +314,13 @@ impl<E: Env> Caller<E> {
     /// How many connections it has given up.
     pub(super) fn losses(&self) -> u64 {
         self.0.losses.get()
+    }
+
+    /// Returns once it has given up more connections than `known`.
+    pub(super) async fn until_more_losses(&self, known: u64) {
+        while self.losses() == known {
+            self.0.lost.notified().await;
+        }
     }
 
     /// Forgets a peer unless it answers within `time`. One that does may serve other calls, or lead the services.

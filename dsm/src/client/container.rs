@@ -2,11 +2,13 @@
 
 use std::{
     cell::{Cell, OnceCell},
+    convert::Infallible,
+    pin::{Pin, pin},
     rc::Rc,
 };
 
 use daos_types::{Epoch, EpochRange};
-use daos_xstream::{Class, Env, Spawn, boxed, rpc::Status};
+use daos_xstream::{Class, Either, Env, Spawn, boxed, race, rpc::Status};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
@@ -518,9 +520,8 @@ impl<E: Env> ContainerHandle<E> {
         number: u64,
         request: &Request,
     ) -> Result<Answer, DsmError> {
-        let answer = self.0.pool.change(self.0.handle, (module::CONTAINER, procedure), number, request).await;
-        self.keep_pool_handle().await;
-        answer
+        let change = self.0.pool.change(self.0.handle, (module::CONTAINER, procedure), number, request);
+        self.keeping_pool_handle(pin!(change)).await
     }
 
     async fn call<Request: Serialize, Answer: DeserializeOwned>(
@@ -528,9 +529,8 @@ impl<E: Env> ContainerHandle<E> {
         procedure: u8,
         request: &Request,
     ) -> Result<Answer, DsmError> {
-        let answer = self.0.pool.call_with(self.0.handle, module::CONTAINER, procedure, request).await;
-        self.keep_pool_handle().await;
-        answer
+        let call = self.0.pool.call_with(self.0.handle, module::CONTAINER, procedure, request);
+        self.keeping_pool_handle(pin!(call)).await
     }
 
     /// The same with a procedure that release 0.2.0 lacks. `None`: the leader does not know it.
@@ -555,13 +555,30 @@ impl<E: Env> ContainerHandle<E> {
         }
     }
 
-    /// Uses the pool handle after a lost connection. The service would evict it, unless this handle was opened with it.
-    async fn keep_pool_handle(&self) {
-        let losses = self.caller().losses();
-        if self.0.losses.as_ref().is_some_and(|known| known.replace(losses) != losses) {
-            // Who needs the pool next hears of any trouble.
-            drop(self.0.pool.refresh_map().await);
+    /// Awaits a call, and uses the pool handle after each lost connection. The service would evict it, unless this handle was opened
+    /// with it. A call can outlast the time of grace, so that cannot wait for its end.
+    async fn keeping_pool_handle<T>(&self, call: Pin<&mut impl Future<Output = T>>) -> T {
+        let Some(known) = &self.0.losses else { return call.await };
+        let Either::First(answer) = race(call, self.use_pool_handle_after_losses(known)).await;
+        if known.get() != self.caller().losses() {
+            self.use_pool_handle(known).await;
         }
+        answer
+    }
+
+    #[boxed]
+    async fn use_pool_handle_after_losses(&self, known: &Cell<u64>) -> Infallible {
+        loop {
+            self.caller().until_more_losses(known.get()).await;
+            self.use_pool_handle(known).await;
+        }
+    }
+
+    async fn use_pool_handle(&self, known: &Cell<u64>) {
+        let losses = self.caller().losses();
+        // The next call that needs the pool hears of any trouble.
+        drop(self.0.pool.refresh_map().await);
+        known.update(|known| known.max(losses));
     }
 }
 

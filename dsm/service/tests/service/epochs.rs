@@ -338,6 +338,32 @@ fn a_pool_handle_lives_as_long_as_a_container_handle_opened_with_it_is_used() {
     });
 }
 
+/// The wait names only the container handle, and that was opened with another pool handle.
+#[test]
+fn a_pool_handle_outlasts_a_long_wait_on_a_shared_handle() {
+    let world = Config { partition_breaks_ns: (100_000_000, 200_000_000), ..Config::default() };
+    let cluster = Cluster::with(4, world);
+    let node = cluster.client();
+    let (sim, engine, cut_off) = (cluster.sim.clone(), cluster.engine.clone(), node.clone());
+    cluster.run(&node, |client| async move {
+        client.make().await;
+        let opened = client.open(OpenOptions { shared: true, ..OpenOptions::NO_TRANSACTION }).await;
+        let pool = client.connect().await;
+        let shared = ContainerHandle::global_to_local(pool.clone(), &opened.local_to_global());
+        let shared = shared.expect("rebuilt");
+        let env = client.caller.env().clone();
+        let pause = |time| env.clock().sleep_until(env.clock().now() + time);
+        let outage = async {
+            sim.partition(&cut_off, &engine);
+            pause(Duration::from_millis(400)).await;
+            sim.heal(&cut_off, &engine);
+            pause(Duration::from_secs(8)).await;
+        };
+        assert!(matches!(race(shared.wait(opened.held()), outage).await, Either::Second(())));
+        pool.refresh_map().await.expect("the pool handle is still open");
+    });
+}
+
 type Boxed<'a> = Pin<Box<dyn Future<Output = Result<(), DsmError>> + 'a>>;
 
 /// A write that came after the flush of its epoch used to be committed without being durable, and one that came after the
