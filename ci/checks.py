@@ -66,7 +66,6 @@ DEFAULT = [
     Check("tests/", Lane.WAITS, ("scripts/pytest.sh", "--numprocesses=2", "--durations=0", "-m", "not slow")),
     step("34-copies", Lane.WAITS),
     step("32-python", Lane.WAITS),
-    step("39-c-programs", Lane.WAITS),
     step("10-quickstart", Lane.WAITS),
     step("30-sim", Lane.COMPUTES, "cluster"),
     step("30-sim", Lane.COMPUTES, "canaries"),
@@ -74,6 +73,7 @@ DEFAULT = [
     step("30-sim", Lane.COMPUTES, "engine"),
     step("30-sim", Lane.COMPUTES, "mounts"),
     step("30-sim", Lane.COMPUTES, "history"),
+    step("30-sim", Lane.COMPUTES, "accounting"),
     step("30-sim", Lane.COMPUTES, "disks"),
 ]
 FULL = [
@@ -82,6 +82,7 @@ FULL = [
     step("37-cluster", Lane.WAITS),
     step("43-guide", Lane.WAITS),
     step("38-programs", Lane.WAITS),
+    step("39-c-programs", Lane.WAITS),
     step("35-soak", Lane.WAITS),
     step("33-examples", Lane.WAITS),
     step("36-chaos", Lane.ALONE),

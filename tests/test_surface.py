@@ -31,7 +31,9 @@ def test_answers_of_one_engine(engine, scenario):
     check(f"answers-{scenario.__name__}", scenario(engine))
 
 
-@pytest.mark.parametrize("scenario", [pytest.param(scenarios.copies, marks=pytest.mark.slow), scenarios.levels, scenarios.loss])
+@pytest.mark.parametrize(
+    "scenario", [*(pytest.param(slow, marks=pytest.mark.slow) for slow in (scenarios.copies, scenarios.levels)), scenarios.loss]
+)
 def test_answers_of_a_cluster(cluster, scenario):
     check(f"answers-{scenario.__name__}", scenario(cluster))
 

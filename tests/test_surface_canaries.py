@@ -82,6 +82,7 @@ def test_answers(folder, script, noticed):
     expect({fact for fact in facts.released("answers-containers") if fact.startswith(line)}, said.facts, *noticed)
 
 
+@pytest.mark.slow
 def test_server_file(folder):
     with closing(scenarios.Isolated(folder / "engine")) as system:
         system.programs = folder
@@ -117,6 +118,7 @@ def test_routes():
     expect(old, served(200, "application/json", '{"pools": [{"bytes": 2, "size": 1}]}'))
 
 
+@pytest.mark.slow
 def test_c_headers(folder):
     headers = shutil.copytree(REPOSITORY / "client/capi/include", folder / "include")
     old = c.Headers(headers).facts()
@@ -185,6 +187,7 @@ def rust_facts(folder, below, top, released):
     return rust.Api(["top"], ["top", "below"], document, released).facts()
 
 
+@pytest.mark.slow
 def test_rust(folder):
     old = rust_facts(folder, BELOW, TOP, set())
     harmless = [

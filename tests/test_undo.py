@@ -105,7 +105,9 @@ def test_a_follower_hears_of_new_files(home):
             follower.terminate()
 
 
-@pytest.mark.parametrize(("command", "kind"), [("restore", []), ("restore", ["--transactional"]), ("rollback", [])])
+@pytest.mark.parametrize(
+    ("command", "kind"), [("restore", []), pytest.param("restore", ["--transactional"], marks=pytest.mark.slow), ("rollback", [])]
+)
 def test_an_undo_that_was_killed_is_finished_by_running_it_again(engine, folder, command, kind):
     expected = make_tree(folder / "tree", folders=16, files=16)
     engine.run("daos", "container", "create", "tank", "home", "--type", "POSIX", *kind)
