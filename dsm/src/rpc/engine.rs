@@ -209,7 +209,7 @@ pub struct Joined {
 /// Counts the releases that add messages between engines, or stored formats. An engine also works at the feature level before its own.
 ///
 /// `docs/dev/protocol.md` has the rules for a release that raises it.
-pub const FEATURE_LEVEL: u32 = 2;
+pub const FEATURE_LEVEL: u32 = 3;
 
 /// Revocations in an answer, at most.
 pub const REVOCATIONS_AT_ONCE: usize = 100;
