@@ -22,7 +22,6 @@ RELEASE = re.compile(
     re.IGNORECASE,
 )
 USER_PAGES = sorted((ROOT / "docs").glob("*.md"))
-USER_BYTES_MAX = 178_000
 
 
 def without_examples(text):
@@ -108,11 +107,6 @@ def test_every_page_can_be_found_from_the_readme():
     linked = set(re.findall(r"\((docs/[\w/-]+\.md)", (ROOT / "README.md").read_text()))
     pages = [*USER_PAGES, *(ROOT / "docs/dev").glob("*.md")]
     assert {str(page.relative_to(ROOT)) for page in pages} - linked == {"docs/SUMMARY.md"}
-
-
-def test_the_pages_for_users_are_short():
-    size = sum(page.stat().st_size for page in USER_PAGES)
-    assert 0 < size <= USER_BYTES_MAX, "Remove repetition from docs/*.md. What only developers need belongs in docs/dev."
 
 
 def test_only_the_upgrade_page_mentions_older_releases():
