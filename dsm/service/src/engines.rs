@@ -39,9 +39,11 @@ use uuid::Uuid;
 use crate::{pool_service::SystemConfig, refusal::Refusal};
 
 mod relay;
+mod slow;
 mod unreached;
 
 use relay::Gathered;
+use slow::SlowPlaces;
 use unreached::Unreached;
 
 /// How long an engine may be silent before who waits for it hears so.
@@ -80,6 +82,7 @@ pub struct Engines<E: Env> {
     changed: Notify,
     unreached: Unreached,
     gathered: Gathered,
+    slow: SlowPlaces,
     /// Orders of this term, by target.
     orders: RefCell<BTreeMap<TargetId, Orders>>,
 }
@@ -154,6 +157,7 @@ impl<E: Env> Engines<E> {
             changed: Notify::new(),
             unreached: Unreached::default(),
             gathered: Gathered::default(),
+            slow: SlowPlaces::default(),
             orders: RefCell::default(),
         })
     }
@@ -254,6 +258,11 @@ impl<E: Env> Engines<E> {
         let silent = || Refusal::new(Status::TRY_AGAIN, format!("engine {} is not there", target.rank));
         let known = self.known.borrow().get(&target.rank).cloned().ok_or_else(silent)?;
         let addresses = known.targets.get(target.index as usize).cloned().unwrap_or_default();
+        let term = self.term();
+        let _place = self.place_of_order(target, &order).await?;
+        if term != self.term() {
+            return Err(Refusal::new(Status::NOT_LEADER, "the term has ended while the order waited"));
+        }
         let numbered = self.number(target);
         let told = Told { number: numbered.number(), life: known.life, order };
         let place = std::slice::from_ref(&addresses);

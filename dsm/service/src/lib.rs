@@ -30,6 +30,7 @@ mod system;
 pub mod table;
 mod target;
 pub mod timeout_canaries;
+pub mod wait_canaries;
 
 pub use daos_vos::DiskAlarm;
 

@@ -75,6 +75,7 @@ impl<E: Env> PoolService<E> {
                     true => Order::Recount { pool: pool.uuid, container },
                     false => Order::ContainerSpace { pool: pool.uuid, container },
                 };
+                let _place = self.slow_order_place(ask, &pool).await?;
                 answer(&pool.targets_for(container).sum_held(order).await?)
             }
             container::EPOCH_COMMIT => answer(&self.commit(ask).await?),

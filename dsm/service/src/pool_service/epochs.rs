@@ -23,15 +23,13 @@ use super::{
     Ask, PoolService,
     command::{Command, unless_timed},
     state::PoolState,
+    waits::WAIT_MAX,
 };
 use crate::{
     rdb::Table,
     refusal::Refusal,
     target::{SPREAD_MS, TICK_MS},
 };
-
-/// The longest that a request waits for an epoch.
-const WAIT_MAX: Duration = Duration::from_secs(30);
 
 impl<E: Env> PoolService<E> {
     /// The procedures that answer with the handle's epochs.
@@ -132,7 +130,7 @@ impl<E: Env> PoolService<E> {
                     if left_ms == 0 {
                         return Ok(());
                     }
-                    if now >= end {
+                    if now >= end || !ask.responder.is_wanted() {
                         return Err(Status::TIMED_OUT.into());
                     }
                     // The clock may be set ahead meanwhile, so no sleep is longer than a tick.

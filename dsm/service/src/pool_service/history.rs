@@ -13,7 +13,7 @@ use daos_dsm::{rpc::control::ContainerKind, timeline::ClockLog};
 use daos_types::{Epoch, EpochRange};
 use daos_xstream::Time;
 
-use super::state::ContainerState;
+use super::state::{ContainerState, OpenHandle};
 use crate::target::TICK_MS;
 
 /// Committed epochs whose time is remembered.
@@ -29,6 +29,8 @@ pub struct Ages {
     taking: BTreeMap<Epoch, u32>,
     /// The oldest epoch that can be read, as far as is known.
     oldest: Epoch,
+    /// Of a timed container: the epoch of the last snapshot of the present.
+    pub last_taken: Epoch,
 }
 
 impl Ages {
@@ -96,8 +98,7 @@ impl ContainerState {
             ContainerKind::Timed => log.served_before(clock, kept_ms.saturating_add(2 * TICK_MS)),
             ContainerKind::Transactional => {
                 let committed = self.ages.committed_before(now, self.epochs.hce(), kept_ms);
-                let chooses =
-                    |handle| self.handles.get(&handle).is_none_or(|open| !open.flags.is_automatic());
+                let chooses = |handle| self.handles.get(&handle).is_none_or(OpenHandle::keeps_history);
                 let referred = self.epochs.handles().filter(|(handle, _)| chooses(*handle));
                 referred.map(|(_, epochs)| epochs.lre).fold(committed, Epoch::min)
             }
@@ -124,10 +125,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::{
-        pool_service::state::OpenHandle,
-        rdb::records::{ContainerRecord, ContainerSettings, HandleFlags},
-    };
+    use crate::rdb::records::{ContainerRecord, ContainerSettings, HandleFlags};
     use daos_dsm::{
         access::{Acl, Capabilities, Identity, Ownership},
         epochs::ContainerEpochs,
@@ -207,5 +205,11 @@ mod tests {
         state.epochs.close(reader);
         state.handles.remove(&reader);
         assert_eq!(drop(&mut state, at(401)), [30]);
+        // A handle without access to data keeps nothing.
+        state.handles.insert(reader, OpenHandle::new(Uuid::nil(), Capabilities::GET_ACL, flags));
+        state.epochs.open(reader, Cookie(4));
+        commit(&mut state, 40);
+        drop(&mut state, at(500));
+        assert_eq!(drop(&mut state, at(600)), [40]);
     }
 }

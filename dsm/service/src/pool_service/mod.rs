@@ -68,11 +68,13 @@ mod quota;
 mod read_only;
 mod routes;
 mod s3_keys;
+mod schedules;
 mod snapshots;
 pub(crate) mod state;
 mod targets;
 pub(crate) mod time_of_day;
 mod turns;
+mod waits;
 
 pub use copies::MirrorLag;
 pub use limits::Limits;
@@ -83,6 +85,7 @@ use calls::Calls;
 use command::Command;
 use state::{Owner, PoolState, Removal};
 use turns::Turns;
+use waits::Waits;
 
 /// How soon an eviction that failed is tried again, and, the first time, the destruction of a container.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -216,6 +219,7 @@ pub(crate) struct PoolService<E: Env> {
     /// Requests to the system that were applied; `None` until the first one of this term.
     system_calls: RefCell<Option<Calls>>,
     turns: Turns,
+    waits: Waits,
 }
 
 /// A request that is dealt with in a task.
@@ -263,6 +267,7 @@ impl<E: Env> PoolService<E> {
             began: env.clock().now(),
             system_calls: RefCell::default(),
             turns: Turns::default(),
+            waits: Waits::default(),
         })
     }
 

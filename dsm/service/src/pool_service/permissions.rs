@@ -22,7 +22,7 @@ impl From<Denied> for Refusal {
     }
 }
 
-/// The refusal to connect to a pool.
+/// The refusal to connect to a pool, or to open a container for its list.
 pub fn access_denied(denied: Denied) -> Refusal {
     Refusal::new(Status::ACCESS_DENIED, denied.to_string())
 }

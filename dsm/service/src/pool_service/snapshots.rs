@@ -1,37 +1,42 @@
 //! Snapshots: epochs that are kept for good, or for as long as a schedule says.
+//!
+//! # Invariant
+//!
+//! * No target is told to settle an epoch that is far ahead. Between engines the leader waits for its end first, so no order waits for a time.
 
 use std::{rc::Rc, time::Duration};
 
 use daos_dsm::{
     access::Capabilities,
     rpc::{
-        control::{ContainerKind, EpochRequest, Label, SnapshotCreate},
+        control::{ContainerKind, EpochRequest, SnapshotCreate},
         history::Settle,
         object::EPOCH_NOW,
         target::Order,
     },
-    timeline::JUMP_MS,
 };
 use daos_types::Epoch;
-use daos_xstream::{Bug, Clock, Env, Rng, Time, race, rpc::Status};
+use daos_xstream::{Bug, Clock, Env, rpc::Status};
 use uuid::Uuid;
 
 use super::{Ask, PoolService, command::Command, state::PoolState};
 use crate::{
-    clock_canaries::STUCK_SCHEDULE,
     rdb::records::SnapshotRecord,
     refusal::Refusal,
     target::{SPREAD_MS, TICK_MS},
+    wait_canaries::WAITING_TARGETS,
 };
 
-/// How soon a scheduled snapshot that failed is tried again.
-const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// How far an epoch may lie ahead. A time within the present tick lies above its epoch, and the caller's clock may be ahead.
+const AHEAD_MAX_MS: u64 = 10 * TICK_MS;
 
-/// The name of a snapshot that was taken at this time, in seconds since 1970. `rsync` and `scp` take what stands before a colon for a
-/// machine, so it has none.
-fn name_at(seconds: u64) -> Option<Label> {
-    let time = jiff::Timestamp::from_second(i64::try_from(seconds).ok()?).ok()?;
-    time.to_string().replace(':', "-").parse().ok()
+/// Refuses an epoch that is more than `slack_ms` after the newest one.
+fn unless_future(epoch: Epoch, newest: Epoch, slack_ms: u64) -> Result<(), Refusal> {
+    if epoch == EPOCH_NOW || epoch.0 <= newest.0.saturating_add(slack_ms) {
+        return Ok(());
+    }
+    let text = format!("epoch {epoch} is yet to come; the newest is {newest}. Name an earlier one, or none");
+    Err(Refusal::new(Status::BAD_EPOCH, text))
 }
 
 impl<E: Env> PoolService<E> {
@@ -65,7 +70,7 @@ impl<E: Env> PoolService<E> {
     }
 
     /// Takes a snapshot, of now with [`EPOCH_NOW`].
-    async fn snapshot(
+    pub(super) async fn snapshot(
         &self,
         pool: &Rc<PoolState<E>>,
         container: Uuid,
@@ -74,9 +79,12 @@ impl<E: Env> PoolService<E> {
         ask: Option<&Ask<E>>,
     ) -> Result<Epoch, Refusal> {
         let is_past = epoch != EPOCH_NOW;
-        if !is_past && pool.tables.borrow_mut().container(container)?.settings.kind == ContainerKind::Timed {
+        let is_timed = pool.tables.borrow_mut().container(container)?.settings.kind == ContainerKind::Timed;
+        if is_timed && !is_past {
             // It has every call that has returned, also on a mount that gathers changes.
-            pool.targets_for(container).tell(Order::Drain { pool: pool.uuid, container }).await?;
+            self.tell_slowly(ask, pool, container, Order::Drain { pool: pool.uuid, container }).await?;
+        } else if is_timed && epoch > self.epoch_now() {
+            unless_future(epoch, self.newest_epoch(pool).await?, AHEAD_MAX_MS)?;
         }
         // The clocks of engines differ a little, and more while one takes over from another.
         let asks = self.reach.is_wide() && !is_past && !self.env.planted(Bug::ForgottenTime);
@@ -91,9 +99,14 @@ impl<E: Env> PoolService<E> {
                 (ContainerKind::Transactional, EPOCH_NOW) => state.epochs.hce(),
                 // What was written since the last one has a later epoch, be it within the same moment. So the next one has, too.
                 (ContainerKind::Timed, EPOCH_NOW) => {
-                    let after_last = Epoch(pool.last_taken.get().0 + TICK_MS);
-                    pool.last_taken.set(self.epoch_now().max(seen).max(after_last));
-                    pool.last_taken.get()
+                    let now = self.epoch_now().max(seen);
+                    let next = now.max(Epoch(state.ages.last_taken.0 + TICK_MS));
+                    if next.0 > now.0 + AHEAD_MAX_MS {
+                        let text = "a container gets ten snapshots a second at most, and others wait already";
+                        return Err(Refusal::new(Status::TRY_AGAIN, text));
+                    }
+                    state.ages.last_taken = next;
+                    next
                 }
                 (_, epoch) => epoch,
             };
@@ -121,7 +134,8 @@ impl<E: Env> PoolService<E> {
         }
         if is_past {
             // An aggregation that was permitted before may have gone beyond it.
-            pool.targets_for(container).tell(Order::Readable { pool: pool.uuid, container, epoch }).await?;
+            self.tell_slowly(ask, pool, container, Order::Readable { pool: pool.uuid, container, epoch })
+                .await?;
         }
         let (request, command) = (record.request, Command::Snapshot { container, epoch, record });
         match ask {
@@ -132,16 +146,35 @@ impl<E: Env> PoolService<E> {
         pool.rdb.settled().await
     }
 
+    /// Gives the targets of a container an order that may wait. Without `ask` it is for a schedule, and those take turns anyway.
+    async fn tell_slowly(
+        &self,
+        ask: Option<&Ask<E>>,
+        pool: &PoolState<E>,
+        container: Uuid,
+        order: Order,
+    ) -> Result<(), Refusal> {
+        let _place = match ask {
+            Some(ask) => self.slow_order_place(ask, pool).await?,
+            None => None,
+        };
+        pool.targets_for(container).tell(order).await
+    }
+
+    /// The latest epoch of timed containers that a target of the pool may have given.
+    async fn newest_epoch(&self, pool: &PoolState<E>) -> Result<Epoch, Refusal> {
+        match self.reach.is_wide() {
+            true => Ok(pool.targets().epoch_now().await?.max(self.epoch_now())),
+            false => Ok(self.epoch_now()),
+        }
+    }
+
     /// Returns when an epoch of timed containers shows one moment: every change of that time has ended, and none comes any more.
     async fn settle(&self, pool: &Rc<PoolState<E>>, epoch: Epoch) -> Result<(), Refusal> {
-        let settle = async || {
-            pool.targets().tell(Order::Settle { pool: pool.uuid, epoch }).await?;
-            if self.reach.is_wide() {
-                self.pass(epoch).await;
-            }
-            Ok(())
-        };
-        pool.on_all(settle).await
+        if self.reach.is_wide() && !self.env.has_defect(WAITING_TARGETS) {
+            self.pass(epoch).await;
+        }
+        pool.on_all(async || pool.targets().tell(Order::Settle { pool: pool.uuid, epoch }).await).await
     }
 
     /// An epoch that shows one moment, without keeping it.
@@ -157,21 +190,14 @@ impl<E: Env> PoolService<E> {
                 .or((state.settings.kind == ContainerKind::Transactional).then(|| state.epochs.hce()))
         };
         if known.is_none() && drains && epoch == EPOCH_NOW {
-            pool.targets_for(container).tell(Order::Drain { pool: pool.uuid, container }).await?;
+            self.tell_slowly(Some(ask), &pool, container, Order::Drain { pool: pool.uuid, container })
+                .await?;
         }
         let newest = match known {
             Some(newest) => newest,
-            None if self.reach.is_wide() => pool.targets().epoch_now().await?.max(self.epoch_now()),
-            None => self.epoch_now(),
+            None => self.newest_epoch(&pool).await?,
         };
-        // A time within the present tick lies above its epoch, and the caller's clock may be ahead.
-        let slack = if known.is_none() { 10 * TICK_MS } else { 0 };
-        if epoch != EPOCH_NOW && epoch.0 > newest.0 + slack {
-            return Err(Refusal::new(
-                Status::BAD_EPOCH,
-                format!("epoch {epoch} is yet to come; the newest is {newest}"),
-            ));
-        }
+        unless_future(epoch, newest, if known.is_none() { AHEAD_MAX_MS } else { 0 })?;
         let epoch = if epoch == EPOCH_NOW { newest } else { epoch };
         if known.is_none() {
             self.settle(&pool, epoch).await?;
@@ -191,76 +217,6 @@ impl<E: Env> PoolService<E> {
             }
             self.env.clock().sleep_until(now + Duration::from_millis(left_ms)).await;
         }
-    }
-
-    /// Takes snapshots, for ever, when schedules say so. Those that are too many go.
-    pub async fn take_scheduled_snapshots(&self) {
-        loop {
-            let mut next = Time::NEVER;
-            let pools: Vec<_> = self.pools.borrow().values().cloned().collect();
-            for pool in pools {
-                let scheduled: Vec<Uuid> = {
-                    let tables = pool.tables.borrow();
-                    let is_scheduled = |uuid: &Uuid| {
-                        !tables.destroying.contains_key(uuid) && !tables.copies.contains_key(uuid)
-                    };
-                    let of_schedule = tables.containers.iter().filter(|(_, state)| state.schedule.is_some());
-                    of_schedule.map(|(uuid, _)| *uuid).filter(is_scheduled).collect()
-                };
-                for container in scheduled {
-                    let wait = match self.follow_schedule(&pool, container).await {
-                        Ok(wait) => wait,
-                        Err(refusal) if refusal.status == Status::NOT_FOUND => continue,
-                        Err(refusal) => {
-                            tracing::warn!(%container, error = refusal.message, "no scheduled snapshot; it will be tried again");
-                            RETRY_AFTER
-                        }
-                    };
-                    next = next.min(self.env.clock().now() + wait);
-                }
-            }
-            let _ = race(self.rescheduled.notified(), self.env.clock().sleep_until(next)).await;
-        }
-    }
-
-    /// Does what the schedule of a container wants now. Returns when to look again.
-    async fn follow_schedule(&self, pool: &Rc<PoolState<E>>, container: Uuid) -> Result<Duration, Refusal> {
-        let now = self.time_of_day_ms() / 1000;
-        let (schedule, name, is_due) = {
-            let mut tables = pool.tables.borrow_mut();
-            let state = tables.container(container)?;
-            let Some(schedule) = state.schedule else { return Err(Status::NOT_FOUND.into()) };
-            let last = state.snapshots.values().rev().find_map(|record| record.scheduled);
-            // After a jump back the schedule begins again, and may come to a time whose name is taken.
-            let last =
-                last.filter(|last| *last < now + JUMP_MS / 1000 || self.env.has_defect(STUCK_SCHEDULE));
-            let name = name_at(now)
-                .filter(|name| state.snapshots.values().all(|record| record.name.as_ref() != Some(name)));
-            let is_new = match state.settings.kind {
-                ContainerKind::Timed => true,
-                ContainerKind::Transactional => !state.snapshots.contains_key(&state.epochs.hce()),
-            };
-            (schedule, name, is_new && schedule.is_due(last, now))
-        };
-        if is_due {
-            let request = self.env.rng().next_u64();
-            let record = SnapshotRecord { name, request, scheduled: Some(now) };
-            self.snapshot(pool, container, EPOCH_NOW, record, None).await?;
-        }
-        let too_many: Vec<Epoch> = {
-            let mut tables = pool.tables.borrow_mut();
-            let snapshots = tables.container(container)?.snapshots.iter();
-            let scheduled = snapshots.rev().filter(|(_, record)| record.scheduled.is_some());
-            scheduled.skip(schedule.keep as usize).map(|(epoch, _)| *epoch).collect()
-        };
-        if !too_many.is_empty() {
-            for epoch in too_many {
-                self.apply(pool, &Command::Release { container, epoch })?;
-            }
-            pool.rdb.settled().await?;
-            pool.targets().tell(Order::HistoryChanged { pool: pool.uuid, container }).await?;
-        }
-        Ok(Duration::from_secs(schedule.next_in(self.time_of_day_ms() / 1000)))
     }
 
     /// Gives a snapshot up.

@@ -68,8 +68,6 @@ pub struct PoolState<E: Env> {
     pub tables: RefCell<Tables>,
     /// Told whenever a container's HCE may have moved and that is settled.
     pub committed: Notify,
-    /// The epoch of the last snapshot of a timed container.
-    pub last_taken: Cell<Epoch>,
     /// How many attributes the pool has, and containers, as far as somebody has changed them.
     pub(super) attributes: RefCell<BTreeMap<Option<Uuid>, usize>>,
     /// Requests that were carried out.
@@ -186,6 +184,12 @@ impl OpenHandle {
     pub fn new(pool_handle: Uuid, capabilities: Capabilities, flags: HandleFlags) -> Self {
         Self { pool_handle, capabilities, flags, holds: 0, closing: false, revoked: flags.is_left() }
     }
+
+    /// Whether its user chooses epochs and has access to data, and so may need the past.
+    pub fn keeps_history(&self) -> bool {
+        let data = Capabilities::READ.with(Capabilities::WRITE);
+        !self.flags.is_automatic() && self.capabilities.within(data) != Capabilities::NONE
+    }
 }
 
 /// Who uses a handle.
@@ -219,7 +223,7 @@ impl<E: Env> PoolState<E> {
 
     fn with(uuid: Uuid, (rdb, reach): (Rdb<E>, Reach<E>), tables: Tables, calls: Calls) -> Rc<Self> {
         let tables = Tables { holds_before: reach.term() << 32, ..tables };
-        let (tables, last_taken) = (RefCell::new(tables), Cell::new(Epoch::ZERO));
+        let tables = RefCell::new(tables);
         let (calls, request) = (RefCell::new(calls), Cell::new(None));
         let (committed, attributes) = (Notify::new(), RefCell::default());
         let routes = Rc::default();
@@ -230,7 +234,6 @@ impl<E: Env> PoolState<E> {
             routes,
             tables,
             committed,
-            last_taken,
             attributes,
             calls,
             request,

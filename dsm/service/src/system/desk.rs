@@ -231,6 +231,11 @@ impl<E: Env> Service<E> for Requests<E> {
             return responder.fail(refusal.status, &refusal.message);
         };
         let module = self.module;
+        let place = (module == module::MANAGEMENT).then(|| system.service.management_place(&responder));
+        let place = match place.transpose() {
+            Ok(place) => place,
+            Err(status) => return responder.fail(status, ""),
+        };
         let (procedure, handle) = (request.procedure(), request.handle());
         let (room, body) = match long::room(request.flags(), request.body) {
             Ok(parts) => parts,
@@ -249,9 +254,13 @@ impl<E: Env> Service<E> for Requests<E> {
         });
         let ask = Ask { procedure, handle, repeat, body: body.to_vec(), responder, is_known: false.into() };
         self.desk.env.scheduler().spawn(Class::Service, self.name(), async move {
+            let _place = place;
             // Before there is an answer: it is in memory until it has been fetched.
             let _room = match room {
-                Some(room) => Some(ask.responder.bulk_room(room.remote.length).await),
+                Some(room) => match system.service.room_for_answer(&ask, room.remote.length).await {
+                    Ok(room) => Some(room),
+                    Err(refusal) => return ask.responder.fail(refusal.status, &refusal.message),
+                },
                 None => None,
             };
             let turn = match system.service.await_turn(module, &ask).await {

@@ -15,6 +15,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     convert::Infallible,
+    pin::pin,
     rc::Rc,
     time::Duration,
 };
@@ -545,13 +546,21 @@ impl<E: Env> Service<E> for Incoming<E> {
         let (links, procedure) = (self.0.clone(), request.procedure());
         let (flags, body) = (request.flags(), request.body.to_vec());
         self.0.env.scheduler().spawn(Class::Service, "engine", async move {
-            let answer = match long::body(&links.env, flags, body, &responder).await {
-                Ok(body) => links.answer(procedure, &body).await,
-                Err(status) => Err(status.into()),
+            let body = match long::body(&links.env, flags, body, &responder).await {
+                Ok(body) => body,
+                Err(status) => return responder.fail(status, ""),
             };
-            match answer {
-                Ok(body) => responder.reply(&[&body]),
-                Err(refusal) => responder.fail(refusal.status, &refusal.message),
+            let may_wait = matches!(procedure, procedure::ORDER | procedure::QUESTION);
+            let end = if may_wait { responder.deadline() } else { Time::NEVER };
+            let mut answer = pin!(links.answer(procedure, &body));
+            match timeout(links.env.clock(), end, answer.as_mut()).await {
+                Ok(Ok(body)) => responder.reply(&[&body]),
+                Ok(Err(refusal)) => responder.fail(refusal.status, &refusal.message),
+                // The place is free once the caller has given up. Work that has begun is finished.
+                Err(_) => {
+                    responder.fail(Status::TIMED_OUT, "");
+                    drop(answer.await);
+                }
             }
         });
     }

@@ -24,6 +24,8 @@ use crate::{
 const QUIESCE_MAX: Duration = Duration::from_secs(30);
 /// How long transactions may take to end of which a snapshot is to show all or nothing.
 const SETTLE_MAX: Duration = Duration::from_secs(10);
+/// How long an order waits for an aggregation. That goes on without it.
+const AGING_MAX: Duration = Duration::from_secs(60);
 
 impl<E: Env> Target<E> {
     /// Does what another vpool says, of whatever engine. That can only be about a transaction of both.
@@ -131,12 +133,12 @@ impl<E: Env> Target<E> {
             Order::Readable { pool, container, epoch } => {
                 // It has to stay so. Later advice knows of the snapshot.
                 if !self.env.planted(Bug::HastySnapshot) {
-                    self.aging.follow_advice(pool, container).await?;
+                    self.await_aging(self.aging.follow_advice(pool, container)).await?;
                 }
                 self.check_readable(pool, container, epoch)?;
             }
             Order::HistoryChanged { pool, container } => self.aging.age_again(pool, container),
-            Order::Age { pool, container } => self.aging.age_now(pool, container).await?,
+            Order::Age { pool, container } => self.await_aging(self.aging.age_now(pool, container)).await?,
             Order::Allow { pool, container, bytes, favoured: (ordinal, more) } => {
                 let more = if ordinal == self.siblings.ordinal(pool) { more } else { 0 };
                 self.allowances.of((pool, container), QuotaKind::None).allow(bytes.saturating_add(more));
@@ -265,11 +267,22 @@ impl<E: Env> Target<E> {
         self.lease.check_serves()?;
         // The clock of this engine may be behind that of the one who asks.
         while self.shared.epoch_now()? <= epoch {
-            self.env.clock().sleep_until(self.shared.clock.end_of(epoch)).await;
+            let (clock, end) = (self.env.clock(), self.shared.clock.end_of(epoch));
+            if end > clock.now() + SETTLE_MAX {
+                let text = format!("epoch {epoch} is yet to come on engine {}", self.id.rank);
+                return Err(Refusal::new(Status::TRY_AGAIN, text));
+            }
+            clock.sleep_until(end).await;
         }
         let text = "a transaction of that time waits for an engine that is not there";
         self.await_decided(pool, epoch, (SETTLE_MAX, text)).await?;
         self.flush(pool).await
+    }
+
+    async fn await_aging(&self, aged: impl Future<Output = Result<(), Refusal>>) -> Result<(), Refusal> {
+        let clock = self.env.clock();
+        let late = |_| Refusal::new(Status::TRY_AGAIN, "history is still being aggregated");
+        timeout(clock, clock.now() + AGING_MAX, aged).await.map_err(late)?
     }
 
     /// Returns once the transactions are done that a pool's vpool has decided up to `epoch`. Refuses with `text` after `patience`.

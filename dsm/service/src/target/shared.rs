@@ -101,6 +101,11 @@ impl<E: Env> Shared<E> {
 
     /// Asks the services.
     pub async fn ask(&self, question: Question) -> Result<Advice, Refusal> {
+        let links = self.links.borrow().clone();
+        let _place = match links {
+            Some(links) => links.place_of_question(&question).await?,
+            None => None,
+        };
         (self.ask)(question).await
     }
 

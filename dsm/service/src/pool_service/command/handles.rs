@@ -13,7 +13,7 @@ use super::{Open, unless_timed};
 use crate::{
     pool_service::{
         limits::{Limits, one_more},
-        permissions::open_denied,
+        permissions::{access_denied, open_denied},
         state::{OpenHandle, PoolState, Tables},
     },
     rdb::Batch,
@@ -32,6 +32,10 @@ impl<E: Env> PoolState<E> {
         let state = tables.container(open.container)?;
         let rights = Rights::of(asking.user(), Resource::Container, &state.record.ownership);
         rights.require(open.capabilities.without(open.exempt)).map_err(open_denied)?;
+        if rights.granted().with(open.exempt) == Capabilities::NONE {
+            // An open that asks for nothing is meant for the list.
+            rights.require(Capabilities::GET_ACL).map_err(access_denied)?;
+        }
         if let Some(known) = state.handles.get(&open.handle) {
             return match known.closing || known.revoked {
                 true => Err(Refusal::new(Status::BAD_HANDLE, "the handle is being closed")),
@@ -40,7 +44,9 @@ impl<E: Env> PoolState<E> {
         }
         tables.check_exclusion(open)?;
         tables.check_claims(open)?;
-        let is_reader = tables.copies.contains_key(&open.container) && !open.flags.is_claimed();
+        // A hold stops all commits, so only a writer has one.
+        let is_reader = !open.capabilities.permits(Capabilities::WRITE)
+            || tables.copies.contains_key(&open.container) && !open.flags.is_claimed();
         let state = tables.container(open.container)?;
         // Nobody holds an epoch of a container whose targets give them.
         let holds =

@@ -1,0 +1,99 @@
+//! What one user's requests may hold while they wait.
+//!
+//! # Invariants
+//!
+//! * A request waits for a time, or for its turn, in its user's own place at the leader. That wait ends with its caller.
+//! * An order that was sent keeps its user's place until it has ended. A caller that gives up early gains no further one.
+
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    pin::pin,
+    rc::{Rc, Weak},
+    time::Duration,
+};
+
+use daos_dsm::access::Capabilities;
+use daos_xstream::{
+    Clock, Env,
+    rpc::{BulkRoom, Responder, Status},
+    sync::{Permit, Semaphore},
+    timeout,
+};
+
+use super::{Ask, PoolService, state::PoolState};
+use crate::{refusal::Refusal, target::check_awaited, wait_canaries::UNLIMITED_WAITS};
+
+/// Requests of one user that have slow orders at the targets.
+const SLOW_ORDERS_MAX: usize = 4;
+/// Management requests of one user who is no administrator. The endpoint gives that module all its places.
+const MANAGEMENT_MAX: usize = 256;
+/// The longest that a request waits. Its client asks again.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(30);
+/// How often a request that waits checks that its caller still does.
+const CALLER_CHECK: Duration = Duration::from_millis(250);
+
+/// The same number of places for each user. A user has an entry while a request holds or awaits one.
+#[derive(Default)]
+struct Places(RefCell<BTreeMap<u32, Weak<Semaphore>>>);
+
+impl Places {
+    fn of(&self, uid: u32, count: usize) -> Rc<Semaphore> {
+        let mut users = self.0.borrow_mut();
+        users.get(&uid).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let places = Semaphore::new(count);
+            users.retain(|_, other| other.strong_count() > 0);
+            users.insert(uid, Rc::downgrade(&places));
+            places
+        })
+    }
+}
+
+/// The places of all users.
+#[derive(Default)]
+pub(super) struct Waits {
+    slow_orders: Places,
+    management: Places,
+}
+
+impl<E: Env> PoolService<E> {
+    /// The right to give orders that may wait for a mount or an aggregation, for a request with a container handle.
+    pub(super) async fn slow_order_place(
+        &self,
+        ask: &Ask<E>,
+        pool: &PoolState<E>,
+    ) -> Result<Option<Permit>, Refusal> {
+        if self.env.has_defect(UNLIMITED_WAITS) {
+            return Ok(None);
+        }
+        let uid = pool.tables.borrow().container_ownership(ask.handle, Capabilities::NONE)?.1.identity.uid;
+        let place = self.waits.slow_orders.of(uid, SLOW_ORDERS_MAX).acquire();
+        self.while_awaited(ask, place).await.map(Some)
+    }
+
+    /// The right to hold a long answer in memory.
+    pub async fn room_for_answer(&self, ask: &Ask<E>, bytes: u64) -> Result<BulkRoom, Refusal> {
+        self.while_awaited(ask, ask.responder.bulk_room(bytes)).await
+    }
+
+    /// Waits for what earlier requests hold, as long as the caller does, and for [`WAIT_MAX`] at most.
+    async fn while_awaited<T>(&self, ask: &Ask<E>, wanted: impl Future<Output = T>) -> Result<T, Refusal> {
+        let (clock, mut wanted) = (self.env.clock(), pin!(wanted));
+        let end = clock.now() + WAIT_MAX;
+        while clock.now() < end {
+            let waited = timeout(clock, clock.now() + CALLER_CHECK, wanted.as_mut()).await;
+            check_awaited(&self.env, &ask.responder)?;
+            if let Ok(got) = waited {
+                return Ok(got);
+            }
+        }
+        Err(Refusal::new(Status::TRY_AGAIN, "earlier requests of this user have not ended yet"))
+    }
+
+    /// The place of a management request. Engines and administrators need none.
+    pub fn management_place(&self, responder: &Responder<E>) -> Result<Option<Permit>, Status> {
+        let user = responder.credentials().filter(|who| !who.is_engine && !self.is_administrator(who.uid));
+        let Some(user) = user.filter(|_| !self.env.has_defect(UNLIMITED_WAITS)) else { return Ok(None) };
+        self.waits.management.of(user.uid, MANAGEMENT_MAX).try_acquire().map(Some).ok_or(Status::BUSY)
+    }
+}
