@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 from cluster import REPOSITORY, System, programs
 from drives import Rack
-from surface import c, commands, facts, python, rust, rustdoc, scenarios, server_file
+from surface import c, commands, facts, python, rust, rustdoc, s3, scenarios, server_file
 
 # docs/objects.md offers daos-map to users. daos-threads is internal.
 RUST_ROOTS = ["daos", "daos_map"]
@@ -26,13 +26,19 @@ def test_command_line(program):
     check(f"commands-{program}", commands.CommandLines(programs(), commands.hidden_names(REPOSITORY)).facts(program))
 
 
-@pytest.mark.parametrize("scenario", [scenarios.containers, scenarios.data, scenarios.backup, scenarios.page])
+@pytest.mark.parametrize(
+    "scenario", [scenarios.containers, scenarios.data, scenarios.backup, scenarios.tenants, scenarios.page, s3.s3]
+)
 def test_answers_of_one_engine(engine, scenario):
     check(f"answers-{scenario.__name__}", scenario(engine))
 
 
 @pytest.mark.parametrize(
-    "scenario", [*(pytest.param(slow, marks=pytest.mark.slow) for slow in (scenarios.copies, scenarios.levels)), scenarios.loss]
+    "scenario",
+    [
+        *(pytest.param(slow, marks=pytest.mark.slow) for slow in (scenarios.copies, scenarios.levels, scenarios.recovery)),
+        scenarios.loss,
+    ],
 )
 def test_answers_of_a_cluster(cluster, scenario):
     check(f"answers-{scenario.__name__}", scenario(cluster))

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 from cluster import REPOSITORY, System, programs
-from surface import answers, c, commands, facts, python, rust, rustdoc, scenarios, server_file, telemetry
+from surface import answers, c, commands, facts, python, rust, rustdoc, s3, scenarios, server_file, telemetry
 
 
 def expect(old, new, *noticed):
@@ -116,6 +116,24 @@ def test_routes():
     expect(old, served(404, "text/plain", ""), "status 200", "content type")
     expect(old, served(200, "application/json", '{"pools": [{"size": 1}]}'), ".pools[].bytes")
     expect(old, served(200, "application/json", '{"pools": [{"bytes": 2, "size": 1}]}'))
+
+
+def test_s3_answers():
+    def answered(status=404, body="<Error><Code>NoSuchKey</Code><Message>gone</Message></Error>", **headers):
+        headers = {"content-type": "application/xml", "content-length": str(len(body)), "etag": '"1"', **headers}
+        return {f"GET /box/key: {fact}" for fact in s3.answer_facts(status, headers, body.encode())}
+
+    old = answered()
+    expect(old, answered(403, etag='"2"'), "status 404", 'header etag = "1"')
+    expect(old, answered(body="<Error><Code>NotFound</Code></Error>"), "Code = NoSuchKey", "/Error/Message")
+    expect(old, answered(body="<Error><Code>NoSuchKey</Code><Key>key</Key><Message>other words</Message></Error>"))
+
+
+def test_flags_below_another_title_are_found():
+    text = (
+        "Arguments:\n  <PATH>  A path\n\nOptions:\n  -l, --long  Long\n\nConditions, all of them:\n      --name <NAME>  A name\n"
+    )
+    assert [head for head, _ in commands.options(text)] == ["-l, --long", "--name <NAME>"]
 
 
 @pytest.mark.slow

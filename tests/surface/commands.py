@@ -8,8 +8,8 @@ from pathlib import Path
 
 from .facts import Facts
 
-PROGRAMS = ["daos", "dmg", "dfuse", "daos_engine", "ddb"]
-SOURCES = ["client/cli/src", "client/dfuse/src", "engine/src", "vos/ddb/src"]
+PROGRAMS = ["daos", "dmg", "dfuse", "daos_engine", "daos_s3", "ddb"]
+SOURCES = ["client/cli/src", "client/dfuse/src", "client/s3/src", "engine/src", "vos/ddb/src"]
 # No option has this among its possible values.
 NO_VALUE = "?"
 
@@ -33,6 +33,12 @@ def entries(help_text: str, section: str) -> list[tuple[str, str]]:
     found = re.search(rf"^{section}:\n((?: .*\n)*)", help_text, re.MULTILINE)
     lines = re.split(r"^ {2,6}(?=\S)", found[1] if found else "", flags=re.MULTILINE)[1:]
     return [(head, " ".join(rest.split())) for head, rest in (re.split(r"  |\n", line, maxsplit=1) for line in lines)]
+
+
+def options(help_text: str) -> list[tuple[str, str]]:
+    """The entries of all sections that list flags, whatever their titles."""
+    titles = re.findall(r"^(\S.*):\n {2,6}-", help_text, re.MULTILINE)
+    return [entry for title in titles for entry in entries(help_text, re.escape(title))]
 
 
 def notes(description: str, title: str) -> list[str]:
@@ -86,7 +92,7 @@ class CommandLines:
             yield f"{name}: requires {' or '.join(re.findall(r'--[a-z0-9-]+', required))}"
 
         shown = set()
-        for head, description in entries(help_text, "Options"):
+        for head, description in options(help_text):
             flags = re.findall(r"(?:^| )(--?[\w-]+)", head)
             aliases = flags[:-1] + notes(description, "alias|aliases|short aliases")
             shown.update(flags + aliases)

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 from pathlib import Path
@@ -19,6 +20,7 @@ WITHOUT_JSON = {
     "daos completion": "prints a shell script",
     "dmg completion": "prints a shell script",
     "daos_engine": "has no --json",
+    "daos_s3": "prints nothing while it serves",
     "dfuse": "prints nothing when it has mounted",
 }
 
@@ -186,10 +188,12 @@ def mounts(said: Transcript) -> None:
     point.mkdir()
     own = "timeout=30,cache=1,dir={dir},multi-user,allow_other,nosuid,nodev,noexec,noatime"
     ignored = "rw,suid,dev,exec,atime,relatime,defaults,auto,noauto,user,nouser,users,nofail,_netdev,default_permissions"
+    usual = "strictatime,nodiratime,lazytime,sync,dirsync,async,nosymfollow,acl,user_xattr,owner,group,silent"
     said.names["epoch"] = said.system.json("daos", "container", "list-snaps", "tank", "tree")["snapshots"][0]["epoch"]
     for case, line in [
         ("present", "dfuse tank/tree {here}/point"),
         ("options", f"dfuse tank/tree {{here}}/point -o {own},{ignored},x-a,x-b=c,comment=d"),
+        ("usual options", f"dfuse tank/tree {{here}}/point -o {usual}"),
         ("write-back", "dfuse tank/tree {here}/point -o write-back"),
         ("snapshot", "dfuse {here}/point tank tree -o ro,read-only,at=now,epoch={epoch},snap=first,snapshot=first"),
     ]:
@@ -215,6 +219,7 @@ def ddb(said: Transcript, engine: Engine) -> None:
             ddb -j {target} log
             ddb -j {target} verify
             ddb -j {target} dump
+            ddb -j {target} cut-log
             ddb -j {target} upgrade
         """)
         if any(entry["container"] == said.names["box"] for entry in said.ask("ddb -j {target} ls")):
@@ -266,8 +271,69 @@ def backup(engine: Engine) -> Facts:
     return said.facts
 
 
+def tenants(engine: Engine) -> Facts:
+    """Hard and soft quotas, sizes, scans, the busiest users, and the audit log."""
+    said = Transcript(engine)
+    engine.run("daos", "container", "create", "tank", "tree", "--type", "POSIX")
+    engine.run("daos", "filesystem", "mkdir", "daos://tank/tree/folder")
+    engine.run("daos", "filesystem", "put", "daos://tank/tree/folder/file", input="some text")
+    said.ask_all("""
+        dmg -j pool set-quota tank --default-user 100MiB --containers 20 --handles 200
+        dmg -j pool set-quota tank --default-group none
+        dmg -j pool set-quota tank --user nobody default
+        dmg -j pool set-quota tank --user daemon 10MiB
+        dmg -j pool set-quota tank --group daemon 10MiB
+        dmg -j pool set-quota tank --container tree 64MiB --force
+        dmg -j pool set-quota tank --container absent 64MiB
+        dmg -j pool list-quotas tank
+        daos -j pool quota tank
+        daos -j filesystem size daos://tank/tree # not counted
+        daos -j filesystem account tank/tree
+        daos -j filesystem size daos://tank/tree/folder
+        daos -j filesystem set-quota daos://tank/tree --default-user --size 1MiB --files 100
+        daos -j filesystem set-quota daos://tank/tree --default-group --files 100
+        daos -j filesystem set-quota daos://tank/tree --user nobody --size none
+        daos -j filesystem set-quota daos://tank/tree/folder --size 1MiB
+        daos -j filesystem quota daos://tank/tree --all
+        daos -j filesystem du daos://tank/tree
+        daos -j filesystem du daos://tank/tree --by user --stored
+        daos -j filesystem du daos://tank/tree --by group
+        daos -j filesystem find daos://tank/tree
+        daos -j filesystem find daos://tank/tree --long --type f --name 'f*' --newer-than 30d --time latest
+        daos -j filesystem find daos://tank/tree --type d --time changed
+        daos -j filesystem find daos://tank/tree --type folder --time accessed
+        daos -j filesystem find daos://tank/tree --type l --older-than 2026-12-24
+        daos -j filesystem find daos://tank/tree/absent
+    """)
+    with engine.mounted("tank/tree") as root:
+        said.names["root"] = root
+        said.ask("daos -j filesystem quota {root}/folder")
+        for name in ("user.daos.rbytes", "user.daos.rfiles", "user.daos.rsubdirs"):
+            said.facts.add(f"getxattr {name}: {os.getxattr(root, name).decode()}")
+
+    def busiest() -> Any:
+        engine.run("daos", "filesystem", "cat", "daos://tank/tree/folder/file")
+        top = engine.json("dmg", "system", "top")
+        return top["users"] and top["containers"] and top
+
+    said.ask("dmg -j system top", unsettled=(".response.users", ".response.containers"))
+    said.note("dmg -j system top (busy)", {"response": wait_until("top names the reader", busiest)})
+    said.ask_all("""
+        daos -j filesystem find daos://tank/tree --name file --delete
+        daos -j filesystem set-quota daos://tank/tree/folder --remove
+        daos -j filesystem account tank/tree --stop
+        daos -j container destroy tank tree
+    """)
+    engine.stop()
+    for line in (json.loads(text) for file in engine.folder.glob("audit/*.jsonl") for text in file.read_text().splitlines()):
+        # A slow machine has requests repeated.
+        if line.get("outcome") != "repeated":
+            said.note(f"audit log {line['action']} {line.get('outcome', 'line')}", line)
+    return said.facts
+
+
 def drives(rack: Rack) -> Facts:
-    """An engine gets another drive, and a new one for a lost one."""
+    """An engine gets another drive, and a new one for a lost one. Then its drives grow, and one is removed."""
     paths = [rack.folder / "first"]
     tier = {"class": "file", "bdev_list": paths, "bdev_size": 1}
     node = rack.node(tier)
@@ -285,6 +351,10 @@ def drives(rack: Rack) -> Facts:
     node.start()
     said.ask("dmg -j storage query list-devices", "one is lost", until_success=True)
     said.ask("dmg -j storage replace --old-uuid {lost}")
+    node.configure({**tier, "bdev_size": 2})
+    said.names["grown"] = said.ask("dmg -j storage grow")["response"]["grown"][0]
+    said.ask("dmg -j storage remove --uuid {grown} --cancel")
+    said.ask("dmg -j storage remove --uuid {grown}")
     return said.facts
 
 
@@ -438,6 +508,9 @@ def levels(cluster: Cluster) -> Facts:
         daos -j container create tank box --properties rd_fac:2
         dmg -j system set-prop repair_delay:2h
         dmg -j system get-prop
+        dmg -j system set-prop engine_timeout:10s
+        dmg -j system set-prop resync_rate:200MiB
+        dmg -j system get-prop # all set
     """)
     vpools = cluster.wait_for_vpools(
         "tank", "all vpools are healthy", lambda vpool: vpool["state"] == "healthy" and vpool["bytes"]
@@ -474,4 +547,47 @@ def loss(cluster: Cluster) -> Facts:
     cluster.control("wipe", 1)
     said.ask("dmg -j system replace 1", until_success=True)
     said.ask("dmg -j system query", "engine lost")
+    return said.facts
+
+
+def recovery(cluster: Cluster) -> Facts:
+    """An engine's disk goes back, and is then lost while its copy is behind. At last the engine is removed."""
+    cluster.start(3, copies=1)
+    said, disk, backup = Transcript(cluster), cluster.folder / "2", cluster.folder.parent / "backup"
+    said.ask("dmg -j system set-time", until_success=True)
+
+    def create_pool(copies: int) -> None:
+        properties = f"rd_fac:{copies},vpools_per_target:1"
+        cluster.run("dmg", "pool", "create", "--size", "128MiB", "--ranks", 2, "--properties", properties, "tank")
+        cluster.run("daos", "container", "create", "tank", "box")
+
+    create_pool(copies=0)
+    said.ask("dmg -j pool accept-loss tank", "no loss")
+    cluster.control("stop", 2)
+    cluster.run("cp", "-a", "--sparse=always", disk, backup)
+    cluster.control("start", 2)
+    cluster.run("daos", "kv", "put", "tank", "box", 1, "key", "lost")
+    cluster.control("stop", 2)
+    shutil.rmtree(disk)
+    backup.rename(disk)
+    cluster.control("start", 2)
+    said.ask("dmg -j pool accept-loss tank", until_success=True)
+    cluster.run("dmg", "pool", "destroy", "--force", "tank")
+
+    create_pool(copies=1)
+    cluster.wait_for_copies("tank")
+    said.ask("dmg -j pool revert tank", "no loss")
+    [secondary] = set(cluster.vpools("tank")[0]["replicas"]) - {2}
+    cluster.control("kill", secondary)
+    cluster.run("daos", "kv", "put", "tank", "box", 1, "key", "lost")
+    cluster.control("wipe", 2)
+    cluster.control("start", secondary)
+    wait_until("engine 2 is given up", lambda: cluster.run("dmg", "system", "replace", 2, check=False).returncode == 0)
+    said.ask("dmg -j pool revert tank", until_success=True)
+    cluster.run("dmg", "pool", "destroy", "--force", "tank")
+
+    said.ask("dmg -j system set-replicas 0,1", "even number")
+    said.ask("dmg -j system set-replicas 0", until_success=True)
+    said.ask("dmg -j system remove 0", "has the metadata")
+    said.ask("dmg -j system remove 2", until_success=True)
     return said.facts

@@ -46,6 +46,7 @@ def example(folder: Path) -> dict[str, Any]:
         "mgmt_svc_replicas": ["127.0.0.1:31316"],
         "fault_path": "rack3/node17",
         "secret_file": f"{folder}/secret",
+        "bulk_encryption": "required",
         "copies": 0,
         "engines": [engine],
     }
