@@ -11,9 +11,13 @@ SCENARIOS = {
     "b1f01b69-one-engine": ["upgrade", "crashes"],
     "b1f01b69-drives": ["upgrade", "crashes"],
     "b1f01b69-five-engines": ["upgrade", "crashes"],
+    "4ba62c9a-one-engine": ["upgrade", "crashes"],
+    "4ba62c9a-drives": ["upgrade", "crashes", "tenants-canary"],
+    "4ba62c9a-five-engines": ["upgrade", "crashes"],
+    "4ba62c9a-undo-log": ["revert", "resync"],
 }
 # At least one for each release. All others are slow.
-QUICK = [("4756812-one-engine", "upgrade"), ("b1f01b69-one-engine", "upgrade"), ("b1f01b69-drives", "upgrade")]
+QUICK = [("4756812-one-engine", "upgrade"), ("b1f01b69-one-engine", "upgrade"), ("4ba62c9a-drives", "upgrade")]
 
 
 def test_each_image_is_there_and_has_scenarios():

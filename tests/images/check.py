@@ -17,7 +17,7 @@ from typing import Any
 import daos
 from cluster import TIMEOUT_SECONDS, wait_until
 
-from images import backups
+from images import backups, buckets, quotas, undo
 from images.compare import assert_holds, differences
 from images.engines import ABSENT_RANK, DRAINED_RANK, MANIFEST, ROOT, Engines
 from images.manifest import POOL, PRESENT, SECTOR_BYTES, Manifest, content
@@ -32,6 +32,8 @@ DRIVES = "drive-*/daos.drive"
 def upgrade(engines: Engines, manifest: Manifest) -> None:
     """The image opens without a command by hand, holds all that it held, takes more, and keeps that over a crash."""
     assert max(engines.store_formats(manifest.get("moving_vpools", [])), default=0) == manifest["store_format"]
+    if "heap_format" in manifest:
+        assert max(engines.heap_formats(manifest.get("moving_vpools", [])), default=0) == manifest["heap_format"]
     start(engines)
     assert_holds(engines, manifest)
     if manifest["engines"] > 1:
@@ -49,7 +51,10 @@ def upgrade(engines: Engines, manifest: Manifest) -> None:
     if "mirror_round" in manifest:
         backups.finish_mirror(engines, manifest)
     write_on(engines, manifest)
-    check_quota(engines)
+    for label in ("limited", *(quotas.BOUNDED if "hard_quotas" in manifest else ())):
+        check_quota(engines, label)
+    if "audit_logs" in manifest:
+        wait_until("the audit log names the new container", lambda: '"container_label":"new"' in str(engines.audit_logs()))
     if manifest["engines"] > 1:
         engines.wait_for_redundancy()
     engines.kill()
@@ -173,6 +178,24 @@ def canary(engines: Engines, manifest: Manifest) -> None:
     raise AssertionError(f"damaged data was read without an error; the differences are:\n{found}")
 
 
+def tenants_canary(engines: Engines, manifest: Manifest) -> None:
+    """The same for quotas, sizes, buckets, the size of a drive, and the audit log."""
+    start(engines)
+    unrecorded = copy.deepcopy(manifest)
+    quotas.use_sizes(engines, unrecorded)
+    buckets.use_buckets(engines, unrecorded)
+    engines.run("dmg", "pool", "set-quota", POOL, "--user", "bin", "3MiB")
+    manifest["drive_bytes"] = dict.fromkeys(manifest["drive_bytes"], 1 << 30)
+    manifest["audit_logs"]["0"][1] = "{}"
+    found = "\n".join(differences(engines, manifest))
+    for sign in (
+        *("hard quotas user bin bytes", "soft quotas folder /full exceeded", "size of /free/ bytes", "use of user 0 bytes"),
+        *("'replaced'} ETag", "'replaced'} ChecksumCRC32", "'replaced'} Metadata color", "'replaced'}: wrong bytes"),
+        *("S3 uploads: missing open/even", "drives ", "audit log 0 1"),
+    ):
+        assert sign in found, f"{sign!r} is not among the differences:\n{found}"
+
+
 def start(engines: Engines, absent: int = ABSENT_RANK) -> None:
     """Starts the single engine, or four of five, and waits until all data is served."""
     if len(engines.ranks) == 1:
@@ -229,6 +252,10 @@ def write_on(engines: Engines, manifest: Manifest) -> None:
             writer.put(kv, {str(number): 6 for number in range(5400, 5600)})
             writer.remove_keys(kv, map(str, range(20)))
             writer.write(writer.container.array(2, oclass="DYN_SX"), 300 * MIB, 1000)
+    if "soft_quotas" in manifest:
+        quotas.use_sizes(engines, manifest)
+    if "s3" in manifest:
+        buckets.use_buckets(engines, manifest)
     commit(engines, manifest, "checkpoints", lambda writer: writer.create_file("upgraded", 3000))
     create_container(engines, manifest, "new")
     with writing(engines, manifest, "new") as writer:
@@ -259,8 +286,8 @@ def write_transaction(engines: Engines, manifest: Manifest) -> None:
         assert "upgraded" in kv and "uncommitted" not in kv
 
 
-def check_quota(engines: Engines) -> None:
-    with daos.connect(engines.client_folder).pool(POOL) as pool, pool.open("limited") as container:
+def check_quota(engines: Engines, label: str) -> None:
+    with daos.connect(engines.client_folder).pool(POOL) as pool, pool.open(label) as container:
         array = container.array(2)
 
         def is_refused() -> bool:
@@ -364,6 +391,9 @@ SCENARIOS: dict[str, Callable[[Engines, Manifest], None]] = {
     "crashes": crashes,
     "resize": resize,
     "canary": canary,
+    "tenants-canary": tenants_canary,
+    "revert": undo.revert,
+    "resync": undo.resync,
 }
 
 if __name__ == "__main__":

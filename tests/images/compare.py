@@ -1,16 +1,19 @@
 """Compares a running system with a manifest."""
 
+import json
 import os
 import stat
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import daos
 
+from images import buckets, quotas
 from images.engines import Engines
-from images.manifest import POOL, PRESENT, Container, Entry, Extent, Manifest, State, Value, content, windows
+from images.manifest import POOL, PRESENT, S3, Container, Entry, Extent, Manifest, State, Value, content, joined, windows
 
 TYPES = {stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}
 
@@ -29,6 +32,71 @@ def differences(engines: Engines, manifest: Manifest) -> Iterator[str]:
         for label, recorded in manifest["containers"].items():
             with pool.open(label, read_only=True) as container:
                 yield from _container(engines, label, container, recorded)
+    if "drive_bytes" in manifest:
+        yield from _response("drives", engines.drive_bytes(), manifest["drive_bytes"])
+    if "metadata_replicas" in manifest:
+        yield from _response("metadata replicas", engines.metadata_replicas(), manifest["metadata_replicas"])
+    if "hard_quotas" in manifest:
+        yield from _response("hard quotas", _hard_quotas(engines), manifest["hard_quotas"])
+    if "soft_quotas" in manifest:
+        yield from _accounting(engines, manifest)
+    if "s3" in manifest:
+        yield from _buckets(engines, manifest["s3"])
+    if "audit_logs" in manifest:
+        yield from _audit_logs(engines.audit_logs(), manifest["audit_logs"])
+
+
+def _hard_quotas(engines: Engines) -> dict[str, dict[str, int | None]]:
+    return {
+        f"{row['kind']} {row['name'] or row['id']}": {name: row[name]["limit"] for name in ("bytes", "containers", "handles")}
+        for row in engines.json("dmg", "pool", "list-quotas", POOL)["quotas"]
+    }
+
+
+def _accounting(engines: Engines, manifest: Manifest) -> Iterator[str]:
+    """Compares the limits, and the stored sums of each folder and user with those of the manifest's tree."""
+    root, tree = f"daos://{POOL}/{quotas.COUNTED}/", manifest["containers"][quotas.COUNTED]["states"][PRESENT]["tree"]
+
+    def sums(entries: list[Entry]) -> dict[str, int]:
+        sizes = [entry["size"] for entry in entries if entry["type"] == "file"]
+        return {"bytes": sum(sizes), "files": len(sizes)}
+
+    for folder in ["", *(f"{path}/" for path, entry in tree.items() if entry["type"] == "folder")]:
+        [found] = engines.json("daos", "filesystem", "size", root + folder)["sizes"]
+        yield from _response(f"size of /{folder}", found, sums([tree[path] for path in tree if path.startswith(folder)]))
+    [report] = engines.json("daos", "filesystem", "quota", root, "--all")["containers"]
+    rows = {f"{row['kind']} {row['path'] or row['id']}": row for row in report["quotas"]}
+    yield from _response("soft quotas", rows, manifest["soft_quotas"])
+    for uid in {entry.get("uid", 0) for entry in tree.values()}:
+        owned = [entry for entry in tree.values() if entry.get("uid", 0) == uid]
+        yield from _response(f"use of user {uid}", rows.get(f"user {uid}"), sums(owned))
+
+
+def _buckets(engines: Engines, stored: S3) -> Iterator[str]:
+    with buckets.serving(engines, stored) as gateway:
+        for answer in stored["answers"]:
+            place = f"S3 {answer['operation']} {answer['arguments']}"
+            response, body = buckets.ask(gateway.s3, answer["operation"], answer["arguments"])
+            yield from _response(place, response, answer["response"])
+            if body != joined(answer["body"]):
+                yield f"{place}: wrong bytes"
+        for key, edited in stored["edited"].items():
+            response, body = buckets.ask(
+                gateway.s3, "get_object", {"Bucket": buckets.PLAIN, "Key": key, "ChecksumMode": "ENABLED"}
+            )
+            if body != joined(edited["body"]) or response["ETag"] == edited["former_etag"]:
+                yield f"S3 {key}: it has the bytes or the ETag from before its edit"
+        listed = gateway.s3.list_multipart_uploads(Bucket=buckets.VERSIONED).get("Uploads", [])
+        wanted = {f"{key} {upload['id']}" for key, upload in stored["uploads"].items()}
+        yield from _names("S3 uploads", {f"{upload['Key']} {upload['UploadId']}" for upload in listed}, wanted)
+
+
+def _audit_logs(found: dict[str, list[str]], wanted: dict[str, list[str]]) -> Iterator[str]:
+    """Each log begins as it did, and its numbers go on without a gap."""
+    for engine, lines in wanted.items():
+        yield from _response(f"audit log {engine}", found.get(engine, [])[: len(lines)], lines)
+        numbers = [json.loads(line)["number"] for line in found.get(engine, [])]
+        yield from (f"audit log {engine}: line {after} follows {one}" for one, after in pairwise(numbers) if after != one + 1)
 
 
 def _container(engines: Engines, label: str, container: daos.Container, recorded: Container) -> Iterator[str]:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from cluster import System, data_may_fail, wait_until
+from cluster import Argument, System, data_may_fail, wait_until
 
 from images.manifest import POOL
 
@@ -76,6 +76,10 @@ class Engines(System):
         ended = [rank for rank, pid in self.pids().items() if _is_gone(pid)]
         assert not ended, f"engines {ended} have ended by themselves"
 
+    def retry(self, *command: Argument) -> None:
+        """Repeats a command until it succeeds."""
+        wait_until(f"{command} succeeds", lambda: self.run(*command, check=False).returncode == 0)
+
     def pool(self) -> Any:
         """The response of `dmg pool query`, or `None` if the command fails."""
         self.assert_running()
@@ -121,6 +125,22 @@ class Engines(System):
         used = (drive for drive in drives if drive["state"] == "normal" and drive["free_bytes"] < drive["total_bytes"])
         return {drive["uuid"]: [role for role, has in drive["roles"].items() if has] for drive in used}
 
+    def drive_bytes(self) -> dict[str, int]:
+        """The size of each drive, by its UUID."""
+        return {drive["uuid"]: drive["total_bytes"] for drive in self.json("dmg", "storage", "query", "list-devices")["drives"]}
+
+    def metadata_replicas(self) -> list[int]:
+        """The engines whose replicas of the metadata vote."""
+        members = self.json("dmg", "system", "query")["members"]
+        return sorted(member["rank"] for member in members if member["metadata"] in ("leads", "votes"))
+
+    def audit_logs(self) -> dict[str, list[str]]:
+        """The whole lines of each engine's audit log, by the name of its folder."""
+        logs: dict[str, list[str]] = {}
+        for file in sorted(self.folder.glob("*/audit/*.jsonl")):
+            logs.setdefault(file.parent.parent.name, []).extend(file.read_text().split("\n")[:-1])
+        return logs
+
     def stores(self) -> list[Path]:
         """The folders of the stopped engines' own targets, and of the replicas in pools with a table."""
         return [path for kind in ("pools", "vpools") for path in self.folder.glob(f"*/{kind}/*/[0-9]*") if path.is_dir()]
@@ -128,6 +148,10 @@ class Engines(System):
     def store_formats(self, moving: Collection[int] = ()) -> set[int]:
         """The versions of the store's format in those folders. Vpools that are `moving` have incomplete ones."""
         return {self.ddb(target, "superblock")["pool_version"] for target in self.stores() if int(target.name) not in moving}
+
+    def heap_formats(self, moving: Collection[int] = ()) -> set[int]:
+        """The same for the heap's format."""
+        return {self.ddb(target, "superblock")["format_version"] for target in self.stores() if int(target.name) not in moving}
 
     def ddb(self, target: Path, command: str) -> Any:
         return json.loads(self.run("ddb", "-j", target, command).stdout)

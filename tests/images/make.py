@@ -10,7 +10,7 @@ import time
 import daos
 from cluster import Cluster, wait_until
 
-from images import backups
+from images import backups, buckets, quotas, undo
 from images.compare import assert_holds
 from images.engines import ABSENT_RANK, DRAINED_RANK, MANIFEST, ROOT, Engines
 from images.manifest import POOL, Manifest
@@ -174,6 +174,28 @@ def begin_drain(engines: Engines) -> None:
     wait_until("moves are paused", lambda: engines.run("dmg", "pool", "rebuild", "stop", POOL, check=False).returncode == 0)
 
 
+def store_tenants(engines: Engines, manifest: Manifest) -> None:
+    """Quotas of both kinds, sizes, and buckets."""
+    for store in (quotas.store_hard_quotas, quotas.store_sizes, buckets.store_buckets):
+        store(engines, manifest)
+
+
+def move_metadata(engines: Engines, manifest: Manifest) -> None:
+    """All replicas but the first are removed. Then three others are made, and the first one goes."""
+    for ranks in ([0], [2, 3, 4]):
+        engines.retry("dmg", "system", "set-replicas", ",".join(map(str, ranks)))
+    manifest["metadata_replicas"] = ranks
+    wait_until("the first engines have dropped their replicas", lambda: not any(engines.folder.glob("[01]/system")))
+
+
+def grow_drive(engines: Engines, manifest: Manifest) -> None:
+    file, before = engines.folder / "0.yml", engines.drive_bytes()
+    file.write_text(file.read_text().replace("bdev_size: 1", "bdev_size: 2", 1))
+    [grown] = engines.json("dmg", "storage", "grow")["grown"]
+    manifest["drive_bytes"] = engines.drive_bytes()
+    assert manifest["drive_bytes"][grown] > before[grown] + 1000 * MIB
+
+
 def store_settings(engines: Engines, manifest: Manifest) -> None:
     """A quota, a schedule, attributes and access lists. Records what the programs say of all containers."""
     create_container(engines, manifest, "limited", "--properties", "quota:2MiB")
@@ -230,10 +252,10 @@ def make_one_engine(engines: Engines, manifest: Manifest) -> None:
     store_spread_folder(engines, manifest)
     stop_cleanly(engines)
     [grown] = (heap.parent for heap in engines.folder.glob("0/pools/*/*/heap.1"))
-    assert engines.ddb(grown, "superblock")["format_version"] == 2
+    assert engines.ddb(grown, "superblock")["format_version"] >= 2
     engines.start(0)
     engines.wait_for_pool()
-    for store in (store_transactional, store_dynamic, store_settings, backups.store_streams, backups.store_mirror):
+    for store in (store_transactional, store_dynamic, store_tenants, store_settings, backups.store_streams, backups.store_mirror):
         store(engines, manifest)
     assert_holds(engines, manifest)
     caches = engines.json("dmg", "storage", "query", "usage")["caches"]
@@ -257,8 +279,8 @@ def make_drives(engines: Engines, manifest: Manifest) -> None:
     stop_cleanly(engines)
     engines.start(0)
     engines.wait_for_pool()
-    store_transactional(engines, manifest)
-    store_settings(engines, manifest)
+    for store in (grow_drive, store_transactional, store_tenants, store_settings):
+        store(engines, manifest)
     manifest["drives"] = engines.drives_in_use()
     assert sorted(manifest["drives"].values()) == roles and not engines.stores(), manifest["drives"]
     assert_holds(engines, manifest)
@@ -274,7 +296,7 @@ def make_five_engines(engines: Engines, manifest: Manifest) -> None:
     create_container(engines, manifest, "grown", "--type", "POSIX", "--file-oclass", "EC_2P1GX")
     with writing_files(engines, manifest, "grown") as files:
         files.write("after growth", 0, 6 * MIB)
-    for store in (store_level, store_settings, store_keys):
+    for store in (store_level, store_tenants, move_metadata, store_settings, store_keys):
         store(engines, manifest)
     engines.wait_for_redundancy()
     begin_drain(engines)
@@ -302,18 +324,30 @@ def kill_within_transaction(engines: Engines, manifest: Manifest) -> None:
     container.flush(epoch)
     engines.kill()
     manifest["store_format"] = max(engines.store_formats(manifest.get("moving_vpools", [])), default=0)
+    manifest["heap_format"] = max(engines.heap_formats(manifest.get("moving_vpools", [])), default=0)
+    assert manifest["heap_format"] >= 3 or "drives" in manifest, "no heap has had a claim"
+    manifest["audit_logs"] = engines.audit_logs()
+    assert "s3_key_add" in str(manifest["audit_logs"]), "the audit log lacks changes"
     MANIFEST.write_text(json.dumps(manifest))
     # The open container must not try to reach the dead engines.
     os._exit(0)
 
 
 def main(kind: str) -> None:
-    count, make = {"one-engine": (1, make_one_engine), "drives": (1, make_drives), "five-engines": (5, make_five_engines)}[kind]
+    count, make = {
+        "one-engine": (1, make_one_engine),
+        "drives": (1, make_drives),
+        "five-engines": (5, make_five_engines),
+        "undo-log": (3, undo.make_undo_log),
+    }[kind]
     engines = Engines(count)
     manifest: Manifest = {"engines": count, "store_format": 0, "seeds_used": 0, "containers": {}, "answers": []}
     make(engines, manifest)
-    assert engines.pool()["is_one_space"]
-    kill_within_transaction(engines, manifest)
+    if kind == "undo-log":
+        MANIFEST.write_text(json.dumps(manifest))
+    else:
+        assert engines.pool()["is_one_space"]
+        kill_within_transaction(engines, manifest)
 
 
 if __name__ == "__main__":

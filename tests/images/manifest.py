@@ -55,6 +55,36 @@ class Answer(TypedDict):
     response: Any
 
 
+class S3Answer(TypedDict):
+    """What a request of boto3 got when the image was made. Later gateways may add keys."""
+
+    operation: str
+    arguments: dict[str, Any]
+    response: Any
+    body: list[Value]
+
+
+class Upload(TypedDict):
+    id: str
+    parts: list[Value]
+
+
+class EditedObject(TypedDict):
+    """An object whose bytes a mount has changed."""
+
+    body: list[Value]
+    former_etag: str
+
+
+class S3(TypedDict):
+    # The ID and the secret of the keys `root`, `valid` and `revoked`.
+    keys: dict[str, list[str]]
+    answers: list[S3Answer]
+    # Both are keyed by the object's key.
+    uploads: dict[str, Upload]
+    edited: dict[str, EditedObject]
+
+
 class Manifest(TypedDict):
     engines: int
     # The highest version of the store's format among the targets. It is 0 on drives, which `ddb` cannot read.
@@ -70,6 +100,20 @@ class Manifest(TypedDict):
     moving_vpools: NotRequired[list[int]]
     # The roles of each drive, by its UUID.
     drives: NotRequired[dict[str, list[str]]]
+    # The size of each drive, by its UUID. One of them has grown.
+    drive_bytes: NotRequired[dict[str, int]]
+    # The highest version of the heap's format among the targets, like `store_format`.
+    heap_format: NotRequired[int]
+    # The engines to which the metadata has moved.
+    metadata_replicas: NotRequired[list[int]]
+    # Limits by `KIND NAME`: those of the pool, and those within the container `counted`.
+    hard_quotas: NotRequired[dict[str, dict[str, int]]]
+    soft_quotas: NotRequired[dict[str, dict[str, int | None]]]
+    s3: NotRequired[S3]
+    # The lines of each engine's audit log, by the name of its folder.
+    audit_logs: NotRequired[dict[str, list[str]]]
+    # The containers as a copy had them when it fell behind.
+    reverted: NotRequired[dict[str, Container]]
 
 
 def content(seed: int, length: int) -> bytes:
@@ -78,6 +122,10 @@ def content(seed: int, length: int) -> bytes:
         return bytes(length)
     words = (zlib.crc32(b"%d %d" % (seed, sector)).to_bytes(4, "little") for sector in range(length // SECTOR_BYTES + 1))
     return b"".join(((word + b"img") * 74)[:SECTOR_BYTES] for word in words)[:length]
+
+
+def joined(values: list[Value]) -> bytes:
+    return b"".join(content(*value) for value in values)
 
 
 def windows(extents: list[Extent], size: int) -> list[tuple[int, bytes]]:

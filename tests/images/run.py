@@ -18,7 +18,7 @@ TIMEOUT_SECONDS = 900
 UNSHARE = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
 ENTER = f'ip link set lo up && mount -t tmpfs run {ROOT.parent} && mkdir {ROOT} && mount --bind "$0" {ROOT} && "$@"; exit $?'
 # These belong to a run, and not to the stored data.
-LEFT_OUT = ["./engines/*.log", "./engines/programs", "./mount-*", "./site", "*/daos.sock"]
+LEFT_OUT = ["./engines/*.log", "./engines/programs", "./mount-*", "./s3-*", "./site", "*/daos.sock"]
 
 
 def images() -> list[Path]:
@@ -66,9 +66,11 @@ def main() -> None:
     commands = parser.add_subparsers(dest="command", required=True)
     making, checking = commands.add_parser("make"), commands.add_parser("check")
     making.add_argument("image", type=Path)
-    making.add_argument("kind", choices=["one-engine", "drives", "five-engines"])
+    making.add_argument("kind", choices=["one-engine", "drives", "five-engines", "undo-log"])
     checking.add_argument("image", type=Path)
-    checking.add_argument("scenario", choices=["upgrade", "moves", "crashes", "resize", "canary"])
+    checking.add_argument(
+        "scenario", choices=["upgrade", "moves", "crashes", "resize", "canary", "tenants-canary", "revert", "resync"]
+    )
     arguments = parser.parse_args()
     if arguments.command == "make":
         make(arguments.image, arguments.kind, arguments.programs)

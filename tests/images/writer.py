@@ -11,6 +11,13 @@ import daos
 from images.engines import Engines
 from images.manifest import POOL, PRESENT, Entry, Manifest, Value, content
 
+MIB = 1 << 20
+
+
+def new_value(manifest: Manifest, length: int) -> Value:
+    manifest["seeds_used"] += 1
+    return (manifest["seeds_used"], length)
+
 
 class Writer:
     """Changes the objects of one open container."""
@@ -22,8 +29,7 @@ class Writer:
         self.state = self.recorded["states"][PRESENT]
 
     def new_value(self, length: int) -> Value:
-        self.manifest["seeds_used"] += 1
-        return (self.manifest["seeds_used"], length)
+        return new_value(self.manifest, length)
 
     def put(self, kv: daos.Kv, lengths: dict[str, int]) -> None:
         self.put_values(kv, {key: self.new_value(length) for key, length in lengths.items()})
@@ -110,6 +116,12 @@ class TreeWriter:
         entry["size"] = max(entry["size"], offset + length)
         entry.pop("mtime_ns", None)
 
+    def fill(self, path: str, size: int) -> None:
+        """Replaces the bytes of a file by one MiB that repeats, and so takes little room in an image."""
+        value = self.writer.new_value(MIB)
+        (self.root / path).write_bytes(content(*value) * (size // MIB))
+        self._add(path, {"type": "file", "size": size, "extents": [(offset, *value) for offset in range(0, size, MIB)]})
+
     def extend(self, path: str, size: int) -> None:
         """Adds a hole to the end of a file."""
         assert size >= self.tree[path]["size"]
@@ -153,6 +165,10 @@ class TreeWriter:
 
 def create_container(engines: Engines, manifest: Manifest, label: str, *options: str) -> None:
     engines.run("daos", "container", "create", POOL, label, *options)
+    enter_container(manifest, label)
+
+
+def enter_container(manifest: Manifest, label: str) -> None:
     manifest["containers"][label] = {"states": {PRESENT: {"kvs": {}, "documents": {}, "arrays": {}, "tree": {}}}, "snapshots": {}}
 
 
