@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares the headline figures of this checkout with those of another build, in pairs.
 
-  bench/against.py 4756812                     a commit, which is built in target/against
+  bench/against.py 4ba62c9a                    a commit, which is built in target/against
   bench/against.py /opt/daos/bin --pairs 9     a folder with daos_perf, daos_engine, daos and dmg
   bench/against.py main --only "array writes"  some of the figures
   bench/against.py main --only instructions    the counts of instructions, which need no quiet machine

@@ -57,5 +57,6 @@ def programs_of(build: str, names: Sequence[str] = BENCHMARK_PROGRAMS) -> Path:
     print(f"building {commit[:12]} in {tree} (some minutes, once)", file=sys.stderr)
     chosen = [*(f"--package={package}" for package in PACKAGES), *(f"--bin={name}" for name in names if name != LIBRARY)]
     chosen += ["--package=daos-capi", "--lib"] * (LIBRARY in names)
+    chosen += ["--package=daos-s3"] * ("daos_s3" in names)
     run("cargo", "build", "--quiet", "--release", *chosen, folder=tree, CARGO_TARGET_DIR=str(tree / "target"))
     return tree / "target/release"

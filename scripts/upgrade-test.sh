@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Upgrades a system engine by engine from the last release, under a mount that writes: scripts/upgrade-test.sh --help
+# Upgrades a system engine by engine from the last release, under clients that write: scripts/upgrade-test.sh --help
 set -euo pipefail
 repository=$(cd "$(dirname "$0")/.." && pwd)
 case " $* " in
@@ -8,4 +8,5 @@ case " $* " in
 esac
 # shellcheck source=/dev/null
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
-PYTHONPATH=$repository/bench exec python3 "$repository/tests/upgrade.py" "$@"
+venv=$("$repository/scripts/venv.sh")
+PYTHONPATH=$repository/bench exec "$venv/bin/python" "$repository/tests/upgrade.py" "$@"

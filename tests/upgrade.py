@@ -1,10 +1,11 @@
-"""Upgrades three engines with copies one by one, while a mount of the old release writes. Run it as root.
+"""Upgrades three engines with copies one by one, while two mounts and an S3 gateway of the old release write. Run it as root.
 
 Before the last one is upgraded, another one goes back once. After each restart, fresh clients of both releases must find
 all that was acknowledged. In the end clients of both releases write and read, and the new engines survive a crash.
 """
 
 import argparse
+import hashlib
 import itertools
 import os
 import random
@@ -15,15 +16,18 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
+from typing import Any
 
+from botocore.exceptions import ClientError
 from builds import of_checkout, programs_of
 from cluster import Cluster, System, wait_until
+from gateways import Bucket, Gateway, Key, new_key
 from trees import contents
 
-RELEASE = "b1f01b69"
-PROGRAMS = ("daos_engine", "daos", "dmg", "dfuse")
+RELEASE = "4ba62c9a"
+PROGRAMS = ("daos_engine", "daos", "dmg", "dfuse", "daos_s3")
 RANKS = range(3)
 RESTARTS = [(0, "new"), (1, "new"), (0, "old"), (0, "new"), (2, "new")]
 # The writer keeps to so many names, so that comparisons stay short.
@@ -35,8 +39,8 @@ CHANGES = 20
 class Writer:
     """Changes the files of a container through a mount, and remembers what was acknowledged. No call may fail."""
 
-    def __init__(self, container: str) -> None:
-        self.container = f"tank/{container}"
+    def __init__(self, container: str, writes_back: bool = False) -> None:
+        self.container, self.writes_back = f"tank/{container}", writes_back
         self.files: dict[str, bytes] = {}
         self.random = random.Random(container)
         self.changes, self.longest_seconds = 0, 0.0
@@ -46,8 +50,8 @@ class Writer:
     @contextmanager
     def running(self, clients: System) -> Iterator[None]:
         ending = threading.Event()
-        with clients.mounted(self.container) as root, ThreadPoolExecutor(1) as threads:
-            self.work = threads.submit(self._write, root, ending)
+        with self._open(clients) as opened, ThreadPoolExecutor(1) as threads:
+            self.work = threads.submit(self._write, opened, ending)
             try:
                 yield
             finally:
@@ -56,27 +60,38 @@ class Writer:
 
     def wait_for_changes(self) -> None:
         goal = self.changes + CHANGES
-        wait_until("the mount has written on", lambda: self.changes >= goal or self.work.done())
+        wait_until(f"{self.container} has more changes", lambda: self.changes >= goal or self.work.done())
         if self.work.done():
             self.work.result()
 
     def compare(self, clients: System) -> None:
-        """Reads through a new mount, which has nothing in its caches."""
-        with self.changing, clients.mounted(self.container, "--read-only") as root:
-            assert os.statvfs(root).f_blocks
-            found = contents(root)
+        """Reads through a new client, which has nothing in its caches."""
+        with self.changing:
+            found = self._read(clients)
             wrong = sorted(name for name in found | self.files if found.get(name) != self.files.get(name))
             assert found and not wrong, f"these files of {self.container} are not as acknowledged: {wrong}"
 
-    def _write(self, root: Path, ending: threading.Event) -> None:
+    def _open(self, clients: System) -> AbstractContextManager[Any]:
+        return clients.mounted(self.container, *["--write-back"] * self.writes_back)
+
+    def _read(self, clients: System) -> dict[str, Any]:
+        with clients.mounted(self.container, "--read-only") as root:
+            assert os.statvfs(root).f_blocks
+            return contents(root)
+
+    def _write(self, opened: Any, ending: threading.Event) -> None:
         while not ending.wait(0.1):
             with self.changing:
                 began = time.monotonic()
-                self._change(root)
+                self._change(opened)
                 self.longest_seconds = max(self.longest_seconds, time.monotonic() - began)
                 self.changes += 1
 
-    def _change(self, root: Path) -> None:
+    def _new_data(self) -> bytes:
+        [length] = self.random.choices([64, 5000, 70_000, 3 << 20], weights=[8, 8, 8, 1])
+        return self.random.randbytes(length)
+
+    def _change(self, root: Any) -> None:
         name, other = (f"/{number % 6}/{number}" for number in self.random.sample(range(NAMES), 2))
         path, kind = root / name[1:], self.random.choice(["write", "write", "rename", "remove"])
         if name in self.files:
@@ -91,16 +106,62 @@ class Writer:
             self.files[other] = self.files.pop(name)
         else:
             before = self.files.get(name, b"")
-            offset = self.random.randint(0, len(before))
-            [length] = self.random.choices([64, 5000, 70_000, 3 << 20], weights=[8, 8, 8, 1])
-            data = self.random.randbytes(length)
+            offset, data = self.random.randint(0, len(before)), self._new_data()
             path.parent.mkdir(exist_ok=True)
             with path.open("r+b" if name in self.files else "xb") as file:
                 file.seek(offset)
                 file.write(data)
                 file.flush()
-                os.fsync(file.fileno())
-            self.files[name] = before[:offset] + data + before[offset + length :]
+                # Write-back has to keep what it has only gathered, too.
+                if not self.writes_back:
+                    os.fsync(file.fileno())
+            self.files[name] = before[:offset] + data + before[offset + len(data) :]
+
+
+class BucketWriter(Writer):
+    """The same through a gateway. Each object keeps its ETag and its metadata, whichever release has stored it."""
+
+    def __init__(self, bucket: str, key: Key) -> None:
+        super().__init__(bucket)
+        self.bucket, self.key = bucket, key
+
+    @contextmanager
+    def _open(self, clients: System) -> Iterator[Bucket]:
+        with Gateway(clients, "--threads", 1, key=self.key) as gateway:
+            yield Bucket(gateway.s3, self.bucket)
+
+    def _read(self, clients: System) -> dict[str, Any]:
+        found = {}
+        with self._open(clients) as bucket:
+            # Emptied folders may be listed too.
+            for name in (name for name in bucket.listed() if not name.endswith("/")):
+                answer = bucket.get_object(name)
+                found[name] = answer["Body"].read()
+                md5 = hashlib.md5(found[name]).hexdigest()
+                assert (answer["ETag"], answer["Metadata"]) == (f'"{md5}"', {"md5": md5}), f"{name} has lost its description"
+        return found
+
+    def _change(self, bucket: Any) -> None:
+        number, data = self.random.randrange(NAMES), self._new_data()
+        name = f"{number % 6}/{number}"
+        # A change must not cover a loss up.
+        condition = {"IfMatch": hashlib.md5(self.files[name]).hexdigest()} if name in self.files else {"IfNoneMatch": "*"}
+        wanted = None if name in self.files and self.random.random() < 0.3 else data
+        try:
+            if wanted is None:
+                bucket.delete_object(name, **condition)
+            else:
+                bucket.put(name, data, Metadata={"md5": hashlib.md5(data).hexdigest()}, **condition)
+        except ClientError as error:
+            # A failover can end a request with this. It has then been carried out whole, or not at all.
+            assert error.response["Error"]["Code"] == "ServiceUnavailable", error
+            print(f"{name}: {error}", flush=True)
+            found = bucket.get(name) if name in bucket.listed() else None
+            assert found in (wanted, self.files.get(name)), f"{name} is neither old nor new"
+            wanted = found
+        self.files.pop(name, None)
+        if wanted is not None:
+            self.files[name] = wanted
 
 
 class MixedCluster(Cluster):
@@ -141,29 +202,36 @@ def upgrade(cluster: MixedCluster) -> None:
     cluster.start(len(RANKS), copies=1, size_gib=4)
     old.run("dmg", "pool", "create", "--size", "3GiB", "tank")
     old.run("daos", "container", "create", "tank", "home", "--type", "POSIX", "--file-oclass", "EC_2P1GX")
-    first_level, home = cluster.feature_level(), Writer("home")
+    for label in ("scratch", "bucket"):
+        old.run("daos", "container", "create", "tank", label, "--type", "POSIX")
+    old.run("daos", "container", "set-prop", "tank", "bucket", "--properties", "s3:on")
+    first_level = cluster.feature_level()
+    writers = [Writer("home"), Writer("scratch", writes_back=True), BucketWriter("bucket", new_key(old))]
 
     def check() -> None:
         cluster.wait_until_all_serve()
-        home.wait_for_changes()
-        home.compare(old)
-        home.compare(new)
+        for writer in writers:
+            writer.wait_for_changes()
+            writer.compare(old)
+            writer.compare(new)
         level = cluster.feature_level()
         assert level == first_level or "old" not in cluster.intended, "the feature level has risen beside an old engine"
-        print(f"engines {' '.join(cluster.intended)}: feature level {level}, {home.changes} changes are kept", flush=True)
+        changes = sum(writer.changes for writer in writers)
+        print(f"engines {' '.join(cluster.intended)}: feature level {level}, {changes} changes are kept", flush=True)
 
-    with home.running(old):
+    with ExitStack() as running:
+        for writer in writers:
+            running.enter_context(writer.running(old))
         check()
         for rank, build in RESTARTS:
             cluster.stop_engine(rank)
-            home.wait_for_changes()
+            for writer in writers:
+                writer.wait_for_changes()
             cluster.start_engine(rank, build)
             check()
         wait_until("no feature level is pending", lambda: not new.json("dmg", "system", "get-prop")["engines_upgraded"])
-        home.wait_for_changes()
-        home.compare(new)
+        check()
 
-    writers = [home]
     for label, clients in ("by-old", old), ("by-new", new):
         clients.run("daos", "container", "create", "tank", label, "--type", "POSIX")
         writers.append(Writer(label))
@@ -179,7 +247,8 @@ def upgrade(cluster: MixedCluster) -> None:
     cluster.wait_until_all_serve()
     for writer in writers:
         writer.compare(new)
-    print(f"passed, also after a crash of all engines; the slowest change took {home.longest_seconds:.1f} s")
+    longest_seconds = max(writer.longest_seconds for writer in writers)
+    print(f"passed, also after a crash of all engines; the slowest change took {longest_seconds:.1f} s")
 
 
 def main() -> None:
@@ -194,7 +263,7 @@ def main() -> None:
     options = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("the test mounts file systems; run it as root")
-    new = programs_of(options.new or of_checkout("daos-engine", "daos-cli", "dfuse"), PROGRAMS)
+    new = programs_of(options.new or of_checkout("daos-engine", "daos-cli", "dfuse", "daos-s3"), PROGRAMS)
     old = programs_of(options.old, PROGRAMS)
     if (old / "daos_engine").samefile(new / "daos_engine"):
         parser.error("the old and the new engine are the same file")
