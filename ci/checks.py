@@ -108,6 +108,8 @@ REAL_TIME = (
 )
 # It takes the memory after two rounds as its baseline. Beside other processes, libfabric's pools fill only later.
 ALONE_TEST = "xstream/ofi/tests/deaths.rs"
+# It makes loop devices, so --quick leaves it out.
+ROOT_TEST = "xstream/devices/tests/page_cache.rs"
 # They count their peers. A process of another check may still call the free port that one of their endpoints gets.
 COUNT_PEERS = ("xstream/ofi/tests/", "xstream/secure/tests/")
 OWN_NETWORK = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
@@ -235,6 +237,7 @@ def main() -> int:
         os.environ.setdefault(variable, value)
     checks = [*steps, *(rust_tests() if options.full else without_slow(rust_tests())), DOCUMENTATION]
     checks += FULL_LAST if options.full else []
+    checks = [check for check in checks if not (options.quick and check.name == ROOT_TEST)]
     for name in options.names:
         if not any(name in check.name for check in checks):
             parser.error(f"no check is called {name!r}; there are: {', '.join(check.name for check in checks)}")

@@ -4,7 +4,10 @@ use std::{
     fs::File,
     io::{self, Seek, SeekFrom},
     ops::Range,
-    os::unix::fs::{FileTypeExt, MetadataExt},
+    os::{
+        fd::AsRawFd,
+        unix::fs::{FileTypeExt, MetadataExt},
+    },
     rc::Rc,
     sync::Arc,
 };
@@ -12,7 +15,7 @@ use std::{
 use daos_drives::{Device, Source, write_zeros};
 use daos_xstream::{Copied, Doing, Durability, Env, IoBuffer, MediaError, MediaFile, Transfer};
 use daos_xstream_uring::{UringFile, UringMedia};
-use rustix::fs::{major, minor};
+use rustix::fs::{Mode, OFlags, fcntl_getfl, major, minor, open};
 
 use crate::needs_no_flush;
 
@@ -37,6 +40,16 @@ impl Kernel {
         Ok(Self { file, path, bytes, may_unmap: is_block_device, uses_dsync })
     }
 
+    /// Linux reports a failed write-back once to each open file. So without direct I/O each core opens its own.
+    fn for_one_core(&self) -> io::Result<File> {
+        let flags = fcntl_getfl(&self.file)?;
+        if flags.contains(OFlags::DIRECT) {
+            return self.file.try_clone();
+        }
+        let path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
+        Ok(open(path, flags & OFlags::RWMODE | OFlags::CLOEXEC, Mode::empty())?.into())
+    }
+
     fn failed(&self, error: &io::Error) -> MediaError {
         MediaError::Failed(format!("{}: {error}", self.path))
     }
@@ -44,12 +57,13 @@ impl Kernel {
 
 impl<E: Env<Media = Copied<UringMedia>>> Source<E> for Kernel {
     fn attach(self: Arc<Self>, env: &E) -> Result<Rc<dyn Device>, MediaError> {
-        let file = self.file.try_clone().map_err(|error| self.failed(&error))?;
+        let file = self.for_one_core().map_err(|error| self.failed(&error))?;
         let file = env.media().own().base().adopt(file.into(), self.path.clone(), self.bytes);
         Ok(Rc::new(Attached {
             uses_dsync: self.uses_dsync && file.is_direct(),
             file,
             may_unmap: self.may_unmap,
+            _source: self,
         }))
     }
 
@@ -68,6 +82,8 @@ struct Attached {
     may_unmap: bool,
     /// Durable writes use `RWF_DSYNC` instead of a flush.
     uses_dsync: bool,
+    /// Its open file has the lock of the drive.
+    _source: Arc<Kernel>,
 }
 
 /// A page cache drops what it has no room for, and tells one caller. The other files of the drive would not hear of their loss,

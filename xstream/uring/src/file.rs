@@ -12,6 +12,7 @@ use io_uring::{opcode, types};
 use crate::{
     media::{media_error, sync},
     ring::{Held, Kind, Ring, Transfer},
+    write_back::WriteBack,
 };
 
 /// An open file, or block device, of the real world.
@@ -25,7 +26,8 @@ struct Inner {
     descriptor: Rc<OwnedFd>,
     path: String,
     size: u64,
-    direct: bool,
+    /// `None` with direct I/O.
+    write_back: Option<WriteBack>,
 }
 
 impl UringFile {
@@ -36,13 +38,14 @@ impl UringFile {
         size: u64,
         direct: bool,
     ) -> Self {
-        Self { inner: Rc::new(Inner { ring, descriptor, path, size, direct }) }
+        let write_back = (!direct).then(|| WriteBack::new(ring.clone(), descriptor.clone()));
+        Self { inner: Rc::new(Inner { ring, descriptor, path, size, write_back }) }
     }
 
     /// Whether transfers bypass the page cache. Where the file system refuses that, they go through it; durability is the
     /// same, as it comes from flushes.
     pub fn is_direct(&self) -> bool {
-        self.inner.direct
+        self.inner.write_back.is_none()
     }
 
     /// A durable write by `RWF_DSYNC`. It is the faster one for direct I/O on a block device with FUA, or without a volatile cache.
@@ -113,21 +116,34 @@ impl UringFile {
             Ok(()) => {
                 let inner = self.inner.clone();
                 let descriptor = inner.descriptor.clone();
+                // A linked flush could take the error of another write, or miss its own.
+                let (kind, since) = match &inner.write_back {
+                    Some(write_back) if kind == Kind::FlushedWrite => (Kind::Write, write_back.ended()),
+                    _ => (kind, 0),
+                };
                 let transfer = Transfer::new(kind, descriptor.as_raw_fd(), offset, &mut buffer);
                 let held = Held { buffer: Some(buffer), file: Some(descriptor), ..Held::default() };
                 let done = inner.ring.transfer(transfer, held);
-                Ok((inner, done))
+                Ok((inner, done, since))
             }
             Err(error) => Err((buffer, Err(error))),
         };
         async move {
             match started {
                 Err(finished) => finished,
-                Ok((inner, done)) => {
-                    let (held, result) = done.await;
-                    let buffer = held.buffer.expect("a transfer holds its buffer");
+                Ok((inner, done, since)) => {
+                    let (buffer, mut result) = {
+                        let (held, result) = done.await;
+                        (held.buffer.expect("a transfer holds its buffer"), result.map(drop))
+                    };
+                    if let Some(write_back) = &inner.write_back
+                        && kind == Kind::FlushedWrite
+                        && result.is_ok()
+                    {
+                        result = Box::pin(write_back.sync_since(since)).await;
+                    }
                     let action = if kind == Kind::Read { "read" } else { "write" };
-                    (buffer, result.map(drop).map_err(|errno| media_error(&inner.path, action, errno)))
+                    (buffer, result.map_err(|errno| media_error(&inner.path, action, errno)))
                 }
             }
         }
@@ -192,9 +208,17 @@ impl MediaFile for UringFile {
     fn flush(&self) -> impl Future<Output = Result<(), MediaError>> + 'static {
         let inner = self.inner.clone();
         async move {
-            let result = sync(&inner.ring, &inner.descriptor, true).await;
+            let result = match &inner.write_back {
+                None => sync(&inner.ring, &inner.descriptor, true).await,
+                Some(write_back) => Box::pin(write_back.flush()).await,
+            };
             result.map_err(|errno| media_error(&inner.path, "flush", errno))
         }
+    }
+
+    fn flushes_durable_writes(&self) -> bool {
+        // Without direct I/O they share their syncs. And a later flush could miss an error that another caller's flush has reported.
+        self.is_direct()
     }
 
     fn discard(&self, offset: u64, length: u64) -> impl Future<Output = Result<(), MediaError>> + 'static {

@@ -27,6 +27,7 @@ mod readiness;
 mod ring;
 mod run;
 mod shutdown;
+mod write_back;
 
 pub use clock::{UringClock, now};
 pub use config::{Config, WorldError, ensure_locked_memory, usable_cpus};

@@ -28,7 +28,7 @@ use io_uring::{opcode, types};
 
 use crate::{
     file::UringFile,
-    ring::{Held, Ring},
+    ring::{Completion, Held, Ring},
 };
 
 /// How much zeroing a new file writes at once, and how many such writes are in flight.
@@ -66,6 +66,7 @@ impl UringMedia {
     }
 
     /// A file or block device of `size` bytes that was opened elsewhere, on this xstream's ring.
+    /// Without direct I/O nobody else may sync the same open file: Linux reports a failed write-back to it only once.
     pub fn adopt(&self, descriptor: OwnedFd, path: String, size: u64) -> UringFile {
         let direct = rustix::fs::fcntl_getfl(&descriptor)
             .is_ok_and(|flags| flags.contains(rustix::fs::OFlags::DIRECT));
@@ -322,9 +323,13 @@ async fn fill(file: &UringFile, path: &Location, options: OpenOptions) -> Result
 
 /// Flushes a file or folder to the device; with `data_only` without metadata that reading does not need.
 pub(crate) async fn sync(ring: &Rc<Ring>, file: &Rc<OwnedFd>, data_only: bool) -> Result<(), i32> {
+    begin_sync(ring, file, data_only).await.1.map(drop)
+}
+
+pub(crate) fn begin_sync(ring: &Rc<Ring>, file: &Rc<OwnedFd>, data_only: bool) -> Completion {
     let flags = if data_only { types::FsyncFlags::DATASYNC } else { types::FsyncFlags::empty() };
     let entry = opcode::Fsync::new(types::Fd(file.as_raw_fd())).flags(flags).build();
-    ring.operate(entry, Held { file: Some(file.clone()), ..Held::default() }).await.1.map(drop)
+    ring.operate(entry, Held { file: Some(file.clone()), ..Held::default() })
 }
 
 /// Bytes of a file or block device.
