@@ -200,7 +200,7 @@ impl Cluster {
         self.sim.block_on(&self.admin, |env| async move {
             let is_true = |notice: &Notice| match &*notice.kind {
                 "WentBack" => shared.decay.damaged_logs.borrow().contains(&(notice.rank as usize)),
-                kind => ["Unread", "NoUndo", "ReplicasSet"].contains(&kind),
+                kind => ["Unread", "NoUndo", "ReplicasSet", "DroppedFrame"].contains(&kind),
             };
             let story = match shared.service(&env).notices().await {
                 Ok(notices) if notices.iter().all(is_true) => return,

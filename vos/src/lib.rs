@@ -63,8 +63,9 @@ pub use bookmarks::BOOKMARKS;
 pub use container::{ArrayKeys, Batch, Census, Container};
 pub use daos_umem::Pins as PinnedPages;
 pub use daos_umem::{
-    CacheUsage, DiskAlarm, FOREIGN_FRAME, FrameInfo, Inspection, LogCut, LogMark, MediaInspection, MediaKind,
-    Missed, PageCache, Persisted, Sealed, UNASKED_FRAME, UNREPEATED_CLAIM, UNREPEATED_WRITE, WalInspection,
+    CacheUsage, DiskAlarm, DroppedFrame, FOREIGN_FRAME, FrameInfo, Inspection, LogCut, LogMark,
+    MediaInspection, MediaKind, Missed, PageCache, Persisted, Sealed, UNASKED_FRAME, UNREPEATED_CLAIM,
+    UNREPEATED_WRITE, WalInspection,
 };
 pub use differences::Comparison;
 pub use error::{DAMAGED_PAGE, Error, FULL_DISK};

@@ -12,8 +12,8 @@ use std::{
 
 use daos_types::{Checksum, ObjectId};
 use daos_umem::{
-    Inspection, LogMark, MediaKind, Off, PageCache, Persisted, Sealed, Series, Store, StoreOptions,
-    Transaction, blocks_path,
+    DroppedFrame, Inspection, LogMark, MediaKind, Off, PageCache, Persisted, Sealed, Series, Store,
+    StoreOptions, Transaction, blocks_path,
     space::{SpaceMap, SpaceRoot},
 };
 use daos_xstream::{BLOCK_BYTES, Bug, Env, IoBuffer, Media, OpenOptions, Rng, Spawn, sync::Semaphore};
@@ -161,7 +161,20 @@ impl<E: Env> Pool<E> {
     /// As [`open`](Self::open), but pages of the heap are loaded when they are needed, within the budget of `cache`. A damaged page fails
     /// only what lies on it. Use the pool within [`paged`](Self::paged): elsewhere the core stands still for each absent page.
     pub async fn open_cached(env: &E, directory: &str, cache: &PageCache) -> Result<Self, Error> {
+        Self::open_reporting(env, directory, cache, drop).await
+    }
+
+    /// The same. It reports the newest frame of the log if that is left out, also if the pool then fails to open.
+    pub async fn open_reporting(
+        env: &E,
+        directory: &str,
+        cache: &PageCache,
+        report: impl FnOnce(DroppedFrame),
+    ) -> Result<Self, Error> {
         let store = Store::open_in(env, directory, Some(cache)).await.map_err(from_store)?;
+        if let Some(frame) = store.dropped_frame() {
+            report(frame);
+        }
         Self::from_store(env, directory, store).await
     }
 

@@ -132,6 +132,8 @@ impl Cluster {
     pub(super) fn check_no_false_alarm(&self, expected: &[&str]) -> Checked {
         self.events()?.iter().try_for_each(|event| {
             let is_true = ALARMS.contains(&&*event.kind) && self.engines.suspects[event.rank as usize].get();
+            // Each crash may tear a frame.
+            let is_true = is_true || event.kind == "DroppedFrame";
             ensure(is_true || expected.contains(&&*event.kind), || format!("a false alarm: {}", event.text))
         })
     }

@@ -119,7 +119,8 @@ impl Pair {
 
     fn events(&self) -> Vec<String> {
         let notices = self.system.do_task(async |_, service| service.notices().await.expect("an answer"));
-        notices.into_iter().map(|notice| notice.kind).collect()
+        // Each crash may tear a frame.
+        notices.into_iter().map(|notice| notice.kind).filter(|kind| kind != "DroppedFrame").collect()
     }
 
     /// Whether each replica has these rounds.

@@ -49,6 +49,6 @@ pub use series::Series;
 pub use splice::splice;
 pub use store::{Counters, MediaKind, Store, StoreError, StoreOptions, Verified};
 pub use transaction::Transaction;
-pub use wal::{Claim, DEFERRED_BYTES_MAX, FORMAT_VERSION, LogMark, blocks_path};
+pub use wal::{Claim, DEFERRED_BYTES_MAX, DroppedFrame, FORMAT_VERSION, LogMark, blocks_path};
 pub use wal::{FOREIGN_FRAME, LogCut, UNASKED_FRAME, UNREPEATED_WRITE};
 pub use wal::{REUSED_CLAIM, UNCHECKED_CLAIM, UNFLUSHED_CLAIM, UNREPEATED_CLAIM};

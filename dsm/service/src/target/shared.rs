@@ -1,12 +1,12 @@
 //! What all targets of an xstream share: memory, the clock of epochs, and the ways to the services and to other engines.
 
-use std::{cell::RefCell, pin::Pin, rc::Rc};
+use std::{cell::RefCell, pin::Pin, rc::Rc, time::Duration};
 
 use daos_dsm::rpc::target::{Advice, HandleInfo, Question};
 use daos_types::Epoch;
 use daos_vos::{MediaKind, PageCache};
 use daos_xstream::{
-    Clock, Defect, Env, Time,
+    Class, Clock, Defect, Env, Spawn, Time,
     rpc::Status,
     sync::Semaphore,
     telemetry::{Counter, Metrics},
@@ -24,6 +24,8 @@ use crate::{engines::Engines, refusal::Refusal};
 
 /// A target goes on announcing a write whose attempt is over.
 const LATE_ANNOUNCEMENT: Defect = Defect::Named("late-announcement");
+/// How soon a notice is repeated that has not arrived.
+const NOTICE_AGAIN: Duration = Duration::from_millis(500);
 
 /// An answer of the services that is under way.
 pub type Asking = Pin<Box<dyn Future<Output = Result<Advice, Refusal>>>>;
@@ -102,6 +104,20 @@ impl<E: Env> Shared<E> {
     /// Asks the services.
     pub async fn ask(&self, question: Question) -> Result<Advice, Refusal> {
         (self.ask)(question).await
+    }
+
+    /// See [`Host::notify`](super::Host::notify).
+    pub fn notify(self: &Rc<Self>, kind: &str, text: String) {
+        tracing::warn!(kind, "{text}");
+        let (env, shared, notice) =
+            (self.env.clone(), self.clone(), Question::Notice { kind: kind.to_owned(), text });
+        self.env.scheduler().spawn(Class::Service, "notice", async move {
+            let may_pass =
+                |refusal: Refusal| refusal.status.retry_helps() || refusal.status == Status::NOT_LEADER;
+            while shared.ask(notice.clone()).await.is_err_and(may_pass) {
+                env.clock().sleep_until(env.clock().now() + NOTICE_AGAIN).await;
+            }
+        });
     }
 
     /// Asks what is known of a handle that a client uses, and keeps it.

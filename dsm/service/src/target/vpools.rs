@@ -5,7 +5,7 @@ use std::{
     rc::Rc,
 };
 
-use daos_vos::{PageCache, Pool};
+use daos_vos::{DroppedFrame, PageCache, Pool};
 use daos_xstream::{Bug, Clock, Env, rpc::Status};
 use uuid::Uuid;
 
@@ -41,13 +41,32 @@ impl<E: Env> Target<E> {
                 true => &PageCache::new(self.shared.cache.usage().budget_bytes),
                 false => &self.shared.cache,
             };
-            let vpool = Pool::open_cached(&self.env, &directory, cache).await?;
+            let report = |frame| self.report_dropped(uuid, frame);
+            let vpool = Pool::open_reporting(&self.env, &directory, cache, report).await?;
             let users = self.uses.load(&vpool).await?;
             let transactions = self.decisions.load_transactions(&vpool).await?;
             let records = gate::load(&vpool).await?;
             self.keep(uuid, vpool, users, (transactions, records))
         };
         self.pools.one_at_a_time(uuid, open).await
+    }
+
+    /// A torn frame and a damaged one look the same, so an administrator hears of both.
+    fn report_dropped(&self, pool: Uuid, frame: DroppedFrame) {
+        let vpool = match &self.guest {
+            Some(guest) => format!("vpool {} of pool {pool}", guest.vpool.ordinal),
+            None => format!("the vpool of pool {pool} on target {}.{}", self.id.rank, self.id.index),
+        };
+        let data = match frame.block_bytes {
+            0 => String::new(),
+            bytes => format!(" and {bytes} bytes of data"),
+        };
+        let text = format!(
+            "{vpool} has dropped the newest frame of its log, with {} bytes of changes{data}. If a crash has torn it, nothing \
+             acknowledged is lost. If the device has damaged it, the last writes before the crash are lost: check them, and the device",
+            frame.log_bytes
+        );
+        self.shared.notify("DroppedFrame", text);
     }
 
     /// Lets go of a pool: of its handles first.

@@ -11,7 +11,7 @@ use daos_dsm_service::{Host, ScrubConfig, ScrubUsage, ServiceConfig};
 use daos_types::Epoch;
 use daos_vos::ScrubRate;
 use daos_xstream::{Bug, Clock, Env, WallTime};
-use daos_xstream_sim::{Config, Loss, SimEnv, Simulation, seeds_of};
+use daos_xstream_sim::{Config, Disk, Loss, SimEnv, Simulation, seeds_of};
 
 const TARGETS: u32 = 2;
 const VALUES: u32 = 24;
@@ -52,10 +52,25 @@ fn scrubbed(cluster: &Cluster, target: u32) -> ScrubUsage {
     target.map(|target| target.usage().scrub).unwrap_or_default()
 }
 
-/// An idle log ends in an empty frame. Without that, damage to the newest blocks would look like a torn write.
-fn kill_when_idle(cluster: &Cluster) {
-    cluster.sim.run_for(Duration::from_millis(200)).expect("it runs");
-    cluster.engine.kill(Loss::Process);
+/// The file of the second target's block tier.
+fn blocks_of(cluster: &Cluster) -> String {
+    let mut paths = cluster.engine.disk().files().into_iter().map(|(path, _)| path);
+    paths.find(|path| path.ends_with("/1/blocks")).expect("a block tier")
+}
+
+/// Where a value with an odd number begins in that file.
+fn place_of(cluster: &Cluster, number: u32) -> u64 {
+    let (disk, blocks) = (cluster.engine.disk(), blocks_of(cluster));
+    let is_it = |at: &u64| disk.bytes(&blocks, *at..at + 4096) == [number as u8; 4096];
+    (0..POOL_BYTES / 4).step_by(4096).find(is_it).expect("the value")
+}
+
+/// The events about frames that a start has dropped.
+fn dropped_frames(cluster: &Cluster) -> Vec<String> {
+    cluster.sim.run_for(Duration::from_millis(600)).expect("it runs");
+    let notices = cluster.run(&cluster.client(), |client| async move { client.service.notices().await });
+    let notices = notices.expect("the events").into_iter();
+    notices.filter(|notice| notice.kind == "DroppedFrame").map(|notice| notice.text).collect()
 }
 
 /// Starts an engine that was killed, when the next pass is due.
@@ -68,18 +83,22 @@ fn start_when_due(cluster: &Cluster) {
 /// A byte of a value changed on a disk that stood still, and nobody was to know before the value was read.
 #[test]
 fn damage_is_found_while_others_are_served() {
+    let mut scrubbed_seeds = 0;
     for seed in seeds_of(0..8) {
         let cluster = cluster(seed, RATE);
         let client = cluster.client();
         let epoch = cluster.run(&client, |client| async move { fill(&client).await });
         assert_eq!(scrubbed(&cluster, 1).faults, 0);
-        kill_when_idle(&cluster);
-        let disk = cluster.engine.disk();
-        let files = disk.files();
-        let (blocks, _) = files.iter().find(|(path, _)| path.ends_with("/1/blocks")).expect("a block tier");
+        cluster.engine.kill(Loss::Process);
+        let (disk, blocks) = (cluster.engine.disk(), &blocks_of(&cluster));
         let byte = disk.written_byte(blocks, 1).expect("something written");
         assert!(disk.flip_bit(blocks, byte * 8));
         start_when_due(&cluster);
+        // The newest frame goes with its data, so the scrubber has nothing to find. An event says so.
+        if !dropped_frames(&cluster).is_empty() {
+            continue;
+        }
+        scrubbed_seeds += 1;
         // Everything else is read meanwhile, over and over.
         let engine = cluster.engine.env(1);
         let (refused, rounds) = cluster.run(&client, move |client| async move {
@@ -124,6 +143,69 @@ fn damage_is_found_while_others_are_served() {
         let mended = scrubbed(&cluster, 1);
         assert_eq!((mended.passes, mended.faults, mended.damaged_pools), (3, 2, 0), "{mended:?}");
     }
+    assert!(scrubbed_seeds > 0);
+}
+
+/// Fills a pool, kills its engine after `idle`, damages the value that was written last, and starts the engine.
+fn with_newest_value_damaged(idle: Duration, damage: impl Fn(&Disk, &str, u64) -> bool) -> Cluster {
+    let cluster = cluster(0, RATE);
+    cluster.run(&cluster.client(), |client| async move { fill(&client).await });
+    cluster.sim.run_for(idle).expect("it runs");
+    cluster.engine.kill(Loss::Process);
+    assert!(damage(&cluster.engine.disk(), &blocks_of(&cluster), place_of(&cluster, VALUES * TARGETS - 1)));
+    start_when_due(&cluster);
+    cluster
+}
+
+/// Such damage looks like a torn write. The committed values of that frame were gone without a word.
+#[test]
+fn damage_to_the_data_of_the_newest_frame_is_an_event() {
+    let cluster = with_newest_value_damaged(Duration::ZERO, |disk, blocks, at| disk.flip_bit(blocks, at * 8));
+    let [event] = &dropped_frames(&cluster)[..] else { panic!("there is not one event") };
+    cluster.sim.run_for(Duration::from_secs(20)).expect("it runs");
+    let found = scrubbed(&cluster, 1);
+    let lost_bytes = (u64::from(VALUES) - found.records) * VALUE_BYTES as u64;
+    assert!(found.faults == 0 && lost_bytes > 0, "{found:?}");
+    assert!(
+        event.contains("on target 0.1 ") && event.contains(&format!(" {lost_bytes} bytes of data")),
+        "{event}"
+    );
+    cluster.restart(Loss::Process);
+    assert!(dropped_frames(&cluster).is_empty(), "the next start drops nothing");
+}
+
+#[test]
+fn damage_behind_the_header_of_the_newest_frame_is_an_event() {
+    let cluster = with_newest_value_damaged(Duration::ZERO, |disk, blocks, _| {
+        let log = blocks.replace("blocks", "log");
+        let is_frame = |at: &u64| disk.bytes(&log, *at..at + 4) == disk.bytes(&log, 0..4);
+        let newest = (0..256).map(|block| block * 4096).rfind(is_frame).expect("a frame");
+        disk.flip_bit(&log, (newest + 100) * 8)
+    });
+    let events = dropped_frames(&cluster);
+    assert!(matches!(&events[..], [event] if event.contains(" bytes of changes. ")), "{events:?}");
+}
+
+#[test]
+fn unreadable_data_of_the_newest_frame_keeps_its_pool_closed() {
+    let cluster = with_newest_value_damaged(Duration::ZERO, Disk::break_sector);
+    let findings = cluster.run(&cluster.client(), |client| async move { client.service.findings().await });
+    let findings = findings.expect("the findings");
+    assert!(
+        findings.iter().any(|finding| finding.is_fault && finding.text.contains("cut-log")),
+        "{findings:?}"
+    );
+    assert!(dropped_frames(&cluster).is_empty());
+}
+
+/// An idle log ends in an empty frame, so the one before is known to be whole.
+#[test]
+fn damage_to_the_newest_data_of_an_idle_log_is_a_fault() {
+    let idle = Duration::from_millis(200);
+    let cluster = with_newest_value_damaged(idle, |disk, blocks, at| disk.flip_bit(blocks, at * 8));
+    cluster.sim.run_for(Duration::from_secs(20)).expect("it runs");
+    let found = scrubbed(&cluster, 1);
+    assert_eq!((found.records, found.faults, dropped_frames(&cluster).len()), (u64::from(VALUES), 1, 0));
 }
 
 /// A sector that cannot be read is damage like any other, and the pass goes on behind it; a device that is gone ends the
@@ -133,11 +215,9 @@ fn one_sector_is_a_fault_and_a_whole_device_is_another_matter() {
     let cluster = cluster(3, RATE);
     let client = cluster.client();
     cluster.run(&client, |client| async move { fill(&client).await });
-    kill_when_idle(&cluster);
+    cluster.engine.kill(Loss::Process);
     let disk = cluster.engine.disk();
-    let files = disk.files();
-    let (blocks, _) = files.iter().find(|(path, _)| path.ends_with("/1/blocks")).expect("a block tier");
-    assert!(disk.break_sector(blocks, disk.written_byte(blocks, 1).expect("something written")));
+    assert!(disk.break_sector(&blocks_of(&cluster), place_of(&cluster, 1)));
     start_when_due(&cluster);
     cluster.sim.run_for(Duration::from_secs(20)).expect("it runs");
     let found = scrubbed(&cluster, 1);

@@ -164,6 +164,11 @@ impl<E: Env> Store<E> {
         self.0.wal.as_ref().map(|wal| wal.marks()).unwrap_or_default()
     }
 
+    /// The newest frame of the log, if opening has left it out. No later opening tells of it.
+    pub fn dropped_frame(&self) -> Option<wal::DroppedFrame> {
+        self.0.wal.as_ref()?.dropped
+    }
+
     /// The store in `directory` as opening it would find it, without writing to its files. Pages are read when they are used.
     /// Changes to it are changes in memory.
     pub async fn inspect(env: &E, directory: &str) -> Result<(Self, Inspection), StoreError> {

@@ -38,7 +38,7 @@ pub use cut::LogCut;
 pub(crate) use cut::cut as cut_log;
 pub use mark::LogMark;
 pub(crate) use mark::read as read_mark;
-pub use newest::{UNCHECKED_CLAIM, UNREPEATED_CLAIM, blocks_path};
+pub use newest::{DroppedFrame, UNCHECKED_CLAIM, UNREPEATED_CLAIM, blocks_path};
 pub(crate) use pace::pause_for;
 pub(crate) use recovery::{create, inspect, open, read_uuid};
 pub use repair::{FOREIGN_FRAME, UNASKED_FRAME};
@@ -92,6 +92,8 @@ pub(crate) struct Wal<E: Env> {
     pub persisted: Cell<u64>,
     /// What was found on media when the heap was opened.
     found: LogMark,
+    /// What was left out then.
+    pub dropped: Option<DroppedFrame>,
     /// The number of the frame after the last durable one.
     next_frame: Cell<u64>,
     /// Raised when a frame is durable.

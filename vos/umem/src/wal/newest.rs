@@ -18,7 +18,7 @@ use crate::{
     StoreError, series, splice,
     wal::{
         BLOCK, File,
-        frame::{ClaimRecord, LogIdentity},
+        frame::{ClaimRecord, FrameHeader, LogIdentity},
     },
 };
 
@@ -26,6 +26,24 @@ use crate::{
 pub const UNCHECKED_CLAIM: Defect = Defect::Named("unchecked-claim");
 /// Canary: a super-block vouches for a frame whose blocks were only read.
 pub const UNREPEATED_CLAIM: Defect = Defect::Named("unrepeated-claim");
+
+/// A newest frame that was left out although its header has a valid checksum. A crash has torn it, or the device has damaged it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DroppedFrame {
+    /// Bytes of its changes in the log. They were acknowledged only if the device is at fault.
+    pub log_bytes: u64,
+    /// Bytes of the blocks that it claims; 0 if the frame itself is not whole.
+    pub block_bytes: u64,
+}
+
+impl DroppedFrame {
+    pub(super) fn new(header: &FrameHeader, claims: &[ClaimRecord]) -> Self {
+        Self {
+            log_bytes: header.payload_bytes.into(),
+            block_bytes: claims.iter().map(|claim| u64::from(claim.length)).sum(),
+        }
+    }
+}
 
 /// The first of the files that claims name, for the heap in `directory`.
 pub fn blocks_path(directory: &str) -> String {

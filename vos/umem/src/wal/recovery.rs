@@ -42,7 +42,7 @@ use crate::{
         image::{Image, read_head},
         loader::Loader,
         log_file::LogFile,
-        newest::Claimed,
+        newest::{Claimed, DroppedFrame},
         replay::{LogReader, Replay, grow_to_header},
         scrub,
         stall::Stalls,
@@ -124,6 +124,7 @@ struct Loaded<E: Env> {
     frames: Vec<FrameInfo>,
     /// The blocks of the newest frame, unless a super-block vouches for it.
     claimed: Option<Claimed<E>>,
+    dropped: Option<DroppedFrame>,
 }
 
 impl<E: Env> Loaded<E> {
@@ -169,9 +170,10 @@ impl<E: Env> Loaded<E> {
             promised: batch_valid.max(image.super_block.valid_position),
             claimed: None,
             lacks_blocks: false,
+            dropped: None,
         };
         replay.run_to_end(promise_may_be_lost).await?;
-        let Replay { dirty, lost, position, sequence, generation, frames, claimed, .. } = replay;
+        let Replay { dirty, lost, position, sequence, generation, frames, claimed, dropped, .. } = replay;
         let frames = frames.unwrap_or_default();
         image.unwritten = lost.into_values().collect();
         grow_to_header(&mut arena, &layout).map_err(|error| damaged_heap(directory, error))?;
@@ -196,6 +198,7 @@ impl<E: Env> Loaded<E> {
             batch_blocks_pending,
             frames,
             claimed,
+            dropped,
         })
     }
 }
@@ -279,6 +282,7 @@ pub(crate) async fn open<E: Env>(
         sequence,
         generation,
         claimed,
+        dropped,
         ..
     } = loaded;
     let SuperBlock { uuid, log_key, log_bytes, .. } = image.super_block;
@@ -335,6 +339,7 @@ pub(crate) async fn open<E: Env>(
         uuid: Uuid::from_bytes(uuid),
         persisted: Cell::new(position),
         found,
+        dropped,
         next_frame: Cell::new(sequence),
         written: Signal::default(),
         wanted: Cell::new(0),

@@ -19,7 +19,7 @@ use crate::{
         loader::Loader,
         log_file::LogFile,
         mark::UNREADABLE_MAX,
-        newest::Claimed,
+        newest::{Claimed, DroppedFrame},
     },
 };
 
@@ -152,6 +152,8 @@ pub(super) struct Replay<'a, E: Env> {
     pub claimed: Option<Claimed<E>>,
     /// The next frame is whole, but lacks its blocks.
     pub lacks_blocks: bool,
+    /// The next frame, if it has a header and is left out.
+    pub dropped: Option<DroppedFrame>,
 }
 
 /// Frames that were read, and are not applied yet.
@@ -189,7 +191,7 @@ impl<E: Env> Replay<'_, E> {
             if repaired.replace(self.position) == Some(self.position) {
                 return Err(self.damaged("a frame is damaged, and the device does not take its repair"));
             }
-            (self.reader, self.unreadable) = (LogReader::new(log, self.position), None);
+            (self.reader, self.unreadable, self.dropped) = (LogReader::new(log, self.position), None, None);
         }
     }
 
@@ -290,6 +292,7 @@ impl<E: Env> Replay<'_, E> {
             let frame = self.reader.get(self.position, header.frame_bytes()).await?;
             let payload = &frame[HEADER_BYTES..][..header.payload_bytes as usize].to_vec();
             if !header.matches(&self.identity, payload) {
+                self.dropped = Some(DroppedFrame::new(&header, &[]));
                 break;
             }
             let claims = claims_in(header.transactions, payload).ok_or_else(|| self.damaged(NO_SENSE))?;
@@ -297,6 +300,7 @@ impl<E: Env> Replay<'_, E> {
             self.claimed = None;
             if !claims.is_empty() && !Box::pin(self.has_blocks(&header, &claims)).await? {
                 self.lacks_blocks = true;
+                self.dropped = Some(DroppedFrame::new(&header, &claims));
                 break;
             }
             let parsed = apply_payload(header.transactions, payload, |offset, bytes| {

@@ -12,11 +12,11 @@ use daos_dsm::{
         engine::OrderNumber,
         hosting,
         sizes::TargetCache,
-        target::{Answer, Order, Question},
+        target::{Answer, Order},
     },
 };
 use daos_vos::{DiskAlarm, MediaKind};
-use daos_xstream::{Bug, Class, Clock, CoreId, Env, Media, Spawn, Time, rpc::Status};
+use daos_xstream::{Bug, Clock, CoreId, Env, Media, Time, rpc::Status};
 use uuid::Uuid;
 
 use super::{Hosting, inventory::COMPLETE};
@@ -33,8 +33,6 @@ use crate::{
 /// How long to wait before looking again whether another xstream's host is ready.
 const START_INTERVAL: Duration = Duration::from_millis(1);
 const LIVES_KEPT: usize = 16;
-/// How soon a notice is repeated that has not arrived.
-const NOTICE_AGAIN: Duration = Duration::from_millis(500);
 
 /// The host of the targets of one xstream. It serves no vpool itself.
 pub struct Host<E: Env> {
@@ -116,16 +114,7 @@ impl<E: Env> Host<E> {
 
     /// Adds a line about this engine to its log, and to `dmg system events` as soon as the services answer.
     pub fn notify(&self, kind: &str, text: String) {
-        tracing::warn!(kind, "{text}");
-        let (env, shared, notice) =
-            (self.env.clone(), self.shared.clone(), Question::Notice { kind: kind.to_owned(), text });
-        self.env.scheduler().spawn(Class::Service, "notice", async move {
-            let may_pass =
-                |refusal: Refusal| refusal.status.retry_helps() || refusal.status == Status::NOT_LEADER;
-            while shared.ask(notice.clone()).await.is_err_and(may_pass) {
-                env.clock().sleep_until(env.clock().now() + NOTICE_AGAIN).await;
-            }
-        });
+        self.shared.notify(kind, text);
     }
 
     /// Whether the engine serves clients.
