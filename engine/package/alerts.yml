@@ -1,4 +1,5 @@
 # Rules for Prometheus: name this file in rule_files.
+# Severities: page, an operator has to act now; ticket, soon; info, it may be intended.
 groups:
 - name: daos
   rules:
@@ -83,3 +84,231 @@ groups:
     annotations:
       summary: 'The copy {{ $labels.container }} is {{ $value | humanizeDuration }} behind its source'
       description: See whether its mirror runs, and what it prints. If the source is lost, daos container promote makes the copy writable.
+  - alert: DaosDataLost
+    expr: sum(engine_system_findings{kind="data_lost"}) > 0
+    labels: { severity: page }
+    annotations:
+      summary: '{{ $value }} pools have lost a vpool'
+      description: dmg system check names them. daos filesystem verify lists the files.
+  - alert: DaosDataUnavailable
+    expr: sum(engine_system_findings{kind="data_unavailable"}) > 0
+    for: 1m
+    labels: { severity: page }
+    annotations:
+      summary: '{{ $value }} pools have a vpool that no engine serves'
+      description: dmg system check names the engines that have its replicas. Start them.
+  - alert: DaosPoolLacksReplicas
+    expr: sum(engine_system_findings{kind="lacks_replicas"}) > 0
+    for: 10m
+    labels: { severity: ticket }
+    annotations:
+      summary: '{{ $value }} pools lack replicas'
+      description: They survive fewer failures than their rd_fac. dmg pool rebuild status says how far the repair is.
+  - alert: DaosRepairWaits
+    expr: sum(engine_system_findings{kind="repair_waits"}) > 0
+    for: 10m
+    labels: { severity: page }
+    annotations:
+      summary: 'The repair or drain of {{ $value }} pools stands still'
+      description: It is stopped, or no engine has room. dmg system check says which.
+  - alert: DaosRebuildStopped
+    expr: sum(engine_system_findings{kind="rebuild_stopped"}) > 0
+    for: 1h
+    labels: { severity: info }
+    annotations:
+      summary: 'Repairs and moves of {{ $value }} pools are stopped'
+      description: dmg pool rebuild start ends that.
+  - alert: DaosSharedFaultDomain
+    expr: sum(engine_system_findings{kind="shared_domain"}) > 0
+    for: 30m
+    labels: { severity: ticket }
+    annotations:
+      summary: '{{ $value }} pools have replicas that share a fault domain'
+      description: They need room in further fault domains. Add engines there with dmg pool extend.
+  - alert: DaosNoRoomForRepair
+    expr: sum(engine_system_findings{kind="no_repair_room"}) > 0
+    for: 30m
+    labels: { severity: info }
+    annotations:
+      summary: '{{ $value }} pools have no room to repair a further failure'
+      description: Add an engine with dmg pool extend.
+  - alert: DaosDataWentBack
+    expr: sum(engine_system_findings{kind="went_back"}) > 0
+    for: 1m
+    labels: { severity: page }
+    annotations:
+      summary: A pool has gone back, is forked, or was reverted
+      description: Acknowledged writes may be missing. dmg system check says what to do.
+  - alert: DaosWritesInDoubt
+    expr: sum(engine_system_findings{kind="writes_in_doubt"}) > 0
+    for: 30m
+    labels: { severity: info }
+    annotations:
+      summary: A pool has lost writes, which was accepted, or an absent engine may have further ones
+      description: dmg system check names the pool.
+  - alert: DaosPoolDoesNotOpen
+    expr: sum(engine_system_findings{kind="unopened_pool"}) > 0
+    for: 1m
+    labels: { severity: page }
+    annotations:
+      summary: A pool does not open
+      description: dmg system check says why.
+  - alert: DaosUnknownPool
+    expr: sum(engine_system_findings{kind="unknown_pool"}) > 0
+    for: 1m
+    labels: { severity: page }
+    annotations:
+      summary: 'Engines keep the files of {{ $value }} pools that the metadata has forgotten'
+      description: They may hold acknowledged writes. dmg system check says what to do.
+  - alert: DaosDrainWaits
+    expr: sum(engine_system_findings{kind="drain_waits"}) > 0
+    for: 10m
+    labels: { severity: ticket }
+    annotations:
+      summary: A drain waits for a pool that cannot move
+      description: dmg system check names the pool, and the property to set.
+  - alert: DaosOpenAccessList
+    expr: sum(engine_system_findings{kind="access"}) > 0
+    for: 1h
+    labels: { severity: info }
+    annotations:
+      summary: Users of a pool may destroy the containers of others
+      description: If they do not trust each other, run the command that dmg system check shows.
+  - alert: DaosWeakEncoding
+    expr: sum(engine_system_findings{kind="weak_encoding"}) > 0
+    for: 30m
+    labels: { severity: ticket }
+    annotations:
+      summary: Encoded data survives fewer failures than its rd_fac
+      description: Its class has too little parity, or its cells share fault domains. dmg system check says which.
+  - alert: DaosDataStaysCopied
+    expr: sum(engine_system_findings{kind="unencoded"}) > 0
+    for: 30m
+    labels: { severity: info }
+    annotations:
+      summary: Data stays copied that should be encoded
+      description: Its class needs more engines or fault domains. It takes more space until then.
+  - alert: DaosEncodedDataUnreadable
+    expr: sum(engine_system_encoded_bytes{state="unreadable"}) > 0
+    for: 1m
+    labels: { severity: page }
+    annotations:
+      summary: '{{ $value | humanize1024 }}B of encoded data cannot be read'
+      description: Start the engines that are away. daos filesystem verify lists the files.
+  - alert: DaosEngineOut
+    expr: sum(engine_system_findings{kind="engine_out"}) > 0
+    for: 15m
+    labels: { severity: ticket }
+    annotations:
+      summary: '{{ $value }} engines do not serve'
+      description: They are away, excluded, given up or still starting. dmg system query says which, and daos_engine --check what a machine lacks.
+  - alert: DaosEnginesDiffer
+    expr: sum(engine_system_findings{kind="engines_differ"}) > 0
+    for: 1d
+    labels: { severity: info }
+    annotations:
+      summary: Engines differ in their number of targets, or in their feature level
+      description: dmg system check shows the differences.
+  - alert: DaosVersionsDiffer
+    expr: count(count by (version) (engine_release)) > 1
+    for: 1d
+    labels: { severity: info }
+    annotations:
+      summary: 'The engines have {{ $value }} different versions'
+      description: Finish the upgrade.
+  - alert: DaosDiskFails
+    expr: sum(engine_system_findings{kind="disk"}) > 0
+    for: 1m
+    labels: { severity: page }
+    annotations:
+      summary: 'The disks of {{ $value }} engines are full, or fail'
+      description: dmg system check names them. Their writes are refused meanwhile.
+  - alert: DaosMetadataReplicaFails
+    expr: sum(engine_system_findings{kind="metadata"}) > 0
+    for: 5m
+    labels: { severity: page }
+    annotations:
+      summary: A metadata replica is forked or takes no part, or another system runs at the address of an engine
+      description: dmg system check names the engine.
+  - alert: DaosMetadataMoveWaits
+    expr: sum(engine_system_findings{kind="metadata_moves"}) > 0
+    for: 30m
+    labels: { severity: ticket }
+    annotations:
+      summary: A move of the metadata replicas does not end
+      description: dmg system check says what it waits for.
+  - alert: DaosClockApart
+    expr: sum(engine_system_findings{kind="clock"}) > 0
+    for: 5m
+    labels: { severity: ticket }
+    annotations:
+      summary: A clock differs from the time of the system
+      description: dmg system check names the engine. Set its clock.
+  - alert: DaosClockJumped
+    expr: sum(engine_system_findings{kind="clock_jumped"}) > 0
+    labels: { severity: ticket }
+    annotations:
+      summary: The clocks of the system have jumped
+      description: When they are right, dmg system set-time ends this warning.
+  - alert: DaosClockOff
+    expr: abs(engine_clock_milliseconds / 1000 - timestamp(engine_clock_milliseconds)) > 2.5
+    for: 15m
+    labels: { severity: info }
+    annotations:
+      summary: 'The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} from that of Prometheus'
+      description: Let chrony or systemd-timesyncd set both.
+  - alert: DaosClockFarOff
+    expr: abs(engine_clock_milliseconds / 1000 - timestamp(engine_clock_milliseconds)) > 30
+    for: 5m
+    labels: { severity: ticket }
+    annotations:
+      summary: 'The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} from that of Prometheus'
+      description: Keys may be refused. Let chrony or systemd-timesyncd set both.
+  - alert: DaosUnchecked
+    expr: sum(engine_system_findings{kind="unchecked"}) > 0
+    for: 5m
+    labels: { severity: ticket }
+    annotations:
+      summary: The leader cannot check the system, so other alerts may be missing
+      description: Run dmg system check, and see the log of the leader.
+  - alert: DaosVpoolNearlyFull
+    expr: engine_space_fullest_percent >= 90
+    for: 10m
+    labels: { severity: ticket }
+    annotations:
+      summary: 'A vpool on target {{ $labels.target }} of engine {{ $labels.rank }} is {{ $value }} % full'
+      description: dmg system check names its pool. Remove something, or run dmg pool resize.
+  - alert: DaosDriveErrors
+    expr: increase(engine_drive_errors_total[1h]) > 0
+    labels: { severity: ticket }
+    annotations:
+      summary: 'Drive {{ $labels.drive }} of {{ $labels.instance }} has had errors'
+      description: See the log of the kernel.
+  - alert: DaosDriveUnused
+    expr: engine_drive_findings{kind="unused"} > 0
+    for: 1h
+    labels: { severity: info }
+    annotations:
+      summary: '{{ $labels.instance }} lists a drive that it does not use'
+      description: dmg storage add takes it in. If it was removed, take it out of the server file.
+  - alert: DaosDriveEmulated
+    expr: engine_drive_findings{kind="emulated"} > 0
+    for: 1h
+    labels: { severity: info }
+    annotations:
+      summary: '{{ $labels.instance }} uses emulated persistent memory'
+      description: It is not durable. Use a DAX file system for data that must survive a reboot.
+  - alert: DaosDriveChanges
+    expr: engine_drive_findings{kind="changing"} > 0
+    for: 1d
+    labels: { severity: info }
+    annotations:
+      summary: 'A drive of {{ $labels.instance }} is still being emptied, or was enlarged'
+      description: dmg storage query list-devices says which. dmg storage grow takes the new space.
+  - alert: DaosDriveRemovalBlocked
+    expr: engine_drive_findings{kind="blocked"} > 0
+    for: 10m
+    labels: { severity: ticket }
+    annotations:
+      summary: 'A drive of {{ $labels.instance }} cannot be emptied'
+      description: dmg system check says why.

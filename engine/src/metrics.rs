@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use daos_dsm_service::{Host, MirrorLag, ScrubUsage, SystemUsage};
+use daos_dsm_service::{FindingKind, Host, MirrorLag, ScrubUsage, Survey, SystemUsage};
 use daos_vos::CacheUsage;
 use daos_xstream::{
     Class, Clock, CoreId, CounterKind, Env, Fabric, Spawn,
@@ -17,11 +17,19 @@ use crate::{
 
 /// How old a published number may be.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The pause between two surveys, and what each vpool adds to it. So surveys take the same part of a core in a system of any size.
+const SURVEY_PAUSE: Duration = Duration::from_secs(5);
+const SURVEY_PAUSE_PER_VPOOL: Duration = Duration::from_millis(1);
 
 /// Publishes the counts of the runtime, the RPC layer, the fabrics and the target of `env`'s xstream from now on.
 /// Operations and bytes are counted where scrapers read them; everything else is copied every [`INTERVAL`].
 pub fn publish(env: &NodeEnv, endpoint: &Endpoint<NodeEnv>, metrics: &Metrics, history: &History) {
     endpoint.measure(metrics);
+    if env.core() == CoreId(0) {
+        let release = metrics.with("version", env!("CARGO_PKG_VERSION"));
+        release.gauge("engine_release", "1 for the version of this engine.").set(1);
+        publish_findings(env, metrics);
+    }
     let mut published =
         Published { metrics: metrics.clone(), counters: BTreeMap::new(), gauges: BTreeMap::new() };
     let (env, endpoint, history) = (env.clone(), endpoint.clone(), history.clone());
@@ -45,6 +53,23 @@ pub fn publish(env: &NodeEnv, endpoint: &Endpoint<NodeEnv>, metrics: &Metrics, h
         }
     };
     task_env.scheduler().spawn(Class::Background, "publish metrics", task);
+}
+
+/// Counts the findings of `dmg system check` now and then. A scrape only reads the last counts.
+fn publish_findings(env: &NodeEnv, metrics: &Metrics) {
+    let help = "Findings of dmg system check, as the leader counts them. The others say 0.";
+    let gauge =
+        |kind: &FindingKind| (*kind, metrics.with("kind", kind.name()).gauge("engine_system_findings", help));
+    let (gauges, own) = (Vec::from_iter(FindingKind::ALL.iter().map(gauge)), env.clone());
+    env.scheduler().spawn(Class::Background, "count findings", async move {
+        loop {
+            let survey = Survey::of(&own).await;
+            gauges.iter().for_each(|(kind, gauge)| gauge.set(survey.count(*kind)));
+            let pause =
+                SURVEY_PAUSE + SURVEY_PAUSE_PER_VPOOL * u32::try_from(survey.vpools).unwrap_or(u32::MAX);
+            own.clock().sleep_until(own.clock().now() + pause).await;
+        }
+    });
 }
 
 /// Modules that clients call.
@@ -127,6 +152,8 @@ impl Published {
             self.labelled_gauge("engine_space_used_bytes", ("tier", tier), "Of these, used.", used);
             self.labelled_gauge("engine_space_free_bytes", ("tier", tier), "Of these, free.", free);
         }
+        let fullest = "How full the fullest tier of any one vpool of the target is.";
+        self.gauge("engine_space_fullest_percent", fullest, usage.fullest_percent);
         let since = "Bytes in the logs since their last checkpoints: what a restart would replay.";
         self.gauge("engine_log_bytes_since_checkpoint", since, usage.log.bytes_used);
         let commits = "Durable writes to the logs; one carries all that was sealed meanwhile.";

@@ -277,7 +277,7 @@ impl Node {
             };
             mounted?;
         } else if env.core() == CoreId(0) {
-            drives::reports::out_gauge(&scope).set(0);
+            drives::reports::Findings::new(&scope);
         }
         if config.membership.is_some() {
             env.media().copy_to(daos_dsr_service::replicas::start(&endpoint, rank));

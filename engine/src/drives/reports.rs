@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path, rc::Rc, time::Duration};
 
-use daos_drives::{Counts, DriveReport, Roles, State, Traffic};
+use daos_drives::{Counts, DriveReport, Removal, Roles, State, Traffic};
 use daos_dsm::rpc::node::{DriveEntry, DriveOperations, DriveRoles, DriveState};
 use daos_types::show_size;
 use daos_xstream::{
@@ -11,15 +11,12 @@ use daos_xstream::{
 };
 
 use super::{Manager, medium};
-use crate::{
-    config::{Config, DriveConfig},
-    fabric::NodeEnv,
-};
+use crate::{config::DriveConfig, fabric::NodeEnv};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The engine's drives, and those that its server file listed at the start and that it does not use.
-pub async fn entries(manager: &Manager, config: &Config) -> Vec<DriveEntry> {
+pub async fn entries(manager: &Manager, listed: &[DriveConfig]) -> Vec<DriveEntry> {
     let mut entries: Vec<_> = manager.reports().await.into_iter().map(entry).collect();
     let removed = manager.removed_paths();
     let is_unused = |drive: &&DriveConfig| {
@@ -33,11 +30,9 @@ pub async fn entries(manager: &Manager, config: &Config) -> Vec<DriveEntry> {
         ..DriveEntry::default()
     };
     // A listed path may also be unused because its drive has another one today.
-    let surplus = config
-        .drives
-        .len()
-        .saturating_sub(entries.iter().filter(|entry| entry.state == DriveState::Normal).count());
-    let unused: Vec<_> = config.drives.iter().rev().filter(is_unused).take(surplus).map(new).collect();
+    let surplus =
+        listed.len().saturating_sub(entries.iter().filter(|entry| entry.state == DriveState::Normal).count());
+    let unused: Vec<_> = listed.iter().rev().filter(is_unused).take(surplus).map(new).collect();
     entries.extend(unused.into_iter().rev());
     entries
 }
@@ -89,19 +84,47 @@ struct Published {
     errors: Counter,
 }
 
-/// An engine without drives has it too, so that alerts are the same for all.
-pub fn out_gauge(metrics: &Metrics) -> Gauge {
-    metrics.gauge("engine_drives_out", "Drives that are missing or faulty, and not replaced.")
+/// Counts the drives that `dmg system check` names. An engine without drives has these too, so that alerts are the same for all.
+pub struct Findings {
+    out: Gauge,
+    unused: Gauge,
+    emulated: Gauge,
+    changing: Gauge,
+    blocked: Gauge,
 }
 
-/// Keeps the metrics of the drives up to date.
-pub fn publish(env: &NodeEnv, manager: Rc<Manager>, metrics: Metrics) {
-    let out = out_gauge(&metrics);
+impl Findings {
+    pub fn new(metrics: &Metrics) -> Self {
+        let help = "Drives that dmg system check names: not in use, emulated, enlarged or being emptied, or not to be emptied.";
+        let [unused, emulated, changing, blocked] = ["unused", "emulated", "changing", "blocked"]
+            .map(|kind| metrics.with("kind", kind).gauge("engine_drive_findings", help));
+        let out = metrics.gauge("engine_drives_out", "Drives that are missing or faulty, and not replaced.");
+        Self { out, unused, emulated, changing, blocked }
+    }
+
+    fn set(&self, manager: &Manager, drives: &[DriveEntry]) {
+        let count =
+            |is_one: &dyn Fn(&DriveEntry) -> bool| drives.iter().filter(|drive| is_one(drive)).count() as u64;
+        let is_changing = |drive: &DriveEntry| drive.state == DriveState::Normal && !drive.reason.is_empty();
+        self.out.set(count(&|drive| matches!(drive.state, DriveState::Missing | DriveState::Faulty)));
+        self.unused.set(count(&|drive| drive.state == DriveState::New));
+        self.emulated.set(count(&|drive| drive.class == DriveEntry::EMULATED));
+        self.changing.set(count(&is_changing));
+        self.blocked.set(count(&|drive| {
+            is_changing(drive) && matches!(manager.removal(drive.uuid), Ok(Removal::Blocked(..)))
+        }));
+    }
+}
+
+/// Keeps the metrics of the drives up to date. `listed` are those of the server file.
+pub fn publish(env: &NodeEnv, manager: Rc<Manager>, listed: Vec<DriveConfig>, metrics: Metrics) {
+    let findings = Findings::new(&metrics);
     let (clock, mut published) = (env.clock().clone(), BTreeMap::<_, Published>::new());
     env.scheduler().spawn(Class::Background, "publish drives", async move {
         loop {
-            let drives: Vec<_> = manager.reports().await.into_iter().map(entry).collect();
-            out.set(drives.iter().filter(|drive| drive.state != DriveState::Normal).count() as u64);
+            let mut drives = entries(&manager, &listed).await;
+            findings.set(&manager, &drives);
+            drives.retain(|drive| drive.state != DriveState::New);
             for (_, gone) in
                 published.extract_if(.., |uuid, _| drives.iter().all(|drive| drive.uuid != *uuid))
             {

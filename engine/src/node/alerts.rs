@@ -71,11 +71,13 @@ impl Alerts {
         vitals.findings = trends(rank, &self.sample(), &self.samples.borrow());
         let [open, limit] =
             ["engine_descriptors_open", "engine_descriptors_limit"].map(|name| self.registry.sum(name));
+        // Alert: `DaosFilesRunOut`
         if limit > 0 && open > limit - limit / 10 {
             vitals.findings.push(Finding::fault(&format!(
                 "engine {rank} has {open} of {limit} files open, and will refuse new clients; raise LimitNOFILE= in its unit"
             )));
         }
+        // Alert: `DaosAuditLogFails`
         if self.registry.sum("engine_audit_failing") > 0 {
             vitals.findings.push(Finding::fault(&format!(
                 "engine {rank} cannot write its audit log; make room in its folder before it stops, and see its log"
@@ -91,12 +93,14 @@ fn trends(rank: u32, now: &Sample, earlier: &VecDeque<Sample>) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(then) = earlier.get(CALL_MINUTES) {
         let (calls, failed) = (now.calls.saturating_sub(then.calls), now.failed.saturating_sub(then.failed));
+        // Alert: `DaosCallsFail`
         if calls >= CALLS_MIN && failed > calls / 10 {
             found.push(Finding::warning(&format!(
                 "engine {rank} has refused {failed} of {calls} calls in {CALL_MINUTES} minutes; see its log"
             )));
         }
         let took = now.object_calls.since(&then.object_calls);
+        // Alert: `DaosSlowCalls`
         if took.count() >= CALLS_MIN && took.percentile(99) > Some(SLOW) {
             found.push(Finding::warning(&format!(
                 "one of a hundred calls to engine {rank} takes over {SLOW:?}; its page lists the slowest. Look at its disk"
@@ -107,6 +111,7 @@ fn trends(rank: u32, now: &Sample, earlier: &VecDeque<Sample>) -> Vec<Finding> {
         (1..=now.cells.degraded_bytes).contains(&then.cells.degraded_bytes)
             && then.cells.repaired_bytes == now.cells.repaired_bytes
     };
+    // Alert: `DaosEncodedDataDegraded`
     if earlier.len() > STUCK_MINUTES && earlier.iter().all(is_no_better) {
         found.push(Finding::fault(&format!(
             "the repair of encoded data has stood still for {STUCK_MINUTES} minutes; it may lack engines, fault domains or room: see dmg pool rebuild status"
@@ -121,6 +126,7 @@ fn lagging(mut mirrors: Vec<MirrorLag>) -> Option<Finding> {
         .iter()
         .take(MIRRORS_NAMED)
         .map(|mirror| format!("{} by {} minutes", mirror.name, mirror.lag_seconds / 60));
+    // Alert: `DaosMirrorLags`
     (!mirrors.is_empty()).then(|| {
         Finding::fault(&format!(
             "copies that are behind their source: {} ({}); see whether their mirrors run. If a source is lost, use daos container promote",

@@ -42,7 +42,9 @@ impl Hardware for NodeHardware {
     fn drives(&self) -> Work<Result<Vec<DriveEntry>, Refusal>> {
         let node = self.node.clone();
         match self.endpoint.env().locals().get::<Manager>() {
-            Some(manager) => Box::pin(async move { Ok(reports::entries(&manager, &node.0.config).await) }),
+            Some(manager) => {
+                Box::pin(async move { Ok(reports::entries(&manager, &node.0.config.drives).await) })
+            }
             None => Box::pin(ready(Ok(vec![self.folder()]))),
         }
     }

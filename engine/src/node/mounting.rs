@@ -60,7 +60,7 @@ impl Node {
             let manager = Manager::open(env, superblock.uuid, found).await?;
             let identity = serde_json::to_vec(&superblock)?;
             Manager::call(env, async |manager| manager.set_identity(identity).await).await?;
-            drives::reports::publish(env, manager, metrics);
+            drives::reports::publish(env, manager, self.0.config.drives.clone(), metrics);
         }
         env.media().own().mount(Manager::volume(env).await);
         Ok(())

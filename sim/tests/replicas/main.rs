@@ -16,6 +16,7 @@ mod parity;
 mod racks;
 mod removal;
 mod repairs;
+mod replacement;
 mod resize;
 mod restarts;
 mod resyncs;

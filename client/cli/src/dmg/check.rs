@@ -7,6 +7,7 @@
 
 mod engines;
 mod pools;
+pub(super) mod rules;
 
 use std::{
     path::Path,
@@ -16,7 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use daos::{Client, FabricChoice, MemberEntry, MemberState, System};
+use daos::{Client, FabricChoice, Finding, MemberEntry, MemberState, System};
 use daos_xstream::{Clock, Env, Time, both, rpc::Status, timeout};
 use serde_json::json;
 
@@ -51,13 +52,16 @@ pub fn run(arguments: &SystemArguments, config: &Path) -> (Answer, bool) {
     daos::set_warning_handler(|_| {});
     let of_system = match &connected {
         Ok(client) => client.block_on(Check { client, end: client.env().clock().now() + left() }.system()),
-        Err(error) => vec![format!("wrong   no engine is reached: {}", Failure::from(error.clone()).message)],
+        Err(error) => vec![
+            rules::NO_SERVICES
+                .line(format!("no engine is reached: {}", Failure::from(error.clone()).message)),
+        ],
     };
     let mut lines = machine.recv_timeout(left()).unwrap_or_else(|_| {
-        vec![format!(
-            "wrong   {}: daos_engine --check does not end; look for a disk that hangs",
+        vec![rules::UNFIT_MACHINE.line(format!(
+            "{}: daos_engine --check does not end; look for a disk that hangs",
             config.display()
-        )]
+        ))]
     });
     lines.extend(of_system);
     let is_fit = !lines.iter().any(|line| line.starts_with("wrong"));
@@ -83,10 +87,12 @@ pub async fn faults_of_pool(client: &Client, name: &str) -> Vec<String> {
 pub fn of_machine(config: &Path) -> Vec<String> {
     match Command::new("daos_engine").arg("--config").arg(config).arg("--check").output() {
         Ok(output) if output.stdout.is_empty() => {
-            vec![format!("wrong   {}", String::from_utf8_lossy(&output.stderr).trim())]
+            vec![rules::UNFIT_MACHINE.line(String::from_utf8_lossy(&output.stderr).trim())]
         }
         Ok(output) => String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect(),
-        Err(error) => vec![format!("careful {}: daos_engine cannot check it: {error}", config.display())],
+        Err(error) => vec![
+            rules::PARTLY_CHECKED.line(format!("{}: daos_engine cannot check it: {error}", config.display())),
+        ],
     }
 }
 
@@ -128,12 +134,12 @@ impl Check<'_> {
             Err(failure) => failure,
         };
         let mut lines = engines::judge(probes, Vec::new(), &[]);
-        lines.push(match Status(status) {
-            Status::NOT_FORMATTED | Status::NOT_PERMITTED => format!("wrong   {message}"),
-            _ => format!(
-                "wrong   the services do not answer; start most engines with a metadata replica ({message})"
-            ),
-        });
+        lines.push(rules::NO_SERVICES.line(match Status(status) {
+            Status::NOT_FORMATTED | Status::NOT_PERMITTED => message,
+            _ => {
+                format!("the services do not answer; start most engines with a metadata replica ({message})")
+            }
+        }));
         lines
     }
 
@@ -151,7 +157,7 @@ impl Check<'_> {
 
     async fn findings(self) -> Vec<String> {
         match self.ask(self.client.findings()).await {
-            Ok(findings) => findings.iter().map(|finding| line(finding.is_fault, &finding.text)).collect(),
+            Ok(findings) => findings.iter().map(line).collect(),
             Err(failure) => vec![unknown("the findings of the services", &failure)],
         }
     }
@@ -162,10 +168,10 @@ impl Check<'_> {
     }
 }
 
-fn line(needs_operator: bool, text: &str) -> String {
-    format!("{:7} {text}", if needs_operator { "wrong" } else { "careful" })
+fn line(finding: &Finding) -> String {
+    rules::Level::of(finding).line(&finding.text)
 }
 
 fn unknown(what: &str, failure: &Failure) -> String {
-    format!("wrong   {what} cannot be checked: {}", failure.message)
+    rules::UNCHECKED.line(format!("{what} cannot be checked: {}", failure.message))
 }

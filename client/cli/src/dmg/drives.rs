@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::json;
 use uuid::Uuid;
 
-use super::arguments::NewDrives;
+use super::{arguments::NewDrives, check::rules};
 use crate::{
     output::{Answer, Failure, show_latency, table},
     system::TIMEOUT,
@@ -128,36 +128,38 @@ impl Listed {
     }
 
     /// Each problem, with its level in `dmg system check`.
-    fn findings(&self) -> Vec<(&'static str, String)> {
+    fn findings(&self) -> Vec<(rules::Level, String)> {
         let Self { rank, drive: drive @ DriveEntry { uuid, state, reason, .. }, removal_blocked } = self;
         let why = if reason.is_empty() { String::new() } else { format!(" ({})", escape(reason)) };
         let of_state = match state {
             DriveState::Normal if drive.errors() == 0 => None,
-            DriveState::Normal => {
-                Some(("careful", format!("has had {} errors; see the kernel's log", drive.errors())))
-            }
+            DriveState::Normal => Some((
+                rules::DRIVE_ERRORS,
+                format!("has had {} errors; see the kernel's log", drive.errors()),
+            )),
             DriveState::New => Some((
-                "careful",
+                rules::DRIVE_UNUSED,
                 format!(
                     "is not in use{why}; dmg storage add --rank {rank} takes it in. If it was removed, take it out of the server file"
                 ),
             )),
             _ if drive.class == DriveEntry::FOLDER => {
-                Some(("wrong", format!("is {state}{why}; check its file system")))
+                Some((rules::DRIVE_OUT, format!("is {state}{why}; check its file system")))
             }
             DriveState::Missing | DriveState::Faulty => Some((
-                "wrong",
+                rules::DRIVE_OUT,
                 format!(
                     "is {state}{why}; list a new drive in the server file, and run dmg storage replace --old-uuid {uuid}"
                 ),
             )),
         };
         let volatile = "is emulated persistent memory, and not durable; use a DAX file system for data that must survive a reboot";
-        let of_class = (drive.class == DriveEntry::EMULATED).then(|| ("careful", volatile.to_owned()));
+        let of_class =
+            (drive.class == DriveEntry::EMULATED).then(|| (rules::DRIVE_EMULATED, volatile.to_owned()));
         let of_change = match removal_blocked {
-            Some(why) => Some(("wrong", format!("cannot be emptied: {}", escape(why)))),
+            Some(why) => Some((rules::DRIVE_BLOCKED, format!("cannot be emptied: {}", escape(why)))),
             None => (*state == DriveState::Normal && !reason.is_empty())
-                .then(|| ("careful", escape(reason).to_string())),
+                .then(|| (rules::DRIVE_CHANGES, escape(reason).to_string())),
         };
         let named = |(level, text)| (level, format!("engine {rank}: drive {} {text}", escape(&drive.path)));
         of_state.into_iter().chain(of_change).chain(of_class).map(named).collect()
@@ -189,12 +191,12 @@ pub async fn check(client: &Client, members: &[MemberEntry]) -> Vec<String> {
     let asked: Vec<_> = members.iter().filter(is_asked).cloned().collect();
     let Inventory { drives, unanswered } = Inventory::of(client, &asked).await;
     let mut findings: Vec<_> = drives.iter().flat_map(Listed::findings).collect();
-    findings.extend(unanswered.iter().map(|engine| ("careful", engine.text())));
+    findings.extend(unanswered.iter().map(|engine| (rules::PARTLY_CHECKED, engine.text())));
     let count = drives.iter().filter(|listed| listed.drive.class != DriveEntry::FOLDER).count();
     if findings.is_empty() && count > 0 {
-        findings.push(("ok", format!("drives in use: {count}, without errors")));
+        return vec![format!("ok      drives in use: {count}, without errors")];
     }
-    findings.iter().map(|(level, text)| format!("{level:7} {text}")).collect()
+    findings.iter().map(|(level, text)| level.line(text)).collect()
 }
 
 /// Adds a line for each drive that a lone engine lacks. Its pools have no vpool states that would tell.

@@ -7,12 +7,14 @@
 //! * A new leader hears all of this again. Only fault domains are stored: a rack that is away must still count.
 //! * Vpools move between engines. So a count names its primaries and their terms, and is believed only if the tables have just these there.
 //! * No drain ends, no stop is allowed and no storage is given up as harmless while a vpool that may have cells is not counted.
+//!   Such a vpool is awaited for [`RETURN_MAX`] before a storage is given up, so that a failover is not reported as a loss.
 //! * An engine is drained when all have said that it has none of their cells.
 
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     rc::Rc,
+    time::Duration,
 };
 
 use daos_dsm::{
@@ -24,10 +26,14 @@ use daos_dsm::{
         hosting::VpoolName,
     },
 };
-use daos_xstream::{Bug, Clock, Env, Time, rpc::Status};
+use daos_xstream::{Bug, Clock, Defect, Env, Time, rpc::Status};
 use uuid::Uuid;
 
-use super::{register::Register, roster::Roster, several::Links};
+use super::{
+    register::Register,
+    roster::{Roster, ranks},
+    several::Links,
+};
 use crate::{
     engines::over_network,
     pool_service::{PoolService, Route},
@@ -39,6 +45,20 @@ use crate::{
 const PAGE_BYTES: usize = 3 << 10;
 /// The narrowest code has so many columns, each on another engine.
 const WIDTH_MIN: usize = 3;
+
+/// How long after an engine has left or joined its vpools may still come back by themselves. The `engine_timeout` adds to it.
+const RETURN_MAX: Duration = Duration::from_secs(15);
+
+/// A storage is given up at once although a vpool is about to be counted.
+pub const HASTY_VERDICT: Defect = Defect::Named("hasty-verdict");
+
+/// The pools whose encoded data depends on the storage of one engine.
+pub(super) struct Dependents {
+    /// These lose data with it.
+    pub losing: BTreeSet<Uuid>,
+    /// These may: not all their cells could be counted.
+    pub uncounted: BTreeSet<Uuid>,
+}
 
 /// What the counts have to cover, by the tables as they are now.
 #[derive(Default)]
@@ -78,6 +98,8 @@ pub(super) struct Cells<E: Env> {
     unawaited: RefCell<BTreeSet<u32>>,
     /// When each was there last, and in which fault domain.
     seen: RefCell<BTreeMap<u32, (Time, Option<String>)>>,
+    /// The incarnation of each that has joined, if any, and since when this leader knows that.
+    lives: RefCell<BTreeMap<u32, (Option<Uuid>, Time)>>,
 }
 
 impl<E: Env> Cells<E> {
@@ -92,6 +114,7 @@ impl<E: Env> Cells<E> {
             failing: RefCell::default(),
             unawaited: RefCell::default(),
             seen: RefCell::default(),
+            lives: RefCell::default(),
         })
     }
 
@@ -173,6 +196,7 @@ impl<E: Env> Cells<E> {
             };
             *last = if targets.is_some() { now } else { *last };
             *fault_domain = join.map(|join| join.fault_domain.clone()).or(fault_domain.take());
+            self.note_life(rank, now);
             let wish = self.roster.wishes.of(rank);
             let useless_since = if targets.is_none() { Some(*last) } else { failing.get(&rank).copied() };
             let is_unawaited = wish.is_unawaited || self.unawaited.borrow().contains(&rank);
@@ -200,6 +224,13 @@ impl<E: Env> Cells<E> {
             self.list.replace((new_uuid(&self.service.env), list));
         }
         Ok(())
+    }
+
+    fn note_life(&self, rank: u32, now: Time) {
+        let (life, mut lives) = (self.roster.life_of(rank), self.lives.borrow_mut());
+        if lives.get(&rank).is_none_or(|(known, _)| *known != life) {
+            lives.insert(rank, (life, now));
+        }
     }
 
     /// Engines that run, but whose replicas keep failing and none is in sync; and since when. Their cells are no better off.
@@ -324,15 +355,44 @@ impl<E: Env> Cells<E> {
         Ok(counts.iter().filter_map(|count| count.state.may_fail).chain(unknown).min())
     }
 
-    /// The pools that lose data with the cells of an engine, or may. Refuses while cells are being counted.
-    pub(super) fn pools_needing(&self, holder: u32) -> Result<BTreeSet<Uuid>, Refusal> {
-        let (counts, mut pools) = self.counted()?;
+    /// The pools that lose data with the cells of an engine, or may. Refuses while cells are being counted, or may soon be.
+    pub(super) fn dependents_of(&self, holder: u32) -> Result<Dependents, Refusal> {
+        let (counts, mut uncounted) = self.counted()?;
+        for pool in self.service.table_pools().iter().filter(|pool| uncounted.contains(&pool.uuid)) {
+            if let Some(rank) = self.awaited_engine(&pool.tables.borrow().rows, holder) {
+                let text = format!(
+                    "the encoded data of pool {} cannot be counted until engine {rank} serves again; start it, or try again in some seconds",
+                    pool.name()
+                );
+                return Err(Refusal::new(Status::TRY_AGAIN, text));
+            }
+        }
         if counts.iter().any(|count| count.needed.is_none()) {
-            pools.extend(self.service.pools.borrow().keys().filter(|pool| self.may_have_cells(**pool)));
+            uncounted.extend(self.service.pools.borrow().keys().filter(|pool| self.may_have_cells(**pool)));
         }
         let needed = counts.iter().flat_map(|count| count.needed.iter().flatten());
-        pools.extend(needed.filter(|(rank, _)| *rank == holder).map(|(_, pool)| *pool));
-        Ok(pools)
+        let losing = needed.filter(|(rank, _)| *rank == holder).map(|(_, pool)| *pool).collect();
+        Ok(Dependents { losing, uncounted })
+    }
+
+    /// An engine that has just left or joined, and may yet serve a vpool of these. None if one of them is lost with `holder` anyway.
+    fn awaited_engine(&self, rows: &[Row], holder: u32) -> Option<u32> {
+        let others = |row: &Row| {
+            ranks(
+                row.replicas.iter().filter(|replica| replica.state.is_complete() && replica.engine != holder),
+            )
+        };
+        if rows.iter().any(|row| !row.is_lost() && others(row).is_empty())
+            || self.service.env.has_defect(HASTY_VERDICT)
+        {
+            return None;
+        }
+        let (now, lives) = (self.service.env.clock().now(), self.lives.borrow());
+        let patience = RETURN_MAX + self.roster.timeout.waited();
+        let is_recent = |rank: &u32| lives.get(rank).is_some_and(|(_, since)| now.since(*since) < patience);
+        let is_unserved =
+            |row: &&Row| row.primary().is_none_or(|primary| self.roster.life_of(primary.engine).is_none());
+        rows.iter().filter(is_unserved).flat_map(others).find(is_recent)
     }
 
     /// Whether an engine is leaving, and nobody needs a cell that it has.

@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::{
     accounts::Accounts,
-    cells::Cells,
+    cells::{Cells, Dependents},
     leaving::LOOK_INTERVAL,
     maps::Maps,
     register::Register,
@@ -108,10 +108,10 @@ impl<E: Env> Maintenance<E> {
             );
             return Err(Refusal::new(Status::IN_USE, text));
         }
-        let without_cells = self.cells.pools_needing(rank)?;
+        let Dependents { losing, uncounted } = self.cells.dependents_of(rank)?;
         let reported = self.reported_losses(rank)?;
         let is_drained = matches!(self.drain_of(rank), Some(Drain::Done { .. }));
-        let mut poorer = Vec::new();
+        let (mut poorer, mut doubtful) = (Vec::new(), Vec::new());
         let pools: Vec<_> = self.service.pools.borrow().values().cloned().collect();
         for pool in pools {
             let has_lost = match pool.has_table() {
@@ -121,7 +121,10 @@ impl<E: Env> Maintenance<E> {
             if has_lost && !pool.has_table() {
                 pool.apply(&Command::Lose { rank }, &self.service.config.limits)?;
             }
-            if has_lost || without_cells.contains(&pool.uuid) || reported.contains(&pool.uuid) {
+            if has_lost || losing.contains(&pool.uuid) || reported.contains(&pool.uuid) {
+                poorer.push(pool);
+            } else if uncounted.contains(&pool.uuid) {
+                doubtful.push(pool.name());
                 poorer.push(pool);
             }
         }
@@ -142,6 +145,14 @@ impl<E: Env> Maintenance<E> {
             },
             rank,
         );
+        if !doubtful.is_empty() {
+            let text = format!(
+                "some encoded data could not be counted when engine {rank} was given up, and may be intact; start all other engines, \
+                 and run daos filesystem verify before you destroy pool {}",
+                doubtful.join(", ")
+            );
+            self.roster.notify(rank, "Uncounted", &text);
+        }
         self.service.log_system_request(number, poorer.len() as u64)?;
         session.settled().await?;
         // What waited for it waits for nobody now.

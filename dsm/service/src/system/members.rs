@@ -1,7 +1,5 @@
 //! What administrators hear of the engines of a system.
 
-use std::ops::Bound;
-
 use daos_dsm::rpc::{
     cells::CellState,
     control::page,
@@ -65,9 +63,23 @@ impl<E: Env> System<E> {
 
     /// The engines, and what they are to the system.
     pub fn members(&self, request: &MembersRequest, bytes_max: usize) -> Result<Members, Refusal> {
+        let (members, more) = page(self.member_entries(request.after)?, bytes_max);
+        Ok(Members {
+            leader: self.service.config.rank,
+            replicas: self.roster.replica_count().max(1),
+            members,
+            more,
+        })
+    }
+
+    /// The engines after a rank, or all. They are made as they are taken.
+    pub(super) fn member_entries(
+        &self,
+        after: Option<u32>,
+    ) -> Result<impl Iterator<Item = MemberEntry>, Refusal> {
         self.cells.list_cell_holders()?;
         let (engines, chronicle) = (self.roster.engines.borrow(), self.roster.chronicle.borrow());
-        let state_of = |rank: u32| match (self.roster.is_excluded(rank), engines.get(&rank)) {
+        let state_of = move |rank: u32| match (self.roster.is_excluded(rank), engines.get(&rank)) {
             (true, _) => MemberState::AdminExcluded,
             (false, Some(member)) if member.is_in => MemberState::Joined,
             (false, Some(_)) => MemberState::Starting,
@@ -82,10 +94,10 @@ impl<E: Env> System<E> {
         let (taken, copies, cells) =
             (self.accounts.bytes_taken(), self.steering.copies_by_home(), self.cells.cell_states());
         let mut storages = (*self.register.engines()?).clone();
-        storages.extend(engines.iter().map(|(rank, member)| (*rank, member.join.storage)));
-        let after = request.after.map_or(Bound::Unbounded, Bound::Excluded);
-        let entries = storages.range((after, Bound::Unbounded));
-        let entries = entries.map(|(&rank, &storage)| {
+        storages
+            .extend(self.roster.engines.borrow().iter().map(|(rank, member)| (*rank, member.join.storage)));
+        let entries = storages.into_iter().filter(move |(rank, _)| Some(*rank) > after);
+        Ok(entries.map(move |(rank, storage)| {
             let state = if storage.is_nil() { MemberState::Awaited } else { state_of(rank) };
             MemberEntry {
                 rank,
@@ -98,13 +110,6 @@ impl<E: Env> System<E> {
                 is_rebuild_stopped: self.roster.wishes.of(rank).is_stopped,
                 room: self.accounts.room_of(rank, &taken),
             }
-        });
-        let (members, more) = page(entries, bytes_max);
-        Ok(Members {
-            leader: self.service.config.rank,
-            replicas: self.roster.replica_count().max(1),
-            members,
-            more,
-        })
+        }))
     }
 }

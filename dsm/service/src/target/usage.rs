@@ -15,6 +15,8 @@ pub struct TargetUsage {
     pub handles: u64,
     /// Space.
     pub space: Space,
+    /// How full the fullest tier of any one vpool is.
+    pub fullest_percent: u64,
     /// The logs. Counts include those of pools that are gone.
     pub log: LogUsage,
     /// What the scrubber has done.
@@ -41,6 +43,7 @@ impl TargetUsage {
                 block: pair(space.block, other.space.block),
                 history: space.history + other.space.history,
             },
+            fullest_percent: self.fullest_percent.max(other.fullest_percent),
             log: LogUsage {
                 bytes: self.log.bytes + other.log.bytes,
                 bytes_used: self.log.bytes_used + other.log.bytes_used,
@@ -82,6 +85,9 @@ impl<E: Env> Target<E> {
                 u64::from(pool.health.is_damaged() || !pool.vpool.damaged_pages().is_empty());
             // A pool whose memory cannot be read is reported by whoever works with it.
             if let Ok((heap, blocks)) = pool.vpool.usage().map(|usage| space::tiers(&usage)) {
+                let percent =
+                    |(bytes, free): (u64, u64)| bytes.saturating_sub(free).saturating_mul(100) / bytes.max(1);
+                usage.fullest_percent = usage.fullest_percent.max(percent(heap)).max(percent(blocks));
                 let Space { scm, block, history } = &mut usage.space;
                 *scm = (scm.0 + heap.0, scm.1 + heap.1);
                 *block = (block.0 + blocks.0, block.1 + blocks.1);

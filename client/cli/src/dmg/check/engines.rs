@@ -14,7 +14,7 @@ use daos_xstream::{
     },
 };
 
-use super::{AT_ONCE, Check, line};
+use super::{AT_ONCE, Check, line, rules};
 use crate::{dmg::telemetry, output::Failure};
 
 /// How long one engine may be silent.
@@ -100,7 +100,7 @@ impl Check<'_> {
                 cache.rank, cache.index, cache.damaged_pages
             );
             // This count outlasts the damaged pool.
-            report.lines.push(line(*may_be_damaged, &text));
+            report.lines.push(if *may_be_damaged { rules::DAMAGE } else { rules::PAST_DAMAGE }.line(text));
         }
         all.into_iter().map(|(report, _)| report).collect()
     }
@@ -112,19 +112,18 @@ impl Check<'_> {
             match self.ask(self.client.vitals(rank)).await {
                 Ok(Some(vitals)) => vitals,
                 Ok(None) => {
-                    let lines = vec![format!(
-                        "careful engine {rank} is checked only in part, until it and the leader are upgraded"
-                    )];
+                    let lines = vec![rules::ENGINES_DIFFER.line(format!(
+                        "engine {rank} is checked only in part, until it and the leader are upgraded"
+                    ))];
                     return (Report { rank, facts: Ok(None), lines }, true);
                 }
                 Err(failure) => return (Report { rank, facts: Err(failure), lines: Vec::new() }, true),
             };
-        let mut lines: Vec<_> =
-            findings.iter().map(|finding| line(finding.is_fault, &finding.text)).collect();
+        let mut lines: Vec<_> = findings.iter().map(line).collect();
         if damaged_vpools > 0 {
-            lines.push(format!(
-                "wrong   engine {rank} has damaged data in {damaged_vpools} of its vpools; its log names them, and daos filesystem verify the files. Check the device"
-            ));
+            lines.push(rules::DAMAGE.line(format!(
+                "engine {rank} has damaged data in {damaged_vpools} of its vpools; its log names them, and daos filesystem verify the files. Check the device"
+            )));
         }
         let facts = Facts { version, targets, apart_ms: Some(self.apart_ms(asked_ms, wall_ms)) };
         (Report { rank, facts: Ok(Some(facts)), lines }, damaged_vpools > 0)
@@ -147,7 +146,9 @@ pub fn judge(probes: Vec<Report>, reports: Vec<Report>, members: &[MemberEntry])
         match facts {
             Ok(facts) => known.extend(facts.map(|facts| (rank, facts))),
             Err(Failure { message, .. }) => lines.extend(silent.insert(rank).then(|| {
-                format!("wrong   engine {rank} does not answer; look at its node and its log, and start it ({message})")
+                rules::ENGINE_OUT.line(format!(
+                    "engine {rank} does not answer; look at its node and its log, and start it ({message})"
+                ))
             })),
         }
     }
@@ -158,11 +159,12 @@ pub fn judge(probes: Vec<Report>, reports: Vec<Report>, members: &[MemberEntry])
     if away.is_empty() && silent.is_empty() && !members.is_empty() {
         lines.push(format!("ok      ranks that are served: {}, all of them", needed.len()));
     }
-    lines.extend(away.iter().map(|MemberEntry { rank, state, .. }| match state {
-        MemberState::Awaited => {
-            format!("wrong   engine {rank}: {state}, or dmg system remove {rank} takes it out for good")
+    lines.extend(away.iter().map(|MemberEntry { rank, state, .. }| {
+        match state {
+            MemberState::Awaited => rules::ENGINE_OUT
+                .line(format!("engine {rank}: {state}, or dmg system remove {rank} takes it out for good")),
+            _ => rules::ENGINE_OUT.line(format!("engine {rank}: {state}; dmg system events says more")),
         }
-        _ => format!("wrong   engine {rank}: {state}; dmg system events says more"),
     }));
     lines
 }
@@ -171,7 +173,7 @@ fn compare(what: &str, kinds: BTreeSet<String>) -> Option<String> {
     match &Vec::from_iter(kinds)[..] {
         [] => None,
         [one] => Some(format!("ok      {what}: {one}")),
-        kinds => Some(format!("careful engines differ in {what}: {}", kinds.join(", "))),
+        kinds => Some(rules::ENGINES_DIFFER.line(format!("engines differ in {what}: {}", kinds.join(", ")))),
     }
 }
 
@@ -180,8 +182,9 @@ fn clock(rank: u32, apart_ms: u64) -> String {
     match apart_ms {
         0..CLOCKS_APART => format!("ok      the clock of engine {rank} agrees with this machine's"),
         CLOCKS_APART..CLOCKS_TOO_FAR_APART => {
-            format!("careful {line}: let chrony or systemd-timesyncd set both")
+            rules::CLOCK_OFF.line(format!("{line}: let chrony or systemd-timesyncd set both"))
         }
-        _ => format!("wrong   {line}: keys may be refused; let chrony or systemd-timesyncd set both"),
+        _ => rules::CLOCK_FAR_OFF
+            .line(format!("{line}: keys may be refused; let chrony or systemd-timesyncd set both")),
     }
 }

@@ -6,7 +6,7 @@ use daos::{CellState, Folding, MemberEntry, PoolEntry, TargetId, TargetSpace, Vp
 use daos_types::show_size;
 use daos_xstream::{both, join_all, rpc::Status};
 
-use super::{AT_ONCE, Check, line, unknown};
+use super::{AT_ONCE, Check, rules, unknown};
 use crate::{
     dmg::{
         health::{self, RedundantPool},
@@ -53,7 +53,7 @@ impl Check<'_> {
             lines.push(unknown(&format!("pool {name}"), failure));
         }
         let (alarms, redundant) = replicas.unwrap_or_default();
-        lines.extend(alarms.iter().map(|alarm| line(true, alarm)));
+        lines.extend(alarms.iter().map(|alarm| rules::DATA_OUT.line(alarm)));
         if let Some(pool) = &redundant {
             lines.extend(of_replicas(pool, members, space.as_ref().map_or(&[], |(space, _)| space)));
         }
@@ -62,7 +62,7 @@ impl Check<'_> {
             let folding =
                 Folding::of(ids, redundant.map_or(1, |pool| pool.properties.vpools_per_target.into()));
             let full = fullest(&space, tiers, |id| folding.target_of(id));
-            lines.extend(full.map(|text| format!("wrong   pool {name}: {text}")));
+            lines.extend(full.map(|text| rules::NEARLY_FULL.line(format!("pool {name}: {text}"))));
         }
         lines
     }
@@ -73,19 +73,22 @@ fn of_replicas(pool: &RedundantPool, members: &[MemberEntry], space: &[TargetSpa
     let (RedundantPool { name, health, .. }, tolerance) = (pool, pool.tolerance(members));
     let (rd_fac, progress, mut lines) = (pool.properties.rd_fac, pool.progress(), Vec::new());
     if health.count(VpoolState::Degraded) + health.count(VpoolState::Repairing) > 0 {
-        lines.push(format!(
-            "careful pool {name} lacks replicas: {} of its {}s may fail (rd_fac {rd_fac}; {progress}); see dmg pool rebuild status {name}",
+        lines.push(rules::LACKS_REPLICAS.line(format!(
+            "pool {name} lacks replicas: {} of its {}s may fail (rd_fac {rd_fac}; {progress}); see dmg pool rebuild status {name}",
             tolerance.may_fail(), pool.unit()
-        ));
+        )));
     } else if tolerance.replicas < health.may_fail.min(rd_fac.into()) && !pool.domains.shared.is_empty() {
-        lines.push(format!(
-            "careful pool {name} has replicas that share a fault domain; for rd_fac {rd_fac} it needs room in {} of them",
+        lines.push(rules::SHARED_DOMAIN.line(format!(
+            "pool {name} has replicas that share a fault domain; for rd_fac {rd_fac} it needs room in {} of them",
             pool.replicas()
-        ));
+        )));
     } else if health.count(VpoolState::Unavailable) + health.count(VpoolState::Lost) == 0 {
         lines.push(format!("ok      pool {name} has the replicas for rd_fac {rd_fac} ({progress})"));
         if rd_fac > 0 && pool.repairs(members) == 0 {
-            lines.push(format!("careful pool {name}: {}", rebuild::room_for_repairs(members, 0).trim_end()));
+            lines.push(
+                rules::NO_REPAIR_ROOM
+                    .line(format!("pool {name}: {}", rebuild::room_for_repairs(members, 0).trim_end())),
+            );
         }
     }
     let leaving: BTreeSet<u32> =
@@ -98,15 +101,16 @@ fn of_replicas(pool: &RedundantPool, members: &[MemberEntry], space: &[TargetSpa
     if pool.properties.is_rebuild_stopped {
         let text =
             format!("repairs and moves of pool {name} are stopped; dmg pool rebuild start {name} ends that");
-        lines.push(line(!waiting.is_empty() || health.count(VpoolState::Degraded) > 0, &text));
+        let is_needed = !waiting.is_empty() || health.count(VpoolState::Degraded) > 0;
+        lines.push(if is_needed { rules::REPAIR_WAITS } else { rules::REBUILD_STOPPED }.line(text));
     } else if !pool.is_busy() {
         let places = places(pool, members, space);
         let stuck =
             waiting.iter().filter(|vpool| places.iter().all(|rank| vpool.replicas.contains(rank))).count();
         if stuck > 0 {
-            lines.push(format!(
-                "wrong   pool {name}: no engine has room for a new replica of {stuck} vpools, so their repair or drain waits; add one with dmg pool extend {name}"
-            ));
+            lines.push(rules::REPAIR_WAITS.line(format!(
+                "pool {name}: no engine has room for a new replica of {stuck} vpools, so their repair or drain waits; add one with dmg pool extend {name}"
+            )));
         }
     }
     lines
@@ -127,12 +131,12 @@ fn places(pool: &RedundantPool, members: &[MemberEntry], space: &[TargetSpace]) 
 fn of_cells(members: &[MemberEntry]) -> impl Iterator<Item = String> {
     let cells = CellState::of_all(members.iter().map(|member| member.cells));
     let unreadable = (cells.unreadable_bytes > 0).then(|| {
-        format!(
-            "wrong   {} of encoded data cannot be read; start the engines that are away. daos filesystem verify lists the files",
+        rules::CELLS_UNREADABLE.line(format!(
+            "{} of encoded data cannot be read; start the engines that are away. daos filesystem verify lists the files",
             show_size(cells.unreadable_bytes)
-        )
+        ))
     });
-    let degraded = rebuild::cell_repair(members).map(|text| line(false, &text));
-    let copied = cells.lacks_engines.then(|| line(false, rebuild::STAY_COPIED));
+    let degraded = rebuild::cell_repair(members).map(|text| rules::CELLS_DEGRADED.line(text));
+    let copied = cells.lacks_engines.then(|| rules::STAYS_COPIED.line(rebuild::STAY_COPIED));
     [unreadable, degraded, copied].into_iter().flatten()
 }
