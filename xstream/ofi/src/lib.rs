@@ -24,6 +24,7 @@ mod counters;
 mod environment;
 mod exposure;
 mod fabric;
+mod forks;
 mod inner;
 mod neighbours;
 mod peers;

@@ -55,6 +55,9 @@ impl Port {
     /// Opens the endpoint and enables it.
     pub(crate) fn open(spec: &PortSpec<'_>) -> Result<Port, FabricError> {
         let uses_card = crate::providers::uses_card(spec.provider);
+        if uses_card {
+            crate::forks::claim_card()?;
+        }
         crate::environment::prepare(uses_card);
         fi::load().map_err(|error| FabricError::Failed(error.to_string()))?;
         // `sockets` has shorter queues than we ask for, and `cxi` does not order sends after writes.
