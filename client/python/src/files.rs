@@ -201,6 +201,7 @@ impl Mount {
     }
 
     /// Removes files, links and empty folders that `find` has given, unless they have changed since or are open.
+    /// Pipes, sockets and devices go only if `find` was given their `type`: `fifo`, `socket`, `char-device` or `block-device`.
     ///
     /// Returns a word for each: `removed`, `changed`, `in_use`, `protected` or `not_empty`.
     fn purge(&self, py: Python<'_>, found: &Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {

@@ -126,7 +126,13 @@ fn kind_of(text: &str) -> PyResult<Kind> {
         "file" => Ok(Kind::File),
         "directory" => Ok(Kind::Directory),
         "link" => Ok(Kind::Symlink),
-        _ => Err(PyValueError::new_err("type is 'file', 'directory' or 'link'")),
+        "fifo" => Ok(Kind::Fifo),
+        "socket" => Ok(Kind::Socket),
+        "char-device" => Ok(Kind::CharDevice),
+        "block-device" => Ok(Kind::BlockDevice),
+        _ => Err(PyValueError::new_err(
+            "type is 'file', 'directory', 'link', 'fifo', 'socket', 'char-device' or 'block-device'",
+        )),
     }
 }
 

@@ -72,6 +72,8 @@ pub struct Found {
     is_repeated: bool,
     /// It is of [`S3_FOLDER`], and the scan has begun above that.
     is_reserved: bool,
+    /// The scan has asked for its kind.
+    is_of_asked_kind: bool,
 }
 
 impl Found {
@@ -319,7 +321,16 @@ impl<E: Env> Scan<E> {
         (inode, has_first): Attributes,
     ) {
         self.seen += 1;
-        let mut found = Found { path, inode, parent, stored_bytes: None, is_repeated: false, is_reserved };
+        let is_of_asked_kind = self.options.kind.is_some();
+        let mut found = Found {
+            path,
+            inode,
+            parent,
+            stored_bytes: None,
+            is_repeated: false,
+            is_reserved,
+            is_of_asked_kind,
+        };
         let (object, names_left) = (found.inode.object, found.inode.links());
         let is_candidate = self.options.admits_entry(found.split().1, &found.inode);
         if names_left > 1 {

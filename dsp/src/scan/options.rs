@@ -8,7 +8,7 @@ use crate::{FsError, Inode, Kind, Timestamp, error::shown};
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ScanOptions {
-    /// Only this kind.
+    /// Only this kind. A purge removes pipes, sockets and devices only if this names their kind.
     pub kind: Option<Kind>,
     /// Only names that match.
     pub name: Option<NamePattern>,

@@ -11,6 +11,7 @@
 //! # Invariants
 //!
 //! * A file with the mark of a writer is never removed, because its data can change without its entry.
+//! * A pipe, socket or device goes only if the scan has asked for its kind. The kernel serves those, so no mount sees their use.
 //! * No symbolic link is followed, so nobody can lead a purge out of its tree.
 //! * One transaction runs at a time. Each holds the entries of the folders above, so several would only wait for each other.
 
@@ -23,7 +24,7 @@ use daos_xstream::{Defect, Env, boxed, join_all};
 
 use super::Found;
 use crate::{
-    Directory, FileType, Fs, FsError, Inode, Timestamp,
+    Directory, FileType, Fs, FsError, Inode, Kind, Timestamp,
     entry::Read,
     folder::{NameChange, Touch, subfolder},
     in_use::is_in_use,
@@ -58,7 +59,8 @@ pub enum Purged {
     /// It stays because it is open, or was being written. If its writer has died, it counts as written now.
     InUse,
     /// Nothing: it or its folder is immutable or append-only, as `chattr` sets that. Or it lies more than 1,024 folders deep, or is
-    /// of the S3 gateway's folder `/.daos-s3`, unless the scan has begun in there.
+    /// of the S3 gateway's folder `/.daos-s3`, unless the scan has begun in there. Or it is a pipe, socket or device, and the scan
+    /// has not asked for that [kind](super::ScanOptions::kind).
     Protected,
     /// Nothing: it is a folder with entries.
     NotEmpty,
@@ -90,6 +92,16 @@ struct Way<E: Env> {
     file_flags: u32,
     /// The entries that lead to it from the root.
     entries: Vec<Read<Container<E>>>,
+}
+
+impl<E: Env> Way<E> {
+    /// Whether a name in this folder stays, changed or not.
+    fn protects(&self, found: &Found) -> bool {
+        let is_special = !matches!(found.inode.kind(), Kind::File | Kind::Directory | Kind::Symlink);
+        found.is_reserved
+            || is_special && !found.is_of_asked_kind
+            || (self.file_flags | found.inode.file_flags()) & PROTECTING_FLAGS != 0
+    }
 }
 
 /// Ways by their paths; an error says why the names there stay.
@@ -171,12 +183,7 @@ impl<E: Env> Purge<E> {
         let check = async |found: &Found| match &ways[found.split().0] {
             Err(outcome) => Ok(Err(*outcome)),
             Ok(way) if way.folder.object() != found.parent => Ok(Err(Purged::Changed)),
-            Ok(way)
-                if found.is_reserved
-                    || (way.file_flags | found.inode.file_flags()) & PROTECTING_FLAGS != 0 =>
-            {
-                Ok(Err(Purged::Protected))
-            }
+            Ok(way) if way.protects(found) => Ok(Err(Purged::Protected)),
             Ok(way) => self.read_unchanged(&way.folder, found).await,
         };
         let mut entries = Vec::new();

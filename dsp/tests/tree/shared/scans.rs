@@ -170,8 +170,18 @@ fn scans_and_sums_agree_with_the_model_and_a_purge_leaves_only_folders() {
             found.retain(|found| found.inode().kind() != Kind::Directory);
             let outcomes = fs.purge().expect("timed").remove(&found).await.expect("purged");
             for (found, outcome) in found.iter().zip(outcomes) {
-                assert_eq!(outcome, if found.path() == b"/open" { Purged::InUse } else { Purged::Removed });
+                let expected = match found.inode().kind() {
+                    Kind::Fifo => Purged::Protected,
+                    _ if found.path() == b"/open" => Purged::InUse,
+                    _ => Purged::Removed,
+                };
+                assert_eq!(outcome, expected);
             }
+            let mut only_pipes = ScanOptions::default();
+            only_pipes.kind = Some(Kind::Fifo);
+            let pipes = scanned(fs, b"/", only_pipes).await;
+            let outcomes = fs.purge().expect("timed").remove(&pipes).await.expect("purged");
+            assert!(!pipes.is_empty() && outcomes.iter().all(|outcome| *outcome == Purged::Removed));
             let mut left = model.clone();
             left.retain(|path, known| known.kind == Kind::Directory || path == b"/open");
             compare(fs, &left, b"").await;

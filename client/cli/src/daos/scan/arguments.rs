@@ -62,7 +62,7 @@ pub struct Find {
     /// Remove what is found, and list what was removed. Run the command without it first.
     ///
     /// A file stays if it is open, immutable, or has changed or moved since it was found. Folders stay, but with --type directory
-    /// the empty ones go. Owners and modes of files are not checked.
+    /// the empty ones go. Pipes, sockets and devices go only with their --type. Owners and modes of files are not checked.
     #[arg(long, conflicts_with = "at")]
     pub delete: bool,
     #[command(flatten)]
@@ -97,6 +97,14 @@ pub enum Type {
     Directory,
     #[value(alias = "l")]
     Symlink,
+    #[value(alias = "p", alias = "pipe")]
+    Fifo,
+    #[value(alias = "s")]
+    Socket,
+    #[value(alias = "c")]
+    CharDevice,
+    #[value(alias = "b")]
+    BlockDevice,
 }
 
 /// What a name must meet.
@@ -135,8 +143,8 @@ pub struct Conditions {
 }
 
 fn timestamp(text: &str) -> Result<Timestamp, &'static str> {
-    let milliseconds =
-        time_named(text).ok_or("write an age such as 30d or 12h, or a date such as 2026-12-24")?;
+    let milliseconds = time_named(text)
+        .ok_or("write an age such as 30d, 12h, 10min or 6mo, or a date such as 2026-12-24")?;
     Ok(Timestamp {
         seconds: (milliseconds / 1000) as i64,
         nanoseconds: (milliseconds % 1000) as u32 * 1_000_000,
@@ -165,6 +173,10 @@ impl Conditions {
             Type::File => Kind::File,
             Type::Directory => Kind::Directory,
             Type::Symlink => Kind::Symlink,
+            Type::Fifo => Kind::Fifo,
+            Type::Socket => Kind::Socket,
+            Type::CharDevice => Kind::CharDevice,
+            Type::BlockDevice => Kind::BlockDevice,
         });
         options.name = self.name.clone();
         options.uid = self.user.as_deref().map(user_id).transpose()?;
