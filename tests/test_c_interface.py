@@ -1,11 +1,15 @@
 """The C interface against its manual, its test programs, and a system that loses an engine."""
 
+import errno
 import json
+import os
 import re
 import subprocess
+from contextlib import ExitStack
 
 import pytest
 from cluster import REPOSITORY, programs, wait_until
+from mounts import Home
 
 TESTS = REPOSITORY / "client/capi/tests"
 
@@ -63,6 +67,40 @@ def test_c_and_python_read_what_the_other_has_stored(sdk, shared_engine, daos, f
             assert container.array(array).read(40, 8) == b"12345678"
     assert shared_engine.run("daos", "array", "read", "tank", f"exchange-{oclass}", array).stdout == "\0" * 40 + "12345678"
     shared_engine.run("daos", "object", "query", "tank", f"exchange-{oclass}", array)
+
+
+def test_another_user_cannot_lead_a_path_into_a_container(sdk, shared_engine, folder):
+    """duns_resolve_path believed each attribute user.daos, so its author chose where the caller wrote."""
+    engine, program, refused = shared_engine, built(sdk, "resolve", folder), f"error {errno.EPERM}"
+
+    def resolved(path):
+        return engine.run(program, path).stdout.strip()
+
+    with ExitStack() as mounts:
+        home = Home(engine, mounts, writes_back=False)
+        own, others = home.mount(), home.mount("--multi-user", mounter=61001)
+        marker = os.getxattr(own, "user.daos")
+        found = f"{marker.decode().rsplit('/', 1)[1]} /a/b"
+        (folder / "link").symlink_to(own)
+        assert resolved(own / "a/b") == resolved(folder / "link/a/b") == found
+        assert resolved(folder / "a/b") == f"error {errno.ENODATA}"
+
+        marked = {
+            "own": (0, 0o755),
+            "sticky": (0, 0o1777),
+            "open": (0, 0o775),
+            "others": (61001, 0o755),
+            own / "stored": (0, 0o755),
+        }
+        for name, (owner, mode) in marked.items():
+            (folder / name).mkdir()
+            os.setxattr(folder / name, "user.daos", marker)
+            os.chown(folder / name, owner, owner)
+            (folder / name).chmod(mode)
+        assert [resolved(folder / name / "a/b") for name in marked] == [found, found, refused, refused, refused]
+        for rights, expected in [("r", refused), ("rw", found)]:
+            engine.run("daos", "container", "update-acl", "--entry", f"A::61001@:{rights}", "tank", home.label)
+            assert resolved(others / "a/b") == resolved(folder / "others/a/b") == expected
 
 
 @pytest.mark.slow

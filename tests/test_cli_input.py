@@ -93,3 +93,23 @@ def test_mkdir_refuses_a_long_path_before_it_makes_anything(engine, kind):
     # Each level used to be looked up from the root, which made this ratio 16.
     assert cost("b", 80) < 6 * cost("a", 20)
     engine.run("daos", "filesystem", "stat", home + "/b" * 80)
+
+
+def test_an_access_list_that_becomes_empty_is_warned_of(shared_engine):
+    def overwrite(text):
+        return shared_engine.run("daos", "container", "overwrite-acl", "--acl-file", "/dev/stdin", "tank", "emptied", input=text)
+
+    shared_engine.run("daos", "container", "create", "tank", "emptied")
+    assert overwrite("A::OWNER@:rw\n").stderr == ""
+    assert "is empty now, and admits nobody; it had A::OWNER@:rw" in overwrite("# no entry\n").stderr
+
+
+def test_lengths_of_time_are_read_as_people_type_them(shared_engine):
+    engine = shared_engine
+    engine.run("daos", "container", "create", "tank", "timely", "--type", "POSIX", "--properties", "history:2 Weeks")
+    assert " 14d" in engine.run("daos", "container", "get-prop", "tank", "timely").stdout
+    assert "every 90m" in engine.run("daos", "container", "snapshots", "tank", "timely", "--every", "1.5H").stdout
+    engine.run("daos", "filesystem", "verify", "daos://tank/timely", "--timeout", "1min")
+    # Read as minutes, six months would purge nearly everything.
+    refused = engine.run("daos", "filesystem", "find", "daos://tank/timely", "--older-than", "6M", "--delete", check=False)
+    assert refused.returncode == 2 and "10min or 6mo" in refused.stderr

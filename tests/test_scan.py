@@ -2,6 +2,7 @@
 
 import json
 import os
+import socket
 import subprocess
 from contextlib import ExitStack
 
@@ -117,6 +118,33 @@ def test_purge(tree):
         done = engine.run("daos", "-j", "filesystem", "find", *arguments, "--delete", check=False)
         assert (done.returncode, json.loads(done.stdout)["status"]) == (status, 22), arguments
     assert found(engine, root) == before
+
+
+def test_a_purge_leaves_special_files_unless_it_names_their_type(tree):
+    """It removed a pipe and a socket that were in use. The kernel serves those, so no mount sees their use."""
+    home, root = tree
+
+    def purge(*conditions):
+        entries = home.engine.json("daos", "filesystem", "find", root / "run", *conditions, "--delete")["entries"]
+        return {entry["name"]: entry["outcome"] for entry in entries}
+
+    home.output(root, "mkdir run; cd run; mkfifo pipe; mknod null c 1 3; touch idle")
+    with socket.socket(socket.AF_UNIX) as server:
+        server.bind(str(root / "run/socket"))
+        home.output(root, "touch -d '40 days ago' run/*")
+        assert purge("--older-than", "30D") == {"idle": "removed", **dict.fromkeys(["pipe", "null", "socket"], "protected")}
+    for kind, name in [("fifo", "pipe"), ("socket", "socket"), ("char-device", "null")]:
+        assert purge("--type", kind) == {name: "removed"}
+    assert os.listdir(root / "run") == []
+
+
+def test_python_purges_a_pipe_only_by_its_type(tree, daos):
+    home, root = tree
+    os.mkfifo(root / "pipe")
+    with daos.connect(home.engine.folder).pool("tank") as pool, pool.open(home.label) as container:
+        mount = container.mount()
+        assert mount.purge(mount.find("/", name="pipe")) == ["protected"]
+        assert mount.purge(mount.find("/", type="fifo")) == ["removed"]
 
 
 def test_a_mount_lends_its_mounter_no_rights(shared_engine):

@@ -13,6 +13,7 @@
 //! * What cannot be read because storage is damaged or lost is left out, and the rest is copied.
 //! * Bytes, holes, permissions, times, extended attributes with ACLs, and links of both kinds are preserved; owners too if asked for.
 //!   In a transactional container each name of a file gets a copy. Devices, pipes and sockets are skipped and counted.
+//! * A file that gets another owner or group loses the set-ID bit for it. Privileges are copied only from a [trusted](Trust) source.
 
 use std::{
     cell::RefCell,
@@ -33,9 +34,11 @@ mod export;
 mod import;
 mod job;
 mod originals;
+mod privileges;
 mod restore;
 
-pub use between::between;
+pub use between::{between, between_with};
+pub use privileges::Trust;
 pub use restore::{Restore, Step};
 
 /// How often a copy is begun, if the engine restarts again and again.
@@ -144,7 +147,8 @@ pub async fn import<E: Env, T: Store>(
     options: CopyOptions,
     report: impl FnMut(&Progress) + 'static,
 ) -> Result<Progress, CopyError> {
-    let job = Job::new(env, fs, options, Box::new(report));
+    // The kernel guards the privileges of local files.
+    let job = Job::new(env, fs, (options, Trust::Trusted), Box::new(report));
     let meta = fs::symlink_metadata(from).map_err(|error| local(from, error))?;
     let walked = import::start(&job, from, &meta, to).await;
     commit(&job, walked, from).await
@@ -198,6 +202,8 @@ pub async fn into_container<E: Env>(
 /// Copies the file or tree at `from` in the container to the local path `to`, which must not be there, unless both are
 /// directories. `report` is called after every file. What was copied is not flushed to the local disk. What cannot be read any more is left out:
 /// the error says that at the end.
+///
+/// The source is [untrusted](Trust::Untrusted), since `fs` does not say who can write to it. [`export_with`] can trust it.
 pub async fn export<E: Env, T: Store>(
     env: &E,
     fs: &Fs<T>,
@@ -206,7 +212,20 @@ pub async fn export<E: Env, T: Store>(
     options: CopyOptions,
     report: impl FnMut(&Progress) + 'static,
 ) -> Result<Progress, CopyError> {
-    let job = Job::new(env, fs, options, Box::new(report));
+    export_with(env, fs, from, to, options, Trust::Untrusted, report).await
+}
+
+/// The same as [`export`], with the caller's trust in the source, such as [`Trust::of`] its container.
+pub async fn export_with<E: Env, T: Store>(
+    env: &E,
+    fs: &Fs<T>,
+    from: &[u8],
+    to: &Path,
+    options: CopyOptions,
+    trust: Trust,
+    report: impl FnMut(&Progress) + 'static,
+) -> Result<Progress, CopyError> {
+    let job = Job::new(env, fs, (options, trust), Box::new(report));
     let mut directories = Vec::new();
     let walked = export::start(&job, from, to, &mut directories).await;
     let copied = job.finish(walked).await;
@@ -215,7 +234,7 @@ pub async fn export<E: Env, T: Store>(
     }
     // Deepest first: making an entry changes the time of its directory, and permissions may forbid making it.
     for (path, original) in directories.iter().rev() {
-        originals::set_local(path, original, options).map_err(|error| local(path, error))?;
+        originals::set_local((path, path), original, options).map_err(|error| local(path, error))?;
     }
     copied
 }

@@ -47,6 +47,8 @@ mod hardware;
 mod health;
 pub mod history;
 mod key;
+#[doc(hidden)]
+pub mod mounter;
 mod objects;
 mod quotas;
 pub mod s3;
@@ -58,6 +60,8 @@ mod system;
 mod tolerance;
 mod transaction;
 pub mod verify;
+#[doc(hidden)]
+pub mod writers;
 
 pub use client::{Client, FabricChoice, Pool, random_uuid};
 pub use container::{At, Container};

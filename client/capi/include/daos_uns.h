@@ -37,7 +37,9 @@ struct duns_attr_t {
 	char		   da_hints[DAOS_CONT_HINT_MAX_LEN];
 };
 
-/* Finds the pool and the container of daos://POOL/CONTAINER/rest, or of a path on a mount. da_flags are of the caller. */
+/* Finds the pool and the container of daos://POOL/CONTAINER/rest, or of a path on a mount. da_flags are of the caller.
+ * EPERM: the path is on a mount of a user who lacks the caller's rights on the container, or others can have written the attribute
+ * user.daos that names it. */
 int
 duns_resolve_path(const char *path, struct duns_attr_t *attr);
 

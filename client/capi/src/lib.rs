@@ -30,6 +30,7 @@ mod key_values;
 mod layouts;
 mod library;
 mod listings;
+mod markers;
 mod memory;
 mod mounts;
 mod names;

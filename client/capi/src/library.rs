@@ -154,6 +154,12 @@ fn named(name: Option<&str>) -> Result<System, Fault> {
     Ok(system)
 }
 
+/// The system that this process uses, or else the one that its environment names.
+pub fn system() -> Result<System, Fault> {
+    let running = lock(&library().state).running.as_ref().map(|running| running.system.clone());
+    running.map_or_else(|| named(None), Ok)
+}
+
 /// Makes the client, unless it is there: of the system with this name.
 pub fn start(name: Option<&str>) -> Result<System, Fault> {
     let mut state = lock(&library().state);

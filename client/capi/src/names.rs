@@ -13,6 +13,7 @@ use uuid::Uuid;
 use crate::{
     calls::guarded,
     fault::{Fault, Style},
+    markers::Marker,
     memory::{self, given},
 };
 
@@ -24,9 +25,6 @@ const POSIX: u16 = 1;
 const NO_PREFIX: u32 = 1;
 /// Nobody looks into the file system.
 const NO_CHECK_PATH: u32 = 4;
-
-/// In which extended attribute a mount, or a file that stands for a container, says what it is.
-const ATTRIBUTE: &str = "user.daos";
 
 /// `struct duns_attr_t`.
 #[repr(C)]
@@ -82,12 +80,12 @@ impl Named {
     fn of_file(path: &Path) -> Result<Self, Fault> {
         let path = path::absolute(path).map_err(|_| Fault::INVAL)?;
         for parent in path.ancestors() {
-            let mut value = [0; 2 * LABEL_BYTES];
-            let Ok(length) = rustix::fs::getxattr(parent, ATTRIBUTE, &mut value) else { continue };
-            let text = value[..length].strip_prefix(b"DAOS.POSIX://").ok_or(Fault::INVAL)?;
+            let Some(marker) = Marker::at(parent) else { continue };
+            let named = Self::parse(marker.value.strip_prefix(b"DAOS.POSIX://").ok_or(Fault::INVAL)?)?;
+            marker.check(parent, (&named.pool, &named.container))?;
             let rest = path.strip_prefix(parent).map_err(|_| Fault::INVAL)?.as_os_str().as_bytes();
             let rest = (!rest.is_empty()).then(|| [b"/", rest].concat());
-            return Ok(Self { rest, ..Self::parse(text)? });
+            return Ok(Self { rest, ..named });
         }
         Err(Fault::Posix(libc::ENODATA))
     }

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use daos::{Acl, Capabilities, Client, DaosError, Entry, OpenOptions, Ownership};
 use serde_json::json;
 
-use crate::output::{Answer, Failure};
+use crate::output::{Answer, Failure, warn};
 
 /// What is done with the list of a pool or container, which `Place` names.
 #[derive(Clone, Debug, Subcommand)]
@@ -121,6 +121,11 @@ async fn run<Place: Args>(
         if !matches!(work, AclCommand::OverwriteAcl { .. }) {
             acl = edited(work, &ownership.acl)?;
         }
+    }
+    if acl.entries().is_empty() {
+        let before = Vec::from_iter(ownership.acl.entries().iter().map(Entry::to_string)).join(" ");
+        let before = if before.is_empty() { "no entry" } else { &before };
+        warn(&format!("warning: the access list is empty now, and admits nobody; it had {before}"));
     }
     ownership.acl = acl;
     Ok(shown(&ownership))

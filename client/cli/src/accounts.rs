@@ -1,8 +1,11 @@
 //! Users and groups of this machine, by name or number.
 
-use std::{collections::BTreeMap, process::Command};
+use std::{collections::BTreeMap, path::Path, process::Command};
 
-use crate::{access::numbers_of, output::Failure};
+use crate::{
+    access::{fields_of, numbers_of},
+    output::Failure,
+};
 
 /// The ID of `1000`, `alice` or `alice@`. A number needs no account on this machine.
 pub fn user_id(name: &str) -> Result<u32, Failure> {
@@ -12,6 +15,20 @@ pub fn user_id(name: &str) -> Result<u32, Failure> {
 /// The ID of `100`, `physics` or `physics@`. A number needs no group on this machine.
 pub fn group_id(name: &str) -> Result<u32, Failure> {
     id_in("group", "group", name)
+}
+
+/// The users whose home a folder would be: the one with the folder's name, and those that `/etc/passwd` sends there.
+pub fn residents_of(folder: &Path) -> Vec<u32> {
+    let name = folder.file_name().unwrap_or_default().to_string_lossy();
+    let named = fields_of("passwd", &name);
+    // `getent` takes digits for an ID.
+    let is_by_name = name.parse::<u32>().is_err() || named[0] == name;
+    let named = named.get(2).filter(|_| is_by_name).map(String::as_str);
+    let local = std::fs::read("/etc/passwd").unwrap_or_default();
+    let local = String::from_utf8_lossy(&local);
+    let sent = local.lines().filter(|line| line.split(':').nth(5).map(Path::new) == Some(folder));
+    let ids = named.into_iter().chain(sent.filter_map(|line| line.split(':').nth(2)));
+    ids.filter_map(|id| id.parse().ok()).collect()
 }
 
 fn id_in(database: &str, kind: &str, name: &str) -> Result<u32, Failure> {
@@ -39,12 +56,7 @@ pub fn names_of(database: &str, ids: impl Iterator<Item = u32>) -> BTreeMap<u32,
 
 /// All groups of a user, including those from a directory service.
 pub fn groups_of(user: &str) -> Result<Vec<u32>, Failure> {
-    let listed =
-        Command::new("id").args(["-G", "--", user]).output().ok().filter(|done| done.status.success());
-    let ids = listed.and_then(|done| {
-        String::from_utf8_lossy(&done.stdout).split_whitespace().map(|id| id.parse().ok()).collect()
-    });
-    ids.ok_or_else(|| {
+    daos::mounter::groups_of(user).ok_or_else(|| {
         Failure::new(22, format!("`id -G` cannot list the groups of {user:?}; name them with --groups"))
     })
 }

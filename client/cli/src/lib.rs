@@ -3,9 +3,10 @@
 #![forbid(unsafe_code)]
 
 mod access;
-mod accounts;
+pub mod accounts;
 pub mod daos;
 pub mod dmg;
+pub mod durations;
 mod input;
 pub mod moments;
 pub mod output;

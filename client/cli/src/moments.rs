@@ -2,9 +2,9 @@
 
 use daos::{Container, Epoch};
 use daos_xstream::rpc::Status;
-use jiff::{Timestamp, ZonedDateTime, civil::DateTime};
+use jiff::{Span, Timestamp, ZonedDateTime, civil::DateTime};
 
-use crate::output::Failure;
+use crate::{durations, output::Failure};
 
 /// A time, in seconds since 1970, as people read it.
 pub fn utc(seconds: u64) -> String {
@@ -15,19 +15,24 @@ pub fn utc(seconds: u64) -> String {
 /// The time that a text names, in milliseconds since 1970: one of the calendar (of this place, unless it says another), or how long
 /// ago.
 fn time_of(text: &str, now: &ZonedDateTime) -> Option<u64> {
-    let text = match text.trim() {
-        "now" => "0s ago",
-        "yesterday" => "1 day ago",
-        text => text,
-    };
-    let ago = || {
-        let span = text.trim().strip_suffix("ago").unwrap_or(text).trim().parse::<jiff::Span>().ok()?;
-        now.checked_sub(span.abs()).ok()
-    };
+    let text = text.trim();
+    let ago = || now.checked_sub(age_of(text)?.abs()).ok();
     let named = text.parse::<Timestamp>().ok();
     let here = || text.parse::<DateTime>().ok()?.to_zoned_datetime(now.time_zone().clone()).ok();
     let time = named.or_else(|| here().or_else(ago).map(|time| time.timestamp()))?;
     u64::try_from(time.as_millisecond()).ok()
+}
+
+/// How long ago a text says. Days and months are those of the calendar, unless it has a fraction of one.
+fn age_of(text: &str) -> Option<Span> {
+    let span = |text: &str| text.strip_suffix("ago").unwrap_or(text).trim().parse::<Span>().ok();
+    span(text).or_else(|| match &*durations::lowercase(text)? {
+        "now" => span("0s"),
+        "yesterday" => span("1 day"),
+        text => {
+            span(text).or_else(|| span(&format!("{}s", durations::seconds(text.trim_end_matches("ago"))?)))
+        }
+    })
 }
 
 /// The same as of now.
@@ -102,13 +107,16 @@ mod tests {
             ("now", "2026-12-19T11:00:00Z"),
             ("yesterday", "2026-12-18T11:00:00Z"),
             ("2 days", "2026-12-17T11:00:00Z"),
+            ("30D", "2026-11-19T11:00:00Z"),
+            ("2 Weeks Ago", "2026-12-05T11:00:00Z"),
+            ("1.5d", "2026-12-17T23:00:00Z"),
             ("2026-12-18 18:00", "2026-12-18T17:00:00Z"),
             ("2026-12-18T18:00:00Z", "2026-12-18T18:00:00Z"),
             ("2026-12-18", "2026-12-17T23:00:00Z"),
         ] {
             assert_eq!(at(text).as_deref(), Some(time), "{text}");
         }
-        for text in ["", "soon", "ago", "10 ago", "2026-13-01"] {
+        for text in ["", "soon", "ago", "10 ago", "6M", "2026-13-01"] {
             assert_eq!(at(text), None, "{text}");
         }
     }

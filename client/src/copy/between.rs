@@ -8,7 +8,7 @@ use daos_types::ObjectId;
 use daos_xstream::{Env, IoBuffer, boxed, join_all, rpc::Status};
 
 use super::{
-    ATTEMPTS_MAX, CopyError, CopyOptions, Progress, commit, container, import,
+    ATTEMPTS_MAX, CopyError, CopyOptions, Progress, Trust, commit, container, import,
     job::{Job, Pipe},
     originals,
 };
@@ -19,13 +19,26 @@ pub(super) const PAGE_NAMES: u32 = 512;
 
 /// Copies the file or tree at `from` in `source` to `to` in `into`, which is open for writing, and commits it. What is copied is the
 /// newest committed state of `source`. `to` and `report` are as in [`import`](super::import()); so is what happens if the engine
-/// restarts meanwhile.
+/// restarts meanwhile. [`Trust::between`] decides whether privileges are copied.
 pub async fn between<E: Env>(
     source: &Container<E>,
     from: &[u8],
     into: &Container<E>,
     to: &[u8],
     options: CopyOptions,
+    report: impl FnMut(&Progress) + 'static,
+) -> Result<Progress, CopyError> {
+    between_with(source, from, into, to, options, Trust::between(source, into).await, report).await
+}
+
+/// The same as [`between`], with the caller's trust in the source.
+pub async fn between_with<E: Env>(
+    source: &Container<E>,
+    from: &[u8],
+    into: &Container<E>,
+    to: &[u8],
+    options: CopyOptions,
+    trust: Trust,
     report: impl FnMut(&Progress) + 'static,
 ) -> Result<Progress, CopyError> {
     let failed = |error| container(shown(from), error);
@@ -47,7 +60,7 @@ pub async fn between<E: Env>(
         let shared = report.clone();
         let shown_progress = move |progress: &Progress| (shared.borrow_mut())(progress);
         attempts += 1;
-        match copy(into.env(), (&source, from), (&target, to), options, shown_progress).await {
+        match copy(into.env(), (&source, from), (&target, to), (options, trust), shown_progress).await {
             Err(CopyError::Container {
                 error: FsError::Storage(DsrError::Target { status, .. }), ..
             }) if Status(status) == Status::INTERRUPTED && attempts < ATTEMPTS_MAX => {
@@ -68,7 +81,7 @@ async fn copy<E: Env, T: Store>(
     env: &E,
     (source, from): (&Fs<T>, &[u8]),
     (target, to): (&Fs<T>, &[u8]),
-    options: CopyOptions,
+    options: (CopyOptions, Trust),
     report: impl FnMut(&Progress) + 'static,
 ) -> Result<Progress, CopyError> {
     let job = Job::new(env, target, options, Box::new(report));
@@ -87,8 +100,7 @@ async fn start<E: Env, T: Store>(
     let inode = source.stat(from).await.map_err(read)?;
     if inode.file_type == FileType::Directory {
         let directory = source.open_directory(from).await.map_err(read)?;
-        let original =
-            originals::of_inode(job.options, &inode, directory.extended_attributes().await.map_err(read)?);
+        let original = job.copy_of(&inode, directory.extended_attributes().await.map_err(read)?, shown(to));
         let (child, _) = import::make_top(job, to, &original, shown(to)).await.map_err(write)?;
         return copy_tree(job, directory, child, to).await;
     }
@@ -202,7 +214,7 @@ async fn copy_entry<E: Env, T: Store>(
         Err(FsError::NotFound(_)) => return Ok(None),
         read => read.map_err(failed)?,
     };
-    let (original, place) = (originals::of_inode(job.options, &inode, xattrs), (&to.parent, &to.name[..]));
+    let (original, place) = (job.copy_of(&inode, xattrs, shown(&to.path)), (&to.parent, &to.name[..]));
     let turn = job.stored_copies.turn(inode.object.to_parts().into(), inode.links().into()).await;
     if import::link_to_copy(job, turn.as_ref(), place, original.kind).await.map_err(failed)? {
         return Ok(None);

@@ -39,7 +39,7 @@ pub(super) async fn start<E: Env, T: Store>(
             make_local_directory(to)?;
         }
         let xattrs = directory.extended_attributes().await.map_err(failed)?;
-        directories.push((to.to_owned(), originals::of_inode(job.options, &inode, xattrs)));
+        directories.push((to.to_owned(), job.copy_of(&inode, xattrs, to)));
         return export_tree(job, directory, to, directories).await;
     }
     let entry = from.strip_suffix(b"/").unwrap_or(from);
@@ -189,7 +189,7 @@ async fn export_entry<E: Env, T: Store>(
         Err(FsError::NotFound(_)) => return Ok(None),
         read => read.map_err(|error| container(&to, error))?,
     };
-    let original = originals::of_inode(job.options, &inode, xattrs);
+    let original = job.copy_of(&inode, xattrs, &to);
     let turn = job.local_copies.turn(inode.object.to_parts().into(), inode.links().into()).await;
     // Where the local file system has no hard links, each name gets a copy.
     if turn
@@ -213,7 +213,7 @@ async fn export_entry<E: Env, T: Store>(
                 _ => {}
             }
             std::os::unix::fs::symlink(OsStr::from_bytes(target), &to).map_err(|error| local(&to, error))?;
-            originals::set_local(&to, &original, job.options).map_err(|error| local(&to, error))?;
+            originals::set_local((&to, &to), &original, job.options).map_err(|error| local(&to, error))?;
             note_copy();
             job.done(|progress| progress.links += 1);
         }
@@ -237,7 +237,7 @@ async fn export_entry<E: Env, T: Store>(
             if !written? {
                 return Ok(None);
             }
-            originals::set_local(&place, &original, job.options).map_err(|error| local(&to, error))?;
+            originals::set_local((&place, &to), &original, job.options).map_err(|error| local(&to, error))?;
             if place != to {
                 fs::rename(&place, &to).map_err(|error| local(&to, error))?;
             }

@@ -3,18 +3,21 @@
 use std::{
     cell::{Cell, RefCell},
     ops::Range,
-    path::PathBuf,
+    path::{Path, PathBuf},
     rc::Rc,
 };
 
-use daos_dsp::{Changes, Directory, Fs, FsError, Kind, Store};
+use daos_dsp::{Changes, Directory, ExtendedAttributes, Fs, FsError, Inode, Kind, NewEntry, Store};
 use daos_xstream::{
     Class, Env, IoBuffer, Spawn, join_all,
     rpc::Status,
     sync::{Notify, Semaphore},
 };
 
-use super::{CopyError, CopyOptions, Progress, originals::FirstCopies};
+use super::{
+    CopyError, CopyOptions, Progress, Trust,
+    originals::{self, FirstCopies},
+};
 
 /// So many names of what cannot be read any more are told.
 const MISSING_NAMED: usize = 20;
@@ -24,6 +27,7 @@ pub(super) struct Job<E, T> {
     pub(super) env: E,
     pub(super) fs: Fs<T>,
     pub(super) options: CopyOptions,
+    pub(super) trust: Trust,
     pub(super) files: Rc<Semaphore>,
     pub(super) chunks: Rc<Semaphore>,
     pub(super) state: RefCell<State<T>>,
@@ -48,13 +52,14 @@ impl<E: Env, T: Store> Job<E, T> {
     pub(super) fn new(
         env: &E,
         fs: &Fs<T>,
-        options: CopyOptions,
+        (options, trust): (CopyOptions, Trust),
         report: Box<dyn FnMut(&Progress)>,
     ) -> Rc<Self> {
         Rc::new(Self {
             env: env.clone(),
             fs: fs.clone(),
             options,
+            trust,
             files: Semaphore::new(options.files_in_flight.max(1)),
             chunks: Semaphore::new(options.chunks_in_flight.max(1)),
             stored_copies: FirstCopies::default(),
@@ -68,6 +73,13 @@ impl<E: Env, T: Store> Job<E, T> {
                 made: Vec::new(),
             }),
         })
+    }
+
+    /// What the copy of an entry of a container is to be like. `path` is for warnings.
+    pub(super) fn copy_of(&self, inode: &Inode, xattrs: ExtendedAttributes, path: &Path) -> NewEntry {
+        let mut new = originals::for_copy(self.options, originals::of_inode(inode, xattrs), path);
+        self.trust.apply(&mut new, path);
+        new
     }
 
     /// Starts the copy of one file once there is room for it. After a failure nothing is started any more.

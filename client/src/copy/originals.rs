@@ -22,24 +22,25 @@ use rustix::{
     io::Errno,
 };
 
-use super::CopyOptions;
+use super::{CopyOptions, privileges};
 
 const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 /// Files up to this size are copied without a look for holes.
 const SPARSE_FROM_BYTES: u64 = 64 << 10;
 
-fn new_entry(
-    options: CopyOptions,
-    kind: Kind,
-    (mode, uid, gid): (u32, u32, u32),
-    times: [Timestamp; 2],
-) -> NewEntry {
-    let (uid, gid) = match options.owners {
-        true => (uid, gid),
-        false => (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw()),
-    };
+fn new_entry(kind: Kind, (mode, uid, gid): (u32, u32, u32), times: [Timestamp; 2]) -> NewEntry {
     let mut new = NewEntry::new(kind, Attributes::new(mode & 0o7777, uid, gid));
     [new.accessed, new.modified] = times.map(Some);
+    new
+}
+
+/// Gives an entry to the caller, unless owners are preserved. `path` is for warnings.
+pub(super) fn for_copy(options: CopyOptions, mut new: NewEntry, path: &Path) -> NewEntry {
+    if !options.owners {
+        let caller = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+        new.attributes.permissions = privileges::permissions_for(&new, caller, path);
+        (new.attributes.uid, new.attributes.gid) = caller;
+    }
     new
 }
 
@@ -48,15 +49,15 @@ pub(super) fn of_local(options: CopyOptions, path: &Path, meta: &fs::Metadata) -
     let time = |seconds: i64, nanoseconds: i64| Timestamp { seconds, nanoseconds: nanoseconds as u32 };
     let times = [time(meta.atime(), meta.atime_nsec()), time(meta.mtime(), meta.mtime_nsec())];
     let kind = Kind::of_mode(meta.mode()).ok_or(io::ErrorKind::Unsupported)?;
-    let mut new = new_entry(options, kind, (meta.mode(), meta.uid(), meta.gid()), times);
+    let mut new = new_entry(kind, (meta.mode(), meta.uid(), meta.gid()), times);
     new.xattrs = local_xattrs(path)?;
-    Ok(new)
+    Ok(for_copy(options, new, path))
 }
 
-/// The same for an entry of a container.
-pub(super) fn of_inode(options: CopyOptions, inode: &Inode, xattrs: ExtendedAttributes) -> NewEntry {
+/// An entry of a container, with its own owner and all its privileges.
+pub(super) fn of_inode(inode: &Inode, xattrs: ExtendedAttributes) -> NewEntry {
     let times = [inode.access_time(), inode.modification_time()];
-    let mut new = new_entry(options, inode.kind(), (inode.permissions, inode.uid, inode.gid), times);
+    let mut new = new_entry(inode.kind(), (inode.permissions, inode.uid, inode.gid), times);
     (new.attributes.options, new.file_flags, new.xattrs) = (inode.options, inode.file_flags(), xattrs);
     new.target = inode.link.clone().unwrap_or_default();
     new
@@ -84,14 +85,23 @@ fn local_xattrs(path: &Path) -> io::Result<ExtendedAttributes> {
 }
 
 /// Gives a local file, link or directory the attributes of its original. Extended attributes that the local file system or the
-/// caller cannot have are left out.
-pub(super) fn set_local(path: &Path, new: &NewEntry, options: CopyOptions) -> io::Result<()> {
+/// caller cannot have are left out. `final_path` is for warnings.
+pub(super) fn set_local(
+    (path, final_path): (&Path, &Path),
+    new: &NewEntry,
+    options: CopyOptions,
+) -> io::Result<()> {
     // ext4 has room for about 4 KiB of them.
     const REFUSALS: [Errno; 7] =
         [Errno::NOTSUP, Errno::PERM, Errno::ACCESS, Errno::NOSPC, Errno::TOOBIG, Errno::RANGE, Errno::INVAL];
     let Attributes { uid, gid, mut permissions, .. } = new.attributes;
     if options.owners && rustix::process::geteuid().is_root() {
         std::os::unix::fs::lchown(path, Some(uid), Some(gid))?;
+    }
+    if privileges::has_set_ids(new) {
+        // Only root chooses the owner, and a directory can choose the group. Like `chmod`, this follows a link.
+        let made = fs::metadata(path)?;
+        permissions = privileges::permissions_for(new, (made.uid(), made.gid()), final_path);
     }
     // After the owner: a change of owner clears capabilities, and bits of the mode.
     for (name, value) in &new.xattrs {

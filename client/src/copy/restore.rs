@@ -13,7 +13,7 @@ use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Env, IoBuffer, both, boxed, join_all};
 
 use super::{
-    CopyError, CopyOptions, Progress,
+    CopyError, CopyOptions, Progress, Trust,
     between::{PAGE_NAMES, copy_chunks, shown, split},
     commit, container, import,
     job::Job,
@@ -114,7 +114,13 @@ impl<E: Env> Restore<E> {
     }
 
     fn walk(&self, planner: Option<Planner>, report: impl FnMut(&Progress) + 'static) -> Rc<Walk<E>> {
-        let job = Job::new(self.container.env(), &self.present, CopyOptions::default(), Box::new(report));
+        // Each file keeps its owner and its container, so its privileges mean what they meant.
+        let job = Job::new(
+            self.container.env(),
+            &self.present,
+            (CopyOptions::default(), Trust::Trusted),
+            Box::new(report),
+        );
         Rc::new(Walk { job, planner: planner.map(RefCell::new), found: RefCell::default() })
     }
 
@@ -159,7 +165,7 @@ fn tidy(path: &[u8]) -> Vec<u8> {
 }
 
 fn original_of(inode: &Inode, xattrs: daos_dsp::ExtendedAttributes) -> NewEntry {
-    let mut original = originals::of_inode(CopyOptions::default(), inode, xattrs);
+    let mut original = originals::of_inode(inode, xattrs);
     original.device = inode.device();
     original
 }

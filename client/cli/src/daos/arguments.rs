@@ -151,7 +151,7 @@ impl FromStr for Property {
         let (name, value) =
             text.split_once(':').ok_or_else(|| format!("{text:?}: write NAME:VALUE, such as history:1h"))?;
         match name {
-            "history" => value.parse().map(Self::History).map_err(|error| format!("{error}")),
+            "history" => crate::durations::history(value).map(Self::History),
             "label" => value.parse().map(Self::Label).map_err(|error| format!("{error}")),
             "quota" if value == "none" => Ok(Self::Quota(0)),
             "quota" => match daos_types::parse_size(value) {
@@ -310,7 +310,7 @@ pub enum ContainerCommand {
         #[command(flatten)]
         container: ContainerPath,
         /// From one snapshot to the next, such as 10m, 1h or 1d.
-        #[arg(long, value_name = "TIME", conflicts_with = "off")]
+        #[arg(long, value_name = "TIME", conflicts_with = "off", value_parser = crate::durations::history)]
         every: Option<History>,
         /// So many stay.
         #[arg(long, value_name = "COUNT", default_value_t = 24, requires = "every")]
@@ -364,6 +364,11 @@ pub enum FilesystemCommand {
         /// No progress bar.
         #[arg(long, short)]
         quiet: bool,
+        /// Keep set-ID bits and the attributes security.* and trusted.*, although other users can write to the source container.
+        ///
+        /// Such a user can forge all of these, and any owner. A copy with another owner loses its set-ID bits in any case.
+        #[arg(long)]
+        trust_source: bool,
     },
     /// Names in a folder of a container.
     #[command(visible_alias = "ls")]
@@ -481,7 +486,7 @@ pub struct Verify {
     /// A folder or file in the container [default: all of it].
     pub path: Option<String>,
     /// How long a target may be silent. After that, all its files are listed as unavailable without a wait.
-    #[arg(long, default_value_t = 15, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, default_value_t = 15, value_name = "SECONDS", value_parser = crate::durations::seconds_within(1..=3600))]
     pub timeout: u64,
     /// How many reads are under way at a time.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=4096))]

@@ -4,14 +4,15 @@ use std::{path::Path, str::FromStr, time::Duration};
 
 use daos::{
     Anchor, Capabilities, Client, ClientEnv, DaosError, Fs, FsError, Identity, Objects, OpenOptions,
-    copy::{self, CopyOptions, Progress},
+    copy::{self, CopyOptions, Progress, Trust},
     fs::{Entry, FileType, Inode},
+    mounter,
 };
 use daos_types::text::escape_bytes;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use super::{Opened, arguments::FilesystemCommand, diff, mounter, options, past, scan, streams, tree};
+use super::{Opened, arguments::FilesystemCommand, diff, options, past, scan, streams, tree};
 use crate::{
     moments::utc,
     output::{Answer, Failure, lines, table},
@@ -47,7 +48,7 @@ impl Remote {
         let Some(user) = self.mounter else { return Ok(opened) };
         match mounter::check(&opened.container, user, needed).await {
             Ok(()) => Ok(opened),
-            Err(failure) => opened.close(Err(failure)).await,
+            Err(error) => opened.close(Err(error.into())).await,
         }
     }
 
@@ -108,20 +109,24 @@ impl FromStr for Remote {
 
 pub async fn run(client: &Client, command: FilesystemCommand, json_wanted: bool) -> Result<Answer, Failure> {
     match command {
-        FilesystemCommand::Copy { from, to, src, dst, depth, quiet } => {
+        FilesystemCommand::Copy { from, to, src, dst, depth, quiet, trust_source } => {
             let (Some(src), Some(dst)) = (from.or(src), to.or(dst)) else {
                 unreachable!("the command line has both");
             };
             let options =
                 CopyOptions { files_in_flight: depth as usize, owners: is_root(), ..CopyOptions::default() };
-            let bar = progress_bar(quiet || json_wanted);
+            let (bar, trust) = (progress_bar(quiet || json_wanted), trust_source.then_some(Trust::Trusted));
             match (src.starts_with("daos://"), dst.starts_with("daos://")) {
                 (false, true) => copy_in(client, Path::new(&src), &dst.parse()?, options, bar).await,
-                (true, false) => copy_out(client, &src.parse()?, Path::new(&dst), options, bar).await,
+                (true, false) => {
+                    copy_out(client, &src.parse()?, Path::new(&dst), (options, trust), bar).await
+                }
                 (false, false) => {
                     Err(Failure::new(22, "both places are local: use cp; one must be daos://POOL/CONT/PATH"))
                 }
-                (true, true) => copy_between(client, &src.parse()?, &dst.parse()?, options, bar).await,
+                (true, true) => {
+                    copy_between(client, &src.parse()?, &dst.parse()?, (options, trust), bar).await
+                }
             }
         }
         FilesystemCommand::List { path, long } => list(client, &path.parse()?, long).await,
@@ -193,7 +198,7 @@ async fn copy_out(
     client: &Client,
     from: &Remote,
     to: &Path,
-    options: CopyOptions,
+    (options, trust): (CopyOptions, Option<Trust>),
     bar: ProgressBar,
 ) -> Result<Answer, Failure> {
     let opened = Opened::open(client, &from.pool, &from.container, OpenOptions::READ).await?;
@@ -201,7 +206,11 @@ async fn copy_out(
         let fs = committed(&opened).await?;
         let shown = bar.clone();
         let report = move |progress: &Progress| show(&shown, progress);
-        Ok(copy::export(client.env(), &fs, from.path.as_bytes(), to, options, report).await?)
+        let trust = match trust {
+            Some(trust) => trust,
+            None => Trust::of(&opened.container).await,
+        };
+        Ok(copy::export_with(client.env(), &fs, from.path.as_bytes(), to, options, trust, report).await?)
     };
     let outcome = copied.await;
     copied_answer(opened.close(outcome).await, &bar)
@@ -211,7 +220,7 @@ async fn copy_between(
     client: &Client,
     from: &Remote,
     to: &Remote,
-    options: CopyOptions,
+    (options, trust): (CopyOptions, Option<Trust>),
     bar: ProgressBar,
 ) -> Result<Answer, Failure> {
     let source = Opened::open(client, &from.pool, &from.container, OpenOptions::READ).await?;
@@ -220,7 +229,12 @@ async fn copy_between(
         let shown = bar.clone();
         let report = move |progress: &Progress| show(&shown, progress);
         let (from, to) = (from.path.as_bytes(), to.path.as_bytes());
-        let copied = copy::between(&source.container, from, &target.container, to, options, report).await;
+        let trust = match trust {
+            Some(trust) => trust,
+            None => Trust::between(&source.container, &target.container).await,
+        };
+        let copied =
+            copy::between_with(&source.container, from, &target.container, to, options, trust, report).await;
         target.close(copied.map_err(Failure::from)).await
     };
     let outcome = copied.await;

@@ -8,7 +8,6 @@ mod containers;
 mod diff;
 mod epochs;
 mod files;
-mod mounter;
 mod objects;
 mod options;
 mod past;

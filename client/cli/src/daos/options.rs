@@ -6,6 +6,7 @@ use daos::{
     Client, FsError, Identity, Threshold,
     class::{Redundancy, Schema, class_by_name, class_name},
     fs::{Attributes, FileOptions, FileType, SetAttributes},
+    mounter::{mount_at, mounter_of},
 };
 use daos_types::show_size;
 use rustix::fs::{CWD, Mode, OFlags};
@@ -13,7 +14,6 @@ use serde_json::json;
 
 use super::{
     files::{FileSystem, Remote, failure},
-    mounter::{mount_at, mounter_of},
     tree::own_attributes,
 };
 use crate::output::{Answer, Failure};

@@ -22,9 +22,9 @@ pub fn parse(text: &str) -> Result<SystemProperty, String> {
             ));
         }
     };
-    match value.parse() {
+    match crate::durations::seconds(&value) {
         _ if value == "default" => Ok(property(None)),
-        Ok(History::Seconds(seconds)) => Ok(property(Some(seconds))),
+        Some(seconds @ 1..) => Ok(property(Some(seconds))),
         _ => Err(format!("write a time with its unit, from {range}, or default")),
     }
 }
@@ -84,7 +84,7 @@ mod tests {
             assert_eq!(parse(text), Ok(SystemProperty::RepairDelaySeconds(Some(7200))), "{text}");
         }
         assert_eq!(parse("repair_delay:Default"), Ok(SystemProperty::RepairDelaySeconds(None)));
-        for value in ["", "30", "0s", "none", "all", "-1h", "1.5h", "99999999999999999999d"] {
+        for value in ["", "30", "0s", "none", "all", "-1h", "0.5s", "99999999999999999999d"] {
             assert!(
                 parse(&format!("repair_delay:{value}")).is_err_and(|text| text.contains("30m")),
                 "{value}"

@@ -3,7 +3,6 @@
 use std::{path::PathBuf, str::FromStr, time::Duration};
 
 use clap::{Args, Subcommand};
-use daos::History;
 
 use crate::daos::arguments::ContainerPath;
 
@@ -172,8 +171,8 @@ pub struct Mirror {
 
 pub fn interval(text: &str) -> Result<Duration, String> {
     const SECONDS_MAX: u64 = 366 * 86_400;
-    match text.parse() {
-        Ok(History::Seconds(seconds @ 1..=SECONDS_MAX)) => Ok(Duration::from_secs(seconds)),
+    match crate::durations::seconds(text) {
+        Some(seconds @ 1..=SECONDS_MAX) => Ok(Duration::from_secs(seconds)),
         _ => Err("write a time from a second to a year, such as 30s, 1m or 6h".to_owned()),
     }
 }

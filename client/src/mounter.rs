@@ -1,14 +1,13 @@
-//! The user of a mount, and the rights with which a command opens the container that the mount names.
+//! The user of a mount, and the rights with which a program opens the container that the mount names.
 //!
-//! Any user can make a FUSE mount that names any container. A command must not lend its caller's rights to that user.
+//! Any user can make a FUSE mount that names any container. A program must not lend its caller's rights to that user.
 
-use std::{os::fd::AsFd, path::Path};
+use std::{os::fd::AsFd, path::Path, process::Command};
 
-use daos::{Capabilities, Container, DaosError, Identity, Ownership, Principal};
 use daos_xstream::rpc::Status;
 use rustix::fs::{AtFlags, StatxAttributes, StatxFlags, statx};
 
-use crate::{accounts::groups_of, output::Failure};
+use crate::{Capabilities, Container, DaosError, FsError, Identity, Ownership, Principal};
 
 /// The number of the mount whose top this is. It asks no file system, so a mount without an engine does not hold it up.
 pub fn mount_at(folder: impl AsFd, path: &Path) -> Option<u64> {
@@ -40,13 +39,17 @@ pub fn mounter_of(top: impl AsFd, path: &Path) -> Option<Identity> {
     Some(Identity { uid: id("user_id=")?, gid: id("group_id=")? })
 }
 
+/// Whether a mount of this user may name any container: it is root's, or the caller's own.
+pub fn is_trusted(mounter: Identity) -> bool {
+    mounter.uid == 0 || mounter.uid == rustix::process::geteuid().as_raw()
+}
+
 /// Refuses to do what takes `needed` in a container that a mount of `mounter` has named, unless that user could do it too.
-pub async fn check(container: &Container, mounter: Identity, needed: Capabilities) -> Result<(), Failure> {
-    let uid = mounter.uid;
-    if uid == 0 || uid == rustix::process::geteuid().as_raw() {
+pub async fn check(container: &Container, mounter: Identity, needed: Capabilities) -> Result<(), DaosError> {
+    if is_trusted(mounter) {
         return Ok(());
     }
-    let handle = container.handle();
+    let (uid, handle) = (mounter.uid, container.handle());
     let reason = match handle.get_acl().await.map_err(DaosError::from) {
         Ok(ownership) if admits(&ownership, mounter, needed) => return Ok(()),
         Ok(_) => format!("who lacks permission {needed} on the container that it names"),
@@ -60,13 +63,10 @@ pub async fn check(container: &Container, mounter: Identity, needed: Capabilitie
             }
             "and you may not read whether that user can write to the container that it names".to_owned()
         }
-        Err(error) => return Err(error.into()),
+        Err(error) => return Err(error),
     };
     let remedy = "name the pool and container instead: daos://POOL/CONT/PATH";
-    Err(Failure::new(
-        Status::NOT_PERMITTED.0,
-        format!("the path is on a mount of user {uid}, {reason}; {remedy}"),
-    ))
+    Err(FsError::NotPermitted(format!("the path is on a mount of user {uid}, {reason}; {remedy}")).into())
 }
 
 /// Whether the list grants `needed` to the user, or the user owns the container and so could change the list.
@@ -83,6 +83,13 @@ fn admits(Ownership { owner, acl }: &Ownership, user: Identity, needed: Capabili
         groups.filter(is_listed).map(grants).reduce(Capabilities::with)
     };
     user.uid == owner.uid || of_groups().unwrap_or_else(|| grants(user.gid)).permits(needed)
+}
+
+/// All groups of a user, by name or number, including those from a directory service.
+pub fn groups_of(user: &str) -> Option<Vec<u32>> {
+    let listed =
+        Command::new("id").args(["-G", "--", user]).output().ok().filter(|done| done.status.success())?;
+    String::from_utf8_lossy(&listed.stdout).split_whitespace().map(|id| id.parse().ok()).collect()
 }
 
 /// IDs below this one belong to system accounts.
