@@ -107,6 +107,21 @@ def test_a_user_at_a_quota_can_only_tidy_up(home, folder):
     wait_until("she may write again", lambda: not is_over(home, own, "echo text | cat >new", ALICE))
 
 
+@pytest.mark.parametrize("save", ["cat >notes", "(: >notes; cat >>notes)", "(truncate -s 0 notes; dd of=notes conv=notrunc)"])
+def test_a_user_over_a_limit_can_save_a_shorter_text(home, save):
+    """The truncation succeeded and the write was refused, so the file was left empty."""
+    engine, root = home.engine, home.mount("--multi-user")
+    root.chmod(0o1777)
+    engine.run("daos", "filesystem", "set-quota", root, "--user", ALICE, "--size", "100KiB")
+    home.output(root, "head -c 200000 /dev/zero >notes; touch other", ALICE)
+    account(engine, home.label)
+    wait_until("the mount knows", lambda: is_over(home, root, "truncate -s +1 other", ALICE))
+    home.output(root, f"echo worth keeping | {save}", ALICE)
+    assert (root / "notes").read_text() == "worth keeping\n"
+    home.output(root, "truncate -s 200000 notes", ALICE)
+    assert is_over(home, root, "echo more | cat >>notes", ALICE) and is_over(home, root, "truncate -s +1 notes", ALICE)
+
+
 def test_the_quota_of_a_folder_moves_with_it(home):
     engine, root = home.engine, home.mount()
     home.output(root, "mkdir -p project/deep other; head -c 5000 /dev/zero >project/deep/file; echo text >outside")

@@ -4,10 +4,12 @@ import ctypes
 import errno
 import os
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 from cluster import frozen, wait_until
+from mounts import Home
 
 libc = ctypes.CDLL(None, use_errno=True)
 AT_FDCWD = -100
@@ -85,6 +87,73 @@ def test_the_nfs_server_follows_a_cached_file_that_another_mount_has_moved(home)
     home.output(other, "mv log old/log; echo second >log")
     with ThreadPoolExecutor(1) as thread:
         assert thread.submit(as_nfs_server).result() == "first\n"
+
+
+def test_a_handle_never_opens_the_file_that_has_taken_its_name(home):
+    root, other = home.mount(), home.mount()
+    home.output(root, "echo first >moved; echo first >replaced")
+    moved, replaced = handle_of(root / "moved"), handle_of(root / "replaced")
+    home.output(other, "mv moved away; echo second >moved; echo second >new; mv new replaced")
+    assert content(root, moved) == "first\n"
+    with pytest.raises(OSError) as refused:
+        content(root, replaced)
+    assert refused.value.errno == errno.ESTALE
+    assert (root / "replaced").read_text() == "second\n"
+
+
+@pytest.mark.parametrize("history", ["1h", "none"])
+def test_one_scan_serves_all_handles_of_removed_files(home, history):
+    """Each of them cost a scan of the whole container, in a thread of the NFS server."""
+    home.engine.run("daos", "container", "set-prop", "tank", home.label, "--properties", f"history:{history}")
+    root, other = home.mount(), home.mount()
+    home.output(other, "touch $(seq 20); echo kept >kept; ln kept second")
+    removed, kept = [handle_of(other / str(number)) for number in range(1, 21)], handle_of(other / "kept")
+    home.output(other, "rm $(seq 20)")
+    for handle in removed * 2:
+        with pytest.raises(OSError, match="Stale"):
+            content(root, handle)
+    # The scan has not met this one, and it is not gone.
+    home.output(other, "mkdir later; echo new >later/file")
+    assert content(root, handle_of(other / "later/file")) == "new\n"
+    if history != "none":
+        assert home.engine.json("daos", "filesystem", "query", root)["scans_for_handles"] == 1
+    # Whichever name the scan has noted, the file is found by the other one.
+    for change in ["rm kept", "ln second kept; rm second"]:
+        home.output(other, change)
+        forget(home, root)
+        assert content(root, kept) == "kept\n"
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda root: (root / "new").mkdir(),
+        lambda root: os.close(os.open(root / "new", os.O_CREAT)),
+        lambda root: (root / "old").unlink(),
+        lambda root: (root / "old").chmod(0o600),
+        lambda root: os.truncate(root / "old", 1),
+    ],
+    ids=["mkdir", "create", "unlink", "chmod", "truncate"],
+)
+def test_a_change_of_the_nfs_server_outlasts_a_crash_of_the_mount(shared_engine, change):
+    """NFS clients never repeat such a change, and write-back had not stored it."""
+
+    def state(root):
+        return {path.name: (path.stat().st_mode, path.stat().st_size) for path in root.iterdir()}
+
+    def as_nfs_server():
+        libc.prctl(PR_SET_NAME, b"nfsd")
+        change(root)
+
+    with ExitStack() as mounts:
+        home = Home(shared_engine, mounts, writes_back=True)
+        root = home.mount()
+        home.output(root, "echo text >old; sync .")
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(as_nfs_server).result()
+        acknowledged = state(root)
+        home.processes[root].kill()
+        assert state(home.mount()) == acknowledged
 
 
 def test_a_handle_outlasts_the_newer_of_two_names(home):

@@ -93,9 +93,10 @@ def ways_into(container, mount):
 @pytest.mark.slow
 def test_the_page_keeps_users_apart(site):
     page = (REPOSITORY / "docs/sharing.md").read_text()
-    typed = site.run("root", "".join(re.findall(r"^```sh\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)))
-    [warning] = [line for line in typed.stderr.splitlines() if line.startswith("dfuse")]
-    assert "tank/alice admits others than this mount: A::OWNER@:rwtT. They" in warning
+    blocks = re.findall(r"^(<!-- not run: [^\n]*\n)?```sh\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
+    typed = site.run("root", "".join(commands for is_left_out, commands in blocks if not is_left_out))
+    assert "dfuse" not in typed.stderr
+    assert "50 MiB" in site.run("bob", "daos filesystem quota /srv/scratch").stdout
 
     site.run("alice", f"echo {SECRET} >/home/alice/plans; umask 077; echo {SECRET} >/srv/scratch/plans")
     site.run("root", "for name in alice scratch; do daos container create-snap tank $name --snap monday; done")

@@ -14,3 +14,8 @@ def named(unit, key):
 def test_a_client_stops_before_every_engine(client, engine):
     """The second engine stopped together with the mount. No unit can name all instances, so an active target must lie between."""
     assert named(engine, "Wants") & named(engine, "Before") & named(client, "After")
+
+
+def test_a_mount_is_there_before_the_nfs_server():
+    """After a boot the server exported the bare folder."""
+    assert "nfs-server.service" in named("dfuse@", "Before")

@@ -4,7 +4,7 @@ import itertools
 import re
 
 import pytest
-from conftest import REPOSITORY, WORKLOAD, blank_machines, on_all, until
+from conftest import REPOSITORY, WORKLOAD, blank_machines, guide, on_all, until
 from machine import wait_for
 
 NUMBERS = itertools.count(0, 6)
@@ -105,14 +105,25 @@ def test_killed_clients_and_restarts_leave_nobody_without_an_answer(nodes, provi
     exchange(nodes[0], nodes[1])
 
 
-def test_an_nfs_server_restarts_under_an_open_file(nodes):
+@pytest.fixture(scope="module")
+def nfs(nodes):
+    """A server that is set up as docs/files.md says, and a client that has its export in the folder `nfs`."""
     server, client = nodes[:2]
-    serve = f"""systemctl start dfuse@tank-shared nfs-server
-        exportfs -o rw,fsid=1,no_root_squash,no_subtree_check {client.address}:/mnt/daos/tank/shared"""
+    [export] = [block for block in guide("files.md") if "/etc/exports" in block]
     server.run(f"""daos container create tank shared --type POSIX
         printf '[nfsd]\\ngrace-time=10\\nlease-time=10\\n' >/etc/nfs.conf
-        {serve}""")
-    client.run(f"mkdir nfs; mount -t nfs {server.address}:/mnt/daos/tank/shared nfs; mkdir -p nfs/a/b")
+        clients={client.address}
+        {export}
+        chmod 1777 /mnt/daos/tank/shared""")
+    client.run(f"mkdir nfs; mount -t nfs4 {server.address}:/mnt/daos/tank/shared nfs")
+    yield server, client
+    client.run("umount --lazy nfs")
+
+
+def test_an_nfs_server_restarts_under_an_open_file(nodes, nfs):
+    server, client = nfs
+    serve = "systemctl start dfuse@tank-shared nfs-server"
+    client.run("mkdir -p nfs/a/b")
     writer = client.spawn("""exec 3>nfs/a/b/file; echo before >&3; sync nfs/a/b/file; touch opened
         until [ -e restarted ]; do sleep 1; done; echo after >&3; sync /dev/fd/3""")
     until(client, "test -e opened")
@@ -121,4 +132,35 @@ def test_an_nfs_server_restarts_under_an_open_file(nodes):
     done = client.outcome(writer, 600)
     assert done.returncode == 0, done.stderr
     assert nodes[2].run("daos filesystem cat daos://tank/shared/a/b/file").stdout == "before\nafter\n"
-    client.run("umount nfs")
+
+
+def test_an_nfs_client_reads_what_another_mount_has_written(nodes, nfs):
+    """With a delegation the client never asked the server again."""
+    server, client = nfs
+    nodes[2].run("mkdir shared; dfuse tank/shared shared; echo old >shared/news")
+    assert client.run("cat nfs/news nfs/news nfs/news").stdout == "old\n" * 3
+    server.run('test -z "$(grep DELEG /proc/locks)"')
+    nodes[2].run("echo newer >shared/news; umount shared")
+    assert client.run("cat nfs/news").stdout == "newer\n"
+
+
+def test_nfs_has_locks_and_no_version_3(nfs):
+    server, client = nfs
+    client.run("flock nfs/lock true")
+    assert "-3" in server.run("cat /proc/fs/nfsd/versions").stdout.split()
+
+
+def test_what_nfs_has_acknowledged_outlasts_a_power_cut_of_its_server(lab, nodes, nfs):
+    server, client = nfs
+    server.run("sync")
+    client.run("touch nfs/removed; mkdir nfs/made; chmod 700 nfs/made; rm nfs/removed")
+    server.power_off()
+    lab.start([server])
+    until(server, "systemctl is-active dfuse@tank-shared nfs-server")
+    times = server.run("""systemctl show --value -p ActiveEnterTimestampMonotonic dfuse@tank-shared
+        systemctl show --value -p InactiveExitTimestampMonotonic nfs-server""")
+    mounted, serving = map(int, times.stdout.split())
+    assert 0 < mounted <= serving
+    assert server.run("cd /mnt/daos/tank/shared; test ! -e removed; stat -c %a made").stdout == "700\n"
+    until(client, "touch nfs/made/after")
+    nodes[2].run("daos filesystem stat daos://tank/shared/made/after")

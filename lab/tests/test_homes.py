@@ -49,6 +49,13 @@ def test_other_names_mount_nothing(machine):
     assert machine.run(MOUNTED).stdout.split() == ["/home/alice", "/home/bob"]
 
 
+def test_a_label_makes_no_home_of_another_account(machine):
+    as_user(machine, "bob", "daos container set-prop homes bob --properties label:www-data")
+    assert "No such file" in as_user(machine, "bob", "timeout 50 ls /home/www-data/", check=False).stderr
+    assert "quota" in as_user(machine, "bob", "daos container set-owner --user www-data homes www-data", check=False).stderr
+    as_user(machine, "bob", "daos container set-prop homes www-data --properties label:bob")
+
+
 def test_a_home_in_use_outlives_a_restart_of_autofs(machine):
     machine.run("""cd /home/alice; exec 3>open; echo before >&3
         sed -i s/--timeout=600/--timeout=4/ /etc/auto.master.d/homes.autofs; systemctl restart autofs

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::Parser;
 use daos::Epoch;
-use daos_cli::{output::Failure, system::SystemArguments};
+use daos_cli::{durations::seconds_within, output::Failure, system::SystemArguments};
 
 /// Mount the files of a DAOS container.
 #[derive(Debug, Parser)]
@@ -37,6 +37,9 @@ pub struct Dfuse {
     /// Let all users in, as far as owners and permissions of the files do. Otherwise it is only for who mounts.
     #[arg(long)]
     multi_user: bool,
+    /// Mount a home. If the folder has the name of an account, that account must own the container, or root with no other writer.
+    #[arg(long)]
+    home: bool,
     /// Answer writes and other changes before they are on media, as a local file system does. Much faster, but a crash of this
     /// mount or its machine loses the last second of what was not synced (`fsync`). Other mounts still see every change at once.
     #[arg(long)]
@@ -45,11 +48,11 @@ pub struct Dfuse {
     #[arg(long, short)]
     pub foreground: bool,
     /// Seconds for which a call waits for an engine that does not answer, before it fails.
-    #[arg(long, env = "DAOS_TIMEOUT", value_name = "SECONDS", default_value_t = 60)]
+    #[arg(long, env = "DAOS_TIMEOUT", value_name = "SECONDS", default_value_t = 60, value_parser = seconds_within(0..=u64::MAX))]
     timeout: u64,
     /// Seconds for which this node may go by what it knows of names and attributes, although others may change them. It does so
     /// in any case as long as nobody else changes them.
-    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = seconds_within(0..=u64::MAX))]
     cache: u64,
     /// As without `--cache`.
     #[arg(long, hide = true, conflicts_with = "cache")]
@@ -95,6 +98,10 @@ pub struct Mount {
     pub moment: Option<Moment>,
     pub is_read_only: bool,
     pub is_for_all: bool,
+    /// The container must belong to the account that has the mount point as its home.
+    pub is_home: bool,
+    /// Those accounts, once they are looked up.
+    pub residents: Vec<u32>,
     pub writes_back: bool,
     /// `write-back` or `sync` was given.
     pub names_mode: bool,
@@ -137,6 +144,8 @@ impl Dfuse {
                 .or_else(|| self.at.clone().map(Moment::Time)),
             is_read_only: self.read_only,
             is_for_all: self.multi_user,
+            is_home: self.home,
+            residents: Vec::new(),
             writes_back: self.write_back,
             names_mode: self.write_back,
             access_times: AccessTimes::Never,
@@ -173,12 +182,17 @@ impl Mount {
     fn apply(&mut self, option: &str) -> Result<(), Failure> {
         let number =
             |text: &str| text.parse::<u64>().map_err(|_| wrong(format!("{option:?} needs a number")));
+        let length = |text: &str| {
+            seconds_within(0..=u64::MAX)(text)
+                .map(Duration::from_secs)
+                .map_err(|why| wrong(format!("{option:?}: {why}")))
+        };
         match option.split_once('=') {
             Some(("epoch", epoch)) => self.moment = Some(Moment::Epoch(Epoch(number(epoch)?))),
             Some(("snapshot" | "snap", name)) => self.moment = Some(Moment::Snapshot(name.to_owned())),
             Some(("at", time)) => self.moment = Some(Moment::Time(time.to_owned())),
-            Some(("timeout", seconds)) => self.timeout = Duration::from_secs(number(seconds)?),
-            Some(("cache", seconds)) => self.believed = Duration::from_secs(number(seconds)?),
+            Some(("timeout", seconds)) => self.timeout = length(seconds)?,
+            Some(("cache", seconds)) => self.believed = length(seconds)?,
             Some(("dir", directory)) => self.directory = Some(directory.into()),
             // What programs that read the table of mounts keep there.
             // The kernel's own, which `mount` repeats in a remount.
@@ -189,6 +203,8 @@ impl Mount {
                 "ro" | "read-only" => self.is_read_only = true,
                 "multi-user" | "allow_other" => self.is_for_all = true,
                 "write-back" => (self.writes_back, self.names_mode) = (true, true),
+                "home" => self.is_home = true,
+                "nohome" => self.is_home = false,
                 "remount" => self.is_remount = true,
                 "relatime" => self.access_times = AccessTimes::Relative,
                 "strictatime" => self.access_times = AccessTimes::Always,

@@ -73,7 +73,7 @@ async fn stat_root(tree: &Tree, root: &Rc<Entry>) -> Result<Seen, Refused> {
 /// Runs `work` on a node. If another mount has replaced the file since the kernel looked it up, runs it on the file that has the name
 /// now. The kernel would follow the path again only once, and a name that is replaced all the time must never seem absent.
 ///
-/// The NFS server names a file by its handle, and must never get another one.
+/// The NFS server and `open_by_handle_at` name a file by its handle, and must never get another one.
 pub async fn on_file_or_successor<T>(
     tree: &Tree,
     call: &Call,
@@ -81,15 +81,16 @@ pub async fn on_file_or_successor<T>(
     work: impl AsyncFn() -> Result<T, FsError>,
 ) -> Result<T, Refused> {
     const ATTEMPTS: usize = 16;
+    let uses_handle = || Box::pin(callers::uses_handle(tree.env.clock(), call.header().pid));
     for _ in 0..ATTEMPTS {
-        if entry.is_stand_in() && callers::is_nfs_server(call.header().pid) {
+        if entry.is_stand_in() && uses_handle().await {
             break;
         }
         match work().await {
-            Err(FsError::NotFound(_)) if callers::is_nfs_server(call.header().pid) => {
-                Box::pin(exports::follow_move(tree, entry.number)).await?;
-            }
-            Err(FsError::NotFound(_)) => Box::pin(take_successor(tree, entry)).await?,
+            Err(FsError::NotFound(_)) => match uses_handle().await {
+                true => Box::pin(exports::follow_move(tree, entry.number)).await?,
+                false => Box::pin(take_successor(tree, entry)).await?,
+            },
             done => return Ok(done?),
         }
     }
@@ -150,7 +151,7 @@ pub async fn set(tree: &Tree, call: &Call) -> Outcome {
         quotas::check_group(tree, call, &entry, asked.gid).await?;
     }
     if has(valid::SIZE) {
-        quotas::check_growth(tree, &entry, asked.size).await?;
+        quotas::check_resize(tree, &entry, asked.size).await?;
         entry.pages.distrust();
     }
     let change = async || entry.view.fs.change(&entry.node(), changes.clone()).await;

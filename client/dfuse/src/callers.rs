@@ -1,7 +1,10 @@
 //! The identity of a request's caller, and whether the caller is being killed. The kernel's `INTERRUPT` does not tell which signal has come.
 
-use std::fs;
+use std::{fs, time::Duration};
 
+use daos::ClientClock;
+use daos_xstream::Clock;
+use linux_raw_sys::general::{__NR_open_by_handle_at, CAP_DAC_READ_SEARCH};
 use signal_hook::consts::{SIGCHLD, SIGCONT, SIGKILL, SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG, SIGWINCH};
 
 /// Signals whose default action leaves the process alive.
@@ -18,6 +21,30 @@ pub fn is_killed(thread: u32) -> bool {
 /// Whether it is a thread of the kernel's NFS server.
 pub fn is_nfs_server(thread: u32) -> bool {
     fs::read(format!("/proc/{thread}/comm")).is_ok_and(|name| name == b"nfsd\n")
+}
+
+/// Whether it has named the file of its request by a handle, and not by a path. The request itself does not say so.
+///
+/// `false` also if this process may not inspect the thread.
+pub async fn uses_handle(clock: &ClientClock, thread: u32) -> bool {
+    const LOOKS_MAX: u32 = 1000;
+    if is_nfs_server(thread) {
+        return true;
+    }
+    let read = |file: &str| {
+        String::from_utf8_lossy(&fs::read(format!("/proc/{thread}/{file}")).unwrap_or_default()).into_owned()
+    };
+    if mask(&read("status"), "CapEff:") >> CAP_DAC_READ_SEARCH & 1 == 0 {
+        return false;
+    }
+    for _ in 0..LOOKS_MAX {
+        match read("syscall").split_whitespace().next() {
+            // It has sent its request, and is about to sleep. Only then does the kernel show its system call.
+            Some("running") => clock.sleep_until(clock.now() + Duration::from_millis(1)).await,
+            number => return number.and_then(|number| number.parse().ok()) == Some(__NR_open_by_handle_at),
+        }
+    }
+    false
 }
 
 /// Whether it has this supplementary group.
@@ -37,11 +64,13 @@ fn bit(signal: i32) -> u64 {
     1 << (signal - 1)
 }
 
+fn mask(status: &str, name: &str) -> u64 {
+    let digits = status.lines().find_map(|line| line.strip_prefix(name));
+    digits.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok()).unwrap_or(0)
+}
+
 fn has_fatal_signal(status: &str) -> bool {
-    let mask = |name: &str| {
-        let digits = status.lines().find_map(|line| line.strip_prefix(name));
-        digits.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok()).unwrap_or(0)
-    };
+    let mask = |name: &str| mask(status, name);
     let harmless =
         HARMLESS.into_iter().map(bit).sum::<u64>() | mask("SigBlk:") | mask("SigIgn:") | mask("SigCgt:");
     (mask("SigPnd:") | mask("ShdPnd:")) & (!harmless | bit(SIGKILL)) != 0

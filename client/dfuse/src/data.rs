@@ -49,8 +49,10 @@ pub async fn write(tree: &Tree, call: &Call) -> Outcome {
     if !is_mapped && (flags::is_immutable(entry) || flags::is_append_only(entry) && !appends) {
         return Err(EPERM);
     }
-    if !is_mapped {
-        quotas::check_growth(tree, entry, if appends { u64::MAX } else { bytes_of(&asked).end }).await?;
+    if appends {
+        quotas::check_append(tree, entry, asked.size.into()).await?;
+    } else if !is_mapped {
+        quotas::check_growth(tree, entry, bytes_of(&asked).end).await?;
     }
     privileges::remove(tree, call, entry, asked.transfer_flags & WRITE_KILL_SUIDGID != 0).await?;
     let direct = match !is_mapped && asked.transfer_flags & TRANSFER_LOCKOWNER != 0 {

@@ -1,21 +1,24 @@
 //! File handles, as NFS and `open_by_handle_at` use them: from the number of a node that the kernel has forgotten back to the node.
 //!
 //! An inode lies with its name, and no index leads there. So a scan of the container finds it, and notes all places on its way.
+//! Later scans read only the names that have changed since. They find what is new or has moved, and the [`Census`] of the last full scan
+//! tells what was absent already. So one full scan serves all handles whose files were removed before it.
 //!
 //! # Invariants
 //!
 //! * A place is a hint. It counts only if the path through it leads to a node with that number.
-//! * A number counts as gone only if this mount has removed its last name, or if a scan has not met it.
+//! * A number counts as gone only if this mount has removed its last name, or if no scan since the last full one, nor that one, has met it.
 //! * No place is noted until the kernel first asks for a handle.
 
 use std::{
     cell::{Cell, RefCell},
     collections::{HashMap, HashSet},
+    rc::{Rc, Weak},
     time::Duration,
 };
 
 use daos::{
-    DaosError, FsError,
+    DaosError, Epoch, FsError,
     fs::{Kind, history::Named, mount::Seen},
 };
 use daos_xstream::{Clock, Either, Env, Time, race, sync::Notify};
@@ -23,17 +26,18 @@ use daos_xstream::{Clock, Either, Env, Time, race, sync::Notify};
 use crate::{
     answers::{self, Outcome, Reply},
     calls::Call,
+    census::Census,
     errors::{EINVAL, ESTALE, Refused},
     nodes::{Entry, Place, ROOT, SNAPSHOTS, is_lasting, lasting_number},
     past,
-    session::Node,
+    session::{Node, Session},
     tree::Tree,
 };
 
 /// Places that are kept of files, and as many of folders.
 const PLACES_MAX: usize = 1 << 20;
 const GONE_MAX: usize = 1 << 16;
-/// Scans for one handle. Another one is needed if a node on its path has moved meanwhile.
+/// Full scans for one handle. Another one is needed if a node on its path has moved meanwhile.
 const SCANS_MAX: usize = 8;
 /// More folders above each other are a circle of outdated hints.
 const DEPTH_MAX: usize = 1 << 16;
@@ -83,6 +87,15 @@ impl Hints {
     }
 }
 
+/// What the scans have met, from the last full one on.
+struct Scanned {
+    /// After an eviction the label may lead to another container.
+    session: Weak<Session>,
+    /// The state that the last one has read.
+    epoch: Epoch,
+    census: Census,
+}
+
 /// Where the nodes are that the kernel has forgotten.
 #[derive(Default)]
 pub struct Exports {
@@ -94,6 +107,9 @@ pub struct Exports {
     /// When the scan under way last made progress.
     scanning: Cell<Option<Time>>,
     scanned: Notify,
+    last: RefCell<Option<Scanned>>,
+    /// How often all names were read.
+    pub full_scans: Cell<u64>,
 }
 
 impl Exports {
@@ -187,9 +203,9 @@ async fn known(tree: &Tree, number: u64) -> Outcome {
 }
 
 async fn locate(tree: &Tree, number: u64) -> Result<Found, Refused> {
-    let (exports, mut scans) = (&tree.exports, 0);
+    let (exports, mut has_caught_up, mut scans) = (&tree.exports, false, 0);
     loop {
-        let lacking = match follow(tree, number, scans == 0).await? {
+        let lacking = match follow(tree, number, !has_caught_up).await? {
             Ok(found) => return Ok(found),
             Err(lacking) => lacking,
         };
@@ -203,11 +219,19 @@ async fn locate(tree: &Tree, number: u64) -> Result<Found, Refused> {
             continue;
         }
         exports.scanning.set(Some(tree.now()));
-        let scanned = scan(tree).await;
+        let session = Rc::downgrade(&tree.session());
+        let earlier = exports.last.take().filter(|last| !has_caught_up && last.session.ptr_eq(&session));
+        let is_full = earlier.is_none();
+        let scanned = scan(tree, earlier).await;
         exports.scanning.set(None);
         exports.scanned.notify_all();
-        scanned?;
-        scans += 1;
+        match scanned {
+            Ok(scanned) => drop(exports.last.replace(Some(scanned))),
+            Err(refused) if is_full => return Err(refused),
+            // The history may not reach back to the last scan. A full one follows.
+            Err(_) => {}
+        }
+        (has_caught_up, scans) = (true, scans + usize::from(is_full));
     }
 }
 
@@ -236,8 +260,8 @@ async fn follow(tree: &Tree, number: u64, trusts_kernel: bool) -> Result<Result<
     last.filter(|_| at == number).map(Ok).ok_or(EINVAL)
 }
 
-/// Notes the place of every name in the container.
-async fn scan(tree: &Tree) -> Result<(), Refused> {
+/// Notes the place of every name in the container, or of those that have changed since an earlier scan.
+async fn scan(tree: &Tree, earlier: Option<Scanned>) -> Result<Scanned, Refused> {
     let (exports, session) = (&tree.exports, tree.session());
     // Only numbers that were asked for before the epoch is chosen can be judged by it.
     let mut wanted: HashMap<_, _> = exports.wanted.take().into_iter().map(|number| (number, None)).collect();
@@ -248,16 +272,22 @@ async fn scan(tree: &Tree) -> Result<(), Refused> {
     };
     let fs = session.container.mount_at(epoch).await?;
     let root = fs.root().object();
+    let (since, mut census) =
+        earlier.map_or_else(|| (Epoch::ZERO, Census::default()), |last| (last.epoch, last.census));
+    exports.full_scans.update(|scans| scans + u64::from(since == Epoch::ZERO));
     let mut visit = |Named { object, is_folder, parent, name }| {
         let parent = if parent == root { ROOT } else { lasting_number(parent) };
         let number = lasting_number(object);
+        census.add(number);
         match wanted.get_mut(&number) {
             Some(found) => *found = Some((is_folder, (parent, name))),
             None => exports.with_hints(|hints| hints.set(number, is_folder, (parent, name))),
         }
     };
-    let mut entries = fs.entries();
-    while let Some(page) = entries.next().await? {
+    let mut entries = fs.entries_since(since);
+    while since != epoch
+        && let Some(page) = entries.next().await?
+    {
         page.into_iter().for_each(&mut visit);
         exports.scanning.set(Some(tree.now()));
     }
@@ -266,11 +296,12 @@ async fn scan(tree: &Tree) -> Result<(), Refused> {
         for (number, found) in wanted {
             match found {
                 Some((is_folder, place)) => hints.set(number, is_folder, place),
+                None if since != Epoch::ZERO && census.may_have(number) => {}
                 None => hints.gone.insert(number, ()),
             }
         }
     });
-    Ok(())
+    Ok(Scanned { session: Rc::downgrade(&session), epoch, census })
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::{cell::RefCell, collections::HashSet, rc::Rc};
 
 use daos::fs::mount::Seen;
+use daos_xstream::Env;
 use rustix::fs::OFlags;
 
 use crate::{
@@ -10,6 +11,7 @@ use crate::{
     answers::{Opened, Outcome, Reply},
     arguments::AccessTimes,
     attributes::on_file_or_successor,
+    callers,
     calls::Call,
     errors::{EIO, ENOENT, EPERM, EROFS, ESTALE, Refused},
     flags,
@@ -71,7 +73,13 @@ fn writes(flags: OFlags) -> bool {
 }
 
 pub async fn open(tree: &Tree, call: &Call) -> Outcome {
-    tree.retries.judge(call.header().pid, open_once(tree, call).await)
+    match open_once(tree, call).await {
+        // A handle has no path that could be absent.
+        Err(ESTALE) if Box::pin(callers::uses_handle(tree.env.clock(), call.header().pid)).await => {
+            Err(ESTALE)
+        }
+        opened => tree.retries.judge(call.header().pid, opened),
+    }
 }
 
 async fn open_once(tree: &Tree, call: &Call) -> Outcome {
@@ -107,7 +115,9 @@ async fn open_once(tree: &Tree, call: &Call) -> Outcome {
 
 /// Makes a description of a file that the library has just opened.
 pub async fn begin(tree: &Tree, entry: &Rc<Entry>, seen: &Seen, flags: OFlags) -> OpenOut {
-    entry.opens.update(|opens| opens + 1);
+    if entry.opens.replace(entry.opens.get() + 1) == 0 {
+        entry.regrowth.expire(tree.now());
+    }
     let (caching, writes) = (pages::open(tree, entry, seen, flags).await, writes(flags));
     let handle = tree.files.insert(OpenFile { entry: entry.clone(), node: entry.node(), flags, caching });
     // Closing any descriptor ends the `fcntl` locks of its process, and only `FLUSH` tells of that.

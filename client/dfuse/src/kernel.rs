@@ -28,7 +28,7 @@ use crate::{
     },
     listing, locks,
     log::warn,
-    making, names,
+    making, names, nfs,
     nodes::ROOT,
     space,
     tree::Tree,
@@ -188,7 +188,10 @@ impl Kernel {
                 if call.is_given_up() {
                     return Err(EIO);
                 }
-                let outcome = work(tree, &call).await;
+                let mut outcome = work(tree, &call).await;
+                if outcome.is_ok() && nfs::must_be_stable(tree, &call) {
+                    outcome = Box::pin(kernel.once_stored(outcome)).await;
+                }
                 if let Some(twin) = call.changed_nodes().next().and_then(|node| tree.nodes.twin(node)) {
                     twin.pages.distrust();
                     tree.invalidator.drop_attributes(twin.number).await;
@@ -201,6 +204,13 @@ impl Kernel {
             });
             kernel.finish(&call, work).await;
         });
+    }
+
+    /// Stores all that the mount has gathered. If that fails, the error takes the place of `outcome`.
+    async fn once_stored(&self, outcome: Outcome) -> Outcome {
+        let Err(error) = self.tree.session().top.fs.sync_all().await else { return outcome };
+        self.undo(outcome).await;
+        Err(error.into())
     }
 
     /// Whether a change that was given up could land after this one.

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! * One thread runs the client all the time, and reads and answers the kernel's requests. It never blocks in the kernel.
-//! * What a call has acknowledged is on media, unless the mount has `--write-back`.
+//! * What a call has acknowledged is on media, unless the mount has `--write-back`. The NFS server gets what it takes for stable.
 //! * The kernel believes names, attributes and pages only as long as the library vouches for them. So every mount sees at once what
 //!   another has done: unless `--cache` allows more, or nothing can change.
 //! * Whatever ends the mount, files are closed, and the pool forgets the mount.
@@ -17,6 +17,7 @@ mod attributes;
 mod background;
 mod callers;
 mod calls;
+mod census;
 mod data;
 mod errors;
 mod exports;
@@ -24,6 +25,7 @@ mod files;
 mod flags;
 mod fuse;
 mod handles;
+mod homes;
 mod kernel;
 mod listing;
 mod locks;
@@ -31,6 +33,7 @@ mod log;
 mod making;
 mod mappings;
 mod names;
+mod nfs;
 mod nodes;
 mod pages;
 mod past;

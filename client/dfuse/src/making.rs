@@ -87,15 +87,16 @@ async fn create_or_open(tree: &Tree, call: &Call) -> Outcome {
     let (parent, mut arguments) = (tree.nodes.changeable(call.node())?, call.arguments());
     let (asked, name): (CreateIn, _) = (arguments.take()?, arguments.name()?);
     let (fs, flags) = (&parent.view.fs, OFlags::from_bits_retain(asked.flags));
-    let ((node, seen, until), is_new) = loop {
+    // The size of a file that was there already.
+    let ((node, seen, until), old_size) = loop {
         let new = new_entry(tree, call, &parent, Kind::File, asked.mode, asked.umask).await?;
         match fs.create(&parent.node(), name, new).await {
             Err(FsError::Exists(_)) if !flags.contains(OFlags::EXCL) => {
-                if let Some(opened) = Box::pin(open_instead(call, &parent, name, flags)).await? {
-                    break (opened, false);
+                if let Some((opened, size)) = Box::pin(open_instead(call, &parent, name, flags)).await? {
+                    break (opened, Some(size));
                 }
             }
-            made => break (made?, true),
+            made => break (made?, None),
         }
     };
     if let Err(error) = sync_if_wanted(&parent).await {
@@ -103,18 +104,23 @@ async fn create_or_open(tree: &Tree, call: &Call) -> Outcome {
         return Err(error.into());
     }
     let entry = tree.nodes.found(&parent.view, node, &seen.inode, Some((parent.number, name.to_vec())));
-    entry.lacks_capability.set(is_new);
+    entry.lacks_capability.set(old_size.is_none());
+    if let Some(size) = old_size.filter(|size| *size > seen.inode.size) {
+        entry.regrowth.note_cut(size, tree.now());
+    }
     Ok(created(tree, entry, (&seen, Some(until)), flags).await)
 }
 
 /// Opens the file that another mount has just made; `None` if that has gone again. The kernel takes it to be new, and does not check
 /// the caller's permissions. So only the caller's own files are opened here; for others the kernel looks again.
+///
+/// Also returns the size that the file had.
 async fn open_instead(
     call: &Call,
     parent: &Entry,
     name: &[u8],
     flags: OFlags,
-) -> Result<Option<(Node, Seen, Time)>, Refused> {
+) -> Result<Option<((Node, Seen, Time), u64)>, Refused> {
     let fs = &parent.view.fs;
     let (Some((node, seen)), until) = fs.lookup(&parent.node(), name).await? else { return Ok(None) };
     let reads = if flags.contains(OFlags::WRONLY) { 0 } else { 0o400 };
@@ -129,6 +135,7 @@ async fn open_instead(
         Err(FsError::NotFound(_)) => return Ok(None),
         opened => opened?,
     };
+    let size = seen.inode.size;
     if flags.contains(OFlags::TRUNC) {
         let mut changes = Changes::default();
         changes.size = Some(0);
@@ -140,7 +147,7 @@ async fn open_instead(
             }
         };
     }
-    Ok(Some((node, seen, until)))
+    Ok(Some(((node, seen, until), size)))
 }
 
 /// `open` with `O_TMPFILE`.

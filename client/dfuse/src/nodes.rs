@@ -24,6 +24,7 @@ use crate::{
     fuse::abi::Attr,
     locks::Locks,
     pages::Pages,
+    quotas::Regrowth,
     session::{Node, View},
 };
 
@@ -99,6 +100,7 @@ pub struct Entry {
     pub lacks_capability: Cell<bool>,
     pub pages: Pages,
     pub locks: Locks,
+    pub regrowth: Regrowth,
     object: ObjectId,
     node: RefCell<Node>,
     /// Where it was seen last.
@@ -122,6 +124,7 @@ impl Entry {
             lacks_capability: Cell::new(false),
             pages: Pages::default(),
             locks: Locks::default(),
+            regrowth: Regrowth::default(),
             object: node.object(),
             node: RefCell::new(node),
             place: RefCell::default(),

@@ -1,12 +1,13 @@
 //! Quotas of users, groups and folders: the calls that they refuse, and the extended attributes that show sizes.
 
-use std::{iter::successors, rc::Rc};
+use std::{cell::Cell, iter::successors, rc::Rc, time::Duration};
 
 use daos::fs::{
     Kind, NewEntry,
     accounting::{Account, Exceeded, Resource},
 };
 use daos_cli::usage::{self, QUOTA_XATTR, SIZE_XATTRS};
+use daos_xstream::Time;
 
 use crate::{
     callers,
@@ -18,6 +19,32 @@ use crate::{
 
 /// Deeper paths are taken for a circle, which moves by other clients can make of what this mount knows.
 const DEPTH_MAX: usize = 4096;
+
+/// How long a file that was shortened can be opened again, and still grow back.
+const REGROWTH_FOR: Duration = Duration::from_secs(60);
+
+/// The size that a file had before it was shortened. Its accounts were counted with that size, so it may grow back even at a limit.
+///
+/// Editors and shells save a file by emptying it first. Without this, a user at a limit would lose the old text and the new one.
+#[derive(Default)]
+pub struct Regrowth {
+    size: Cell<u64>,
+    until: Cell<Time>,
+}
+
+impl Regrowth {
+    pub fn note_cut(&self, size_before: u64, now: Time) {
+        self.size.update(|size| size.max(size_before));
+        self.until.set(now + REGROWTH_FOR);
+    }
+
+    /// Forgets an old cut. Called only while the file is not open, so a slow writer keeps its room.
+    pub fn expire(&self, now: Time) {
+        if now > self.until.get() {
+            self.size.set(0);
+        }
+    }
+}
 
 /// The accounts of an entry that is a folder, and of the folders above it, where it was seen last.
 fn folders(tree: &Tree, entry: &Entry) -> Vec<Account> {
@@ -49,6 +76,33 @@ async fn exceeded(tree: &Tree) -> Option<Rc<Exceeded>> {
 
 /// Refuses a change that makes a file reach up to `end`, if it grows by that and is at a quota.
 pub async fn check_growth(tree: &Tree, file: &Entry, end: u64) -> Result<(), Refused> {
+    check_end(tree, file, |_| end).await
+}
+
+/// The same for so many bytes at the end of the file.
+pub async fn check_append(tree: &Tree, file: &Entry, length: u64) -> Result<(), Refused> {
+    check_end(tree, file, |size| size.saturating_add(length)).await
+}
+
+/// The same for a new size. A file that gets shorter may [grow back](Regrowth).
+pub async fn check_resize(tree: &Tree, file: &Entry, size: u64) -> Result<(), Refused> {
+    if file.opens.get() == 0 {
+        file.regrowth.expire(tree.now());
+    }
+    // Far from all limits, the size that the kernel has heard last saves a request.
+    let seen = match exceeded(tree).await {
+        Some(_) => Box::pin(file.view.fs.stat(&file.node())).await.ok(),
+        None => None,
+    };
+    let before = seen.map_or(file.told.get().size, |seen| seen.inode.size);
+    if size < before {
+        file.regrowth.note_cut(before, tree.now());
+    }
+    check_growth(tree, file, size).await
+}
+
+/// `end` makes the end of the change from the size of the file.
+async fn check_end(tree: &Tree, file: &Entry, end: impl Fn(u64) -> u64) -> Result<(), Refused> {
     let (Some(exceeded), access) = (exceeded(tree).await, file.access.get()) else { return Ok(()) };
     let linked = match exceeded.has_folders() && file.had_links.get() {
         // Limits are soft: a record that cannot be read refuses no write.
@@ -65,7 +119,9 @@ pub async fn check_growth(tree: &Tree, file: &Entry, end: u64) -> Result<(), Ref
     }
     // The change itself reports a file that has gone.
     match Box::pin(file.view.fs.stat(&file.node())).await {
-        Ok(seen) if end > seen.inode.size => check_for((seen.inode.uid, seen.inode.gid)),
+        Ok(seen) if end(seen.inode.size) > seen.inode.size.max(file.regrowth.size.get()) => {
+            check_for((seen.inode.uid, seen.inode.gid))
+        }
         _ => Ok(()),
     }
 }

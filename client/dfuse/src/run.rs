@@ -26,6 +26,7 @@ use crate::{
     arguments::{Dfuse, Mount},
     background, files,
     fuse::{self, Device, Features, Invalidator, abi::feature, mounting},
+    homes,
     kernel::Kernel,
     locks,
     log::warn,
@@ -51,6 +52,7 @@ const OLD_KERNEL: &str = "DFUSE_OLD_KERNEL";
 /// Mounts, serves until the mount ends, and cleans up.
 pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
     unless_mounted(&mount.mountpoint)?;
+    let mount = &Mount { residents: homes::residents(mount)?, ..mount.clone() };
     let (place, client) = (fs::canonicalize(&mount.mountpoint)?, connect(arguments, mount)?);
     let session = client.block_on(Session::open(&client, mount))?;
     if mount.is_for_all {

@@ -21,6 +21,7 @@ use daos_cli::{
 use crate::{
     arguments::{Moment, Mount},
     errors::EROFS,
+    homes,
     log::warn,
     space::Meter,
 };
@@ -113,6 +114,7 @@ impl Session {
     async fn open_container(pool: &Pool, mount: &Mount) -> Result<Self, Failure> {
         let options = if mount.is_read_only { OpenOptions::READ } else { OpenOptions::WRITE };
         let container = pool.container_open(&mount.container, options).await?;
+        homes::check_owner(&container, mount).await?;
         if !mount.is_read_only && !container.handle().is_timed() {
             let what = "a transactional container shows what was committed; mount it with --read-only";
             return Err(Failure::new(22, what));

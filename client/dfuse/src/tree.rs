@@ -22,6 +22,7 @@ use crate::{
     locks::Unlocks,
     log::warn,
     mappings::Transfers,
+    nfs::ServerThreads,
     nodes::Nodes,
     session::Session,
 };
@@ -36,6 +37,7 @@ pub struct Tree {
     pub invalidator: Invalidator,
     pub nodes: Nodes,
     pub exports: Exports,
+    pub nfs_threads: ServerThreads,
     pub files: Handles<OpenFile>,
     pub listings: Handles<Listing>,
     pub transfers: Rc<Transfers>,
@@ -65,6 +67,7 @@ impl Tree {
             invalidator,
             nodes: Nodes::new(&session.top, client.env().rng().next_u64() as u32),
             exports: Exports::default(),
+            nfs_threads: ServerThreads::default(),
             files: Handles::default(),
             listings: Handles::default(),
             transfers: Rc::default(),
@@ -124,7 +127,7 @@ impl Tree {
         let ((known, open, locks), counts) = (self.nodes.counts(), session.top.fs.counts());
         let state = json!({
             "container": self.settings.name(), "epoch": session.top.epoch, "known_entries": known, "open_files": open,
-            "open_folders": self.listings.all().len(), "locks": locks,
+            "open_folders": self.listings.all().len(), "locks": locks, "scans_for_handles": self.exports.full_scans.get(),
             "is_alone": matches!(right, Ok(Ok(lent)) if !lent.is_zero()),
             "read_only": session.top.is_read_only, "write_back": self.settings.writes_back, "leases": counts.leases, "gathered_bytes": counts.gathered_bytes,
         });

@@ -4,10 +4,11 @@ use daos::{Capabilities, Container, DaosError, Ownership, Principal};
 
 use crate::{arguments::Mount, log::warn};
 
-/// Warns if the container's access list lets anybody but the account of this mount read or write.
+/// Warns if the container's access list lets anybody but the account of this mount read or write. A home is also for its user.
 pub async fn warn_of_others(container: &Container, mount: &Mount) {
     let (name, uid) = (mount.name(), container.client().caller().config().identity.uid);
-    match container.handle().get_acl().await.map(|ownership| entries_of_others(&ownership, uid)) {
+    let expected = [&[uid][..], &mount.residents].concat();
+    match container.handle().get_acl().await.map(|ownership| entries_of_others(&ownership, &expected)) {
         Ok(entries) if entries.is_empty() => {}
         Ok(entries) => warn(&format!(
             "dfuse: warning: the access list of {name} admits others than this mount: {}. They can reach all its files without a \
@@ -21,10 +22,10 @@ pub async fn warn_of_others(container: &Container, mount: &Mount) {
     }
 }
 
-fn entries_of_others(Ownership { owner, acl }: &Ownership, uid: u32) -> Vec<String> {
+fn entries_of_others(Ownership { owner, acl }: &Ownership, expected: &[u32]) -> Vec<String> {
     let is_other = |principal| match principal {
-        Principal::Owner => owner.uid != uid,
-        Principal::User(user) => user != uid,
+        Principal::Owner => !expected.contains(&owner.uid),
+        Principal::User(user) => !expected.contains(&user),
         Principal::OwnerGroup | Principal::Group(_) | Principal::Everyone => true,
     };
     let data = Capabilities::READ.with(Capabilities::WRITE);

@@ -43,8 +43,13 @@ impl<E: Env> Entries<E> {
 impl<E: Env> Fs<Container<E>> {
     /// Begins a scan of all names. Use it on a file system of [one epoch](Self::at): otherwise it can miss what is moved meanwhile.
     pub fn entries(&self) -> Entries<E> {
+        self.entries_since(Epoch::ZERO)
+    }
+
+    /// The same for the names that were made, or have changed, after `from`. It fails if the history does not reach back so far.
+    pub fn entries_since(&self, from: Epoch) -> Entries<E> {
         let (to, among) = (self.0.read_epoch(), Among::Keyed);
-        let compared = Compared { from: Epoch::ZERO, to, among, value_bytes_max: VALUE_BYTES_MAX };
+        let compared = Compared { from, to, among, value_bytes_max: VALUE_BYTES_MAX };
         Entries(ChangeList::new(&self.0.targets, compared, Default::default()))
     }
 }

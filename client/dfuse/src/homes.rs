@@ -1,0 +1,42 @@
+//! Mounts of homes. Each writer of a container can change its label, so a label does not say whose home a container is.
+//!
+//! # Invariant
+//!
+//! * The owner is read through the handle that the mount goes on to use, also after an eviction. No label can move in between.
+
+use std::fs;
+
+use daos::{Container, DaosError, writers::others_can_write};
+use daos_cli::{accounts::residents_of, output::Failure};
+
+use crate::{arguments::Mount, errors::EPERM};
+
+/// The users whose home the mount point is. It looks at the folder, so it must be called before the mount is there.
+pub fn residents(mount: &Mount) -> Result<Vec<u32>, Failure> {
+    if !mount.is_home {
+        return Ok(Vec::new());
+    }
+    // The name as it was typed counts too, if that is a symbolic link.
+    let mut folders = vec![std::path::absolute(&mount.mountpoint)?, fs::canonicalize(&mount.mountpoint)?];
+    folders.dedup();
+    Ok(folders.iter().flat_map(|folder| residents_of(folder)).collect())
+}
+
+/// Refuses a container unless a user whose home the mount point is owns it, or root owns it and admits no other writer.
+pub async fn check_owner(container: &Container, mount: &Mount) -> Result<(), Failure> {
+    let (Some(resident), handle) = (mount.residents.first(), container.handle()) else { return Ok(()) };
+    let reason = match handle.query().await.map_err(DaosError::from)?.owner.uid {
+        owner if mount.residents.contains(&owner) && owner != 0 => return Ok(()),
+        0 if others_can_write(&handle.get_acl().await.map_err(DaosError::from)?, &mount.residents) => {
+            "belongs to root, and other users can change it".to_owned()
+        }
+        0 => return Ok(()),
+        owner => format!("belongs to user {owner}"),
+    };
+    let (place, name) = (mount.mountpoint.display(), mount.name());
+    let remedy = "if that is meant, mount it with -o nohome";
+    Err(Failure::new(
+        EPERM.number(),
+        format!("{place} is the home of user {resident}, but {name} {reason}; {remedy}"),
+    ))
+}
