@@ -96,7 +96,7 @@ def test_the_page_keeps_users_apart(site):
     blocks = re.findall(r"^(<!-- not run: [^\n]*\n)?```sh\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
     typed = site.run("root", "".join(commands for is_left_out, commands in blocks if not is_left_out))
     assert "dfuse" not in typed.stderr
-    assert "50 MiB" in site.run("bob", "daos filesystem quota /srv/scratch").stdout
+    assert "50.0 MiB" in site.run("bob", "daos filesystem quota /srv/scratch").stdout
 
     site.run("alice", f"echo {SECRET} >/home/alice/plans; umask 077; echo {SECRET} >/srv/scratch/plans")
     site.run("root", "for name in alice scratch; do daos container create-snap tank $name --snap monday; done")
