@@ -57,7 +57,7 @@ pub fn stack<E: Env>() {
         fs::accounting::Watch<E>: renew;
         fs::scan::Purge<E>: remove;
         fs::scan::Scan<E>: next;
-        fs::Seen<Objects<E>>: open;
+        fs::Seen<Objects<E>>: open reserve;
         history::PathChanges<E>: next;
         fs::mount::Mount<E>: append change close create create_unnamed end flush link list lock lookup make
             open punch read rename rmdir seek stat store_all sync sync_all test_lock unlink unlock write

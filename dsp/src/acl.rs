@@ -10,6 +10,7 @@ pub const DEFAULT: &[u8] = b"system.posix_acl_default";
 const VERSION: [u8; 4] = 2_u32.to_le_bytes();
 /// Tags of entries.
 const OWNER: u16 = 0x01;
+const USER: u16 = 0x02;
 const OWNING_GROUP: u16 = 0x04;
 const MASK: u16 = 0x10;
 const OTHERS: u16 = 0x20;
@@ -49,6 +50,24 @@ impl Acl {
 }
 
 impl NewEntry {
+    /// Lets one user read and search a folder that is closed to all but its owner.
+    pub fn admit_reader(&mut self, uid: u32) {
+        const NO_ID: u32 = u32::MAX;
+        let entries = [
+            (OWNER, 7, NO_ID),
+            (USER, 5, uid),
+            (OWNING_GROUP, 0, NO_ID),
+            (MASK, 5, NO_ID),
+            (OTHERS, 0, NO_ID),
+        ];
+        let mut acl = VERSION.to_vec();
+        for (tag, permissions, id) in entries {
+            acl.extend([&tag.to_le_bytes()[..], &u16::to_le_bytes(permissions), &id.to_le_bytes()].concat());
+        }
+        self.attributes.permissions = 0o750;
+        self.xattrs.insert(ACCESS.to_vec(), acl);
+    }
+
     /// Takes what a folder with these permissions, group and extended attributes hands on: its group, and its default ACL in place of the umask.
     pub fn inherit(&mut self, (permissions, gid): (u32, u32), xattrs: &ExtendedAttributes, umask: u32) {
         const SETGID: u32 = 0o2000;

@@ -2,7 +2,7 @@
 
 use crate::{
     Attributes, ExtendedAttributes, FileOptions, FsError, Inode, Kind, PATH_BYTES_MAX, Presence,
-    SetAttributes, Timestamp, error::shown, file::FILE_BYTES_MAX, xattrs,
+    SetAttributes, Timestamp, accounting::Counted, error::shown, file::FILE_BYTES_MAX, xattrs,
 };
 
 /// The longest tick of the clock from which Linux takes the times of files, in nanoseconds.
@@ -28,6 +28,12 @@ pub struct NewEntry {
     pub file_flags: u32,
     /// Extended attributes that it has from the start.
     pub xattrs: ExtendedAttributes,
+    /// What of it counts for quotas.
+    #[doc(hidden)]
+    pub counted: Counted,
+    /// [`Edit::Create`](crate::Edit::Create) makes a file at least this long. A hole follows its bytes.
+    #[doc(hidden)]
+    pub size_min: u64,
 }
 
 impl NewEntry {
@@ -43,6 +49,8 @@ impl NewEntry {
             target: Vec::new(),
             file_flags: 0,
             xattrs,
+            counted: Counted::Whole,
+            size_min: 0,
         }
     }
 
@@ -84,6 +92,9 @@ pub struct Changes {
     pub xattrs: Vec<(Vec<u8>, Option<Vec<u8>>, Presence)>,
     /// It only notes that a regular file was read, so the time of the last change stays.
     pub is_access: bool,
+    /// What of it counts for quotas.
+    #[doc(hidden)]
+    pub counted: Option<Counted>,
 }
 
 impl From<SetAttributes> for Changes {
@@ -132,7 +143,17 @@ impl Changes {
         inode.gid = self.gid.unwrap_or(inode.gid);
         inode.options = self.options.unwrap_or(inode.options);
         inode.extra.file_flags = self.file_flags.map_or(inode.extra.file_flags, Into::into);
+        inode.counted = self.counted.unwrap_or(inode.counted);
         inode.set_times(self.accessed, self.modified)?;
+        if self.modified.is_some() {
+            let version = match self.size.is_some() || before.writing {
+                false => before.content_version(),
+                // A cut that states the present needs no stamp.
+                true if before.changed < inode.modified && inode.modified <= now => inode.modified,
+                true => inode.changed,
+            };
+            inode.set_content_version(version);
+        }
         Ok(inode)
     }
 

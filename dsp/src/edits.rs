@@ -2,17 +2,20 @@
 //!
 //! Only timed containers have it. A mount stores what it has gathered before the transaction is decided, so its changes count too.
 
+use std::cell::Cell;
+
 use bumpalo::Bump;
 use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Change, Condition};
-use daos_types::Epoch;
+use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Defect, boxed};
 
 use crate::{
     APPEND_BYTES_MAX, Changes, Directory, ExtendedAttributes, File, FileType, Fs, FsError, Inode, Kind,
-    NewEntry, Presence,
+    NewEntry, Presence, Timestamp,
     directory::{Place, making::beside},
     entry::Read,
     error::shown,
+    file::FILE_BYTES_MAX,
     folder::{NameChange, OWN_DKEY, PARTS, Touch, alive, subfolder},
     fs::{Shared, Store},
     in_use::is_in_use,
@@ -32,6 +35,8 @@ pub struct Seen<T> {
     directory: Directory<T>,
     name: Vec<u8>,
     entry: Option<Read<T>>,
+    /// For the next edit.
+    reserved: Cell<Option<ObjectId>>,
 }
 
 /// A part of [`Fs::edit`]. An entry that has a new name already is removed, unless another part moves it away.
@@ -103,6 +108,15 @@ impl<T: Store> Seen<T> {
         Ok(file.0.begin_use().await?.then_some(file))
     }
 
+    /// The object of the file that the next edit of this name makes, if that is [`Edit::Create`]. Of `new`, only the options count.
+    #[boxed]
+    pub async fn reserve(&self, new: &NewEntry) -> Result<ObjectId, FsError> {
+        let object =
+            self.directory.new_inode(&self.name, &NewEntry::new(Kind::File, new.attributes)).await?.object;
+        self.reserved.set(Some(object));
+        Ok(object)
+    }
+
     fn file(&self) -> Result<&Read<T>, FsError> {
         let entry = self.entry.as_ref().ok_or_else(|| FsError::NotFound(shown(&self.name)))?;
         entry.inode.check_regular(&self.name).map(|()| entry)
@@ -124,7 +138,7 @@ impl<T: Store> Directory<T> {
     /// The same as [`look`](Self::look) finds of a free name, without a request.
     pub fn presume_free(&self, name: &[u8]) -> Result<Seen<T>, FsError> {
         check_name(name)?;
-        Ok(Seen { directory: self.clone(), name: name.to_vec(), entry: None })
+        Ok(Seen { directory: self.clone(), name: name.to_vec(), entry: None, reserved: Cell::default() })
     }
 
     /// The attributes of an entry with its extended ones, or `None` for a free name. A directory's times may be later.
@@ -147,7 +161,8 @@ impl<T: Store> File<T> {
         let entry =
             self.0.shared.read_existing(&self.0.place()?, Some(self.object()), Epoch::MAX, &ALL).await?;
         self.0.forget_writes();
-        Ok(Seen { directory: self.0.parent(&entry.at)?, name: entry.at.dkey.clone(), entry: Some(entry) })
+        let (directory, name) = (self.0.parent(&entry.at)?, entry.at.dkey.clone());
+        Ok(Seen { directory, name, entry: Some(entry), reserved: Cell::default() })
     }
 }
 
@@ -223,7 +238,12 @@ impl<T: Store> Attempt<'_, T> {
     }
 
     /// Gives the target of an edit its entry. Returns the inode of that.
-    async fn fill_target(&mut self, edit: &Edit<'_, T>, at: &Place<T>) -> Result<Option<Inode>, FsError> {
+    async fn fill_target(
+        &mut self,
+        edit: &Edit<'_, T>,
+        at: &Place<T>,
+        reserved: Option<ObjectId>,
+    ) -> Result<Option<Inode>, FsError> {
         let shared = self.shared;
         let absent = edit.target().entry.is_none().then(|| shared.form().absent()).into_iter().collect();
         let (inode, first, xattrs) = match *edit {
@@ -244,16 +264,16 @@ impl<T: Store> Attempt<'_, T> {
                 return Ok(from.inode().cloned());
             }
             Edit::Create(to, new, data) => {
-                if new.kind != Kind::File || data.len() > APPEND_BYTES_MAX {
+                if new.kind != Kind::File || data.len() > APPEND_BYTES_MAX || new.size_min > FILE_BYTES_MAX {
                     return Err(FsError::Invalid(format!(
                         "{}: an edit makes only small regular files",
                         shown(&to.name)
                     )));
                 }
                 let inode = Inode {
-                    size: data.len() as u64,
-                    is_dense: true,
-                    ..to.directory.new_inode(&to.name, new).await?
+                    size: new.size_min.max(data.len() as u64),
+                    is_dense: new.size_min <= data.len() as u64,
+                    ..to.directory.new_inode_with(&to.name, new, reserved).await?
                 };
                 let (first, rest) = data.split_at(data.len().min(shared.first_block() as usize));
                 if !rest.is_empty() {
@@ -264,7 +284,7 @@ impl<T: Store> Attempt<'_, T> {
                         .iter()
                         .for_each(|step| self.transaction.add(step));
                 }
-                (inode, first, xattrs::encode_new(&new.xattrs)?)
+                (stamped(inode, new.modified), first, xattrs::encode_new(&new.xattrs)?)
             }
             Edit::Publish(from, _, changes) => {
                 let entry = from.file()?;
@@ -288,7 +308,7 @@ impl<T: Store> Attempt<'_, T> {
                 )?;
                 let (first, xattrs) = (entry.stored.first(), entry.stored.xattrs());
                 let xattrs = changes.xattrs_applied(&from.name, xattrs)?.unwrap_or_else(|| xattrs.to_vec());
-                (inode, first.get(..size as usize).unwrap_or(first), xattrs)
+                (stamped(inode, changes.modified), first.get(..size as usize).unwrap_or(first), xattrs)
             }
         };
         let encoded = inode.encode();
@@ -296,6 +316,14 @@ impl<T: Store> Attempt<'_, T> {
         self.transaction.at(at, absent, Change::Set(&shared.form().new_entry(&records).records()))?;
         Ok(Some(inode))
     }
+}
+
+/// A file whose edit states its time of modification gets a stamp. So its version also ends if a client that knows no stamps puts that time back.
+fn stamped(mut inode: Inode, modified: Option<Timestamp>) -> Inode {
+    if let Some(time) = modified {
+        inode.set_content_version(Inode::first_content_version(time));
+    }
+    inode
 }
 
 /// Whether edits need room and quota. Targets would take a replacement for a removal, which may use their reserve.
@@ -341,18 +369,19 @@ impl<T: Store> Fs<T> {
         shared.use_features().await?;
         let sources = || edits.iter().filter_map(Edit::source);
         let is_moved_away = |edit: &Edit<'_, T>| sources().any(|from| from.is(edit.target()));
+        let reserved: Vec<_> = edits.iter().map(|edit| edit.target().reserved.take()).collect();
         for in_use in [false, true] {
             let arena = Bump::new();
             let mut attempt =
                 Attempt { shared, transaction: Transaction::new(&arena), now: shared.now(), in_use };
             sources().try_for_each(|from| attempt.take_source(from.file()?))?;
             let mut filled = Vec::with_capacity(edits.len());
-            for edit in edits {
+            for (edit, reserved) in edits.iter().zip(&reserved) {
                 let at = match attempt.clear_target(edit, is_moved_away(edit)).await {
                     Err(FsError::Exists(_)) => return Ok(false),
                     at => at?,
                 };
-                filled.push((attempt.fill_target(edit, &at).await?, at));
+                filled.push((attempt.fill_target(edit, &at, *reserved).await?, at));
             }
             let outcome = match adds(edits) {
                 true => attempt.transaction.commit_adding(&shared.targets).await,

@@ -6,6 +6,7 @@ use zerocopy::{FromBytes, IntoBytes};
 
 use crate::{
     FsError, Kind, Timestamp,
+    accounting::Counted,
     error::shown,
     extra::{Extra, WideTime},
     file::FILE_BYTES_MAX,
@@ -110,6 +111,7 @@ pub struct Inode {
     pub(crate) kind: Kind,
     /// The file is known to have no holes.
     pub(crate) is_dense: bool,
+    pub(crate) counted: Counted,
     pub(crate) extra: Extra,
 }
 
@@ -163,6 +165,7 @@ impl Inode {
             link: None,
             kind,
             is_dense: false,
+            counted: Counted::Whole,
             extra: Extra::default(),
         }
     }
@@ -309,6 +312,7 @@ impl Inode {
             link,
             kind,
             is_dense: flags & DENSE != 0,
+            counted: Counted::of_mode(mode),
             extra: extra.unwrap_or_default(),
         }))
     }
@@ -324,7 +328,7 @@ impl Inode {
     pub(crate) fn encode(&self) -> EncodedInode {
         let flag = |is_set: bool, flag: u32| if is_set { flag } else { 0 };
         EncodedInode {
-            mode: (self.kind.mode_bits() | self.permissions).to_le_bytes(),
+            mode: (self.counted.mode_bits() | self.kind.mode_bits() | self.permissions).to_le_bytes(),
             uid: self.uid.to_le_bytes(),
             gid: self.gid.to_le_bytes(),
             size: self.size.to_le_bytes(),

@@ -22,6 +22,7 @@ pub mod accounting;
 #[doc(hidden)]
 pub mod acl;
 mod changes;
+mod content_version;
 mod contents;
 mod directory;
 mod edits;

@@ -264,6 +264,7 @@ mod tests {
             writing: false,
             kind: if link.is_some() { crate::Kind::Symlink } else { crate::Kind::File },
             is_dense: false,
+            counted: crate::accounting::Counted::Whole,
             extra: crate::extra::Extra::default(),
             link,
         }

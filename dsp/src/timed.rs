@@ -217,6 +217,8 @@ impl<T: Store> Shared<T> {
             let after = changes.applied(&place.dkey, &entry.inode, now)?;
             let mut fields = after.fields_unlike(&entry.inode);
             let (mut same, arena) = (vec![akey::OBJECT, akey::FLAGS, akey::EXTRA], Bump::new());
+            // The version of the content is taken from it.
+            same.extend(changes.modified.map(|_| akey::MTIME));
             if let Some(xattrs) = changes.xattrs_applied(&place.dkey, entry.stored.xattrs())? {
                 same.push(akey::XATTRS);
                 fields.push((akey::XATTRS, xattrs));

@@ -69,17 +69,20 @@ impl<T: Store> OpenFile<T> {
         }
     }
 
-    /// Notes in the entry that the array may reach beyond the stored size.
-    pub(crate) async fn begin_writing_timed(&self) -> Result<(), FsError> {
+    /// Notes in the entry that the array may reach beyond the stored size. If a write `follows`, the time of modification comes with
+    /// that: a writer that dies stores none.
+    pub(crate) async fn begin_writing_timed(&self, follows: bool) -> Result<(), FsError> {
         self.use_to_write().await?;
         loop {
             let found = self.entry().await?;
             let flags = flags_of(found.inode.options, true);
             // Caches that never see the mark tell by the time that the data has changed.
             let changed = found.inode.next_change(self.now()).to_le_bytes();
-            let records = [(akey::FLAGS, &flags[..]), (akey::CTIME, &changed)];
+            let now = self.now().to_le_bytes();
+            let records = [(akey::FLAGS, &flags[..]), (akey::CTIME, &changed), (akey::MTIME, &now)];
+            let records = if follows { &records[..] } else { &records[..2] };
             if found.inode.writing
-                || self.try_change(&found, (&[akey::OBJECT, akey::FLAGS], &records), Vec::new()).await?
+                || self.try_change(&found, (&[akey::OBJECT, akey::FLAGS], records), Vec::new()).await?
             {
                 return Ok(());
             }
@@ -143,7 +146,7 @@ impl<T: Store> OpenFile<T> {
             let place = &entry.at;
             if changed && !entry.inode.writing {
                 // Others took the file for closed, and its size for final: an engine that crashes forgets who has just opened it.
-                self.begin_writing_timed().await?;
+                self.begin_writing_timed(false).await?;
                 continue;
             }
             ends &= entry.inode.writing;

@@ -14,7 +14,7 @@ use daos_types::{Among, Content, Difference, Epoch, ObjectId, ObjectType};
 use daos_xstream::{Env, both, boxed, join_all};
 
 use super::{
-    UNCOUNTED_GROWTH,
+    Counted, UNCOUNTED_GROWTH,
     folders::FolderChanges,
     ledger::{self, AT_ONCE, EXCEEDED, GROUPS, HEAD, Ledger, MEMBER, OPEN, Sum, USERS, Writes},
 };
@@ -257,8 +257,10 @@ impl<E: Env> Tally<'_, E> {
 
     /// Counts an inode for its user, its group, and the document that has its name.
     fn count(&mut self, side: Side, inode: &Inode, document: Option<ObjectId>) {
-        let sum = match inode.file_type {
-            FileType::Directory => Sum { folders: 1, ..Sum::default() },
+        let sum = match (inode.file_type, inode.counted) {
+            (FileType::Directory, _) => Sum { folders: 1, ..Sum::default() },
+            (_, Counted::File) => Sum { files: 1, ..Sum::default() },
+            (_, Counted::Bytes) => Sum { bytes: inode.size.into(), ..Sum::default() },
             _ => Sum { bytes: inode.size.into(), files: 1, folders: 0 },
         };
         let sum = if side == Side::Before { -sum } else { sum };

@@ -1,6 +1,7 @@
 //! Making entries of every kind.
 
 use daos_dsr::client::Record;
+use daos_types::ObjectId;
 use daos_xstream::boxed;
 
 use super::{Directory, Place};
@@ -128,14 +129,25 @@ impl<T: Store> Directory<T> {
 
     /// The inode of an entry that is to be made, with a new object ID.
     pub(crate) async fn new_inode(&self, name: &[u8], new: &NewEntry) -> Result<Inode, FsError> {
+        self.new_inode_with(name, new, None).await
+    }
+
+    /// The same with the object ID of an earlier call, if one is given.
+    pub(crate) async fn new_inode_with(
+        &self,
+        name: &[u8],
+        new: &NewEntry,
+        reserved: Option<ObjectId>,
+    ) -> Result<Inode, FsError> {
         let (shared, link) = (&self.shared, new.link()?);
         // What the folder says was checked when it was said.
         shared.check_class(new.attributes.options)?;
         let mut options = new.attributes.options.or(self.handed_on().get());
         let at = shared.place_of_new(&self.place_of(name));
-        let object = match new.kind {
-            Kind::Directory => shared.new_directory().await?,
-            Kind::File => shared.new_file(options, &at).await?,
+        let object = match (reserved, new.kind) {
+            (Some(object), _) => object,
+            (_, Kind::Directory) => shared.new_directory().await?,
+            (_, Kind::File) => shared.new_file(options, &at).await?,
             _ => shared.new_file(FileOptions::default(), &at).await?,
         };
         if new.kind != Kind::Directory {
@@ -145,6 +157,7 @@ impl<T: Store> Directory<T> {
         let mut inode = Inode::new(new.kind, Attributes { options, ..new.attributes }, object, shared.now());
         (inode.size, inode.link) = (link.as_ref().map_or(0, |link| link.len() as u64), link);
         (inode.extra.device, inode.extra.file_flags) = (new.device.into(), new.file_flags.into());
+        inode.counted = new.counted;
         inode.set_times(new.accessed, new.modified)?;
         Ok(inode)
     }

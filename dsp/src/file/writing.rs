@@ -76,7 +76,7 @@ impl<T: Store> OpenFile<T> {
         if self.shared.is_timed() {
             let _one = self.marking.acquire().await;
             if !self.writing.get() {
-                self.begin_writing_timed().await?;
+                self.begin_writing_timed(true).await?;
                 self.writing.set(true);
             }
             return Ok(());

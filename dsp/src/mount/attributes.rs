@@ -185,7 +185,10 @@ impl<E: Env> Inner<E> {
             {
                 return Ok::<_, FsError>(false);
             }
-            let inode = changes.applied_coarsely(&name, &before.inode, self.shared.now())?;
+            let mut inode = changes.applied_coarsely(&name, &before.inode, self.shared.now())?;
+            if cached.stored.is_none() {
+                inode.drop_stamp();
+            }
             if let Some(xattrs) = changes.xattrs_applied(&name, &before.xattrs)? {
                 cached.now.xattrs = Bytes::from(xattrs);
             }

@@ -2,6 +2,7 @@
 
 mod attributes;
 mod cluster;
+mod content_versions;
 mod edits;
 mod full;
 mod locks;
