@@ -163,11 +163,24 @@ def test_parts_of_uploads_count_for_their_user(gateway, bucket):
     engine.run("daos", "container", "update-acl", "tank", bucket.name, "--entry", "A::nobody@:rwdt")
     bucket = Bucket(client(gateway.url, new_key(engine, "nobody")), bucket.name)
     upload = bucket.create_multipart_upload("parts")["UploadId"]
-    for number, length in [(1, 5 * MIB), (2, 5 * MIB + 1)]:
-        bucket.upload_part("parts", UploadId=upload, PartNumber=number, Body=bytes(length))
-    account(engine, bucket.name)
-    every = quotas(engine.json("daos", "filesystem", "quota", f"daos://tank/{bucket.name}", "--all"))
-    assert every["user", NOBODY]["bytes"] > 10 * MIB
+    place = f"daos://tank/{bucket.name}"
+
+    def use():
+        account(engine, bucket.name)
+        own = quotas(engine.json("daos", "filesystem", "quota", place, "--user", NOBODY))["user", NOBODY]
+        return own["bytes"], own["files"], size(engine, place)[:2]
+
+    def send(number, length, **options):
+        return bucket.upload_part("parts", UploadId=upload, PartNumber=number, Body=bytes(length), **options)["ETag"]
+
+    # Part 2 is too large for its slot, and part 1000 leaves a hole of 5 GiB.
+    etags = {number: send(number, length) for number, length in [(1, 5 * MIB), (2, 5 * MIB + 1), (1000, 7)]}
+    with refused("BadDigest"):
+        send(3, 5000, ChecksumCRC32="AAAAAA==")
+    assert use() == (10 * MIB + 8, 1, (10 * MIB + 8, 1))
+    parts = {"Parts": [{"PartNumber": 1, "ETag": etags[1]}]}
+    bucket.complete_multipart_upload("parts", UploadId=upload, MultipartUpload=parts)
+    wait_until("only the object counts", lambda: use() == (5 * MIB, 1, (5 * MIB, 1)))
 
 
 def test_s3_refuses_a_user_at_a_quota(gateway, bucket):

@@ -118,7 +118,7 @@ def test_a_key_that_cannot_be_a_path_is_told_why(bucket):
         ("a//b", "two in a row"),
         ("a/../b", ". or .."),
         ("x" * 256, "255 bytes"),
-        ("a\rb", "control"),
+        ("a\0b", "NUL"),
         (".daos-s3/x", "its own"),
     ]:
         with refused("InvalidArgument", why):

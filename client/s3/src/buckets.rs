@@ -173,6 +173,12 @@ impl Bucket {
         Rc::strong_count(self) > 1 || Rc::strong_count(&self.handle) > 1 || idle < OPEN_FOR
     }
 
+    /// The files as they are now, for as long as the container's history keeps that moment. It waits for the end of a tick.
+    pub async fn moment(&self) -> Result<Fs> {
+        let container = &self.handle.1;
+        Ok(container.mount_at(container.handle().settle(Epoch::MAX, false).await?).await?)
+    }
+
     /// The time of the engines, in seconds since 1970.
     pub async fn system_time(&self) -> Result<i64> {
         let now = self.handle.1.epochs().await?.container_hce;

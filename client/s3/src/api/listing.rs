@@ -55,15 +55,13 @@ impl Page {
     ) -> Result<Self> {
         let [prefix, delimiter, marker] = [prefix, delimiter, marker].map(Option::unwrap_or_default);
         let (id_marker, encodes) = (id_marker.filter(|id| !id.is_empty()), encoding.is_some());
-        let fits = |text: &String| {
-            text.len() <= KEY_BYTES_MAX + 4 && (encodes || text.split(['\n', '\t']).all(is_plain))
-        };
+        let fits = |text: &String| text.len() <= KEY_BYTES_MAX + 4 && (encodes || !text.contains('\0'));
         if ![&prefix, &delimiter, &marker].into_iter().all(fits)
             || id_marker.as_ref().is_some_and(|id| id.len() > 64 || !is_plain(id))
         {
             return Err(error!(
                 InvalidArgument,
-                "a prefix, delimiter or marker is longer than a key, or has a control character"
+                "a prefix, delimiter or marker is longer than a key, or has a character that it cannot have"
             ));
         }
         if encoding.as_ref().is_some_and(|encoding| encoding.as_str() != "url") {

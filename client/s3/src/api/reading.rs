@@ -6,7 +6,7 @@ use s3s::dto::*;
 use super::{Call, description::is_header, etag, listing::page_size, standard};
 use crate::{
     checksums::with_checksum,
-    errors::{Result, error},
+    errors::{Error, Result, error},
     http::{headers, http_date},
     store::{
         key::Key,
@@ -42,6 +42,16 @@ pub fn check_conditions(object: &Object, same: Validators<'_>, other: Validators
     Ok(())
 }
 
+/// Its XML gets the size from the header.
+fn outside(size: u64) -> Error {
+    let mut error = error!(InvalidRange, "the object has {size} bytes");
+    error.0.set_headers(headers([
+        ("content-type", "application/xml"),
+        ("content-range", &format!("bytes */{size}")),
+    ]));
+    error
+}
+
 /// The bytes that a request asks for, unless it wants all.
 fn wanted_range(
     object: &Object,
@@ -54,9 +64,7 @@ fn wanted_range(
         (Some(_), Some(_)) => {
             return Err(error!(InvalidRequest, "a request may name a range or a part, but not both"));
         }
-        (Some(range), None) => {
-            range.check(size).map_err(|_| error!(InvalidRange, "the object has {size} bytes"))?
-        }
+        (Some(range), None) => range.check(size).map_err(|_| outside(size))?,
         (None, Some(1)) if object.record.parts.is_empty() => 0..size,
         (None, Some(number)) => {
             let before = (number as usize).wrapping_sub(1);

@@ -171,15 +171,16 @@ impl Call {
         };
         let is_onto_itself = matches!(&input.copy_source, CopySource::Bucket { bucket, key, version_id: None } if **bucket == input.bucket && **key == input.key);
         if is_onto_itself {
-            // Otherwise the old bytes could replace a write that comes during the copy.
+            // Otherwise the new record could describe a write that comes meanwhile.
             put.check(Some(&object))?;
             put.if_match = etag(&object.record.etag).map(ETagCondition::ETag);
         }
+        let algorithm = input.checksum_algorithm.map(|name| Algorithm::parse(name.as_str())).transpose()?;
         if copies("x-amz-metadata-directive")? {
-            if is_onto_itself {
+            if is_onto_itself && algorithm.is_none() {
                 return Err(error!(
                     InvalidRequest,
-                    "a copy of an object to itself needs the metadata directive REPLACE"
+                    "a copy of an object to itself needs the metadata directive REPLACE, or a checksum algorithm"
                 ));
             }
             (record.headers, record.metadata) =
@@ -188,13 +189,18 @@ impl Call {
         if copies("x-amz-tagging-directive")? {
             record.tags = object.record.tags.clone();
         }
-        let algorithm = input.checksum_algorithm.map(|name| Algorithm::parse(name.as_str())).transpose()?;
-        let verifier =
-            Verifier::new(None, None, algorithm.or(object.record.checksum.as_ref().map(|sum| sum.0)))?;
-        let source =
-            Source::new(content.read(Some(&object), 0..object.inode.size), object.inode.size, verifier)?;
-        let record = bucket.put(&put, source, record).await?;
-        let last_modified = record.of.map(|(_, time)| timestamp((time / 1_000_000_000) as i64));
+        let record = if is_onto_itself && !object.is_folder() {
+            drop(content);
+            Box::pin(bucket.copy_onto_itself(&put, record, algorithm)).await?
+        } else {
+            let verifier =
+                Verifier::new(None, None, algorithm.or(object.record.checksum.as_ref().map(|sum| sum.0)))?;
+            let source =
+                Source::new(content.read(Some(&object), 0..object.inode.size), object.inode.size, verifier)?;
+            bucket.put(&put, source, record).await?
+        };
+        let stored = record.of.map(|(_, time)| (time / 1_000_000_000) as i64);
+        let last_modified = record.copied.or(stored).map(timestamp);
         let result = with_checksum!(
             record.checksum,
             CopyObjectResult { e_tag: etag(&record.etag), last_modified, ..Default::default() }
@@ -270,8 +276,9 @@ impl Call {
         let outcomes = stream::iter(keys.map(of_one_key)).buffered(DELETIONS_AT_ONCE).concat().await;
         let (mut deleted, mut errors) = (Vec::new(), Vec::new());
         for (meant, outcome) in input.delete.objects.into_iter().zip(outcomes) {
-            let [key, version_id] =
-                [Some(meant.key), meant.version_id].map(|text| text.filter(|text| is_plain(text)));
+            // Clients that cannot read a character would lose the whole answer.
+            let key = Some(meant.key).filter(|key| key.split(['\t', '\n', '\r']).all(is_plain));
+            let version_id = meant.version_id.filter(|id| is_plain(id));
             match outcome {
                 Ok(_) if input.delete.quiet == Some(true) => {}
                 Ok(marker) => deleted.push(DeletedObject {

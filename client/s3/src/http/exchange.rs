@@ -129,8 +129,14 @@ fn replaced(response: HttpResponse, old: &str, new: &str) -> HttpResponse {
     response.map(|body| String::from_utf8_lossy(&body.bytes().unwrap_or_default()).replace(old, new).into())
 }
 
-/// Adds a message to errors of `s3s` that have none.
+/// Adds a message to errors of `s3s` that have none, and the size to that of a range.
 fn explained(response: HttpResponse) -> HttpResponse {
+    // Amazon's CRT client asks for a range of every object, and learns from this that one is empty.
+    let range = super::header(response.headers(), "content-range");
+    if let Some(size) = range.and_then(|range| range.strip_prefix("bytes */")) {
+        let end = format!("<ActualObjectSize>{size}</ActualObjectSize></Error>");
+        return replaced(response, "</Error>", &end);
+    }
     let message = match reason(&response).as_deref() {
         Some("InvalidBucketName: ") => {
             "a bucket has a name of 3 to 63 small letters, digits, dots and hyphens; any snapshot is BUCKET--EPOCH"
@@ -139,6 +145,20 @@ fn explained(response: HttpResponse) -> HttpResponse {
         _ => return response,
     };
     replaced(response, "</Code>", &format!("</Code><Message>{message}</Message>"))
+}
+
+/// Writes the control characters of keys as references, as S3 does. A parser would turn a carriage return into a line feed.
+fn escaped(response: HttpResponse) -> HttpResponse {
+    let is_control = |byte: &u8| *byte < b' ' && !matches!(byte, b'\t' | b'\n');
+    let Some(xml) = response.body().bytes().filter(|xml| xml.iter().any(is_control)) else { return response };
+    let mut text = Vec::with_capacity(xml.len());
+    for byte in &xml {
+        match is_control(byte) {
+            true => text.extend(format!("&#{byte};").bytes()),
+            false => text.push(*byte),
+        }
+    }
+    response.map(|_| text.into())
 }
 
 async fn dispatch(
@@ -153,7 +173,7 @@ async fn dispatch(
     head.extensions.insert(SendWrapper::new(exchange.clone()));
     let service =
         if kind == guard::BodyKind::Form { &server.services.forms } else { &server.services.others };
-    let response = service.call(Request::from_parts(head, body)).await.unwrap_or_else(|_| failure());
+    let response = service.call(Request::from_parts(head, body)).await.map_or_else(|_| failure(), escaped);
     exchange.charges.take();
     let response = if response.status().is_client_error() { explained(response) } else { response };
     if let Some(bytes) = response.body().bytes().filter(|bytes| is_read && bytes.len() > SMALL_PIECE) {

@@ -50,44 +50,59 @@ impl Delete<'_> {
 /// The ID of the delete marker that a deletion has made, found or removed.
 pub type Marker = Option<String>;
 
+/// What a deletion has done.
+#[derive(Default)]
+struct Deleted {
+    marker: Marker,
+    /// The key's file or folder has left its path.
+    has_left: bool,
+}
+
 impl Bucket {
     /// A key or version that does not exist is no error.
     pub async fn delete(&self, delete: &Delete<'_>) -> Result<Marker> {
         for _ in ATTEMPTS {
             let bucket = self.renewed().await?;
             let outcome = match bucket.settings.versioning == Versioning::Never || delete.key.is_folder() {
-                true => bucket.try_delete_plain(delete).await?.then_some(None),
+                true => bucket.try_delete_plain(delete).await?,
                 false => Box::pin(bucket.try_delete_versioned(delete)).await?,
             };
-            if let Some(marker) = outcome {
-                self.prune(delete.key.parents()).await;
+            if let Some(Deleted { marker, has_left }) = outcome {
+                match has_left {
+                    true => self.prune_and_hide(delete.key.parents()).await,
+                    false => self.prune(delete.key.parents()).await,
+                }
                 return Ok(marker);
             }
         }
         Err(Error::contended())
     }
 
-    async fn try_delete_plain(&self, delete: &Delete<'_>) -> Result<bool> {
-        let Some(folder) = self.folder(delete.key.parents()).await? else { return Ok(true) };
+    /// `None` if others were faster.
+    async fn try_delete_plain(&self, delete: &Delete<'_>) -> Result<Option<Deleted>> {
+        let Some(folder) = self.folder(delete.key.parents()).await? else {
+            return Ok(Some(Deleted::default()));
+        };
         let seen = folder.directory.look(delete.key.name()).await?;
         let object = object_at(&seen, delete.key)
             .await?
             .filter(|_| delete.version.is_none_or(|id| id == NULL_VERSION));
-        let Some(object) = object else { return Ok(true) };
+        let Some(object) = object else { return Ok(Some(Deleted::default())) };
         if self.has_new_versioning().await? {
-            return Ok(false);
+            return Ok(None);
         }
         delete.check(Some(&object), Standing::Current)?;
         folder.check_removal(&seen)?;
+        let deleted = Deleted { marker: None, has_left: true };
         if !object.is_folder() {
-            return Ok(self.fs.edit(&[Edit::Remove(&seen)]).await?);
+            return Ok(self.fs.edit(&[Edit::Remove(&seen)]).await?.then_some(deleted));
         }
         // The keys below it stay.
         let implied =
             Record::implied((object.inode.permissions, object.inode.uid, object.inode.gid), &seen.xattrs()?);
         let is_done = self.try_set_record(&seen, &implied).await?;
         self.prune(delete.key.parts()).await;
-        Ok(is_done)
+        Ok(is_done.then_some(deleted))
     }
 
     /// The entry of a key, or of the first folder on its way that is missing. While that stays as it is, so does the key's object.
@@ -105,7 +120,7 @@ impl Bucket {
     }
 
     /// `None` if others were faster.
-    async fn try_delete_versioned(&self, delete: &Delete<'_>) -> Result<Option<Marker>> {
+    async fn try_delete_versioned(&self, delete: &Delete<'_>) -> Result<Option<Deleted>> {
         let key = delete.key;
         let (folder, seen, is_key) = self.deciding_entry(key).await?;
         let current = if is_key { object_at(&seen, key).await? } else { None };
@@ -127,7 +142,11 @@ impl Bucket {
             current.is_none() && !delete.marks_absent
         };
         if adds_no_entry && self.folder(Index::Versions.path(Some(key))).await?.is_none() {
-            return Ok(self.fs.edit(&[of_path]).await?.then_some(None));
+            return Ok(self
+                .fs
+                .edit(&[of_path])
+                .await?
+                .then_some(Deleted { marker: None, has_left: takes_current }));
         }
         let (mut archive, mut marker, mut is_newest) = (Archive::open(self, key).await?, None, false);
         match delete.version {
@@ -176,6 +195,6 @@ impl Bucket {
             return Ok(None);
         }
         archive.tidy(self, key).await;
-        Ok(Some(marker))
+        Ok(Some(Deleted { marker, has_left: takes_current && !promotes }))
     }
 }

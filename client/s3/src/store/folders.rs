@@ -1,5 +1,7 @@
 //! The folders on the way to a key. No symbolic link is ever followed.
 
+use std::collections::BTreeSet;
+
 use daos::{
     FsError, Identity,
     fs::{Attributes, ExtendedAttributes, Inode, Kind, NewEntry},
@@ -56,11 +58,11 @@ pub fn check_unprotected(inode: &Inode) -> Result {
     }
 }
 
-/// A file or folder of the gateway's own.
+/// A file or folder of the gateway's own. A [closed folder](Bucket::closed_folder) above it keeps others out.
 pub fn own_entry(kind: Kind) -> NewEntry {
     NewEntry::new(
         kind,
-        Attributes::new(if kind == Kind::Directory { 0o700 } else { 0o600 }, ROOT.uid, ROOT.gid),
+        Attributes::new(if kind == Kind::Directory { 0o700 } else { 0o644 }, ROOT.uid, ROOT.gid),
     )
 }
 
@@ -106,7 +108,53 @@ fn is_implied(seen: &Seen) -> Result<bool> {
     }))
 }
 
+/// Whether a folder may give way to a key.
+fn gives_way(seen: &Seen) -> Result<bool> {
+    Ok(Object::of(seen)?.is_some_and(|object| object.is_hidden() && check_unprotected(&object.inode).is_ok()))
+}
+
+/// Whether a name is free, or leads to hidden folders alone.
+pub async fn is_hidden_tree(parent: &Directory, name: &[u8]) -> Result<bool> {
+    let (mut next, mut way, mut entered) = (Some(parent.look(name).await?), Vec::new(), BTreeSet::new());
+    while let Some(seen) = next.take() {
+        if let Some(inode) = seen.inode() {
+            if !gives_way(&seen)? || !entered.insert(inode.object) {
+                return Ok(false);
+            }
+            way.push(Names::after(&seen.directory().child(seen.name(), inode)?, b""));
+        }
+        while next.is_none()
+            && let Some(names) = way.last_mut()
+        {
+            match names.next().await? {
+                Some(name) => next = Some(names.directory.look(&name).await?),
+                None => drop(way.pop()),
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Whether a folder has a regular file among its first names.
+async fn begins_with_file(folder: &Directory) -> Result<bool> {
+    for name in folder.names_after(b"", 8).await?.0 {
+        if folder.describe(&name).await?.is_some_and(|(inode, _)| inode.kind() == Kind::File) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 impl Bucket {
+    /// A folder of the gateway's own. The container's owner may read it on a mount, so that `du` and `tar` work in a home.
+    pub fn closed_folder(&self) -> NewEntry {
+        let (mut new, owner) = (own_entry(Kind::Directory), self.export.ownership.owner.uid);
+        if owner != ROOT.uid {
+            new.admit_reader(owner);
+        }
+        new
+    }
+
     /// The last folder of a path that exists, and whether that is its end.
     pub async fn nearest_folder(&self, path: impl Iterator<Item = &str>) -> Result<(Folder, bool)> {
         let mut folder = self.root.clone();
@@ -141,7 +189,7 @@ impl Bucket {
                     }
                     None => {
                         let new = match (depth, name) {
-                            (0, HIDDEN) => own_entry(Kind::Directory),
+                            (0, HIDDEN) => self.closed_folder(),
                             _ => folder.new_implied(user)?,
                         };
                         match folder.directory.make(name.as_bytes(), &new).await {
@@ -171,31 +219,57 @@ impl Bucket {
 
     /// Removes the implied folders at the end of a path that have become empty. No listing shows those that stay after a failure.
     pub async fn prune(&self, path: impl Iterator<Item = &str>) {
-        let work = async {
-            let (mut parent, mut way) = ((self.root.directory.clone(), self.root.inode.clone()), Vec::new());
-            for name in path {
-                let seen = parent.0.look(name.as_bytes()).await?;
-                let Some(inode) = seen.inode().cloned() else { break };
-                match is_implied(&seen)? && check_unprotected(&parent.1).is_ok() {
-                    true => way.push(seen),
-                    false => way.clear(),
-                }
-                parent = (parent.0.child(name.as_bytes(), &inode)?, inode);
+        let _ = self.try_prune(path).await;
+    }
+
+    /// Returns the folders of the path that are left, or none if the last of them is implied and has entries.
+    async fn try_prune(&self, path: impl Iterator<Item = &str>) -> Result<Vec<Seen>> {
+        let (mut parent, mut way) = ((self.root.directory.clone(), self.root.inode.clone()), Vec::new());
+        let mut kept = 0;
+        for name in path {
+            let seen = parent.0.look(name.as_bytes()).await?;
+            let Some(inode) = seen.inode().cloned() else { break };
+            if !is_implied(&seen)? || check_unprotected(&parent.1).is_err() {
+                kept = way.len() + 1;
             }
-            while let Some(seen) = way.pop()
-                && self.remove_if_empty(&seen).await?
-            {}
+            way.push(seen);
+            parent = (parent.0.child(name.as_bytes(), &inode)?, inode);
+        }
+        for seen in way.split_off(kept).iter().rev() {
+            if !self.remove_if_empty(seen).await? {
+                return Ok(Vec::new());
+            }
+        }
+        Ok(way)
+    }
+
+    /// The same after the deletion of an object. A folder from a mount stays, because a job may use it, and is hidden once it has no file.
+    /// Hiding a folder that has entries changes no listing, so a look at its first names is enough.
+    pub async fn prune_and_hide(&self, path: impl Iterator<Item = &str>) {
+        let work = async {
+            for seen in self.try_prune(path).await?.iter().rev() {
+                let Some(folder) = Object::of(seen)?.filter(|folder| folder.record.of.is_none()) else {
+                    break;
+                };
+                if folder.is_hidden() {
+                    continue;
+                }
+                if begins_with_file(&seen.directory().child(seen.name(), &folder.inode)?).await? {
+                    break;
+                }
+                self.try_set_record(seen, &Record { emptied: true, ..Record::default() }).await?;
+            }
             Ok(())
         };
         let _: Result = work.await;
     }
 
-    /// Removes a tree that has only implied folders. False if there is anything else.
+    /// Removes a tree that has only hidden folders. False if there is anything else.
     pub async fn prune_tree(&self, parent: &Directory, name: &[u8]) -> Result<bool> {
         let mut way = vec![parent.look(name).await?];
         while let Some(seen) = way.last() {
             if let Some(inode) = seen.inode() {
-                if !is_implied(seen)? {
+                if !gives_way(seen)? {
                     return Ok(false);
                 }
                 let folder = seen.directory().child(seen.name(), inode)?;

@@ -23,7 +23,7 @@ pub fn fault_of(name: &str) -> Option<&'static str> {
         "" => Some("it begins with a slash, or has two in a row"),
         "." | ".." => Some("it has a part . or .."),
         _ if name.len() > NAME_BYTES_MAX => Some("it has more than 255 bytes between two slashes"),
-        _ if !is_plain(name) => Some("it has a control character"),
+        _ if name.contains('\0') => Some("it has the character NUL"),
         _ => None,
     }
 }

@@ -160,8 +160,8 @@ impl Walk {
                         Level::new(level.directory.child(name.as_bytes(), &object.inode)?, key.clone());
                     below.fill(&self.prefix, &self.from, self.is_index).await?;
                     // A folder from a mount is an object only while no key shows it.
-                    let is_object = object.record.implied.is_none()
-                        && (object.record.of.is_some() || below.due.is_empty());
+                    let is_object =
+                        !object.is_hidden() && (object.record.of.is_some() || below.due.is_empty());
                     self.levels.push(below);
                     is_object && !self.is_index
                 }

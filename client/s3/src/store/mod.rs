@@ -8,6 +8,7 @@ pub mod listing;
 pub mod objects;
 mod quotas;
 pub mod record;
+mod self_copy;
 pub mod settings;
 pub mod transfer;
 pub mod uploads;

@@ -9,16 +9,16 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use daos::{
-    FsError, Identity, IoBuffer,
+    FsError, Identity, IoBuffer, ObjectId,
     fs::{Attributes, Changes, Kind, NewEntry, Presence, Timestamp, acl},
 };
 use s3s::dto::ETagCondition;
 
 use super::{
     Edit, Seen,
-    folders::{Folder, Index, check_unprotected, own_entry},
+    folders::{Folder, Index, check_unprotected, is_hidden_tree, own_entry},
     key::Key,
-    record::{NULL_VERSION, Object, Record},
+    record::{NULL_VERSION, Object, Record, XATTR},
     settings::Versioning,
     transfer::{Content, Open, Source},
     versions::{Archive, Versions},
@@ -37,14 +37,14 @@ pub fn unmet(header: &str) -> Error {
     error!(PreconditionFailed, "the condition {header} does not hold")
 }
 
-/// The bytes of a file that is being written can change without its ETag.
+/// No ETag stands for the bytes of a file that is being written.
 pub fn check_settled(object: &Object) -> Result {
     (!object.inode.is_being_written())
         .then_some(())
         .ok_or_else(|| error!(PreconditionFailed, "a program on a mount is writing the file"))
 }
 
-fn no_key() -> Error {
+pub fn no_key() -> Error {
     let mut error = error!(NoSuchKey, "the bucket has no object with this key");
     error.0.set_headers(crate::http::headers([
         ("content-type", "application/xml"),
@@ -83,6 +83,15 @@ pub enum Staged {
 }
 
 impl Staged {
+    /// The file that `to` gets with the next [`commit`](Self::commit).
+    pub async fn file(&self, to: &Seen, new: &NewEntry) -> Result<ObjectId> {
+        match self {
+            Self::Small(_) => Ok(to.reserve(new).await?),
+            Self::Unnamed(open) => Ok(open.file().object()),
+            Self::Named(seen) => seen.inode().map(|inode| inode.object).ok_or_else(no_key),
+        }
+    }
+
     /// Gives the bytes a name and attributes, together with other edits. False if one of the entries has changed.
     pub async fn commit(
         &self,
@@ -107,6 +116,7 @@ impl Staged {
         (changes.size, changes.modified, changes.permissions) =
             (Some(size), new.modified, Some(new.attributes.permissions));
         (changes.uid, changes.gid) = (Some(new.attributes.uid), Some(new.attributes.gid));
+        changes.counted = Some(new.counted);
         changes.xattrs = new
             .xattrs
             .iter()
@@ -125,8 +135,8 @@ pub struct Located {
 
 /// The object that `key` is, if `seen` is its path.
 pub async fn object_at(seen: &Seen, key: Key<'_>) -> Result<Option<Object>> {
-    let object = Object::of(seen)?
-        .filter(|object| object.is_folder() == key.is_folder() && object.record.implied.is_none());
+    let object =
+        Object::of(seen)?.filter(|object| object.is_folder() == key.is_folder() && !object.is_hidden());
     match object {
         Some(object) if object.inode.is_being_written() => {
             let exact = seen
@@ -209,15 +219,33 @@ impl Bucket {
             {
                 return Ok((object, Content::Small(Bytes::copy_from_slice(bytes))));
             }
-            if let Some(open) = Open::seen(self, &seen).await? {
-                if object.inode.is_being_written() {
-                    // After this, closing takes away the mark of a writer that has died.
-                    open.file().size().await?;
-                }
+            let Some(open) = Open::seen(self, &seen).await? else { continue };
+            // A snapshot does not change.
+            if !object.inode.is_being_written() || self.root.directory.read_at().is_some() {
                 return Ok((object, Content::Large(open)));
+            }
+            if let Some(found) = Box::pin(self.freeze(object, open)).await? {
+                return Ok(found);
             }
         }
         Err(Error::contended())
+    }
+
+    /// A file that is being written, as it is at one moment of this call. `None` if it has moved meanwhile.
+    async fn freeze(self: &Rc<Self>, seen: Object, open: Open) -> Result<Option<(Object, Content)>> {
+        // After this, closing takes away the mark of a writer that has died.
+        open.file().size().await?;
+        let Some(place) = open.file().place() else { return Ok(None) };
+        drop(open);
+        let file = match self.moment().await?.open_placed(&place).await {
+            Err(FsError::NotFound(_)) => return Ok(None),
+            file => file?,
+        };
+        let Some(mut object) = Object::new(file.stat().await?, &file.extended_attributes().await?) else {
+            return Ok(None);
+        };
+        object.record.version = seen.record.version;
+        Ok(Some((object, Content::Large(Open::past(self, file)))))
     }
 
     /// A file without a name, of the class that the key's folder hands on.
@@ -326,6 +354,8 @@ impl Bucket {
                 Some(archive)
             }
         };
+        record.bind(staged.file(&seen, &new).await?);
+        new.xattrs.insert(XATTR.to_vec(), record.to_bytes());
         let others =
             archive.iter().flat_map(|archive| archive.edits(&seen)).chain(ended.map(Edit::Remove)).collect();
         let is_done = staged.commit(self, (&seen, &new, size), others).await?;
@@ -340,12 +370,15 @@ impl Bucket {
         Ok(self.renewed().await?.settings.versioning != self.settings.versioning)
     }
 
-    /// Frees the name of a file, if only implied folders are in its way.
+    /// Frees the name of a file, if only hidden folders are in its way.
     pub async fn clear_name(&self, folder: &Folder, key: Key<'_>) -> Result {
         let conflict = || {
             Error::conflict(format!("{:?} is a folder, link or device, and cannot be a file too", key.text()))
         };
-        Box::pin(self.prune_tree(&folder.directory, key.name())).await?.then_some(()).ok_or_else(conflict)
+        // A key that is refused removes no folder.
+        let is_free = Box::pin(is_hidden_tree(&folder.directory, key.name())).await?
+            && Box::pin(self.prune_tree(&folder.directory, key.name())).await?;
+        is_free.then_some(()).ok_or_else(conflict)
     }
 
     /// A folder has no versions.
@@ -377,6 +410,6 @@ impl Bucket {
     /// False if the entry has changed since it was seen.
     pub async fn try_set_record(&self, seen: &Seen, record: &Record) -> Result<bool> {
         seen.inode().map_or(Ok(()), check_unprotected)?;
-        Ok(self.fs.edit(&[Edit::SetXattr(seen, super::record::XATTR, &record.to_bytes())]).await?)
+        Ok(self.fs.edit(&[Edit::SetXattr(seen, XATTR, &record.to_bytes())]).await?)
     }
 }

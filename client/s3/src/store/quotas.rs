@@ -27,10 +27,7 @@ impl Bucket {
         if exceeded.is_empty() {
             return Ok(());
         }
-        let mut accounts = vec![Account::User(attributes.uid), Account::Group(attributes.gid)];
-        if exceeded.has_folders() {
-            accounts.extend(Box::pin(self.folders_above(key)).await?);
-        }
+        let accounts = Box::pin(self.accounts(key, attributes, exceeded.has_folders())).await?;
         let freed = current.filter(|_| self.settings.versioning == Versioning::Never);
         if size > freed.map_or(0, |object| object.inode.size) {
             exceeded.check(accounts.iter().copied(), Resource::Bytes)?;
@@ -46,6 +43,18 @@ impl Bucket {
         if self.watch.exceeded().await.is_empty() {
             return Ok(());
         }
+        let (attributes, current) = self.owner_ahead(key, user).await?;
+        self.check_quota(key, (&attributes, size), current.as_ref()).await
+    }
+
+    /// A part adds bytes. Its upload counts as a file already.
+    pub async fn check_quota_for_part(&self, key: Key<'_>, user: Identity) -> Result {
+        let (exceeded, (attributes, _)) = (self.watch.exceeded().await, self.owner_ahead(key, user).await?);
+        Ok(exceeded.check(self.accounts(key, &attributes, exceeded.has_folders()).await?, Resource::Bytes)?)
+    }
+
+    /// The owner and group that an object of `user` would get, and what it would replace.
+    async fn owner_ahead(&self, key: Key<'_>, user: Identity) -> Result<(Attributes, Option<Object>)> {
         let current = self.current(key).await?.map(|found| found.object);
         let attributes = match &current {
             Some(Object { inode, .. }) => Attributes::new(0, inode.uid, inode.gid),
@@ -57,7 +66,15 @@ impl Bucket {
                     .attributes
             }
         };
-        self.check_quota(key, (&attributes, size), current.as_ref()).await
+        Ok((attributes, current))
+    }
+
+    async fn accounts(&self, key: Key<'_>, owner: &Attributes, with_folders: bool) -> Result<Vec<Account>> {
+        let mut accounts = vec![Account::User(owner.uid), Account::Group(owner.gid)];
+        if with_folders {
+            accounts.extend(self.folders_above(key).await?);
+        }
+        Ok(accounts)
     }
 
     async fn folders_above(&self, key: Key<'_>) -> Result<Vec<Account>> {

@@ -1,10 +1,16 @@
 //! What S3 knows of a file beyond its inode: one extended attribute with JSON.
 //!
-//! Programs on a mount can write that attribute, and can change the file without it. So its sums count only for the size and time that it names.
+//! Programs on a mount can write and copy that attribute, and can change the file without it. So it counts only for the bytes that it names.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    hash::{BuildHasher, RandomState},
+};
 
-use daos::fs::{ExtendedAttributes, Inode, Kind};
+use daos::{
+    ObjectId,
+    fs::{ExtendedAttributes, Inode, Kind, Timestamp, layout::inode_number},
+};
 use s3s::crypto::{Checksum as _, Md5};
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +23,9 @@ use crate::{
 pub const XATTR: &[u8] = b"user.s3";
 /// The version of an object that was stored while versioning was not enabled.
 pub const NULL_VERSION: &str = "null";
+
+/// The metadata in which rclone keeps the MD5 of an object.
+const RCLONE_MD5: &str = "md5chksum";
 
 pub type Pairs = BTreeMap<String, String>;
 
@@ -33,6 +42,12 @@ pub struct Record {
     /// The file's size, and its time of modification in nanoseconds.
     #[serde(skip_serializing_if = "is_default")]
     pub of: Option<(u64, u64)>,
+    /// The file's number, and the version of its content. Older records lack it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub file: Option<(u64, u64)>,
+    /// When a copy onto itself has written the record, in seconds since 1970.
+    #[serde(skip_serializing_if = "is_default")]
+    pub copied: Option<i64>,
     #[serde(skip_serializing_if = "is_default")]
     pub etag: String,
     #[serde(skip_serializing_if = "is_default")]
@@ -57,6 +72,19 @@ pub struct Record {
     /// A folder that was made only for the keys below it, and goes with the last one. A change of its access makes it an ordinary one.
     #[serde(skip_serializing_if = "is_default")]
     pub implied: Option<Access>,
+    /// A folder from a mount whose objects S3 has deleted. It stays on mounts, and is no object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub emptied: bool,
+}
+
+/// How much of a record holds for a file.
+#[derive(Clone, Copy)]
+enum Fit {
+    Whole,
+    /// The file has the record's size and time, as a copy with its attributes has. Nothing proves that it has the same bytes.
+    Description,
+    /// The bytes have changed.
+    Tags,
 }
 
 impl Record {
@@ -91,9 +119,53 @@ impl Record {
         serde_json::to_vec(self).expect("its maps have texts as keys")
     }
 
-    /// What does not depend on the bytes.
-    pub fn description(self) -> Self {
-        Self { headers: self.headers, metadata: self.metadata, tags: self.tags, ..Self::default() }
+    /// Names the file to which an edit is going to give its bytes, and the time of this record.
+    pub fn bind(&mut self, file: ObjectId) {
+        self.file = self.first_version().map(|version| (inode_number(file), version));
+    }
+
+    fn first_version(&self) -> Option<u64> {
+        self.of.map(|(_, time)| Inode::first_content_version(Timestamp::from_nanoseconds(time)))
+    }
+
+    fn fit(&self, inode: &Inode) -> Fit {
+        let Some((_, time)) = self.of.filter(|(size, _)| *size == inode.size && !inode.is_being_written())
+        else {
+            return Fit::Tags;
+        };
+        let version = inode.content_version();
+        match self.file {
+            Some(named) if named == (inode.number(), version) => Fit::Whole,
+            Some((number, _)) if number == inode.number() => Fit::Tags,
+            _ if version == time => Fit::Whole,
+            // An older gateway has changed the tags, and dropped what it does not know.
+            None if Some(version) == self.first_version() => Fit::Whole,
+            _ if inode.modified == time => Fit::Description,
+            _ => Fit::Tags,
+        }
+    }
+
+    /// The record that holds for a regular file.
+    fn fitted(mut self, inode: &Inode) -> Self {
+        let (headers, metadata) = match self.fit(inode) {
+            Fit::Whole => return self,
+            Fit::Description => {
+                self.metadata.remove(RCLONE_MD5);
+                (self.headers, self.metadata)
+            }
+            Fit::Tags => Default::default(),
+        };
+        let state =
+            [&inode.object.to_bytes()[..], &inode.size.to_le_bytes(), &inode.content_version().to_le_bytes()];
+        let id = hex(&Md5::checksum(&state.concat()));
+        // With this ending, clients take it for no MD5 of the bytes.
+        let etag = match inode.is_being_written() {
+            // Its bytes can change at any time, and its entry does not tell.
+            true => format!("{}-1", unique_id()),
+            false => format!("{id}-1"),
+        };
+        let version = if self.of.is_some() { self.version } else { Some(id) };
+        Self { etag, version, headers, metadata, tags: self.tags, ..Self::default() }
     }
 
     pub fn part_checksum(&self, number: i32) -> Option<Checksum> {
@@ -108,6 +180,12 @@ impl Record {
             self.parts.iter().flat_map(|(count, size)| std::iter::repeat_n(*size, usize::from(*count)));
         sizes.take(super::uploads::PARTS_MAX as usize)
     }
+}
+
+/// An ID that no gateway gives twice.
+#[expect(clippy::disallowed_methods, reason = "the gateway lives in the real world")]
+fn unique_id() -> String {
+    hex(&Md5::checksum(&RandomState::new().hash_one(()).to_le_bytes()))
 }
 
 /// A regular file or a folder, with a record that fits it.
@@ -128,21 +206,7 @@ impl Object {
                     .filter(|now| record.implied == Some(*now));
                 Record { etag: hex(&Md5::checksum(b"")), implied, ..record }
             }
-            Kind::File if record.of == Some((inode.size, inode.modified)) && !inode.is_being_written() => {
-                record
-            }
-            Kind::File => {
-                let state =
-                    [&inode.object.to_bytes()[..], &inode.size.to_le_bytes(), &inode.modified.to_le_bytes()]
-                        .concat();
-                let id = hex(&Md5::checksum(&state));
-                // With this ending, clients take it for no MD5 of the bytes.
-                Record {
-                    etag: format!("{id}-1"),
-                    version: if record.of.is_some() { record.version.clone() } else { Some(id) },
-                    ..record.description()
-                }
-            }
+            Kind::File => record.fitted(&inode),
             _ => return None,
         };
         Some(Self { inode, record })
@@ -157,12 +221,19 @@ impl Object {
         self.inode.kind() == Kind::Directory
     }
 
+    /// Whether it is a folder that only the keys below it show.
+    pub fn is_hidden(&self) -> bool {
+        self.is_folder() && (self.record.implied.is_some() || self.record.emptied)
+    }
+
     pub fn version(&self) -> &str {
         self.record.version.as_deref().unwrap_or(NULL_VERSION)
     }
 
     pub fn modified(&self) -> s3s::dto::Timestamp {
-        timestamp(self.inode.modification_time().seconds)
+        let is_time_kept = self.record.of.is_some_and(|(_, time)| time == self.inode.modified);
+        let copied = self.record.copied.filter(|_| is_time_kept);
+        timestamp(copied.unwrap_or(self.inode.modification_time().seconds))
     }
 
     /// From when its age counts, in seconds since 1970. A file that was just copied with its old times is young.

@@ -30,11 +30,18 @@ pub type Stream = LocalBoxStream<'static, Result<Bytes>>;
 pub struct Open {
     file: Option<File>,
     bucket: Rc<Bucket>,
+    /// It is read at an earlier epoch. No target knows of it, so there is nothing to close.
+    is_past: bool,
 }
 
 impl Open {
     pub fn new(bucket: &Rc<Bucket>, file: File) -> Self {
-        Self { file: Some(file), bucket: bucket.clone() }
+        Self { file: Some(file), bucket: bucket.clone(), is_past: false }
+    }
+
+    /// A file of a [moment](Bucket::moment).
+    pub fn past(bucket: &Rc<Bucket>, file: File) -> Self {
+        Self { file: Some(file), bucket: bucket.clone(), is_past: true }
     }
 
     /// `None` if the file has lost its name since it was seen.
@@ -53,7 +60,7 @@ impl Open {
 
 impl Drop for Open {
     fn drop(&mut self) {
-        if let Some(file) = self.file.take() {
+        if let Some(file) = self.file.take().filter(|_| !self.is_past) {
             let bucket = self.bucket.clone();
             self.bucket.spawn(async move { drop((file.close().await, bucket)) });
         }
@@ -83,7 +90,7 @@ struct Reader {
     open: Rc<Open>,
     left: Range<u64>,
     under_way: VecDeque<Receiver<Result<Bytes>>>,
-    /// The size and time for which the object's ETag holds.
+    /// The size and the version of the content for which the object's ETag holds.
     promised: Option<(u64, u64)>,
 }
 
@@ -107,7 +114,7 @@ impl Reader {
         let bytes = joined(task).await?;
         if let Some(promised) = self.promised.filter(|_| self.left.is_empty() && self.under_way.is_empty()) {
             let inode = self.open.file().stat().await?;
-            if (inode.size, inode.modified) != promised || inode.is_being_written() {
+            if (inode.size, inode.content_version()) != promised || inode.is_being_written() {
                 return Err(changed());
             }
         }
@@ -125,7 +132,7 @@ impl Content {
                 let promised = object
                     .map(|object| &object.inode)
                     .filter(|inode| !inode.is_being_written())
-                    .map(|inode| (inode.size, inode.modified));
+                    .map(|inode| (inode.size, inode.content_version()));
                 let reader =
                     Reader { open: Rc::new(open), left: range, under_way: VecDeque::new(), promised };
                 stream::try_unfold(reader, Reader::next).boxed_local()

@@ -8,12 +8,13 @@
 //! * A slot goes from free to claimed to filled. Only its claimant frees it again, when none of its writes can still arrive.
 //! * The data file is published only while no slot is claimed. Each claim replaces the state file, which completion requires unchanged.
 //! * An upload exists as long as its state file.
+//! * It counts for quotas as one file with the bytes of its parts. The data file counts as empty, since it has holes. The file of a slot is a hole of its part's size.
 
 use std::{rc::Rc, time::Duration};
 
 use daos::{
     FsError, Identity,
-    fs::{ExtendedAttributes, Kind, NewEntry},
+    fs::{ExtendedAttributes, Kind, NewEntry, accounting::Counted},
 };
 use daos_xstream::join_all;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -98,13 +99,20 @@ fn part_name(number: i32) -> Vec<u8> {
     format!("{number:05}.part").into_bytes()
 }
 
-fn file_with(value: &impl Serialize) -> NewEntry {
+/// A file that counts for quotas with this size, and as no file.
+fn piece(size: u64) -> NewEntry {
     let mut new = own_entry(Kind::File);
+    (new.counted, new.size_min) = (Counted::Bytes, size);
+    new
+}
+
+fn file_with(value: &impl Serialize, size: u64) -> NewEntry {
+    let mut new = piece(size);
     new.xattrs.insert(XATTR.to_vec(), serde_json::to_vec(value).expect("its maps have texts as keys"));
     new
 }
 
-/// Has a part count for the quota of its user. The folder of its upload keeps that user out all the same.
+/// Has a part count for the quota of its user. The folder of its upload keeps all users but the container's owner out.
 fn charged_to(user: Identity, mut new: NewEntry) -> NewEntry {
     (new.attributes.uid, new.attributes.gid) = (user.uid, user.gid);
     new
@@ -141,19 +149,22 @@ impl<'a> Upload<'a> {
             ));
         }
         let mut data = charged_to(state.user, own_entry(Kind::File));
+        data.counted = Counted::File;
         data.attributes.options = bucket.nearest_folder(key.parents()).await?.0.inode.options;
         for _ in ATTEMPTS {
             let (id, parent) =
                 (bucket.gateway.new_id(), bucket.make_folders(Index::Uploads.path(Some(key)), ROOT).await?);
-            let folder =
-                match parent.directory.mkdir(&Self::name(&id), own_entry(Kind::Directory).attributes).await {
-                    Err(FsError::NotFound(_)) => continue,
-                    made => made?,
-                };
+            let folder = match parent.directory.make(&Self::name(&id), &bucket.closed_folder()).await {
+                Err(FsError::NotFound(_)) => continue,
+                made => parent.directory.child(&Self::name(&id), &made?)?,
+            };
             let names = (folder.presume_free(STATE)?, folder.presume_free(DATA)?);
             if bucket
                 .fs
-                .edit(&[Edit::Create(&names.0, &file_with(state), b""), Edit::Create(&names.1, &data, b"")])
+                .edit(&[
+                    Edit::Create(&names.0, &file_with(state, 0), b""),
+                    Edit::Create(&names.1, &data, b""),
+                ])
                 .await?
             {
                 return Ok(id);
@@ -231,7 +242,7 @@ impl<'a> Upload<'a> {
             else {
                 break;
             };
-            let (state, claim) = (file_with(&state), own_entry(Kind::File));
+            let (state, claim) = (file_with(&state, 0), charged_to(state.user, piece(size)));
             if self
                 .bucket
                 .fs
@@ -258,7 +269,7 @@ impl<'a> Upload<'a> {
             return Err(error!(InvalidArgument, "part numbers go from 1 to {PARTS_MAX}"));
         }
         if !self.bucket.watch.exceeded().await.is_empty() {
-            Box::pin(self.bucket.check_quota_ahead(self.key, self.state().await?.1.user, u64::MAX)).await?;
+            Box::pin(self.bucket.check_quota_for_part(self.key, self.state().await?.1.user)).await?;
         }
         let (name, staged, part) = match self.claim(number, source.length).await? {
             Some(offset) => (slot_name(number), None, self.fill_slot(number, offset, source).await?),
@@ -270,12 +281,19 @@ impl<'a> Upload<'a> {
         };
         for _ in ATTEMPTS {
             let ((state, State { user, .. }), seen) = (self.state().await?, self.folder.look(&name).await?);
-            let new = charged_to(user, file_with(&part));
+            let new = charged_to(user, file_with(&part, part.size));
             let is_done = match &staged {
                 Some(staged) => {
                     staged.commit(self.bucket, (&seen, &new, part.size), vec![Edit::Keep(&state)]).await?
                 }
-                None => self.bucket.fs.edit(&[Edit::Keep(&state), Edit::Create(&seen, &new, b"")]).await?,
+                None if seen.inode().is_none() => return Err(no_upload()),
+                // The claim has the part's size and owner.
+                None => {
+                    self.bucket
+                        .fs
+                        .edit(&[Edit::Keep(&state), Edit::SetXattr(&seen, XATTR, &new.xattrs[XATTR])])
+                        .await?
+                }
             };
             if is_done {
                 return Ok(part);
@@ -290,11 +308,13 @@ impl<'a> Upload<'a> {
             Err(FsError::NotFound(_)) => return Err(no_upload()),
             file => Open::new(self.bucket, file?),
         };
-        let received = source.write_to(&data, offset).await?;
+        let range = offset..offset + source.length;
+        let part = source.write_to(&data, offset).await?.and_then(|()| self.verified(source));
+        // A free slot counts for no quota, so it must hold no bytes.
+        let frees = part.is_err() && data.file().punch(range, 0).await.is_ok();
         // Closing changes the file's time, which must not happen after completion.
         data.close().await?;
-        let part = received.and_then(|()| self.verified(source));
-        if part.is_err() {
+        if frees {
             let _ = self.folder.unlink(&slot_name(number)).await;
         }
         part
