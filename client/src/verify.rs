@@ -12,7 +12,7 @@ use std::{
     rc::Rc,
 };
 
-use daos_dsp::{Directory, File, FileType, Fs, FsError, Options};
+use daos_dsp::{Directory, File, FileType, Fs, FsError, Options, Visited};
 use daos_dsr::client::{Anchor, DsrError};
 use daos_xstream::{Class, Env, IoBuffer, Spawn, boxed, rpc::Status, sync::Notify};
 use serde::Serialize;
@@ -123,6 +123,7 @@ pub async fn tree<E: Env>(
     let walk = Rc::new(Walk {
         targets: Guard::new(container.objects.clone()),
         pending: RefCell::default(),
+        visited: Visited::default(),
         running: Cell::new(0),
         changed: Notify::new(),
         progress: Cell::default(),
@@ -160,6 +161,7 @@ struct Walk<E: Env> {
     targets: Targets<E>,
     /// A stack, so the walk goes down before it goes on, and holds few pages.
     pending: RefCell<Vec<Step<E>>>,
+    visited: Visited,
     running: Cell<usize>,
     /// A step was added, or has ended.
     changed: Notify,
@@ -175,7 +177,7 @@ impl<E: Env> Walk<E> {
     #[boxed]
     async fn start(&self, fs: &Fs<Targets<E>>, path: &[u8]) {
         match fs.open_directory(path).await {
-            Ok(directory) => self.enter(directory, path.into()),
+            Ok(directory) => self.enter(directory, path.into()).await,
             Err(FsError::NotADirectory(_)) if !path.ends_with(b"/") => {
                 let (parent, name) =
                     path.split_at(path.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1));
@@ -217,7 +219,10 @@ impl<E: Env> Walk<E> {
         }
     }
 
-    fn enter(&self, directory: Directory<Targets<E>>, path: Path) {
+    async fn enter(&self, directory: Directory<Targets<E>>, path: Path) {
+        if let Err(error) = directory.visit(&self.visited).await {
+            return self.note(&path, Some(FileType::Directory), error);
+        }
         self.count(|progress| progress.directories += 1);
         self.push(Step::Page { directory, path, anchor: Anchor::default() });
     }
@@ -256,7 +261,7 @@ impl<E: Env> Walk<E> {
         };
         match inode.file_type {
             FileType::Directory => match parent.child(name, &inode) {
-                Ok(directory) => self.enter(directory, path),
+                Ok(directory) => self.enter(directory, path).await,
                 Err(error) => self.note(&path, Some(FileType::Directory), error),
             },
             FileType::Symlink => self.count(|progress| progress.links += 1),

@@ -61,6 +61,7 @@ mod timed;
 mod timed_file;
 mod transaction;
 mod uses;
+mod visited;
 mod weak_map;
 mod xattrs;
 
@@ -84,4 +85,6 @@ pub use moving::RenameMode;
 pub use opened::{FilePlace, Opened};
 pub use path::{NAME_BYTES_MAX, PATH_BYTES_MAX, SYMLINKS_MAX};
 pub use superblock::{FormatOptions, Superblock};
+#[doc(hidden)]
+pub use visited::Visited;
 pub use xattrs::{ExtendedAttributes, Presence};

@@ -10,7 +10,7 @@ use daos_dsr::client::Anchor;
 use daos_xstream::{boxed, join_all};
 
 use crate::{
-    Directory, FileType, Fs, FsError,
+    Directory, FileType, Fs, FsError, Visited,
     fs::Store,
     path::{Last, walk},
 };
@@ -64,7 +64,7 @@ impl<T: Store> Directory<T> {
     /// Removes a directory with everything in it; returns how many names that were. It may end half-way, and can be repeated.
     #[boxed]
     pub async fn remove_tree(&self, name: &[u8]) -> Result<u64, FsError> {
-        let mut removed = 0;
+        let (mut removed, visited) = (0, Visited::default());
         let mut pending = vec![Step::Empty(self.clone(), name.to_vec(), None)];
         while let Some(step) = pending.pop() {
             let (parent, name, above) = match step {
@@ -83,6 +83,7 @@ impl<T: Store> Directory<T> {
                 }
                 opened => opened?,
             };
+            directory.visit(&visited).await?;
             let level = Rc::new(Level { parent, name, directory, above });
             pending.push(Step::Remove(level.clone()));
             let mut anchor = Some(Anchor::default());

@@ -10,7 +10,7 @@ use daos::{
     Capabilities, ClientEnv, Container, DaosError, Epoch, FormatOptions, Label, OpenOptions, Ownership,
     PropertiesSet,
     fs::{
-        Kind, SetAttributes,
+        Kind, SetAttributes, Visited,
         accounting::{Watch, is_own_snapshot},
     },
     s3::{Export, S3Key},
@@ -194,6 +194,8 @@ impl Bucket {
         if Walk::new(self, Some(Index::Versions), "").await?.next().await?.is_some() {
             return Err(error!(BucketNotEmpty, "the bucket has older versions or delete markers"));
         }
+        let visited = Visited::default();
+        self.root.directory.visit(&visited).await?;
         let mut way = vec![(self.root.directory.clone(), Names::after(&self.root.directory, b""))];
         while let Some((folder, mut names)) = way.pop() {
             let Some(name) = names.next().await? else { continue };
@@ -207,6 +209,7 @@ impl Bucket {
                 error!(BucketNotEmpty, "the bucket has objects, or files that only a mount shows")
             })?;
             let below = folder.child(&name, &plain.inode)?;
+            below.visit(&visited).await?;
             way.push((below.clone(), Names::after(&below, b"")));
         }
         Ok(())

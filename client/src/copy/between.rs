@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, ffi::OsStr, os::unix::ffi::OsStrExt, path::Path, rc::Rc};
 
-use daos_dsp::{Directory, File, FileType, Fs, FsError, Kind, Options, Store};
+use daos_dsp::{Directory, File, FileType, Fs, FsError, Kind, Options, Store, Visited};
 use daos_dsr::client::{Anchor, DsrError};
 use daos_types::ObjectId;
 use daos_xstream::{Env, IoBuffer, boxed, join_all, rpc::Status};
@@ -142,7 +142,7 @@ async fn copy_tree<E: Env, T: Store>(
     path: &[u8],
 ) -> Result<(), CopyError> {
     // Who copies a folder into itself wants one copy, not one in another without end.
-    let own = to.object();
+    let (own, visited) = (to.object(), Visited::default());
     let found: Found<T> = Rc::new(RefCell::new(vec![(from, to, path.to_vec())]));
     loop {
         // Names under way may still turn out to be directories.
@@ -154,6 +154,10 @@ async fn copy_tree<E: Env, T: Store>(
                 false => continue,
             }
         };
+        if let Err(error) = from.visit(&visited).await {
+            job.note(Err(container(shown(&path), error)));
+            continue;
+        }
         job.done(|progress| progress.directories += 1);
         let mut anchor = Some(Anchor::default());
         while let Some(start) = anchor {

@@ -12,7 +12,7 @@ use std::{
     rc::Rc,
 };
 
-use daos_dsp::{Directory, File, FileType, FsError, Inode, Kind, NewEntry, Store};
+use daos_dsp::{Directory, File, FileType, FsError, Inode, Kind, NewEntry, Store, Visited};
 use daos_dsr::client::Anchor;
 use daos_xstream::{Env, Rng, boxed, join_all};
 
@@ -123,7 +123,8 @@ async fn export_tree<E: Env, T: Store>(
     to: &Path,
     directories: &mut Vec<(PathBuf, NewEntry)>,
 ) -> Result<(), CopyError> {
-    let found: Found<T> = Rc::default();
+    let (found, visited): (Found<T>, _) = (Rc::default(), Visited::default());
+    directory.visit(&visited).await.map_err(|error| container(to, error))?;
     let mut pending = vec![(directory, to.to_owned())];
     loop {
         let Some((directory, path)) = pending.pop() else {
@@ -135,6 +136,10 @@ async fn export_tree<E: Env, T: Store>(
                 return Ok(());
             }
             for (directory, path, original) in more {
+                if let Err(error) = directory.visit(&visited).await {
+                    job.note(Err(container(&path, error)));
+                    continue;
+                }
                 make_local_directory(&path)?;
                 directories.push((path.clone(), original));
                 pending.push((directory, path));

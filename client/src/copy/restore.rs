@@ -7,7 +7,7 @@
 
 use std::{cell::RefCell, path::Path, rc::Rc};
 
-use daos_dsp::{Changes, Directory, File, FileType, Fs, FsError, Inode, Kind, NewEntry, Presence};
+use daos_dsp::{Changes, Directory, File, FileType, Fs, FsError, Inode, Kind, NewEntry, Presence, Visited};
 use daos_dsr::client::Anchor;
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Env, IoBuffer, both, boxed, join_all};
@@ -50,6 +50,7 @@ struct Walk<E: Env> {
     planner: Option<RefCell<Planner>>,
     /// Folders whose entries are still to be done.
     found: RefCell<Vec<Level<E>>>,
+    visited: Visited,
 }
 
 /// A folder of the past, its counterpart unless that is only planned, and the path of that.
@@ -115,7 +116,12 @@ impl<E: Env> Restore<E> {
 
     fn walk(&self, planner: Option<Planner>, report: impl FnMut(&Progress) + 'static) -> Rc<Walk<E>> {
         let job = Job::new(self.container.env(), &self.present, CopyOptions::default(), Box::new(report));
-        Rc::new(Walk { job, planner: planner.map(RefCell::new), found: RefCell::default() })
+        Rc::new(Walk {
+            job,
+            planner: planner.map(RefCell::new),
+            found: RefCell::default(),
+            visited: Visited::default(),
+        })
     }
 
     #[boxed]
@@ -126,6 +132,7 @@ impl<E: Env> Restore<E> {
         let parent = self.folder_at(walk, to_parent).await.map_err(failed)?;
         if old.file_type == FileType::Directory {
             let old = self.past.open_directory(&self.from).await.map_err(failed)?;
+            old.visit(&walk.visited).await.map_err(failed)?;
             let new = match self.present.open_directory(&self.to).await {
                 Ok(new) if matches!(name, b"" | b"." | b"..") => {
                     walk.adjust(&old, new, &self.to).await.map(Some)
@@ -295,6 +302,7 @@ impl<E: Env> Walk<E> {
         let Some(old) = find(Some(folder), old_name).await.map_err(failed)? else { return Ok(()) };
         if old.inode.file_type == FileType::Directory {
             let inner = folder.child(old_name, &old.inode).map_err(failed)?;
+            inner.visit(&self.visited).await.map_err(failed)?;
             let new = self.folder(&inner, parent, name, &path).await.map_err(failed)?;
             self.found.borrow_mut().push((inner, new, path));
             return Ok(());

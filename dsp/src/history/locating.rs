@@ -27,7 +27,7 @@ use crate::{
 
 /// Objects whose places, and folders whose paths, are remembered.
 const KNOWN_MAX: usize = 1 << 18;
-/// More folders above each other are a circle.
+/// The most folders above each other that have a path.
 const DEPTH_MAX: usize = 1 << 16;
 
 /// Where entries were found, for the next listing of changes. A file that is written for long then costs one search. Clones share them.
@@ -110,7 +110,7 @@ impl<E: Env> Locator<E> {
         document: ObjectId,
         found: &BTreeMap<ObjectId, Vec<Spot>>,
     ) -> Result<Traced, FsError> {
-        let (mut at, mut names) = (document, Vec::new());
+        let (mut at, mut names, mut on_the_way) = (document, Vec::new(), BTreeSet::new());
         let mut path = loop {
             if at == self.fs.root().object() {
                 break Vec::new();
@@ -122,7 +122,7 @@ impl<E: Env> Locator<E> {
                 None => self.hinted_entry(at).await?,
             };
             match spot {
-                Some((above, name)) if names.len() < DEPTH_MAX => {
+                Some((above, name)) if names.len() < DEPTH_MAX && on_the_way.insert(at) => {
                     names.push((std::mem::replace(&mut at, above), name))
                 }
                 _ => return Ok(Traced::Lacks(at)),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use daos::{
     Anchor, Client, Container, Epoch, FsError, ObjectId, OpenOptions,
-    fs::{FileType, Inode},
+    fs::{FileType, Inode, Visited},
     history::{ChangeKind, Hints},
 };
 use daos_xstream::{both, join_all, rpc::Status};
@@ -76,12 +76,25 @@ pub async fn run(client: &Client, place: &Remote, from: &str, to: Option<&str>) 
 }
 
 /// The entries of a folder. Nothing is listed unless `is_folder`, because a link in a folder's place would be followed.
-async fn entries(fs: &FileSystem, path: &[u8], is_folder: bool) -> Result<Entries, Failure> {
-    let (mut found, mut anchor) = (Entries::new(), is_folder.then(Anchor::default));
+async fn entries(
+    fs: &FileSystem,
+    path: &[u8],
+    is_folder: bool,
+    visited: &Visited,
+) -> Result<Entries, Failure> {
+    let (mut found, mut anchor) = (Entries::new(), Some(Anchor::default()));
+    if !is_folder {
+        return Ok(found);
+    }
+    let folder = match fs.open_directory(path).await {
+        // It was not there yet, or is no more, or is no folder.
+        Err(FsError::NotFound(_) | FsError::NotADirectory(_)) => return Ok(found),
+        opened => opened.map_err(failure)?,
+    };
+    folder.visit(visited).await.map_err(failure)?;
     while let Some(from) = anchor {
-        let page = match fs.list(path, &from, PAGE_ENTRIES).await {
-            // It was not there yet, or is no more, or is no folder.
-            Err(FsError::NotFound(_) | FsError::NotADirectory(_)) => return Ok(found),
+        let page = match folder.list_with_attributes(&from, PAGE_ENTRIES).await {
+            Err(FsError::NotFound(_)) => return Ok(found),
             page => page.map_err(failure)?,
         };
         found.extend(page.items.into_iter().map(|entry| (entry.name, entry.inode)));
@@ -173,10 +186,14 @@ async fn compare(
     top: (Vec<u8>, bool, bool),
     signs: &mut Signs,
 ) -> Result<(), Failure> {
-    let mut pending = vec![top];
+    let (mut pending, visited) = (vec![top], [Visited::default(), Visited::default()]);
     while let Some((folder, was_folder, is_folder)) = pending.pop() {
         let path = [&folder[..], b"/"].concat();
-        let (old, new) = both(entries(before, &path, was_folder), entries(after, &path, is_folder)).await;
+        let (old, new) = both(
+            entries(before, &path, was_folder, &visited[0]),
+            entries(after, &path, is_folder, &visited[1]),
+        )
+        .await;
         let (old, new) = (old?, new?);
         let names = old.keys().chain(new.keys().filter(|name| !old.contains_key(*name)));
         for name in names {

@@ -3,8 +3,16 @@
 //! Each gateway does this on its own. A deletion checks its rule again in its transaction, so several gateways do no harm.
 //! The time is the earlier of this machine's and the system's, so one clock that jumps ahead deletes nothing.
 
-use std::{rc::Rc, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    panic::AssertUnwindSafe,
+    rc::Rc,
+    time::Duration,
+};
 
+use daos_xstream::{Clock, sync::Semaphore, timeout};
+use futures_util::FutureExt;
 use s3s::{
     S3ErrorCode,
     dto::{LifecycleRule, Tag, Timestamp},
@@ -20,10 +28,18 @@ use super::{
     uploads::Upload,
     versions::Versions,
 };
-use crate::{buckets::Bucket, errors::Result, gateway::Gateway};
+use crate::{
+    buckets::Bucket,
+    errors::{Result, error},
+    gateway::Gateway,
+};
 
 /// An upload that has got no part for so many days is abandoned.
 const ABANDONED_DAYS: i32 = 7;
+/// The next bucket waits for a sweep no longer than this.
+const LONG_SWEEP: Duration = Duration::from_secs(10);
+/// Buckets of one owner that are swept at once.
+const SWEEPS_OF_OWNER: usize = 2;
 
 fn prefix_of(rule: &LifecycleRule) -> &str {
     let filtered = rule
@@ -247,21 +263,46 @@ impl Sweep {
     }
 }
 
-/// Sweeps all buckets once an hour.
+/// Sweeps one bucket, and reports its failure.
+async fn sweep(gateway: &'static Gateway, name: &str) {
+    let work = async {
+        match gateway.bucket(name).await? {
+            bucket if bucket.is_writable => Sweep::run(bucket).await,
+            _ => Ok(()),
+        }
+    };
+    let swept = AssertUnwindSafe(work).catch_unwind().await;
+    let swept = swept.unwrap_or_else(|_| Err(error!(InternalError, "the gateway has failed")));
+    if let Some(error) = swept.err().filter(|error| *error.0.code() != S3ErrorCode::NoSuchBucket) {
+        crate::warn(&format!(
+            "expiry in bucket {name} is incomplete, and will be tried again: {}",
+            error.message()
+        ));
+    }
+}
+
+/// Sweeps all buckets once an hour, one after the other. A long sweep goes on beside the next ones, so it delays no other owner.
 pub async fn run(gateway: &'static Gateway) {
+    let interval = Duration::from_secs(gateway.arguments.day_seconds.into()) / 24;
+    let (under_way, mut places) = (Rc::new(RefCell::new(BTreeSet::new())), BTreeMap::new());
     loop {
-        gateway.sleep(Duration::from_secs(gateway.arguments.day_seconds.into()) / 24).await;
+        gateway.sleep(interval).await;
+        places.retain(|_, of_owner: &mut Rc<Semaphore>| Rc::strong_count(of_owner) > 1);
         for export in gateway.client.s3_exports(gateway.pool_uuid).await.unwrap_or_default() {
-            let swept = match gateway.bucket(export.label.as_str()).await {
-                Ok(bucket) if bucket.is_writable => Sweep::run(bucket).await,
-                other => other.map(drop),
-            };
-            if let Some(error) = swept.err().filter(|error| *error.0.code() != S3ErrorCode::NoSuchBucket) {
-                crate::warn(&format!(
-                    "expiry in bucket {} is incomplete, and will be tried again: {}",
-                    export.label,
-                    error.message()
-                ));
+            if !under_way.borrow_mut().insert(export.uuid) {
+                continue;
+            }
+            let of_owner =
+                places.entry(export.ownership.owner.uid).or_insert_with(|| Semaphore::new(SWEEPS_OF_OWNER));
+            let (is_queued, place, under_way) = (of_owner.free() == 0, of_owner.acquire(), under_way.clone());
+            let task = gateway.spawn(async move {
+                let _place = place.await;
+                Box::pin(sweep(gateway, export.label.as_str())).await;
+                under_way.borrow_mut().remove(&export.uuid);
+            });
+            if !is_queued {
+                let _ =
+                    timeout(gateway.clock(), gateway.clock().now() + interval.min(LONG_SWEEP), task).await;
             }
         }
     }

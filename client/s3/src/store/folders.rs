@@ -2,7 +2,7 @@
 
 use daos::{
     FsError, Identity,
-    fs::{Attributes, ExtendedAttributes, Inode, Kind, NewEntry},
+    fs::{Attributes, ExtendedAttributes, Inode, Kind, NewEntry, Visited},
 };
 use linux_raw_sys::general::{FS_APPEND_FL, FS_IMMUTABLE_FL};
 
@@ -192,20 +192,28 @@ impl Bucket {
 
     /// Removes a tree that has only implied folders. False if there is anything else.
     pub async fn prune_tree(&self, parent: &Directory, name: &[u8]) -> Result<bool> {
-        let mut way = vec![parent.look(name).await?];
-        while let Some(seen) = way.last() {
+        // Each entry on the way, and whether its folder was entered.
+        let mut way = vec![(parent.look(name).await?, false)];
+        let (visited, mut misses) = (Visited::default(), ATTEMPTS);
+        while let Some((seen, is_entered)) = way.last_mut() {
             if let Some(inode) = seen.inode() {
                 if !is_implied(seen)? {
                     return Ok(false);
                 }
                 let folder = seen.directory().child(seen.name(), inode)?;
+                if !std::mem::replace(is_entered, true) {
+                    folder.visit(&visited).await?;
+                }
                 if let Some(first) = folder.names_after(b"", 1).await?.0.first() {
-                    way.push(folder.look(first).await?);
+                    way.push((folder.look(first).await?, false));
                     continue;
                 }
                 if !self.remove_if_empty(seen).await? {
                     return Ok(false);
                 }
+            } else if misses.next().is_none() {
+                // A forged key that is no entry is listed again and again.
+                return Ok(false);
             }
             way.pop();
         }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use daos::fs::NAME_BYTES_MAX;
+use daos::fs::{NAME_BYTES_MAX, Visited};
 use daos_xstream::join_all;
 
 use super::{
@@ -120,6 +120,7 @@ pub struct Found {
 
 pub struct Walk {
     levels: Vec<Level>,
+    visited: Visited,
     prefix: String,
     /// Keys before this place are left out.
     from: Vec<u8>,
@@ -130,8 +131,18 @@ impl Walk {
     /// The objects of a bucket, or the keys that have entries in one of its indexes.
     pub async fn new(bucket: &Bucket, index: Option<Index>, prefix: &str) -> Result<Self> {
         let root = bucket.folder(index.into_iter().flat_map(|index| index.path(None))).await?;
+        let visited = Visited::default();
+        if let Some(root) = &root {
+            root.directory.visit(&visited).await?;
+        }
         let levels = root.map(|root| Level::new(root.directory, String::new())).into_iter().collect();
-        Ok(Self { levels, prefix: prefix.to_owned(), from: prefix.into(), is_index: index.is_some() })
+        Ok(Self {
+            levels,
+            visited,
+            prefix: prefix.to_owned(),
+            from: prefix.into(),
+            is_index: index.is_some(),
+        })
     }
 
     pub fn skip_to(&mut self, place: &[u8]) {
@@ -158,6 +169,7 @@ impl Walk {
                 {
                     let mut below =
                         Level::new(level.directory.child(name.as_bytes(), &object.inode)?, key.clone());
+                    below.directory.visit(&self.visited).await?;
                     below.fill(&self.prefix, &self.from, self.is_index).await?;
                     // A folder from a mount is an object only while no key shows it.
                     let is_object = object.record.implied.is_none()
