@@ -148,6 +148,8 @@ def test_wrong_settings_are_explained(node):
     assert "needs a chain of certificates" in refusal(telemetry_cert_file=key, telemetry_key_file=key)
     assert "needs a private key" in refusal(telemetry_cert_file=cert, telemetry_key_file=cert)
     assert "must begin with the certificate of" in refusal(telemetry_cert_file=cert, telemetry_key_file=other_key)
+    node.run("openssl", "x509", "-in", cert, "-outform", "DER", "-out", der := cert.with_suffix(".der"))
+    assert "x509 -inform DER" in refusal(telemetry_cert_file=der, telemetry_key_file=key)
     key.chmod(0o644)
     assert "chmod 600" in refusal(telemetry_cert_file=cert, telemetry_key_file=key)
     assert "chmod 600" in node.refused_start()

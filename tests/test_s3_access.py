@@ -185,6 +185,8 @@ def test_tls(gateway, bucket, folder):
     assert (
         "needs a private key" in gateway.system.run("daos_s3", "tank", "--tls-cert", key, "--tls-key", cert, check=False).stderr
     )
+    gateway.system.run("openssl", "x509", "-in", cert, "-outform", "DER", "-out", der := folder / "cert.der")
+    assert "x509 -inform DER" in gateway.system.run("daos_s3", "tank", "--tls-cert", der, "--tls-key", key, check=False).stderr
     cert.with_suffix(".typed").write_text("  " + cert.read_text().replace("\n", "\r\n  "), "utf-8-sig")
     with Gateway(gateway.system, "--tls-cert", cert.with_suffix(".typed"), "--tls-key", key, key=gateway.key) as secure:
         bucket, data = Bucket(client(secure.url, gateway.key, verify=str(cert)), bucket.name), os.urandom(9 * MIB)

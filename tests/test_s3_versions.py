@@ -227,6 +227,49 @@ def test_a_full_pool_lets_versions_go(small_pool):
         bucket.delete_object(key, VersionId=version)
 
 
+def long_key():
+    return "/".join(os.urandom(125).hex() for _ in range(4))
+
+
+def fill(bucket):
+    """Stores objects until the pool takes no name any more."""
+    for size in (MIB, 40_000, 3000):
+        while is_stored(bucket, os.urandom(8).hex(), os.urandom(size)):
+            pass
+    while any(is_stored(bucket, long_key(), b"") for _ in range(3)):
+        pass
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("targets", [3])
+def test_a_full_pool_takes_delete_markers(small_pool):
+    engine, bucket = small_pool
+    keys = [long_key() for _ in range(6)]
+    versions = [bucket.put(key)["VersionId"] for key in keys]
+    fill(bucket)
+    with Gateway(engine) as other:
+        assert all(Bucket(other.s3, bucket.name).delete_object(key)["DeleteMarker"] for key in keys)
+    for key, version in zip(keys, versions, strict=True):
+        with refused("NoSuchKey"):
+            bucket.get(key)
+        bucket.get(key, VersionId=version)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("targets", [1])
+def test_delete_markers_leave_room_for_removals(small_pool):
+    _, bucket = small_pool
+    versions = {key: bucket.put(key)["VersionId"] for key in (long_key() for _ in range(400))}
+    fill(bucket)
+    marked = []
+    with refused("InsufficientStorage"):
+        for key in versions:
+            marked.append(bucket.delete_object(key))
+    assert len(marked) > 10
+    for key, version in list(versions.items())[::10]:
+        bucket.delete_object(key, VersionId=version)
+
+
 def test_a_promoted_mirror_takes_writes_at_a_busy_gateway(gateway, bucket):
     copy, run = Bucket(gateway.s3, f"{bucket.name}-copy"), gateway.system.run
     bucket.put("k", b"mirrored")

@@ -19,6 +19,7 @@ use crate::{
     inode::{ALL, akeys_without_data, records_of},
     layout::akey,
     path::check_name,
+    reserve::is_full,
     timed::{is_not_empty, is_outdated},
     transaction::Transaction,
     xattrs,
@@ -312,6 +313,16 @@ fn adds<T>(edits: &[Edit<'_, T>]) -> bool {
     })
 }
 
+/// Whether edits that [add](adds) nothing are a deletion: a name becomes free, and no new bytes get one.
+fn deletes<T>(edits: &[Edit<'_, T>]) -> bool {
+    let frees_name = |edit: &Edit<'_, T>| match edit {
+        Edit::Move(..) => true,
+        Edit::Remove(at) => at.entry.is_some(),
+        _ => false,
+    };
+    edits.iter().any(frees_name) && !edits.iter().any(|edit| matches!(edit, Edit::Publish(..)))
+}
+
 /// Refuses edits that contradict each other.
 fn check<T: Store>(edits: &[Edit<'_, T>]) -> Result<(), FsError> {
     for (index, edit) in edits.iter().enumerate() {
@@ -356,7 +367,12 @@ impl<T: Store> Fs<T> {
             }
             let outcome = match adds(edits) {
                 true => attempt.transaction.commit_adding(&shared.targets).await,
-                false => attempt.transaction.commit(&shared.targets).await,
+                false => match attempt.transaction.commit(&shared.targets).await {
+                    Err(error) if is_full(&error) && deletes(edits) => {
+                        Box::pin(attempt.transaction.commit_removing(&shared.targets)).await
+                    }
+                    outcome => outcome,
+                },
             };
             match outcome {
                 Ok(()) => {}

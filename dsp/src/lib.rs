@@ -51,6 +51,7 @@ mod parents;
 mod path;
 mod removal;
 mod rename;
+mod reserve;
 pub mod scan;
 mod shrinking;
 mod spread;

@@ -3,7 +3,7 @@
 use bumpalo::Bump;
 use daos_dsr::client::{Change, Condition, DsrError, Punch, Record, Step, TargetObjects};
 
-use crate::{FsError, directory::Place};
+use crate::{FsError, directory::Place, reserve::NOTHING};
 
 /// Steps whose bytes lie in an arena.
 pub(crate) struct Transaction<'a> {
@@ -47,6 +47,19 @@ impl<'a> Transaction<'a> {
 
     pub(crate) async fn commit(&self, targets: &impl TargetObjects) -> Result<(), DsrError> {
         targets.transact(&self.steps).await
+    }
+
+    /// Commits so that each vpool that sets a value may use its [reserve](crate::reserve).
+    pub(crate) async fn commit_removing(&self, targets: &impl TargetObjects) -> Result<(), DsrError> {
+        let mut steps: Vec<_> = self.steps.iter().map(|step| copy(self.arena, step)).collect();
+        for set in self.steps.iter().filter(|step| matches!(step.change, Change::Set(_))) {
+            let removes = |step: &Step<'_>| matches!(step.change, Change::Remove(_));
+            if !steps.iter().any(|step| step.at.ordinal == set.at.ordinal && removes(step)) {
+                let change = Change::Remove(Punch::Akeys(set.dkey, NOTHING));
+                steps.push(Step { at: set.at, dkey: set.dkey, conditions: Vec::new(), change });
+            }
+        }
+        targets.transact(&steps).await
     }
 
     pub(crate) async fn commit_adding(&self, targets: &impl TargetObjects) -> Result<(), DsrError> {

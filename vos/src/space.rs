@@ -58,16 +58,22 @@ fn heap_bytes(heap: &Heap) -> u64 {
 impl<E: Env> Pool<E> {
     /// Sets the heap's reserve, when the pool is opened or resized.
     pub(crate) fn open_space(&self) {
+        let reserve = self.reserve_bytes();
         let mut heap = self.0.store.heap_mut();
-        let reserve = match heap.shared_bytes() {
-            0 => (heap.arena_bytes() / RESERVE_PART).max(RESERVE_BYTES_MIN),
-            size => {
-                // What was freed before may not have gone back to the device.
-                self.0.cache.borrow_mut().leftovers.note_all();
-                reserve_of(size) + overdraft_of(size)
-            }
-        };
+        if heap.shared_bytes() > 0 {
+            // What was freed before may not have gone back to the device.
+            self.0.cache.borrow_mut().leftovers.note_all();
+        }
         heap.set_reserve(reserve);
+    }
+
+    /// Bytes of the heap that are kept for changes that give space back.
+    pub fn reserve_bytes(&self) -> u64 {
+        let heap = self.0.store.heap();
+        match heap.shared_bytes() {
+            0 => (heap.arena_bytes() / RESERVE_PART).max(RESERVE_BYTES_MIN),
+            size => reserve_of(size) + overdraft_of(size),
+        }
     }
 
     /// Bytes of the block tier that are in use or reserved, and those that the far tier counts as.

@@ -7,8 +7,8 @@ use std::{
 };
 
 use daos::{
-    Capabilities, ClientEnv, Container, DaosError, Epoch, FormatOptions, Label, OpenOptions, Ownership,
-    PropertiesSet,
+    Acl, Capabilities, ClientEnv, Container, DaosError, Entry, Epoch, FormatOptions, Label, OpenOptions,
+    Ownership, Principal, PropertiesSet,
     fs::{
         Kind, SetAttributes, Visited,
         accounting::{Watch, is_own_snapshot},
@@ -277,17 +277,19 @@ impl Gateway {
     }
 
     pub async fn create_bucket(&self, key: &S3Key, name: &str) -> Result {
+        let access = self.client.s3_pool_access(self.pool_uuid).await?;
+        let may_create = require(key, Resource::Pool, &access, Capabilities::CREATE_CONTAINER);
         // Clients create a bucket to make sure that it exists, also those of users who could not.
+        // A user who could must not take the bucket of another for a private one.
+        let is_meant = |export: &Export| {
+            (export.ownership.owner.uid == key.user.uid || may_create.is_err())
+                && require(key, Resource::Container, &export.ownership, Capabilities::WRITE).is_ok()
+        };
         let existing = async || match self.export(name).await? {
-            Some(export)
-                if require(key, Resource::Container, &export.ownership, Capabilities::WRITE).is_ok() =>
-            {
-                Ok(true)
-            }
+            Some(export) if is_meant(&export) => Ok(true),
             Some(_) => Err(error!(BucketAlreadyExists, "another user has a bucket of this name")),
             None => Ok(false),
         };
-        let access = self.client.s3_pool_access(self.pool_uuid).await?;
         require(key, Resource::Pool, &access, Capabilities::READ)?;
         if !name.contains(SNAPSHOT_MARK) && existing().await? {
             return Ok(());
@@ -315,6 +317,9 @@ impl Gateway {
                 .await?
                 .set_attributes("/", SetAttributes { uid, gid, ..SetAttributes::default() })
                 .await?;
+            // As on S3, a new bucket is private.
+            let owner = Entry { principal: Principal::Owner, capabilities: Capabilities::ALL };
+            container.handle().set_acl(Acl::try_from(vec![owner]).expect("one entry is a list")).await?;
             container.handle().set_exported(true).await?;
             container.set_owner(uid, gid).await
         };

@@ -37,6 +37,10 @@ impl Error {
         error!(SlowDown, "others kept changing this key, and nothing was changed; try again")
     }
 
+    pub fn is_full(&self) -> bool {
+        self.0.status_code() == Some(StatusCode::INSUFFICIENT_STORAGE)
+    }
+
     pub fn message(&self) -> &str {
         self.0.message().unwrap_or(self.0.code().as_str())
     }

@@ -20,6 +20,7 @@ mod store;
 
 use std::{
     fmt::Display,
+    io::ErrorKind,
     net::TcpListener,
     path::Path,
     process::ExitCode,
@@ -57,16 +58,22 @@ fn failed<E: Display>(what: impl Display) -> impl FnOnce(E) -> Failure {
 }
 
 fn read_tls(chain: &Path, key: &Path) -> Result<Arc<rustls::ServerConfig>, Failure> {
-    let read = |path: &Path| {
+    let read = |path: &Path, command| {
         let limit = daos_types::input::Limit { what: "a file of TLS", bytes_max: 1 << 20 };
         let text = std::fs::File::open(path).and_then(|file| limit.read_text(file));
+        let text = text.map_err(|error| match error.kind() {
+            ErrorKind::InvalidData => format!(
+                "not PEM; if it is DER, convert it: openssl {command} -inform DER -in FILE -out FILE.pem"
+            ),
+            _ => error.to_string(),
+        });
         text.map(|text| text.lines().flat_map(|line| [line.trim(), "\n"]).collect::<String>())
             .map_err(failed(path.display()))
     };
-    let certificates = CertificateDer::pem_slice_iter(read(chain)?.as_bytes())
+    let certificates = CertificateDer::pem_slice_iter(read(chain, "x509")?.as_bytes())
         .collect::<Result<_, _>>()
         .map_err(failed(chain.display()))?;
-    let key = PrivateKeyDer::from_pem_slice(read(key)?.as_bytes())
+    let key = PrivateKeyDer::from_pem_slice(read(key, "pkey")?.as_bytes())
         .map_err(failed(format!("{} needs a private key in PEM, without a password", key.display())))?;
     #[expect(deprecated, reason = "ring has no post-quantum key exchange, but the engines use it already")]
     let builder =

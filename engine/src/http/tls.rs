@@ -57,13 +57,23 @@ fn stamps(files: &TlsFiles) -> [Stamp; 2] {
     })
 }
 
-/// The text without space around its lines, which the parser does not take.
-fn pem(input: Input) -> io::Result<Vec<u8>> {
-    Ok(PEM_FILE.read_text(input)?.lines().flat_map(|line| [line.trim(), "\n"]).collect::<String>().into())
+/// The text without space around its lines, which the parser does not take. `command` of OpenSSL converts such a file.
+fn pem(input: Input, command: &str) -> io::Result<Vec<u8>> {
+    let text = PEM_FILE.read_text(input).map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData => io::Error::new(
+            error.kind(),
+            format!(
+                "not PEM; if it is DER, convert it: openssl {command} -inform DER -in FILE -out FILE.pem"
+            ),
+        ),
+        _ => error,
+    })?;
+    Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect::<String>().into())
 }
 
 fn chain(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let chain = CertificateDer::pem_slice_iter(&pem(Input::open(path)?)?).collect::<Result<Vec<_>, _>>();
+    let chain =
+        CertificateDer::pem_slice_iter(&pem(Input::open(path)?, "x509")?).collect::<Result<Vec<_>, _>>();
     chain.ok().filter(|chain| !chain.is_empty()).context("it needs a chain of certificates in PEM")
 }
 
@@ -73,7 +83,7 @@ fn server_config(files: &TlsFiles) -> anyhow::Result<Arc<ServerConfig>> {
     let chain = chain(&files.certificate).context(of_chain.clone())?;
     // The parser's errors may quote the key.
     let parse = |input| {
-        PrivateKeyDer::from_pem_slice(&pem(input)?)
+        PrivateKeyDer::from_pem_slice(&pem(input, "pkey")?)
             .ok()
             .context("it needs a private key in PEM, without a password")
     };

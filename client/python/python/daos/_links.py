@@ -3,10 +3,10 @@
 import errno
 from typing import Any
 
-from fsspec.spec import AbstractFileSystem  # type: ignore[import-untyped, unused-ignore]
+from daos._walks import GuardedWalks
 
 
-class LinksAsFiles(AbstractFileSystem):  # type: ignore[misc]
+class LinksAsFiles(GuardedWalks):
     """A view of a `DaosFileSystem`, for one call, in which a link at the end of a path is a file.
 
     The generic `rm` and `copy` of fsspec were written for stores without links, and walk into whatever `info` calls a folder.

@@ -11,12 +11,13 @@ import time
 import uuid
 from datetime import datetime, timezone
 
-from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
+from fsspec.spec import AbstractBufferedFile
 from fsspec.transaction import Transaction
 from fsspec.utils import read_block
 
 import daos
 from daos._links import LinksAsFiles
+from daos._walks import GuardedWalks
 
 # What one request moves when a whole file is read or copied.
 PIECE_BYTES = 8 << 20
@@ -107,7 +108,7 @@ class _Transaction(Transaction):
             fs._intrans, fs._transaction, self.fs = False, None, None
 
 
-class DaosFileSystem(AbstractFileSystem):
+class DaosFileSystem(GuardedWalks):
     """The containers with files of a DAOS system.
 
     system: folder of a development engine, or a client file. Without it `DAOS_DIR` or `DAOS_AGENT_FILE` say where the system is.

@@ -8,7 +8,7 @@ use super::{Call, owner};
 use crate::{
     errors::{Result, error},
     gateway::require,
-    http::guard::check_no_subresource,
+    http::guard::{REGION, check_no_subresource},
     store::record::timestamp,
 };
 
@@ -59,7 +59,7 @@ impl Call {
 
     pub async fn head_bucket(&self, input: HeadBucketInput) -> Result<HeadBucketOutput> {
         self.readable(&input.bucket).await?;
-        Ok(HeadBucketOutput { bucket_region: Some("us-east-1".to_owned()), ..Default::default() })
+        Ok(HeadBucketOutput { bucket_region: Some(REGION.to_owned()), ..Default::default() })
     }
 
     pub async fn get_bucket_location(

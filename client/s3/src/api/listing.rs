@@ -147,8 +147,23 @@ impl Page {
 
 struct VersionPage {
     page: Page,
+    /// A delete marker is a version without a size, until [`with_delete_markers`].
     versions: Vec<ObjectVersion>,
-    markers: Vec<DeleteMarkerEntry>,
+}
+
+/// Names the delete markers in the XML of a page. `s3s` would list them apart, and clients such as `mc` rely on one order.
+pub fn with_delete_markers(xml: &[u8]) -> String {
+    let xml = String::from_utf8_lossy(xml);
+    // Keys have their brackets escaped.
+    let mut pieces = xml.split("<Version>");
+    let mut named = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        match piece.split_once("</Version>").filter(|(fields, _)| !fields.contains("<Size>")) {
+            Some((fields, rest)) => named.extend(["<DeleteMarker>", fields, "</DeleteMarker>", rest]),
+            None => named.extend(["<Version>", piece]),
+        }
+    }
+    named
 }
 
 impl VersionPage {
@@ -158,11 +173,10 @@ impl VersionPage {
         }
         let (key, version_id, is_latest) = (self.page.shown(key), Some(id.to_owned()), Some(is_latest));
         let (last_modified, owner) = (Some(object.modified()), owner(object.inode.uid));
-        if is_marker {
-            return self.markers.push(DeleteMarkerEntry { key, version_id, is_latest, last_modified, owner });
-        }
-        let (e_tag, size, storage_class) =
-            (etag(&object.record.etag), Some(object.inode.size as i64), standard());
+        let (e_tag, size, storage_class) = match is_marker {
+            true => (None, None, None),
+            false => (etag(&object.record.etag), Some(object.inode.size as i64), standard()),
+        };
         self.versions.push(ObjectVersion {
             key,
             version_id,
@@ -312,8 +326,7 @@ impl Call {
             Walk::new(&bucket, None, &page.prefix).await?,
             Walk::new(&bucket, Some(Index::Versions), &page.prefix).await?,
         ];
-        let (mut list, mut heads) =
-            (VersionPage { page, versions: Vec::new(), markers: Vec::new() }, [None::<Found>, None]);
+        let (mut list, mut heads) = (VersionPage { page, versions: Vec::new() }, [None::<Found>, None]);
         while !list.page.is_truncated {
             for (head, walk) in heads.iter_mut().zip(&mut walks) {
                 if head.as_ref().is_none_or(|found| found.key.as_bytes() < &list.page.from[..]) {
@@ -327,7 +340,7 @@ impl Call {
                 list.add_key(&key, current, older.and_then(|found| found.entries)).await?;
             }
         }
-        let VersionPage { page, versions, markers } = list;
+        let VersionPage { page, versions } = list;
         let (next_key_marker, next_version_id_marker) = page.next_markers();
         Ok(ListObjectVersionsOutput {
             name: Some(input.bucket),
@@ -342,7 +355,6 @@ impl Call {
             encoding_type: input.encoding_type,
             common_prefixes: Some(page.prefixes),
             versions: Some(versions),
-            delete_markers: Some(markers),
             ..Default::default()
         })
     }

@@ -29,8 +29,14 @@ use crate::{
     buckets::Bucket,
     errors::{Result, error},
     gateway::Gateway,
-    http::{self, exchange::Exchange, guard},
+    http::{
+        self, document,
+        exchange::Exchange,
+        guard::{self, BodyKind},
+    },
+    store::{objects::Put, settings::Versioning},
 };
+pub use listing::with_delete_markers;
 
 /// A request whose signature is verified.
 struct Call {
@@ -49,13 +55,19 @@ impl Call {
             request.extensions.remove::<SendWrapper<Rc<Exchange>>>().expect("each request has one").take();
         let credentials =
             request.credentials.ok_or_else(|| error!(AccessDenied, "the request is not signed"))?;
-        request.region.ok_or_else(guard::version_2)?;
+        // Only a form comes this far without a region.
+        request.region.ok_or_else(guard::form_without_region)?;
         if request.method == Method::POST && operation == "put_object" {
             request.headers.clear();
         }
         let (gateway, key) = (exchange.gateway, exchange.gateway.key(&credentials.access_key).await?);
         exchange.line.borrow_mut().uid = Some(key.user.uid);
         exchange.line.borrow_mut().operation = operation;
+        exchange.signer.set(Some(key.user.uid));
+        // The bytes of an object are not read yet.
+        if let pieces @ [_, ..] = &exchange.document.take()[..] {
+            document::check(&pieces.concat())?;
+        }
         Ok((
             Self {
                 exchange,
@@ -81,6 +93,12 @@ impl Call {
     async fn writable(&self, name: &str) -> Result<Rc<Bucket>> {
         self.bucket(name, Capabilities::WRITE).await
     }
+
+    /// Says which version a long request will make.
+    fn announce(&self, bucket: &Bucket, put: &Put<'_>) {
+        let has_version = bucket.settings.versioning == Versioning::Enabled && !put.key.is_folder();
+        self.exchange.version.replace(has_version.then(|| put.version.clone()));
+    }
 }
 
 fn owner(uid: u32) -> Option<dto::Owner> {
@@ -97,13 +115,15 @@ fn standard<T: From<String>>() -> Option<T> {
 }
 
 #[derive(Clone)]
-struct Front(SendWrapper<&'static Gateway>);
+struct Front(SendWrapper<&'static Gateway>, Option<SendWrapper<Rc<Exchange>>>);
 
 #[async_trait]
 impl S3Auth for Front {
     async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
         SendWrapper::new(async {
-            self.0.key(id).await.map(|key| key.secret.as_str().into()).map_err(|error| error.0)
+            let key = self.0.key(id).await.map_err(|error| error.0)?;
+            self.1.iter().for_each(|exchange| exchange.signer.set(Some(key.user.uid)));
+            Ok(key.secret.as_str().into())
         })
         .await
     }
@@ -172,26 +192,29 @@ operations! {
     upload_part_copy: UploadPartCopyInput -> UploadPartCopyOutput;
 }
 
-pub struct Services {
-    /// `s3s` refuses a form that is older than the allowed skew of clocks, whatever its policy says. So forms have their own.
-    pub forms: S3Service,
-    pub others: S3Service,
+const SKEW_SECONDS_MAX: u32 = 15 * 60;
+
+/// The service that all requests of a thread share, unless `s3s` holds their bodies.
+pub fn service(gateway: &'static Gateway) -> S3Service {
+    build(Front(SendWrapper::new(gateway), None), SKEW_SECONDS_MAX)
 }
 
-impl Services {
-    pub fn new(gateway: &'static Gateway) -> Self {
-        let with_skew = |seconds| {
-            let (front, mut config) = (Front(SendWrapper::new(gateway)), S3Config::default());
-            config.presigned_url_max_skew_time_secs = seconds;
-            config.xml_max_body_size = guard::DOCUMENT_BYTES_MAX as usize;
-            config.post_object_max_file_size = guard::FORM_BYTES_MAX;
-            (config.form_max_field_size, config.form_max_fields_size) = (32 << 10, 64 << 10);
-            let mut builder = S3ServiceBuilder::new(front.clone());
-            builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
-            gateway.arguments.domain.iter().for_each(|_| builder.set_host(front.clone()));
-            builder.set_auth(front);
-            builder.build()
-        };
-        Self { forms: with_skew(guard::PRESIGNED_SECONDS_MAX), others: with_skew(15 * 60) }
-    }
+/// A service for one request. It tells the exchange whose key the request has, before the body takes memory.
+pub fn service_for_held_body(exchange: &Rc<Exchange>, kind: BodyKind) -> S3Service {
+    let front = Front(SendWrapper::new(exchange.gateway), Some(SendWrapper::new(exchange.clone())));
+    // `s3s` refuses a form that is older than the allowed skew of clocks, whatever its policy says.
+    build(front, if kind == BodyKind::Form { guard::PRESIGNED_SECONDS_MAX } else { SKEW_SECONDS_MAX })
+}
+
+fn build(front: Front, skew_seconds: u32) -> S3Service {
+    let mut config = S3Config::default();
+    config.presigned_url_max_skew_time_secs = skew_seconds;
+    config.xml_max_body_size = guard::DOCUMENT_BYTES_MAX as usize;
+    config.post_object_max_file_size = guard::FORM_BYTES_MAX;
+    (config.form_max_field_size, config.form_max_fields_size) = (32 << 10, 64 << 10);
+    let mut builder = S3ServiceBuilder::new(front.clone());
+    builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+    front.0.arguments.domain.iter().for_each(|_| builder.set_host(front.clone()));
+    builder.set_auth(front);
+    builder.build()
 }

@@ -119,7 +119,10 @@ impl Call {
         &self,
         mut input: CompleteMultipartUploadInput,
     ) -> Result<CompleteMultipartUploadOutput> {
-        let (bucket, put) = (self.writable(&input.bucket).await?, self.put_of(&input.key)?);
+        let (bucket, mut put) = (self.writable(&input.bucket).await?, self.put_of(&input.key)?);
+        // So each attempt announces the same version, whichever of them makes it.
+        put.version.clone_from(&input.upload_id);
+        self.announce(&bucket, &put);
         let listed = input.multipart_upload.and_then(|upload| upload.parts).filter(|parts| !parts.is_empty());
         let part = |mut part: CompletedPart| {
             Ok((

@@ -103,6 +103,7 @@ impl Call {
         Ok(Put {
             key: Key::parse(key)?,
             user: self.key.user,
+            version: self.gateway.new_id(),
             if_match: condition("if-match")?,
             if_none_match: condition("if-none-match")?,
         })
@@ -160,6 +161,7 @@ impl Call {
         check_no_subresource(&self.uri, &[])?;
         let (bucket, mut record, mut put) =
             (self.writable(&input.bucket).await?, described!(input)?, self.put_of(&input.key)?);
+        self.announce(&bucket, &put);
         let same = (&input.copy_source_if_match, &input.copy_source_if_unmodified_since);
         let other = (&input.copy_source_if_none_match, &input.copy_source_if_modified_since);
         let (object, content, copy_source_version_id) =

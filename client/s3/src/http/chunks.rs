@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use super::inbound::{Inbound, no_memory};
+use super::inbound::Inbound;
 use crate::{
     errors::{Error, Result, error},
     memory::{CHUNKS, SMALL_PIECE, charged},
@@ -75,9 +75,10 @@ impl Chunks {
                     } else if size > SIGNED_BYTES_MAX {
                         return Err(error!(InvalidRequest, "a signed chunk may have at most 8 MiB"));
                     } else {
-                        let charge = CHUNKS
-                            .charge((size as usize).saturating_sub(SMALL_PIECE))
-                            .ok_or_else(no_memory)?;
+                        let charge = self
+                            .inbound
+                            .exchange
+                            .charge(&CHUNKS, (size as usize).saturating_sub(SMALL_PIECE))?;
                         self.read_exactly(&mut chunk, size as usize + 2).await?;
                         break charged(chunk, Some(charge));
                     }

@@ -16,17 +16,24 @@ use futures_util::{FutureExt, StreamExt, stream};
 use hyper::{
     HeaderMap, Method, Request, Response,
     body::{Body, Frame, Incoming, SizeHint},
-    header::{CONNECTION, HeaderValue},
+    header::{CONNECTION, EXPECT, HeaderValue},
 };
 use s3s::HttpResponse;
 use send_wrapper::SendWrapper;
 
-use super::{cors::CrossOrigin, guard, inbound, server::Server, socket::Peer};
+use super::{
+    cors::CrossOrigin,
+    guard::{self, BodyKind},
+    inbound,
+    server::Server,
+    socket::Peer,
+};
 use crate::{
+    api,
     errors::{Error, Result, error},
     gateway::Gateway,
     log::Line,
-    memory::{Charge, DOCUMENTS, SMALL_PIECE},
+    memory::{Charge, DOCUMENTS, SMALL_PIECE, Shares},
     store::transfer::Stream,
 };
 
@@ -40,6 +47,12 @@ pub struct Exchange {
     pub body_error: RefCell<Option<Error>>,
     pub is_body_read: Cell<bool>,
     pub charges: RefCell<Vec<Charge>>,
+    /// The user whose key the request names. `s3s` reads a body beyond its first piece only if the signature is right.
+    pub signer: Cell<Option<u32>>,
+    /// The pieces of an XML body that `s3s` has read.
+    pub document: RefCell<Vec<Bytes>>,
+    /// The ID of the version that a copy or completion will make. A late answer has to name it in advance.
+    pub version: RefCell<Option<String>>,
     /// The name of the file in a POST form.
     pub file_name: RefCell<Option<String>>,
     /// The bytes of an object, which go past `s3s`.
@@ -47,6 +60,17 @@ pub struct Exchange {
     /// Headers of the answer for which `s3s` has no field.
     pub headers: RefCell<HeaderMap>,
     begun: Time,
+}
+
+impl Exchange {
+    /// Takes memory from the share of the request's user. A client without a key gets none.
+    pub fn charge(&self, budget: &'static Shares, bytes: usize) -> Result<Charge> {
+        let unsigned =
+            || error!(AccessDenied, "the request is not signed; a form needs its signature before its file");
+        budget
+            .charge(self.signer.get().ok_or_else(unsigned)?, bytes)
+            .ok_or_else(|| error!(SlowDown, "the gateway holds too many large requests; try again"))
+    }
 }
 
 impl Drop for Exchange {
@@ -149,15 +173,22 @@ async fn dispatch(
     let (mut head, body) = request.into_parts();
     let (kind, is_read) =
         (guard::admit(&mut head, exchange.gateway.arguments.domain.as_deref())?, head.method == Method::GET);
+    let is_held = matches!(kind, BodyKind::Form | BodyKind::Document) && !body.is_end_stream();
     let body = inbound::limited(exchange, &head, kind, body)?;
     head.extensions.insert(SendWrapper::new(exchange.clone()));
-    let service =
-        if kind == guard::BodyKind::Form { &server.services.forms } else { &server.services.others };
+    let own = is_held.then(|| api::service_for_held_body(exchange, kind));
+    let service = own.as_ref().unwrap_or(&server.service);
     let response = service.call(Request::from_parts(head, body)).await.unwrap_or_else(|_| failure());
-    exchange.charges.take();
-    let response = if response.status().is_client_error() { explained(response) } else { response };
+    drop((exchange.charges.take(), exchange.document.take()));
+    let response = match exchange.line.borrow().operation {
+        _ if response.status().is_client_error() => explained(response),
+        "list_object_versions" => {
+            response.map(|body| api::with_delete_markers(&body.bytes().unwrap_or_default()).into())
+        }
+        _ => response,
+    };
     if let Some(bytes) = response.body().bytes().filter(|bytes| is_read && bytes.len() > SMALL_PIECE) {
-        let charge = DOCUMENTS.charge(bytes.len()).ok_or_else(inbound::no_memory)?;
+        let charge = exchange.charge(&DOCUMENTS, bytes.len())?;
         return Ok(response.map(|_| crate::memory::charged(bytes, Some(charge)).into()));
     }
     exchange.body_error.take().map_or(Ok(response), Err)
@@ -201,7 +232,10 @@ async fn work(
         line.error = if line.status >= 400 { reason(&response) } else { None };
         match line.operation {
             _ if line.status >= 400 => {
-                replaced(response, "</Error>", &format!("<RequestId>{}</RequestId></Error>", line.id))
+                // Clients sign again for the region that a refusal names.
+                let region = super::header(response.headers(), guard::REGION_HEADER);
+                let region = region.map(|name| format!("<Region>{name}</Region>")).unwrap_or_default();
+                replaced(response, "</Error>", &format!("{region}<RequestId>{}</RequestId></Error>", line.id))
             }
             // Only this operation has its ETag without quotes.
             "get_object_attributes" => {
@@ -219,7 +253,10 @@ async fn work(
             "copy_object" | "upload_part_copy" | "complete_multipart_upload"
         ) {
             exchange.content.replace(Some(late(gateway, task)));
-            return Response::new(Bytes::from_static(DECLARATION).into());
+            let version = exchange.version.take();
+            let mut response: HttpResponse = Response::new(Bytes::from_static(DECLARATION).into());
+            *response.headers_mut() = super::headers(version.as_deref().map(|id| ("x-amz-version-id", id)));
+            return response;
         }
     }
     task.await.unwrap_or_else(|_| failure())
@@ -251,11 +288,16 @@ pub async fn answer(
         body_error: RefCell::default(),
         is_body_read: request.body().is_end_stream().into(),
         charges: RefCell::default(),
+        signer: Cell::new(None),
+        document: RefCell::default(),
+        version: RefCell::default(),
         file_name: RefCell::default(),
         content: RefCell::default(),
         headers: RefCell::default(),
         begun: gateway.clock().now(),
     });
+    // An empty body gets no "100 Continue". Older versions of botocore then misread the next answer on that connection.
+    let lacks_continue = request.body().is_end_stream() && request.headers().contains_key(EXPECT);
     let cross_origin = CrossOrigin::of(gateway, &request);
     let mut response = if request.method() == Method::OPTIONS {
         let response = Box::pin(CrossOrigin::preflight(cross_origin)).await.unwrap_or_else(refusal);
@@ -271,7 +313,7 @@ pub async fn answer(
     };
     response.headers_mut().extend(exchange.headers.take());
     response.headers_mut().insert("x-amz-request-id", id_header);
-    if !exchange.is_body_read.get() {
+    if lacks_continue || !exchange.is_body_read.get() {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     let stream = exchange.content.take().filter(|_| response.status().is_success());

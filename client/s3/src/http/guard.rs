@@ -1,6 +1,6 @@
 //! What is refused by the head of a request, before `s3s` sees it.
 
-use hyper::{Method, Uri, http::request::Parts};
+use hyper::{Method, StatusCode, Uri, http::request::Parts};
 
 use super::header;
 use crate::{
@@ -13,6 +13,9 @@ pub const PRESIGNED_SECONDS_MAX: u32 = 7 * 86_400;
 /// Enough to complete 10,000 parts with their checksums.
 pub const DOCUMENT_BYTES_MAX: u64 = 4 << 20;
 pub const FORM_BYTES_MAX: u64 = 64 << 20;
+/// The region that the gateway names. It takes signatures for others too.
+pub const REGION: &str = "us-east-1";
+pub const REGION_HEADER: &str = "x-amz-bucket-region";
 const URL_BYTES_MAX: usize = 16 << 10;
 
 /// Beginnings of headers that ask for what is not offered, after `x-amz-`.
@@ -38,11 +41,32 @@ pub enum BodyKind {
     Form,
 }
 
-pub fn version_2() -> Error {
+/// boto3 and aws cli 1 presign with version 2 by default.
+const USE_VERSION_4: &str = "use AWS4-HMAC-SHA256. boto3: Config(signature_version='s3v4'); \
+    aws cli 1: aws configure set default.s3.signature_version s3v4";
+
+fn version_2() -> Error {
+    error!(InvalidRequest, "signature version 2 is switched off; {USE_VERSION_4}")
+}
+
+pub fn form_without_region() -> Error {
     error!(
         InvalidRequest,
-        "signature version 2 is switched off; use AWS4-HMAC-SHA256 (in boto3: Config(signature_version='s3v4'))"
+        "the form has no region, or signature version 2, which is switched off; {USE_VERSION_4}"
     )
+}
+
+/// Refuses a region that `s3s` cannot take, in the words of S3. `credential` is `KEY/DATE/REGION/SERVICE/aws4_request`.
+fn check_region(credential: &str, code: &'static str) -> Result {
+    let is_name = |region: &&str| {
+        !region.is_empty() && region.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+    };
+    let Some(region) = credential.split('/').nth(2).filter(|region| !is_name(region)) else { return Ok(()) };
+    let region: String = region.escape_default().take(64).collect();
+    let message = format!("the region '{region}' is wrong; expecting '{REGION}'");
+    let mut error = Error::custom(StatusCode::BAD_REQUEST, code, message);
+    error.0.set_headers(super::headers([("content-type", "application/xml"), (REGION_HEADER, REGION)]));
+    Err(error)
 }
 
 /// Refuses a header `x-amz-NAME` whose promise the gateway would not keep.
@@ -101,11 +125,8 @@ impl Query {
                         "a presigned URL may last from one second to seven days"
                     ));
                 }
-                "X-Amz-Expires"
-                | "X-Amz-Algorithm"
-                | "X-Amz-Credential"
-                | "X-Amz-Date"
-                | "X-Amz-Content-Sha256" => {}
+                "X-Amz-Credential" => check_region(&value, "AuthorizationQueryParametersError")?,
+                "X-Amz-Expires" | "X-Amz-Algorithm" | "X-Amz-Date" | "X-Amz-Content-Sha256" => {}
                 "partNumber" | "uploadId" | "x-id" => {}
                 name if name.to_ascii_lowercase().starts_with("x-amz-") => {
                     found.hoisted.push((name.to_ascii_lowercase(), value.into_owned()))
@@ -125,6 +146,7 @@ fn check_signed(head: &Parts, query: &Query) -> Result {
             return Err(error!(InvalidArgument, "a presigned request may have no Authorization header"));
         }
         (Some(text), false) if text.matches("SignedHeaders=").count() == 1 => {
+            check_region(text, "AuthorizationHeaderMalformed")?;
             text.split_once("SignedHeaders=").and_then(|(_, rest)| rest.split(',').next()).unwrap_or_default()
         }
         (None, true) => &query.signed_headers,

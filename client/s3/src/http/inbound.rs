@@ -15,7 +15,7 @@ use send_wrapper::SendWrapper;
 use super::{chunks::Chunks, exchange::Exchange, guard::BodyKind, header};
 use crate::{
     checksums::{Checksum, Verifier},
-    errors::{Error, Result, error},
+    errors::{Result, error},
     memory::{DOCUMENTS, FORMS, SMALL_PIECE},
 };
 
@@ -24,13 +24,9 @@ const STEP_BYTES: usize = 16 << 10;
 /// What is held in memory as a whole has so many time limits.
 const HELD_LIMITS: u64 = 10;
 
-pub fn no_memory() -> Error {
-    error!(SlowDown, "the gateway holds too many large requests; try again")
-}
-
 /// Bytes as they come from a client.
 pub struct Inbound {
-    exchange: Rc<Exchange>,
+    pub exchange: Rc<Exchange>,
     body: Incoming,
     pub unread: Bytes,
     /// Bytes of the present step, and how long the gateway has waited for them.
@@ -111,7 +107,7 @@ impl Held {
         }
         if self.length > 0 {
             let budget = if self.kind == BodyKind::Form { &FORMS } else { &DOCUMENTS };
-            exchange.charges.borrow_mut().push(budget.charge(piece.len()).ok_or_else(no_memory)?);
+            exchange.charges.borrow_mut().push(exchange.charge(budget, piece.len())?);
         } else if self.kind == BodyKind::Form {
             let missing =
                 || error!(MalformedPOSTRequest, "a form needs the field \"file\" within its first 64 KiB");
@@ -119,7 +115,9 @@ impl Held {
         }
         self.length += piece.len() as u64;
         self.kind.check_length(self.length)?;
-        Ok(Some((piece.into_boxed_slice().into(), self)))
+        let piece = Bytes::from(piece.into_boxed_slice());
+        exchange.document.borrow_mut().extend((self.kind == BodyKind::Document).then(|| piece.clone()));
+        Ok(Some((piece, self)))
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod chunks;
 pub mod cors;
+pub mod document;
 pub mod exchange;
 pub mod guard;
 mod inbound;

@@ -18,13 +18,14 @@ use std::{
 use daos_xstream::{Clock, Env, Spawn, Time, both, race, timeout};
 use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
+use s3s::service::S3Service;
 
 use super::{
     exchange::{self, Reply},
     socket::{Peer, Reactor, Transport, Watched},
 };
 use crate::{
-    api::Services,
+    api,
     gateway::Gateway,
     log::{self, CONNECTIONS, REFUSED_CONNECTIONS},
     memory::SMALL_PIECE,
@@ -62,7 +63,7 @@ enum Port {
 
 pub struct Server {
     pub gateway: &'static Gateway,
-    pub services: Services,
+    pub service: S3Service,
     reactor: Rc<Reactor>,
     tls: Option<Arc<rustls::ServerConfig>>,
     stops: Arc<AtomicBool>,
@@ -76,7 +77,7 @@ impl Server {
     ) -> io::Result<Rc<Self>> {
         Ok(Rc::new(Self {
             gateway,
-            services: Services::new(gateway),
+            service: api::service(gateway),
             reactor: Reactor::start(gateway.client.env())?,
             tls,
             stops,

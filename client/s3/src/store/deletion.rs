@@ -129,7 +129,14 @@ impl Bucket {
         if adds_no_entry && self.folder(Index::Versions.path(Some(key))).await?.is_none() {
             return Ok(self.fs.edit(&[of_path]).await?.then_some(None));
         }
-        let (mut archive, mut marker, mut is_newest) = (Archive::open(self, key).await?, None, false);
+        let mut archive = match Archive::open(self, key).await {
+            // Markers of keys without an object would have no end.
+            Err(error) if error.is_full() && takes_current => {
+                return Archive::make_for_marker(self, key).await.map(|()| None);
+            }
+            opened => opened?,
+        };
+        let (mut marker, mut is_newest) = (None, false);
         match delete.version {
             None if current.is_none() && !delete.marks_absent => {
                 let standing = Standing::Newest { is_alone: archive.newest.len() == 1 };

@@ -40,6 +40,14 @@ const ABANDONED_DAYS: i32 = 7;
 const LONG_SWEEP: Duration = Duration::from_secs(10);
 /// Buckets of one owner that are swept at once.
 const SWEEPS_OF_OWNER: usize = 2;
+const DAY_SECONDS: u32 = 86_400;
+
+/// When so many days have passed `since` a second. As on S3, that is rounded up to midnight UTC. The short days of tests have none.
+fn days_after(since: i64, days: i32, day_seconds: u32) -> i64 {
+    let day = i64::from(day_seconds);
+    let last = since.saturating_add(i64::from(days) * day);
+    last.saturating_add(if day_seconds == DAY_SECONDS { day - last.rem_euclid(day) } else { 1 })
+}
 
 fn prefix_of(rule: &LifecycleRule) -> &str {
     let filtered = rule
@@ -89,9 +97,7 @@ impl Bucket {
             self.enabled_rules().filter(|rule| key.starts_with(prefix_of(rule)) && selects(rule, object));
         let ends = rules.filter_map(|rule| {
             let when = rule.expiration.as_ref()?;
-            let by_age = when
-                .days
-                .map(|days| timestamp(touched.saturating_add(i64::from(days) * i64::from(day_seconds) + 1)));
+            let by_age = when.days.map(|days| timestamp(days_after(touched, days, day_seconds)));
             Some((by_age.or(when.date.clone())?, rule.id.as_deref().unwrap_or_default()))
         });
         ends.min()
@@ -99,7 +105,7 @@ impl Bucket {
 
     /// The same as the header `x-amz-expiration`.
     pub fn expiration(&self, key: &str, object: (&Record, u64), touched: i64) -> Option<String> {
-        let (end, rule) = self.end_of(key, object, touched, 86_400)?;
+        let (end, rule) = self.end_of(key, object, touched, DAY_SECONDS)?;
         Some(format!(
             "expiry-date=\"{}\", rule-id=\"{}\"",
             crate::http::http_date(&end),
@@ -120,8 +126,7 @@ impl Sweep {
 
     fn is_older(&self, since: i64, days: Option<i32>) -> bool {
         days.is_some_and(|days| {
-            self.now.saturating_sub(since)
-                > i64::from(days) * i64::from(self.bucket.gateway.arguments.day_seconds)
+            self.now >= days_after(since, days, self.bucket.gateway.arguments.day_seconds)
         })
     }
 

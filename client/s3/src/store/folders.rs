@@ -77,7 +77,7 @@ impl Folder {
         Ok(new)
     }
 
-    fn new_implied(&self, user: Identity) -> Result<NewEntry> {
+    pub fn new_implied(&self, user: Identity) -> Result<NewEntry> {
         let NewEntry { attributes, xattrs, .. } =
             self.new_entry(Kind::Directory, user, &Record::default())?;
         self.new_entry(

@@ -6,7 +6,10 @@
 //! * Each change of the entries replaces the folder's guard file. So a change that was planned on an older listing is refused.
 //! * The order of versions comes from a counter, and from no clock.
 
-use daos::fs::{Kind, NewEntry};
+use daos::{
+    FsError,
+    fs::{Kind, NewEntry},
+};
 
 use super::{
     Directory, Edit, Seen,
@@ -107,6 +110,27 @@ impl Archive {
             marker: None,
             promoted: None,
         })
+    }
+
+    /// Makes the key's folder on a full pool, in the room that is kept for removals. It may end early if others interfere.
+    pub async fn make_for_marker(bucket: &Bucket, key: Key<'_>) -> Result {
+        let mut folder = bucket.root.clone();
+        for (depth, name) in Index::Versions.path(Some(key)).enumerate() {
+            let found = match folder.directory.describe(name.as_bytes()).await? {
+                Some(found) => found,
+                None => {
+                    let new =
+                        if depth == 0 { own_entry(Kind::Directory) } else { folder.new_implied(ROOT)? };
+                    match folder.directory.make_for_removal(name.as_bytes(), &new).await {
+                        Ok(Some(inode)) => (inode, new.xattrs),
+                        Ok(None) | Err(FsError::Exists(_) | FsError::NotFound(_)) => break,
+                        Err(error) => return Err(error.into()),
+                    }
+                }
+            };
+            folder = folder.child(name, found)?;
+        }
+        Ok(())
     }
 
     /// The newest entry, if that is a delete marker.

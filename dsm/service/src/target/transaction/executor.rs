@@ -141,6 +141,22 @@ pub(super) fn removes(parts: &[TransactPart<'_>]) -> bool {
         && !parts.iter().any(|part| part.request.has(flags::ADDS))
 }
 
+/// Whether a vpool's parts may use its reserve. If they make more names than they remove, as an S3 delete marker does, they leave
+/// half of it to the other removals.
+fn may_use_reserve<E: Env>(vpool: &Pool<E>, parts: &[TransactPart<'_>]) -> Result<bool, Error> {
+    if !removes(parts) {
+        return Ok(false);
+    }
+    let has = |part: &TransactPart<'_>, kind| part.request.records().any(|record| record.kind == kind);
+    let made = parts.iter().filter(|part| {
+        has(part, RecordKind::Free) && has(part, RecordKind::Value) && !has(part, RecordKind::Holds)
+    });
+    let removed =
+        parts.iter().filter(|part| part.procedure == Procedure::Punch && part.request.has(flags::DKEY));
+    Ok(made.count() <= removed.count()
+        || vpool.room_with_reserve()? >= vpool.reserve_bytes().midpoint(RESERVE_ROOM_BYTES))
+}
+
 /// Whether the reserve can store a promise or decision of `bytes`, and then the change itself, which must not fail.
 pub(super) fn fits_reserve<E: Env>(vpool: &Pool<E>, bytes: usize) -> Result<bool, Error> {
     Ok(vpool.room_with_reserve()? >= RESERVE_ROOM_BYTES + 2 * bytes as u64)
@@ -265,7 +281,7 @@ impl<E: Env> Executor<E> {
             }
             Ok::<_, Failed>(turn)
         };
-        let (turn, sealed) = match removes(parts) {
+        let (turn, sealed) = match may_use_reserve(container.pool(), parts)? {
             true => container.reserved_transaction(work)?,
             false => container.transaction(work)?,
         };
@@ -339,7 +355,7 @@ impl<E: Env> Executor<E> {
             return Err(error.into());
         }
         while changes && vpool.usage()?.arena_bytes_free < ROOM_BYTES + 2 * share.parts.len() as u64 {
-            if removes(&parts) && fits_reserve(&vpool, share.parts.len())? {
+            if may_use_reserve(&vpool, &parts)? && fits_reserve(&vpool, share.parts.len())? {
                 break;
             }
             if !self.aging.make_room(share.pool, &patience).await {

@@ -1,0 +1,91 @@
+//! Refuses XML of which `s3s` would drop a part that has a meaning. A lifecycle rule without its prefix deletes a whole bucket.
+//!
+//! Comments and processing instructions mean nothing. `s3s` refuses unknown entities, and unknown elements below the root's children.
+
+use quick_xml::{
+    Reader,
+    events::{BytesStart, Event},
+};
+
+use crate::errors::{Error, Result, error};
+
+/// Elements that may be empty, and hold no text.
+const CONTAINERS: [&str; 3] = ["Filter", "And", "TagSet"];
+/// `s3s` reads these up to their first byte that is no digit, so `1,000` would be 1.
+const NUMBERS: [&str; 9] = [
+    "Days",
+    "DaysAfterInitiation",
+    "MaxAgeSeconds",
+    "NewerNoncurrentVersions",
+    "NoncurrentDays",
+    "ObjectSizeGreaterThan",
+    "ObjectSizeLessThan",
+    "PartNumber",
+    "Size",
+];
+/// No document of S3 is nested deeper.
+const DEPTH_MAX: usize = 16;
+
+/// An element whose end is still to come.
+struct Open {
+    name: String,
+    text: Vec<u8>,
+    is_container: bool,
+}
+
+fn malformed(error: impl std::fmt::Display) -> Error {
+    error!(MalformedXML, "{}", error.to_string().escape_debug())
+}
+
+impl Open {
+    fn new(start: &BytesStart<'_>) -> Result<Self> {
+        let name: String = start.name().as_ref().escape_ascii().take(64).map(char::from).collect();
+        for attribute in start.attributes().with_checks(false) {
+            let key = attribute.map_err(malformed)?.key;
+            if key.as_ref() != b"xmlns" && key.prefix().is_none() {
+                return Err(error!(MalformedXML, "{name} takes no attributes; write them as elements"));
+            }
+        }
+        Ok(Self { is_container: CONTAINERS.contains(&name.as_str()), name, text: Vec::new() })
+    }
+
+    fn close(self) -> Result {
+        let (name, text) = (self.name.as_str(), self.text.trim_ascii());
+        if self.is_container && !text.is_empty() {
+            return Err(error!(MalformedXML, "{name} takes elements, and no text"));
+        }
+        if NUMBERS.contains(&name) && !str::from_utf8(text).is_ok_and(|text| text.parse::<i64>().is_ok()) {
+            return Err(error!(MalformedXML, "{name} must be a whole number, in digits alone"));
+        }
+        Ok(())
+    }
+}
+
+pub fn check(xml: &[u8]) -> Result {
+    let mut reader = Reader::from_reader(xml);
+    reader.config_mut().expand_empty_elements = true;
+    let mut way = vec![Open { name: "a document".to_owned(), text: Vec::new(), is_container: true }];
+    while let Some(open) = way.last_mut() {
+        match reader.read_event().map_err(malformed)? {
+            Event::Start(start) | Event::Empty(start) => {
+                open.is_container = true;
+                if way.len() > DEPTH_MAX {
+                    return Err(error!(MalformedXML, "elements may be nested {DEPTH_MAX} deep"));
+                }
+                way.push(Open::new(&start)?);
+            }
+            Event::End(_) | Event::Eof => way.pop().map_or(Ok(()), Open::close)?,
+            Event::Text(text) => open.text.extend_from_slice(&text),
+            Event::GeneralRef(_) => open.text.push(b'&'),
+            Event::CData(_) => {
+                return Err(error!(
+                    MalformedXML,
+                    "CDATA is not offered; write its text with entities instead"
+                ));
+            }
+            Event::DocType(_) => return Err(error!(MalformedXML, "a document may have no DOCTYPE")),
+            Event::Comment(_) | Event::Decl(_) | Event::PI(_) => {}
+        }
+    }
+    Ok(())
+}
