@@ -52,6 +52,7 @@ mod parents;
 mod path;
 mod removal;
 mod rename;
+mod reserve;
 pub mod scan;
 mod shrinking;
 mod spread;
@@ -62,6 +63,7 @@ mod timed;
 mod timed_file;
 mod transaction;
 mod uses;
+mod visited;
 mod weak_map;
 mod xattrs;
 
@@ -85,4 +87,6 @@ pub use moving::RenameMode;
 pub use opened::{FilePlace, Opened};
 pub use path::{NAME_BYTES_MAX, PATH_BYTES_MAX, SYMLINKS_MAX};
 pub use superblock::{FormatOptions, Superblock};
+#[doc(hidden)]
+pub use visited::Visited;
 pub use xattrs::{ExtendedAttributes, Presence};

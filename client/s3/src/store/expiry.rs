@@ -3,8 +3,16 @@
 //! Each gateway does this on its own. A deletion checks its rule again in its transaction, so several gateways do no harm.
 //! The time is the earlier of this machine's and the system's, so one clock that jumps ahead deletes nothing.
 
-use std::{rc::Rc, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    panic::AssertUnwindSafe,
+    rc::Rc,
+    time::Duration,
+};
 
+use daos_xstream::{Clock, sync::Semaphore, timeout};
+use futures_util::FutureExt;
 use s3s::{
     S3ErrorCode,
     dto::{LifecycleRule, Tag, Timestamp},
@@ -20,10 +28,26 @@ use super::{
     uploads::Upload,
     versions::Versions,
 };
-use crate::{buckets::Bucket, errors::Result, gateway::Gateway};
+use crate::{
+    buckets::Bucket,
+    errors::{Result, error},
+    gateway::Gateway,
+};
 
 /// An upload that has got no part for so many days is abandoned.
 const ABANDONED_DAYS: i32 = 7;
+/// The next bucket waits for a sweep no longer than this.
+const LONG_SWEEP: Duration = Duration::from_secs(10);
+/// Buckets of one owner that are swept at once.
+const SWEEPS_OF_OWNER: usize = 2;
+const DAY_SECONDS: u32 = 86_400;
+
+/// When so many days have passed `since` a second. As on S3, that is rounded up to midnight UTC. The short days of tests have none.
+fn days_after(since: i64, days: i32, day_seconds: u32) -> i64 {
+    let day = i64::from(day_seconds);
+    let last = since.saturating_add(i64::from(days) * day);
+    last.saturating_add(if day_seconds == DAY_SECONDS { day - last.rem_euclid(day) } else { 1 })
+}
 
 fn prefix_of(rule: &LifecycleRule) -> &str {
     let filtered = rule
@@ -73,9 +97,7 @@ impl Bucket {
             self.enabled_rules().filter(|rule| key.starts_with(prefix_of(rule)) && selects(rule, object));
         let ends = rules.filter_map(|rule| {
             let when = rule.expiration.as_ref()?;
-            let by_age = when
-                .days
-                .map(|days| timestamp(touched.saturating_add(i64::from(days) * i64::from(day_seconds) + 1)));
+            let by_age = when.days.map(|days| timestamp(days_after(touched, days, day_seconds)));
             Some((by_age.or(when.date.clone())?, rule.id.as_deref().unwrap_or_default()))
         });
         ends.min()
@@ -83,7 +105,7 @@ impl Bucket {
 
     /// The same as the header `x-amz-expiration`.
     pub fn expiration(&self, key: &str, object: (&Record, u64), touched: i64) -> Option<String> {
-        let (end, rule) = self.end_of(key, object, touched, 86_400)?;
+        let (end, rule) = self.end_of(key, object, touched, DAY_SECONDS)?;
         Some(format!(
             "expiry-date=\"{}\", rule-id=\"{}\"",
             crate::http::http_date(&end),
@@ -104,8 +126,7 @@ impl Sweep {
 
     fn is_older(&self, since: i64, days: Option<i32>) -> bool {
         days.is_some_and(|days| {
-            self.now.saturating_sub(since)
-                > i64::from(days) * i64::from(self.bucket.gateway.arguments.day_seconds)
+            self.now >= days_after(since, days, self.bucket.gateway.arguments.day_seconds)
         })
     }
 
@@ -247,21 +268,46 @@ impl Sweep {
     }
 }
 
-/// Sweeps all buckets once an hour.
+/// Sweeps one bucket, and reports its failure.
+async fn sweep(gateway: &'static Gateway, name: &str) {
+    let work = async {
+        match gateway.bucket(name).await? {
+            bucket if bucket.is_writable => Sweep::run(bucket).await,
+            _ => Ok(()),
+        }
+    };
+    let swept = AssertUnwindSafe(work).catch_unwind().await;
+    let swept = swept.unwrap_or_else(|_| Err(error!(InternalError, "the gateway has failed")));
+    if let Some(error) = swept.err().filter(|error| *error.0.code() != S3ErrorCode::NoSuchBucket) {
+        crate::warn(&format!(
+            "expiry in bucket {name} is incomplete, and will be tried again: {}",
+            error.message()
+        ));
+    }
+}
+
+/// Sweeps all buckets once an hour, one after the other. A long sweep goes on beside the next ones, so it delays no other owner.
 pub async fn run(gateway: &'static Gateway) {
+    let interval = Duration::from_secs(gateway.arguments.day_seconds.into()) / 24;
+    let (under_way, mut places) = (Rc::new(RefCell::new(BTreeSet::new())), BTreeMap::new());
     loop {
-        gateway.sleep(Duration::from_secs(gateway.arguments.day_seconds.into()) / 24).await;
+        gateway.sleep(interval).await;
+        places.retain(|_, of_owner: &mut Rc<Semaphore>| Rc::strong_count(of_owner) > 1);
         for export in gateway.client.s3_exports(gateway.pool_uuid).await.unwrap_or_default() {
-            let swept = match gateway.bucket(export.label.as_str()).await {
-                Ok(bucket) if bucket.is_writable => Sweep::run(bucket).await,
-                other => other.map(drop),
-            };
-            if let Some(error) = swept.err().filter(|error| *error.0.code() != S3ErrorCode::NoSuchBucket) {
-                crate::warn(&format!(
-                    "expiry in bucket {} is incomplete, and will be tried again: {}",
-                    export.label,
-                    error.message()
-                ));
+            if !under_way.borrow_mut().insert(export.uuid) {
+                continue;
+            }
+            let of_owner =
+                places.entry(export.ownership.owner.uid).or_insert_with(|| Semaphore::new(SWEEPS_OF_OWNER));
+            let (is_queued, place, under_way) = (of_owner.free() == 0, of_owner.acquire(), under_way.clone());
+            let task = gateway.spawn(async move {
+                let _place = place.await;
+                Box::pin(sweep(gateway, export.label.as_str())).await;
+                under_way.borrow_mut().remove(&export.uuid);
+            });
+            if !is_queued {
+                let _ =
+                    timeout(gateway.clock(), gateway.clock().now() + interval.min(LONG_SWEEP), task).await;
             }
         }
     }
