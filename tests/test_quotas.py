@@ -7,14 +7,13 @@ import os
 import shutil
 import signal
 import tempfile
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
 import pytest
-from cluster import Engine, wait_until
+from cluster import Engine
 
 ALICE, MALLORY, PHYSICS = 61001, 61002, 62000
 MIB = 1 << 20
@@ -126,10 +125,6 @@ def test_tiny_files_fill_a_quota_and_can_be_removed(site, options):
         site.set_quota("--user", uid, "64KiB")
         space = os.statvfs(root)
         assert space.f_blocks * space.f_frsize == 64 << 10
-        if options:
-            # A mount believes for a moment that there is room to gather changes.
-            wait_until("writes are refused", lambda: refusal_of(lambda: (root / "probe").write_bytes(b"x" * 100_000)))
-            (root / "probe").unlink()
         made = next(number for number in range(400) if refusal_of((root / f"empty{number}").touch))
         assert made > 30
         (root / "empty0").rename(root / "renamed")
@@ -143,7 +138,7 @@ def test_tiny_files_fill_a_quota_and_can_be_removed(site, options):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["hard", "own"])
-def test_write_back_learns_of_a_new_quota_within_a_second(site, kind):
+def test_write_back_keeps_to_a_new_quota_at_once(site, kind):
     name, data = f"late-{kind}", b"x" * (3 * MIB)
     site.system.run("daos", "container", "create", "--type", "POSIX", "tank", name)
     with (
@@ -160,11 +155,7 @@ def test_write_back_learns_of_a_new_quota_within_a_second(site, kind):
             for _ in range(3):
                 file.write(data)
 
-        known_at = time.monotonic() + 1
-        if not refusal_of(lambda: write(early)):
-            assert refusal_of(lambda: os.fsync(early.fileno()))
-            assert refusal_of(early.close)
-        time.sleep(max(0, known_at - time.monotonic()))
+        assert refusal_of(lambda: write(early))
         assert refusal_of(lambda: write(late))
 
 

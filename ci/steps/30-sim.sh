@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | accounting | disks | more | canaries]  (all if left out)
 #
-# These seeds must break no rule: 201 with one engine, 200 with several and 300 more, 100 with mounts.
+# These seeds must break no rule: 201 with one engine, 200 with several and 300 more, 100 with mounts, 100 that fill a pool or a quota.
 # Neither may 24 with undo and mirrors, 500 with disks that go back, or 60 with changes of membership.
 # Without DAOS_ALL_SEEDS, which scripts/test.sh --full sets, only the first ones run, and the canaries that take few seeds.
 # The same seed must give the same hash twice. Planted bugs must be found.
@@ -57,6 +57,8 @@ for part in ${1:-engine cluster membership mounts history accounting disks more 
         sim --mounts --seeds "$(extent 12 100)"
         sim --mounts --seeds "$(extent 1 4)" --twice
         for canary in $(extent "unrecalled-lease early-rename" all); do sim --mounts --seeds 300 --canary "$canary"; done
+        sim --filling --seeds "$(extent 7 100)"
+        for canary in $(extent forgotten-credit all); do sim --filling --seeds 100 --canary "$canary"; done
         ;;
     history)
         sim --history --seeds "$(extent 4 24)"

@@ -1,11 +1,11 @@
-//! `sim --mounts`, `--history` and `--accounting`: seeds, canaries and rates of file systems.
+//! `sim --mounts`, `--history`, `--accounting` and `--filling`: seeds, canaries and rates of file systems.
 
 use std::{
     io::{self, Write},
     process,
 };
 
-use daos_sim::mounts::{self, Outcome, Promise, accounting, history, scaling};
+use daos_sim::mounts::{self, Outcome, Promise, accounting, filling, history, scaling};
 use daos_xstream::Defect;
 
 use crate::Arguments;
@@ -17,10 +17,11 @@ pub struct World {
     pub canaries: &'static [(&'static str, Defect, Promise)],
 }
 
-pub static WORLDS: [World; 3] = [
+pub static WORLDS: [World; 4] = [
     World { flag: "--mounts", run: mounts::run, canaries: &mounts::CANARIES },
     World { flag: "--history", run: history::run, canaries: &history::CANARIES },
     World { flag: "--accounting", run: accounting::run, canaries: &accounting::CANARIES },
+    World { flag: "--filling", run: filling::run, canaries: &filling::CANARIES },
 ];
 
 /// Does what the arguments say. True: all went well.

@@ -110,6 +110,23 @@ impl<E: Env> Pool<E> {
         Ok(heap.used_and_free().1.saturating_sub(heap.spare_bytes()))
     }
 
+    /// Bytes that changes can surely take without the reserve, in whichever tier and size class.
+    pub fn sure_room(&self) -> Result<u64, Error> {
+        let heap = self.0.store.heap();
+        let promised = self.far_tier().map_or(0, |tier| tier.promised_bytes());
+        let blocks_taken = self.block_bytes_taken(&heap)?.saturating_add(promised);
+        let room = match heap.shared_bytes() {
+            0 => {
+                let reserve = (heap.arena_bytes() / RESERVE_PART).max(RESERVE_BYTES_MIN);
+                let chunks = heap.used_and_free().1.saturating_sub(heap.spare_bytes() + reserve);
+                let blocks = self.0.blocks.as_ref().map(|blocks| blocks.space.borrow().block_count() * BLOCK);
+                blocks.map_or(chunks, |bytes| chunks.min(bytes.saturating_sub(blocks_taken)))
+            }
+            size => size.saturating_sub(blocks_taken.saturating_add(heap_bytes(&heap) + reserve_of(size))),
+        };
+        Ok(room.saturating_sub(RUN_OF_EACH_CLASS_BYTES))
+    }
+
     /// Where both tiers share one space, the error of a full tier names that space.
     #[cold]
     pub fn name_full_space(&self, error: Error) -> Error {

@@ -1,4 +1,4 @@
-//! Free space: what `df` shows, what `fallocate` may promise, and how much the library may gather.
+//! Free space: what `df` shows, what `fallocate` may promise, and how much a mount may gather in a system without credits.
 
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ const UNIT_BYTES: u32 = 4096;
 const FULL_SHARE: u64 = 64;
 /// The part of a quota that no mount counts on while others can write under it, too. They may fill that before gathered data is stored.
 const CONTESTED_BYTES: u64 = 1 << 30;
+/// How old the free space that `df` shows may be, in a pool of many vpools.
+const SHOWN_FOR: Duration = Duration::from_secs(1);
 /// How long the data of a file that was removed while open can outlast its close: a lease is recalled first.
 const FREEING: Duration = Duration::from_millis(250);
 
@@ -87,7 +89,7 @@ impl Meter {
             return Ok(true);
         }
         let held = self.held().await?;
-        if self.space(held).await?.free >= bytes {
+        if self.space(held, Duration::ZERO).await?.free >= bytes {
             return Ok(true);
         }
         let clock = self.container.env().clock();
@@ -96,8 +98,8 @@ impl Meter {
             // Mounts store the removals that they have gathered, and targets finish theirs.
             self.container.settle(None).await?;
             let counted = self.container.handle().recount().await?;
-            let space =
-                self.space(Held { bytes: counted.data_bytes, history: counted.history_bytes }).await?;
+            let held = Held { bytes: counted.data_bytes, history: counted.history_bytes };
+            let space = self.space(held, Duration::ZERO).await?;
             if space.free >= bytes || space.bytes < bytes {
                 return Ok(space.free >= bytes);
             }
@@ -113,9 +115,9 @@ impl Meter {
 
     /// The container's history counts as free, unless snapshots keep an unknown part of it. The same may hold of other containers, so
     /// theirs never counts. `held` is read before the free space, so that what is given back in between is not missed.
-    async fn space(&self, held: Held) -> Result<Space, DaosError> {
-        let (targets, container) = both(self.targets(), self.container.handle().query()).await;
-        let (targets, container) = (targets?, container?);
+    async fn space(&self, held: Held, age_max: Duration) -> Result<Space, DaosError> {
+        let (pool, container) = both(self.of_pool(age_max), self.container.handle().query()).await;
+        let (Space { bytes, free }, container) = (pool?, container?);
         let is_unkept = match container.snapshots {
             0 => true,
             // Those of accounting last only for a round. Two jobs have three at most.
@@ -123,8 +125,7 @@ impl Meter {
             _ => false,
         };
         let history = if is_unkept { held.history } else { 0 };
-        let bytes = targets.iter().map(|target| target.bytes).sum();
-        let free = targets.iter().map(|target| target.free).sum::<u64>().saturating_add(history).min(bytes);
+        let free = free.saturating_add(history).min(bytes);
         let quotas =
             self.hard_quotas(history).await?.chain(Space::of_quota(container.properties.quota, held));
         Ok(quotas.fold(Space { bytes, free }, Space::and))
@@ -143,6 +144,19 @@ impl Meter {
             0 => Ok(None),
             bytes => Ok(Space::of_quota(bytes, self.held().await?)),
         }
+    }
+
+    /// The space for files on all targets that the container uses.
+    async fn of_pool(&self, age_max: Duration) -> Result<Space, DaosError> {
+        let handle = self.container.handle();
+        if let Some(space) = handle.pool().space(age_max).await? {
+            let own = space.levels.iter().find(|sums| sums.level == handle.level_of(0));
+            let own = own.copied().unwrap_or_default();
+            return Ok(Space { bytes: own.bytes, free: own.bytes_free });
+        }
+        let targets = self.targets().await?;
+        let bytes = targets.iter().map(|target| target.bytes).sum();
+        Ok(Space { bytes, free: targets.iter().map(|target| target.free).sum() })
     }
 
     /// The space for files on each target that the container uses.
@@ -174,7 +188,7 @@ pub async fn statfs(tree: &Tree, call: &Call) -> Outcome {
         tree.session().top.fs.store_all().await;
     }
     let meter = &tree.session().meter;
-    let space = meter.space(meter.held().await?).await?;
+    let space = meter.space(meter.held().await?, SHOWN_FOR).await?;
     let [blocks, free] = [space.bytes, space.free].map(|bytes| bytes / u64::from(UNIT_BYTES));
     Ok(Reply::of(&StatfsOut {
         blocks,

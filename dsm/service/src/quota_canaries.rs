@@ -1,4 +1,4 @@
-//! Bugs that tests plant in hard quotas.
+//! Bugs that tests plant in hard quotas and credits.
 
 use daos_xstream::Defect;
 
@@ -6,3 +6,7 @@ use daos_xstream::Defect;
 pub const FREE_REMOVAL: Defect = Defect::Named("free-removal");
 /// A loan takes no account of what other containers of the same owner hold, or were lent.
 pub const FORGOTTEN_LOAN: Defect = Defect::Named("forgotten-loan");
+/// A credit is granted, and nobody keeps room for it.
+pub const FORGOTTEN_CREDIT: Defect = Defect::Named("forgotten-credit");
+/// A vpool that opens does not read its margin.
+pub const FORGOTTEN_MARGIN: Defect = Defect::Named("forgotten-margin");

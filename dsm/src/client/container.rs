@@ -33,6 +33,7 @@ use crate::{
 };
 
 mod copies;
+mod credits;
 mod old_clients;
 mod quotas;
 mod times;
@@ -90,6 +91,8 @@ struct Inner<E: Env> {
     losses: Option<Cell<u64>>,
     view: Cell<View>,
     public_name: OnceCell<Uuid>,
+    /// The task that runs stores gathered changes.
+    stores_gathered: Cell<bool>,
 }
 
 impl<E: Env> Clone for ContainerHandle<E> {
@@ -170,6 +173,7 @@ impl<E: Env> ContainerHandle<E> {
             held: Cell::new(opened.epochs.lhe),
             losses: None,
             public_name: OnceCell::new(),
+            stores_gathered: Cell::new(false),
         })))
     }
 
@@ -207,6 +211,7 @@ impl<E: Env> ContainerHandle<E> {
             losses,
             view,
             public_name: OnceCell::new(),
+            stores_gathered: Cell::new(false),
         })))
     }
 

@@ -14,7 +14,7 @@ use crate::rpc::{
         EPOCH_NOW, Enumerate, EnumerateKind, Enumerated, Note, Procedure, QueryReply, REQUEST_DATA_BYTES_MAX,
         ReadRecord, TRANSACT_BYTES_MAX, USES_AT_ONCE, UpdateRecord, UseOf, encode_enumerate, encode_fetch,
         encode_newest, encode_part, encode_places_below, encode_punch, encode_query, encode_transact,
-        encode_update, encode_use, flags, parse_enumerated,
+        encode_update, encode_use, flag_parts, flags, parse_enumerated,
     },
     object_procedure as procedure,
 };
@@ -394,7 +394,7 @@ impl<E: Env> ObjectIo<E> {
                            in a transactional one, write in an epoch and commit it";
             return Err(DsmError::Invalid(message.to_owned()));
         }
-        let Parts(parts) = parts;
+        let Parts(mut parts) = parts;
         if parts.is_empty() {
             return Ok(());
         }
@@ -402,6 +402,9 @@ impl<E: Env> ObjectIo<E> {
             let message =
                 format!("a transaction holds at most {TRANSACT_BYTES_MAX} bytes, not {}", parts.len());
             return Err(DsmError::Invalid(message));
+        }
+        if self.container.stores_gathered() {
+            flag_parts(&mut parts, true);
         }
         let bulk = match self.fits_message(parts.len() + 64) {
             true => None,

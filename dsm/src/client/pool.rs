@@ -1,6 +1,6 @@
 //! A connection to a pool.
 
-use std::{cell::RefCell, rc::Rc};
+use std::{cell::RefCell, rc::Rc, time::Duration};
 
 use daos_xstream::{
     Address, Env, boxed,
@@ -23,6 +23,7 @@ use crate::{
         handles::{Evicts, OpenMode},
         module, pool,
         quotas::{QuotaPage, QuotaUse},
+        space::{EXACT_VPOOLS_MAX, PoolSpace, SpaceRequest},
     },
 };
 
@@ -135,6 +136,20 @@ impl<E: Env> PoolHandle<E> {
             *self.0.map.borrow_mut() = Rc::new(map);
         }
         Ok(reply)
+    }
+
+    /// A summary of the pool's space that is at most `age_max` old. `None`: the leader does not offer that, or the pool has so few
+    /// vpools that [`query`](Self::query) is as cheap.
+    #[boxed]
+    pub async fn space(&self, age_max: Duration) -> Result<Option<PoolSpace>, DsmError> {
+        if self.map().targets().len() <= EXACT_VPOOLS_MAX {
+            return Ok(None);
+        }
+        let request = SpaceRequest { age_ms_max: u32::try_from(age_max.as_millis()).unwrap_or(u32::MAX) };
+        match self.call(module::POOL, pool::SPACE, &request).await {
+            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => Ok(None),
+            space => space.map(Some),
+        }
     }
 
     /// Use and hard quotas of the handle's user, then of the user's groups and containers that have one.

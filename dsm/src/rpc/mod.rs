@@ -14,6 +14,7 @@ pub mod cells;
 pub mod clocks;
 pub mod contacts;
 pub mod control;
+pub mod credits;
 pub mod engine;
 pub mod handles;
 pub mod history;
@@ -32,6 +33,7 @@ pub mod redundancy;
 pub mod repeat;
 pub mod s3;
 pub mod sizes;
+pub mod space;
 pub mod target;
 pub mod top;
 pub mod transit;
@@ -152,6 +154,8 @@ pub mod pool {
     pub const QUOTAS: u8 = 11;
     /// [`QUERY`] for a client that knows hard quotas. Others are told no more free space than their quotas leave.
     pub const QUERY_SPACE: u8 = 12;
+    /// A [summary](super::space::PoolSpace) of the pool's space, which may be some seconds old.
+    pub const SPACE: u8 = 13;
 }
 
 /// Procedures of [`module::CONTAINER`].
@@ -244,6 +248,8 @@ pub mod container {
     pub const EXPORT: u8 = 43;
     /// The hard quotas that limit its space.
     pub const QUOTAS: u8 = 44;
+    /// Get, keep or release a [credit](super::credits). From feature level 3 on.
+    pub const CREDIT: u8 = 45;
 }
 
 /// Procedures of [`module::OBJECT`].

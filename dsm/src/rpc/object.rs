@@ -36,7 +36,7 @@ mod tests;
 mod transact;
 mod watch;
 
-pub(crate) use encode::{CALL_PLACE, encode_newest, encode_places_below, set_call, set_remote};
+pub(crate) use encode::{CALL_PLACE, encode_newest, encode_places_below, set_call, set_gathered, set_remote};
 pub use encode::{
     ReadRecord, UpdateRecord, encode_fetch, encode_places, encode_punch, encode_query, encode_update,
 };
@@ -50,7 +50,8 @@ pub use fetched::{
 };
 pub use in_use::{Note, USES_AT_ONCE, UseOf, encode_use};
 pub use transact::{
-    TRANSACT_BYTES_MAX, TRANSACT_PARTS_MAX, Transact, TransactPart, encode_part, encode_transact, parse_parts,
+    TRANSACT_BYTES_MAX, TRANSACT_PARTS_MAX, Transact, TransactPart, encode_part, encode_transact, flag_parts,
+    parse_parts,
 };
 pub use watch::{HEAD_BYTES, WATCHES_AT_ONCE, Watch, Watched, encode_watch, parse_stamps, parse_watch};
 
@@ -90,8 +91,10 @@ pub mod flags {
     pub const NEWEST: u16 = 512;
     /// Update of a document: its values take the place of others that are no shorter, so it needs no quota.
     pub const REPLACES: u16 = 1024;
-    /// All of them.
+    /// All of those above.
     pub const ALL: u16 = 2047;
+    /// A change that its client had gathered: it may draw on the handle's [credit](crate::rpc::credits). From feature level 3 on.
+    pub const GATHERED: u16 = 2048;
 }
 
 /// The fixed part of update, fetch, punch and query.
@@ -344,12 +347,18 @@ impl<'a> ObjectRequest<'a> {
                     | flags::WATCHED
                     | flags::ADDS
                     | flags::REPLACES
+                    | flags::GATHERED
             }
             Procedure::Fetch => flags::BULK | flags::PLACES,
             Procedure::Punch => {
-                flags::DURABLE | flags::LAST_WINS | flags::REBUILD | flags::OBJECT | flags::DKEY
+                flags::DURABLE
+                    | flags::LAST_WINS
+                    | flags::REBUILD
+                    | flags::OBJECT
+                    | flags::DKEY
+                    | flags::GATHERED
             }
-            Procedure::Note => flags::LAST_WINS,
+            Procedure::Note => flags::LAST_WINS | flags::GATHERED,
             Procedure::Query => flags::NEWEST,
         };
         if flags & !allowed != 0 {
@@ -546,6 +555,13 @@ impl<'a> ObjectRequest<'a> {
     /// How many records there are.
     pub fn record_count(&self) -> usize {
         self.records.len()
+    }
+
+    /// The [room](super::credits::room_for) that it may take, if it is a change.
+    #[inline]
+    pub fn room(&self) -> u64 {
+        let bytes = self.data_length() + (self.dkey.len() + self.keys.len()) as u64;
+        super::credits::room_for(bytes, self.records.len() as u64)
     }
 
     /// The records, in order.

@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::{
     allowances::{Cost, QuotaKind, Weight},
     control::ContainerKind,
+    credits::Draw,
     hosting::{HostOrder, PrimaryReport, VpoolName},
     marks::Mark,
     node::{NodeReply, NodeRequest},
@@ -369,6 +370,12 @@ pub enum Order {
     },
     /// Tell the busiest users and containers, with [`Answer::Top`]. From feature level 2 on.
     Top,
+    /// Keep at least half of the present room free for credits, also after a restart. The answer is [`Answer::Margin`].
+    /// From feature level 3 on.
+    KeepMargin {
+        /// The pool.
+        pool: Uuid,
+    },
 }
 
 /// What a transaction does that finds one of its keys held.
@@ -451,6 +458,8 @@ pub enum Answer {
     Weights(Vec<Weight>),
     /// `None`: the measurement has only begun.
     Top(Option<Busiest>),
+    /// Bytes that are free, and that only changes with a credit may take.
+    Margin(u64),
 }
 
 /// What a target asks the services.
@@ -530,6 +539,22 @@ pub enum Question {
         /// The change that waits.
         cost: Cost,
     },
+    /// A change does not fit beside the vpool's margin. How much does the vpool still have to keep? The answer is [`Advice::Margin`].
+    Margin {
+        /// The pool.
+        pool: Uuid,
+        /// The room that would be left after the change.
+        room: u64,
+    },
+    /// May a gathered change take its room from the credit of its handle? The answer is [`Advice::Drawn`].
+    Draw {
+        /// The pool.
+        pool: Uuid,
+        /// The container handle.
+        handle: Uuid,
+        /// The change.
+        draw: Draw,
+    },
 }
 
 /// What the services answer to a [`Question`].
@@ -543,6 +568,10 @@ pub enum Advice {
     Aggregate(Vec<EpochRange>),
     /// Handles that were closed.
     Closed(Vec<Uuid>),
+    /// The bytes to keep free from now on.
+    Margin(u64),
+    /// Whether the handle's credit has paid. If not, the handle has none.
+    Drawn(bool),
 }
 
 /// What a target is told about a container handle.

@@ -9,6 +9,7 @@ use super::{
     Inner, Mount, Node, Seen,
     lookup::Known,
     node::{Cached, Own},
+    room::{Way, room_beside_inode},
     storing::Reach,
 };
 use crate::{
@@ -24,6 +25,8 @@ use crate::{
 const SPREAD_BELIEVED: Duration = Duration::from_millis(500);
 /// How often a writer looks whether the other writers of its file have gone.
 const TIDY_EVERY: Duration = Duration::from_secs(2);
+/// What an extended attribute takes beside its name and value, at most.
+const XATTR_HEADER_BYTES: usize = 16;
 
 /// A change of a node by the library. While it lasts, nothing of the node is cached or gathered.
 pub(super) struct Through<'a, E: Env> {
@@ -165,11 +168,23 @@ impl<E: Env> Inner<E> {
     /// Changes a file under its write lease. False: the library has to.
     async fn change_cached(self: &Rc<Self>, node: &Node<E>, changes: &Changes) -> Result<bool, FsError> {
         let weight = changes.xattrs.iter().flat_map(|(_, value, _)| value).map(Vec::len).sum();
-        let gathers = self.reserve(weight).await;
+        let names: usize = changes.xattrs.iter().map(|(name, ..)| name.len() + XATTR_HEADER_BYTES).sum();
+        let room = || {
+            let known = node.with_cached(|cached| room_beside_inode(&cached.now, weight + names));
+            known.unwrap_or(0)
+        };
+        let has_room = self.reserve(weight, room()).await;
         // Without write-back a lease would save one read, and cost one request.
-        if !if gathers { self.make_exclusive(node).await? } else { self.is_exclusive(node) } {
+        if !if has_room { self.make_exclusive(node).await? } else { self.is_exclusive(node) } {
             return Ok(false);
         }
+        let room = room();
+        let gathers = match self.way_of(node, has_room, room) {
+            Way::Gathered => true,
+            // Its store would draw on the credit, which has no room for it.
+            Way::Through if !self.credit.is_in_use() => false,
+            Way::Through | Way::Later => return Ok(false),
+        };
         let (name, failures, first_block) =
             (node.0.name.borrow().1.clone(), node.failures(), self.shared.first_block());
         let change = |cached: &mut Cached| {
@@ -197,6 +212,7 @@ impl<E: Env> Inner<E> {
             return Ok(false);
         }
         self.note_dirty(node, gathers);
+        self.add_room(node, room);
         if !gathers {
             self.store(node, Reach::Tidy).await;
             node.check_stored(failures)?;
@@ -213,8 +229,8 @@ impl<E: Env> Inner<E> {
         if changes.size.is_some() || changes.options.is_some() || !changes.xattrs.is_empty() {
             return Ok(false);
         }
-        let Some(lease) = self.lease_to_gather(node).await else { return Ok(false) };
-        if !self.make_exclusive(node).await? || !self.may_gather(node, &lease) {
+        let Some(lease) = self.lease_to_gather(node, self.node_room()).await else { return Ok(false) };
+        if !self.make_exclusive(node).await? || !self.may_gather(node, &lease, self.node_room()) {
             return Ok(false);
         }
         let folder = node.folder()?;
@@ -230,6 +246,7 @@ impl<E: Env> Inner<E> {
             let (earlier, _) = pending.changes.take().unwrap_or_default();
             pending.changes = Some((changes.or(&earlier), inode.changed));
         });
+        self.add_room(node, self.node_room().saturating_sub(node.0.further_room.get()));
         cached.now.inode = inode;
         cached.stored = Some(cached.now.clone());
         Ok(true)

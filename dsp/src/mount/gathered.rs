@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
+use daos_dsm::rpc::credits::room_for;
 use daos_dsr::class::CELL_BYTES;
 
 /// What an extent counts for beside its bytes: it takes a request.
@@ -12,11 +13,23 @@ const EXTENT_BYTES: u64 = 4096;
 pub(super) struct Gathered {
     extents: BTreeMap<u64, Vec<u8>>,
     weight: u64,
+    room: u64,
 }
 
 /// What an extent counts for against the limit of gathered bytes.
 pub(super) fn weight_of(extent: &[u8]) -> u64 {
     extent.len() as u64 + EXTENT_BYTES
+}
+
+/// What it counts for against the credit.
+pub(super) fn room_of(extent: &[u8]) -> u64 {
+    room_for(extent.len() as u64, 1)
+}
+
+/// The most that a write of so many bytes adds to that: one extent in each cell that it touches.
+pub(super) fn room_to_write(bytes: u64) -> u64 {
+    let cells = bytes / CELL_BYTES + 2;
+    room_for(bytes, cells) + cells * room_for(0, 0)
 }
 
 impl Gathered {
@@ -26,6 +39,10 @@ impl Gathered {
 
     pub(super) fn weight(&self) -> u64 {
         self.weight
+    }
+
+    pub(super) fn room(&self) -> u64 {
+        self.room
     }
 
     pub(super) fn overlaps(&self, range: &Range<u64>) -> bool {
@@ -60,11 +77,15 @@ impl Gathered {
             bytes.extend_from_slice(later.get((end - next) as usize..).unwrap_or_default());
         }
         self.weight += weight_of(&bytes);
+        self.room += room_of(&bytes);
         self.extents.insert(start, bytes);
     }
 
     fn remove(&mut self, start: u64) -> Vec<u8> {
-        self.extents.remove(&start).inspect(|bytes| self.weight -= weight_of(bytes)).unwrap_or_default()
+        let Some(bytes) = self.extents.remove(&start) else { return Vec::new() };
+        self.weight -= weight_of(&bytes);
+        self.room -= room_of(&bytes);
+        bytes
     }
 
     /// Takes all extents.
@@ -89,7 +110,9 @@ mod tests {
             let (mut gathered, mut model) = (Gathered::default(), BTreeMap::new());
             for value in 0..below(12) as u8 {
                 let (offset, length) = (BASE + below(200), 1 + below(40));
+                let before = gathered.room();
                 gathered.write(offset, &vec![value; length as usize]);
+                assert!(gathered.room() <= before + room_to_write(length));
                 model.extend((offset..offset + length).map(|at| (at, value)));
             }
             let start = BASE + below(240);

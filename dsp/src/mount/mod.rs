@@ -13,6 +13,7 @@
 //! * What one process has written, every other sees when the call has returned.
 //! * Before the library reads or changes a node, all that was gathered for it is stored.
 //! * An open file is in use at its home, or under a lease. Its use begins before that lease is given back.
+//! * A change is gathered only within the mount's credit, so it finds room.
 //! * Gathered changes that cannot be stored are reported: to the next write, sync and close of their file, and to the log.
 //!
 //! The future of a call has to be run to its end. A change that is dropped half-way could land after the cache was filled again.
@@ -34,12 +35,14 @@ use daos_xstream::{
 use crate::{Fs, FsError, Inode, fs::Shared, lease::Leases, weak_map::WeakMap};
 
 mod attributes;
+mod credit;
 mod gathered;
 mod locks;
 mod lookup;
 mod names;
 mod new_folders;
 mod node;
+mod old_room;
 mod open;
 mod read_ahead;
 mod reading;
@@ -63,7 +66,7 @@ pub type AskRoom = Rc<dyn Fn() -> Pin<Box<dyn Future<Output = u64>>>>;
 pub struct MountOptions {
     /// Changes are on media after a sync, and soon in any case. Otherwise they are when their call returns.
     pub write_back: bool,
-    /// Changes are gathered only while there is plenty of room, so that "no space" comes from the write that lacks it.
+    /// Asked only in a system below feature level 3, which gives no credits. Changes are gathered there while it tells of plenty of room.
     pub room: AskRoom,
     /// Takes a line for the log.
     pub warn: Rc<dyn Fn(&str)>,
@@ -121,10 +124,13 @@ struct Inner<E: Env> {
     unmade_folders: Cell<usize>,
     is_tended: Cell<bool>,
     stores: Rc<Semaphore>,
-    /// Gathered bytes or nodes were stored, or a write has ended.
+    /// Gathered bytes or nodes were stored, a write has ended, or the credit has changed.
     stored: Notify,
     gathered_bytes: Cell<u64>,
-    room: room::Room,
+    /// The room that the gathered data needs in the pool, and that of the other changes beyond a node's usual room.
+    gathered_room: Cell<u64>,
+    credit: credit::Credit,
+    old_room: old_room::OldRoom,
     /// Why gathered changes were lost since the last sync of a folder.
     unreported: RefCell<Option<FsError>>,
     read_ahead: Rc<Budget>,
@@ -153,7 +159,9 @@ impl<E: Env> Mount<E> {
             stores: Semaphore::new(STORES_AT_ONCE),
             stored: Notify::new(),
             gathered_bytes: Cell::new(0),
-            room: room::Room::default(),
+            gathered_room: Cell::new(0),
+            credit: credit::Credit::default(),
+            old_room: old_room::OldRoom::default(),
             unreported: RefCell::default(),
             read_ahead: Budget::new(READ_AHEAD_BYTES_MAX),
             locks: RefCell::default(),
@@ -206,10 +214,11 @@ impl<E: Env> Mount<E> {
         self.0.unreported.take().map_or(Ok(()), Err)
     }
 
-    /// Stores all that was gathered, and gives all leases back.
+    /// Stores all that was gathered, and gives the credit and all leases back.
     #[boxed]
     pub async fn end(&self) -> Result<(), FsError> {
         let synced = self.sync_all().await;
+        self.0.end_credit().await;
         self.0.leases.end().await;
         synced.and(self.0.unreported.take().map_or(Ok(()), Err))
     }

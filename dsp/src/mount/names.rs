@@ -18,6 +18,7 @@ use super::{
     Inner, Mount, Node, Seen,
     attributes::Through,
     node::{Cached, Contents, Name, Own, Pending},
+    room::room_beside_inode,
     storing::Reach,
 };
 use crate::{
@@ -300,9 +301,9 @@ impl<E: Env> Inner<E> {
         }
     }
 
-    /// The write lease of a folder, if its changes can be gathered.
-    pub(super) async fn lease_to_gather(self: &Rc<Self>, node: &Node<E>) -> Option<Rc<Lease>> {
-        if !self.reserve(0).await || self.shared.known_parts(node.object()).is_some() {
+    /// The write lease of a folder, if a change that needs this further `room` can be gathered.
+    pub(super) async fn lease_to_gather(self: &Rc<Self>, node: &Node<E>, room: u64) -> Option<Rc<Lease>> {
+        if !self.reserve(0, room).await || self.shared.known_parts(node.object()).is_some() {
             return None;
         }
         let lease = self.folder_lease(&node.directory().ok()?, Mode::Write).await?;
@@ -310,13 +311,16 @@ impl<E: Env> Inner<E> {
         Some(lease)
     }
 
-    /// Whether a change of a folder may be gathered under this lease now.
-    pub(super) fn may_gather(&self, node: &Node<E>, lease: &Rc<Lease>) -> bool {
+    /// Whether such a change may be gathered under this lease now.
+    pub(super) fn may_gather(&self, node: &Node<E>, lease: &Rc<Lease>, room: u64) -> bool {
         let Ok(folder) = node.folder() else { return false };
         let is_plain = folder.own.borrow().as_ref().is_some_and(|own| {
             own.times.is_alive && own.lease.as_ref().is_ok_and(|known| Rc::ptr_eq(known, lease))
         });
-        is_plain && node.0.changing.get() == 0 && lease.allows(Mode::Write, self.now())
+        is_plain
+            && node.0.changing.get() == 0
+            && lease.allows(Mode::Write, self.now())
+            && self.is_covered(room)
     }
 
     /// Adds to what is gathered for a folder, which shows these times from now on.
@@ -429,7 +433,9 @@ impl<E: Env> Inner<E> {
         let (folder, inode) = (parent.folder()?, &contents.inode);
         let is_folder = inode.kind == Kind::Directory;
         let is_direct = || is_folder && !self.may_gather_folder() || opens && self.are_uses_refused.get();
-        let lease = if is_direct() { None } else { self.lease_to_gather(parent).await };
+        // A `mkdir` is a transaction of two vpools.
+        let room = room_beside_inode(contents, 0) + if is_folder { self.node_room() } else { 0 };
+        let lease = if is_direct() { None } else { self.lease_to_gather(parent, room).await };
         let Some(lease) = lease else { return Ok(None) };
         let own_lease = if is_folder {
             Box::pin(self.lease_of_new(parent, name, inode, Mode::Write)).await?
@@ -449,7 +455,7 @@ impl<E: Env> Inner<E> {
         }
         let is_free = matches!(self.cached_name(parent, name), Some((Name::Absent, _)))
             && !self.is_pending(parent, name);
-        if !is_free || is_direct() || folder.is_busy(name) || !self.may_gather(parent, &lease) {
+        if !is_free || is_direct() || folder.is_busy(name) || !self.may_gather(parent, &lease, room) {
             return Ok(None);
         }
         let (at, touch) = (parent.directory()?.place_of(name), Touch::at(inode.changed));
@@ -462,6 +468,7 @@ impl<E: Env> Inner<E> {
         });
         self.touch(parent, touch);
         self.note_dirty(&node, true);
+        self.add_room(&node, room);
         if let Some(own_lease) = own_lease {
             folder.add_links(1);
             self.begin_making(&node, contents.clone(), own_lease)?;
@@ -472,7 +479,9 @@ impl<E: Env> Inner<E> {
 
     /// Gathers the unlink of a file that has one name, and that this mount has not open. False: the library has to make it.
     async fn gather_unlink(self: &Rc<Self>, parent: &Node<E>, name: &[u8]) -> Result<bool, FsError> {
-        let Some(lease) = self.lease_to_gather(parent).await else { return Ok(false) };
+        let Some(lease) = self.lease_to_gather(parent, self.room_to_unlink(0)).await else {
+            return Ok(false);
+        };
         let (node, (contents, _)) =
             self.find(parent, name).await?.ok_or_else(|| FsError::NotFound(shown(name)))?;
         if node.0.folder.is_some() || contents.inode.is_in_table() || node.0.data.opens.get() > 0 {
@@ -488,7 +497,12 @@ impl<E: Env> Inner<E> {
             matches!(self.cached_name(parent, name), Some((Name::Of(object), _)) if object == node.object());
         let is_idle =
             node.0.changing.get() == 0 && node.0.data.opens.get() == 0 && node.0.storing.free() == 1;
-        if !is_same || !is_idle || is_stored() && self.is_dirty(&node) || !self.may_gather(parent, &lease) {
+        let room = if is_stored() { self.room_to_unlink(contents.inode.size) } else { 0 };
+        if !is_same
+            || !is_idle
+            || is_stored() && self.is_dirty(&node)
+            || !self.may_gather(parent, &lease, room)
+        {
             return Ok(false);
         }
         let (touch, is_stored) = (Touch::at(self.shared.now()), is_stored());
@@ -496,10 +510,11 @@ impl<E: Env> Inner<E> {
             true => drop(pending.removed.insert(name.to_vec())),
             false => drop(pending.created.remove(name)),
         });
+        self.add_room(parent, room);
         self.drop_gathered(&node);
         node.0.cached.take();
         node.0.changed_at.set(self.leases.stamp());
-        self.dirty.borrow_mut().remove(&node.object());
+        self.note_clean(&node);
         folder.with_names(parent.object(), &lease, |names| names.set(name, Name::Absent));
         self.touch(parent, touch);
         Ok(true)

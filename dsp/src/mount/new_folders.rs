@@ -92,7 +92,7 @@ impl<E: Env> Inner<E> {
         let Ok(folder) = node.folder() else { return };
         let _one = folder.making.acquire().await;
         let Some(entry) = folder.unmade.borrow().clone() else { return };
-        if let Err(error) = self.insert_entry(node, &entry).await {
+        if let Err(error) = self.on_credit(self.insert_entry(node, &entry)).await {
             let error = cause_of(node, error);
             drop((folder.names.take(), folder.own.take(), folder.refusal.replace(Some(error.clone()))));
             self.fail(node, error);

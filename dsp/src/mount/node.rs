@@ -223,6 +223,8 @@ pub(super) struct State<E: Env> {
     pub(super) is_scheduled: Cell<bool>,
     /// A call has returned whose change is not stored yet.
     pub(super) has_gathered: Cell<bool>,
+    /// The room that those changes need beyond that of any dirty node and of its data.
+    pub(super) further_room: Cell<u64>,
     /// How many stores have failed, and why the last one has.
     pub(super) failure: RefCell<Option<(u64, FsError)>>,
     /// That failure has lost gathered changes. It is reported until the file's last close.
@@ -277,6 +279,7 @@ impl<E: Env> Node<E> {
             storing: Semaphore::new(1),
             is_scheduled: Cell::new(false),
             has_gathered: Cell::new(false),
+            further_room: Cell::new(0),
             failure: RefCell::default(),
             has_lost: Cell::new(false),
             folder,

@@ -1,46 +1,44 @@
-//! Whether a change may be gathered: the mount has memory for it, and the pool has room to spare.
+//! Whether a change may be gathered: the mount has memory for it, and its [credit](super::credit) has room.
 //!
-//! No target sets space aside. The mount gathers at most half of what the fullest target had free a second ago. So it loses gathered
-//! data to a full pool only if other clients fill the other half meanwhile.
+//! # Invariants
+//!
+//! * While anything is gathered, the stores of all dirty nodes fit into the credit. Room is free again when its change is stored.
+//! * That is checked in the step that makes the change in memory.
+//! * A write that is stored at once makes a node dirty only if the node fits, or the mount has no credit.
 
-use std::{cell::Cell, rc::Rc, time::Duration};
+use std::{rc::Rc, time::Duration};
 
-use daos_dsr::class::CELL_BYTES;
-use daos_xstream::{Env, Time, sync::Semaphore};
+use daos_dsm::rpc::credits::room_for;
+use daos_dsr::{class::CELL_BYTES, client::TargetObjects};
+use daos_xstream::Env;
 
-use super::Inner;
+use super::{Inner, Node, credit::Phase, node::Contents, storing::Reach};
 
-/// How long an answer about room is good, and how soon it is asked for again when it is used up.
-const GOOD_FOR: Duration = Duration::from_secs(1);
-const ASKED_AGAIN: Duration = Duration::from_millis(50);
-/// Room that is never counted on.
-const SPARE_BYTES: u64 = 8 << 20;
-/// What any change counts for, beside its bytes.
-const CHANGE_BYTES: u64 = 512;
 /// Dirty nodes beyond which callers wait.
 const DIRTY_MAX: usize = 2048;
+/// The keys and attributes of a change of an entry and of its folder's times, and their records.
+const ENTRY_BYTES: u64 = 1024;
+const ENTRY_RECORDS: u64 = 16;
+/// A smaller first block counts as this.
+const FIRST_BLOCK_BYTES_MIN: u64 = 4096;
+/// What the removal of one shard may take: its punch, in a decision and in a promise.
+const SHARD_ROOM: u64 = 5 << 10;
 
-/// What is left of the room that was told last.
-pub(super) struct Room {
-    left: Cell<u64>,
-    asked: Cell<Option<Time>>,
-    asking: Rc<Semaphore>,
+/// How a change is made under a write lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Way {
+    Gathered,
+    /// It is stored before its call returns.
+    Through,
+    /// The credit or the node has changed since the caller has waited. It begins again, once the node's store has ended.
+    Later,
 }
 
-impl Default for Room {
-    fn default() -> Self {
-        Self { left: Cell::new(0), asked: Cell::new(None), asking: Semaphore::new(1) }
-    }
-}
-
-impl Room {
-    fn is_younger_than(&self, age: Duration, now: Time) -> bool {
-        self.asked.get().is_some_and(|asked| now.since(asked) < age)
-    }
-
-    fn take(&self, bytes: u64, now: Time) -> bool {
-        let left = self.left.get().checked_sub(bytes).filter(|_| self.is_younger_than(GOOD_FOR, now));
-        left.inspect(|left| self.left.set(*left)).is_some()
+/// The room for the extended attributes and the link of an entry, with `more` bytes. One store may be under way.
+pub(super) fn room_beside_inode(contents: &Contents, more: usize) -> u64 {
+    match contents.xattrs.len() + contents.inode.link.as_ref().map_or(0, |link| link.len()) + more {
+        0 => 0,
+        bytes => 2 * room_for(bytes as u64, 1),
     }
 }
 
@@ -50,31 +48,99 @@ impl<E: Env> Inner<E> {
         (self.cells_at_once() as u64 * 4 * CELL_BYTES).clamp(64 << 20, 512 << 20)
     }
 
-    /// Waits until a change of so many bytes fits into memory. False: it has to be stored before its call returns.
-    pub(super) async fn reserve(self: &Rc<Self>, bytes: usize) -> bool {
+    /// The room of each dirty node: its entry is stored twice, with the mark and without.
+    pub(super) fn node_room(&self) -> u64 {
+        2 * room_for(self.shared.first_block().max(FIRST_BLOCK_BYTES_MIN) + ENTRY_BYTES, ENTRY_RECORDS)
+    }
+
+    /// The room for the unlink of a file of this size.
+    pub(super) fn room_to_unlink(&self, size: u64) -> u64 {
+        let shards = (size / CELL_BYTES + 1).min(self.shared.targets.placement().targets().len() as u64);
+        self.node_room() + shards * SHARD_ROOM
+    }
+
+    /// Notes room that a dirty node needs until its next whole store.
+    pub(super) fn add_room(&self, node: &Node<E>, room: u64) {
+        node.0.further_room.update(|further| further + room);
+        self.gathered_room.update(|all| all + room);
+    }
+
+    /// The room of a change that needs `further` room. It may make a node and its folder dirty.
+    fn room_of_change(&self, further: u64) -> u64 {
+        further + 2 * self.node_room()
+    }
+
+    /// The room for all that is to be stored, with such a change.
+    fn room_with(&self, further: u64) -> u64 {
+        self.gathered_room.get()
+            + self.dirty.borrow().len() as u64 * self.node_room()
+            + self.room_of_change(further)
+    }
+
+    /// Whether such a change may be gathered now, after [`reserve`](Self::reserve) has said so.
+    pub(super) fn is_covered(&self, further: u64) -> bool {
+        match self.credit.phase() {
+            Phase::Held => self.room_with(further) <= self.credit.usable(),
+            phase => phase == Phase::NotOffered,
+        }
+    }
+
+    /// The way of such a change of a node. `has_room` is what [`reserve`](Self::reserve) has said.
+    pub(super) fn way_of(&self, node: &Node<E>, has_room: bool, further: u64) -> Way {
+        // The failure of a store that no credit covers would take the change with it.
+        let is_exposed = || !node.0.has_gathered.get() && node.0.storing.free() == 0;
+        match self.credit.phase() {
+            Phase::NotOffered if has_room => Way::Gathered,
+            Phase::Held if has_room && self.is_covered(further) && !is_exposed() => Way::Gathered,
+            Phase::Held if !has_room && self.is_covered(0) => Way::Through,
+            Phase::Held | Phase::Draining => Way::Later,
+            Phase::Absent | Phase::Asking | Phase::Releasing | Phase::NotOffered => Way::Through,
+        }
+    }
+
+    /// Waits until a change of so many bytes fits into memory, and with its `further` room into the credit.
+    /// False: it has to be stored before its call returns.
+    pub(super) async fn reserve(self: &Rc<Self>, bytes: usize, further: u64) -> bool {
         if !self.options.write_back {
             return false;
         }
-        let mut has_scheduled = false;
-        while self.gathered_bytes.get() >= self.gathered_bytes_max() || self.dirty.borrow().len() >= DIRTY_MAX
-        {
-            if !std::mem::replace(&mut has_scheduled, true) {
-                self.schedule_older_than(Duration::ZERO);
+        let (mut has_scheduled, mut has_asked) = (false, false);
+        loop {
+            let is_full = self.gathered_bytes.get() >= self.gathered_bytes_max()
+                || self.dirty.borrow().len() >= DIRTY_MAX;
+            if !has_asked {
+                has_asked = self.want_credit(self.room_with(further));
+            }
+            match self.credit.phase() {
+                Phase::Asking | Phase::Draining => {}
+                Phase::NotOffered if !is_full => return self.seems_to_fit(bytes).await,
+                Phase::Absent | Phase::Releasing if !is_full => return false,
+                Phase::Held if !is_full && self.is_covered(further) => return true,
+                Phase::Held
+                    if self.room_of_change(further) > self.credit.usable()
+                        && !is_full
+                        && self.is_covered(0) =>
+                {
+                    if !self.credit.is_growing() {
+                        return false;
+                    }
+                }
+                // The answer may make room enough.
+                Phase::Held if !is_full && self.credit.is_growing() => {}
+                _ if std::mem::replace(&mut has_scheduled, true) => {}
+                _ => self.make_room(is_full),
             }
             self.stored.notified().await;
         }
-        let (room, bytes) = (&self.room, bytes as u64 + CHANGE_BYTES);
-        if room.take(bytes, self.now()) {
-            return true;
+    }
+
+    /// Begins to store all dirty nodes.
+    fn make_room(self: &Rc<Self>, is_memory_full: bool) {
+        let of_nodes = self.dirty.borrow().len() as u64 * self.node_room();
+        if is_memory_full || of_nodes < self.credit.usable() / 2 {
+            return self.schedule_older_than(Duration::ZERO);
         }
-        let _one = room.asking.acquire().await;
-        if !room.is_younger_than(ASKED_AGAIN, self.now()) {
-            let unstored =
-                self.gathered_bytes.get() + self.dirty.borrow().len() as u64 * self.shared.first_block();
-            let free = (self.options.room)().await;
-            room.left.set((free / 2).saturating_sub(unstored + SPARE_BYTES));
-            room.asked.set(Some(self.now()));
-        }
-        room.take(bytes, self.now())
+        // Files that are being written would keep their marks, and so their room.
+        self.dirty.borrow().values().for_each(|(node, _)| self.schedule(node, Reach::Tidy));
     }
 }

@@ -7,6 +7,7 @@
 //!
 //! * The stored entry has the mark whenever the array may reach beyond its size. So a crash leaves no data without a file.
 //! * A store waits for no other client's lease, so a recall always ends.
+//! * Each step may draw on the mount's credit, so a recall of that always ends.
 //! * A step is repeated for as long as its targets are away. Every step may be made twice.
 
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
@@ -18,7 +19,7 @@ use daos_xstream::{Clock, Env, IoBuffer, boxed, join_all, rpc::Status};
 
 use super::{
     Inner, Node, STORES_AT_ONCE,
-    gathered::weight_of,
+    gathered::{room_of, weight_of},
     new_folders::cause_of,
     node::{Contents, Pending},
 };
@@ -107,20 +108,34 @@ impl<E: Env> Inner<E> {
             self.stored.notified().await;
         }
         let _one = node.0.storing.acquire().await;
-        let stored = match node.0.folder {
-            Some(_) => self.store_folder(node).await,
-            None => self.store_file(node, reach).await,
+        // Later changes keep their room until a later store.
+        let is_whole = reach >= Reach::All || node.0.folder.is_some();
+        let further_room = if is_whole { node.0.further_room.take() } else { 0 };
+        let store = async {
+            match node.0.folder {
+                Some(_) => self.store_folder(node).await,
+                None => self.store_file(node, reach).await,
+            }
         };
-        if let Err(error) = stored {
+        if let Err(error) = self.on_credit(store).await {
             self.fail(node, cause_of(node, error));
         }
+        self.gathered_room.update(|all| all - further_room);
         node.0.changed_at.set(self.leases.stamp());
         if self.is_clean(node) {
             node.0.folder.iter().for_each(|folder| drop(folder.pending.take()));
             node.0.has_gathered.set(false);
-            self.dirty.borrow_mut().remove(&node.object());
+            self.note_clean(node);
+        } else if further_room > 0 {
             self.stored.notify_all();
         }
+    }
+
+    /// A node has nothing to store any more.
+    pub(super) fn note_clean(&self, node: &Node<E>) {
+        self.dirty.borrow_mut().remove(&node.object());
+        self.gathered_room.update(|all| all - node.0.further_room.take());
+        self.stored.notify_all();
     }
 
     fn is_clean(&self, node: &Node<E>) -> bool {
@@ -205,7 +220,7 @@ impl<E: Env> Inner<E> {
     ) -> Result<(), FsError> {
         let array = marked.and_then(|()| Ok(Array::open(&self.shared.targets, node.object())?));
         let write = async |(offset, bytes): (u64, Vec<u8>)| {
-            let (weight, bytes) = (weight_of(&bytes), Bytes::from(bytes));
+            let (weight, room, bytes) = (weight_of(&bytes), room_of(&bytes), Bytes::from(bytes));
             let write = async || {
                 Ok(array
                     .as_ref()
@@ -216,6 +231,7 @@ impl<E: Env> Inner<E> {
             };
             let written = self.patiently(write).await;
             self.gathered_bytes.update(|all| all - weight);
+            self.gathered_room.update(|all| all - room);
             self.stored.notify_all();
             written
         };
@@ -318,8 +334,9 @@ impl<E: Env> Inner<E> {
 
     /// Forgets the data that a file has gathered.
     pub(super) fn drop_gathered(&self, node: &Node<E>) {
-        let weight = node.0.data.gathered.take().weight();
-        self.gathered_bytes.update(|all| all - weight);
+        let gathered = node.0.data.gathered.take();
+        self.gathered_bytes.update(|all| all - gathered.weight());
+        self.gathered_room.update(|all| all - gathered.room());
         self.stored.notify_all();
     }
 

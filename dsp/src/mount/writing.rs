@@ -8,7 +8,7 @@ use daos_dsr::client::CellOrder;
 use daos_types::Epoch;
 use daos_xstream::{Env, IoBuffer, boxed};
 
-use super::{Inner, Mount, Node, node::Cached, storing::Reach};
+use super::{Inner, Mount, Node, gathered::room_to_write, node::Cached, room::Way, storing::Reach};
 use crate::{FsError, error::shown, file::FILE_BYTES_MAX, stored_bytes::rounded};
 
 /// A write under the write lease that waits for media. The lease is not given back, and the mark stays, while it lasts.
@@ -55,12 +55,20 @@ impl<E: Env> Inner<E> {
         if data.is_empty() {
             return Ok(0);
         }
-        let gathers = self.reserve(data.len()).await;
-        let size = match self.make_exclusive(node).await? {
-            true => node.with_cached(|cached| cached.now.inode.size),
-            false => None,
+        let room = room_to_write(data.len() as u64);
+        let (size, gathers) = loop {
+            let has_room = self.reserve(data.len(), room).await;
+            let size = match self.make_exclusive(node).await? {
+                true => node.with_cached(|cached| cached.now.inode.size),
+                false => None,
+            };
+            let Some(size) = size else { return Box::pin(self.write_shared(node, offset, data)).await };
+            match self.way_of(node, has_room, room) {
+                Way::Gathered => break (size, true),
+                Way::Through => break (size, false),
+                Way::Later => drop(node.0.storing.acquire().await),
+            }
         };
-        let Some(size) = size else { return Box::pin(self.write_shared(node, offset, data)).await };
         let order = if offset.is_some() { CellOrder::Visible } else { CellOrder::Durable };
         let offset = offset.unwrap_or(size);
         if offset.checked_add(data.len() as u64).is_none_or(|end| end > FILE_BYTES_MAX) {
@@ -75,9 +83,10 @@ impl<E: Env> Inner<E> {
         }
         self.write_first(node, offset, &data[..head]);
         let mut gathered = node.0.data.gathered.borrow_mut();
-        let before = gathered.weight();
+        let (before, room_before) = (gathered.weight(), gathered.room());
         gathered.write(offset + head as u64, &data[head..]);
         self.gathered_bytes.update(|all| all + gathered.weight() - before);
+        self.gathered_room.update(|all| all + gathered.room() - room_before);
         self.note_written(node, offset..offset + data.len() as u64);
         if gathered.weight() >= 2 * CELL_BYTES {
             self.schedule(node, Reach::Data);

@@ -35,6 +35,11 @@ impl Room {
     #[boxed]
     pub(super) async fn learn<E: Env>(&self, env: &E, pool: &PoolHandle<E>) {
         self.asked.set(Some((env.clock().now(), pool.map().targets().len())));
+        match pool.space(GOOD_FOR).await {
+            Ok(None) => {}
+            Ok(Some(space)) => return drop(self.free.replace(space.parts_free(pool.map().targets().len()))),
+            Err(_) => return,
+        }
         let Ok(reply) = pool.query(true).await else { return };
         let map = pool.map();
         let mut free = vec![0.0; map.targets().len()];

@@ -35,6 +35,10 @@ pub enum Promise {
     SumsAreExact,
     /// A round reads all entries only after a rollback or a lost snapshot. An idle container needs none, and keeps one snapshot.
     RoundsAreCheap,
+    /// A file whose close has succeeded is whole, however full its pool or quota gets.
+    ClosedStays,
+    /// Gathered changes take no owner beyond a hard quota.
+    QuotaHolds,
     /// No call fails without a reason.
     NoRefusal,
     /// All work ends once faults have stopped.

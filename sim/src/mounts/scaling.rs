@@ -65,7 +65,7 @@ fn limited<R: 'static>(
     work: impl AsyncFnOnce(&SimEnv, Files) -> Result<R, FsError> + 'static,
 ) -> Result<R, Stopped> {
     let system = System::new(1, &vec![1; targets], 0);
-    system.format(targets as u64 * (256 << 20), async |_| Ok(()))?;
+    system.format(targets as u64 * (16 << 30), async |_| Ok(()))?;
     system.engines.iter().for_each(limit);
     let door = system.door();
     system.sim.block_on(&system.sim.add_node(1), async move |env| {

@@ -86,7 +86,7 @@ fn failed(error: DsmError) -> FsError {
 }
 
 impl Door {
-    fn service(&self, env: &SimEnv) -> Service<SimEnv> {
+    pub(super) fn service(&self, env: &SimEnv) -> Service<SimEnv> {
         let endpoint = Endpoint::of(env).unwrap_or_else(|| Endpoint::new(env, EndpointConfig::default()));
         Service::of_engines(
             Caller::new(endpoint, ClientConfig::new(Identity { uid: 0, gid: 0 })),
@@ -188,11 +188,16 @@ impl System {
         self.sim.run_until(START_MAX, || stopped.get() == self.cores[rank])
     }
 
-    /// Starts an engine that was killed, and gives its replicas time to catch up.
-    pub(super) fn start_again(&self, rank: usize) -> Result<(), Stopped> {
-        let serving = self.owner.started.get() + self.cores[rank];
+    /// Starts an engine that was killed.
+    pub(super) fn restart(&self, rank: usize) {
         self.engines[rank].restart();
         self.machines.start(rank);
+    }
+
+    /// The same, and gives its replicas time to catch up.
+    pub(super) fn start_again(&self, rank: usize) -> Result<(), Stopped> {
+        let serving = self.owner.started.get() + self.cores[rank];
+        self.restart(rank);
         self.sim.run_until(START_MAX, || self.owner.started.get() == serving)?;
         self.sim.run_for(Duration::from_secs(2))
     }

@@ -85,9 +85,8 @@ fn changes_system<E: Env>(ask: &Ask<E>) -> Result<bool, Refusal> {
 fn kind_in_pool(procedure: u8) -> Option<Kind> {
     use pool::*;
     match procedure {
-        CONNECT | DISCONNECT | QUERY | QUERY_SPACE | LIST_CONTAINERS | ATTRIBUTES_GET | GET_ACL | QUOTAS => {
-            None
-        }
+        CONNECT | DISCONNECT | QUERY | QUERY_SPACE | SPACE | LIST_CONTAINERS | ATTRIBUTES_GET | GET_ACL
+        | QUOTAS => None,
         ATTRIBUTES_SET => Some(Kind::Routine),
         _ => Some(Kind::Change),
     }
@@ -101,7 +100,7 @@ fn kind_in_container<E: Env>(ask: &Ask<E>) -> Result<Option<Kind>, Refusal> {
         | RIGHT_TO_CACHE | RECOUNT | QUOTAS => None,
         // These are steps of reading and writing data.
         EPOCH_QUERY | EPOCH_HOLD | EPOCH_SLIP | EPOCH_FLUSH | EPOCH_DISCARD | EPOCH_COMMIT | EPOCH_WAIT
-        | SETTLE | LEVEL_MAKE | FORGET_NOTES => None,
+        | SETTLE | LEVEL_MAKE | FORGET_NOTES | CREDIT => None,
         ATTRIBUTES_SET | SNAPSHOT_CREATE | CLOSE_OTHERS => Some(Kind::Routine),
         OPEN_CLAIMED => ask.body::<(ContainerOpen, bool)>()?.1.then_some(Kind::Change),
         OPEN_WITH_MODE => match ask.body::<(ContainerOpen, OpenMode)>()?.1.evicts {

@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{
+    credits::{Book, CreditRecord},
     hard_quotas::{Debt, Ledger, QuotaRecord},
     limits::{Limits, one_more},
     map_records,
@@ -114,6 +115,8 @@ pub enum Command {
     Quota { subject: QuotaSubject, record: QuotaRecord },
     /// The overdraft of a subject begins here.
     Debt { subject: QuotaSubject, debt: Debt },
+    /// A container handle has this credit, or none.
+    Credit { handle: Uuid, record: Option<CreditRecord> },
 }
 
 impl Command {
@@ -124,7 +127,7 @@ impl Command {
             Self::Attributes { attributes, .. } => {
                 attributes.iter().any(|(_, value)| value.is_some()).then_some(Room::ToAdd)
             }
-            Self::Connect { .. } | Self::Open(_) => Some(Room::ToOpen),
+            Self::Connect { .. } | Self::Open(_) | Self::Credit { record: Some(_), .. } => Some(Room::ToOpen),
             _ => None,
         }
     }
@@ -186,6 +189,8 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 (tables.map, tables.record) = (map.clone(), record);
                 tables.rows.extend_from_slice(rows);
                 tables.strays = tables.strays.split_off(&end);
+                // Their next requests have the new vpools keep a margin.
+                tables.credits.wake_all();
             }
             Command::Strays { added, removed } => {
                 let place = |(ordinal, stray): &(u32, Replica)| (*ordinal, stray.engine);
@@ -335,6 +340,7 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 left?;
             }
             Command::Close { container, handle } => {
+                self.end_credit(tables, *handle)?;
                 self.change_epochs(tables, *container, *handle, |epochs| {
                     epochs.close(*handle);
                     Ok(())
@@ -381,6 +387,11 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 self.store(|batch| Ledger::put_debt(*subject, *debt, batch))?;
                 tables.ledger.debts.insert(*subject, *debt);
             }
+            Command::Credit { handle, record: Some(record) } => {
+                self.store(|batch| Book::put(*handle, Some(*record), batch))?;
+                tables.credits.grant(*handle, *record);
+            }
+            Command::Credit { handle, record: None } => self.end_credit(tables, *handle)?,
             Command::Past(number) => {
                 self.store(|batch| batch.put(Table::Main, records::PAST.to_vec(), records::encode(number)))?;
             }
@@ -415,6 +426,14 @@ impl<E: daos_xstream::Env> PoolState<E> {
         let applied = self.apply(command, limits);
         self.request.set(None);
         applied.map(drop)
+    }
+
+    fn end_credit(&self, tables: &mut Tables, handle: Uuid) -> Result<(), Refusal> {
+        if tables.credits.bytes_of(handle) > 0 {
+            self.store(|batch| Book::put(handle, None, batch))?;
+            tables.end_credit(handle);
+        }
+        Ok(())
     }
 
     /// What to write so that the pool has this map.

@@ -15,6 +15,7 @@ use daos_dsm::{
             SetAcl, SnapshotEntry, SnapshotList, SnapshotListRequest, page,
         },
         history::CONFINED,
+        quotas::QuotaSubject,
         target::{HandleInfo, Order},
     },
 };
@@ -46,6 +47,7 @@ impl<E: Env> PoolService<E> {
             container::OPEN => answer(&self.open(ask).await?.0),
             container::EXPORT => answer(&self.container_export(ask).await?),
             container::QUOTAS => answer(&Box::pin(self.container_quotas(ask)).await?),
+            container::CREDIT => answer(&Box::pin(self.credit(ask)).await?),
             container::INFO => answer(&self.container_info(ask).await?),
             container::OPEN_LEVELLED | container::OPEN_CLAIMED | container::OPEN_WITH_MODE => {
                 answer(&self.open(ask).await?)
@@ -101,8 +103,10 @@ impl<E: Env> PoolService<E> {
                 let set: PropertiesSet = ask.body()?;
                 let (pool, container) = self.open_container(ask, Capabilities::SET_PROPERTIES)?;
                 let changes_quota = set.quota.is_some();
+                let mut _drained = None;
                 if let Some(quota) = set.quota {
                     pool.tables.borrow().container_ownership(ask.handle, Capabilities::SET_ACL)?;
+                    _drained = Some(self.drain_credits(&pool, QuotaSubject::Container(container)).await?);
                     self.check_quota(&pool, container, quota).await?;
                     self.admit(ask)?;
                 }
@@ -443,7 +447,7 @@ impl<E: Env> PoolService<E> {
         let request: ContainerQuery = ask.body()?;
         let (pool, container) = self.open_container(ask, Capabilities::GET_PROPERTIES)?;
         let space = match request.space {
-            true => Some(pool.targets_for(container).held(pool.uuid, container).await?),
+            true => Some(self.held(&pool, container).await?),
             false => None,
         };
         let epochs = self.epochs_of(&pool, container, ask.handle)?;

@@ -47,6 +47,7 @@ mod calls;
 pub(crate) mod command;
 mod container;
 mod copies;
+mod credits;
 mod destroy;
 mod epochs;
 mod eviction;
@@ -70,6 +71,7 @@ mod routes;
 mod s3_keys;
 mod snapshots;
 pub(crate) mod state;
+mod surveys;
 mod targets;
 pub(crate) mod time_of_day;
 mod turns;
@@ -211,6 +213,8 @@ pub(crate) struct PoolService<E: Env> {
     halted: Notify,
     /// Told when a container may have another schedule of snapshots.
     rescheduled: Notify,
+    /// Told when a credit is recalled, or rests on margins that this leader has not seen.
+    credits_due: Notify,
     /// When this engine got the services.
     began: Time,
     /// Requests to the system that were applied; `None` until the first one of this term.
@@ -260,6 +264,7 @@ impl<E: Env> PoolService<E> {
             lost: Notify::new(),
             halted: Notify::new(),
             rescheduled: Notify::new(),
+            credits_due: Notify::new(),
             began: env.clock().now(),
             system_calls: RefCell::default(),
             turns: Turns::default(),
@@ -363,6 +368,14 @@ impl<E: Env> PoolService<E> {
                 let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::NOT_FOUND)?;
                 self.renew_allowances(&pool, container, asker, Some(cost)).await?;
                 Ok(Advice::Granted)
+            }
+            Question::Margin { pool, room } => {
+                let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::TRY_AGAIN)?;
+                self.lower_margin(&pool, room).await.map(Advice::Margin)
+            }
+            Question::Draw { pool, handle, draw } => {
+                let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::TRY_AGAIN)?;
+                self.draw(&pool, handle, draw).await.map(Advice::Drawn)
             }
             // It is being opened again. Its containers must not pass for destroyed.
             Question::Closed { pool, .. } if self.broken.borrow().contains_key(&pool) => {

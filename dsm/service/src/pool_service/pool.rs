@@ -1,6 +1,6 @@
 //! One pool: connections, queries, lists.
 
-use std::rc::Rc;
+use std::{rc::Rc, time::Duration};
 
 use daos_dsm::{
     access::{Capabilities, Resource, User},
@@ -31,6 +31,7 @@ impl<E: Env> PoolService<E> {
                 Err(refusal) => Err(refusal),
             },
             pool::QUERY | pool::QUERY_SPACE => answer(&self.query(ask).await?),
+            pool::SPACE => answer(&Box::pin(self.space_summary(ask)).await?),
             pool::LIST_CONTAINERS => answer(&self.list_containers(ask).await?),
             pool::EVICT => answer(&self.evict(ask).await?),
             pool::SET_ACL => {
@@ -150,7 +151,8 @@ impl<E: Env> PoolService<E> {
 
     /// Space of a pool on every target.
     pub async fn space(&self, pool: &PoolState<E>) -> Result<Vec<TargetSpace>, Refusal> {
-        let spaces = pool.targets().space(pool.uuid).await?.into_iter().map(|(target, space)| TargetSpace {
+        let survey = Box::pin(self.survey(pool, Duration::ZERO)).await?;
+        let spaces = survey.vpools.iter().map(|(target, space)| TargetSpace {
             rank: target.rank,
             index: target.index,
             scm_bytes: space.scm.0,

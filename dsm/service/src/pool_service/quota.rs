@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! * Nothing of this is stored but the quota. Each sharing begins with a count, so no error adds up.
-//! * History gives way before a writer is refused, the oldest first. Snapshots stay.
+//! * Credits are recalled, and history gives way, before a writer is refused. The oldest history goes first. Snapshots stay.
 //! * A container has one sharing at a time. Who has asked meanwhile gets its outcome.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
@@ -15,6 +15,7 @@ use daos_dsm::{
     pool_map::TargetId,
     rpc::{
         allowances::{Cost, Purpose, QuotaKind, Weight},
+        control::ContainerSpace,
         target::{Answer, Order},
     },
 };
@@ -22,13 +23,20 @@ use daos_types::show_size;
 use daos_xstream::{Clock, Env, Time, rpc::Status, sync::Semaphore};
 use uuid::Uuid;
 
-use super::{PoolService, state::PoolState};
+use super::{
+    PoolService,
+    credits::{Embargo, recalling, to_keep},
+    state::PoolState,
+    surveys::Rounds,
+};
 use crate::{refusal::Refusal, target::TICK_MS};
 
 /// Each step keeps this part of the history.
 pub const KEPT_PART: u64 = 4;
 /// What was removed counts as history so much later.
 pub const YOUNG_FOR: Duration = Duration::from_millis(3 * TICK_MS);
+/// While credits are being recalled, a quota is counted no more often.
+const RECOUNT_AFTER_RECALL: Duration = Duration::from_millis(100);
 
 /// How the quota of a container was shared last.
 pub struct Sharing {
@@ -47,6 +55,19 @@ pub struct Sharing {
     pub bound: Cell<Option<u64>>,
     /// Its last count for a report.
     pub reported: Cell<Option<(Time, Weight)>>,
+    /// Its counts for queries, and for the reports of its own handles.
+    pub counts: Rounds<ContainerSpace>,
+    pub weights: Rounds<Weight>,
+    /// The part of its own quota that no allowance has, and credits may have.
+    pub earmarked: Cell<u64>,
+    /// The draws of all its credits that have ended.
+    pub drawn: Cell<u64>,
+    pub embargo: Rc<Embargo>,
+    /// Until then a recall of credits is known to be under way.
+    recalls_until: Cell<Time>,
+    /// When it was last counted for a new credit.
+    pub counted_for_credit: Cell<Option<Time>>,
+    pub counting_for_credit: Rc<Semaphore>,
 }
 
 impl Default for Sharing {
@@ -62,6 +83,14 @@ impl Default for Sharing {
             keep_ms_max_of_owner: Rc::new(Cell::new(u64::MAX)),
             bound: Cell::new(None),
             reported: Cell::new(None),
+            counts: Rounds::default(),
+            weights: Rounds::default(),
+            earmarked: Cell::new(0),
+            drawn: Cell::new(0),
+            embargo: Rc::default(),
+            recalls_until: Cell::default(),
+            counted_for_credit: Cell::new(None),
+            counting_for_credit: Semaphore::new(1),
         }
     }
 }
@@ -70,6 +99,31 @@ impl Sharing {
     /// How much of the past the quota has room for at the moment, in milliseconds.
     pub fn keep_ms_max(&self) -> u64 {
         self.keep_ms_max.get().min(self.keep_ms_max_of_owner.get())
+    }
+
+    /// A credit has ended on which so much was drawn.
+    pub fn note_drawn(&self, bytes: u64) {
+        self.drawn.update(|drawn| drawn.saturating_add(bytes));
+        self.bound.update(|bound| bound.map(|bound| bound.saturating_add(bytes)));
+        self.earmarked.update(|earmarked| earmarked.saturating_sub(bytes));
+    }
+
+    /// A change waits for the room that credits have under one of its quotas.
+    pub fn note_recall(&self, now: Time) {
+        self.recalls_until.set(now + RECOUNT_AFTER_RECALL);
+        self.embargo.prolong(now);
+    }
+
+    /// One of its limits changes, so the next credit needs a count.
+    pub fn forget_room(&self) {
+        self.bound.set(None);
+        self.earmarked.set(0);
+        self.counted_for_credit.set(None);
+    }
+
+    /// Refuses a question that has just had its answer: the holders' own changes wait behind it.
+    pub fn unless_recalling(&self, now: Time) -> Result<(), Refusal> {
+        if now < self.recalls_until.get() { Err(recalling()) } else { Ok(()) }
     }
 }
 
@@ -106,6 +160,8 @@ impl<E: Env> PoolService<E> {
         let sharing = pool.tables.borrow_mut().container(container)?.sharing.clone();
         let _alone = sharing.one_at_a_time.acquire().await;
         let _limits = pool.locks.keep_limits().await;
+        sharing.earmarked.set(0);
+        sharing.counted_for_credit.set(None);
         let order = match pool.tables.borrow().quota_kind(container) {
             QuotaKind::Hard => Order::Weigh { pool: pool.uuid, containers: vec![container], recall: true },
             _ => Order::Allow { pool: pool.uuid, container, bytes: 0, favoured: (0, 0) },
@@ -124,7 +180,9 @@ impl<E: Env> PoolService<E> {
         let sharing = pool.tables.borrow_mut().container(container)?.sharing.clone();
         let (begun_before, granted_before) = (sharing.begun.get(), sharing.granted.get());
         let asked_at = self.env.clock().now();
+        sharing.unless_recalling(asked_at)?;
         let _alone = sharing.one_at_a_time.acquire().await;
+        sharing.unless_recalling(self.env.clock().now())?;
         let limits = pool.locks.keep_limits().await;
         if pool.tables.borrow().quota_kind(container) == QuotaKind::Hard {
             drop(limits);
@@ -156,7 +214,7 @@ impl<E: Env> PoolService<E> {
             _ => {
                 let left = self.make_room(pool, container, quota, &sharing).await;
                 sharing.keep_ms_max.set(u64::MAX);
-                let left = left?;
+                let left = self.beside_credits(pool, container, &sharing, left?)?;
                 (left.div_ceil(2 * pool.targets_for(container).ids.len() as u64), left / 2)
             }
         };
@@ -171,6 +229,46 @@ impl<E: Env> PoolService<E> {
         Ok(())
     }
 
+    /// What allowances may have of the `left` bytes of a container's own quota. The rest is earmarked for credits.
+    fn beside_credits(
+        &self,
+        pool: &PoolState<E>,
+        container: Uuid,
+        sharing: &Sharing,
+        left: u64,
+    ) -> Result<u64, Refusal> {
+        let kept = to_keep(pool.tables.borrow().credits.of_container(container), left);
+        if kept.is_none() {
+            self.recall_for_quota(pool, &[container])?;
+        }
+        sharing.earmarked.set(kept.unwrap_or(0));
+        Ok(left - sharing.earmarked.get())
+    }
+
+    /// Earmarks half of what is left of a container's own quota for credits, and shares the rest among its targets.
+    pub(super) async fn earmark_own_quota(
+        &self,
+        pool: &PoolState<E>,
+        container: Uuid,
+    ) -> Result<(), Refusal> {
+        let sharing = pool.tables.borrow_mut().container(container)?.sharing.clone();
+        let _alone = sharing.one_at_a_time.acquire().await;
+        let _limits = pool.locks.keep_limits().await;
+        if pool.tables.borrow().quota_kind(container) != QuotaKind::Own {
+            return Ok(());
+        }
+        let quota = pool.tables.borrow_mut().container(container)?.settings.quota;
+        pool.rdb.settled().await?;
+        let left = quota.saturating_sub(count(pool, container).await?);
+        let kept = pool.tables.borrow().credits.of_container(container).max(left / 2);
+        let targets = pool.targets_for(container);
+        let bytes = left.saturating_sub(kept) / targets.ids.len().max(1) as u64;
+        sharing.earmarked.update(|earmarked| earmarked.min(kept));
+        targets.tell(Order::Allow { pool: pool.uuid, container, bytes, favoured: (0, 0) }).await?;
+        sharing.earmarked.set(kept);
+        Ok(())
+    }
+
     /// Has history give way if the quota is used up. Returns how many bytes are left then.
     async fn make_room(
         &self,
@@ -180,6 +278,9 @@ impl<E: Env> PoolService<E> {
         sharing: &Sharing,
     ) -> Result<u64, Refusal> {
         let left = quota.saturating_sub(count(pool, container).await?);
+        if left == 0 {
+            self.recall_for_quota(pool, &[container])?;
+        }
         let kept = pool.tables.borrow_mut().container(container)?.settings.history.kept();
         let (0, Some(kept)) = (left, kept) else { return Ok(left) };
         // Nobody uses up an old allowance meanwhile.

@@ -29,9 +29,11 @@ use super::{
     Reach, Routes, Targets,
     calls::Calls,
     command::put_rows,
+    credits::Book,
     hard_quotas::{Ledger, Locks},
     history::Ages,
     quota::Sharing,
+    surveys::Surveys,
 };
 use crate::{
     floor::Floor,
@@ -80,6 +82,8 @@ pub struct PoolState<E: Env> {
     pub(super) activity: Cell<Option<(Uuid, records::Activity)>>,
     /// The locks of its quotas.
     pub(super) locks: Locks,
+    /// Its rounds about space.
+    pub(super) surveys: Surveys,
 }
 
 /// What changes in a pool.
@@ -114,6 +118,8 @@ pub struct Tables {
     pub exports: BTreeMap<Uuid, u64>,
     /// Hard quotas, and who holds what.
     pub(super) ledger: Ledger,
+    /// The credits of its container handles.
+    pub(super) credits: Book,
     /// Container of each label, of those that are not being destroyed.
     labels: BTreeMap<Label, Uuid>,
     /// Container of each open container handle.
@@ -236,6 +242,7 @@ impl<E: Env> PoolState<E> {
             request,
             activity: Cell::new(None),
             locks: Locks::default(),
+            surveys: Surveys::default(),
         })
     }
 
@@ -404,6 +411,7 @@ impl Tables {
             activities: BTreeMap::new(),
             exports: BTreeMap::new(),
             ledger: Ledger::default(),
+            credits: Book::default(),
             labels: BTreeMap::new(),
             container_of: BTreeMap::new(),
             opened_with: BTreeSet::new(),
@@ -504,6 +512,7 @@ impl Tables {
     /// Takes a container handle out. Returns the [removal](Self::removal).
     pub fn remove_open(&mut self, handle: Uuid) -> Removal {
         self.ledger.opens.remove(handle);
+        self.forget_holder(handle);
         let container = self.container_of.remove(&handle);
         let open = container
             .and_then(|container| self.containers.get_mut(&container))

@@ -14,7 +14,11 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm::rpc::{container, module};
+use daos_dsm::rpc::{
+    container,
+    credits::{CreditRequest, CreditVerb},
+    module,
+};
 use daos_xstream::{
     Clock, Defect, Either, Env, Time, race,
     sync::{Budget, Semaphore, Share},
@@ -78,6 +82,12 @@ impl Turns {
     }
 }
 
+/// Whether a request is one that each holder of a credit keeps open. It does no work, and other users may wait for its answer.
+fn waits_for_recall<E: Env>(module: u8, ask: &Ask<E>) -> bool {
+    let waits = |request: CreditRequest| matches!(request.verb, CreditVerb::Wait | CreditVerb::Stop);
+    (module, ask.procedure) == (module::CONTAINER, container::CREDIT) && ask.body().is_ok_and(waits)
+}
+
 impl<E: Env> PoolService<E> {
     /// Waits until a request to `module` may begin. Refuses it if its caller has given up meanwhile.
     pub async fn await_turn(&self, module: u8, ask: &Ask<E>) -> Result<Option<Turn>, Refusal> {
@@ -89,7 +99,8 @@ impl<E: Env> PoolService<E> {
             return Ok(None);
         }
         let is_limited = self.turns.has_company(uid, self.env.clock().now())
-            && (module, ask.procedure) != (module::CONTAINER, container::EPOCH_WAIT);
+            && (module, ask.procedure) != (module::CONTAINER, container::EPOCH_WAIT)
+            && !waits_for_recall(module, ask);
         let queue = match self.turns.queue(uid) {
             Some(queue) => queue,
             None if is_limited => self.turns.new_queue(uid),

@@ -248,6 +248,10 @@ impl<E: Env> System<E> {
             let _ = race(system.service.over(), system.service.evict_unused_handles()).await;
         });
         let system = self.clone();
+        scheduler.spawn(Class::Service, "watch credits", async move {
+            let _ = race(system.service.over(), system.service.watch_credits()).await;
+        });
+        let system = self.clone();
         scheduler.spawn(Class::Service, "scheduled snapshots", async move {
             let _ = race(system.service.over(), system.service.take_scheduled_snapshots()).await;
         });

@@ -58,7 +58,7 @@ pub(super) struct Allowance {
     asker: Cell<Asker>,
     /// Loans that were asked for.
     questions: Cell<u64>,
-    /// The last one that found no room: its number, its cost, and the answer.
+    /// The last one that was refused: its number, its cost, and the answer.
     refused: RefCell<Option<(u64, Cost, Refusal)>>,
 }
 
@@ -169,7 +169,7 @@ impl Allowance {
         let asking = Asking(self, cost);
         match (ask(cost).await, asking.end()) {
             (Err(refusal), None) => {
-                if refusal.status == Status::NO_SPACE {
+                if matches!(refusal.status, Status::NO_SPACE | Status::TRY_AGAIN) {
                     self.refused.replace(Some((self.questions.get(), cost, refusal.clone())));
                 }
                 Err(refusal)

@@ -1,4 +1,4 @@
-//! What a change is charged under a quota.
+//! What a change is charged under a quota, and beside a margin.
 //!
 //! # Invariants
 //!
@@ -34,6 +34,26 @@ impl Change<'_, '_> {
                 let charged = parts.iter().filter(|part| !removes || part.request.has(flags::ADDS));
                 charged.map(|part| own_cost(part.procedure, &part.request)).sum()
             }
+        }
+    }
+
+    /// The room that it may take in the vpool that it is sent to. A transaction over several is stored there as a decision, too.
+    #[inline]
+    pub fn room(self) -> u64 {
+        match self {
+            Self::One(_, request) => request.room(),
+            Self::Transaction(parts) => {
+                let is_wide = parts.iter().any(|part| part.target != parts[0].target);
+                parts.iter().map(|part| part.request.room()).sum::<u64>() * (1 + u64::from(is_wide))
+            }
+        }
+    }
+
+    /// Whether its client says that it had gathered it.
+    pub fn is_gathered(self) -> bool {
+        match self {
+            Self::One(_, request) => request.has(flags::GATHERED),
+            Self::Transaction(parts) => parts.iter().all(|part| part.request.has(flags::GATHERED)),
         }
     }
 

@@ -15,6 +15,7 @@ use super::{
     STOPPING,
     allowance::Allowance,
     fair::{Meter, Tenant},
+    margin::SpaceMargin,
     object::Staging,
     settling::Settling,
     shared::Traffic,
@@ -50,6 +51,8 @@ pub struct Handle<E: Env> {
     pub(super) transactions: Rc<Transactions>,
     /// What the target may still take for the container.
     pub(super) allowance: Rc<Allowance>,
+    /// What its vpool keeps free for credits.
+    pub(super) margin: Rc<SpaceMargin>,
     /// Data that waits for its update.
     pub(super) staging: Staging,
     /// The number of holds that this comes from.
@@ -78,7 +81,7 @@ impl<E: Env> Handle<E> {
         (traffic, meter, tenant): (Traffic, Rc<Meter>, Rc<Tenant<E>>),
         (settling, transactions): (Rc<Settling>, Rc<Transactions>),
         map_version: Rc<Cell<u32>>,
-        allowance: Rc<Allowance>,
+        (allowance, margin): (Rc<Allowance>, Rc<SpaceMargin>),
     ) -> Self {
         Self {
             uuid: info.handle,
@@ -92,6 +95,7 @@ impl<E: Env> Handle<E> {
             lhe: Cell::new(info.lhe),
             user: Cell::new(None),
             allowance,
+            margin,
             settling,
             transactions,
             staging: Staging::default(),

@@ -157,7 +157,7 @@ impl<E: Env> Target<E> {
             (self.shared.traffic.clone(), meter, self.shared.shares.tenant_of(info)),
             (settling, transactions),
             map_version,
-            allowance,
+            (allowance, self.pools.margin(info.pool)?),
         ));
         self.handles.insert(&handle);
         self.uses.handle_installed(&handle);

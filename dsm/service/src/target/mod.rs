@@ -40,6 +40,7 @@ use self::{
 use crate::{mirroring::Work, refusal::Refusal};
 
 mod accounts;
+mod admission;
 mod aging;
 mod allowance;
 mod cost;
@@ -54,6 +55,7 @@ mod hardware;
 mod hosting;
 mod identity;
 mod lease;
+mod margin;
 mod marks;
 mod mending;
 mod obeyed;

@@ -70,6 +70,15 @@ impl<E: Env> Target<E> {
 
     /// Does what an order says; returns when it is done.
     pub async fn obey(&self, order: Order) -> Result<Answer, Refusal> {
+        if matches!(
+            order,
+            Order::PoolSpace { .. }
+                | Order::ContainerSpace { .. }
+                | Order::Weigh { .. }
+                | Order::KeepMargin { .. }
+        ) {
+            self.shared.space_orders.update(|orders| orders + 1);
+        }
         // Making and opening a pool are boxed, so that the tasks of frequent orders stay small.
         match order {
             Order::PoolCreate { pool, share } => Box::pin(self.pool_create(pool, share)).await?,
@@ -149,6 +158,10 @@ impl<E: Env> Target<E> {
             }
             Order::Weigh { pool, containers, recall } => {
                 return Ok(Answer::Weights(Box::pin(self.weigh(pool, &containers, recall)).await?));
+            }
+            Order::KeepMargin { pool } => {
+                let (margin, vpool) = (self.pools.margin(pool)?, self.pools.vpool(pool)?);
+                return Ok(Answer::Margin(Box::pin(margin.raise(&vpool)).await?));
             }
             Order::ContainerDestroy { pool, container } => self.container_destroy(pool, container).await?,
             Order::HandleInstall(info) => drop(self.install(&info)?),

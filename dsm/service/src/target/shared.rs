@@ -65,6 +65,8 @@ pub(super) struct Shared<E: Env> {
     pub links: RefCell<Option<Rc<Engines<E>>>>,
     /// The system is known to work at feature level 2: only then the leader asks for marks.
     pub has_level_2: std::cell::Cell<bool>,
+    /// Orders that have asked a vpool about its space, or that of containers.
+    pub space_orders: std::cell::Cell<u64>,
     pub use_module: Rc<UseModule<E>>,
     pub open_files: OpenFileLimits,
 }
@@ -94,6 +96,7 @@ impl<E: Env> Shared<E> {
             scrubbing: Semaphore::new(1),
             links: RefCell::default(),
             has_level_2: false.into(),
+            space_orders: 0.into(),
             use_module: env.locals().get().ok_or_else(missing)?,
             open_files,
         }))

@@ -15,8 +15,8 @@ use daos_xstream::{Bug, Env, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
 use super::{
-    Gate, STOPPING, UseTable, accounts::Accounts, aging::History, scrub::Health, settling::Settling,
-    shared::Shared, tending::Tended, transaction::Transactions,
+    Gate, STOPPING, UseTable, accounts::Accounts, aging::History, margin::SpaceMargin, scrub::Health,
+    settling::Settling, shared::Shared, tending::Tended, transaction::Transactions,
 };
 use crate::refusal::Refusal;
 
@@ -34,6 +34,7 @@ pub(super) struct TargetPool<E: Env> {
     pub history: Rc<History>,
     pub accounts: Rc<RefCell<Accounts>>,
     pub settling: Rc<Settling>,
+    pub margin: Rc<SpaceMargin>,
     pub users: UseTable,
     pub transactions: Rc<Transactions>,
     pub gate: Option<Rc<dyn Gate<E>>>,
@@ -86,6 +87,12 @@ impl<E: Env> VpoolTable<E> {
     pub fn transactions(&self, pool: Uuid) -> Result<Rc<Transactions>, Refusal> {
         let pool = if self.env.planted(Bug::SharedPromises) { self.uuids()[0] } else { pool };
         let found = self.open.borrow().get(&pool).map(|pool| pool.transactions.clone());
+        found.ok_or_else(|| self.absence(pool))
+    }
+
+    /// The margin of a pool's vpool.
+    pub fn margin(&self, pool: Uuid) -> Result<Rc<SpaceMargin>, Refusal> {
+        let found = self.open.borrow().get(&pool).map(|pool| pool.margin.clone());
         found.ok_or_else(|| self.absence(pool))
     }
 

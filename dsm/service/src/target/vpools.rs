@@ -10,7 +10,9 @@ use daos_xstream::{Bug, Clock, Env, rpc::Status};
 use uuid::Uuid;
 
 use super::{
-    GateRecord, Target, UseTable, gate, identity, pool_directory,
+    GateRecord, Target, UseTable, gate, identity,
+    margin::{self, SpaceMargin},
+    pool_directory,
     scrub::Health,
     tending::Tended,
     transaction::{Phase, Transactions},
@@ -45,7 +47,8 @@ impl<E: Env> Target<E> {
             let users = self.uses.load(&vpool).await?;
             let transactions = self.decisions.load_transactions(&vpool).await?;
             let records = gate::load(&vpool).await?;
-            self.keep(uuid, vpool, users, (transactions, records))
+            let margin = margin::load(&vpool).await;
+            self.keep(uuid, vpool, users, (transactions, records, margin))
         };
         self.pools.one_at_a_time(uuid, open).await
     }
@@ -135,7 +138,7 @@ impl<E: Env> Target<E> {
         uuid: Uuid,
         vpool: Pool<E>,
         users: UseTable,
-        (transactions, records): (Transactions, Vec<GateRecord>),
+        (transactions, records, margin): (Transactions, Vec<GateRecord>, u64),
     ) -> Result<(), Refusal> {
         // Before that, an engine of the release before may have to open it.
         if self.shared.has_level_2.get() || self.shared.links.borrow().is_none() {
@@ -153,6 +156,7 @@ impl<E: Env> Target<E> {
             history: Rc::default(),
             accounts: Rc::default(),
             settling: Rc::default(),
+            margin: SpaceMargin::new(margin),
             users,
             gate: self.new_gate(uuid, &transactions, records),
             transactions,

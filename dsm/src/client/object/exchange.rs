@@ -14,7 +14,7 @@ use crate::{
     },
     rpc::{
         module,
-        object::{CALL_PLACE, set_call},
+        object::{CALL_PLACE, set_call, set_gathered},
         object_procedure as procedure,
     },
 };
@@ -64,6 +64,9 @@ impl<E: Env> ObjectIo<E> {
             if let Some(call) = &call {
                 let place = if procedure == procedure::TRANSACT { 0 } else { CALL_PLACE };
                 set_call(body, place, call.number());
+                if self.container.stores_gathered() && procedure != procedure::TRANSACT {
+                    set_gathered(body, true);
+                }
             }
         };
         // An attempt may have been carried out, or still be.

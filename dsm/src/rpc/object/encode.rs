@@ -278,6 +278,14 @@ pub(crate) fn set_remote(body: &mut [u8], remote: RemoteBuffer) {
 /// Where the body of a change says which call of its client it is; that of a transaction begins with it.
 pub(crate) const CALL_PLACE: usize = std::mem::offset_of!(ObjectHeader, client);
 
+/// Sets or clears [`flags::GATHERED`] in the body of a change.
+pub(crate) fn set_gathered(body: &mut [u8], is_gathered: bool) {
+    if let Ok((header, _)) = <ObjectHeader as zerocopy::FromBytes>::mut_from_prefix(body) {
+        let others = header.flags.get() & !flags::GATHERED;
+        header.flags.set(if is_gathered { others | flags::GATHERED } else { others });
+    }
+}
+
 /// Says at `place` of a body which call of its client it is.
 pub(crate) fn set_call(body: &mut [u8], place: usize, call: CallNumber) {
     let (client, call) = call.to_wire();

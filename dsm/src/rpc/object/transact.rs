@@ -220,6 +220,16 @@ pub fn encode_part(
     parts[start..start + size_of::<PartHeader>()].copy_from_slice(header.as_bytes());
 }
 
+/// Sets or clears [`flags::GATHERED`] in all parts of a transaction.
+pub fn flag_parts(mut parts: &mut [u8], is_gathered: bool) {
+    while let Ok((header, rest)) = PartHeader::mut_from_prefix(parts)
+        && let Some((body, after)) = rest.split_at_mut_checked(header.length.get() as usize)
+    {
+        super::set_gathered(body, is_gathered);
+        parts = after;
+    }
+}
+
 /// Appends the body of a transaction: with its parts, or with the place of the buffer that holds them.
 pub fn encode_transact(body: &mut Vec<u8>, parts: &[u8], remote: Option<RemoteBuffer>) {
     let place = remote.unwrap_or_default();

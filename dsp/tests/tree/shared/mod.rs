@@ -2,6 +2,7 @@
 
 mod attributes;
 mod cluster;
+mod credits;
 mod edits;
 mod full;
 mod locks;

@@ -21,7 +21,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 type Log = Rc<RefCell<Vec<String>>>;
 
-/// A mount that is told of so much room, and its log.
+/// A mount that is told of so much room where there are no credits, and its log.
 pub(super) fn mount_with(tree: &Tree, write_back: bool, room: u64) -> (Mount<SimEnv>, Log) {
     let log = Log::default();
     let lines = log.clone();
@@ -180,8 +180,8 @@ fn a_mount_whose_lease_was_broken_reports_its_loss_and_names_the_file() {
 }
 
 #[test]
-fn with_little_room_nothing_is_gathered_and_the_write_that_lacks_space_fails() {
-    let cluster = Cluster::sized(2, 2, true, 64 << 20);
+fn without_credits_and_with_little_room_nothing_is_gathered_and_the_write_that_lacks_space_fails() {
+    let cluster = Cluster::of_level(3, 3, 64 << 20, 2);
     cluster.run(&cluster.client(), |tree| async move {
         let (mount, log) = mount_with(&tree, true, 1 << 20);
         let (file, mut size) = (create(&mount, &mount.root(), "file").await, 0);
@@ -216,6 +216,7 @@ fn a_file_whose_unlink_is_gathered_cannot_be_opened() {
 #[test]
 fn a_file_whose_data_was_lost_replaces_no_other() {
     let cluster = Cluster::sized(2, 2, true, 64 << 20);
+    cluster.sim.plant(daos_dsm_service::quota_canaries::FORGOTTEN_CREDIT);
     cluster.run(&cluster.client(), |tree| async move {
         let (mount, old) = (mount(&tree, true), vec![1; 16 << 20]);
         let root = mount.root();

@@ -256,7 +256,7 @@ fn one_more(uid: u32, amount: QuotaAmount, (what, remedy, flag): (&str, &str, &s
 
 impl Tables {
     /// The containers that count for a subject. For a default, all that may.
-    pub(super) fn members(&self, subject: QuotaSubject) -> Vec<Uuid> {
+    pub(in crate::pool_service) fn members(&self, subject: QuotaSubject) -> Vec<Uuid> {
         match subject {
             QuotaSubject::User(uid) => self.ledger.of_users.of(uid),
             QuotaSubject::Group(gid) => self.ledger.of_groups.of(gid),

@@ -2,9 +2,10 @@
 //!
 //! # Invariants
 //!
-//! * A container's *bound* is its last count and all that it was lent since. The bounds of a subject's containers add up to no more
-//!   than its quota, or its overdraft. Bounds are volatile: a new leader recalls and counts before it lends.
-//! * A loan recalls only its own container while there is room. All containers of its subjects are recalled before a refusal.
+//! * A container's *bound* is its last count and all that it was lent since. The bounds and credits of a subject's containers add
+//!   up to no more than its quota, or its overdraft. Bounds are volatile: a new leader recalls and counts before it lends.
+//! * A loan recalls only its own container while there is room. All containers of its subjects are recalled before a refusal,
+//!   and so are their credits.
 //! * Then the history of the owner's containers gives way, the oldest first. None does for a quota that another user can fill.
 //! * Locks are taken in this order: container, owner, gate, group. So no loan overlaps with a recall of its container.
 
@@ -105,7 +106,7 @@ struct Limit {
     quota: u64,
     /// Where the overdraft begins.
     base: u64,
-    /// The bounds of all its containers.
+    /// The bounds and credits of all its containers.
     taken: u64,
     /// Its containers that are open.
     borrowers: u64,
@@ -173,6 +174,7 @@ impl<E: Env> PoolService<E> {
         let (request, turn) =
             (Request { container, uid, asker, cost }, pool.locks.turn(QuotaSubject::User(uid)));
         let _turn = turn.lock.acquire().await;
+        pool.tables.borrow_mut().container(container)?.sharing.unless_recalling(self.env.clock().now())?;
         let Some(mut shortage) = self.lend_patiently(pool, request).await? else { return Ok(()) };
         let subject = shortage.limit.subject.unwrap_or(QuotaSubject::Container(container));
         let (aged, mut keep_ms) = pool.tables.borrow().with_history(subject, uid);
@@ -264,6 +266,7 @@ impl<E: Env> PoolService<E> {
                 limit.subject.map_or(vec![container], |subject| pool.tables.borrow().members(subject));
             wanted.extend(members.iter().filter(|member| !counted.contains_key(member)));
             if wanted.is_empty() {
+                self.recall_for_quota(pool, &members)?;
                 let pending: u64 = members.iter().map(|member| counted[member].pending_bytes).sum();
                 let at_rest = Limit { taken: limit.taken.saturating_sub(pending), ..limit };
                 return Ok(Some(Shortage { may_pass: at_rest.room(cost.purpose) >= cost.bytes, limit }));
@@ -289,6 +292,7 @@ impl<E: Env> PoolService<E> {
                     let state = &tables.containers[&member];
                     // One without a bound was made during the count, and has had no loan.
                     taken = taken.saturating_add(state.sharing.bound.get().unwrap_or(0));
+                    taken = taken.saturating_add(tables.credits.of_container(member));
                     borrowers += u64::from(!state.handles.is_empty());
                 }
                 tables.ledger.debts.get(&subject).copied().filter(|debt| debt.quota == quota)
@@ -298,7 +302,8 @@ impl<E: Env> PoolService<E> {
             limits.push(Limit { subject: Some(subject), quota, base, taken, borrowers });
         }
         let quota = pool.tables.borrow_mut().container(container)?.settings.quota;
-        let taken = weight.data_bytes + weight.pending_bytes;
+        let credited = pool.tables.borrow().credits.of_container(container);
+        let taken = weight.data_bytes + weight.pending_bytes + credited;
         limits.extend((quota > 0).then_some(Limit {
             subject: None,
             quota,
@@ -329,6 +334,17 @@ impl<E: Env> PoolService<E> {
 }
 
 impl Tables {
+    /// What the hard quotas of a container surely leave beside all bounds and credits. `None`: it has none.
+    pub(in crate::pool_service) fn room_under_hard_quotas(&self, container: Uuid) -> Option<u64> {
+        let taken = |member: Uuid| {
+            let bound = self.containers[&member].sharing.bound.get().unwrap_or(u64::MAX);
+            bound.saturating_add(self.credits.of_container(member))
+        };
+        let room =
+            |(subject, quota)| self.members(subject).into_iter().map(taken).fold(quota, u64::saturating_sub);
+        self.quotas_of(container).map(room).min()
+    }
+
     /// Whether containers of another owner than `uid` count for a subject.
     fn is_shared(&self, subject: QuotaSubject, uid: u32) -> bool {
         self.members(subject).iter().any(|member| self.containers[member].record.ownership.owner.uid != uid)
@@ -399,12 +415,17 @@ async fn recall_and_count<E: Env>(
     containers: BTreeSet<Uuid>,
 ) -> Result<BTreeMap<Uuid, Weight>, Refusal> {
     let containers = Vec::from_iter(containers);
+    let drawn_by =
+        |uuid: &Uuid| pool.tables.borrow().containers.get(uuid).map_or(0, |state| state.sharing.drawn.get());
+    let drawn_before: BTreeMap<Uuid, u64> = containers.iter().map(|uuid| (*uuid, drawn_by(uuid))).collect();
     // In two rounds: a transaction may end on one target after another one has counted its part.
     let recalled = weigh(pool, &containers, Weighing::Recall).await?;
     let mut counted = weigh(pool, &containers, Weighing::Count).await?;
     let tables = pool.tables.borrow();
     for (container, weight) in &mut counted {
-        weight.pending_bytes = recalled[container].pending_bytes;
+        // The rounds may have missed the draws on a credit that has ended meanwhile.
+        let drawn = drawn_by(container).saturating_sub(drawn_before[container]);
+        weight.pending_bytes = recalled[container].pending_bytes + drawn;
         if let Some(state) = tables.containers.get(container) {
             state.sharing.bound.set(Some(weight.bytes + weight.pending_bytes));
         }

@@ -3,6 +3,7 @@
 //! # Invariants
 //!
 //! * Allowances are recalled before a change is stored. So no target keeps an old one, wherever the leader fails.
+//! * Credits are recalled before that. Their holders need loans to store what they have gathered.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +29,9 @@ use super::{
     loans::{Weighing, weigh},
 };
 use crate::{
-    pool_service::{Ask, PoolService, command::Command, container::no_container, state::PoolState},
+    pool_service::{
+        Ask, PoolService, command::Command, container::no_container, credits::Drained, state::PoolState,
+    },
     refusal::Refusal,
 };
 
@@ -41,6 +44,7 @@ const REPORT_KEPT: Duration = Duration::from_secs(1);
 pub struct Recalled<'a, E: Env> {
     pool: &'a PoolState<E>,
     _gate: Share,
+    _drained: Option<Drained>,
 }
 
 impl<E: Env> Drop for Recalled<'_, E> {
@@ -50,13 +54,18 @@ impl<E: Env> Drop for Recalled<'_, E> {
 }
 
 /// Recalls the allowances of a subject's containers, and those of handles that are opened meanwhile.
-async fn recall<E: Env>(pool: &PoolState<E>, subject: QuotaSubject) -> Result<Recalled<'_, E>, Refusal> {
-    let recalled = Recalled { pool, _gate: pool.locks.stop_loans().await };
+/// Unless the subject's space stays as it is, its credits are `drained`.
+async fn recall<E: Env>(
+    pool: &PoolState<E>,
+    subject: QuotaSubject,
+    drained: Option<Drained>,
+) -> Result<Recalled<'_, E>, Refusal> {
+    let recalled = Recalled { pool, _gate: pool.locks.stop_loans().await, _drained: drained };
     let members = {
         let mut tables = pool.tables.borrow_mut();
         tables.ledger.is_changing = true;
         let members = tables.members(subject);
-        members.iter().for_each(|member| tables.containers[member].sharing.bound.set(None));
+        members.iter().for_each(|member| tables.containers[member].sharing.forget_room());
         members
     };
     weigh(pool, &members, Weighing::Recall).await?;
@@ -86,10 +95,14 @@ impl<E: Env> PoolService<E> {
             return Err(Refusal::new(Status::INVALID, "only users have limits of containers and handles"));
         }
         if self.system_outcome(ask.request())?.is_none() {
+            let drained = match change.bytes {
+                Some(_) => Some(self.drain_credits(&pool, subject).await?),
+                None => None,
+            };
             if let Some(bytes) = change.bytes.filter(|_| !change.force) {
                 self.unless_exceeded(&pool, subject, bytes).await?;
             }
-            let _recalled = recall(&pool, subject).await?;
+            let _recalled = recall(&pool, subject, drained).await?;
             self.admit(ask)?;
             self.change_system_once(ask.request(), || {
                 let before = pool.tables.borrow().ledger.record(subject);
@@ -188,7 +201,8 @@ impl<E: Env> PoolService<E> {
                 return Err(Refusal::new(Status::NOT_PERMITTED, text));
             }
         }
-        let recalled = recall(pool, QuotaSubject::Container(container)).await?;
+        let subject = QuotaSubject::Container(container);
+        let recalled = recall(pool, subject, Some(self.drain_credits(pool, subject).await?)).await?;
         let bytes = weigh(pool, &[container], Weighing::Report).await?[&container].bytes;
         if asking.is_some() {
             // An S3 gateway hands over each new bucket, so that must not be a way round a quota.
@@ -331,6 +345,13 @@ impl<E: Env> PoolService<E> {
                 .then_some((*uuid, weight))
         };
         let mut weights: BTreeMap<_, _> = all.iter().filter_map(recent).collect();
+        if let Some(own) = container.filter(|own| all.contains(own)) {
+            let sharing = pool.tables.borrow_mut().container(own)?.sharing.clone();
+            let round = async { Ok(weigh(pool, &[own], Weighing::Report).await?[&own]) };
+            let weight = sharing.weights.shared((&self.env, pool), Duration::ZERO, round).await?;
+            sharing.reported.set(Some((now, weight)));
+            weights.insert(own, weight);
+        }
         let unknown: Vec<_> = all.into_iter().filter(|uuid| !weights.contains_key(uuid)).collect();
         for (uuid, weight) in weigh(pool, &unknown, Weighing::Report).await? {
             weights.insert(uuid, weight);

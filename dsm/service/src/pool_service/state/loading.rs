@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::{ContainerState, Destruction, OpenHandle, Owner, PoolState, Tables, incomplete};
 use crate::{
-    pool_service::{Reach, calls::Calls, map_records, old_clients::WAITED_FOR},
+    pool_service::{Reach, calls::Calls, credits::Book, map_records, old_clients::WAITED_FOR},
     rdb::{
         Batch, Rdb, Table, is_reserved,
         records::{self, ContainerRecord, ContainerSettings, HandleRecord, Kind, SnapshotRecord},
@@ -137,6 +137,11 @@ impl<E: Env> PoolState<E> {
             // Whoever has it open may have been lent the right to believe what he has read.
             let cached_until = if found.handles.is_empty() { Time(0) } else { now + WAITED_FOR };
             tables.add_container(uuid, ContainerState { cached_until, ..found.state()? });
+        }
+        for (handle, record) in Book::load(&rdb).await? {
+            if tables.container_of.contains_key(&handle) && record.bytes > 0 {
+                tables.credits.grant(handle, record);
+            }
         }
         Ok(Self::with(uuid, (rdb, reach), tables, calls))
     }

@@ -128,6 +128,11 @@ impl<E: Env> Host<E> {
         });
     }
 
+    /// How many orders have asked its vpools about their space, or that of containers.
+    pub fn space_orders(&self) -> u64 {
+        self.shared.space_orders.get()
+    }
+
     /// Whether the engine serves clients.
     pub fn is_in_service(&self) -> bool {
         self.target.lease.is_in_service()

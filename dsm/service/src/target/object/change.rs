@@ -137,7 +137,7 @@ impl<E: Env> ObjectService<E> {
     ) {
         let writer = writer_of(handle, request, &responder);
         let vpool = handle.container.pool();
-        let is_charged = handle.allowance.take(Change::One(procedure, request));
+        let is_charged = handle.admits(Change::One(procedure, request));
         let made =
             match !is_charged || vpool.is_pressed() || update::goes_to_blocks(&handle.container, request) {
                 // It has to wait for an allowance, its turn, or the block tier, and is treated as if the log were full.
@@ -165,14 +165,14 @@ impl<E: Env> ObjectService<E> {
             // The log fills too fast, the log or the media are full, it is early, a page is absent, or it must be settled why the change is refused.
             Err(_) => {
                 let (service, handle, body) = (self.clone(), handle.clone(), body.to_vec());
-                let pending = is_charged.then(|| handle.allowance.pending(Change::One(procedure, request)));
+                let pending = is_charged.then(|| handle.admitted(Change::One(procedure, request)));
                 self.env.scheduler().spawn(Class::Foreground, "wait for room", async move {
                     let store_and_change = async {
                         let request = ObjectRequest::parse(procedure, &body)?;
                         let change = Change::One(procedure, &request);
                         let _pending = match pending {
-                            None => service.charge(&handle, request.call(), change, &responder).await?,
-                            charged => charged,
+                            None => service.admit_change(&handle, request.call(), change, &responder).await?,
+                            Some(admitted) => admitted,
                         };
                         let (vpool, bytes) = (handle.container.pool(), || IoBuffer::copy_of(request.data()));
                         let data = match update::goes_to_blocks(&handle.container, &request) {
@@ -208,7 +208,7 @@ impl<E: Env> ObjectService<E> {
             let pull_and_change = async {
                 let request = ObjectRequest::parse(Procedure::Update, &body)?;
                 let change = Change::One(Procedure::Update, &request);
-                let _pending = service.charge(&handle, request.call(), change, &responder).await?;
+                let _pending = service.admit_change(&handle, request.call(), change, &responder).await?;
                 let staged =
                     ticket.and_then(|ticket| handle.staging.take(responder.peer(), ticket, &request));
                 let making = ticket

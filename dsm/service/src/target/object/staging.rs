@@ -165,7 +165,15 @@ impl<E: Env> ObjectService<E> {
         let buffer = self.pull(handle, &request, responder).await?;
         let _queued = self.target.queue_write(request.data_length());
         // It does not wait for space: its update will.
-        let data = update::store_large(handle.container.pool(), &request, buffer, async || false).await?;
+        let vpool = handle.container.pool();
+        if !handle.margin.admits(vpool, || request.room()) {
+            return Err(Refusal::new(
+                Status::TRY_AGAIN,
+                "the vpool keeps its last room for gathered changes",
+            ));
+        }
+        let _taken = handle.margin.taken(request.room());
+        let data = update::store_large(vpool, &request, buffer, async || false).await?;
         if data.bytes.is_some() {
             return Err(unfit());
         }

@@ -47,7 +47,7 @@ impl<E: Env> ObjectService<E> {
             };
             if self.is_free_here(handle, &parts)
                 && !parts.iter().any(|part| is_long(handle.container.pool(), part))
-                && handle.allowance.take(Change::Transaction(&parts))
+                && handle.admits(Change::Transaction(&parts))
                 && let Ok(Ok(sealed)) = handle
                     .container
                     .pool()
@@ -109,7 +109,7 @@ impl<E: Env> ObjectService<E> {
         };
         let parts = parse_parts(parts)?;
         let _pending =
-            self.charge(handle, Some(transact.call), Change::Transaction(&parts), responder).await?;
+            self.admit_change(handle, Some(transact.call), Change::Transaction(&parts), responder).await?;
         let here = self.target.siblings.ordinal(handle.pool);
         if parts.iter().any(|part| part.target != here) {
             return self.target.coordinator.transact_across(handle, transact.call, &parts, responder).await;

@@ -9,7 +9,7 @@
 use std::{collections::BTreeMap, rc::Rc};
 
 use daos_dsm::rpc::{
-    object::{CallNumber, TransactPart},
+    object::{CallNumber, TransactPart, flag_parts},
     target::{Answer, IfHeld, Order, TransactShare},
 };
 use daos_types::Epoch;
@@ -179,7 +179,11 @@ impl<E: Env> Coordinator<E> {
         let transaction = Uuid::from_u64_pair(rng.next_u64(), rng.next_u64());
         let (at, is_there) =
             ((pool, handle.container_uuid()), |ordinal| self.siblings.has_target(pool, ordinal));
-        let shares = Peers::new(&self.env).shares_of(parts, transaction, at, is_there)?;
+        let mut shares = Peers::new(&self.env).shares_of(parts, transaction, at, is_there)?;
+        // Without a margin nobody has a credit. The system may then have engines that cannot read the flag.
+        if !handle.margin.is_kept() {
+            shares.values_mut().for_each(|share| flag_parts(&mut share.parts, false));
+        }
         let (here, wants_promises) = (self.siblings.ordinal(pool), self.wants_promises(pool));
         // If nobody else changes anything the others only have their say, and hold still meanwhile.
         let is_alone = parts.iter().all(|part| part.target == here || !part.changes());

@@ -14,6 +14,7 @@ use daos_dsm::{
     access::Capabilities,
     rpc::{
         Malformed,
+        credits::Draw,
         object::{
             CallNumber, ObjectRequest, Procedure, RecordKind, RecordRef, TransactPart, flags, parse_parts,
         },
@@ -35,6 +36,8 @@ use crate::{
         Failed, Handle, Uses,
         aging::{Aging, Patience},
         check_awaited,
+        cost::Change,
+        margin::Taken,
         object::{
             self, access_of, check_permitted, note_change,
             update::{self, Pulled},
@@ -308,6 +311,14 @@ impl<E: Env> Executor<E> {
         (role, if_held): (Role, IfHeld),
     ) -> Result<Prepared, Refusal> {
         let parts = parse_parts(&share.parts)?;
+        // The coordinator has admitted the whole transaction to its own vpool.
+        let taken = match role == Role::Follows && parts.iter().any(TransactPart::changes) {
+            true => match self.admit_share(share.pool, handle, &parts).await {
+                Err(refusal) if refusal.status == Status::TRY_AGAIN => return Ok(Prepared::Busy),
+                taken => Some(taken?),
+            },
+            false => None,
+        };
         let keys: BTreeSet<HoldKey> =
             parts.iter().flat_map(|part| keys_held(share.container, part)).collect();
         if if_held == IfHeld::Yield && keys.iter().any(|key| own.holds.is_held(key)) {
@@ -361,13 +372,32 @@ impl<E: Env> Executor<E> {
             }
         };
         self.retries.with_room(&vpool, share.pool, rehearse).await?;
-        own.holds.reserve(share.transaction, self.uses.reserve((share.pool, share.container), &parts)?);
+        let for_notes = self.uses.reserve((share.pool, share.container), &parts)?;
+        own.holds.reserve(share.transaction, Some(Box::new((for_notes, taken))));
         let rests =
             |part: &TransactPart<'_>| part.request.records().any(|record| record.kind.is_about_data());
         if role == Role::Follows && parts.iter().any(rests) {
             let _ = vpool.flush().await?;
         }
         Ok(Prepared::Since(since))
+    }
+
+    /// Finds room beside the margin, or in the credit of `handle`, for the parts of another vpool's transaction and for their promise.
+    async fn admit_share(
+        &self,
+        pool: Uuid,
+        handle: Uuid,
+        parts: &[TransactPart<'_>],
+    ) -> Result<Taken, Refusal> {
+        let (margin, vpool, change) =
+            (self.pools.margin(pool)?, self.pools.vpool(pool)?, Change::Transaction(parts));
+        let bytes = 2 * change.room();
+        match margin.take(&self.shared, (pool, &vpool), bytes).await {
+            Err(refusal) if change.is_gathered() => {
+                margin.draw(&self.shared, (pool, handle), Draw { bytes, call: None }, refusal).await
+            }
+            taken => taken,
+        }
     }
 
     /// Writes long extents to the block tier, by part: a file that grows by appends must not fill the memory tier.

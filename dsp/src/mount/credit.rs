@@ -1,0 +1,241 @@
+//! The credit of a mount with write-back: room that the pool and the quotas keep for what it gathers.
+//!
+//! ```text
+//! Absent ──► Asking ──► Held ──► Draining ──► Releasing ──► Absent
+//!              ├──► Absent       denied
+//!              └──► NotOffered   the system is below feature level 3; it is asked again now and then
+//! ```
+//!
+//! # Invariants
+//!
+//! * A credit is held until the mount has stored all that it had gathered, however long the leader is away.
+//! * From `Draining` on nothing is gathered. Only then may stores draw on the credit.
+//! * One task makes all requests, with rising numbers. A request that may have been granted is followed by a release.
+
+use std::{cell::Cell, rc::Rc, time::Duration};
+
+use daos_dsm::{
+    client::DsmError,
+    rpc::credits::{CREDIT_BYTES_MAX, CreditReply, CreditRequest, CreditVerb},
+};
+use daos_xstream::{Class, Either, Env, Spawn, Time, race, sync::Notify, timeout};
+
+use super::{Inner, storing::Reach};
+
+/// The first credit that is asked for.
+const FIRST_BYTES: u64 = 16 << 20;
+/// A credit that is too small is asked to become so many times what is needed.
+const GROWTH: u64 = 4;
+/// A credit for fewer dirty nodes is of no use.
+const NODES_MIN: u64 = 8;
+/// How long a credit that was denied or recalled is not asked for, and one that the system does not offer.
+const ASK_AGAIN: Duration = Duration::from_secs(1);
+const OFFERED_AGAIN: Duration = Duration::from_secs(60);
+/// A credit that has not been used for so long is released.
+const IDLE_MAX: Duration = Duration::from_secs(5);
+/// How long the end of a mount waits for the release. The close of its handle ends the credit, too.
+const RELEASE_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Phase {
+    #[default]
+    Absent,
+    Asking,
+    Held,
+    /// The mount stores what it has gathered.
+    Draining,
+    Releasing,
+    NotOffered,
+}
+
+#[derive(Default)]
+pub(super) struct Credit {
+    phase: Cell<Phase>,
+    bytes: Cell<u64>,
+    /// The size that is being asked for; 0 if none is.
+    wanted: Cell<u64>,
+    /// No more is asked for before then.
+    asks_from: Cell<Time>,
+    used_at: Cell<Time>,
+    /// The system has granted one, so all its engines know the flag of gathered changes.
+    was_granted: Cell<bool>,
+    is_ending: Cell<bool>,
+    /// More is wanted, or the mount ends.
+    changed: Notify,
+}
+
+impl Credit {
+    pub(super) fn phase(&self) -> Phase {
+        self.phase.get()
+    }
+
+    /// What changes may count on. The rest is for steps that are made twice.
+    pub(super) fn usable(&self) -> u64 {
+        self.bytes.get() / 4 * 3
+    }
+
+    pub(super) fn is_growing(&self) -> bool {
+        self.wanted.get() > 0
+    }
+
+    /// Whether gathered changes may rest on it.
+    pub(super) fn is_in_use(&self) -> bool {
+        matches!(self.phase(), Phase::Held | Phase::Draining)
+    }
+}
+
+/// Whether a request may succeed when it is repeated. Otherwise the handle is closed, and its credit has ended.
+fn may_pass(error: &DsmError) -> bool {
+    error.status().retry_helps()
+}
+
+impl<E: Env> Inner<E> {
+    /// Notes that changes need so much room, and asks ahead for a larger credit. True: it has begun to ask.
+    pub(super) fn want_credit(self: &Rc<Self>, room: u64) -> bool {
+        let (credit, now) = (&self.credit, self.now());
+        credit.used_at.set(now);
+        let is_short = match credit.phase() {
+            Phase::Absent | Phase::NotOffered => true,
+            Phase::Held => {
+                room > credit.usable() / 2 && credit.bytes.get() < CREDIT_BYTES_MAX && !credit.is_growing()
+            }
+            Phase::Asking | Phase::Draining | Phase::Releasing => false,
+        };
+        if !is_short || now < credit.asks_from.get() || credit.is_ending.get() {
+            return false;
+        }
+        credit.wanted.set(
+            room.saturating_mul(GROWTH).max(2 * credit.bytes.get()).clamp(FIRST_BYTES, CREDIT_BYTES_MAX),
+        );
+        if credit.phase() == Phase::Held {
+            credit.changed.notify_one();
+        } else {
+            credit.phase.set(Phase::Asking);
+            let inner = self.clone();
+            self.env.scheduler().spawn(Class::Foreground, "keep a credit", async move {
+                let (phase, pause) = inner.keep_credit().await;
+                inner.credit.wanted.set(0);
+                inner.credit.asks_from.set(inner.now() + pause);
+                inner.enter(phase);
+            });
+        }
+        true
+    }
+
+    fn enter(&self, phase: Phase) {
+        self.credit.phase.set(phase);
+        self.stored.notify_all();
+    }
+
+    async fn tell_leader(&self, verb: CreditVerb) -> Result<Option<CreditReply>, DsmError> {
+        let request = CreditRequest { number: self.leases.stamp(), verb };
+        self.shared.targets.handle().credit(request).await
+    }
+
+    async fn ask_for_credit(&self) -> Result<Option<CreditReply>, DsmError> {
+        let (credit, least) = (&self.credit, NODES_MIN * self.node_room());
+        let reply = self.tell_leader(CreditVerb::Ask { least, wanted: credit.wanted.get() }).await;
+        let bytes = if let Ok(Some(reply)) = &reply { reply.bytes } else { 0 };
+        if bytes < credit.wanted.take() {
+            credit.asks_from.set(self.now() + ASK_AGAIN);
+        }
+        credit.bytes.update(|before| before.max(bytes));
+        self.stored.notify_all();
+        reply
+    }
+
+    /// The life of one credit. Returns the phase that follows, and how long no other credit is asked for.
+    async fn keep_credit(self: &Rc<Self>) -> (Phase, Duration) {
+        let credit = &self.credit;
+        let mut pause = ASK_AGAIN;
+        match self.ask_for_credit().await {
+            Ok(None) => return (Phase::NotOffered, OFFERED_AGAIN),
+            Ok(Some(CreditReply { bytes: 0, .. })) => return (Phase::Absent, pause),
+            Ok(Some(CreditReply { is_recalled: false, .. }))
+                if credit.bytes.get() >= NODES_MIN * self.node_room() =>
+            {
+                credit.was_granted.set(true);
+                credit.used_at.set(self.now());
+                self.enter(Phase::Held);
+                if !self.until_recalled().await {
+                    pause = Duration::ZERO;
+                }
+                self.drain().await;
+            }
+            Ok(Some(_)) | Err(_) => {}
+        }
+        credit.bytes.set(0);
+        self.enter(Phase::Releasing);
+        while self.tell_leader(CreditVerb::Release).await.is_err_and(|error| may_pass(&error)) {
+            self.pause().await;
+        }
+        (Phase::Absent, pause)
+    }
+
+    /// Keeps the credit, and has it grow. False: the mount needs it no more.
+    async fn until_recalled(&self) -> bool {
+        let credit = &self.credit;
+        while !credit.is_ending.get() && self.now().since(credit.used_at.get()) < IDLE_MAX {
+            let reply = match credit.is_growing() {
+                true => self.ask_for_credit().await,
+                false => match race(self.tell_leader(CreditVerb::Wait), credit.changed.notified()).await {
+                    Either::First(reply) => reply,
+                    Either::Second(()) => continue,
+                },
+            };
+            match reply {
+                Ok(Some(CreditReply { bytes: 1.., is_recalled: false })) => {}
+                Err(error) if may_pass(&error) => self.pause().await,
+                _ => return true,
+            }
+        }
+        false
+    }
+
+    /// Stores all that rests on the credit. Meanwhile it tells each leader that stores may draw on it.
+    async fn drain(self: &Rc<Self>) {
+        self.credit.wanted.set(0);
+        self.enter(Phase::Draining);
+        let keep_telling = async {
+            loop {
+                if !matches!(
+                    self.tell_leader(CreditVerb::Stop).await,
+                    Ok(Some(CreditReply { bytes: 1.., .. }))
+                ) {
+                    self.pause().await;
+                }
+            }
+        };
+        let (Either::First(()) | Either::Second(())) = race(self.store_gathered(), keep_telling).await;
+    }
+
+    /// Stores all dirty nodes. The caller sees to it that nothing is gathered meanwhile.
+    async fn store_gathered(self: &Rc<Self>) {
+        let dirty: Vec<_> = self.dirty.borrow().values().map(|(node, _)| node.clone()).collect();
+        self.store_each(&dirty, Reach::Tidy).await;
+        // A write that waits for media keeps its node dirty. It has nothing to lose.
+        dirty.iter().for_each(|node| node.0.has_gathered.set(false));
+    }
+
+    /// Runs a store whose changes may draw on the credit.
+    pub(super) async fn on_credit<T>(&self, store: impl Future<Output = T>) -> T {
+        // Boxed: it would lie in this future twice.
+        let store = Box::pin(store);
+        match self.credit.was_granted.get() {
+            true => self.shared.targets.handle().as_gathered(store).await,
+            false => store.await,
+        }
+    }
+
+    /// Gives the credit back, and asks for no other.
+    pub(super) async fn end_credit(&self) {
+        self.credit.is_ending.set(true);
+        self.credit.changed.notify_one();
+        let released = async {
+            while !matches!(self.credit.phase(), Phase::Absent | Phase::NotOffered) {
+                self.stored.notified().await;
+            }
+        };
+        let _ = timeout(self.env.clock(), self.now() + RELEASE_MAX, released).await;
+    }
+}

@@ -1,0 +1,229 @@
+//! Credits for write-back: what they cost, and users who misuse them. `sim --filling` runs mounts into their limits under faults.
+
+use std::{cell::Cell, rc::Rc, time::Duration};
+
+use daos_dsm::rpc::credits::{CreditRequest, CreditVerb};
+use daos_dsm_service::Host;
+use daos_dsp::{FsError, Kind, NewEntry, mount::Mount};
+use daos_xstream::{Env, both, join_all, rpc::Status};
+use daos_xstream_sim::{Loss, Node, SimEnv};
+
+use super::{
+    MINUTE,
+    cluster::{Cluster, Tree, attributes},
+    mounts::{begin_until_ready, mount, mount_with},
+};
+
+const MIB: usize = 1 << 20;
+const SMALL_POOL_BYTES: u64 = 48 << 20;
+
+/// Makes a folder with so many closed files of `bytes`.
+async fn write_files(mount: &Mount<SimEnv>, name: &str, count: usize, bytes: usize) {
+    let new = |kind| NewEntry::new(kind, attributes());
+    let (folder, ..) = mount.make(&mount.root(), name.as_bytes(), new(Kind::Directory)).await.expect("made");
+    for number in 0..count {
+        let name = number.to_string();
+        let (file, ..) = mount.create(&folder, name.as_bytes(), new(Kind::File)).await.expect("made");
+        assert_eq!(mount.write(&file, 0, &vec![7; bytes]).await, Ok(bytes));
+        mount.close(&file).await.expect("closed");
+    }
+}
+
+/// Writes through the library until that fails. Returns the bytes that were written, and why it has ended.
+async fn fill(tree: &Tree, path: &str) -> (usize, FsError) {
+    let (file, mut size) = (tree.fs.create(path, attributes()).await.expect("made"), 0);
+    loop {
+        match file.write_at(size as u64, &vec![1; MIB / 2]).await {
+            Ok(()) => size += MIB / 2,
+            Err(error) => return (size, error),
+        }
+    }
+}
+
+/// Asks for all the credit that the handle can get.
+async fn hoard(tree: &Tree) -> u64 {
+    let request = CreditRequest { number: 1, verb: CreditVerb::Ask { least: 0, wanted: u64::MAX } };
+    tree.container.credit(request).await.expect("an answer").expect("a system with credits").bytes
+}
+
+/// A mount that has gathered two files, and is then frozen for so long.
+fn frozen_mount(cluster: &Cluster, time: Duration) -> (Node, Rc<Cell<bool>>) {
+    let (client, has_stored) = (cluster.client(), Rc::new(Cell::new(false)));
+    let told = has_stored.clone();
+    begin_until_ready(cluster, &client, move |tree, is_ready| {
+        let told = told.clone();
+        async move {
+            tree.fs.mkdir("/mine", attributes()).await.expect("made");
+            let mount = mount(&tree, true);
+            let (folder, _) =
+                mount.lookup(&mount.root(), b"mine").await.expect("an answer").0.expect("there");
+            for name in [b"0", b"1"] {
+                let new = NewEntry::new(Kind::File, attributes());
+                let (file, ..) = mount.create(&folder, name, new).await.expect("made");
+                assert_eq!(mount.write(&file, 0, &vec![7; MIB / 2]).await, Ok(MIB / 2));
+                mount.close(&file).await.expect("closed");
+            }
+            assert!(mount.counts().gathered_bytes > MIB as u64 / 2);
+            is_ready.set(true);
+            tree.sleep(time + Duration::from_secs(2)).await;
+            mount.end().await.expect("nothing is lost");
+            assert!(tree.fs.read_file("/mine/1").await == Ok(vec![7; MIB / 2]));
+            told.set(true);
+        }
+    });
+    client.freeze(time);
+    (client, has_stored)
+}
+
+fn space_orders(cluster: &Cluster, targets: u32) -> u64 {
+    let of_core =
+        |core| cluster.engines[0].env(core).locals().get::<Host<SimEnv>>().expect("it serves").space_orders();
+    (0..targets).map(of_core).sum()
+}
+
+#[test]
+fn far_from_any_limit_a_file_costs_no_more_requests_than_without_credits() {
+    let messages = |level, files| {
+        let cluster = Cluster::of_level(3, 3, 6 << 30, level);
+        let client = cluster.client();
+        let counted = client.clone();
+        cluster.run(&client, move |tree| async move {
+            let (mount, before) = (mount(&tree, true), counted.messages());
+            write_files(&mount, "d", files, 9000).await;
+            assert!(mount.has_unsynced());
+            mount.end().await.expect("stored");
+            counted.messages() - before
+        })
+    };
+    let (with, without) = (messages(3, 400), messages(2, 400));
+    // To get the credit, raise it twice and release it, and the requests that wait in between.
+    assert!(without > 800 && with <= without + 20, "{with} messages with credits, and {without} without");
+}
+
+#[test]
+fn two_hundred_mounts_cause_no_more_orders_about_space_than_one() {
+    const VPOOLS: u32 = 66;
+    let orders = |mounts: usize| {
+        let cluster = Cluster::sized(2, VPOOLS, true, u64::from(VPOOLS) * (16 << 30));
+        let before = space_orders(&cluster, VPOOLS);
+        cluster.run(&cluster.client(), move |tree| async move {
+            for number in 0..mounts {
+                tree.fs.mkdir(format!("/{number}"), attributes()).await.expect("made");
+            }
+            let work = async |number: usize| {
+                tree.sleep(Duration::from_millis(10 * number as u64)).await;
+                let own = tree.with_new_handle().await;
+                let mount = mount(&own, true);
+                let found = mount.lookup(&mount.root(), number.to_string().as_bytes()).await;
+                let (folder, _) = found.expect("an answer").0.expect("there");
+                let new = NewEntry::new(Kind::Directory, attributes());
+                mount.make(&folder, b"d", new).await.expect("made");
+                let new = NewEntry::new(Kind::File, attributes());
+                let (file, ..) = mount.create(&folder, b"file", new).await.expect("made");
+                for second in 0..3 {
+                    assert_eq!(mount.write(&file, 5000 * second, &[7; 5000]).await, Ok(5000));
+                    assert!(mount.has_unsynced(), "mount {number} writes through");
+                    tree.sleep(Duration::from_secs(1)).await;
+                }
+                mount.close(&file).await.and(mount.end().await).expect("stored");
+            };
+            join_all((0..mounts).map(work)).await;
+        });
+        space_orders(&cluster, VPOOLS) - before
+    };
+    let (one, many) = (orders(1), orders(200));
+    assert!(one > 0 && many <= one, "{one} orders for one mount, and {many} for 200");
+}
+
+#[test]
+fn in_a_wide_pool_questions_about_space_share_their_rounds() {
+    const VPOOLS: u32 = 66;
+    let cluster = Cluster::sized(2, VPOOLS, true, u64::from(VPOOLS) * (64 << 20));
+    let before = space_orders(&cluster, VPOOLS);
+    cluster.run(&cluster.client(), |tree| async move {
+        let pool = tree.container.pool();
+        let ask = async |_| both(pool.query(true), tree.container.query_with_space()).await;
+        let (exact, held) = join_all((0..50).map(ask)).await.remove(49);
+        let (exact, summary) = (exact.expect("an answer"), pool.space(MINUTE).await.expect("an answer"));
+        assert!(held.expect("an answer").space.is_some_and(|space| space.data_bytes > 0));
+        let summary = summary.expect("a wide pool");
+        let free: u64 =
+            exact.space.iter().map(|target| target.scm_bytes_free + target.block_bytes_free).sum();
+        assert_eq!((summary.levels.len(), summary.levels[0].bytes_free), (1, free));
+        assert!(
+            summary.parts_free(VPOOLS as usize).iter().all(|part| (0.8..1.0).contains(part)),
+            "{summary:?}"
+        );
+    });
+    // Of each kind one round for the first request, and one for those that came while it was under way.
+    assert!(space_orders(&cluster, VPOOLS) - before <= 4 * u64::from(VPOOLS));
+}
+
+#[test]
+fn what_a_silent_mount_has_gathered_outlasts_a_forged_flag_and_a_restart() {
+    for restarts in [false, true] {
+        let cluster = Cluster::sized(2, 2, true, SMALL_POOL_BYTES);
+        let (_client, has_stored) = frozen_mount(&cluster, Duration::from_secs(3));
+        if restarts {
+            cluster.restart(Loss::Power);
+        }
+        let (_, error) = cluster.run(&cluster.client(), |tree| async move {
+            tree.container.as_gathered(fill(&tree, "/forged")).await
+        });
+        assert_eq!(error.errno(), Status::NO_SPACE.0);
+        cluster.sim.run_until(MINUTE, || has_stored.get()).expect("the mount stores its files");
+    }
+}
+
+#[test]
+fn a_holder_that_draws_more_than_its_credit_takes_nothing_of_another_one() {
+    let cluster = Cluster::sized(2, 2, true, SMALL_POOL_BYTES);
+    let (_client, has_stored) = frozen_mount(&cluster, Duration::from_secs(3));
+    let (_, error) = cluster.run(&cluster.client(), |tree| async move {
+        assert!(hoard(&tree).await > MIB as u64);
+        let stop = CreditRequest { number: 2, verb: CreditVerb::Stop };
+        tree.container.credit(stop).await.expect("an answer");
+        tree.container.as_gathered(fill(&tree, "/forged")).await
+    });
+    assert_eq!(error.errno(), Status::NO_SPACE.0);
+    cluster.sim.run_until(MINUTE, || has_stored.get()).expect("the mount stores its files");
+}
+
+#[test]
+fn a_pool_fills_to_the_same_end_beside_an_idle_mount_and_a_hoarder() {
+    let filled = |has_company: bool| {
+        let cluster = Cluster::sized(2, 2, true, SMALL_POOL_BYTES);
+        let began = cluster.sim.elapsed();
+        let size = cluster.run(&cluster.client(), move |tree| async move {
+            let (idle, hoarder) = (tree.with_new_handle().await, tree.with_new_handle().await);
+            let (mount, log) = mount_with(&idle, has_company, 0);
+            write_files(&mount, "idle", 1, 100).await;
+            assert!(!has_company || hoard(&hoarder).await > MIB as u64);
+            let (size, error) = fill(&tree, "/file").await;
+            assert_eq!(error.errno(), Status::NO_SPACE.0);
+            assert_eq!(hoarder.container.query().await.is_err(), has_company, "the hoarder is evicted");
+            assert!(idle.container.query().await.is_ok() && log.borrow().is_empty());
+            size
+        });
+        (size, cluster.sim.elapsed() - began)
+    };
+    let ((alone, short), (beside, long)) = (filled(false), filled(true));
+    assert!(beside + MIB >= alone, "{beside} bytes of {alone}");
+    assert!(long < short + Duration::from_secs(13), "{long:?}");
+}
+
+#[test]
+fn a_late_release_does_not_end_a_later_credit() {
+    let cluster = Cluster::new(2, 2);
+    cluster.run(&cluster.client(), |tree| async move {
+        let tell = async |number, verb| {
+            let reply = tree.container.credit(CreditRequest { number, verb }).await;
+            reply.expect("an answer").expect("a system with credits").bytes
+        };
+        let ask = CreditVerb::Ask { least: 0, wanted: MIB as u64 };
+        assert_eq!([tell(5, ask).await, tell(4, CreditVerb::Release).await], [MIB as u64, 0]);
+        assert_eq!(tell(6, CreditVerb::Wait).await, MIB as u64);
+        assert_eq!([tell(8, CreditVerb::Release).await, tell(7, ask).await], [0, 0]);
+        assert_eq!(tell(9, CreditVerb::Wait).await, 0);
+    });
+}
