@@ -170,12 +170,11 @@ async fn set_quota(env: &SimEnv, door: &Door, is_hard: bool, bytes: u64) -> Resu
         let container = pool.container_open(name("home"), OpenOptions::WRITE).await?;
         // This kind cannot be set below the use, which still grows.
         let mut set = PropertiesSet { quota: Some(bytes), ..PropertiesSet::default() };
-        while container
-            .properties_set(&set)
-            .await
-            .is_err_and(|error| error.to_string().contains("more than a quota"))
-        {
-            set.quota = set.quota.map(|quota| quota + (2 << 20));
+        while let Err(error) = container.properties_set(&set).await {
+            if !error.to_string().contains("more than a quota") {
+                return Err(error);
+            }
+            set.quota = set.quota.map(|quota| quota + quota / 2);
         }
         pool.disconnect().await
     };

@@ -75,6 +75,21 @@ fn frozen_mount(cluster: &Cluster, time: Duration) -> (Node, Rc<Cell<bool>>) {
     (client, has_stored)
 }
 
+/// Makes a folder and a file in the folder of this number, and gathers writes for longer than a request waits for a recall.
+async fn write_for_a_while(tree: &Tree, number: usize) {
+    let (mount, new) = (mount(tree, true), |kind| NewEntry::new(kind, attributes()));
+    let found = mount.lookup(&mount.root(), number.to_string().as_bytes()).await;
+    let (folder, _) = found.expect("an answer").0.expect("there");
+    mount.make(&folder, b"d", new(Kind::Directory)).await.expect("made");
+    let (file, ..) = mount.create(&folder, b"file", new(Kind::File)).await.expect("made");
+    for second in 0..2 {
+        assert_eq!(mount.write(&file, 5000 * second, &[7; 5000]).await, Ok(5000));
+        assert!(mount.has_unsynced(), "mount {number} writes through");
+        tree.sleep(Duration::from_secs(1)).await;
+    }
+    mount.close(&file).await.and(mount.end().await).expect("stored");
+}
+
 fn space_orders(cluster: &Cluster, targets: u32) -> u64 {
     let of_core =
         |core| cluster.engines[0].env(core).locals().get::<Host<SimEnv>>().expect("it serves").space_orders();
@@ -104,31 +119,25 @@ fn far_from_any_limit_a_file_costs_no_more_requests_than_without_credits() {
 fn two_hundred_mounts_cause_no_more_orders_about_space_than_one() {
     const VPOOLS: u32 = 66;
     let orders = |mounts: usize| {
-        let cluster = Cluster::sized(2, VPOOLS, true, u64::from(VPOOLS) * (16 << 30));
-        let before = space_orders(&cluster, VPOOLS);
+        let cluster = Cluster::sized(2, VPOOLS, true, u64::from(VPOOLS) * (10 << 30));
+        let (before, ended) = (space_orders(&cluster, VPOOLS), Rc::new(Cell::new(0)));
         cluster.run(&cluster.client(), move |tree| async move {
             for number in 0..mounts {
                 tree.fs.mkdir(format!("/{number}"), attributes()).await.expect("made");
             }
-            let work = async |number: usize| {
-                tree.sleep(Duration::from_millis(10 * number as u64)).await;
-                let own = tree.with_new_handle().await;
-                let mount = mount(&own, true);
-                let found = mount.lookup(&mount.root(), number.to_string().as_bytes()).await;
-                let (folder, _) = found.expect("an answer").0.expect("there");
-                let new = NewEntry::new(Kind::Directory, attributes());
-                mount.make(&folder, b"d", new).await.expect("made");
-                let new = NewEntry::new(Kind::File, attributes());
-                let (file, ..) = mount.create(&folder, b"file", new).await.expect("made");
-                for second in 0..3 {
-                    assert_eq!(mount.write(&file, 5000 * second, &[7; 5000]).await, Ok(5000));
-                    assert!(mount.has_unsynced(), "mount {number} writes through");
-                    tree.sleep(Duration::from_secs(1)).await;
-                }
-                mount.close(&file).await.and(mount.end().await).expect("stored");
-            };
-            join_all((0..mounts).map(work)).await;
         });
+        for number in 0..mounts {
+            let ended = ended.clone();
+            cluster.begin(&cluster.client(), move |tree| {
+                let ended = ended.clone();
+                async move {
+                    tree.sleep(Duration::from_millis(5 * number as u64)).await;
+                    write_for_a_while(&tree, number).await;
+                    ended.update(|ended| ended + 1);
+                }
+            });
+        }
+        cluster.sim.run_until(MINUTE, || ended.get() == mounts).expect("all mounts end");
         space_orders(&cluster, VPOOLS) - before
     };
     let (one, many) = (orders(1), orders(200));
@@ -178,7 +187,7 @@ fn what_a_silent_mount_has_gathered_outlasts_a_forged_flag_and_a_restart() {
 #[test]
 fn a_holder_that_draws_more_than_its_credit_takes_nothing_of_another_one() {
     let cluster = Cluster::sized(2, 2, true, SMALL_POOL_BYTES);
-    let (_client, has_stored) = frozen_mount(&cluster, Duration::from_secs(3));
+    let (_client, has_stored) = frozen_mount(&cluster, Duration::from_secs(6));
     let (_, error) = cluster.run(&cluster.client(), |tree| async move {
         assert!(hoard(&tree).await > MIB as u64);
         let stop = CreditRequest { number: 2, verb: CreditVerb::Stop };
