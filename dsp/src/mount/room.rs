@@ -10,12 +10,14 @@ use std::{rc::Rc, time::Duration};
 
 use daos_dsm::rpc::credits::room_for;
 use daos_dsr::{class::CELL_BYTES, client::TargetObjects};
-use daos_xstream::Env;
+use daos_xstream::{Env, Time, timeout};
 
 use super::{Inner, Node, credit::Phase, node::Contents, storing::Reach};
 
 /// Dirty nodes beyond which callers wait.
 const DIRTY_MAX: usize = 2048;
+/// A caller that waits for credit has nodes stored again after this time. They may have been in the middle of a store.
+const SCHEDULE_AGAIN: Duration = Duration::from_millis(20);
 /// The keys and attributes of a change of an entry and of its folder's times, and their records.
 const ENTRY_BYTES: u64 = 1024;
 const ENTRY_RECORDS: u64 = 16;
@@ -104,40 +106,45 @@ impl<E: Env> Inner<E> {
         if !self.options.write_back {
             return false;
         }
-        let (mut has_scheduled, mut has_asked) = (false, false);
+        let (mut scheduled_at, mut has_asked): (Option<Time>, _) = (None, false);
         loop {
             let is_full = self.gathered_bytes.get() >= self.gathered_bytes_max()
                 || self.dirty.borrow().len() >= DIRTY_MAX;
             if !has_asked {
                 has_asked = self.want_credit(self.room_with(further));
             }
+            let (now, is_large) = (self.now(), self.room_of_change(further) > self.credit.usable() / 2);
+            let mut until = None;
             match self.credit.phase() {
                 Phase::Asking | Phase::Draining => {}
-                Phase::NotOffered if !is_full => return self.seems_to_fit(bytes).await,
-                Phase::Absent | Phase::Releasing if !is_full => return false,
-                Phase::Held if !is_full && self.is_covered(further) => return true,
-                Phase::Held
-                    if self.room_of_change(further) > self.credit.usable()
-                        && !is_full
-                        && self.is_covered(0) =>
-                {
-                    if !self.credit.is_growing() {
-                        return false;
-                    }
+                _ if is_full && scheduled_at.replace(now).is_none() => {
+                    self.schedule_older_than(Duration::ZERO)
                 }
+                _ if is_full => {}
+                Phase::NotOffered => return self.seems_to_fit(bytes).await,
+                Phase::Absent | Phase::Releasing => return false,
+                Phase::Held if self.is_covered(further) => return true,
                 // The answer may make room enough.
-                Phase::Held if !is_full && self.credit.is_growing() => {}
-                _ if std::mem::replace(&mut has_scheduled, true) => {}
-                _ => self.make_room(is_full),
+                Phase::Held if self.credit.is_growing() => {}
+                Phase::Held if is_large && self.is_covered(0) => return false,
+                Phase::Held => {
+                    if scheduled_at.is_none_or(|then| now.since(then) >= SCHEDULE_AGAIN) {
+                        scheduled_at = Some(now);
+                        self.free_credit();
+                    }
+                    until = Some(now + SCHEDULE_AGAIN);
+                }
             }
-            self.stored.notified().await;
+            match until {
+                None => self.stored.notified().await,
+                Some(until) => timeout(self.env.clock(), until, self.stored.notified()).await.unwrap_or(()),
+            }
         }
     }
 
     /// Begins to store all dirty nodes.
-    fn make_room(self: &Rc<Self>, is_memory_full: bool) {
-        let of_nodes = self.dirty.borrow().len() as u64 * self.node_room();
-        if is_memory_full || of_nodes < self.credit.usable() / 2 {
+    fn free_credit(self: &Rc<Self>) {
+        if (self.dirty.borrow().len() as u64 * self.node_room()) < self.credit.usable() / 2 {
             return self.schedule_older_than(Duration::ZERO);
         }
         // Files that are being written would keep their marks, and so their room.
