@@ -3,6 +3,7 @@
 mod attributes;
 mod cluster;
 mod content_versions;
+mod credits;
 mod edits;
 mod full;
 mod locks;
