@@ -69,12 +69,14 @@ mod quota;
 mod read_only;
 mod routes;
 mod s3_keys;
+mod schedules;
 mod snapshots;
 pub(crate) mod state;
 mod surveys;
 mod targets;
 pub(crate) mod time_of_day;
 mod turns;
+mod waits;
 
 pub use copies::MirrorLag;
 pub use limits::Limits;
@@ -85,6 +87,7 @@ use calls::Calls;
 use command::Command;
 use state::{Owner, PoolState, Removal};
 use turns::Turns;
+use waits::Waits;
 
 /// How soon an eviction that failed is tried again, and, the first time, the destruction of a container.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -220,6 +223,7 @@ pub(crate) struct PoolService<E: Env> {
     /// Requests to the system that were applied; `None` until the first one of this term.
     system_calls: RefCell<Option<Calls>>,
     turns: Turns,
+    waits: Waits,
 }
 
 /// A request that is dealt with in a task.
@@ -268,6 +272,7 @@ impl<E: Env> PoolService<E> {
             began: env.clock().now(),
             system_calls: RefCell::default(),
             turns: Turns::default(),
+            waits: Waits::default(),
         })
     }
 
