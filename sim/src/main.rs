@@ -65,6 +65,9 @@ struct Arguments {
     /// Simulates jobs that count the sizes of a file system beside a writer instead.
     #[arg(long, conflicts_with_all = ["cluster", "mounts", "history", "disks", "scale"])]
     accounting: bool,
+    /// Simulates a user who sends odd requests and forges records, beside ordinary users, instead.
+    #[arg(long, conflicts_with_all = ["cluster", "mounts", "history", "accounting", "disks", "scale"])]
+    rogue: bool,
     /// Simulates disks that go back, lie about flushes or are damaged instead.
     #[arg(long, conflicts_with_all = ["cluster", "mounts", "history", "scale"])]
     disks: bool,
@@ -174,7 +177,7 @@ fn main() -> ExitCode {
     };
     if let Some((world, _)) = mount_seeds::WORLDS
         .iter()
-        .zip([arguments.mounts, arguments.history, arguments.accounting])
+        .zip([arguments.mounts, arguments.history, arguments.accounting, arguments.rogue])
         .find(is_wanted)
     {
         return if mount_seeds::run(world, &arguments) { ExitCode::SUCCESS } else { ExitCode::FAILURE };

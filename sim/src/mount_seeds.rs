@@ -1,11 +1,11 @@
-//! `sim --mounts`, `--history` and `--accounting`: seeds, canaries and rates of file systems.
+//! `sim --mounts`, `--history`, `--accounting` and `--rogue`: seeds, canaries and rates of file systems.
 
 use std::{
     io::{self, Write},
     process,
 };
 
-use daos_sim::mounts::{self, Outcome, Promise, accounting, history, scaling};
+use daos_sim::mounts::{self, Outcome, Promise, accounting, history, rogue, scaling};
 use daos_xstream::Defect;
 
 use crate::Arguments;
@@ -17,10 +17,11 @@ pub struct World {
     pub canaries: &'static [(&'static str, Defect, Promise)],
 }
 
-pub static WORLDS: [World; 3] = [
+pub static WORLDS: [World; 4] = [
     World { flag: "--mounts", run: mounts::run, canaries: &mounts::CANARIES },
     World { flag: "--history", run: history::run, canaries: &history::CANARIES },
     World { flag: "--accounting", run: accounting::run, canaries: &accounting::CANARIES },
+    World { flag: "--rogue", run: rogue::run, canaries: &rogue::CANARIES },
 ];
 
 /// Does what the arguments say. True: all went well.
@@ -63,6 +64,10 @@ fn is_flawless(world: &World, arguments: &Arguments) -> bool {
             None if differs => say!("seed {seed}: two runs have different hashes"),
             None => continue,
         }
+        failures += 1;
+    }
+    for name in rogue::shallow_procedures(&outcomes).into_iter().filter(|_| world.flag == "--rogue") {
+        say!("no request of {name} got as far as it may; give its generator better hints");
         failures += 1;
     }
     if arguments.json {

@@ -73,25 +73,27 @@ pub struct Outcome {
 /// Runs one seed.
 pub fn run(seed: u64, options: Options) -> Outcome {
     let outcome = catch_unwind(AssertUnwindSafe(|| run_cluster(seed, options)));
-    outcome.unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no text");
-        Outcome {
-            seed,
-            hash: 0,
-            steps: 0,
-            virtual_ms: 0,
-            operations: 0,
-            comparisons: 0,
-            crashes: 0,
-            refused_reads: 0,
-            scrub_passes: 0,
-            aggregations: 0,
-            cut_short: 0,
-            hits: Hits::default(),
-            violation: Some(Violation { rule: Rule::Panic, story: text.to_owned() }),
-        }
+    outcome.unwrap_or_else(|panic| Outcome {
+        seed,
+        hash: 0,
+        steps: 0,
+        virtual_ms: 0,
+        operations: 0,
+        comparisons: 0,
+        crashes: 0,
+        refused_reads: 0,
+        scrub_passes: 0,
+        aggregations: 0,
+        cut_short: 0,
+        hits: Hits::default(),
+        violation: Some(Violation { rule: Rule::Panic, story: text_of(&*panic).to_owned() }),
     })
+}
+
+/// What a panic has said.
+pub(crate) fn text_of(panic: &dyn std::any::Any) -> &str {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no text")
 }
 
 fn run_cluster(seed: u64, options: Options) -> Outcome {

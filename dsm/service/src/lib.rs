@@ -26,6 +26,7 @@ mod pool_service;
 pub mod quota_canaries;
 mod rdb;
 mod refusal;
+pub mod rogue_canaries;
 mod system;
 pub mod table;
 mod target;

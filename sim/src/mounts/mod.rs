@@ -1,7 +1,7 @@
 //! Several mounts with leases, and a client of the library, in one file system. Mounts are frozen, cut off and killed. Engines lose
 //! power and stop in order, so vpools fail over and move.
 
-use std::{rc::Rc, time::Duration};
+use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
 use daos_xstream::{
     Bug,
@@ -14,6 +14,7 @@ pub mod accounting;
 mod actor;
 pub mod history;
 mod model;
+pub mod rogue;
 pub mod scaling;
 mod system;
 mod work;
@@ -41,6 +42,9 @@ pub const CANARIES: [(&str, Defect, Promise); 5] = [
     ("early-rename", Listed(Bug::EarlyRename), Promise::RenamedIsWhole),
 ];
 
+/// How often each procedure has answered with each status.
+pub type Answers = BTreeMap<&'static str, BTreeMap<&'static str, u64>>;
+
 /// What came of a seed.
 #[derive(Clone, Debug, Serialize)]
 pub struct Outcome {
@@ -54,6 +58,9 @@ pub struct Outcome {
     pub leased: u64,
     /// Mounts whose handle was evicted.
     pub evictions: u64,
+    /// What a rogue was told.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub answers: Answers,
     /// The first promise that was broken.
     pub breach: Option<Breach>,
 }
@@ -73,7 +80,15 @@ pub fn run(seed: u64, planted: Option<Defect>, log: bool) -> Outcome {
         model.breach(Promise::Liveness, stopped.to_string());
     }
     let (operations, leased, evictions) = (model.operations.get(), model.leased.get(), model.evictions.get());
-    Outcome { seed, hash: system.sim.hash(), operations, leased, evictions, breach: model.first_breach() }
+    Outcome {
+        seed,
+        hash: system.sim.hash(),
+        operations,
+        leased,
+        evictions,
+        answers: Answers::new(),
+        breach: model.first_breach(),
+    }
 }
 
 fn play(system: &System, model: &Rc<Model>) -> Result<(), Stopped> {

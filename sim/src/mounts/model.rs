@@ -35,6 +35,20 @@ pub enum Promise {
     SumsAreExact,
     /// A round reads all entries only after a rollback or a lost snapshot. An idle container needs none, and keeps one snapshot.
     RoundsAreCheap,
+    /// No request and no forged record makes an engine or a client panic.
+    NoPanic,
+    /// A rogue changes nothing of the others' data, epochs, lists and attributes, and manages nothing.
+    OthersAreUntouched,
+    /// The calls of the others end in bounded time.
+    OthersGoOn,
+    /// No answer to a rogue holds bytes that its lists do not allow, or the handle of another user.
+    NothingLeaks,
+    /// After a rogue has gone, the engines hold no more requests, buffers and tasks than before.
+    NothingIsLeft,
+    /// All that reads a forged file system comes to an end.
+    ForgeryIsHarmless,
+    /// A rogue has a generator for each procedure that an engine serves to clients.
+    EveryProcedureIsSent,
     /// No call fails without a reason.
     NoRefusal,
     /// All work ends once faults have stopped.
@@ -130,6 +144,10 @@ impl Model {
     pub(super) fn breach(&self, promise: Promise, story: String) {
         self.log(|| format!("{promise:?}: {story}"));
         self.breach.borrow_mut().get_or_insert(Breach { promise, story });
+    }
+
+    pub(super) fn is_broken(&self) -> bool {
+        self.breach.borrow().is_some()
     }
 
     pub(super) fn first_breach(&self) -> Option<Breach> {

@@ -23,6 +23,8 @@ use crate::machines::{Machines, Owner, Then};
 
 pub(super) type Files = Fs<Container<SimEnv>>;
 
+/// The user of a node on which no other has logged in.
+pub(super) const ADMINISTRATOR: u32 = 1000;
 const START_MAX: Duration = Duration::from_secs(60);
 /// How long the handles of a client outlast its connection, as in `daos_engine`. A harmless partition is shorter.
 const HANDLE_GRACE: Duration = Duration::from_secs(5);
@@ -30,7 +32,7 @@ const HANDLE_GRACE: Duration = Duration::from_secs(5);
 pub(super) struct System {
     pub(super) sim: Simulation,
     pub(super) engines: Vec<Node>,
-    cores: Vec<u32>,
+    pub(super) cores: Vec<u32>,
     machines: Machines,
     owner: Rc<Engines>,
 }
@@ -44,7 +46,11 @@ struct Engines {
 
 impl Owner for Engines {
     fn config(&self, rank: usize) -> ServiceConfig {
-        let config = ServiceConfig { grace_verified: HANDLE_GRACE, ..ServiceConfig::default() };
+        let config = ServiceConfig {
+            grace_verified: HANDLE_GRACE,
+            administrators: Some(vec![ADMINISTRATOR]),
+            ..ServiceConfig::default()
+        };
         if self.nodes.len() == 1 {
             return config;
         }

@@ -181,6 +181,11 @@ impl Node {
         self.state.messages.get()
     }
 
+    /// The names of its tasks.
+    pub fn tasks(&self) -> Vec<&'static str> {
+        self.state.life.borrow().iter().flat_map(|life| &life.cores).flat_map(|core| core.waiting()).collect()
+    }
+
     /// Switches the node on again, with what its disk holds and nothing running yet.
     pub fn restart(&self) {
         self.state.kill(&self.world, Loss::Power);

@@ -66,6 +66,7 @@ impl<E: Env> PoolService<E> {
             {
                 Capabilities::READ.with(Capabilities::WRITE)
             }
+            _ if self.env.has_defect(crate::rogue_canaries::UNLISTED_OPEN) => Capabilities::READ,
             _ => Capabilities::NONE,
         }
     }

@@ -12,7 +12,7 @@ use daos_xstream::{Defect, race};
 use daos_xstream_sim::{Loss, SimEnv, Stopped};
 
 use super::{
-    FAULTS, HARMLESS_MAX, LIVENESS_MAX, Outcome, Promise,
+    Answers, FAULTS, HARMLESS_MAX, LIVENESS_MAX, Outcome, Promise,
     history::{below, pause, start},
     model::Model,
     system::System,
@@ -65,7 +65,15 @@ pub fn run(seed: u64, planted: Option<Defect>, log: bool) -> Outcome {
         known.model.breach(Promise::Liveness, stopped.to_string());
     }
     let (operations, breach) = (known.model.operations.get(), known.model.first_breach());
-    Outcome { seed, hash: system.sim.hash(), operations, leased: 0, evictions: 0, breach }
+    Outcome {
+        seed,
+        hash: system.sim.hash(),
+        operations,
+        leased: 0,
+        evictions: 0,
+        answers: Answers::new(),
+        breach,
+    }
 }
 
 async fn make(env: &SimEnv, pool: &Pool<SimEnv>, _: &Known) -> Result<(), DaosError> {

@@ -21,7 +21,7 @@ use daos_xstream::{
 };
 use daos_xstream_sim::{Loss, Node, SimEnv, Stopped};
 
-use super::{FAULTS, HARMLESS_MAX, LIVENESS_MAX, Outcome, Promise, model::Model, system::System};
+use super::{Answers, FAULTS, HARMLESS_MAX, LIVENESS_MAX, Outcome, Promise, model::Model, system::System};
 
 /// Each planted bug, its name on the command line, and the promise that it must be seen to break.
 pub const CANARIES: [(&str, Defect, Promise); 4] = [
@@ -68,7 +68,15 @@ pub fn run(seed: u64, planted: Option<Defect>, log: bool) -> Outcome {
         known.model.breach(Promise::Liveness, stopped.to_string());
     }
     let (operations, breach) = (known.model.operations.get(), known.model.first_breach());
-    Outcome { seed, hash: system.sim.hash(), operations, leased: 0, evictions: 0, breach }
+    Outcome {
+        seed,
+        hash: system.sim.hash(),
+        operations,
+        leased: 0,
+        evictions: 0,
+        answers: Answers::new(),
+        breach,
+    }
 }
 
 /// Starts a client. An error of its `life` breaks a promise. The result says whether it has ended.

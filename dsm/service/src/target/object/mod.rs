@@ -347,6 +347,7 @@ pub(crate) fn check_permitted<E: Env>(
     handle.check_open().map_err(|(status, text)| Refusal::new(status, text))?;
     match handle.capabilities.permits(needed) {
         true => Ok(()),
+        false if handle.container.pool().env().has_defect(crate::rogue_canaries::UNCHECKED_READER) => Ok(()),
         false => Err(Refusal::new(Status::NOT_PERMITTED, "the handle was opened for reading only")),
     }
 }
