@@ -74,6 +74,7 @@ DEFAULT = [
     step("30-sim", Lane.COMPUTES, "mounts"),
     step("30-sim", Lane.COMPUTES, "history"),
     step("30-sim", Lane.COMPUTES, "accounting"),
+    step("30-sim", Lane.COMPUTES, "rogue"),
     step("30-sim", Lane.COMPUTES, "disks"),
 ]
 FULL = [

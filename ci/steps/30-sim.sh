@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | accounting | disks | more | canaries]  (all if left out)
+# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | accounting | rogue | disks | more | canaries]  (all if left out)
 #
 # These seeds must break no rule: 201 with one engine, 200 with several and 300 more, 100 with mounts.
-# Neither may 24 with undo and mirrors, 500 with disks that go back, or 60 with changes of membership.
+# Neither may 24 with undo and mirrors, 100 with a rogue user, 500 with disks that go back, or 60 with changes of membership.
 # Without DAOS_ALL_SEEDS, which scripts/test.sh --full sets, only the first ones run, and the canaries that take few seeds.
 # The same seed must give the same hash twice. Planted bugs must be found.
 set -euo pipefail
@@ -27,7 +27,7 @@ check_every_fault() {
         }'
 }
 
-for part in ${1:-engine cluster membership mounts history accounting disks more canaries}; do
+for part in ${1:-engine cluster membership mounts history accounting rogue disks more canaries}; do
     case $part in
     engine)
         sim --first 0 --seeds "$(extent 30 201)"
@@ -67,6 +67,11 @@ for part in ${1:-engine cluster membership mounts history accounting disks more 
         sim --accounting --seeds "$(extent 2 24)"
         sim --accounting --seeds 100 --canary
         ;;
+    rogue)
+        sim --rogue --first 0 --seeds "$(extent 8 100)"
+        sim --rogue --first 0 --seeds "$(extent 1 4)" --twice
+        sim --rogue --seeds 100 --canary
+        ;;
     disks)
         sim --disks --first 0 --seeds "$(extent 32 500)"
         sim --disks --seeds "$(extent 2 16)" --twice
@@ -78,6 +83,6 @@ for part in ${1:-engine cluster membership mounts history accounting disks more 
         quick="early-flush skipped-discard read-beyond-epoch aggregated-in-use forgotten-user skipped-checksum forgotten-split forgotten-limit unchecked-read"
         for canary in $(extent "$quick" all); do sim --seeds 1000 --canary "$canary"; done
         ;;
-    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | accounting | disks | more | canaries]" >&2 && exit 2 ;;
+    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | accounting | rogue | disks | more | canaries]" >&2 && exit 2 ;;
     esac
 done
