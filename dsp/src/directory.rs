@@ -8,6 +8,7 @@ use daos_xstream::{both, boxed, join_all};
 
 use crate::{
     ExtendedAttributes, File, FileType, FsError, Inode,
+    attempts::Attempts,
     error::shown,
     file::WHOLE_FILE_BYTES_MAX,
     folder::{OWN_DKEY, Touch},
@@ -193,11 +194,13 @@ impl<T: Store> Directory<T> {
     /// Opens a file that was found under this name. Others may remove or replace it meanwhile.
     #[boxed]
     pub(crate) async fn open_found(&self, name: &[u8], mut inode: Inode) -> Result<File<T>, FsError> {
+        let mut attempts = Attempts::default();
         loop {
             let file = File::open(self, name, &inode)?;
             if file.0.begin_use().await? {
                 return Ok(file);
             }
+            attempts.note(name, &inode.object.to_bytes())?;
             inode = self.existing(self.read_epoch(), name).await?;
         }
     }
@@ -239,7 +242,7 @@ impl<T: Store> Directory<T> {
             let file = File::open(self, name, &inode)?;
             return Ok((inode, first, Some(file)));
         }
-        let mut found = inode;
+        let (mut found, mut attempts) = (inode, Attempts::default());
         loop {
             let file = File::open(self, name, &found)?;
             if file.0.tell_use().await? {
@@ -253,6 +256,7 @@ impl<T: Store> Directory<T> {
                     }
                 }
             }
+            attempts.note(name, &found.object.to_bytes())?;
             found = self.existing(self.read_epoch(), name).await?;
         }
     }

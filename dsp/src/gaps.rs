@@ -19,6 +19,8 @@ use crate::{
 
 /// Bytes of which targets are asked at once whether there is data.
 const WINDOW_BYTES: u64 = 16 << 20;
+/// After so many empty windows a search tries to leap to the end of the gap. That may be 2^38 windows away.
+const WINDOWS_BEFORE_LEAP: u64 = 16;
 
 /// What is looked for in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +54,7 @@ impl<T: Store> File<T> {
             true => file.array().size(epoch).await?.min(size),
             false => 0,
         };
-        let mut at = from.max(first_block);
+        let (mut at, mut windows) = (from.max(first_block), 0);
         while at < end {
             let (data, told) = file.array().places(epoch, at..end.min(at + WINDOW_BYTES)).await?;
             match (wanted, data.first()) {
@@ -68,7 +70,10 @@ impl<T: Store> File<T> {
             if told <= at {
                 return Err(FsError::Corrupt("a target tells nothing about a range".to_owned()));
             }
-            at = told;
+            (at, windows) = (told, windows + 1);
+            if wanted == Seek::Data && windows == WINDOWS_BEFORE_LEAP && at < end {
+                (at, windows) = (file.array().end_of_gap(epoch, at..end).await?, 0);
+            }
         }
         Ok((wanted == Seek::Gap).then_some(at.min(size)))
     }

@@ -73,7 +73,9 @@ impl<T: TargetObjects> IdAllocator<T> {
     /// Writes the counter in `epoch`, raised by a range if the last one is used up.
     async fn record(&self, epoch: Epoch) -> Result<(), FsError> {
         let used_up = self.next.get() == self.limit.get();
-        let limit = if used_up { self.limit.get() + RANGE } else { self.limit.get() };
+        let limit = self.limit.get().checked_add(if used_up { RANGE } else { 0 });
+        let limit =
+            limit.ok_or_else(|| FsError::Corrupt("the counter of objects is at its end".to_owned()))?;
         let write = |at: Epoch| async move {
             let bytes = limit.to_le_bytes();
             self.superblock.update(at, layout::SUPERBLOCK_DKEY, &[(NEXT_NUMBER, &bytes)]).await

@@ -21,6 +21,7 @@
 pub mod accounting;
 #[doc(hidden)]
 pub mod acl;
+mod attempts;
 mod changes;
 mod contents;
 mod directory;

@@ -14,6 +14,7 @@ use daos_xstream::boxed;
 
 use crate::{
     Directory, File, FileType, Fs, FsError, Inode, Kind, NewEntry,
+    attempts::Attempts,
     directory::Place,
     entry::{Read, with_pointer},
     error::shown,
@@ -88,6 +89,7 @@ impl<T: Store> Directory<T> {
         check_name(name)?;
         check_timed(shared)?;
         shared.use_features().await?;
+        let mut attempts = Attempts::default();
         loop {
             let entry = shared.read_existing(from, object, Epoch::MAX, &ALL).await?;
             let (inode, arena) = (&entry.inode, Bump::new());
@@ -128,7 +130,10 @@ impl<T: Store> Directory<T> {
                     return Ok(());
                 }
                 Err(error) if is_in_use(&error) => in_use = !shared.end_use(inode.object).await,
-                Err(error) if is_outdated(&error) => self.check_free(name).await?,
+                Err(error) if is_outdated(&error) => {
+                    self.check_free(name).await?;
+                    attempts.note_refusal(name, &transaction, &error)?;
+                }
                 Err(error) => return Err(error.into()),
             }
         }

@@ -12,6 +12,7 @@ use daos_xstream::boxed;
 
 use crate::{
     Attributes, Directory, FileType, Fs, FsError, Kind, NewEntry,
+    attempts::Attempts,
     directory::Place,
     entry::Read,
     error::shown,
@@ -157,11 +158,12 @@ impl<T: Store> Shared<T> {
 
 /// Moves an entry. `moves` was read before the paths were followed.
 #[boxed]
-pub(crate) async fn rename<T: Store>(
+async fn rename<T: Store>(
     from: &End<'_, T>,
     to: &End<'_, T>,
     moves: Option<&[u8]>,
     manner: Manner,
+    attempts: &mut Attempts,
 ) -> Result<Renamed, FsError> {
     let (shared, in_use) = (&from.parent.shared, manner.in_use);
     check_name(from.name)?;
@@ -173,13 +175,14 @@ pub(crate) async fn rename<T: Store>(
         return Ok(Renamed::Unexpected);
     }
     if let Some(outcome) = check((from, &source), (to, target.as_ref()), manner)? {
+        attempts.note(from.name, &source.inode.changed.to_le_bytes())?;
         return Ok(outcome);
     }
     let (old, now, arena) = (source.name_at(), shared.now(), Bump::new());
     let new = match &target {
         Some(target) => target.name_at().clone(),
         None => match to.parent.place_to_add(to.name).await {
-            Err(FsError::Exists(_)) => return Ok(Renamed::Outdated),
+            Err(FsError::Exists(_)) => return attempts.note(to.name, b"").map(|()| Renamed::Outdated),
             at => at?,
         },
     };
@@ -230,7 +233,7 @@ pub(crate) async fn rename<T: Store>(
     if moving.or(comes_back).is_some() {
         let before = moves.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
         let same = moves.map_or(Condition::Free(MOVES), |moves| Condition::Holds(MOVES, moves));
-        let next = (before + 1).to_le_bytes();
+        let next = before.wrapping_add(1).to_le_bytes();
         transaction.add(&shared.superblock_document.step(
             layout::SUPERBLOCK_DKEY,
             vec![same],
@@ -252,7 +255,7 @@ pub(crate) async fn rename<T: Store>(
         Err(error) if is_outdated(&error) => {
             from.parent.check_there().await?;
             to.parent.check_there().await?;
-            Ok(Renamed::Outdated)
+            attempts.note_refusal(from.name, &transaction, &error).map(|()| Renamed::Outdated)
         }
         Err(error) => Err(error.into()),
     }
@@ -279,7 +282,7 @@ impl<T: Store> Fs<T> {
         }
         self.0.check_writable()?;
         self.0.use_features().await?;
-        let mut follows_paths = false;
+        let (mut follows_paths, mut attempts) = (false, Attempts::default());
         loop {
             let (mut count, mut chains) = (None, [None, None]);
             if follows_paths {
@@ -292,7 +295,7 @@ impl<T: Store> Fs<T> {
             }
             let source = End { parent: from.0, name: from.1, chain: chains[0].as_deref() };
             let target = End { parent: to.0, name: to.1, chain: chains[1].as_deref() };
-            match rename(&source, &target, count.as_deref(), manner).await? {
+            match rename(&source, &target, count.as_deref(), manner, &mut attempts).await? {
                 Renamed::Done => return Ok(true),
                 Renamed::Unexpected => return Ok(false),
                 Renamed::Outdated => {}
@@ -327,7 +330,7 @@ impl<T: Store> Fs<T> {
         }
         self.0.check_writable()?;
         self.0.use_features().await?;
-        let mut manner = Manner::of(mode);
+        let (mut manner, mut attempts) = (Manner::of(mode), Attempts::default());
         loop {
             // Before the paths are followed: a move of a directory after that is noticed.
             let count = moves(&self.0).await?;
@@ -339,7 +342,7 @@ impl<T: Store> Fs<T> {
             manner.has_slash = from.slash || to.slash;
             let source = End { parent: &from.parent, name: from_name, chain: Some(&from.chain) };
             let target = End { parent: &to.parent, name: to_name, chain: Some(&to.chain) };
-            match rename(&source, &target, count.as_deref(), manner).await? {
+            match rename(&source, &target, count.as_deref(), manner, &mut attempts).await? {
                 Renamed::Done => return Ok(()),
                 Renamed::Outdated | Renamed::NeedsPaths | Renamed::Unexpected => {}
                 Renamed::InUse => manner.in_use = !self.0.end_uses().await,

@@ -14,6 +14,7 @@ use daos_xstream::rpc::Status;
 
 use crate::{
     Changes, Directory, FileType, FsError, Inode,
+    attempts::Attempts,
     directory::Place,
     error::shown,
     folder::{ALIVE, NEW_FOLDER, NameChange, OWN_DKEY, PARTS, Touch, UP, alive, subfolder, up_to},
@@ -97,6 +98,7 @@ impl<T: Store> Directory<T> {
         let mut records = encoded.records();
         records.extend_from_slice(extra);
         let written = shared.form().new_entry(&records);
+        let mut attempts = Attempts::default();
         let at = loop {
             let (at, arena) = (self.place_to_add(name).await?, Bump::new());
             let mut transaction = Transaction::new(&arena);
@@ -130,7 +132,10 @@ impl<T: Store> Directory<T> {
             }
             match transaction.commit(&shared.targets).await {
                 Ok(()) => break at,
-                Err(error) if is_outdated(&error) => self.check_free(name).await?,
+                Err(error) if is_outdated(&error) => {
+                    self.check_free(name).await?;
+                    attempts.note_refusal(name, &transaction, &error)?;
+                }
                 Err(error) => return Err(error.into()),
             }
         };
@@ -146,6 +151,7 @@ impl<T: Store> Directory<T> {
         expected: Option<ObjectId>,
     ) -> Result<bool, FsError> {
         let (shared, place, mut in_use) = (&self.shared, self.place_of(name), false);
+        let mut attempts = Attempts::default();
         loop {
             let entry = shared.read_existing(&place, None, Epoch::MAX, akeys_to_move(in_use)).await?;
             if expected.is_some_and(|object| object != entry.inode.object) {
@@ -165,7 +171,7 @@ impl<T: Store> Directory<T> {
                 }
                 // If this mount has just closed it, its target may not know yet.
                 Err(error) if is_in_use(&error) => in_use = !shared.end_use(entry.inode.object).await,
-                Err(error) if is_outdated(&error) => {}
+                Err(error) if is_outdated(&error) => attempts.note_refusal(name, &transaction, &error)?,
                 Err(error) => return Err(error.into()),
             }
         }
@@ -179,6 +185,7 @@ impl<T: Store> Directory<T> {
         expected: Option<ObjectId>,
     ) -> Result<bool, FsError> {
         let (shared, place) = (&self.shared, self.place_of(name));
+        let mut attempts = Attempts::default();
         loop {
             let entry = shared.read_existing(&place, None, Epoch::MAX, akeys_without_data()).await?;
             if expected.is_some_and(|object| object != entry.inode.object) {
@@ -193,7 +200,7 @@ impl<T: Store> Directory<T> {
             match transaction.commit(&shared.targets).await {
                 Ok(()) => return Ok(true),
                 Err(error) if is_not_empty(&error) => return Err(FsError::NotEmpty(shown(name))),
-                Err(error) if is_outdated(&error) => {}
+                Err(error) if is_outdated(&error) => attempts.note_refusal(name, &transaction, &error)?,
                 Err(error) => return Err(error.into()),
             }
         }
@@ -212,6 +219,7 @@ impl<T: Store> Shared<T> {
         // Only a cut changes the first block.
         let akeys =
             if changes.size.is_some() || !changes.xattrs.is_empty() { &ALL } else { akeys_without_data() };
+        let mut attempts = Attempts::default();
         loop {
             let entry = self.read_existing(place, object, Epoch::MAX, akeys).await?;
             let after = changes.applied(&place.dkey, &entry.inode, now)?;
@@ -257,7 +265,9 @@ impl<T: Store> Shared<T> {
                     }
                     return Ok(());
                 }
-                Err(error) if is_outdated(&error) => {}
+                Err(error) if is_outdated(&error) => {
+                    attempts.note_refusal(&place.dkey, &transaction, &error)?
+                }
                 Err(error) => return Err(error.into()),
             }
         }

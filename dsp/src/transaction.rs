@@ -45,6 +45,15 @@ impl<'a> Transaction<'a> {
         self.steps.iter().all(|step| step.at.ordinal == ordinal)
     }
 
+    /// The values that its conditions expect, one after the other.
+    pub(crate) fn expected_values(&self) -> Vec<u8> {
+        let value = |condition: &Condition<'a>| match *condition {
+            Condition::Holds(_, value) => value,
+            _ => &[],
+        };
+        self.steps.iter().flat_map(|step| &step.conditions).flat_map(value).copied().collect()
+    }
+
     pub(crate) async fn commit(&self, targets: &impl TargetObjects) -> Result<(), DsrError> {
         targets.transact(&self.steps).await
     }

@@ -249,7 +249,7 @@ async fn export_entry<E: Env, T: Store>(
             note_copy();
             job.done(|progress| {
                 progress.files += 1;
-                progress.bytes += size;
+                progress.bytes = progress.bytes.saturating_add(size);
             });
         }
     }

@@ -131,7 +131,7 @@ async fn import_entry<E: Env, T: Store>(
         note_copy();
         job.done(|progress| {
             progress.files += 1;
-            progress.bytes += size;
+            progress.bytes = progress.bytes.saturating_add(size);
         });
     }
     Ok(())

@@ -244,6 +244,20 @@ impl<T: TargetObjects> Array<T> {
             .await
     }
 
+    /// A place within a range, or its end, before which the range has no data. It gets far if the array has few extents.
+    #[boxed]
+    #[doc(hidden)]
+    pub async fn end_of_gap(&self, epoch: Epoch, range: Range<u64>) -> Result<u64, DsrError> {
+        self.0
+            .repeat(async || {
+                let asked = self.shards_of(epoch, range.clone()).await?.into_iter();
+                let asked =
+                    asked.map(|shard| self.0.targets().end_of_gap(shard, epoch, range.start)).collect();
+                all(asked).await.into_iter().try_fold(range.end, |end, answer| Ok(end.min(answer?)))
+            })
+            .await
+    }
+
     /// The shards that may hold bytes of a range. A shard has no bytes of other shards' cells, so it can be asked about the whole.
     async fn shards_of(&self, epoch: Epoch, range: Range<u64>) -> Result<Vec<ObjectAddress>, DsrError> {
         let width = self.1.width(&self.0, epoch, range.end).await?;

@@ -464,6 +464,22 @@ impl<E: Env> TargetObjects for Container<E> {
         Ok(extents(self.objects.places(at, epoch, range.start, range.end - range.start).await?))
     }
 
+    async fn end_of_gap(&self, at: ObjectAddress, epoch: Epoch, from: u64) -> Result<u64, DsrError> {
+        let mut end = u64::MAX;
+        let visit = |entry: Enumerated<'_>| match entry {
+            Enumerated::Extent { low, high, punched: false, .. } if high > from => {
+                end = end.min(low.max(from))
+            }
+            _ => {}
+        };
+        let rest = self
+            .objects
+            .enumerate(at, epoch, EnumerateKind::Extents, (b"", b""), b"", u32::MAX, visit)
+            .await?;
+        // Extents are not listed by offset, and aggregation may move one from a later page to an earlier one.
+        Ok(if rest.is_none() { end } else { from })
+    }
+
     async fn punch(&self, at: ObjectAddress, epoch: Epoch, punch: Punch<'_>) -> Result<(), DsrError> {
         let last_wins = self.flags;
         let keys = |keys: &[&[u8]]| -> Vec<Vec<u8>> { keys.iter().map(|key| key.to_vec()).collect() };

@@ -320,6 +320,17 @@ pub trait TargetObjects: Clone + 'static {
         range: Range<u64>,
     ) -> impl Future<Output = Result<Vec<Extent>, DsrError>>;
 
+    /// A place from `from` on before which a shard of an array has no data: `from` itself if that is not known.
+    #[doc(hidden)]
+    fn end_of_gap(
+        &self,
+        _at: ObjectAddress,
+        _epoch: Epoch,
+        from: u64,
+    ) -> impl Future<Output = Result<u64, DsrError>> {
+        async move { Ok(from) }
+    }
+
     /// Removes something; what is not there is no error.
     fn punch(
         &self,
