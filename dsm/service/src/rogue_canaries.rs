@@ -8,3 +8,5 @@ pub const UNLISTED_OPEN: Defect = Defect::Named("unlisted-open");
 pub const UNCHECKED_READER: Defect = Defect::Named("unchecked-reader");
 /// A wait for an epoch outlasts its deadline and its caller.
 pub const ENDLESS_WAIT: Defect = Defect::Named("endless-wait");
+/// The removal that a note asks for is tried for ever, although it can never be made.
+pub const STUBBORN_REMOVAL: Defect = Defect::Named("stubborn-removal");

@@ -23,6 +23,9 @@ impl<E: Env> PoolService<E> {
         match ask.procedure {
             pool::CONNECT => answer(&self.connect(ask).await?),
             pool::DISCONNECT => match self.pool_of(ask.handle, &ask.responder) {
+                Ok(pool) if pool.tables.borrow().container_of.contains_key(&ask.handle) => {
+                    Err(Refusal::new(Status::INVALID, "this is a container handle; close it instead"))
+                }
                 Ok(pool) => answer(&self.disconnect(&pool, ask.handle).await?),
                 // It was closed, and the reply was lost.
                 Err(refusal) if refusal.status == Status::BAD_HANDLE => {

@@ -7,7 +7,7 @@ use crate::common::*;
 use crate::timed;
 use daos_dsm::{
     access::{Capabilities, Identity},
-    client::{OpenOptions, PoolSpec},
+    client::{OpenOptions, Parts, PoolSpec},
     rpc::{
         self, container,
         control::{self, *},
@@ -17,7 +17,7 @@ use daos_dsm::{
     },
 };
 use daos_dsm_service::Host;
-use daos_types::Epoch;
+use daos_types::{Epoch, KeyOrder, ObjectId, ObjectType};
 use daos_xstream::{
     Access, Class, Clock, Env, IoBuffer, PeerId, RemoteBuffer, Spawn, join_all,
     rpc::{Call, Endpoint, EndpointConfig, Opcode, RpcError, Status},
@@ -473,5 +473,51 @@ fn nobody_writes_into_the_future_of_a_timed_container() {
             timed::put(&io, 0, "k", b"later").await.expect("written");
             assert_eq!(timed::value(&io, 0, kv(1), b"", b"k").await, Some(expected.into()));
         });
+    }
+}
+
+/// The service forgot the handle's owner. Its close then succeeded, and left it open at the targets.
+#[test]
+fn a_container_handle_cannot_be_disconnected() {
+    let cluster = Cluster::new(1);
+    cluster.run(&cluster.client(), |client| async move {
+        client.make().await;
+        let (hostile, container) = (Hostile::new(&client).await, client.open(OpenOptions::READ).await);
+        assert_eq!(status(hostile.pool(pool::DISCONNECT, container.handle(), &()).await), Status::INVALID);
+        assert_eq!(container.query().await.expect("it is still open").handles, 1);
+    });
+}
+
+/// Such notes stayed for ever, and took the memory for the notes of all users. Between engines they also held up all snapshots.
+#[test]
+fn a_note_whose_removal_is_impossible_is_refused_or_forgotten() {
+    for is_planted in [false, true] {
+        let cluster = Cluster::new(1);
+        if is_planted {
+            cluster.sim.plant(daos_dsm_service::rogue_canaries::STUBBORN_REMOVAL);
+        }
+        let is_forgotten = cluster.run(&cluster.client(), |client| async move {
+            timed::make(&client, ContainerProperties::default()).await;
+            let ((_handle, io), file) = (timed::open(&client).await, at(0, array(1)));
+            let numbered = ObjectId::new(
+                ObjectType::KeyValue,
+                KeyOrder::Integer,
+                KeyOrder::Hashed,
+                kv(1).class(),
+                (0, 0, 1),
+            );
+            let note = async |target| {
+                let (mut removal, mut parts) = (Parts::default(), Parts::default());
+                removal.punch(at(target, numbered), 0, b"", &[UpdateRecord::Punch { key: b"no number" }]);
+                parts.note(file, b"", &removal);
+                io.transact(file, parts).await
+            };
+            assert_eq!(timed::status(note(1000).await), Some(Status::BAD_TARGET));
+            note(1).await.expect("only the removal shows what is wrong");
+            let clock = client.caller.endpoint().env().clock();
+            clock.sleep_until(clock.now() + Duration::from_secs(1)).await;
+            io.begin_use(file, 1).await.is_ok()
+        });
+        assert_eq!(is_forgotten, !is_planted);
     }
 }

@@ -6,7 +6,7 @@ use daos_dsm::{
     access::Capabilities,
     rpc::{
         Malformed,
-        object::{Transact, TransactPart, parse_parts},
+        object::{Procedure, Transact, TransactPart, parse_parts},
         transit,
     },
 };
@@ -46,6 +46,7 @@ impl<E: Env> ObjectService<E> {
                 Err(Malformed(text)) => return responder.fail(Status::INVALID, text),
             };
             if self.is_free_here(handle, &parts)
+                && self.check_removals(handle, &parts, &responder).is_ok()
                 && !parts.iter().any(|part| is_long(handle.container.pool(), part))
                 && handle.allowance.take(Change::Transaction(&parts))
                 && let Ok(Ok(sealed)) = handle
@@ -81,6 +82,32 @@ impl<E: Env> ObjectService<E> {
         parts.iter().all(|part| part.target == here && free(part))
     }
 
+    /// Refuses a note whose removal names no target of the pool. It would stay for ever, in memory that all users share.
+    fn check_removals(
+        &self,
+        handle: &Handle<E>,
+        parts: &[TransactPart<'_>],
+        responder: &Responder<E>,
+    ) -> Result<(), Refusal> {
+        // A client with a newer map may know more targets.
+        let status = if responder.asked_map_version() > handle.map_version() {
+            Status::TRY_AGAIN
+        } else {
+            Status::BAD_TARGET
+        };
+        let notes =
+            parts.iter().filter(|part| part.procedure == Procedure::Note).filter_map(TransactPart::note);
+        for note in notes.filter(|note| !note.removal().is_empty()) {
+            if !parse_parts(note.removal())?
+                .iter()
+                .all(|part| self.target.siblings.has_target(handle.pool, part.target))
+            {
+                return Err(Refusal::new(status, "a note names a target that is not there"));
+            }
+        }
+        Ok(())
+    }
+
     async fn transact_in_task(
         &self,
         handle: &Rc<Handle<E>>,
@@ -108,6 +135,7 @@ impl<E: Env> ObjectService<E> {
             }
         };
         let parts = parse_parts(parts)?;
+        self.check_removals(handle, &parts, responder)?;
         let _pending =
             self.charge(handle, Some(transact.call), Change::Transaction(&parts), responder).await?;
         let here = self.target.siblings.ordinal(handle.pool);

@@ -31,6 +31,7 @@ use uuid::Uuid;
 use super::{Transactions, holds::HoldKey, precedence::Precedence};
 use crate::{
     refusal::Refusal,
+    rogue_canaries::STUBBORN_REMOVAL,
     target::{
         Failed, Handle, Uses,
         aging::{Aging, Patience},
@@ -133,6 +134,11 @@ fn settle(vpool: (&Settling, &Transactions), container: Uuid, parts: &[TransactP
     for part in parts.iter().filter(|part| part.changes()) {
         note_change(vpool, container, &part.request, sealed);
     }
+}
+
+/// Whether parts are refused for what they say, so that no later attempt helps.
+fn is_hopeless(status: Status) -> bool {
+    matches!(status, Status::INVALID | Status::EPOCH_CONFLICT | Status::TOO_LARGE)
 }
 
 /// Whether a transaction gives space back, and so may use the reserve.
@@ -426,7 +432,18 @@ impl<E: Env> Executor<E> {
     /// Makes this target's part of a decided transaction. Returns when it is on media.
     pub async fn carry(&self, share: &TransactShare, epoch: Epoch) -> Result<(), Refusal> {
         let carried = async {
-            let sealed = self.make_part(share, epoch).await?;
+            let sealed = match self.make_part(share, epoch).await {
+                // Nobody has rehearsed the removal of a note. Until it ends, all snapshots of the pool wait.
+                Err(refusal)
+                    if share.transaction.is_nil()
+                        && is_hopeless(refusal.status)
+                        && !self.env.has_defect(STUBBORN_REMOVAL) =>
+                {
+                    tracing::debug!(container = %share.container, error = refusal.message, "a note asks for an impossible removal");
+                    return Ok(());
+                }
+                made => made?,
+            };
             Ok(self.pools.vpool(share.pool)?.persisted(sealed).await.map(drop)?)
         };
         self.pools.unless_destroyed(share, carried.await)

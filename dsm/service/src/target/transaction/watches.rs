@@ -10,7 +10,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
 };
 
 use daos_dsm::rpc::object::Watched;
@@ -21,7 +21,7 @@ use uuid::Uuid;
 use super::holds::{HoldKey, hold_key};
 use crate::{refusal::Refusal, target::settling::Part};
 
-/// Memory for the watches of a vpool. The oldest give way.
+/// Memory for the watches of a vpool. The oldest of the container that has most give way, so no user restarts the transactions of all others.
 const BYTES_MAX: usize = 4 << 20;
 /// What a watch takes beside its key.
 const WATCH_BYTES: usize = 200;
@@ -33,8 +33,12 @@ pub(in crate::target) type WatchKey = (Uuid, ObjectId, Watched);
 #[derive(Default)]
 pub(in crate::target) struct Watches {
     stamps: RefCell<BTreeMap<WatchKey, u64>>,
-    /// The same, oldest first.
-    keys: RefCell<BTreeMap<u64, WatchKey>>,
+    /// The same, by container and oldest first.
+    keys: RefCell<BTreeMap<(Uuid, u64), WatchKey>>,
+    /// The bytes of each container that has some.
+    shares: RefCell<BTreeMap<Uuid, usize>>,
+    /// The same, smallest first.
+    by_size: RefCell<BTreeSet<(usize, Uuid)>>,
     last: Cell<Option<u64>>,
     bytes: Cell<usize>,
 }
@@ -55,20 +59,21 @@ impl Watches {
             return *stamp;
         }
         while self.bytes.get() + bytes_of(&key) > BYTES_MAX {
-            let oldest = self.keys.borrow().values().next().cloned();
-            self.forget(&oldest.expect("only watches take bytes"));
+            let (_, largest) = *self.by_size.borrow().last().expect("only watches take bytes");
+            let oldest = self.keys.borrow().range((largest, 0)..).next().map(|(_, key)| key.clone());
+            self.forget(&oldest.expect("a share is made of watches"));
         }
         let stamp = self.last.get().unwrap_or_else(|| rng.next_u64() >> 1) + 1;
         self.last.set(Some(stamp));
-        self.bytes.update(|bytes| bytes + bytes_of(&key));
+        self.count(key.0, |bytes| bytes + bytes_of(&key));
         self.stamps.borrow_mut().insert(key.clone(), stamp);
-        self.keys.borrow_mut().insert(stamp, key);
+        self.keys.borrow_mut().insert((key.0, stamp), key);
         stamp
     }
 
     /// What a watch is about. Refuses one that is broken.
     pub fn key_of(&self, container: Uuid, stamp: u64) -> Result<WatchKey, Refusal> {
-        let key = self.keys.borrow().get(&stamp).filter(|key| key.0 == container).cloned();
+        let key = self.keys.borrow().get(&(container, stamp)).cloned();
         key.ok_or_else(|| Refusal::new(Status::CHANGED, "what the transaction has read may have changed"))
     }
 
@@ -86,7 +91,7 @@ impl Watches {
         }
         let Part::Key(key) = part else {
             while let Some(stamp) = self.first_of(container, object) {
-                let key = self.keys.borrow()[&stamp].clone();
+                let key = self.keys.borrow()[&(container, stamp)].clone();
                 self.forget(&key);
             }
             return;
@@ -105,9 +110,21 @@ impl Watches {
 
     fn forget(&self, key: &WatchKey) {
         if let Some(stamp) = self.stamps.borrow_mut().remove(key) {
-            self.keys.borrow_mut().remove(&stamp);
-            self.bytes.update(|bytes| bytes - bytes_of(key));
+            self.keys.borrow_mut().remove(&(key.0, stamp));
+            self.count(key.0, |bytes| bytes - bytes_of(key));
         }
+    }
+
+    /// Changes the bytes of a container, and those of all.
+    fn count(&self, container: Uuid, change: impl Fn(usize) -> usize) {
+        let (mut by_container, mut by_size) = (self.shares.borrow_mut(), self.by_size.borrow_mut());
+        let before = by_container.remove(&container).unwrap_or(0);
+        by_size.remove(&(before, container));
+        if let after @ 1.. = change(before) {
+            by_container.insert(container, after);
+            by_size.insert((after, container));
+        }
+        self.bytes.update(change);
     }
 }
 
@@ -143,6 +160,16 @@ mod tests {
             begin();
             assert_eq!(broken(), count);
         }
+    }
+
+    /// 32 watches of the longest keys used to break all others of the vpool.
+    #[test]
+    fn a_container_that_floods_the_table_breaks_only_its_own_watches() {
+        let (watches, rng, other) = (Watches::default(), SplitMix64::new(1), Uuid::from_u128(2));
+        let modest = watches.begin((CONTAINER, object(1), Watched::Shard), &rng);
+        let flood = |low| watches.begin((other, object(low), Watched::Key(vec![0; 64 << 10])), &rng);
+        let stamps: Vec<u64> = (0..100).map(flood).collect();
+        assert!(watches.key_of(CONTAINER, modest).is_ok() && watches.key_of(other, stamps[0]).is_err());
     }
 
     #[test]
