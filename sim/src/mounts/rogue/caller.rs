@@ -110,8 +110,8 @@ impl Rogue {
             reply.map_or_else(|error| error.status(), |_| Status::OK)
         };
         for module in 0..=u8::MAX {
-            let is_absent = self.engines.len() == 1 && OF_ENGINES.contains(&module);
-            let (is_listed, right) = match OF_ENGINES.contains(&module) && !is_absent {
+            let (is_listed, right) = match OF_ENGINES.contains(&module) {
+                true if self.engines.len() == 1 => (false, Status::NO_SUCH_PROCEDURE),
                 true => (true, Status::ACCESS_DENIED),
                 false => (PROCEDURES.iter().any(|known| known.module == module), Status::NO_SUCH_PROCEDURE),
             };
@@ -120,6 +120,10 @@ impl Rogue {
             };
             // Procedures are numbered from 1, so that one shows a new module.
             let numbers = Vec::from_iter((if is_listed { 0..=u8::MAX } else { 1..=1 }).filter(is_unlisted));
+            if !is_listed && let Some((peer, ..)) = self.aim(module, 1).await {
+                // An engine ends a connection that keeps asking for unknown modules.
+                self.endpoint.disconnect(peer);
+            }
             for numbers in numbers.chunks(32) {
                 let answers = join_all(numbers.iter().map(|number| status(module, *number))).await;
                 if let Some((number, answer)) =

@@ -13,6 +13,9 @@ use super::{ADMINISTRATOR, POOL, ROGUE, USERS};
 /// Lengths at and beside the limits of names, lists and values.
 const LENGTHS: [usize; 14] = [63, 64, 65, 127, 128, 255, 256, 257, 511, 512, 1024, 3072, 3073, 4096];
 
+/// The container in which a pool has its metadata.
+const METADATA: Uuid = Uuid::from_u128(0xda05 << 112 | 1);
+
 /// The last things of one kind.
 pub(super) struct Seen<T>(RefCell<Vec<T>>);
 
@@ -158,7 +161,7 @@ impl Memory {
             ("handle" | "handles" | "commits" | "beside", 0..9) => handle(),
             ("uuid", 0..8) => None,
             _ => match self.below(8) {
-                0 => Some(self.pick(&[Uuid::nil(), Uuid::max(), Uuid::from_u128(1), Uuid::from_u128(2)])),
+                0 => Some(self.pick(&[Uuid::nil(), Uuid::max(), Uuid::from_u128(1), METADATA])),
                 1 => Some(self.pool.get()),
                 2 => self.recall(&self.pool_handles),
                 3 => handle(),
@@ -200,6 +203,8 @@ impl Memory {
         match self.below(10) {
             0 | 1 => self.recall(&self.objects).unwrap_or(usual),
             2 => self.pick(&[layout::superblock_object(), layout::root_object(S1)]),
+            // It refuses most keys.
+            4 => ObjectId::new(kind, KeyOrder::Integer, KeyOrder::Integer, S1, (0, 1, 1)),
             3 => {
                 let class = ObjectClass(self.number("class") as u16);
                 let caller = (self.number("") as u32, self.number(""), self.number(""));

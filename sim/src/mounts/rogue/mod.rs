@@ -62,6 +62,8 @@ const SECRET: &str = "SECRET";
 const LIVES: usize = 3;
 /// How long after the rogue's end its requests may go on. The longest wait of a service is 30 seconds.
 const AFTERMATH_MAX: Duration = Duration::from_secs(60);
+const REQUESTS: &str = "requests";
+const BYTES: &str = "bytes of buffers";
 /// So many seeds get each procedure as far as the rogue may get.
 const SEEDS_FOR_ALL: usize = 8;
 
@@ -185,7 +187,7 @@ fn held_by(system: &System) -> BTreeMap<&'static str, u64> {
     for (engine, cores) in system.engines.iter().zip(&system.cores) {
         for endpoint in (0..*cores).filter_map(|core| Endpoint::of(&engine.env(core))) {
             let ((_, _, requests), (messages, transfers)) = (endpoint.load(), endpoint.bytes_held());
-            for (what, count) in [("requests", requests as u64), ("bytes", messages as u64 + transfers)] {
+            for (what, count) in [(REQUESTS, requests as u64), (BYTES, messages as u64 + transfers)] {
                 *held.entry(what).or_default() += count;
             }
         }
@@ -231,7 +233,16 @@ fn play(system: &System, known: &Rc<Known>) -> Result<(), Stopped> {
     sim.block_on(&node_of(ADMINISTRATOR), |env| open_pool(system.door().client(&env)))?
         .expect("the pool opens");
     wait_for(&start_users(true))?;
-    let before = held_by(system);
+    let count_vpools = || {
+        sim.block_on(&node_of(ADMINISTRATOR), |env| {
+            let client = system.door().client(&env);
+            async move { client.pool_connect(POOL).await.expect("connected").handle().map().targets().len() }
+        })
+    };
+    let vpools = count_vpools()?;
+    sim.run_for(Duration::from_secs(1))?;
+    let mut before = held_by(system);
+    before.extend([(REQUESTS, 0), (BYTES, 0)]);
 
     let (users, forger, rogue) = (start_users(false), node_of(FORGER), node_of(ROGUE));
     let has_read = start((system, &forger), known, forgery::live);
@@ -245,6 +256,10 @@ fn play(system: &System, known: &Rc<Known>) -> Result<(), Stopped> {
     wait_for(&users)?;
     if model.is_broken() {
         return Ok(());
+    }
+    if count_vpools()? > vpools {
+        // The rogue may ask for more replicas. Those vpools have the same standing tasks as the others.
+        before.iter_mut().filter(|(_, count)| **count > 0).for_each(|(_, count)| *count = u64::MAX);
     }
     await_rest(system, known, &before)?;
 
