@@ -52,6 +52,7 @@ mod parents;
 mod path;
 mod removal;
 mod rename;
+mod reserve;
 pub mod scan;
 mod shrinking;
 mod spread;
