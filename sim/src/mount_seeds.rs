@@ -1,11 +1,11 @@
-//! `sim --mounts`, `--history`, `--accounting` and `--rogue`: seeds, canaries and rates of file systems.
+//! `sim --mounts`, `--history`, `--accounting`, `--filling` and `--rogue`: seeds, canaries and rates of file systems.
 
 use std::{
     io::{self, Write},
     process,
 };
 
-use daos_sim::mounts::{self, Outcome, Promise, accounting, history, rogue, scaling};
+use daos_sim::mounts::{self, Outcome, Promise, accounting, filling, history, rogue, scaling};
 use daos_xstream::Defect;
 
 use crate::Arguments;
@@ -17,10 +17,11 @@ pub struct World {
     pub canaries: &'static [(&'static str, Defect, Promise)],
 }
 
-pub static WORLDS: [World; 4] = [
+pub static WORLDS: [World; 5] = [
     World { flag: "--mounts", run: mounts::run, canaries: &mounts::CANARIES },
     World { flag: "--history", run: history::run, canaries: &history::CANARIES },
     World { flag: "--accounting", run: accounting::run, canaries: &accounting::CANARIES },
+    World { flag: "--filling", run: filling::run, canaries: &filling::CANARIES },
     World { flag: "--rogue", run: rogue::run, canaries: &rogue::CANARIES },
 ];
 
