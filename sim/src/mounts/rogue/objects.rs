@@ -143,7 +143,7 @@ fn change(draft: &mut Draft<'_>, procedure: Procedure, is_part: bool) -> Vec<u8>
     let (object, epoch) = (memory.object(), if is_part { EPOCH_NOW } else { draft.epoch() });
     let (dkey, stuff) = (dkey_in(memory, object), stuff(memory, object));
     let mut records = Vec::from_iter(stuff.iter().map(|stuff| record(memory, procedure, stuff)));
-    let mut bits = some_flags(memory, flags::DURABLE | flags::LAST_WINS, flags::REBUILD);
+    let mut bits = some_flags(memory, flags::DURABLE | flags::LAST_WINS, flags::REBUILD | flags::GATHERED);
     if procedure == Procedure::Punch {
         if memory.one_in(3) {
             bits |= memory.pick(&[flags::OBJECT, flags::DKEY]);
