@@ -196,7 +196,15 @@ pub fn run(seed: u64, planted: Option<Defect>, log: bool) -> Outcome {
         known.model.breach(Promise::Liveness, stopped.to_string());
     }
     let (operations, breach) = (known.model.operations.get(), known.model.first_breach());
-    Outcome { seed, hash: system.sim.hash(), operations, leased: 0, evictions: 0, breach }
+    Outcome {
+        seed,
+        hash: system.sim.hash(),
+        operations,
+        leased: 0,
+        evictions: 0,
+        answers: super::Answers::new(),
+        breach,
+    }
 }
 
 fn play(system: &System, known: &Rc<Known>, limit: Limit) -> Result<(), Stopped> {
