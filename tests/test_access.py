@@ -126,3 +126,14 @@ def test_groups_in_keys(cluster, run_as, folder):
     assert with_key(cluster.json("dmg", "user", "add", "--groups", groups, "nobody")["key"]).returncode == 0
     refused = cluster.run("dmg", "user", "add", "--groups", f"{groups},{PHYSICS + 1}", "nobody", check=False)
     assert "limit of 512" in refusal(refused)
+
+
+def test_the_key_of_root_does_not_format(cluster, run_as, folder):
+    cluster.start(2)
+    (folder / "key").write_text(cluster.json("dmg", "user", "add", "root")["key"])
+    remote = {"DAOS_AGENT_FILE": client_file(cluster, "remote.json", []), "DAOS_KEY_FILE": "key"}
+    run_as(cluster, 0, [], "dmg", "pool", "list", **remote)
+    assert "from the same node" in refusal(run_as(cluster, 0, [], "dmg", "storage", "format", check=False, **remote))
+    # From a PID namespace of its own the engine's machine is still the same one.
+    assert "formatted already" in refusal(cluster.run("unshare", "--pid", "--fork", "dmg", "storage", "format", check=False))
+    run_as(cluster, 0, [], "dmg", "system", "stop", **remote)

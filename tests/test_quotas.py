@@ -230,6 +230,20 @@ def test_groups_containers_and_counts(site):
         assert site.system.run("dmg", "pool", "set-quota", "tank", *wrong, check=False).returncode == 2
 
 
+def test_metadata_has_a_budget(site):
+    dave = 61009
+    assert site.quotas(dave)[0]["metadata"] == {"used": 0, "limit": 32 * MIB, "is_inherited": True}
+    site.create(dave, "daves")
+    assert site.set_quota("--user", dave, "--metadata", "6KiB")["metadata"] == {"used": 1024, "limit": 6144, "is_inherited": False}
+    site.run(dave, "container", "set-attr", "tank", "daves", "first", "x" * 3000)
+    second = ["container", "set-attr", "tank", "daves", "second", "x" * 3000]
+    assert f"dmg pool set-quota POOL --user {dave} --metadata SIZE" in site.refused(dave, *second)
+    assert "4.13 KiB of 6.00 KiB" in site.system.run("dmg", "pool", "list-quotas", "tank").stdout
+    assert site.set_quota("--user", dave, "--metadata", "none")["metadata"]["limit"] is None
+    site.run(dave, *second)
+    assert site.system.run("dmg", "pool", "set-quota", "tank", "--group", PHYSICS, "--metadata", "1MiB", check=False).returncode == 2
+
+
 def test_the_check_names_groups_that_may_destroy_containers(site):
     def warnings():
         findings = site.system.json("dmg", "system", "check")["findings"]

@@ -1,6 +1,6 @@
 //! Hard quotas of a pool.
 
-use daos_dsm::rpc::quotas::{QuotaChange, QuotaSubject, QuotaUse, SubjectName};
+use daos_dsm::rpc::quotas::{QuotaAmount, QuotaChange, QuotaLimit, QuotaSubject, QuotaUse, SubjectName};
 use daos_xstream::Env;
 
 use crate::{Client, Container, DaosError, Pool, client::name};
@@ -24,6 +24,25 @@ impl<E: Env> Client<E> {
         change: QuotaChange,
     ) -> Result<QuotaUse, DaosError> {
         Ok(self.service.quota_set(name(pool)?, SubjectName::Container(name(container)?), change).await?)
+    }
+
+    /// Changes how many bytes of metadata a user, or the default user, may hold. Returns the use and the budget. For administrators.
+    pub async fn pool_set_metadata_budget(
+        &self,
+        pool: &str,
+        subject: QuotaSubject,
+        limit: QuotaLimit,
+    ) -> Result<QuotaAmount, DaosError> {
+        Ok(self.service.budget_set(name(pool)?, subject, limit).await?)
+    }
+
+    /// How many bytes of metadata each of these users holds, and may. Only administrators may ask for other users.
+    pub async fn pool_metadata_budgets(
+        &self,
+        pool: &str,
+        subjects: &[QuotaSubject],
+    ) -> Result<Vec<QuotaAmount>, DaosError> {
+        Ok(self.service.budget_query(name(pool)?, subjects).await?)
     }
 
     /// The defaults of a pool, all who own a container or have a limit there, and its containers that have one. For administrators.

@@ -23,6 +23,11 @@ impl<E: Env> Client<E> {
         Ok(self.service.s3(S3Request::Keys(uid)).await?)
     }
 
+    /// The users who have S3 keys, each with the number of them. Empty if the leader's release has no such list.
+    pub async fn s3_users(&self) -> Result<Vec<(u32, u32)>, DaosError> {
+        Ok(self.service.s3_users().await?)
+    }
+
     /// Removes one S3 key of a user, or all. Gateways notice that within [`CACHED_FOR`].
     pub async fn s3_keys_revoke(&self, uid: u32, id: Option<&str>) -> Result<(), DaosError> {
         Ok(self.service.s3(S3Request::RevokeKeys(uid, id.map(str::to_owned))).await?)

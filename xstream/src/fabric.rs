@@ -52,7 +52,7 @@ impl fmt::Display for Address {
 /// Who a peer is, as far as something better than the peer itself vouches for it: on `local` the kernel, over a network a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Credentials {
-    /// Process ID; 0 if it is on another node.
+    /// Process ID; 0 if it is on another node, and `u32::MAX` if it is in a PID namespace that this process cannot see.
     pub pid: u32,
     /// User ID.
     pub uid: u32,

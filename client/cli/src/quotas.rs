@@ -1,8 +1,11 @@
 //! `dmg pool set-quota`, `dmg pool list-quotas` and `daos pool quota`.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use daos::{Capabilities, Client, QuotaAmount, QuotaChange, QuotaLimit, QuotaSubject, QuotaUse};
 use daos_types::{parse_size, show_size};
+use daos_xstream::rpc::Status;
 use serde_json::{Value, json};
 
 use crate::{
@@ -56,7 +59,13 @@ struct Limits {
     /// How many connections, and how many open containers, a user may have: a number, none or default.
     #[arg(long, value_name = "COUNT", value_parser = count, conflicts_with_all = NO_USERS)]
     handles: Option<QuotaLimit>,
+    /// How much metadata a user may hold, such as containers, snapshots, attributes and access lists: a size, none or default.
+    #[arg(long, value_name = "SIZE", value_parser = size, conflicts_with_all = NO_USERS)]
+    metadata: Option<QuotaLimit>,
 }
+
+/// How much metadata users hold, and may.
+pub type Budgets = BTreeMap<QuotaSubject, QuotaAmount>;
 
 const NO_USERS: [&str; 3] = ["group", "container", "default_group"];
 
@@ -78,7 +87,7 @@ fn count(text: &str) -> Result<QuotaLimit, String> {
 
 /// `dmg pool set-quota`.
 pub async fn set(client: &Client, arguments: &SetQuota) -> Result<Answer, Failure> {
-    let SetQuota { pool, whose, limits: Limits { size, containers, handles }, force } = arguments;
+    let SetQuota { pool, whose, limits: Limits { size, containers, handles, metadata }, force } = arguments;
     let change = QuotaChange { bytes: *size, containers: *containers, handles: *handles, force: *force };
     let set = |subject| client.pool_set_quota(pool, subject, change);
     let after = match whose {
@@ -88,12 +97,16 @@ pub async fn set(client: &Client, arguments: &SetQuota) -> Result<Answer, Failur
         Whose { default_user: true, .. } => set(QuotaSubject::DefaultUser).await,
         _ => set(QuotaSubject::DefaultGroup).await,
     };
-    Ok(shown(pool, &[after?]))
+    let after = after?;
+    if let Some(limit) = metadata {
+        client.pool_set_metadata_budget(pool, after.subject, *limit).await?;
+    }
+    with_budgets(client, pool, &[after]).await
 }
 
 /// `dmg pool list-quotas`.
 pub async fn list(client: &Client, pool: &str) -> Result<Answer, Failure> {
-    Ok(shown(pool, &client.pool_quotas(pool).await?))
+    with_budgets(client, pool, &client.pool_quotas(pool).await?).await
 }
 
 /// `daos pool quota`.
@@ -106,12 +119,25 @@ pub async fn own(client: &Client, name: &str) -> Result<Answer, Failure> {
             json!({ "pool": name, "quotas": [] }),
             "no quotas: not all engines have a release with them",
         )),
-        quotas => Ok(shown(name, quotas)),
+        quotas => with_budgets(client, name, quotas).await,
     }
 }
 
+/// Shows quotas, and the metadata of the users among them.
+async fn with_budgets(client: &Client, pool: &str, quotas: &[QuotaUse]) -> Result<Answer, Failure> {
+    let is_user =
+        |subject: &QuotaSubject| matches!(subject, QuotaSubject::User(_) | QuotaSubject::DefaultUser);
+    let users: Vec<_> = quotas.iter().map(|quota| quota.subject).filter(is_user).collect();
+    let amounts = match client.pool_metadata_budgets(pool, &users).await {
+        // The leader's release has no budgets.
+        Err(error) if error.status() == Status::NO_SUCH_PROCEDURE.0 => Vec::new(),
+        amounts => amounts?,
+    };
+    Ok(shown(pool, quotas, &users.into_iter().zip(amounts).collect()))
+}
+
 /// A table of use and limits, and the same as JSON.
-pub fn shown(pool: &str, quotas: &[QuotaUse]) -> Answer {
+pub fn shown(pool: &str, quotas: &[QuotaUse], budgets: &Budgets) -> Answer {
     let ids = |of: fn(QuotaSubject) -> Option<u32>| quotas.iter().filter_map(move |quota| of(quota.subject));
     let users = names_of(
         "passwd",
@@ -121,8 +147,10 @@ pub fn shown(pool: &str, quotas: &[QuotaUse]) -> Answer {
         "group",
         ids(|subject| if let QuotaSubject::Group(gid) = subject { Some(gid) } else { None }),
     );
-    let head = ["for", "name", "used", "history", "quota", "containers", "handles", ""];
-    let (mut rows, mut entries) = (vec![head.map(str::to_owned).to_vec()], Vec::new());
+    let has_budgets = !budgets.is_empty();
+    let head = ["for", "name", "used", "history", "quota", "containers", "handles"].into_iter();
+    let head = head.chain(has_budgets.then_some("metadata")).chain([""]);
+    let (mut rows, mut entries) = (vec![head.map(str::to_owned).collect::<Vec<_>>()], Vec::new());
     for quota in quotas {
         let (kind, id, name) = match quota.subject {
             QuotaSubject::User(uid) => ("user", json!(uid), users.get(&uid).cloned()),
@@ -138,17 +166,28 @@ pub fn shown(pool: &str, quotas: &[QuotaUse]) -> Answer {
             Value::String(uuid) => uuid.clone(),
             number => number.to_string(),
         });
-        rows.push([vec![kind.to_owned(), shown_name], cells(quota)].concat());
+        let budget = budgets.get(&quota.subject);
+        let metadata = has_budgets.then(|| metadata_cell(quota.subject, budget));
+        rows.push([vec![kind.to_owned(), shown_name], cells(quota, metadata)].concat());
         entries.push(json!({
             "kind": kind, "id": id, "name": name, "bytes": quota.bytes, "history_bytes": quota.history_bytes,
-            "containers": quota.containers, "handles": quota.handles,
+            "containers": quota.containers, "handles": quota.handles, "metadata": budget,
         }));
     }
     Answer::new(json!({ "pool": pool, "quotas": entries }), table(&rows))
 }
 
+fn metadata_cell(subject: QuotaSubject, budget: Option<&QuotaAmount>) -> String {
+    let Some(QuotaAmount { used, limit, .. }) = budget else { return "-".to_owned() };
+    match (subject, limit.map(show_size)) {
+        (QuotaSubject::DefaultUser, limit) => limit.unwrap_or_else(|| "none".to_owned()),
+        (_, Some(limit)) => format!("{} of {limit}", show_size(*used)),
+        (_, None) => show_size(*used),
+    }
+}
+
 /// The cells of a row after the name.
-fn cells(quota: &QuotaUse) -> Vec<String> {
+fn cells(quota: &QuotaUse, metadata: Option<String>) -> Vec<String> {
     let QuotaUse { subject, bytes, history_bytes, containers, handles, .. } = *quota;
     let is_default = matches!(subject, QuotaSubject::DefaultUser | QuotaSubject::DefaultGroup);
     let held = |bytes| if is_default { "-".to_owned() } else { show_size(bytes) };
@@ -173,5 +212,6 @@ fn cells(quota: &QuotaUse) -> Vec<String> {
         Some((used, limit)) if used >= limit - limit / 10 => "nearly full",
         _ => "",
     };
-    vec![held(bytes.used), held(history_bytes), limit, containers, handles, state.to_owned()]
+    let first = [held(bytes.used), held(history_bytes), limit, containers, handles];
+    first.into_iter().chain(metadata).chain([state.to_owned()]).collect()
 }

@@ -161,6 +161,10 @@ impl Report {
     }
 
     fn hard(&self) -> Answer {
-        quotas::shown(self.container.split('/').next().unwrap_or_default(), &self.hard_quotas)
+        quotas::shown(
+            self.container.split('/').next().unwrap_or_default(),
+            &self.hard_quotas,
+            &quotas::Budgets::new(),
+        )
     }
 }

@@ -38,7 +38,10 @@ pub use crate::{
     audit::{Audit, AuditLog, Record as AuditRecord, UNAWAITED_AUDIT},
     engines::Engines,
     mirroring::{Mirror, MirrorNews, Replicas, Replication, Work},
-    pool_service::{Limits, MirrorLag, ServiceConfig, SystemConfig, time_of_day::canaries as clock_canaries},
+    pool_service::{
+        Limits, MirrorLag, NO_METADATA_RESERVE, ServiceConfig, SystemConfig,
+        time_of_day::canaries as clock_canaries,
+    },
     rdb::{
         Batch, Rdb, Room, Table,
         group::{

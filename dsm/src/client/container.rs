@@ -557,10 +557,13 @@ impl<E: Env> ContainerHandle<E> {
 
     /// Awaits a call, and uses the pool handle after each lost connection. The service would evict it, unless this handle was opened
     /// with it. A call can outlast the time of grace, so that cannot wait for its end.
-    async fn keeping_pool_handle<T>(&self, call: Pin<&mut impl Future<Output = T>>) -> T {
+    async fn keeping_pool_handle<T>(
+        &self,
+        call: Pin<&mut impl Future<Output = Result<T, DsmError>>>,
+    ) -> Result<T, DsmError> {
         let Some(known) = &self.0.losses else { return call.await };
         let Either::First(answer) = race(call, self.use_pool_handle_after_losses(known)).await;
-        if known.get() != self.caller().losses() {
+        if known.get() != self.caller().losses() && !matches!(answer, Err(DsmError::TimedOut { .. })) {
             self.use_pool_handle(known).await;
         }
         answer
@@ -576,9 +579,10 @@ impl<E: Env> ContainerHandle<E> {
 
     async fn use_pool_handle(&self, known: &Cell<u64>) {
         let losses = self.caller().losses();
-        // The next call that needs the pool hears of any trouble.
-        drop(self.0.pool.refresh_map().await);
-        known.update(|known| known.max(losses));
+        // Without an answer it is used again. The next call that needs the pool hears of any other trouble.
+        if !matches!(self.0.pool.refresh_map().await, Err(DsmError::TimedOut { .. })) {
+            known.update(|known| known.max(losses));
+        }
     }
 }
 

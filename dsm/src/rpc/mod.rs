@@ -124,6 +124,12 @@ pub mod management {
     pub const QUOTA_SET: u8 = 50;
     /// Use and hard quotas of all users, groups and containers of a pool.
     pub const QUOTA_LIST: u8 = 51;
+    /// Change a user's budget of metadata.
+    pub const BUDGET_SET: u8 = 60;
+    /// How much metadata some users hold, and may.
+    pub const BUDGET_QUERY: u8 = 61;
+    /// The users who have S3 keys, each with their number, in pages as those of [`NOTICES`].
+    pub const S3_USERS: u8 = 62;
 }
 
 /// Procedures of [`module::POOL`].

@@ -124,3 +124,30 @@ pub struct QuotaList {
 
 /// Subjects in ascending order, and whether more follow.
 pub type QuotaPage = (Vec<QuotaUse>, bool);
+
+/// MANAGEMENT / BUDGET_SET. The reply is the [`QuotaAmount`] of the subject's metadata after the change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BudgetSet {
+    /// The caller.
+    pub identity: Identity,
+    /// The pool.
+    pub pool: Name,
+    /// A user, or the default user.
+    pub subject: QuotaSubject,
+    /// Bytes of metadata.
+    pub limit: QuotaLimit,
+}
+
+/// Subjects that one [`BudgetQuery`] may name.
+pub const BUDGETS_AT_ONCE: usize = 128;
+
+/// MANAGEMENT / BUDGET_QUERY. The reply has a [`QuotaAmount`] for each subject.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BudgetQuery {
+    /// The caller.
+    pub identity: Identity,
+    /// The pool.
+    pub pool: Name,
+    /// Users, or the default user.
+    pub subjects: Vec<QuotaSubject>,
+}

@@ -51,6 +51,9 @@ impl<E: Env> Service<E> for AuditedSystem<E> {
                 record.detail("expires", expires);
             }
             None if !(self.may_administer)(credentials) => record.refuse(Status::NOT_PERMITTED),
+            None if action == "storage_format" && !self.service.may_format(credentials) => {
+                record.refuse(Status::NOT_PERMITTED);
+            }
             None if is_for_key => record.refuse(Status::INVALID),
             // Only the caller hears how it has ended.
             None if action == "storage_format" => record.begin(),

@@ -249,5 +249,6 @@ pub(crate) fn peer_credentials(socket: impl AsFd) -> Result<Credentials, Errno> 
         return Err(Errno::from_io_error(&std::io::Error::last_os_error()).unwrap_or(Errno::IO));
     }
     let (pid, uid, gid) = (credentials.pid.cast_unsigned(), credentials.uid, credentials.gid);
-    Ok(Credentials { pid, uid, gid, is_engine: false })
+    // The kernel says 0 for a process of another PID namespace, which is on this node all the same.
+    Ok(Credentials { pid: if pid == 0 { u32::MAX } else { pid }, uid, gid, is_engine: false })
 }

@@ -152,6 +152,11 @@ impl SystemService {
         }
     }
 
+    /// Whether a caller may format the storage. A key is not enough for that: it may be used on any machine.
+    pub fn may_format(&self, who: Option<Credentials>) -> bool {
+        who.is_some_and(|who| who.pid != 0) && (self.may_stop)(who)
+    }
+
     fn format(&self, body: &[u8]) -> Result<(), (Status, String)> {
         let &[force @ (0 | 1)] = body else {
             return Err((Status::INVALID, "the body is one byte, 0 or 1".into()));
@@ -205,7 +210,7 @@ impl<E: Env> Service<E> for SystemService {
                 responder.reply(&[]);
                 (self.stop)();
             }
-            FORMAT if (self.may_stop)(responder.credentials()) => match self.format(request.body) {
+            FORMAT if self.may_format(responder.credentials()) => match self.format(request.body) {
                 Ok(()) => responder.reply(&[]),
                 Err((status, message)) => responder.fail(status, &message),
             },
@@ -217,7 +222,9 @@ impl<E: Env> Service<E> for SystemService {
                     Err((status, text)) => responder.fail(status, text),
                 }
             }
-            STOP | FORMAT => responder.fail(
+            STOP => responder
+                .fail(Status::NOT_PERMITTED, "only root and the user who runs the engine may do this"),
+            FORMAT => responder.fail(
                 Status::NOT_PERMITTED,
                 "only root and the user who runs the engine may do this, from the same node (fabric local)",
             ),

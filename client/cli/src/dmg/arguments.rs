@@ -292,14 +292,17 @@ pub enum UserCommand {
         /// Supplementary groups that the key holds, by name or number [default: all groups of the user on this machine].
         #[arg(long, value_name = "GROUP,...", value_delimiter = ',')]
         groups: Vec<String>,
+        /// Name of the section, for aws --profile. Append the output to ~/.aws/credentials [default: default].
+        #[arg(long, value_name = "NAME", value_parser = super::users::profile_name)]
+        profile: Option<String>,
         /// List the IDs of the user's keys instead.
-        #[arg(long, conflicts_with_all = ["days", "groups"])]
+        #[arg(long, conflicts_with_all = ["days", "groups", "profile"])]
         list: bool,
         /// End the user's key with this ID instead.
-        #[arg(long, value_name = "ID", conflicts_with_all = ["days", "groups", "list"])]
+        #[arg(long, value_name = "ID", conflicts_with_all = ["days", "groups", "profile", "list"])]
         revoke: Option<String>,
     },
-    /// Users who were given keys.
+    /// Users who were given keys, and users who have S3 keys.
     List,
     /// Let a user in no more with the keys that he has.
     ///
@@ -433,13 +436,13 @@ pub enum PoolCommand {
     },
     #[command(flatten)]
     Acl(AclCommand<PoolPath>),
-    /// Limit the space, containers and handles of a user, or the space of a group or container.
+    /// Limit the space, containers, handles and metadata of a user, or the space of a group or container.
     ///
     /// A quota counts all containers of its owner, with history, snapshots and 200 bytes for each record. It holds at once,
     /// also for programs that run. Only administrators can change it. Limits that you leave out stay as they are.
     /// Mounts with write-back may accept writes for one more second; fsync then fails.
     #[command(after_help = "Examples:\n  dmg pool set-quota tank --default-user 10GiB --containers 20\n  \
-                            dmg pool set-quota tank --user alice 1TiB\n  dmg pool set-quota tank --user alice default")]
+                            dmg pool set-quota tank --user alice 1TiB --metadata 64MiB\n  dmg pool set-quota tank --user alice default")]
     #[command(
         override_usage = "dmg pool set-quota <POOL> <--user <USER>|--group <GROUP>|--container <CONTAINER>|\
                                 --default-user|--default-group> [SIZE] [OPTIONS]"

@@ -227,17 +227,25 @@ pub async fn missing(client: &Client) -> Vec<String> {
     missing.map(|member| member.rank.to_string()).collect()
 }
 
-/// The engines that have replicas of an engine's vpools. Those in sync are named together.
+/// The engines that have replicas of an engine's vpools. Those in the same state are named together, unless a resync shows its progress.
 fn listed(copies: &[CopyEntry]) -> String {
-    let (whole, others): (Vec<&CopyEntry>, Vec<_>) =
-        copies.iter().partition(|copy| copy.is_whole && copy.is_there);
-    let holders: Vec<_> = whole.iter().map(|copy| copy.holder.to_string()).collect();
-    let whole = match holders.len() {
-        0 => None,
-        1 => Some(format!("on engine {}", holders[0])),
-        _ => Some(format!("on engines {}", holders.join(", "))),
+    let (mut together, mut others) = (BTreeMap::<_, Vec<u32>>::new(), Vec::new());
+    for copy in copies {
+        let state = match copy {
+            CopyEntry { is_there: false, .. } => "waits for",
+            CopyEntry { is_whole: true, .. } => "on",
+            CopyEntry { serves: true, progress, .. } if progress.bytes == 0 => "failed over to",
+            _ => {
+                others.push(copy.to_string());
+                continue;
+            }
+        };
+        together.entry(state).or_default().push(copy.holder);
+    }
+    let group = |(state, holders): (&str, Vec<u32>)| {
+        format!("{state} engine{} {}", if holders.len() == 1 { "" } else { "s" }, named(holders.into_iter()))
     };
-    let parts: Vec<_> = whole.into_iter().chain(others.iter().map(ToString::to_string)).collect();
+    let parts: Vec<_> = together.into_iter().map(group).chain(others).collect();
     if parts.is_empty() { "none".to_owned() } else { parts.join("; ") }
 }
 

@@ -30,8 +30,9 @@ pub async fn run(client: &Client, command: UserCommand) -> Result<Answer, Failur
         }
         UserCommand::S3Key { user, list: true, .. } => list_s3_keys(client, &user).await,
         UserCommand::S3Key { user, revoke: Some(id), .. } => revoke_s3_key(client, &user, &id).await,
-        UserCommand::S3Key { user, days, groups, .. } => {
-            add_s3_key(client, &user, days, (!groups.is_empty()).then_some(&groups[..])).await
+        UserCommand::S3Key { user, days, groups, profile, .. } => {
+            let named = (!groups.is_empty()).then_some(&groups[..]);
+            add_s3_key(client, &user, days, named, profile.as_deref().unwrap_or("default")).await
         }
         UserCommand::List => list(client).await,
         UserCommand::Revoke { user } => revoke(client, &user).await,
@@ -93,9 +94,14 @@ fn unknown(user: &str) -> Failure {
 async fn list(client: &Client) -> Result<Answer, Failure> {
     let head = ["User", "Last key given", "Good until", "Earlier keys revoked"].map(str::to_owned).to_vec();
     let (mut rows, mut all) = (vec![head], Vec::new());
-    for user in client.users().await? {
-        let name = fields_of("passwd", &user.uid.to_string()).remove(0);
-        let named = if name.is_empty() { user.uid.to_string() } else { name.clone() };
+    let s3_users = client.s3_users().await?;
+    let users = match client.users().await {
+        // A lone engine keeps only S3 keys.
+        Err(error) if !s3_users.is_empty() && error.status() == Status::INVALID.0 => Vec::new(),
+        users => users?,
+    };
+    for user in users {
+        let (name, named) = name_of(user.uid);
         let is_revoked = user.revoked >= user.given;
         let time = |seconds: u64| if seconds == 0 { "-".to_owned() } else { utc(seconds) };
         let good = match (is_revoked, user.expires) {
@@ -109,11 +115,36 @@ async fn list(client: &Client) -> Result<Answer, Failure> {
             "has_key": !is_revoked,
         }));
     }
-    let text = match all.is_empty() {
+    let (mut s3_rows, mut s3_all) = (vec![vec!["User".to_owned(), "S3 keys".to_owned()]], Vec::new());
+    for (uid, keys) in s3_users {
+        let (name, named) = name_of(uid);
+        s3_rows.push(vec![named, keys.to_string()]);
+        s3_all.push(json!({ "uid": uid, "name": name, "keys": keys }));
+    }
+    let tables: Vec<_> =
+        [rows, s3_rows].iter().filter(|rows| rows.len() > 1).map(|rows| table(rows)).collect();
+    let text = match tables.is_empty() {
         true => "nobody was given a key; dmg user add makes one".to_owned(),
-        false => table(&rows),
+        false => tables.join("\n"),
     };
-    Ok(Answer::new(json!({ "users": all }), text))
+    Ok(Answer::new(json!({ "users": all, "s3_users": s3_all }), text))
+}
+
+/// The name of a user, which may be empty, and what a table shows.
+fn name_of(uid: u32) -> (String, String) {
+    let name = fields_of("passwd", &uid.to_string()).remove(0);
+    let shown = if name.is_empty() { uid.to_string() } else { name.clone() };
+    (name, shown)
+}
+
+/// Checks the name of a section of a credentials file.
+pub fn profile_name(text: &str) -> Result<String, String> {
+    match !text.is_empty()
+        && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.@+".contains(letter))
+    {
+        true => Ok(text.to_owned()),
+        false => Err("write letters, digits and any of -_.@+".to_owned()),
+    }
 }
 
 fn uid_of(user: &str) -> Result<u32, Failure> {
@@ -151,14 +182,16 @@ async fn add_s3_key(
     user: &str,
     days: Option<u32>,
     named: Option<&[String]>,
+    profile: &str,
 ) -> Result<Answer, Failure> {
     let (KeyRequest { uid, gid, expires }, groups) = claim(client, user, days, named)?;
     let key = S3Key::new(client.env().rng(), Identity { uid, gid }, groups, expires);
     client.s3_key_add(key.clone()).await?;
     let S3Key { id, secret, groups, .. } = key;
-    let text = format!("[default]\naws_access_key_id = {id}\naws_secret_access_key = {secret}");
+    let text = format!("[{profile}]\naws_access_key_id = {id}\naws_secret_access_key = {secret}");
     let fields = json!({
         "uid": uid, "gid": gid, "groups": groups, "expires": expires, "access_key_id": id, "secret_access_key": secret,
+        "profile": profile,
     });
     Ok(Answer::new(fields, text))
 }

@@ -20,7 +20,7 @@ use daos_dsm::{
         node::{NodeCall, NodeRequest, Reshape},
         pool,
         properties::PropertiesRequest,
-        quotas::QuotaSet,
+        quotas::{BudgetSet, QuotaSet},
         redundancy::{PoolPropertiesRequest, RedundantPoolCreate},
         s3::{S3Key, S3Request},
         sizes::PoolResize,
@@ -58,7 +58,7 @@ fn changes_system<E: Env>(ask: &Ask<E>) -> Result<bool, Refusal> {
     Ok(match ask.procedure {
         POOL_LIST | POOL_LOOKUP | POOL_QUERY | POOL_TIERS | POOL_VPOOLS | POOL_FAULT_DOMAINS
         | STORAGE_QUERY | CACHE_QUERY | MEMBERS | MEMBERS_REMOVED | EVENTS | NOTICES | FINDINGS
-        | USER_LIST | QUOTA_LIST | TOP => false,
+        | USER_LIST | QUOTA_LIST | BUDGET_QUERY | S3_USERS | TOP => false,
         POOL_PROPERTIES => ask.body::<PoolPropertiesRequest>()?.change.is_some(),
         SYSTEM_PROPERTIES | ALL_PROPERTIES => ask.body::<PropertiesRequest>()?.change.is_some(),
         SET_REPLICAS => ask.body::<SetReplicas>()?.ranks.is_some(),
@@ -204,6 +204,12 @@ impl<E: Env> Line<'_, E> {
                 self.pool(&pool);
                 self.record.detail("subject", subject);
                 self.record.detail("change", change);
+            }
+            management::BUDGET_SET => {
+                let BudgetSet { pool, subject, limit, .. } = ask.body()?;
+                self.pool(&pool);
+                self.record.detail("subject", subject);
+                self.record.detail("limit", limit);
             }
             management::USER_ADD => {
                 let UserAdd { uid, expires, .. } = ask.body()?;

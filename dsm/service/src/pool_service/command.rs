@@ -16,7 +16,7 @@ use daos_dsm::{
     rpc::{
         control::{ContainerKind, PropertiesSet},
         history::CopyState,
-        quotas::QuotaSubject,
+        quotas::{QuotaLimit, QuotaSubject},
     },
 };
 use daos_types::{Cookie, Epoch, EpochRange};
@@ -34,7 +34,7 @@ use super::{
 use crate::{
     floor::Floor,
     rdb::{
-        Batch, Room, Table,
+        Batch, Table,
         records::{
             self, ContainerRecord, ContainerSettings, HandleFlags, Kind, PoolHandleRecord, PoolRecord,
             SnapshotRecord, TableRecord,
@@ -114,20 +114,8 @@ pub enum Command {
     Quota { subject: QuotaSubject, record: QuotaRecord },
     /// The overdraft of a subject begins here.
     Debt { subject: QuotaSubject, debt: Debt },
-}
-
-impl Command {
-    /// What it needs more room for, if it does.
-    fn room(&self) -> Option<Room> {
-        match self {
-            Self::Create { .. } | Self::Snapshot { .. } | Self::Identities { .. } => Some(Room::ToAdd),
-            Self::Attributes { attributes, .. } => {
-                attributes.iter().any(|(_, value)| value.is_some()).then_some(Room::ToAdd)
-            }
-            Self::Connect { .. } | Self::Open(_) => Some(Room::ToOpen),
-            _ => None,
-        }
-    }
+    /// A user has this budget of metadata.
+    Budget { subject: QuotaSubject, limit: QuotaLimit },
 }
 
 /// Writes rows of a pool's table into a batch.
@@ -162,9 +150,6 @@ impl<E: daos_xstream::Env> PoolState<E> {
     /// Applies a command. Of one that removes a handle, returns the removal.
     pub fn apply(&self, command: &Command, limits: &Limits) -> Result<Option<Removal>, Refusal> {
         let tables = &mut *self.tables.borrow_mut();
-        if let Some(room) = command.room() {
-            self.rdb.check_room(room)?;
-        }
         match command {
             Command::Map(map) => {
                 let changed = self.changed_parts(tables, map)?;
@@ -310,6 +295,7 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 })?;
                 tables.remove_container(*container);
                 self.attributes.borrow_mut().remove(&Some(*container));
+                self.accounts.borrow_mut().close(*container);
             }
             Command::Copy { container, state } => {
                 tables.check_copy_change(*container, state.as_ref())?;
@@ -381,6 +367,16 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 self.store(|batch| Ledger::put_debt(*subject, *debt, batch))?;
                 tables.ledger.debts.insert(*subject, *debt);
             }
+            Command::Budget { subject, limit } => {
+                let own = (*limit != QuotaLimit::Inherited).then_some((*subject, *limit));
+                let key = records::key(Kind::Budget, &[&records::encode(subject)]);
+                self.store(|batch| match &own {
+                    Some(own) => batch.put(Table::Main, key, records::encode(own)),
+                    None => batch.remove(Table::Main, key),
+                })?;
+                tables.budgets.remove(subject);
+                tables.budgets.extend(own);
+            }
             Command::Past(number) => {
                 self.store(|batch| batch.put(Table::Main, records::PAST.to_vec(), records::encode(number)))?;
             }
@@ -436,12 +432,12 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 records::encode(&activity),
             );
         }
-        match self.request.take() {
+        self.submit_charged(batch, |batch| match self.request.take() {
             Some((request, now)) => {
                 self.calls.borrow_mut().store(request, now, batch, |batch| self.rdb.submit(batch))
             }
             None => self.rdb.submit(batch),
-        }
+        })
     }
 }
 

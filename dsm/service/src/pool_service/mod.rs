@@ -43,6 +43,7 @@ use crate::{
 
 mod acl_swap;
 mod activity;
+mod budgets;
 mod calls;
 pub(crate) mod command;
 mod container;
@@ -76,6 +77,7 @@ pub(crate) mod time_of_day;
 mod turns;
 mod waits;
 
+pub use budgets::NO_METADATA_RESERVE;
 pub use copies::MirrorLag;
 pub use limits::Limits;
 pub(crate) use routes::{Host, Route, Routes};
@@ -309,7 +311,9 @@ impl<E: Env> PoolService<E> {
 
     /// Applies a command to a pool.
     fn apply(&self, pool: &PoolState<E>, command: &Command) -> Result<Option<Removal>, Refusal> {
-        self.noting_activity(pool, command, || pool.apply(command, &self.limits_in_force()))
+        self.within_budget((pool, None), command, || {
+            self.noting_activity(pool, command, || pool.apply(command, &self.limits_in_force()))
+        })
     }
 
     /// The same for a request that a client repeats with the same number until it is answered: it changes something once.
@@ -322,9 +326,8 @@ impl<E: Env> PoolService<E> {
     ) -> Result<(), Refusal> {
         let request = if self.env.planted(Bug::ForgottenRequest) { 0 } else { request };
         ask.is_known.set(pool.calls.borrow().outcome(request).is_some());
-        self.noting_activity(pool, command, || {
-            pool.apply_once((request, self.env.clock().now()), command, &self.limits_in_force())
-        })
+        let apply = || pool.apply_once((request, self.env.clock().now()), command, &self.limits_in_force());
+        self.within_budget((pool, Some(ask.handle)), command, || self.noting_activity(pool, command, apply))
     }
 
     /// Answers a target.

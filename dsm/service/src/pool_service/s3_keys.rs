@@ -57,7 +57,7 @@ impl<E: Env> PoolService<E> {
         let put = |rdb: &Rdb<E>| {
             let mut batch = Batch::default();
             batch.put(Table::Main, record_key(&key.id), records::encode(key));
-            rdb.check_room(Room::ToAdd).and_then(|()| rdb.submit(batch))
+            rdb.check_room(Room::ToAddLittle).and_then(|()| rdb.submit(batch))
         };
         match self.system_records() {
             Some(rdb) => put(&rdb),
@@ -86,6 +86,19 @@ impl<E: Env> PoolService<E> {
         Ok(found.into_iter().collect())
     }
 
+    /// The users who have keys, and how many.
+    pub fn s3_users(&self) -> Result<BTreeMap<u32, u32>, Refusal> {
+        let (mut keys, mut users) = (BTreeMap::new(), BTreeMap::new());
+        self.in_all_records(|rdb| {
+            for name in rdb.keys(Table::Main, &record_key(""))? {
+                keys.extend(read(rdb, &name)?.map(|key| (key.id, key.user.uid)));
+            }
+            Ok(())
+        })?;
+        keys.into_values().for_each(|uid| *users.entry(uid).or_default() += 1);
+        Ok(users)
+    }
+
     /// Removes one key of a user, or all. The caller has it settled.
     pub fn remove_s3_keys(&self, uid: u32, id: Option<&str>) -> Result<(), Refusal> {
         let remove = |rdb: &Rdb<E>| {
@@ -106,7 +119,7 @@ impl<E: Env> PoolService<E> {
         })
     }
 
-    pub(super) async fn s3_keys_settled(&self) -> Result<(), Refusal> {
+    pub async fn s3_keys_settled(&self) -> Result<(), Refusal> {
         if let Some(session) = &self.session {
             return session.settled().await;
         }

@@ -18,6 +18,7 @@ use daos_dsm::{
     rpc::{
         control::{ContainerKind, ContainerProperties, Label, Name, Schedule},
         history::CopyState,
+        quotas::{QuotaLimit, QuotaSubject},
         target::HandleInfo,
     },
 };
@@ -27,6 +28,7 @@ use uuid::Uuid;
 
 use super::{
     Reach, Routes, Targets,
+    budgets::{Accounts, Charge, Tally, weight_of_groups},
     calls::Calls,
     command::put_rows,
     hard_quotas::{Ledger, Locks},
@@ -76,6 +78,10 @@ pub struct PoolState<E: Env> {
     pub(super) request: Cell<Option<((u64, u64), Time)>>,
     /// The next batch takes this record of a container, too.
     pub(super) activity: Cell<Option<(Uuid, records::Activity)>>,
+    /// Who pays for the next batch.
+    pub(super) charge: Cell<Option<Charge>>,
+    /// Who pays for its records.
+    pub(super) accounts: RefCell<Accounts>,
     /// The locks of its quotas.
     pub(super) locks: Locks,
 }
@@ -112,6 +118,10 @@ pub struct Tables {
     pub exports: BTreeMap<Uuid, u64>,
     /// Hard quotas, and who holds what.
     pub(super) ledger: Ledger,
+    /// The budgets of metadata that an administrator has set.
+    pub(super) budgets: BTreeMap<QuotaSubject, QuotaLimit>,
+    /// What the groups in each user's pool handles count.
+    pub(super) group_bytes: Tally,
     /// Container of each label, of those that are not being destroyed.
     labels: BTreeMap<Label, Uuid>,
     /// Container of each open container handle.
@@ -238,6 +248,8 @@ impl<E: Env> PoolState<E> {
             calls,
             request,
             activity: Cell::new(None),
+            charge: Cell::new(None),
+            accounts: RefCell::default(),
             locks: Locks::default(),
         })
     }
@@ -407,6 +419,8 @@ impl Tables {
             activities: BTreeMap::new(),
             exports: BTreeMap::new(),
             ledger: Ledger::default(),
+            budgets: BTreeMap::new(),
+            group_bytes: Tally::default(),
             labels: BTreeMap::new(),
             container_of: BTreeMap::new(),
             opened_with: BTreeSet::new(),
@@ -492,6 +506,7 @@ impl Tables {
     /// Adds a pool handle.
     pub fn add_pool_handle(&mut self, handle: Uuid, record: PoolHandleRecord) {
         self.ledger.connections.add(handle, record.identity.uid);
+        self.group_bytes.add(record.identity.uid, weight_of_groups(&record));
         self.handles.insert(handle, record);
     }
 
@@ -520,7 +535,9 @@ impl Tables {
 
     /// Takes a pool handle out. Returns the [removal](Self::removal).
     pub fn remove_pool_handle(&mut self, handle: Uuid) -> Removal {
-        self.handles.remove(&handle);
+        if let Some(record) = self.handles.remove(&handle) {
+            self.group_bytes.take(record.identity.uid, weight_of_groups(&record));
+        }
         self.ledger.connections.remove(handle);
         self.forget_owner(handle);
         self.removal(handle)

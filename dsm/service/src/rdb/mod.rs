@@ -21,7 +21,7 @@ use std::cell::Cell;
 
 use daos_types::{KeyOrder, ObjectClass, ObjectId, ObjectType};
 use daos_vos::{Pool, Sealed};
-use daos_xstream::Env;
+use daos_xstream::{Env, rpc::Status};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -63,6 +63,12 @@ impl Table {
         };
         ObjectId::new(ObjectType::KeyValue, KeyOrder::Lexical, KeyOrder::Hashed, ObjectClass(0), caller)
     }
+
+    fn in_object(object: ObjectId) -> Option<Self> {
+        let (_, high, low) = object.caller();
+        let tables = [Self::Main, Self::PoolAttributes, Self::Attributes(Uuid::from_u64_pair(high, low))];
+        tables.into_iter().find(|table| table.object() == object)
+    }
 }
 
 /// Changes that are made together.
@@ -87,6 +93,11 @@ impl Batch {
         self.changes.extend(other.changes);
     }
 
+    /// The changes, in their order. Those without a value remove a record.
+    pub fn changes(&self) -> impl Iterator<Item = (Table, &[u8], Option<&[u8]>)> {
+        self.changes.iter().map(|(table, key, value)| (*table, &key[..], value.as_deref()))
+    }
+
     /// Bytes that the changes take in a store's log, at most.
     pub fn weight(&self) -> usize {
         self.bytes() + RECORD_BYTES * self.changes.len()
@@ -98,11 +109,16 @@ impl Batch {
     }
 }
 
-/// What more room for metadata is wanted for.
+/// What more room for metadata is wanted for. A store that fills refuses them in this order. Its last room is for the system's own records,
+/// and for removals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Room {
     /// Something that stays until somebody removes it.
     ToAdd,
+    /// A handle of a user who has many.
+    ToOpenMany,
+    /// Something that stays, for a user who holds little, or a pool or key.
+    ToAddLittle,
     /// To get at what there is, perhaps to remove it.
     ToOpen,
 }
@@ -164,15 +180,34 @@ impl<E: Env> Rdb<E> {
         }
     }
 
+    /// Visits the attributes of the pool and of all its containers, with their names and values. Nobody may change them meanwhile.
+    pub async fn for_each_attribute(
+        &self,
+        mut visit: impl FnMut(Table, &[u8], &[u8]),
+    ) -> Result<(), Refusal> {
+        let tables = match &self.0 {
+            Kind::Own { store, .. } => store.objects()?.into_iter().filter_map(Table::in_object).collect(),
+            Kind::Agreed { session, pool } => {
+                session.for_each_container_attribute(*pool, &mut visit).await?;
+                vec![Table::PoolAttributes]
+            }
+        };
+        for table in tables.into_iter().filter(|table| *table != Table::Main) {
+            self.for_each(table, b"", |name, value| {
+                visit(table, name, value);
+                Ok::<(), Refusal>(())
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
     /// All records that lie in the pool's own vpool, each as a batch. Nobody may change them meanwhile.
     pub async fn export(&self) -> Result<Vec<Batch>, Refusal> {
         let Kind::Own { store, .. } = &self.0 else { unreachable!("only a lone engine exports") };
         let mut batches = Vec::new();
         for object in store.objects()? {
-            let (_, high, low) = object.caller();
-            let tables =
-                [Table::Main, Table::PoolAttributes, Table::Attributes(Uuid::from_u64_pair(high, low))];
-            let Some(table) = tables.into_iter().find(|table| table.object() == object) else { continue };
+            let Some(table) = Table::in_object(object) else { continue };
             let add = |key: &[u8], value: &[u8]| {
                 batches.push(Batch { changes: vec![(table, key.to_vec(), Some(value.to_vec()))] });
                 Ok::<(), Refusal>(())
@@ -194,10 +229,37 @@ impl<E: Env> Rdb<E> {
     /// Refuses what would make the metadata grow beyond the room that there is. What is there can still be changed and removed.
     pub fn check_room(&self, room: Room) -> Result<(), Refusal> {
         match &self.0 {
-            // The vpool refuses by itself, and keeps a reserve.
+            Kind::Own { .. } if matches!(room, Room::ToOpen | Room::ToOpenMany) => Ok(()),
+            // Records may use the vpool's reserve, which is a 64th. Half of it stays for handles and removals.
+            Kind::Own { store, .. } if store.pool().usage()?.arena_bytes_free < self.size()? / 128 => {
+                Err(Refusal::new(
+                    Status::NO_SPACE,
+                    "the pool is full; remove something, or enlarge it with dmg pool resize",
+                ))
+            }
             Kind::Own { .. } => Ok(()),
             Kind::Agreed { session, .. } => session.check_room(room),
         }
+    }
+
+    /// Refuses records of so many bytes in all, if they share their vpool with data and would leave that too little.
+    pub fn check_share(&self, room: Room, bytes: u64) -> Result<(), Refusal> {
+        let eighths = if room == Room::ToAdd { 4 } else { 5 };
+        if matches!(self.0, Kind::Agreed { .. }) || bytes <= self.size()? / 8 * eighths {
+            return Ok(());
+        }
+        let text = "the metadata of the pool is full: remove containers, snapshots or attributes that nobody needs, \
+                    or enlarge it with dmg pool resize; dmg pool list-quotas shows who holds how much";
+        Err(Refusal::new(Status::NO_SPACE, text))
+    }
+
+    /// Bytes of the vpool that holds the records, as far as they can use it.
+    pub fn size(&self) -> Result<u64, Refusal> {
+        let usage = match &self.0 {
+            Kind::Own { store, .. } => store.pool().usage()?,
+            Kind::Agreed { session, .. } => session.usage()?,
+        };
+        Ok(if usage.shared_bytes > 0 { usage.shared_bytes } else { usage.arena_bytes })
     }
 
     /// Makes all changes of a batch, visible at once. After an error none is made.

@@ -22,6 +22,7 @@
 //!             a CONTAINER                Activity, from feature level 2 on
 //!             q SUBJECT                  the subject and its limits, from feature level 2 on
 //!             o SUBJECT                  the subject and where its overdraft begins, in the same
+//!             g SUBJECT                  a user and her budget of metadata, from feature level 3 on
 //!             past                       the number that renews all identities of snapshots, after a loss
 //! Attributes  NAME                       value
 //! ```
@@ -333,6 +334,8 @@ pub enum Kind {
     Quota,
     /// Where its overdraft begins.
     Debt,
+    /// A user's budget of metadata.
+    Budget,
 }
 
 /// Key of a record of a kind, below one or two names.
@@ -358,6 +361,7 @@ pub fn key(kind: Kind, parts: &[&[u8]]) -> Vec<u8> {
         Kind::Export => b'b',
         Kind::Quota => b'q',
         Kind::Debt => b'o',
+        Kind::Budget => b'g',
     };
     [&[letter, b' '], parts.concat().as_slice()].concat()
 }

@@ -22,7 +22,7 @@ use daos_dsm::{
         },
         node::NodeCall,
         properties::PropertiesRequest,
-        quotas::{QuotaList, QuotaSet},
+        quotas::{BudgetSet, QuotaList, QuotaSet},
         redundancy::{PoolPropertiesRequest, RedundantPoolCreate},
         sizes::{CacheQuery, PoolResize, Tiers},
         users::{UserAdd, UserList, UserRevoke},
@@ -171,6 +171,12 @@ impl<E: Env> System<E> {
                 self.administrator(ask, request.identity)?;
                 answer(&Box::pin(self.service.quota_list(ask, &request)).await?)
             }
+            management::BUDGET_SET => {
+                let request: BudgetSet = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.service.budget_set(ask, &request).await?)
+            }
+            management::BUDGET_QUERY => answer(&self.service.budget_query(ask).await?),
             management::POOL_LIST => {
                 let request: PoolListRequest = ask.body()?;
                 let identity = self.service.identity(&ask.responder, request.identity)?;
@@ -254,6 +260,14 @@ impl<E: Env> System<E> {
                 let (identity, request) = ask.body()?;
                 self.administrator(ask, identity)?;
                 self.service.s3(ask, request).await
+            }
+            management::S3_USERS => {
+                let request: EventsRequest = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                let users = self.service.s3_users()?.into_iter();
+                self.service.s3_keys_settled().await?;
+                let rest = users.filter(|(uid, _)| Some(u64::from(*uid)) > request.after);
+                answer(&page(rest, ask.responder.body_bytes_max()))
             }
             management::USER_ADD => {
                 let request: UserAdd = ask.body()?;

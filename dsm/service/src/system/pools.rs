@@ -83,7 +83,7 @@ impl<E: Env> Provisioner<E> {
         self.unless_label_busy(request.label.as_ref())?;
         self.unless_pool_awaits_drive()?;
         if let Some(session) = &self.service.session {
-            session.check_room(Room::ToAdd)?;
+            session.check_room(Room::ToAddLittle)?;
         }
         let targets = self.roster.targets_on(&request.ranks)?;
         if let Some((_, named)) = redundant {

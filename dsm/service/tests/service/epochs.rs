@@ -364,6 +364,31 @@ fn a_pool_handle_outlasts_a_long_wait_on_a_shared_handle() {
     });
 }
 
+/// The use of the pool handle failed with the outage, and counted all the same. So it was evicted while its process waited.
+#[test]
+fn a_pool_handle_outlasts_an_outage_that_is_longer_than_a_call() {
+    let cluster = Cluster::new(4);
+    let node = cluster.client();
+    let shared = cluster.run(&node, |client| async move {
+        client.make().await;
+        let opened = client.open(OpenOptions { shared: true, ..OpenOptions::NO_TRANSACTION }).await;
+        ContainerHandle::global_to_local(client.connect().await, &opened.local_to_global()).expect("rebuilt")
+    });
+    cluster.engine.kill(Loss::Process);
+    let shared = cluster.run(&node, |_| async move {
+        assert_eq!(status(shared.epoch_query().await), Some(Status::TIMED_OUT));
+        shared
+    });
+    cluster.engine.restart();
+    cluster.start();
+    cluster.run(&node, |client| async move {
+        let clock = client.caller.env().clock();
+        let beyond_grace = clock.sleep_until(clock.now() + Duration::from_secs(8));
+        assert!(matches!(race(shared.wait(shared.held()), beyond_grace).await, Either::Second(())));
+        shared.pool().refresh_map().await.expect("the pool handle is still open");
+    });
+}
+
 type Boxed<'a> = Pin<Box<dyn Future<Output = Result<(), DsmError>> + 'a>>;
 
 /// A write that came after the flush of its epoch used to be committed without being durable, and one that came after the

@@ -117,14 +117,14 @@ impl Shared {
         self.0.sim.block_on(&node, move |env| async move { task(service, env).await }).expect("it ends")
     }
 
-    /// Starts three processes of Alice, each of which makes a call a hundred times at once.
-    fn flood(&self, call: impl AsyncFn(&ContainerHandle<SimEnv>) + Copy + 'static) -> [Node; 3] {
+    /// Starts three processes of Alice, each of which makes a call `count` times at once.
+    fn flood(&self, count: u32, call: impl AsyncFn(&ContainerHandle<SimEnv>) + Copy + 'static) -> [Node; 3] {
         [(); 3].map(|()| {
             let node = process_of(&self.0.sim, ALICE);
             let service = self.0.client(&node.env(0));
             node.env(0).scheduler().spawn(Class::Foreground, "flood", async move {
                 let handle = open(&service, ALICE).await;
-                join_all((0..100).map(|_| call(&handle))).await;
+                join_all((0..count).map(|_| call(&handle))).await;
             });
             node
         })
@@ -177,7 +177,7 @@ fn a_snapshot_of_a_future_epoch_is_refused_at_once() {
 fn requests_for_the_next_second_wait_at_the_leader() {
     for (defects, served) in [(&[][..], (true, true)), (&[WAITING_TARGETS], (true, false))] {
         let system = Shared::new(defects);
-        system.flood(async |handle| drop(handle.settle(Epoch(now_of(handle).await + 990), false).await));
+        system.flood(50, async |handle| drop(handle.settle(Epoch(now_of(handle).await + 990), false).await));
         system.rest(300);
         assert_eq!(system.serves_bob(), served, "{defects:?}");
     }
@@ -187,7 +187,7 @@ fn requests_for_the_next_second_wait_at_the_leader() {
 #[test]
 fn a_burst_of_snapshots_delays_only_its_container() {
     let system = Shared::new(&[]);
-    system.flood(async |handle| drop(handle.snapshot_create(EPOCH_NOW).await));
+    system.flood(15, async |handle| drop(handle.snapshot_create(EPOCH_NOW).await));
     system.rest(2000);
     assert_eq!(system.serves_bob(), (true, true));
 }
@@ -202,7 +202,7 @@ fn orders_that_wait_for_a_mount_leave_places_for_others_and_end_with_their_calle
     for (defects, served) in cases {
         let system = Shared::new(defects);
         STUCK.set(system.run(ALICE, async |service, _| open(&service, ALICE).await.container()));
-        let processes = system.flood(async |handle| drop(handle.settle(EPOCH_NOW, true).await));
+        let processes = system.flood(50, async |handle| drop(handle.settle(EPOCH_NOW, true).await));
         system.rest(2000);
         assert_eq!(system.serves_bob(), served, "{defects:?}");
         if defects.is_empty() {

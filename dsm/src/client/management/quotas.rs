@@ -1,4 +1,4 @@
-//! Hard quotas. All calls are for administrators.
+//! Hard quotas and budgets of metadata. The calls are for administrators, unless they say otherwise.
 
 use daos_xstream::{Env, rpc::module};
 
@@ -8,7 +8,10 @@ use crate::{
     rpc::{
         control::Name,
         management,
-        quotas::{QuotaChange, QuotaList, QuotaPage, QuotaSet, QuotaUse, SubjectName},
+        quotas::{
+            BUDGETS_AT_ONCE, BudgetQuery, BudgetSet, QuotaAmount, QuotaChange, QuotaLimit, QuotaList,
+            QuotaPage, QuotaSet, QuotaSubject, QuotaUse, SubjectName,
+        },
     },
 };
 
@@ -22,6 +25,36 @@ impl<E: Env> Service<E> {
     ) -> Result<QuotaUse, DsmError> {
         let request = QuotaSet { identity: self.identity(), pool, subject, change };
         self.change(module::MANAGEMENT, management::QUOTA_SET, &request).await.map_err(if_too_old)
+    }
+
+    /// Changes a user's budget of metadata in a pool. Returns the use and the budget.
+    pub async fn budget_set(
+        &self,
+        pool: Name,
+        subject: QuotaSubject,
+        limit: QuotaLimit,
+    ) -> Result<QuotaAmount, DsmError> {
+        let request = BudgetSet { identity: self.identity(), pool, subject, limit };
+        self.change(module::MANAGEMENT, management::BUDGET_SET, &request).await.map_err(if_too_old)
+    }
+
+    /// How much metadata each of these users holds, and may. Every user of the pool may ask for herself.
+    pub async fn budget_query(
+        &self,
+        pool: Name,
+        subjects: &[QuotaSubject],
+    ) -> Result<Vec<QuotaAmount>, DsmError> {
+        let mut all = Vec::new();
+        for some in subjects.chunks(BUDGETS_AT_ONCE) {
+            let request =
+                BudgetQuery { identity: self.identity(), pool: pool.clone(), subjects: some.to_vec() };
+            let amounts: Vec<QuotaAmount> = self
+                .call(module::MANAGEMENT, management::BUDGET_QUERY, &request)
+                .await
+                .map_err(if_too_old)?;
+            all.extend(amounts);
+        }
+        Ok(all)
     }
 
     /// The defaults of a pool, all who own a container or have a limit there, and its containers that have one.

@@ -10,6 +10,12 @@ use crate::{
 };
 
 impl<E: Env> Service<E> {
+    /// The users who have keys, each with the number of them.
+    pub async fn s3_users(&self) -> Result<Vec<(u32, u32)>, DsmError> {
+        self.pages(management::S3_USERS, |known: &[(u32, u32)]| known.last().map(|(uid, _)| u64::from(*uid)))
+            .await
+    }
+
     /// Makes a request. Its variant says what the reply is.
     pub async fn s3<Answer: DeserializeOwned>(&self, request: S3Request) -> Result<Answer, DsmError> {
         let body = (self.identity(), &request);

@@ -223,7 +223,12 @@ impl<E: Env> PoolService<E> {
         let subjects = {
             let ledger = &pool.tables.borrow().ledger;
             let defaults = [QuotaSubject::DefaultUser, QuotaSubject::DefaultGroup];
-            ledger.owners().chain(ledger.records.keys().copied()).chain(defaults).collect()
+            ledger
+                .owners()
+                .chain(ledger.records.keys().copied())
+                .chain(defaults)
+                .chain(pool.budget_subjects())
+                .collect()
         };
         self.report_page(ask, &pool, &subjects, request.after).await
     }

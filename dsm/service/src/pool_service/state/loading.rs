@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, rc::Rc};
 
 use daos_dsm::{
     epochs::{ContainerEpochs, ContainerHce},
-    rpc::control::Schedule,
+    rpc::{
+        control::Schedule,
+        quotas::{QuotaLimit, QuotaSubject},
+    },
 };
 use daos_types::Epoch;
 use daos_xstream::{Env, Time};
@@ -12,7 +15,13 @@ use uuid::Uuid;
 
 use super::{ContainerState, Destruction, OpenHandle, Owner, PoolState, Tables, incomplete};
 use crate::{
-    pool_service::{Reach, calls::Calls, map_records, old_clients::WAITED_FOR},
+    pool_service::{
+        Reach,
+        budgets::{Accounts, POOL_ACCOUNT},
+        calls::Calls,
+        map_records,
+        old_clients::WAITED_FOR,
+    },
     rdb::{
         Batch, Rdb, Table, is_reserved,
         records::{self, ContainerRecord, ContainerSettings, HandleRecord, Kind, SnapshotRecord},
@@ -59,14 +68,20 @@ impl<E: Env> PoolState<E> {
         })
         .await?;
         let mut found: BTreeMap<Uuid, Found> = BTreeMap::new();
+        let mut accounts = Accounts::default();
+        accounts.open(POOL_ACCOUNT, tables.record.ownership.owner.uid);
         rdb.for_each(Table::Main, &of_kind(Kind::Container), |key, value| {
-            found.insert(records::uuid_at(key, 0)?, Found::new(records::decode(value)?));
+            let (container, record) = (records::uuid_at(key, 0)?, records::decode::<ContainerRecord>(value)?);
+            accounts.open(container, record.ownership.owner.uid);
+            accounts.load(container, Table::Main, key, value);
+            found.insert(container, Found::new(record));
             Ok::<(), Refusal>(())
         })
         .await?;
         if let Some(container) = found.keys().copied().find(|container| is_reserved(*container)) {
             rdb.submit(records_of_reserved(&rdb, container)?)?;
             found.remove(&container);
+            accounts.close(container);
         }
         for key in rdb.keys(Table::Main, &of_kind(Kind::Lost))? {
             tables.lost.extend(key.last_chunk().map(|rank| u32::from_be_bytes(*rank)));
@@ -93,6 +108,7 @@ impl<E: Env> PoolState<E> {
         })
         .await?;
         rdb.for_each(Table::Main, &of_kind(Kind::Snapshot), |key, value| {
+            accounts.load(records::uuid_at(key, 0)?, Table::Main, key, value);
             if let Some(container) = found.get_mut(&records::uuid_at(key, 0)?) {
                 container.snapshots.insert(records::epoch_of(key)?, SnapshotRecord::decode(value)?);
             }
@@ -107,6 +123,7 @@ impl<E: Env> PoolState<E> {
         })
         .await?;
         rdb.for_each(Table::Main, &of_kind(Kind::Copy), |key, value| {
+            accounts.load(records::uuid_at(key, 0)?, Table::Main, key, value);
             tables.copies.insert(records::uuid_at(key, 0)?, records::decode(value)?);
             Ok::<(), Refusal>(())
         })
@@ -126,6 +143,21 @@ impl<E: Env> PoolState<E> {
             Ok::<(), Refusal>(())
         })
         .await?;
+        rdb.for_each(Table::Main, &of_kind(Kind::Identities), |key, value| {
+            accounts.load(records::uuid_at(key, 0)?, Table::Main, key, value);
+            Ok::<(), Refusal>(())
+        })
+        .await?;
+        rdb.for_each_attribute(|table, name, value| match table {
+            Table::Attributes(container) => accounts.load(container, table, name, value),
+            _ => accounts.load(POOL_ACCOUNT, table, name, value),
+        })
+        .await?;
+        rdb.for_each(Table::Main, &of_kind(Kind::Budget), |_, value| {
+            tables.budgets.extend([records::decode::<(QuotaSubject, QuotaLimit)>(value)?]);
+            Ok::<(), Refusal>(())
+        })
+        .await?;
         tables.ledger.load(&rdb).await?;
         let mut calls = Calls::new(of_kind(Kind::Request), now);
         rdb.for_each(Table::Main, &of_kind(Kind::Request), |key, value| calls.load(key, value)).await?;
@@ -138,7 +170,9 @@ impl<E: Env> PoolState<E> {
             let cached_until = if found.handles.is_empty() { Time(0) } else { now + WAITED_FOR };
             tables.add_container(uuid, ContainerState { cached_until, ..found.state()? });
         }
-        Ok(Self::with(uuid, (rdb, reach), tables, calls))
+        let pool = Self::with(uuid, (rdb, reach), tables, calls);
+        pool.accounts.replace(accounts);
+        Ok(pool)
     }
 }
 

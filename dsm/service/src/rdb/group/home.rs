@@ -269,7 +269,7 @@ pub(crate) async fn found_with<E: Env>(
     let pool = create(env, &Founding { replica: 1, voters: vec![1] }, (media, None)).await?;
     let state = State::open(&pool, 0).await?;
     for batch in batches.chunks(1) {
-        state.check_room(Room::ToAdd)?;
+        state.check_room(Room::ToAdd, 0)?;
         while let Err(error) = state.apply(batch, state.applied()) {
             match error {
                 daos_vos::Error::LogFull => pool.log_space().await?,

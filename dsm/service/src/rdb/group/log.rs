@@ -258,6 +258,11 @@ impl<E: Env> Log<E> {
         self.0.bytes.set(bytes);
     }
 
+    /// The bytes of the entries' data, as far as the log usually keeps them.
+    pub fn usual_bytes(&self) -> u64 {
+        self.0.bytes.get().min(self.0.bytes_max)
+    }
+
     /// How many entries are not applied yet, and the bytes of their data.
     pub fn waiting(&self, applied: u64) -> (u64, usize) {
         let entries = self.0.entries.borrow();

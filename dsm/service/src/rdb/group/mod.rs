@@ -524,7 +524,28 @@ impl<E: Env> Session<E> {
     /// Refuses what would make the metadata grow beyond what a replica can hold. One that gets everything anew has it twice for a while,
     /// and the log.
     pub fn check_room(&self, room: Room) -> Result<(), Refusal> {
-        self.group.state.borrow().check_room(room)
+        self.group.state.borrow().check_room(room, self.group.log.usual_bytes())
+    }
+
+    /// The space of this replica.
+    pub fn usage(&self) -> Result<daos_vos::Usage, Refusal> {
+        Ok(self.group.state.borrow().store().pool().usage()?)
+    }
+
+    /// Visits the attributes of all containers of a pool, as far as they are agreed on.
+    pub async fn for_each_container_attribute(
+        &self,
+        pool: Uuid,
+        mut visit: impl FnMut(Table, &[u8], &[u8]),
+    ) -> Result<(), Refusal> {
+        let state = self.group.state.borrow().clone();
+        let visit = |key: &[u8], value: &[u8]| {
+            if let Some((container, name)) = key.split_first_chunk() {
+                visit(Table::Attributes(Uuid::from_bytes(*container)), name, value);
+            }
+            Ok(())
+        };
+        state.store().for_each(place_of(pool, Table::Attributes(Uuid::nil())).0, b"", visit).await
     }
 
     /// Removes every record of a pool.

@@ -111,18 +111,22 @@ impl<E: Env> State<E> {
     }
 
     /// See [`Session::check_room`](super::Session::check_room).
-    pub fn check_room(&self, room: Room) -> Result<(), Refusal> {
-        let sixteenths = match room {
-            Room::ToAdd => 6,
-            Room::ToOpen => 7,
+    pub fn check_room(&self, room: Room, log_bytes: u64) -> Result<(), Refusal> {
+        // Any user can fill the log by overwriting something. That must not take the last room from the others.
+        let (sixty_fourths, uncounted) = match room {
+            Room::ToAdd => (24, 0),
+            Room::ToOpenMany => (25, log_bytes),
+            Room::ToAddLittle => (27, log_bytes),
+            Room::ToOpen => (28, log_bytes),
         };
         let usage = self.store.pool().usage()?;
         let used = usage.arena_bytes - usage.arena_bytes_free;
-        if used <= usage.arena_bytes / 16 * sixteenths {
+        if used.saturating_sub(uncounted) <= usage.arena_bytes / 64 * sixty_fourths {
             return Ok(());
         }
         let text = format!(
-            "the metadata of the system is full ({} MiB): remove containers, snapshots or attributes that nobody needs",
+            "the metadata of the system is full ({} MiB): remove containers, snapshots or attributes that nobody needs; \
+             dmg pool list-quotas shows who holds how much",
             used >> 20
         );
         Err(Refusal::new(Status::NO_SPACE, text))

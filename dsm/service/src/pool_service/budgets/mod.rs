@@ -1,0 +1,264 @@
+//! Budgets of metadata: no user takes the room that others need to make, open and destroy containers.
+//!
+//! ```text
+//! accounts.rs  what records weigh, and who pays for them
+//! requests.rs  an administrator's changes of budgets; reports
+//! ```
+//!
+//! # Invariants
+//!
+//! * Only growth is refused. What is stored can be read, replaced and removed, however far its user is above the budget.
+//! * Handles count, but a quarter of the budget is always there for them.
+//! * The last room of a store is for users who hold little. See [`Room`].
+//! * A user's metadata counts as far as it shares a store: in all pools of a system, and in one pool of a lone engine.
+
+use daos_dsm::{
+    access::Capabilities,
+    rpc::quotas::{QuotaAmount, QuotaLimit, QuotaSubject},
+};
+use daos_types::show_size;
+use daos_xstream::{Defect, Env, rpc::Status};
+use uuid::Uuid;
+
+use super::{
+    PoolService,
+    command::Command,
+    hard_quotas::Ledger,
+    state::{PoolState, Tables},
+};
+use crate::{
+    rdb::{Batch, Room, records::PoolHandleRecord},
+    refusal::Refusal,
+};
+
+mod accounts;
+mod requests;
+
+pub use accounts::{Accounts, POOL_ACCOUNT, Tally};
+
+/// All users count as if they held much, so none has the last room of the store.
+pub const NO_METADATA_RESERVE: Defect = Defect::Named("no-metadata-reserve");
+
+/// The budget where none is set: this part of the store, but at least so many bytes, unless that is more than a quarter.
+const USUAL: (u64, u64) = (8, 32 << 20);
+/// A user with no more than this holds little.
+const LITTLE_BYTES: u64 = 256 << 10;
+/// What a handle counts, without the groups of its user.
+const HANDLE_BYTES: u64 = 256;
+
+/// What the groups of a pool handle count.
+pub fn weight_of_groups(record: &PoolHandleRecord) -> u64 {
+    record.user().groups.map_or(0, |groups| 4 * groups.ids().len() as u64)
+}
+
+/// What a user holds in a store, and may.
+#[derive(Clone, Copy)]
+struct Standing {
+    uid: u32,
+    record_bytes: u64,
+    handle_bytes: u64,
+    budget: Option<u64>,
+    /// Up to here the user holds little.
+    little_bytes: u64,
+}
+
+impl Standing {
+    fn used(&self) -> u64 {
+        self.record_bytes + self.handle_bytes
+    }
+
+    /// Refuses more bytes than the budget has left.
+    fn check(&self, bytes: u64, remedy: &str) -> Result<(), Refusal> {
+        let Some(budget) = self.budget.filter(|budget| self.used() + bytes > *budget) else { return Ok(()) };
+        let text = format!(
+            "user {uid} holds {} of metadata, and may hold {}; {remedy}, or ask an administrator for more: \
+             dmg pool set-quota POOL --user {uid} --metadata SIZE",
+            show_size(self.used()),
+            show_size(budget),
+            uid = self.uid
+        );
+        Err(Refusal::new(Status::NO_SPACE, text))
+    }
+}
+
+/// Who pays for the batch of the command that is being applied.
+#[derive(Clone, Copy)]
+pub struct Charge {
+    account: Uuid,
+    standing: Standing,
+    /// It replaces something, or must not fail.
+    is_free_to_grow: bool,
+}
+
+impl Tables {
+    fn handle_bytes(&self, uid: u32) -> u64 {
+        HANDLE_BYTES * (self.ledger.connections.count(uid) + self.ledger.opens.count(uid))
+            + self.group_bytes.of(uid)
+    }
+
+    /// The user of a pool handle or container handle.
+    pub(super) fn user_of(&self, handle: Uuid) -> Option<u32> {
+        let pool_handle = self.open_handle(handle).map_or(handle, |(_, open)| open.pool_handle);
+        self.handles.get(&pool_handle).map(|record| record.identity.uid)
+    }
+
+    /// The account that a command may change, and who pays for it if it is new.
+    fn account_of(&self, command: &Command) -> Option<(Uuid, u32)> {
+        let container = match command {
+            Command::Create { container, record, .. } => {
+                return Some((*container, record.ownership.owner.uid));
+            }
+            Command::Attributes { container: None, .. } => {
+                return Some((POOL_ACCOUNT, self.record.ownership.owner.uid));
+            }
+            Command::ContainerAcl { asking, .. } => self.container_of.get(asking)?,
+            Command::Attributes { container: Some(container), .. }
+            | Command::Snapshot { container, .. }
+            | Command::Release { container, .. }
+            | Command::Properties { container, .. }
+            | Command::Owner { container, .. }
+            | Command::Copy { container, .. }
+            | Command::Identities { container, .. } => container,
+            _ => return None,
+        };
+        Some((*container, self.containers.get(container)?.record.ownership.owner.uid))
+    }
+
+    /// Whether a schedule has all snapshots that it keeps, so that the next one takes the place of the oldest.
+    fn rotates(&self, container: Uuid) -> bool {
+        let Some(state) = self.containers.get(&container) else { return false };
+        let scheduled = state.snapshots.values().filter(|record| record.scheduled.is_some());
+        state.schedule.is_some_and(|schedule| scheduled.count() >= schedule.keep as usize)
+    }
+}
+
+impl<E: Env> PoolState<E> {
+    /// Has `submit` store a batch, if its payer and the store have room for it.
+    pub(super) fn submit_charged(
+        &self,
+        batch: Batch,
+        submit: impl FnOnce(Batch) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        let Some(Charge { account, standing, is_free_to_grow }) = self.charge.take() else {
+            return submit(batch);
+        };
+        let (before, after) = accounts::weigh(&self.rdb, &batch)?;
+        let more = after.saturating_sub(before);
+        if more > 0 && !is_free_to_grow {
+            standing.check(more, "remove containers, snapshots or attributes")?;
+            let is_little = standing.record_bytes + more <= standing.little_bytes;
+            let room = if is_little { Room::ToAddLittle } else { Room::ToAdd };
+            self.rdb.check_share(room, self.accounts.borrow().sum() + more)?;
+            self.rdb.check_room(room)?;
+        }
+        submit(batch)?;
+        let mut accounts = self.accounts.borrow_mut();
+        accounts.open(account, standing.uid);
+        accounts.add(account, standing.uid, more);
+        accounts.subtract(account, standing.uid, before.saturating_sub(after));
+        Ok(())
+    }
+}
+
+impl<E: Env> PoolService<E> {
+    /// Calls `apply`, which applies `command`, within the budget of its payer. `asking` is the handle of a user's request.
+    pub(super) fn within_budget<T>(
+        &self,
+        (pool, asking): (&PoolState<E>, Option<Uuid>),
+        command: &Command,
+        apply: impl FnOnce() -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        self.check_handle(pool, command)?;
+        let Some((account, owner)) = pool.tables.borrow().account_of(command) else { return apply() };
+        let user = asking.and_then(|handle| pool.tables.borrow().user_of(handle));
+        // Gateways and mounts of administrators act for the owner.
+        let user = user.filter(|uid| !self.is_administrator(*uid));
+        pool.accounts.borrow_mut().open(POOL_ACCOUNT, pool.tables.borrow().record.ownership.owner.uid);
+        let (payer, share) = pool.accounts.borrow().payer(account).unwrap_or((owner, 0));
+        let is_free_to_grow = match command {
+            Command::Snapshot { record, .. } => {
+                record.scheduled.is_some() && pool.tables.borrow().rotates(account)
+            }
+            Command::Owner { .. } => true,
+            _ => false,
+        };
+        // An ordinary user goes on paying for a gift. Otherwise gifts would get round her budget, and could use up another's.
+        let hands_over = user.is_none() && matches!(command, Command::Owner { uid: Some(_), .. });
+        if let Command::Owner { uid: Some(to), asking: Some(_), .. } = command
+            && hands_over
+            && *to != payer
+        {
+            self.standing(pool, *to)?.check(share, "that user has to remove something first")?;
+        }
+        let standing = self.standing(pool, user.unwrap_or(payer))?;
+        pool.charge.set(Some(Charge { account, standing, is_free_to_grow }));
+        let applied = apply();
+        // A repetition stores nothing.
+        let is_stored = pool.charge.take().is_none() && applied.is_ok();
+        if let (Command::Owner { uid: Some(to), .. }, true) = (command, hands_over && is_stored) {
+            pool.accounts.borrow_mut().hand_over(account, *to);
+        }
+        applied
+    }
+
+    /// Refuses a new handle for which its user or the store has no room.
+    fn check_handle(&self, pool: &PoolState<E>, command: &Command) -> Result<(), Refusal> {
+        let tables = pool.tables.borrow();
+        let (uid, more) = match command {
+            Command::Connect { handle, record } if !tables.handles.contains_key(handle) => {
+                (record.identity.uid, HANDLE_BYTES + weight_of_groups(record))
+            }
+            Command::Open(open) if !tables.container_of.contains_key(&open.handle) => {
+                (tables.pool_handle(open.pool_handle, Capabilities::NONE)?.identity.uid, HANDLE_BYTES)
+            }
+            _ => return Ok(()),
+        };
+        let standing = self.standing(pool, uid)?;
+        let after = standing.handle_bytes + more;
+        if standing.budget.is_some_and(|budget| after > (budget / 4).max(LITTLE_BYTES)) {
+            standing.check(more, "end some programs or mounts")?;
+        }
+        pool.rdb.check_room(if after <= standing.little_bytes { Room::ToOpen } else { Room::ToOpenMany })
+    }
+
+    fn standing(&self, pool: &PoolState<E>, uid: u32) -> Result<Standing, Refusal> {
+        let held =
+            |pool: &PoolState<E>| (pool.accounts.borrow().of(uid), pool.tables.borrow().handle_bytes(uid));
+        let pools = self.pools.borrow();
+        let others = pools.values().filter(|other| self.session.is_some() && other.uuid != pool.uuid);
+        let (record_bytes, handle_bytes) =
+            others.map(|other| held(other)).fold(held(pool), |sum, more| (sum.0 + more.0, sum.1 + more.1));
+        let budget = self.budget(pool, QuotaSubject::User(uid))?;
+        let little_bytes = if self.env.has_defect(NO_METADATA_RESERVE) { 0 } else { LITTLE_BYTES };
+        Ok(Standing { uid, record_bytes, handle_bytes, budget, little_bytes })
+    }
+
+    /// The budget of a user, or of the default user. Nobody has one until an administrator can raise it.
+    fn budget(&self, pool: &PoolState<E>, subject: QuotaSubject) -> Result<Option<u64>, Refusal> {
+        let own = pool.tables.borrow().budgets.get(&subject).copied().unwrap_or_default();
+        Ok(match (own, Ledger::default_of(subject)) {
+            (QuotaLimit::AtMost(bytes), _) => Some(bytes),
+            (QuotaLimit::Inherited, Some(default)) => self.budget(pool, default)?,
+            (QuotaLimit::Inherited, None)
+                if subject == QuotaSubject::DefaultUser && self.has_feature_level(3)? =>
+            {
+                Some(usual_budget(pool.rdb.size()?))
+            }
+            _ => None,
+        })
+    }
+
+    /// Use and budget of a subject.
+    fn metadata_of(&self, pool: &PoolState<E>, subject: QuotaSubject) -> Result<QuotaAmount, Refusal> {
+        let used = match subject {
+            QuotaSubject::User(uid) => self.standing(pool, uid)?.used(),
+            _ => 0,
+        };
+        let is_inherited = !pool.tables.borrow().budgets.contains_key(&subject);
+        Ok(QuotaAmount { used, limit: self.budget(pool, subject)?, is_inherited })
+    }
+}
+
+fn usual_budget(store_bytes: u64) -> u64 {
+    (store_bytes / USUAL.0).max(USUAL.1.min(store_bytes / 4))
+}

@@ -1,0 +1,64 @@
+//! Requests about budgets of metadata.
+
+use daos_dsm::{
+    access::{Capabilities, User},
+    rpc::quotas::{BUDGETS_AT_ONCE, BudgetQuery, BudgetSet, QuotaAmount, QuotaSubject},
+};
+use daos_xstream::{Env, rpc::Status};
+
+use crate::{
+    pool_service::{Ask, PoolService, command::Command, state::PoolState},
+    refusal::Refusal,
+};
+
+fn unless_user(subject: QuotaSubject) -> Result<(), Refusal> {
+    match subject {
+        QuotaSubject::User(_) | QuotaSubject::DefaultUser => Ok(()),
+        _ => Err(Refusal::new(Status::INVALID, "only users have a budget of metadata")),
+    }
+}
+
+impl<E: Env> PoolService<E> {
+    /// Changes a budget, for a caller that was verified to be an administrator.
+    pub async fn budget_set(&self, ask: &Ask<E>, request: &BudgetSet) -> Result<QuotaAmount, Refusal> {
+        if !self.has_feature_level(3)? {
+            let text = "this needs all engines to run this release; finish the upgrade";
+            return Err(Refusal::new(Status::NO_SUCH_PROCEDURE, text));
+        }
+        let (pool, BudgetSet { subject, limit, .. }) = (self.pool_named(&request.pool)?, request);
+        self.unless_busy(pool.uuid)?;
+        unless_user(*subject)?;
+        let command = Command::Budget { subject: *subject, limit: *limit };
+        self.change_system_once(ask.request(), || self.apply_once(ask, &pool, ask.request(), &command))?;
+        let after = self.metadata_of(&pool, *subject)?;
+        pool.rdb.settled().await.map(|()| after)
+    }
+
+    /// Use and budget of some users. A user who may connect to the pool gets her own, and administrators get all.
+    pub async fn budget_query(&self, ask: &Ask<E>) -> Result<Vec<QuotaAmount>, Refusal> {
+        let BudgetQuery { identity, pool, subjects } = ask.body()?;
+        let (identity, pool) = (self.identity(&ask.responder, identity)?, self.pool_named(&pool)?);
+        if subjects.len() > BUDGETS_AT_ONCE {
+            return Err(Refusal::new(Status::INVALID, format!("ask for {BUDGETS_AT_ONCE} users at most")));
+        }
+        if !self.is_administrator(identity.uid) {
+            let groups = ask.responder.groups();
+            pool.tables.borrow().pool_rights(User::new(identity, &groups)).require(Capabilities::READ)?;
+            if subjects.iter().any(|subject| *subject != QuotaSubject::User(identity.uid)) {
+                let text = "only administrators see how much metadata other users hold";
+                return Err(Refusal::new(Status::NOT_PERMITTED, text));
+            }
+        }
+        let amount = |subject| unless_user(subject).and_then(|()| self.metadata_of(&pool, subject));
+        let amounts = subjects.into_iter().map(amount).collect::<Result<_, _>>()?;
+        pool.rdb.settled().await.map(|()| amounts)
+    }
+}
+
+impl<E: Env> PoolState<E> {
+    /// The users who pay for metadata of the pool, or have a budget of their own there.
+    pub(in crate::pool_service) fn budget_subjects(&self) -> Vec<QuotaSubject> {
+        let (accounts, tables) = (self.accounts.borrow(), self.tables.borrow());
+        accounts.users().map(QuotaSubject::User).chain(tables.budgets.keys().copied()).collect()
+    }
+}

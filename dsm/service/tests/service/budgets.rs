@@ -1,0 +1,390 @@
+//! Budgets of metadata: a user who takes all that she can leaves room for the others.
+
+use std::time::Duration;
+
+use daos_dsm::{
+    access::{Acl, Capabilities},
+    client::{Caller, ClientConfig, ContainerHandle, DsmError, OpenOptions, PoolHandle, PoolSpec, Service},
+    rpc::{
+        control::{ContainerProperties, PropertiesSet, Schedule},
+        object::EPOCH_NOW,
+        quotas::{QuotaAmount, QuotaLimit, QuotaSubject},
+    },
+};
+use daos_dsm_service::{NO_METADATA_RESERVE, ServiceConfig};
+use daos_xstream::{
+    join_all,
+    rpc::{Endpoint, EndpointConfig, Status},
+};
+use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
+
+use crate::common::{label, name};
+
+const ALICE: u32 = 2001;
+const BOB: u32 = 2002;
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+
+/// One engine with a pool `tank`, in which everybody may make containers. Only root administers it.
+struct Site {
+    sim: Simulation,
+    engine: Node,
+    config: ServiceConfig,
+}
+
+impl Site {
+    /// A lone engine keeps the metadata in the pool, and a system of one in a replica.
+    fn new(is_system: bool, pool_bytes: u64) -> Self {
+        let sim = Simulation::new(1, Config::default());
+        let engine = sim.add_node(1);
+        engine.trust();
+        let mut config = ServiceConfig { administrators: Some(vec![0]), ..ServiceConfig::default() };
+        if is_system {
+            config = daos_sim_engine::member(std::slice::from_ref(&engine), 0, &config);
+        }
+        daos_sim_engine::start(&sim, &engine, 1, &config);
+        let site = Self { sim, engine, config };
+        site.make_pool("tank", pool_bytes);
+        site
+    }
+
+    fn make_pool(&self, text: &'static str, bytes: u64) {
+        self.run(0, async move |service| {
+            let acl = Some("A::OWNER@:rw A::EVERYONE@:rc".parse().expect("a list"));
+            let spec = PoolSpec { label: Some(label(text)), bytes, acl, ..PoolSpec::default() };
+            service.pool_create(&spec).await.expect("a pool");
+        });
+    }
+
+    fn restart(&self) {
+        daos_sim_engine::restart(&self.sim, &self.engine, 1, &self.config, Loss::Power);
+    }
+
+    fn run<T: 'static>(&self, uid: u32, task: impl AsyncFnOnce(Service<SimEnv>) -> T + 'static) -> T {
+        let (node, address) = (self.sim.add_node(1), self.engine.address(0));
+        node.log_in(uid, uid, &[]);
+        let run = self.sim.block_on(&node, move |env| async move {
+            let config = ClientConfig::new(daos_dsm::access::Identity { uid, gid: uid });
+            let caller = Caller::new(Endpoint::new(&env, EndpointConfig::default()), config);
+            task(Service::new(caller, vec![address])).await
+        });
+        run.expect("it ends")
+    }
+
+    /// Runs a task with a connection to `tank`, and leaves no handle open.
+    fn in_tank<T: 'static>(&self, uid: u32, task: impl AsyncFnOnce(&PoolHandle<SimEnv>) -> T + 'static) -> T {
+        self.run(uid, async |service| {
+            let pool = connect(&service, "tank").await;
+            let outcome = task(&pool).await;
+            pool.disconnect().await.expect("disconnected");
+            outcome
+        })
+    }
+
+    fn set_budget(&self, subject: QuotaSubject, limit: QuotaLimit) {
+        self.run(0, async move |service| service.budget_set(name("tank"), subject, limit).await)
+            .expect("set");
+    }
+
+    fn amount(&self, uid: u32) -> QuotaAmount {
+        let subjects = [QuotaSubject::User(uid)];
+        self.run(uid, async move |service| service.budget_query(name("tank"), &subjects).await)
+            .expect("asked")[0]
+    }
+
+    /// Has a user fill new containers with attributes until she is refused.
+    fn fill(&self, uid: u32) -> DsmError {
+        self.in_tank(uid, async |pool| {
+            loop {
+                let container = match pool.container_create(None, ContainerProperties::default(), None).await
+                {
+                    Ok(container) => container.to_string(),
+                    Err(error) => return error,
+                };
+                let handle = open(pool, &container).await;
+                for first in (0..1024).step_by(32) {
+                    let set = join_all((first..first + 32).map(|number| set(&handle, number, 3000))).await;
+                    if let Some(error) = set.into_iter().find_map(Result::err) {
+                        return error;
+                    }
+                }
+            }
+        })
+    }
+
+    /// Makes, opens and destroys a container as Bob.
+    fn serve_bob(&self) -> Result<(), DsmError> {
+        self.run(BOB, async |service| {
+            let pool =
+                service.pool_connect(name("tank"), Capabilities::READ.with(Capabilities::WRITE)).await?;
+            pool.container_create(Some(label("bobs")), ContainerProperties::default(), None).await?;
+            let handle = pool.container_open(name("bobs"), OpenOptions::WRITE).await?;
+            set(&handle, 0, 100).await?;
+            handle.snapshot_create(EPOCH_NOW).await?;
+            pool.container_destroy(name("bobs"), true).await?;
+            pool.disconnect().await
+        })
+    }
+}
+
+async fn connect(service: &Service<SimEnv>, pool: &str) -> PoolHandle<SimEnv> {
+    service.pool_connect(name(pool), Capabilities::READ.with(Capabilities::WRITE)).await.expect("connected")
+}
+
+async fn open(pool: &PoolHandle<SimEnv>, container: &str) -> ContainerHandle<SimEnv> {
+    pool.container_open(name(container), OpenOptions::WRITE).await.expect("opened")
+}
+
+async fn make(pool: &PoolHandle<SimEnv>, text: &str) -> ContainerHandle<SimEnv> {
+    pool.container_create(Some(label(text)), ContainerProperties::default(), Some(list(0)))
+        .await
+        .expect("made");
+    open(pool, text).await
+}
+
+async fn set(handle: &ContainerHandle<SimEnv>, number: u32, bytes: usize) -> Result<(), DsmError> {
+    handle.attributes_set(vec![(format!("a{number}"), Some(vec![7; bytes]))]).await
+}
+
+/// A list that lets everybody write, with so many further entries.
+fn list(entries: u32) -> Acl {
+    let further: String = (0..entries).map(|number| format!(" A::{}@:r", 100_000 + number)).collect();
+    format!("A::OWNER@:rwdtTaAo A::EVERYONE@:rw{further}").parse().expect("a list")
+}
+
+#[track_caller]
+fn assert_over_budget<T>(result: Result<T, DsmError>, uid: u32) {
+    let Err(error) = result else { panic!("it was stored") };
+    assert_eq!(error.status(), Status::NO_SPACE, "{error}");
+    assert!(error.to_string().contains(&format!("--user {uid} --metadata SIZE")), "{error}");
+}
+
+/// A user with a small quota filled the metadata with attributes, which counted against nothing.
+#[test]
+fn each_kind_of_record_ends_at_the_budget() {
+    for is_system in [false, true] {
+        let site = Site::new(is_system, 256 * MIB);
+        assert_eq!(site.amount(ALICE), QuotaAmount { used: 0, limit: Some(32 * MIB), is_inherited: true });
+        site.set_budget(QuotaSubject::DefaultUser, QuotaLimit::AtMost(64 * KIB));
+        site.in_tank(ALICE, async |pool| drop(make(pool, "first").await));
+        assert_over_budget(Err::<(), _>(site.fill(ALICE)), ALICE);
+        let used = site.amount(ALICE).used;
+        assert!((60 * KIB..=64 * KIB).contains(&used), "{used}");
+        site.set_budget(QuotaSubject::User(ALICE), QuotaLimit::AtMost(used));
+        site.in_tank(ALICE, async |pool| {
+            let handle = open(pool, "first").await;
+            assert_over_budget(set(&handle, 0, 1).await, ALICE);
+            assert_over_budget(handle.snapshot_create(EPOCH_NOW).await, ALICE);
+            assert_over_budget(handle.set_acl(list(200)).await, ALICE);
+            assert_over_budget(
+                pool.container_create(None, ContainerProperties::default(), None).await,
+                ALICE,
+            );
+        });
+        site.serve_bob().expect("Bob has his own budget");
+        site.set_budget(QuotaSubject::User(ALICE), QuotaLimit::AtMost(MIB));
+        site.in_tank(ALICE, async |pool| set(&open(pool, "first").await, 0, 1).await).expect("it was raised");
+    }
+}
+
+#[test]
+fn what_is_above_a_budget_is_counted_again_after_a_restart_and_can_shrink() {
+    for is_system in [false, true] {
+        let site = Site::new(is_system, 64 * MIB);
+        site.in_tank(ALICE, async |pool| {
+            let handle = make(pool, "first").await;
+            for number in [0, 1, 2, 1] {
+                set(&handle, number, 2000 + number as usize).await.expect("set");
+            }
+            let twice = |value| ("twice".to_owned(), value);
+            handle.attributes_set(vec![twice(Some(vec![1; 900])), twice(Some(vec![1]))]).await.expect("set");
+            handle.set_acl(list(200)).await.expect("set");
+            let epoch = handle.snapshot_create(EPOCH_NOW).await.expect("taken");
+            handle.snapshot_identity(epoch, true).await.expect("remembered");
+        });
+        site.in_tank(0, async |pool| pool.attributes_set(vec![("own".to_owned(), Some(vec![1]))]).await)
+            .expect("set");
+        site.set_budget(QuotaSubject::User(ALICE), QuotaLimit::AtMost(KIB));
+        let before = [ALICE, 0].map(|uid| site.amount(uid));
+        assert!(before[0].used > 8 * KIB && before[1].used > 0 && before[1].limit.is_none(), "{before:?}");
+        site.restart();
+        assert_eq!([ALICE, 0].map(|uid| site.amount(uid)), before);
+        site.in_tank(ALICE, async |pool| {
+            let handle = open(pool, "first").await;
+            assert_eq!(handle.attributes_get(Vec::new()).await.expect("read").len(), 4);
+            assert_over_budget(set(&handle, 0, 2001).await, ALICE);
+            set(&handle, 0, 2000).await.expect("replaced");
+            set(&handle, 1, 10).await.expect("shortened");
+            handle.attributes_set(vec![("a2".to_owned(), None)]).await.expect("removed");
+            handle.snapshot_destroy(handle.snapshots().await.expect("listed")[0]).await.expect("destroyed");
+            handle.set_acl("".parse().expect("a list")).await.expect("emptied");
+            handle
+                .set_acl("A::OWNER@:d".parse().expect("a list"))
+                .await
+                .expect("she may allow the destruction");
+        });
+        let less = site.amount(ALICE);
+        site.restart();
+        assert!(less.used < 4 * KIB && site.amount(ALICE) == less, "{less:?}");
+        site.in_tank(ALICE, async |pool| pool.container_destroy(name("first"), false).await)
+            .expect("destroyed");
+        assert_eq!(site.amount(ALICE).used, 0);
+    }
+}
+
+#[test]
+fn gifts_and_the_containers_of_others_lead_round_no_budget() {
+    let site = Site::new(false, 64 * MIB);
+    site.set_budget(QuotaSubject::DefaultUser, QuotaLimit::AtMost(10 * KIB));
+    site.in_tank(BOB, async |pool| drop(make(pool, "shared").await));
+    site.in_tank(ALICE, async |pool| {
+        let (gift, shared) = (make(pool, "gift").await, open(pool, "shared").await);
+        set(&gift, 0, 3000).await.expect("set");
+        gift.set_owner(Some(BOB), None).await.expect("given away");
+        set(&shared, 0, 3000).await.expect("set");
+        assert_over_budget(set(&gift, 1, 3000).await, ALICE);
+        assert_over_budget(set(&shared, 1, 3000).await, ALICE);
+    });
+    assert_eq!(site.amount(BOB).used, KIB, "Bob pays for his own container alone");
+    site.in_tank(BOB, async |pool| pool.container_destroy(name("gift"), false).await).expect("destroyed");
+    assert!(site.amount(ALICE).used < 4 * KIB);
+    // A gateway makes a bucket as root, and hands it over.
+    site.set_budget(QuotaSubject::User(BOB), QuotaLimit::AtMost(2 * KIB));
+    site.in_tank(0, async |pool| {
+        make(pool, "one").await.set_owner(Some(BOB), None).await.expect("it fits");
+        assert_over_budget(make(pool, "two").await.set_owner(Some(BOB), None).await, BOB);
+    });
+    assert_eq!(site.amount(BOB).used, 2 * KIB);
+}
+
+#[test]
+fn the_pools_of_a_system_share_a_budget() {
+    let site = Site::new(true, 64 * MIB);
+    site.make_pool("other", 64 * MIB);
+    site.set_budget(QuotaSubject::User(ALICE), QuotaLimit::AtMost(4 * KIB));
+    site.run(ALICE, async |service| {
+        set(&make(&connect(&service, "other").await, "there").await, 0, 3000).await.expect("set");
+        let made = connect(&service, "tank")
+            .await
+            .container_create(None, ContainerProperties::default(), None)
+            .await;
+        assert_over_budget(made, ALICE);
+    });
+}
+
+#[test]
+fn handles_count_and_a_full_budget_leaves_some() {
+    let site = Site::new(false, 64 * MIB);
+    site.in_tank(ALICE, async |pool| drop(make(pool, "first").await));
+    site.set_budget(QuotaSubject::User(ALICE), QuotaLimit::AtMost(0));
+    site.in_tank(ALICE, async |pool| {
+        for _ in 0..33 {
+            join_all((0..31).map(|_| open(pool, "first"))).await;
+        }
+        assert_over_budget(pool.container_open(name("first"), OpenOptions::READ).await, ALICE);
+    });
+}
+
+#[test]
+fn a_schedule_goes_on_at_the_budget() {
+    let site = Site::new(false, 64 * MIB);
+    site.in_tank(ALICE, async |pool| {
+        let set =
+            PropertiesSet { schedule: Some(Some(Schedule { every: 10, keep: 1 })), ..Default::default() };
+        make(pool, "first").await.properties_set(&set).await.expect("set");
+    });
+    let snapshots_later = || {
+        site.sim.run_for(Duration::from_secs(12)).expect("the world runs");
+        site.in_tank(ALICE, async |pool| open(pool, "first").await.snapshots().await.expect("listed"))
+    };
+    let first = snapshots_later();
+    site.set_budget(QuotaSubject::User(ALICE), QuotaLimit::AtMost(0));
+    let later = snapshots_later();
+    assert!(
+        !first.is_empty() && !later.is_empty() && later.last() > first.last(),
+        "{first:?}, then {later:?}"
+    );
+}
+
+#[test]
+fn only_administrators_set_budgets_and_see_those_of_others() {
+    let site = Site::new(false, 64 * MIB);
+    site.run(ALICE, async |service| {
+        let set = service.budget_set(name("tank"), QuotaSubject::User(ALICE), QuotaLimit::Unlimited).await;
+        assert_eq!(set.map_err(|error| error.status()), Err(Status::NOT_PERMITTED));
+        let seen = service.budget_query(name("tank"), &[QuotaSubject::User(BOB)]).await;
+        assert_eq!(seen.map_err(|error| error.status()), Err(Status::NOT_PERMITTED));
+    });
+}
+
+#[test]
+fn nobody_has_a_budget_until_all_engines_can_store_one() {
+    let mut site = Site::new(false, 64 * MIB);
+    site.engine = site.sim.add_node(1);
+    site.engine.trust();
+    site.config = daos_sim_engine::member(std::slice::from_ref(&site.engine), 0, &site.config);
+    site.config.system.as_mut().expect("a member").feature_level = Some(2);
+    daos_sim_engine::start(&site.sim, &site.engine, 1, &site.config);
+    site.make_pool("tank", 64 * MIB);
+    assert_eq!(site.amount(ALICE).limit, None);
+    let set = site.run(0, async |service| {
+        service.budget_set(name("tank"), QuotaSubject::DefaultUser, QuotaLimit::Unlimited).await
+    });
+    assert_eq!(set.map_err(|error| error.status()), Err(Status::NO_SUCH_PROCEDURE));
+}
+
+fn fill_with_many_users(site: &Site) {
+    let is_full = |uid| site.fill(uid).to_string().contains(" is full");
+    let users = (3000..3008).position(is_full).expect("the metadata fills") + 1;
+    assert!(users >= 2, "one user has filled it");
+}
+
+#[test]
+fn many_users_together_leave_room_in_a_pool() {
+    let site = Site::new(false, 32 * MIB);
+    fill_with_many_users(&site);
+    site.serve_bob().expect("Bob holds little");
+}
+
+#[test]
+fn many_users_together_leave_room_in_a_system() {
+    let site = Site::new(true, 64 * MIB);
+    fill_with_many_users(&site);
+    site.serve_bob().expect("Bob holds little");
+    site.make_pool("other", 64 * MIB);
+    site.sim.plant(NO_METADATA_RESERVE);
+    assert_eq!(site.serve_bob().map_err(|error| error.status()), Err(Status::NO_SPACE));
+}
+
+#[test]
+fn what_is_counted_is_about_what_the_store_takes() {
+    let site = Site::new(false, 64 * MIB);
+    let free =
+        || site.in_tank(0, async |pool| pool.query(true).await.expect("asked").space[0].scm_bytes_free);
+    let compare = |kind: &str, add: &dyn Fn()| {
+        let before = (free(), site.amount(ALICE).used);
+        add();
+        let (taken, counted) = (before.0 - free(), site.amount(ALICE).used - before.1);
+        println!("{kind}: {taken} bytes are taken, and {counted} counted");
+        assert!(taken < counted * 3 / 2, "{kind}: {taken} bytes are taken, and {counted} counted");
+    };
+    compare("containers", &|| {
+        site.in_tank(ALICE, async |pool| {
+            let create = |_| pool.container_create(None, ContainerProperties::default(), None);
+            for _ in 0..16 {
+                assert!(join_all((0..64).map(create)).await.iter().all(Result::is_ok));
+            }
+        });
+    });
+    compare("attributes", &|| {
+        site.in_tank(ALICE, async |pool| {
+            for text in ["a", "b", "c", "d"] {
+                let handle = make(pool, text).await;
+                for first in (0..1024).step_by(64) {
+                    let some = (first..first + 64).map(|number| (number.to_string(), Some(vec![1])));
+                    handle.attributes_set(some.collect()).await.expect("set");
+                }
+            }
+        });
+    });
+}
