@@ -18,6 +18,7 @@ use daos_dsm::{
     rpc::{
         control::{ContainerKind, ContainerProperties, Label, Name, Schedule},
         history::CopyState,
+        quotas::{QuotaLimit, QuotaSubject},
         target::HandleInfo,
     },
 };
@@ -27,6 +28,7 @@ use uuid::Uuid;
 
 use super::{
     Reach, Routes, Targets,
+    budgets::{Accounts, Charge, Tally, weight_of_groups},
     calls::Calls,
     command::put_rows,
     credits::Book,
@@ -78,6 +80,10 @@ pub struct PoolState<E: Env> {
     pub(super) request: Cell<Option<((u64, u64), Time)>>,
     /// The next batch takes this record of a container, too.
     pub(super) activity: Cell<Option<(Uuid, records::Activity)>>,
+    /// Who pays for the next batch.
+    pub(super) charge: Cell<Option<Charge>>,
+    /// Who pays for its records.
+    pub(super) accounts: RefCell<Accounts>,
     /// The locks of its quotas.
     pub(super) locks: Locks,
     /// Its rounds about space.
@@ -118,6 +124,10 @@ pub struct Tables {
     pub(super) ledger: Ledger,
     /// The credits of its container handles.
     pub(super) credits: Book,
+    /// The budgets of metadata that an administrator has set.
+    pub(super) budgets: BTreeMap<QuotaSubject, QuotaLimit>,
+    /// What the groups in each user's pool handles count.
+    pub(super) group_bytes: Tally,
     /// Container of each label, of those that are not being destroyed.
     labels: BTreeMap<Label, Uuid>,
     /// Container of each open container handle.
@@ -244,6 +254,8 @@ impl<E: Env> PoolState<E> {
             calls,
             request,
             activity: Cell::new(None),
+            charge: Cell::new(None),
+            accounts: RefCell::default(),
             locks: Locks::default(),
             surveys: Surveys::default(),
         })
@@ -415,6 +427,8 @@ impl Tables {
             exports: BTreeMap::new(),
             ledger: Ledger::default(),
             credits: Book::default(),
+            budgets: BTreeMap::new(),
+            group_bytes: Tally::default(),
             labels: BTreeMap::new(),
             container_of: BTreeMap::new(),
             opened_with: BTreeSet::new(),
@@ -500,6 +514,7 @@ impl Tables {
     /// Adds a pool handle.
     pub fn add_pool_handle(&mut self, handle: Uuid, record: PoolHandleRecord) {
         self.ledger.connections.add(handle, record.identity.uid);
+        self.group_bytes.add(record.identity.uid, weight_of_groups(&record));
         self.handles.insert(handle, record);
     }
 
@@ -529,7 +544,9 @@ impl Tables {
 
     /// Takes a pool handle out. Returns the [removal](Self::removal).
     pub fn remove_pool_handle(&mut self, handle: Uuid) -> Removal {
-        self.handles.remove(&handle);
+        if let Some(record) = self.handles.remove(&handle) {
+            self.group_bytes.take(record.identity.uid, weight_of_groups(&record));
+        }
         self.ledger.connections.remove(handle);
         self.forget_owner(handle);
         self.removal(handle)
