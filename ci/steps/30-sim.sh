@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | accounting | disks | more | canaries]  (all if left out)
+# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | accounting | rogue | disks | more | canaries]  (all if left out)
 #
-# These seeds must break no rule: 201 with one engine, 200 with several and 300 more, 100 with mounts.
-# Neither may 24 with undo and mirrors, 500 with disks that go back, or 60 with changes of membership.
+# These seeds must break no rule: 201 with one engine, 200 with several and 300 more, 100 with mounts, 100 that fill a pool or a quota.
+# Neither may 24 with undo and mirrors, 100 with a rogue user, 500 with disks that go back, or 60 with changes of membership.
 # Without DAOS_ALL_SEEDS, which scripts/test.sh --full sets, only the first ones run, and the canaries that take few seeds.
 # The same seed must give the same hash twice. Planted bugs must be found.
 set -euo pipefail
@@ -27,7 +27,7 @@ check_every_fault() {
         }'
 }
 
-for part in ${1:-engine cluster membership mounts history accounting disks more canaries}; do
+for part in ${1:-engine cluster membership mounts history accounting rogue disks more canaries}; do
     case $part in
     engine)
         sim --first 0 --seeds "$(extent 30 201)"
@@ -57,6 +57,8 @@ for part in ${1:-engine cluster membership mounts history accounting disks more 
         sim --mounts --seeds "$(extent 12 100)"
         sim --mounts --seeds "$(extent 1 4)" --twice
         for canary in $(extent "unrecalled-lease early-rename" all); do sim --mounts --seeds 300 --canary "$canary"; done
+        sim --filling --seeds "$(extent 7 100)"
+        for canary in $(extent forgotten-credit all); do sim --filling --seeds 100 --canary "$canary"; done
         ;;
     history)
         sim --history --seeds "$(extent 4 24)"
@@ -66,6 +68,11 @@ for part in ${1:-engine cluster membership mounts history accounting disks more 
     accounting)
         sim --accounting --seeds "$(extent 2 24)"
         sim --accounting --seeds 100 --canary
+        ;;
+    rogue)
+        sim --rogue --first 0 --seeds "$(extent 8 100)"
+        sim --rogue --first 0 --seeds "$(extent 1 4)" --twice
+        sim --rogue --seeds 100 --canary
         ;;
     disks)
         sim --disks --first 0 --seeds "$(extent 32 500)"
@@ -78,6 +85,6 @@ for part in ${1:-engine cluster membership mounts history accounting disks more 
         quick="early-flush skipped-discard read-beyond-epoch aggregated-in-use forgotten-user skipped-checksum forgotten-split forgotten-limit unchecked-read"
         for canary in $(extent "$quick" all); do sim --seeds 1000 --canary "$canary"; done
         ;;
-    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | accounting | disks | more | canaries]" >&2 && exit 2 ;;
+    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | accounting | rogue | disks | more | canaries]" >&2 && exit 2 ;;
     esac
 done

@@ -21,7 +21,9 @@
 pub mod accounting;
 #[doc(hidden)]
 pub mod acl;
+mod attempts;
 mod changes;
+mod content_version;
 mod contents;
 mod directory;
 mod edits;
@@ -51,6 +53,7 @@ mod parents;
 mod path;
 mod removal;
 mod rename;
+mod reserve;
 pub mod scan;
 mod shrinking;
 mod spread;
@@ -61,6 +64,7 @@ mod timed;
 mod timed_file;
 mod transaction;
 mod uses;
+mod visited;
 mod weak_map;
 mod xattrs;
 
@@ -84,4 +88,6 @@ pub use moving::RenameMode;
 pub use opened::{FilePlace, Opened};
 pub use path::{NAME_BYTES_MAX, PATH_BYTES_MAX, SYMLINKS_MAX};
 pub use superblock::{FormatOptions, Superblock};
+#[doc(hidden)]
+pub use visited::Visited;
 pub use xattrs::{ExtendedAttributes, Presence};

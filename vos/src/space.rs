@@ -58,16 +58,22 @@ fn heap_bytes(heap: &Heap) -> u64 {
 impl<E: Env> Pool<E> {
     /// Sets the heap's reserve, when the pool is opened or resized.
     pub(crate) fn open_space(&self) {
+        let reserve = self.reserve_bytes();
         let mut heap = self.0.store.heap_mut();
-        let reserve = match heap.shared_bytes() {
-            0 => (heap.arena_bytes() / RESERVE_PART).max(RESERVE_BYTES_MIN),
-            size => {
-                // What was freed before may not have gone back to the device.
-                self.0.cache.borrow_mut().leftovers.note_all();
-                reserve_of(size) + overdraft_of(size)
-            }
-        };
+        if heap.shared_bytes() > 0 {
+            // What was freed before may not have gone back to the device.
+            self.0.cache.borrow_mut().leftovers.note_all();
+        }
         heap.set_reserve(reserve);
+    }
+
+    /// Bytes of the heap that are kept for changes that give space back.
+    pub fn reserve_bytes(&self) -> u64 {
+        let heap = self.0.store.heap();
+        match heap.shared_bytes() {
+            0 => (heap.arena_bytes() / RESERVE_PART).max(RESERVE_BYTES_MIN),
+            size => reserve_of(size) + overdraft_of(size),
+        }
     }
 
     /// Bytes of the block tier that are in use or reserved, and those that the far tier counts as.
@@ -108,6 +114,23 @@ impl<E: Env> Pool<E> {
     pub fn room_with_reserve(&self) -> Result<u64, Error> {
         let heap = self.heap_to_change()?;
         Ok(heap.used_and_free().1.saturating_sub(heap.spare_bytes()))
+    }
+
+    /// Bytes that changes can surely take without the reserve, in whichever tier and size class.
+    pub fn sure_room(&self) -> Result<u64, Error> {
+        let heap = self.0.store.heap();
+        let promised = self.far_tier().map_or(0, |tier| tier.promised_bytes());
+        let blocks_taken = self.block_bytes_taken(&heap)?.saturating_add(promised);
+        let room = match heap.shared_bytes() {
+            0 => {
+                let reserve = (heap.arena_bytes() / RESERVE_PART).max(RESERVE_BYTES_MIN);
+                let chunks = heap.used_and_free().1.saturating_sub(heap.spare_bytes() + reserve);
+                let blocks = self.0.blocks.as_ref().map(|blocks| blocks.space.borrow().block_count() * BLOCK);
+                blocks.map_or(chunks, |bytes| chunks.min(bytes.saturating_sub(blocks_taken)))
+            }
+            size => size.saturating_sub(blocks_taken.saturating_add(heap_bytes(&heap) + reserve_of(size))),
+        };
+        Ok(room.saturating_sub(RUN_OF_EACH_CLASS_BYTES))
     }
 
     /// Where both tiers share one space, the error of a full tier names that space.

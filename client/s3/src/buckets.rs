@@ -7,10 +7,10 @@ use std::{
 };
 
 use daos::{
-    Capabilities, ClientEnv, Container, DaosError, Epoch, FormatOptions, Label, OpenOptions, Ownership,
-    PropertiesSet,
+    Acl, Capabilities, ClientEnv, Container, DaosError, Entry, Epoch, FormatOptions, Label, OpenOptions,
+    Ownership, Principal, PropertiesSet,
     fs::{
-        Kind, SetAttributes,
+        Kind, SetAttributes, Visited,
         accounting::{Watch, is_own_snapshot},
     },
     s3::{Export, S3Key},
@@ -173,6 +173,12 @@ impl Bucket {
         Rc::strong_count(self) > 1 || Rc::strong_count(&self.handle) > 1 || idle < OPEN_FOR
     }
 
+    /// The files as they are now, for as long as the container's history keeps that moment. It waits for the end of a tick.
+    pub async fn moment(&self) -> Result<Fs> {
+        let container = &self.handle.1;
+        Ok(container.mount_at(container.handle().settle(Epoch::MAX, false).await?).await?)
+    }
+
     /// The time of the engines, in seconds since 1970.
     pub async fn system_time(&self) -> Result<i64> {
         let now = self.handle.1.epochs().await?.container_hce;
@@ -194,6 +200,8 @@ impl Bucket {
         if Walk::new(self, Some(Index::Versions), "").await?.next().await?.is_some() {
             return Err(error!(BucketNotEmpty, "the bucket has older versions or delete markers"));
         }
+        let visited = Visited::default();
+        self.root.directory.visit(&visited).await?;
         let mut way = vec![(self.root.directory.clone(), Names::after(&self.root.directory, b""))];
         while let Some((folder, mut names)) = way.pop() {
             let Some(name) = names.next().await? else { continue };
@@ -207,6 +215,7 @@ impl Bucket {
                 error!(BucketNotEmpty, "the bucket has objects, or files that only a mount shows")
             })?;
             let below = folder.child(&name, &plain.inode)?;
+            below.visit(&visited).await?;
             way.push((below.clone(), Names::after(&below, b"")));
         }
         Ok(())
@@ -274,17 +283,19 @@ impl Gateway {
     }
 
     pub async fn create_bucket(&self, key: &S3Key, name: &str) -> Result {
+        let access = self.client.s3_pool_access(self.pool_uuid).await?;
+        let may_create = require(key, Resource::Pool, &access, Capabilities::CREATE_CONTAINER);
         // Clients create a bucket to make sure that it exists, also those of users who could not.
+        // A user who could must not take the bucket of another for a private one.
+        let is_meant = |export: &Export| {
+            (export.ownership.owner.uid == key.user.uid || may_create.is_err())
+                && require(key, Resource::Container, &export.ownership, Capabilities::WRITE).is_ok()
+        };
         let existing = async || match self.export(name).await? {
-            Some(export)
-                if require(key, Resource::Container, &export.ownership, Capabilities::WRITE).is_ok() =>
-            {
-                Ok(true)
-            }
+            Some(export) if is_meant(&export) => Ok(true),
             Some(_) => Err(error!(BucketAlreadyExists, "another user has a bucket of this name")),
             None => Ok(false),
         };
-        let access = self.client.s3_pool_access(self.pool_uuid).await?;
         require(key, Resource::Pool, &access, Capabilities::READ)?;
         if !name.contains(SNAPSHOT_MARK) && existing().await? {
             return Ok(());
@@ -312,6 +323,9 @@ impl Gateway {
                 .await?
                 .set_attributes("/", SetAttributes { uid, gid, ..SetAttributes::default() })
                 .await?;
+            // As on S3, a new bucket is private.
+            let owner = Entry { principal: Principal::Owner, capabilities: Capabilities::ALL };
+            container.handle().set_acl(Acl::try_from(vec![owner]).expect("one entry is a list")).await?;
             container.handle().set_exported(true).await?;
             container.set_owner(uid, gid).await
         };

@@ -23,6 +23,8 @@ use crate::machines::{Machines, Owner, Then};
 
 pub(super) type Files = Fs<Container<SimEnv>>;
 
+/// The user of a node on which no other has logged in.
+pub(super) const ADMINISTRATOR: u32 = 1000;
 const START_MAX: Duration = Duration::from_secs(60);
 /// How long the handles of a client outlast its connection, as in `daos_engine`. A harmless partition is shorter.
 const HANDLE_GRACE: Duration = Duration::from_secs(5);
@@ -30,7 +32,7 @@ const HANDLE_GRACE: Duration = Duration::from_secs(5);
 pub(super) struct System {
     pub(super) sim: Simulation,
     pub(super) engines: Vec<Node>,
-    cores: Vec<u32>,
+    pub(super) cores: Vec<u32>,
     machines: Machines,
     owner: Rc<Engines>,
 }
@@ -44,7 +46,11 @@ struct Engines {
 
 impl Owner for Engines {
     fn config(&self, rank: usize) -> ServiceConfig {
-        let config = ServiceConfig { grace_verified: HANDLE_GRACE, ..ServiceConfig::default() };
+        let config = ServiceConfig {
+            grace_verified: HANDLE_GRACE,
+            administrators: Some(vec![ADMINISTRATOR]),
+            ..ServiceConfig::default()
+        };
         if self.nodes.len() == 1 {
             return config;
         }
@@ -86,7 +92,7 @@ fn failed(error: DsmError) -> FsError {
 }
 
 impl Door {
-    fn service(&self, env: &SimEnv) -> Service<SimEnv> {
+    pub(super) fn service(&self, env: &SimEnv) -> Service<SimEnv> {
         let endpoint = Endpoint::of(env).unwrap_or_else(|| Endpoint::new(env, EndpointConfig::default()));
         Service::of_engines(
             Caller::new(endpoint, ClientConfig::new(Identity { uid: 0, gid: 0 })),
@@ -188,11 +194,16 @@ impl System {
         self.sim.run_until(START_MAX, || stopped.get() == self.cores[rank])
     }
 
-    /// Starts an engine that was killed, and gives its replicas time to catch up.
-    pub(super) fn start_again(&self, rank: usize) -> Result<(), Stopped> {
-        let serving = self.owner.started.get() + self.cores[rank];
+    /// Starts an engine that was killed.
+    pub(super) fn restart(&self, rank: usize) {
         self.engines[rank].restart();
         self.machines.start(rank);
+    }
+
+    /// The same, and gives its replicas time to catch up.
+    pub(super) fn start_again(&self, rank: usize) -> Result<(), Stopped> {
+        let serving = self.owner.started.get() + self.cores[rank];
+        self.restart(rank);
         self.sim.run_until(START_MAX, || self.owner.started.get() == serving)?;
         self.sim.run_for(Duration::from_secs(2))
     }

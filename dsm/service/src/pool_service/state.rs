@@ -31,9 +31,11 @@ use super::{
     budgets::{Accounts, Charge, Tally, weight_of_groups},
     calls::Calls,
     command::put_rows,
+    credits::Book,
     hard_quotas::{Ledger, Locks},
     history::Ages,
     quota::Sharing,
+    surveys::Surveys,
 };
 use crate::{
     floor::Floor,
@@ -84,6 +86,8 @@ pub struct PoolState<E: Env> {
     pub(super) accounts: RefCell<Accounts>,
     /// The locks of its quotas.
     pub(super) locks: Locks,
+    /// Its rounds about space.
+    pub(super) surveys: Surveys,
 }
 
 /// What changes in a pool.
@@ -118,6 +122,8 @@ pub struct Tables {
     pub exports: BTreeMap<Uuid, u64>,
     /// Hard quotas, and who holds what.
     pub(super) ledger: Ledger,
+    /// The credits of its container handles.
+    pub(super) credits: Book,
     /// The budgets of metadata that an administrator has set.
     pub(super) budgets: BTreeMap<QuotaSubject, QuotaLimit>,
     /// What the groups in each user's pool handles count.
@@ -251,6 +257,7 @@ impl<E: Env> PoolState<E> {
             charge: Cell::new(None),
             accounts: RefCell::default(),
             locks: Locks::default(),
+            surveys: Surveys::default(),
         })
     }
 
@@ -419,6 +426,7 @@ impl Tables {
             activities: BTreeMap::new(),
             exports: BTreeMap::new(),
             ledger: Ledger::default(),
+            credits: Book::default(),
             budgets: BTreeMap::new(),
             group_bytes: Tally::default(),
             labels: BTreeMap::new(),
@@ -522,6 +530,7 @@ impl Tables {
     /// Takes a container handle out. Returns the [removal](Self::removal).
     pub fn remove_open(&mut self, handle: Uuid) -> Removal {
         self.ledger.opens.remove(handle);
+        self.forget_holder(handle);
         let container = self.container_of.remove(&handle);
         let open = container
             .and_then(|container| self.containers.get_mut(&container))

@@ -22,7 +22,8 @@
 //!             a CONTAINER                Activity, from feature level 2 on
 //!             q SUBJECT                  the subject and its limits, from feature level 2 on
 //!             o SUBJECT                  the subject and where its overdraft begins, in the same
-//!             g SUBJECT                  a user and the budget of metadata, from feature level 3 on
+//!             w HANDLE                   the credit of a container handle, from feature level 3 on
+//!             g SUBJECT                  a user and her budget of metadata, from feature level 3 on
 //!             past                       the number that renews all identities of snapshots, after a loss
 //! Attributes  NAME                       value
 //! ```
@@ -334,6 +335,8 @@ pub enum Kind {
     Quota,
     /// Where its overdraft begins.
     Debt,
+    /// The credit of a container handle.
+    Credit,
     /// A user's budget of metadata.
     Budget,
 }
@@ -361,6 +364,7 @@ pub fn key(kind: Kind, parts: &[&[u8]]) -> Vec<u8> {
         Kind::Export => b'b',
         Kind::Quota => b'q',
         Kind::Debt => b'o',
+        Kind::Credit => b'w',
         Kind::Budget => b'g',
     };
     [&[letter, b' '], parts.concat().as_slice()].concat()

@@ -77,6 +77,7 @@ mod seats;
 mod several;
 mod shares;
 mod stopping;
+mod survey;
 mod table;
 mod time_keeping;
 mod tombstones;
@@ -86,13 +87,14 @@ mod vpools;
 mod weak_data;
 mod wishes;
 
-pub use cells::ask_for_holders;
+pub use cells::{HASTY_VERDICT, ask_for_holders};
 pub use members::SystemUsage;
 pub use offers::LATE_OFFER;
 pub use pauses::ask_for_paused_pools;
 pub use removal::REUSED_RANK;
 pub use seats::{enrol, find_system, take_over};
 pub use stopping::{STOP_GRACE, stop_ordered};
+pub use survey::{FindingKind, Survey};
 pub use table::{BELIEVED_ROW, OVERWRITTEN_FORK};
 pub use weak_data::report_weaknesses;
 pub use wishes::EARLY_DRAIN;
@@ -246,6 +248,10 @@ impl<E: Env> System<E> {
         let system = self.clone();
         scheduler.spawn(Class::Service, "evict unused handles", async move {
             let _ = race(system.service.over(), system.service.evict_unused_handles()).await;
+        });
+        let system = self.clone();
+        scheduler.spawn(Class::Service, "watch credits", async move {
+            let _ = race(system.service.over(), system.service.watch_credits()).await;
         });
         let system = self.clone();
         scheduler.spawn(Class::Service, "scheduled snapshots", async move {

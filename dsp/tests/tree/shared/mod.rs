@@ -2,6 +2,8 @@
 
 mod attributes;
 mod cluster;
+mod content_versions;
+mod credits;
 mod edits;
 mod full;
 mod locks;

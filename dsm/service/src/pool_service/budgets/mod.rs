@@ -182,7 +182,7 @@ impl<E: Env> PoolService<E> {
             Command::Owner { .. } => true,
             _ => false,
         };
-        // An ordinary user goes on paying for a gift. Otherwise gifts would get round the giver's budget, and could use up another's.
+        // An ordinary user goes on paying for a gift. Otherwise gifts would get round her budget, and could use up another's.
         let hands_over = user.is_none() && matches!(command, Command::Owner { uid: Some(_), .. });
         if let Command::Owner { uid: Some(to), asking: Some(_), .. } = command
             && hands_over
@@ -211,6 +211,8 @@ impl<E: Env> PoolService<E> {
             Command::Open(open) if !tables.container_of.contains_key(&open.handle) => {
                 (tables.pool_handle(open.pool_handle, Capabilities::NONE)?.identity.uid, HANDLE_BYTES)
             }
+            // A mount can do without one.
+            Command::Credit { record: Some(_), .. } => return pool.rdb.check_room(Room::ToOpenMany),
             _ => return Ok(()),
         };
         let standing = self.standing(pool, uid)?;

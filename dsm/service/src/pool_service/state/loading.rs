@@ -19,6 +19,7 @@ use crate::{
         Reach,
         budgets::{Accounts, POOL_ACCOUNT},
         calls::Calls,
+        credits::Book,
         map_records,
         old_clients::WAITED_FOR,
     },
@@ -169,6 +170,11 @@ impl<E: Env> PoolState<E> {
             // Whoever has it open may have been lent the right to believe what he has read.
             let cached_until = if found.handles.is_empty() { Time(0) } else { now + WAITED_FOR };
             tables.add_container(uuid, ContainerState { cached_until, ..found.state()? });
+        }
+        for (handle, record) in Book::load(&rdb).await? {
+            if tables.container_of.contains_key(&handle) && record.bytes > 0 {
+                tables.credits.grant(handle, record);
+            }
         }
         let pool = Self::with(uuid, (rdb, reach), tables, calls);
         pool.accounts.replace(accounts);

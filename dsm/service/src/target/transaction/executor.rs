@@ -14,6 +14,7 @@ use daos_dsm::{
     access::Capabilities,
     rpc::{
         Malformed,
+        credits::Draw,
         object::{
             CallNumber, ObjectRequest, Procedure, RecordKind, RecordRef, TransactPart, flags, parse_parts,
         },
@@ -31,10 +32,13 @@ use uuid::Uuid;
 use super::{Transactions, holds::HoldKey, precedence::Precedence};
 use crate::{
     refusal::Refusal,
+    rogue_canaries::STUBBORN_REMOVAL,
     target::{
         Failed, Handle, Uses,
         aging::{Aging, Patience},
         check_awaited,
+        cost::Change,
+        margin::Taken,
         object::{
             self, access_of, check_permitted, note_change,
             update::{self, Pulled},
@@ -135,10 +139,31 @@ fn settle(vpool: (&Settling, &Transactions), container: Uuid, parts: &[TransactP
     }
 }
 
+/// Whether parts are refused for what they say, so that no later attempt helps.
+fn is_hopeless(status: Status) -> bool {
+    matches!(status, Status::INVALID | Status::EPOCH_CONFLICT | Status::TOO_LARGE)
+}
+
 /// Whether a transaction gives space back, and so may use the reserve.
 pub(super) fn removes(parts: &[TransactPart<'_>]) -> bool {
     parts.iter().any(|part| part.procedure == Procedure::Punch)
         && !parts.iter().any(|part| part.request.has(flags::ADDS))
+}
+
+/// Whether a vpool's parts may use its reserve. If they make more names than they remove, as an S3 delete marker does, they leave
+/// half of it to the other removals.
+fn may_use_reserve<E: Env>(vpool: &Pool<E>, parts: &[TransactPart<'_>]) -> Result<bool, Error> {
+    if !removes(parts) {
+        return Ok(false);
+    }
+    let has = |part: &TransactPart<'_>, kind| part.request.records().any(|record| record.kind == kind);
+    let made = parts.iter().filter(|part| {
+        has(part, RecordKind::Free) && has(part, RecordKind::Value) && !has(part, RecordKind::Holds)
+    });
+    let removed =
+        parts.iter().filter(|part| part.procedure == Procedure::Punch && part.request.has(flags::DKEY));
+    Ok(made.count() <= removed.count()
+        || vpool.room_with_reserve()? >= vpool.reserve_bytes().midpoint(RESERVE_ROOM_BYTES))
 }
 
 /// Whether the reserve can store a promise or decision of `bytes`, and then the change itself, which must not fail.
@@ -265,7 +290,7 @@ impl<E: Env> Executor<E> {
             }
             Ok::<_, Failed>(turn)
         };
-        let (turn, sealed) = match removes(parts) {
+        let (turn, sealed) = match may_use_reserve(container.pool(), parts)? {
             true => container.reserved_transaction(work)?,
             false => container.transaction(work)?,
         };
@@ -308,6 +333,14 @@ impl<E: Env> Executor<E> {
         (role, if_held): (Role, IfHeld),
     ) -> Result<Prepared, Refusal> {
         let parts = parse_parts(&share.parts)?;
+        // The coordinator has admitted the whole transaction to its own vpool.
+        let taken = match role == Role::Follows && parts.iter().any(TransactPart::changes) {
+            true => match self.admit_share(share.pool, handle, &parts).await {
+                Err(refusal) if refusal.status == Status::TRY_AGAIN => return Ok(Prepared::Busy),
+                taken => Some(taken?),
+            },
+            false => None,
+        };
         let keys: BTreeSet<HoldKey> =
             parts.iter().flat_map(|part| keys_held(share.container, part)).collect();
         if if_held == IfHeld::Yield && keys.iter().any(|key| own.holds.is_held(key)) {
@@ -339,7 +372,7 @@ impl<E: Env> Executor<E> {
             return Err(error.into());
         }
         while changes && vpool.usage()?.arena_bytes_free < ROOM_BYTES + 2 * share.parts.len() as u64 {
-            if removes(&parts) && fits_reserve(&vpool, share.parts.len())? {
+            if may_use_reserve(&vpool, &parts)? && fits_reserve(&vpool, share.parts.len())? {
                 break;
             }
             if !self.aging.make_room(share.pool, &patience).await {
@@ -361,13 +394,32 @@ impl<E: Env> Executor<E> {
             }
         };
         self.retries.with_room(&vpool, share.pool, rehearse).await?;
-        own.holds.reserve(share.transaction, self.uses.reserve((share.pool, share.container), &parts)?);
+        let for_notes = self.uses.reserve((share.pool, share.container), &parts)?;
+        own.holds.reserve(share.transaction, Some(Box::new((for_notes, taken))));
         let rests =
             |part: &TransactPart<'_>| part.request.records().any(|record| record.kind.is_about_data());
         if role == Role::Follows && parts.iter().any(rests) {
             let _ = vpool.flush().await?;
         }
         Ok(Prepared::Since(since))
+    }
+
+    /// Finds room beside the margin, or in the credit of `handle`, for the parts of another vpool's transaction and for their promise.
+    async fn admit_share(
+        &self,
+        pool: Uuid,
+        handle: Uuid,
+        parts: &[TransactPart<'_>],
+    ) -> Result<Taken, Refusal> {
+        let (margin, vpool, change) =
+            (self.pools.margin(pool)?, self.pools.vpool(pool)?, Change::Transaction(parts));
+        let bytes = 2 * change.room();
+        match margin.take(&self.shared, (pool, &vpool), bytes).await {
+            Err(refusal) if change.is_gathered() => {
+                margin.draw(&self.shared, (pool, handle), Draw { bytes, call: None }, refusal).await
+            }
+            taken => taken,
+        }
     }
 
     /// Writes long extents to the block tier, by part: a file that grows by appends must not fill the memory tier.
@@ -426,7 +478,18 @@ impl<E: Env> Executor<E> {
     /// Makes this target's part of a decided transaction. Returns when it is on media.
     pub async fn carry(&self, share: &TransactShare, epoch: Epoch) -> Result<(), Refusal> {
         let carried = async {
-            let sealed = self.make_part(share, epoch).await?;
+            let sealed = match self.make_part(share, epoch).await {
+                // Nobody has rehearsed the removal of a note. Until it ends, all snapshots of the pool wait.
+                Err(refusal)
+                    if share.transaction.is_nil()
+                        && is_hopeless(refusal.status)
+                        && !self.env.has_defect(STUBBORN_REMOVAL) =>
+                {
+                    tracing::debug!(container = %share.container, error = refusal.message, "a note asks for an impossible removal");
+                    return Ok(());
+                }
+                made => made?,
+            };
             Ok(self.pools.vpool(share.pool)?.persisted(sealed).await.map(drop)?)
         };
         self.pools.unless_destroyed(share, carried.await)
