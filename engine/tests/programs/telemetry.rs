@@ -116,7 +116,10 @@ pub fn page() {
     mirror.wait().expect("ended");
     for text in [include_str!("../../package/alerts.yml"), include_str!("../../package/grafana.json")] {
         let words = text.split(|letter: char| !letter.is_ascii_lowercase() && letter != '_');
-        let names: Vec<_> = words.filter(|word| word.starts_with("engine_")).collect();
+        // The first is a label. Only an engine with drives has the second.
+        let others = ["engine_out", "engine_drive_errors_total"];
+        let names: Vec<_> =
+            words.filter(|word| word.starts_with("engine_") && !others.contains(word)).collect();
         assert!(names.len() > 8, "{names:?}");
         for name in names {
             let name = name.trim_end_matches("_bucket").trim_end_matches("_count");

@@ -49,8 +49,15 @@ fn an_engine_that_is_silent_for_a_moment_makes_no_loss() {
 fn an_engine_that_joins_a_new_leader_late_makes_no_loss() {
     let faults = |system: &System, lost: usize, other: usize| {
         system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
-        (0..system.engines.len()).filter(|rank| *rank != lost).for_each(|rank| system.start_again(rank));
-        system.engines[other].freeze(Duration::from_secs(12));
+        let returning = (0..system.engines.len()).filter(|rank| ![lost, other].contains(rank));
+        returning.for_each(|rank| system.start_again(rank));
+        system.run(Duration::from_secs(8));
+        // If this attempt gets an answer, later ones repeat it.
+        system.do_task(async move |env, service| {
+            let end = env.clock().now() + Duration::from_secs(4);
+            let _ = daos_xstream::timeout(env.clock(), end, service.members_replace(lost as u32)).await;
+        });
+        system.start_again(other);
     };
     assert_eq!(answers(faults), [0, 1]);
 }

@@ -178,8 +178,9 @@ fn damage_to_the_data_of_the_newest_frame_is_an_event() {
 fn damage_behind_the_header_of_the_newest_frame_is_an_event() {
     let cluster = with_newest_value_damaged(Duration::ZERO, |disk, blocks, _| {
         let log = blocks.replace("blocks", "log");
-        let is_frame = |at: &u64| disk.bytes(&log, *at..at + 4) == disk.bytes(&log, 0..4);
-        let newest = (0..256).map(|block| block * 4096).rfind(is_frame).expect("a frame");
+        let (_, bytes) = disk.files().into_iter().find(|(path, _)| *path == log).expect("a log");
+        let is_frame = |at: &u64| disk.bytes(&log, *at..at + 4096).starts_with(b"dfrm");
+        let newest = (0..bytes / 4096).map(|block| block * 4096).rfind(is_frame).expect("a frame");
         disk.flip_bit(&log, (newest + 100) * 8)
     });
     let events = dropped_frames(&cluster);
