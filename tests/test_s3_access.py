@@ -203,13 +203,13 @@ def test_log_metrics_and_an_orderly_stop(gateway, bucket):
         wait_until("the line is written", other.log.read_text)
         metrics = http.client.HTTPConnection(other.metrics.removeprefix("http://"))
         metrics.request("GET", "/metrics")
-        assert b'daos_s3_request_seconds_count{operation="get_object",status="400"} 1\n' in metrics.getresponse().read()
+        assert b'daos_s3_request_seconds_count{operation="get_object",status="404"} 1\n' in metrics.getresponse().read()
         other.process.terminate()
         wait_until("it takes no connection", lambda: socket.socket().connect_ex(upload.sock.getpeername()))
         upload.send(b"st")
         assert (upload.getresponse().status, other.process.wait(), bucket.get("k")) == (200, 0, b"last")
     lines = [(line["uid"], line["path"], line["status"]) for line in map(json.loads, other.log.read_text().splitlines())]
-    assert lines == [(0, f"{path}%1B%0A", 400), (0, "/k", 200)]
+    assert lines == [(0, f"{path}%1B%0A", 404), (0, "/k", 200)]
 
 
 def test_a_gateway_outlasts_a_crash_and_an_eviction(gateway, bucket):
